@@ -69,9 +69,12 @@ fn handler(method: &Method, is_stream: bool) -> TokenStream {
     });
     let wait = method.is_async.then(|| quote!(.await));
     let invoke = quote!(Self::#ident(&*__service, #(#variables),*)#wait);
-    let encode = quote_spanned! {output.span()=>
-        (&&&__tiebeam::Of::value(&__value)).encoder().encode(__value)
-    };
+    let encode = quote_spanned! {output.span()=> {
+        let __type = __tiebeam::Of::value(&__value);
+        let __outcome = (&&&__type).encoder().encode(&__value);
+        (&&__type).drop_reply(__value, &__outcome);
+        __outcome
+    }};
     let reply = match types::is_unit(output) {
         true => quote!({ #invoke; __tiebeam::unit() }),
         false => quote!({ let __value = #invoke; #encode }),

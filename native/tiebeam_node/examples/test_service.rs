@@ -1,8 +1,10 @@
 //! The service that `test/tiebeam/rust_service` calls.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -60,7 +62,11 @@ impl Drop for Witness {
     }
 }
 
+#[derive(Serialize)]
+struct Tree(Vec<Tree>);
+
 struct TestService {
+    total: Mutex<u8>,
     context: Context,
 }
 
@@ -155,7 +161,7 @@ impl TestService {
     }
 
     async fn log(&self, message: String) -> Option<String> {
-        print!("unfinished");
+        println!("printed");
         let event = async move { tracing::warn!(invoice = 7, time = "noon", "{message}") };
         let task = event.instrument(tracing::info_span!("inner", attempt = 2));
         tokio::spawn(task).await.ok()?;
@@ -165,6 +171,64 @@ impl TestService {
     async fn put(&self, key: String, value: String) -> anyhow::Result<()> {
         self.context.cluster()?.kv().put(&key, &value).await?;
         Ok(())
+    }
+
+    fn abort(&self) {
+        tracing::error!("about to abort");
+        eprintln!("last words");
+        std::process::abort();
+    }
+
+    /// Blocks without checking for cancellation, after creating the file.
+    fn sleep(&self, milliseconds: u64, file: Option<PathBuf>) -> std::io::Result<u32> {
+        file.map(std::fs::File::create).transpose()?;
+        std::thread::sleep(Duration::from_millis(milliseconds));
+        Ok(std::process::id())
+    }
+
+    /// Panics on overflow, while it holds the lock.
+    fn accumulate(&self, amount: u8) -> u8 {
+        let mut total = self.total.lock().unwrap();
+        *total = total.checked_add(amount).unwrap();
+        *total
+    }
+
+    fn append(&self, file: PathBuf, line: String) -> std::io::Result<()> {
+        let mut file = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(file)?;
+        file.write_all(line.as_bytes())
+    }
+
+    fn tree(&self, depth: usize) -> Tree {
+        (0..depth).fold(Tree(Vec::new()), |tree, _| Tree(vec![tree]))
+    }
+
+    fn notify(&self, pid: Pid, message: Term) -> anyhow::Result<()> {
+        Ok(self.context.try_node()?.send(&pid, message)?)
+    }
+
+    /// Counts to `last`, and then blocks its thread until the file exists.
+    fn numbers(&self, last: u32, file: PathBuf) -> impl Stream<Item = u32> {
+        stream::iter((1..=last).chain(std::iter::from_fn(move || {
+            while !file.exists() {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            None
+        })))
+    }
+
+    /// Prints and logs progress, with an error after every 1,000 steps.
+    fn chatter(&self, steps: u32) {
+        for step in 1..=steps {
+            println!("step {step}");
+            tracing::info!("step {step}");
+            if step % 1000 == 0 {
+                tracing_log::log::error!("logged {step}");
+                eprintln!("error: printed {step}");
+            }
+        }
     }
 
     fn environment(&self) -> BTreeMap<String, String> {
@@ -178,7 +242,10 @@ async fn main() -> ExitCode {
         if let Ok(path) = std::env::var("TEST_SERVICE_DATA") {
             std::fs::read(path).context("failed to load the data")?;
         }
-        Ok(TestService { context })
+        Ok(TestService {
+            total: Mutex::new(0),
+            context,
+        })
     })
     .await
 }

@@ -23,23 +23,32 @@
 //! `mix tiebeam.gen.service billing` generates such a crate and its Elixir module. The
 //! [guide](crate::guide::services) covers both sides.
 
+mod barrier;
 mod blocking;
+mod channel;
 mod context;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod contract;
 mod dispatcher;
 mod environment;
+mod frame;
+mod health;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod invocation;
+mod lazy_node;
 mod lifecycle;
+mod local;
 mod log;
 mod parent;
 mod probe;
+mod remote;
 mod request;
+mod responder;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod specialization;
+mod streaming;
 
-pub use context::{Context, NoCluster};
+pub use context::{Context, NoCluster, NoNode};
 #[doc(no_inline)]
 pub use futures_core::Stream;
 pub use lifecycle::{InitError, run};

@@ -120,9 +120,16 @@ pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Resul
 
 /// Converts a value to a term. A [`Term`] or [`Binary`] is passed through without being encoded.
 pub fn to_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
+    to_term_within(value, usize::MAX)
+}
+
+/// Like [`to_term`], but fails beyond `max_depth` nested containers instead of overflowing the
+/// stack.
+#[doc(hidden)]
+pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Result<Term, Error> {
     let mut out = Vec::new();
     let mut atoms = InlineAtoms;
-    let mut serializer = Serializer::keeping(&mut out, &mut atoms);
+    let mut serializer = Serializer::keeping(&mut out, &mut atoms, max_depth);
     value.serialize(&mut serializer)?;
     if let Some(term) = serializer.into_term() {
         return Ok(term);

@@ -86,6 +86,9 @@ pub(crate) struct Router {
     creation: u32,
     hidden: bool,
     limits: Limits,
+    /// A peer, and the number of signals sent to it.
+    #[cfg(feature = "service")]
+    counted: OnceLock<(Atom, AtomicU64)>,
     processes: Table<u64, Arc<Entry>>,
     names: Table<Atom, Arc<Entry>>,
     aliases: Table<Reference, Arc<Entry>>,
@@ -141,6 +144,8 @@ impl Router {
             creation,
             hidden,
             limits,
+            #[cfg(feature = "service")]
+            counted: OnceLock::new(),
             processes: Table::default(),
             names: Table::default(),
             aliases: Table::default(),
@@ -204,6 +209,21 @@ impl Router {
 
     pub(crate) fn caller_entry(&self) -> &Arc<Entry> {
         &self.caller
+    }
+
+    /// Starts counting the signals sent to one peer.
+    #[cfg(feature = "service")]
+    pub(crate) fn count_signals_to(&self, node: &Atom) {
+        self.counted
+            .get_or_init(|| (node.clone(), AtomicU64::new(0)));
+    }
+
+    /// The number of signals to that peer that have been queued or refused.
+    #[cfg(feature = "service")]
+    pub(crate) fn counted_signals(&self) -> u64 {
+        self.counted
+            .get()
+            .map_or(0, |(_, count)| count.load(Ordering::Acquire))
     }
 
     /// The default group leader.
@@ -453,6 +473,23 @@ impl Router {
 
     /// Enqueues a signal for a peer, dialing it if necessary.
     fn hand_over(
+        &self,
+        node: &Atom,
+        control: Control,
+        payload: Option<Term>,
+        sender: Option<&Pid>,
+        urgency: Urgency,
+    ) -> Result<(), Box<Rejected>> {
+        let result = self.enqueue(node, control, payload, sender, urgency);
+        #[cfg(feature = "service")]
+        if let Some((_, count)) = self.counted.get().filter(|(peer, _)| peer == node) {
+            count.fetch_add(1, Ordering::Release);
+        }
+        result
+    }
+
+    #[inline]
+    fn enqueue(
         &self,
         node: &Atom,
         control: Control,

@@ -21,29 +21,28 @@ const OUTLIER: Duration = Duration::from_millis(5);
 /// If such a call blocks after all, its scheduler is replaced as for any process.
 pub(super) struct Threads {
     free: Arc<Semaphore>,
-    /// Exponential moving average of the calls' durations, in nanoseconds.
-    average: AtomicU32,
+    average: Average,
 }
 
 impl Threads {
     pub(super) fn new(count: usize) -> Arc<Self> {
         Arc::new(Self {
             free: Arc::new(Semaphore::new(count)),
-            average: AtomicU32::new(2 * QUICK.as_nanos() as u32),
+            average: Average::default(),
         })
     }
 
-    /// Runs a call once a thread is free. Returns `None` if the runtime shut down before that.
+    /// Runs a call once a thread is free. Returns `None` if the call was not started.
     pub(super) async fn run<T: Send + 'static>(
         self: Arc<Self>,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let thread = Arc::clone(&self.free).acquire_owned().await;
-        let is_quick = self.is_quick();
+        let thread = Arc::clone(&self.free).acquire_owned().await.ok()?;
+        let is_quick = self.average.is_quick();
         let timed = move || {
             let (_thread, start) = (thread, Instant::now());
             let result = call();
-            self.record(start.elapsed());
+            self.average.record(start.elapsed());
             result
         };
         if is_quick {
@@ -55,15 +54,31 @@ impl Threads {
         }
     }
 
-    fn is_quick(&self) -> bool {
-        Duration::from_nanos(self.average.load(Ordering::Relaxed).into()) <= QUICK
+    /// Refuses the calls that wait for a thread.
+    pub(super) fn close(&self) {
+        self.free.close();
+    }
+}
+
+/// Exponential moving average of durations, in nanoseconds.
+pub(super) struct Average(AtomicU32);
+
+impl Default for Average {
+    fn default() -> Self {
+        Self(AtomicU32::new(2 * QUICK.as_nanos() as u32))
+    }
+}
+
+impl Average {
+    pub(super) fn is_quick(&self) -> bool {
+        Duration::from_nanos(self.0.load(Ordering::Relaxed).into()) <= QUICK
     }
 
     /// Concurrent calls may lose an update, which only delays the switch.
-    fn record(&self, duration: Duration) {
+    pub(super) fn record(&self, duration: Duration) {
         let sample = duration.min(OUTLIER).as_nanos() as u32;
-        let average = (7 * self.average.load(Ordering::Relaxed) + sample) / 8;
-        self.average.store(average, Ordering::Relaxed);
+        let average = (7 * self.0.load(Ordering::Relaxed) + sample) / 8;
+        self.0.store(average, Ordering::Relaxed);
     }
 }
 
@@ -88,9 +103,9 @@ mod tests {
     async fn a_method_runs_on_the_scheduler_only_while_it_is_quick() {
         let (runtime, threads) = (Runtime::start().unwrap(), Threads::new(1));
         assert!(!runs_inline(&runtime, &threads).await);
-        (0..30).for_each(|_| threads.record(Duration::ZERO));
+        (0..30).for_each(|_| threads.average.record(Duration::ZERO));
         assert!(runs_inline(&runtime, &threads).await);
-        threads.record(Duration::from_secs(3600));
+        threads.average.record(Duration::from_secs(3600));
         assert!(!runs_inline(&runtime, &threads).await);
     }
 }

@@ -1,5 +1,8 @@
 //! The context passed to a service at startup.
 
+use std::sync::Arc;
+
+use super::lazy_node::LazyNode;
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
 use crate::term::Atom;
@@ -18,15 +21,28 @@ use crate::term::Atom;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Context {
-    pub(super) node: Node,
+    pub(super) node: Arc<LazyNode>,
     pub(super) cluster: Option<ClusterHandle>,
-    pub(super) parent: Option<Atom>,
 }
 
 impl Context {
-    /// The node that the service runs on.
+    /// The node of the service. See [`Context::try_node`].
+    ///
+    /// # Panics
+    /// If the node cannot be started, which fails the current call or the start of the service.
+    #[track_caller]
     pub fn node(&self) -> &Node {
-        &self.node
+        match self.try_node() {
+            Ok(node) => node,
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    /// The node of the service. A supervised service that is hidden and outside a cluster starts
+    /// it on first use, which blocks until it has connected to the VM. Fails if the VM is not
+    /// distributed or cannot be reached.
+    pub fn try_node(&self) -> Result<&Node, NoNode> {
+        self.node.get_or_start().map_err(NoNode)
     }
 
     /// The cluster that the service has joined, with its registry, groups, KV store and locks.
@@ -34,9 +50,10 @@ impl Context {
         self.cluster.as_ref().ok_or(NoCluster)
     }
 
-    /// The name of the BEAM node that supervises the service, or `None` for a standalone service.
+    /// The name of the BEAM node that supervises the service, or `None` if the service is
+    /// standalone or its VM is not distributed.
     pub fn parent(&self) -> Option<&Atom> {
-        self.parent.as_ref()
+        self.node.parent.as_ref()
     }
 }
 
@@ -45,3 +62,9 @@ impl Context {
 #[error("the service has not joined a cluster; set the option :cluster of its Elixir module")]
 #[non_exhaustive]
 pub struct NoCluster;
+
+/// The error of [`Context::try_node`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("failed to start the service's node: {0}")]
+#[non_exhaustive]
+pub struct NoNode(String);

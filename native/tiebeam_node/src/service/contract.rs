@@ -8,7 +8,7 @@ use super::invocation::{Invocation, Outcome};
 use crate::term::{Atom, Term};
 
 /// Version of the contract and of the call protocol.
-pub(super) const VERSION: i64 = 1;
+pub(super) const VERSION: i64 = 2;
 
 /// Decodes the arguments of a call, runs the method and encodes the result.
 type Handler<S> = fn(Arc<S>, Invocation) -> Pin<Box<dyn Future<Output = Outcome> + Send>>;

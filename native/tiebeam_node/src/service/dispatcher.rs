@@ -1,48 +1,45 @@
-//! The process that receives calls, starts a task for each, and cancels abandoned ones.
+//! Starts and cancels calls, whether they arrive on the channel or over distribution.
 //!
-//! `Tiebeam.RustService.Client` is the other side of this protocol:
+//! `Tiebeam.RustService.Call` is the other side of this protocol. `id` is an integer on the
+//! channel, and otherwise the alias that gets the replies.
 //!
 //! | to the service | |
 //! |---|---|
-//! | `{:call \| :stream, alias, caller, function, arguments, metadata}` | starts a call |
-//! | `{:demand, alias, count}` | asks for more items of a stream |
-//! | `{:cancel, alias}` | the caller no longer waits |
-//! | a list of these | a batch, handled in order |
+//! | `{:call \| :stream \| :batches, id, caller, function, arguments, metadata}` | starts a call |
+//! | `{:demand, id, count}` | asks for more items, and acknowledges a batch |
+//! | `{:cancel, id}` | the caller no longer waits |
 //!
-//! | to the alias | |
+//! | to the caller | |
 //! |---|---|
-//! | `{alias, :item, value}` | an item of a stream |
-//! | `{alias, :ok, value}` | the result, or the end of a stream |
-//! | `{alias, :failed, reason}` | a [`Failure`] |
-//!
-//! Each side monitors the other only during long calls, so a short call is one request and one
-//! reply.
+//! | `{id, :item, value}` | an item, for `:stream` |
+//! | `{id, :items, values}` | several items, for `:batches` (since version 2) |
+//! | `{id, :ok, value}` | the result, or the end of a stream |
+//! | `{id, :failed, reason}` | a [`Failure`] |
 
-use std::collections::HashMap;
-use std::pin::pin;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
-use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep};
+use foldhash::HashMap;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, watch};
+use tokio::time::sleep;
 use tracing::{Instrument, warn};
 
-use super::blocking::Threads;
+use super::Interface;
+use super::blocking::{Average, Threads};
 use super::contract::Method;
-use super::invocation::{Failure, Invocation, Responder, catch_panic};
+use super::health::Health;
+use super::invocation::{Failure, Invocation, catch_panic};
 use super::request::{CURRENT, Request};
-use crate::actor::{Process, Signal, SpawnError};
-use crate::node::Node;
-use crate::node::runtime::Work;
-use crate::term::{Atom, Pid, Reference, Term};
+use super::responder::{CallId, Responder};
+use super::streaming::Sender;
+use crate::node::runtime::{Schedulers, Work};
+use crate::term::{Atom, Map, Pid, Term};
 use crate::util::sync::Mutex;
-
-/// Interval at which the callers of running calls are monitored. It bounds how long a call keeps
-/// running after its caller exits, excluding one round trip.
-const MONITOR_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Maximum outstanding demand of a stream, in items. Further demand is ignored.
-const MAX_DEMAND: usize = 1 << 20;
 
 /// The limits of each method. They are per method, so that a slow one cannot starve the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,149 +48,226 @@ pub(super) struct Limits {
     pub(super) calls: usize,
     /// Maximum number of concurrent calls to a blocking method.
     pub(super) threads: usize,
+    /// Maximum time for which abandoned calls may hold all threads.
+    pub(super) stuck_timeout: Duration,
 }
 
-/// A handle to the dispatcher.
-pub(super) struct Server {
-    pub(super) pid: Pid,
-    /// Whether new calls are refused. Each running call holds a receiver.
-    draining: watch::Sender<bool>,
+/// What the calls of one method share.
+pub(super) struct Capacity {
+    pub(super) name: &'static str,
+    slots: Arc<Semaphore>,
+    threads: Arc<Threads>,
+    /// How long a call runs before it first waits.
+    first_poll: Average,
 }
 
-impl Server {
-    /// Starts the dispatcher. It does not keep the service alive.
-    pub(super) fn start<S: Send + Sync + 'static>(
-        node: &Node,
-        service: &Arc<S>,
-        methods: Vec<Method<S>>,
-        limits: Limits,
-    ) -> Result<Self, SpawnError> {
-        let route = |method: Method<S>| {
-            let route = Route {
-                slots: Arc::new(Semaphore::new(limits.calls)),
-                threads: Threads::new(limits.threads),
-                method,
-            };
-            (route.method.name, route)
-        };
-        let draining = watch::Sender::new(false);
-        let dispatcher = Dispatcher {
-            node: node.clone(),
-            service: Arc::downgrade(service),
-            routes: methods.into_iter().map(route).collect(),
-            draining: draining.clone(),
-            calls: Arc::default(),
-            monitors: HashMap::new(),
-        };
-        let process = node.spawn_anonymous()?;
-        process.guard();
-        // On a scheduler, so that a call starts without a thread switch.
-        let pid = node.run(process, |process| dispatcher.run(process));
-        Ok(Self { pid, draining })
-    }
-
-    /// Refuses new calls, and waits for the running ones.
-    pub(super) async fn drain(&self) {
-        self.draining.send_replace(true);
-        self.draining.closed().await;
+impl Capacity {
+    /// Refuses queued and new calls, so that they go to another instance.
+    pub(super) fn close(&self) {
+        self.slots.close();
+        self.threads.close();
     }
 }
 
 struct Route<S> {
     method: Method<S>,
-    slots: Arc<Semaphore>,
-    threads: Arc<Threads>,
+    capacity: Arc<Capacity>,
 }
 
 /// A running call. Dropping it cancels its task.
 struct Call {
-    task: Work<()>,
+    task: Option<Work<()>>,
     request: Request,
-    demand: Option<Arc<Semaphore>>,
-    is_monitored: bool,
+    stream: Option<(Arc<Sender>, Responder)>,
+    capacity: Arc<Capacity>,
+    slot: Weak<OwnedSemaphorePermit>,
 }
 
-struct Dispatcher<S> {
-    node: Node,
+/// A call for [`Dispatcher::run`] or [`Dispatcher::spawn`].
+pub(super) struct Admitted {
+    id: CallId,
+    future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Where to record the next poll. `None` after the first one, and for a stream.
+    timed: Option<Arc<Capacity>>,
+}
+
+impl Admitted {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let timed = self.timed.take().map(|it| (it, Instant::now()));
+        let poll = self.future.as_mut().poll(context);
+        if let Some((capacity, start)) = timed {
+            capacity.first_poll.record(start.elapsed());
+        }
+        poll
+    }
+}
+
+pub(super) struct Dispatcher<S> {
+    /// The threads for the channel's reader and its calls.
+    pub(super) schedulers: Schedulers,
+    pub(super) health: Health,
     service: Weak<S>,
     routes: HashMap<&'static str, Route<S>>,
+    /// Whether new calls are refused. Each running call holds a receiver.
     draining: watch::Sender<bool>,
-    /// The running calls by alias. A finished call removes itself, which saves a wakeup.
-    calls: Arc<Mutex<HashMap<Reference, Call>>>,
-    /// The alias of the call that each monitor is for.
-    monitors: HashMap<Reference, Reference>,
+    /// The calls whose callers still wait. A finished call removes itself.
+    calls: Mutex<HashMap<CallId, Call>>,
 }
 
-impl<S: Send + Sync + 'static> Dispatcher<S> {
-    async fn run(mut self, mut process: Process) -> Result<(), Term> {
-        let mut timer = pin!(sleep(MONITOR_INTERVAL));
-        let mut is_idle = true;
-        loop {
-            tokio::select! {
-                signal = process.recv() => {
-                    let Some(signal) = signal else { return Ok(()) };
-                    self.handle(signal);
-                    if !std::mem::take(&mut is_idle) {
-                        continue;
-                    }
-                }
-                () = &mut timer, if !is_idle => {
-                    self.update_monitors(&process);
-                    is_idle = self.monitors.is_empty();
-                }
-            }
-            timer.as_mut().reset(Instant::now() + MONITOR_INTERVAL);
-        }
-    }
-
-    fn handle(&mut self, signal: Signal) {
-        match signal {
-            Signal::Message(Term::List(batch)) => {
-                batch.into_iter().for_each(|it| self.handle_message(it));
-            }
-            Signal::Message(message) => self.handle_message(message),
-            Signal::Down { reference, .. } => {
-                if let Some(alias) = self.monitors.remove(&reference) {
-                    self.cancel(&alias);
-                }
-            }
-            _ => ignored(),
-        }
-    }
-
-    fn handle_message(&self, message: Term) {
-        let Term::Tuple(mut message) = message else {
-            return ignored();
+impl<S: Interface> Dispatcher<S> {
+    /// Creates a dispatcher. It does not keep the service alive.
+    pub(super) fn new(
+        service: &Arc<S>,
+        methods: Vec<Method<S>>,
+        limits: Limits,
+    ) -> io::Result<Arc<Self>> {
+        let route = |method: Method<S>| {
+            let capacity = Arc::new(Capacity {
+                name: method.name,
+                slots: Arc::new(Semaphore::new(limits.calls)),
+                threads: Threads::new(limits.threads),
+                first_poll: Average::default(),
+            });
+            (method.name, Route { method, capacity })
         };
-        let [Term::Atom(tag), Term::Reference(alias), rest @ ..] = &mut message[..] else {
-            return ignored();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Ok(Arc::new(Self {
+            // The reader sleeps on one of them.
+            schedulers: Schedulers::start(Handle::current(), cores + 1)?,
+            health: Health::default(),
+            service: Arc::downgrade(service),
+            routes: methods.into_iter().map(route).collect(),
+            draining: watch::Sender::new(false),
+            calls: Mutex::default(),
+        }))
+    }
+
+    /// Handles a message without running user code. Returns the call that it starts, if any.
+    pub(super) fn handle(
+        self: &Arc<Self>,
+        message: Term,
+        responder: Responder,
+    ) -> Option<Admitted> {
+        let mut parts = match message {
+            Term::Tuple(parts) => parts,
+            _ => Vec::new(),
+        };
+        let [Term::Atom(tag), _id, rest @ ..] = &mut parts[..] else {
+            ignored();
+            return None;
         };
         match (tag.as_str(), rest) {
             (
-                kind @ ("call" | "stream"),
+                kind @ ("call" | "stream" | "batches"),
                 [
                     Term::Pid(caller),
                     Term::Atom(function),
                     Term::List(arguments),
-                    Term::Map(metadata),
+                    metadata,
                 ],
             ) => {
-                let responder = Responder {
-                    node: self.node.clone(),
-                    alias: alias.clone(),
+                let metadata = match metadata {
+                    Term::Map(metadata) => std::mem::take(metadata),
+                    // The arguments have used up the decoder's budget.
+                    _ => Map::new(),
                 };
-                let request = Request::new(caller.clone(), std::mem::take(metadata));
+                let request = Request::new(caller.clone(), metadata);
                 let arguments = std::mem::take(arguments);
-                let started = self
-                    .route(function, arguments.len(), kind == "stream")
-                    .and_then(|route| self.start(route, arguments, request, responder.clone()));
-                if let Err(failure) = started {
-                    responder.fail(failure);
+                let stream = (kind != "call").then(|| {
+                    Arc::new(Sender::new(
+                        responder.clone(),
+                        &self.schedulers,
+                        kind == "batches",
+                    ))
+                });
+                return self
+                    .route(function, arguments.len(), stream.is_some())
+                    .and_then(|it| self.admit(it, arguments, request, stream, responder.clone()))
+                    .map_err(|failure| responder.fail(failure))
+                    .ok();
+            }
+            ("demand", [Term::Integer(count)]) => {
+                if let Some(call) = self.calls.lock().get(&responder.id())
+                    && let Some((stream, _)) = &call.stream
+                {
+                    stream.add_demand(*count);
                 }
             }
-            ("demand", [Term::Integer(count)]) => self.add_demand(alias, *count),
-            ("cancel", []) => self.cancel(alias),
+            ("cancel", []) => self.cancel(&responder.id()),
             _ => ignored(),
+        }
+        None
+    }
+
+    /// Starts a call on this thread if its method is usually quick, and otherwise as a task.
+    pub(super) fn run(&self, mut call: Admitted) {
+        let is_quick = call
+            .timed
+            .as_ref()
+            .is_some_and(|it| it.first_poll.is_quick());
+        // The task polls again with its own waker.
+        if !is_quick
+            || call
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_pending()
+        {
+            self.spawn(call, &self.schedulers);
+        }
+    }
+
+    pub(super) fn spawn(&self, mut call: Admitted, schedulers: &Schedulers) {
+        // The lock keeps the task from removing its entry before the entry is complete.
+        let mut calls = self.calls.lock();
+        let entry = calls.get_mut(&call.id);
+        let task = schedulers.spawn(poll_fn(move |context| call.poll(context)));
+        if let Some(entry) = entry {
+            entry.task = Some(task);
+        }
+    }
+
+    pub(super) fn cancel(&self, id: &CallId) {
+        let call = self.calls.lock().remove(id);
+        if let Some(call) = call {
+            call.request.cancel();
+            self.health.abandon(call.capacity, call.slot);
+        }
+    }
+
+    pub(super) fn remote_callers(&self) -> HashMap<CallId, Pid> {
+        let calls = self.calls.lock();
+        let remote = calls.iter().filter(|it| matches!(it.0, CallId::Remote(_)));
+        remote
+            .map(|(id, call)| (id.clone(), call.request.caller().clone()))
+            .collect()
+    }
+
+    pub(super) fn refuse_calls(&self) {
+        self.draining.send_replace(true);
+    }
+
+    /// Waits until nothing runs, including streams and abandoned calls.
+    pub(super) async fn idle(&self) {
+        self.draining.closed().await;
+    }
+
+    /// Waits for the current calls, except for streams and abandoned calls.
+    pub(super) async fn replied(&self) {
+        let id = |(id, call): (&CallId, &Call)| call.stream.is_none().then(|| id.clone());
+        let ids: Vec<_> = self.calls.lock().iter().filter_map(id).collect();
+        for id in ids {
+            while self.calls.lock().contains_key(&id) {
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+    }
+
+    /// Fails the open streams.
+    pub(super) fn interrupt_streams(&self) {
+        let stream = |call: &Call| call.stream.clone();
+        let streams: Vec<_> = self.calls.lock().values().filter_map(stream).collect();
+        for (_, responder) in streams {
+            responder.fail(Failure::Restarted);
+            self.cancel(&responder.id());
         }
     }
 
@@ -204,87 +278,63 @@ impl<S: Send + Sync + 'static> Dispatcher<S> {
             .ok_or(Failure::UndefinedFunction)
     }
 
-    fn start(
-        &self,
-        route: &Route<S>,
+    fn admit(
+        self: &Arc<Self>,
+        Route { method, capacity }: &Route<S>,
         arguments: Vec<Term>,
         request: Request,
+        stream: Option<Arc<Sender>>,
         responder: Responder,
-    ) -> Result<(), Failure> {
+    ) -> Result<Admitted, Failure> {
         // Subscribing first means that a drain either waits for this call or is seen here.
         let running = self.draining.subscribe();
         if *running.borrow() {
             return Err(Failure::Draining);
         }
         let service = self.service.upgrade().ok_or(Failure::Draining)?;
-        let slot = Arc::clone(&route.slots).try_acquire_owned();
-        let slot = Arc::new(slot.map_err(|_| Failure::Overloaded)?);
-        let demand = route.method.is_stream.then(|| Arc::new(Semaphore::new(0)));
+        let slot = match Arc::clone(&capacity.slots).try_acquire_owned() {
+            Ok(slot) => Arc::new(slot),
+            Err(TryAcquireError::NoPermits) => return Err(Failure::Overloaded),
+            Err(TryAcquireError::Closed) => return Err(Failure::Draining),
+        };
+        let (id, timed) = (
+            responder.id(),
+            stream.is_none().then(|| Arc::clone(capacity)),
+        );
+        let call = Call {
+            task: None,
+            request: request.clone(),
+            stream: stream.clone().map(|it| (it, responder.clone())),
+            capacity: Arc::clone(capacity),
+            slot: Arc::downgrade(&slot),
+        };
+        self.calls.lock().insert(id.clone(), call);
         let invocation = Invocation {
             arguments: arguments.into_iter(),
             request: request.clone(),
-            responder: responder.clone(),
-            threads: Arc::clone(&route.threads),
-            demand: demand.clone(),
+            threads: Arc::clone(&capacity.threads),
+            stream,
             slot: Arc::clone(&slot),
             running: running.clone(),
         };
-        let (name, handler) = (route.method.name, route.method.handler);
-        let (alias, calls) = (responder.alias.clone(), Arc::clone(&self.calls));
+        let (this, capacity, handler) = (Arc::clone(self), Arc::clone(capacity), method.handler);
         let task = async move {
-            let span = invocation.request.span(name);
+            let span = invocation.request.span(capacity.name);
             let outcome = catch_panic(handler(service, invocation).instrument(span)).await;
+            this.health.observe(&capacity, &outcome);
             // The slot is free before the caller can send its next request.
             responder.finish(outcome, || drop(slot)).await;
-            if let Some(call) = calls.lock().remove(&responder.alias) {
-                call.task.detach();
+            let call = this.calls.lock().remove(&responder.id());
+            if let Some(task) = call.and_then(|call| call.task) {
+                task.detach();
             }
             drop(running);
         };
-        // The lock keeps the task from removing its entry before the entry exists.
-        let mut calls = self.calls.lock();
-        let call = Call {
-            task: self
-                .node
-                .runtime()
-                .work(CURRENT.scope(request.clone(), task)),
-            request,
-            demand,
-            is_monitored: false,
-        };
-        calls.insert(alias, call);
-        Ok(())
-    }
-
-    fn add_demand(&self, alias: &Reference, count: i64) {
-        let calls = self.calls.lock();
-        if let Some(demand) = calls.get(alias).and_then(|call| call.demand.as_ref()) {
-            let room = MAX_DEMAND.saturating_sub(demand.available_permits());
-            demand.add_permits(usize::try_from(count).unwrap_or(0).min(room));
-        }
-    }
-
-    fn cancel(&self, alias: &Reference) {
-        let call = self.calls.lock().remove(alias);
-        if let Some(call) = call {
-            call.request.cancel();
-        }
-    }
-
-    /// Monitors the callers of running calls, and removes the monitors of finished ones.
-    fn update_monitors(&mut self, process: &Process) {
-        let mut calls = self.calls.lock();
-        for (monitor, _) in self.monitors.extract_if(|_, it| !calls.contains_key(it)) {
-            process.demonitor(&monitor);
-        }
-        for (alias, call) in calls.iter_mut().filter(|(_, call)| !call.is_monitored) {
-            call.is_monitored = true;
-            let monitor = process.monitor(call.request.caller());
-            self.monitors.insert(monitor, alias.clone());
-        }
+        let future = Box::pin(CURRENT.scope(request, task));
+        Ok(Admitted { id, future, timed })
     }
 }
 
-fn ignored() {
+pub(super) fn ignored() {
     warn!("ignored an unexpected message; call the service through its Elixir module");
 }

@@ -24,17 +24,22 @@ const MAX_CALLS: usize = 10_000;
 /// Default time for running calls to finish at shutdown: twice a caller's default timeout.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Default time for which abandoned calls may hold all threads of a method.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Variables that work only if a feature of this crate is enabled.
-const FEATURES: [(&str, &str, bool); 3] = [
+const FEATURES: [(&str, &str, bool); 2] = [
     ("DATA_DIR", "store", cfg!(feature = "store")),
     ("DISCOVER", "discovery", cfg!(feature = "discovery")),
-    ("TLS_CA", "tls", cfg!(feature = "tls")),
 ];
 
 pub(super) struct Settings {
-    pub(super) node: Config,
+    /// An error here matters only once the service uses its node.
+    pub(super) node: Result<Config, String>,
+    /// Whether the node starts with the service, instead of at its first use.
+    pub(super) needs_node: bool,
     pub(super) cluster: Option<ClusterConfig>,
-    /// The node that supervises the service.
+    /// The node that supervises the service, if that VM is distributed.
     pub(super) parent: Option<Atom>,
     pub(super) join: Vec<String>,
     #[cfg(feature = "discovery")]
@@ -57,24 +62,28 @@ impl Variables {
     }
 
     pub(super) fn is_supervised(&self) -> bool {
-        self.text("PARENT").is_some()
+        self.text("CHANNEL").is_some()
     }
 
     pub(super) fn settings(&self) -> Result<Settings, String> {
         for (name, feature, is_enabled) in FEATURES {
             if !is_enabled && self.text(name).is_some() {
-                return Err(format!(
-                    "TIEBEAM_{name} is not supported by this build; \
-                     enable the feature `{feature}` of tiebeam_node"
-                ));
+                return Err(unsupported(name, feature));
             }
         }
         if self.text("HTTP").is_some() {
             tracing::warn!("ignored TIEBEAM_HTTP: a service has no status page");
         }
-        let node = self.node()?;
+        let needs_node = !self.is_supervised()
+            || self.read("NO_CLUSTER", flag)? != Some(true)
+            || self.read("HIDDEN", flag)? != Some(true)
+            || self.text("JOIN").or(self.text("DISCOVER")).is_some();
+        let node = match self.node() {
+            Err(error) if needs_node => return Err(error),
+            node => node,
+        };
         let mut join = self.list("JOIN", ',', node_name)?;
-        join.retain(|peer| *peer != node.name);
+        join.retain(|peer| node.as_ref().is_ok_and(|node| *peer != node.name));
         let cluster = match self.read("NO_CLUSTER", flag)? {
             Some(true) => None,
             _ => Some(self.cluster()?.join(join.clone())),
@@ -82,6 +91,7 @@ impl Variables {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Settings {
             node,
+            needs_node,
             cluster,
             parent: self.read("PARENT", Atom::new)?,
             join,
@@ -91,6 +101,12 @@ impl Variables {
             limits: Limits {
                 calls: self.read("MAX_CALLS", count)?.unwrap_or(MAX_CALLS),
                 threads: self.read("THREADS", count)?.unwrap_or(cores),
+                stuck_timeout: match self.text("STUCK_TIMEOUT") {
+                    Some("infinity") => Duration::MAX,
+                    _ => self
+                        .read("STUCK_TIMEOUT", seconds)?
+                        .unwrap_or(STUCK_TIMEOUT),
+                },
             },
             drain_timeout: self
                 .read("DRAIN_TIMEOUT", seconds)?
@@ -99,6 +115,14 @@ impl Variables {
     }
 
     fn node(&self) -> Result<Config, String> {
+        if self.is_supervised() && self.text("PARENT").is_none() {
+            return Err("the VM was not distributed when the service started; \
+                        start it with --sname or --name, or pass start_distribution: true"
+                .to_owned());
+        }
+        if !cfg!(feature = "tls") && self.text("TLS_CA").is_some() {
+            return Err(unsupported("TLS_CA", "tls"));
+        }
         let name = self.read("NAME", node_name)?.ok_or(
             "TIEBEAM_NAME is not set; set it to a node name such as billing@10.0.0.5, \
              or start the service from Elixir",
@@ -200,6 +224,13 @@ impl Variables {
     }
 }
 
+fn unsupported(name: &str, feature: &str) -> String {
+    format!(
+        "TIEBEAM_{name} is not supported by this build; \
+         enable the feature `{feature}` of tiebeam_node"
+    )
+}
+
 type Parser<T, E> = fn(&str) -> Result<T, E>;
 
 fn parsed<T, E: Display>(name: &str, text: &str, parse: Parser<T, E>) -> Result<T, String> {
@@ -280,8 +311,9 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(settings.join, ["app@127.0.0.1"]);
-        assert_eq!(settings.node.common_port, Some(9100));
-        assert_eq!((settings.node.port, settings.node.hidden), (0, true));
+        let node = settings.node.unwrap();
+        assert_eq!(node.common_port, Some(9100));
+        assert_eq!((node.port, node.hidden), (0, true));
         assert_eq!(settings.cluster.unwrap().voters, Voters::Expect(3));
         assert_eq!(settings.drain_timeout, Duration::from_millis(500));
     }
@@ -293,6 +325,7 @@ mod tests {
             ("JOIN", "a@127.0.0.1,b"),
             ("HIDDEN", "maybe"),
             ("THREADS", "0"),
+            ("STUCK_TIMEOUT", "never"),
             ("DRAIN_TIMEOUT", "inf"),
             ("ADDRESS", "a@h=9100"),
             ("PROFILE", "slow"),

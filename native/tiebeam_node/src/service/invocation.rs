@@ -1,4 +1,4 @@
-//! Runs one call: decodes its arguments, executes it and sends its replies.
+//! Runs one call: decodes its arguments and executes it.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -9,14 +9,13 @@ use std::task::Poll;
 
 use futures_core::Stream;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tracing::{Span, warn};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tracing::Span;
 
 use super::blocking::Threads;
 use super::request::{CURRENT, Request};
-use crate::actor::SendError;
-use crate::node::Node;
-use crate::term::{Reference, Term, from_term};
+use super::streaming::Sender;
+use crate::term::{Term, from_term};
 
 /// The reply to a call. A stream replies `nil` after its last item.
 pub(super) type Outcome = Result<Term, Failure>;
@@ -38,6 +37,11 @@ pub enum Failure {
         message: String,
     },
     BadReply(String),
+    /// The reply nests deeper than this limit.
+    TooDeep(usize),
+    SystemLimit(String),
+    /// A restart interrupted the stream.
+    Restarted,
     Panic(String),
     /// The method returned this encoded `Err` instead of a stream.
     Returned(Term),
@@ -53,65 +57,27 @@ impl From<Failure> for Term {
                 Self::tuple([Self::atom("bad_argument"), name.into(), message.into()])
             }
             Failure::BadReply(message) => Self::tuple([Self::atom("bad_reply"), message.into()]),
+            Failure::TooDeep(limit) => {
+                let message =
+                    format!("the reply is nested deeper than the limit of {limit} levels");
+                Failure::BadReply(message).into()
+            }
+            Failure::SystemLimit(message) => {
+                Self::tuple([Self::atom("system_limit"), message.into()])
+            }
+            Failure::Restarted => Self::tuple(["down", "restart"].map(Self::atom)),
             Failure::Panic(message) => Self::tuple([Self::atom("panic"), message.into()]),
             Failure::Returned(error) => error,
         }
     }
 }
 
-/// Sends the replies to one call, as `{alias, tag, value}`.
-#[derive(Clone)]
-pub(super) struct Responder {
-    pub(super) node: Node,
-    pub(super) alias: Reference,
-}
-
-impl Responder {
-    /// Reports a failure without waiting for the connection.
-    pub(super) fn fail(&self, failure: Failure) {
-        let message = self.message("failed", failure.into());
-        if let Err(error) = self.node.send(self.alias.clone(), message) {
-            warn!("failed to send a reply: {error}");
-        }
-    }
-
-    /// Sends the final reply. `before_send` runs once the connection has room for it.
-    pub(super) async fn finish(&self, outcome: Outcome, before_send: impl FnOnce()) {
-        let message = outcome.map(|value| self.message("ok", value));
-        let to = self.alias.clone().into();
-        if let Ok(message) = &message {
-            let router = self.node.router();
-            router.room(router.caller(), &to, message).await;
-        }
-        before_send();
-        if let Err(failure) = message.and_then(|it| self.node.send(to, it).map_err(not_sent)) {
-            self.fail(failure);
-        }
-    }
-
-    async fn item(&self, item: Term) -> Result<(), Failure> {
-        let message = self.message("item", item);
-        let sent = self.node.send_paced(self.alias.clone(), message).await;
-        sent.map_err(not_sent)
-    }
-
-    fn message(&self, tag: &'static str, value: Term) -> Term {
-        Term::tuple([Term::from(&self.alias), Term::atom(tag), value])
-    }
-}
-
-fn not_sent(error: SendError) -> Failure {
-    Failure::BadReply(error.to_string())
-}
-
 /// The arguments and state that a handler needs to run a call.
 pub struct Invocation {
     pub(super) arguments: std::vec::IntoIter<Term>,
     pub(super) request: Request,
-    pub(super) responder: Responder,
     pub(super) threads: Arc<Threads>,
-    /// For a stream, the number of items that the caller has requested.
-    pub(super) demand: Option<Arc<Semaphore>>,
+    pub(super) stream: Option<Arc<Sender>>,
     /// Counts the call towards its method's limit.
     pub(super) slot: Arc<OwnedSemaphorePermit>,
     /// Makes a graceful shutdown wait for the call.
@@ -147,22 +113,17 @@ impl Invocation {
         encode: impl Fn(S::Item) -> Outcome,
     ) -> Outcome {
         let mut stream = pin!(stream);
-        while let Some(demand) = &self.demand
-            && let Ok(permit) = demand.acquire().await
-        {
-            permit.forget();
-            let next = poll_fn(|cx| stream.as_mut().poll_next(cx).map(|it| it.map(&encode)));
-            match next.await {
-                Some(item) => self.responder.item(item?).await?,
-                None => break,
-            }
-        }
-        Ok(Term::atom("nil"))
+        let sender = self.stream.ok_or(Failure::UndefinedFunction)?;
+        sender
+            .run(|cx| stream.as_mut().poll_next(cx).map(|it| it.map(&encode)))
+            .await
     }
 }
 
 /// Runs a handler, and turns a panic into the failure of its call. The panic hook has logged it.
-pub(super) async fn catch_panic(handler: impl Future<Output = Outcome>) -> Outcome {
+pub(super) async fn catch_panic<T>(
+    handler: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let mut handler = pin!(handler);
     poll_fn(|cx| {
         let polled = catch_unwind(AssertUnwindSafe(|| handler.as_mut().poll(cx)));

@@ -1,18 +1,24 @@
 //! Startup and graceful shutdown of a service.
 
 use std::error::Error;
-use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
+use super::channel::Channel;
 use super::context::Context;
-use super::dispatcher::Server;
+use super::dispatcher::Dispatcher;
 use super::environment::{Settings, Variables};
-use super::{Interface, log, parent};
+use super::frame::Kind;
+use super::invocation::{Failure, catch_panic};
+use super::lazy_node::LazyNode;
+use super::local::{self, Stop};
+use super::{Interface, log, parent, remote};
+use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::ServiceOptions;
 use crate::node::Node;
 use crate::term::Term;
@@ -23,6 +29,12 @@ pub type InitError = Box<dyn Error + Send + Sync>;
 /// The tag that distinguishes these services from other entries of `Tiebeam.Services`.
 const TAG: &str = "rust_service";
 
+/// The tag of instances that understand version 2 of the call protocol.
+const VERSION_TAG: &str = "rust_service_v2";
+
+/// How long streams and abandoned calls may delay a restart, for which new calls are waiting.
+const RESTART_GRACE: Duration = Duration::from_secs(1);
+
 /// How long a stopping service still accepts calls, from callers that have just looked it up.
 const STRAGGLER_TIME: Duration = Duration::from_millis(100);
 
@@ -32,11 +44,12 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The exit code for invalid settings, as in the CLI.
 const USAGE: u8 = 2;
 
-/// Runs a service until SIGTERM, and returns the exit code for `main`.
+/// Runs a service, and returns the exit code for `main`.
 ///
-/// Starts a node as the `TIEBEAM_*` variables say, calls `init` to create the service, and then
-/// accepts calls. On SIGTERM it deregisters, waits for running calls, drops the service and stops
-/// the node. If calls are still running after the drain timeout, it exits the process.
+/// Reads the `TIEBEAM_*` variables, calls `init` to create the service, and accepts calls until
+/// its supervisor stops it or, if it is standalone, until SIGTERM. It then deregisters, waits for
+/// running calls, drops the service and stops its node. If calls are still running after the drain
+/// timeout, it exits the process.
 ///
 /// Do all initialization in `init`. `mix compile` runs the executable with `--contract` to read
 /// the method signatures, and `init` is not called then.
@@ -51,17 +64,21 @@ pub async fn run<S: Interface>(
         return ExitCode::SUCCESS;
     }
     let variables = Variables::of_process();
+    if let Some(Err(error)) = variables.text("CHANNEL").map(Channel::open) {
+        eprintln!("error: failed to connect to the supervisor: {error}");
+        return ExitCode::FAILURE;
+    }
     log::start(&variables);
     let (message, code) = match variables.settings() {
         Err(message) => (message, ExitCode::from(USAGE)),
         Ok(settings) => match serve(settings, init).await {
-            Ok(()) => return ExitCode::SUCCESS,
+            Ok(code) => return code,
             Err(error) => (with_causes(&*error), ExitCode::FAILURE),
         },
     };
-    match variables.is_supervised() {
-        true => parent::report("failed", &message.into()),
-        false => eprintln!("error: failed to start the service: {message}"),
+    match Channel::get() {
+        Some(channel) => report(channel, "failed", message.into()),
+        None => eprintln!("error: failed to start the service: {message}"),
     }
     code
 }
@@ -69,38 +86,53 @@ pub async fn run<S: Interface>(
 async fn serve<S: Interface>(
     settings: Settings,
     init: impl AsyncFnOnce(Context) -> Result<S, InitError>,
-) -> Result<(), InitError> {
-    let mut shutdown = pin!(shutdown_signal(settings.parent.is_none())?);
-    let context = join(&settings).await?;
+) -> Result<ExitCode, InitError> {
+    let stop = watch::Sender::new(None);
+    // A supervised service catches SIGTERM and ignores it: systemd sends it to the whole unit,
+    // while the application still needs the service.
+    let signal = shutdown_signal(Channel::get().is_none())?;
+    if Channel::get().is_none() {
+        let stop = stop.clone();
+        tokio::spawn(async move {
+            signal.await;
+            stop.send_replace(Some(Stop::Shutdown));
+        });
+    }
+    let node = Arc::new(LazyNode::new(&settings));
+    let cluster = match settings.needs_node {
+        true => join(node.start().await?, &settings).await?,
+        false => None,
+    };
+    let context = Context { node, cluster };
     let service = tokio::select! {
-        service = init(context.clone()) => service.map(Some),
-        () = &mut shutdown => Ok(None),
+        service = catch_panic(async { Ok(init(context.clone()).await) }) => Some(service),
+        _ = requested(&stop) => None,
     };
-    let drained = match service {
-        Ok(Some(service)) => accept_calls(service, &context, &settings, shutdown).await,
-        other => other.map(|_| true),
+    let code = match service {
+        Some(Ok(Ok(service))) => accept_calls(service, &context, &settings, stop).await,
+        Some(Ok(Err(error))) => Err(error),
+        Some(Err(Failure::Panic(message))) => Err(format!("panicked: {message}").into()),
+        _ => Ok(Some(ExitCode::SUCCESS)),
     };
+    if let Some(channel) = Channel::get() {
+        channel.flush();
+    }
     if let Some(cluster) = &context.cluster {
         cluster.leave().await;
     }
-    context.node.stop().await;
-    if !drained? {
-        // The runtime would wait for blocking methods forever.
-        std::process::exit(1);
+    if let Some(node) = context.node.get() {
+        node.stop().await;
     }
-    Ok(())
+    // The runtime would wait for blocking methods forever.
+    Ok(code?.unwrap_or_else(|| std::process::exit(1)))
 }
 
-/// Starts the node, connects it to its parent or its peers, and joins the cluster.
-async fn join(settings: &Settings) -> Result<Context, InitError> {
-    let node = Node::start(settings.node.clone()).await?;
-    if let Some(parent) = &settings.parent {
-        node.connect(parent.as_str()).await?;
-    }
+/// Connects the node to its peers, and joins the cluster.
+async fn join(node: &Node, settings: &Settings) -> Result<Option<ClusterHandle>, InitError> {
     // The cluster waits for running discovery before it bootstraps a Raft group.
     #[cfg(feature = "discovery")]
     for spec in &settings.discover {
-        spec.clone().start(&node);
+        spec.clone().start(node);
     }
     let cluster = match &settings.cluster {
         Some(config) => Some(node.cluster(config.clone()).await?),
@@ -113,61 +145,113 @@ async fn join(settings: &Settings) -> Result<Context, InitError> {
         joined.map_err(|_| format!("timed out joining the cluster of {parent}"))?;
     }
     node.keep_connected(&settings.join);
-    let parent = settings.parent.clone();
-    Ok(Context {
-        node,
-        cluster,
-        parent,
-    })
+    Ok(cluster)
 }
 
-/// Serves calls until `shutdown` completes. Returns whether all of them have finished.
+/// Serves calls until a stop or a fault. Returns the exit code, unless calls are still running.
 async fn accept_calls<S: Interface>(
     service: S,
     context: &Context,
     settings: &Settings,
-    shutdown: impl Future<Output = ()>,
-) -> Result<bool, InitError> {
-    let (node, service, definition) = (&context.node, Arc::new(service), S::definition());
-    let name = definition.name;
-    let server = Server::start(node, &service, definition.methods, settings.limits)?;
-    let mut announcement = None;
+    stop: watch::Sender<Option<Stop>>,
+) -> Result<Option<ExitCode>, InitError> {
+    let (service, definition) = (Arc::new(service), S::definition());
+    let (name, limit) = (definition.name, settings.drain_timeout);
+    let dispatcher = Dispatcher::new(&service, definition.methods, settings.limits)?;
+    let (mut registered, mut announcement) = (None, None);
     if let Some(cluster) = &context.cluster {
-        let options = ServiceOptions::new().tag(TAG);
-        cluster
-            .services()
-            .register(name, &server.pid, options)
-            .await?;
+        let pid = remote::start(context.node(), Arc::clone(&dispatcher))?;
+        let options = ServiceOptions::new().tag(TAG).tag(VERSION_TAG);
+        cluster.services().register(name, &pid, options).await?;
+        registered = Some(pid);
         if !settings.capabilities.is_empty() {
             let capabilities = settings.capabilities.clone();
             announcement = Some(cluster.capabilities().announce(capabilities).await?);
         }
     }
-    match context.parent {
-        Some(_) => parent::report("ready", &Term::from(&server.pid)),
-        None => {
-            let (port, pid) = (node.port(), std::process::id());
-            println!("ready {} port={port} pid={pid}", node.name());
-        }
+    if let Some(channel) = Channel::get() {
+        local::start(channel, Arc::clone(&dispatcher), stop.clone());
+        report(
+            channel,
+            "ready",
+            registered.as_ref().map_or(Term::atom("nil"), Term::from),
+        );
+    } else {
+        let (node, pid) = (context.node(), std::process::id());
+        println!("ready {} port={} pid={pid}", node.name(), node.port());
     }
 
-    shutdown.await;
+    let fault = async {
+        let fault = dispatcher.health.fault(settings.limits).await;
+        error!("{fault}; the service exits after its running calls");
+        // The other methods stay available meanwhile.
+        let replied = timeout(limit, dispatcher.replied()).await;
+        (
+            fault,
+            if replied.is_ok() {
+                limit
+            } else {
+                limit.min(RESTART_GRACE)
+            },
+        )
+    };
+    let (code, limit) = tokio::select! {
+        _ = requested(&stop) => (ExitCode::SUCCESS, limit),
+        (fault, limit) = fault => {
+            match Channel::get() {
+                Some(channel) => report(channel, "fault", fault.into()),
+                None => _ = stop.send_replace(Some(Stop::Restart)),
+            }
+            (ExitCode::FAILURE, limit)
+        }
+    };
+    let reason = requested(&stop).await;
     info!("shutting down");
     drop(announcement);
-    if let Some(cluster) = &context.cluster
-        && let Err(error) = cluster.services().unregister(name, &server.pid).await
-    {
-        warn!("failed to deregister the service: {error}");
+    if let (Some(cluster), Some(pid)) = (&context.cluster, &registered) {
+        if let Err(error) = cluster.services().unregister(name, pid).await {
+            warn!("failed to deregister the service: {error}");
+        }
+        sleep(STRAGGLER_TIME).await;
     }
-    sleep(STRAGGLER_TIME).await;
-    let limit = settings.drain_timeout;
     // The service may also have exported functions and servers.
-    let (methods, others) = tokio::join!(timeout(limit, server.drain()), node.drain(limit));
-    let drained = methods.is_ok() && others.is_ok();
-    if !drained {
-        warn!("aborting calls that are still running after {limit:?}; raise the drain timeout");
+    let others = async {
+        match context.node.get() {
+            Some(node) => node.drain(limit).await.is_ok(),
+            None => true,
+        }
+    };
+    match tokio::join!(timeout(limit, drain(&dispatcher, reason)), others) {
+        (Ok(true), true) => return Ok(Some(code)),
+        (Ok(false), true) => warn!("aborting abandoned calls"),
+        _ => warn!("aborting calls still running after {limit:?}; raise the drain timeout"),
     }
-    Ok(drained)
+    Ok(None)
+}
+
+/// Refuses new calls, and waits for the running ones. Returns whether all have finished.
+async fn drain<S: Interface>(dispatcher: &Dispatcher<S>, reason: Stop) -> bool {
+    dispatcher.refuse_calls();
+    if reason == Stop::Shutdown {
+        dispatcher.idle().await;
+        return true;
+    }
+    let _ = tokio::join!(
+        dispatcher.replied(),
+        timeout(RESTART_GRACE, dispatcher.idle())
+    );
+    dispatcher.interrupt_streams();
+    timeout(RESTART_GRACE / 4, dispatcher.idle()).await.is_ok()
+}
+
+async fn requested(stop: &watch::Sender<Option<Stop>>) -> Stop {
+    let mut stop = stop.subscribe();
+    let reason = stop.wait_for(Option::is_some).await;
+    reason.ok().and_then(|it| *it).unwrap_or(Stop::Shutdown)
+}
+
+fn report(channel: &Channel, tag: &'static str, value: Term) {
+    channel.report(Kind::Control, &Term::tuple([Term::atom(tag), value]));
 }
 
 /// Catches SIGTERM from now on. SIGINT is left alone under a supervisor, where Ctrl-C is meant for
@@ -196,7 +280,7 @@ fn shutdown_signal(_: bool) -> std::io::Result<impl Future<Output = ()>> {
     })
 }
 
-fn with_causes(error: &(dyn Error + 'static)) -> String {
+pub(super) fn with_causes(error: &(dyn Error + 'static)) -> String {
     let mut message = error.to_string();
     for cause in std::iter::successors(error.source(), |&error| error.source()) {
         // Some errors repeat their cause in their own message.

@@ -7,12 +7,14 @@ use std::io::IsTerminal;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Subscriber, error, warn};
-use tracing_subscriber::filter::Targets;
+use tracing_log::{AsLog, LogTracer, NormalizeEvent};
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
-use tracing_subscriber::util::SubscriberInitExt;
 
+use super::channel::Channel;
 use super::environment::Variables;
+use super::frame::Kind;
 use super::parent;
 use super::request::Request;
 use crate::term::{Map, Term};
@@ -67,7 +69,10 @@ pub(super) fn start(variables: &Variables) {
         _ => stderr.with_ansi(std::io::stderr().is_terminal()).boxed(),
     };
     let subscriber = tracing_subscriber::registry().with(targets).with(output);
-    if subscriber.try_init().is_err() {
+    let is_installed = tracing::subscriber::set_global_default(subscriber).is_ok();
+    // This fails if the application has its own logger for the `log` crate.
+    let _ = LogTracer::init_with_filter(LevelFilter::current().as_log());
+    if !is_installed {
         return;
     }
     if let Err(error) = filter {
@@ -125,7 +130,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LoggerLayer {
             }
         }
         event.record(&mut fields);
-        let source = event.metadata();
+        let normalized = event.normalized_metadata();
+        let source = normalized.as_ref().unwrap_or(event.metadata());
         let level = match *source.level() {
             Level::ERROR => "error",
             Level::WARN => "warning",
@@ -140,7 +146,15 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LoggerLayer {
             source.file().unwrap_or_default().into(),
             source.line().unwrap_or_default().into(),
         ];
-        parent::report("log", &Term::tuple(record));
+        let kind = if level == "error" {
+            Kind::ErrorLog
+        } else {
+            Kind::Log
+        };
+        match Channel::get() {
+            Some(channel) => channel.report(kind, &Term::tuple(record)),
+            None => parent::report("log", &Term::tuple(record)),
+        }
     }
 }
 
@@ -152,7 +166,13 @@ struct Fields {
 
 impl Fields {
     fn insert(&mut self, field: &Field, value: impl Into<Term>) {
-        self.metadata.insert(Term::atom(field.name()), value.into());
+        // These hold the source of a record of the `log` crate.
+        if !matches!(
+            field.name(),
+            "log.target" | "log.module_path" | "log.file" | "log.line"
+        ) {
+            self.metadata.insert(Term::atom(field.name()), value.into());
+        }
     }
 }
 

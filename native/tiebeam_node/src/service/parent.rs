@@ -2,8 +2,7 @@
 //!
 //! A record is a line: a record separator (U+001E), `tiebeam`, its kind and a term, separated by
 //! spaces. The term is in the external term format, with `%` and line breaks percent-encoded.
-//! Unlike a connection, stdout works before the node is up and while it crashes, and writing to it
-//! logs nothing, so logs cannot feed back.
+//! Records carry the contract, and the events that are logged before the channel is open.
 
 use std::io::Write;
 

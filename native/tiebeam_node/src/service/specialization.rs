@@ -8,9 +8,15 @@ use std::fmt::Display;
 use std::marker::PhantomData;
 
 use serde::Serialize;
+use tiebeam_wire::value::to_term_within;
 
 use super::invocation::{Failure, Outcome};
-use crate::term::to_term;
+
+/// Maximum nesting depth of a reply. Serializing recurses, and a thread's stack is 2 MiB.
+const MAX_DEPTH: usize = 1024;
+
+/// Stack size for dropping a deeper reply, which recurses too. Only the used part takes memory.
+const DROP_STACK: usize = 1 << 30;
 
 /// Stands for the type `T`.
 pub struct Of<T: ?Sized>(PhantomData<T>);
@@ -36,8 +42,13 @@ impl<T, E> Fallible for Result<T, E> {
 pub struct Serialized;
 
 impl Serialized {
-    pub fn encode<T: Serialize>(self, value: T) -> Outcome {
-        to_term(&value).map_err(|error| Failure::BadReply(error.to_string()))
+    pub fn encode<T: Serialize>(self, value: &T) -> Outcome {
+        to_term_within(value, MAX_DEPTH).map_err(|error| {
+            match error.message().starts_with("nested deeper") {
+                true => Failure::TooDeep(MAX_DEPTH),
+                false => Failure::BadReply(error.to_string()),
+            }
+        })
     }
 }
 
@@ -45,9 +56,9 @@ impl Serialized {
 pub struct Displayed;
 
 impl Displayed {
-    pub fn encode<T: Serialize, E: Display>(self, result: Result<T, E>) -> Outcome {
+    pub fn encode<T: Serialize, E: Display>(self, result: &Result<T, E>) -> Outcome {
         // The alternate format makes `anyhow` and `eyre` include the causes.
-        Serialized.encode(result.map_err(|error| format!("{error:#}")))
+        Serialized.encode(&result.as_ref().map_err(|error| format!("{error:#}")))
     }
 }
 
@@ -55,7 +66,7 @@ pub mod traits {
     use serde::Serialize;
     use serde::de::DeserializeOwned;
 
-    use super::{Displayed, Of, Serialized};
+    use super::{DROP_STACK, Displayed, Failure, Of, Outcome, Serialized};
     use crate::service::contract::Type;
     use crate::service::probe;
 
@@ -79,6 +90,24 @@ pub mod traits {
         }
     }
     impl<T> EncodeValue for Of<T> {}
+
+    pub trait DropOnLargeStack<T> {
+        fn drop_reply(&self, value: T, outcome: &Outcome);
+    }
+    impl<T: Send> DropOnLargeStack<T> for &Of<T> {
+        fn drop_reply(&self, value: T, outcome: &Outcome) {
+            if let Err(Failure::TooDeep(_)) = outcome {
+                let thread = std::thread::Builder::new().stack_size(DROP_STACK);
+                // If the thread cannot be spawned, the value is dropped here.
+                std::thread::scope(|scope| _ = thread.spawn_scoped(scope, move || drop(value)));
+            }
+        }
+    }
+
+    pub trait DropInPlace<T> {
+        fn drop_reply(&self, _: T, _: &Outcome) {}
+    }
+    impl<T> DropInPlace<T> for Of<T> {}
 
     pub trait DescribeByProbe {
         fn describe(&self) -> Type;

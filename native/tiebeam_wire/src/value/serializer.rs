@@ -30,6 +30,9 @@ pub struct Serializer<'a, A = InlineAtoms> {
     struct_key_at: Option<usize>,
     /// Captures a top-level term instead of encoding it, if enabled.
     whole: Option<Whole>,
+    /// Number of open containers.
+    depth: usize,
+    max_depth: usize,
 }
 
 /// State of top-level term capture.
@@ -48,14 +51,17 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             names_are_atoms: false,
             struct_key_at: None,
             whole: None,
+            depth: 0,
+            max_depth: usize::MAX,
         }
     }
 
     /// Like [`Serializer::new`], but captures a top-level term or binary for
     /// [`Serializer::into_term`] instead of encoding it.
-    pub(super) fn keeping(out: &'a mut Vec<u8>, atoms: &'a mut A) -> Self {
+    pub(super) fn keeping(out: &'a mut Vec<u8>, atoms: &'a mut A, max_depth: usize) -> Self {
         Self {
             whole: Some(Whole::Wanted),
+            max_depth,
             ..Self::new(out, atoms)
         }
     }
@@ -102,8 +108,20 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         if self.names_are_atoms && is_name::<T>() {
             self.as_atom(part)
         } else {
-            part.serialize(self)
+            self.nested(part)
         }
+    }
+
+    /// Writes an element of a container.
+    #[inline]
+    fn nested<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        if self.depth == self.max_depth {
+            return Err(too_deep(self.max_depth));
+        }
+        self.depth += 1;
+        let written = value.serialize(&mut *self);
+        self.depth -= 1;
+        written
     }
 
     fn atom(&mut self, text: &str) -> Result<(), Error> {
@@ -149,6 +167,11 @@ fn module_of<T: Serialize + ?Sized>(value: &T) -> Option<Atom> {
         Term::Binary(tag) if is_name::<T>() && tag.starts_with(b"Elixir.") => Atom::from_utf8(&tag),
         _ => None,
     }
+}
+
+#[cold]
+fn too_deep(limit: usize) -> Error {
+    Error::shape(format!("nested deeper than the limit of {limit} levels"))
 }
 
 impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
@@ -314,7 +337,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         write_tuple(2, self.out);
         self.atom(variant)?;
         let value_at = self.out.len();
-        value.serialize(&mut *self)?;
+        self.nested(value)?;
         if name == "Result" && self.unit_at == Some(value_at) {
             self.out.truncate(start);
             return self.atom(variant);
@@ -402,8 +425,8 @@ impl<A: AtomWriter> ser::SerializeSeq for List<'_, '_, A> {
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         let index = self.len;
         self.len += 1;
-        value
-            .serialize(&mut *self.serializer)
+        self.serializer
+            .nested(value)
             .map_err(|error| error.in_element(index))
     }
 
@@ -443,7 +466,7 @@ impl<A: AtomWriter> ser::SerializeTuple for Elements<'_, '_, A> {
     type Error = Error;
 
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        value.serialize(&mut *self.0)
+        self.0.nested(value)
     }
 
     fn end(self) -> Result<(), Error> {
@@ -456,7 +479,7 @@ impl<A: AtomWriter> ser::SerializeTupleStruct for Elements<'_, '_, A> {
     type Error = Error;
 
     fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        value.serialize(&mut *self.0)
+        self.0.nested(value)
     }
 
     fn end(self) -> Result<(), Error> {
@@ -469,7 +492,7 @@ impl<A: AtomWriter> ser::SerializeTupleVariant for Elements<'_, '_, A> {
     type Error = Error;
 
     fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        value.serialize(&mut *self.0)
+        self.0.nested(value)
     }
 
     fn end(self) -> Result<(), Error> {

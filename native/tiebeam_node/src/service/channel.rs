@@ -1,0 +1,115 @@
+//! The private channel to the supervising VM: a Unix socket that `Tiebeam.RustService.Instance`
+//! owns. Besides calls and logs, it carries these control messages:
+//!
+//! | from the VM | from the service | |
+//! |---|---|---|
+//! | | `{:ready, dispatcher \| nil}`, `{:failed, message}` | the result of the start |
+//! | `{:owner, pid}`, `{:synced, count}` | | see [`Barrier`] |
+//! | `:ping` | `:pong` | the liveness check |
+//! | | `{:fault, reason}` | asks to be replaced |
+//! | `:stop`, `:restart` | | drain and exit; no call follows |
+//!
+//! Writes block, so nothing queues up here and a log record survives an abort that follows it. The
+//! VM never stops reading.
+
+use std::cell::Cell;
+use std::io::{self, Write};
+// Only standalone services run on other platforms, and they open no channel.
+#[cfg(not(unix))]
+pub(super) use std::net::TcpStream as Socket;
+#[cfg(unix)]
+pub(super) use std::os::unix::net::UnixStream as Socket;
+use std::sync::OnceLock;
+
+use socket2::SockRef;
+
+use super::barrier::Barrier;
+use super::frame::{Kind, Packet};
+use crate::term::Term;
+use crate::util::sync::Mutex;
+
+/// Size in bytes at which a batch is written although more frames may follow.
+const MAX_BATCH: usize = 64 << 10;
+
+/// Requested size of the socket's send buffer. The default on macOS is only 8 KiB.
+const SEND_BUFFER: usize = 2 << 20;
+
+static CHANNEL: OnceLock<Channel> = OnceLock::new();
+
+thread_local! {
+    static IS_BATCHING: Cell<bool> = const { Cell::new(false) };
+}
+
+pub(super) struct Channel {
+    pub(super) socket: Socket,
+    pub(super) barrier: Barrier,
+    /// Collects frames while another packet is being written.
+    next: Mutex<Packet>,
+    writing: Mutex<Packet>,
+}
+
+impl Channel {
+    pub(super) fn open(path: &str) -> io::Result<()> {
+        let socket = Socket::connect(path)?;
+        // A smaller buffer only costs throughput.
+        let _ = SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER);
+        CHANNEL.get_or_init(|| Self {
+            socket,
+            barrier: Barrier::default(),
+            next: Mutex::default(),
+            writing: Mutex::default(),
+        });
+        Ok(())
+    }
+
+    /// The channel of this process, if it is supervised.
+    pub(super) fn get() -> Option<&'static Self> {
+        CHANNEL.get()
+    }
+
+    /// Sends a frame. Fails if the term cannot be encoded.
+    pub(super) fn send(&self, kind: Kind, call: i64, term: &Term) -> Result<(), String> {
+        let mut next = self.next.lock();
+        while next.bytes().len() >= MAX_BATCH {
+            drop(next);
+            self.flush();
+            next = self.next.lock();
+        }
+        next.push(kind, call, term)?;
+        drop(next);
+        if kind != Kind::Call || !IS_BATCHING.get() {
+            self.flush();
+        }
+        Ok(())
+    }
+
+    /// Sends a control message or a log record, which can always be encoded.
+    pub(super) fn report(&self, kind: Kind, term: &Term) {
+        let _ = self.send(kind, 0, term);
+    }
+
+    /// Writes the replies that this thread sends during `work` as one packet.
+    pub(super) fn batch<T>(&self, work: impl FnOnce() -> T) -> T {
+        IS_BATCHING.set(true);
+        let result = work();
+        IS_BATCHING.set(false);
+        self.flush_batch();
+        result
+    }
+
+    /// Like [`Channel::flush`], but waits for another writer only if frames are queued.
+    pub(super) fn flush_batch(&self) {
+        if !self.next.lock().bytes().is_empty() {
+            self.flush();
+        }
+    }
+
+    /// Returns when all frames sent so far are written.
+    pub(super) fn flush(&self) {
+        let mut packet = self.writing.lock();
+        std::mem::swap(&mut *packet, &mut *self.next.lock());
+        // An error means that the VM is gone, which the reader handles.
+        let _ = (&self.socket).write_all(packet.bytes());
+        packet.clear();
+    }
+}

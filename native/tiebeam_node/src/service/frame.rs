@@ -1,0 +1,158 @@
+//! The framing of the channel. `Tiebeam.RustService.Frame` is the other side.
+//!
+//! A packet is `<<size::32, frames::binary>>`, and a frame is
+//! `<<kind::8, call::64, size::32, term::binary>>`. The header lets the VM route a frame without
+//! decoding its term.
+
+use std::io::{self, ErrorKind, Read};
+
+use bytes::{Buf, Bytes};
+use tiebeam_wire::value::encode_into;
+
+use crate::term::Term;
+
+/// Maximum size of an incoming packet: a request of 256 MiB and the batch before it.
+const MAX_PACKET: usize = 257 << 20;
+
+/// Maximum size of an outgoing term. The VM cannot read a packet of twice that size.
+const MAX_TERM: usize = 1 << 30;
+
+/// Maximum allocation for a packet before its bytes have arrived.
+const MAX_RESERVED: usize = 16 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// A message for the dispatcher, or the final reply to a call.
+    Call = 0,
+    Items = 1,
+    Control = 2,
+    Log = 3,
+    ErrorLog = 4,
+}
+
+#[derive(Debug)]
+pub(super) struct Frame {
+    pub(super) is_control: bool,
+    pub(super) call: i64,
+    pub(super) term: Bytes,
+}
+
+/// An outgoing packet.
+#[derive(Default)]
+pub(super) struct Packet(Vec<u8>);
+
+impl Packet {
+    /// Appends a frame. On error, the packet is unchanged.
+    pub(super) fn push(&mut self, kind: Kind, call: i64, term: &Term) -> Result<(), String> {
+        let out = &mut self.0;
+        let before = out.len();
+        out.resize(before.max(4), 0);
+        out.push(kind as u8);
+        out.extend(call.to_be_bytes());
+        out.extend([0; 4]);
+        let start = out.len();
+        let error = match encode_into(term, out).map(|()| out.len() - start) {
+            Ok(size @ ..=MAX_TERM) => {
+                let total = out.len() as u32 - 4;
+                out[..4].copy_from_slice(&total.to_be_bytes());
+                out[start - 4..start].copy_from_slice(&(size as u32).to_be_bytes());
+                return Ok(());
+            }
+            Ok(size) => format!("{size} bytes exceed the limit of {} GiB", MAX_TERM >> 30),
+            Err(error) => error.to_string(),
+        };
+        out.truncate(before);
+        Err(error)
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+        self.0.shrink_to(2 << 20);
+    }
+}
+
+/// Reads a packet, and returns its frames.
+pub(super) fn read_packet(input: &mut impl Read) -> io::Result<Bytes> {
+    let mut size = [0; 4];
+    input.read_exact(&mut size)?;
+    let size = u32::from_be_bytes(size) as usize;
+    if size > MAX_PACKET {
+        return Err(io::Error::new(ErrorKind::InvalidData, "oversized packet"));
+    }
+    let mut packet = Vec::with_capacity(size.min(MAX_RESERVED));
+    match input.take(size as u64).read_to_end(&mut packet)? == size {
+        true => Ok(packet.into()),
+        false => Err(ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+/// Removes the first frame.
+pub(super) fn take(frames: &mut Bytes) -> io::Result<Frame> {
+    let is_control = frames.try_get_u8()? == Kind::Control as u8;
+    let (call, size) = (frames.try_get_i64()?, frames.try_get_u32()? as usize);
+    if size > frames.len() {
+        return Err(io::Error::new(ErrorKind::InvalidData, "truncated frame"));
+    }
+    let term = frames.split_to(size);
+    Ok(Frame {
+        is_control,
+        call,
+        term,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tiebeam_wire::decode::decode;
+
+    use super::*;
+
+    fn packet() -> Packet {
+        let mut packet = Packet::default();
+        packet.push(Kind::Call, 7, &"tea".into()).unwrap();
+        packet
+            .push(Kind::Call, 8, &Term::Float(f64::NAN))
+            .unwrap_err();
+        packet.push(Kind::Control, 0, &Term::atom("ping")).unwrap();
+        packet
+    }
+
+    fn read(mut input: &[u8]) -> io::Result<Vec<(bool, i64, Option<Term>)>> {
+        let mut all = Vec::new();
+        while !input.is_empty() {
+            let mut frames = read_packet(&mut input)?;
+            while !frames.is_empty() {
+                let frame = take(&mut frames)?;
+                all.push((frame.is_control, frame.call, decode(&frame.term).ok()));
+            }
+        }
+        Ok(all)
+    }
+
+    #[test]
+    fn invalid_term_leaves_other_frames_intact() {
+        let expected = [
+            (false, 7, Some("tea".into())),
+            (true, 0, Some(Term::atom("ping"))),
+        ];
+        assert_eq!(read(packet().bytes()).unwrap(), expected);
+    }
+
+    #[test]
+    fn truncated_packet_is_an_error() {
+        let bytes = packet().0;
+        assert!((1..bytes.len()).all(|end| read(&bytes[..end]).is_err()));
+    }
+
+    #[test]
+    fn fuzz_service_frames() {
+        let seeds = [packet().0, packet().0.repeat(3)];
+        tiebeam_fuzz::damage("service frames", &seeds, |input| {
+            assert!(read(input).map_or(0, |frames| frames.len()) <= input.len() / 13);
+        });
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads the channel, and passes its calls to the dispatcher.
+//!
+//! A quick call runs on the thread that read it, which saves a wakeup. Each turn of the reader
+//! first queues the next one, so if a call blocks after all, the schedulers' watchdog moves the
+//! reader to another thread.
+
+use std::io::{self, BufReader};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tiebeam_wire::decode::decode;
+use tokio::sync::watch;
+
+use super::Interface;
+use super::channel::{Channel, Socket};
+use super::dispatcher::{Admitted, Dispatcher, ignored};
+use super::frame::{self, Frame, Kind};
+use super::invocation::Failure;
+use super::responder::Responder;
+use crate::term::Term;
+use crate::util::sync::Mutex;
+
+/// Maximum number of frames per turn, so that the VM can handle replies while more calls run.
+const MAX_FRAMES: usize = 32;
+
+/// Why the service stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    Shutdown,
+    /// New calls are waiting for the next process.
+    Restart,
+}
+
+struct Reader<S> {
+    channel: &'static Channel,
+    dispatcher: Arc<Dispatcher<S>>,
+    input: Mutex<BufReader<&'static Socket>>,
+    /// The rest of the last packet.
+    frames: Mutex<Bytes>,
+    stop: watch::Sender<Option<Stop>>,
+}
+
+/// Starts the reader. It publishes the supervisor's request to stop in `stop`.
+pub(super) fn start<S: Interface>(
+    channel: &'static Channel,
+    dispatcher: Arc<Dispatcher<S>>,
+    stop: watch::Sender<Option<Stop>>,
+) {
+    let input = Mutex::new(BufReader::with_capacity(64 << 10, &channel.socket));
+    let frames = Mutex::default();
+    Arc::new(Reader {
+        channel,
+        dispatcher,
+        input,
+        frames,
+        stop,
+    })
+    .queue_turn();
+}
+
+impl<S: Interface> Reader<S> {
+    fn queue_turn(self: &Arc<Self>) {
+        let reader = Arc::clone(self);
+        let turn = async move {
+            if let Err(error) = reader.turn() {
+                tracing::error!("failed to read from the supervisor: {error}");
+                std::process::exit(1);
+            }
+        };
+        self.dispatcher.schedulers.spawn(turn).detach();
+    }
+
+    fn turn(self: &Arc<Self>) -> io::Result<()> {
+        // The previous turn may be blocked, with replies in its batch.
+        self.channel.flush_batch();
+        if self.frames.lock().is_empty() {
+            let packet = frame::read_packet(&mut *self.input.lock())?;
+            *self.frames.lock() = packet;
+        }
+        let mut is_next_queued = false;
+        let mut queue_next = || {
+            if !std::mem::replace(&mut is_next_queued, true) {
+                self.queue_turn();
+            }
+        };
+        self.channel.batch(|| {
+            for _ in 0..MAX_FRAMES {
+                // The lock keeps the messages in order while turns overlap.
+                let mut frames = self.frames.lock();
+                if frames.is_empty() {
+                    break;
+                }
+                let call = self.handle(frame::take(&mut frames)?);
+                drop(frames);
+                if let Some(call) = call {
+                    queue_next();
+                    self.dispatcher.run(call);
+                }
+            }
+            io::Result::Ok(())
+        })?;
+        queue_next();
+        Ok(())
+    }
+
+    fn handle(&self, frame: Frame) -> Option<Admitted> {
+        let responder = Responder::Local(self.channel, frame.call);
+        match decode(&frame.term) {
+            Ok(message) if frame.is_control => self.control(&message),
+            Ok(message) => return self.dispatcher.handle(message, responder),
+            Err(error) => {
+                let message = format!("failed to decode the arguments: {error}");
+                responder.fail(Failure::SystemLimit(message));
+            }
+        }
+        None
+    }
+
+    fn control(&self, message: &Term) {
+        let parts = message.as_tuple().unwrap_or(std::slice::from_ref(message));
+        let [Term::Atom(tag), rest @ ..] = parts else {
+            return ignored();
+        };
+        let barrier = &self.channel.barrier;
+        match (tag.as_str(), rest) {
+            ("ping", []) => self.channel.report(Kind::Control, &Term::atom("pong")),
+            ("stop", []) => _ = self.stop.send_replace(Some(Stop::Shutdown)),
+            ("restart", []) => _ = self.stop.send_replace(Some(Stop::Restart)),
+            ("owner", [Term::Pid(pid)]) => _ = barrier.owner.set(pid.clone()),
+            ("synced", [Term::Integer(count)]) => barrier.confirm(count.unsigned_abs()),
+            _ => ignored(),
+        }
+    }
+}

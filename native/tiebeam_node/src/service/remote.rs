@@ -1,0 +1,101 @@
+//! The process that receives calls from other nodes, and passes them to the dispatcher.
+//!
+//! Each side monitors the other only during long calls, so a short call is one request and one
+//! reply.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Interface;
+use super::dispatcher::{Dispatcher, ignored};
+use super::responder::{CallId, Responder};
+use crate::actor::{Process, Signal, SpawnError};
+use crate::node::Node;
+use crate::term::{Pid, Reference, Term};
+
+/// Interval at which the callers of running calls are monitored. It bounds how long a call keeps
+/// running after its caller exits, excluding one round trip.
+const MONITOR_INTERVAL: Duration = Duration::from_millis(100);
+
+struct Receiver<S> {
+    node: Node,
+    dispatcher: Arc<Dispatcher<S>>,
+    monitors: HashMap<Reference, CallId>,
+}
+
+pub(super) fn start<S: Interface>(
+    node: &Node,
+    dispatcher: Arc<Dispatcher<S>>,
+) -> Result<Pid, SpawnError> {
+    let receiver = Receiver {
+        node: node.clone(),
+        dispatcher,
+        monitors: HashMap::new(),
+    };
+    let process = node.spawn_anonymous()?;
+    process.guard();
+    // On a scheduler, so that a call starts without a thread switch.
+    Ok(node.run(process, |process| receiver.run(process)))
+}
+
+impl<S: Interface> Receiver<S> {
+    async fn run(mut self, mut process: Process) -> Result<(), Term> {
+        let mut timer = pin!(sleep(MONITOR_INTERVAL));
+        let mut is_idle = true;
+        loop {
+            tokio::select! {
+                signal = process.recv() => {
+                    let Some(signal) = signal else { return Ok(()) };
+                    self.handle(signal);
+                    if !std::mem::take(&mut is_idle) {
+                        continue;
+                    }
+                }
+                () = &mut timer, if !is_idle => {
+                    self.update_monitors(&process);
+                    is_idle = self.monitors.is_empty();
+                }
+            }
+            timer.as_mut().reset(Instant::now() + MONITOR_INTERVAL);
+        }
+    }
+
+    fn handle(&mut self, signal: Signal) {
+        match signal {
+            Signal::Message(message) => {
+                let Some([_, Term::Reference(alias), ..]) = message.as_tuple() else {
+                    return ignored();
+                };
+                let responder = Responder::Remote(self.node.clone(), alias.clone());
+                if let Some(call) = self.dispatcher.handle(message, responder) {
+                    self.dispatcher
+                        .spawn(call, self.node.runtime().schedulers());
+                }
+            }
+            Signal::Down { reference, .. } => {
+                if let Some(call) = self.monitors.remove(&reference) {
+                    self.dispatcher.cancel(&call);
+                }
+            }
+            _ => ignored(),
+        }
+    }
+
+    /// Monitors the callers of running calls, and removes the monitors of finished ones.
+    fn update_monitors(&mut self, process: &Process) {
+        let mut callers = self.dispatcher.remote_callers();
+        for (monitor, _) in self
+            .monitors
+            .extract_if(|_, it| callers.remove(it).is_none())
+        {
+            process.demonitor(&monitor);
+        }
+        for (call, caller) in callers {
+            self.monitors.insert(process.monitor(&caller), call);
+        }
+    }
+}
