@@ -175,6 +175,18 @@ defmodule Tiebeam.Command do
     )
   end
 
+  @doc false
+  # For a caller that reports the program's exit itself, and whose `:log` function never blocks.
+  # Also returns the OS pid.
+  @spec start_embedded(keyword) :: {:ok, pid, pos_integer | nil} | {:error, term}
+  def start_embedded(options) do
+    options = Map.put(options!(options), :owner, self())
+
+    with {:ok, command} <- GenServer.start_link(__MODULE__, options) do
+      receive do: ({:os_pid, ^command, os_pid} -> {:ok, command, os_pid})
+    end
+  end
+
   @doc """
   Returns the child specification. Its shutdown timeout is `:grace` plus `:stop_timeout` plus two
   seconds.
@@ -307,6 +319,11 @@ defmodule Tiebeam.Command do
     {:stop, :start_timeout}
   end
 
+  defp started(%{options: %{owner: owner}} = state, _deadline) do
+    send(owner, {:os_pid, self(), state.os_pid})
+    {:ok, state}
+  end
+
   defp started(state, deadline),
     do: if(state.options.ready, do: await_start(state, deadline), else: {:ok, check_later(state)})
 
@@ -347,8 +364,9 @@ defmodule Tiebeam.Command do
     end
   end
 
-  def handle_info({port, {:exit_status, 0}}, %{port: port} = state),
-    do: {:stop, {:shutdown, {:exited, 0}}, %{state | port: nil}}
+  def handle_info({port, {:exit_status, status}}, %{port: port} = state)
+      when status == 0 or is_map_key(state.options, :owner),
+      do: {:stop, {:shutdown, {:exited, status}}, %{state | port: nil}}
 
   def handle_info({port, {:exit_status, status}}, %{port: port} = state),
     do: {:stop, {:exited, status}, %{state | port: nil}}
@@ -468,10 +486,16 @@ defmodule Tiebeam.Command do
   defp output(state, {ending, text}) do
     {:message_queue_len, waiting} = Process.info(self(), :message_queue_len)
 
-    if waiting > @max_waiting,
+    if waiting > max_waiting(state.options, text),
       do: %{state | dropped: state.dropped + 1, part: part(ending)},
       else: log(state, ending, text)
   end
+
+  # The owner has its own queue, so lines wait here only during a burst.
+  defp max_waiting(%{owner: _pid}, text),
+    do: @max_waiting * if(Level.error?(text), do: 1_000, else: 20)
+
+  defp max_waiting(_options, _text), do: @max_waiting
 
   defp log(state, ending, text) do
     if state.dropped > 0,

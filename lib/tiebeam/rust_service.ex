@@ -35,7 +35,8 @@ defmodule Tiebeam.RustService do
     on other nodes when there is no local one.
   - `:timeout` - the default timeout of calls, in milliseconds or `:infinity`. Default: 5,000.
   - `:start_distribution` - whether to start distribution if this node is not distributed: on the
-    loopback interface, with a random cookie. Default: `false`.
+    loopback interface, with a random cookie. Only a service that uses its node needs
+    distribution. Default: `false`.
   - `:hidden` - whether the service's node stays out of `Node.list/0`. Set it to `false` for
     `:pg`, `:global` and `Phoenix.PubSub`. Default: `true`.
   - `:threads` - the maximum number of calls of each blocking method that run at a time. Default:
@@ -45,6 +46,11 @@ defmodule Tiebeam.RustService do
   - `:drain_timeout` - the time for running calls to finish at shutdown, in milliseconds. Default:
     10,000.
   - `:start_timeout` - the time for the service to initialize, in milliseconds. Default: 60,000.
+  - `:stuck_timeout` - how long abandoned calls may hold all threads of a method, and how long the
+    process may be unresponsive, before it is replaced. In milliseconds, or `:infinity`, as under
+    a debugger. Default: 30,000.
+  - `:on_crash` - `:restart` replaces a failed OS process with backoff. With `:exit`, the child
+    exits instead, and its supervisor decides. Default: `:restart`.
   - `:env` - environment variables for the service, as in `Tiebeam.Command`.
 
   ## Call options
@@ -53,7 +59,7 @@ defmodule Tiebeam.RustService do
   - `:traceparent` - a W3C `traceparent`. Default: the `Logger` metadata of that name, or the
     current OpenTelemetry span.
   - `:max_demand` - for a stream, the maximum number of items that Rust produces ahead of the
-    consumer. Default: 32.
+    consumer. Default: 32, growing up to 8,192 for a fast consumer.
   """
 
   alias Tiebeam.RustService.{Contract, Definition, Server}
@@ -104,12 +110,16 @@ defmodule Tiebeam.RustService do
 
   @doc """
   Replaces the service's OS process, after its running calls have finished. New calls wait for the
-  new process. `recompile/0` in IEx does this when the executable has changed.
+  new process, and streams that are still open after a second fail. `recompile/0` in IEx does this
+  when the executable has changed.
   """
   @spec restart(module) :: :ok | {:error, term}
   defdelegate restart(service), to: Server
 
-  @doc "Returns the OS pid of the local instance of a service."
-  @spec os_pid(module) :: pos_integer
+  @doc """
+  Returns the OS pid of the local instance of a service. During a restart, it waits for the next
+  start, and returns `nil` if that fails.
+  """
+  @spec os_pid(module) :: pos_integer | nil
   defdelegate os_pid(service), to: Server
 end

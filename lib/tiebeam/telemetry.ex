@@ -36,6 +36,9 @@ defmodule Tiebeam.Telemetry do
      "a child's state was dropped: " <>
        "`:handoff_failed`, `:not_stored`, `:start_failed`, `:conflict`, `:interrupted` or `:lost`",
      [:count], [:supervisor, :id, :reason]},
+    {[:rust_service, :restart],
+     "a `Tiebeam.RustService` restarts in `:backoff` milliseconds; `:cluster` may be `nil`",
+     [:count, :backoff], [:service, :reason]},
     {[:connect_node, :ok], "discovery connected to a node", [:duration], [:discovery, :node]},
     {[:connect_node, :error], "discovery failed to connect to a node", [:duration],
      [:discovery, :node, :reason]},
@@ -152,9 +155,9 @@ defmodule Tiebeam.Telemetry do
   events carry a `t:Tiebeam.Member.t/0`. To receive membership and Raft events as messages,
   without `:telemetry`, use `Tiebeam.subscribe/1`.
 
-  Ownership spans and these events, except for discovery events, are emitted from a dedicated
-  process, so a slow handler does not delay replies to other nodes. Once 1,024 events are queued,
-  further ones are dropped, and their count is logged.
+  Ownership spans and these events, except for those of discovery and Rust services, are emitted
+  from a dedicated process, so a slow handler does not delay replies to other nodes. Once 1,024
+  events are queued, further ones are dropped, and their count is logged.
 
   ## Metrics
 

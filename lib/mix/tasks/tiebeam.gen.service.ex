@@ -48,15 +48,13 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
         tiebeam_services: [:#{name}]
     """)
 
-    child = "{#{module}, start_distribution: true}"
-
     edit(
       application && "lib/#{Macro.underscore(application)}.ex",
-      &Edits.add_child(&1, child),
+      &Edits.add_child(&1, module),
       """
       Add the service to your supervision tree, before the processes that use it:
 
-          #{child}
+          #{module}
       """
     )
 

@@ -35,6 +35,16 @@ defmodule Tiebeam.Command.Level do
     end)
   end
 
+  @doc "Returns whether the line states an error. Much cheaper than `of/1` for most lines."
+  @spec error?(binary) :: boolean
+  def error?(line), do: error_word?(line, @prefix_bytes) and of(line) in [:error, :critical]
+
+  for word <- ~w(rror RROR atal ATAL ritical RITICAL panicked),
+      do: defp(error_word?(unquote(word) <> _rest, _bytes), do: true)
+
+  defp error_word?(<<_, rest::binary>>, bytes) when bytes > 0, do: error_word?(rest, bytes - 1)
+  defp error_word?(_line, _bytes), do: false
+
   @doc """
   Returns whether the line is the header of a Rust panic, whose message is on the next line.
   """

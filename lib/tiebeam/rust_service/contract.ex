@@ -5,7 +5,7 @@ defmodule Tiebeam.RustService.Contract do
 
   alias Tiebeam.RustService.{Client, Output, Streaming}
 
-  @version 1
+  @versions 1..2
 
   @type t :: %{version: pos_integer, name: String.t(), functions: [map]}
 
@@ -39,7 +39,7 @@ defmodule Tiebeam.RustService.Contract do
            |> String.split("\n")
            |> Enum.map(&Output.parse/1)
            |> List.keyfind(:contract, 0) do
-        {:contract, %{version: @version} = contract} ->
+        {:contract, %{version: version} = contract} when version in @versions ->
           {:ok, contract}
 
         {:contract, _other} ->

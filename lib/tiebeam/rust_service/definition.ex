@@ -26,6 +26,8 @@ defmodule Tiebeam.RustService.Definition do
     max_calls: nil,
     drain_timeout: 10_000,
     start_timeout: 60_000,
+    stuck_timeout: 30_000,
+    on_crash: :restart,
     env: %{}
   ]
 
@@ -99,6 +101,12 @@ defmodule Tiebeam.RustService.Definition do
     |> Arguments.options!(@defaults)
     |> Map.update!(:timeout, &(timeout || &1))
     |> Arguments.check!(:timeout, "milliseconds or :infinity", &timeout?/1)
+    |> Arguments.check!(
+      :stuck_timeout,
+      "positive milliseconds or :infinity",
+      &(&1 != 0 and timeout?(&1))
+    )
+    |> Arguments.check!(:on_crash, ":restart or :exit", &(&1 in [:restart, :exit]))
     |> Arguments.check!(:cluster, "the name of a cluster", &is_atom/1)
     |> Arguments.check!([:start_distribution, :hidden], "a boolean", &is_boolean/1)
     |> Arguments.check!(

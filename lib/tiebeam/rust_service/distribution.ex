@@ -11,10 +11,13 @@ defmodule Tiebeam.RustService.Distribution do
       options.start_distribution ->
         start()
 
+      options.hidden and options.cluster == nil ->
+        :ok
+
       true ->
         {:error,
-         "this node is not distributed; start it with --sname or --name, " <>
-           "or pass start_distribution: true"}
+         "this node is not distributed, which :cluster and hidden: false require; " <>
+           "start it with --sname or --name, or pass start_distribution: true"}
     end
   end
 

@@ -1,6 +1,6 @@
 defmodule Tiebeam.RustService.Environment do
   @moduledoc false
-  # The environment variables that make a service connect to this node. They are read by
+  # The environment variables that configure a supervised service. They are read by
   # `tiebeam_node/src/service/environment.rs`.
 
   alias Tiebeam.Command.Env
@@ -14,8 +14,12 @@ defmodule Tiebeam.RustService.Environment do
           not String.starts_with?(name, "TLS_"),
           do: {name, nil}
 
+    node = if Node.alive?(), do: identity(definition) ++ network(options), else: []
+
     settings =
-      inherited ++ identity(definition) ++ network(options) ++ cluster(options) ++ limits(options)
+      inherited ++
+        [HIDDEN: options.hidden, OWN_LOGGER: options[:own_logger?]] ++
+        node ++ cluster(options) ++ limits(options)
 
     settings
     |> Map.new(fn {name, value} ->
@@ -35,7 +39,6 @@ defmodule Tiebeam.RustService.Environment do
     port = common_port()
 
     [
-      HIDDEN: options.hidden,
       COMMON_PORT: port,
       LISTEN_PORT: 0,
       NET_TICKTIME: with({:ongoing_change_to, time} <- :net_kernel.get_net_ticktime(), do: time),
@@ -92,6 +95,7 @@ defmodule Tiebeam.RustService.Environment do
     do: [
       THREADS: options.threads,
       MAX_CALLS: options.max_calls,
+      STUCK_TIMEOUT: with(ms when is_integer(ms) <- options.stuck_timeout, do: ms / 1000),
       DRAIN_TIMEOUT: options.drain_timeout / 1000
     ]
 

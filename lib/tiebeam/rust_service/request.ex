@@ -4,7 +4,7 @@ defmodule Tiebeam.RustService.Request do
   # `tiebeam_node/src/service/dispatcher.rs`.
 
   alias Tiebeam.Arguments
-  alias Tiebeam.RustService.{Definition, Error, Server}
+  alias Tiebeam.RustService.{Definition, Error, Exit, Route, Server}
 
   @enforce_keys [:definition, :function, :arguments, :metadata, :cluster, :timeout, :max_demand]
   defstruct @enforce_keys
@@ -16,10 +16,8 @@ defmodule Tiebeam.RustService.Request do
           metadata: map,
           cluster: atom,
           timeout: timeout,
-          max_demand: pos_integer
+          max_demand: pos_integer | nil
         }
-
-  @max_demand 32
 
   # Metadata is copied into every call and every log entry, so large values are left out.
   @max_metadata_bytes 1_024
@@ -38,7 +36,7 @@ defmodule Tiebeam.RustService.Request do
       metadata: metadata(options[:traceparent]),
       cluster: cluster,
       timeout: Keyword.get(options, :timeout, timeout),
-      max_demand: Keyword.get(options, :max_demand, @max_demand)
+      max_demand: options[:max_demand]
     }
   end
 
@@ -46,9 +44,9 @@ defmodule Tiebeam.RustService.Request do
   defp valid?(:traceparent, traceparent), do: traceparent == nil or is_binary(traceparent)
   defp valid?(:max_demand, demand), do: demand in 1..1_000_000
 
-  @spec message(t, :call | :stream, reference) :: tuple
-  def message(request, kind, alias),
-    do: {kind, alias, self(), request.function, request.arguments, request.metadata}
+  @spec message(t, :call | :stream | :batches, reference | pos_integer) :: tuple
+  def message(request, kind, id),
+    do: {kind, id, self(), request.function, request.arguments, request.metadata}
 
   @doc "Returns the metadata of the call's telemetry span."
   @spec span_metadata(t) :: map
@@ -56,20 +54,28 @@ defmodule Tiebeam.RustService.Request do
     do: %{service: request.definition.module, function: request.function}
 
   @doc "Returns the exception for a call that failed at this instance."
-  @spec exception(t, pid | nil, term) :: Exception.t()
-  def exception(request, _instance, {:bad_argument, name, message}) do
+  @spec exception(t, Route.t() | nil, term) :: Exception.t()
+  def exception(request, _route, {:bad_argument, name, message}) do
     function =
       Exception.format_mfa(request.definition.module, request.function, length(request.arguments))
 
     ArgumentError.exception("invalid argument `#{name}` of #{function}: #{message}")
   end
 
-  def exception(request, instance, reason) do
+  def exception(request, route, reason) do
+    {reason, exit} =
+      case reason do
+        {:down, %Exit{} = exit} -> {{:down, exit.cause}, exit}
+        :unavailable -> {reason, Server.last_exit(request.definition.module)}
+        _other -> {reason, nil}
+      end
+
     %Error{
       service: request.definition.module,
       function: request.function,
       arity: length(request.arguments),
-      node: instance && node(instance),
+      node: route && node(route.dispatcher || route.channel),
+      detail: exit && Exit.describe(exit),
       reason: reason
     }
   end

@@ -1,9 +1,9 @@
 defmodule Tiebeam.RustService.Router do
   @moduledoc false
-  # Delivers a request to an instance: the local one, otherwise any live one in the cluster. A
+  # Chooses the instance for a request: the local one, otherwise any live one in the cluster. A
   # request is sent again only if it is known not to have started.
 
-  alias Tiebeam.RustService.{Batcher, Request, Server}
+  alias Tiebeam.RustService.{Request, Route, Server}
   alias Tiebeam.Services
 
   # How often to look for an instance while there is none, in milliseconds.
@@ -13,40 +13,46 @@ defmodule Tiebeam.RustService.Router do
   # to restart it.
   @restart_time 100
 
-  @typedoc "An instance, with its batcher if it is the local one."
-  @type route :: {pid, Batcher.t() | nil}
+  # The refusals of an instance that stays, in the order in which they are reported.
+  @final [:overloaded, :undefined_function]
+  @refusals [:draining, :not_sent | @final]
 
   @type result :: {tag :: atom, value :: term}
+  @type deadline :: integer | :infinity
 
-  @doc """
-  Calls `attempt` with a route and the remaining timeout, until an instance does not fail with
-  `:draining` or `:not_sent`. Returns that instance and the result.
-  """
-  @spec run(Request.t(), (route, timeout -> result)) :: {pid | nil, result}
+  @doc "Calls `attempt` until an instance does not refuse. Returns its route and the result."
+  @spec run(Request.t(), (Route.t(), deadline -> result)) :: {Route.t() | nil, result}
   def run(%Request{timeout: timeout} = request, attempt) do
     deadline = if timeout == :infinity, do: :infinity, else: now() + timeout
     run(request, attempt, deadline, [], @restart_time)
   end
 
+  @spec remaining(deadline) :: timeout
+  def remaining(:infinity), do: :infinity
+  def remaining(deadline), do: max(deadline - now(), 0)
+
   defp run(request, attempt, deadline, refused, patience) do
     if route = find(request, refused) do
-      {instance, _batcher} = route
-
-      case attempt.(route, remaining(deadline)) do
-        {:failed, reason} when reason in [:draining, :not_sent] ->
-          run(request, attempt, deadline, [instance | refused], patience)
+      case attempt.(route, deadline) do
+        {:failed, reason} when reason in @refusals ->
+          run(request, attempt, deadline, [{route, reason} | refused], patience)
 
         result ->
-          {instance, result}
+          {route, result}
       end
     else
-      starting? = Server.call_defaults(request.definition.module) != nil
+      final = for reason <- @final, {route, ^reason} <- refused, do: {route, {:failed, reason}}
+
+      starting? =
+        Server.call_defaults(request.definition.module) != nil and
+          not Enum.any?(final, fn {route, _failure} -> route.local? end)
+
       patience = if starting?, do: @restart_time, else: patience - @poll_interval
 
-      if patience < 0 or remaining(deadline) == 0 do
-        {nil, {:failed, :unavailable}}
+      if patience < 0 or remaining(deadline) == 0 or (final != [] and not starting?) do
+        List.first(final, {nil, {:failed, :unavailable}})
       else
-        Process.sleep(@poll_interval)
+        Process.sleep(min(@poll_interval, remaining(deadline)))
         run(request, attempt, deadline, refused, patience)
       end
     end
@@ -54,7 +60,10 @@ defmodule Tiebeam.RustService.Router do
 
   defp find(request, refused) do
     local = Server.instance(request.definition.module)
-    if local && elem(local, 0) not in refused, do: local, else: find_remote(request, refused)
+
+    if local && not List.keymember?(refused, local, 0),
+      do: local,
+      else: find_remote(request, for({route, _reason} <- refused, do: route.dispatcher))
   end
 
   defp find_remote(%{cluster: nil}, _refused), do: nil
@@ -66,20 +75,15 @@ defmodule Tiebeam.RustService.Router do
       services |> Enum.reject(&(&1.pid in refused)) |> Enum.split_with(&(&1.status == :alive))
 
     case if(alive == [], do: suspect, else: alive) do
-      [] -> nil
-      # This leaves the caller's random number generator alone.
-      candidates -> {Enum.at(candidates, :erlang.phash2(make_ref(), length(candidates))).pid, nil}
+      [] ->
+        nil
+
+      candidates ->
+        # This leaves the caller's random number generator alone.
+        service = Enum.at(candidates, :erlang.phash2(make_ref(), length(candidates)))
+        %Route{dispatcher: service.pid, batches?: "rust_service_v2" in service.tags}
     end
   end
-
-  @doc "Sends a message without connecting: an instance that is not connected has exited."
-  @spec deliver(pid, term) :: :ok | {:failed, :not_sent}
-  def deliver(instance, message) do
-    with :noconnect <- Process.send(instance, message, [:noconnect]), do: {:failed, :not_sent}
-  end
-
-  defp remaining(:infinity), do: :infinity
-  defp remaining(deadline), do: max(deadline - now(), 0)
 
   defp now, do: System.monotonic_time(:millisecond)
 end

@@ -1,22 +1,25 @@
 defmodule Tiebeam.RustService.Server do
   @moduledoc false
-  # The supervised process of a service. It runs the executable with `Tiebeam.Command`, and exits
-  # when the executable does. Calls bypass it: they find the instance in an ETS table. The process
-  # and the table both have the name of the service's module.
+  # The supervised process of a service. It runs one `Instance` at a time, and replaces it with
+  # backoff. Calls bypass it: they find the instance in an ETS table. The process and the table
+  # both have the name of the service's module.
 
   use GenServer
 
-  alias Tiebeam.RustService.{Batcher, Definition, Distribution, Environment, Output}
-  alias Tiebeam.Command
+  require Logger
 
-  # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
-  @exit_time 5_000
+  alias Tiebeam.RustService.{Definition, Distribution, Exit, Instance, Route}
 
-  # How long to wait for the exit status after the connection has closed, in milliseconds.
-  @exit_status_time 1_000
+  @compile {:no_warn_undefined, :telemetry}
 
-  # Long enough for a log record with a full message and dozens of fields.
-  @max_line 131_072
+  # The first restart is immediate, and then the delay doubles, in milliseconds. After a crash, it
+  # stays well below the default timeout, so that one caller's input does not fail the others.
+  @min_backoff 50
+  @max_crash_backoff 1_000
+  @max_start_backoff 4_000
+
+  # An instance that was ready for this many milliseconds resets the backoff.
+  @stable_time 5_000
 
   @spec child_spec(Definition.t(), keyword) :: Supervisor.child_spec()
   def child_spec(definition, options) do
@@ -27,7 +30,7 @@ defmodule Tiebeam.RustService.Server do
     %{
       id: definition.module,
       start: {definition.module, :start_link, [options]},
-      shutdown: checked.drain_timeout + 2 * @exit_time
+      shutdown: Instance.stop_time(checked)
     }
   end
 
@@ -40,7 +43,7 @@ defmodule Tiebeam.RustService.Server do
   @spec restart(module) :: :ok | {:error, term}
   def restart(service), do: GenServer.call(service, :restart, :infinity)
 
-  @spec os_pid(module) :: pos_integer
+  @spec os_pid(module) :: pos_integer | nil
   def os_pid(service), do: GenServer.call(service, :os_pid, :infinity)
 
   @doc "Returns the services in this VM that run this executable."
@@ -53,8 +56,12 @@ defmodule Tiebeam.RustService.Server do
         do: name
   end
 
-  @doc "Returns the dispatcher of the local instance and its batcher, if the instance is ready."
-  @spec instance(module) :: {pid, Batcher.t()} | nil
+  @doc "Returns why the local instance exited, while its replacement is not ready."
+  @spec last_exit(module) :: Exit.t() | nil
+  def last_exit(service), do: lookup(service, :last_exit)
+
+  @doc "Returns the route to the local instance, if it is ready."
+  @spec instance(module) :: Route.t() | nil
   def instance(service), do: lookup(service, :instance)
 
   @doc "Returns the options for calls, or `nil` unless the local server is starting or running."
@@ -72,7 +79,7 @@ defmodule Tiebeam.RustService.Server do
     Process.flag(:trap_exit, true)
     # Spans are emitted only if the module is loaded.
     Code.ensure_loaded(:telemetry)
-    table = :ets.new(definition.module, [:named_table, read_concurrency: true])
+    table = :ets.new(definition.module, [:named_table, :public, read_concurrency: true])
 
     :ets.insert(table,
       call_defaults: Map.take(options, [:cluster, :timeout]),
@@ -83,110 +90,154 @@ defmodule Tiebeam.RustService.Server do
       definition: definition,
       options: options,
       table: table,
-      batcher: Batcher.start_link(),
-      command: nil,
-      monitor: nil
+      instance: nil,
+      os_pid: nil,
+      ready_at: nil,
+      restart?: false,
+      backoff: 0,
+      timer: nil,
+      waiting: []
     }
 
-    with :ok <- Distribution.ensure_started(options), {:ok, state} <- start_instance(state) do
-      {:ok, state}
-    else
-      {:error, message} when is_binary(message) -> {:stop, {:start_failed, message}}
-      {:error, reason} -> {:stop, reason}
+    case Distribution.ensure_started(options) do
+      :ok -> state |> start_instance() |> await_first_start()
+      {:error, message} -> {:stop, {:start_failed, message}}
     end
   end
 
-  @impl true
-  def handle_call(:os_pid, _from, state), do: {:reply, Command.os_pid(state.command), state}
-
-  def handle_call(:restart, _from, state) do
-    state = stop_instance(state)
-
-    case start_instance(state) do
-      {:ok, state} -> {:reply, :ok, state}
-      {:error, reason} -> {:stop, reason, {:error, reason}, state}
-    end
-  end
-
-  @impl true
-  def handle_info({:EXIT, command, reason}, %{command: command} = state),
-    do: {:stop, reason, %{state | command: nil}}
-
-  def handle_info({:EXIT, pid, reason}, %{batcher: {pid, _queued}} = state),
-    do: {:stop, reason, state}
-
-  def handle_info(
-        {:DOWN, monitor, :process, _pid, reason},
-        %{monitor: monitor, command: command} = state
-      ) do
-    :ets.delete(state.table, :instance)
-
-    # After a crash, the exit status is the more useful reason.
+  defp await_first_start(%{instance: instance} = state) do
     receive do
-      {:EXIT, ^command, reason} -> {:stop, reason, %{state | command: nil}}
-    after
-      @exit_status_time -> {:stop, {:disconnected, reason}, state}
+      {:ready, ^instance, os_pid} ->
+        {:ok, ready(state, os_pid)}
+
+      {:EXIT, ^instance, reason} ->
+        exit = Exit.of(reason)
+
+        if own_logger?(state, exit),
+          do: state |> start_with_own_logger() |> await_first_start(),
+          else: {:stop, Exit.start_error(exit)}
     end
   end
+
+  @impl true
+  def handle_call(:os_pid, from, state) do
+    if state.os_pid && not state.restart? && instance(state.table),
+      do: {:reply, state.os_pid, state},
+      else: {:noreply, %{state | waiting: [{:os_pid, from} | state.waiting]}}
+  end
+
+  def handle_call(:restart, from, state) do
+    state = %{state | waiting: [{:restart, from} | state.waiting], backoff: 0}
+    :ets.insert(state.table, last_exit: %Exit{cause: :restart})
+    emit(state, :restart)
+
+    if state.instance do
+      Instance.stop(state.instance, :restart)
+      {:noreply, %{state | restart?: true}}
+    else
+      {:noreply, start_instance(state)}
+    end
+  end
+
+  @impl true
+  def handle_info({:ready, instance, os_pid}, %{instance: instance, restart?: false} = state) do
+    log(state, :info, "has restarted")
+    {:noreply, ready(state, os_pid)}
+  end
+
+  def handle_info({:EXIT, instance, reason}, %{instance: instance} = state) do
+    :ets.delete(state.table, :instance)
+    state = %{state | instance: nil, os_pid: nil}
+    exit = Exit.of(reason)
+
+    cond do
+      state.restart? -> {:noreply, start_instance(state)}
+      own_logger?(state, exit) -> {:noreply, start_with_own_logger(state)}
+      true -> crashed(state, exit)
+    end
+  end
+
+  def handle_info({:timeout, timer, :start}, %{timer: timer} = state),
+    do: {:noreply, start_instance(state)}
 
   def handle_info(_message, state), do: {:noreply, state}
 
   @impl true
-  def terminate(_reason, state) do
+  def terminate(_reason, %{instance: instance} = state) do
     # New calls must not wait for this server.
-    :ets.delete(state.table, :call_defaults)
-    stop_instance(state)
+    Enum.each([:call_defaults, :last_exit], &:ets.delete(state.table, &1))
+
+    if instance do
+      Instance.stop(instance, :stop)
+      receive do: ({:EXIT, ^instance, _reason} -> :ok)
+    end
   end
 
-  defp start_instance(%{definition: definition, options: options} = state) do
-    {server, service} = {self(), definition.module}
+  defp start_instance(state) do
+    {:ok, instance} = Instance.start_link(state.definition, state.options)
+    %{state | instance: instance, ready_at: nil, restart?: false, timer: nil}
+  end
 
-    started =
-      Command.start_link(
-        run: [Definition.executable(definition)],
-        env: Environment.variables(definition, options),
-        ready: Output.ready(),
-        log: &Output.handle(&1, service, server),
-        max_line: @max_line,
-        start_timeout: options.start_timeout,
-        grace: options.drain_timeout + @exit_time
+  # The `log` crate allows one logger, and Tiebeam installs its own before the service's init.
+  defp own_logger?(%{options: options}, %{cause: {:start_failed, message}})
+       when not is_map_key(options, :own_logger?),
+       do: String.contains?(message, ["SetLoggerError", "attempted to set a logger"])
+
+  defp own_logger?(_state, _exit), do: false
+
+  defp start_with_own_logger(state) do
+    log(state, :warning, "installs its own logger, so it is started again without Tiebeam's")
+    start_instance(put_in(state.options[:own_logger?], true))
+  end
+
+  defp ready(state, os_pid) do
+    :ets.delete(state.table, :last_exit)
+    reply(%{state | os_pid: os_pid, ready_at: now()}, :ok)
+  end
+
+  defp crashed(%{ready_at: nil} = state, exit) do
+    error = Exit.start_error(exit)
+    state |> reply({:error, error}) |> recover(exit, error, @max_start_backoff)
+  end
+
+  defp crashed(state, exit) do
+    backoff = if now() - state.ready_at < @stable_time, do: state.backoff, else: 0
+    recover(%{state | backoff: backoff}, exit, exit.cause, @max_crash_backoff)
+  end
+
+  defp recover(%{options: %{on_crash: :exit}} = state, exit, reason, _max_backoff) do
+    log(state, :error, Exit.describe(exit))
+    {:stop, if(reason == {:exited, 0}, do: {:shutdown, reason}, else: reason), state}
+  end
+
+  defp recover(state, exit, reason, max_backoff) do
+    state = %{state | backoff: min(state.backoff, max_backoff)}
+    :ets.insert(state.table, last_exit: exit)
+    timer = :erlang.start_timer(state.backoff, self(), :start)
+    log(state, :error, "#{Exit.describe(exit)}\nRestarting it in #{state.backoff} ms")
+    emit(state, reason)
+    {:noreply, %{state | timer: timer, backoff: max(2 * state.backoff, @min_backoff)}}
+  end
+
+  defp reply(state, result) do
+    for {request, from} <- state.waiting,
+        do: GenServer.reply(from, if(request == :os_pid, do: state.os_pid, else: result))
+
+    %{state | waiting: []}
+  end
+
+  defp log(%{definition: %{module: service}}, level, text),
+    do: Logger.log(level, "#{inspect(service)} #{text}", service: service)
+
+  defp emit(state, reason) do
+    if function_exported?(:telemetry, :execute, 3) do
+      :telemetry.execute(
+        [:tiebeam, :rust_service, :restart],
+        %{count: 1, backoff: state.backoff},
+        %{cluster: state.options.cluster, service: state.definition.module, reason: reason}
       )
-
-    # The command has handled the record before it replied.
-    case {started, receive_record()} do
-      {{:ok, command}, {:ready, instance}} ->
-        :ets.insert(state.table, instance: {instance, state.batcher})
-        {:ok, %{state | command: command, monitor: Process.monitor(instance)}}
-
-      {{:error, _reason}, {:failed, message}} ->
-        {:error, {:start_failed, message}}
-
-      {{:error, {:start_failed, status}}, _record} ->
-        {:error, {:start_failed, "exited with status #{status}; see its output in the log"}}
-
-      {{:error, reason}, _record} ->
-        {:error, reason}
     end
   end
 
-  defp receive_record do
-    receive do
-      {Output, kind, term} -> {kind, term}
-    after
-      0 -> nil
-    end
-  end
-
-  defp stop_instance(%{command: nil} = state), do: state
-
-  defp stop_instance(%{command: command} = state) do
-    :ets.delete(state.table, :instance)
-    Process.demonitor(state.monitor, [:flush])
-    # The command sends SIGTERM, and exits when the service has drained.
-    Process.exit(command, :shutdown)
-
-    receive do
-      {:EXIT, ^command, _reason} -> %{state | command: nil, monitor: nil}
-    end
-  end
+  defp now, do: System.monotonic_time(:millisecond)
 end

@@ -1,11 +1,17 @@
 defmodule Tiebeam.RustService.Streaming do
   @moduledoc false
   # Calls a method that returns a stream. Each enumeration is one call, made by the enumerating
-  # process. Rust produces items only on demand, which is renewed when half of it is consumed.
+  # process. Rust produces items only on demand, which is renewed as they are consumed.
 
-  alias Tiebeam.RustService.{Client, Definition, Request, Router}
+  alias Tiebeam.RustService.{Call, Client, Definition, Request, Router}
 
   @compile {:no_warn_undefined, :telemetry}
+
+  # Without `:max_demand`, the demand grows between these bounds while the consumer takes less
+  # than `@quick` microseconds per item, so that round trips would dominate.
+  @initial_demand 32
+  @max_demand 8_192
+  @quick 20
 
   @spec call(Definition.t(), atom, [term], keyword) :: Enumerable.t()
   def call(definition, function, arguments, options) do
@@ -14,88 +20,85 @@ defmodule Tiebeam.RustService.Streaming do
   end
 
   defp open(request) do
-    span = start_span(request)
-    state = %{request: request, span: span, instance: nil, alias: nil, result: nil, consumed: 0}
+    window = request.max_demand || @initial_demand
 
-    case Router.run(request, &attempt(request, &1, &2)) do
-      {instance, {:opened, {alias, first}}} ->
-        %{state | instance: instance, alias: alias, result: first}
+    state = %{
+      request: request,
+      span: start_span(request),
+      route: nil,
+      call: nil,
+      result: nil,
+      window: window,
+      consumed: 0,
+      since: 0
+    }
 
-      {instance, failure} ->
-        %{state | instance: instance, result: failure}
+    case Router.run(request, &attempt(&1, request, window, &2)) do
+      {route, {:opened, {call, first}}} -> %{state | route: route, call: call, result: first}
+      {route, failure} -> %{state | route: route, result: failure}
     end
   end
 
-  # Waits for the first reply, because the instance may refuse the call.
-  defp attempt(request, {instance, _batcher}, timeout) do
-    if node(instance) in Node.list(:connected) do
-      alias = :erlang.monitor(:process, instance, alias: :demonitor)
-      Router.deliver(instance, Request.message(request, :stream, alias))
-      Router.deliver(instance, {:demand, alias, request.max_demand})
+  defp attempt(route, request, demand, deadline) do
+    case Call.open(route, request, demand, deadline) do
+      {call, {:failed, _reason} = failure} ->
+        Call.close(call)
+        failure
 
-      case await(alias, timeout) do
-        {:failed, _reason} = failure ->
-          cancel(instance, alias)
-          failure
-
-        first ->
-          {:opened, {alias, first}}
-      end
-    else
-      {:failed, :not_sent}
+      opened ->
+        {:opened, opened}
     end
   end
 
-  defp next(%{result: nil} = state),
-    do: next(%{state | result: await(state.alias, state.request.timeout)})
+  defp next(%{result: nil} = state) do
+    state = renew_demand(state)
+    next(%{state | result: Call.await(state.call.alias, state.request.timeout)})
+  end
 
-  defp next(%{result: {:item, item}} = state), do: {[item], renew_demand(%{state | result: nil})}
+  defp next(%{result: {:item, item}} = state), do: next(%{state | result: {:items, [item]}})
+
+  defp next(%{result: {:items, items}} = state) do
+    case Client.check(state.result) do
+      {:items, _items} ->
+        {items, %{state | result: nil, consumed: state.consumed + length(items), since: now()}}
+
+      failure ->
+        valid = Enum.take_while(items, &match?({:item, _}, Client.check({:item, &1})))
+        {valid, %{state | result: {:then, failure}}}
+    end
+  end
+
+  defp next(%{result: {:then, failure}} = state), do: {:halt, %{state | result: failure}}
   defp next(state), do: {:halt, state}
 
-  defp renew_demand(%{consumed: consumed} = state)
-       when (consumed + 1) * 2 < state.request.max_demand,
-       do: %{state | consumed: consumed + 1}
+  # A batch is always acknowledged, and single items when half of the demand is consumed.
+  defp renew_demand(state) when not state.route.batches? and state.consumed * 2 < state.window,
+    do: state
 
-  defp renew_demand(state) do
-    Router.deliver(state.instance, {:demand, state.alias, state.consumed + 1})
-    %{state | consumed: 0}
+  defp renew_demand(%{consumed: consumed} = state) do
+    grow? =
+      state.request.max_demand == nil and state.route.batches? and
+        consumed * 2 >= @initial_demand and now() - state.since < consumed * @quick
+
+    growth = if grow?, do: min(consumed, @max_demand - state.window), else: 0
+    Call.demand(state.call, consumed + growth)
+    %{state | consumed: 0, window: state.window + growth}
   end
 
-  defp await(alias, timeout) do
-    receive do
-      {^alias, tag, value} -> Client.check({tag, value})
-      {:DOWN, ^alias, :process, _instance, reason} -> {:failed, {:down, reason}}
-    after
-      timeout -> {:failed, :timeout}
-    end
-  end
+  defp now, do: System.monotonic_time(:microsecond)
 
   # Failures are raised here, where the span ends.
   defp close(state) do
-    if state.alias, do: cancel(state.instance, state.alias)
+    if state.call, do: Call.close(state.call)
 
     case state.result do
       {:failed, reason} ->
-        exception = Request.exception(state.request, state.instance, reason)
+        exception = Request.exception(state.request, state.route, reason)
         end_span(state.span, :exception, %{kind: :error, reason: exception, stacktrace: []})
         raise exception
 
       _ended_or_halted ->
         end_span(state.span, :stop, %{})
-    end
-  end
-
-  defp cancel(instance, alias) do
-    Process.demonitor(alias, [:flush])
-    Router.deliver(instance, {:cancel, alias})
-    flush(alias)
-  end
-
-  defp flush(alias) do
-    receive do
-      {^alias, _tag, _value} -> flush(alias)
-    after
-      0 -> :ok
     end
   end
 

@@ -242,6 +242,9 @@ async fn main() -> ExitCode {
         if let Ok(path) = std::env::var("TEST_SERVICE_DATA") {
             std::fs::read(path).context("failed to load the data")?;
         }
+        if std::env::var("TEST_SERVICE_LOGGER").is_ok() {
+            tracing_log::LogTracer::init().unwrap();
+        }
         Ok(TestService {
             total: Mutex::new(0),
             context,

@@ -88,6 +88,36 @@ defmodule Tiebeam.RustService.CallsTest do
     assert Tiebeam.RustService.os_pid(Service) == os_pid
   end
 
+  test "an oversized argument or a deep reply names the limit" do
+    os_pid = Tiebeam.RustService.os_pid(Service)
+    video = List.duplicate(:binary.copy("x", 1_000_000), 270)
+    assert_raise Error, ~r/limit of 256 MiB/, fn -> Service.echo(video) end
+    assert_raise Error, ~r/limit of 256 MiB/, fn -> Enum.to_list(Service.lines(video)) end
+    assert [[_]] = Service.tree(1_024)
+
+    for depth <- [1_025, 200_000],
+        do: assert_raise(Error, ~r/limit of 1024 levels$/, fn -> Service.tree(depth) end)
+
+    assert Tiebeam.RustService.os_pid(Service) == os_pid
+  end
+
+  test "a message to the caller arrives before the reply" do
+    for message <- [:binary.copy("x", 3_000_000) | Enum.to_list(1..100)] do
+      assert Service.notify(self(), message) == :ok
+      assert_received ^message
+    end
+  end
+
+  test "a quick method that blocks does not delay other methods" do
+    {test, file} = {self(), Scratch.path()}
+    for _ <- 1..100, do: Service.block(spawn(fn -> :ok end), "/")
+    call = Task.async(fn -> Service.block(test, file) end)
+    assert_receive :started
+    assert Service.add(2, 3) == 5
+    File.touch!(file)
+    assert Task.await(call, 30_000) == :ok
+  end
+
   test "a function that the instance lacks is reported by name" do
     definition = Definition.new!(Service, otp_app: :tiebeam, crate: :test_service)
 
@@ -151,7 +181,7 @@ defmodule Tiebeam.RustService.CallsTest do
       assert_receive :dropped
       assert_received {:produced, 100}
       refute_received {:produced, 105}
-      refute_received {_alias, :item, _number}
+      refute_received {_alias, _tag, _items}
       assert stream |> Enum.zip([:a, :b]) == [{1, :a}, {2, :b}]
     end
 
@@ -162,6 +192,19 @@ defmodule Tiebeam.RustService.CallsTest do
       Process.exit(consumer, :kill)
       assert_receive :dropped
       refute_received {:produced, 33}
+    end
+
+    test "keeps its order across batches" do
+      assert Enum.to_list(Service.numbers(30_000, "/")) == Enum.to_list(1..30_000)
+    end
+
+    test "delivers the items before its producer blocks or panics" do
+      file = Scratch.path()
+      stream = Stream.each(Service.numbers(3, file), &(&1 == 3 and File.touch!(file)))
+      assert Enum.to_list(stream) == [1, 2, 3]
+
+      assert_raise Error, fn -> Enum.each(Service.lines("7\npanic"), &send(self(), &1)) end
+      assert_received {:ok, 7}
     end
 
     test "ends, and reports errors" do
@@ -198,7 +241,7 @@ defmodule Tiebeam.RustService.CallsTest do
       assert %{rust_function: "log", target: "test_service"} = metadata
       assert to_string(metadata.file) =~ "test_service.rs"
       refute is_map_key(metadata, :conn)
-      assert_received {:logged, :info, "Tiebeam.RustService.CallsTest.Service: unfinished", _}
+      assert_receive {:logged, :info, "Tiebeam.RustService.CallsTest.Service: printed", _}
 
       Service.log(String.duplicate("é", 100_000))
       assert_receive {:logged, :warning, "é" <> rest, _}

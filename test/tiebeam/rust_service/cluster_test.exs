@@ -4,7 +4,7 @@ defmodule Tiebeam.RustService.ClusterTest do
   import Support.Eventually
 
   alias __MODULE__.Service
-  alias Support.{Beam, BeamMember, Net, OsProcess, RustService}
+  alias Support.{Beam, BeamMember, Net, OsProcess, RustService, Scratch}
 
   @cluster BeamMember.cluster()
   @bytecode RustService.define(Service, cluster: @cluster, timeout: 30_000)
@@ -47,6 +47,46 @@ defmodule Tiebeam.RustService.ClusterTest do
 
     assert {0, _output} = OsProcess.await_exit(first.process)
     assert called(peer) == second.node
+  end
+
+  test "a refused call goes to another instance, and a frozen one does not block its callers" do
+    node = Net.name("b")
+    peer = start_member(node, voters: [node])
+    remote = RustService.start_standalone(node)
+    {:ok, _} = Beam.start_child(peer, {Service, max_calls: 1, drain_timeout: 1})
+    await_instances(peer, 2)
+
+    file = Scratch.path()
+    Beam.on(peer, :erlang, :spawn, [Service, :sleep, [600_000, file]])
+    eventually(fn -> File.exists?(file) end)
+    assert {:ok, os_pid} = Beam.on(peer, Service, :sleep, [0, nil])
+    assert os_pid != Beam.on(peer, Tiebeam.RustService, :os_pid, [Service])
+    Beam.stop_child(peer, Service)
+    await_instances(peer, 1)
+
+    run = &elem(Beam.on(peer, Code, :eval_string, [&1, [service: Service]]), 0)
+    assert run.(~s|Enum.to_list(service.numbers(1_000, "/"))|) == Enum.to_list(1..1_000)
+
+    # A caller of version 1 gets single items.
+    assert run.("""
+           [%{pid: pid}] = Tiebeam.Services.list(#{inspect(@cluster)}, tag: "rust_service")
+           id = :erlang.alias()
+           send(pid, {:stream, id, self(), :numbers, [2, "/"], %{}})
+           send(pid, {:demand, id, 32})
+           for _ <- 1..3, do: receive(do: ({^id, tag, value} -> {tag, value}))
+           """) == [item: 1, item: 2, ok: nil]
+
+    OsProcess.signal(remote.process, :STOP)
+
+    assert run.("""
+           image = :binary.copy("x", 20_000_000)
+
+           for _ <- 1..3 do
+             try do: service.echo(image, timeout: 100), rescue: (error -> error.reason)
+           end
+           """) == [:timeout, :timeout, :timeout]
+
+    OsProcess.signal(remote.process, :KILL)
   end
 
   @tag :full

@@ -48,12 +48,12 @@ defmodule Tiebeam.RustService.SupervisionTest do
   test "a crash fails the running calls, and the service is restarted" do
     start_supervised!(Service)
     {os_pid, node, finish} = {RustService.os_pid(Service), Service.node(), running_call(:wait)}
-    server = Process.monitor(Service)
+    server = Process.whereis(Service)
     OsProcess.send_signal(os_pid, :KILL)
 
-    assert_receive {:DOWN, ^server, :process, _, _reason}
-    assert {:down, _reason} = finish.()
-    eventually(fn -> Process.whereis(Service) end)
+    eventually(fn -> not running?(os_pid) end)
+    assert finish.() == {:down, {:exited, 137}}
+    assert Process.whereis(Service) == server
     assert Service.node() == node
     assert RustService.os_pid(Service) != os_pid
   end
@@ -90,6 +90,51 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert RustService.os_pid(Service) != os_pid
   end
 
+  test "a restart interrupts an open stream instead of delaying new calls" do
+    start_supervised!({Service, drain_timeout: 600_000})
+    stream = Service.count(self(), max_demand: 1)
+    restart = &(&1 == 1 and RustService.restart(Service))
+
+    assert %{reason: {:down, :restart}} =
+             assert_raise(Error, fn -> Enum.each(stream, restart) end)
+
+    assert Service.add(1, 2) == 3
+  end
+
+  test "SIGTERM is left to the supervisor" do
+    start_supervised!(Service)
+    os_pid = RustService.os_pid(Service)
+    OsProcess.send_signal(os_pid, :TERM)
+    for time <- [300, 0], do: assert(Service.sleep(time, nil) == {:ok, os_pid})
+  end
+
+  test "the channel is private, and the node starts on first use" do
+    {:ok, listener} = RustService.Listener.open()
+    assert Bitwise.band(File.stat!(Path.dirname(listener.path)).mode, 0o777) == 0o700
+    RustService.Listener.close(listener)
+
+    start_supervised!(Service)
+    %{"TIEBEAM_CHANNEL" => path, "TIEBEAM_NAME" => name} = Service.environment()
+    refute File.exists?(Path.dirname(path))
+    refute :"#{name}" in Node.list(:connected)
+    assert Service.node() == :"#{name}"
+  end
+
+  test "needs no distribution, and names the option when its node does" do
+    peer = BeamMember.start_node(nil, args: ~w(-proto_dist inet6_tcp))
+    Support.RustService.load(peer, Service, @bytecode)
+    assert {:ok, _} = Beam.start_child(peer, Service)
+    assert Beam.on(peer, Service, :add, [2, 3]) == 5
+    assert {:error, message} = Beam.on(peer, Service, :notify, [self(), :hello])
+    assert message =~ "start_distribution: true"
+    refute Beam.on(peer, Node, :alive?, [])
+  end
+
+  test "a service may install its own logger" do
+    start_supervised!({Service, env: %{"TEST_SERVICE_LOGGER" => "1"}})
+    assert Service.add(1, 2) == 3
+  end
+
   test "a failed start says why" do
     Process.flag(:trap_exit, true)
 
@@ -104,7 +149,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     Support.RustService.load(peer, Service, @bytecode)
 
     assert {:error, {{:start_failed, "this node is not distributed" <> _}, _}} =
-             Beam.start_child(peer, Service)
+             Beam.start_child(peer, {Service, hidden: false})
 
     assert {:ok, _} = Beam.start_child(peer, {Service, start_distribution: true, hidden: false})
     assert Beam.on(peer, Node, :list, []) == [Beam.on(peer, Service, :node, [])]
@@ -115,7 +160,8 @@ defmodule Tiebeam.RustService.SupervisionTest do
     for socket <- sockets, {:ok, {ip, _port}} <- [:inet.sockname(socket)], uniq: true, do: ip
     """
 
-    assert {[{127, 0, 0, 1}], _} = Beam.on(peer, Code, :eval_string, [addresses])
+    {addresses, _binding} = Beam.on(peer, Code, :eval_string, [addresses])
+    assert Enum.sort(addresses) == [:local, {127, 0, 0, 1}]
 
     os_pid = Beam.on(peer, RustService, :os_pid, [Service])
     Beam.signal(Beam.os_pid(peer), :KILL)
@@ -134,7 +180,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
       peer = BeamMember.start_node(node, args: args, env: env)
       Support.RustService.load(peer, Service, @bytecode)
       assert {:ok, _} = Beam.start_child(peer, Service)
-      assert Beam.on(peer, Service, :add, [2, 3]) == 5
+      assert Beam.on(peer, Service, :node, []) in Beam.on(peer, Node, :list, [:hidden])
     end
   end
 end

@@ -6,6 +6,15 @@ defmodule Tiebeam.RustService.TelemetryTest do
 
   Support.RustService.define(Service, timeout: 30_000)
 
+  test "a restart is an event" do
+    start_supervised!(Service)
+    Support.Telemetry.start()
+    Support.OsProcess.send_signal(Tiebeam.RustService.os_pid(Service), :KILL)
+
+    assert_receive {[:tiebeam, :rust_service, :restart], %{count: 1, backoff: 0},
+                    %{service: Service, reason: {:exited, 137}}}
+  end
+
   test "each call is a span" do
     start_supervised!(Service)
     Support.Telemetry.start()

@@ -19,6 +19,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -59,6 +60,8 @@ pub(super) struct Capacity {
     threads: Arc<Threads>,
     /// How long a call runs before it first waits.
     first_poll: Average,
+    /// Whether a call runs on the reader's thread. If it blocks, no further one does.
+    is_inline: AtomicBool,
 }
 
 impl Capacity {
@@ -127,6 +130,7 @@ impl<S: Interface> Dispatcher<S> {
                 slots: Arc::new(Semaphore::new(limits.calls)),
                 threads: Threads::new(limits.threads),
                 first_poll: Average::default(),
+                is_inline: AtomicBool::new(false),
             });
             (method.name, Route { method, capacity })
         };
@@ -201,18 +205,18 @@ impl<S: Interface> Dispatcher<S> {
 
     /// Starts a call on this thread if its method is usually quick, and otherwise as a task.
     pub(super) fn run(&self, mut call: Admitted) {
-        let is_quick = call
-            .timed
-            .as_ref()
-            .is_some_and(|it| it.first_poll.is_quick());
-        // The task polls again with its own waker.
-        if !is_quick
-            || call
-                .poll(&mut Context::from_waker(Waker::noop()))
-                .is_pending()
+        if let Some(method) = call.timed.clone()
+            && method.first_poll.is_quick()
+            && !method.is_inline.swap(true, Ordering::Relaxed)
         {
-            self.spawn(call, &self.schedulers);
+            // If the call waits, its task polls it again with a real waker.
+            let poll = call.poll(&mut Context::from_waker(Waker::noop()));
+            method.is_inline.store(false, Ordering::Relaxed);
+            if poll.is_ready() {
+                return;
+            }
         }
+        self.spawn(call, &self.schedulers);
     }
 
     pub(super) fn spawn(&self, mut call: Admitted, schedulers: &Schedulers) {

@@ -108,6 +108,7 @@ async fn serve<S: Interface>(
         service = catch_panic(async { Ok(init(context.clone()).await) }) => Some(service),
         _ = requested(&stop) => None,
     };
+    log::forward_log_crate();
     let code = match service {
         Some(Ok(Ok(service))) => accept_calls(service, &context, &settings, stop).await,
         Some(Ok(Err(error))) => Err(error),

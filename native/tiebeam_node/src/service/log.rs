@@ -70,8 +70,10 @@ pub(super) fn start(variables: &Variables) {
     };
     let subscriber = tracing_subscriber::registry().with(targets).with(output);
     let is_installed = tracing::subscriber::set_global_default(subscriber).is_ok();
-    // This fails if the application has its own logger for the `log` crate.
-    let _ = LogTracer::init_with_filter(LevelFilter::current().as_log());
+    // `init` may install its own logger, which then fails. A supervisor retries with OWN_LOGGER.
+    if variables.is_supervised() && variables.text("OWN_LOGGER").is_none() {
+        forward_log_crate();
+    }
     if !is_installed {
         return;
     }
@@ -85,6 +87,11 @@ pub(super) fn start(variables: &Variables) {
             _ => error!("{panic}"),
         }
     }));
+}
+
+/// Turns the records of the `log` crate into events, unless that crate has a logger.
+pub(super) fn forward_log_crate() {
+    let _ = LogTracer::init_with_filter(LevelFilter::current().as_log());
 }
 
 struct LoggerLayer;

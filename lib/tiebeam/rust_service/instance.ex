@@ -1,0 +1,263 @@
+defmodule Tiebeam.RustService.Instance do
+  @moduledoc false
+  # One run of a service's executable. It owns the channel, whose control messages are listed in
+  # `tiebeam_node/src/service/channel.rs`, and it never waits for the service.
+  #
+  # It sends `{:ready, self(), os_pid}` to its server, and exits with `{:shutdown, %Exit{}}` once
+  # the OS process is gone. By then it has answered every request that it wrote, so callers that
+  # see this exit may retry.
+
+  use GenServer
+
+  alias Tiebeam.Command
+  alias Tiebeam.RustService.{Channel, Definition, Environment, Exit, Frame, Listener, Log, Route}
+
+  # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
+  @exit_time 5_000
+
+  # Maximum time between the close of the channel and the exit of the process, in milliseconds.
+  @close_time 1_000
+
+  # Callers are monitored after at most this many milliseconds, so short calls need no monitor.
+  @sweep_delay 100
+
+  # How long to wait for a full socket, in milliseconds.
+  @write_delay 2
+
+  # Number of pings per `:stuck_timeout`. Counting them tolerates a pause of the VM itself.
+  @pings 5
+
+  # Long enough for a log record with a full message and dozens of fields.
+  @max_line 131_072
+
+  @spec start_link(Definition.t(), map) :: GenServer.on_start()
+  def start_link(definition, options),
+    do: GenServer.start_link(__MODULE__, {self(), definition, options})
+
+  @doc "Asks the instance to drain and exit."
+  @spec stop(pid, :stop | :restart) :: term
+  def stop(instance, reason), do: send(instance, {:stop, reason})
+
+  @doc "Returns the maximum duration of a stop, in milliseconds."
+  @spec stop_time(map) :: pos_integer
+  def stop_time(options), do: options.drain_timeout + 2 * @exit_time
+
+  @impl true
+  def init({server, definition, options}) do
+    Process.flag(:trap_exit, true)
+
+    state = %{
+      server: server,
+      service: definition.module,
+      options: options,
+      phase: :starting,
+      channel: %Channel{},
+      log: Log.start_link(definition.module),
+      listener: nil,
+      command: nil,
+      os_pid: nil,
+      cause: nil,
+      flush?: false,
+      sweep?: false,
+      pings: 0
+    }
+
+    {:ok, state, {:continue, definition}}
+  end
+
+  @impl true
+  def handle_continue(definition, %{log: log, options: options} = state) do
+    Process.send_after(self(), :start_timeout, options.start_timeout)
+    env = Environment.variables(definition, options)
+
+    with {:ok, listener} <- Listener.open(),
+         {:ok, command, os_pid} <-
+           Command.start_embedded(
+             run: [Definition.executable(definition)],
+             env: Map.put(env, "TIEBEAM_CHANNEL", listener.path),
+             log: &Log.line(log, &1),
+             max_line: @max_line,
+             grace: @close_time
+           ) do
+      {:noreply, %{state | listener: listener, command: command, os_pid: os_pid}}
+    else
+      {:error, reason} -> finish(blame(state, reason))
+    end
+  end
+
+  @impl true
+  def handle_info({:request, id, call, frame}, %{phase: :ready} = state),
+    do: {:noreply, queued(state, Channel.request(state.channel, id, call, frame))}
+
+  def handle_info({:request, _id, call, _frame}, state) do
+    Channel.fail(call, :not_sent)
+    {:noreply, state}
+  end
+
+  def handle_info({:signal, message}, state),
+    do: {:noreply, queued(state, Channel.signal(state.channel, message))}
+
+  def handle_info({{:caller, id}, _monitor, :process, _pid, _reason}, state),
+    do: handle_info({:signal, {:cancel, id}}, state)
+
+  def handle_info(:flush, state) do
+    case Channel.flush(state.channel) do
+      {:ok, channel} ->
+        if Channel.queued?(channel), do: Process.send_after(self(), :flush, @write_delay)
+        {:noreply, %{state | channel: channel, flush?: Channel.queued?(channel)}}
+
+      {:closed, channel} ->
+        # Replies that are already in the mailbox come first.
+        send(self(), {:tcp_closed, channel.socket})
+        {:noreply, %{state | channel: channel}}
+    end
+  end
+
+  def handle_info(:sweep, state),
+    do: {:noreply, %{state | channel: Channel.sweep(state.channel), sweep?: false}}
+
+  def handle_info({:tcp, _socket, packet}, state),
+    do: {:noreply, packet |> Frame.split() |> List.foldl(state, &handle_frame/2)}
+
+  def handle_info({:tcp_passive, _socket}, state),
+    do: {:noreply, %{state | channel: Channel.activate(state.channel)}}
+
+  def handle_info({:accepted, socket}, state),
+    do: {:noreply, %{state | channel: Channel.attach(state.channel, socket)}}
+
+  def handle_info({:sync, count}, state), do: {:noreply, control(state, {:synced, count})}
+
+  def handle_info(:ping, %{phase: :ready, pings: @pings} = state),
+    do: {:noreply, kill(state, :unresponsive)}
+
+  def handle_info(:ping, %{phase: :ready} = state),
+    do: {:noreply, %{state | pings: state.pings + 1} |> control(:ping) |> ping_later()}
+
+  def handle_info({:stop, reason}, state), do: {:noreply, drain(state, reason)}
+
+  def handle_info(:start_timeout, %{phase: :starting} = state),
+    do: {:noreply, kill(state, :start_timeout)}
+
+  def handle_info({:kill, cause}, state), do: {:noreply, kill(state, cause)}
+
+  # The last frames and the exit status arrive in either order.
+  def handle_info({:tcp_closed, _socket}, %{command: nil} = state), do: finish(state)
+
+  def handle_info({:tcp_closed, _socket}, state) do
+    Process.send_after(self(), {:kill, nil}, @close_time)
+    {:noreply, %{withdraw(state) | channel: Channel.close(state.channel)}}
+  end
+
+  def handle_info({:EXIT, command, reason}, %{command: command} = state) do
+    reason = with {:shutdown, {:exited, _status} = exited} <- reason, do: exited
+
+    # A process that failed quickly may have left its error in a socket that is not yet accepted.
+    wait? = state.channel.socket != nil or state.phase == :starting
+    Process.send_after(self(), {:tcp_closed, nil}, if(wait?, do: @close_time, else: 0))
+    {:noreply, %{state | command: nil} |> blame(reason) |> withdraw()}
+  end
+
+  # An executable of version 1 has no channel. It reports on stdout, and is called as a node.
+  def handle_info({:record, :ready, pid}, %{phase: :starting} = state) do
+    Listener.close(state.listener)
+    Process.monitor(pid)
+    {:noreply, publish(state, %Route{dispatcher: pid, local?: true, batches?: false})}
+  end
+
+  def handle_info({:record, :failed, message}, state),
+    do: {:noreply, handle_control({:failed, message}, state)}
+
+  def handle_info({:DOWN, _monitor, :process, _pid, _reason}, %{phase: :ready} = state),
+    do: handle_info({:tcp_closed, nil}, state)
+
+  def handle_info(_message, state), do: {:noreply, state}
+
+  defp handle_frame({kind, id, term}, state) when kind in [:call, :items],
+    do: %{state | channel: Channel.reply(state.channel, kind, id, term)}
+
+  defp handle_frame({:control, _id, term}, state),
+    do: handle_control(:erlang.binary_to_term(term), state)
+
+  defp handle_frame({kind, _id, term}, state) do
+    Log.event(state.log, term, kind == :error_log)
+    state
+  end
+
+  defp handle_frame(:invalid, state), do: kill(state, :invalid_frame)
+
+  defp handle_control({:ready, dispatcher}, %{phase: :starting} = state) do
+    state
+    |> control({:owner, self()})
+    |> ping_later()
+    |> publish(%Route{channel: self(), dispatcher: dispatcher, local?: true})
+  end
+
+  defp handle_control({:failed, message}, state), do: %{state | cause: {:start_failed, message}}
+  defp handle_control({:fault, cause}, state), do: state |> blame(cause) |> drain(:restart)
+  defp handle_control(:pong, state), do: %{state | pings: 0}
+  defp handle_control(_message, state), do: state
+
+  # The flush follows the requests that are already in the mailbox, and waits for no others.
+  defp queued(state, channel) do
+    unless state.flush?, do: send(self(), :flush)
+    unless state.sweep?, do: Process.send_after(self(), :sweep, @sweep_delay)
+    %{state | channel: channel, flush?: true, sweep?: true}
+  end
+
+  defp control(state, message), do: %{state | channel: Channel.control(state.channel, message)}
+
+  defp ping_later(%{options: %{stuck_timeout: timeout}} = state) do
+    if timeout != :infinity, do: Process.send_after(self(), :ping, div(timeout, @pings) + 1)
+    state
+  end
+
+  defp publish(state, route) do
+    :ets.insert(state.service, instance: route)
+    send(state.server, {:ready, self(), state.os_pid})
+    %{state | phase: :ready}
+  end
+
+  defp withdraw(state) do
+    if state.phase == :ready, do: :ets.delete(state.service, :instance)
+    %{state | phase: :stopping}
+  end
+
+  defp drain(%{phase: :ready} = state, reason) do
+    Process.send_after(self(), {:kill, :unresponsive}, state.options.drain_timeout + @exit_time)
+    if state.channel.socket == nil, do: signal(state, :term)
+    {_result, channel} = Channel.flush(state.channel)
+    control(%{withdraw(state) | channel: Channel.refuse_queued(channel)}, reason)
+  end
+
+  defp drain(%{phase: :starting} = state, _reason), do: kill(state, :shutdown)
+  defp drain(state, _reason), do: state
+
+  defp kill(state, cause) do
+    signal(state, :kill)
+    %{(state |> blame(cause) |> withdraw()) | channel: Channel.refuse_queued(state.channel)}
+  end
+
+  defp signal(state, signal) do
+    if state.command, do: Command.signal(state.command, signal)
+  catch
+    # The process has just exited.
+    :exit, _reason -> :ok
+  end
+
+  defp blame(state, cause), do: %{state | cause: state.cause || cause}
+
+  defp finish(state) do
+    channel = Channel.close(state.channel)
+
+    exit = %Exit{
+      cause: state.cause,
+      output: Log.tail(state.log),
+      functions: Channel.functions(channel)
+    }
+
+    Channel.fail_all(channel, {:down, exit})
+    if state.listener, do: Listener.close(state.listener)
+    Log.flush(state.log)
+    {:stop, {:shutdown, exit}, state}
+  end
+end
