@@ -60,6 +60,7 @@ defmodule Bench.Calls do
     compare(subjects, "one caller", small, 1, 5_000)
     compare(subjects, "64 callers", small, 64, 500)
     compare(subjects, "1 MiB, one caller", :rand.bytes(1_048_576), 1, 100)
+    compare_stream(Bench.Service, 100_000)
     :peer.stop(peer)
   end
 
@@ -78,7 +79,7 @@ defmodule Bench.Calls do
 
   defp compare(subjects, title, term, callers, calls) do
     rounds =
-      for _ <- 1..String.to_integer(System.get_env("ROUNDS", "7")) do
+      for _ <- rounds() do
         Map.new(subjects, fn {name, call} -> {name, rate(call, term, callers, calls)} end)
       end
 
@@ -89,6 +90,25 @@ defmodule Bench.Calls do
       :io.format("~-36s~10b~10.2f~10.2f~n", [name, round(median(rounds, & &1[name])) | ratios])
     end
   end
+
+  defp compare_stream(service, count) do
+    rounds =
+      for _ <- rounds() do
+        Map.new([:list, :stream], fn function ->
+          fetch = &(service |> apply(function, [&1]) |> Enum.to_list() |> length())
+          {function, 1_000 / rate(fetch, count, 1, 3)}
+        end)
+      end
+
+    :io.format("~n~-36s~10s~10s~n", ["== #{count} rows", "ms", "list = 1"])
+
+    for name <- [:list, :stream] do
+      figures = [median(rounds, & &1[name]), median(rounds, &(&1[name] / &1.list))]
+      :io.format("~-36s~10.1f~10.2f~n", [name | figures])
+    end
+  end
+
+  defp rounds, do: 1..String.to_integer(System.get_env("ROUNDS", "7"))
 
   defp rate(call, term, callers, calls) do
     caller = fn -> Enum.each(1..calls, fn _ -> ^term = call.(term) end) end

@@ -1,8 +1,15 @@
-//! A service with two echo methods, whose node also runs an echo `GenServer`.
+//! A service with echo methods and a stream, whose node also runs an echo `GenServer`.
 
 use std::process::ExitCode;
 
+use tiebeam_node::service::Stream;
 use tiebeam_node::{Answer, GenServer, Pid, Process, ReplyTo, Term};
+
+type Row = (u32, String);
+
+fn rows(count: u32) -> impl Iterator<Item = Row> {
+    (0..count).map(|id| (id, format!("row {id}")))
+}
 
 struct Service {
     server: Pid,
@@ -16,6 +23,14 @@ impl Service {
 
     async fn echo_async(&self, term: Term) -> Term {
         term
+    }
+
+    fn list(&self, count: u32) -> Vec<Row> {
+        rows(count).collect()
+    }
+
+    fn stream(&self, count: u32) -> impl Stream<Item = Row> {
+        futures_util::stream::iter(rows(count))
     }
 
     fn server(&self) -> Pid {
