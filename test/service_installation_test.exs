@@ -12,12 +12,9 @@ defmodule ServiceInstallationTest do
 
   test "from the generator to a release" do
     folder = Scratch.folder()
-    epmd_port = "#{Net.free_port()}"
-    # The first service starts this epmd.
-    on_exit(fn -> Support.Eventually.eventually(fn -> stop_epmd(epmd_port) end) end)
 
     env = [
-      {"ERL_EPMD_PORT", epmd_port},
+      {"ERL_EPMD_PORT", "#{Net.free_port()}"},
       {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")},
       {"CARGO_TARGET_DIR", Outside.target_dir()},
       # One environment for all steps compiles the package once, and without optimization.
@@ -72,7 +69,7 @@ defmodule ServiceInstallationTest do
     """
     {:ok, _} = Application.ensure_all_started(:iex)
     5 = MyApp.Billing.add(2, 3)
-    [] = Node.list()
+    false = Node.alive?()
     :noop = IEx.Helpers.recompile()
 
     File.write!("native/billing/src/main.rs", "fn main() {")
@@ -87,9 +84,10 @@ defmodule ServiceInstallationTest do
     {:docs_v1, _, _, _, _, _, docs} = Code.fetch_docs(MyApp.Billing)
     {_, _, _, %{"en" => "Parses an amount in cents."}, _} = List.keyfind(docs, {:function, :parse, 2}, 0)
 
-    server = Process.monitor(MyApp.Billing)
-    System.cmd("kill", ["-KILL", "\#{Tiebeam.RustService.os_pid(MyApp.Billing)}"])
-    receive do: ({:DOWN, ^server, _, _, _} -> :ok)
+    os_pid = fn -> Tiebeam.RustService.os_pid(MyApp.Billing) end
+    killed = os_pid.()
+    System.cmd("kill", ["-KILL", "\#{killed}"])
+    os_pid |> Stream.repeatedly() |> Enum.find(&(&1 != killed))
     5 = MyApp.Billing.add(2, 3, timeout: 60_000)
     IO.puts("the session has passed")
     """
@@ -98,11 +96,5 @@ defmodule ServiceInstallationTest do
   defp block(language) do
     [_, block] = Regex.run(~r/^```#{language}\n(.*?)^```$/ms, File.read!(@guide))
     block
-  end
-
-  # epmd refuses while a node is registered, and cannot be reached once it has exited.
-  defp stop_epmd(port) do
-    {output, _status} = System.cmd("epmd", ["-port", port, "-kill"], stderr_to_stdout: true)
-    output =~ "Cannot connect"
   end
 end

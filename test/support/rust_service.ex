@@ -8,7 +8,9 @@ defmodule Support.RustService do
 
   @doc "Defines a module for the service in this VM, and returns its bytecode."
   def define(module, options \\ []) do
-    options = [otp_app: :tiebeam, crate: :test_service, executable: executable()] ++ options
+    options =
+      Keyword.merge([otp_app: :tiebeam, crate: :test_service, executable: executable()], options)
+
     body = quote(do: use(Tiebeam.RustService, unquote(Macro.escape(options))))
     {:module, ^module, bytecode, _} = Module.create(module, body, Macro.Env.location(__ENV__))
     bytecode
@@ -19,7 +21,7 @@ defmodule Support.RustService do
     do: {:module, ^module} = Beam.on(peer, :code, :load_binary, [module, ~c"nofile", bytecode])
 
   @doc "Starts the service by itself, as on another machine, and waits until it is ready."
-  def start_standalone(join) do
+  def start_standalone(join, executable \\ executable()) do
     node = Net.name("service")
 
     env = %{
@@ -30,7 +32,7 @@ defmodule Support.RustService do
 
     process =
       ExUnit.Callbacks.start_supervised!(
-        {OsProcess, {executable(), [], env: env, label: "#{node}"}}
+        {OsProcess, {executable, [], env: env, label: "#{node}"}}
       )
 
     {:ok, _} = OsProcess.await_line(process, ~r/^ready /)
