@@ -130,7 +130,13 @@ fn every_option_that_is_named_is_there() {
 fn every_variable_that_is_named_is_there() {
     // Variables of the mix package, of `Tiebeam.Command` and of Kubernetes.
     let others = ["BUILD", "NIF", "NIF_FROM", "TOKEN", "PORT"];
-    let of_services = ["THREADS", "MAX_CALLS", "DRAIN_TIMEOUT"];
+    let of_services = [
+        "THREADS",
+        "MAX_CALLS",
+        "DRAIN_TIMEOUT",
+        "STUCK_TIMEOUT",
+        "CHANNEL",
+    ];
     let command = environment::bind(Arguments::command(), &[]);
     let commands = command.get_subcommands().chain([&command]);
     let bound: Vec<_> = commands
