@@ -146,8 +146,8 @@ fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// pid is lost in that case.
 ///
 /// Tasks and threads that a child has spawned are not suspended; see
-/// [`unsuspendable`](Self::unsuspendable). Neither is code between two `await`s, which after a pause
-/// may run beside the child's successor. Send the [`token`](Self::token) with writes to other
+/// [`unsuspendable`](Self::unsuspendable). Neither is code between two `await`s, which after a
+/// pause may run beside the child's successor. Send the [`token`](Self::token) with writes to other
 /// systems, so that they can reject those of a former owner.
 ///
 /// # Failures
@@ -264,8 +264,8 @@ impl DynamicSupervisor {
     /// Returns the fencing token of the child that runs in `process`, or `None` if the cluster did
     /// not place that process.
     ///
-    /// The token is higher on each later owner of the child's partition, and may also increase after
-    /// a suspension. A restart on the same owner does not change it.
+    /// The token is higher on each later owner of the child's partition, and may also increase
+    /// after a suspension. A restart on the same owner does not change it.
     pub fn token(process: &Process) -> Option<Token> {
         process
             .entry()

@@ -30,6 +30,10 @@ use crate::util::panic::caught;
 use crate::util::time::std_duration;
 use runners::Runners;
 
+/// A stopping ring exits once no request has arrived for this long, or after [`MAX_LINGER`].
+const QUIET_PERIOD: Duration = Duration::from_millis(50);
+const MAX_LINGER: Duration = Duration::from_secs(1);
+
 impl Task {
     /// Starts this node's participant process.
     pub(super) fn start<W: Work>(self, work: W) -> Result<TaskMember, LeadershipError> {
@@ -273,14 +277,21 @@ impl<W: Work> Driver<W> {
             }
         }
         self.work.stopped();
-        self.refuse_waiting(&mut process);
+        self.refuse_waiting(&mut process).await;
         self.failed.map_or(Ok(()), Err)
     }
 
-    /// Rejects calls that arrived while this process was leaving its group, so that callers know
-    /// they were not handled and look for the next owner.
-    fn refuse_waiting(&mut self, process: &mut Process) {
+    /// Rejects the calls that arrive until all nodes have seen the released claims. A rejection
+    /// makes the caller retry at the next owner, whereas an exit leaves the outcome unknown.
+    async fn refuse_waiting(&mut self, process: &mut Process) {
         self.runners.clear();
+        let deadline = Instant::now() + MAX_LINGER;
+        while self.task.kind == "ring"
+            && Instant::now() < deadline
+            && let Ok(Some(signal)) = timeout(QUIET_PERIOD, process.recv()).await
+        {
+            self.receive(signal);
+        }
         // The limit prevents a stream of casts from delaying the exit.
         for signal in std::iter::from_fn(|| process.try_recv()).take(MAX_CALLS) {
             self.receive(signal);

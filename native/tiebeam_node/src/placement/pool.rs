@@ -124,9 +124,9 @@ impl ClusterPool {
         self
     }
 
-    /// Sets anti-affinity: with [`ClusterPool::replicas`], avoids nodes that run a worker of the pool
-    /// with this name, or on which the [`Singleton`](crate::Singleton) with this name is active.
-    /// Must be the same on all nodes.
+    /// Sets anti-affinity: with [`ClusterPool::replicas`], avoids nodes that run a worker of the
+    /// pool with this name, or on which the [`Singleton`](crate::Singleton) with this name is
+    /// active. Must be the same on all nodes.
     #[must_use]
     #[doc(alias = "anti_affinity")]
     pub fn away_from(mut self, name: impl Into<Name>) -> Self {

@@ -1,5 +1,5 @@
-//! One process of a child, and the task that acts as its parent, so that a slow start, drain or stop
-//! blocks no other child.
+//! One process of a child, and the task that acts as its parent, so that a slow start, drain or
+//! stop blocks no other child.
 
 use std::convert::Infallible;
 use std::future::pending;

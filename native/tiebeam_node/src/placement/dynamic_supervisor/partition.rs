@@ -101,7 +101,9 @@ impl Driver {
             let mut reason = None;
             let event = tokio::select! {
                 biased;
-                Ok(()) = self.slot.control.changed() => control_event(*self.slot.control.borrow_and_update()),
+                Ok(()) = self.slot.control.changed() => {
+                    control_event(*self.slot.control.borrow_and_update())
+                }
                 signal = self.claimant.recv() => match signal {
                     Some(signal) if lost_claim(&signal).is_some() => Event::Lost,
                     // The reservation was suspended or resumed.

@@ -20,7 +20,8 @@ use crate::placement::lease::Lease;
 use crate::term::name::{Name, term_of};
 use crate::util::sync::Mutex;
 
-/// The format number of a stored child. Other formats, which a later release may write, are skipped.
+/// The format number of a stored child. Other formats, which a later release may write, are
+/// skipped.
 const FORMAT: u32 = 1;
 
 /// The prefix of all supervisors' states, which share the room for bulk writes.
@@ -251,7 +252,7 @@ fn parse_child(row: &KvEntry) -> Option<(ChildId, Spec)> {
     ))
 }
 
-/// Whether a write was refused for good reason, as opposed to the store being unavailable.
+/// Whether a write exceeded a limit, or another node holds the reservation.
 pub(super) fn is_rejection(error: &LeadershipError) -> bool {
     use LeadershipError::{Full, Held, TooLong, Value};
     matches!(error, Full(_) | Held { .. } | TooLong { .. } | Value(_))
