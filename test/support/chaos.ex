@@ -2,8 +2,9 @@ defmodule Support.Chaos do
   @moduledoc """
   A cluster of real nodes whose supervised children are called while nodes come and go.
 
-  Servers run one supervisor for each promise. The client is a member that runs no children and is
-  never disturbed. `Support.Chaos.Steps` changes the servers; this module checks the invariants.
+  BEAM servers run one supervisor for each promise, and Rust servers a strong one. The client is a
+  BEAM member that runs no children. `Support.Chaos.Steps` changes the servers; this module checks
+  the invariants.
   """
 
   import ExUnit.Assertions
@@ -11,33 +12,66 @@ defmodule Support.Chaos do
   import Tiebeam.Test, except: [eventually: 1, eventually: 2]
 
   alias Support.Chaos.Hook
-  alias Support.{CounterChild, Scratch}
+  alias Support.{CounterChild, RustPeer, Scratch}
   alias Tiebeam.{DynamicSupervisor, KV, Leader, Plug.Health, Ring}
 
   @cluster __MODULE__
-  @promises [:strong, :eventual]
   @partitions 256
 
-  defstruct [:client, :expect, :duplicates, :ebin, tolerated: [], servers: [], counts: %{}]
+  defstruct [:client, :expect, :duplicates, :ebin, :host, tolerated: [], servers: [], counts: %{}]
 
   @doc """
   Starts `:expect` servers, the client and some children. With `:ebin`, the first servers run
   another build of the package; with `:later_ebin`, those that replace them do. Calls may
-  fail with the reasons in `:tolerated`.
+  fail with the reasons in `:tolerated`. With `host: :rust`, the servers are Rust nodes.
   """
   def start(options) do
     duplicates = Scratch.file("")
     chaos = %__MODULE__{expect: options[:expect], duplicates: duplicates, ebin: options[:ebin]}
-    servers = for _ <- 1..chaos.expect, do: boot(chaos, :healthy)
-    for server <- servers, do: join(chaos, server, servers)
-    for server <- servers, do: await_ready(server)
-
-    client = start_node(prefix: "client", children: [cluster(chaos, servers)])
-    chaos = settle(%{chaos | servers: servers, client: client, ebin: options[:later_ebin]})
+    chaos = start_nodes(%{chaos | host: options[:host] || :beam})
+    chaos = settle(%{chaos | ebin: options[:later_ebin]})
     chaos = %{chaos | tolerated: options[:tolerated] || []}
-    {:ok, _revision} = call(client, KV, :put, [@cluster, "marker", 1])
+    {:ok, _revision} = call(chaos.client, KV, :put, [@cluster, "marker", 1])
     add_children(chaos, 20)
   end
+
+  defp start_nodes(%{host: :beam} = chaos) do
+    servers = for _ <- 1..chaos.expect, do: boot(chaos, :healthy)
+    for server <- servers, do: join(chaos, server, servers)
+    for server <- servers, do: await_ready(chaos, server)
+    client = start_node(prefix: "client", children: [cluster(chaos, servers)])
+    %{chaos | servers: servers, client: client}
+  end
+
+  # Rust servers are controlled through the client, which joins after they have bootstrapped.
+  defp start_nodes(%{host: :rust} = chaos) do
+    chaos = %{chaos | client: start_node(prefix: "client")}
+    add = fn _number, servers -> servers ++ [start_server(chaos, :healthy, servers)] end
+    servers = Enum.reduce(1..chaos.expect, [], add)
+    for server <- servers, do: await_ready(chaos, server)
+    start_child(chaos.client, cluster(chaos, servers))
+    %{chaos | servers: servers}
+  end
+
+  defp promises(%{host: :beam}), do: [:strong, :eventual]
+  defp promises(%{host: :rust}), do: [:strong]
+
+  @doc "Starts a server whose children start in `mode`, and joins it to `seeds`."
+  def start_server(%{host: :beam} = chaos, mode, seeds), do: join(chaos, boot(chaos, mode), seeds)
+
+  def start_server(%{host: :rust} = chaos, mode, seeds) do
+    args = ~w(--fixture --profile fast --expect #{chaos.expect} --replace-after 1)
+
+    server =
+      start_rust_node(prefix: "server", program: RustPeer.program(), join: seeds, args: args)
+
+    recorder = call(chaos.client, :erlang, :spawn, [Hook, :record_reports, [chaos.duplicates]])
+    assert is_pid(call_fixture(chaos, server, :run_counters, [:strong, mode, recorder]))
+    server
+  end
+
+  defp call_fixture(chaos, server, function, arguments),
+    do: call(chaos.client, :erpc, :call, [server.node, :fixture, function, arguments])
 
   @doc "Starts a server's VM, with `Support.Chaos.Hook` in `mode`."
   def boot(chaos, mode) do
@@ -50,7 +84,7 @@ defmodule Support.Chaos do
   def join(chaos, server, seeds) do
     start_child(server, cluster(chaos, seeds))
 
-    for promise <- @promises do
+    for promise <- promises(chaos) do
       options = [cluster: @cluster, name: promise, promise: promise, settle: 100]
       start_child(server, {DynamicSupervisor, options})
     end
@@ -66,7 +100,12 @@ defmodule Support.Chaos do
   end
 
   @doc "Waits for readiness, as a deployment platform does before stopping the next node."
-  def await_ready(server) do
+  def await_ready(%{host: :rust} = chaos, server) do
+    eventually(fn -> call_fixture(chaos, server, :is_ready, []) end)
+    server
+  end
+
+  def await_ready(%{host: :beam}, server) do
     options = Health.init(cluster: @cluster)
 
     eventually(fn ->
@@ -82,7 +121,7 @@ defmodule Support.Chaos do
   end
 
   defp assigned?(chaos, servers) do
-    Enum.all?(@promises, fn promise ->
+    Enum.all?(promises(chaos), fn promise ->
       shares =
         for server <- servers,
             do: length(call(chaos.client, Ring, :partitions, [{@cluster, promise}, server.node]))
@@ -95,7 +134,7 @@ defmodule Support.Chaos do
   defp settle(chaos) do
     nodes = [chaos.client | chaos.servers]
     names = for node <- nodes, do: node.node
-    assert_members(@cluster, nodes, on: nodes, within: 60_000)
+    assert_members(@cluster, nodes, on: beam_nodes(chaos), within: 60_000)
 
     eventually(fn ->
       with {:ok, members} <- call(chaos.client, Leader, :members, [@cluster]) do
@@ -110,15 +149,22 @@ defmodule Support.Chaos do
     chaos
   end
 
+  defp beam_nodes(chaos), do: Enum.filter([chaos.client | chaos.servers], &(&1.kind == :beam))
+
+  defp spec(%{host: :beam}, id), do: CounterChild.spec(id)
+
+  defp spec(%{host: :rust}, {_promise, port} = id),
+    do: %{id: id, start: {:factory, "counter", {port, 0}}}
+
   defp add_children(chaos, count) do
     # A child's number is the UDP port of its lock: below the ephemeral ports, and apart from
     # those of other test runs.
     first = 10_000 + rem(String.to_integer(System.pid()), 100) * 200 + map_size(chaos.counts)
 
     added =
-      for promise <- @promises, port <- first..(first + count - 1), into: %{} do
+      for promise <- promises(chaos), port <- first..(first + count - 1), into: %{} do
         id = {promise, port}
-        arguments = [{@cluster, promise}, CounterChild.spec(id)]
+        arguments = [{@cluster, promise}, spec(chaos, id)]
         assert {:ok, _pid} = call(chaos.client, DynamicSupervisor, :start_child, arguments)
         {id, 0}
       end
@@ -128,22 +174,27 @@ defmodule Support.Chaos do
 
   @doc """
   Runs a step while the client calls all children, then checks the invariants. The step returns
-  its kind, `:graceful`, `:crash` or `:freeze`, and the new state.
+  its kind, `:graceful`, `:crash` or `:isolation`, and the new state.
   """
   def run(chaos, step) do
     callers =
-      Enum.flat_map(@promises, fn promise ->
+      Enum.flat_map(promises(chaos), fn promise ->
         ids = for {{^promise, _port} = id, _count} <- chaos.counts, do: id
         call(chaos.client, CounterChild, :start_load, [{@cluster, promise}, ids])
       end)
 
-    {kind, chaos} = step.(add_children(chaos, 2))
+    chaos = add_children(chaos, 2)
+    tokens = tokens(chaos)
+    {kind, chaos} = step.(chaos)
     settle(chaos)
-    if kind != :graceful, do: eventually(fn -> merged?(chaos) end)
+
+    if kind != :graceful and :eventual in promises(chaos),
+      do: eventually(fn -> merged?(chaos) end)
+
     results = call(chaos.client, CounterChild, :stop_load, [callers])
 
     assert_one_group(chaos)
-    assert_one_copy(chaos, kind)
+    assert_fenced(Hook.take_duplicates(chaos.duplicates), kind, tokens)
     counts = Map.new(chaos.counts, fn {id, _count} -> {id, count(chaos, id)} end)
     if kind == :graceful, do: assert_nothing_lost(chaos, results, counts)
     %{chaos | counts: counts}
@@ -162,8 +213,9 @@ defmodule Support.Chaos do
   end
 
   defp assert_one_group(chaos) do
-    nodes = [chaos.client | chaos.servers]
-    assert_leader(@cluster, on: nodes, within: 60_000)
+    nodes = beam_nodes(chaos)
+    if chaos.host == :beam, do: assert_leader(@cluster, on: nodes, within: 60_000)
+    for %{kind: :rust} = server <- chaos.servers, do: await_ready(chaos, server)
 
     for node <- nodes do
       refute match?({:foreign, _nodes}, call(node, Tiebeam, :health, [@cluster]).group)
@@ -174,20 +226,40 @@ defmodule Support.Chaos do
     end
   end
 
-  # The copies on a frozen node keep their sockets while they do not run.
-  defp assert_one_copy(chaos, :freeze), do: File.write!(chaos.duplicates, "")
+  # A frozen or suspended copy keeps its socket, so its successor must have a higher token.
+  defp assert_fenced(duplicates, :isolation, tokens) do
+    for {id, token} <- duplicates do
+      assert token > tokens[id], "two copies of #{inspect(id)} ran without a new token"
+    end
+  end
 
-  defp assert_one_copy(chaos, _kind),
-    do:
-      assert(
-        File.read!(chaos.duplicates) == "",
-        "two copies ran:\n#{File.read!(chaos.duplicates)}"
-      )
+  defp assert_fenced(duplicates, _kind, _tokens), do: assert(duplicates == [])
 
-  defp count(chaos, {promise, _port} = id) do
-    arguments = [{@cluster, promise}, id, :get, [timeout: 30_000]]
+  defp tokens(chaos) do
+    for {{:strong, _port} = id, _count} <- chaos.counts, into: %{} do
+      {:ok, token} =
+        eventually(fn -> with {:error, _reason} <- call_child(chaos, id, :token), do: nil end)
 
-    case call(chaos.client, DynamicSupervisor, :call, arguments) do
+      {id, token}
+    end
+  end
+
+  @doc "Returns `{id, token}` for each strong child on a server."
+  def tokens_on(chaos, server) do
+    for {id, token} <- tokens(chaos),
+        pid = call(chaos.client, DynamicSupervisor, :whereis, [{@cluster, :strong}, id]),
+        node(pid) == server.node,
+        do: {id, token}
+  end
+
+  @doc "Calls a child from the client."
+  def call_child(chaos, {promise, _port} = id, request) do
+    arguments = [{@cluster, promise}, id, request, [timeout: 30_000]]
+    call(chaos.client, DynamicSupervisor, :call, arguments, 60_000)
+  end
+
+  defp count(chaos, id) do
+    case call_child(chaos, id, :get) do
       {:ok, count} -> count
       error -> flunk("the child #{inspect(id)} is gone: #{inspect(error)}")
     end

@@ -25,6 +25,12 @@ defmodule Support.CounterChild do
   @doc "Sets the hook that runs at each start. It receives `:init` or `:continue`, and the id."
   def hook(hook), do: :persistent_term.put(__MODULE__, hook)
 
+  @doc "Returns the calling child's fencing token, or `nil` on a release that has none."
+  def token do
+    if function_exported?(Tiebeam.DynamicSupervisor, :token, 0),
+      do: Tiebeam.DynamicSupervisor.token()
+  end
+
   def fail(_step, _id), do: exit(:no_database)
 
   @doc "Waits for the message `:signal`, and then reads a child's counter."
@@ -79,6 +85,7 @@ defmodule Support.CounterChild do
   @impl GenServer
   def handle_call(:up, _from, {id, count}), do: {:reply, count + 1, {id, count + 1}}
   def handle_call(:get, _from, {_id, count} = state), do: {:reply, count, state}
+  def handle_call(:token, _from, state), do: {:reply, token(), state}
   def handle_call({:put, value}, _from, {id, _count}), do: {:reply, :ok, {id, value}}
   def handle_call({:apply, m, f, a}, _from, state), do: {:reply, apply(m, f, a), state}
   def handle_call({:run, function}, from, state), do: function.(from, state)

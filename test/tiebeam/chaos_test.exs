@@ -1,7 +1,8 @@
 # Deploys and faults on real nodes, under calls. After each step:
 #
 # - every child whose start was acknowledged still runs;
-# - no two copies of a `:strong` child have run at the same time;
+# - no two copies of a `:strong` child have run at the same time: a copy on an isolated node has a
+#   lower fencing token than its successor, and replies to no call after a thaw;
 # - a graceful step has lost no state, and has failed or repeated no call;
 # - there is one Raft group, and it has its keys.
 #
@@ -30,6 +31,15 @@ defmodule Tiebeam.ChaosTest do
       # Two voters tolerate no fault.
       {expect, faults} = if rem(unquote(seed), 4) == 0, do: {2, []}, else: {3, Steps.faults()}
       run(unquote(seed), fn -> Enum.shuffle(Steps.graceful() ++ faults) end, expect: expect)
+    end
+  end
+
+  for seed <- Enum.take(@seeds, 2), :rust in Support.Target.kinds() do
+    @tag :full
+    @tag :seeded
+    @tag host: :rust
+    test "every step once on Rust servers, in the order of seed #{seed}" do
+      run(unquote(seed), fn -> Enum.shuffle(Steps.rust()) end, expect: 3, host: :rust)
     end
   end
 

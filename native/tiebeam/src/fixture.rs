@@ -6,6 +6,7 @@
 //! This is part of the CLI rather than a separate crate, because a published crate can only depend
 //! on published crates.
 
+mod counters;
 mod delivery;
 mod echo;
 mod erlang;
@@ -116,6 +117,14 @@ pub(crate) fn host_member(node: &Node, cluster: &ClusterHandle) -> Result<(), Sp
     let of_pool = cluster.clone();
     export(node, "call_pool", move |_, args| {
         member::call_pool(of_pool.clone(), args)
+    });
+    let of_counters = cluster.clone();
+    export(node, "run_counters", move |_, args| {
+        counters::run_counters(of_counters.clone(), args)
+    });
+    let of_readiness = cluster.clone();
+    export(node, "is_ready", move |_, []| {
+        member::is_ready(of_readiness.clone())
     });
     let of_till = cluster.clone();
     export(node, "till", move |process, args| {

@@ -2,12 +2,25 @@ defmodule Support.Chaos.Hook do
   @moduledoc """
   Runs when a child of `Support.Chaos` starts on a server.
 
-  A `:strong` child binds the UDP port in its id. If that fails, another copy is running on some
-  node, and the child reports it in a file.
+  A `:strong` child binds the UDP port in its id. If that fails, another copy exists on some
+  node, and the child writes its port and fencing token to a file.
   """
 
   @doc "Makes the starts on this node `:healthy`, `:slow` or `:failing`."
   def install(mode, duplicates), do: Support.CounterChild.hook(&run(mode, duplicates, &1, &2))
+
+  @doc "Records the duplicates that Rust children report. Never returns."
+  def record_reports(duplicates) do
+    receive do: ({:duplicate, port, token} -> record(duplicates, port, token))
+    record_reports(duplicates)
+  end
+
+  @doc "Removes the recorded duplicates, and returns them as `{id, token}`."
+  def take_duplicates(file) do
+    numbers = file |> File.read!() |> String.split() |> Enum.map(&String.to_integer/1)
+    File.write!(file, "")
+    for [port, token] <- Enum.chunk_every(numbers, 2), do: {{:strong, port}, token}
+  end
 
   @doc "Returns the `:eventual` children that run on this node, and whether it owns them."
   def eventual_copies(supervisor) do
@@ -35,7 +48,9 @@ defmodule Support.Chaos.Hook do
   defp run(:healthy, _duplicates, :init, {:eventual, _port} = id), do: Process.put(__MODULE__, id)
 
   defp run(:healthy, duplicates, :init, {:strong, port}) do
-    with {:error, reason} <- :gen_udp.open(port, ip: {127, 0, 0, 1}),
-         do: File.write!(duplicates, "#{port} on #{node()}: #{reason}\n", [:append])
+    with {:error, _reason} <- :gen_udp.open(port, ip: {127, 0, 0, 1}),
+         do: record(duplicates, port, Support.CounterChild.token())
   end
+
+  defp record(file, port, token), do: File.write!(file, "#{port} #{token || 0}\n", [:append])
 end

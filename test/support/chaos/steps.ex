@@ -4,6 +4,7 @@ defmodule Support.Chaos.Steps do
   come from `:rand`.
   """
 
+  import ExUnit.Assertions
   import Tiebeam.Test
 
   alias Support.Chaos
@@ -13,6 +14,9 @@ defmodule Support.Chaos.Steps do
 
   @doc "Returns the steps that need a quorum without one server."
   def faults, do: [:kill, :freeze, :split]
+
+  @doc "Returns the steps for Rust servers, which the test kit cannot partition from each other."
+  def rust, do: [:pause_all | (graceful() ++ faults()) -- [:blue_green, :split]]
 
   @doc "Replaces the oldest server, starting the new one first."
   def deploy(chaos), do: {:graceful, chaos |> add(:healthy) |> remove(hd(chaos.servers))}
@@ -24,7 +28,7 @@ defmodule Support.Chaos.Steps do
     for server <- green, do: Chaos.join(chaos, server, blue ++ green)
     jitter(500..1_500)
     heal([chaos.client | blue ++ green])
-    for server <- green, do: Chaos.await_ready(server)
+    for server <- green, do: Chaos.await_ready(chaos, server)
     {:graceful, Enum.reduce(blue, %{chaos | servers: blue ++ green}, &remove(&2, &1))}
   end
 
@@ -55,12 +59,33 @@ defmodule Support.Chaos.Steps do
     {:crash, add(%{chaos | servers: chaos.servers -- [server]}, :healthy)}
   end
 
+  @doc "Pauses all nodes for longer than a session."
+  def pause_all(chaos) do
+    nodes = [chaos.client | chaos.servers]
+    Enum.each(nodes, &pause_node/1)
+    jitter(3_000..5_000)
+    Enum.each(nodes, &resume_node/1)
+    {:graceful, chaos}
+  end
+
+  @doc "Pauses a server until it is replaced. Its copies must not reply to the calls that queue up."
   def freeze(chaos) do
     server = Enum.random(chaos.servers)
+    frozen = Chaos.tokens_on(chaos, server)
     pause_node(server)
+
+    calls =
+      for {id, token} <- frozen,
+          do: {id, token, Task.async(Chaos, :call_child, [chaos, id, :token])}
+
     Chaos.await_moved_from(chaos, server)
     resume_node(server)
-    {:freeze, chaos}
+
+    for {id, former, call} <- calls, {:ok, token} <- [Task.await(call, :infinity)] do
+      assert token > former, "the former copy of #{inspect(id)} replied after the thaw"
+    end
+
+    {:isolation, chaos}
   end
 
   def split(chaos) do
@@ -68,13 +93,12 @@ defmodule Support.Chaos.Steps do
     partition(server, [chaos.client | chaos.servers -- [server]])
     jitter(100..4_000)
     heal([chaos.client | chaos.servers])
-    {:crash, chaos}
+    {:isolation, chaos}
   end
 
   defp add(chaos, mode) do
-    server = Chaos.boot(chaos, mode)
-    Chaos.join(chaos, server, chaos.servers)
-    %{chaos | servers: chaos.servers ++ [Chaos.await_ready(server)]}
+    server = Chaos.start_server(chaos, mode, chaos.servers)
+    %{chaos | servers: chaos.servers ++ [Chaos.await_ready(chaos, server)]}
   end
 
   defp remove(chaos, server) do
