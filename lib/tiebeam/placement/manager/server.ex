@@ -347,10 +347,10 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   defp watch_server(state), do: state
 
-  # A restarted cluster has lost this process's names.
+  # A restarted cluster has lost this process's names. A lost slot's would never be released.
   defp confirm(%{manager: %{claims: Eventual}} = state) do
     asked =
-      for slot <- Map.keys(state.slots), into: state.asked do
+      for {slot, {_runner, part}} <- state.slots, part != {:released, :lost}, into: state.asked do
         {asked, {:claim, slot}} = ask(state, {:claim, slot, 0, false})
         {asked, {:confirm, slot}}
       end
