@@ -212,10 +212,11 @@ impl Replica {
                 Some(ours) => ours.adopt_state(&theirs, &self.me),
                 None => None,
             };
-            // Every replica sees the loss, so only the state's writer reports it.
+            // Every replica sees the loss, so it is left to the state's writer, if that is up.
             if let Some(winner) = combined.as_ref().or(is_newer.then_some(&theirs))
                 && ours.is_some_and(|ours| {
-                    ours.version.node == self.me && ours.loses_state_to(winner, &theirs)
+                    !self.peers.contains_key(&ours.version.node)
+                        && ours.loses_state_to(winner, &theirs)
                 })
             {
                 effects.push(Effect::Conflict(partition, theirs.id.clone()));

@@ -101,8 +101,9 @@ impl Entry {
             .then(|| self.next(Some(state.clone()), me))
     }
 
-    /// Whether a merge with `theirs` drops this entry's state in favour of another copy's. A replica
-    /// that has missed both the use of the state and the next handoff cannot tell the difference.
+    /// Whether a merge with `theirs` drops this entry's state in favour of another copy's. A
+    /// replica that has missed both the use of the state and the next handoff cannot tell the
+    /// difference.
     pub(super) fn loses_state_to(&self, merged: &Self, theirs: &Self) -> bool {
         let Some(state) = &self.state else {
             return false;

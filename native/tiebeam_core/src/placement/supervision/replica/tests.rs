@@ -365,3 +365,19 @@ fn the_younger_of_two_states_is_reported_once() {
         assert_eq!((net.ages(2), net.conflicts), (vec![9], 1));
     }
 }
+
+#[test]
+fn a_lost_state_is_reported_after_its_writer_has_left() {
+    let mut net = Network::connected();
+    net.request(0, create(1));
+    net.run(10);
+    net.isolated = Some(2);
+    net.request(0, save(1, 5));
+    net.run(10);
+    net.isolated = Some(0);
+    net.handle(1, Event::PeerDown(node(0)));
+    net.load(2);
+    net.request(2, save(1, 9));
+    net.run(10);
+    assert_eq!((net.ages(1), net.conflicts), (vec![9], 1));
+}
