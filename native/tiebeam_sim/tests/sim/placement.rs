@@ -8,17 +8,17 @@ const WORLDS: u64 = 1_200;
 
 /// Each mutation, with a seed that catches it. `manual_search` finds new seeds.
 const CAUGHT: [(Mutation, u64); Mutation::ALL.len()] = [
-    (Mutation::RunsUnclaimed, 1),
+    (Mutation::RunsUnclaimed, 2),
     (Mutation::GiveBackBeforeEnd, 0),
-    (Mutation::EarlyLossForgotten, 43),
-    (Mutation::LossWithoutHurry, 28),
+    (Mutation::EarlyLossForgotten, 45),
+    (Mutation::LossWithoutHurry, 10),
     (Mutation::LossWhileEndingIgnored, 38),
-    (Mutation::ServerNotNeeded, 0),
-    (Mutation::NoKill, 1),
-    (Mutation::GivenBackOnce, 4),
-    (Mutation::AskedOnce, 12),
-    (Mutation::DrainTakesGrants, 194),
-    (Mutation::UnableKeepsShare, 14),
+    (Mutation::ServerNotNeeded, 2),
+    (Mutation::NoKill, 3),
+    (Mutation::GivenBackOnce, 8),
+    (Mutation::AskedOnce, 8),
+    (Mutation::DrainTakesGrants, 4),
+    (Mutation::UnableKeepsShare, 25),
 ];
 
 fn breaks(mutation: Option<Mutation>, seed: u64) -> bool {
