@@ -1,6 +1,18 @@
 //! A simulated disk, which holds values instead of bytes.
 
-use tiebeam_core::leadership::{Restored, Write};
+use tiebeam_core::leadership::group::{Disk, Stored};
+use tiebeam_core::leadership::{PersistToken, Restored, Write};
+
+/// Applies a write of a Raft group member, and returns its token.
+pub(crate) fn persist(stored: &mut Stored, disk: Disk) -> PersistToken {
+    if disk.clear {
+        stored.restored = Restored::default();
+    }
+    stored.founding = disk.founding.or(stored.founding.take());
+    let token = disk.write.token;
+    write(&mut stored.restored, disk.write);
+    token
+}
 
 /// Applies a write to the state that a member would restore.
 pub(crate) fn write(disk: &mut Restored, write: Write) {

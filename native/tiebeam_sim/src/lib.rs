@@ -21,6 +21,7 @@ pub mod figures;
 pub mod leadership;
 mod machine;
 mod network;
+pub mod ownership;
 pub mod placement;
 mod plan;
 mod record;

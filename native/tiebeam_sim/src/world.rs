@@ -4,13 +4,15 @@ mod application;
 mod driver;
 mod wires;
 
+pub(crate) use application::Output;
+
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, VecDeque};
 use std::fmt::Write;
 
 use tiebeam_core::{
     CallId, Cluster, Command, Config, Duration, Event, Health, Instant, Kind, Member, Metrics,
-    NodeName, Random, Ready, Status, Timing,
+    NodeName, Random, Status, Timing,
 };
 
 use crate::check::{self, Broken, Evidence, Growth, Lives};
@@ -42,7 +44,7 @@ pub struct World {
     /// Sent messages, while recording is enabled.
     recorded: Option<Vec<(usize, usize, Vec<u8>)>>,
     /// Effects queued for the application, if there is one, with their host index.
-    readies: Option<VecDeque<(usize, Ready)>>,
+    outputs: Option<VecDeque<(usize, Output)>>,
 }
 
 /// A message in flight.
@@ -51,6 +53,8 @@ struct InFlight {
     link: Link,
     bytes: Vec<u8>,
     garbled: bool,
+    /// Identifies a message of the application, which bypasses the cores.
+    signal: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -185,7 +189,7 @@ impl World {
             tally: Tally::default(),
             transcript: String::new(),
             recorded: None,
-            readies: None,
+            outputs: None,
             plan,
         };
         for number in 0..world.plan.script.faults().len() {
@@ -685,9 +689,18 @@ impl World {
         if self.machines[node].stands_still() {
             return Ok(());
         }
+        self.replace_core(node);
+        self.report_connections(node)
+    }
+
+    pub(crate) fn replace_core(&mut self, node: usize) {
         let ran = self.machines[node].age(self.now).as_micros() / 1000;
         self.end_core(node);
         self.make_core(node, ran.max(1));
+    }
+
+    /// Reports the open connections to a new core.
+    pub(crate) fn report_connections(&mut self, node: usize) -> Result<(), Broken> {
         for peer in 0..self.machines.len() {
             if self.machines[node].ports[peer].link.is_some() {
                 let to = self.machines[peer].name.clone();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use tiebeam_core::leadership::group::{Disk, Stored};
-use tiebeam_core::leadership::{MemberId, PersistToken, Restored};
+use tiebeam_core::leadership::{MemberId, PersistToken};
 use tiebeam_core::placement::keeper::Keeper;
 use tiebeam_core::{CallId, Instant};
 
@@ -67,18 +67,7 @@ impl Host {
     /// Persists the oldest pending write and returns its token.
     pub(super) fn write(&mut self) -> Option<PersistToken> {
         let (_, stored) = self.disk.as_mut()?;
-        let Disk {
-            founding,
-            clear,
-            write,
-        } = self.unwritten.pop_front()?;
-        if clear {
-            stored.restored = Restored::default();
-        }
-        stored.founding = founding.or(stored.founding.take());
-        let token = write.token;
-        crate::disk::write(&mut stored.restored, write);
-        Some(token)
+        Some(crate::disk::persist(stored, self.unwritten.pop_front()?))
     }
 
     /// Clears the state that is lost when the core stops.

@@ -4,22 +4,34 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
-use tiebeam_core::{Instant, Ready, View};
+use tiebeam_core::leadership::group::ClaimEvent;
+use tiebeam_core::{Cluster, Instant, Ready, View};
 
 use super::World;
 use crate::plan::{Plan, Tune};
+
+/// Something that the application on one host must handle.
+#[derive(Debug)]
+pub(crate) enum Output {
+    Ready(Box<Ready>),
+    Claim(ClaimEvent),
+    /// A message from [`World::send_signal`] has arrived.
+    Signal(u64),
+    Connected(usize),
+    Disconnected(usize),
+}
 
 impl World {
     /// Creates a world that queues the effects that its drivers do not handle, for an application.
     pub(crate) fn with_application(plan: Plan) -> Self {
         Self {
-            readies: Some(VecDeque::new()),
+            outputs: Some(VecDeque::new()),
             ..Self::new(plan)
         }
     }
 
     pub(super) fn keep_for_application(&mut self, node: usize, ready: &mut Ready) {
-        let Some(readies) = &mut self.readies else {
+        let Some(outputs) = &mut self.outputs else {
             return;
         };
         // The driver and the application each pick out the requests and tasks that they handle.
@@ -33,13 +45,55 @@ impl World {
             ..Ready::default()
         };
         if !kept.is_empty() {
-            readies.push_back((node, kept));
+            outputs.push_back((node, Output::Ready(Box::new(kept))));
+        }
+        if let Some(core) = &mut self.machines[node].core {
+            let events = core.cluster.claim_events().into_iter();
+            outputs.extend(events.map(|event| (node, Output::Claim(event))));
         }
     }
 
-    /// Pops the next batch of effects for the application, with its host index.
-    pub(crate) fn next_ready(&mut self) -> Option<(usize, Ready)> {
-        self.readies.as_mut()?.pop_front()
+    pub(super) fn output(&mut self, node: usize, output: Output) {
+        if let Some(outputs) = &mut self.outputs {
+            outputs.push_back((node, output));
+        }
+    }
+
+    /// Pops the next output for the application, with its host index.
+    pub(crate) fn next_output(&mut self) -> Option<(usize, Output)> {
+        self.outputs.as_mut()?.pop_front()
+    }
+
+    /// Returns a host's core and the time on its clock. The effects of a call are performed with
+    /// those of the next event.
+    pub(crate) fn core_mut(&mut self, node: usize) -> Option<(&mut Cluster, Instant)> {
+        let core = self.machines[node].core.as_mut()?;
+        Some((
+            &mut core.cluster,
+            Instant::ZERO + self.now.since(core.started),
+        ))
+    }
+
+    /// Whether a host's session lease covers the claim with this token.
+    pub(crate) fn lease_covers(&self, node: usize, token: u64) -> bool {
+        self.machines[node].core.as_ref().is_some_and(|core| {
+            let now = Instant::ZERO + self.now.since(core.started);
+            core.cluster.view().session_lease().covers(token, now)
+        })
+    }
+
+    /// Sets the loss rate of the cores' messages, in thousandths.
+    pub(crate) fn set_loss(&mut self, loss: u64) {
+        self.network.conditions.loss = loss;
+    }
+
+    pub(crate) fn is_paused(&self, node: usize) -> bool {
+        self.machines[node].paused.is_some()
+    }
+
+    /// Whether `node` can send to `peer`, as far as it knows.
+    pub(crate) fn is_linked(&self, node: usize, peer: usize) -> bool {
+        node == peer || self.machines[node].ports[peer].link.is_some()
     }
 
     /// Time of the next event. An application must handle the queued effects before advancing past

@@ -2,7 +2,7 @@
 
 use tiebeam_core::{Duration, Event, Instant, Kind, NodeName};
 
-use super::{Broken, Happening, InFlight, World};
+use super::{Broken, Happening, InFlight, Output, World};
 use crate::machine::{Port, State};
 use crate::network::{Lane, Link};
 
@@ -44,6 +44,7 @@ impl World {
             link,
             bytes,
             garbled,
+            signal: None,
         };
         if self.network.is_cut(from, to) {
             self.tally.cut += 1;
@@ -56,6 +57,24 @@ impl World {
             return;
         }
         self.carry(from, to, letter);
+    }
+
+    /// Sends a message of the application, in order with those of the cores. It is lost only with
+    /// the connection.
+    pub(crate) fn send_signal(&mut self, from: usize, to: usize, signal: u64) {
+        let Some(link) = self.machines[from].ports[to].link else {
+            return;
+        };
+        let letter = InFlight {
+            link,
+            bytes: Vec::new(),
+            garbled: false,
+            signal: Some(signal),
+        };
+        match self.network.is_cut(from, to) {
+            true => self.held.entry((from, to)).or_default().push(letter),
+            false => self.carry(from, to, letter),
+        }
     }
 
     fn carry(&mut self, from: usize, to: usize, letter: InFlight) {
@@ -114,6 +133,7 @@ impl World {
             link,
             bytes,
             garbled,
+            signal,
         } = letter;
         if self.network.is_cut(from, to) && self.network.conditions.lane == Lane::Datagram {
             return Ok(());
@@ -139,6 +159,10 @@ impl World {
             let port = &mut self.machines[to].ports[from];
             port.packets += 1;
             port.heard = now;
+        }
+        if let Some(signal) = signal {
+            self.output(to, Output::Signal(signal));
+            return Ok(());
         }
         self.machines[to].received_bytes += bytes.len() as u64;
         let from = self.machines[from].name.clone();
@@ -245,6 +269,7 @@ impl World {
                 base,
                 ..Port::default()
             };
+            self.output(node, Output::Connected(peer));
         }
         self.held.remove(&(from, to));
         self.held.remove(&(to, from));
@@ -273,6 +298,7 @@ impl World {
         }
         self.machines[node].ports[peer].link = None;
         self.held.remove(&(node, peer));
+        self.output(node, Output::Disconnected(peer));
         let from = self.machines[peer].name.clone();
         self.tell(node, Event::Disconnected { from }, false)
     }

@@ -8,6 +8,7 @@ mod leadership_mutants;
 mod leadership_partitions;
 mod leadership_transcripts;
 mod mutants;
+mod ownership;
 mod placement;
 mod scenarios;
 mod smoke;

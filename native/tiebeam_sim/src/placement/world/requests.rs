@@ -12,6 +12,7 @@ use tiebeam_core::{Answer, CallId, Command, Duration, Instant, Question, Ready, 
 use super::{What, World};
 use crate::node;
 use crate::placement::host::KeeperRequest;
+use crate::world::Output;
 
 /// The scope of all entries in the registry.
 const SCOPE: &str = "default";
@@ -135,8 +136,10 @@ impl World {
     // ---- core effects
 
     pub(super) fn serve_cores(&mut self) -> Result<(), String> {
-        while let Some((at, ready)) = self.cluster.next_ready() {
-            self.serve_core(at, ready)?;
+        while let Some((at, output)) = self.cluster.next_output() {
+            if let Output::Ready(ready) = output {
+                self.serve_core(at, *ready)?;
+            }
         }
         Ok(())
     }

@@ -1,0 +1,60 @@
+//! Simulates a cluster-wide supervisor in virtual time, with and without voters.
+//!
+//! A [`World`] runs the real state machines of each node: the [cluster](crate::World) with its Raft
+//! group, membership and registry, the slot reconciler, the partitions, and the replica. Simulated
+//! processes stand in for the host. The seed determines the run:
+//!
+//! ```text
+//! cargo run -p tiebeam_sim --bin ownership -- --seed 42
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `plan` | the settings that a seed selects |
+//! | `world` | the clock, the processes and their mailboxes |
+//! | `host` | the processes that drive the state machines, the children and their callers |
+//! | `workload` | the application's requests |
+//! | `faults`, `scenario` | the faults, their order, and what each may cost |
+//! | `check` | the [rules](Rule) |
+
+mod check;
+mod counters;
+mod faults;
+mod host;
+mod plan;
+mod scenario;
+mod workload;
+mod world;
+
+pub use check::{Rule, Violation};
+pub use counters::Counters;
+pub use plan::Mutant;
+pub use scenario::CYCLE;
+pub use world::World;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// Runs `count` seeds starting at `first`, on all CPUs. Returns the violations, each with its
+/// replay command, and the summed counters.
+pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+    let results = crate::figures::seeds(count, |number| {
+        let seed = first + number;
+        let mut world = World::new(seed);
+        let failure = match catch_unwind(AssertUnwindSafe(|| world.run())) {
+            Ok(result) => result.err().map(|violation| violation.to_string()),
+            Err(_) => Some("a panic, printed above".to_owned()),
+        };
+        let failure = failure.map(|failure| {
+            format!(
+                "seed {seed} ({:?}, {:?}): {failure}\n\
+                 replay: cargo run -p tiebeam_sim --bin ownership -- --seed {seed}",
+                world.plan.scenario, world.plan.promise
+            )
+        });
+        (failure, world.counters)
+    });
+    let mut sum = Counters::default();
+    results.iter().for_each(|(_, counters)| sum.merge(counters));
+    let failures = results.into_iter().filter_map(|(failure, _)| failure);
+    (failures.collect(), sum)
+}

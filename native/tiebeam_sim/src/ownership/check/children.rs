@@ -1,0 +1,151 @@
+//! Every deletion has a cause in the application, and acknowledged starts and terminations stay.
+//!
+//! A start is identified by the number in its specification.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tiebeam_core::placement::supervision::partition::{
+    Effect, Event, Notice, Reply, Request, RequestId, StoreReply, StoreRequest,
+};
+use tiebeam_core::placement::supervision::{Exit, Restart};
+
+use super::Tolerance;
+use crate::ownership::host::{Child, Pid, decode_number};
+use crate::ownership::plan::Id;
+use crate::ownership::{Rule, World};
+
+#[derive(Debug, Default)]
+pub(crate) struct Children {
+    /// The starts whose write no deletion has followed, and whether each is acknowledged.
+    starts: BTreeMap<Id, BTreeMap<u64, bool>>,
+    /// The starts whose termination is acknowledged.
+    terminated: BTreeMap<Id, BTreeSet<u64>>,
+    views: BTreeMap<(Pid, Id), View>,
+}
+
+/// What one partition has been told about a child.
+#[derive(Debug, Default)]
+struct View {
+    stored: Option<u64>,
+    deleted: Option<u64>,
+    terminations: BTreeSet<RequestId>,
+    /// Whether the last process has exited and must not be restarted.
+    has_ended: bool,
+}
+
+impl Children {
+    fn view(&mut self, runner: Pid, id: Id) -> &mut View {
+        self.views.entry((runner, id)).or_default()
+    }
+
+    pub(super) fn on_event(&mut self, runner: Pid, event: &Event) {
+        match event {
+            Event::Request(request, id, Request::Terminate) => {
+                self.view(runner, id[0]).terminations.insert(*request);
+            }
+            Event::Store(StoreReply::Loaded { children, .. }) => {
+                for (id, spec) in children {
+                    self.view(runner, id[0]).stored = Some(decode_number(&spec.bytes));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_own_exit(&mut self, child: &Child, restart: Restart, exit: Exit) {
+        self.view(child.runner, child.id).has_ended = matches!(
+            (restart, exit),
+            (Restart::Temporary, _) | (Restart::Transient, Exit::Normal)
+        );
+    }
+
+    pub(crate) fn on_partition_exit(&mut self, runner: Pid) {
+        self.views.retain(|(pid, _), _| *pid != runner);
+    }
+
+    /// Expects nothing of a child's writes so far, because they were lost with their only replica.
+    pub(crate) fn forget(&mut self, id: Id) {
+        self.starts.remove(&id);
+        self.terminated.remove(&id);
+    }
+}
+
+impl World {
+    pub(super) fn check_deletion(&mut self, runner: Pid, effect: &Effect) {
+        let children = &mut self.history.children;
+        match effect {
+            Effect::Start { id, .. } => children.view(runner, id[0]).has_ended = false,
+            Effect::Notify(id, Notice::TemporaryEnded) => {
+                children.view(runner, id[0]).has_ended =
+                    self.plan.role(id[0]).restart() == Restart::Temporary;
+            }
+            Effect::Store(StoreRequest::Create(id, spec)) => {
+                let start = decode_number(&spec.bytes);
+                children.view(runner, id[0]).stored = Some(start);
+                children
+                    .starts
+                    .entry(id[0])
+                    .or_default()
+                    .insert(start, false);
+            }
+            Effect::Store(StoreRequest::Delete(id) | StoreRequest::Abandon(id)) => {
+                children.starts.remove(&id[0]);
+                let view = children.view(runner, id[0]);
+                view.deleted = view.stored;
+                if !view.has_ended && view.terminations.is_empty() {
+                    self.violate(
+                        Rule::Retention,
+                        format!("{runner:?} deletes child {}", id[0]),
+                    );
+                }
+            }
+            Effect::Reply(request, id, reply) => {
+                let view = children.view(runner, id[0]);
+                view.terminations.remove(request);
+                let deleted = view.deleted.filter(|_| *reply == Reply::Terminated);
+                children
+                    .terminated
+                    .entry(id[0])
+                    .or_default()
+                    .extend(deleted);
+                if let Some(is_acknowledged) =
+                    children.starts.entry(id[0]).or_default().get_mut(request)
+                {
+                    *is_acknowledged = *reply == Reply::Started;
+                }
+                let exists = children.starts[&id[0]]
+                    .values()
+                    .any(|is_acknowledged| *is_acknowledged);
+                if exists
+                    && *reply == Reply::NotFound
+                    && self.history.tolerance == Tolerance::Nothing
+                {
+                    self.violate(
+                        Rule::Handoff,
+                        format!("{runner:?} does not find child {}", id[0]),
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Compares the acknowledgements with the final contents of the store.
+    pub(super) fn check_acknowledged(&mut self, id: Id, stored: Option<u64>) {
+        let children = &mut self.history.children;
+        let mut starts = children.starts.entry(id).or_default().iter();
+        let details = match (
+            stored,
+            starts.find(|(_, is_acknowledged)| **is_acknowledged),
+        ) {
+            (None, Some((start, _))) => {
+                format!("child {id} is gone, although start {start} was acknowledged")
+            }
+            (Some(start), _) if children.terminated.entry(id).or_default().contains(&start) => {
+                format!("child {id} of start {start} is back after its termination")
+            }
+            _ => return,
+        };
+        self.violate(Rule::Durability, details);
+    }
+}

@@ -1,0 +1,153 @@
+//! Without faults, every request gets its reply, and every stored child runs exactly once.
+
+use std::collections::BTreeMap;
+
+use tiebeam_core::leadership::group::Readiness;
+use tiebeam_core::placement::supervision::partition::StoreReply;
+
+use crate::ownership::World;
+use crate::ownership::host::{Pid, Process, Status, decode_number};
+use crate::ownership::plan::{Id, NODES};
+
+/// A node's copy of the store.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Contents {
+    /// The start that each child stems from.
+    children: BTreeMap<Id, u64>,
+    /// The process that each state stems from.
+    states: BTreeMap<Id, Pid>,
+}
+
+/// Fails with `obstacle` unless a condition holds.
+fn require(condition: bool, obstacle: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(obstacle()) }
+}
+
+impl World {
+    pub(crate) fn running_nodes(&self) -> Vec<usize> {
+        (0..NODES)
+            .filter(|node| self.nodes[*node].status == Status::Running)
+            .collect()
+    }
+
+    fn contents(&self, node: usize) -> Contents {
+        let mut contents = Contents::default();
+        for (id, entry) in &self.nodes[node].entries {
+            contents.children.extend(
+                entry
+                    .spec
+                    .iter()
+                    .map(|spec| (*id, decode_number(&spec.bytes))),
+            );
+            contents.states.extend(
+                entry
+                    .state
+                    .iter()
+                    .map(|state| (*id, Pid::decode(&state.bytes))),
+            );
+        }
+        for slot in 0..self.plan.partitions {
+            let reply = self.load_keys(node, slot, None);
+            if let StoreReply::Loaded {
+                children, batches, ..
+            } = reply
+            {
+                let children = children
+                    .iter()
+                    .map(|(id, spec)| (id[0], decode_number(&spec.bytes)));
+                contents.children.extend(children);
+                let states = batches.iter().flat_map(|batch| &batch.states);
+                contents
+                    .states
+                    .extend(states.map(|(id, state)| (id[0], Pid::decode(&state.bytes))));
+            }
+        }
+        contents
+    }
+
+    /// Whether a node passes its readiness check, and knows the other participants.
+    pub(crate) fn ready(&self, node: usize) -> Result<(), String> {
+        let readiness = self.cluster.core(node).map(|core| core.readiness());
+        require(
+            matches!(readiness, Some(None | Some(Readiness::Ready))),
+            || format!("n{node} is not ready"),
+        )?;
+        let managers = &self.nodes[node].tables.names.managers;
+        self.running_nodes().into_iter().try_for_each(|peer| {
+            require(managers.contains_key(&crate::node(peer)), || {
+                format!("n{node} does not see n{peer}")
+            })
+        })
+    }
+
+    /// Whether all partitions have owners, and none is moving.
+    pub(crate) fn balanced(&self) -> Result<(), String> {
+        for node in self.running_nodes() {
+            self.ready(node)?;
+            let manager = self.nodes[node]
+                .manager
+                .and_then(|pid| self.processes.get(&pid));
+            let is_idle =
+                matches!(manager, Some(Process::Manager(manager)) if !manager.is_moving());
+            require(is_idle, || format!("n{node} is rebalancing"))?;
+            for slot in 0..self.plan.partitions {
+                let holder = self.nodes[node].tables.holder(slot);
+                let is_alive = holder.is_some_and(|pid| self.processes.contains_key(&pid));
+                require(is_alive, || {
+                    format!("n{node} sees {holder:?} as the owner of p{slot}")
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn converged(&self) -> Result<(), String> {
+        if let Some(caller) = self.callers().next() {
+            return Err(format!("no reply for {caller:?}"));
+        }
+        self.balanced()?;
+        let mut processes = BTreeMap::new();
+        for child in self.children() {
+            let (id, pid) = (child.id, child.pid);
+            require(child.is_serving(self), || {
+                format!("child {id} in {pid:?} serves no calls")
+            })?;
+            require(processes.insert(id, pid).is_none(), || {
+                format!("child {id} runs twice")
+            })?;
+            require(!self.is_shown_failing(id), || {
+                format!("child {id} is shown as failing")
+            })?;
+        }
+        let nodes = self.running_nodes();
+        let stored = self.contents(nodes[0]);
+        require(stored.states.is_empty(), || {
+            format!("unused states: {:?}", stored.states)
+        })?;
+        for id in self.plan.ids(|_| true) {
+            let (start, pid) = (stored.children.get(&id), processes.get(&id));
+            require(start.is_some() == pid.is_some(), || {
+                format!("child {id} is stored as {start:?}, and runs as {pid:?}")
+            })?;
+        }
+        nodes.into_iter().try_for_each(|node| {
+            require(self.contents(node) == stored, || {
+                format!("the store of n{node} differs")
+            })?;
+            let names = &self.nodes[node].tables.names.children;
+            require(*names == processes, || {
+                format!("n{node} has the names {names:?} for {processes:?}")
+            })
+        })
+    }
+
+    /// Compares the history with the cluster, once that has converged.
+    pub(crate) fn check_history(&mut self) {
+        let node = self.running_nodes()[0];
+        let stored = self.contents(node);
+        for id in self.plan.ids(|_| true) {
+            self.check_acknowledged(id, stored.children.get(&id).copied());
+            self.check_states(id, self.nodes[node].tables.names.children.get(&id).copied());
+        }
+    }
+}

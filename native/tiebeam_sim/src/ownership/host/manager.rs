@@ -1,0 +1,342 @@
+//! The manager: drives a node's slot reconciler, holds its claims, and is the parent of its
+//! runners.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tiebeam_core::leadership::group::{self, ClaimEvent, ClaimStatus, RequestOptions, Retention};
+use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::placement::keeper::{Action, Event, Keeper, Reason, Refused, Seen, Settings};
+use tiebeam_core::placement::supervision::partition::{self, Effect, Release, Reply};
+use tiebeam_core::{Answer, CallId, Duration, Instant, registry};
+
+use super::codec::encode_claim;
+use super::server::{MANAGERS, SLOTS};
+use super::{Flow, Message, Outcome, Pid, Process, Runner, Timer};
+use crate::ownership::plan::RELEASE_TIMEOUT;
+use crate::ownership::{Rule, World};
+
+/// The token of every claim without voters.
+const EVENTUAL_TOKEN: u64 = 1;
+
+pub(crate) struct Manager {
+    pid: Pid,
+    keeper: Keeper,
+    timer: Timer,
+    runners: BTreeMap<usize, Pid>,
+    detached: BTreeSet<Pid>,
+    /// The runners whose claims are lost.
+    lost: BTreeSet<Pid>,
+    requests: BTreeMap<CallId, (usize, ClaimRequest)>,
+    has_ended: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum ClaimRequest {
+    Acquire,
+    /// Registers a held name with a new server.
+    Confirm,
+    Release {
+        token: u64,
+    },
+}
+
+impl Manager {
+    pub(super) fn spawn(world: &mut World, node: usize) {
+        let name = b"supervisor".to_vec();
+        let mut settings = Settings::new(crate::node(node), name, world.plan.partitions);
+        settings.limits.release = RELEASE_TIMEOUT;
+        let keeper = if world.plan.is_strong() {
+            Keeper::new(settings).eager()
+        } else {
+            settings.limits.lost = RELEASE_TIMEOUT;
+            Keeper::new(settings)
+        };
+        let pid = world.new_pid(node);
+        let mut manager = Self {
+            pid,
+            keeper: keeper.supervising(),
+            timer: Timer::default(),
+            runners: BTreeMap::new(),
+            detached: BTreeSet::new(),
+            lost: BTreeSet::new(),
+            requests: BTreeMap::new(),
+            has_ended: false,
+        };
+        manager.timer.set(world, pid, Some(world.now));
+        world.nodes[node].manager = Some(pid);
+        world
+            .processes
+            .insert(pid, Process::Manager(Box::new(manager)));
+    }
+
+    pub(crate) fn is_moving(&self) -> bool {
+        self.keeper.is_moving() || !self.detached.is_empty()
+    }
+
+    pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
+        match message {
+            Message::Timer if self.timer.fires(world.now) => self.step(world, Event::Woke),
+            Message::TablesChanged => self.step(world, Event::Changed),
+            Message::Answer(call, answer) => self.on_answer(world, call, answer),
+            Message::Claim(event) => self.on_claim_event(world, event),
+            Message::ClaimLost { slot, token } => self.step(world, Event::Lost { slot, token }),
+            Message::NameLost(slot) => {
+                let (slot, token) = (slot.into(), EVENTUAL_TOKEN);
+                self.step(world, Event::Lost { slot, token });
+            }
+            Message::Request(from, id, _) => match self.runners.get(&world.plan.slot(id)) {
+                Some(runner) => world.send(*runner, message),
+                None => world.reply(self.pid, from, Outcome::Partition(Reply::NotOwner)),
+            },
+            Message::Slot(runner, effect) => self.on_runner_effect(world, runner, effect),
+            Message::Exited(runner) => {
+                self.detached.remove(&runner);
+                self.lost.remove(&runner);
+                if let Some(slot) = self.slot_of(runner) {
+                    self.runners.remove(&slot);
+                    self.step(world, Event::Ended(slot));
+                }
+            }
+            Message::Imported => {
+                for runner in self.runners.values() {
+                    world.send(*runner, Message::Partition(partition::Event::Changed(None)));
+                }
+            }
+            Message::Stop => {
+                self.step(world, Event::Stop);
+                for runner in self.runners.values().chain(&self.detached) {
+                    world.send(*runner, Message::Release(Release::Shutdown));
+                }
+            }
+            Message::ServerDown if world.plan.is_strong() => {
+                self.requests.clear();
+                for runner in &self.detached {
+                    world.send(*runner, Message::Partition(partition::Event::Lost));
+                }
+                self.step(world, Event::ServerGone);
+            }
+            Message::ServerDown => self.step(world, Event::Published(false)),
+            Message::Register if !world.plan.is_strong() => {
+                for (slot, _) in self
+                    .runners
+                    .iter()
+                    .filter(|(_, pid)| !self.lost.contains(pid))
+                {
+                    let call = world.register(self.pid, SLOTS, *slot as u8);
+                    self.requests.insert(call, (*slot, ClaimRequest::Confirm));
+                }
+            }
+            Message::Timer | Message::Register => {}
+            other => unreachable!("unexpected message for a manager: {other:?}"),
+        }
+        self.timer.set(world, self.pid, self.keeper.deadline());
+        match self.has_ended && self.detached.is_empty() {
+            true => Flow::Exit,
+            false => Flow::Continue,
+        }
+    }
+
+    pub(super) fn on_exit(self, world: &mut World) {
+        for runner in self.runners.into_values().chain(self.detached) {
+            world.kill(runner);
+        }
+        world.nodes[self.pid.node].manager = None;
+        world.supervise(self.pid.node);
+    }
+
+    fn slot_of(&self, runner: Pid) -> Option<usize> {
+        let mut runners = self.runners.iter();
+        runners.find_map(|(slot, pid)| (*pid == runner).then_some(*slot))
+    }
+
+    fn on_answer(&mut self, world: &mut World, call: CallId, answer: Answer) {
+        let Some((slot, request)) = self.requests.remove(&call) else {
+            return;
+        };
+        let result = match answer {
+            Answer::Leadership(group::Answer::Done(token)) => Ok(token),
+            Answer::Registry(registry::Answer::Done) => Ok(EVENTUAL_TOKEN),
+            Answer::Leadership(group::Answer::Held { .. })
+            | Answer::Registry(registry::Answer::Taken { .. }) => Err(Refused::Held),
+            Answer::Leadership(group::Answer::NoLeader | group::Answer::Unknown) => {
+                Err(Refused::Unanswered)
+            }
+            _ => Err(Refused::Denied),
+        };
+        let event = match (request, result) {
+            (ClaimRequest::Acquire, Ok(token)) => Event::Granted { slot, token },
+            (ClaimRequest::Acquire, Err(why)) => Event::Refused { slot, why },
+            (ClaimRequest::Confirm, Err(Refused::Held)) => Event::Lost {
+                slot,
+                token: EVENTUAL_TOKEN,
+            },
+            (ClaimRequest::Confirm, _) => Event::Changed,
+            (ClaimRequest::Release { token }, _) => {
+                let done = result != Err(Refused::Unanswered);
+                Event::GivenBack { slot, token, done }
+            }
+        };
+        self.step(world, event);
+    }
+
+    fn on_claim_event(&mut self, world: &mut World, event: ClaimEvent) {
+        let (slot, token) = (event.name[0].into(), event.token);
+        world.trace(format_args!(
+            "{:?} manager < {:?} slot {slot}, token {token}",
+            self.pid, event.status
+        ));
+        if let Some(runner) = self.runners.get(&slot) {
+            let message = match event.status {
+                ClaimStatus::Suspended => Message::Claim(event.clone()),
+                _ => Message::Resume { token },
+            };
+            world.send(*runner, message);
+        }
+        self.drive(world, |keeper, now, actions| match event.status {
+            ClaimStatus::Suspended => keeper.suspend(now, slot, token, actions),
+            _ => keeper.resume(now, slot, token, actions),
+        });
+    }
+
+    fn on_runner_effect(&mut self, world: &mut World, runner: Pid, effect: Effect) {
+        let Some(slot) = self.slot_of(runner) else {
+            return;
+        };
+        if effect == Effect::Detach {
+            self.detached.extend(self.runners.remove(&slot));
+        }
+        self.drive(world, |keeper, now, actions| match effect {
+            Effect::HandOn => keeper.hand_on(now, slot, actions),
+            Effect::Decline => keeper.decline(now, slot, actions),
+            Effect::Movable => keeper.movable(now, slot, actions),
+            _ => keeper.step(now, Event::Ended(slot), actions),
+        });
+    }
+
+    fn step(&mut self, world: &mut World, event: Event) {
+        if !matches!(event, Event::Woke | Event::Changed | Event::Seen(_)) {
+            world.trace(format_args!("{:?} manager < {event:?}", self.pid));
+        }
+        self.drive(world, |keeper, now, actions| {
+            keeper.step(now, event, actions)
+        });
+    }
+
+    fn drive(
+        &mut self,
+        world: &mut World,
+        step: impl FnOnce(&mut Keeper, Instant, &mut Vec<Action>),
+    ) {
+        let mut actions = Vec::new();
+        step(&mut self.keeper, world.now, &mut actions);
+        let results = actions
+            .into_iter()
+            .filter_map(|action| self.perform(world, action));
+        for event in results.collect::<Vec<_>>() {
+            self.step(world, event);
+        }
+    }
+
+    fn perform(&mut self, world: &mut World, action: Action) -> Option<Event> {
+        if action != Action::Look {
+            world.trace(format_args!("{:?} manager > {action:?}", self.pid));
+        }
+        match action {
+            Action::Look => return self.read_tables(world).map(Event::Seen),
+            Action::Publish(participant) => {
+                let index = world.participants.len();
+                world.participants.push(participant);
+                return Some(Event::Published(world.join(self.pid, MANAGERS, index)));
+            }
+            Action::Claim { slot, wait, .. } => self.acquire(world, slot, wait),
+            Action::GiveBack { slot, token, wait } => self.release(world, slot, token, wait),
+            Action::Start { slot, token } => {
+                let token = token.filter(|_| world.plan.is_strong());
+                self.runners
+                    .insert(slot, Runner::spawn(world, self.pid, slot, token));
+                return Some(Event::Started(slot));
+            }
+            Action::Release { slot, reason } => {
+                let message = match reason {
+                    Reason::Lost => {
+                        self.lost.insert(self.runners[&slot]);
+                        Message::Partition(partition::Event::Lost)
+                    }
+                    Reason::Shutdown => Message::Release(Release::Shutdown),
+                    _ if self.keeper.is_optional(slot) => Message::Release(Release::Balance),
+                    _ => Message::Release(Release::Move),
+                };
+                world.send(self.runners[&slot], message);
+            }
+            Action::Kill { slot, .. } => world.kill(self.runners[&slot]),
+            Action::GiveUp if world.faults.process_crashes <= 1 => {
+                world.violate(Rule::Liveness, format!("manager {:?} gave up", self.pid));
+            }
+            Action::End => {
+                self.has_ended = true;
+                self.runners.values().for_each(|runner| world.kill(*runner));
+            }
+            Action::GiveUp
+            | Action::Withdraw
+            | Action::Follow(_)
+            | Action::Answer { .. }
+            | Action::Warn(_) => {}
+        }
+        None
+    }
+
+    fn acquire(&mut self, world: &mut World, slot: usize, timeout: Duration) {
+        let call = if world.plan.is_strong() {
+            let command = group::Command::Acquire {
+                kind: Kind::Singleton,
+                name: vec![slot as u8],
+                value: encode_claim(world, self.pid, &[]),
+                ttl: None,
+                pid: self.pid.encode(),
+                wait: false,
+            };
+            let options = RequestOptions::default().retained(Retention::Reacquire);
+            world.submit(self.pid, group::Request { command, timeout }, options)
+        } else {
+            world.register(self.pid, SLOTS, slot as u8)
+        };
+        self.requests.insert(call, (slot, ClaimRequest::Acquire));
+    }
+
+    fn release(&mut self, world: &mut World, slot: usize, token: u64, timeout: Duration) {
+        let (kind, name) = (Kind::Singleton, vec![slot as u8]);
+        let call = if world.plan.is_strong() {
+            let command = group::Command::Release { kind, name, token };
+            world.submit(
+                self.pid,
+                group::Request { command, timeout },
+                RequestOptions::default(),
+            )
+        } else {
+            let command = registry::Command::Unregister {
+                scope: SLOTS.to_owned(),
+                name: name.into(),
+                pid: Some(self.pid.encode()),
+            };
+            world.call_registry(self.pid, command)
+        };
+        self.requests
+            .insert(call, (slot, ClaimRequest::Release { token }));
+    }
+
+    fn read_tables(&self, world: &World) -> Option<Seen> {
+        let core = world.cluster.core(self.pid.node)?;
+        let tables = &world.nodes[self.pid.node].tables;
+        let holder = |slot| tables.holder(slot).map(|pid| crate::node(pid.node));
+        let managers = tables.names.managers.iter();
+        Some(Seen {
+            participants: managers
+                .map(|(node, index)| (node.clone(), world.participants[*index].clone()))
+                .collect(),
+            holders: (0..world.plan.partitions).map(holder).collect(),
+            led: tables.leader.is_some() || !world.plan.is_strong(),
+            able: !core.is_disk_stalled(),
+            alike: true,
+        })
+    }
+}

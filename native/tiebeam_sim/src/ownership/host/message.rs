@@ -1,0 +1,79 @@
+//! The messages between simulated processes.
+
+use tiebeam_core::leadership::group::{self, ClaimEvent, RequestOptions};
+use tiebeam_core::placement::supervision::partition::{self, Release, StoreReply, StoreRequest};
+use tiebeam_core::placement::supervision::{Exit, replica};
+use tiebeam_core::{Answer, CallId, Event};
+
+use super::caller::ReplyTo;
+use super::{Operation, Outcome, Pid};
+use crate::ownership::plan::Id;
+
+#[derive(Debug)]
+pub(crate) enum Message {
+    Timer,
+    /// Exit gracefully.
+    Stop,
+    Exited(Pid),
+    Connection {
+        peer: usize,
+        is_up: bool,
+    },
+
+    // To the cluster server.
+    Core(Event),
+    Submit(CallId, group::Request, RequestOptions),
+    DiskWritten,
+
+    // From the cluster server.
+    Answer(CallId, Answer),
+    Claim(ClaimEvent),
+    ClaimLost {
+        slot: usize,
+        token: u64,
+    },
+    NameLost(u8),
+    TablesChanged,
+    Imported,
+    ServerDown,
+    /// Register all names, which a new server does not know.
+    Register,
+
+    // Between callers and the processes that they call.
+    Request(ReplyTo, Id, Operation),
+    Reply {
+        attempt: u32,
+        outcome: Outcome,
+    },
+    Timeout {
+        attempt: u32,
+    },
+
+    // From a runner to its manager: `HandOn`, `Decline`, `Movable` or `Detach`.
+    Slot(Pid, partition::Effect),
+
+    // To a runner.
+    Partition(partition::Event),
+    Release(Release),
+    Resume {
+        token: u64,
+    },
+    Stored(StoreReply),
+
+    // To a replica.
+    Store {
+        runner: Pid,
+        slot: usize,
+        request: StoreRequest,
+    },
+    Replicate(Pid, replica::Message),
+
+    // To a child.
+    Initialized,
+    /// The current call has been handled.
+    Handled,
+    Drain,
+    /// Hand off the state, then exit.
+    Interrupt(Exit),
+    Exit(Exit),
+}

@@ -1,0 +1,143 @@
+//! A node's application supervisor: starts Tiebeam's processes, restarts them, and stops them in
+//! reverse order.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tiebeam_core::leadership::MemberId;
+use tiebeam_core::leadership::group::{Disk, Stored};
+use tiebeam_core::placement::supervision::replica::Entry;
+use tiebeam_core::{CallId, Command, Duration, Event, Instant, Random};
+
+use super::server::Tables;
+use super::{Manager, Message, Pid, ReplicaProcess};
+use crate::Fault;
+use crate::ownership::World;
+use crate::ownership::plan::Id;
+
+/// Maximum delay before a process is restarted.
+const RESTART_DELAY: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Status {
+    Down,
+    Running,
+    Stopping,
+    /// Only the cluster server remains.
+    Leaving,
+}
+
+pub(crate) struct Node {
+    pub(crate) status: Status,
+    pub(crate) application: Option<Pid>,
+    pub(crate) server: Option<Pid>,
+    pub(crate) replica: Option<Pid>,
+    pub(crate) manager: Option<Pid>,
+    pub(crate) tables: Tables,
+    /// The replica's entries, which outlive its process.
+    pub(crate) entries: BTreeMap<Id, Entry>,
+    pub(crate) disk_stalled_until: Instant,
+    pub(super) member: MemberId,
+    pub(super) disk: Stored,
+    pub(super) unwritten: VecDeque<Disk>,
+    /// The sender of each pending request to the core.
+    pub(super) calls: BTreeMap<CallId, Pid>,
+}
+
+impl Node {
+    pub(crate) fn new(random: &mut Random) -> Self {
+        Self {
+            status: Status::Down,
+            application: None,
+            server: None,
+            replica: None,
+            manager: None,
+            tables: Tables::default(),
+            entries: BTreeMap::new(),
+            disk_stalled_until: Instant::ZERO,
+            member: MemberId(random.bits()),
+            disk: Stored::default(),
+            unwritten: VecDeque::new(),
+            calls: BTreeMap::new(),
+        }
+    }
+}
+
+impl World {
+    /// Starts a node that is down.
+    pub(crate) fn boot(&mut self, node: usize) {
+        if self.nodes[node].status == Status::Down {
+            self.nodes[node].application = Some(self.new_pid(node));
+            self.start_server(node);
+            self.nodes[node].status = Status::Running;
+            self.supervise(node);
+        }
+    }
+
+    /// Begins a graceful stop.
+    pub(crate) fn stop(&mut self, node: usize) {
+        if self.nodes[node].status == Status::Running {
+            self.trace(format_args!("! stop n{node}"));
+            self.counters.count("graceful stops");
+            self.nodes[node].status = Status::Stopping;
+            self.supervise(node);
+        }
+    }
+
+    /// Ends a node's OS process with [`Fault::Crash`] or [`Fault::Vanish`].
+    pub(crate) fn halt(&mut self, node: usize, fault: Fault) {
+        self.apply(fault);
+        self.excuse_replica(node);
+        self.nodes[node].entries.clear();
+        self.nodes[node].status = Status::Down;
+        self.nodes[node].application = None;
+        self.stop_server(node);
+        for pid in self.pids(node, |_| true) {
+            self.kill(pid);
+        }
+    }
+
+    /// Schedules the supervisor's next step.
+    pub(super) fn supervise(&mut self, node: usize) {
+        if let Some(application) = self.nodes[node].application {
+            let delay = self.up_to(RESTART_DELAY);
+            self.send_after(delay, application, Message::Timer);
+        }
+    }
+
+    pub(super) fn handle_application_message(&mut self, node: usize, message: Message) {
+        if let Message::Answer(_, answer) = message {
+            return self.on_application_write(node, answer);
+        }
+        let Node {
+            status,
+            server,
+            replica,
+            manager,
+            ..
+        } = self.nodes[node];
+        match (status, manager.or(replica)) {
+            (Status::Running, _) => {
+                if server.is_none() {
+                    self.start_server(node);
+                }
+                if replica.is_none() && !self.plan.is_strong() {
+                    ReplicaProcess::spawn(self, node);
+                }
+                if manager.is_none() {
+                    Manager::spawn(self, node);
+                }
+            }
+            (Status::Stopping, Some(last)) => self.send(last, Message::Stop),
+            (Status::Stopping, None) => {
+                self.nodes[node].status = Status::Leaving;
+                let (call, command) = (CallId(0), Command::Leave);
+                self.notify_server(node, Event::Asked { call, command });
+                self.supervise(node);
+            }
+            (Status::Leaving, _) if self.has_left(node) => {
+                self.halt(node, Fault::Crash(crate::node(node)));
+            }
+            (Status::Leaving | Status::Down, _) => self.supervise(node),
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! The runner of a slot: drives a partition, and is the parent of its children.
+
+use std::collections::BTreeMap;
+
+use tiebeam_core::Duration;
+
+use tiebeam_core::placement::supervision::partition::{
+    ChildId, Effect, Event, Partition, Reply, Request, RequestId, Settings, StoreReply,
+    StoreRequest,
+};
+use tiebeam_core::placement::supervision::{CallFailure, Limits};
+
+use super::caller::ReplyTo;
+use super::codec::child_id;
+use super::store::RaftStore;
+use super::{Child, Flow, Message, Operation, Outcome, Pid, Process, Timer, new_spec};
+use crate::ownership::World;
+use crate::ownership::plan::{Id, Mutant, RELEASE_TIMEOUT};
+
+pub(crate) struct Runner {
+    pid: Pid,
+    manager: Pid,
+    slot: usize,
+    partition: Partition,
+    timer: Timer,
+    /// `None` without voters.
+    store: Option<RaftStore>,
+    children: BTreeMap<Id, Pid>,
+    requests: BTreeMap<RequestId, ReplyTo>,
+    flow: Flow,
+}
+
+impl Runner {
+    pub(super) fn spawn(world: &mut World, manager: Pid, slot: usize, token: Option<u64>) -> Pid {
+        let pid = world.new_pid(manager.node);
+        let (me, limits) = (
+            crate::node(pid.node),
+            Limits::new(3, Duration::from_secs(5)),
+        );
+        let mut settings = Settings::new(me, limits, RELEASE_TIMEOUT, world.random.bits());
+        settings.eventual = token.is_none();
+        if let Some(Mutant::Partition(mutate)) = world.plan.mutant {
+            mutate(&mut settings);
+        }
+        let runner = Self {
+            pid,
+            manager,
+            slot,
+            partition: Partition::new(settings),
+            timer: Timer::default(),
+            store: token.map(|token| RaftStore::new(pid, slot, token)),
+            children: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            flow: Flow::Continue,
+        };
+        world
+            .processes
+            .insert(pid, Process::Runner(Box::new(runner)));
+        world.send(pid, Message::Partition(Event::Timer));
+        pid
+    }
+
+    pub(super) fn slot(&self) -> usize {
+        self.slot
+    }
+
+    pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
+        if let Some(event) = self.event(world, message) {
+            if matches!(event, Event::Release(_) | Event::Lost | Event::Exited(..)) {
+                self.step(world, self.peers(world));
+            }
+            if let Event::Exited(id, _) = &event {
+                self.children.remove(&id[0]);
+            }
+            self.step(world, event);
+        }
+        self.timer.set(world, self.pid, self.partition.deadline());
+        self.flow
+    }
+
+    /// Reports a kill to the callers. After any other exit, the partition must have replied.
+    pub(super) fn fail_requests(&mut self, world: &mut World) {
+        for from in std::mem::take(&mut self.requests).into_values() {
+            world.reply(self.pid, from, Outcome::Failed(CallFailure::Killed));
+        }
+    }
+
+    pub(super) fn on_exit(self, world: &mut World) {
+        self.children.values().for_each(|child| world.kill(*child));
+        world.history.children.on_partition_exit(self.pid);
+        world.send(self.manager, Message::Exited(self.pid));
+    }
+
+    fn event(&mut self, world: &mut World, message: Message) -> Option<Event> {
+        Some(match message {
+            Message::Timer => self.timer.fires(world.now).then_some(Event::Timer)?,
+            Message::Partition(event) => event,
+            Message::Release(reason) => Event::Release(reason),
+            Message::Resume { token } => {
+                self.store.as_mut()?.resume(world, token);
+                self.share_token(world);
+                self.lease_event(world)?
+            }
+            Message::Claim(_) => self.lease_event(world)?,
+            Message::ClaimLost { .. } => Event::Lost,
+            Message::Answer(_, answer) => {
+                let reply = self.store.as_mut()?.on_answer(world, answer);
+                self.share_token(world);
+                Event::Store(reply?)
+            }
+            Message::Stored(mut reply) => {
+                if let (
+                    StoreReply::Loaded {
+                        reserved, children, ..
+                    },
+                    None,
+                ) = (&mut reply, &self.store)
+                {
+                    *reserved = world.reserved_names(self.pid, children.iter().map(|(id, _)| id));
+                }
+                Event::Store(reply)
+            }
+            Message::Request(from, id, operation) => {
+                let number = world.next_id();
+                self.requests.insert(number, from);
+                let request = match operation {
+                    Operation::Start => Request::Start(new_spec(&world.plan, id, number)),
+                    Operation::Terminate => Request::Terminate,
+                    Operation::Call => Request::Locate,
+                };
+                Event::Request(number, child_id(id), request)
+            }
+            other => unreachable!("unexpected message for a runner: {other:?}"),
+        })
+    }
+
+    /// Notifications for the claim and the reservation arrive in any order, so the lease decides.
+    fn lease_event(&self, world: &World) -> Option<Event> {
+        let is_valid = world
+            .cluster
+            .lease_covers(self.pid.node, self.store.as_ref()?.token());
+        Some(if is_valid {
+            Event::Resume
+        } else {
+            Event::Suspend
+        })
+    }
+
+    fn peers(&self, world: &World) -> Event {
+        let me = crate::node(self.pid.node);
+        let managers = world.nodes[self.pid.node].tables.names.managers.iter();
+        let eligible =
+            managers.filter(|(node, index)| **node != me && !world.participants[**index].draining);
+        Event::Peers {
+            nodes: eligible.map(|(node, _)| node.clone()).collect(),
+            reservations: !world.faults.has_old_participant,
+        }
+    }
+
+    fn step(&mut self, world: &mut World, event: Event) {
+        let (pid, slot) = (self.pid, self.slot);
+        world.trace(format_args!("{pid:?} p{slot} < {event:?}"));
+        world.observe_event(pid, &event);
+        let mut effects = Vec::new();
+        self.partition.handle(world.now, event, &mut effects);
+        for effect in effects {
+            world.trace(format_args!("{pid:?} p{slot} > {effect:?}"));
+            world.observe_effect(pid, &effect);
+            self.perform(world, effect);
+        }
+    }
+
+    fn perform(&mut self, world: &mut World, effect: Effect) {
+        match effect {
+            Effect::Store(request) => match &mut self.store {
+                Some(store) => store.request(world, request),
+                None => self.request_replica(world, request),
+            },
+            Effect::Start { id, .. }
+                if self.store.is_none() && world.runs_elsewhere(self.pid, id[0]) =>
+            {
+                world.send(self.pid, Message::Partition(Event::RunsElsewhere(id)));
+            }
+            Effect::Start { id, state, .. } => {
+                let token = self.store.as_ref().map(RaftStore::token);
+                let child = Child::spawn(world, self.pid, id[0], token);
+                let previous = self.children.insert(id[0], child);
+                assert_eq!(previous, None, "a partition started a child twice");
+                world.observe_start(child, state.as_deref().map(Pid::decode));
+            }
+            Effect::Register(id) => world.send(self.children[&id[0]], Message::Register),
+            Effect::Drain(id, _) => world.send(self.children[&id[0]], Message::Drain),
+            Effect::Stop(id) => world.send(self.children[&id[0]], Message::Stop),
+            Effect::Kill(id) => self
+                .children
+                .get(&id[0])
+                .into_iter()
+                .for_each(|child| world.kill(*child)),
+            Effect::Suspend => self.update_children(world, |child| child.is_suspended = true),
+            Effect::Resume => {
+                self.update_children(world, |child| child.is_suspended = false);
+                self.children
+                    .values()
+                    .for_each(|child| world.send(*child, Message::Timer));
+            }
+            Effect::Reply(request, id, reply) => {
+                let from = self
+                    .requests
+                    .remove(&request)
+                    .expect("a request has one reply");
+                let outcome = match reply {
+                    Reply::Running => Outcome::Located(self.children[&id[0]]),
+                    reply => Outcome::Partition(reply),
+                };
+                world.reply(self.pid, from, outcome);
+            }
+            Effect::Notify(..) => {}
+            Effect::HandOn | Effect::Decline | Effect::Movable | Effect::Detach => {
+                world.send(self.manager, Message::Slot(self.pid, effect));
+            }
+            Effect::Exit => self.flow = Flow::Exit,
+            other => unreachable!("unknown effect: {other:?}"),
+        }
+    }
+
+    fn request_replica(&self, world: &mut World, request: StoreRequest) {
+        let (runner, slot) = (self.pid, self.slot);
+        let reply = match request {
+            StoreRequest::Reserve(_) => StoreReply::Done,
+            StoreRequest::ReadReservation(ids) => {
+                StoreReply::Reserved(world.reserved_names(runner, ids.iter()))
+            }
+            request => return world.request_replica(runner, slot, request),
+        };
+        world.send(runner, Message::Stored(reply));
+    }
+
+    fn share_token(&self, world: &mut World) {
+        let token = self.store.as_ref().map(RaftStore::token);
+        self.update_children(world, |child| child.token = token);
+    }
+
+    /// Changes the children without a message, as suspension and atomics do.
+    fn update_children(&self, world: &mut World, update: impl Fn(&mut Child)) {
+        for pid in self.children.values() {
+            if let Some(Process::Child(child)) = world.processes.get_mut(pid) {
+                update(child);
+            }
+        }
+    }
+}
+
+impl World {
+    /// Whether a process outside a partition has a child's name.
+    fn runs_elsewhere(&self, runner: Pid, id: Id) -> bool {
+        let holder = self.nodes[runner.node].tables.names.children.get(&id);
+        holder.is_some_and(|pid| match self.processes.get(pid) {
+            Some(Process::Child(child)) => child.runner != runner,
+            _ => pid.node != runner.node,
+        })
+    }
+
+    /// Without voters, a child's name reserves it.
+    fn reserved_names<'a>(
+        &self,
+        runner: Pid,
+        ids: impl Iterator<Item = &'a ChildId>,
+    ) -> Vec<ChildId> {
+        ids.filter(|id| self.runs_elsewhere(runner, id[0]))
+            .cloned()
+            .collect()
+    }
+}

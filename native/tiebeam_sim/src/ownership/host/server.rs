@@ -1,0 +1,336 @@
+//! The cluster server: passes requests to the core, maintains its tables, and writes to its disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tiebeam_core::leadership::group::{self, Condition, Report, RequestOptions, Row};
+use tiebeam_core::leadership::machine::{Claim, Kind, Stored};
+use tiebeam_core::registry::{self, OnConflict};
+use tiebeam_core::{Answer, CallId, Command, Duration, Event, NodeName, Question, Ready, Task};
+
+use super::codec::{decode_claim, encode_number};
+use super::{Key, Message, Pid, Process, Status, decode_number};
+use crate::ownership::World;
+use crate::ownership::plan::{Id, Mutant, STORE_BYTES};
+use crate::{Fault, Tune};
+
+// Registry scopes.
+pub(super) const CHILDREN: &str = "children";
+pub(super) const SLOTS: &str = "slots";
+pub(super) const MANAGERS: &str = "managers";
+pub(super) const REPLICAS: &str = "replicas";
+
+/// What processes read without a message to the server.
+#[derive(Debug, Default)]
+pub(crate) struct Tables {
+    pub(crate) leader: Option<NodeName>,
+    pub(crate) keys: BTreeMap<Vec<u8>, Stored>,
+    /// The claims on slots ([`Kind::Singleton`]), and the reservations ([`Kind::Lock`]).
+    pub(super) claims: BTreeMap<(Kind, usize), Claim>,
+    pub(crate) names: Names,
+}
+
+/// The registry's entries.
+#[derive(Debug, Default)]
+pub(crate) struct Names {
+    pub(crate) children: BTreeMap<Id, Pid>,
+    slots: BTreeMap<usize, Pid>,
+    /// Indexes into [`World::participants`].
+    pub(crate) managers: BTreeMap<NodeName, usize>,
+    pub(crate) replicas: BTreeMap<NodeName, Pid>,
+}
+
+impl Tables {
+    /// The manager that holds a slot.
+    pub(crate) fn holder(&self, slot: usize) -> Option<Pid> {
+        let claim = self.claims.get(&(Kind::Singleton, slot));
+        let holder = claim.map(|claim| decode_claim(&claim.value).0);
+        holder.or(self.names.slots.get(&slot).copied())
+    }
+}
+
+impl World {
+    pub(super) fn start_server(&mut self, node: usize) {
+        let group = self.plan.is_strong().then(|| group::Config {
+            member: self.nodes[node].member,
+            voters: self.plan.voters.clone(),
+            timing: group::Timing::LAN,
+            stored: self.nodes[node].disk.clone(),
+        });
+        let tune = Tune::new(move |config| config.leadership.clone_from(&group));
+        self.cluster.retune(tune);
+        self.nodes[node].server = Some(self.new_pid(node));
+        self.nodes[node].tables = Tables::default();
+        let (mutant, log_bytes, clock) = (self.plan.mutant, self.plan.log_bytes, self.now);
+        if self.nodes[node].status == Status::Down {
+            self.apply(Fault::Restart(crate::node(node)));
+        } else {
+            self.cluster.replace_core(node);
+        }
+        let (core, now) = self.cluster.core_mut(node).expect("it has just started");
+        core.set_wall_clock(now, clock.as_micros());
+        core.shrink_store(STORE_BYTES, log_bytes);
+        if let Some(Mutant::Cluster(mutate)) = mutant {
+            mutate(core);
+        }
+        let result = self.cluster.report_connections(node);
+        result.expect("membership checks are disabled");
+        let has_names =
+            |process: &Process| !matches!(process, Process::Runner(_) | Process::Caller(_));
+        for pid in self.pids(node, has_names) {
+            self.send(pid, Message::Register);
+        }
+    }
+
+    /// Stops the server abruptly. Pending writes are lost.
+    pub(crate) fn stop_server(&mut self, node: usize) {
+        self.cluster.end_core(node);
+        self.nodes[node].server = None;
+        self.nodes[node].unwritten.clear();
+        if let Some(manager) = self.nodes[node].manager {
+            self.send(manager, Message::ServerDown);
+        }
+        for (call, pid) in std::mem::take(&mut self.nodes[node].calls) {
+            self.fail_call(pid, call);
+        }
+        self.supervise(node);
+    }
+
+    pub(super) fn has_left(&self, node: usize) -> bool {
+        self.cluster.core(node).is_none_or(|core| {
+            core.me().status != tiebeam_core::Status::Alive
+                && matches!(core.group(), None | Some(Condition::Stopped(_)))
+        })
+    }
+
+    // ---- requests
+
+    pub(super) fn notify_server(&mut self, node: usize, event: Event) {
+        if let Some(server) = self.nodes[node].server {
+            self.send(server, Message::Core(event));
+        }
+    }
+
+    fn new_call(&mut self, from: Pid) -> CallId {
+        let call = CallId(self.next_id());
+        match self.nodes[from.node].server {
+            Some(_) => drop(self.nodes[from.node].calls.insert(call, from)),
+            None => self.fail_call(from, call),
+        }
+        call
+    }
+
+    fn fail_call(&mut self, pid: Pid, call: CallId) {
+        let answer = Answer::Leadership(group::Answer::Unknown);
+        self.send(pid, Message::Answer(call, answer));
+    }
+
+    /// Sends a request to the Raft group. A fenced one comes from a short-lived process, so it may
+    /// be late, and even outlive its sender.
+    pub(crate) fn submit(
+        &mut self,
+        from: Pid,
+        request: group::Request,
+        options: RequestOptions,
+    ) -> CallId {
+        let call = self.new_call(from);
+        let is_write = matches!(
+            request.command,
+            group::Command::Put { .. } | group::Command::Delete { .. }
+        );
+        if let group::Command::Release { kind, name, .. } = &request.command {
+            self.history.fencing.on_release(call, *kind, name[0]);
+        }
+        let mut delay = None;
+        if let Some(fence) = options.fence.as_ref().filter(|_| is_write) {
+            self.history.fencing.on_write(from, call, fence.clone());
+            delay = self.write_delay();
+        }
+        let message = Message::Submit(call, request, options);
+        match (self.nodes[from.node].server, delay) {
+            (Some(server), Some(delay)) => self.send_after(delay, server, message),
+            (Some(server), None) => self.send(server, message),
+            (None, _) => {}
+        }
+        call
+    }
+
+    pub(super) fn call_registry(&mut self, from: Pid, command: registry::Command) -> CallId {
+        let (call, command) = (self.new_call(from), Command::Registry(command));
+        self.notify_server(from.node, Event::Asked { call, command });
+        call
+    }
+
+    pub(super) fn register(&mut self, pid: Pid, scope: &str, name: u8) -> CallId {
+        let command = registry::Command::Register {
+            scope: scope.to_owned(),
+            name: [name].into(),
+            pid: pid.encode(),
+            meta: Arc::default(),
+            on_conflict: OnConflict::Notify,
+            resolve: false,
+            claimed: false,
+        };
+        self.call_registry(pid, command)
+    }
+
+    /// Joins a scope's process group synchronously. Returns whether there is a server.
+    pub(super) fn join(&mut self, pid: Pid, scope: &str, metadata: usize) -> bool {
+        let command = Command::Registry(registry::Command::Join {
+            scope: scope.to_owned(),
+            group: [0].into(),
+            pid: pid.encode(),
+            meta: encode_number(metadata as u64),
+        });
+        let call = CallId(0);
+        self.step_core(pid.node, Event::Asked { call, command });
+        self.read_registry(pid.node);
+        self.nodes[pid.node].server.is_some()
+    }
+
+    pub(super) fn handle_server_message(&mut self, node: usize, message: Message) {
+        match message {
+            Message::Core(event) => self.step_core(node, event),
+            Message::Submit(call, request, options) => {
+                let (core, now) = self.cluster.core_mut(node).expect("a server has a core");
+                core.submit(now, call, request, options);
+                self.step_core(node, Event::Woke);
+            }
+            Message::DiskWritten if self.now < self.nodes[node].disk_stalled_until => {
+                self.schedule_write(node);
+            }
+            Message::DiskWritten => {
+                let host = &mut self.nodes[node];
+                let write = host
+                    .unwritten
+                    .pop_front()
+                    .expect("each write has one message");
+                let token = crate::disk::persist(&mut host.disk, write);
+                self.step_core(node, Event::Persisted { token });
+            }
+            other => unreachable!("unexpected message for a server: {other:?}"),
+        }
+    }
+
+    fn step_core(&mut self, node: usize, event: Event) {
+        let result = self.cluster.tell(node, event, false);
+        result.expect("membership checks are disabled");
+    }
+
+    fn schedule_write(&mut self, node: usize) {
+        let stall: Duration = self.nodes[node].disk_stalled_until.since(self.now);
+        let delay = stall.plus(self.up_to(self.plan.disk_delay));
+        if let Some(server) = self.nodes[node].server {
+            self.send_after(delay, server, Message::DiskWritten);
+        }
+    }
+
+    // ---- effects
+
+    pub(crate) fn on_ready(&mut self, node: usize, ready: Ready) {
+        if self.nodes[node].server.is_none() {
+            return;
+        }
+        for question in ready.questions {
+            if let Question::Check { id, pid } = question {
+                let alive = self.processes.contains_key(&Pid::decode(&pid));
+                self.step_core(node, Event::Checked { id, alive });
+            }
+        }
+        if !ready.names.is_empty() {
+            self.read_registry(node);
+        }
+        for report in ready.reports {
+            self.on_report(node, report);
+        }
+        for write in ready.writes {
+            self.nodes[node].unwritten.push_back(write);
+            self.schedule_write(node);
+        }
+        for task in ready.tasks {
+            if let Task::Lost(loss) = task {
+                self.counters.count("name conflicts");
+                self.send(
+                    Pid::decode(&loss.pid),
+                    Message::NameLost(loss.key.name()[0]),
+                );
+            }
+        }
+        for (call, answer) in ready.answers {
+            self.check_write(call, &answer);
+            if let Some(pid) = self.nodes[node].calls.remove(&call) {
+                self.send(pid, Message::Answer(call, answer));
+            }
+        }
+    }
+
+    fn read_registry(&mut self, node: usize) {
+        let Some(core) = self.cluster.core(node) else {
+            return;
+        };
+        let mut names = Names::default();
+        for entry in core.entries() {
+            let (name, pid) = (entry.key.name()[0], Pid::decode(&entry.pid));
+            match entry.key.scope() {
+                CHILDREN => drop(names.children.insert(name, pid)),
+                SLOTS => drop(names.slots.insert(name.into(), pid)),
+                REPLICAS => drop(names.replicas.insert(entry.node, pid)),
+                _ => drop(
+                    names
+                        .managers
+                        .insert(entry.node, decode_number(&entry.meta) as usize),
+                ),
+            }
+        }
+        let old = std::mem::take(&mut self.nodes[node].tables.names);
+        if (&old.slots, &old.managers) != (&names.slots, &names.managers) {
+            self.notify_manager(node, Message::TablesChanged);
+        }
+        if let Some(replica) = self.nodes[node]
+            .replica
+            .filter(|_| old.replicas != names.replicas)
+        {
+            self.send(replica, Message::TablesChanged);
+        }
+        self.nodes[node].tables.names = names;
+    }
+
+    fn on_report(&mut self, node: usize, report: Report) {
+        let tables = &mut self.nodes[node].tables;
+        match report {
+            Report::Row(Row::Put { key, stored }) => {
+                if key[0] == Key::Imported as u8 {
+                    self.notify_manager(node, Message::Imported);
+                }
+                self.nodes[node].tables.keys.insert(key, stored);
+                return;
+            }
+            Report::Row(Row::Deleted { key }) => return drop(tables.keys.remove(&key)),
+            Report::Row(Row::Claimed { kind, name, claim }) => {
+                self.history.fencing.on_grant(kind, name[0], claim.token);
+                tables.claims.insert((kind, name[0].into()), claim);
+            }
+            Report::Row(Row::Freed { kind, name, .. }) => {
+                tables.claims.remove(&(kind, name[0].into()));
+            }
+            Report::Led(led) => {
+                tables.leader.clone_from(&led.leader);
+                self.trace(format_args!("n{node} {led:?}"));
+            }
+            Report::Lost(lost) => {
+                let (slot, token) = (lost.name[0].into(), lost.token);
+                self.counters.count("claims lost");
+                self.send(Pid::decode(&lost.pid), Message::ClaimLost { slot, token });
+            }
+            Report::Lease { .. } => return,
+            other => self.trace(format_args!("n{node} {other:?}")),
+        }
+        self.notify_manager(node, Message::TablesChanged);
+    }
+
+    fn notify_manager(&mut self, node: usize, message: Message) {
+        if let Some(manager) = self.nodes[node].manager {
+            self.send(manager, message);
+        }
+    }
+}

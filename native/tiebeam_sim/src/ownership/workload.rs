@@ -1,0 +1,138 @@
+//! The application: calls, starts and terminates children, and writes keys of its own.
+
+use std::collections::VecDeque;
+
+use tiebeam_core::leadership::group::{self, Command, RequestOptions};
+use tiebeam_core::leadership::machine::Expect;
+use tiebeam_core::{Answer, Duration};
+
+use super::check::Tolerance;
+use super::host::{Caller, Key, Operation, new_spec};
+use super::plan::{Id, NODES, Role, STORE_BYTES, pick};
+use super::{Rule, World};
+
+#[derive(Debug, Default)]
+pub(super) struct Workload {
+    pub(super) is_running: bool,
+    /// A node that keeps writing and deleting a value of this size.
+    writer: Option<(usize, usize)>,
+    /// Each node's writes, which it sends one at a time. The first is in flight.
+    writes: [VecDeque<Command>; NODES],
+}
+
+impl World {
+    /// Starts the children, as an application does when it boots.
+    pub(super) fn start_children(&mut self, node: usize) {
+        for id in self.plan.ids(|role| role != Role::Imported) {
+            Caller::spawn(self, node, id, Operation::Start, None);
+        }
+    }
+
+    pub(super) fn issue_request(&mut self) {
+        let mut nodes = self.running_nodes();
+        nodes.retain(|node| !self.cluster.is_paused(*node));
+        if !self.workload.is_running || nodes.is_empty() {
+            return;
+        }
+        let node = pick(&mut self.random, &nodes);
+        let id = self.random.below(self.plan.children.len() as u64) as Id;
+        let operations: &[_] = match self.plan.role(id) {
+            Role::Session => &[Operation::Start, Operation::Terminate],
+            Role::Job => &[Operation::Start, Operation::Call],
+            Role::Slow if self.is_called(id) => return,
+            _ if self.history.tolerance == Tolerance::Anything => {
+                &[Operation::Start, Operation::Call]
+            }
+            _ => &[Operation::Call],
+        };
+        let operation = pick(&mut self.random, operations);
+        if operation == Operation::Call || self.plan.role(id) != Role::Imported {
+            Caller::spawn(self, node, id, operation, None);
+        }
+    }
+
+    fn is_called(&self, id: Id) -> bool {
+        self.callers().any(|caller| caller.id == id)
+            || self
+                .children()
+                .any(|child| child.id == id && child.is_busy())
+    }
+
+    /// Starts or terminates each session from this node.
+    pub(super) fn churn_sessions(&mut self, node: usize) {
+        for id in self.plan.ids(|role| role == Role::Session) {
+            let operation = pick(&mut self.random, &[Operation::Start, Operation::Terminate]);
+            Caller::spawn(self, node, id, operation, None);
+        }
+    }
+
+    /// Restores a child from a backup.
+    pub(super) fn import(&mut self, node: usize) {
+        self.counters.count("imports");
+        for id in self.plan.ids(|role| role == Role::Imported) {
+            let start = self.next_id();
+            let spec = new_spec(&self.plan, id, start);
+            self.write(node, Key::Child.with(&[id]), Some(&spec.bytes));
+        }
+        self.write(node, Key::Imported.with(&[]), Some(&[]));
+        self.write(node, Key::Imported.with(&[]), None);
+    }
+
+    /// Leaves about `room` bytes of the store free, besides what the specifications need.
+    pub(super) fn fill_store(&mut self, node: usize, room: usize) {
+        let specs = 100 * self.plan.children.len();
+        self.write(
+            node,
+            Key::Application.with(&[0]),
+            Some(&vec![0; STORE_BYTES - specs - room]),
+        );
+    }
+
+    /// Keeps writing and deleting a value on a node, or stops doing so.
+    pub(super) fn set_writer(&mut self, writer: Option<(usize, usize)>) {
+        self.workload.writer = writer;
+        if let Some((node, bytes)) = writer {
+            self.write(node, Key::Application.with(&[1]), Some(&vec![0; bytes]));
+            self.write(node, Key::Application.with(&[1]), None);
+        }
+    }
+
+    fn write(&mut self, node: usize, key: Vec<u8>, value: Option<&[u8]>) {
+        let expect = Expect::Anything;
+        self.workload.writes[node].push_back(match value.map(Into::into) {
+            Some(value) => Command::Put { key, value, expect },
+            None => Command::Delete { key, expect },
+        });
+        if self.workload.writes[node].len() == 1 {
+            self.submit_next(node);
+        }
+    }
+
+    fn submit_next(&mut self, node: usize) {
+        let pid = self.nodes[node].application.expect("the node is up");
+        let (command, timeout) = (
+            self.workload.writes[node][0].clone(),
+            Duration::from_secs(5),
+        );
+        self.submit(
+            pid,
+            group::Request { command, timeout },
+            RequestOptions::default(),
+        );
+    }
+
+    /// The application writes only in scenarios that keep the quorum and leave it room.
+    pub(super) fn on_application_write(&mut self, node: usize, answer: Answer) {
+        if !matches!(answer, Answer::Leadership(group::Answer::Done(_))) {
+            self.violate(
+                Rule::Handoff,
+                format!("a write of the application failed: {answer:?}"),
+            );
+        }
+        self.workload.writes[node].pop_front();
+        match self.workload.writes[node].is_empty() {
+            true => self.set_writer(self.workload.writer),
+            false => self.submit_next(node),
+        }
+    }
+}
