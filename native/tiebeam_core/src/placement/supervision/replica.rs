@@ -212,13 +212,16 @@ impl Replica {
                 Some(ours) => ours.adopt_state(&theirs, &self.me),
                 None => None,
             };
-            // Every replica sees the loss, so it is left to the state's writer, if that is up.
-            if let Some(winner) = combined.as_ref().or(is_newer.then_some(&theirs))
-                && ours.is_some_and(|ours| {
-                    !self.peers.contains_key(&ours.version.node)
-                        && ours.loses_state_to(winner, &theirs)
-                })
-            {
+            let drops_state = ours.is_some_and(|ours| match combined {
+                Some(_) => ours.state.is_some() && theirs.state.is_some(),
+                // Every replica sees this loss, so it is left to the state's writer, if that is up.
+                None => {
+                    is_newer
+                        && !self.peers.contains_key(&ours.version.node)
+                        && ours.loses_state_to(&theirs)
+                }
+            });
+            if drops_state {
                 effects.push(Effect::Conflict(partition, theirs.id.clone()));
             }
             if let Some(entry) = combined {

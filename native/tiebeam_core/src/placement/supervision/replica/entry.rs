@@ -104,13 +104,13 @@ impl Entry {
     /// Whether a merge with `theirs` drops this entry's state in favour of another copy's. A
     /// replica that has missed both the use of the state and the next handoff cannot tell the
     /// difference.
-    pub(super) fn loses_state_to(&self, merged: &Self, theirs: &Self) -> bool {
+    pub(super) fn loses_state_to(&self, theirs: &Self) -> bool {
         let Some(state) = &self.state else {
             return false;
         };
-        let has_rival = match &merged.state {
+        let has_rival = match &theirs.state {
             Some(rival) => rival.bytes != state.bytes,
-            None => merged.highest_age() > self.highest_age(),
+            None => theirs.highest_age() > self.highest_age(),
         };
         // The writer of the next version has seen the state, and reported it.
         has_rival

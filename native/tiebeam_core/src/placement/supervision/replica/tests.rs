@@ -381,3 +381,16 @@ fn a_lost_state_is_reported_after_its_writer_has_left() {
     net.run(10);
     assert_eq!((net.ages(1), net.conflicts), (vec![9], 1));
 }
+
+#[test]
+fn a_third_replica_reports_the_state_that_its_merge_drops() {
+    let mut net = Network::disconnected();
+    for (at, age) in [(0, 9), (1, 5)] {
+        net.request(at, create(1));
+        net.request(at, save(1, age));
+        net.handle(2, Event::PeerUp(node(at)));
+        let entries = net.replicas[at].entries(7).cloned().collect();
+        net.handle(2, Event::Message(node(at), Message::Merge(0, 7, entries)));
+    }
+    assert_eq!((net.ages(2), net.conflicts), (vec![9], 1));
+}
