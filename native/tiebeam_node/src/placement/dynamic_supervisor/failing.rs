@@ -12,12 +12,10 @@ use super::{DynamicSupervisor, REGISTER_TIMEOUT};
 use crate::cluster::registry::{
     OnConflict, RegisterOptions, Registration, Registry, RegistryError,
 };
+use crate::cluster::status::FAILING_SCOPE;
 use crate::node::process::Process;
 use crate::node::runtime::Work;
 use crate::term::name::Name;
-
-/// Registry scope of failing children, whose names are `{Supervisor, Id}`.
-const SCOPE: &str = "tiebeam_failing";
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Metadata {
@@ -58,7 +56,7 @@ impl DynamicSupervisor {
 }
 
 fn registry(settings: &Settings) -> Registry {
-    settings.task.cluster.registry().scope(SCOPE)
+    settings.task.cluster.registry().scope(FAILING_SCOPE)
 }
 
 /// Lists a child as failing until this is dropped.
