@@ -44,9 +44,13 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
                {:ok, {rust_node, :hello}}
 
       assert on.(:terminate_child, ["hall"]) == :ok
+      {:ok, backup} = Beam.on(beam, Tiebeam.KV, :export, [@cluster])
       assert on.(:terminate_child, [pid]) == :ok
       assert on.(:terminate_child, ["kitchen"]) == {:error, :not_found}
       assert on.(:count_children, []) == %{specs: 0, active: 0, supervisors: 0, workers: 0}
+
+      assert {:ok, _count} = Beam.on(beam, Tiebeam.KV, :import, [@cluster, backup])
+      eventually(fn -> on.(:whereis, ["kitchen"]) not in [nil, pid] end)
     end
 
     @tag :upgrade
