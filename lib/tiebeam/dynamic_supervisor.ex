@@ -306,6 +306,10 @@ defmodule Tiebeam.DynamicSupervisor do
     on_give_up: :retry
   ]
 
+  # Only a backstop, in milliseconds: a lost partition kills its children itself, at the manager's
+  # priority, and needs the time to report their states.
+  @lost_timeout 1_000
+
   # A child may be slow to start or stop.
   @timeout 60_000
 
@@ -332,6 +336,7 @@ defmodule Tiebeam.DynamicSupervisor do
     |> Map.merge(%{
       partitions: @partitions,
       own_timeout: :infinity,
+      lost_timeout: @lost_timeout,
       retain: true,
       metadata: %{reservations: true},
       report: &Report.log(config, &1, &2, &3)

@@ -77,8 +77,8 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   end
 
   defp text(:temporary_ended, children, _cause) do
-    "ended #{children}: a temporary child is not restarted, and moves only in a graceful " <>
-      "handoff with handoff/1"
+    "not restarting #{children}: a temporary child ends with its node, and moves only in a " <>
+      "graceful handoff with handoff/1"
   end
 
   defp text(:not_deleted, children, _cause),

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::slot::{Part, Slot};
-use super::{Action, Keeper};
+use super::{Action, GIVE_BACK, Keeper};
 use crate::time::{Duration, Instant};
 
 /// A timer that fires this late indicates that the node stalled.
@@ -87,12 +87,16 @@ impl Keeper {
             return false;
         };
         let is_late = held.until.is_some_and(|until| now.since(until) > STALL);
-        if !is_late || held.is_extended || held.claim.is_none() || self.stop.is_some() {
+        // Only handoff states are worth delaying a shutdown.
+        let is_urgent = held.claim.is_none() || (self.stop.is_some() && !self.is_supervising);
+        if !is_late || held.is_extended || is_urgent {
             return false;
         }
         held.is_extended = true;
         let (part, stall) = (held.part, now.since(self.last_step));
-        self.enter(slot, part, Some(now + stall.min(timeout)));
+        let until = now + stall.min(timeout);
+        self.stop = self.stop.map(|stop| stop.max(until + GIVE_BACK));
+        self.enter(slot, part, Some(until));
         true
     }
 

@@ -102,3 +102,13 @@ fn stall_extends_a_timeout_once_and_never_after_a_loss() {
     assert_eq!(stall(&mut driver), [kill(0, true)]);
     assert_eq!(stall(&mut driver), [kill(1, true)]);
 }
+
+#[test]
+fn stall_extends_the_shutdown_of_a_supervisor() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.keeper = driver.keeper.supervising();
+    driver.tell(Event::Stop);
+    driver.now = driver.now + SECOND.times(600);
+    assert_eq!(driver.tell(Event::Woke), []);
+    assert!(driver.wait(SECOND.times(600)).contains(&Action::End));
+}

@@ -110,6 +110,7 @@ impl Partition {
     }
 
     fn apply(&mut self, id: &ChildId, exit: Exit, verdict: Verdict) {
+        let has_failed = matches!(exit, Exit::Crashed | Exit::StartFailed);
         match verdict {
             Verdict::Delete => self.delete(id, Job::Delete),
             Verdict::Abandon => {
@@ -119,6 +120,12 @@ impl Partition {
                 self.delete(id, Job::Abandon);
             }
             _ if self.release.is_some() => {}
+            // It was failing on its previous node.
+            Verdict::Restart(delay)
+                if has_failed && !self.children[id].spec.failed_on.is_empty() =>
+            {
+                self.back_off(id, Health::Failing, delay);
+            }
             Verdict::Keep | Verdict::Restart(Duration::ZERO) => {}
             Verdict::Restart(delay) => {
                 if matches!(exit, Exit::NameTaken | Exit::Ignored) && delay >= LONG_CONFLICT {

@@ -210,3 +210,18 @@ fn eventual_release_flushes_writes_even_without_states() {
     assert!(matches!(&*effects, [Effect::Store(StoreRequest::Save(_))]));
     assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Exit]);
 }
+
+#[test]
+fn moved_child_is_failing_from_its_first_failure() {
+    let mut host = Host::running(0, Restart::Permanent);
+    let mut spec = spec(Restart::Permanent);
+    spec.failed_on.push(NodeName::parse("b@host").unwrap());
+    host.send(Event::Changed(None));
+    host.send(Event::Store(StoreReply::Loaded {
+        reserved: Vec::new(),
+        children: vec![(id(0), spec)],
+        batches: Vec::new(),
+    }));
+    let effects = host.fail(Exit::StartFailed);
+    assert!(effects.contains(&Effect::Notify(id(0), Notice::Failing)));
+}
