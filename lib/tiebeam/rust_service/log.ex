@@ -8,7 +8,7 @@ defmodule Tiebeam.RustService.Log do
   require Logger
 
   alias Tiebeam.Command.Level
-  alias Tiebeam.RustService.Output
+  alias Tiebeam.RustService.{LogPacer, Output}
 
   @type t :: %{pid: pid, owner: pid, counters: :atomics.atomics_ref(), tail: :ets.tid()}
 
@@ -27,8 +27,8 @@ defmodule Tiebeam.RustService.Log do
   @tail_lines 10
   @tail_line_bytes 500
 
-  # The default handler drops everything beyond 500 entries per second, including errors. Beyond
-  # this many per window, printed lines are therefore joined into entries of `@joined_bytes`.
+  # Entries are paced, so beyond this many per window, printed lines are joined into entries of
+  # `@joined_bytes`.
   @window 250
   @max_single_lines 50
   @joined_bytes 6_000
@@ -105,7 +105,10 @@ defmodule Tiebeam.RustService.Log do
   @impl true
   def init({service, counters}) do
     Process.flag(:trap_exit, true)
-    {:ok, %{service: service, counters: counters, window?: false, lines: 0, joined: ""}}
+    pacer = LogPacer.refill(%LogPacer{}, @window)
+
+    {:ok,
+     %{service: service, counters: counters, pacer: pacer, window?: false, lines: 0, joined: ""}}
   end
 
   @impl true
@@ -114,30 +117,36 @@ defmodule Tiebeam.RustService.Log do
   @impl true
   def handle_info({:entry, class, kind, bytes}, state) do
     :atomics.sub(state.counters, class, byte_size(bytes) + @overhead)
-    unless state.window?, do: Process.send_after(self(), :window, @window)
-    {:noreply, write(%{state | window?: true}, kind, bytes)}
+    {:noreply, state |> start_window() |> write(kind, bytes)}
   end
 
-  def handle_info(:window, state), do: {:noreply, end_window(state)}
+  def handle_info(:window, state) do
+    state = end_window(%{state | window?: false})
+    state = if state.pacer.size > 0, do: start_window(state), else: state
+    {:noreply, %{state | pacer: LogPacer.refill(state.pacer, @window)}}
+  end
+
   def handle_info(_message, state), do: {:noreply, state}
 
   @impl true
-  def terminate(_reason, state), do: end_window(state)
+  def terminate(reason, state) do
+    with %{pacer: %{size: size}} = state when size > 0 <- end_window(state) do
+      Process.sleep(@window)
+      terminate(reason, %{state | pacer: LogPacer.refill(state.pacer, @window)})
+    end
+  end
 
   defp write(state, :event, bytes) do
     {level, message, fields, target, file, line} = :erlang.binary_to_term(bytes)
     source = [service: state.service, target: target, file: to_charlist(file), line: line]
-    Logger.bare_log(level, message, Keyword.merge(source, Enum.map(fields, &metadata/1)))
-    state
+    log(state, {level, message, Keyword.merge(source, Enum.map(fields, &metadata/1))})
   end
 
   defp write(state, :text, text) do
     text = printable(text)
 
     if state.lines < @max_single_lines or Level.error?(text) do
-      state = write_joined(state)
-      print(state, Level.of(text) || :info, text)
-      %{state | lines: state.lines + 1}
+      %{state | lines: state.lines + 1} |> write_joined() |> print(Level.of(text) || :info, text)
     else
       full? = byte_size(state.joined) + byte_size(text) > @joined_bytes
       state = if full?, do: write_joined(state), else: state
@@ -145,22 +154,41 @@ defmodule Tiebeam.RustService.Log do
     end
   end
 
-  defp write_joined(state) do
-    with "\n" <> lines <- state.joined, do: print(state, :info, lines)
-    %{state | joined: ""}
+  defp write_joined(%{joined: "\n" <> lines} = state),
+    do: print(%{state | joined: ""}, :info, lines)
+
+  defp write_joined(state), do: state
+
+  defp start_window(state) do
+    unless state.window?, do: Process.send_after(self(), :window, @window)
+    %{state | window?: true}
   end
 
-  defp end_window(state) do
+  defp end_window(%{service: service} = state) do
+    state = write_joined(state)
     dropped = :atomics.exchange(state.counters, @dropped, 0)
 
-    if dropped > 0,
-      do: print(state, :warning, "#{dropped} lines were not logged: the log was too slow")
+    if dropped > 0 do
+      text = "#{inspect(service)}: #{dropped} lines were not logged: the log was too slow"
+      Logger.warning(text, service: service)
+    end
 
-    %{write_joined(state) | window?: false, lines: 0}
+    %{state | lines: 0}
   end
 
-  defp print(%{service: service}, level, text),
-    do: Logger.bare_log(level, [inspect(service), ": ", text], service: service)
+  defp print(%{service: service} = state, level, text),
+    do: log(state, {level, "#{inspect(service)}: #{text}", service: service})
+
+  defp log(state, {_level, message, _metadata} = entry) do
+    case LogPacer.log(state.pacer, entry) do
+      :full ->
+        :atomics.add(state.counters, @dropped, 1 + length(:binary.matches(message, "\n")))
+        state
+
+      pacer ->
+        %{state | pacer: pacer}
+    end
+  end
 
   defp printable(text),
     do: if(String.valid?(text), do: text, else: inspect(text, binaries: :as_strings))
