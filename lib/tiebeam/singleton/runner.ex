@@ -15,10 +15,16 @@ defmodule Tiebeam.Singleton.Runner do
   # unless its `:shutdown` is a shorter timeout.
   @drain 5_000
 
+  # The names of a hung predecessor are hidden shortly after it loses its claim. Until then, a
+  # start is retried this many times, at this interval in milliseconds.
+  @name_retries 20
+  @name_interval 100
+
   # `active?` means that `on_active` has returned and `on_passive` is still due. `reason` is the
   # argument for `on_passive`, once known.
   @enforce_keys [:options, :lease]
-  defstruct @enforce_keys ++ [:child, :gate, :spec, :reason, active?: false]
+  defstruct @enforce_keys ++
+              [:child, :gate, :spec, :reason, active?: false, retries: @name_retries]
 
   @doc "Starts the runner, linked to the caller, and does not wait for the child."
   @spec start_link(options :: map, Lease.t() | nil) :: pid
@@ -67,6 +73,10 @@ defmodule Tiebeam.Singleton.Runner do
             spec: spec
         })
 
+      {:error, {:already_started, pid}} when node(pid) != node() and runner.retries > 0 ->
+        Process.send_after(self(), :retry_start, @name_interval)
+        {:noreply, %{runner | retries: runner.retries - 1}}
+
       {:error, reason} ->
         {:stop, {:shutdown, {:child_not_started, reason}}, %{runner | reason: {:exit, reason}}}
     end
@@ -85,6 +95,8 @@ defmodule Tiebeam.Singleton.Runner do
     shut_down(runner.child, shutdown)
     {:noreply, %{runner | reason: reason}}
   end
+
+  def handle_info(:retry_start, runner), do: {:noreply, runner, {:continue, :start}}
 
   # The child took too long to stop.
   def handle_info({:timeout, _timer, :kill}, runner) do
