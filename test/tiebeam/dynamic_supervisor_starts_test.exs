@@ -261,6 +261,20 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
            end) =~ "missing code for the child 1, retrying"
   end
 
+  test "a killed supervisor reports the dropped states", %{
+    supervisor: {cluster, name} = supervisor
+  } do
+    {:ok, pid} = start(supervisor, 1)
+    {:parent, runner} = Process.info(pid, :parent)
+    {:parent, partition} = Process.info(runner, :parent)
+    monitor = Process.monitor(partition)
+
+    assert capture_log(fn ->
+             Process.exit(Placement.Manager.of_this_node(cluster, :ring, name), :kill)
+             assert_receive {:DOWN, ^monitor, :process, _pid, _reason}
+           end) =~ "dropped the handoff state of the child 1"
+  end
+
   test "children with the default id are not mistaken for each other", %{supervisor: supervisor} do
     {:ok, pid} = DynamicSupervisor.start_child(supervisor, {Counter, "alice"})
 

@@ -6,7 +6,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   use GenServer
 
-  alias Tiebeam.DynamicSupervisor.{Config, Replica, Store}
+  alias Tiebeam.DynamicSupervisor.{Config, Replica, Report, Store}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Effects, Processes, Requests, State}
   alias Tiebeam.Placement.{Lease, Manager}
   alias Tiebeam.Table
@@ -59,7 +59,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     id = runners[runner]
 
     state
-    |> Processes.started(id, elem(result, 1))
+    |> Processes.started(id, elem(result, 1), hands_off?)
     |> Requests.put_result(id, result)
     |> step({:started, id, hands_off?})
   end
@@ -169,8 +169,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   end
 
   @impl true
-  def terminate(_reason, state) do
+  def terminate(reason, state) do
     Processes.kill_all(state)
     Requests.reject_all(state)
+    if not state.exited?, do: Report.crashed(state.config, Processes.stateful(state), reason)
   end
 end

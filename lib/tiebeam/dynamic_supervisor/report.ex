@@ -31,6 +31,15 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     send(manager, {:notice, kind, {id, cause}})
   end
 
+  @doc "Reports the states of a partition that has crashed, or whose manager has."
+  @spec crashed(Config.t(), [Registry.name()], reason :: term) :: :ok
+  def crashed(_config, [], _reason), do: :ok
+
+  def crashed(config, [first | _] = ids, reason) do
+    for id <- ids, do: emit(config, :state_dropped, id, :interrupted)
+    log(config, {:state_dropped, :interrupted}, length(ids), [{first, {:interrupted, reason}}])
+  end
+
   defp emit(%{cluster: cluster, name: name}, event, id, reason) do
     metadata = %{cluster: cluster, supervisor: name, id: id, reason: reason}
 

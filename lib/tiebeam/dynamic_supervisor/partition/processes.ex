@@ -13,13 +13,19 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   @spec start(State.t(), Core.id(), Runner.start()) :: State.t()
   def start(state, id, start) do
     runner = Runner.start_link(state.config, state.store.lease, start)
-    process = %{runner: runner, pid: nil, registrar: nil, interrupted?: false}
+    process = %{runner: runner, pid: nil, registrar: nil, hands_off?: false, interrupted?: false}
     processes = Map.put(state.processes, id, process)
     %{state | processes: processes, runners: Map.put(state.runners, runner, id)}
   end
 
-  @spec started(State.t(), Core.id(), pid) :: State.t()
-  def started(state, id, pid), do: put_in(state.processes[id].pid, pid)
+  @spec started(State.t(), Core.id(), pid, hands_off? :: boolean) :: State.t()
+  def started(state, id, pid, hands_off?),
+    do: update_in(state.processes[id], &%{&1 | pid: pid, hands_off?: hands_off?})
+
+  @doc "Returns the running children that have a handoff state."
+  @spec stateful(State.t()) :: [Tiebeam.DynamicSupervisor.id()]
+  def stateful(state),
+    do: for({id, %{hands_off?: true}} <- state.processes, do: Child.decode_id(id))
 
   @spec register(State.t(), Core.id()) :: State.t()
   def register(state, id) do

@@ -12,7 +12,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
               [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
 
   @typedoc "A child's runner and, once it has started, its pid and what registers its name."
-  @type process :: %{runner: pid, pid: pid | nil, registrar: pid | nil, interrupted?: boolean}
+  @type process :: %{
+          runner: pid,
+          pid: pid | nil,
+          registrar: pid | nil,
+          hands_off?: boolean,
+          interrupted?: boolean
+        }
 
   @typedoc """
   - `rejection` - why the store last rejected a write.
