@@ -234,7 +234,7 @@ fn unsupported(name: &str, feature: &str) -> String {
 type Parser<T, E> = fn(&str) -> Result<T, E>;
 
 fn parsed<T, E: Display>(name: &str, text: &str, parse: Parser<T, E>) -> Result<T, String> {
-    parse(text).map_err(|error| format!("invalid value {text:?} for TIEBEAM_{name}: {error}"))
+    parse(text).map_err(|error| format!("invalid value for TIEBEAM_{name}: {error}"))
 }
 
 fn flag(text: &str) -> Result<bool, &'static str> {

@@ -225,7 +225,7 @@ async fn accept_calls<S: Interface>(
     match tokio::join!(timeout(limit, drain(&dispatcher, reason)), others) {
         (Ok(true), true) => return Ok(Some(code)),
         (Ok(false), true) => warn!("aborting abandoned calls"),
-        _ => warn!("aborting calls still running after {limit:?}; raise the drain timeout"),
+        _ => warn!("aborting calls still running after the drain; raise the drain timeout"),
     }
     Ok(None)
 }

@@ -122,6 +122,7 @@ async fn dropped_states_are_counted_in_one_warning() {
 /// Moves children through a join and a graceful leave, and checks their states.
 async fn join_and_leave(children: u32, state_bytes: usize) {
     const CALLERS: u32 = 32;
+    crate::logs::capture();
     let trio = Trio::start().await;
     let with_default_timeout = |ring: tiebeam_node::Ring| ring.handover(Duration::from_secs(10));
     let [first, second] = [0, 1].map(|at| {
@@ -145,6 +146,8 @@ async fn join_and_leave(children: u32, state_bytes: usize) {
     })
     .await;
     trio.clusters[0].leave().await;
+    let warnings = crate::logs::containing(Level::WARN, "bulk");
+    assert!(warnings.is_empty(), "{warnings:#?}");
     join_all((0..CALLERS).map(async |caller| {
         for id in ids(caller) {
             assert_eq!(increment(&second, id).await, 2, "child {id}");
