@@ -50,8 +50,11 @@ impl Partition {
         let mut child = match self.children.remove(id) {
             None => Child::new(spec, Record::New),
             Some(failing) => Child {
+                spec: Spec {
+                    supersedes: failing.spec.generation,
+                    ..spec
+                },
                 replaced: Some(Box::new(failing.spec)),
-                spec,
                 record: Record::New,
                 ..failing
             },

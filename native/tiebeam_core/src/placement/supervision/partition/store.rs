@@ -91,7 +91,8 @@ pub enum StoreRequest {
     Load(Option<Vec<ChildId>>),
     /// Read the reservation, at least for these children. Replies with [`StoreReply::Reserved`].
     ReadReservation(Vec<ChildId>),
-    /// Store a new child, replacing any with its id. Replies with [`StoreReply::Created`].
+    /// Store a new child, replacing any with its id. Without voters, one whose generation is above
+    /// [`Spec::supersedes`] is a concurrent copy. Replies with [`StoreReply::Created`].
     Create(ChildId, Spec),
     /// Store a child's changed [`Spec::failed_on`].
     Update(ChildId, Spec),

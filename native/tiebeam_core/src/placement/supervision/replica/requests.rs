@@ -156,7 +156,7 @@ impl Replica {
         match running {
             _ if self.mutates(Mutation::LaterStartWins) => {}
             // It arrived while the partition started its own copy, so this is no replacement.
-            Some(copy) if !self.table.is_known(partition, id) => {
+            Some(copy) if spec.supersedes < previous => {
                 (entry.supersedes, entry.max_age) = (copy.supersedes, copy.max_age);
                 entry.state.clone_from(&copy.state);
             }

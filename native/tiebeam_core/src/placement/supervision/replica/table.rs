@@ -71,15 +71,6 @@ impl Table {
         }
     }
 
-    /// Whether the local owner knows a child's current generation.
-    pub(super) fn is_known(&self, partition: u32, id: &[u8]) -> bool {
-        let row = self
-            .shards
-            .get(&partition)
-            .and_then(|shard| shard.rows.get(id));
-        row.is_some_and(|row| row.known_generation == Some(row.entry.version.generation))
-    }
-
     /// Returns the child that the local owner means by an id, unless it was deleted or replaced.
     pub(super) fn known_child(&self, partition: u32, id: &[u8]) -> Option<&Entry> {
         self.known(partition, id)

@@ -235,18 +235,20 @@ fn concurrent_starts_keep_the_longest_running_state_once() {
 }
 
 #[test]
-fn a_start_replaces_only_a_child_that_the_owner_has_loaded() {
-    for is_loaded in [false, true] {
+fn a_start_replaces_only_a_child_that_it_supersedes() {
+    for (is_loaded, supersedes) in [(false, false), (true, false), (true, true)] {
         let mut net = Network::connected();
         net.request(0, create(1));
         net.request(0, save(1, 9));
         net.run(10);
+        let mut spec = Spec::new([].into(), Restart::Permanent);
         if is_loaded {
-            net.load(1);
+            let generation = net.load(1).0[0].1.generation;
+            spec.supersedes = if supersedes { generation } else { 0 };
         }
-        net.request(1, create(1));
+        net.request(1, Create(id(1), spec));
         net.run(10);
-        assert_eq!(net.ages(2).is_empty(), is_loaded);
+        assert_eq!(net.ages(2).is_empty(), supersedes);
     }
 }
 
