@@ -48,6 +48,7 @@ defmodule Tiebeam.RustService.Exit do
 
   defp cause({:exited, status}), do: "exited with status #{status}"
   defp cause({:start_failed, message}), do: "failed to start: #{message}"
+  defp cause({:spawn_failed, :e2big}), do: "failed to start: :env exceeds the OS size limit"
   defp cause(:start_timeout), do: "failed to start within :start_timeout"
   defp cause(:restart), do: "was asked to restart"
   defp cause(:shutdown), do: "was stopped"

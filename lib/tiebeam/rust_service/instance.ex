@@ -81,7 +81,11 @@ defmodule Tiebeam.RustService.Instance do
            ) do
       {:noreply, %{state | listener: listener, command: command, os_pid: os_pid}}
     else
-      {:error, reason} -> finish(blame(state, reason))
+      {:error, {:start_failed, status}} when is_integer(status) ->
+        finish(blame(state, {:exited, status}))
+
+      {:error, reason} ->
+        finish(blame(state, reason))
     end
   end
 

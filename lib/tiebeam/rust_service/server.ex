@@ -149,6 +149,7 @@ defmodule Tiebeam.RustService.Server do
     :ets.delete(state.table, :instance)
     state = %{state | instance: nil, os_pid: nil}
     exit = Exit.of(reason)
+    if state.restart?, do: log_forced_stop(state, exit)
 
     cond do
       state.restart? -> {:noreply, start_instance(state)}
@@ -168,10 +169,15 @@ defmodule Tiebeam.RustService.Server do
     Enum.each([:call_defaults, :last_exit], &:ets.delete(state.table, &1))
 
     if instance do
+      # A callback that crashed may have consumed the instance's exit message.
+      monitor = Process.monitor(instance)
       Instance.stop(instance, :stop)
-      receive do: ({:EXIT, ^instance, _reason} -> :ok)
+      receive do: ({:DOWN, ^monitor, _, _, reason} -> log_forced_stop(state, Exit.of(reason)))
     end
   end
+
+  defp log_forced_stop(state, exit),
+    do: if(exit.cause == :unresponsive, do: log(state, :error, Exit.describe(exit)))
 
   defp start_instance(state) do
     {:ok, instance} = Instance.start_link(state.definition, state.options)

@@ -103,6 +103,14 @@ defmodule Tiebeam.RustService.RecoveryTest do
     assert RustService.os_pid(Service) != os_pid
   end
 
+  @tag :full
+  test "stopping a frozen service logs that it was killed" do
+    server = start(drain_timeout: 1)
+    OsProcess.send_signal(RustService.os_pid(Service), :STOP)
+    GenServer.stop(server)
+    await_error("stopped responding and was killed")
+  end
+
   test "a killed server leaves no OS process" do
     server = start()
     os_pid = RustService.os_pid(Service)
