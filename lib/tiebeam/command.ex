@@ -47,7 +47,9 @@ defmodule Tiebeam.Command do
     with the data that they write, so that a stale writer can be rejected.
   - `:env` - additional environment variables: a map of strings, or a function that returns one. A
     `nil` value unsets a variable. Values are passed as UTF-8 in any locale, and never appear in
-    reports.
+    reports or on a command line. Names that a shell drops or resets, such as `discovery.type` and
+    `IFS`, need a command that is a list, and `env -S` (GNU, FreeBSD, macOS). Otherwise a warning
+    names them.
   - `:cd` - the working directory of the commands.
   - `:grace` - the grace period between TERM and KILL, in milliseconds. Default: 10,000.
   - `:start_timeout` - the combined timeout for `:start` and `:ready`, in milliseconds, after
@@ -75,7 +77,7 @@ defmodule Tiebeam.Command do
   require Logger
 
   alias Tiebeam.Arguments
-  alias Tiebeam.Command.{Env, Level}
+  alias Tiebeam.Command.{Env, Level, Shell}
 
   @typedoc "A program with its arguments, or a shell command string."
   @type command :: [String.t(), ...] | String.t()
@@ -111,6 +113,9 @@ defmodule Tiebeam.Command do
   # Maximum number of lines queued while the logger is slow. Ports have no backpressure.
   @max_waiting 1_000
 
+  # A port whose executable cannot be run exits with the error number.
+  @e2big 7
+
   # A day.
   @max_timeout 86_400_000
 
@@ -122,6 +127,8 @@ defmodule Tiebeam.Command do
   # `:stop` does not fail on a closed pipe when the VM is gone. `tell` falls back to the single
   # process, because there is no process group without `setsid`. Its `kill` omits `--`, which
   # busybox treats as a nonexistent process, failing after it has sent the signal.
+  #
+  # Variables have a prefix, because an assignment would change a variable of the program.
   #
   # Some shells close descriptors above 2 on exec unless the same command redirects them, hence
   # `4>&4`.
@@ -135,21 +142,21 @@ defmodule Tiebeam.Command do
   trap '' HUP TERM
   exec 3<&0 4>&1 </dev/null
   quiet() { "$@" 2>/dev/null; }
-  drain() { quiet cat; cat >/dev/null; }
-  tell() { quiet kill "-$1" "-$child" || quiet kill "-$1" "$child"; }
+  drain() { quiet "$tb_cat"; "$tb_cat" >/dev/null; }
+  tell() { quiet kill "-$1" "-$tb_child" || quiet kill "-$1" "$tb_child"; }
   guarded() {
     set -- /bin/sh -c '[ -z "$1" ] || printf "\\n%s%s\\n" "$1" "$$" >&4; shift; exec "$@" 4>&-' sh "$@"
-    if command -v setsid >/dev/null 2>&1; then set -- setsid "$@"; fi
+    if command -v "$tb_setsid" >/dev/null 2>&1; then set -- "$tb_setsid" "$@"; fi
     { trap - HUP TERM; exec "$@" 3<&- 4>&4; } &
-    child=$!
-    { while read -r signal <&3; do tell "$signal"; done; tell KILL; } >/dev/null 2>&1 4>&- &
-    watcher=$!
-    quiet wait "$child"
-    status=$?
-    quiet kill -s KILL "$watcher"
-    quiet wait "$watcher"
-    quiet kill -KILL "-$child"
-    return "$status"
+    tb_child=$!
+    { while read -r tb_signal <&3; do tell "$tb_signal"; done; tell KILL; } >/dev/null 2>&1 4>&- &
+    tb_watcher=$!
+    quiet wait "$tb_child"
+    tb_status=$?
+    quiet kill -s KILL "$tb_watcher"
+    quiet wait "$tb_watcher"
+    quiet kill -KILL "-$tb_child"
+    return "$tb_status"
   }
   """
 
@@ -160,7 +167,7 @@ defmodule Tiebeam.Command do
   Returns `{:error, {:start_failed, status}}` if `:start` fails or the program exits before it is
   ready, and `{:error, :start_timeout}` if either takes too long. `:stop` has been run in both
   cases. Returns `{:error, {:spawn_failed, reason}}`, with a reason such as `:emfile`, if no OS
-  process can be created.
+  process can be created. The reason is `:e2big` if `:env` or a command exceeds the OS limit.
 
   A program that cannot be found exits with 127, as in a shell.
   """
@@ -290,7 +297,10 @@ defmodule Tiebeam.Command do
       dropped: 0
     }
 
-    case open(script(options, mark), options) do
+    env = environment(options)
+    warn_of_dropped_names(state, env)
+
+    case open(script(options, mark, env), options, env) do
       {:ok, port} -> await_start(%{state | port: port}, now() + options.start_timeout)
       {:error, reason} -> {:stop, reason}
     end
@@ -304,6 +314,9 @@ defmodule Tiebeam.Command do
           {:ended, status} -> {:stop, {:start_failed, status}}
           nil -> startup_output(state, data, deadline)
         end
+
+      {^port, {:exit_status, @e2big}} ->
+        {:stop, {:spawn_failed, :e2big}}
 
       {^port, {:exit_status, status}} ->
         {:stop, {:start_failed, status}}
@@ -470,9 +483,16 @@ defmodule Tiebeam.Command do
 
   # Runs in a separate process. When it exits, its port closes, which kills the command.
   defp check(options) do
-    script = [@functions, "exec >/dev/null 2>&1\nguarded '' ", quoted(options.check), "\n"]
+    env = environment(options)
 
-    with {:ok, port} <- open(script, options) do
+    script = [
+      @functions,
+      "exec >/dev/null 2>&1\nguarded '' ",
+      quoted(Shell.words(options.check, env)),
+      "\n"
+    ]
+
+    with {:ok, port} <- open(script, options, env) do
       receive do
         {^port, {:exit_status, status}} -> {:exited, status}
       after
@@ -539,9 +559,26 @@ defmodule Tiebeam.Command do
 
   # ---- the script
 
-  defp open(script, options) do
+  defp environment(options) do
     token = options.token && Integer.to_string(options.token)
-    env = options.env |> Env.read!() |> Map.put("TIEBEAM_TOKEN", token)
+    options.env |> Env.read!() |> Map.put("TIEBEAM_TOKEN", token)
+  end
+
+  defp warn_of_dropped_names(%{options: options, label: label}, env) do
+    for key <- [:start, :run, :check, :stop],
+        command = options[key],
+        names = Shell.dropped(command, env),
+        names != [] do
+      Logger.warning(
+        "#{label}: the shell may drop or reset #{Enum.join(names, ", ")} in :env for :#{key}; " <>
+          "such names need `env -S`, and a list that starts with an executable without = in its path"
+      )
+    end
+  end
+
+  defp open(script, options, env) do
+    env = Shell.variables(env)
+    tools = for name <- ~w(cat setsid), do: ["tb_", name, "=", quoted([Shell.tool(name)]), "\n"]
     exports = for name <- Env.empty(env), do: ["export ", name, "=\n"]
 
     spawn_shell(
@@ -550,7 +587,7 @@ defmodule Tiebeam.Command do
         :exit_status,
         :stderr_to_stdout,
         line: options.max_line,
-        args: ["-c", IO.iodata_to_binary([exports, script])],
+        args: ["-c", IO.iodata_to_binary([exports, tools, script])],
         env: Env.encode(env)
       ] ++ if(options.cd, do: [cd: options.cd], else: [])
     )
@@ -563,35 +600,43 @@ defmodule Tiebeam.Command do
     :error, reason -> {:error, {:spawn_failed, reason}}
   end
 
-  defp script(options, mark) do
+  defp script(options, mark, env) do
     [
       @functions,
-      "mark='#{mark}'\nsay() { printf '\\n%s%s\\n' \"$mark\" \"$1\" >&4; }\n",
+      "tb_mark='#{mark}'\nsay() { printf '\\n%s%s\\n' \"$tb_mark\" \"$1\" >&4; }\n",
       if(options.log || options.ready, do: "", else: "exec >/dev/null 2>&1\n"),
-      "status=0\n",
-      if(options.start, do: ["guarded '' ", quoted(options.start), "\n"], else: ""),
-      "if [ $status = 0 ]; then\n",
-      if(options.run,
-        do: ["guarded \"$mark\" ", quoted(options.run), "\n"],
-        else:
-          "say 0\nwhile read -r signal <&3; do if [ \"$signal\" = TERM ]; then break; fi; done\n"
+      "tb_status=0\n",
+      if(options.start,
+        do: ["guarded '' ", quoted(Shell.words(options.start, env)), "\n"],
+        else: ""
       ),
-      "ended=$status\nelse ended=$status\nfi\n",
-      finish(options),
-      "exit $ended\n"
+      "if [ $tb_status = 0 ]; then\n",
+      if(options.run,
+        do: ["guarded \"$tb_mark\" ", quoted(Shell.words(options.run, env)), "\n"],
+        else:
+          "say 0\nwhile read -r tb_signal <&3; do if [ \"$tb_signal\" = TERM ]; then break; fi; done\n"
+      ),
+      "tb_ended=$tb_status\nelse tb_ended=$tb_status\nfi\n",
+      finish(options, env),
+      "exit $tb_ended\n"
     ]
   end
 
   # Runs `:stop`, then reports the exit through the same pipe, after its output. Processes that
   # `:stop` leaves running may hold the pipe open forever.
-  defp finish(%{stop: none}) when none in [nil, false], do: "say \"ended $ended\"\n"
+  defp finish(%{stop: none}, _env) when none in [nil, false], do: "say \"ended $tb_ended\"\n"
 
-  defp finish(%{stop: stop, log: log}) do
+  defp finish(%{stop: stop, log: log}, env) do
     output = if log, do: "2>&1", else: ">/dev/null 2>&1"
-    ["{ ", quoted(stop), " 3<&- 4>&- ", output, "; say \"ended $ended\" 4>&1; } | drain >&4\n"]
-  end
 
-  defp quoted(line) when is_binary(line), do: quoted(["/bin/sh", "-c", line])
+    [
+      "{ ",
+      quoted(Shell.words(stop, env)),
+      " 3<&- 4>&- ",
+      output,
+      "; say \"ended $tb_ended\" 4>&1; } | drain >&4\n"
+    ]
+  end
 
   defp quoted(words) do
     Enum.map_intersperse(words, " ", fn word -> ["'", String.replace(word, "'", "'\\''"), "'"] end)

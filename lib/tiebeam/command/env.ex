@@ -37,6 +37,9 @@ defmodule Tiebeam.Command.Env do
   @spec empty(t) :: [String.t()]
   def empty(env), do: for({name, ""} <- env, do: name)
 
+  @spec identifier?(String.t()) :: boolean
+  def identifier?(name), do: name =~ ~r/\A[A-Za-z_][A-Za-z0-9_]*\z/
+
   # Without a UTF-8 locale, the VM writes each list element as one byte.
   defp native(text), do: :unicode.characters_to_list(text, :file.native_name_encoding())
 
@@ -77,7 +80,7 @@ defmodule Tiebeam.Command.Env do
       value != nil and not text?(value) ->
         raise ArgumentError, "invalid value for #{name} in :env: expected UTF-8 without NUL"
 
-      value == "" and not (name =~ ~r/\A[A-Za-z_][A-Za-z0-9_]*\z/) ->
+      value == "" and not identifier?(name) ->
         raise ArgumentError, "#{name} in :env cannot be empty: it is not a shell identifier"
 
       true ->

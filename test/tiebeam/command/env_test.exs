@@ -23,6 +23,66 @@ defmodule Tiebeam.Command.EnvTest do
     end
   end
 
+  test "names that a shell drops or uses reach every command, or are reported" do
+    test = self()
+    names = ~w(discovery.type -my-key 1A Ü IFS PWD OPTIND status child mark ended watcher)
+    env = Map.new(names, &{&1, "#{@secret} '${HOME}' \\n #"})
+    options = [start: ["env"], run: ["env"], stop: ["env"], env: env, log: &send(test, &1)]
+    log = capture_log(fn -> start_supervised!({Command, options}, restart: :temporary) end)
+
+    if match?({_, 0}, System.cmd("env", ["-S", "true"], stderr_to_stdout: true)) do
+      for _command <- 1..3,
+          {name, value} <- env,
+          line = "#{name}=#{value}",
+          do: assert_receive(^line)
+
+      refute_received "tb_env_" <> _carrier
+    else
+      assert log =~ "discovery.type"
+    end
+
+    refute Enum.join(Command.Shell.words(["env"], env)) =~ @secret
+    log = capture_log(fn -> start_supervised!({Command, start: "true", env: env}) end)
+    assert log =~ "discovery.type"
+    refute log =~ @secret
+  end
+
+  test "a custom PATH keeps the process group and the output of :stop" do
+    test = self()
+    run = "#{System.find_executable("sleep")} 100 & echo child $!; wait"
+    options = [run: run, stop: "echo $PATH", env: %{"PATH" => "/none"}, log: &send(test, &1)]
+    {:ok, command} = Command.start_link(options)
+    assert_receive "child " <> child
+    GenServer.stop(command)
+    assert_received "/none"
+    unless System.find_executable("setsid"), do: System.cmd("kill", [child])
+    Support.Eventually.eventually(fn -> not Support.RustService.running?(child) end)
+  end
+
+  test "a check gets the variables, and its status counts" do
+    Process.flag(:trap_exit, true)
+    options = [start: "true", check: "exit $status", check_interval: 1, env: %{"status" => "9"}]
+
+    assert capture_log(fn ->
+             {:ok, command} = Command.start_link(options)
+             assert_receive {:EXIT, ^command, {:unhealthy, 3}}
+           end) =~ "{:exited, 9}"
+  end
+
+  test "an oversized environment fails a start, and a restart is retried" do
+    Process.flag(:trap_exit, true)
+    huge = %{"TOKEN" => String.duplicate("x", 2_200_000)}
+    error = {:error, {:spawn_failed, :e2big}}
+    assert Command.start_link(run: "true", env: huge) == error
+    assert Command.start_link(start: "exit 7") == {:error, {:start_failed, 7}}
+
+    envs = start_supervised!({Agent, fn -> [%{}, huge] end})
+    env = fn -> Agent.get_and_update(envs, &List.pop_at(&1, 0, %{})) end
+    start_supervised!({Service, env: env}, restart: :temporary)
+    assert Tiebeam.RustService.restart(Service) == error
+    assert Service.add(1, 2, timeout: 30_000) == 3
+  end
+
   test "a failed spawn returns only its reason" do
     peer = Beam.start_peer(nil, through: ["sh", "-c", ~s(ulimit -n 128 && exec "$@"), "sh"])
     {:ok, _started} = Beam.on(peer, :application, :ensure_all_started, [:elixir])
