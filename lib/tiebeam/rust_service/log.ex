@@ -33,6 +33,9 @@ defmodule Tiebeam.RustService.Log do
   @max_single_lines 50
   @joined_bytes 6_000
 
+  # Percentages of the log handlers' burst limit. The rest is left to the application.
+  @shares [errors: 20, others: 45]
+
   # How long an exiting instance waits for the logger, in milliseconds.
   @flush_time 1_000
 
@@ -105,10 +108,9 @@ defmodule Tiebeam.RustService.Log do
   @impl true
   def init({service, counters}) do
     Process.flag(:trap_exit, true)
-    pacer = LogPacer.refill(%LogPacer{}, @window)
-
-    {:ok,
-     %{service: service, counters: counters, pacer: pacer, window?: false, lines: 0, joined: ""}}
+    pacers = Map.new(@shares, fn {class, percent} -> {class, %LogPacer{percent: percent}} end)
+    state = %{service: service, counters: counters, window?: false, lines: 0, joined: ""}
+    {:ok, state |> Map.put(:pacers, pacers) |> refill()}
   end
 
   @impl true
@@ -122,18 +124,26 @@ defmodule Tiebeam.RustService.Log do
 
   def handle_info(:window, state) do
     state = end_window(%{state | window?: false})
-    state = if state.pacer.size > 0, do: start_window(state), else: state
-    {:noreply, %{state | pacer: LogPacer.refill(state.pacer, @window)}}
+    {:noreply, refill(if delayed?(state), do: start_window(state), else: state)}
   end
 
   def handle_info(_message, state), do: {:noreply, state}
 
   @impl true
   def terminate(reason, state) do
-    with %{pacer: %{size: size}} = state when size > 0 <- end_window(state) do
+    state = end_window(state)
+
+    if delayed?(state) do
       Process.sleep(@window)
-      terminate(reason, %{state | pacer: LogPacer.refill(state.pacer, @window)})
+      terminate(reason, refill(state))
     end
+  end
+
+  defp delayed?(state), do: Enum.any?(state.pacers, fn {_class, pacer} -> pacer.size > 0 end)
+
+  defp refill(state) do
+    refill = fn {class, pacer} -> {class, LogPacer.refill(pacer, @window)} end
+    %{state | pacers: Map.new(state.pacers, refill)}
   end
 
   defp write(state, :event, bytes) do
@@ -179,14 +189,16 @@ defmodule Tiebeam.RustService.Log do
   defp print(%{service: service} = state, level, text),
     do: log(state, {level, "#{inspect(service)}: #{text}", service: service})
 
-  defp log(state, {_level, message, _metadata} = entry) do
-    case LogPacer.log(state.pacer, entry) do
+  defp log(state, {level, message, _metadata} = entry) do
+    class = if Logger.compare_levels(level, :error) == :lt, do: :others, else: :errors
+
+    case LogPacer.log(state.pacers[class], entry) do
       :full ->
         :atomics.add(state.counters, @dropped, 1 + length(:binary.matches(message, "\n")))
         state
 
       pacer ->
-        %{state | pacer: pacer}
+        put_in(state.pacers[class], pacer)
     end
   end
 

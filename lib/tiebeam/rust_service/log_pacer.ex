@@ -1,17 +1,19 @@
 defmodule Tiebeam.RustService.LogPacer do
   @moduledoc false
-  # Delays a burst of log entries other than errors. Beyond its burst limit, a `:logger` handler
-  # drops everything, including errors and the application's own entries.
+  # Delays a burst of log entries. Beyond its burst limit, a `:logger` handler drops everything,
+  # including errors and the application's own entries.
 
   require Logger
 
-  # Maximum number of delayed entries: about five seconds' worth with the default handler.
+  # Maximum number of delayed entries: several seconds' worth with the default handler.
   @max_delayed 1_500
 
-  defstruct budget: :infinity, delayed: :queue.new(), size: 0
+  @enforce_keys [:percent]
+  defstruct [:percent, budget: :infinity, delayed: :queue.new(), size: 0]
 
   @type entry :: {Logger.level(), binary, metadata :: keyword}
   @type t :: %__MODULE__{
+          percent: 1..100,
           budget: non_neg_integer | :infinity,
           delayed: :queue.queue(entry),
           size: non_neg_integer
@@ -21,7 +23,7 @@ defmodule Tiebeam.RustService.LogPacer do
   @spec log(t, entry) :: t | :full
   def log(pacer, {level, message, metadata} = entry) do
     cond do
-      pacer.budget == :infinity or Logger.compare_levels(level, :error) != :lt ->
+      pacer.budget == :infinity ->
         Logger.bare_log(level, message, metadata)
         pacer
 
@@ -43,13 +45,12 @@ defmodule Tiebeam.RustService.LogPacer do
   @doc "Begins a window of this many milliseconds, and logs the delayed entries that fit."
   @spec refill(t, window :: pos_integer) :: t
   def refill(pacer, window) do
-    # Three fifths of the limit, because the handler's window overlaps one more of these.
     budgets =
       for %{config: %{burst_limit_enable: true} = config} <- :logger.get_handler_config(),
           %{burst_limit_max_count: count, burst_limit_window_time: time} <- [config],
-          do: max(div(3 * count * window, 5 * max(time, window)), 1)
+          do: max(div(pacer.percent * count * window, 100 * max(time, window)), 1)
 
-    empty = %__MODULE__{budget: Enum.min([:infinity | budgets])}
+    empty = %__MODULE__{percent: pacer.percent, budget: Enum.min([:infinity | budgets])}
     pacer.delayed |> :queue.to_list() |> Enum.reduce(empty, &log(&2, &1))
   end
 end
