@@ -86,6 +86,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   @impl true
   def init({config, mirror}) do
+    # All partitions wait for it. After each dirty NIF, it would queue behind their children.
+    Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
 
     case Table.served(:ok, fn -> register(config) end) do

@@ -55,7 +55,11 @@ defmodule Tiebeam.Leadership.Store do
   end
 
   @impl true
-  def init(directory), do: {:ok, %{directory: directory, store: nil, life: nil}}
+  def init(directory) do
+    # Keepalives wait for their writes, so a busy VM must not delay these.
+    Process.flag(:priority, :high)
+    {:ok, %{directory: directory, store: nil, life: nil}}
+  end
 
   @impl true
   def handle_call({:load, node, cluster, fresh}, from, state) do
