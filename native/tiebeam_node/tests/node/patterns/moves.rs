@@ -150,8 +150,13 @@ async fn a_node_that_cannot_start_children_hands_them_on_with_their_states() {
     for id in 0..20 {
         assert_eq!(call(&healthy, id, "get").await, 1);
     }
-    let warnings = crate::logs::containing(Level::WARN, "on_a_sick_node");
-    assert!(warnings.iter().any(|text| text.contains("no_database")));
+    eventually("the batched warning", || {
+        let warnings = crate::logs::containing(Level::WARN, "on_a_sick_node");
+        warnings
+            .into_iter()
+            .find(|text| text.contains("no_database"))
+    })
+    .await;
     trio.stop().await;
 }
 

@@ -120,13 +120,13 @@ async fn dropped_states_are_counted_in_one_warning() {
 }
 
 /// Moves children through a join and a graceful leave, and checks their states.
-async fn join_and_leave(children: u32, state_bytes: usize) {
+async fn join_and_leave(name: &str, children: u32, state_bytes: usize) {
     const CALLERS: u32 = 32;
     crate::logs::capture();
     let trio = Trio::start().await;
     let with_default_timeout = |ring: tiebeam_node::Ring| ring.handover(Duration::from_secs(10));
     let [first, second] = [0, 1].map(|at| {
-        probes(&trio.clusters[at], "bulk")
+        probes(&trio.clusters[at], name)
             .0
             .ring(with_default_timeout)
     });
@@ -140,13 +140,13 @@ async fn join_and_leave(children: u32, state_bytes: usize) {
     }))
     .await;
     second.start().unwrap();
-    let ring = trio.clusters[1].ring("bulk", 256);
+    let ring = trio.clusters[1].ring(name, 256);
     until("an even spread", || {
         ring.owned().len() == 128 && !member.is_rebalancing()
     })
     .await;
     trio.clusters[0].leave().await;
-    let warnings = crate::logs::containing(Level::WARN, "bulk");
+    let warnings = crate::logs::containing(Level::WARN, name);
     assert!(warnings.is_empty(), "{warnings:#?}");
     join_all((0..CALLERS).map(async |caller| {
         for id in ids(caller) {
@@ -160,13 +160,13 @@ async fn join_and_leave(children: u32, state_bytes: usize) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn alone_states_that_exceed_the_store_all_move() {
-    join_and_leave(2_000, 80_000).await;
+    join_and_leave("large_states", 2_000, 80_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn alone_many_children_keep_their_states() {
-    join_and_leave(20_000, 0).await;
+    join_and_leave("many_children", 20_000, 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

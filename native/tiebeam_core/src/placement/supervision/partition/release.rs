@@ -22,9 +22,6 @@ use window::Window;
 /// How long a release may take before it uses a reservation, which costs additional writes.
 const DETACH_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a draining child may delay the children behind it.
-const SKIP_DELAY: Duration = Duration::from_millis(100);
-
 /// How often a partition with an immovable child checks whether that has exited.
 const MOVABLE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -145,7 +142,7 @@ impl Partition {
         match child.process {
             Process::Running => return release.window.enqueue(id, child.hands_off),
             Process::Starting | Process::Draining => return,
-            Process::Drained | Process::Stopping | Process::Idle => release.window.skip(id),
+            Process::Drained | Process::Stopping | Process::Idle => release.window.finish_drain(id),
         }
         if let Some(state) = child.state.as_ref().filter(|_| child.is_unsaved) {
             release.window.add_state(id, state.bytes.len());
@@ -179,9 +176,10 @@ impl Partition {
             match self.children.get_mut(&id) {
                 Some(child) if child.process == Process::Running => {
                     child.process = Process::Draining;
-                    self.drain(id);
+                    let skip_delay = release.window.skip_delay();
+                    self.drain(id, skip_delay);
                 }
-                _ => release.window.skip(&id),
+                _ => release.window.finish_drain(&id),
             }
         }
         let Some(release) = &self.release else {
@@ -197,9 +195,9 @@ impl Partition {
         }
     }
 
-    fn drain(&mut self, id: ChildId) {
+    fn drain(&mut self, id: ChildId, skip_delay: Duration) {
         let plan = self.plan();
-        self.set_release_timer(ReleaseTimer::Skip(id.clone()), SKIP_DELAY);
+        self.set_release_timer(ReleaseTimer::Skip(id.clone()), skip_delay);
         self.set_release_timer(ReleaseTimer::Busy(id.clone()), plan.states);
         self.effects.push(Effect::Drain(id, plan.replies));
         self.record_progress();

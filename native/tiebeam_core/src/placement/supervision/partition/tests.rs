@@ -225,3 +225,15 @@ fn moved_child_is_failing_from_its_first_failure() {
     let effects = host.fail(Exit::StartFailed);
     assert!(effects.contains(&Effect::Notify(id(0), Notice::Failing)));
 }
+
+#[test]
+fn slow_drains_throttle_a_release() {
+    let mut host = Host::running(200, Restart::Permanent);
+    let mut effects = host.send(Event::Release(Release::Shutdown));
+    effects.extend(host.send(Event::Drained(id(0), Handoff::State([7].into()))));
+    while host.now < Instant::from_millis(3_000) {
+        effects.extend(host.wake());
+    }
+    let drains = effects.iter().filter(|e| matches!(e, Effect::Drain(..)));
+    assert!((10..20).contains(&drains.count()));
+}

@@ -1,9 +1,21 @@
 //! Paces a handoff: a child keeps serving calls until the store is about to take its state.
+//!
+//! A slow drain means a busy child or an overloaded node, where all partitions may be releasing at
+//! once. The number of concurrent drains therefore adapts like a congestion window.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::placement::supervision::partition::{ChildId, MAX_STATE_BYTES};
+use crate::time::Duration;
+
+/// Initial number of concurrent drains.
+const INITIAL_DRAINS: usize = 4;
+
+/// How long a draining child may delay the children behind it, and the increase for each child that
+/// is already slow.
+const SKIP_DELAY: Duration = Duration::from_millis(100);
+const SKIP_DELAY_STEP: Duration = Duration::from_millis(25);
 
 /// Maximum number of children that have stopped serving calls, and are not stored yet.
 const MAX_CHILDREN: usize = 64;
@@ -19,8 +31,11 @@ pub(super) struct Window {
     /// Running children, with whether they are stateless. Those go last, because a release that is
     /// cancelled cannot restore them.
     queued: BTreeSet<(bool, ChildId)>,
-    /// Draining children that have not proved to be busy.
+    /// Draining children that have not proved to be slow.
     draining: BTreeSet<ChildId>,
+    slow: BTreeSet<ChildId>,
+    /// Maximum size of `draining`, once it has adapted.
+    max_drains: Option<usize>,
     /// The size of each state that is not stored yet.
     unsaved: BTreeMap<ChildId, usize>,
     largest_state: Option<usize>,
@@ -42,7 +57,8 @@ impl Window {
         };
         let bytes = || self.unsaved.values().sum::<usize>() + self.draining.len() * expected;
         let count = self.draining.len() + self.unsaved.len();
-        if is_paced && count > 0 && (count >= MAX_CHILDREN || bytes() + expected > MAX_BYTES) {
+        let is_full = count >= MAX_CHILDREN || self.draining.len() >= self.max_drains();
+        if is_paced && count > 0 && (is_full || bytes() + expected > MAX_BYTES) {
             return None;
         }
         let (_, id) = self.queued.pop_first()?;
@@ -50,9 +66,27 @@ impl Window {
         Some(id)
     }
 
-    /// Frees the place of a child that has drained, or is busy.
+    fn max_drains(&self) -> usize {
+        self.max_drains.unwrap_or(INITIAL_DRAINS)
+    }
+
+    pub(super) fn skip_delay(&self) -> Duration {
+        SKIP_DELAY.plus(SKIP_DELAY_STEP.times(self.slow.len() as u64))
+    }
+
+    /// Frees the place of a child that is still draining after [`Window::skip_delay`].
     pub(super) fn skip(&mut self, id: &ChildId) {
-        self.draining.remove(id);
+        if self.draining.remove(id) {
+            self.slow.insert(id.clone());
+            self.max_drains = Some(self.max_drains().div_ceil(2));
+        }
+    }
+
+    pub(super) fn finish_drain(&mut self, id: &ChildId) {
+        self.slow.remove(id);
+        if self.draining.remove(id) {
+            self.max_drains = Some((self.max_drains() + 1).min(MAX_CHILDREN));
+        }
     }
 
     pub(super) fn add_state(&mut self, id: &ChildId, bytes: usize) {
@@ -62,7 +96,7 @@ impl Window {
     }
 
     pub(super) fn remove(&mut self, id: &ChildId) {
-        self.draining.remove(id);
+        self.finish_drain(id);
         self.unsaved.remove(id);
     }
 
