@@ -53,9 +53,27 @@ defmodule GuidesTest do
        {"lib/tiebeam/state_machine.ex", "@max_command_bytes "}
      ]},
     {"handoff state of a supervised child",
-     [{"lib/tiebeam/dynamic_supervisor/store.ex", "@max_handoff "}]},
+     [
+       {"native/tiebeam_core/src/placement/supervision/partition/store.rs",
+        "const MAX_STATE_BYTES: usize = "}
+     ]},
     {"children per supervisor with `promise: :eventual`",
-     [{"lib/tiebeam/dynamic_supervisor/replica.ex", "@max_children "}]},
+     [
+       {"native/tiebeam_core/src/placement/supervision/replica.rs",
+        "const MAX_CHILDREN: usize = "}
+     ]},
+    {"deletions remembered with `promise: :eventual`",
+     [
+       {"native/tiebeam_core/src/placement/supervision/replica/table.rs",
+        "const MAX_TOMBSTONES: usize = "}
+     ]},
+    {"reason shown for a failing child",
+     [{"lib/tiebeam/dynamic_supervisor/failing.ex", "@max_reason "}]},
+    {"arguments of a call", [{"lib/tiebeam/rust_service/call.ex", "@max_bytes "}]},
+    {"running and queued calls per method",
+     [{"native/tiebeam_node/src/service/environment.rs", "const MAX_CALLS: usize = "}]},
+    {"unconsumed batches per stream",
+     [{"native/tiebeam_node/src/service/streaming.rs", "const MAX_BATCHES: usize = "}]},
     {"messages in a `Tiebeam.Outbox`",
      [{"native/tiebeam_core/src/delivery/outbox.rs", "const MAX_KEPT: u64 = "}]},
     {"total size of an outbox's messages",

@@ -8,8 +8,8 @@ defmodule Tiebeam.RustService.Call do
   # Signals go through `:via`: the owner of the channel, or a relay.
   @type t :: %{alias: reference, id: pos_integer | reference, via: pid | nil}
 
-  # The limit of a Rust node for an incoming message, in MiB, and the bytes kept for its header.
-  @max_mib 256
+  # The limit of a Rust node for an incoming message, and the bytes kept for its header.
+  @max_bytes 256 * 1_048_576
   @header 4_096
 
   # A monitor doubles the signals of a remote call, so only one that lasts this many milliseconds
@@ -127,12 +127,13 @@ defmodule Tiebeam.RustService.Call do
     end
   end
 
-  defp check_size(size) when size + @header <= @max_mib * 1_048_576, do: :ok
+  defp check_size(size) when size + @header <= @max_bytes, do: :ok
 
   defp check_size(size),
     do:
       {:failed,
-       {:system_limit, "the arguments (#{size} bytes) exceed the limit of #{@max_mib} MiB"}}
+       {:system_limit,
+        "the arguments (#{size} bytes) exceed the limit of #{div(@max_bytes, 1_048_576)} MiB"}}
 
   defp decode(bytes) do
     {_id, tag, value} = :erlang.binary_to_term(bytes)
