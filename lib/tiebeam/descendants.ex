@@ -45,20 +45,26 @@ defmodule Tiebeam.Descendants do
 
   @doc """
   Returns whether `suspend/1` would stop all work under a runner. It stops neither an OS process
-  behind a port, nor a child that the runner started on another node.
+  behind a port, nor a child that the runner started on another node. A listening socket would
+  keep accepting traffic, and keep its address from the successor.
   """
   @spec suspendable?(pid) :: boolean
   def suspendable?(pid),
-    do: Enum.all?(links(pid), &(node(&1) == node())) and not runs_os_process?(pid)
+    do: Enum.all?(links(pid), &(node(&1) == node())) and not owns_active_port?(pid)
 
-  defp runs_os_process?(pid) do
+  defp owns_active_port?(pid) do
     Enum.any?(links(pid), fn
       port when is_port(port) ->
-        match?({:os_pid, id} when is_integer(id), Port.info(port, :os_pid))
+        match?({:os_pid, id} when is_integer(id), Port.info(port, :os_pid)) or listening?(port)
 
       link ->
-        started_by?(link, pid) and runs_os_process?(link)
+        started_by?(link, pid) and owns_active_port?(link)
     end)
+  end
+
+  defp listening?(port) do
+    Port.info(port, :name) in [name: ~c"tcp_inet", name: ~c"udp_inet"] and
+      :inet.peername(port) == {:error, :enotconn}
   end
 
   defp children(pid), do: Enum.filter(links(pid), &started_by?(&1, pid))

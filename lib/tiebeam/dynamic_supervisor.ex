@@ -106,7 +106,8 @@ defmodule Tiebeam.DynamicSupervisor do
   the node was paused or has no quorum, its children and the processes that they spawned and are
   linked to are suspended, and calls wait. They continue with their state if the lease is
   confirmed within a minute and no other node has owned them. Otherwise they are killed. A child
-  that runs an OS process cannot be suspended: it hands off its state, stops, and restarts later.
+  that runs an OS process or listens on a socket cannot be suspended: it has 50 ms to hand off its
+  state and stop, and restarts later.
 
   `call/4` and `cast/4` are admitted and acknowledged only under a valid lease. **A direct message
   to the pid, including a call through `via/2`, has no such check.** Just after a paused node

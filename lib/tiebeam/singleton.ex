@@ -48,7 +48,7 @@ defmodule Tiebeam.Singleton do
   The child is killed immediately, instead of being suspended, if:
 
   - the singleton has an `:on_passive` callback, which must run before another node takes over;
-  - it runs an OS process through a port, as `Tiebeam.Command` does.
+  - it runs an OS process through a port, as `Tiebeam.Command` does, or listens on a socket.
 
   ## Without voters
 

@@ -5,6 +5,8 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
   alias Support.{Beam, BeamMember, Net, Sole}
   alias Tiebeam.{DynamicSupervisor, Placement, Ring}
 
+  @moduletag skip: Net.skip_without_loopback_range()
+
   @cluster BeamMember.cluster()
   @supervisor {@cluster, "s"}
   @ids Enum.to_list(1..60)

@@ -71,6 +71,15 @@ defmodule Tiebeam.DynamicSupervisorFaultsTest do
   end
 
   @tag :full
+  test "a listening child is stopped without a quorum, and keeps its state", %{nodes: [one, two]} do
+    start(one)
+    [pid] = start_counters(one, [1])
+    {:ok, {:ok, _socket}} = call(one, 1, {:apply, :gen_tcp, :listen, [0, [ip: :loopback]]})
+    while_paused(two, fn -> eventually(fn -> not Beam.on(one, Process, :alive?, [pid]) end) end)
+    assert call(one, 1, :get) == {:ok, 1}
+  end
+
+  @tag :full
   @tag nodes: 3
   test "a thawed owner answers no queued call", %{nodes: [one, _two, three] = nodes} do
     Enum.each(nodes, &start/1)
