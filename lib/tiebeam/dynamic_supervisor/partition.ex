@@ -11,10 +11,17 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   alias Tiebeam.Placement.{Lease, Manager}
   alias Tiebeam.Table
 
+  # Minimum heap size, in words, which saves garbage collections while children start.
+  @heap 2_586
+
   @doc "Starts the process, linked to the calling manager, and does not wait for the children."
   @spec start_link(Config.t(), Tiebeam.Ring.partition(), Tiebeam.Leader.token() | nil) :: pid
   def start_link(config, partition, token) do
-    {:ok, pid} = GenServer.start_link(__MODULE__, {config, self(), partition, token})
+    {:ok, pid} =
+      GenServer.start_link(__MODULE__, {config, self(), partition, token},
+        spawn_opt: [min_heap_size: @heap]
+      )
+
     pid
   end
 

@@ -21,7 +21,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @hibernate_after 1_000
 
   # Initial heap size, in words: enough to start a typical child without a garbage collection.
-  @heap 610
+  @heap 987
 
   # `status` is `:serving`, `:draining`, `{:reading, task}` or `:drained`. `interruption` is the
   # exit reason if the runner stops the child without its partition, and `callers` wait for that.

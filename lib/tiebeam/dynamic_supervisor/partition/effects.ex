@@ -8,6 +8,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   # How often a suspended partition reads the lease, in milliseconds.
   @lease_interval 100
 
+  # Initial heap size of a store task, in words: a typical write needs no garbage collection.
+  @task_heap 987
+
   @spec perform(State.t(), Core.effect(), Report.cause()) :: State.t()
   def perform(state, {:store, request}, _cause),
     do: %{state | store_task: start_task(state, request)}
@@ -71,11 +74,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     registrar =
       if match?({:create, _, _}, request), do: state.processes[elem(request, 1)][:registrar]
 
-    spawn_link(fn ->
+    task = fn ->
       reply = request(config, store, request)
       if registrar, do: Names.await_attempt(registrar)
       exit({:shutdown, reply})
-    end)
+    end
+
+    Process.spawn(task, [:link, min_heap_size: @task_heap])
   end
 
   defp request(%{promise: :strong}, store, request), do: Store.request(store, request)
