@@ -6,8 +6,9 @@ use std::sync::{Mutex, PoisonError};
 use rustler::types::tuple::get_tuple;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifMap, NifResult, ResourceArc, Term};
 use tiebeam_core::leadership::group::{
-    ClaimEvent, Fence, RequestOptions, Retention, SessionLease, Answer, Command, Condition, Config, Disk, Holding, Missing, Read, Readiness, Report, Request,
-    Row, Standing, Stopped, Stored, Timing, Upkeep, Voters,
+    Answer, ClaimEvent, Command, Condition, Config, Disk, Fence, Holding, Missing, Read, Readiness,
+    Report, Request, RequestOptions, Retention, Row, SessionLease, Standing, Stopped, Stored,
+    Timing, Upkeep, Voters,
 };
 use tiebeam_core::leadership::machine::{self, Expect, Kind, Limit, WatchId};
 use tiebeam_core::leadership::{MemberId, PersistToken};
@@ -135,30 +136,36 @@ pub(crate) fn request(term: Term<'_>) -> NifResult<Option<Request>> {
 
 /// Splits `{:with, command, options}`.
 fn unwrap_options(term: Term<'_>) -> Option<(Term<'_>, Term<'_>)> {
-let (tag, command, options) = term.decode::<(Atom, Term<'_>, Term<'_>)>().ok()?;
-(tag == atoms::with()).then_some((command, options))
+    let (tag, command, options) = term.decode::<(Atom, Term<'_>, Term<'_>)>().ok()?;
+    (tag == atoms::with()).then_some((command, options))
 }
 
 /// The options in `{:asked, call, {:leadership, command, timeout}}`. Each may be `nil` or absent.
 pub(crate) fn options(event: Term<'_>) -> NifResult<RequestOptions> {
-let (_, _, (_, command, _)) = event.decode::<(Atom, u64, (Atom, Term<'_>, u64))>()?;
-let mut options = RequestOptions::default();
-if let Some((_, map)) = unwrap_options(command) {
-let get = |key: Atom| map.map_get(key).ok().filter(|value| atoms::nil() != *value);
-options.fence = get(atoms::fence()).map(fence).transpose()?;
-options.retention = get(atoms::retention()).map(retention).transpose()?;
-options.bulk_prefix = get(atoms::bulk_prefix()).map(octets).transpose()?;
-}
-Ok(options)
+    let (_, _, (_, command, _)) = event.decode::<(Atom, u64, (Atom, Term<'_>, u64))>()?;
+    let mut options = RequestOptions::default();
+    if let Some((_, map)) = unwrap_options(command) {
+        let get = |key: Atom| map.map_get(key).ok().filter(|value| atoms::nil() != *value);
+        options.fence = get(atoms::fence()).map(fence).transpose()?;
+        options.retention = get(atoms::retention()).map(retention).transpose()?;
+        options.bulk_prefix = get(atoms::bulk_prefix()).map(octets).transpose()?;
+    }
+    Ok(options)
 }
 
 fn fence(term: Term<'_>) -> NifResult<Fence> {
-let (kind, name, token) = term.decode()?;
-Ok(Fence::new(self::kind(kind)?, octets(name)?, token))
+    let (kind, name, token) = term.decode()?;
+    Ok(Fence::new(self::kind(kind)?, octets(name)?, token))
 }
 
 fn retention(term: Term<'_>) -> NifResult<Retention> {
-if atoms::session() == term { Ok(Retention::Session) } else if atoms::reacquire() == term { Ok(Retention::Reacquire) } else { Err(Error::BadArg) }
+    if atoms::session() == term {
+        Ok(Retention::Session)
+    } else if atoms::reacquire() == term {
+        Ok(Retention::Reacquire)
+    } else {
+        Err(Error::BadArg)
+    }
 }
 
 fn command(term: Term<'_>) -> NifResult<Command> {
@@ -390,19 +397,25 @@ fn standing<'a>(env: Env<'a>, standing: &Standing) -> NifResult<Term<'a>> {
 
 /// `{:leadership, {:session_lease, session, until}}`
 pub(crate) fn session_lease(env: Env<'_>, lease: SessionLease) -> Term<'_> {
-let report = (atoms::session_lease(), lease.session.0, lease.until.as_micros());
-(atoms::leadership(), report).encode(env)
+    let report = (
+        atoms::session_lease(),
+        lease.session.0,
+        lease.until.as_micros(),
+    );
+    (atoms::leadership(), report).encode(env)
 }
 
 /// `{:leadership, {:disk_stalled, boolean}}`
-pub(crate) fn disk_stalled(env: Env<'_>, stalled: bool) -> Term<'_> { (atoms::leadership(), (atoms::disk_stalled(), stalled)).encode(env) }
+pub(crate) fn disk_stalled(env: Env<'_>, stalled: bool) -> Term<'_> {
+    (atoms::leadership(), (atoms::disk_stalled(), stalled)).encode(env)
+}
 
 /// `{:leadership, {:suspended | :resumed, pid, kind, name, token}}`
 pub(crate) fn claim_event<'a>(env: Env<'a>, event: &ClaimEvent) -> NifResult<Term<'a>> {
-let status = Atom::from_str(env, event.status.as_str())?;
-let (pid, name) = (binary(env, &event.pid), binary(env, &event.name));
-let report = (status, pid, kind_atom(event.kind), name, event.token);
-Ok((atoms::leadership(), report).encode(env))
+    let status = Atom::from_str(env, event.status.as_str())?;
+    let (pid, name) = (binary(env, &event.pid), binary(env, &event.name));
+    let report = (status, pid, kind_atom(event.kind), name, event.token);
+    Ok((atoms::leadership(), report).encode(env))
 }
 
 /// `{:leadership, report}`

@@ -135,11 +135,20 @@ fn step_while<'a>(
 ) -> NifResult<Stepped<'a>> {
     with(member, |cluster| {
         let (mut requested, mut handled) = (Requested::default(), 0);
-        let now = tiebeam_core::Instant::from_micros(now); let published = ready::Published::of(cluster); for &term in &events { if let Some(event) = requested.event(term)? {
+        let now = tiebeam_core::Instant::from_micros(now);
+        let published = ready::Published::of(cluster);
+        for &term in &events {
+            if let Some(event) = requested.event(term)? {
                 if !goes_on(cluster, &event) {
                     break;
                 }
-                match event { Event::Asked { call, command: Command::Leadership(request) } => cluster.submit(now, call, request, leadership::options(term)?), event => cluster.handle(now, event) }
+                match event {
+                    Event::Asked {
+                        call,
+                        command: Command::Leadership(request),
+                    } => cluster.submit(now, call, request, leadership::options(term)?),
+                    event => cluster.handle(now, event),
+                }
             }
             handled += 1;
         }

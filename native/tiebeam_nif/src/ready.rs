@@ -18,26 +18,46 @@ mod atoms {
 
 /// The state that the driver copies to its tables whenever it changes.
 #[derive(Clone, Copy)]
-pub(crate) struct Published { lease: SessionLease, disk_stalled: bool }
-
-impl Published { pub(crate) fn of(cluster: &Cluster) -> Self { let view = cluster.view(); Self { lease: view.session_lease(), disk_stalled: view.is_disk_stalled() } } }
-
-/// Takes all effects of a step that started in the state `before`.
-pub(crate) fn drain<'a>(env: Env<'a>, cluster: &mut Cluster, before: Published, requested: &Requested<'a>) -> NifResult<Vec<Term<'a>>> {
-let after = Published::of(cluster);
-let mut list = terms(env, cluster.ready(), requested)?;
-if after.lease != before.lease { list.insert(0, leadership::session_lease(env, after.lease)); }
-if after.disk_stalled != before.disk_stalled { list.push(leadership::disk_stalled(env, after.disk_stalled)); }
-for event in cluster.claim_events() { list.push(leadership::claim_event(env, &event)?); }
-for message in cluster.diagnostics() { list.push(diagnostic(env, &message)?); }
-Ok(list)
+pub(crate) struct Published {
+    lease: SessionLease,
+    disk_stalled: bool,
 }
 
-fn terms<'a>(
+impl Published {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        let view = cluster.view();
+        Self {
+            lease: view.session_lease(),
+            disk_stalled: view.is_disk_stalled(),
+        }
+    }
+}
+
+/// Takes all effects of a step that started in the state `before`.
+pub(crate) fn drain<'a>(
     env: Env<'a>,
-    ready: Ready,
+    cluster: &mut Cluster,
+    before: Published,
     requested: &Requested<'a>,
 ) -> NifResult<Vec<Term<'a>>> {
+    let after = Published::of(cluster);
+    let mut list = terms(env, cluster.ready(), requested)?;
+    if after.lease != before.lease {
+        list.insert(0, leadership::session_lease(env, after.lease));
+    }
+    if after.disk_stalled != before.disk_stalled {
+        list.push(leadership::disk_stalled(env, after.disk_stalled));
+    }
+    for event in cluster.claim_events() {
+        list.push(leadership::claim_event(env, &event)?);
+    }
+    for message in cluster.diagnostics() {
+        list.push(diagnostic(env, &message)?);
+    }
+    Ok(list)
+}
+
+fn terms<'a>(env: Env<'a>, ready: Ready, requested: &Requested<'a>) -> NifResult<Vec<Term<'a>>> {
     let mut list = Vec::new();
     for question in &ready.questions {
         list.push(match question {
