@@ -342,7 +342,11 @@ defmodule Tiebeam.ClusterTest do
 
     options = %{
       connection: :standard_io,
-      args: Enum.map(["-setcookie", Net.cookie() | paths], &String.to_charlist/1)
+      args:
+        Enum.map(
+          ~w(-logger level emergency -setcookie) ++ [Net.cookie() | paths],
+          &String.to_charlist/1
+        )
     }
 
     b = %{peer: start_supervised!(%{id: :b, start: {:peer, :start_link, [options]}}), node: name}
