@@ -6,12 +6,12 @@ defmodule Support.ClusterLog do
   @doc "Starts recording on a peer, instead of printing."
   def start(peer) do
     {:ok, _} = Beam.on(peer, Agent, :start, [List, :wrap, [nil], [name: __MODULE__]])
+    :ok = Beam.on(peer, Logger, :configure, [[level: :info]])
 
     for id <- Beam.on(peer, :logger, :get_handler_ids, []),
         do: Beam.on(peer, :logger, :remove_handler, [id])
 
     :ok = Beam.on(peer, :logger, :add_handler, [__MODULE__, __MODULE__, %{}])
-    :ok = Beam.on(peer, Logger, :configure, [[level: :info]])
     peer
   end
 
