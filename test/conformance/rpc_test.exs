@@ -379,7 +379,8 @@ for kind <- Support.Target.kinds() do
       defp shell(command) do
         fifo = Support.Scratch.path()
         {_, 0} = System.cmd("mkfifo", [fifo])
-        script = ~s(exec timeout -k 1 60 script -qec "$1" /dev/null <>"$2")
+        # Without a known terminal type, OTP 25 starts a local shell instead.
+        script = ~s(exec env TERM=xterm timeout -k 1 60 script -qec "$1" /dev/null <>"$2")
 
         start_supervised!(
           {OsProcess, {"/bin/sh", ["-c", script, "shell", command, fifo], label: command}}
