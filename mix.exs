@@ -46,22 +46,22 @@ defmodule Tiebeam.MixProject do
   # The guides are also pages of the Rust documentation (`tiebeam_node::guide`), which compiles
   # their Rust code.
   defp docs do
-    guides =
-      pages(~w(why getting_started concepts services api choosing consistency messages)) ++
-        pages(~w(existing_cluster phoenix gen_stage jobs programs migrating))
-
-    production =
-      pages(~w(deploying configuration operations networking storage monitoring limits)) ++
-        pages(~w(access command_line troubleshooting upgrading))
-
-    internals = pages(~w(architecture design protocol benchmarks))
+    groups = [
+      Introduction: pages(~w(why getting_started concepts)),
+      Features: pages(~w(services registry raft distributing_work discovery)),
+      Guides: pages(~w(messages testing existing_cluster phoenix gen_stage recipes migrating)),
+      Production:
+        pages(~w(deploying operations networking storage monitoring troubleshooting upgrading)),
+      Reference: pages(~w(configuration command_line limits benchmarks)),
+      Internals: pages(~w(architecture design protocol))
+    ]
 
     [
       main: "Tiebeam",
       source_ref: "v" <> @version,
-      extras: ["README.md", "CHANGELOG.md", "LICENSE" | guides ++ production ++ internals],
+      extras: ["README.md", "CHANGELOG.md", "LICENSE" | Enum.concat(Keyword.values(groups))],
       assets: %{"docs/pictures" => "docs/pictures"},
-      groups_for_extras: [Guides: guides, Production: production, Internals: internals],
+      groups_for_extras: groups,
       groups_for_modules: [
         Cluster: [Tiebeam, Tiebeam.Event, Tiebeam.Member],
         "Rust services": [Tiebeam.RustService, Tiebeam.RustService.Error],

@@ -54,7 +54,7 @@ defmodule Tiebeam do
   ## Tests and development
 
   With `config :tiebeam, standalone: true`, every cluster in the application runs as a single-node
-  cluster, regardless of its options. See [Testing and deploying](deploying.md).
+  cluster, regardless of its options. See [Testing](testing.md).
 
   ## Options
 

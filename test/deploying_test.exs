@@ -61,10 +61,9 @@ defmodule DeployingTest do
     manifest = File.read!(Path.join(project, "mix.exs"))
     dependency = "{:tiebeam, path: #{inspect(File.cwd!())}}"
 
-    guide =
-      Regex.scan(~r/^```elixir\n# (\S+)\n(.*?)^```/ms, File.read!("docs/deploying.md"),
-        capture: :all_but_first
-      )
+    [one_node, _rest] = String.split(File.read!("docs/testing.md"), "## Several nodes")
+    pages = File.read!("docs/deploying.md") <> one_node
+    guide = Regex.scan(~r/^```elixir\n# (\S+)\n(.*?)^```/ms, pages, capture: :all_but_first)
 
     files = [
       ["mix.exs", Regex.replace(~r/# \{:dep_from_hexpm.*/, manifest, dependency)],

@@ -7,8 +7,28 @@ defmodule GuideTreesTest do
 
   @pages ["README.md" | Path.wildcard("docs/*.md")]
 
-  test "trees are found in the pages" do
-    assert length(Enum.flat_map(@pages, &GuideTrees.trees(File.read!(&1)))) >= 20
+  test "every list of children is found as a tree" do
+    for path <- @pages, page = File.read!(path) do
+      written = Regex.scan(~r/^ *children = \[|^\{Tiebeam\b/m, page)
+      assert length(GuideTrees.trees(page)) >= length(written), path
+    end
+  end
+
+  for name <- ~w(registry raft distributing_work) do
+    test "the opening code of docs/#{name}.md runs" do
+      {tree, code} = GuideTrees.opening(File.read!("docs/#{unquote(name)}.md"))
+      peer = start_peer("", mock_programs())
+      Beam.on(peer, GuideApplication, :start, [tree])
+      assert {_result, [_ | _]} = Beam.on(peer, Code, :eval_quoted, [code])
+    end
+  end
+
+  test "the opening code of docs/discovery.md connects two nodes" do
+    {tree, _code} = GuideTrees.opening(File.read!("docs/discovery.md"))
+    {[child], _binding} = Code.eval_quoted(tree)
+    nodes = for _ <- 1..2, do: Tiebeam.Test.start_node(prefix: "app", cookie: :guide)
+    for node <- nodes, do: Tiebeam.Test.start_child(node, child)
+    Tiebeam.Test.assert_members(MyApp.Cluster, nodes, on: nodes, within: 30_000)
   end
 
   for path <- @pages, GuideTrees.trees(File.read!(path)) != [] do

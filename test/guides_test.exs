@@ -2,10 +2,10 @@
 # the rest of the manual:
 #
 # - `native/tiebeam/src/arguments/tests.rs`: CLI commands and options.
-# - `test/guide_trees_test.exs`: supervision trees.
+# - `test/guide_trees_test.exs`: supervision trees, and the code that opens each feature guide.
 # - The doctests of `tiebeam_node`: Rust code in the guides.
 # - `test/installation_test.exs`: the "Getting started" guide, step by step, and the Rust snippets
-#   in README.md and docs/api.md.
+#   in README.md.
 # - `test/examples_test.exs` and `native/tiebeam_node/tests/examples.rs`: `examples/`.
 defmodule GuidesTest do
   use ExUnit.Case, async: true
@@ -26,6 +26,12 @@ defmodule GuidesTest do
        {"lib/tiebeam/options.ex", "entries_per_scope:\n      {:count, "}
      ]},
     {"name", [{"native/tiebeam_core/src/registry/key.rs", "const MAX_NAME_BYTES: usize = "}]},
+    {"levels of nesting in a name",
+     [{"native/tiebeam_core/src/registry/name.rs", "const MAX_NAME_DEPTH: usize = "}]},
+    {"scopes per node",
+     [{"native/tiebeam_core/src/registry/command.rs", "const MAX_SCOPES: usize = "}]},
+    {"remote processes registered through a BEAM member",
+     [{"lib/tiebeam/registry/holders.ex", "@max_guests "}]},
     {"name metadata",
      [{"native/tiebeam_core/src/registry/key.rs", "const MAX_META_BYTES: usize = "}]},
     {"node metadata",
@@ -262,6 +268,24 @@ defmodule GuidesTest do
           )
   end
 
+  test "links in module documentation lead to existing pages" do
+    for {module, text} <- documentation(),
+        [_, file | heading] <- Regex.scan(~r/\]\((\w+\.md)(?:#([\w-]+))?\)/, text) do
+      page = Path.join([@root, "docs", file])
+      assert File.exists?(page), "#{module}: #{file}"
+      assert heading -- headings(page) == [], "#{module}: #{file}"
+    end
+  end
+
+  test "the README links to each page by its title" do
+    readme = File.read!(Path.join(@root, "README.md"))
+
+    for path <- @guides do
+      [_, title] = Regex.run(~r/\A# (.*)/, File.read!(path))
+      assert String.contains?(readme, "[#{title}](docs/#{Path.basename(path)})"), path
+    end
+  end
+
   test "the limits page matches the code" do
     limits = limits(Path.join(@root, "docs/limits.md"))
     assert Enum.sort(Enum.map(limits, &elem(&1, 0))) == Enum.sort(Enum.map(@sizes, &elem(&1, 0)))
@@ -275,17 +299,12 @@ defmodule GuidesTest do
   test "the configuration page lists every option of Tiebeam.start_link/1 with its default" do
     defaults = Tiebeam.Options.validate!(name: __MODULE__)
     rows = option_rows()
-    assert Enum.sort(Map.keys(rows)) == Enum.sort(Map.keys(defaults) ++ Map.keys(defaults.timing))
+    assert Enum.sort(Map.keys(rows)) == Enum.sort(Map.keys(defaults))
 
     # A default of `nil` is resolved later, by the core or per registration.
     for {key, default} <- Map.drop(defaults, [:name, :timing]), default != nil do
       [_rust, _flag, cell, _meaning] = rows[key]
       assert Code.string_to_quoted!(hd(spans(cell))) == default, "#{key}: #{cell}"
-    end
-
-    for {profile, column} <- Enum.with_index([:lan, :fast, :wan]),
-        {key, default} <- Tiebeam.Options.validate!(name: __MODULE__, profile: profile).timing do
-      assert integer(Enum.at(rows[key], column)) == default, "#{key} in #{profile}"
     end
   end
 

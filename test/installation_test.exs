@@ -1,5 +1,5 @@
 # Follows the "Getting started" guide verbatim, in projects outside the checkout, once per
-# installation method.
+# installation method. `service_installation_test.exs` covers its first step, the service.
 defmodule InstallationTest do
   use ExUnit.Case
 
@@ -25,7 +25,7 @@ defmodule InstallationTest do
     %{folder: folder, repository: repository, env: env, push: first, program: second}
   end
 
-  test "the first Rust program reaches the pubsub of Phoenix", context do
+  test "the Phoenix guide's program reaches the pubsub", context do
     # The process stands in for Phoenix.PubSub.
     File.write!(Path.join(context.folder, "page.exs"), """
     {:ok, _} = :pg.start_link(Phoenix.PubSub)
@@ -114,8 +114,7 @@ defmodule InstallationTest do
     Outside.run!("mix new my_app --sup", folder)
     project = Path.join(folder, "my_app")
 
-    # Skip the web page: this application does not use Phoenix.
-    for {"lib/" <> _ = path, text} <- files(), not String.starts_with?(path, "lib/my_app_web/") do
+    for {"lib/" <> _ = path, text} <- files() do
       path = Path.join(project, path)
       if File.exists?(path), do: add_entries(path, text), else: File.write!(path, text)
     end
@@ -158,8 +157,7 @@ defmodule InstallationTest do
     File.write!(path, Regex.replace(beginning, text, &(&1 <> entries)))
   end
 
-  # Builds and tests the guide's two Rust applications, and returns their paths. In the guide the
-  # second replaces the first; here they are separate binaries.
+  # Builds and tests the Rust programs of the Phoenix guide and this one. Returns their paths.
   defp rust_programs(folder) do
     Outside.run!("cargo new prices", folder)
     project = Path.join(folder, "prices")
@@ -169,13 +167,15 @@ defmodule InstallationTest do
         Path.extname(path) == ".rs",
         do: File.write!(Path.join(project, path), text)
 
-    [first, _second] = for {"src/main.rs", text} <- files(), do: text
-    File.write!(Path.join(project, "src/bin/push.rs"), first)
+    [{"src/main.rs", push}] = files(File.read!("docs/phoenix.md"))
+    File.write!(Path.join(project, "src/bin/push.rs"), push)
     File.write!(Path.join(project, "tests/pages.rs"), short_examples())
 
     for {"Cargo.toml", dependencies} <- files() do
       own = String.replace(dependencies, @checkout, File.cwd!())
       assert own != dependencies
+      # The Phoenix guide also needs serde.
+      own = own <> ~s(serde = { version = "1", features = ["derive"] }\n)
       # Match the workspace's profile to reuse its build artifacts.
       profile = """
 
@@ -195,14 +195,12 @@ defmodule InstallationTest do
     for name <- ["push", "prices"], do: Path.join([target, "debug", name])
   end
 
-  # Returns the Rust snippets from other pages, each wrapped in a function.
+  # Returns the Rust snippets of the README, each wrapped in a function.
   defp short_examples do
-    pages = Enum.map_join(["README.md", "docs/api.md"], &File.read!/1)
-
     examples =
-      for [_, code] <- Regex.scan(~r/^```rust(?:,ignore)?\n(.*?)^```$/ms, pages), do: code
+      for [_, code] <- Regex.scan(~r/^```rust\n(.*?)^```$/ms, File.read!("README.md")), do: code
 
-    assert length(examples) > 10
+    assert examples != []
 
     [context, function] =
       String.split(File.read!("test/fixture/example.rs"), "async fn example", parts: 2)
@@ -214,10 +212,16 @@ defmodule InstallationTest do
     Enum.join([context | functions], "\n")
   end
 
-  # Returns the guide's files: code blocks whose first line is a comment with a path.
+  # Returns the guide's files, and the multi-node tests that the testing guide adds to them.
   defp files do
+    [_one_node, tests] = String.split(File.read!("docs/testing.md"), "## Several nodes")
+    files(File.read!(@guide) <> tests)
+  end
+
+  # Returns the code blocks whose first line is a comment with a path.
+  defp files(page) do
     pattern = ~r{^```[\w,]+\n(?:#|//) (\S+\.\w+)\n(.*?)^```$}ms
-    for [_, path, text] <- Regex.scan(pattern, File.read!(@guide)), do: {path, text}
+    for [_, path, text] <- Regex.scan(pattern, page), do: {path, text}
   end
 
   # Returns the calls of the guide with their results.

@@ -10,7 +10,7 @@ defmodule Tiebeam.Command do
           run: ["litestream", "replicate", "-config", "/etc/litestream.yml"], token: &1}}
 
   It can run under a `Tiebeam.Singleton`, a `Tiebeam.Pool` or any supervisor. The program's output
-  goes to `Logger`, and the child exits when the program does. [External programs](programs.md)
+  goes to `Logger`, and the child exits when the program does. [Recipes](recipes.md)
   has complete examples: a floating IP address, a database and a systemd unit.
 
   ## Shutdown

@@ -39,7 +39,7 @@ defmodule Tiebeam.Leader do
   | `{:no_member, node}` | only from `add_voter/3` and similar functions: the leader does not know the node as a Raft member; not applied | start it with `:voters` and connect it |
   | `:unknown` | the request timed out, and may have been applied or may still be | read before retrying |
   | `:no_group` | this node was started without `:voters` or `:expect`; `Tiebeam.KV` with `consistency: :local` finds no keys instead | configure the voters |
-  | `{:no_group, text}` | this node has no name, so it cannot reach the other voters | follow the text, and see [Testing and deploying](deploying.md) |
+  | `{:no_group, text}` | this node has no name, so it cannot reach the other voters | follow the text, and see [Testing](testing.md) |
   | `{:busy, limit}` | too many requests are pending; not applied | retry later |
   | `{:too_long, part, bytes, limit}` | a key, value or name is too large; not applied | |
   | `{:full, what}` | a limit of the Raft group would be exceeded; not applied | delete something |

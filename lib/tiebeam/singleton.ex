@@ -129,7 +129,7 @@ defmodule Tiebeam.Singleton do
 
   @doc """
   Starts a singleton's process, linked to the caller. The options are listed
-  [above](#module-options). On a node that [cannot have peers](deploying.md), waits up to five
+  [above](#module-options). On a node that [cannot have peers](testing.md), waits up to five
   seconds until the child has started.
   """
   @spec start_link(keyword) :: GenServer.on_start()

@@ -17,6 +17,8 @@ defmodule Support.GuideApplication do
 
   defp placeholder(MyApp.Billing), do: Support.RustService.define(MyApp.Billing, timeout: 30_000)
 
+  defp placeholder(MyApp.Job), do: Code.require_file("examples/jobs/job.exs")
+
   defp placeholder(module) do
     body =
       quote do

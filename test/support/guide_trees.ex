@@ -27,6 +27,14 @@ defmodule Support.GuideTrees do
     end
   end
 
+  @doc "Returns the code before a page's first section: its tree, and the expressions after it."
+  def opening(page) do
+    [{:=, _, [{:children, _, nil}, tree]} | code] =
+      page |> String.split("\n## ") |> hd() |> expressions()
+
+    {tree, {:__block__, [], code}}
+  end
+
   @doc "Returns the page's definitions of the modules that its trees use."
   def definitions(page) do
     used = modules(trees(page))
