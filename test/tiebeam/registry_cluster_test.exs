@@ -91,6 +91,12 @@ defmodule Tiebeam.RegistryClusterTest do
       assert group(peer, :local_members, [:g]) == [local]
     end
 
+    [{_name, exiting, :ok}] = register(a, [:exiting])
+    :ok = group(a, :join, [:g, exiting])
+    eventually(fn -> exiting in group(b, :members, [:g]) end)
+    Beam.on(a, :erlang, :exit, [exiting, :kill])
+    for peer <- [a, b], do: eventually(fn -> exiting not in group(peer, :members, [:g]) end)
+
     BeamMember.kill(a)
     eventually(fn -> group(b, :members, [:g]) == [init_b] end)
   end
@@ -224,9 +230,10 @@ defmodule Tiebeam.RegistryClusterTest do
     one_side =
       for {peer, names} <- [{a, ours}, {c, theirs}], entry <- register(peer, names), do: entry
 
-    heal([a], [b, c])
     pids_a = for {_, pid, _} <- on_a, do: pid
     pids_b = for {_, pid, _} <- on_b, do: pid
+    eventually(fn -> view(a, both) == pids_a and view(c, both) == pids_b end)
+    heal([a], [b, c])
 
     views =
       eventually(fn ->

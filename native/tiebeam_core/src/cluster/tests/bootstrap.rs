@@ -54,6 +54,15 @@ fn waits_for_discovery_and_for_the_nodes_that_it_finds() {
 }
 
 #[test]
+fn silent_discovery_delays_bootstrap_for_30_seconds() {
+    let mut world = frozen_cluster();
+    world.start("new@h", 1, &[]);
+    world.contact("new@h", Contact::Searching(true));
+    let elapsed = world.await_ready(&["new@h"]);
+    assert!((30_000..31_000).contains(&elapsed), "{elapsed} ms");
+}
+
+#[test]
 fn waits_for_a_connected_node_that_does_not_reply() {
     let mut world = frozen_cluster();
     world.start("new@h", 1, &[]);
