@@ -5,63 +5,6 @@ defmodule Tiebeam.CircuitBreakerTest do
   import Support.Eventually
 
   alias Tiebeam.{CircuitBreaker, Retry}
-  alias Tiebeam.CircuitBreaker.Machine
-
-  describe "the machine" do
-    @machine %Machine{failures: 3, pause: 30, trials: 2}
-
-    defp opened,
-      do: Enum.reduce(1..3, @machine, fn _, machine -> Machine.ended(machine, 0, :failed, 0) end)
-
-    defp admitted(machine, now) do
-      {:ok, permit, machine} = Machine.admit(machine, now)
-      {permit, machine}
-    end
-
-    test "opens after so many failures in a row" do
-      machine =
-        for how <- [:failed, :failed, :succeeded, :failed, :failed], reduce: @machine do
-          machine ->
-            {permit, machine} = admitted(machine, 0)
-            machine = Machine.ended(machine, permit, how, 0)
-            assert Machine.state(machine, 0) == :closed
-            machine
-        end
-
-      machine = Machine.ended(machine, 0, :failed, 1)
-      assert Machine.state(machine, 1) == :open
-      assert {:error, 20, _} = Machine.admit(machine, 11)
-    end
-
-    test "lets a few through after the pause, and closes when they end well" do
-      machine = opened()
-      assert Machine.state(machine, 29) == :open
-      assert Machine.state(machine, 30) == :half_open
-      {first, machine} = admitted(machine, 30)
-      {second, machine} = admitted(machine, 30)
-      assert {:error, 0, ^machine} = Machine.admit(machine, 30)
-      machine = Machine.ended(machine, first, :succeeded, 31)
-      assert {:error, 0, ^machine} = Machine.admit(machine, 31)
-      machine = Machine.ended(machine, second, :succeeded, 31)
-      assert Machine.state(machine, 31) == :closed
-    end
-
-    test "opens again when one of those fails, and what ends late does not count" do
-      {first, machine} = admitted(opened(), 30)
-      {second, machine} = admitted(machine, 30)
-      machine = Machine.ended(machine, first, :failed, 40)
-      assert {:error, 29, ^machine} = Machine.admit(machine, 41)
-      assert Machine.ended(machine, second, :succeeded, 41) == machine
-
-      # A call admitted while the breaker was closed fails during the half-open trial.
-      {trial, machine} = admitted(machine, 70)
-      assert Machine.ended(machine, 0, :failed, 71) == machine
-      machine = Machine.ended(machine, trial, :given_up, 71)
-      {_, machine} = admitted(machine, 71)
-      {_, machine} = admitted(machine, 71)
-      assert {:error, 0, _} = Machine.admit(machine, 71)
-    end
-  end
 
   defp start(options) do
     name = :"#{__MODULE__}.#{System.unique_integer([:positive])}"

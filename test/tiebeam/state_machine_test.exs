@@ -6,7 +6,7 @@ defmodule Tiebeam.StateMachineTest do
 
   alias Support.Bank
   alias Tiebeam.{KV, StateMachine}
-  alias Tiebeam.StateMachine.{Encoding, Log}
+  alias Tiebeam.StateMachine.Encoding
 
   @cluster __MODULE__.Cluster
 
@@ -210,24 +210,6 @@ defmodule Tiebeam.StateMachineTest do
         do: assert(:erlang.binary_to_term(Encoding.encode(term)) == term)
 
     assert_raise ArgumentError, ~r/is not plain data/, fn -> Encoding.encode([fn -> 1 end]) end
-  end
-
-  test "commands that were never told, for a snapshot stands for them, are missed" do
-    batch = &%{key: "k", revision: &1, commands: [:c], bytes: 10}
-    snapshot = &%{at: 9, revision: &1, count: &2, id: "i", parts: 1, bytes: 1, digest: "d"}
-    {false, log} = Log.applied(Log.new(10, nil), batch.(4))
-
-    # The batches are in key order, as on a node that installed a Raft snapshot.
-    assert {:ok, batches} = Log.next(log, [batch.(8), batch.(4), batch.(5)], nil)
-    assert for(batch <- batches, do: batch.revision) == [5, 8]
-    assert {:ok, _} = Log.next(log, [batch.(8), batch.(5)], snapshot.(5, 2))
-    assert :behind == Log.next(log, [batch.(8), batch.(5)], snapshot.(7, 3))
-    # A snapshot of a point that this replica has passed does not affect later batches.
-    assert {:ok, _} = Log.next(Log.point(log, "d"), [batch.(8)], snapshot.(4, 1))
-
-    # This one covers commands that the replica never saw, because it started while its node was
-    # installing a Raft snapshot.
-    assert :behind == Log.next(log, [batch.(8)], snapshot.(3, 3))
   end
 
   defmodule Told do

@@ -1,7 +1,8 @@
 defmodule Tiebeam.StateMachine.Log do
   @moduledoc false
   # A replica's progress: the rules of `Tiebeam.StateMachine` as pure functions. The Rust
-  # counterpart is `native/tiebeam_node/src/placement/machine/log.rs`.
+  # counterpart is `native/tiebeam_node/src/placement/machine/log.rs`, and the shared test vectors
+  # are in `native/tiebeam_node/tests/vectors/machine_log.txt`.
   #
   # | key | value |
   # |---|---|

@@ -79,6 +79,9 @@ mod skip;
 pub mod term;
 mod transport;
 mod util;
+#[cfg(test)]
+#[path = "../tests/vectors/mod.rs"]
+mod vectors;
 
 /// Commonly used items: `use tiebeam_node::prelude::*`.
 pub mod prelude {

@@ -202,6 +202,16 @@ mod tests {
     }
 
     #[test]
+    fn delays_match_shared_vectors() {
+        crate::vectors::replay(include_str!("../../tests/vectors/backoff.txt"), |words| {
+            let time = |word: &str| Duration::from_millis(word.parse().unwrap());
+            let backoff = Backoff::exponential(time(words[0]), time(words[1]));
+            let retry: usize = words[2].parse().unwrap();
+            millis(backoff, retry + 1)[retry].to_string()
+        });
+    }
+
+    #[test]
     fn no_number_of_attempts_overflows() {
         let backoff = Backoff::exponential(FIRST, MAX);
         let mut random = Random::from_seed(1);

@@ -1,5 +1,6 @@
 //! A replica's command log: the rules of [`StateMachine`](super::StateMachine), without I/O.
 //! `lib/tiebeam/state_machine/log.ex` is the Elixir counterpart, and explains the design.
+//! `tests/vectors/machine_log.txt` has the shared test vectors.
 //!
 //! | key | value |
 //! |---|---|
@@ -293,15 +294,6 @@ impl Log {
 mod tests {
     use super::*;
 
-    fn batch(revision: u64, commands: &[u8]) -> Batch<u8> {
-        Batch {
-            key: vec![],
-            revision,
-            commands: commands.to_vec(),
-            bytes: 10,
-        }
-    }
-
     fn snapshot(at: u64, revision: u64, count: u64) -> Snapshot {
         Snapshot {
             at,
@@ -314,75 +306,67 @@ mod tests {
         }
     }
 
-    #[test]
-    fn batches_are_applied_once_in_the_order_of_their_revisions() {
-        let mut log = Log::new(10, None);
-        let told = vec![batch(9, &[3]), batch(4, &[1]), batch(7, &[2, 2])];
-        let next = log.next(told.clone(), None).unwrap();
-        let revisions: Vec<u64> = next.iter().map(|batch| batch.revision).collect();
-        assert_eq!(revisions, [4, 7, 9]);
-        assert!(!log.applied(4, 1, 10));
-        assert!(!log.applied(7, 2, 10));
-        assert_eq!(log.next(told, None), Ok(vec![batch(9, &[3])]));
-        assert_eq!((log.count, log.revision), (3, 7));
+    /// Runs one operation of the shared vectors.
+    fn step(log: &mut Log, words: &[&str]) -> String {
+        let (mut numbers, mut batches, mut latest) = (Vec::new(), Vec::new(), None);
+        for word in &words[1..] {
+            let fields: Vec<u64> = word.split(':').map(|text| text.parse().unwrap()).collect();
+            match fields[..] {
+                [number] => numbers.push(usize::try_from(number).unwrap()),
+                [revision, count] => batches.push(Batch {
+                    key: vec![],
+                    revision,
+                    commands: (0..count).collect(),
+                    bytes: 0,
+                }),
+                [at, revision, count, digest] => {
+                    latest = Some(Snapshot {
+                        digest: [digest.try_into().unwrap(); 16],
+                        ..snapshot(at, revision, count)
+                    });
+                }
+                _ => panic!("invalid argument: {word}"),
+            }
+        }
+        match (words[0], &numbers[..]) {
+            ("new", &[every]) => {
+                *log = Log::new(every as u64, latest);
+                "ok".into()
+            }
+            ("next", []) => match log.next(batches, latest.as_ref()) {
+                Ok(next) => {
+                    let revisions: Vec<u64> = next.iter().map(|batch| batch.revision).collect();
+                    format!("{revisions:?}")
+                }
+                Err(Behind) => "behind".into(),
+            },
+            ("apply", &[bytes, digest]) => {
+                if !log.applied(batches[0].revision, batches[0].commands.len(), bytes) {
+                    return "ok".into();
+                }
+                log.point([digest.try_into().unwrap(); 16]);
+                "checkpoint".into()
+            }
+            ("checkpoint", &[digest]) => {
+                log.end_interval();
+                log.point([digest.try_into().unwrap(); 16]);
+                "ok".into()
+            }
+            ("stored", []) => match log.snapshot_stored(latest.unwrap()) {
+                Ok(()) => log.covered().to_string(),
+                Err(Diverged) => "diverged".into(),
+            },
+            ("full", []) => log.full().is_some().to_string(),
+            ("accepts", &[from, to, max]) => log.accepts(from, to, max).to_string(),
+            _ => panic!("invalid operation: {words:?}"),
+        }
     }
 
     #[test]
-    fn a_snapshot_whose_commands_were_not_all_told_is_where_to_begin() {
-        let mut log = Log::new(10, None);
-        log.applied(4, 1, 10);
-        let told = vec![batch(5, &[1]), batch(6, &[1]), batch(8, &[1])];
-        // All three commands up to revision 6 were received.
-        assert!(log.next(told.clone(), Some(&snapshot(7, 6, 3))).is_ok());
-        // With four commands, one was deleted before it was received.
-        assert_eq!(log.next(told, Some(&snapshot(7, 6, 4))), Err(Behind));
-    }
-
-    /// A replica that starts while its node is receiving a Raft snapshot may see later batches
-    /// before the machine's snapshot.
-    #[test]
-    fn a_snapshot_of_commands_that_this_machine_never_had_is_where_to_begin() {
-        let mut log = Log::new(10, None);
-        log.applied(41, 1, 10);
-        let none = || Vec::<Batch<u8>>::new();
-        assert_eq!(log.next(none(), Some(&snapshot(46, 40, 40))), Err(Behind));
-        assert_eq!(log.next(none(), Some(&snapshot(46, 41, 40))), Err(Behind));
-
-        // No restore is needed for the snapshot of a local checkpoint, or the one that the replica
-        // started from.
-        log.point([1; 16]);
-        assert_eq!(log.next(none(), Some(&snapshot(46, 41, 1))), Ok(none()));
-        let begun = Log::new(10, Some(snapshot(46, 40, 40)));
-        assert_eq!(begun.next(none(), Some(&snapshot(46, 40, 40))), Ok(none()));
-    }
-
-    #[test]
-    fn a_point_comes_after_so_many_commands_or_bytes_and_a_snapshot_is_compared_with_it() {
-        let mut log = Log::new(2, None);
-        assert!(!log.applied(1, 1, 10));
-        assert!(log.applied(2, 1, 10));
-        log.point([1; 16]);
-        assert!(log.applied(3, 1, POINT_BYTES));
-        log.point([2; 16]);
-        assert!(log.applied(4, 5, 1));
-        log.point([3; 16]);
-        assert_eq!(log.full(), None);
-        log.applied(5, 1, MAX_BYTES - POINT_BYTES - 3000);
-        log.point([4; 16]);
-        assert_eq!(log.full(), None);
-        log.applied(6, 1, 3000);
-        assert_eq!(log.full(), Some(MAX_BYTES));
-
-        assert_eq!(log.snapshot_stored(snapshot(6, 2, 2)), Ok(()));
-        assert_eq!((log.full(), log.covered()), (Some(MAX_BYTES), 2));
-        // An older snapshot that arrives late.
-        assert_eq!(log.snapshot_stored(snapshot(5, 3, 3)), Ok(()));
-        assert_eq!(log.covered(), 2);
-        assert_eq!(log.snapshot_stored(snapshot(7, 3, 3)), Err(Diverged));
-        let mut later = snapshot(8, 4, 8);
-        later.digest = [3; 16];
-        assert_eq!(log.snapshot_stored(later), Ok(()));
-        assert_eq!((log.full(), log.covered()), (None, 8));
+    fn log_matches_shared_vectors() {
+        let mut log = Log::new(1, None);
+        let vectors = include_str!("../../../tests/vectors/machine_log.txt");
+        crate::vectors::replay(vectors, |words| step(&mut log, words));
     }
 
     #[test]

@@ -139,6 +139,8 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use tiebeam_core::Random;
 
     use super::*;
@@ -149,94 +151,36 @@ mod tests {
         trials: 2,
     };
 
-    fn at(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    fn opened() -> Machine {
-        let mut machine = Machine::new(SETTINGS);
-        for _ in 0..SETTINGS.failures {
-            let permit = machine.admit(at(0)).unwrap();
-            machine.failed(&permit, at(0));
-        }
-        machine
-    }
-
     #[test]
-    fn it_opens_after_so_many_failures_in_a_row() {
+    fn breaker_matches_shared_vectors() {
         let mut machine = Machine::new(SETTINGS);
-        for end in [false, false, true, false, false] {
-            let permit = machine.admit(at(0)).unwrap();
-            if end {
-                machine.succeeded(&permit);
-            } else {
-                machine.failed(&permit, at(0));
+        let mut permits = BTreeMap::new();
+        let vectors = include_str!("../../../tests/vectors/circuit_breaker.txt");
+        crate::vectors::replay(vectors, |words| {
+            let time = Duration::from_millis(words[2].parse().unwrap());
+            match *words {
+                ["new", failures, _, trials] => {
+                    machine = Machine::new(BreakerSettings {
+                        failures: failures.parse().unwrap(),
+                        pause: time,
+                        trials: trials.parse().unwrap(),
+                    });
+                }
+                ["admit", call, _] => match machine.admit(time) {
+                    Ok(permit) => _ = permits.insert(call.to_owned(), permit),
+                    Err(cooldown) => return format!("wait {}", cooldown.as_millis()),
+                },
+                ["succeed", call, _] => machine.succeeded(&permits[call]),
+                ["fail", call, _] => machine.failed(&permits[call], time),
+                ["cancel", call, _] => machine.given_up(&permits[call]),
+                _ => panic!("invalid operation: {words:?}"),
             }
-            assert_eq!(machine.state(at(0)), BreakerState::Closed);
-        }
-        let permit = machine.admit(at(0)).unwrap();
-        machine.failed(&permit, at(1));
-        assert_eq!(machine.state(at(1)), BreakerState::Open);
-        assert_eq!(machine.admit(at(11)).unwrap_err(), at(20));
-    }
-
-    #[test]
-    fn after_the_pause_a_few_are_let_through_and_close_it() {
-        let mut machine = opened();
-        assert_eq!(machine.state(at(30)), BreakerState::HalfOpen);
-        let first = machine.admit(at(30)).unwrap();
-        let second = machine.admit(at(30)).unwrap();
-        assert!(machine.admit(at(30)).is_err(), "a third is one too many");
-        machine.succeeded(&first);
-        assert!(machine.admit(at(31)).is_err(), "two at most, ended or not");
-        machine.succeeded(&second);
-        assert_eq!(machine.state(at(31)), BreakerState::Closed);
-    }
-
-    #[test]
-    fn one_failure_of_those_opens_it_again() {
-        let mut machine = opened();
-        let first = machine.admit(at(30)).unwrap();
-        let second = machine.admit(at(30)).unwrap();
-        machine.failed(&first, at(40));
-        assert_eq!(machine.admit(at(41)).unwrap_err(), at(29));
-        machine.succeeded(&second);
-        assert_eq!(
-            machine.state(at(41)),
-            BreakerState::Open,
-            "what was let through before says nothing of now"
-        );
-    }
-
-    /// A slow call admitted while the breaker was closed fails a minute later. It must not abort
-    /// the trial that has started since.
-    #[test]
-    fn what_ends_late_does_not_count() {
-        let mut machine = Machine::new(SETTINGS);
-        let slow = machine.admit(at(0)).unwrap();
-        for _ in 0..SETTINGS.failures {
-            let permit = machine.admit(at(0)).unwrap();
-            machine.failed(&permit, at(0));
-        }
-        let trial = machine.admit(at(60)).unwrap();
-        machine.failed(&slow, at(61));
-        assert_eq!(machine.state(at(61)), BreakerState::HalfOpen);
-        machine.succeeded(&trial);
-        let trial = machine.admit(at(62)).unwrap();
-        machine.succeeded(&trial);
-        assert_eq!(machine.state(at(62)), BreakerState::Closed);
-    }
-
-    #[test]
-    fn a_trial_that_is_given_up_makes_room_for_another() {
-        let mut machine = opened();
-        let first = machine.admit(at(30)).unwrap();
-        let second = machine.admit(at(30)).unwrap();
-        machine.given_up(&first);
-        let third = machine.admit(at(31)).unwrap();
-        machine.succeeded(&second);
-        machine.succeeded(&third);
-        assert_eq!(machine.state(at(31)), BreakerState::Closed);
+            match machine.state(time) {
+                BreakerState::Closed => "closed".into(),
+                BreakerState::Open => "open".into(),
+                BreakerState::HalfOpen => "half_open".into(),
+            }
+        });
     }
 
     /// Under random events, no call is admitted during the cooldown, and a half-open breaker never
