@@ -31,6 +31,8 @@ defmodule Tiebeam.RustService do
   These can be given to `use`, in the application environment
   (`config :my_app, MyApp.Billing, ...`) and to `start_link/1`. Later ones take precedence.
 
+  - `:init_arg` - any term, which Rust decodes with `Context::init_arg`, or a function that
+    returns one at each start. Supervisor reports do not print it.
   - `:cluster` - the name of a `Tiebeam` cluster. The service joins it, and calls go to instances
     on other nodes when there is no local one.
   - `:timeout` - the default timeout of calls, in milliseconds or `:infinity`. Default: 5,000.
@@ -43,6 +45,7 @@ defmodule Tiebeam.RustService do
     the number of CPUs.
   - `:max_calls` - the maximum number of running and queued calls of each method. Further calls
     fail with `:overloaded`. Default: 10,000.
+  - `:max_handles` - the maximum number of open handles. Default: 100,000.
   - `:drain_timeout` - the time for running calls to finish at shutdown, in milliseconds. Default:
     10,000.
   - `:start_timeout` - the time for the service to initialize, in milliseconds. Default: 60,000.
@@ -56,13 +59,13 @@ defmodule Tiebeam.RustService do
   ## Call options
 
   - `:timeout` - overrides the default. For a stream, it applies to each item.
-  - `:traceparent` - a W3C `traceparent`. Default: the `Logger` metadata of that name, or the
-    current OpenTelemetry span.
+  - `:traceparent` - a W3C `traceparent`; an invalid one raises. Default: the `Logger` metadata of
+    that name if it is valid, or the current OpenTelemetry span.
   - `:max_demand` - for a stream, the maximum number of items that Rust produces ahead of the
     consumer. Default: 32, growing up to 8,192 for a fast consumer.
   """
 
-  alias Tiebeam.RustService.{Contract, Definition, Server}
+  alias Tiebeam.RustService.{Client, Contract, Definition, Server}
 
   @typedoc "A [call option](#module-call-options)."
   @type call_option ::
@@ -122,4 +125,8 @@ defmodule Tiebeam.RustService do
   """
   @spec os_pid(module) :: pos_integer | nil
   defdelegate os_pid(service), to: Server
+
+  @doc "Returns the number of open handles in the instance that a call to `service` reaches."
+  @spec handle_count(module) :: non_neg_integer
+  def handle_count(service), do: Client.builtin(service.__service__(), :count, [], [])
 end

@@ -4,6 +4,7 @@ defmodule Tiebeam.RustService.Call do
   # suspended. The protocol is described in `tiebeam_node/src/service/dispatcher.rs`.
 
   alias Tiebeam.RustService.{Exit, Frame, Relay, Request, Route, Router}
+  alias Tiebeam.Structs
 
   # Signals go through `:via`: the owner of the channel, or a relay.
   @type t :: %{alias: reference, id: pos_integer | reference, via: pid | nil}
@@ -24,10 +25,10 @@ defmodule Tiebeam.RustService.Call do
 
     with :ok <- send_request(route, call, request, :call, deadline),
          {:failed, :timeout} <- await(alias, min(Router.remaining(deadline), @unmonitored_time)) do
-      call = %{call | via: Relay.start(route.dispatcher, alias)}
-      finish(call, alias, await(alias, Router.remaining(deadline)))
+      call = with_relay(call, route)
+      finish(route, call, alias, check(await(alias, Router.remaining(deadline))))
     else
-      result -> finish(call, alias, result)
+      result -> finish(route, call, alias, check(result))
     end
   end
 
@@ -40,23 +41,30 @@ defmodule Tiebeam.RustService.Call do
       with :ok <- send_request(route, call, request, :call, deadline),
            do: await(alias, Router.remaining(deadline))
 
-    finish(call, alias, result)
+    finish(route, call, alias, check(result))
   end
 
-  @doc "Starts a stream, and waits for its first reply. The caller must `close/1` it."
-  @spec open(Route.t(), Request.t(), pos_integer, Router.deadline()) :: {t, Router.result()}
+  @doc """
+  Starts a stream, and waits for its first reply. Returns a failure, or `{:opened, {call, reply}}`
+  with a call that the caller must `close/2`.
+  """
+  @spec open(Route.t(), Request.t(), pos_integer, Router.deadline()) :: Router.result()
   def open(route, request, demand, deadline) do
     call = new_stream(route)
     kind = if route.batches?, do: :batches, else: :stream
 
     case send_request(route, call, request, kind, deadline) do
       :ok ->
-        call = %{call | via: call.via || Relay.start(route.dispatcher, call.alias)}
+        call = with_relay(call, route)
         demand(call, demand)
-        {call, await(call.alias, Router.remaining(deadline))}
+
+        case await(call.alias, Router.remaining(deadline)) do
+          {:failed, _reason} = failure -> finish(route, call, call.alias, failure)
+          first -> {:opened, {call, first}}
+        end
 
       failure ->
-        {call, failure}
+        finish(route, call, call.alias, failure)
     end
   end
 
@@ -76,12 +84,29 @@ defmodule Tiebeam.RustService.Call do
     end
   end
 
-  @doc "Cancels a stream, and drops its remaining replies."
-  @spec close(t) :: :ok
-  def close(call) do
-    cancel(call)
+  @doc """
+  Cancels a stream, and drops its remaining replies. The service closes the handles that are not
+  in the first `kept` items.
+  """
+  @spec close(t, non_neg_integer) :: :ok
+  def close(call, kept) do
+    cancel(call, kept)
     release(call, call.alias)
   end
+
+  @doc "Turns a reply or an item that has an incomplete struct into a failure."
+  @spec check(Router.result()) :: Router.result()
+  def check({:failed, _reason} = failure), do: failure
+
+  def check({_tag, value} = result) do
+    case Structs.check(value) do
+      :ok -> result
+      {:error, message} -> {:failed, {:bad_reply, message}}
+    end
+  end
+
+  defp with_relay(call, route),
+    do: %{call | via: call.via || Relay.start(route.dispatcher, call.alias)}
 
   defp new_stream(%Route{channel: nil}) do
     alias = :erlang.alias()
@@ -143,13 +168,18 @@ defmodule Tiebeam.RustService.Call do
       {:failed, {:bad_reply, "the VM cannot decode it; check for duplicate map keys"}}
   end
 
-  defp finish(call, alias, result) do
-    if result == {:failed, :timeout}, do: cancel(call)
+  # A cancellation also closes the handles in a reply that was late or invalid.
+  defp finish(route, call, alias, result) do
+    invalid? = match?({:failed, {:bad_reply, _message}}, result)
+    call = if invalid?, do: with_relay(call, route), else: call
+    if invalid? or result == {:failed, :timeout}, do: cancel(call, 0)
     release(call, alias)
     result
   end
 
-  defp cancel(call), do: call.via && send(call.via, {:signal, {:cancel, call.id}})
+  defp cancel(%{via: nil}, _kept), do: :ok
+  defp cancel(call, 0), do: send(call.via, {:signal, {:cancel, call.id}})
+  defp cancel(call, kept), do: send(call.via, {:signal, {:cancel, call.id, kept}})
 
   defp release(%{id: id}, alias) when is_integer(id) do
     Process.demonitor(alias, [:flush])

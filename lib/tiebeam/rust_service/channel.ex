@@ -7,6 +7,7 @@ defmodule Tiebeam.RustService.Channel do
 
   # `calls` maps an id to `{alias, caller, function}`, and `queue` holds the unwritten frames as
   # `{id, :request | :signal, frame, size}`. `monitors` maps an id to the monitor of its caller.
+  # For a caller on another node, both the alias and the caller are its `Proxy`.
   defstruct socket: nil, calls: %{}, monitors: %{}, queue: :queue.new(), bytes: 0
 
   @type t :: %__MODULE__{}
@@ -46,7 +47,7 @@ defmodule Tiebeam.RustService.Channel do
     channel
   end
 
-  @spec request(t, id, {reference, pid, atom}, {iodata, non_neg_integer}) :: t
+  @spec request(t, id, {reference | pid, pid, atom}, {iodata, non_neg_integer}) :: t
   def request(channel, _id, call, {_frame, size}) when channel.bytes + size > @max_queued do
     fail(call, :overloaded)
     channel
@@ -55,9 +56,11 @@ defmodule Tiebeam.RustService.Channel do
   def request(channel, id, call, frame),
     do: enqueue(%{channel | calls: Map.put(channel.calls, id, call)}, id, :request, frame)
 
-  @doc "Queues demand or a cancellation, unless the call has finished."
+  @doc "Queues demand or a cancellation. Cancelling a finished call closes its reply's handles."
   @spec signal(t, tuple) :: t
-  def signal(channel, message) when is_map_key(channel.calls, elem(message, 1)) do
+  def signal(channel, message)
+      when is_map_key(channel.calls, elem(message, 1)) or
+             (elem(message, 0) == :cancel and channel.socket != nil) do
     id = elem(message, 1)
     channel = enqueue(channel, id, :signal, Frame.encode(:call, id, message))
     if elem(message, 0) == :cancel, do: forget(channel, id), else: channel
@@ -137,7 +140,7 @@ defmodule Tiebeam.RustService.Channel do
   @spec fail_all(t, term) :: :ok
   def fail_all(channel, reason), do: Enum.each(channel.calls, &fail(elem(&1, 1), reason))
 
-  @spec fail({reference, pid, atom}, term) :: term
+  @spec fail({reference | pid, pid, atom}, term) :: term
   def fail({alias, _caller, _function}, reason), do: send(alias, {alias, :failed, reason})
 
   defp enqueue(channel, id, kind, {frame, size}) do
@@ -167,6 +170,8 @@ defmodule Tiebeam.RustService.Channel do
   defp forget(channel, id) do
     {monitor, monitors} = Map.pop(channel.monitors, id)
     if monitor, do: Process.demonitor(monitor)
-    %{channel | calls: Map.delete(channel.calls, id), monitors: monitors}
+    {call, calls} = Map.pop(channel.calls, id)
+    with {proxy, proxy, _function} <- call, do: send(proxy, :done)
+    %{channel | calls: calls, monitors: monitors}
   end
 end

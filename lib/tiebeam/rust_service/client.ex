@@ -3,28 +3,29 @@ defmodule Tiebeam.RustService.Client do
   # Calls a method that has a single reply. Runs in the calling process.
 
   alias Tiebeam.RustService.{Call, Definition, Request, Router}
-  alias Tiebeam.{Structs, Telemetry}
+  alias Tiebeam.Telemetry
 
   @spec call(Definition.t(), atom, [term], keyword) :: term
   def call(definition, function, arguments, options) do
     request = Request.new!(definition, function, arguments, options)
 
     Telemetry.span([:rust_service, :call], Request.span_metadata(request), fn ->
-      case Router.run(request, &check(Call.run(&1, request, &2))) do
-        {_route, {:ok, value}} -> value
-        {route, {:failed, reason}} -> raise Request.exception(request, route, reason)
-      end
+      run(request, function)
     end)
   end
 
-  @doc "Turns a reply or an item that has an incomplete struct into a failure."
-  @spec check(Router.result()) :: Router.result()
-  def check({:failed, _reason} = failure), do: failure
+  @doc "Calls a method of `tiebeam_node/src/service/handle/methods.rs`."
+  @spec builtin(Definition.t(), :close | :give_away | :count, [term], keyword) :: term
+  def builtin(definition, function, arguments, options),
+    do: run(Request.new!(definition, :"$#{function}", arguments, options), function)
 
-  def check({_tag, value} = result) do
-    case Structs.check(value) do
-      :ok -> result
-      {:error, message} -> {:failed, {:bad_reply, message}}
+  defp run(request, function) do
+    case Router.run(request, &Call.run(&1, request, &2)) do
+      {_route, {:ok, value}} ->
+        value
+
+      {route, {:failed, reason}} ->
+        raise Request.exception(%{request | function: function}, route, reason)
     end
   end
 end

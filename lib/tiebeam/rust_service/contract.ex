@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Contract do
   # Reads the contract from a service's executable, and generates functions from it. The format is
   # defined in `tiebeam_node/src/service/contract.rs`.
 
-  alias Tiebeam.RustService.{Client, Output, Streaming}
+  alias Tiebeam.RustService.{Client, Handle, Keywords, Output, Streaming}
 
   @versions 1..2
 
@@ -75,15 +75,38 @@ defmodule Tiebeam.RustService.Contract do
         do: {Streaming, quote(do: Enumerable.t(unquote(type(function.reply, :reply))))},
         else: {Client, type(function.reply, :reply)}
 
+    keys = for {name, type} <- arguments, do: {name, Keywords.keys(type)}
+
     quote do
-      @doc unquote(if function.doc != "", do: function.doc)
+      @doc unquote(doc(function))
       @spec unquote(name)(unquote_splicing(types)) :: unquote(reply)
-      @spec unquote(name)(unquote_splicing(types), [Tiebeam.RustService.call_option()]) ::
+      @spec unquote(name)(unquote_splicing(types), [Tiebeam.RustService.call_option()] | nil) ::
               unquote(reply)
-      def unquote(name)(unquote_splicing(variables), call_options \\ []),
-        do: unquote(runner).call(__service__(), unquote(name), unquote(variables), call_options)
+      def unquote(name)(unquote_splicing(variables), call_options \\ nil) do
+        arguments = unquote(variables)
+        mfa = {__MODULE__, unquote(name), unquote(length(variables))}
+        options = Keywords.check!(arguments, unquote(keys), call_options, mfa)
+        unquote(runner).call(__service__(), unquote(name), arguments, options)
+      end
     end
   end
+
+  # `Serialize` reveals the shape of a value, but not of a type.
+  defp doc(function) do
+    hints =
+      for name <- Enum.uniq(unknown_types(function.reply)),
+          do: "The spec shows `#{name}` as `term()`. Derive `Deserialize` for it to get its type."
+
+    with "" <- Enum.join(List.delete([function.doc | hints], ""), "\n\n"), do: nil
+  end
+
+  defp unknown_types({:unknown, name}), do: [name]
+  defp unknown_types({:list, type}), do: unknown_types(type)
+
+  defp unknown_types({tag, types}) when tag in [:tuple, :map, :union],
+    do: Enum.flat_map(types, &unknown_types/1)
+
+  defp unknown_types(_type), do: []
 
   # Arguments have wider types than replies, because Rust reads more forms than it writes.
   defp type(:float, :argument), do: quote(do: number())
@@ -93,6 +116,15 @@ defmodule Tiebeam.RustService.Contract do
   defp type(name, _side) when is_atom(name), do: {name, [], []}
   defp type({:literal, atom}, _side), do: atom
   defp type({:list, element}, side), do: [type(element, side)]
+  defp type({:unknown, _name}, _side), do: quote(do: term())
+  defp type({:struct, Handle}, _side), do: quote(do: unquote(Handle).t())
+
+  # An array of bytes, such as a key or a digest, is usually passed as a binary.
+  defp type({:tuple, [:byte, :byte, :byte | _] = elements}, :argument) do
+    tuple = {:{}, [], Enum.map(elements, &type(&1, :argument))}
+    if Enum.uniq(elements) == [:byte], do: quote(do: binary() | unquote(tuple)), else: tuple
+  end
+
   defp type({:tuple, elements}, side), do: {:{}, [], Enum.map(elements, &type(&1, side))}
 
   defp type({:map, [key, value]}, side),

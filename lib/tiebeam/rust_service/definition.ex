@@ -2,7 +2,7 @@ defmodule Tiebeam.RustService.Definition do
   @moduledoc false
   # The options given to `use Tiebeam.RustService`, and the runtime options derived from them.
 
-  alias Tiebeam.Arguments
+  alias Tiebeam.{Arguments, Secret}
   alias Tiebeam.Command.Env
 
   @enforce_keys [:module, :otp_app, :crate, :executable, :options]
@@ -24,6 +24,8 @@ defmodule Tiebeam.RustService.Definition do
     hidden: true,
     threads: nil,
     max_calls: nil,
+    max_handles: nil,
+    init_arg: nil,
     drain_timeout: 10_000,
     start_timeout: 60_000,
     stuck_timeout: 30_000,
@@ -70,10 +72,16 @@ defmodule Tiebeam.RustService.Definition do
     |> check!()
   end
 
-  @doc "Drops `:env`, so that the definition can appear in crash reports and stack traces."
+  @doc "Drops secrets, so that the definition can appear in crash reports and stack traces."
   @spec without_env(t) :: t
-  def without_env(definition),
-    do: %{definition | options: Keyword.delete(definition.options, :env)}
+  def without_env(%{options: options} = definition) do
+    redacted = if options[:init_arg] != nil, do: :redacted
+
+    %{
+      definition
+      | options: options |> Keyword.delete(:env) |> Keyword.replace(:init_arg, redacted)
+    }
+  end
 
   @doc "Returns the path of the executable at runtime."
   @spec executable(t) :: Path.t()
@@ -114,6 +122,16 @@ defmodule Tiebeam.RustService.Definition do
       "an integer in 1..#{@max_setting}",
       &(&1 == nil or &1 in 1..@max_setting)
     )
+    |> Arguments.check!(
+      :max_handles,
+      "a positive 32-bit integer",
+      &(&1 == nil or &1 in 1..0xFFFFFFFF)
+    )
     |> Map.update!(:env, &Env.seal!/1)
+    |> Map.update!(:init_arg, &seal/1)
+    |> then(&Map.put(&1, :init_arg?, &1.init_arg != nil))
   end
+
+  defp seal(value) when value == nil or is_function(value, 0), do: value
+  defp seal(value), do: Secret.seal(value)
 end

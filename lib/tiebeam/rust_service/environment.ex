@@ -4,7 +4,7 @@ defmodule Tiebeam.RustService.Environment do
   # `tiebeam_node/src/service/environment.rs`.
 
   alias Tiebeam.Command.Env
-  alias Tiebeam.RustService.Definition
+  alias Tiebeam.RustService.{Definition, Router}
 
   @spec variables(Definition.t(), map) :: Env.t()
   def variables(definition, options) do
@@ -18,7 +18,12 @@ defmodule Tiebeam.RustService.Environment do
 
     settings =
       inherited ++
-        [HIDDEN: options.hidden, OWN_LOGGER: options[:own_logger?]] ++
+        [
+          HIDDEN: options.hidden,
+          OWN_LOGGER: options[:own_logger?],
+          INIT_ARG_FOLLOWS: options.init_arg? || nil,
+          SERVICE_TAGS: Enum.join(Router.tags(definition.module, options.init_arg?), ",")
+        ] ++
         node ++ cluster(options) ++ limits(options)
 
     settings
@@ -95,6 +100,7 @@ defmodule Tiebeam.RustService.Environment do
     do: [
       THREADS: options.threads,
       MAX_CALLS: options.max_calls,
+      MAX_HANDLES: options.max_handles,
       STUCK_TIMEOUT: with(ms when is_integer(ms) <- options.stuck_timeout, do: ms / 1000),
       DRAIN_TIMEOUT: options.drain_timeout / 1000
     ]

@@ -9,10 +9,12 @@ defmodule Tiebeam.RustService.Error do
   | `:overloaded` | the method is at its limit of `:max_calls`, or the channel's queue is full | no |
   | `:undefined_function` | the instance was built without this function | no |
   | `{:system_limit, message}` | the arguments are too large | no |
+  | `{:bad_handle, reason}` | see below | no |
   | `:timeout` | no reply in time; the call is cancelled | maybe |
   | `{:down, reason}` | the instance exited or was disconnected | maybe |
   | `{:panic, message}` | the method panicked | yes |
   | `{:bad_reply, message}` | the result is not a valid Elixir value, or could not be sent | yes |
+  | `{:too_many_handles, limit}` | the result would exceed `:max_handles` | yes |
   | `{:error, reason}` | the method returned `Err` instead of a stream | yes |
 
   For a local instance, the reason in `{:down, reason}` is usually one of:
@@ -21,6 +23,15 @@ defmodule Tiebeam.RustService.Error do
   - `:unresponsive`, `{:stuck, method}`, `{:poisoned, method}` - the process
     [was replaced](services.md#supervision).
   - `:restart` - a restart interrupted a stream.
+
+  The reason in `{:bad_handle, reason}` is one of:
+
+  - `:closed` - the handle was closed, or its owner exited or was disconnected.
+  - `:stale` - its instance has restarted or stopped.
+  - `:unreachable` - the node of its instance is down or cannot be reached.
+  - `:other_instance` - it belongs to another service, or to another instance than the call's
+    first handle.
+  - `{:wrong_type, expected, actual}` - it refers to another Rust type.
   """
 
   defexception [:service, :function, :arity, :node, :reason, :detail]
@@ -44,7 +55,8 @@ defmodule Tiebeam.RustService.Error do
           | :overloaded
           | :undefined_function
           | :timeout
-          | {:down | :error, term}
+          | {:down | :error | :bad_handle, term}
+          | {:too_many_handles, pos_integer}
           | {:panic | :bad_reply | :system_limit, String.t()}
 
   @impl true
@@ -75,8 +87,25 @@ defmodule Tiebeam.RustService.Error do
   defp explain(%{reason: {:down, reason}, node: node}),
     do: "failed: #{node} went down (#{inspect(reason)})"
 
+  defp explain(%{reason: {:too_many_handles, limit}}),
+    do:
+      "failed: the service is at its limit of #{limit} handles; close some, or raise :max_handles"
+
+  defp explain(%{reason: {:bad_handle, reason}}), do: "failed: " <> bad_handle(reason)
   defp explain(%{reason: {:panic, message}}), do: "panicked: " <> message
   defp explain(%{reason: {:bad_reply, message}}), do: "failed to reply: " <> message
   defp explain(%{reason: {:error, reason}}), do: "failed: " <> inspect(reason)
   defp explain(%{reason: reason}), do: "failed: " <> inspect(reason)
+
+  defp bad_handle(:closed), do: "the handle is closed, or its owner has exited"
+  defp bad_handle(:stale), do: "the handle is from before a restart or stop of the service"
+  defp bad_handle(:unreachable), do: "the node that holds the handle is down or unreachable"
+
+  defp bad_handle(:other_instance),
+    do: "a handle belongs to another service or instance, or is from before a restart"
+
+  defp bad_handle({:wrong_type, expected, actual}),
+    do: "the handle has the wrong type: expected Handle<#{expected}>, got Handle<#{actual}>"
+
+  defp bad_handle(reason), do: "invalid handle (#{inspect(reason)})"
 end

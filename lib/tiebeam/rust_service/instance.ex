@@ -11,6 +11,9 @@ defmodule Tiebeam.RustService.Instance do
 
   alias Tiebeam.Command
   alias Tiebeam.RustService.{Channel, Definition, Environment, Exit, Frame, Listener, Log, Route}
+  alias Tiebeam.RustService.{Owners, Proxy}
+
+  @compile {:no_warn_undefined, :telemetry}
 
   # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
   @exit_time 5_000
@@ -53,6 +56,9 @@ defmodule Tiebeam.RustService.Instance do
       phase: :starting,
       channel: %Channel{},
       log: Log.start_link(definition.module),
+      owners: %{},
+      handles: 0,
+      node: nil,
       listener: nil,
       command: nil,
       os_pid: nil,
@@ -91,7 +97,7 @@ defmodule Tiebeam.RustService.Instance do
 
   @impl true
   def handle_info({:request, id, call, frame}, %{phase: :ready} = state),
-    do: {:noreply, queued(state, Channel.request(state.channel, id, call, frame))}
+    do: {:noreply, queued(announce(state), Channel.request(state.channel, id, call, frame))}
 
   def handle_info({:request, _id, call, _frame}, state) do
     Channel.fail(call, :not_sent)
@@ -101,8 +107,17 @@ defmodule Tiebeam.RustService.Instance do
   def handle_info({:signal, message}, state),
     do: {:noreply, queued(state, Channel.signal(state.channel, message))}
 
-  def handle_info({{:caller, id}, _monitor, :process, _pid, _reason}, state),
-    do: handle_info({:signal, {:cancel, id}}, state)
+  def handle_info({{:caller, id}, _monitor, :process, _pid, _reason}, state)
+      when is_map_key(state.channel.calls, id),
+      do: handle_info({:signal, {:cancel, id}}, state)
+
+  def handle_info({{:owner, id}, _monitor, :process, _pid, _reason}, state),
+    do: {:noreply, control(state, {:down, id})}
+
+  def handle_info(message, state)
+      when elem(message, 0) in [:call, :batches, :demand, :cancel] and
+             is_reference(elem(message, 1)),
+      do: handle_info(Proxy.translate(message), state)
 
   def handle_info(:flush, state) do
     case Channel.flush(state.channel) do
@@ -126,8 +141,10 @@ defmodule Tiebeam.RustService.Instance do
   def handle_info({:tcp_passive, _socket}, state),
     do: {:noreply, %{state | channel: Channel.activate(state.channel)}}
 
-  def handle_info({:accepted, socket}, state),
-    do: {:noreply, %{state | channel: Channel.attach(state.channel, socket)}}
+  def handle_info({:accepted, socket}, %{options: %{init_arg: init_arg}} = state) do
+    state = %{state | channel: Channel.attach(state.channel, socket)}
+    {:noreply, if(init_arg, do: control(state, init_arg.()), else: state)}
+  end
 
   def handle_info({:sync, count}, state), do: {:noreply, control(state, {:synced, count})}
 
@@ -191,7 +208,7 @@ defmodule Tiebeam.RustService.Instance do
 
   defp handle_control({:ready, dispatcher}, %{phase: :starting} = state) do
     state
-    |> control({:owner, self()})
+    |> announce()
     |> ping_later()
     |> publish(%Route{channel: self(), dispatcher: dispatcher, local?: true})
   end
@@ -199,7 +216,25 @@ defmodule Tiebeam.RustService.Instance do
   defp handle_control({:failed, message}, state), do: %{state | cause: {:start_failed, message}}
   defp handle_control({:fault, cause}, state), do: state |> blame(cause) |> drain(:restart)
   defp handle_control(:pong, state), do: %{state | pings: 0}
+  defp handle_control({:handles, count}, state), do: count_handles(state, count)
+
+  defp handle_control({:monitor, changes}, state),
+    do: %{state | owners: List.foldl(changes, state.owners, &Owners.change/2)}
+
   defp handle_control(_message, state), do: state
+
+  # Handles contain this pid, whose encoding changes when distribution starts or stops.
+  defp announce(state) when state.node == node(), do: state
+  defp announce(state), do: control(%{state | node: node()}, {:owner, self()})
+
+  defp count_handles(state, count) do
+    if count != state.handles and function_exported?(:telemetry, :execute, 3) do
+      metadata = %{cluster: state.options.cluster, service: state.service}
+      :telemetry.execute([:tiebeam, :rust_service, :handles], %{count: count}, metadata)
+    end
+
+    %{state | handles: count}
+  end
 
   # The flush follows the requests that are already in the mailbox, and waits for no others.
   defp queued(state, channel) do
@@ -262,6 +297,6 @@ defmodule Tiebeam.RustService.Instance do
     Channel.fail_all(channel, {:down, exit})
     if state.listener, do: Listener.close(state.listener)
     Log.flush(state.log)
-    {:stop, {:shutdown, exit}, state}
+    {:stop, {:shutdown, exit}, count_handles(state, 0)}
   end
 end

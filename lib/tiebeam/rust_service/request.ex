@@ -7,7 +7,7 @@ defmodule Tiebeam.RustService.Request do
   alias Tiebeam.RustService.{Definition, Error, Exit, Route, Server}
 
   @enforce_keys [:definition, :function, :arguments, :metadata, :cluster, :timeout, :max_demand]
-  defstruct @enforce_keys
+  defstruct [:init_arg? | @enforce_keys]
 
   @type t :: %__MODULE__{
           definition: Definition.t(),
@@ -15,6 +15,7 @@ defmodule Tiebeam.RustService.Request do
           arguments: [term],
           metadata: map,
           cluster: atom,
+          init_arg?: boolean,
           timeout: timeout,
           max_demand: pos_integer | nil
         }
@@ -24,7 +25,7 @@ defmodule Tiebeam.RustService.Request do
 
   @spec new!(Definition.t(), atom, [term], keyword) :: t
   def new!(definition, function, arguments, options) do
-    %{cluster: cluster, timeout: timeout} =
+    %{cluster: cluster, timeout: timeout, init_arg?: init_arg?} =
       Server.call_defaults(definition.module) || Definition.options!(definition, [])
 
     Arguments.known!(options, [:timeout, :traceparent, :max_demand], &valid?/2)
@@ -35,13 +36,14 @@ defmodule Tiebeam.RustService.Request do
       arguments: arguments,
       metadata: metadata(options[:traceparent]),
       cluster: cluster,
+      init_arg?: init_arg?,
       timeout: Keyword.get(options, :timeout, timeout),
       max_demand: options[:max_demand]
     }
   end
 
   defp valid?(:timeout, timeout), do: Definition.timeout?(timeout)
-  defp valid?(:traceparent, traceparent), do: traceparent == nil or is_binary(traceparent)
+  defp valid?(:traceparent, traceparent), do: traceparent == nil or traceparent?(traceparent)
   defp valid?(:max_demand, demand), do: demand in 1..1_000_000
 
   @spec message(t, :call | :stream | :batches, reference | pos_integer) :: tuple
@@ -84,11 +86,29 @@ defmodule Tiebeam.RustService.Request do
     all = with :undefined <- :logger.get_process_metadata(), do: %{}
     metadata = Map.filter(all, fn {key, value} -> is_atom(key) and simple?(value) end)
 
-    case traceparent || metadata[:traceparent] || otel_traceparent(all) do
-      nil -> metadata
+    case traceparent ||
+           Enum.find([metadata[:traceparent], otel_traceparent(all)], &traceparent?/1) do
+      nil -> Map.delete(metadata, :traceparent)
       traceparent -> Map.put(metadata, :traceparent, traceparent)
     end
   end
+
+  # W3C Trace Context. Later versions may append fields.
+  defp traceparent?(
+         <<version::binary-2, ?-, trace::binary-32, ?-, span::binary-16, ?-, flags::binary-2,
+           rest::binary>>
+       ) do
+    case Base.decode16(version <> trace <> span <> flags, case: :lower) do
+      {:ok, <<version, trace::128, span::64, _flags>>}
+      when version < 255 and trace > 0 and span > 0 ->
+        rest == "" or (version > 0 and String.starts_with?(rest, "-") and simple?(rest))
+
+      _invalid ->
+        false
+    end
+  end
+
+  defp traceparent?(_other), do: false
 
   defp simple?(value) when is_binary(value), do: byte_size(value) <= @max_metadata_bytes
   defp simple?(value), do: is_atom(value) or is_number(value)

@@ -1,9 +1,9 @@
 defmodule Tiebeam.RustService.Router do
   @moduledoc false
-  # Chooses the instance for a request: the local one, otherwise any live one in the cluster. A
-  # request is sent again only if it is known not to have started.
+  # Chooses the instance for a request: the one that holds its handles, otherwise the local one,
+  # otherwise any live one in the cluster. A request is sent again only if it has not started.
 
-  alias Tiebeam.RustService.{Request, Route, Server}
+  alias Tiebeam.RustService.{Handle, HandleRouter, Request, Route, Server}
   alias Tiebeam.Services
 
   # How often to look for an instance while there is none, in milliseconds.
@@ -19,13 +19,23 @@ defmodule Tiebeam.RustService.Router do
 
   @type result :: {tag :: atom, value :: term}
   @type deadline :: integer | :infinity
+  @type attempt :: (Route.t(), deadline -> result)
 
   @doc "Calls `attempt` until an instance does not refuse. Returns its route and the result."
-  @spec run(Request.t(), (Route.t(), deadline -> result)) :: {Route.t() | nil, result}
+  @spec run(Request.t(), attempt) :: {Route.t() | nil, result}
   def run(%Request{timeout: timeout} = request, attempt) do
     deadline = if timeout == :infinity, do: :infinity, else: now() + timeout
-    run(request, attempt, deadline, [], @restart_time)
+
+    case Handle.locate(request.arguments, request.definition.name) do
+      nil -> run(request, attempt, deadline, [], @restart_time)
+      location -> HandleRouter.run(location, request.definition.module, attempt, deadline)
+    end
   end
+
+  @doc "Returns the tags with which a supervised instance registers."
+  @spec tags(module, boolean) :: [String.t()]
+  def tags(module, init_arg?),
+    do: ["module:#{module}" | if(init_arg?, do: ["init_arg"], else: [])]
 
   @spec remaining(deadline) :: timeout
   def remaining(:infinity), do: :infinity
@@ -68,11 +78,14 @@ defmodule Tiebeam.RustService.Router do
 
   defp find_remote(%{cluster: nil}, _refused), do: nil
 
-  defp find_remote(%{cluster: cluster, definition: definition}, refused) do
+  defp find_remote(%{cluster: cluster, definition: definition} = request, refused) do
     services = Services.list(cluster, name: definition.name, tag: "rust_service", status: :any)
 
     {alive, suspect} =
-      services |> Enum.reject(&(&1.pid in refused)) |> Enum.split_with(&(&1.status == :alive))
+      services
+      |> with_same_settings(request)
+      |> Enum.reject(&(&1.pid in refused))
+      |> Enum.split_with(&(&1.status == :alive))
 
     case if(alive == [], do: suspect, else: alive) do
       [] ->
@@ -83,6 +96,18 @@ defmodule Tiebeam.RustService.Router do
         service = Enum.at(candidates, :erlang.phash2(make_ref(), length(candidates)))
         %Route{dispatcher: service.pid, batches?: "rust_service_v2" in service.tags}
     end
+  end
+
+  # Modules that run one crate share their instances, unless one of them has an init argument.
+  defp with_same_settings(services, request) do
+    own = "module:#{request.definition.module}"
+
+    init_arg? =
+      request.init_arg? or Enum.any?(services, &(own in &1.tags and "init_arg" in &1.tags))
+
+    Enum.reject(services, fn %{tags: tags} ->
+      (init_arg? or "init_arg" in tags) and Enum.any?(tags -- [own], &match?("module:" <> _, &1))
+    end)
   end
 
   defp now, do: System.monotonic_time(:millisecond)

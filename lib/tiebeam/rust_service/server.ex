@@ -25,7 +25,7 @@ defmodule Tiebeam.RustService.Server do
   def child_spec(definition, options) do
     checked = Definition.options!(definition, options)
     # Supervisors print the child specification.
-    options = if options[:env], do: Keyword.put(options, :env, checked.env), else: options
+    options = Enum.reduce([:env, :init_arg], options, &Keyword.replace(&2, &1, checked[&1]))
 
     %{
       id: definition.module,
@@ -65,7 +65,7 @@ defmodule Tiebeam.RustService.Server do
   def instance(service), do: lookup(service, :instance)
 
   @doc "Returns the options for calls, or `nil` unless the local server is starting or running."
-  @spec call_defaults(module) :: %{cluster: atom, timeout: timeout} | nil
+  @spec call_defaults(module) :: %{cluster: atom, timeout: timeout, init_arg?: boolean} | nil
   def call_defaults(service), do: lookup(service, :call_defaults)
 
   defp lookup(service, key) do
@@ -82,7 +82,7 @@ defmodule Tiebeam.RustService.Server do
     table = :ets.new(definition.module, [:named_table, :public, read_concurrency: true])
 
     :ets.insert(table,
-      call_defaults: Map.take(options, [:cluster, :timeout]),
+      call_defaults: Map.take(options, [:cluster, :timeout, :init_arg?]),
       executable: Definition.executable(definition)
     )
 

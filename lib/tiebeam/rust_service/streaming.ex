@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Streaming do
   # Calls a method that returns a stream. Each enumeration is one call, made by the enumerating
   # process. Rust produces items only on demand, which is renewed as they are consumed.
 
-  alias Tiebeam.RustService.{Call, Client, Definition, Request, Router}
+  alias Tiebeam.RustService.{Call, Definition, Handle, Request, Router}
 
   @compile {:no_warn_undefined, :telemetry}
 
@@ -30,25 +30,21 @@ defmodule Tiebeam.RustService.Streaming do
       result: nil,
       window: window,
       consumed: 0,
-      since: 0
+      since: 0,
+      pending: [],
+      emitted: 0,
+      kept: 0
     }
 
-    case Router.run(request, &attempt(&1, request, window, &2)) do
+    case Router.run(request, &Call.open(&1, request, window, &2)) do
       {route, {:opened, {call, first}}} -> %{state | route: route, call: call, result: first}
       {route, failure} -> %{state | route: route, result: failure}
     end
   end
 
-  defp attempt(route, request, demand, deadline) do
-    case Call.open(route, request, demand, deadline) do
-      {call, {:failed, _reason} = failure} ->
-        Call.close(call)
-        failure
-
-      opened ->
-        {:opened, opened}
-    end
-  end
+  # Items with handles are emitted one by one, so that a halt closes exactly the unconsumed ones.
+  defp next(%{pending: [item | pending], emitted: emitted} = state),
+    do: {[item], %{state | pending: pending, emitted: emitted + 1, kept: emitted + 1}}
 
   defp next(%{result: nil} = state) do
     state = renew_demand(state)
@@ -58,18 +54,27 @@ defmodule Tiebeam.RustService.Streaming do
   defp next(%{result: {:item, item}} = state), do: next(%{state | result: {:items, [item]}})
 
   defp next(%{result: {:items, items}} = state) do
-    case Client.check(state.result) do
+    case Call.check(state.result) do
       {:items, _items} ->
-        {items, %{state | result: nil, consumed: state.consumed + length(items), since: now()}}
+        deliver(items, %{state | result: nil, since: now()})
 
       failure ->
-        valid = Enum.take_while(items, &match?({:item, _}, Client.check({:item, &1})))
-        {valid, %{state | result: {:then, failure}}}
+        valid = Enum.take_while(items, &match?({:item, _}, Call.check({:item, &1})))
+        deliver(valid, %{state | result: {:then, failure}})
     end
   end
 
   defp next(%{result: {:then, failure}} = state), do: {:halt, %{state | result: failure}}
   defp next(state), do: {:halt, state}
+
+  defp deliver(items, state) do
+    count = length(items)
+    state = %{state | consumed: state.consumed + count}
+
+    if Handle.locate(items, state.request.definition.name),
+      do: next(%{state | pending: items}),
+      else: {items, %{state | emitted: state.emitted + count}}
+  end
 
   # A batch is always acknowledged, and single items when half of the demand is consumed.
   defp renew_demand(state) when not state.route.batches? and state.consumed * 2 < state.window,
@@ -89,7 +94,7 @@ defmodule Tiebeam.RustService.Streaming do
 
   # Failures are raised here, where the span ends.
   defp close(state) do
-    if state.call, do: Call.close(state.call)
+    if state.call, do: Call.close(state.call, state.kept)
 
     case state.result do
       {:failed, reason} ->

@@ -1,11 +1,11 @@
 //! Generates the implementation of `Interface`: a contract entry and a handler for each method.
 //! The items that it names are in `tiebeam_node::service::__private`.
 
-use proc_macro2::{Span, TokenStream};
+use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::{quote, quote_spanned};
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
-use syn::{Ident, Type};
+use syn::{Ident, Item, Type, parse_quote};
 
 use crate::parse::{Method, Service};
 use crate::types;
@@ -28,21 +28,50 @@ pub(crate) fn service(service: &Service) -> TokenStream {
     }
 }
 
+/// Implements `Interface` for a rejected item, so that `run` causes no further errors.
+pub(crate) fn stub(item: TokenStream) -> Option<TokenStream> {
+    let mut tokens: Vec<_> = item.into_iter().collect();
+    // The body may have a syntax error.
+    if let Some(TokenTree::Group(body)) = tokens.last_mut() {
+        *body = Group::new(Delimiter::Brace, TokenStream::new());
+    }
+    let (ty, mut generics): (Type, _) = match syn::parse2(tokens.into_iter().collect()).ok()? {
+        Item::Impl(block) => (*block.self_ty, block.generics),
+        Item::Struct(item) => {
+            let (ident, arguments) = (&item.ident, item.generics.split_for_impl().1);
+            (parse_quote!(#ident #arguments), item.generics)
+        }
+        _ => return None,
+    };
+    let bound = parse_quote!(Self: ::std::marker::Send + ::std::marker::Sync + 'static);
+    generics.make_where_clause().predicates.push(bound);
+    let (parameters, _, bounds) = generics.split_for_impl();
+    Some(quote! {
+        impl #parameters ::tiebeam_node::service::Interface for #ty #bounds {
+            fn definition() -> ::tiebeam_node::service::__private::Definition<Self> {
+                ::std::unreachable!()
+            }
+        }
+    })
+}
+
 fn method(method: &Method) -> TokenStream {
     let Method { docs, cfgs, .. } = method;
     let name = method.ident.unraw().to_string();
     let arguments = method.arguments.iter().map(|argument| {
-        let (name, ty) = (&argument.name, describe(&argument.ty));
+        let (name, ty) = (&argument.name, describe(&argument.storage.ty));
         quote!((#name, #ty))
     });
-    let item = types::stream_item(types::success(&method.output).unwrap_or(&method.output));
+    let value = types::success(&method.output).unwrap_or(&method.output);
+    let iterator_item = types::iterator_item(value);
+    let item = iterator_item.or_else(|| types::stream_item(value));
     let is_stream = item.is_some();
     let reply = match item {
         Some(item) => describe_reply(item),
         None if types::is_unit(&method.output) => quote!(__tiebeam::Type::literal("ok")),
         None => describe_reply(&method.output),
     };
-    let handler = handler(method, is_stream);
+    let handler = handler(method, is_stream, iterator_item.is_some());
     quote! {
         #(#cfgs)*
         __tiebeam::Method {
@@ -58,17 +87,30 @@ fn method(method: &Method) -> TokenStream {
 
 /// Generates the closure that decodes the arguments, calls the method and encodes its result. The
 /// spans make the compiler report a missing trait at the type that lacks it.
-fn handler(method: &Method, is_stream: bool) -> TokenStream {
+fn handler(method: &Method, is_stream: bool, is_iterator: bool) -> TokenStream {
     let Method { ident, output, .. } = method;
     let variables: Vec<_> = (0..method.arguments.len())
         .map(|index| Ident::new(&format!("__argument{index}"), Span::call_site()))
         .collect();
     let decode = method.arguments.iter().map(|argument| {
-        let (name, ty) = (&argument.name, &argument.ty);
+        let (name, ty) = (&argument.name, &argument.storage.ty);
         quote_spanned!(ty.span()=> __call.argument::<#ty>(#name)?)
     });
-    let wait = method.is_async.then(|| quote!(.await));
-    let invoke = quote!(Self::#ident(&*__service, #(#variables),*)#wait);
+    let borrows = method
+        .arguments
+        .iter()
+        .zip(&variables)
+        .filter_map(|(argument, variable)| {
+            let borrow = argument.storage.borrow.as_ref()?;
+            Some(quote!(let __owned = &#variable; let #variable = #borrow;))
+        });
+    let borrow = quote!(#(#borrows)*);
+    let invoke = quote!(Self::#ident(&*__service, #(#variables),*));
+    let invoke = match (method.is_async, is_iterator) {
+        (true, _) => quote!(#invoke.await),
+        (false, true) => quote!(__tiebeam::blocking(|| #invoke)),
+        (false, false) => invoke,
+    };
     let encode = quote_spanned! {output.span()=> {
         let __type = __tiebeam::Of::value(&__value);
         let __outcome = (&&&__type).encoder().encode(&__value);
@@ -76,21 +118,37 @@ fn handler(method: &Method, is_stream: bool) -> TokenStream {
         __outcome
     }};
     let reply = match types::is_unit(output) {
-        true => quote!({ #invoke; __tiebeam::unit() }),
-        false => quote!({ let __value = #invoke; #encode }),
+        true => quote!({ #borrow #invoke; __tiebeam::unit() }),
+        false => quote!({ #borrow let __value = #invoke; #encode }),
     };
-    let body = match (is_stream, method.is_async) {
-        (true, _) if types::success(output).is_some() => quote! {
-            let __stream = match #invoke {
+    let source = match types::success(output) {
+        Some(_) => quote! {
+            match #invoke {
                 ::std::result::Result::Ok(__stream) => __stream,
                 ::std::result::Result::Err(__error) => {
                     let __value = ::std::result::Result::<(), _>::Err(__error);
                     return ::std::result::Result::Err(__tiebeam::Failure::Returned(#encode?));
                 }
-            };
-            __call.stream(__stream, |__value| #encode).await
+            }
         },
-        (true, _) => quote!(__call.stream(#invoke, |__value| #encode).await),
+        None => invoke,
+    };
+    let body = match (is_stream, method.is_async) {
+        (true, _) if is_iterator => quote_spanned! {output.span()=>
+            #borrow
+            let __items = {
+                let __iterator = #source;
+                __tiebeam::encoded(__iterator, |__value| #encode)
+            };
+            let __outcome = __call.iterate(__items).await;
+            __outcome
+        },
+        (true, _) => quote! {
+            #borrow
+            let __stream = #source;
+            let __outcome = __call.stream(__stream, |__value| #encode).await;
+            __outcome
+        },
         (false, true) => reply,
         (false, false) => quote!(__call.blocking(move || #reply).await),
     };
@@ -126,6 +184,12 @@ fn describe(ty: &Type) -> TokenStream {
     if let Some(element) = types::parameter(ty, "Vec").map(describe) {
         return quote!(__tiebeam::Type::list(#element));
     }
+    for name in ["BTreeMap", "HashMap"] {
+        let mut parts = types::parameters(ty, name).map(describe);
+        if let (Some(key), Some(value)) = (parts.next(), parts.next()) {
+            return quote!(__tiebeam::Type::map(#key, #value));
+        }
+    }
     if let Some(value) = types::parameter(ty, "Option").map(describe) {
         return quote!(__tiebeam::Type::option(#value));
     }
@@ -133,6 +197,10 @@ fn describe(ty: &Type) -> TokenStream {
         Type::Tuple(tuple) if !tuple.elems.is_empty() => {
             let elements = tuple.elems.iter().map(describe);
             quote!(__tiebeam::Type::tuple([#(#elements),*]))
+        }
+        Type::Slice(slice) => {
+            let element = describe(&slice.elem);
+            quote!(__tiebeam::Type::list(#element))
         }
         Type::Reference(reference) => describe(&reference.elem),
         ty if types::is_opaque(ty) => quote!(__tiebeam::Type::any()),

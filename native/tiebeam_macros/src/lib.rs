@@ -2,6 +2,7 @@
 //! `service`.
 #![forbid(unsafe_code)]
 
+mod borrow;
 mod expand;
 mod parse;
 mod types;
@@ -15,7 +16,10 @@ pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
     let item = proc_macro2::TokenStream::from(item);
     let generated = match parse::service(arguments.into(), item.clone()) {
         Ok(service) => expand::service(&service),
-        Err(error) => error.into_compile_error(),
+        Err(error) => {
+            let (error, stub) = (error.into_compile_error(), expand::stub(item.clone()));
+            quote!(#error #stub)
+        }
     };
     // The block is kept after an error too, so that its callers cause no further errors.
     quote!(#item #generated).into()

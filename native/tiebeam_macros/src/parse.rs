@@ -5,10 +5,19 @@ use syn::ext::IdentExt;
 use syn::{Attribute, Error, Expr, FnArg, Ident, ImplItem, ImplItemFn, Item, Meta, Pat};
 use syn::{PatType, Result, ReturnType, Signature, Type, parse_quote};
 
+use crate::borrow::{self, Storage};
 use crate::types;
 
 /// Functions that the generated Elixir module defines itself.
 const RESERVED: [&str; 3] = ["child_spec", "module_info", "start_link"];
+
+/// The names and arities with which Elixir cannot define a function.
+const SPECIAL_FORMS: [(&str, &[usize]); 4] = [
+    ("__info__", &[0, 1]),
+    ("unquote", &[0, 1]),
+    ("unquote_splicing", &[0, 1]),
+    ("when", &[1]),
+];
 
 pub(crate) struct Service {
     pub(crate) ty: Type,
@@ -26,7 +35,7 @@ pub(crate) struct Method {
 
 pub(crate) struct Argument {
     pub(crate) name: String,
-    pub(crate) ty: Type,
+    pub(crate) storage: Storage,
 }
 
 pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> Result<Service> {
@@ -55,7 +64,10 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> Result<Servi
     let mut methods = Vec::new();
     let mut errors = Vec::new();
     for item in &block.items {
-        if let ImplItem::Fn(function) = item {
+        // Constructors and other associated functions are not exported.
+        if let ImplItem::Fn(function) = item
+            && function.sig.receiver().is_some()
+        {
             match method(function) {
                 Ok(method) => methods.push(method),
                 Err(error) => errors.push(error),
@@ -80,15 +92,8 @@ fn method(function: &ImplItemFn) -> Result<Method> {
     check_signature(signature)?;
     let output = match &signature.output {
         ReturnType::Default => parse_quote!(()),
-        ReturnType::Type(_, ty) => Type::clone(ty),
+        ReturnType::Type(_, ty) => types::with_static_lifetimes(ty),
     };
-    if types::is_iterator(types::success(&output).unwrap_or(&output)) {
-        return reject(
-            output,
-            "a service method cannot return an iterator; collect it, or return `impl Stream<Item = \
-             T>`",
-        );
-    }
     let arguments = signature.inputs.iter().filter_map(|input| match input {
         FnArg::Typed(typed) => Some(typed),
         FnArg::Receiver(_) => None,
@@ -110,12 +115,16 @@ fn check_signature(signature: &Signature) -> Result<()> {
         let message = format!("`{name}` is a function of the Elixir module; rename the method");
         return reject(&signature.ident, &message);
     }
+    let arity = signature.inputs.len() - 1;
+    if SPECIAL_FORMS
+        .iter()
+        .any(|it| it.0 == name && it.1.contains(&arity))
+    {
+        let message = format!("`{name}` is reserved in Elixir; rename the method");
+        return reject(&signature.ident, &message);
+    }
+    let generics = &signature.generics;
     match signature.receiver() {
-        None => reject(
-            &signature.ident,
-            "a service method must take `&self`; move constructors and helpers to another `impl` \
-             block",
-        ),
         Some(receiver) if !matches!(receiver.kind, syn::ReceiverKind::Reference(_, _, None)) => {
             reject(
                 receiver,
@@ -123,34 +132,24 @@ fn check_signature(signature: &Signature) -> Result<()> {
                  state in a `Mutex`",
             )
         }
-        Some(_) if !signature.generics.params.is_empty() => reject(
-            &signature.generics,
+        _ if generics.params.len() > generics.lifetimes().count() => reject(
+            generics,
             "a service method cannot be generic; use concrete types, or `Term` for any value",
         ),
-        Some(_) if matches!(signature.safety, syn::Safety::Unsafe(_)) => reject(
+        _ if matches!(signature.safety, syn::Safety::Unsafe(_)) => reject(
             &signature.safety,
             "a service method cannot be `unsafe`, because any caller can invoke it",
         ),
-        Some(_) => Ok(()),
+        _ => Ok(()),
     }
 }
 
 fn argument((typed, position): (&PatType, usize)) -> Result<Argument> {
-    match types::bare(&typed.ty) {
-        Type::Reference(_) => {
-            return reject(
-                &typed.ty,
-                "an argument cannot be borrowed; use an owned type such as `String`, `Binary` or \
-                 `Vec<T>`",
-            );
-        }
-        ty if types::is_opaque(ty) => {
-            return reject(
-                ty,
-                "an argument cannot be `impl Trait`; use a concrete type, or `Term` for any value",
-            );
-        }
-        _ => {}
+    if types::is_opaque(&typed.ty) {
+        return reject(
+            &typed.ty,
+            "an argument cannot be `impl Trait`; use a concrete type, or `Term` for any value",
+        );
     }
     let name = match &*typed.pat {
         Pat::Ident(pattern) => pattern.ident.unraw().to_string(),
@@ -161,8 +160,8 @@ fn argument((typed, position): (&PatType, usize)) -> Result<Argument> {
         "" => format!("arg{position}"),
         name => name.to_owned(),
     };
-    let ty = Type::clone(&typed.ty);
-    Ok(Argument { name, ty })
+    let storage = borrow::storage(&typed.ty)?;
+    Ok(Argument { name, storage })
 }
 
 /// Returns the lines of a doc comment. Each may be any expression, such as `include_str!`.

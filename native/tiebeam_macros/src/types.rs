@@ -1,6 +1,6 @@
 //! Recognizes types by their syntax, for the decisions that the type system cannot make.
 
-use proc_macro2::{TokenStream, TokenTree};
+use proc_macro2::{Group, Ident, TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::{GenericArgument, PathArguments, PathSegment, Type, TypeParamBound};
 
@@ -19,18 +19,56 @@ pub(crate) fn is_unit(ty: &Type) -> bool {
 
 /// Whether the type contains `impl Trait`, and so cannot be named in an expression.
 pub(crate) fn is_opaque(ty: &Type) -> bool {
-    fn has_impl(tokens: TokenStream) -> bool {
-        tokens.into_iter().any(|token| match token {
-            TokenTree::Ident(ident) => ident == "impl",
-            TokenTree::Group(group) => has_impl(group.stream()),
-            _ => false,
-        })
-    }
-    has_impl(ty.to_token_stream())
+    contains(ty.to_token_stream(), "impl")
 }
 
-pub(crate) fn is_iterator(ty: &Type) -> bool {
-    bound(ty, "Iterator").is_some()
+pub(crate) fn has_reference(ty: &Type) -> bool {
+    contains(ty.to_token_stream(), "&")
+}
+
+fn contains(tokens: TokenStream, text: &str) -> bool {
+    tokens.into_iter().any(|token| match token {
+        TokenTree::Group(group) => contains(group.stream(), text),
+        token => token.to_string() == text,
+    })
+}
+
+pub(crate) fn is_named(ty: &Type, name: &str) -> bool {
+    named(ty, name).is_some()
+}
+
+/// Replaces each lifetime with `'static`, so that the type can be named outside its method.
+pub(crate) fn with_static_lifetimes(ty: &Type) -> Type {
+    fn replace(tokens: TokenStream) -> TokenStream {
+        let mut is_lifetime = false;
+        let tokens = tokens.into_iter().map(|token| {
+            let is_quote = matches!(&token, TokenTree::Punct(it) if it.as_char() == '\'');
+            match (std::mem::replace(&mut is_lifetime, is_quote), token) {
+                (true, token) => Ident::new("static", token.span()).into(),
+                (_, TokenTree::Group(group)) => {
+                    let mut replaced = Group::new(group.delimiter(), replace(group.stream()));
+                    replaced.set_span(group.span());
+                    replaced.into()
+                }
+                (_, token) => token,
+            }
+        });
+        tokens.collect()
+    }
+    syn::parse2(replace(ty.to_token_stream())).unwrap_or_else(|_| ty.clone())
+}
+
+/// Returns the item type of `impl Iterator<Item = T>` or `Box<dyn Iterator<Item = T>>`.
+pub(crate) fn iterator_item(ty: &Type) -> Option<&Type> {
+    let ty = parameter(ty, "Box").unwrap_or(ty);
+    [
+        "Iterator",
+        "DoubleEndedIterator",
+        "ExactSizeIterator",
+        "FusedIterator",
+    ]
+    .into_iter()
+    .find_map(|name| item(bound(ty, name)?))
 }
 
 /// Returns `T` of `Result<T, E>`, or of an alias such as `anyhow::Result<T>`.
@@ -42,10 +80,7 @@ pub(crate) fn success(ty: &Type) -> Option<&Type> {
 /// `BoxStream<T>`.
 pub(crate) fn stream_item(ty: &Type) -> Option<&Type> {
     if let Some(stream) = bound(ty, "Stream") {
-        return generics(stream).find_map(|generic| match generic {
-            GenericArgument::AssocType(item) => Some(&item.ty),
-            _ => None,
-        });
+        return item(stream);
     }
     let pointee = parameter(ty, "Pin").or_else(|| parameter(ty, "Box"));
     parameter(ty, "BoxStream").or_else(|| stream_item(pointee?))
@@ -53,12 +88,28 @@ pub(crate) fn stream_item(ty: &Type) -> Option<&Type> {
 
 /// Returns the first type parameter, if the type has this name.
 pub(crate) fn parameter<'a>(ty: &'a Type, name: &str) -> Option<&'a Type> {
+    parameters(ty, name).next()
+}
+
+/// Returns the type parameters, if the type has this name.
+pub(crate) fn parameters<'a>(ty: &'a Type, name: &str) -> impl Iterator<Item = &'a Type> {
+    let generics = named(ty, name).into_iter().flat_map(generics);
+    generics.filter_map(|generic| match generic {
+        GenericArgument::Type(ty) => Some(ty),
+        _ => None,
+    })
+}
+
+fn named<'a>(ty: &'a Type, name: &str) -> Option<&'a PathSegment> {
     let Type::Path(path) = bare(ty) else {
         return None;
     };
-    let last = path.path.segments.last().filter(|it| it.ident == name)?;
-    generics(last).find_map(|generic| match generic {
-        GenericArgument::Type(ty) => Some(ty),
+    path.path.segments.last().filter(|it| it.ident == name)
+}
+
+fn item(bound: &PathSegment) -> Option<&Type> {
+    generics(bound).find_map(|generic| match generic {
+        GenericArgument::AssocType(item) => Some(&item.ty),
         _ => None,
     })
 }

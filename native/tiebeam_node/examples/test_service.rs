@@ -1,8 +1,9 @@
 //! The service that `test/tiebeam/rust_service` calls.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::path::PathBuf;
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use tiebeam_node::service::{self, Context, Request, Stream};
+use tiebeam_node::service::{self, Context, Handle, Request, Stream};
 use tiebeam_node::{Atom, Binary, Node, Pid, Term};
 use tracing::Instrument;
 
@@ -65,13 +66,71 @@ impl Drop for Witness {
 #[derive(Serialize)]
 struct Tree(Vec<Tree>);
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Settings {
+    fee: u32,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Options {
+    #[serde(alias = "uppercase")]
+    upcase: bool,
+    max_demand: u32,
+    settings: Option<Settings>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Word<'a> {
+    text: &'a str,
+}
+
+type Counter = Handle<Mutex<u8>>;
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum Nested {
+    Counters { counters: Vec<Counter> },
+}
+
+/// Its `Drop` waits until `gate` exists, creates `file`, and panics if that fails.
+struct Resource {
+    gate: PathBuf,
+    file: PathBuf,
+}
+
+impl Drop for Resource {
+    fn drop(&mut self) {
+        await_file(&self.gate);
+        std::fs::write(&self.file, "").unwrap();
+    }
+}
+
+fn await_file(file: &Path) {
+    while !file.exists() {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
 struct TestService {
+    settings: Settings,
+    shared: Counter,
     total: Mutex<u8>,
     context: Context,
 }
 
 #[tiebeam_node::service]
 impl TestService {
+    fn new(context: Context) -> anyhow::Result<Self> {
+        Ok(Self {
+            settings: context.init_arg()?,
+            shared: Handle::new(Mutex::new(0)),
+            total: Mutex::new(0),
+            context,
+        })
+    }
+
     /// Adds two integers.
     ///
     ///     add(2, 3)
@@ -212,9 +271,7 @@ impl TestService {
     /// Counts to `last`, and then blocks its thread until the file exists.
     fn numbers(&self, last: u32, file: PathBuf) -> impl Stream<Item = u32> {
         stream::iter((1..=last).chain(std::iter::from_fn(move || {
-            while !file.exists() {
-                std::thread::sleep(Duration::from_millis(5));
-            }
+            await_file(&file);
             None
         })))
     }
@@ -231,6 +288,92 @@ impl TestService {
         }
     }
 
+    fn fee(&self) -> u32 {
+        self.settings.fee
+    }
+
+    fn render<'a>(&self, text: &'a str, options: &Options) -> Cow<'a, str> {
+        match options.upcase {
+            true => text.to_uppercase().into(),
+            false => text.into(),
+        }
+    }
+
+    async fn join(&self, parts: &[&str], separator: Option<&str>, end: Cow<'_, str>) -> String {
+        tokio::task::yield_now().await;
+        parts.join(separator.unwrap_or_default()) + &end
+    }
+
+    fn concat(&self, first: &[u8], rest: Vec<&[u8]>, last: [u8; 2]) -> (Binary, [u8; 2]) {
+        ([first, &rest.concat(), &last].concat().into(), last)
+    }
+
+    fn words<'a>(&self, text: &'a str) -> impl Iterator<Item = Word<'a>> {
+        let words = text.lines().flat_map(|line| line.split(' '));
+        words.map(|text| Word { text })
+    }
+
+    fn read(&self, file: &Path) -> std::io::Result<impl Iterator<Item = std::io::Result<String>>> {
+        Ok(BufReader::new(std::fs::File::open(file)?).lines())
+    }
+
+    async fn repeat(&self, value: Term) -> Box<dyn Iterator<Item = Term> + Send> {
+        Box::new(std::iter::repeat(value))
+    }
+
+    fn counter(&self, value: u8) -> Counter {
+        Handle::new(Mutex::new(value))
+    }
+
+    fn counters(&self, values: &[u8]) -> impl Iterator<Item = Counter> {
+        values.iter().map(|value| self.counter(*value))
+    }
+
+    fn shared(&self) -> &Counter {
+        &self.shared
+    }
+
+    /// Panics on overflow, while it holds the lock.
+    fn increment(&self, counter: Counter) -> Counter {
+        let mut value = counter.lock().unwrap();
+        *value = value.checked_add(1).unwrap();
+        counter.clone()
+    }
+
+    fn sum(&self, counters: &[Counter]) -> u8 {
+        counters.iter().map(|it| *it.lock().unwrap()).sum()
+    }
+
+    fn nest(&self, values: &[u8]) -> Nested {
+        let counters = self.counters(values).collect();
+        Nested::Counters { counters }
+    }
+
+    fn unnest(&self, Nested::Counters { counters }: Nested) -> impl Iterator<Item = u8> {
+        counters.into_iter().map(|it| *it.lock().unwrap())
+    }
+
+    fn resource(&self, gate: PathBuf, file: PathBuf) -> Handle<Resource> {
+        Handle::new(Resource { gate, file })
+    }
+
+    /// Creates `started`, waits until `gate` exists, and opens another handle to the resource.
+    fn hold(
+        &self,
+        resource: Handle<Resource>,
+        started: &Path,
+        gate: &Path,
+    ) -> Handle<Handle<Resource>> {
+        std::fs::write(started, "").unwrap();
+        await_file(gate);
+        Handle::new(resource)
+    }
+
+    /// Rust refuses this reply if the divisor is zero, and Elixir otherwise.
+    fn invalid_counter(&self, divisor: f64) -> (Counter, f64, IncompleteUri) {
+        (self.counter(0), 1.0 / divisor, self.incomplete())
+    }
+
     fn environment(&self) -> BTreeMap<String, String> {
         std::env::vars().collect()
     }
@@ -245,10 +388,7 @@ async fn main() -> ExitCode {
         if std::env::var("TEST_SERVICE_LOGGER").is_ok() {
             tracing_log::LogTracer::init().unwrap();
         }
-        Ok(TestService {
-            total: Mutex::new(0),
-            context,
-        })
+        Ok(TestService::new(context)?)
     })
     .await
 }

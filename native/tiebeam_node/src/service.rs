@@ -32,7 +32,9 @@ mod contract;
 mod dispatcher;
 mod environment;
 mod frame;
+mod handle;
 mod health;
+mod init_arg;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod invocation;
 mod lazy_node;
@@ -44,6 +46,7 @@ mod probe;
 mod remote;
 mod request;
 mod responder;
+mod rpc;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod specialization;
 mod streaming;
@@ -51,6 +54,8 @@ mod streaming;
 pub use context::{Context, NoCluster, NoNode};
 #[doc(no_inline)]
 pub use futures_core::Stream;
+pub use handle::Handle;
+pub use init_arg::InitArgError;
 pub use lifecycle::{InitError, run};
 pub use log::logger_layer;
 pub use request::Request;
@@ -69,6 +74,7 @@ pub trait Interface: Send + Sync + Sized + 'static {
 #[doc(hidden)]
 pub mod __private {
     pub use crate::service::contract::{Definition, Method, Type};
-    pub use crate::service::invocation::{Failure, Invocation, unit};
+    pub use crate::service::invocation::{Failure, Invocation, blocking, encoded, unit};
     pub use crate::service::specialization::{Fallible, Of, traits};
+    pub use crate::term::Binary;
 }

@@ -36,12 +36,17 @@ defmodule Tiebeam.RustService.CallsTest do
             "@spec length(in :: iodata(), arg2 :: {byte(), byte()}, end :: boolean())",
             "{:ok, %{total: non_neg_integer()}} | {:error, :empty | {:over_limit, non_neg_integer()}}",
             "@spec wait(witness :: pid(), file :: String.t()) :: :ok",
-            "@spec count(pid :: pid()) :: Enumerable.t(non_neg_integer())"
+            "@spec count(pid :: pid()) :: Enumerable.t(non_neg_integer())",
+            "@spec words(text :: String.t()) :: Enumerable.t(%{text: String.t()})",
+            "@spec concat(first :: iodata(), rest :: [iodata()],",
+            "@spec counter(value :: byte()) :: Tiebeam.RustService.Handle.t()",
+            "The spec shows `Tree` as `term()`. Derive `Deserialize`"
           ] do
         assert code =~ String.replace(expected, " ", "")
       end
 
       refute code =~ "disabled"
+      refute code =~ "new("
     end
 
     test "explains a missing executable" do
@@ -73,6 +78,49 @@ defmodule Tiebeam.RustService.CallsTest do
                  end
 
     assert_raise ArgumentError, ~r/unknown option :timout/, fn -> Service.add(1, 2, timout: 1) end
+  end
+
+  test "arguments may be borrowed" do
+    assert Service.join(["a", "b"], "-", "!") == "a-b!"
+    assert Service.join(["a", "b"], nil, "") == "ab"
+    assert Service.concat(<<255>>, ["a", [?b]], <<1, 2>>) == {<<255, "ab", 1, 2>>, {1, 2}}
+    assert_raise ArgumentError, ~r/`text`.*not UTF-8/, fn -> Service.render(<<255>>, []) end
+  end
+
+  test "a keyword list for a struct refuses unknown keys, unlike a map" do
+    assert Service.render("a", uppercase: true, settings: [fee: 1]) == "A"
+    assert Service.render("a", %{upcase: true, other: 1}) == "A"
+
+    for options <- [[upcas: true], [settings: [fees: 1]], [timeout: 1]] do
+      assert_raise ArgumentError,
+                   ~r/`options` .*render\/2: unknown key :\w+; the keys are :/,
+                   fn ->
+                     Service.render("a", options, [])
+                   end
+    end
+  end
+
+  test "a call option in place of an argument raises, unless it is a field" do
+    for call <- [
+          &Service.render("a", &1),
+          &Service.echo/1,
+          &Service.repeat/1,
+          &Service.add(1, &1)
+        ] do
+      assert_raise ArgumentError, ~r/:timeout is a call option/, fn ->
+        call.(upcase: true, timeout: 100)
+      end
+    end
+
+    assert Service.echo([timeout: 1], []) == [timeout: 1]
+    assert Service.render("a", max_demand: 1) == "a"
+  end
+
+  test "an iterator is a lazy stream" do
+    assert Enum.map(Service.words("a b\nc"), & &1.text) == ~w(a b c)
+    assert Enum.take(Service.repeat(:a), 2) == [:a, :a]
+    assert Enum.to_list(Service.read(Scratch.file("a\nb"))) == [ok: "a", ok: "b"]
+    assert_raise Error, ~r/No such file/, fn -> Enum.to_list(Service.read(Scratch.path())) end
   end
 
   test "a panic or an invalid result fails that call alone" do
@@ -263,8 +311,26 @@ defmodule Tiebeam.RustService.CallsTest do
       )
 
       assert Service.log("") == @traceparent
-      Logger.metadata(traceparent: "00-other")
-      assert Service.log("") == "00-other"
+      other = String.replace(@traceparent, "00-0", "01-1") <> "-future"
+      Logger.metadata(traceparent: other)
+      assert Service.log("") == other
+    end
+
+    test "an invalid traceparent raises as an option, and is ignored as metadata" do
+      for invalid <- [
+            "00-other",
+            @traceparent <> "-more",
+            String.upcase(@traceparent),
+            String.replace(@traceparent, "00-", "ff-"),
+            String.replace(@traceparent, ~r/\w/, "0")
+          ] do
+        assert_raise ArgumentError, ~r/:traceparent/, fn ->
+          Service.log("", traceparent: invalid)
+        end
+
+        Logger.metadata(traceparent: invalid)
+        assert Service.log("") == nil
+      end
     end
   end
 

@@ -89,6 +89,32 @@ defmodule Tiebeam.RustService.ClusterTest do
     OsProcess.signal(remote.process, :KILL)
   end
 
+  test "an instance with an init argument serves only its own module" do
+    node = Net.name("b")
+    {peer, other} = {start_member(node, voters: [node]), __MODULE__.Other}
+
+    RustService.load(
+      peer,
+      other,
+      RustService.define(other, init_arg: [], cluster: @cluster, timeout: 30_000)
+    )
+
+    fee =
+      &elem(
+        Beam.on(peer, Code, :eval_string, ["try do: s.fee(), rescue: (e -> e.reason)", [s: &1]]),
+        0
+      )
+
+    {:ok, _} = Beam.start_child(peer, {other, init_arg: [fee: 7]})
+    await_instances(peer, 1)
+    assert {fee.(other), fee.(Service)} == {7, :unavailable}
+
+    {:ok, _} = Beam.start_child(peer, Service)
+    assert {fee.(other), fee.(Service)} == {7, 0}
+    Beam.stop_child(peer, other)
+    eventually(fn -> fee.(other) == :unavailable end)
+  end
+
   @tag :full
   test "a child uses the Raft group of a cluster with :expect, and never votes" do
     [a, b] = for _ <- 1..2, do: Net.name("b")

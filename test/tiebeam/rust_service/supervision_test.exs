@@ -78,6 +78,35 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert {:down, _reason} = finish.()
   end
 
+  test "a stop does not wait out the drain timeout for an abandoned call" do
+    start_supervised!({Service, drain_timeout: 20_000})
+    file = Scratch.path()
+    caller = spawn(fn -> Service.sleep(600_000, file) end)
+    eventually(fn -> File.exists?(file) end)
+    Process.exit(caller, :kill)
+    log = ExUnit.CaptureLog.capture_log(fn -> stop_supervised!(Service) end)
+    assert log =~ "aborting abandoned calls"
+  end
+
+  test "the init argument is typed, private, and passed again after a restart" do
+    spec = Service.child_spec(init_arg: %{fee: 7, token: String.duplicate("s3cret", 100_000)})
+    start_supervised!(spec)
+
+    refute inspect({spec, :sys.get_state(Service), Service.environment()}, limit: :infinity) =~
+             "s3cret"
+
+    assert RustService.restart(Service) == :ok
+    assert Service.fee() == 7
+    stop_supervised!(Service)
+
+    for {init_arg, error} <- [{[fee: -1], "fee: invalid"}, {[fees: 1], "unknown key :fees"}] do
+      assert {:error, {{:start_failed, message}, _child}} =
+               start_supervised({Service, init_arg: init_arg})
+
+      assert message =~ "invalid value for the option :init_arg: " <> error
+    end
+  end
+
   test "a restart loses no call" do
     start_supervised!(Service)
     os_pid = RustService.os_pid(Service)

@@ -15,6 +15,15 @@ defmodule Tiebeam.RustService.TelemetryTest do
                     %{service: Service, reason: {:exited, 137}}}
   end
 
+  test "the number of handles is an event" do
+    start_supervised!(Service)
+    Support.Telemetry.start()
+    Service.nest([1, 2])
+    assert_receive {[:tiebeam, :rust_service, :handles], %{count: 2}, %{service: Service}}
+    catch_error(Service.abort())
+    assert_receive {[:tiebeam, :rust_service, :handles], %{count: 0}, %{service: Service}}
+  end
+
   test "each call is a span" do
     start_supervised!(Service)
     Support.Telemetry.start()

@@ -1,13 +1,22 @@
+extern crate self as tiebeam_node;
+
+#[path = "support/service.rs"]
+mod service;
+
 use tiebeam_macros::service;
 
 #[service]
 struct Billing;
 
+struct Named;
+
 #[service(name = "billing")]
-impl Billing {}
+impl Named {}
+
+struct Empty;
 
 #[service]
-impl Default for Billing {
+impl Default for Empty {
     fn default() -> Self {
         Self
     }
@@ -18,4 +27,9 @@ struct Store<T>(T);
 #[service]
 impl<T> Store<T> {}
 
-fn main() {}
+fn main() {
+    service::run(Billing);
+    service::run(Named);
+    service::run(Empty);
+    service::run(Store(1));
+}

@@ -1,3 +1,8 @@
+extern crate self as tiebeam_node;
+
+#[path = "support/service.rs"]
+mod service;
+
 struct Billing;
 
 #[tiebeam_macros::service]
@@ -16,13 +21,17 @@ impl Billing {
 
     fn start_link(&self) {}
 
-    fn greet(&self, _name: &str) {}
+    fn greet(&self, _name: &mut str) {}
+
+    fn pair(&self, _pair: (&str, u8)) {}
 
     fn print(&self, _text: impl ToString) {}
 
-    fn numbers(&self) -> impl Iterator<Item = u8> {
-        0..3
-    }
+    fn when(&self, _time: u8) {}
+
+    fn unquote(&self, _text: &str) {}
 }
 
-fn main() {}
+fn main() {
+    service::run(Billing::new());
+}

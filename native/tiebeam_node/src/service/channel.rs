@@ -3,8 +3,11 @@
 //!
 //! | from the VM | from the service | |
 //! |---|---|---|
+//! | the init argument | | comes first, if `TIEBEAM_INIT_ARG_FOLLOWS` is set |
 //! | | `{:ready, dispatcher \| nil}`, `{:failed, message}` | the result of the start |
 //! | `{:owner, pid}`, `{:synced, count}` | | see [`Barrier`] |
+//! | `{:down, id}` | `{:monitor, [{id, pid \| nil}]}` | monitors the owners of handles; `nil` demonitors |
+//! | | `{:handles, count}` | the number of open handles has changed |
 //! | `:ping` | `:pong` | the liveness check |
 //! | | `{:fault, reason}` | asks to be replaced |
 //! | `:stop`, `:restart` | | drain and exit; no call follows |

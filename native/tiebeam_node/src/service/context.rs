@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use serde::de::DeserializeOwned;
+
+use super::init_arg::{InitArg, InitArgError};
 use super::lazy_node::LazyNode;
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
@@ -23,9 +26,18 @@ use crate::term::Atom;
 pub struct Context {
     pub(super) node: Arc<LazyNode>,
     pub(super) cluster: Option<ClusterHandle>,
+    pub(super) init_arg: Arc<InitArg>,
 }
 
 impl Context {
+    /// Decodes the option `:init_arg` of the service's child specification. A standalone service
+    /// reads an Erlang term from `TIEBEAM_INIT_ARG`.
+    ///
+    /// Without one, an `Option` is `None` and a struct gets its `#[serde(default)]` values.
+    pub fn init_arg<T: DeserializeOwned>(&self) -> Result<T, InitArgError> {
+        self.init_arg.decode()
+    }
+
     /// The node of the service. See [`Context::try_node`].
     ///
     /// # Panics

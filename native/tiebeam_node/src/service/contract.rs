@@ -11,7 +11,8 @@ use crate::term::{Atom, Term};
 pub(super) const VERSION: i64 = 2;
 
 /// Decodes the arguments of a call, runs the method and encodes the result.
-type Handler<S> = fn(Arc<S>, Invocation) -> Pin<Box<dyn Future<Output = Outcome> + Send>>;
+pub(super) type Handler<S> =
+    fn(Arc<S>, Invocation) -> Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// The exported `impl` block.
 pub struct Definition<S> {
@@ -63,6 +64,11 @@ impl Type {
         Self::basic("term")
     }
 
+    /// `term()`, for a type that does not implement `Deserialize`.
+    pub(super) fn unknown(name: String) -> Self {
+        Self::tagged("unknown", name.into())
+    }
+
     /// A built-in type without parameters, or `string`.
     pub(super) fn basic(name: &'static str) -> Self {
         Self(Term::atom(name))
@@ -97,7 +103,7 @@ impl Type {
         Self::nested("union", members)
     }
 
-    pub(super) fn map(key: Self, value: Self) -> Self {
+    pub fn map(key: Self, value: Self) -> Self {
         Self::nested("map", [key, value])
     }
 

@@ -7,7 +7,8 @@
 //! |---|---|
 //! | `{:call \| :stream \| :batches, id, caller, function, arguments, metadata}` | starts a call |
 //! | `{:demand, id, count}` | asks for more items, and acknowledges a batch |
-//! | `{:cancel, id}` | the caller no longer waits |
+//! | `{:cancel, id}` | the caller no longer waits, and has received no handle |
+//! | `{:cancel, id, count}` | the same, but it keeps the handles in the first `count` items |
 //!
 //! | to the caller | |
 //! |---|---|
@@ -32,21 +33,33 @@ use tracing::{Instrument, warn};
 
 use super::Interface;
 use super::blocking::{Average, Threads};
-use super::contract::Method;
+use super::contract::{Definition, Method};
+use super::handle::methods;
+use super::handle::scope::Scope;
+use super::handle::table::Table;
 use super::health::Health;
 use super::invocation::{Failure, Invocation, catch_panic};
 use super::request::{CURRENT, Request};
 use super::responder::{CallId, Responder};
 use super::streaming::Sender;
 use crate::node::runtime::{Schedulers, Work};
-use crate::term::{Atom, Map, Pid, Term};
+use crate::term::{Map, Pid, Term};
 use crate::util::sync::Mutex;
 
-/// The limits of each method. They are per method, so that a slow one cannot starve the others.
+/// Minimum limit of concurrent calls of a built-in method, so that a low `:max_calls` does not keep
+/// callers from closing handles.
+const BUILTIN_CALLS: usize = 100_000;
+
+/// Interval at which a drain checks whether the calls have finished.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The limits of calls are per method, so that a slow one cannot starve the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limits {
     /// Maximum number of calls that are running or queued. Further calls are refused.
     pub(super) calls: usize,
+    /// Maximum number of open handles of the whole service.
+    pub(super) handles: usize,
     /// Maximum number of concurrent calls to a blocking method.
     pub(super) threads: usize,
     /// Maximum time for which abandoned calls may hold all threads.
@@ -109,6 +122,7 @@ pub(super) struct Dispatcher<S> {
     /// The threads for the channel's reader and its calls.
     pub(super) schedulers: Schedulers,
     pub(super) health: Health,
+    pub(super) handles: Arc<Table>,
     service: Weak<S>,
     routes: HashMap<&'static str, Route<S>>,
     /// Whether new calls are refused. Each running call holds a receiver.
@@ -121,29 +135,39 @@ impl<S: Interface> Dispatcher<S> {
     /// Creates a dispatcher. It does not keep the service alive.
     pub(super) fn new(
         service: &Arc<S>,
-        methods: Vec<Method<S>>,
+        definition: Definition<S>,
         limits: Limits,
     ) -> io::Result<Arc<Self>> {
         let route = |method: Method<S>| {
+            let calls = match method.name.starts_with(methods::PREFIX) {
+                true => limits.calls.max(BUILTIN_CALLS),
+                false => limits.calls,
+            };
             let capacity = Arc::new(Capacity {
                 name: method.name,
-                slots: Arc::new(Semaphore::new(limits.calls)),
+                slots: Arc::new(Semaphore::new(calls)),
                 threads: Threads::new(limits.threads),
                 first_poll: Average::default(),
                 is_inline: AtomicBool::new(false),
             });
             (method.name, Route { method, capacity })
         };
+        let methods = definition.methods.into_iter().chain(methods::all());
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Arc::new(Self {
             // The reader sleeps on one of them.
             schedulers: Schedulers::start(Handle::current(), cores + 1)?,
             health: Health::default(),
+            handles: Table::new(definition.name, limits.handles),
             service: Arc::downgrade(service),
-            routes: methods.into_iter().map(route).collect(),
+            routes: methods.map(route).collect(),
             draining: watch::Sender::new(false),
             calls: Mutex::default(),
         }))
+    }
+
+    pub(super) fn methods(&self) -> impl Iterator<Item = &Method<S>> {
+        self.routes.values().map(|route| &route.method)
     }
 
     /// Handles a message without running user code. Returns the call that it starts, if any.
@@ -175,32 +199,43 @@ impl<S: Interface> Dispatcher<S> {
                     // The arguments have used up the decoder's budget.
                     _ => Map::new(),
                 };
-                let request = Request::new(caller.clone(), metadata);
-                let arguments = std::mem::take(arguments);
-                let stream = (kind != "call").then(|| {
-                    Arc::new(Sender::new(
-                        responder.clone(),
-                        &self.schedulers,
-                        kind == "batches",
-                    ))
-                });
-                return self
-                    .route(function, arguments.len(), stream.is_some())
-                    .and_then(|it| self.admit(it, arguments, request, stream, responder.clone()))
-                    .map_err(|failure| responder.fail(failure))
-                    .ok();
+                let (arguments, origin) = (std::mem::take(arguments), (caller.clone(), metadata));
+                return self.start(kind, function.as_str(), arguments, origin, responder);
             }
-            ("demand", [Term::Integer(count)]) => {
-                if let Some(call) = self.calls.lock().get(&responder.id())
-                    && let Some((stream, _)) = &call.stream
-                {
-                    stream.add_demand(*count);
-                }
+            ("demand", [Term::Integer(count)]) => self.demand(&responder.id(), *count),
+            ("cancel", []) => self.abandon(&responder.id(), 0),
+            ("cancel", [Term::Integer(count)]) => {
+                self.abandon(&responder.id(), count.unsigned_abs())
             }
-            ("cancel", []) => self.cancel(&responder.id()),
             _ => ignored(),
         }
         None
+    }
+
+    /// Admits a call, or reports its refusal to the caller.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        kind: &str,
+        function: &str,
+        arguments: Vec<Term>,
+        (caller, metadata): (Pid, Map),
+        responder: Responder,
+    ) -> Option<Admitted> {
+        let request = Request::new(caller, metadata, Scope::new(&self.handles, responder.id()));
+        let sender = || Sender::new(responder.clone(), &self.schedulers, kind == "batches");
+        let stream = (kind != "call").then(sender).map(Arc::new);
+        self.route(function, arguments.len(), stream.is_some())
+            .and_then(|it| self.admit(it, arguments, request, stream, responder.clone()))
+            .map_err(|failure| responder.fail(failure))
+            .ok()
+    }
+
+    pub(super) fn demand(&self, id: &CallId, count: i64) {
+        if let Some(call) = self.calls.lock().get(id)
+            && let Some((stream, _)) = &call.stream
+        {
+            stream.add_demand(count);
+        }
     }
 
     /// Starts a call on this thread if its method is usually quick, and otherwise as a task.
@@ -237,6 +272,13 @@ impl<S: Interface> Dispatcher<S> {
         }
     }
 
+    /// Cancels a call, which may have finished, and closes the handles that its caller has not
+    /// received.
+    pub(super) fn abandon(&self, id: &CallId, received: u64) {
+        self.cancel(id);
+        self.handles.close_unreceived(id, received);
+    }
+
     pub(super) fn remote_callers(&self) -> HashMap<CallId, Pid> {
         let calls = self.calls.lock();
         let remote = calls.iter().filter(|it| matches!(it.0, CallId::Remote(_)));
@@ -254,13 +296,20 @@ impl<S: Interface> Dispatcher<S> {
         self.draining.closed().await;
     }
 
+    /// Waits until no caller is waiting for a call or a stream.
+    pub(super) async fn callers_finished(&self) {
+        while !self.calls.lock().is_empty() {
+            sleep(DRAIN_INTERVAL).await;
+        }
+    }
+
     /// Waits for the current calls, except for streams and abandoned calls.
     pub(super) async fn replied(&self) {
         let id = |(id, call): (&CallId, &Call)| call.stream.is_none().then(|| id.clone());
         let ids: Vec<_> = self.calls.lock().iter().filter_map(id).collect();
         for id in ids {
             while self.calls.lock().contains_key(&id) {
-                sleep(Duration::from_millis(10)).await;
+                sleep(DRAIN_INTERVAL).await;
             }
         }
     }
@@ -275,8 +324,8 @@ impl<S: Interface> Dispatcher<S> {
         }
     }
 
-    fn route(&self, function: &Atom, arity: usize, is_stream: bool) -> Result<&Route<S>, Failure> {
-        let route = self.routes.get(function.as_str());
+    fn route(&self, function: &str, arity: usize, is_stream: bool) -> Result<&Route<S>, Failure> {
+        let route = self.routes.get(function);
         route
             .filter(|it| it.method.arguments.len() == arity && it.method.is_stream == is_stream)
             .ok_or(Failure::UndefinedFunction)
@@ -325,7 +374,9 @@ impl<S: Interface> Dispatcher<S> {
         let task = async move {
             let span = invocation.request.span(capacity.name);
             let outcome = catch_panic(handler(service, invocation).instrument(span)).await;
-            this.health.observe(&capacity, &outcome);
+            if let Err(Failure::Panic(message)) = &outcome {
+                Box::pin(this.health.panicked(&capacity, &CURRENT.get(), message)).await;
+            }
             // The slot is free before the caller can send its next request.
             responder.finish(outcome, || drop(slot)).await;
             let call = this.calls.lock().remove(&responder.id());

@@ -6,11 +6,13 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_wire::handshake::NodeName;
 
 use super::dispatcher::Limits;
+use super::init_arg::InitArg;
 use crate::cluster::membership::ClusterConfig;
 #[cfg(feature = "discovery")]
 use crate::discovery::Spec;
@@ -20,6 +22,9 @@ use crate::term::Atom;
 /// Default maximum number of calls per method: more than a busy node's processes issue
 /// concurrently.
 const MAX_CALLS: usize = 10_000;
+
+/// Default maximum number of open handles.
+const MAX_HANDLES: usize = 100_000;
 
 /// Default time for running calls to finish at shutdown: twice a caller's default timeout.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,6 +49,9 @@ pub(super) struct Settings {
     pub(super) join: Vec<String>,
     #[cfg(feature = "discovery")]
     pub(super) discover: Vec<Spec>,
+    pub(super) init_arg: Arc<InitArg>,
+    /// Further tags of the registration. `Tiebeam.RustService.Router` defines them.
+    pub(super) tags: Vec<String>,
     pub(super) capabilities: Vec<String>,
     pub(super) limits: Limits,
     pub(super) drain_timeout: Duration,
@@ -97,9 +105,12 @@ impl Variables {
             join,
             #[cfg(feature = "discovery")]
             discover: self.list("DISCOVER", ' ', str::parse)?,
+            init_arg: Arc::new(InitArg::read(self)?),
+            tags: self.list("SERVICE_TAGS", ',', str::parse)?,
             capabilities: self.list("CAPABILITY", ',', str::parse)?,
             limits: Limits {
                 calls: self.read("MAX_CALLS", count)?.unwrap_or(MAX_CALLS),
+                handles: self.read("MAX_HANDLES", count)?.unwrap_or(MAX_HANDLES),
                 threads: self.read("THREADS", count)?.unwrap_or(cores),
                 stuck_timeout: match self.text("STUCK_TIMEOUT") {
                     Some("infinity") => Duration::MAX,
@@ -325,6 +336,8 @@ mod tests {
             ("JOIN", "a@127.0.0.1,b"),
             ("HIDDEN", "maybe"),
             ("THREADS", "0"),
+            ("MAX_HANDLES", "0"),
+            ("INIT_ARG", "#{fee"),
             ("STUCK_TIMEOUT", "never"),
             ("DRAIN_TIMEOUT", "inf"),
             ("ADDRESS", "a@h=9100"),

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::sleep;
 
 use super::dispatcher::{Capacity, Limits};
-use super::invocation::{Failure, Outcome};
+use super::request::Request;
 use crate::term::Term;
 use crate::util::sync::Mutex;
 
@@ -70,11 +70,13 @@ impl Health {
     }
 
     /// Recognizes `unwrap` and `expect` on a poisoned lock, and a poisoned `Once` or `LazyLock`.
-    pub(super) fn observe(&self, method: &Capacity, outcome: &Outcome) {
-        if let Err(Failure::Panic(message)) = outcome
-            && (message.ends_with(": PoisonError { .. }")
-                || message.ends_with("instance has previously been poisoned"))
-        {
+    /// A lock in a handle costs only that handle.
+    pub(super) async fn panicked(&self, method: &Capacity, request: &Request, message: &str) {
+        let is_poisoned = message.ends_with(": PoisonError { .. }")
+            || message.ends_with("instance has previously been poisoned");
+        if !is_poisoned {
+            request.handles().mark_panicked();
+        } else if !request.handles().close_poisoned().await {
             self.fail(method, Fault::Poisoned(method.name));
         }
     }

@@ -15,6 +15,7 @@ use tracing::Span;
 use super::blocking::Threads;
 use super::request::{CURRENT, Request};
 use super::streaming::Sender;
+use crate::node::runtime::may_block;
 use crate::term::{Term, from_term};
 
 /// The reply to a call. A stream replies `nil` after its last item.
@@ -23,6 +24,23 @@ pub(super) type Outcome = Result<Term, Failure>;
 /// The outcome of a method that returns nothing.
 pub fn unit() -> Outcome {
     Ok(Term::atom("ok"))
+}
+
+/// Calls a method that is not `async` from the task of its stream.
+pub fn blocking<T>(method: impl FnOnce() -> T) -> T {
+    may_block(method)
+}
+
+/// The encoded items of an iterator.
+type Items<'a> = Box<dyn Iterator<Item = Outcome> + Send + 'a>;
+
+/// Erases the type of an iterator. The compiler cannot prove that adapters such as `FlatMap` are
+/// `Send` across an `.await`.
+pub fn encoded<'a, I: Iterator + Send + 'a>(
+    iterator: I,
+    encode: impl Fn(I::Item) -> Outcome + Send + 'a,
+) -> Items<'a> {
+    Box::new(iterator.map(encode))
 }
 
 /// Why a call failed.
@@ -36,6 +54,9 @@ pub enum Failure {
         name: &'static str,
         message: String,
     },
+    BadHandle(Term),
+    /// The handles in the reply would exceed this limit.
+    TooManyHandles(usize),
     BadReply(String),
     /// The reply nests deeper than this limit.
     TooDeep(usize),
@@ -55,6 +76,10 @@ impl From<Failure> for Term {
             Failure::Overloaded => Self::atom("overloaded"),
             Failure::BadArgument { name, message } => {
                 Self::tuple([Self::atom("bad_argument"), name.into(), message.into()])
+            }
+            Failure::BadHandle(reason) => Self::tuple([Self::atom("bad_handle"), reason]),
+            Failure::TooManyHandles(limit) => {
+                Self::tuple([Self::atom("too_many_handles"), (limit as u64).into()])
             }
             Failure::BadReply(message) => Self::tuple([Self::atom("bad_reply"), message.into()]),
             Failure::TooDeep(limit) => {
@@ -88,10 +113,14 @@ impl Invocation {
     /// Decodes the next argument.
     pub fn argument<T: DeserializeOwned>(&mut self, name: &'static str) -> Result<T, Failure> {
         let term = self.arguments.next().ok_or(Failure::UndefinedFunction)?;
-        from_term(&term).map_err(|error| {
-            let message = error.to_string();
-            Failure::BadArgument { name, message }
-        })
+        match (from_term(&term), self.request.handles().take_error()) {
+            (Ok(value), _) => Ok(value),
+            (Err(_), Some(error)) => Err(error.into()),
+            (Err(error), None) => {
+                let message = error.to_string();
+                Err(Failure::BadArgument { name, message })
+            }
+        }
     }
 
     /// Runs a blocking method once one of its threads is free.
@@ -104,6 +133,14 @@ impl Invocation {
             CURRENT.sync_scope(request, || span.in_scope(method))
         });
         outcome.await.unwrap_or(Err(Failure::Draining))
+    }
+
+    /// Sends the items of an iterator, which may block.
+    pub async fn iterate(self, mut items: Items<'_>) -> Outcome {
+        let sender = self.stream.ok_or(Failure::UndefinedFunction)?;
+        sender
+            .run(|_| Poll::Ready(may_block(|| items.next())))
+            .await
     }
 
     /// Sends the items of a stream. The stream is polled only while the caller has demand.

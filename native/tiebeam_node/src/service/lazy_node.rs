@@ -13,12 +13,15 @@ use crate::setup::Config;
 use crate::term::Atom;
 use crate::util::sync::Mutex;
 
+type Hook = Box<dyn FnOnce(&Node) + Send>;
+
 pub(super) struct LazyNode {
     pub(super) parent: Option<Atom>,
     config: Result<Config, String>,
     runtime: Handle,
     node: OnceLock<Node>,
     starting: Mutex<()>,
+    on_start: Mutex<Option<Hook>>,
 }
 
 impl LazyNode {
@@ -29,11 +32,21 @@ impl LazyNode {
             runtime: Handle::current(),
             node: OnceLock::new(),
             starting: Mutex::default(),
+            on_start: Mutex::default(),
         }
     }
 
     pub(super) fn get(&self) -> Option<&Node> {
         self.node.get()
+    }
+
+    /// Calls `hook` once the node has started, which may be now.
+    pub(super) fn on_start(&self, hook: impl FnOnce(&Node) + Send + 'static) {
+        let mut on_start = self.on_start.lock();
+        match self.get() {
+            Some(node) => hook(node),
+            None => *on_start = Some(Box::new(hook)),
+        }
     }
 
     pub(super) fn get_or_start(&self) -> Result<&Node, String> {
@@ -65,6 +78,10 @@ impl LazyNode {
         }
         if let Some(channel) = Channel::get() {
             channel.barrier.node.get_or_init(|| node.clone());
+        }
+        let mut on_start = self.on_start.lock();
+        if let Some(hook) = on_start.take() {
+            hook(&node);
         }
         Ok(self.node.get_or_init(|| node))
     }

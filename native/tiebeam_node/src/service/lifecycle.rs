@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 
 use super::channel::Channel;
@@ -17,11 +17,11 @@ use super::frame::Kind;
 use super::invocation::{Failure, catch_panic};
 use super::lazy_node::LazyNode;
 use super::local::{self, Stop};
-use super::{Interface, log, parent, remote};
+use super::{Interface, log, parent, remote, rpc};
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::ServiceOptions;
 use crate::node::Node;
-use crate::term::Term;
+use crate::term::{Pid, Term};
 
 /// A service initialization error. `?` converts other errors into it.
 pub type InitError = Box<dyn Error + Send + Sync>;
@@ -103,7 +103,11 @@ async fn serve<S: Interface>(
         true => join(node.start().await?, &settings).await?,
         false => None,
     };
-    let context = Context { node, cluster };
+    let context = Context {
+        node,
+        cluster,
+        init_arg: Arc::clone(&settings.init_arg),
+    };
     let service = tokio::select! {
         service = catch_panic(async { Ok(init(context.clone()).await) }) => Some(service),
         _ = requested(&stop) => None,
@@ -158,11 +162,12 @@ async fn accept_calls<S: Interface>(
 ) -> Result<Option<ExitCode>, InitError> {
     let (service, definition) = (Arc::new(service), S::definition());
     let (name, limit) = (definition.name, settings.drain_timeout);
-    let dispatcher = Dispatcher::new(&service, definition.methods, settings.limits)?;
+    let dispatcher = Dispatcher::new(&service, definition, settings.limits)?;
     let (mut registered, mut announcement) = (None, None);
-    if let Some(cluster) = &context.cluster {
-        let pid = remote::start(context.node(), Arc::clone(&dispatcher))?;
+    let receiver = accept_remote_calls(context, name, &dispatcher)?;
+    if let (Some(cluster), Some(pid)) = (&context.cluster, receiver) {
         let options = ServiceOptions::new().tag(TAG).tag(VERSION_TAG);
+        let options = options.tags(settings.tags.iter().map(String::as_str));
         cluster.services().register(name, &pid, options).await?;
         registered = Some(pid);
         if !settings.capabilities.is_empty() {
@@ -222,20 +227,52 @@ async fn accept_calls<S: Interface>(
             None => true,
         }
     };
-    match tokio::join!(timeout(limit, drain(&dispatcher, reason)), others) {
-        (Ok(true), true) => return Ok(Some(code)),
+    let start = Instant::now();
+    let drained = tokio::join!(timeout(limit, drain(&dispatcher, reason, limit)), others);
+    let drop_time = match reason {
+        Stop::Shutdown => limit.saturating_sub(start.elapsed()).max(RESTART_GRACE),
+        Stop::Restart => RESTART_GRACE,
+    };
+    let is_dropped = timeout(drop_time, dispatcher.handles.stop()).await.is_ok();
+    match drained {
+        (Ok(true), true) if is_dropped => return Ok(Some(code)),
+        (Ok(true), true) => warn!("aborting the `Drop` of values behind handles"),
         (Ok(false), true) => warn!("aborting abandoned calls"),
         _ => warn!("aborting calls still running after the drain; raise the drain timeout"),
     }
     Ok(None)
 }
 
+/// Accepts calls on the node, once it has started. Returns the process that receives them, unless
+/// Elixir callers use only the channel.
+fn accept_remote_calls<S: Interface>(
+    context: &Context,
+    name: &'static str,
+    dispatcher: &Arc<Dispatcher<S>>,
+) -> Result<Option<Pid>, InitError> {
+    let dispatcher = Arc::clone(dispatcher);
+    if context.cluster.is_none() && Channel::get().is_some() {
+        let start = move |node: &Node| match remote::start(node, Arc::clone(&dispatcher)) {
+            Ok(_) => rpc::export(node, name, &dispatcher),
+            Err(error) => error!("failed to export the methods: {error}"),
+        };
+        context.node.on_start(start);
+        return Ok(None);
+    }
+    let pid = remote::start(context.node(), Arc::clone(&dispatcher))?;
+    dispatcher.handles.dispatcher.get_or_init(|| pid.clone());
+    rpc::export(context.node(), name, &dispatcher);
+    Ok(Some(pid))
+}
+
 /// Refuses new calls, and waits for the running ones. Returns whether all have finished.
-async fn drain<S: Interface>(dispatcher: &Dispatcher<S>, reason: Stop) -> bool {
+async fn drain<S: Interface>(dispatcher: &Dispatcher<S>, reason: Stop, limit: Duration) -> bool {
     dispatcher.refuse_calls();
     if reason == Stop::Shutdown {
-        dispatcher.idle().await;
-        return true;
+        dispatcher.callers_finished().await;
+        // Nobody waits for the remaining calls, and they may never return.
+        let grace = (limit / 10).max(RESTART_GRACE / 4);
+        return timeout(grace, dispatcher.idle()).await.is_ok();
     }
     let _ = tokio::join!(
         dispatcher.replied(),

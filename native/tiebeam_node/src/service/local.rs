@@ -6,6 +6,7 @@
 
 use std::io::{self, BufReader};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tiebeam_wire::decode::decode;
@@ -15,6 +16,7 @@ use super::Interface;
 use super::channel::{Channel, Socket};
 use super::dispatcher::{Admitted, Dispatcher, ignored};
 use super::frame::{self, Frame, Kind};
+use super::handle::table::{Table, Transport};
 use super::invocation::Failure;
 use super::responder::Responder;
 use crate::term::Term;
@@ -22,6 +24,9 @@ use crate::util::sync::Mutex;
 
 /// Maximum number of frames per turn, so that the VM can handle replies while more calls run.
 const MAX_FRAMES: usize = 32;
+
+/// Minimum time between two reports of the number of handles.
+const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why the service stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +51,10 @@ pub(super) fn start<S: Interface>(
     dispatcher: Arc<Dispatcher<S>>,
     stop: watch::Sender<Option<Stop>>,
 ) {
+    let handles = &dispatcher.handles;
+    let owners = report_owners(channel, Arc::clone(handles));
+    dispatcher.schedulers.spawn(owners).detach();
+    tokio::spawn(report_count(channel, handles.count()));
     let input = Mutex::new(BufReader::with_capacity(64 << 10, &channel.socket));
     let frames = Mutex::default();
     Arc::new(Reader {
@@ -56,6 +65,27 @@ pub(super) fn start<S: Interface>(
         stop,
     })
     .queue_turn();
+}
+
+/// Has the VM monitor the owners of handles.
+async fn report_owners(channel: &Channel, handles: Arc<Table>) {
+    loop {
+        let changes = handles.monitor_changes(Transport::Channel).await;
+        let changes = changes.into_iter().map(|(owner, pid)| {
+            Term::tuple([owner.into(), pid.map_or(Term::atom("nil"), Term::from)])
+        });
+        let message = [Term::atom("monitor"), Term::List(changes.collect())];
+        channel.report(Kind::Control, &Term::tuple(message));
+    }
+}
+
+async fn report_count(channel: &Channel, mut count: watch::Receiver<usize>) {
+    while count.changed().await.is_ok() {
+        let count = *count.borrow_and_update() as u64;
+        let message = [Term::atom("handles"), count.into()];
+        channel.report(Kind::Control, &Term::tuple(message));
+        tokio::time::sleep(COUNT_INTERVAL).await;
+    }
 }
 
 impl<S: Interface> Reader<S> {
@@ -121,12 +151,16 @@ impl<S: Interface> Reader<S> {
         let [Term::Atom(tag), rest @ ..] = parts else {
             return ignored();
         };
-        let barrier = &self.channel.barrier;
+        let (barrier, handles) = (&self.channel.barrier, &self.dispatcher.handles);
         match (tag.as_str(), rest) {
             ("ping", []) => self.channel.report(Kind::Control, &Term::atom("pong")),
             ("stop", []) => _ = self.stop.send_replace(Some(Stop::Shutdown)),
             ("restart", []) => _ = self.stop.send_replace(Some(Stop::Restart)),
-            ("owner", [Term::Pid(pid)]) => _ = barrier.owner.set(pid.clone()),
+            ("owner", [Term::Pid(pid)]) => {
+                barrier.owner.get_or_init(|| pid.clone());
+                *handles.channel.lock() = Some(pid.clone());
+            }
+            ("down", [Term::Integer(owner)]) => handles.owner_exited(owner.unsigned_abs()),
             ("synced", [Term::Integer(count)]) => barrier.confirm(count.unsigned_abs()),
             _ => ignored(),
         }

@@ -10,7 +10,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use serde::de::value::StrDeserializer;
-use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
+use serde::de::{self, Deserialize, DeserializeSeed, Visitor};
 
 use super::contract::Type;
 
@@ -33,9 +33,20 @@ enum Shape {
     UnitVariant,
 }
 
-pub(super) fn describe<T: DeserializeOwned>() -> Type {
+pub(super) fn describe<T: Deserialize<'static>>() -> Type {
     let probe = |path: &[usize]| enter(PhantomData::<T>, path).err();
     explore(&|path| probe(path).unwrap_or(unknown()), &[])
+}
+
+/// Returns the field names of a struct, also of an optional one.
+pub(super) fn fields<T: Deserialize<'static>>() -> Option<Names> {
+    let probe = |path: &[usize]| enter(PhantomData::<T>, path).err();
+    match (probe(&[])?, probe(&[0])) {
+        (Shape::Struct(_, names), _) | (Shape::Option, Some(Shape::Struct(_, names))) => {
+            Some(names)
+        }
+        _ => None,
+    }
 }
 
 fn explore(probe: &dyn Fn(&[usize]) -> Shape, path: &[usize]) -> Type {
@@ -336,7 +347,7 @@ mod tests {
     use crate::{Atom, Binary, Pid, Term};
 
     #[track_caller]
-    fn assert_type<T: DeserializeOwned>(expected: &str) {
+    fn assert_type<T: Deserialize<'static>>(expected: &str) {
         assert_eq!(describe::<T>().0, Term::parse(expected).unwrap());
     }
 

@@ -1,9 +1,9 @@
 //! The process that receives calls from other nodes, and passes them to the dispatcher.
 //!
 //! Each side monitors the other only during long calls, so a short call is one request and one
-//! reply.
+//! reply. This process also monitors the owners of the handles that such calls open.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,10 @@ use tokio::time::{Instant, sleep};
 
 use super::Interface;
 use super::dispatcher::{Dispatcher, ignored};
+use super::handle::table::{MonitorChanges, Transport};
 use super::responder::{CallId, Responder};
 use crate::actor::{Process, Signal, SpawnError};
-use crate::node::Node;
+use crate::node::{Node, NodeEvent};
 use crate::term::{Pid, Reference, Term};
 
 /// Interval at which the callers of running calls are monitored. It bounds how long a call keeps
@@ -25,6 +26,9 @@ struct Receiver<S> {
     node: Node,
     dispatcher: Arc<Dispatcher<S>>,
     monitors: HashMap<Reference, CallId>,
+    /// The monitors of handle owners, by owner ID, and the reverse.
+    owner_monitors: BTreeMap<u64, Reference>,
+    owners: HashMap<Reference, u64>,
 }
 
 pub(super) fn start<S: Interface>(
@@ -35,9 +39,12 @@ pub(super) fn start<S: Interface>(
         node: node.clone(),
         dispatcher,
         monitors: HashMap::new(),
+        owner_monitors: BTreeMap::new(),
+        owners: HashMap::new(),
     };
     let process = node.spawn_anonymous()?;
     process.guard();
+    process.monitor_nodes();
     // On a scheduler, so that a call starts without a thread switch.
     Ok(node.run(process, |process| receiver.run(process)))
 }
@@ -54,6 +61,10 @@ impl<S: Interface> Receiver<S> {
                     if !std::mem::take(&mut is_idle) {
                         continue;
                     }
+                }
+                changes = self.dispatcher.handles.monitor_changes(Transport::Node) => {
+                    self.monitor_owners(&process, changes);
+                    continue;
                 }
                 () = &mut timer, if !is_idle => {
                     self.update_monitors(&process);
@@ -79,9 +90,34 @@ impl<S: Interface> Receiver<S> {
             Signal::Down { reference, .. } => {
                 if let Some(call) = self.monitors.remove(&reference) {
                     self.dispatcher.cancel(&call);
+                } else if let Some(owner) = self.owners.get(&reference) {
+                    self.dispatcher.handles.owner_exited(*owner);
                 }
             }
+            // A monitor that is created later would reconnect, and miss that a reply was lost.
+            Signal::Node(NodeEvent::Down { node, .. }) => {
+                for (call, caller) in self.dispatcher.remote_callers() {
+                    if caller.node == node {
+                        self.dispatcher.cancel(&call);
+                    }
+                }
+                self.dispatcher.handles.node_disconnected(&node);
+            }
+            Signal::Node(_) => {}
             _ => ignored(),
+        }
+    }
+
+    fn monitor_owners(&mut self, process: &Process, changes: MonitorChanges) {
+        for (owner, pid) in changes {
+            if let Some(pid) = pid {
+                let monitor = process.monitor(&pid);
+                self.owner_monitors.insert(owner, monitor.clone());
+                self.owners.insert(monitor, owner);
+            } else if let Some(monitor) = self.owner_monitors.remove(&owner) {
+                process.demonitor(&monitor);
+                self.owners.remove(&monitor);
+            }
         }
     }
 

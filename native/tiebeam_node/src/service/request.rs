@@ -1,11 +1,13 @@
 //! The call that a method is handling.
 
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::{Metadata, Span, error_span};
 
+use super::handle::scope::Scope;
 use crate::term::{Map, Pid, Term};
 
 tokio::task_local! {
@@ -31,14 +33,16 @@ struct Inner {
     caller: Pid,
     metadata: Map,
     cancelled: AtomicBool,
+    handles: AssertUnwindSafe<Scope>,
 }
 
 impl Request {
-    pub(super) fn new(caller: Pid, metadata: Map) -> Self {
+    pub(super) fn new(caller: Pid, metadata: Map, handles: Scope) -> Self {
         Self(Arc::new(Inner {
             caller,
             metadata,
             cancelled: AtomicBool::new(false),
+            handles: AssertUnwindSafe(handles),
         }))
     }
 
@@ -67,6 +71,10 @@ impl Request {
     /// `.await`. A blocking method cannot be interrupted, so a long one should check this.
     pub fn is_cancelled(&self) -> bool {
         self.0.cancelled.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn handles(&self) -> &Scope {
+        &self.0.handles
     }
 
     pub(super) fn cancel(&self) {

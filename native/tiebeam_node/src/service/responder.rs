@@ -1,23 +1,28 @@
 //! Sends the replies to a call over the transport that it arrived on.
 
+use std::sync::Arc;
+
 use tracing::warn;
 
 use super::channel::Channel;
 use super::frame::Kind;
 use super::invocation::{Failure, Outcome};
+use super::rpc::Collector;
 use crate::node::Node;
-use crate::term::{Reference, Term};
+use crate::term::{Pid, Reference, Term};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum CallId {
     Local(i64),
     Remote(Reference),
+    Rpc(Pid),
 }
 
 #[derive(Clone)]
 pub(super) enum Responder {
     Local(&'static Channel, i64),
     Remote(Node, Reference),
+    Rpc(Arc<Collector>),
 }
 
 impl Responder {
@@ -25,60 +30,76 @@ impl Responder {
         match self {
             Self::Local(_, call) => CallId::Local(*call),
             Self::Remote(_, alias) => CallId::Remote(alias.clone()),
+            Self::Rpc(collector) => CallId::Rpc(collector.process.clone()),
         }
     }
 
     /// Reports a failure without waiting for the connection.
     pub(super) fn fail(&self, failure: Failure) {
-        if let Err(error) = self.send(Kind::Call, self.message("failed", failure.into())) {
+        let sent = match self {
+            Self::Local(channel, call) => {
+                channel.send(Kind::Call, *call, &message(*call, "failed", failure.into()))
+            }
+            Self::Remote(node, alias) => {
+                send(node, alias, message(alias, "failed", failure.into()))
+            }
+            Self::Rpc(collector) => return collector.finish(Err(failure)),
+        };
+        if let Err(error) = sent {
             warn!("failed to send a reply: {error}");
         }
     }
 
     /// Sends the final reply. `before_send` runs once the transport is ready for it.
     pub(super) async fn finish(&self, outcome: Outcome, before_send: impl FnOnce()) {
-        let message = match outcome {
-            Ok(value) => self.message("ok", value),
-            Err(failure) => self.message("failed", failure.into()),
+        let (tag, value) = match (self, outcome) {
+            (Self::Rpc(collector), outcome) => {
+                before_send();
+                return collector.finish(outcome);
+            }
+            (_, Ok(value)) => ("ok", value),
+            (_, Err(failure)) => ("failed", failure.into()),
         };
-        self.ready(&message).await;
-        before_send();
-        if let Err(error) = self.send(Kind::Call, message) {
+        if let Err(error) = self.send(Kind::Call, tag, value, before_send).await {
             self.fail(Failure::BadReply(error));
         }
     }
 
     /// Sends a part of a stream.
     pub(super) async fn part(&self, tag: &'static str, value: Term) -> Result<(), String> {
-        let message = self.message(tag, value);
-        self.ready(&message).await;
-        self.send(Kind::Items, message)
+        self.send(Kind::Items, tag, value, || ()).await
     }
 
-    async fn ready(&self, message: &Term) {
+    async fn send(
+        &self,
+        kind: Kind,
+        tag: &'static str,
+        value: Term,
+        before_send: impl FnOnce(),
+    ) -> Result<(), String> {
         match self {
-            Self::Local(channel, _) => channel.barrier.wait().await,
+            Self::Local(channel, call) => {
+                channel.barrier.wait().await;
+                before_send();
+                channel.send(kind, *call, &message(*call, tag, value))
+            }
             Self::Remote(node, alias) => {
                 let (router, to) = (node.router(), alias.clone().into());
-                router.room(router.caller(), &to, message).await;
+                let message = message(alias, tag, value);
+                router.room(router.caller(), &to, &message).await;
+                before_send();
+                send(node, alias, message)
             }
+            Self::Rpc(collector) => collector.push(value),
         }
     }
+}
 
-    fn send(&self, kind: Kind, message: Term) -> Result<(), String> {
-        match self {
-            Self::Local(channel, call) => channel.send(kind, *call, &message),
-            Self::Remote(node, alias) => node
-                .send(alias.clone(), message)
-                .map_err(|it| it.to_string()),
-        }
-    }
+fn send(node: &Node, alias: &Reference, message: Term) -> Result<(), String> {
+    node.send(alias.clone(), message)
+        .map_err(|it| it.to_string())
+}
 
-    fn message(&self, tag: &'static str, value: Term) -> Term {
-        let id = match self {
-            Self::Local(_, call) => Term::Integer(*call),
-            Self::Remote(_, alias) => alias.into(),
-        };
-        Term::tuple([id, Term::atom(tag), value])
-    }
+fn message(id: impl Into<Term>, tag: &'static str, value: Term) -> Term {
+    Term::tuple([id.into(), Term::atom(tag), value])
 }

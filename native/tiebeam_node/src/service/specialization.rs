@@ -10,6 +10,7 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use tiebeam_wire::value::to_term_within;
 
+use super::handle::scope::encode_reply;
 use super::invocation::{Failure, Outcome};
 
 /// Maximum nesting depth of a reply. Serializing recurses, and a thread's stack is 2 MiB.
@@ -43,11 +44,13 @@ pub struct Serialized;
 
 impl Serialized {
     pub fn encode<T: Serialize>(self, value: &T) -> Outcome {
-        to_term_within(value, MAX_DEPTH).map_err(|error| {
-            match error.message().starts_with("nested deeper") {
-                true => Failure::TooDeep(MAX_DEPTH),
-                false => Failure::BadReply(error.to_string()),
-            }
+        encode_reply(|| {
+            to_term_within(value, MAX_DEPTH).map_err(|error| {
+                match error.message().starts_with("nested deeper") {
+                    true => Failure::TooDeep(MAX_DEPTH),
+                    false => Failure::BadReply(error.to_string()),
+                }
+            })
         })
     }
 }
@@ -63,11 +66,11 @@ impl Displayed {
 }
 
 pub mod traits {
-    use serde::Serialize;
-    use serde::de::DeserializeOwned;
+    use serde::{Deserialize, Serialize};
 
     use super::{DROP_STACK, Displayed, Failure, Of, Outcome, Serialized};
     use crate::service::contract::Type;
+    use crate::service::handle::short_name;
     use crate::service::probe;
 
     pub trait EncodeTypedError {
@@ -112,7 +115,7 @@ pub mod traits {
     pub trait DescribeByProbe {
         fn describe(&self) -> Type;
     }
-    impl<T: DeserializeOwned> DescribeByProbe for &Of<T> {
+    impl<T: Deserialize<'static>> DescribeByProbe for &Of<T> {
         fn describe(&self) -> Type {
             probe::describe::<T>()
         }
@@ -126,11 +129,13 @@ pub mod traits {
     impl DescribeStr for &Of<str> {}
 
     pub trait DescribeAsTerm {
+        fn describe(&self) -> Type;
+    }
+    impl<T: ?Sized> DescribeAsTerm for Of<T> {
         fn describe(&self) -> Type {
-            Type::any()
+            Type::unknown(short_name(std::any::type_name::<T>()))
         }
     }
-    impl<T: ?Sized> DescribeAsTerm for Of<T> {}
 
     pub trait DescribeTypedError {
         fn describe_error(&self, described: Type) -> Type {

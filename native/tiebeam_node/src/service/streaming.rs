@@ -45,7 +45,7 @@ pub(super) struct Sender {
 impl Sender {
     pub(super) fn new(responder: Responder, schedulers: &Schedulers, is_batched: bool) -> Self {
         let schedulers = match &responder {
-            Responder::Local(..) => schedulers,
+            Responder::Local(..) | Responder::Rpc(_) => schedulers,
             Responder::Remote(node, _) => node.runtime().schedulers(),
         };
         Self {

@@ -1,0 +1,84 @@
+defmodule Tiebeam.RustService.Handle do
+  @moduledoc """
+  A reference to a value in a Rust service, returned by a method as `Handle<T>`.
+
+      {:ok, regex} = MyApp.Text.compile("a+")
+      true = MyApp.Text.is_match(regex, "banana")
+      :ok = Tiebeam.RustService.Handle.close(regex)
+
+  Any process on any node may use a handle. It stays open until it is closed or its owner exits,
+  and is not garbage collected. Its first owner is the process that made the call. See
+  [Handles](services.md#handles).
+  """
+
+  alias Tiebeam.RustService
+  alias Tiebeam.RustService.{Client, Definition, Error}
+
+  # Built by `tiebeam_node/src/service/handle.rs`.
+  defstruct [:id, :instance, :service, :type, :channel, :dispatcher]
+
+  @opaque t :: %__MODULE__{
+            id: pos_integer,
+            instance: non_neg_integer,
+            service: String.t(),
+            type: String.t(),
+            channel: pid | nil,
+            dispatcher: pid | nil
+          }
+
+  @doc """
+  Closes a handle. Returns `:ok` also if it is already closed, or its instance is gone.
+
+  Waits until the value is dropped, unless a running call or another handle still refers to it.
+  Raises `Tiebeam.RustService.Error` after `:timeout` milliseconds, 5,000 by default.
+  """
+  @spec close(t, [RustService.call_option()]) :: :ok
+  def close(%__MODULE__{} = handle, options \\ []) do
+    Client.builtin(definition(handle), :close, [handle], options)
+  rescue
+    error in Error ->
+      case error.reason do
+        {gone, _reason} when gone in [:bad_handle, :down] -> :ok
+        _other -> reraise error, __STACKTRACE__
+      end
+  end
+
+  @doc """
+  Makes `pid` the owner of a handle. If that process has exited, the handle is closed.
+
+  Any process may call this. Raises `Tiebeam.RustService.Error` if the handle is not open.
+  """
+  @spec give_away(t, pid, [RustService.call_option()]) :: :ok
+  def give_away(%__MODULE__{} = handle, pid, options \\ []) when is_pid(pid),
+    do: Client.builtin(definition(handle), :give_away, [handle, pid], options)
+
+  @doc false
+  # Returns the processes of the instance that holds the first handle of this crate in a term.
+  @spec locate(term, String.t() | nil) :: {channel :: pid | nil, dispatcher :: pid | nil} | nil
+  def locate(%__MODULE__{service: service, channel: channel, dispatcher: dispatcher}, service),
+    do: {channel, dispatcher}
+
+  def locate([head | tail], service), do: locate(head, service) || locate(tail, service)
+  def locate(tuple, service) when is_tuple(tuple), do: locate(Tuple.to_list(tuple), service)
+
+  def locate(map, service) when is_map(map),
+    do: locate(Map.values(map), service) || locate(Map.keys(map), service)
+
+  def locate(_other, _service), do: nil
+
+  defp definition(handle) do
+    %Definition{
+      module: __MODULE__,
+      otp_app: :tiebeam,
+      crate: nil,
+      executable: nil,
+      options: [],
+      name: handle.service
+    }
+  end
+
+  defimpl Inspect do
+    def inspect(handle, _options),
+      do: "#Tiebeam.RustService.Handle<#{handle.service} #{handle.type} #{handle.id}>"
+  end
+end

@@ -1,0 +1,164 @@
+//! Handles: references to Rust values that callers hold between calls.
+
+pub(super) mod dropper;
+pub(super) mod methods;
+pub(super) mod scope;
+pub(super) mod table;
+
+use std::any::type_name;
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+
+use self::dropper::Value;
+use super::request::CURRENT;
+use crate::term::{Pid, Term};
+
+/// A shared pointer to a value that stays in the service. The caller gets an opaque
+/// `Tiebeam.RustService.Handle`, and passes it to later calls.
+///
+/// ```
+/// use std::sync::Mutex;
+///
+/// use tiebeam_node::service::Handle;
+///
+/// struct Buffers;
+///
+/// #[tiebeam_node::service]
+/// impl Buffers {
+///     fn open(&self) -> Handle<Mutex<String>> {
+///         Handle::new(Mutex::default())
+///     }
+///
+///     fn append(&self, buffer: Handle<Mutex<String>>, text: &str) {
+///         buffer.lock().unwrap().push_str(text);
+///     }
+/// }
+/// ```
+///
+/// Each `Handle` in a reply or a stream item opens a handle that the caller owns, except that an
+/// argument of the same call is returned as it is. It cannot be serialized anywhere else.
+///
+/// The value is dropped once its handles are closed and no clone remains. That happens on a
+/// background thread, so a slow or panicking `Drop` affects no call.
+#[doc(alias = "ResourceArc")]
+pub struct Handle<T> {
+    value: Arc<Value>,
+    /// The open handle from which this one was decoded.
+    id: Option<u64>,
+    marker: PhantomData<Arc<T>>,
+}
+
+impl<T: Send + Sync + 'static> Handle<T> {
+    /// Wraps a value. Calls run concurrently, so a mutable one needs a lock.
+    pub fn new(value: T) -> Self {
+        Self {
+            value: Arc::new(Value::new(value)),
+            id: None,
+            marker: PhantomData,
+        }
+    }
+}
+
+impl<T> Clone for Handle<T> {
+    fn clone(&self) -> Self {
+        let value = Arc::clone(&self.value);
+        Self { value, ..*self }
+    }
+}
+
+impl<T: 'static> Deref for Handle<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.value.get().expect("type was checked on creation")
+    }
+}
+
+impl<T> fmt::Debug for Handle<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Handle<{}>", short_name(type_name::<T>()))
+    }
+}
+
+impl<T> Serialize for Handle<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match CURRENT.try_with(|it| it.handles().encode(&self.value, self.id)) {
+            Ok(Some(encoded)) => encoded.serialize(serializer),
+            _ => Err(ser::Error::custom(
+                "a handle can only be sent in the reply of a service method",
+            )),
+        }
+    }
+}
+
+impl<'de, T: 'static> Deserialize<'de> for Handle<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let key = Key::deserialize(deserializer)?;
+        let value = CURRENT
+            .try_with(|it| it.handles().decode::<T>(key))
+            .map_err(|_| de::Error::custom("a handle can only be read in a service method"))?
+            .map_err(|error| de::Error::custom(format!("bad handle: {}", Term::from(error))))?;
+        Ok(Self {
+            value,
+            id: Some(key.id),
+            marker: PhantomData,
+        })
+    }
+}
+
+/// A handle as callers see it.
+#[derive(Serialize)]
+#[serde(rename = "Elixir.Tiebeam.RustService.Handle")]
+struct Encoded {
+    id: u64,
+    instance: u64,
+    service: &'static str,
+    r#type: String,
+    channel: Option<Pid>,
+    dispatcher: Option<Pid>,
+}
+
+/// The fields of [`Encoded`] that identify a handle.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename = "Elixir.Tiebeam.RustService.Handle", expecting = "a handle")]
+struct Key {
+    id: u64,
+    instance: u64,
+}
+
+/// Why a handle was refused.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum HandleError {
+    Closed,
+    OtherInstance,
+    WrongType {
+        expected: &'static str,
+        actual: &'static str,
+    },
+}
+
+impl From<HandleError> for Term {
+    fn from(error: HandleError) -> Self {
+        match error {
+            HandleError::Closed => Self::atom("closed"),
+            HandleError::OtherInstance => Self::atom("other_instance"),
+            HandleError::WrongType { expected, actual } => {
+                let [expected, actual] = match [expected, actual].map(short_name) {
+                    [a, b] if a == b => [expected, actual].map(Self::from),
+                    short => short.map(Self::from),
+                };
+                Self::tuple([Self::atom("wrong_type"), expected, actual])
+            }
+        }
+    }
+}
+
+/// Removes the module paths from a type name.
+pub(super) fn short_name(name: &str) -> String {
+    let paths = name.split_inclusive(|it: char| !(it.is_alphanumeric() || "_:".contains(it)));
+    paths.filter_map(|path| path.rsplit(':').next()).collect()
+}

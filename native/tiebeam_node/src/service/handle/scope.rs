@@ -1,0 +1,147 @@
+//! The handles that one call reads and opens. Serde passes no context, so `Handle` finds this
+//! through the current request.
+
+use std::any::type_name;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, mem};
+
+use tracing::warn;
+
+use super::dropper::Value;
+use super::table::{Owner, Table, Transport};
+use super::{Encoded, HandleError, Key};
+use crate::service::invocation::{Failure, Outcome};
+use crate::service::request::CURRENT;
+use crate::service::responder::CallId;
+use crate::term::Pid;
+use crate::util::sync::Mutex;
+
+/// Time for the call that has just poisoned a lock to finish unwinding.
+const UNWIND_TIME: Duration = Duration::from_millis(100);
+
+pub(in crate::service) struct Scope {
+    pub(super) table: Arc<Table>,
+    call: CallId,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The IDs of the handles among the arguments.
+    arguments: BTreeSet<u64>,
+    /// Serde keeps only the text of an error.
+    error: Option<HandleError>,
+    /// The new handles, while a reply or an item is encoded.
+    new: Option<Vec<(u64, Arc<Value>)>>,
+    items: u64,
+}
+
+/// Encodes a reply or an item of the current call, and opens the handles in it.
+pub(in crate::service) fn encode_reply(encode: impl FnOnce() -> Outcome) -> Outcome {
+    CURRENT.with(|request| {
+        let scope = request.handles();
+        scope.state.lock().new = Some(Vec::new());
+        let outcome = encode();
+        let (new, item) = {
+            let mut state = scope.state.lock();
+            state.items += 1;
+            (state.new.take().unwrap_or_default(), state.items - 1)
+        };
+        if outcome.is_ok() && !new.is_empty() {
+            let (owner, origin) = (scope.owner(request.caller()), (&scope.call, item));
+            scope
+                .table
+                .open(&new, owner, origin, || request.is_cancelled())?;
+        }
+        outcome
+    })
+}
+
+impl Scope {
+    pub(in crate::service) fn new(table: &Arc<Table>, call: CallId) -> Self {
+        Self {
+            table: Arc::clone(table),
+            call,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Returns why a handle in the last argument was refused.
+    pub(in crate::service) fn take_error(&self) -> Option<HandleError> {
+        mem::take(&mut self.state.lock().error)
+    }
+
+    /// Records that the call panicked, and may have poisoned a lock in one of its handles.
+    pub(in crate::service) fn mark_panicked(&self) {
+        self.table.mark_panicked(&self.state.lock().arguments);
+    }
+
+    /// Closes the handles that may hold the poisoned lock that the call has met. Returns `false`
+    /// if there are none, so that the lock belongs to the service.
+    pub(in crate::service) async fn close_poisoned(&self) -> bool {
+        let arguments = mem::take(&mut self.state.lock().arguments);
+        if arguments.is_empty() {
+            return false;
+        }
+        if !self.table.close_panicked(&arguments) {
+            tokio::time::sleep(UNWIND_TIME).await;
+        }
+        let is_closed = self.table.close_panicked(&arguments);
+        if is_closed {
+            warn!("closed a handle whose lock an earlier panic has poisoned");
+        }
+        is_closed
+    }
+
+    pub(super) fn owner(&self, pid: &Pid) -> Owner {
+        match self.call {
+            CallId::Local(_) => (Transport::Channel, pid.clone()),
+            CallId::Remote(_) | CallId::Rpc(_) => (Transport::Node, pid.clone()),
+        }
+    }
+
+    /// Returns `None` outside [`encode_reply`].
+    pub(super) fn encode(&self, value: &Arc<Value>, id: Option<u64>) -> Option<Encoded> {
+        let State { arguments, new, .. } = &mut *self.state.lock();
+        let new = new.as_mut()?;
+        let id = id.filter(|id| arguments.contains(id)).unwrap_or_else(|| {
+            let id = self.table.next_id();
+            new.push((id, Arc::clone(value)));
+            id
+        });
+        Some(self.table.encode(id, value))
+    }
+
+    pub(super) fn decode<T: 'static>(&self, key: Key) -> Result<Arc<Value>, HandleError> {
+        let result = self
+            .table
+            .get(key)
+            .and_then(|value| match value.get::<T>() {
+                Some(_) => Ok(value),
+                None => Err(HandleError::WrongType {
+                    expected: type_name::<T>(),
+                    actual: value.type_name,
+                }),
+            });
+        let mut state = self.state.lock();
+        match &result {
+            Ok(_) => _ = state.arguments.insert(key.id),
+            Err(error) => state.error = Some(*error),
+        }
+        result
+    }
+}
+
+impl From<HandleError> for Failure {
+    fn from(error: HandleError) -> Self {
+        Self::BadHandle(error.into())
+    }
+}
+
+impl fmt::Debug for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Scope").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,77 @@
+//! The init argument of a service. It may hold secrets, so a supervisor sends it on the channel.
+
+use std::fmt;
+
+use serde::de::DeserializeOwned;
+use tiebeam_wire::decode::decode;
+
+use super::channel::Channel;
+use super::environment::Variables;
+use super::lifecycle::InitError;
+use super::{frame, probe};
+use crate::term::{Map, Term, from_term};
+
+pub(super) struct InitArg(Option<Term>);
+
+/// The error of [`Context::init_arg`](super::Context::init_arg).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+#[non_exhaustive]
+pub struct InitArgError(String);
+
+impl InitArg {
+    pub(super) fn read(variables: &Variables) -> Result<Self, String> {
+        let term = match (Channel::get(), variables.text("INIT_ARG_FOLLOWS")) {
+            (Some(channel), Some(_)) => receive(channel)
+                .map(Some)
+                .map_err(|error| format!("failed to receive the init argument: {error}")),
+            _ => (variables.text("INIT_ARG").map(Term::parse).transpose())
+                .map_err(|error| format!("invalid value for TIEBEAM_INIT_ARG: {error}")),
+        };
+        term.map(Self)
+    }
+
+    pub(super) fn decode<T: DeserializeOwned>(&self) -> Result<T, InitArgError> {
+        let source = match Channel::get() {
+            Some(_) => "the option :init_arg",
+            None => "TIEBEAM_INIT_ARG",
+        };
+        let result = match &self.0 {
+            Some(term) => check_keys::<T>(term)
+                .and_then(|()| from_term(term).map_err(|error| error.to_string()))
+                .map_err(|error| format!("invalid value for {source}: {error}")),
+            None => from_term(&Term::atom("nil"))
+                .or_else(|_| from_term(&Map::new().into()))
+                .map_err(|_| format!("{source} is required")),
+        };
+        result.map_err(InitArgError)
+    }
+}
+
+fn receive(channel: &Channel) -> Result<Term, InitError> {
+    let mut packet = frame::read_packet(&mut &channel.socket)?;
+    Ok(decode(&frame::take(&mut packet)?.term)?)
+}
+
+/// Refuses the keys of a keyword list that a struct would ignore.
+fn check_keys<T: DeserializeOwned>(term: &Term) -> Result<(), String> {
+    let (Some(pairs), Some(fields)) = (term.as_list(), probe::fields::<T>()) else {
+        return Ok(());
+    };
+    let mut keys = pairs
+        .iter()
+        .filter_map(|it| it.as_tuple()?.first()?.as_atom());
+    match keys.find(|key| !fields.contains(&key.as_str())) {
+        Some(key) => Err(format!(
+            "unknown key :{key}; the keys are :{}",
+            fields.join(", :")
+        )),
+        None => Ok(()),
+    }
+}
+
+impl fmt::Debug for InitArg {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("InitArg").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,54 @@
+defmodule Tiebeam.RustService.RpcTest do
+  use ExUnit.Case, async: true
+
+  import Support.Eventually
+
+  alias __MODULE__.Service
+  alias Support.Scratch
+
+  Support.RustService.define(Service, max_calls: 1, timeout: 30_000)
+
+  setup do
+    start_supervised!(Service)
+    node = Service.node()
+    %{node: node, rpc: &:rpc.call(node, :test_service, &1, &2, 30_000)}
+  end
+
+  defp reason({:badrpc, {:EXIT, {reason, _stack}}}), do: reason
+
+  test "a method returns its result, and a failure is an error", %{node: node, rpc: rpc} do
+    assert rpc.(:add, [2, 3]) == 5
+    assert :rpc.block_call(node, :test_service, :parse, [~c"7"]) == {:ok, 7}
+    assert {:bad_argument, "b", _message} = reason(rpc.(:add, [2, :a]))
+    assert reason(rpc.(:panic, [])) == {:panic, "in a thread"}
+    assert reason(rpc.(:add, [2])) == :undef
+  end
+
+  test "a stream is a bounded list", %{rpc: rpc} do
+    assert rpc.(:numbers, [5_000, "/"]) == Enum.to_list(1..5_000)
+    assert rpc.(:lines, [""]) == {:error, "no lines"}
+    endless = rpc.(:repeat, [:binary.copy("x", 1_000_000)])
+    assert {:bad_reply, "the stream exceeds the limit" <> _} = reason(endless)
+  end
+
+  test "a call shares the method's limit, and is cancelled with its caller", %{rpc: rpc} do
+    arguments = [self(), Scratch.path()]
+    caller = spawn(fn -> rpc.(:block, arguments) end)
+    assert_receive :started
+    assert {:overloaded, _text} = reason(rpc.(:block, arguments))
+    assert %{reason: :overloaded} = catch_error(apply(Service, :block, arguments))
+    Process.exit(caller, :kill)
+    assert_receive :dropped
+  end
+
+  test "the caller owns the handles in a result", %{node: node, rpc: rpc} do
+    counter = rpc.(:counter, [1])
+    Task.await(Task.async(fn -> rpc.(:counter, [2]) end), 30_000)
+    :rpc.block_call(node, :test_service, :counter, [3])
+    eventually(fn -> :rpc.call(node, :tiebeam_handle, :count, []) == 1 end)
+
+    assert rpc.(:sum, [[Service.increment(counter)]]) == 2
+    assert :rpc.call(node, :tiebeam_handle, :close, [counter]) == :ok
+    assert reason(rpc.(:sum, [[counter]])) == {:bad_handle, :closed}
+  end
+end
