@@ -22,8 +22,19 @@ pub(crate) fn is_opaque(ty: &Type) -> bool {
     contains(ty.to_token_stream(), "impl")
 }
 
+/// Whether a value of the type would borrow from its term. That of a `Handle` is not decoded.
 pub(crate) fn has_reference(ty: &Type) -> bool {
-    contains(ty.to_token_stream(), "&")
+    match bare(ty) {
+        Type::Reference(_) => true,
+        Type::Array(array) => has_reference(&array.elem),
+        Type::Slice(slice) => has_reference(&slice.elem),
+        Type::Tuple(tuple) => tuple.elems.iter().any(has_reference),
+        Type::Path(path) if !is_named(ty, "Handle") => {
+            let mut generics = path.path.segments.iter().flat_map(generics);
+            generics.any(|it| matches!(it, GenericArgument::Type(ty) if has_reference(ty)))
+        }
+        _ => false,
+    }
 }
 
 fn contains(tokens: TokenStream, text: &str) -> bool {
@@ -54,6 +65,10 @@ pub(crate) fn with_static_lifetimes(ty: &Type) -> Type {
             }
         });
         tokens.collect()
+    }
+    // `for<'a>` declares its own lifetime.
+    if contains(ty.to_token_stream(), "for") {
+        return ty.clone();
     }
     syn::parse2(replace(ty.to_token_stream())).unwrap_or_else(|_| ty.clone())
 }
