@@ -64,7 +64,11 @@ defmodule Tiebeam.MixProject do
       groups_for_extras: groups,
       groups_for_modules: [
         Cluster: [Tiebeam, Tiebeam.Event, Tiebeam.Member],
-        "Rust services": [Tiebeam.RustService, Tiebeam.RustService.Error],
+        "Rust services": [
+          Tiebeam.RustService,
+          Tiebeam.RustService.Error,
+          Tiebeam.RustService.Handle
+        ],
         "Names, groups and services": [
           Tiebeam.GlobalRegistry,
           Tiebeam.Group,

@@ -37,8 +37,8 @@ defmodule Tiebeam.RustService do
     on other nodes when there is no local one.
   - `:timeout` - the default timeout of calls, in milliseconds or `:infinity`. Default: 5,000.
   - `:start_distribution` - whether to start distribution if this node is not distributed: on the
-    loopback interface, with a random cookie. Only a service that uses its node needs
-    distribution. Default: `false`.
+    loopback interface, with a random cookie. If no epmd is running, it also starts one, which
+    runs until `epmd -kill`. Only a service that uses its node needs this. Default: `false`.
   - `:hidden` - whether the service's node stays out of `Node.list/0`. Set it to `false` for
     `:pg`, `:global` and `Phoenix.PubSub`. Default: `true`.
   - `:threads` - the maximum number of calls of each blocking method that run at a time. Default:

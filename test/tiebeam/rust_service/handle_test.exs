@@ -22,9 +22,7 @@ defmodule Tiebeam.RustService.HandleTest do
   defp in_task(function), do: function |> Task.async() |> Task.await(30_000)
 
   defp start_peer(node \\ Net.name("b")) do
-    peer = Beam.start_peer(node)
-    Beam.on(peer, :code, :add_pathsa, [:code.get_path()])
-    {:ok, _} = Beam.on(peer, Application, :ensure_all_started, [:logger])
+    peer = BeamMember.start_node(node)
     Support.RustService.load(peer, Service, @bytecode)
     peer
   end
@@ -176,8 +174,7 @@ defmodule Tiebeam.RustService.HandleTest do
   end
 
   test "other nodes use the handles of a service that is not a node" do
-    peer = BeamMember.start(node = Net.name("b"), [])
-    Support.RustService.load(peer, Service, @bytecode)
+    %{node: node} = peer = start_peer()
     {:ok, _} = Beam.start_child(peer, Service)
     {owner, caller} = {Beam.on(peer, Process, :whereis, [Service]), start_peer()}
     count = fn -> Beam.on(peer, RustService, :handle_count, [Service]) end
