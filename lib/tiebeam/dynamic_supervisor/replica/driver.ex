@@ -189,17 +189,17 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
     {replica, forwarder} = Map.fetch!(driver.peers, node)
 
     if elem(message, 0) != :merge and replica in driver.legacy do
-      Forwarder.forward(forwarder, {:digests, self(), Wire.legacy_digests(driver.mirror)})
+      Forwarder.forward(forwarder, node, {:digests, self(), Wire.legacy_digests(driver.mirror)})
       # Version 0.1 cannot be asked for its digests.
       if elem(message, 0) == :sync_request, do: send(self(), {:resend, node})
     else
-      Forwarder.forward(forwarder, Wire.encode(message, self(), node))
+      Forwarder.forward(forwarder, node, Wire.encode(message, self(), node))
     end
   end
 
   defp deliver(driver, pid, message) do
     case driver.peers[node(pid)] do
-      {^pid, forwarder} -> Forwarder.forward(forwarder, message)
+      {^pid, forwarder} -> Forwarder.forward(forwarder, node(pid), message)
       _other -> :erlang.send(pid, message, [:noconnect, :nosuspend])
     end
   end

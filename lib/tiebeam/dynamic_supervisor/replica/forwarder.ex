@@ -5,18 +5,39 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Forwarder do
 
   use GenServer
 
+  require Logger
+
   # Maximum number of queued messages. The core limits their size, and repeats what is lost.
   @max_queued 10_000
+
+  # Minimum interval between a replica's warnings about dropped messages, in seconds.
+  @warning_interval 10
 
   @spec start_link(peer :: pid) :: GenServer.on_start()
   def start_link(peer), do: GenServer.start_link(__MODULE__, peer)
 
-  @spec forward(pid, message :: term) :: :ok
-  def forward(forwarder, message) do
+  @spec forward(pid, node, message :: term) :: :ok
+  def forward(forwarder, node, message) do
     case Process.info(forwarder, :message_queue_len) do
       {_key, queued} when queued < @max_queued -> GenServer.cast(forwarder, message)
-      _full_or_exited -> :ok
+      {_key, _full} -> warn(node)
+      nil -> :ok
     end
+  end
+
+  defp warn(node) do
+    now = System.monotonic_time(:second)
+
+    if now >= Process.get({__MODULE__, :next_warning}, now) do
+      Process.put({__MODULE__, :next_warning}, now + @warning_interval)
+
+      Logger.warning(
+        "dropping supervisor replication messages for #{node}: #{@max_queued} are queued on a " <>
+          "busy connection; the changes are sent again when it recovers"
+      )
+    end
+
+    :ok
   end
 
   @impl true
