@@ -33,8 +33,9 @@ defmodule Tiebeam do
       Supervisor.start_link(children, strategy: :rest_for_one)
 
   `Supervisor.restart_child/2` restarts only one child, so restart the others after it. Rings,
-  pools and singletons re-register automatically. A process in another tree can monitor the
-  cluster with `Process.monitor(MyApp.Cluster)` and reinitialize when it is back.
+  pools, singletons and the entries of a `Tiebeam.GlobalRegistry` re-register automatically. A
+  process in another tree can monitor the cluster with `Process.monitor(MyApp.Cluster)` and
+  reinitialize when it is back.
 
   ## Failure detection
 

@@ -221,11 +221,18 @@ defmodule Tiebeam.DynamicSupervisor do
     [state](#module-state) and exit, in milliseconds. After that it is killed. Default: 10,000.
   - `:max_restarts`, `:max_seconds` - the [restart intensity](#module-failures) per child.
     Default: 3 in 5.
+  - `:max_children` - the maximum number of children in the whole cluster, including restarting
+    ones. Beyond it, `start_child/3` returns `{:error, :max_children}`; a child that loses a race
+    for the last slot is stopped again first. New children are then stored one at a time. Use the
+    same value on all nodes. With `promise: :eventual`, a netsplit or replication lag can exceed
+    it. Default: `:infinity`.
+  - `:extra_arguments` - prepended to the arguments of each child that starts on this node, also
+    to those from `c:handoff/1`. They are not stored, and may differ between nodes. Default: `[]`.
   - `:on_give_up` - `:retry`, or `:delete` to try a failing child on every node and then delete
     it, unless its code is missing or its name is taken. Default: `:retry`.
   """
 
-  alias Tiebeam.{Arguments, Courier, Gate, Leader, Placement, Registry, Ring, Table}
+  alias Tiebeam.{Arguments, Gate, Leader, Placement, Registry, Ring}
   alias Tiebeam.DynamicSupervisor.{Child, Config, Failing, Locator, Names, Partition}
   alias Tiebeam.DynamicSupervisor.{Replica, Report, Runner, Store}
   alias Tiebeam.Placement.{Lease, Manager}
@@ -304,6 +311,8 @@ defmodule Tiebeam.DynamicSupervisor do
     release_timeout: 10_000,
     max_restarts: 3,
     max_seconds: 5,
+    max_children: :infinity,
+    extra_arguments: [],
     on_give_up: :retry
   ]
 
@@ -330,10 +339,20 @@ defmodule Tiebeam.DynamicSupervisor do
     Placement.check!(options, [:settle, :release_timeout], [])
     Arguments.check!(options, :promise, ":strong or :eventual", &(&1 in [:strong, :eventual]))
     Arguments.check!(options, :on_give_up, ":retry or :delete", &(&1 in [:retry, :delete]))
+    Arguments.check!(options, :extra_arguments, "a list", &is_list/1)
+
+    Arguments.check!(
+      options,
+      :max_children,
+      "a non-negative integer or :infinity",
+      &(&1 == :infinity or (is_integer(&1) and &1 >= 0))
+    )
+
     config = struct(Config, options)
 
     options
     |> Map.drop([:promise, :on_give_up, :max_restarts, :max_seconds])
+    |> Map.drop([:max_children, :extra_arguments])
     |> Map.merge(%{
       partitions: @partitions,
       own_timeout: :infinity,
@@ -463,15 +482,14 @@ defmodule Tiebeam.DynamicSupervisor do
   @doc """
   Terminates and deletes a child, given its id or pid.
 
-  An id is faster, because resolving a pid reads the names of all children. Blocks for up to
-  `timeout` milliseconds until the child has exited.
+  Blocks for up to `timeout` milliseconds until the child has exited.
   """
   @spec terminate_child(t, pid | id, timeout :: pos_integer) :: :ok | {:error, :not_found | error}
   def terminate_child(supervisor, pid_or_id, timeout \\ @timeout)
 
   def terminate_child(supervisor, pid, timeout) when is_pid(pid) do
-    case id_of(supervisor, pid, timeout) do
-      [id] ->
+    case Names.ids(supervisor, pid, timeout) do
+      [id | _others] ->
         ask(supervisor, id, {:terminate_child, pid}, timeout)
 
       # The pid may be the id of a child.
@@ -485,21 +503,11 @@ defmodule Tiebeam.DynamicSupervisor do
   def terminate_child(supervisor, id, timeout),
     do: ask(supervisor, id, {:terminate_child, nil}, timeout)
 
-  # Falls back to the child's node, because the registration may not have replicated yet.
-  defp id_of({cluster, name}, pid, timeout) do
-    scope = Names.scope()
-
-    with [] <- for({^name, id} <- Registry.names_of(cluster, pid, scope: scope), do: id) do
-      case Courier.call([{Table.process(cluster), node(pid)}], {:names, scope}, timeout) do
-        [{_server, {:ok, names}}] -> for {{^name, id}, ^pid, _metadata} <- names, do: id
-        # The node is gone, and the child with it.
-        _failed -> []
-      end
-    end
-  end
-
   defp ask(supervisor, id, request, timeout) do
-    with {:ok, {:answer, answer}} <- Ring.call(supervisor, id, request, timeout), do: answer
+    with {:ok, {:answer, answer}} <- Ring.call(supervisor, id, request, timeout) do
+      Failing.settle(supervisor, id)
+      answer
+    end
   end
 
   @doc """
@@ -544,23 +552,21 @@ defmodule Tiebeam.DynamicSupervisor do
         do: {:undefined, process(supervisor, child), child.type, child.modules}
   end
 
-  @doc "Counts the children, like `DynamicSupervisor.count_children/1`. See `children/1`."
+  @doc """
+  Counts the children of all nodes, like `DynamicSupervisor.count_children/1`. Has the consistency
+  of `children/1`, but reads running totals.
+  """
   @spec count_children(t) :: %{
           specs: non_neg_integer,
           active: non_neg_integer,
           supervisors: non_neg_integer,
           workers: non_neg_integer
         }
-  def count_children(supervisor) do
-    children = all(supervisor)
-    supervisors = Enum.count(children, &(&1.type == :supervisor))
-
-    %{
-      specs: length(children),
-      active: Enum.count(children, &is_pid(process(supervisor, &1))),
-      supervisors: supervisors,
-      workers: length(children) - supervisors
-    }
+  def count_children({cluster, name}) do
+    {specs, supervisors} = Replica.count(cluster, name) || Store.count(cluster, name)
+    # The name of a deleted child remains for a moment.
+    active = min(Names.count(cluster, name), specs)
+    %{specs: specs, active: active, supervisors: supervisors, workers: specs - supervisors}
   end
 
   @doc """

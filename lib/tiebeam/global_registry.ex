@@ -32,8 +32,11 @@ defmodule Tiebeam.GlobalRegistry do
   | unique keys | Two nodes can register a key at the same time, or during a netsplit. The older registration wins, and the other process is stopped: see `:on_conflict`. |
   | sizes | A key has at most 1,024 bytes and no anonymous functions. A value has at most 4,096 bytes; the values of one process under one duplicate key count together. Larger ones raise `ArgumentError`. |
   | listeners | They are notified of entries on all nodes. They also get `:unregister` when an entry is lost in a conflict or hidden with its node, and `:register` when it returns. |
-  | metadata | `put_meta/3` and `delete_meta/2` reach all nodes, and the last write wins. They have the size limits of entries. |
-  | locks | There is no `lock/3`. Use `Tiebeam.Lock`. |
+  | metadata | `put_meta/3` and `delete_meta/2` reach all nodes, and the last write wins. Any valid key is a metadata key, and the size limits of entries apply. |
+  | order | Duplicate entries are listed in the order in which this node saw them, which is the registration order for its own processes. |
+  | locks | `lock/3` excludes callers on all connected nodes, but not across a netsplit. |
+
+  [Migrating](migrating.md) lists the differences from `Horde.Registry`.
 
   ## Rust nodes and `Tiebeam.Registry`
 
@@ -52,7 +55,8 @@ defmodule Tiebeam.GlobalRegistry do
   import Kernel, except: [send: 2]
 
   alias Tiebeam.GlobalRegistry.{Match, Meta, Owner}
-  alias Tiebeam.Registry.{Claim, Name, Options, Reason, Via, View}
+  alias Tiebeam.Registry.{Backpressure, Eventual, Liveness, Lookup, Mutex}
+  alias Tiebeam.Registry.{Name, Options, Reason, Via, View}
   alias Tiebeam.{Arguments, Group}
 
   @typedoc "The name of a registry."
@@ -63,7 +67,7 @@ defmodule Tiebeam.GlobalRegistry do
   @typedoc "The value that a process has under a key."
   @type value :: Tiebeam.Registry.metadata()
   @typedoc "A key of the registry's metadata."
-  @type meta_key :: atom | tuple
+  @type meta_key :: key
 
   @typedoc "A match specification for `{key, pid, value}`, as in `Registry.select/2`."
   @type spec :: [{{term, term, term}, guards :: [term], body :: [term]}]
@@ -73,7 +77,8 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc """
   Starts the registry on this node, linked to the caller. Start it after the cluster, on every
-  BEAM node that uses it. It exits when the cluster stops on this node.
+  BEAM node that uses it. While the cluster is stopped on this node, the registry keeps working
+  with its local entries, as in a netsplit. It publishes them again when the cluster is back.
 
   Registered processes exit with it, through their links. A child of `Tiebeam.DynamicSupervisor`
   first hands off its state, and restarts when it can register again, here or on another node.
@@ -89,7 +94,8 @@ defmodule Tiebeam.GlobalRegistry do
   - `:scope` - the scope that holds the entries. The same on all nodes. Default: `:name`.
   - `:on_conflict`, `:resolve` - as in `Tiebeam.Registry.register/5`. Default: the cluster's
     options, or else `on_conflict: :exit`.
-  - `:partitions`, `:compressed` - accepted for compatibility, and ignored.
+  - `:partitions` - the maximum number of tasks of a parallel `dispatch/4`. Default: 1.
+  - `:compressed` - accepted for compatibility, and ignored.
 
   Returns `{:error, {:scope_taken, registry}}` if another registry on this node has the same scope
   and kind of keys.
@@ -110,6 +116,7 @@ defmodule Tiebeam.GlobalRegistry do
         "a keyword list",
         &all?(&1, fn pair -> match?({_key, _value}, pair) end)
       )
+      |> Arguments.check!(:partitions, "a positive integer", &(is_integer(&1) and &1 > 0))
       |> Arguments.cluster!()
 
     scope = options.scope || options.name
@@ -123,7 +130,7 @@ defmodule Tiebeam.GlobalRegistry do
     conflict =
       Options.conflict(options.cluster, Options.options!(given, [:on_conflict, :resolve]), :exit)
 
-    fields = options |> Map.take([:name, :cluster, :listeners]) |> Map.to_list()
+    fields = options |> Map.take([:name, :cluster, :listeners, :partitions]) |> Map.to_list()
 
     view =
       struct!(
@@ -162,46 +169,68 @@ defmodule Tiebeam.GlobalRegistry do
   `Registry.register/3`.
 
   If a process on another node has a unique key, waits up to a second for that node to confirm
-  that the process is alive.
+  that the process is alive. If the node is disconnected, waits up to 30 seconds for it to return
+  or be declared down.
   """
   @spec register(registry, key, value) ::
           {:ok, owner :: pid} | {:error, {:already_registered, pid}}
   def register(registry, key, value) do
-    view = Owner.open_view!(registry)
+    known = values(registry, key, self())
 
-    with :ok <- add(view, key, value) do
-      Process.link(view.owner)
-      # Ensures that listeners are notified before the caller continues.
-      if view.listeners != [], do: Claim.settle(view.cluster)
-      {:ok, view.owner}
+    case Owner.with_view(registry, &{add(&1, key, known, value), &1}) do
+      {{:error, {:taken, pid}}, _view} ->
+        {:error, {:already_registered, pid}}
+
+      {result, view} ->
+        ok!(result)
+        Process.link(view.owner)
+        # Ensures that listeners are notified before the caller continues.
+        if view.listeners != [], do: Owner.with_view(registry, &View.settle/1)
+        {:ok, view.owner}
     end
   end
 
-  defp add(%{kind: :unique} = view, key, value) do
-    # `Tiebeam.Registry` would replace the value of the caller's own key.
-    result =
-      if View.values(view, key, self()) == [],
-        do: Via.register({view.cluster, view.scope, key}, self(), value, view.conflict),
-        else: {:error, {:taken, self()}}
+  # `Tiebeam.Registry` would replace the value of the caller's own key.
+  defp add(%{kind: :unique}, _key, [_known], _value), do: {:error, {:taken, self()}}
 
-    case result do
-      {:error, {:taken, pid}} -> {:error, {:already_registered, pid}}
-      result -> ok!(result)
-    end
+  defp add(view, key, known, value) do
+    Owner.ensure_open!(view)
+    put_values(view, key, known ++ [value])
   end
-
-  defp add(view, key, value), do: put_values(view, key, View.values(view, key, self()) ++ [value])
 
   defp put_values(view, key, values),
-    do: ok!(Group.join(view.cluster, key, self(), View.pack(values), scope: view.scope))
+    do: view |> write_values(key, values) |> unless_stopping(view)
+
+  # A stopping server rejects changes, and does not reply to `:settle`. That call raises once the
+  # cluster has stopped, so `Owner.with_view/2` repeats the change offline.
+  defp unless_stopping(result, view) do
+    if result == {:error, :left}, do: Backpressure.call(view.cluster, :settle)
+    result
+  end
+
+  defp write_values(%{offline: nil} = view, key, []), do: Owner.remove(view, key, self())
+
+  defp write_values(%{offline: nil, kind: :unique} = view, key, [value]),
+    do: Via.register({view.cluster, view.scope, key}, self(), value, view.conflict)
+
+  defp write_values(%{offline: nil} = view, key, values),
+    do: Group.join(view.cluster, key, self(), View.pack(values), scope: view.scope)
+
+  defp write_values(view, key, []), do: Owner.put_offline(view, key, [])
+
+  defp write_values(view, key, values) do
+    with {:ok, _bytes} <- Name.encode(key),
+         {:ok, _bytes} <- Name.encode_meta(View.pack(values)),
+         do: Owner.put_offline(view, key, values)
+  end
 
   @doc "Removes all entries of the caller under `key`, like `Registry.unregister/2`."
   @spec unregister(registry, key) :: :ok
-  def unregister(registry, key), do: remove(Owner.view!(registry), key)
+  def unregister(registry, key), do: Owner.with_view(registry, &remove(&1, key))
 
   defp remove(view, key) do
     # `Registry` notifies its listeners even if there was nothing to remove.
-    if Owner.remove(view, key, self()) != :ok,
+    if put_values(view, key, []) != :ok,
       do: View.notify(view, {:unregister, view.name, key, self()})
 
     unless View.any_key?(view, self()), do: Process.unlink(view.owner)
@@ -211,14 +240,15 @@ defmodule Tiebeam.GlobalRegistry do
   @doc "Removes the caller's entries under `key` that match, like `Registry.unregister_match/4`."
   @spec unregister_match(registry, key, pattern :: term, guards :: list) :: :ok
   def unregister_match(registry, key, pattern, guards \\ []) when is_list(guards) do
-    view = Owner.view!(registry)
     matches? = Match.matcher(key, pattern, guards)
 
-    case view |> View.values(key, self()) |> Enum.split_with(&matches?.({self(), &1})) do
-      {_matching, []} -> remove(view, key)
-      {[], _kept} -> :ok
-      {_matching, kept} -> put_values(view, key, kept)
-    end
+    Owner.with_view(registry, fn view ->
+      case view |> View.values(key, self()) |> Enum.split_with(&matches?.({self(), &1})) do
+        {_matching, []} -> remove(view, key)
+        {[], _kept} -> :ok
+        {_matching, kept} -> ok!(put_values(view, key, kept))
+      end
+    end)
   end
 
   @doc """
@@ -227,11 +257,11 @@ defmodule Tiebeam.GlobalRegistry do
   """
   @spec update_value(registry, key, (value -> value)) :: {new :: value, old :: value} | :error
   def update_value(registry, key, callback) when is_function(callback, 1) do
-    view = unique!(registry, "update_value/3")
+    unique!(Owner.view!(registry), "update_value/3")
 
-    with [old] <- View.values(view, key, self()),
+    with [old] <- values(registry, key, self()),
          new = callback.(old),
-         :ok <- Tiebeam.Registry.Eventual.put_meta(view.cluster, view.scope, key, new) do
+         :ok <- Owner.with_view(registry, &replace_value(&1, key, new)) do
       {new, old}
     else
       {:error, {:too_long, _part, _bytes, _limit} = reason} ->
@@ -242,9 +272,14 @@ defmodule Tiebeam.GlobalRegistry do
     end
   end
 
+  defp replace_value(%{offline: nil} = view, key, value),
+    do: unless_stopping(Eventual.put_meta(view.cluster, view.scope, key, value), view)
+
+  defp replace_value(view, key, value), do: put_values(view, key, [value])
+
   @doc "Returns the `{pid, value}` pairs under `key`, like `Registry.lookup/2`. Never blocks."
   @spec lookup(registry, key) :: [{pid, value}]
-  def lookup(registry, key), do: View.lookup(Owner.view!(registry), key)
+  def lookup(registry, key), do: Owner.with_view(registry, &View.lookup(&1, key))
 
   @doc "Returns the pairs under `key` whose value matches, like `Registry.match/4`."
   @spec match(registry, key, pattern :: term, guards :: list) :: [{pid, value}]
@@ -259,18 +294,19 @@ defmodule Tiebeam.GlobalRegistry do
   @doc "Returns the keys of a process on any node, like `Registry.keys/2`. Reads an index."
   @spec keys(registry, pid) :: [key]
   def keys(registry, pid) when is_pid(pid) do
-    view = Owner.view!(registry)
-    if node(pid) == node() and not Process.alive?(pid), do: [], else: View.keys(view, pid)
+    keys = Owner.with_view(registry, &View.keys(&1, pid))
+    if node(pid) == node() and not Process.alive?(pid), do: [], else: keys
   end
 
   @doc "Returns the values of a process on any node under `key`, like `Registry.values/3`."
   @spec values(registry, key, pid) :: [value]
   def values(registry, key, pid) when is_pid(pid),
-    do: View.values(Owner.view!(registry), key, pid)
+    do: Owner.with_view(registry, &View.values(&1, key, pid))
 
   @doc "Returns the results of a match specification, like `Registry.select/2`."
   @spec select(registry, spec) :: [term]
-  def select(registry, spec) when is_list(spec), do: Match.select(Owner.view!(registry), spec)
+  def select(registry, spec) when is_list(spec),
+    do: Owner.with_view(registry, &Match.select(&1, spec))
 
   @doc "Counts the entries for which `spec` returns `true`, like `Registry.count_select/2`."
   @spec count_select(registry, spec) :: non_neg_integer
@@ -278,38 +314,72 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc "Returns the number of entries in constant time, like `Registry.count/1`."
   @spec count(registry) :: non_neg_integer
-  def count(registry), do: View.count(Owner.view!(registry))
+  def count(registry), do: Owner.with_view(registry, &View.count/1)
 
   @doc """
   Invokes the callback with the entries under `key`, unless there are none, like
-  `Registry.dispatch/4`. It runs once, in the caller, so `:parallel` has no effect.
+  `Registry.dispatch/4`. It runs once, in the caller, with the entries of all nodes.
+
+  With `parallel: true`, a duplicate registry with several `:partitions` divides the entries among
+  that many tasks on the caller's node, and waits for them.
   """
   @spec dispatch(registry, key, ([{pid, value}] -> term) | {module, atom, [term]}, keyword) :: :ok
-  def dispatch(registry, key, callback, _options \\ [])
+  def dispatch(registry, key, callback, options \\ [])
       when is_function(callback, 1) or tuple_size(callback) == 3 do
-    case {lookup(registry, key), callback} do
-      {[], _callback} -> :ok
-      {entries, {module, function, arguments}} -> apply(module, function, [entries | arguments])
-      {entries, callback} -> callback.(entries)
+    entries = lookup(registry, key)
+
+    case options[:parallel] && Owner.view!(registry) do
+      %{kind: :duplicate, partitions: partitions} when partitions > 1 ->
+        entries
+        |> Enum.group_by(fn {pid, _value} -> :erlang.phash2(pid, partitions) end)
+        |> Enum.map(fn {_partition, entries} -> invoke_async(callback, entries) end)
+        |> Task.await_many(:infinity)
+
+      _serial ->
+        if entries != [], do: invoke(callback, entries)
     end
 
     :ok
   end
 
+  defp invoke({module, function, arguments}, entries),
+    do: apply(module, function, [entries | arguments])
+
+  defp invoke(callback, entries), do: callback.(entries)
+
+  defp invoke_async(callback, entries) do
+    caller = self()
+
+    Task.async(fn ->
+      invoke(callback, entries)
+      # A caller that traps exits gets no message.
+      Process.unlink(caller)
+    end)
+  end
+
+  @doc """
+  Runs `function` in the caller while it holds the lock `lock_key`, and returns its result, like
+  `lock/3` of `Registry`. Lock keys are independent of the registry's keys.
+
+  The lock excludes callers on all connected nodes, and costs a round trip to each. It is released
+  when the function returns or fails, the caller exits, or its node disconnects. Each side of a
+  netsplit can hold it; `Tiebeam.Lock` prevents that. It is not reentrant.
+  """
+  @spec lock(registry, lock_key :: term, (-> result)) :: result when result: term
+  def lock(registry, lock_key, function) when is_function(function, 0),
+    do: Mutex.with_lock(Owner.view!(registry).cluster, Mutex.name(registry), lock_key, function)
+
   @doc "Reads the registry's metadata, like `Registry.meta/2`. Never blocks."
   @spec meta(registry, meta_key) :: {:ok, term} | :error
-  def meta(registry, key) when is_atom(key) or is_tuple(key),
-    do: Meta.fetch(Owner.view!(registry), key)
+  def meta(registry, key), do: Meta.fetch(Owner.view!(registry), key)
 
   @doc "Stores metadata on all nodes, like `Registry.put_meta/3`."
   @spec put_meta(registry, meta_key, term) :: :ok
-  def put_meta(registry, key, value) when is_atom(key) or is_tuple(key),
-    do: write_meta(registry, key, {:ok, value})
+  def put_meta(registry, key, value), do: write_meta(registry, key, {:ok, value})
 
   @doc "Deletes metadata on all nodes, like `Registry.delete_meta/2`."
   @spec delete_meta(registry, meta_key) :: :ok
-  def delete_meta(registry, key) when is_atom(key) or is_tuple(key),
-    do: write_meta(registry, key, :error)
+  def delete_meta(registry, key), do: write_meta(registry, key, :error)
 
   defp write_meta(registry, key, result),
     do: ok!(GenServer.call(Owner.view!(registry).owner, {:put_meta, key, result}, :infinity))
@@ -330,12 +400,13 @@ defmodule Tiebeam.GlobalRegistry do
   def unregister_name(name), do: unregister(elem(name, 0), elem(name, 1))
 
   @doc false
-  def whereis_name(name) when tuple_size(name) in [2, 3] do
-    case View.lookup(unique!(elem(name, 0), ":via"), elem(name, 1)) do
-      [{pid, _value}] -> pid
-      [] -> :undefined
-    end
-  end
+  def whereis_name(name) when tuple_size(name) in [2, 3],
+    do: Owner.with_view(elem(name, 0), &whereis(unique!(&1, ":via"), elem(name, 1)))
+
+  defp whereis(%{offline: nil} = view, key),
+    do: Liveness.via_result(view.cluster, Lookup.find(view.cluster, view.scope, key))
+
+  defp whereis(view, key), do: Enum.find_value(View.lookup(view, key), :undefined, &elem(&1, 0))
 
   @doc false
   def send(name, message) do
@@ -345,8 +416,8 @@ defmodule Tiebeam.GlobalRegistry do
     end
   end
 
-  defp unique!(registry, feature) do
-    with %View{kind: :duplicate} <- Owner.view!(registry),
+  defp unique!(view, feature) do
+    with %View{kind: :duplicate} <- view,
          do: raise(ArgumentError, "#{feature} is not supported for duplicate registries")
   end
 

@@ -38,7 +38,7 @@ defmodule Tiebeam.Group do
   Adds a local process to a group, or updates its metadata if it is already a member. Accepts the
   `:scope` option.
 
-  Blocks for up to five seconds, then exits like `GenServer.call/2`.
+  Blocks like `Tiebeam.Registry.register/5`.
 
       iex> Tiebeam.Group.join(MyApp.Cluster, {:shard, 3}, self(), %{weight: 2})
       :ok
@@ -52,7 +52,7 @@ defmodule Tiebeam.Group do
 
     with :ok <- Request.running(pid),
          {:ok, request} <- Request.new(:join, options[:scope] || :default, group, pid, metadata),
-         do: Request.call(cluster, request)
+         do: Request.call(cluster, group, request)
   end
 
   @doc """
@@ -65,7 +65,7 @@ defmodule Tiebeam.Group do
   def leave(cluster, group, pid, options \\ []) when is_pid(pid) do
     with :ok <- Request.local(pid),
          {:ok, request} <- Request.new(:leave, scope!(options), group, pid),
-         do: Request.call(cluster, request)
+         do: Request.call(cluster, group, request)
   end
 
   @doc """
@@ -99,15 +99,24 @@ defmodule Tiebeam.Group do
 
   @doc """
   Returns the non-empty groups in a scope, in no particular order. Accepts the `:scope` option.
-  Scans the whole local table.
   """
   @spec groups(Tiebeam.name(), keyword) :: [Registry.name()]
   def groups(cluster, options \\ []) do
-    cluster
-    |> select([{{{scope!(options), :"$1", :_}, :_, :_}, [], [:"$1"]}])
-    |> Enum.uniq()
-    |> Enum.map(&Key.to_name/1)
+    {table, scope} = {Table.groups_of(cluster), scope!(options)}
+
+    Table.read(cluster, fn ->
+      case :ets.match_object(table, {{scope, :_, :_}, :_, :_}, 1) do
+        {[{first, _meta, _owner}], _continuation} -> groups_from(table, scope, first)
+        :"$end_of_table" -> []
+      end
+    end)
   end
+
+  # A list sorts after all pids, which skips the group's other members.
+  defp groups_from(table, scope, {scope, group, _pid}),
+    do: [Key.to_name(group) | groups_from(table, scope, :ets.next(table, {scope, group, []}))]
+
+  defp groups_from(_table, _scope, _other), do: []
 
   @doc """
   Sends a message to all known members of a group, including the caller. Accepts the same options

@@ -23,7 +23,8 @@ defmodule Tiebeam.Registry do
   > #### Coming from `Registry` or Horde? {: .warning}
   >
   > There, a name with three elements is `{registry, key, value}`. Here it is
-  > `{cluster, scope, name}`. `Tiebeam.GlobalRegistry` has the API that you know.
+  > `{cluster, scope, name}`. `Tiebeam.GlobalRegistry` has the API that you know. The first name
+  > that looks like such a mistake logs a warning.
 
   ## Consistency
 
@@ -40,6 +41,9 @@ defmodule Tiebeam.Registry do
   - A name is removed on all nodes when its process exits. A node's names are removed as soon as
     it is known to be down, and restored when it returns. They are not restored when the cluster's
     child in the supervision tree restarts: see `Tiebeam` for how to handle that.
+  - A start under a `:via` name checks a remote holder with its node, so it never fails because of
+    a process whose exit the caller has seen. If that node is disconnected, the start waits up to
+    30 seconds for it to return or lose the name.
 
   The `:strong` scope has [different guarantees](#module-the-scope-strong).
 
@@ -173,7 +177,7 @@ defmodule Tiebeam.Registry do
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Retry, Table}
-  alias Tiebeam.Registry.{Attempts, Eventual, Lookup, Name, Options, Own}
+  alias Tiebeam.Registry.{Attempts, Backpressure, Eventual, Lookup, Name, Options, Own}
   alias Tiebeam.Registry.{Reason, Request, Selection, Strong, Subscriptions, Via}
 
   # How long a strong registration waits for a quorum, in milliseconds: the default call timeout.
@@ -243,8 +247,8 @@ defmodule Tiebeam.Registry do
   one, the metadata and options are updated.
 
   Returns once the name is visible locally. It waits for another node only if the name is taken:
-  the holder's node then has up to a second to confirm that the holder is alive. Blocks for at
-  most five seconds, then exits like `GenServer.call/2`.
+  the holder's node then has up to a second to confirm that the holder is alive. In a burst of
+  registrations, or while the cluster server restarts, callers wait their turn without a timeout.
 
   Options:
 
@@ -500,8 +504,8 @@ defmodule Tiebeam.Registry do
   Returns the number of names in a scope across the cluster, as seen by this node. Accepts the
   `:scope` option.
 
-  Takes constant time. While local registrations are in flight, it waits for the cluster server,
-  with the same timeout as `register/5`.
+  Takes constant time, except in the `:strong` and `:global` scopes. While local registrations are
+  in flight, it waits for the cluster server.
 
       iex> Tiebeam.Registry.count(MyApp.Cluster, scope: :empty)
       0
@@ -511,7 +515,6 @@ defmodule Tiebeam.Registry do
 
   @doc """
   Returns the names in a scope across the cluster, as seen by this node, in no particular order.
-  Scans the whole table.
 
   Options: `:scope`, and `:tag` to select names whose metadata is a map with that tag in its
   `:tags` list.
@@ -531,7 +534,7 @@ defmodule Tiebeam.Registry do
 
   @doc """
   Returns the names of a process, in no particular order. Accepts the `:scope` option. Scans the
-  whole table.
+  scope, unless a `Tiebeam.GlobalRegistry` on this node indexes it.
 
       iex> for name <- ["one", "two"],
       ...>   do: Tiebeam.Registry.register(MyApp.Cluster, name, self(), nil, scope: :many)
@@ -540,7 +543,7 @@ defmodule Tiebeam.Registry do
   """
   @spec names_of(Tiebeam.name(), pid, keyword) :: [name]
   def names_of(cluster, pid, options \\ []) when is_pid(pid) do
-    Selection.select(cluster, [{{:"$1", pid, :_}, [], [:"$1"]}], scope!(options), :infinity)
+    Selection.names_of(cluster, scope!(options), pid)
   end
 
   @doc """
@@ -548,7 +551,7 @@ defmodule Tiebeam.Registry do
   `Registry.select/2`. Results reflect this node's view, in no particular order.
 
   Options: `:scope`, and `:limit`, the maximum number of results (default: `:infinity`). Scans the
-  table until the limit is reached. Matching runs inside ETS, so other entries are not copied. The
+  scope until the limit is reached. Matching runs inside ETS, so other entries are not copied. The
   results may include a process that has just exited. Raises if the specification is invalid.
 
       iex> for zone <- 1..3 do
@@ -605,12 +608,12 @@ defmodule Tiebeam.Registry do
   @spec subscribe(Tiebeam.name(), keyword) ::
           :ok | {:error, {:too_many_subscriptions, limit :: pos_integer}}
   def subscribe(cluster, options \\ []),
-    do: Request.call(cluster, {:subscribe_names, topic!(options)})
+    do: Backpressure.call(cluster, {:subscribe_names, topic!(options)})
 
   @doc "Removes the caller's subscription with these options, or all of them without options."
   @spec unsubscribe(Tiebeam.name(), keyword) :: :ok
   def unsubscribe(cluster, options \\ []),
-    do: Request.call(cluster, {:unsubscribe_names, topic!(options)})
+    do: Backpressure.call(cluster, {:unsubscribe_names, topic!(options)})
 
   defp topic!(options),
     do: options |> options!([:scope, :name, :prefix]) |> Subscriptions.topic!()

@@ -17,7 +17,7 @@ defmodule Tiebeam.Server do
 
   alias Tiebeam.{Codec, Connection, Error, Leadership, Member, Native, Options, Table}
   alias Tiebeam.Leadership.{Followers, Watches}
-  alias Tiebeam.Registry.{Audience, Claim, Driver, Holders, Verdicts}
+  alias Tiebeam.Registry.{Audience, Backpressure, Claim, Driver, Holders, Verdicts}
   alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Question}
 
   # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
@@ -166,10 +166,12 @@ defmodule Tiebeam.Server do
       do:
         {:noreply, update_in(state.membership.connections, &Connections.ended(&1, task, result))}
 
-  # Without these helpers, process and node exits would go undetected, so the server restarts.
-  def handle_info({:EXIT, pid, reason}, state)
-      when pid in [state.names.holders.watcher, state.membership.hosts],
-      do: {:stop, reason, state}
+  # Helpers restart alone, because a new server would lose this node's Raft session.
+  def handle_info({:EXIT, pid, _reason}, state) when pid == state.names.holders.watcher,
+    do: {:noreply, update_in(state.names.holders, &Holders.start_watcher/1)}
+
+  def handle_info({:EXIT, pid, _reason}, state) when pid == state.membership.hosts,
+    do: {:noreply, update_in(state.membership, &Membership.restart_hosts/1)}
 
   def handle_info({:DOWN, monitor, :process, pid, _reason} = message, state) when is_pid(pid) do
     cond do
@@ -285,6 +287,7 @@ defmodule Tiebeam.Server do
     Native.set_wall_clock(core.cluster, 0, began(state))
     Contacts.start(core, state.options)
     state = turn(state, Membership.connected(membership) ++ [:woke | registered])
+    state = update_in(state.names, &Driver.replayed/1)
     {asked, state} = Enum.flat_map_reduce(unanswered, state, &ask_again/2)
     state |> step(asked) |> refresh()
   end
@@ -315,6 +318,7 @@ defmodule Tiebeam.Server do
     {events, state} = events(messages, %{state | gathered: []}, [])
     state = if events == [] and state.core.timer != nil, do: state, else: step(state, events)
     claims = Claim.turn_ended(state.names.claims, state.core.cluster, length(messages))
+    Backpressure.report(claims.counter)
     {:noreply, %{state | names: %{state.names | claims: claims}}}
   end
 

@@ -1,8 +1,8 @@
 defmodule Tiebeam.Supervisor do
   @moduledoc false
-  # Supervises one cluster: the table owner, the reporter, the server and the discovery processes,
-  # which restart independently. The disk store, if any, has its own process. If that crashes, the
-  # server restarts too, from the data on disk.
+  # Supervises one cluster: the table owner, the reporter, the server, the registry's helpers and
+  # the discovery processes, which restart independently. The disk store, if any, has its own
+  # process. If that crashes, the server restarts too, from the data on disk.
 
   use Supervisor
 
@@ -11,6 +11,7 @@ defmodule Tiebeam.Supervisor do
   alias Tiebeam.Discovery.Connector
   alias Tiebeam.{Leadership, Options, Reporter, Server, Table}
   alias Tiebeam.Leadership.Store
+  alias Tiebeam.Registry.{Backpressure, Liveness, Mutex}
 
   @spec start_link(Options.t()) :: Supervisor.on_start()
   def start_link(options) do
@@ -38,7 +39,10 @@ defmodule Tiebeam.Supervisor do
     children = [
       {Table.Owner, {options, reporter}},
       {Reporter, reporter},
-      server | discovery(options)
+      {Liveness, options.name},
+      {Backpressure, options.name},
+      server,
+      {Mutex, Mutex.name(options.process)} | discovery(options)
     ]
 
     Supervisor.init(children, strategy: :one_for_one)

@@ -7,14 +7,17 @@ defmodule Tiebeam.Table do
   #
   # | table | row | module |
   # |---|---|---|
-  # | names (named after the cluster) | `{{scope, name}, pid, meta, owner}`, `{{scope}, count}` | `Registry.Driver`, `Registry.Claim` |
-  # | | `{:process, server name, claim counter, claims open?}` | this one, `Registry.Claim` |
+  # | names (named after the cluster) | `{{scope, name}, pid, meta, owner}` | `Registry.Driver`, `Registry.Claim` |
+  # | | `{{scope}, count, table}`, `:scope_tables` | `Registry.Scopes` |
+  # | | `{:process, server name, counters, claims open?}` | this one, `Registry.Claim`, `Registry.Backpressure` |
+  # | | `:liveness`, `:backpressure`: the names of these processes | this one |
   # | | `:members`, `:groups`, `:index`, `:agreed` | this one |
   # | | `:options`, `:needs_peers`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:disk_stalled`, `:raft_members` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
-  # | index | `{{scope, kind, pid, name}, count}`, `{{scope, kind}, count}` | `Registry.Views` |
+  # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
+  # | | `{{:children}, _}`, also in the next table | `DynamicSupervisor.Counts` |
   # | | `{:watcher, _, _}` | `Registry.Subscriptions` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |
@@ -23,6 +26,7 @@ defmodule Tiebeam.Table do
   # | | `{:blind, _}` | `Table.Readiness` |
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |
+  # | | `{:scope, _}` | `Registry.AmbiguousVia` |
   # | | `{:view, _, _}` | `Registry.Views` |
   # | | `{:choice, _, _, _}`, `{:guest, _, _, _}` | `Registry.Driver` |
   # | | `{:service_watch, _}` | `Services.Watches` |
@@ -45,7 +49,11 @@ defmodule Tiebeam.Table do
     agreed = :ets.new(Tiebeam.Agreed, [:ordered_set, :public, read_concurrency: true])
 
     :ets.insert(cluster, [
-      {:process, process, :atomics.new(1, []), false},
+      {:process, process, :atomics.new(2, []), false},
+      {:liveness, :"#{cluster}.Liveness"},
+      {:backpressure, :"#{cluster}.Backpressure"},
+      {{:default}, 0, cluster},
+      {:scope_tables, [cluster]},
       {:members, members},
       {:groups, groups},
       {:index, index},
@@ -58,6 +66,10 @@ defmodule Tiebeam.Table do
   @doc "Returns the registered name of the cluster's server."
   @spec process(atom) :: atom
   def process(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :process, 2) end)
+
+  @doc "Returns the process that owns the tables. Raises until they are complete."
+  @spec owner(atom) :: pid | :undefined
+  def owner(cluster), do: :ets.info(index_of(cluster), :owner)
 
   @doc "Returns the table of members, options and subscribers."
   @spec members_of(atom) :: :ets.table()

@@ -71,6 +71,11 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
     eventually(fn -> on(b, :meta, [Names, :deleted]) == {:ok, 2} end)
     :ok = on(b, :delete_meta, [Names, :deleted])
     eventually(fn -> on(a, :meta, [Names, :deleted]) == :error end)
+
+    eventually(fn ->
+      length(Beam.on(b, Group, :groups, [@cluster, [scope: :tiebeam_meta]])) == 1
+    end)
+
     BeamMember.kill(a)
     eventually(fn -> on(b, :count, [Names]) == 0 and on(b, :count, [Topics]) == length(keys) end)
     assert on(b, :keys, [Topics, a.pid]) == []
@@ -108,6 +113,45 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
              {:unregister, Names, :key, loser},
              {:register, Names, :key, a.pid, :older}
            ]
+  end
+
+  @tag :full
+  test "metadata that was deleted during a netsplit stays deleted" do
+    a = start()
+    b = start(join: [a.node])
+    :ok = on(a, :put_meta, [Names, "key", 1])
+    eventually(fn -> on(b, :meta, [Names, "key"]) == {:ok, 1} end)
+    cut([a], [b])
+    :ok = on(a, :delete_meta, [Names, "key"])
+    heal([a], [b])
+
+    for node <- [b, a] do
+      eventually(fn ->
+        Beam.on(node, Group, :groups, [@cluster, [scope: :tiebeam_meta]]) == []
+      end)
+
+      assert on(node, :meta, [Names, "key"]) == :error
+    end
+  end
+
+  @tag :full
+  test "a restarted cluster publishes its entries again, except keys that were taken meanwhile" do
+    a = start()
+    b = start(join: [a.node])
+    {:ok, _owner} = on(b, :register, [Names, :kept, 1])
+    name = {:via, GlobalRegistry, {Names, :taken}}
+    {:ok, loser} = Beam.on(b, Agent, :start, [Map, :new, [], [name: name]])
+    eventually(fn -> on(a, :count, [Names]) == 2 end)
+    BeamMember.stop_cluster(b)
+    eventually(fn -> on(a, :count, [Names]) == 0 end)
+    {:ok, _owner} = on(a, :register, [Names, :taken, 2])
+    :ok = on(b, :put_meta, [Names, :offline, 3])
+    {:ok, _pid} = BeamMember.start_tiebeam(b, join: [a.node])
+
+    eventually(fn -> on(a, :lookup, [Names, :kept]) == [{b.pid, 1}] end)
+    eventually(fn -> on(a, :meta, [Names, :offline]) == {:ok, 3} end)
+    eventually(fn -> on(b, :lookup, [Names, :taken]) == [{a.pid, 2}] end)
+    eventually(fn -> not Beam.on(b, Process, :alive?, [loser]) end)
   end
 
   @tag :full

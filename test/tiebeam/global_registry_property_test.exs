@@ -113,6 +113,7 @@ defmodule Tiebeam.GlobalRegistryPropertyTest do
       try do
         case call(registry, operation) do
           {:ok, pid} when is_pid(pid) -> {:ok, pid == owner(registry)}
+          entries when elem(operation, 0) == :lookup -> entries
           list when is_list(list) -> unordered(list)
           other -> other
         end

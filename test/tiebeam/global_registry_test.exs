@@ -77,12 +77,75 @@ defmodule Tiebeam.GlobalRegistryTest do
     end
   end
 
-  test "registered processes exit when the cluster stops" do
+  @tag :capture_log
+  test "registered processes exit when the cluster's tables are lost" do
     Process.flag(:trap_exit, true)
     start()
     {:ok, owner} = GlobalRegistry.register(Reg, :key, nil)
-    stop_supervised!({Tiebeam, @cluster})
+    Process.exit(Tiebeam.Table.owner(@cluster), :kill)
     assert_receive {:EXIT, ^owner, {:shutdown, :cluster_stopped}}
+  end
+
+  test "deleted metadata leaves no rows, whatever its key" do
+    start()
+
+    rows = fn ->
+      for table <- [Reg, Tiebeam.Table.groups_of(@cluster)], do: :ets.info(table, :size)
+    end
+
+    before = rows.()
+
+    for key <- Support.Keys.all() do
+      :ok = GlobalRegistry.put_meta(Reg, key, 1)
+      assert GlobalRegistry.meta(Reg, key) == {:ok, 1}
+      :ok = GlobalRegistry.delete_meta(Reg, key)
+      assert GlobalRegistry.meta(Reg, key) == :error
+    end
+
+    assert rows.() == before
+  end
+
+  test "parallel dispatch runs in tasks, and reaches each entry once" do
+    Process.flag(:trap_exit, true)
+    start(keys: :duplicate, partitions: 4)
+    for n <- 1..20, do: Agent.start_link(fn -> GlobalRegistry.register(Reg, :topic, n) end)
+    test = self()
+    callback = &for({_pid, n} <- &1, do: send(test, {n, self()}))
+    assert GlobalRegistry.dispatch(Reg, :topic, callback, parallel: true) == :ok
+    for n <- 1..20, do: assert_received({^n, task} when task != test)
+    refute_received _other
+  end
+
+  test "a lock is released when its function returns or raises, or its holder exits" do
+    start()
+    test = self()
+    assert GlobalRegistry.lock(Reg, 1, fn -> GlobalRegistry.lock(Reg, 1.0, &self/0) end) == test
+    assert_raise RuntimeError, fn -> GlobalRegistry.lock(Reg, 1, fn -> raise "failed" end) end
+    hold = fn -> send(test, :held) && Process.sleep(:infinity) end
+    holder = spawn(fn -> GlobalRegistry.lock(Reg, 1, hold) end)
+    assert_receive :held
+    waiter = Task.async(fn -> GlobalRegistry.lock(Reg, 1, fn -> Process.alive?(holder) end) end)
+    eventually(fn -> Process.info(waiter.pid, :status) == {:status, :waiting} end)
+    Process.exit(holder, :kill)
+    refute Task.await(waiter)
+  end
+
+  for name <- [{@cluster, Mailer, 1}, {@cluster, :mailer, :idle}, {@cluster, "a", 1}, {Reg, 1}] do
+    test "the Horde-style name #{inspect(name)} logs one warning in Tiebeam.Registry" do
+      start()
+
+      log = fn name ->
+        ExUnit.CaptureLog.capture_log(fn ->
+          Tiebeam.Table.served(:invalid, fn -> Tiebeam.Registry.register_name(name, self()) end)
+        end)
+      end
+
+      for name <- [{@cluster, :users, "ada"}, {@cluster, Reg, :a}, {@cluster, :users, :a, nil}],
+          do: refute(log.(name) =~ "ambiguous")
+
+      assert log.(unquote(Macro.escape(name))) =~ "ambiguous :via name"
+      refute log.(unquote(Macro.escape(name))) =~ "ambiguous"
+    end
   end
 
   test "what exceeds a limit raises, and changes nothing" do

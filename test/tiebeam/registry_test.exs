@@ -389,7 +389,7 @@ defmodule Tiebeam.RegistryTest do
       assert Registry.count(@cluster) == 100
       for n <- 1..100, do: assert(Registry.lookup(@cluster, n) == {pid, {:meta, n}})
       assert Group.lookup(@cluster, :group) == [{pid, :member}]
-      assert_received {:tiebeam, @cluster, {:unregistered, :default, 7, ^pid, :restarted}}
+      refute_received {:tiebeam, @cluster, {:unregistered, _scope, _name, _pid, _reason}}
       assert {:error, {:taken, ^pid}} = Registry.register(@cluster, 1, self())
       kill(pid)
 

@@ -183,8 +183,8 @@ defmodule Tiebeam.ServicesTest do
       {:ok, watch, [_api]} = Services.watch(@cluster, tag: "http")
       server = Process.whereis(:tiebeam)
       kill(server)
-      assert next_change(watch) == {:down, "api", ["http"]}
-      assert next_change(watch) == {:up, "api", ["http"]}
+      :ok = Services.register(@cluster, "web", tags: ["http"])
+      assert next_change(watch) == {:up, "web", ["http"]}
       kill(pid)
       assert next_change(watch) == {:down, "api", ["http"]}
     end

@@ -144,6 +144,12 @@ defmodule Tiebeam.DynamicSupervisor.Child do
       "Supervisor.child_spec({#{inspect(id)}, argument}, id: argument)"
   end
 
+  @spec prepend_arguments(t, [term]) :: t
+  def prepend_arguments(%{start: {:factory, _name, _argument}} = child, _extra), do: child
+
+  def prepend_arguments(%{start: {module, function, arguments}} = child, extra),
+    do: %{child | start: {module, function, extra ++ arguments}}
+
   @doc "Calls the start function, with handed-off arguments if there are any, like a supervisor."
   @spec start(t, arguments :: [term] | nil) :: DynamicSupervisor.on_start_child()
   def start(%{start: {:factory, name, _argument}}, _handed), do: {:error, {:no_factory, name}}

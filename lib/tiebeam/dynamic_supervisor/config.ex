@@ -4,7 +4,7 @@ defmodule Tiebeam.DynamicSupervisor.Config do
 
   @enforce_keys [:cluster, :name, :promise, :on_give_up] ++
                   [:max_restarts, :max_seconds, :release_timeout]
-  defstruct @enforce_keys
+  defstruct @enforce_keys ++ [max_children: :infinity, extra_arguments: []]
 
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -12,6 +12,8 @@ defmodule Tiebeam.DynamicSupervisor.Config do
           promise: :strong | :eventual,
           on_give_up: :retry | :delete,
           max_restarts: non_neg_integer,
+          max_children: non_neg_integer | :infinity,
+          extra_arguments: [term],
           max_seconds: pos_integer,
           release_timeout: non_neg_integer
         }

@@ -2,6 +2,8 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
   @moduledoc false
   # Publishes failing children as names of their partition's process: `{supervisor name, id}` with
   # the metadata `%{reason: text}`. Every node can read them, even without a quorum.
+  #
+  # A partition must not block, so changes are asynchronous. It ignores their replies.
 
   alias Tiebeam.DynamicSupervisor.Config
   alias Tiebeam.{Registry, Table}
@@ -11,19 +13,14 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
   # Maximum size of a reason, in bytes. An outage can make all children fail.
   @max_reason 500
 
-  @doc "Lists a child as failing. The caller may receive a reply, which it must ignore."
+  @doc "Lists a child as failing."
   @spec put(Config.t(), Registry.name(), reason :: term) :: term
   def put(%{cluster: cluster, name: name}, id, reason) do
     metadata = %{reason: reason |> Exception.format_exit() |> truncate()}
     options = [scope: @scope, on_conflict: :notify, resolve: nil]
-    partition = self()
 
     Table.served(:ok, fn ->
-      case Registry.lookup(cluster, {name, id}, scope: @scope) do
-        {^partition, ^metadata} -> :ok
-        {^partition, _other} -> Registry.update_meta(cluster, {name, id}, metadata, scope: @scope)
-        _other -> Registry.register_async(cluster, {name, id}, partition, metadata, options)
-      end
+      Registry.register_async(cluster, {name, id}, self(), metadata, options)
     end)
   end
 
@@ -35,8 +32,18 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
 
   @spec delete(Config.t(), Registry.name()) :: term
   def delete(%{cluster: cluster, name: name}, id) do
-    options = [scope: @scope, pid: self()]
-    Table.served(:ok, fn -> Registry.unregister(cluster, {name, id}, options) end)
+    Table.served(:ok, fn ->
+      Registry.Eventual.unregister_async(Table.process(cluster), @scope, {name, id}, self())
+    end)
+  end
+
+  @doc "Waits until a local partition's earlier `delete/2` of a child is visible."
+  @spec settle(Tiebeam.DynamicSupervisor.t(), Registry.name()) :: term
+  def settle({cluster, name}, id) do
+    Table.served(:ok, fn ->
+      if Registry.registered?(cluster, {name, id}, scope: @scope),
+        do: Registry.Backpressure.call(cluster, :settle)
+    end)
   end
 
   @spec list(Tiebeam.DynamicSupervisor.t()) :: [Tiebeam.DynamicSupervisor.failing_child()]

@@ -3,8 +3,8 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # Registers children as `{supervisor name, id}` in a dedicated scope. The metadata is
   # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Gate`.
 
-  alias Tiebeam.{Descendants, Registry, Table}
-  alias Tiebeam.DynamicSupervisor.Config
+  alias Tiebeam.{Courier, Descendants, Registry, Table}
+  alias Tiebeam.DynamicSupervisor.{Config, Counts}
 
   # Backoff between two attempts to register, in milliseconds.
   @retry 20
@@ -21,6 +21,33 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # Without voters, children outlive the cluster's tables.
   defp lookup(%{cluster: cluster, name: name}, id),
     do: Table.served(nil, fn -> Registry.lookup(cluster, {name, id}, scope: scope()) end)
+
+  @doc "Returns the number of a supervisor's registered children."
+  @spec count(Tiebeam.name(), Registry.name()) :: non_neg_integer
+  def count(cluster, name) do
+    Registry.Claim.settle(cluster)
+    elem(Counts.get(Table.index_of(cluster), name), 0)
+  end
+
+  @doc "Returns the ids that a process has in a supervisor, according to its own node."
+  @spec ids(Tiebeam.DynamicSupervisor.t(), pid, timeout :: pos_integer) :: [Registry.name()]
+  def ids({cluster, name}, pid, timeout) do
+    ask = fn request ->
+      case Courier.call([{Table.process(cluster), node(pid)}], request, timeout) do
+        [{_server, {:ok, names}}] when is_list(names) -> names
+        _failed -> nil
+      end
+    end
+
+    # Rust nodes and earlier releases have no index. The last step finds a name that has not
+    # replicated yet.
+    names =
+      with nil <- ask.({:child_names, pid}),
+           [] <- Registry.names_of(cluster, pid, scope: scope()),
+           do: for({key, ^pid, _metadata} <- ask.({:names, scope()}) || [], do: key)
+
+    for {^name, id} <- names, do: id
+  end
 
   @doc "Returns whether a supervised process has the child's name, on any node."
   @spec taken?(Config.t(), Registry.name()) :: boolean

@@ -8,7 +8,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   use GenServer, shutdown: 15_000
 
   alias Tiebeam.{Courier, Group, Registry, Table}
-  alias Tiebeam.DynamicSupervisor.{Child, Config, Store}
+  alias Tiebeam.DynamicSupervisor.{Child, Config, Counts, Store}
   alias Tiebeam.DynamicSupervisor.Replica.{Driver, Mirror, Wire}
   alias Tiebeam.Placement.Policy
 
@@ -72,6 +72,18 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
           {:ok, child} <- [Child.parse(description)],
           do: child
   end
+
+  @doc "Counts what `all/2` returns, in constant time if the supervisor runs on this node."
+  @spec count(Tiebeam.name(), Registry.name()) :: Counts.t() | nil
+  def count(cluster, name) do
+    with nil <- Table.served(nil, fn -> cluster |> Mirror.fetch!(name) |> Mirror.count() end),
+         children when is_list(children) <- all(cluster, name),
+         do: {length(children), Enum.count(children, &(&1.type == :supervisor))}
+  end
+
+  @spec member?(Store.place(), Store.id()) :: boolean
+  def member?({cluster, name, partition}, id),
+    do: Mirror.description(Mirror.fetch!(cluster, name), partition, id) != nil
 
   defp remote_children(replica) do
     case Courier.call([replica], :all, @timeout) do

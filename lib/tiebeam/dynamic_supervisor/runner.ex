@@ -14,7 +14,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   use GenServer
 
   alias Tiebeam.{Descendants, Gate, Leadership, Native}
-  alias Tiebeam.DynamicSupervisor.{Child, Config, Handoff, Names}
+  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Config, Handoff, Names, Store}
   alias Tiebeam.Placement.Lease
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
@@ -31,9 +31,9 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @type start :: {spec :: binary, state :: binary | nil, await_ready? :: boolean}
 
   @doc "Starts the runner, linked to the caller, without waiting for it."
-  @spec start_link(Config.t(), Lease.t() | nil, start) :: pid
-  def start_link(config, lease, start) do
-    arguments = [{self(), config, lease, start}]
+  @spec start_link(Config.t(), Store.t(), Store.id(), start) :: pid
+  def start_link(config, store, id, start) do
+    arguments = [{self(), config, store, id, start}]
     :proc_lib.spawn_opt(__MODULE__, :init, arguments, [:link, min_heap_size: @heap])
   end
 
@@ -64,15 +64,17 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   end
 
   @impl true
-  @spec init({pid, Config.t(), Lease.t() | nil, start}) :: no_return
-  def init({partition, config, lease, {spec, state, await_ready?}}) do
+  @spec init({pid, Config.t(), Store.t(), Store.id(), start}) :: no_return
+  def init({partition, config, %{lease: lease} = store, id, {spec, state, await_ready?}}) do
     Process.flag(:trap_exit, true)
     Process.put(:"$initial_call", {:supervisor, __MODULE__, 1})
     Process.put({__MODULE__, :lease}, lease)
-    child = Child.decode(spec)
+    child = spec |> Child.decode() |> Child.prepend_arguments(config.extra_arguments)
+    handed = state && config.extra_arguments ++ :erlang.binary_to_term(state)
 
-    with :ok <- await_turn(config, lease, child.id),
-         result = Child.start(child, state && :erlang.binary_to_term(state)),
+    with :ok <- Capacity.check(config, store.place, id),
+         :ok <- await_turn(config, lease, child.id),
+         result = Child.start(child, handed),
          {:ok, pid} <- link(result),
          observable? = Gate.supported?(pid),
          :ok <- if(await_ready?, do: await_ready(pid), else: :ok) do

@@ -13,7 +13,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   # `NAME`, `ID` and each of `ids` are in the external term format. It is self-delimiting, so no
   # name is a prefix of another.
 
-  alias Tiebeam.DynamicSupervisor.Child
+  alias Tiebeam.DynamicSupervisor.{Child, Counts}
   alias Tiebeam.{Codec, KV, Leader, Leadership, Registry, Table}
   alias Tiebeam.Placement.Lease
   alias Tiebeam.Registry.Name
@@ -142,6 +142,19 @@ defmodule Tiebeam.DynamicSupervisor.Store do
 
     parse(rows)
   end
+
+  @doc "Counts the children of all partitions. Falls back to the local copy without a quorum."
+  @spec count(Tiebeam.name(), Registry.name()) :: Counts.t()
+  def count(cluster, name) do
+    # A linearizable read of any key brings the local copy up to date.
+    KV.get(cluster, "tiebeam/child/")
+    Counts.get(Table.agreed_of(cluster), name)
+  end
+
+  @doc "Returns whether the local copy has a child."
+  @spec member?(place, id) :: boolean
+  def member?({cluster, _name, _partition} = place, id),
+    do: :ets.member(Table.agreed_of(cluster), {:key, prefix(%{place: place}, "child") <> id})
 
   # Skips values in the format of a later release.
   defp parse(rows) do

@@ -3,8 +3,7 @@ defmodule Tiebeam.GlobalRegistry.Match do
   # Runs match specifications against the entries of a `Tiebeam.GlobalRegistry`. As in Elixir's
   # `Registry`, `:"$_"` is `{key, {pid, value}}`.
 
-  alias Tiebeam.Group
-  alias Tiebeam.Registry.{Key, Selection, View}
+  alias Tiebeam.Registry.{Selection, View}
 
   # `{key, {pid, value}}`, built from the `{key, pid, value}` of `Tiebeam.Registry.select/3`.
   @entry {{{:element, 1, :"$_"}, {{{:element, 2, :"$_"}, {:element, 3, :"$_"}}}}}
@@ -19,7 +18,7 @@ defmodule Tiebeam.GlobalRegistry.Match do
   @spec select(View.t(), spec :: list) :: [term]
   def select(_view, []), do: []
 
-  def select(%{kind: :unique} = view, spec) do
+  def select(%{kind: :unique, offline: nil} = view, spec) do
     Selection.compile!(spec)
 
     spec =
@@ -37,16 +36,11 @@ defmodule Tiebeam.GlobalRegistry.Match do
       for {{key, pid, value}, guards, body} <- spec, do: {{key, {pid, value}}, guards, body}
 
     entries =
-      for {key, pid, meta, _owner} <- Group.rows(view.cluster, view.scope, groups(spec)),
-          value <- View.unpack(meta),
-          do: {key, {pid, value}}
+      case Selection.single_name(spec) do
+        {:ok, key} -> for entry <- View.lookup(view, key), do: {key, entry}
+        :error -> for {key, pid, value} <- View.entries(view), do: {key, {pid, value}}
+      end
 
     :ets.match_spec_run(entries, :ets.match_spec_compile(nested))
   end
-
-  # A specification for one key reads only that group.
-  defp groups([{{key, _pid, _value}, _guards, _body}]),
-    do: if(Key.literal?(key), do: {:name, key}, else: :any)
-
-  defp groups(_spec), do: :any
 end

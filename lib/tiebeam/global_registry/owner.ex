@@ -5,9 +5,12 @@ defmodule Tiebeam.GlobalRegistry.Owner do
 
   use GenServer
 
-  alias Tiebeam.GlobalRegistry.{Meta, Supervised}
-  alias Tiebeam.Registry.View
+  alias Tiebeam.GlobalRegistry.{Meta, Offline, Supervised}
+  alias Tiebeam.Registry.{Backpressure, Mutex, View}
   alias Tiebeam.{Group, Registry, Table}
+
+  # Polling interval while the cluster is stopped, in milliseconds.
+  @attach_interval 50
 
   @spec start_link(View.t(), meta :: [{term, term}]) :: GenServer.on_start()
   def start_link(view, meta), do: GenServer.start_link(__MODULE__, {view, meta}, name: view.name)
@@ -20,55 +23,128 @@ defmodule Tiebeam.GlobalRegistry.Owner do
       reraise ArgumentError, "unknown registry: #{inspect(registry)}", __STACKTRACE__
   end
 
-  @doc "Like `view!/1`, but also raises once the registry has begun to stop."
-  @spec open_view!(atom) :: View.t()
-  def open_view!(registry) do
+  @doc "Calls `fun` with the view, and again if it raised because the cluster stopped or started."
+  @spec with_view(atom, (View.t() -> result)) :: result when result: term
+  def with_view(registry, fun) do
     view = view!(registry)
 
-    if :ets.member(registry, :stopping),
-      do: raise(ArgumentError, "the registry #{inspect(registry)} is stopping")
+    try do
+      fun.(view)
+    rescue
+      error in ArgumentError ->
+        if view!(registry) == view,
+          do: reraise(error, __STACKTRACE__),
+          else: with_view(registry, fun)
+    end
+  end
 
-    view
+  @doc "Raises once the registry has begun to stop."
+  @spec ensure_open!(View.t()) :: nil
+  def ensure_open!(view) do
+    if :ets.member(view.name, :stopping),
+      do: raise(ArgumentError, "the registry #{inspect(view.name)} is stopping")
+  end
+
+  @doc "Replaces the caller's values under a key while the cluster is stopped."
+  @spec put_offline(View.t(), key :: term, [term]) :: :ok | {:error, Registry.error()}
+  def put_offline(view, key, values) do
+    with :online <- GenServer.call(view.owner, {:put_offline, key, values}, :infinity),
+         do: raise(ArgumentError, "the cluster has restarted")
   end
 
   @impl true
   def init({view, meta}) do
     Process.flag(:trap_exit, true)
     view = %{view | owner: self()}
-    Process.monitor(view.cluster)
+    :ets.new(view.name, [:named_table, :public, read_concurrency: true])
+    state = start_mutex(%{view: view, meta: Meta.new(view, meta), mutex: nil})
+    with {:error, reason} <- attach(state), do: {:stop, reason}
+  end
 
-    case GenServer.call(Table.process(view.cluster), {:add_view, view}, :infinity) do
-      :ok ->
-        :ets.new(view.name, [:named_table, read_concurrency: true])
-        Meta.init(view, meta)
-        :ets.insert(view.name, {:view, view})
-        {:ok, view}
+  defp start_mutex(state) do
+    {:ok, mutex} = Mutex.start_link(Mutex.name(state.view.name))
+    %{state | mutex: mutex}
+  end
 
-      {:error, reason} ->
-        {:stop, reason}
+  defp attach(%{view: view} = state) do
+    tables = Table.owner(view.cluster)
+    if view.offline, do: Offline.restore(view)
+
+    with :ok <- Backpressure.call(view.cluster, {:add_view, view}) do
+      state = %{state | meta: Meta.attach(state.meta, view)}
+      Process.monitor(tables)
+      {:ok, put_table(state, nil)}
     end
   end
 
-  @impl true
-  def handle_call({:put_meta, key, value}, _from, view),
-    do: {:reply, Meta.put(view, key, value), view}
-
-  @impl true
-  def handle_info({:tiebeam, _cluster, event}, view) do
-    Meta.apply_event(view, event)
-    {:noreply, view}
+  defp put_table(%{view: previous} = state, table) do
+    view = %{previous | offline: table, version: previous.version + 1}
+    :ets.insert(view.name, {:view, view})
+    if previous.offline, do: :ets.delete(previous.offline)
+    %{state | view: view}
   end
 
-  # The entries went away with the cluster. Their processes exit through their links, and register
-  # again when they restart.
-  def handle_info({:DOWN, _monitor, :process, _cluster, _reason}, view),
-    do: {:stop, {:shutdown, :cluster_stopped}, view}
+  @impl true
+  def handle_call({:put_meta, key, value}, _from, state) do
+    {reply, meta} = Meta.put(state.meta, state.view, key, value)
+    {:reply, reply, %{state | meta: meta}}
+  end
 
-  def handle_info(_exit, view), do: {:noreply, view}
+  def handle_call({:put_offline, key, values}, {pid, _tag}, %{view: view} = state),
+    do: {:reply, if(view.offline, do: Offline.put(view, key, pid, values), else: :online), state}
+
+  @impl true
+  def handle_info({:tiebeam, _cluster, event}, state),
+    do: {:noreply, %{state | meta: Meta.apply_event(state.meta, state.view, event)}}
+
+  def handle_info({:"ETS-TRANSFER", table, _from, nil}, state) do
+    state = put_table(state, table)
+
+    for {_key, pid, _value} <- View.entries(state.view),
+        not Process.alive?(pid),
+        do: Offline.exited(state.view, pid)
+
+    {:noreply, state}
+  end
+
+  # The owner of the cluster's tables was killed, and the entries are lost. Their processes exit
+  # through their links, and register again when they restart.
+  def handle_info(
+        {:DOWN, _monitor, :process, _tables, _reason},
+        %{view: %{offline: nil}} = state
+      ),
+      do: {:stop, {:shutdown, :cluster_stopped}, state}
+
+  def handle_info({:DOWN, _monitor, :process, _tables, _reason}, state),
+    do: handle_info(:attach, state)
+
+  def handle_info(:attach, state) do
+    case Table.served(:stopped, fn -> attach(state) end) do
+      {:ok, state} ->
+        {:noreply, state}
+
+      {:error, reason} ->
+        {:stop, reason, state}
+
+      :stopped ->
+        Process.send_after(self(), :attach, @attach_interval)
+        {:noreply, state}
+    end
+  end
+
+  def handle_info({:EXIT, mutex, _reason}, %{mutex: mutex} = state),
+    do: {:noreply, start_mutex(state)}
+
+  def handle_info({:EXIT, pid, _reason}, state) when state.view.offline != nil do
+    Offline.exited(state.view, pid)
+    {:noreply, state}
+  end
+
+  def handle_info(_exit, state), do: {:noreply, state}
 
   # Entries do not outlive their registry, even if their processes survive the exit signal.
   @impl true
-  def terminate(reason, view) do
+  def terminate(reason, %{view: view}) do
     # An interrupted child restarts immediately, and must not link itself again.
     :ets.insert(view.name, {:stopping, true})
 

@@ -7,6 +7,7 @@ defmodule Tiebeam.Leadership.Driver do
   # once, here.
 
   alias Tiebeam.{Codec, Error, Native, Options, Reporter, Table}
+  alias Tiebeam.DynamicSupervisor.Counts
   alias Tiebeam.Leadership.{Followers, Question, Store, Watches}
   alias Tiebeam.Registry.Key
 
@@ -222,11 +223,13 @@ defmodule Tiebeam.Leadership.Driver do
 
   @doc "Applies a Raft report to the tables, subscribers and logs."
   def act(state, {:row, {:put, key, revision, value}}) do
+    Counts.put_key(state.agreed, key, value)
     :ets.insert(state.agreed, {{:key, key}, revision, value})
     state
   end
 
   def act(state, {:row, {:deleted, key}}) do
+    Counts.put_key(state.agreed, key, nil)
     :ets.delete(state.agreed, {:key, key})
     state
   end

@@ -13,9 +13,9 @@ defmodule Tiebeam.Registry.Claim do
   #    decrements the counter.
   #
   # The caller falls back to calling the server if the name is taken, the process has exited, a
-  # custom resolver is set, or the table is closed to claims because a limit is near. The server
-  # defers requests for a name whose claim is still in flight, so every order of events would also
-  # be possible without claims.
+  # custom resolver is set, the scope has no table yet, or claims are closed because a limit is
+  # near. The server defers requests for a name whose claim is still in flight, so every order of
+  # events would also be possible without claims.
   #
   # The row includes `on_conflict` because a crashed server loses its mailbox, and its successor
   # only has the table.
@@ -24,7 +24,7 @@ defmodule Tiebeam.Registry.Claim do
   # detected because the counter stays too high.
 
   alias Tiebeam.{Codec, Native, Table}
-  alias Tiebeam.Registry.Request
+  alias Tiebeam.Registry.{Backpressure, Request, Scopes}
 
   # Maximum number of in-flight claims. Further callers wait for the server. This limits a server
   # turn to about two milliseconds.
@@ -51,9 +51,10 @@ defmodule Tiebeam.Registry.Claim do
          row}
       ) do
     with {process, counter, true} <- gate(cluster),
-         true <- Process.alive?(pid),
+         table when table != nil <- Scopes.table(cluster, scope),
+         true <- pid == self() or Process.alive?(pid),
          true <- enter(counter),
-         true <- insert(cluster, counter, row, on_conflict),
+         true <- insert(table, counter, row, on_conflict),
          server when is_pid(server) <- Process.whereis(process) do
       command = {:claim, scope, name, Codec.encode(pid), meta_bytes, on_conflict}
       send(server, {:claim, counter, row, command})
@@ -71,15 +72,14 @@ defmodule Tiebeam.Registry.Claim do
   """
   @spec settle(Tiebeam.name()) :: :ok
   def settle(cluster) do
-    {process, counter, _open} = gate(cluster)
-    if :atomics.get(counter, 1) != 0, do: GenServer.call(process, :settle), else: :ok
+    {_process, counter, _open} = gate(cluster)
+    if :atomics.get(counter, 1) != 0, do: Backpressure.call(cluster, :settle), else: :ok
   end
 
   defp enter(counter), do: :atomics.add_get(counter, 1, 1) <= @max_claims or leave(counter)
 
-  defp insert(cluster, counter, {key, pid, meta, _node}, on_conflict),
-    do:
-      :ets.insert_new(cluster, {key, pid, meta, {:claim, self(), on_conflict}}) or leave(counter)
+  defp insert(table, counter, {key, pid, meta, _node}, on_conflict),
+    do: :ets.insert_new(table, {key, pid, meta, {:claim, self(), on_conflict}}) or leave(counter)
 
   defp leave(counter) do
     :atomics.sub(counter, 1, 1)
@@ -119,7 +119,7 @@ defmodule Tiebeam.Registry.Claim do
   """
   def under_way(%{counter: counter} = claims, key) do
     if :atomics.get(counter, 1) != 0 do
-      case :ets.lookup(claims.cluster, key) do
+      case Scopes.lookup(claims.cluster, key) do
         [{_key, _pid, _meta, {:claim, caller, _on_conflict}}] -> {:claimed_by, caller}
         _ -> nil
       end
@@ -139,9 +139,9 @@ defmodule Tiebeam.Registry.Claim do
 
   @doc "Deletes a claim whose caller was killed before it notified the server."
   def drop(claims, key) do
-    with [{_key, _pid, _meta, {:claim, _caller, _on_conflict}} = row] <-
-           :ets.lookup(claims.cluster, key) do
-      :ets.delete_object(claims.cluster, row)
+    with [{_key, _pid, _meta, {:claim, _caller, _on_conflict}}] <-
+           Scopes.lookup(claims.cluster, key) do
+      Scopes.delete(claims.cluster, key)
       :atomics.sub(claims.counter, 1, 1)
     end
 
@@ -150,9 +150,9 @@ defmodule Tiebeam.Registry.Claim do
 
   @doc "Deletes the row of a claim that the core rejected, unless it has been replaced."
   def refuse(claims, {key, pid, meta, _node}) do
-    case :ets.lookup(claims.cluster, key) do
-      [{_key, ^pid, ^meta, {:claim, _caller, _on_conflict}} = row] ->
-        :ets.delete_object(claims.cluster, row)
+    case Scopes.lookup(claims.cluster, key) do
+      [{_key, ^pid, ^meta, {:claim, _caller, _on_conflict}}] ->
+        Scopes.delete(claims.cluster, key)
 
       _ ->
         true
@@ -199,10 +199,10 @@ defmodule Tiebeam.Registry.Claim do
     lost = :atomics.get(counter, 1)
 
     if lost != 0 do
-      for {_key, _pid, _meta, {:claim, caller, _on_conflict}} = row <-
-            :ets.select(cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [:"$_"]}]),
+      for {key, _pid, _meta, {:claim, caller, _on_conflict}} <-
+            Scopes.select_all(cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [:"$_"]}]),
           not Process.alive?(caller),
-          do: :ets.delete_object(cluster, row)
+          do: Scopes.delete(cluster, key)
 
       # A concurrent claim makes the counter negative, which the next sweep corrects.
       :atomics.sub(counter, 1, lost)

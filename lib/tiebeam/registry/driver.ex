@@ -7,15 +7,20 @@ defmodule Tiebeam.Registry.Driver do
   # decodes a remote one, once.
 
   alias Tiebeam.{Codec, Native, Reporter, Table}
+  alias Tiebeam.DynamicSupervisor.Counts
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Registry.{Audience, Claim, Holders, Key, Loser, Request, Verdicts}
+  alias Tiebeam.Registry.{Audience, Claim, Holders, Key, Loser, Request, Scopes, Verdicts, Views}
   alias Tiebeam.Server.Calls
 
   # Each field after `groups` is the state of the module with that name. `counts` is the number of
   # names per scope, and `counted` lists the scopes whose count row is stale. `placed?` is whether
-  # ring, pool and singleton managers must be notified of a change.
+  # ring, pool and singleton managers must be notified of a change. `replaying` holds the
+  # entries that stayed in the tables, but that a new core has not confirmed yet.
   @enforce_keys [:cluster, :reporter, :members, :groups, :audience, :holders, :claims]
-  defstruct @enforce_keys ++ [verdicts: %{}, counts: %{}, counted: [], placed?: false]
+  defstruct @enforce_keys ++
+              [verdicts: %{}, counts: %{}, counted: [], placed?: false, replaying: %{}]
+
+  @children :tiebeam_children
 
   # Matches the process group of a ring, pool or singleton, and the name of a claim without
   # voters.
@@ -31,51 +36,70 @@ defmodule Tiebeam.Registry.Driver do
       groups: Table.groups_of(cluster),
       audience: Audience.new(cluster),
       holders: Holders.new(),
-      claims: Claim.new(cluster),
-      counts: Map.new(:ets.select(cluster, [{{{:"$1"}, :"$2"}, [], [{{:"$1", :"$2"}}]}]))
+      claims: Claim.new(cluster)
     }
   end
 
   @doc """
-  Clears the tables for a new core. Returns the local registrations to replay, each as a call and
-  its command.
+  Prepares the tables for a new core. Other nodes' entries are deleted, and this node's stay
+  visible. Returns the registrations to replay, each as a call and its command.
   """
-  def restart(%{cluster: cluster, groups: groups, members: members, audience: audience} = state) do
+  def restart(%{cluster: cluster, groups: groups, members: members} = state) do
     claims = state.claims |> Claim.close() |> Claim.flush()
-    rows = :ets.select(cluster, [{{{:_, :_}, :_, :_, :_}, [], [:"$_"]}])
+    rows = Scopes.select_all(cluster, [{{{:_, :_}, :_, :_, :_}, [], [:"$_"]}])
 
     memberships =
       for {{scope, key, pid}, meta, owner} <- :ets.tab2list(groups),
           do: {{scope, Key.to_name(key), pid}, meta, owner}
 
-    for {key, _pid, _meta, _owner} <- rows, do: :ets.delete(cluster, key)
-    :ets.delete_all_objects(groups)
+    # Pending claims were neither counted nor announced to subscribers.
+    names = for {key, pid, _meta, owner} <- rows, is_atom(owner), do: {key, pid, owner}
+    joined = for {{_scope, _group, pid} = key, _meta, owner} <- memberships, do: {key, pid, owner}
+    {own, others} = Enum.split_with(names ++ joined, fn {_, pid, owner} -> own?(pid, owner) end)
 
-    # Pending claims were never announced to subscribers.
-    names =
-      for {{scope, name}, pid, _meta, owner} <- rows,
-          not is_tuple(owner),
-          do: {:unregistered, scope, name, pid, :restarted}
-
-    left =
-      for {{scope, group, pid}, _meta, _owner} <- memberships,
-          do: {:left, scope, group, pid, :restarted}
-
-    audience = Enum.reduce(names ++ left, audience, &Audience.tell(&2, &1))
-    scopes = Map.keys(state.counts)
-
-    state = %{
-      state
-      | claims: claims,
-        audience: audience,
-        counts: Map.from_keys(scopes, 0),
-        counted: scopes
-    }
+    state = recount(%{state | claims: claims, replaying: Map.new(own, &{elem(&1, 0), &1})}, names)
+    state = Enum.reduce(others, state, &discard/2)
 
     {calls, state} =
       rows |> requests(memberships, members) |> Enum.flat_map_reduce(state, &ask_again/2)
 
     {calls, write_counts(state)}
+  end
+
+  @doc "Deletes the entries that could not be replayed."
+  @spec replayed(struct) :: struct
+  def replayed(state) do
+    state.replaying
+    |> Map.values()
+    |> Enum.reduce(%{state | replaying: %{}}, &discard/2)
+    |> write_counts()
+  end
+
+  defp own?(pid, owner), do: owner == node() or node(pid) == node()
+
+  defp recount(state, names) do
+    scopes = Scopes.list(state.cluster)
+    Counts.clear(Table.index_of(state.cluster))
+
+    for {{scope, name}, _pid, _owner} <- names,
+        reduce: %{state | counts: Map.from_keys(scopes, 0), counted: scopes},
+        do: (state -> count(state, scope, name, 1))
+  end
+
+  defp discard({{scope, name} = key, pid, _owner}, state) do
+    Scopes.delete(state.cluster, key)
+    unregistered(state, scope, name, pid, :restarted)
+  end
+
+  defp discard({{scope, group, pid}, pid, _owner}, state) do
+    :ets.delete(state.groups, {scope, Key.from_name(group), pid})
+    tell(state, {:left, scope, group, pid, :restarted})
+  end
+
+  # Subscribers already know the entry, but a crash may have interrupted its indexing.
+  defp confirm(state, key, event) do
+    Views.apply_event(state.audience.views, event)
+    %{state | replaying: Map.delete(state.replaying, key), placed?: true}
   end
 
   @doc """
@@ -92,8 +116,11 @@ defmodule Tiebeam.Registry.Driver do
     memberships = [{{:"$1", :_, :"$3"}, others, [{{:"$3", :"$1"}}]}]
 
     [names, memberships] =
-      for {table, rows} <- [{state.cluster, names}, {state.groups, memberships}],
-          do: table |> :ets.select(rows) |> Enum.group_by(&elem(&1, 0), &elem(&1, 1))
+      for rows <- [
+            Scopes.select_all(state.cluster, names),
+            :ets.select(state.groups, memberships)
+          ],
+          do: Enum.group_by(rows, &elem(&1, 0), &elem(&1, 1))
 
     memberships =
       Map.new(memberships, fn {owner, keys} -> {owner, Enum.map(keys, &Key.to_name/1)} end)
@@ -117,14 +144,14 @@ defmodule Tiebeam.Registry.Driver do
       for name <- [{:tiebeam, :singleton, :_}, {:tiebeam, :ring, :_, :_}],
           do: {{{:default, name}, :_, :_, node()}, [], [:"$_"]}
 
-    work = Enum.group_by(:ets.select(state.cluster, own), &task_of/1)
+    work = Enum.group_by(Scopes.select(state.cluster, :default, own), &task_of/1)
 
     for {{kind, task}, rows} <- work,
         Manager.elsewhere?(state.cluster, kind, task),
         {{scope, name} = key, pid, _, _} <- rows,
         reduce: state do
       state ->
-        :ets.delete(state.cluster, key)
+        Scopes.delete(state.cluster, key)
         notify(state, pid, {:lost, scope, name, nil})
         unregistered(state, scope, name, pid, :left)
     end
@@ -135,10 +162,8 @@ defmodule Tiebeam.Registry.Driver do
   # Returns the requests that recreate the entries owned by this node, each with the name that the
   # process loses if it is rejected.
   defp requests(rows, memberships, members) do
-    own? = fn pid, owner -> owner == node() or node(pid) == node() end
-
     names =
-      for {{scope, name}, pid, meta, owner} <- rows, own?.(pid, owner) do
+      for {{scope, name}, pid, meta, owner} <- rows, own?(pid, owner) do
         {on_conflict, resolve} =
           case owner do
             {:claim, _caller, on_conflict} -> {on_conflict, nil}
@@ -155,7 +180,7 @@ defmodule Tiebeam.Registry.Driver do
       end
 
     groups =
-      for {{scope, group, pid}, meta, owner} <- memberships, own?.(pid, owner) do
+      for {{scope, group, pid}, meta, owner} <- memberships, own?(pid, owner) do
         {:ok, request} = Request.new(:join, scope, group, pid, meta)
         {nil, request}
       end
@@ -298,7 +323,7 @@ defmodule Tiebeam.Registry.Driver do
           false
       end)
 
-    unchanged? = match?([{_key, _pid, ^expected, _owner}], :ets.lookup(state.cluster, key))
+    unchanged? = match?([{_key, _pid, ^expected, _owner}], Scopes.lookup(state.cluster, key))
     if unchanged? and not pending?, do: :ok, else: {:error, :stale}
   end
 
@@ -382,8 +407,9 @@ defmodule Tiebeam.Registry.Driver do
   defp apply_changes(
          [{:registered, {{scope, _name}, _pid, _meta, _node}} = first | others] = changes,
          state
-       ) do
-    case write_unwatched(changes, scope, state, 0) do
+       )
+       when scope != @children and map_size(state.replaying) == 0 do
+    case write_unwatched(changes, scope, Scopes.ensure_table(state.cluster, scope), state, 0) do
       {_rest, 0} -> apply_changes(others, apply_change(first, state))
       {rest, written} -> apply_changes(rest, count(state, scope, written))
     end
@@ -396,6 +422,7 @@ defmodule Tiebeam.Registry.Driver do
   defp write_unwatched(
          [{:registered, {{scope, name} = key, _, _, _} = row} | rest] = changes,
          scope,
+         table,
          state,
          written
        )
@@ -403,19 +430,24 @@ defmodule Tiebeam.Registry.Driver do
     if Audience.awaits?(state.audience, key) do
       {changes, written}
     else
-      :ets.insert(state.cluster, row)
-      write_unwatched(rest, scope, state, written + 1)
+      :ets.insert(table, row)
+      write_unwatched(rest, scope, table, state, written + 1)
     end
   end
 
-  defp write_unwatched(changes, _scope, _state, written), do: {changes, written}
+  defp write_unwatched(changes, _scope, _table, _state, written), do: {changes, written}
 
   defp apply_change({what, entry}, state) when what in [:registered, :updated] do
     case row(entry) do
-      {{scope, name}, pid, meta, _node} = row ->
-        :ets.insert(state.cluster, row)
-        state = if what == :registered, do: state |> count(scope, 1) |> placed(name), else: state
-        tell(state, {what, scope, name, pid, meta})
+      {{scope, name} = key, pid, meta, _node} = row ->
+        Scopes.insert(state.cluster, row)
+        event = {what, scope, name, pid, meta}
+
+        cond do
+          is_map_key(state.replaying, key) -> confirm(state, key, event)
+          what == :updated -> tell(state, event)
+          true -> state |> count(scope, name, 1) |> placed(name) |> tell(event)
+        end
 
       :error ->
         state
@@ -424,7 +456,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp apply_change({:replaced, entry, was}, state) do
     with {{scope, name}, pid, meta, _node} = row <- row(entry), {:ok, was} <- Codec.decode(was) do
-      :ets.insert(state.cluster, row)
+      Scopes.insert(state.cluster, row)
       state |> placed(name) |> tell({:replaced, scope, name, pid, meta, was})
     else
       :error -> state
@@ -435,7 +467,11 @@ defmodule Tiebeam.Registry.Driver do
     case row(entry) do
       {{scope, group}, pid, meta, node} ->
         :ets.insert(state.groups, {{scope, Key.from_name(group), pid}, meta, node})
-        state |> placed(group) |> tell({what, scope, group, pid, meta})
+        event = {what, scope, group, pid, meta}
+
+        if is_map_key(state.replaying, {scope, group, pid}),
+          do: confirm(state, {scope, group, pid}, event),
+          else: state |> placed(group) |> tell(event)
 
       :error ->
         state
@@ -444,7 +480,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp apply_change({:unregistered, {scope, name}, pid, why}, state) do
     with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
-      :ets.delete(state.cluster, {scope, name})
+      Scopes.delete(state.cluster, {scope, name})
       unregistered(state, scope, name, pid, why)
     else
       :error -> state
@@ -452,7 +488,7 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   defp apply_change({:passed_on, {{scope, name}, _pid, _meta, _node} = row, pid, why}, state) do
-    :ets.insert(state.cluster, row)
+    Scopes.insert(state.cluster, row)
     unregistered(state, scope, name, pid, why)
   end
 
@@ -471,7 +507,11 @@ defmodule Tiebeam.Registry.Driver do
   defp unregistered(state, scope, name, pid, why) do
     # A process that lost its name may be on standby for it, so its conflict policy is kept.
     if why != :lost, do: :ets.delete(state.members, {:choice, pid, scope, Key.from_name(name)})
-    state |> count(scope, -1) |> placed(name) |> tell({:unregistered, scope, name, pid, why})
+
+    state
+    |> count(scope, name, -1)
+    |> placed(name)
+    |> tell({:unregistered, scope, name, pid, why})
   end
 
   # Returns the row that the NIF has decoded, or decodes the entry here.
@@ -494,8 +534,8 @@ defmodule Tiebeam.Registry.Driver do
 
     names =
       for {scope, name} = key <- names,
-          [{_key, pid, _meta, ^node}] <- [:ets.lookup(state.cluster, key)] do
-        :ets.delete(state.cluster, key)
+          [{_key, pid, _meta, ^node}] <- [Scopes.lookup(state.cluster, key)] do
+        Scopes.delete(state.cluster, key)
         {scope, name, pid}
       end
 
@@ -508,7 +548,7 @@ defmodule Tiebeam.Registry.Driver do
 
     state =
       Enum.reduce(names, state, fn {scope, name, pid}, state ->
-        state |> count(scope, -1) |> tell({:unregistered, scope, name, pid, why})
+        state |> count(scope, name, -1) |> tell({:unregistered, scope, name, pid, why})
       end)
 
     state =
@@ -537,6 +577,13 @@ defmodule Tiebeam.Registry.Driver do
     %{state | placed?: false}
   end
 
+  defp count(state, @children, {supervisor, _id}, by) do
+    Counts.add(Table.index_of(state.cluster), supervisor, by)
+    count(state, @children, by)
+  end
+
+  defp count(state, scope, _name, by), do: count(state, scope, by)
+
   defp count(state, scope, by) do
     counts = Map.put(state.counts, scope, Map.get(state.counts, scope, 0) + by)
     counted = if scope in state.counted, do: state.counted, else: [scope | state.counted]
@@ -547,7 +594,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp write_counts(state) do
     for scope <- state.counted,
-        do: :ets.insert(state.cluster, {{scope}, Map.fetch!(state.counts, scope)})
+        do: Scopes.put_count(state.cluster, scope, Map.fetch!(state.counts, scope))
 
     %{state | counted: []}
   end
@@ -606,6 +653,9 @@ defmodule Tiebeam.Registry.Driver do
 
   @doc "Rolls back a claim that the core rejected, and notifies its process."
   @spec unclaimed(struct, Native.row(), Native.answer()) :: struct
+  # The claim raced with a graceful leave. It stays local, like the node's earlier names.
+  def unclaimed(state, row, :left), do: change(state, [{:registered, row}])
+
   def unclaimed(state, {{scope, name}, pid, _meta, _node} = row, answer) do
     Claim.refuse(state.claims, row)
     {on_conflict, _resolve} = choice(state.members, pid, scope, name)
@@ -615,9 +665,10 @@ defmodule Tiebeam.Registry.Driver do
 
   @doc "Handles the core's reply to a registration replayed by `restart/1`."
   @spec answered(struct, Calls.asked(), Native.answer()) :: :ok
-  # Another process registered the name while it was missing from the local table.
-  def answered(state, {:again, lost, _row}, answer) when lost != nil and answer != :done,
-    do: lost(state, lost, Calls.holder(answer))
+  def answered(state, {:again, lost, row}, answer) when lost != nil and answer != :done do
+    Claim.refuse(state.claims, row)
+    lost(state, lost, Calls.holder(answer))
+  end
 
   def answered(_state, {:again, _lost, _row}, _answer), do: :ok
 
@@ -634,6 +685,16 @@ defmodule Tiebeam.Registry.Driver do
   defp notify(state, pid, event) do
     :erlang.send(pid, {:tiebeam, state.cluster, event}, [:noconnect, :nosuspend])
     :ok
+  end
+
+  @doc """
+  Returns the names of a local supervised child. It always has a conflict policy, and those are
+  indexed by process.
+  """
+  @spec child_names(Tiebeam.name(), pid) :: [term]
+  def child_names(cluster, pid) do
+    pattern = {{:choice, pid, @children, :"$1"}, :_, :_}
+    for [key] <- :ets.match(Table.members_of(cluster), pattern), do: Key.to_name(key)
   end
 
   defp choice(members, pid, scope, name) do

@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Eventual do
   # The eventually consistent scopes (all but `:strong`), in which each node registers its own
   # processes. `Tiebeam.Registry.Strong` has the same functions.
 
-  alias Tiebeam.Registry.{Claim, Lookup, Name, Request}
+  alias Tiebeam.Registry.{Backpressure, Claim, Lookup, Name, Request}
 
   def register(cluster, name, pid, metadata, options) do
     with {:ok, request} <-
@@ -11,7 +11,7 @@ defmodule Tiebeam.Registry.Eventual do
          :ask <- Claim.take(cluster, request),
          # The claim is also skipped if the process has exited.
          :ok <- Request.running(pid),
-         do: Request.call(cluster, request)
+         do: Request.call(cluster, name, request)
   end
 
   def register_async(process, name, pid, metadata, options) do
@@ -31,7 +31,13 @@ defmodule Tiebeam.Registry.Eventual do
   def unregister(cluster, name, options) do
     with {:ok, request} <-
            Request.new(:unregister, options[:scope] || :default, name, options[:pid]),
-         do: Request.call(cluster, request)
+         do: Request.call(cluster, name, request)
+  end
+
+  @doc "Like `unregister/3`, but the caller receives the result as `{reference, result}`."
+  def unregister_async(process, scope, name, pid) do
+    with {:ok, request} <- Request.new(:unregister, scope, name, pid),
+         do: send(process, {:"$gen_call", {self(), make_ref()}, request})
   end
 
   # If `expected` is `{:ok, metadata}`, fails with `:stale` unless that metadata is current.
@@ -40,7 +46,9 @@ defmodule Tiebeam.Registry.Eventual do
          {:ok, bytes} <- Name.encode(name),
          {:ok, meta} <- Name.encode_meta(metadata) do
       entry = {{scope, Name.normalize(name)}, expected}
-      Request.call(cluster, {:registry, {:update, scope, bytes, meta}, nil, nil, entry})
+      request = {:registry, {:update, scope, bytes, meta}, nil, nil, entry}
+      # Repeating a conditional update that took effect would apply its function twice.
+      Backpressure.call(cluster, request, if(expected == :any, do: 1, else: 0))
     end
   end
 

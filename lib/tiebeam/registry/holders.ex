@@ -12,11 +12,15 @@ defmodule Tiebeam.Registry.Holders do
 
   # `watcher` monitors the local processes that have or had entries, and `unwatched` lists those
   # not yet sent to it. `guests` maps remote processes to their monitors.
-  @enforce_keys [:watcher]
+  @enforce_keys [:watcher, :tables]
   defstruct @enforce_keys ++ [unwatched: [], guests: %{}]
 
   @spec new() :: struct
-  def new, do: %__MODULE__{watcher: Watcher.start_link()}
+  def new, do: start_watcher(%__MODULE__{watcher: nil, tables: Watcher.new_tables()})
+
+  @doc "Starts the watcher, or replaces one that has exited."
+  @spec start_watcher(struct) :: struct
+  def start_watcher(holders), do: %{holders | watcher: Watcher.start_link(holders.tables)}
 
   @doc "Adds a request's process, if it has one."
   @spec add(struct, pid | nil) :: {:ok, struct} | {:error, term}
@@ -45,7 +49,7 @@ defmodule Tiebeam.Registry.Holders do
   def watch(%{unwatched: []} = holders), do: holders
 
   def watch(holders) do
-    Watcher.watch(holders.watcher, holders.unwatched)
+    Watcher.watch(holders.watcher, holders.tables, holders.unwatched)
     %{holders | unwatched: []}
   end
 

@@ -26,6 +26,7 @@ defmodule Tiebeam.Registry.Key do
   def literal?(name) when is_atom(name),
     do: name != :_ and not match?("$" <> _, Atom.to_string(name))
 
+  def literal?({first, second}), do: literal?(first) and literal?(second)
   def literal?(name) when is_tuple(name), do: name |> Tuple.to_list() |> literal?()
   def literal?([first | rest]), do: literal?(first) and literal?(rest)
   def literal?(name), do: not is_float(name) and not is_map(name)

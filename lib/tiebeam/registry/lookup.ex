@@ -2,7 +2,7 @@ defmodule Tiebeam.Registry.Lookup do
   @moduledoc false
   # Name lookups and counts, served from the local tables.
 
-  alias Tiebeam.Registry.{Claim, Name, Strong}
+  alias Tiebeam.Registry.{Claim, Name, Scopes, Strong}
   alias Tiebeam.Table
 
   @doc "Returns the holder of a name, or `nil`."
@@ -20,7 +20,7 @@ defmodule Tiebeam.Registry.Lookup do
   end
 
   def entry(cluster, scope, name) do
-    case with([] <- :ets.lookup(cluster, {scope, name}), do: normalized(cluster, scope, name)) do
+    case with([] <- Scopes.lookup(cluster, {scope, name}), do: normalized(cluster, scope, name)) do
       # A local process may have exited without the server having been notified yet.
       [{_key, pid, meta, _owner}] ->
         if node(pid) != node() or Process.alive?(pid), do: {pid, meta}
@@ -36,7 +36,7 @@ defmodule Tiebeam.Registry.Lookup do
   defp normalized(cluster, scope, name) do
     case Name.normalize(name) do
       ^name -> []
-      name -> :ets.lookup(cluster, {scope, name})
+      name -> Scopes.lookup(cluster, {scope, name})
     end
   end
 
@@ -46,14 +46,11 @@ defmodule Tiebeam.Registry.Lookup do
 
   @doc "Returns the number of names in a scope, according to the local tables."
   def count(_cluster, :global), do: length(:global.registered_names())
-  def count(cluster, :strong), do: length(Strong.names(cluster))
+  def count(cluster, :strong), do: Strong.count(cluster)
   def count(cluster, scope), do: Table.read(cluster, fn -> settled(cluster, scope) end)
 
   defp settled(cluster, scope) do
     Claim.settle(cluster)
-    cluster |> :ets.lookup({scope}) |> counted()
+    Scopes.count(cluster, scope)
   end
-
-  defp counted([{_scope, count}]), do: count
-  defp counted([]), do: 0
 end

@@ -35,6 +35,7 @@ defmodule Tiebeam.Registry.Name do
   """
   @spec normalize(term) :: term
   def normalize(name) when is_float(name) and name == 0, do: 0.0
+  def normalize({first, second}), do: {normalize(first), normalize(second)}
 
   def normalize(name) when is_tuple(name),
     do: name |> Tuple.to_list() |> normalize() |> List.to_tuple()

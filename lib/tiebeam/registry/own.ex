@@ -5,7 +5,7 @@ defmodule Tiebeam.Registry.Own do
   require Logger
 
   alias Tiebeam.{Leadership, Registry, Table}
-  alias Tiebeam.Registry.Options
+  alias Tiebeam.Registry.{AmbiguousVia, Options}
 
   @doc "Returns the code that `use Tiebeam.Registry` injects for these options."
   def define(options) do
@@ -68,6 +68,7 @@ defmodule Tiebeam.Registry.Own do
 
   def start(cluster, options) do
     Table.process(cluster)
+    AmbiguousVia.declare(cluster, options[:scope])
 
     # An application may have voters only in production, and must also start without them.
     with :strong <- options[:scope],

@@ -47,6 +47,9 @@ defmodule Tiebeam.Registry.Question do
   def parse({:leave, scope, group, pid}) when is_pid(pid),
     do: change(:leave, scope, group, pid, nil)
 
+  def parse({:child_names, pid}) when is_pid(pid),
+    do: {:read, &Registry.Driver.child_names(&1, pid)}
+
   def parse(_request), do: nil
 
   defp read(kind, scope, read) do
@@ -78,7 +81,8 @@ defmodule Tiebeam.Registry.Question do
   defp names(cluster, :strong), do: Registry.Strong.names(cluster)
 
   defp names(cluster, scope) do
-    :ets.select(cluster, [{{{scope, :"$1"}, :"$2", :"$3", :_}, [], [{{:"$1", :"$2", :"$3"}}]}])
+    spec = [{{{scope, :"$1"}, :"$2", :"$3", :_}, [], [{{:"$1", :"$2", :"$3"}}]}]
+    Registry.Scopes.select(cluster, scope, spec)
   end
 
   defp groups(cluster, scope) do

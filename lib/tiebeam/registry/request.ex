@@ -4,7 +4,7 @@ defmodule Tiebeam.Registry.Request do
   # server handles them.
 
   alias Tiebeam.{Codec, Native, Registry, Table}
-  alias Tiebeam.Registry.Name
+  alias Tiebeam.Registry.{Backpressure, Name}
 
   @type choice :: {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()}
 
@@ -64,7 +64,15 @@ defmodule Tiebeam.Registry.Request do
   def choice(_scope, _name, :notify, nil), do: nil
   def choice(scope, name, on_conflict, resolve), do: {scope, name, on_conflict, resolve}
 
-  def call(cluster, request), do: GenServer.call(Table.process(cluster), request)
+  @doc """
+  Submits a request about a name or group. Those of rings, pools and singletons are neither queued
+  nor retried, because their callers must react promptly when the server fails.
+  """
+  @spec call(Tiebeam.name(), Registry.name(), request :: tuple) :: term
+  def call(cluster, name, request) when elem(name, 0) == :tiebeam,
+    do: GenServer.call(Table.process(cluster), request)
+
+  def call(cluster, _name, request), do: Backpressure.call(cluster, request)
 
   def local(pid) when node(pid) == node(), do: :ok
   def local(pid), do: {:error, {:not_local, pid, node(pid)}}

@@ -4,7 +4,7 @@ defmodule Tiebeam.Registry.Selection do
 
   import Tiebeam.Table, only: [read: 2]
 
-  alias Tiebeam.Registry.Strong
+  alias Tiebeam.Registry.{Key, Lookup, Scopes, Strong, View, Views}
 
   @doc """
   Returns the names in a scope; with `{:ok, tag}`, only those with the tag in their metadata.
@@ -24,6 +24,14 @@ defmodule Tiebeam.Registry.Selection do
   def tag?([_other | tags], tag), do: tag?(tags, tag)
   def tag?(_tags, _tag), do: false
 
+  @doc "Returns the names of a process in a scope."
+  def names_of(cluster, scope, pid) do
+    case read(cluster, fn -> Views.get(cluster, scope, :unique) end) do
+      nil -> select(cluster, [{{:"$1", pid, :_}, [], [:"$1"]}], scope, :infinity)
+      view -> View.keys(view, pid)
+    end
+  end
+
   @doc "Returns the names in a scope that this node owns."
   def local_names(cluster, :strong) do
     for {name, pid, _meta} <- Strong.names(cluster), node(pid) == node(), do: name
@@ -33,7 +41,7 @@ defmodule Tiebeam.Registry.Selection do
     rows =
       for owner <- [node(), {:claim, :_, :_}], do: {{{scope, :"$1"}, :_, :_, owner}, [], [:"$1"]}
 
-    read(cluster, fn -> :ets.select(cluster, rows) end)
+    read(cluster, fn -> Scopes.select(cluster, scope, rows) end)
   end
 
   @doc "Returns at most `limit` results of a match specification for `{name, pid, metadata}`."
@@ -41,11 +49,11 @@ defmodule Tiebeam.Registry.Selection do
     compiled = compile!(spec)
 
     if scope in [:global, :strong] do
-      results = cluster |> all(scope) |> :ets.match_spec_run(compiled)
+      results = cluster |> candidates(scope, spec) |> :ets.match_spec_run(compiled)
       if limit == :infinity, do: results, else: Enum.take(results, limit)
     else
       rows = Enum.map(spec, &of_rows(&1, scope))
-      read(cluster, fn -> select_rows(cluster, rows, limit) end)
+      read(cluster, fn -> select_rows(Scopes.table(cluster, scope), rows, limit) end)
     end
   end
 
@@ -66,6 +74,22 @@ defmodule Tiebeam.Registry.Selection do
                 "as in [{{:\"$1\", :_, :_}, [], [:\"$1\"]}], got: " <>
                 inspect(spec),
               __STACKTRACE__
+  end
+
+  @doc "Returns `{:ok, name}` if a specification can match only that name."
+  def single_name([{{name, _pid, _meta}, _guards, _body}]),
+    do: if(Key.literal?(name), do: {:ok, name}, else: :error)
+
+  def single_name(_spec), do: :error
+
+  defp candidates(cluster, scope, spec) do
+    case single_name(spec) do
+      {:ok, name} ->
+        for {pid, meta} <- [Lookup.entry(cluster, scope, name)], do: {name, pid, meta}
+
+      :error ->
+        all(cluster, scope)
+    end
   end
 
   defp all(_cluster, :global) do
@@ -104,11 +128,9 @@ defmodule Tiebeam.Registry.Selection do
 
   def replace_whole(term, _whole), do: term
 
-  defp select_rows(cluster, rows, :infinity), do: :ets.select(cluster, rows)
-  defp select_rows(_cluster, _rows, 0), do: []
-
-  defp select_rows(cluster, rows, limit),
-    do: cluster |> :ets.select(rows, limit) |> more(limit, [])
+  defp select_rows(table, _rows, limit) when table == nil or limit == 0, do: []
+  defp select_rows(table, rows, :infinity), do: :ets.select(table, rows)
+  defp select_rows(table, rows, limit), do: table |> :ets.select(rows, limit) |> more(limit, [])
 
   # `:ets.select/1` may return fewer results than the limit although there are more.
   defp more({found, continuation}, left, results) when length(found) < left,

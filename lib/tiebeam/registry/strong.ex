@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Strong do
   # The `:strong` scope, whose names are claims granted by the Raft group (`Tiebeam.Leader`).
 
   alias Tiebeam.{Codec, Leadership, Table}
-  alias Tiebeam.Registry.{Key, Name}
+  alias Tiebeam.Registry.{Key, Liveness, Mutex, Name}
 
   # Maximum attempts to register a name that is held, but free a moment later. Each failed attempt
   # saw a different holder.
@@ -12,6 +12,10 @@ defmodule Tiebeam.Registry.Strong do
   # Polling interval while waiting for a claim to be released, in milliseconds.
   @pause 5
 
+  # Maximum number of concurrent registrations per node, well below what the core queues. Further
+  # callers wait, and their timeout starts with their turn.
+  @max_concurrent 512
+
   @doc """
   Registers a name. `patience` is how long to wait, within the timeout, for an orphaned claim to
   be released. A claim that predates a crash of the local server lasts until its session expires.
@@ -19,6 +23,14 @@ defmodule Tiebeam.Registry.Strong do
   @spec register(atom, term, pid, term, timeout :: pos_integer, patience :: timeout) ::
           :ok | {:error, term}
   def register(cluster, name, pid, metadata, timeout, patience \\ :infinity) do
+    slot = {:strong, Integer.mod(System.unique_integer([:monotonic]), @max_concurrent)}
+
+    Mutex.with_local_lock(Mutex.name(Table.process(cluster)), slot, fn ->
+      register_now(cluster, name, pid, metadata, timeout, patience)
+    end)
+  end
+
+  defp register_now(cluster, name, pid, metadata, timeout, patience) do
     with {:ok, bytes} <- Name.encode(name), {:ok, _bytes} <- Name.encode_meta(metadata) do
       wanted = %{
         cluster: cluster,
@@ -65,7 +77,7 @@ defmodule Tiebeam.Registry.Strong do
              do: outlast(wanted, token, pid, attempts)
 
       {:ok, {holder, _meta}} when is_pid(holder) ->
-        if Leadership.ended?(holder),
+        if Liveness.check(holder) == :exited,
           do: outlast(wanted, token, holder, attempts),
           else: {:error, {:taken, holder}}
 
@@ -189,6 +201,12 @@ defmodule Tiebeam.Registry.Strong do
       _ ->
         nil
     end
+  end
+
+  @spec count(atom) :: non_neg_integer
+  def count(cluster) do
+    spec = [{{{:name, :_}, :_, :"$1", :_}, [], [{:is_pid, :"$1"}]}]
+    :ets.select_count(Table.agreed_of(cluster), spec)
   end
 
   @doc "Returns all names, as `{name, pid, metadata}`."

@@ -5,14 +5,18 @@ defmodule Tiebeam.Registry.Via do
   import Kernel, except: [send: 2]
 
   alias Tiebeam.Registry
-  alias Tiebeam.Registry.{Lookup, Options, Reason}
+  alias Tiebeam.Registry.{AmbiguousVia, Eventual, Liveness, Lookup, Options, Reason}
 
-  # Maximum attempts to register a name that is taken, but free a moment later. Each failed
-  # attempt saw a different holder.
-  @max_attempts 10
+  # How long a start waits for the name of a holder that has exited or is unreachable, in
+  # milliseconds. By then its node is normally declared down, and its Raft session has expired.
+  @release_timeout 30_000
+
+  # Maximum backoff between attempts, in milliseconds.
+  @max_backoff 250
 
   @spec register_name(Registry.via(), pid) :: :yes | :no
   def register_name(name, pid) do
+    AmbiguousVia.check!(name)
     {cluster, scope, name, metadata, options} = via(name)
     options = Options.options!(options, [:on_conflict, :resolve])
 
@@ -29,19 +33,36 @@ defmodule Tiebeam.Registry.Via do
   end
 
   @doc """
-  Like `Tiebeam.Registry.register/5`, but tries again if the holder has exited meanwhile. OTP
-  looks the holder up next, and a start would fail without a reason.
+  Like `Tiebeam.Registry.register/5`, but retries until the holder is one that the caller can use.
+  Libraries link to it, and would exhaust their supervisor's restarts on any other. The options
+  must be validated, and include the defaults.
   """
-  @spec register({Tiebeam.name(), atom, term}, pid, term, keyword, pos_integer) ::
+  @spec register({Tiebeam.name(), atom, term}, pid, term, keyword) ::
           :ok | {:error, Registry.error()}
-  def register({cluster, scope, name} = via, pid, metadata, options, attempts \\ @max_attempts) do
-    with {:error, {:taken, holder}} = taken when attempts > 1 <-
-           Registry.register(cluster, name, pid, metadata, [{:scope, scope} | options]) do
-      if Lookup.find(cluster, scope, name) == holder,
-        do: taken,
-        else: register(via, pid, metadata, options, attempts - 1)
+  def register({cluster, scope, name} = via, pid, metadata, options) do
+    module = if scope == :strong or node(pid) != node(), do: Registry, else: Eventual
+    attempt = fn -> module.register(cluster, name, pid, metadata, [{:scope, scope} | options]) end
+
+    with {:error, _reason} = error <- attempt.(),
+         do: retry(error, attempt, via, now() + @release_timeout, 0)
+  end
+
+  defp retry(result, attempt, via, deadline, backoff) do
+    if transient?(result, via) and now() < deadline do
+      Process.sleep(backoff)
+      retry(attempt.(), attempt, via, deadline, min(2 * backoff + 1, @max_backoff))
+    else
+      result
     end
   end
+
+  defp transient?({:error, {:taken, holder}}, {cluster, scope, name}) when is_pid(holder),
+    do: Liveness.check(holder) != :alive or Lookup.find(cluster, scope, name) != holder
+
+  defp transient?({:error, {:busy, _limit}}, _via), do: true
+  defp transient?(_result, _via), do: false
+
+  defp now, do: System.monotonic_time(:millisecond)
 
   @spec unregister_name(Registry.via()) :: :ok
   def unregister_name(name) do
@@ -51,12 +72,10 @@ defmodule Tiebeam.Registry.Via do
   end
 
   @spec whereis_name(Registry.via()) :: pid | :undefined
-  def whereis_name({cluster, name}), do: Lookup.find(cluster, :default, name) || :undefined
-  def whereis_name({cluster, scope, name}), do: Lookup.find(cluster, scope, name) || :undefined
-
-  def whereis_name(name) do
-    {cluster, scope, name, _metadata, _options} = via(name)
-    Lookup.find(cluster, scope, name) || :undefined
+  def whereis_name(via) do
+    {cluster, scope, name, _metadata, _options} = via(via)
+    unless is_atom(scope), do: AmbiguousVia.check!(via)
+    Liveness.via_result(cluster, Lookup.find(cluster, scope, name))
   end
 
   @spec send(Registry.via(), message) :: message when message: term

@@ -1,13 +1,14 @@
 defmodule Tiebeam.Registry.View do
   @moduledoc false
   # A `Tiebeam.GlobalRegistry` on this node: a view of the names (`:unique`) or of the groups
-  # (`:duplicate`) of one scope. These functions run in callers.
+  # (`:duplicate`) of one scope. While the cluster is stopped, `offline` is the
+  # `Tiebeam.Registry.Index` that holds the local entries instead. `version` counts the switches.
 
-  alias Tiebeam.Registry.{Claim, Key, Lookup}
-  alias Tiebeam.{Group, Table}
+  alias Tiebeam.Registry.{Claim, Index, Liveness, Lookup, Scopes}
+  alias Tiebeam.Table
 
   @enforce_keys [:name, :cluster, :scope, :kind, :owner, :listeners, :conflict]
-  defstruct @enforce_keys
+  defstruct @enforce_keys ++ [partitions: 1, offline: nil, version: 0]
 
   @type t :: %__MODULE__{
           name: atom,
@@ -16,7 +17,10 @@ defmodule Tiebeam.Registry.View do
           kind: :unique | :duplicate,
           owner: pid,
           listeners: [atom],
-          conflict: keyword
+          conflict: keyword,
+          version: non_neg_integer,
+          partitions: pos_integer,
+          offline: :ets.table() | nil
         }
 
   # A process is in a group once, but may register a duplicate key many times. Its metadata is
@@ -34,45 +38,57 @@ defmodule Tiebeam.Registry.View do
   def pack(values), do: {@values, values}
 
   @spec lookup(t, key :: term) :: [{pid, term}]
-  def lookup(%{kind: :unique} = view, key),
-    do: List.wrap(Lookup.entry(view.cluster, view.scope, key))
-
-  def lookup(view, key) do
-    for {pid, meta} <- Group.lookup(view.cluster, key, scope: view.scope),
-        value <- unpack(meta),
-        do: {pid, value}
+  def lookup(%{kind: :unique, offline: nil} = view, key) do
+    case Lookup.entry(view.cluster, view.scope, key) do
+      {pid, _value} = entry -> if Liveness.exited?(view.cluster, pid), do: [], else: [entry]
+      nil -> []
+    end
   end
+
+  def lookup(%{kind: :unique} = view, key),
+    do: view.offline |> Index.lookup(view, key) |> Enum.filter(&Process.alive?(elem(&1, 0)))
+
+  def lookup(view, key), do: Index.lookup(index(view), view, key)
 
   @spec values(t, key :: term, pid) :: [term]
   def values(%{kind: :unique} = view, key, pid),
     do: for({^pid, value} <- lookup(view, key), do: value)
 
-  def values(view, key, pid) do
-    case :ets.lookup(Table.groups_of(view.cluster), {view.scope, Key.from_name(key), pid}) do
-      [{_key, meta, _owner}] -> unpack(meta)
-      [] -> []
-    end
+  def values(view, key, pid), do: Index.values(index(view), view, key, pid)
+
+  @spec entries(t) :: [{key :: term, pid, value :: term}]
+  def entries(%{kind: :unique, offline: nil, scope: scope} = view) do
+    spec = [{{{scope, :"$1"}, :"$2", :"$3", :_}, [], [{{:"$1", :"$2", :"$3"}}]}]
+    Scopes.select(view.cluster, scope, spec)
   end
+
+  def entries(view), do: Index.entries(index(view), view)
 
   @doc "Returns the keys of a process, once for each registration."
   @spec keys(t, pid) :: [term]
-  def keys(view, pid) do
-    for [key, count] <- :ets.match(index(view), {{view.scope, view.kind, pid, :"$1"}, :"$2"}),
-        key <- List.duplicate(Key.to_name(key), count),
-        do: key
-  end
+  def keys(view, pid), do: Index.keys(index(view), view, pid)
 
   @spec any_key?(t, pid) :: boolean
-  def any_key?(view, pid),
-    do: :ets.match(index(view), {{view.scope, view.kind, pid, :_}, :_}, 1) != :"$end_of_table"
+  def any_key?(view, pid), do: Index.any_key?(index(view), view, pid)
 
   @spec count(t) :: non_neg_integer
-  def count(view), do: :ets.lookup_element(index(view), {view.scope, view.kind}, 2)
+  def count(view), do: Index.count(index(view), view)
 
-  # The server indexes a claimed name after its caller has returned.
+  @doc "Waits until the server has indexed the caller's keys, and notified the listeners."
+  @spec settle(t) :: :ok
+  def settle(%{kind: :unique, offline: nil} = view), do: Claim.settle(view.cluster)
+  def settle(_view), do: :ok
+
   defp index(view) do
-    if view.kind == :unique, do: Claim.settle(view.cluster)
-    Table.index_of(view.cluster)
+    settle(view)
+    view.offline || Table.index_of(view.cluster)
+  end
+
+  @doc "Indexes the values of a process, and notifies the listeners of new ones at the end."
+  @spec put(t, :ets.table(), key :: term, pid, [term]) :: :ok
+  def put(view, index, key, pid, values) do
+    known = Index.put(index, view, key, pid, values)
+    Enum.each(Enum.drop(values, known), &notify(view, {:register, view.name, key, pid, &1}))
   end
 
   @doc "Sends a message to the listeners that are running."

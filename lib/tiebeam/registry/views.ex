@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Views do
   # The server's part of each `Tiebeam.Registry.View`: it indexes the keys by process, counts the
   # entries, and notifies listeners. Scopes without a view pay nothing for this.
 
-  alias Tiebeam.Registry.{Key, View}
+  alias Tiebeam.Registry.{Index, Scopes, View}
   alias Tiebeam.{Group, Table}
 
   # `views` holds each view and its owner's monitor, by scope and kind.
@@ -15,20 +15,49 @@ defmodule Tiebeam.Registry.Views do
   def new(cluster) do
     state = %__MODULE__{members: Table.members_of(cluster), index: Table.index_of(cluster)}
 
-    for [view] <- :ets.match(state.members, {{:view, :_, :_}, :"$1"}),
-        reduce: state,
-        do: (state -> watch(state, view))
+    for view <- list(cluster), reduce: state do
+      state ->
+        prune(state, view, entries(view))
+        watch(state, view)
+    end
+  end
+
+  @spec get(Tiebeam.name(), scope :: term, :unique | :duplicate) :: View.t() | nil
+  def get(cluster, scope, kind),
+    do:
+      Enum.find_value(:ets.lookup(Table.members_of(cluster), {:view, scope, kind}), &elem(&1, 1))
+
+  @spec list(Tiebeam.name()) :: [View.t()]
+  def list(cluster),
+    do: List.flatten(:ets.match(Table.members_of(cluster), {{:view, :_, :_}, :"$1"}))
+
+  # Deletes the indexed keys that are not among `entries`.
+  defp prune(state, view, entries) do
+    present = MapSet.new(entries, fn {key, pid, _values} -> {key, pid} end)
+
+    for {key, pid} = indexed <- Index.repair(state.index, view),
+        indexed not in present,
+        do: delete(state, view, key, pid, :restarted)
   end
 
   @doc "Adds a view, and indexes the entries that its scope already has."
   @spec add(struct, View.t()) :: {:ok | {:error, {:scope_taken, registry :: atom}}, struct}
-  def add(state, %View{scope: scope, kind: kind} = view) do
+  def add(state, %View{scope: scope, kind: kind, owner: owner} = view) do
     case state.views[{scope, kind}] do
       nil ->
-        :ets.insert(state.members, {{:view, scope, kind}, view})
-        :ets.insert(state.index, {{scope, kind}, 0})
-        for {key, pid, values} <- entries(view), do: put(state, view, key, pid, values)
-        {:ok, watch(state, view)}
+        online = %{view | offline: nil}
+        Index.clear(state.index, online)
+        Index.init(state.index, online)
+        # Listeners already know the entries that outlived the previous cluster.
+        if view.offline, do: Index.append(state.index, online, offline_entries(view))
+        entries = entries(online)
+        prune(state, online, entries)
+        for {key, pid, values} <- entries, do: put(state, online, key, pid, values)
+        :ets.insert(state.members, {{:view, scope, kind}, online})
+        {:ok, watch(state, online)}
+
+      {%{owner: ^owner}, _monitor} ->
+        {:ok, state}
 
       {other, monitor} ->
         if Process.alive?(other.owner),
@@ -37,10 +66,14 @@ defmodule Tiebeam.Registry.Views do
     end
   end
 
+  # The table is gone if the owner has just exited.
+  defp offline_entries(view), do: Table.served([], fn -> View.entries(view) end)
+
   # Pending claims have a tuple as their owner. Their events are still to come.
   defp entries(%{kind: :unique} = view) do
     row = {{view.scope, :"$1"}, :"$2", :"$3", :"$4"}
-    :ets.select(view.cluster, [{row, [{:is_atom, :"$4"}], [{{:"$1", :"$2", [:"$3"]}}]}])
+    spec = [{row, [{:is_atom, :"$4"}], [{{:"$1", :"$2", [:"$3"]}}]}]
+    Scopes.select(view.cluster, view.scope, spec)
   end
 
   defp entries(view) do
@@ -54,12 +87,11 @@ defmodule Tiebeam.Registry.Views do
   @doc "Removes the view whose owner has exited. Returns `nil` for any other monitor."
   @spec exited(struct, reference) :: struct | nil
   def exited(state, monitor) do
-    with {{scope, kind} = id, _view} <-
+    with {{scope, kind} = id, {view, _monitor}} <-
            Enum.find(state.views, &match?({_id, {_view, ^monitor}}, &1)) do
       Process.demonitor(monitor, [:flush])
       :ets.delete(state.members, {:view, scope, kind})
-      :ets.delete(state.index, id)
-      :ets.match_delete(state.index, {{scope, kind, :_, :_}, :_})
+      Index.clear(state.index, view)
       %{state | views: Map.delete(state.views, id)}
     end
   end
@@ -92,26 +124,11 @@ defmodule Tiebeam.Registry.Views do
   defp update(state, view, {_removed, _scope, key, pid, reason}),
     do: delete(state, view, key, pid, reason)
 
-  # New values are at the end of the list.
-  defp put(state, view, key, pid, values) do
-    known = set_count(state, view, key, pid, length(values))
-
-    for value <- Enum.drop(values, known),
-        do: View.notify(view, {:register, view.name, key, pid, value})
-  end
+  defp put(state, view, key, pid, values), do: View.put(view, state.index, key, pid, values)
 
   # As with Elixir's `Registry`, listeners learn of an exit from their own monitors.
   defp delete(state, view, key, pid, reason) do
-    set_count(state, view, key, pid, 0)
+    Index.put(state.index, view, key, pid, [])
     if reason != :exited, do: View.notify(view, {:unregister, view.name, key, pid})
-  end
-
-  # Returns the previous number of registrations.
-  defp set_count(%{index: index}, %{scope: scope, kind: kind}, key, pid, count) do
-    key = {scope, kind, pid, Key.from_name(key)}
-    previous = with [{_key, previous}] <- :ets.lookup(index, key), do: previous, else: ([] -> 0)
-    if count == 0, do: :ets.delete(index, key), else: :ets.insert(index, {key, count})
-    :ets.update_counter(index, {scope, kind}, count - previous)
-    previous
   end
 end

@@ -2,9 +2,9 @@ defmodule Tiebeam.Registry.Watcher do
   @moduledoc false
   # Monitors the local processes that have or had entries. This is a separate process, linked to
   # the server, because a monitor costs as much as all the server's other work for a registration.
-  # A restarted server sends all processes to its new watcher.
+  # The server owns its tables, so that a new watcher continues where a crashed one stopped.
   #
-  # The server sends `{:watch, pids}` after submitting the processes to the core, and receives
+  # The server calls `watch/3` after submitting the processes to the core, and receives
   # `{:exited, watcher, pids}`. A process that exits before it is monitored is reported later,
   # like any other. Local lookups never return it.
 
@@ -13,45 +13,65 @@ defmodule Tiebeam.Registry.Watcher do
   # Maximum number of exits per message, to keep the server's turns short.
   @max_exited 256
 
+  @typedoc "The monitored processes, and the batches that are not monitored yet."
+  @type tables :: {watched :: :ets.table(), pending :: :ets.table()}
+
+  @spec new_tables() :: tables
+  def new_tables, do: {:ets.new(__MODULE__, [:public]), :ets.new(__MODULE__, [:public])}
+
   @doc "Starts a watcher for the calling process, and links to it."
-  @spec start_link() :: pid
-  def start_link do
-    {:ok, watcher} = GenServer.start_link(__MODULE__, self())
+  @spec start_link(tables) :: pid
+  def start_link(tables) do
+    {:ok, watcher} = GenServer.start_link(__MODULE__, {self(), tables})
+    send(watcher, :recover)
     watcher
   end
 
   @doc "Monitors local processes, each at most once."
-  @spec watch(pid, [pid]) :: :ok
-  def watch(watcher, pids) do
-    send(watcher, {:watch, pids})
+  @spec watch(pid, tables, [pid]) :: :ok
+  def watch(watcher, {_watched, pending}, pids) do
+    batch = {System.unique_integer(), pids}
+    :ets.insert(pending, batch)
+    send(watcher, {:watch, batch})
     :ok
   end
 
   # `exited` holds the unreported exits, and `count` their number.
   @impl true
-  def init(server) do
+  def init({server, {watched, pending}}) do
     # A link is not enough, because a `:normal` exit does not stop linked processes.
     Process.monitor(server)
-
-    {:ok,
-     %{server: server, watched: :ets.new(__MODULE__, [:set, :private]), exited: [], count: 0}}
+    {:ok, %{server: server, watched: watched, pending: pending, exited: [], count: 0}}
   end
 
   @impl true
-  def handle_info({:watch, pids}, state) do
-    for pid <- pids, :ets.insert_new(state.watched, {pid}), do: Process.monitor(pid)
+  def handle_info(message, state) do
+    handle(message, state)
+  rescue
+    # The tables were deleted with the server.
+    ArgumentError -> {:stop, :normal, state}
+  end
+
+  defp handle(:recover, state) do
+    for {pid} <- :ets.tab2list(state.watched), do: Process.monitor(pid)
+    for batch <- :ets.tab2list(state.pending), do: send(self(), {:watch, batch})
     gather(state)
   end
 
-  def handle_info({:DOWN, _monitor, :process, server, _reason}, %{server: server} = state),
+  defp handle({:watch, {id, pids}}, state) do
+    for pid <- pids, :ets.insert_new(state.watched, {pid}), do: Process.monitor(pid)
+    :ets.delete(state.pending, id)
+    gather(state)
+  end
+
+  defp handle({:DOWN, _monitor, :process, server, _reason}, %{server: server} = state),
     do: {:stop, :normal, state}
 
-  def handle_info({:DOWN, _monitor, :process, pid, _reason}, state) do
-    :ets.delete(state.watched, pid)
+  defp handle({:DOWN, _monitor, :process, pid, _reason}, state) do
     gather(%{state | exited: [pid | state.exited], count: state.count + 1})
   end
 
-  def handle_info(:timeout, state), do: {:noreply, tell(state)}
+  defp handle(:timeout, state), do: {:noreply, tell(state)}
 
   # Drains the mailbox before reporting, unless the batch is full.
   defp gather(%{count: 0} = state), do: {:noreply, state}
@@ -60,6 +80,7 @@ defmodule Tiebeam.Registry.Watcher do
 
   defp tell(state) do
     send(state.server, {:exited, self(), state.exited})
+    for pid <- state.exited, do: :ets.delete(state.watched, pid)
     %{state | exited: [], count: 0}
   end
 end

@@ -18,6 +18,9 @@ defmodule Tiebeam.Server.Core do
   @gather_many 5_000
   @many 32
 
+  # Maximum number of events per NIF call, whose cost grows with the events that it leaves over.
+  @max_events 512
+
   # `cluster` is the NIF resource, and `node` the node name that it was created for. Its time is
   # in microseconds since `origin`. `flushed` is when registrations were last sent. `timer` is
   # `{deadline, timer}`. `heir` is the process that frees the core if the server is killed.
@@ -88,7 +91,7 @@ defmodule Tiebeam.Server.Core do
     core = if not gather? and (own > 0 or events == []), do: %{core | flushed: now}, else: core
     events = if gather?, do: events, else: events ++ [:woke]
 
-    {deadline, host} = step(core.cluster, now, events, host, carry_out)
+    {deadline, host} = step_all(core.cluster, now, events, host, carry_out)
 
     core =
       cond do
@@ -99,6 +102,15 @@ defmodule Tiebeam.Server.Core do
       end
 
     {core, host}
+  end
+
+  defp step_all(cluster, now, events, host, carry_out) when length(events) <= @max_events,
+    do: step(cluster, now, events, host, carry_out)
+
+  defp step_all(cluster, now, events, host, carry_out) do
+    for chunk <- Enum.chunk_every(events, @max_events), reduce: {nil, host} do
+      {_deadline, host} -> step(cluster, now, chunk, host, carry_out)
+    end
   end
 
   defp step(cluster, now, events, host, carry_out) do

@@ -66,6 +66,14 @@ defmodule Tiebeam.Server.Membership do
 
   def call(_state, _request, _from), do: nil
 
+  @doc "Replaces a `Tiebeam.Hosts` that has exited. The core's timeouts cover its lost probes."
+  @spec restart_hosts(struct) :: struct
+  def restart_hosts(state) do
+    {:ok, hosts} = Hosts.start_link()
+    for node <- Node.list(:connected), do: Hosts.connected(hosts, node)
+    %{state | hosts: hosts}
+  end
+
   @doc "Removes an exited subscriber or a crashed task."
   @spec ended(struct, monitor :: reference, pid) :: struct
   def ended(%{connections: %{tasks: tasks}} = state, monitor, _pid)

@@ -17,6 +17,7 @@ defmodule Tiebeam.Server.Question do
   # | `{:members, scope, group}` | `[pid]` |
   # | `{:join, scope, group, pid}`, optionally with `meta`; `{:leave, scope, group, pid}` | as for names |
   # | `{:names, scope}` | `[{name, pid, meta}]` |
+  # | `{:child_names, pid}`, for a supervised child on this node | `[{supervisor name, id}]` |
   # | `{:groups, scope}` | `[{group, [{pid, meta}]}]` |
   #
   # `Tiebeam.Server` handles the first five itself. See `Tiebeam.Leadership.Question` for leader,
@@ -53,7 +54,7 @@ defmodule Tiebeam.Server.Question do
 
   # Only the current holder's node, or this node, may unregister a name.
   defp answerable(cluster, :unregister, key, nil, {caller, _tag}) do
-    case :ets.lookup(cluster, Registry.Name.normalize(key)) do
+    case Registry.Scopes.lookup(cluster, Registry.Name.normalize(key)) do
       [{_key, pid, _meta, owner}]
       when node(caller) != node() and node(pid) != node(caller) and
              (owner == node() or is_tuple(owner)) ->

@@ -4,7 +4,7 @@ defmodule Tiebeam.Status.Scan do
   # rows are those in the scopes below, and `{:tiebeam, ...}` in the default scope. Application
   # metadata is never copied.
 
-  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.{Key, Scopes}
   alias Tiebeam.Table
 
   @internal_scopes [:tiebeam_children, :tiebeam_failing, :tiebeam_meta]
@@ -21,19 +21,25 @@ defmodule Tiebeam.Status.Scan do
 
   @doc "Streams `{scope, name, node}`."
   @spec names(Tiebeam.name(), :application | :internal) :: Enumerable.t()
-  def names(cluster, owner), do: stream(cluster, @name, owner, {{:"$1", :"$2", {:node, :"$3"}}})
+  def names(cluster, owner) do
+    result = {{:"$1", :"$2", {:node, :"$3"}}}
+    Stream.flat_map(Scopes.tables(cluster), &stream(&1, @name, owner, result))
+  end
 
   @doc "Streams `{supervisor name, id, node, reason}` of the failing children."
   @spec failing(Tiebeam.name()) :: Enumerable.t()
   def failing(cluster) do
     pattern = {{:tiebeam_failing, {:"$1", :"$2"}}, :"$3", %{reason: :"$4"}, :_}
-    select(cluster, [{pattern, [{:is_binary, :"$4"}], [{{:"$1", :"$2", {:node, :"$3"}, :"$4"}}]}])
+    spec = [{pattern, [{:is_binary, :"$4"}], [{{:"$1", :"$2", {:node, :"$3"}, :"$4"}}]}]
+    if table = Scopes.table(cluster, :tiebeam_failing), do: select(table, spec), else: []
   end
 
   @doc "Counts the application's names, excluding strong names."
   @spec count_names(Tiebeam.name()) :: non_neg_integer
-  def count_names(cluster),
-    do: :ets.select_count(cluster, [{@name, [guard(:application)], [true]}])
+  def count_names(cluster) do
+    spec = [{@name, [guard(:application)], [true]}]
+    Enum.sum(for table <- Scopes.tables(cluster), do: :ets.select_count(table, spec))
+  end
 
   @doc "Counts the application's groups."
   @spec count_groups(Tiebeam.name()) :: non_neg_integer

@@ -4,8 +4,10 @@ defmodule Tiebeam.Table.Owner do
   # cluster's supervisor is killed. A terminating server reads the tables to notify local
   # processes of lost claims.
 
-  use GenServer
+  # Copying a million registry entries takes longer than the default shutdown timeout.
+  use GenServer, shutdown: 30_000
 
+  alias Tiebeam.GlobalRegistry.Offline
   alias Tiebeam.Leadership.Store
   alias Tiebeam.{Options, Reporter, Table}
 
@@ -34,9 +36,14 @@ defmodule Tiebeam.Table.Owner do
     {:ok, options.name}
   end
 
+  # The server transfers the table of each new scope.
+  @impl true
+  def handle_info(_transfer, name), do: {:noreply, name}
+
   @impl true
   def terminate(_reason, name) do
     with server when is_pid(server) <- Table.Config.server(name), do: await_end(server)
+    Offline.detach_all(name)
     # The store exits after the server, which may still have data to persist.
     await_end(Store.process(name))
   end

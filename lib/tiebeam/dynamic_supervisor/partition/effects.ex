@@ -2,7 +2,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   @moduledoc false
   # Performs the effects of a partition's core.
 
-  alias Tiebeam.DynamicSupervisor.{Child, Failing, Names, Replica, Report, Runner, Store}
+  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Runner}
+  alias Tiebeam.DynamicSupervisor.Store
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Processes, Requests, State}
 
   # How often a suspended partition reads the lease, in milliseconds.
@@ -75,13 +76,18 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
       if match?({:create, _, _}, request), do: state.processes[elem(request, 1)][:registrar]
 
     task = fn ->
-      reply = request(config, store, request)
+      reply = admit(config, store, request)
       if registrar, do: Names.await_attempt(registrar)
       exit({:shutdown, reply})
     end
 
     Process.spawn(task, [:link, min_heap_size: @task_heap])
   end
+
+  defp admit(config, store, {:create, id, _spec} = request),
+    do: Capacity.create(config, store.place, id, fn -> request(config, store, request) end)
+
+  defp admit(config, store, request), do: request(config, store, request)
 
   defp request(%{promise: :strong}, store, request), do: Store.request(store, request)
   defp request(_config, _store, {:reserve, _ids}), do: :done

@@ -12,7 +12,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
 
   @spec start(State.t(), Core.id(), Runner.start()) :: State.t()
   def start(state, id, start) do
-    runner = Runner.start_link(state.config, state.store.lease, start)
+    runner = Runner.start_link(state.config, state.store, id, start)
     process = %{runner: runner, pid: nil, registrar: nil, hands_off?: false, interrupted?: false}
     processes = Map.put(state.processes, id, process)
     %{state | processes: processes, runners: Map.put(state.runners, runner, id)}

@@ -3,6 +3,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   # A table with a replica's entries, subscribers and pid. It outlives a crash of the replica, a
   # restart of the cluster, and an upgrade of the NIF, which cannot read its predecessor's memory.
 
+  alias Tiebeam.DynamicSupervisor.Counts
   alias Tiebeam.DynamicSupervisor.Replica.Core
   alias Tiebeam.{Registry, Ring}
 
@@ -15,6 +16,9 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   @spec publish(t, Tiebeam.name(), Registry.name()) :: :ok
   def publish(mirror, cluster, name) do
     :ets.insert(mirror, {:replica, self()})
+    # The previous replica may have been killed between an entry and its count.
+    Counts.clear(mirror)
+    for entry <- entries(mirror, :_), do: Counts.replace(mirror, nil, nil, description(entry))
     :persistent_term.put({__MODULE__, cluster, name}, mirror)
   end
 
@@ -39,11 +43,27 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   end
 
   @spec put(t, Ring.partition(), Core.entry()) :: true
-  def put(mirror, partition, entry),
-    do: :ets.insert(mirror, {{:entry, partition, elem(entry, 0)}, entry})
+  def put(mirror, partition, entry) do
+    id = elem(entry, 0)
+    Counts.replace(mirror, nil, description(mirror, partition, id), description(entry))
+    :ets.insert(mirror, {{:entry, partition, id}, entry})
+  end
 
   @spec delete(t, Ring.partition(), id :: binary) :: true
-  def delete(mirror, partition, id), do: :ets.delete(mirror, {:entry, partition, id})
+  def delete(mirror, partition, id) do
+    Counts.replace(mirror, nil, description(mirror, partition, id), nil)
+    :ets.delete(mirror, {:entry, partition, id})
+  end
+
+  @spec count(t) :: Counts.t()
+  def count(mirror), do: Counts.get(mirror, nil)
+
+  @doc "Returns a child's encoded specification, or `nil`."
+  @spec description(t, Ring.partition(), id :: binary) :: binary | nil
+  def description(mirror, partition, id),
+    do: Enum.find_value(:ets.lookup(mirror, {:entry, partition, id}), &description(elem(&1, 1)))
+
+  defp description({_id, _version, _history, spec, _state}), do: spec && elem(spec, 0)
 
   @doc "Returns the entries of a partition, or of all (`:_`)."
   @spec entries(t, Ring.partition() | :_) :: [Core.entry()]

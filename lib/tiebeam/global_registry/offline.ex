@@ -1,0 +1,94 @@
+defmodule Tiebeam.GlobalRegistry.Offline do
+  @moduledoc false
+  # Keeps a registry's local entries while the cluster is stopped on this node, and registers them
+  # again when it is back. Meanwhile the registry behaves like one side of a netsplit.
+
+  require Logger
+
+  alias Tiebeam.Registry.{Index, Loser, Reason, View, Views}
+  alias Tiebeam.{Group, Registry, Table}
+
+  @doc """
+  Copies the local entries of each registry to a new table, and transfers that to the registry's
+  owner. Runs after the cluster's server has exited, and before its tables are deleted.
+  """
+  @spec detach_all(Tiebeam.name()) :: :ok
+  def detach_all(cluster) do
+    # A registry may be stopping too.
+    for view <- Views.list(cluster), do: Table.served(:ok, fn -> detach(view) end)
+    :ok
+  end
+
+  defp detach(view) do
+    table = :ets.new(__MODULE__, [:ordered_set, read_concurrency: true])
+    offline = %{view | offline: table}
+    {local, remote} = view |> View.entries() |> Enum.split_with(&(node(elem(&1, 1)) == node()))
+    Index.init(table, offline)
+    Index.append(table, offline, local)
+    :ets.give_away(table, view.owner, nil)
+    # The owner may be busy, and readers cannot wait for it.
+    :ets.insert(view.name, {:view, offline})
+
+    for {key, pid} <- Enum.uniq(for {key, pid, _value} <- remote, do: {key, pid}),
+        do: View.notify(view, {:unregister, view.name, key, pid})
+  end
+
+  # The functions below run in the registry's owner.
+
+  @doc "Replaces the values of a local process under a key."
+  @spec put(View.t(), key :: term, pid, [term]) :: :ok | {:error, Registry.error()}
+  def put(view, key, pid, []) do
+    if Index.put(view.offline, view, key, pid, []) > 0,
+      do: View.notify(view, {:unregister, view.name, key, pid}),
+      else: {:error, :unknown}
+  end
+
+  def put(view, key, pid, values) do
+    case view.kind == :unique and View.lookup(view, key) do
+      [{holder, _value}] when holder != pid -> {:error, {:taken, holder}}
+      _free -> View.put(view, view.offline, key, pid, values)
+    end
+  end
+
+  @spec exited(View.t(), pid) :: :ok
+  def exited(view, pid),
+    do: Enum.each(View.keys(view, pid), &Index.put(view.offline, view, &1, pid, []))
+
+  @doc "Registers the entries in the restarted cluster."
+  @spec restore(View.t()) :: :ok
+  def restore(view) do
+    entries = Enum.group_by(View.entries(view), &Tuple.delete_at(&1, 2), &elem(&1, 2))
+
+    for {{key, pid}, values} <- entries,
+        {:error, reason} <- [register(view, key, pid, values)],
+        do: lose(view, key, pid, reason)
+
+    :ok
+  end
+
+  defp register(%{kind: :unique} = view, key, pid, [value]),
+    do: Registry.register(view.cluster, key, pid, value, [scope: view.scope] ++ view.conflict)
+
+  defp register(view, key, pid, values),
+    do: Group.join(view.cluster, key, pid, View.pack(values), scope: view.scope)
+
+  # The cluster is stopping again.
+  defp lose(_view, _key, _pid, :left), do: exit(:left)
+  defp lose(view, _key, pid, :noproc), do: exited(view, pid)
+
+  defp lose(view, key, pid, {:taken, holder}) do
+    put(view, key, pid, [])
+
+    if view.conflict[:on_conflict] == :exit,
+      do: Loser.stop(view.cluster, pid, key, holder),
+      else: send(pid, {:tiebeam, view.cluster, {:lost, view.scope, key, holder}})
+  end
+
+  defp lose(view, key, pid, reason) do
+    Logger.warning(
+      "#{inspect(view.name)}: failed to restore the key #{inspect(key)}: #{Reason.describe(reason)}"
+    )
+
+    lose(view, key, pid, {:taken, nil})
+  end
+end

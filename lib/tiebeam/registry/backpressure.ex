@@ -1,0 +1,109 @@
+defmodule Tiebeam.Registry.Backpressure do
+  @moduledoc false
+  # Calls the cluster server without flooding its mailbox, which also receives probes and Raft
+  # messages. While that is long, requests queue in this process, which forwards them in batches.
+  # Each has a blocked caller, so the VM's process limit bounds the queue.
+
+  use GenServer
+
+  alias Tiebeam.Table
+
+  # Length of the server's mailbox beyond which requests are queued: a few milliseconds of work.
+  @max_mailbox 1_024
+
+  @batch 256
+
+  # Polling interval in milliseconds, and maximum number of polls, while the server restarts.
+  @backoff 10
+  @max_polls 500
+
+  @spec start_link(Tiebeam.name()) :: GenServer.on_start()
+  def start_link(cluster) do
+    GenServer.start_link(__MODULE__, 0,
+      name: :ets.lookup_element(cluster, :backpressure, 2),
+      spawn_opt: [message_queue_data: :off_heap]
+    )
+  end
+
+  @doc """
+  Calls the server without a timeout, since a request takes effect even if its caller gives up.
+  If the server exits, the request is sent to its successor up to `retries` times. The default is
+  low because the request may be the cause.
+  """
+  @spec call(Tiebeam.name(), request :: term, retries :: non_neg_integer) :: term
+  def call(cluster, request, retries \\ 1), do: call(cluster, gate(cluster), request, retries)
+
+  defp call(cluster, {name, counters} = gate, request, retries) do
+    server = Process.whereis(name) || await_server(cluster, gate, @max_polls)
+
+    try do
+      if :atomics.add_get(counters, 2, 1) <= @max_mailbox,
+        do: GenServer.call(server, request, :infinity),
+        else: enqueue(cluster, server, request)
+    catch
+      :exit, _reason when retries > 0 and is_pid(server) ->
+        await_server(cluster, gate, @max_polls)
+        call(cluster, gate, request, retries - 1)
+    end
+  end
+
+  defp gate(cluster) do
+    case Table.read(cluster, fn -> :ets.lookup(cluster, :process) end) do
+      [{:process, name, counters, _open?}] -> {name, counters}
+      [] -> Table.no_cluster!(cluster, [])
+    end
+  end
+
+  defp await_server(_cluster, {name, _counters}, 0), do: name
+
+  defp await_server(cluster, {name, _counters} = gate, polls) do
+    Process.sleep(@backoff)
+    server = Process.whereis(name)
+    # A restarted cluster lacks the entries that the request builds on.
+    if gate(cluster) != gate, do: Table.no_cluster!(cluster, [])
+    server || await_server(cluster, gate, polls - 1)
+  end
+
+  defp enqueue(cluster, server, request) do
+    queue = :ets.lookup_element(cluster, :backpressure, 2)
+    tag = Process.monitor(server)
+    queued = Process.monitor(queue)
+    GenServer.cast(queue, {server, {:"$gen_call", {self(), tag}, request}})
+
+    try do
+      receive do
+        {^tag, reply} ->
+          reply
+
+        {:DOWN, monitor, :process, _process, reason} when monitor in [tag, queued] ->
+          exit({reason, {__MODULE__, :call, [cluster, request]}})
+      end
+    after
+      for monitor <- [tag, queued], do: Process.demonitor(monitor, [:flush])
+    end
+  end
+
+  @doc "Publishes the length of the calling server's mailbox. Callers add their requests to it."
+  @spec report(:atomics.atomics_ref()) :: :ok
+  def report(counters) do
+    {:message_queue_len, length} = Process.info(self(), :message_queue_len)
+    :atomics.put(counters, 2, length)
+  end
+
+  @impl true
+  def init(forwarded) do
+    # Otherwise each batch would wait for a turn behind all the callers.
+    Process.flag(:priority, :high)
+    {:ok, forwarded}
+  end
+
+  @impl true
+  def handle_cast({server, message}, forwarded) do
+    Table.served(:ok, fn ->
+      send(server, message)
+      if forwarded == 0, do: GenServer.call(server, :settle, :infinity)
+    end)
+
+    {:noreply, rem(forwarded + 1, @batch)}
+  end
+end

@@ -1,0 +1,128 @@
+defmodule Tiebeam.Registry.Index do
+  @moduledoc false
+  # The rows that a `Tiebeam.Registry.View` keeps in an ordered table, which has one writer.
+  #
+  # | row | purpose |
+  # |---|---|
+  # | `{{scope, kind}, count}` | the number of registrations |
+  # | `{{scope, kind, pid, key}, numbers}` | the keys of a process; `nil` for a unique key |
+  # | `{{scope, :entry, key, number}, pid, value}` | the entries of a key, in registration order |
+  #
+  # Unique keys have entry rows only while the cluster is stopped.
+
+  alias Tiebeam.Registry.{Key, View}
+
+  @spec init(:ets.table(), View.t()) :: true
+  def init(table, view), do: :ets.insert(table, {{view.scope, view.kind}, 0})
+
+  @spec clear(:ets.table(), View.t()) :: true
+  def clear(table, %{scope: scope, kind: kind}) do
+    if kind == :duplicate, do: :ets.match_delete(table, {{scope, :entry, :_, :_}, :_, :_})
+    :ets.match_delete(table, {{scope, kind, :_, :_}, :_})
+    :ets.delete(table, {scope, kind})
+  end
+
+  @spec count(:ets.table(), View.t()) :: non_neg_integer
+  def count(table, view), do: :ets.lookup_element(table, {view.scope, view.kind}, 2)
+
+  @doc "Returns the keys of a process, once for each registration."
+  @spec keys(:ets.table(), View.t(), pid) :: [term]
+  def keys(table, view, pid) do
+    for [key, numbers] <- :ets.match(table, {{view.scope, view.kind, pid, :"$1"}, :"$2"}),
+        key <- List.duplicate(Key.to_name(key), size(numbers)),
+        do: key
+  end
+
+  @spec any_key?(:ets.table(), View.t(), pid) :: boolean
+  def any_key?(table, view, pid),
+    do: :ets.match(table, {{view.scope, view.kind, pid, :_}, :_}, 1) != :"$end_of_table"
+
+  @spec lookup(:ets.table(), View.t(), key :: term) :: [{pid, term}]
+  def lookup(table, view, key) do
+    row = {{view.scope, :entry, Key.from_name(key), :_}, :"$1", :"$2"}
+    :ets.select(table, [{row, [], [{{:"$1", :"$2"}}]}])
+  end
+
+  @spec entries(:ets.table(), View.t()) :: [{key :: term, pid, value :: term}]
+  def entries(table, view) do
+    for [key, pid, value] <- :ets.match(table, {{view.scope, :entry, :"$1", :_}, :"$2", :"$3"}),
+        do: {Key.to_name(key), pid, value}
+  end
+
+  @spec values(:ets.table(), View.t(), key :: term, pid) :: [term]
+  def values(table, view, key, pid) do
+    id = {view.scope, view.kind, pid, Key.from_name(key)}
+    for {_key, _pid, value} <- rows(table, id, numbers(table, id)), do: value
+  end
+
+  @doc "Replaces the values of a process under a key. Returns their previous number."
+  @spec put(:ets.table(), View.t(), key :: term, pid, [term]) :: non_neg_integer
+  def put(table, %{scope: scope, kind: kind} = view, key, pid, values) do
+    id = {scope, kind, pid, Key.from_name(key)}
+    previous = numbers(table, id)
+
+    numbers =
+      if kind == :duplicate or view.offline != nil,
+        do: merge(table, id, rows(table, id, previous), values)
+
+    if values == [], do: :ets.delete(table, id), else: :ets.insert(table, {id, numbers})
+    :ets.update_counter(table, {scope, kind}, length(values) - size(previous))
+    size(previous)
+  end
+
+  @doc "Adds entries in the given order."
+  @spec append(:ets.table(), View.t(), [{key :: term, pid, value :: term}]) :: :ok
+  def append(table, view, entries) do
+    Enum.each(entries, fn {key, pid, value} ->
+      put(table, view, key, pid, values(table, view, key, pid) ++ [value])
+    end)
+  end
+
+  # Values that remain keep their position, and so does a single value that is updated.
+  defp merge(table, id, [{key, _pid, value} | rows], [value | values]),
+    do: [elem(key, 3) | merge(table, id, rows, values)]
+
+  defp merge(table, _id, [{key, pid, _previous}], [value]) do
+    :ets.insert(table, {key, pid, value})
+    [elem(key, 3)]
+  end
+
+  defp merge(table, id, [{key, _pid, _value} | rows], values) do
+    :ets.delete(table, key)
+    merge(table, id, rows, values)
+  end
+
+  defp merge(table, {scope, _kind, pid, key}, [], values) do
+    for value <- values do
+      number = System.unique_integer([:monotonic])
+      :ets.insert(table, {{scope, :entry, key, number}, pid, value})
+      number
+    end
+  end
+
+  @doc """
+  Repairs the rows after their writer was killed. Returns each key with its process, so that the
+  caller can check them.
+  """
+  @spec repair(:ets.table(), View.t()) :: [{key :: term, pid}]
+  def repair(table, %{scope: scope, kind: kind}) do
+    if kind == :duplicate do
+      for [key, number, pid] <- :ets.match(table, {{scope, :entry, :"$1", :"$2"}, :"$3", :_}),
+          number not in numbers(table, {scope, kind, pid, key}),
+          do: :ets.delete(table, {scope, :entry, key, number})
+    end
+
+    rows = :ets.match(table, {{scope, kind, :"$1", :"$2"}, :"$3"})
+    count = Enum.sum(for [_pid, _key, numbers] <- rows, do: size(numbers))
+    :ets.insert(table, {{scope, kind}, count})
+    for [pid, key, _numbers] <- rows, do: {Key.to_name(key), pid}
+  end
+
+  defp numbers(table, id), do: with([{_id, numbers}] <- :ets.lookup(table, id), do: numbers)
+
+  defp rows(table, {scope, _kind, _pid, key}, numbers),
+    do: Enum.flat_map(numbers, &:ets.lookup(table, {scope, :entry, key, &1}))
+
+  defp size(nil), do: 1
+  defp size(numbers), do: length(numbers)
+end

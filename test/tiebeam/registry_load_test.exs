@@ -1,0 +1,100 @@
+# The cost of reads beside many names, and bursts of registrations.
+defmodule Tiebeam.RegistryLoadTest do
+  use Support.NodeCase
+
+  alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry}
+
+  @cluster __MODULE__.Cluster
+  @supervisor {@cluster, "s"}
+
+  setup do
+    start_supervised!({Tiebeam, name: @cluster, expect: 1})
+    :ok
+  end
+
+  test "small reads cost the same beside many unrelated names" do
+    start_supervised!({GlobalRegistry, keys: :unique, name: Small, cluster: @cluster})
+    start_supervised!({DynamicSupervisor, cluster: @cluster, name: "s", settle: 10})
+    for key <- 1..10, do: {:ok, _owner} = GlobalRegistry.register(Small, key, nil)
+    # The first run loads modules.
+    [_first, few] = [reductions(), reductions()]
+
+    for scope <- [:default, :large, :tiebeam_children],
+        n <- 1..5_000,
+        do: :ok = Registry.register(@cluster, {"other", n}, self(), nil, scope: scope)
+
+    for {read, cost} <- reductions(), do: assert(cost < few[read] + 2_500, "#{read}: #{cost}")
+  end
+
+  defp reductions do
+    spec = %{id: 1, start: {Agent, :start_link, [Map, :new, []]}}
+    {:ok, child} = DynamicSupervisor.start_child(@supervisor, spec)
+
+    reads = [
+      select: fn -> GlobalRegistry.select(Small, [{{:"$1", :_, :_}, [], [:"$1"]}]) end,
+      names: fn -> Registry.names(@cluster, scope: Small) end,
+      unused_scope: fn -> [] = Registry.names(@cluster, scope: :unused) end,
+      local_names: fn -> Registry.local_names(@cluster, scope: Small) end,
+      names_of: fn -> Registry.names_of(@cluster, child, scope: Small) end,
+      failing_children: fn -> DynamicSupervisor.failing_children(@supervisor) end,
+      count_children: fn -> %{active: 1} = DynamicSupervisor.count_children(@supervisor) end,
+      terminate_child: fn -> :ok = DynamicSupervisor.terminate_child(@supervisor, child) end
+    ]
+
+    for {name, read} <- reads do
+      {name,
+       Task.await(Task.async(fn -> read.() && elem(Process.info(self(), :reductions), 1) end))}
+    end
+  end
+
+  test "scopes beyond the table limit keep their names apart" do
+    for n <- 1..1_030, scope = :"scope_#{n}" do
+      :ok = Registry.register(@cluster, n, self(), nil, scope: scope)
+      assert Registry.names(@cluster, scope: scope) == [n]
+      if n < 1_020, do: :ok = Registry.unregister(@cluster, n, scope: scope)
+    end
+
+    assert Registry.names(@cluster) == []
+  end
+
+  test "a burst waits outside the server's mailbox" do
+    server = Process.whereis(:tiebeam)
+    :erlang.suspend_process(server)
+    callers = burst(4_000, &Group.join(@cluster, &1, self()))
+    eventually(fn -> Enum.all?(callers, &(Process.info(&1, :status) == {:status, :waiting})) end)
+    assert elem(Process.info(server, :message_queue_len), 1) < 1_500
+    :erlang.resume_process(server)
+    await(callers)
+  end
+
+  for {scope, count} <- [default: 100_000, strong: 20_000] do
+    @tag :full
+    test "a burst of #{count} #{scope} registrations fails no caller" do
+      options = [scope: unquote(scope)]
+      await(burst(unquote(count), &Registry.register(@cluster, &1, self(), nil, options)))
+      assert Registry.count(@cluster, options) == unquote(count)
+    end
+  end
+
+  defp burst(count, register) do
+    test = self()
+
+    callers =
+      for n <- 1..count do
+        spawn_link(fn ->
+          receive do: (:go -> send(test, {:result, register.(n)}))
+          Process.sleep(:infinity)
+        end)
+      end
+
+    Enum.each(callers, &send(&1, :go))
+    callers
+  end
+
+  defp await(callers) do
+    for _caller <- callers do
+      assert_receive {:result, result}, 60_000
+      assert result == :ok
+    end
+  end
+end

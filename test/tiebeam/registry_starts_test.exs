@@ -1,0 +1,124 @@
+# Starts under a name whose holder is on another node.
+defmodule Tiebeam.RegistryStartsTest do
+  use Support.NodeCase, async: true
+
+  alias Support.{Beam, BeamMember, Net, RustMember, Split, Starts}
+  alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Registry}
+
+  @cluster BeamMember.cluster()
+
+  defp start_nodes(count) do
+    nodes = BeamMember.start_voters(count)
+    registry = {GlobalRegistry, keys: :unique, name: Names, cluster: @cluster}
+    for node <- nodes, do: {:ok, _pid} = Beam.start_child(node, registry)
+    Split.joined(nodes)
+    nodes
+  end
+
+  defp strong(key), do: {:via, Registry, {@cluster, :strong, key}}
+
+  defp names(key),
+    do: [strong(key), {:via, Registry, {@cluster, key}}, {:via, GlobalRegistry, {Names, key}}]
+
+  defp on_all(nodes, module, function, arguments) do
+    call = [Enum.map(nodes, & &1.node), module, function, arguments]
+    Enum.map(Beam.on(hd(nodes), :erpc, :multicall, call), fn {:ok, result} -> result end)
+  end
+
+  test "an exited holder blocks no start, and strong names and locks admit one process" do
+    [a, b] = nodes = start_nodes(2)
+
+    for round <- 1..10, look_up? <- [true, false], name <- names({round, look_up?}) do
+      assert {:ok, pid} = Beam.on(a, Starts, :replace, [b.node, name, look_up?])
+      eventually(fn -> Beam.on(b, GenServer, :whereis, [name]) == pid end)
+      assert Beam.on(b, Starts, :start, [name]) == {:error, {:already_started, pid}}
+    end
+
+    for key <- 1..20 do
+      assert [error: {:already_started, pid}, ok: pid] =
+               Enum.sort(on_all(nodes, Starts, :start, [strong(key)]))
+    end
+
+    {:ok, counter} = Beam.on(a, Agent, :start, [Function, :identity, [0]])
+    on_all(nodes ++ nodes, Starts, :increment, [Names, counter, 20])
+    assert Beam.on(a, :sys, :get_state, [counter]) == 80
+
+    # Lookups hide an exit even if it never replicates.
+    :ok = Beam.on(b, :sys, :suspend, [:tiebeam])
+
+    for name <- names({1, true}) do
+      Beam.on(a, Agent, :stop, [name])
+      eventually(fn -> Beam.on(b, GenServer, :whereis, [name]) == nil end)
+    end
+
+    :ok = Beam.on(b, :sys, :resume, [:tiebeam])
+  end
+
+  test "a holder on a Rust node is confirmed by that node" do
+    a = BeamMember.start(Net.name("b"))
+    rust = RustMember.start(Net.name("r"), join: [a.node])
+    eventually(fn -> rust.node in BeamMember.alive(a) end)
+    alive = Beam.on(a, :erpc, :call, [rust.node, :erlang, :whereis, [:tiebeam]])
+    probe = &catch_exit(Beam.on(a, Registry.Liveness, :probe, [&1]))
+    assert probe.(alive) == {:shutdown, :alive}
+    exited = Beam.on(a, :erlang, :spawn, [rust.node, :erlang, :node, []])
+    eventually(fn -> probe.(exited) == {:shutdown, :exited} end)
+  end
+
+  for fault <- [:stops, :is_killed] do
+    @tag :full
+    test "supervisors that link to a holder survive when its node #{fault}" do
+      [first | others] = nodes = start_nodes(3)
+
+      supervisors =
+        for node <- nodes, name <- names(:linked) do
+          if node != first, do: eventually(fn -> Beam.on(node, GenServer, :whereis, [name]) end)
+          start = {Supervisor, :start_link, [[{Starts, name}], [strategy: :one_for_one]]}
+          {:ok, pid} = Beam.start_child(node, %{id: name, start: start, restart: :temporary})
+          {node, name, pid}
+        end
+
+      fail(unquote(fault), first)
+
+      for {node, name, supervisor} <- supervisors, node in others do
+        eventually(fn ->
+          [{_id, child, _, _}] = Beam.on(node, Supervisor, :which_children, [supervisor])
+
+          is_pid(child) and node(child) != first.node and
+            on_all(others, GenServer, :whereis, [name]) == [child, child]
+        end)
+      end
+    end
+  end
+
+  defp fail(:is_killed, node), do: BeamMember.kill(node)
+
+  defp fail(:stops, node) do
+    for name <- names(:linked), do: Beam.on(node, Agent, :stop, [name, :shutdown])
+    BeamMember.stop_cluster(node)
+    BeamMember.kill(node)
+  end
+
+  @tag :full
+  test ":max_children holds for concurrent starts on several nodes" do
+    [a | _] = nodes = start_nodes(3)
+    spec = {DynamicSupervisor, cluster: @cluster, name: "s", max_children: 10, settle: 50}
+    for node <- nodes, do: {:ok, _pid} = Beam.start_child(node, spec)
+    on = &Beam.on(a, DynamicSupervisor, &1, [{@cluster, "s"} | &2])
+    start = &on.(:start_child, [%{id: &1, start: {Agent, :start_link, [Map, :new, []]}}])
+
+    eventually(fn ->
+      length(Beam.on(a, Tiebeam.Ring, :members, [{@cluster, "s"}])) == 3 and
+        not Beam.on(a, Tiebeam.Ring, :rebalancing?, [{@cluster, "s"}])
+    end)
+
+    results = Task.async_stream(1..40, start, max_concurrency: 40, timeout: :infinity)
+    assert Enum.count(results, &(&1 == {:ok, {:error, :max_children}})) == 30
+    eventually(fn -> match?(%{specs: 10, active: 10}, on.(:count_children, [])) end)
+
+    for {id, _pid} <- on.(:children, []) do
+      eventually(fn -> on.(:terminate_child, [on.(:whereis, [id])]) == :ok end)
+      assert {:ok, _pid} = start.({:next, id})
+    end
+  end
+end
