@@ -34,6 +34,8 @@ defmodule GuidesTest do
      [{"lib/tiebeam/registry/holders.ex", "@max_guests "}]},
     {"name metadata",
      [{"native/tiebeam_core/src/registry/key.rs", "const MAX_META_BYTES: usize = "}]},
+    {"deleted metadata keys remembered per `Tiebeam.GlobalRegistry`",
+     [{"lib/tiebeam/global_registry/meta.ex", "@max_tombstones "}]},
     {"node metadata",
      [{"native/tiebeam_core/src/membership/member.rs", "const MAX_METADATA_BYTES: usize = "}]},
     {"broadcast",
