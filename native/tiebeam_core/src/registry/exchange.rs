@@ -59,7 +59,6 @@ impl Registry {
             }
             Some(_) | None => {}
         }
-        let head = self.log.head();
         let slot = self.peers.get(node).and_then(|peer| peer.slot);
         let peer = Peer {
             creation,
@@ -74,7 +73,7 @@ impl Registry {
         };
         self.peers.insert(node.clone(), peer);
         self.timers.cancel(&Timer::Forget(node.clone()));
-        self.announce(node, head, ready);
+        self.announce(node, ready);
         self.timers
             .set(Timer::Remind(node.clone()), self.now + REMIND_AFTER);
         if self.resume(node) {
@@ -89,8 +88,7 @@ impl Registry {
             return;
         };
         (peer.remind_after, peer.ask_after) = (REMIND_AFTER, ASK_AFTER);
-        let head = self.log.head();
-        self.announce(node, head, ready);
+        self.announce(node, ready);
         if self.resume(node) {
             self.pump(node, ready);
         } else {

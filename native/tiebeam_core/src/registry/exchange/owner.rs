@@ -80,7 +80,9 @@ impl Registry {
         (bytes, upto)
     }
 
-    pub(super) fn announce(&mut self, node: &NodeName, head: u64, ready: &mut Ready) {
+    /// Announces the last flushed operation. The peer would mistake later ones for lost.
+    pub(super) fn announce(&self, node: &NodeName, ready: &mut Ready) {
+        let head = self.flushed;
         ready
             .messages
             .push((node.clone(), begin_operations(self.life, head, head, false)));
@@ -88,17 +90,15 @@ impl Registry {
 
     /// Announces the head again to a peer that has not acknowledged everything.
     pub(crate) fn remind(&mut self, node: &NodeName, ready: &mut Ready) {
-        // The peer would mistake operations that are not flushed yet for lost ones.
-        let head = self.flushed;
         let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.up) else {
             return;
         };
-        if peer.acknowledged >= head {
+        if peer.acknowledged >= self.flushed {
             return;
         }
         peer.remind_after = peer.remind_after.doubled(1, PATIENCE);
         let again = self.now + peer.remind_after;
-        self.announce(node, head, ready);
+        self.announce(node, ready);
         self.timers.set(Timer::Remind(node.clone()), again);
     }
 
@@ -188,8 +188,7 @@ impl Registry {
         ready: &mut Ready,
     ) {
         if of != self.life {
-            let head = self.log.head();
-            return self.announce(node, head, ready);
+            return self.announce(node, ready);
         }
         let (mut room, mut budget) = (CHUNK_BYTES, MAX_COUNTED);
         let mut parts = Vec::new();

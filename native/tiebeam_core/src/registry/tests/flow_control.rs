@@ -79,3 +79,46 @@ fn replication_resumes_after_a_stale_request_without_a_reminder() {
         assert_eq!(peer.registry.entries_of(&name("a@h")), in_flight + 10);
     }
 }
+
+#[test]
+fn announcements_exclude_unflushed_operations() {
+    let triggers: [fn(&mut Node) -> Ready; 3] = [
+        |owner| owner.up("c@h"),
+        |owner| {
+            let mut ready = Ready::default();
+            owner
+                .registry
+                .connected(owner.now, &name("b@h"), &mut ready);
+            ready
+        },
+        |owner| {
+            let of = Life {
+                creation: 1,
+                epoch: 0,
+            };
+            owner.hear(
+                "b@h",
+                &Message::Compare {
+                    of,
+                    ask: 1,
+                    ranges: Vec::new(),
+                },
+            )
+        },
+    ];
+    for trigger in triggers {
+        let (mut owner, _) = pair();
+        register_all(&mut owner, 0..2);
+        owner.register("unflushed", "pid");
+        let messages = sent(&trigger(&mut owner));
+        let announced = matches!(
+            messages[0],
+            Message::Operations {
+                from: 2,
+                head: 2,
+                ..
+            }
+        );
+        assert!(announced, "{messages:?}");
+    }
+}
