@@ -22,6 +22,7 @@
 //!   logical clocks: each node's wall clock, plus Lamport's rule that a registration is newer than
 //!   any that its node has seen.
 //! - `table`: the visible rows, derived from the items of all nodes.
+//! - `items` and `registrations`: the entries by owner and by name, both stored in a `packed_map`.
 //!
 //! # Additions to the driver contract of [`Cluster`](crate::Cluster)
 //!
@@ -55,6 +56,8 @@ mod message;
 pub mod name;
 mod output;
 mod own;
+mod packed_map;
+mod prefixes;
 mod question;
 mod registrations;
 mod replica;
@@ -86,7 +89,7 @@ use exchange::Peer;
 use items::Items;
 use log::Log;
 use question::{CheckOrigin, LivenessQuery};
-use registrations::NameRegistrations;
+use registrations::Registrations;
 use replica::{OWN, Replica, Shown, Slot};
 use standby::Waiting;
 
@@ -186,7 +189,7 @@ pub struct Registry {
     remains: Vec<(Slot, Items)>,
 
     // Local and remote registrations, by name.
-    names: BTreeMap<Key, NameRegistrations>,
+    names: Registrations,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -243,7 +246,7 @@ impl Registry {
             last_slot: OWN.0,
             moving: BTreeSet::new(),
             remains: Vec::new(),
-            names: BTreeMap::new(),
+            names: Registrations::default(),
         }
     }
 
@@ -413,13 +416,10 @@ impl Registry {
     #[cfg(test)]
     pub(crate) fn check(&self) {
         self.check_names();
-        let counted = self
-            .items
-            .iter()
-            .fold(BTreeMap::new(), |mut counts, (key, _)| {
-                *counts.entry(key.scope_bytes().into()).or_insert(0) += 1;
-                counts
-            });
+        let counted = self.items.keys().fold(BTreeMap::new(), |mut counts, key| {
+            *counts.entry(key.scope_bytes().into()).or_insert(0) += 1;
+            counts
+        });
         assert_eq!(
             counted, self.scopes,
             "entries of the scopes are counted wrongly"

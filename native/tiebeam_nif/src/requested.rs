@@ -1,6 +1,7 @@
 //! The registrations requested in one step. The driver already has their rows as terms, so they
 //! need no decoding.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use rustler::{Atom, Error, NifResult, Term};
@@ -21,6 +22,8 @@ const FIRST_CLAIM: u64 = 1 << 63;
 pub(crate) struct Requested<'a> {
     /// The call and the process of each registration.
     calls: Vec<(CallId, Arc<[u8]>)>,
+    /// Index after the last match. Entries arrive in call order, so the search resumes here.
+    next: Cell<usize>,
     /// The rows of the claims among them.
     claims: Vec<Term<'a>>,
 }
@@ -53,9 +56,10 @@ impl<'a> Requested<'a> {
 
     /// Returns the call that requested an entry.
     pub(crate) fn call(&self, entry: &Entry) -> Option<CallId> {
-        let mut calls = self.calls.iter();
-        let (call, _) = calls.find(|(_, pid)| Arc::ptr_eq(pid, &entry.pid))?;
-        Some(*call)
+        let mut indices = self.next.get()..self.calls.len();
+        let index = indices.find(|&index| Arc::ptr_eq(&self.calls[index].1, &entry.pid))?;
+        self.next.set(index + 1);
+        Some(self.calls[index].0)
     }
 
     /// Returns the row of a call that is a claim.

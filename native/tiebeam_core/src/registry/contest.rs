@@ -5,8 +5,6 @@
 //! the newer ones wait for its owner's verdict. The verdict is replicated in its item: it lists the
 //! losing registrations, and records whether the item itself is void.
 
-use alloc::boxed::Box;
-use alloc::collections::btree_map::Entry;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -16,7 +14,7 @@ use super::change::{Change, Gone, Loss};
 use super::entry::{Claimant, Item, OnConflict};
 use super::key::Key;
 use super::own::place_of;
-use super::registrations::{ContestedName, NameRegistrations, Row};
+use super::registrations::{ContestedName, Row};
 use super::replica::{OWN, Replica, Slot};
 use super::standby::Waiting;
 use crate::identity::NodeName;
@@ -35,11 +33,12 @@ enum ConflictOutcome {
 }
 
 /// An eligible registration and its owner.
+#[derive(Clone)]
 pub(super) struct Claim<'a> {
     pub(super) slot: Slot,
     pub(super) node: &'a NodeName,
     pub(super) creation: u32,
-    pub(super) item: &'a Item,
+    pub(super) item: Item,
 }
 
 impl Claim<'_> {
@@ -59,17 +58,7 @@ impl Registry {
         old: Option<&Item>,
         ready: &mut Ready,
     ) {
-        let shown = !item.is_void();
-        // Fast path for the common case of a name with a single registration.
-        let sole = match self.names.entry(key.clone()) {
-            Entry::Vacant(vacant) if shown => {
-                vacant.insert(NameRegistrations::Sole(slot));
-                true
-            }
-            Entry::Occupied(registrations) => shown && registrations.get().is_sole(slot),
-            Entry::Vacant(_) => false,
-        };
-        if !sole {
+        if item.is_void() || !self.names.insert_sole(key, slot) {
             self.crowd(slot, key, item, old);
             return self.settle(key, Gone::Lost, ready);
         }
@@ -91,33 +80,30 @@ impl Registry {
 
     /// Adds a replica to a contested name. `old` is that replica's previously visible item.
     fn crowd(&mut self, slot: Slot, key: &Key, item: &Item, old: Option<&Item>) {
-        let (mut slots, shown) = match self.names.get_mut(key) {
-            Some(NameRegistrations::Crowded(crowd)) => {
-                if !crowd.slots.contains(&slot) {
-                    crowd.slots.push(slot);
-                }
-                if let Some(row) = crowd.shown.as_mut().filter(|row| row.slot == slot)
-                    && old.is_some_and(|old| old.looks_like(item))
-                {
-                    row.seq = item.seq;
-                }
-                return;
+        if let Some(name) = self.names.contested_mut(key) {
+            if !name.slots.contains(&slot) {
+                name.slots.push(slot);
             }
-            Some(&mut NameRegistrations::Sole(sole)) => {
-                let shown = match sole == slot {
-                    true => old,
-                    false => self.claim_of(sole, key).map(|claim| claim.item),
-                };
-                (vec![sole], shown.map(|shown| Row::new(sole, shown)))
+            if let Some(row) = name.shown.as_mut().filter(|row| row.slot == slot)
+                && old.is_some_and(|old| old.looks_like(item))
+            {
+                row.seq = item.seq;
             }
-            None => (Vec::new(), None),
-        };
-        if !slots.contains(&slot) {
-            slots.push(slot);
+            return;
         }
-        let crowd = Box::new(ContestedName { slots, shown });
+        let (slots, shown) = match self.names.sole(key) {
+            Some(sole) if sole == slot => (vec![slot], old.map(|old| Row::new(slot, old))),
+            Some(sole) => {
+                let claim = self.claim_of(sole, key);
+                (
+                    vec![sole, slot],
+                    claim.map(|claim| Row::new(sole, &claim.item)),
+                )
+            }
+            None => (vec![slot], None),
+        };
         self.names
-            .insert(key.clone(), NameRegistrations::Crowded(crowd));
+            .set_contested(key, ContestedName { slots, shown });
     }
 
     /// Updates a name after `item` was dropped from a replica.
@@ -129,23 +115,19 @@ impl Registry {
         gone: Gone,
         ready: &mut Ready,
     ) {
-        match self.names.get_mut(key) {
-            Some(registrations) if registrations.is_sole(slot) => {
-                self.names.remove(key);
-                if self.is_shown(slot) {
-                    ready.names.push(Change::Unregistered {
-                        key: key.clone(),
-                        pid: item.pid,
-                        gone,
-                    });
-                }
-                self.promote(key);
+        if self.names.sole(key) == Some(slot) {
+            self.names.remove(key);
+            if self.is_shown(slot) {
+                ready.names.push(Change::Unregistered {
+                    key: key.clone(),
+                    pid: item.pid,
+                    gone,
+                });
             }
-            Some(registrations) => {
-                registrations.remove(slot);
-                self.settle(key, gone, ready);
-            }
-            None => {}
+            self.promote(key);
+        } else if self.names.contains(key) {
+            self.names.withdraw(key, slot);
+            self.settle(key, gone, ready);
         }
     }
 
@@ -166,36 +148,33 @@ impl Registry {
 
     /// Removes a hidden replica from a name. Its rows are already purged from the table.
     pub(crate) fn disclaim(&mut self, slot: Slot, key: &Key, ready: &mut Ready) {
-        match self.names.get_mut(key) {
-            Some(registrations) if registrations.is_sole(slot) => {
-                self.names.remove(key);
-                self.promote(key);
-            }
-            Some(NameRegistrations::Crowded(crowd)) => {
-                crowd.slots.retain(|&other| other != slot);
-                crowd.shown.take_if(|row| row.slot == slot);
-                self.settle(key, Gone::Missed, ready);
-            }
-            Some(NameRegistrations::Sole(_)) | None => {}
+        if self.names.sole(key) == Some(slot) {
+            self.names.remove(key);
+            self.promote(key);
+        } else if let Some(name) = self.names.contested_mut(key) {
+            name.slots.retain(|&other| other != slot);
+            name.shown.take_if(|row| row.slot == slot);
+            self.settle(key, Gone::Missed, ready);
         }
     }
 
     /// Returns the visible holder of a name, and its replica.
-    pub(crate) fn row(&self, key: &Key) -> Option<(Slot, &Arc<[u8]>)> {
-        match self.names.get(key)? {
-            &NameRegistrations::Sole(slot) => Some((slot, &self.claim_of(slot, key)?.item.pid)),
-            NameRegistrations::Crowded(crowd) => {
-                let row = crowd.shown.as_ref()?;
-                self.is_shown(row.slot).then_some((row.slot, &row.pid))
-            }
+    pub(crate) fn row(&self, key: &Key) -> Option<(Slot, Arc<[u8]>)> {
+        if let Some(slot) = self.names.sole(key) {
+            return Some((slot, self.claim_of(slot, key)?.item.pid));
         }
+        let row = self.names.contested(key)?.shown.as_ref()?;
+        self.is_shown(row.slot).then(|| (row.slot, row.pid.clone()))
     }
 
     #[cfg(test)]
     pub(crate) fn check_names(&self) {
-        for (key, registrations) in &self.names {
-            assert!(!registrations.slots().is_empty());
-            for &slot in registrations.slots() {
+        let mut known = 0;
+        for (ref key, _) in self.names.iter() {
+            let slots = self.names.slots(key);
+            assert!(!slots.is_empty());
+            known += slots.len();
+            for &slot in &slots {
                 assert!(
                     self.claim_of(slot, key).is_some(),
                     "{key:?} knows a replica that does not hold it"
@@ -204,24 +183,14 @@ impl Registry {
             let shown = self.row(key).map(|(slot, _)| slot);
             assert_eq!(
                 shown,
-                self.winner(key, registrations.slots()),
+                self.winner(key, &slots),
                 "{key:?} shows another than it should"
             );
             assert!(!self.waiting.contains_key(key) || shown.is_some());
         }
         let held: usize = core::iter::once(&self.items)
             .chain(self.replicas.values().map(|replica| &replica.items))
-            .map(|items| {
-                items
-                    .iter()
-                    .filter(|(key, _)| key.what() == super::What::Name)
-                    .count()
-            })
-            .sum();
-        let known: usize = self
-            .names
-            .values()
-            .map(|registrations| registrations.slots().len())
+            .map(|items| items.len() - items.memberships().count())
             .sum();
         assert_eq!(
             held, known,
@@ -283,7 +252,7 @@ impl Registry {
         let mut candidates: Vec<_> = claims
             .iter()
             .filter(|claim| !claim.item.is_void() && !beaten(claim))
-            .map(|claim| Claim { ..*claim })
+            .cloned()
             .collect();
         candidates.sort_unstable_by(|a, b| a.rank().cmp(&b.rank()));
         candidates
@@ -305,9 +274,7 @@ impl Registry {
                 ConflictOutcome::Withdraw { kept } => losses.extend(self.withdraw(key, kept)),
                 ConflictOutcome::Discard => {
                     self.remove_own(key, Gone::Unregistered);
-                    if let Some(registrations) = self.names.get_mut(key) {
-                        registrations.remove(OWN);
-                    }
+                    self.names.withdraw(key, OWN);
                 }
                 ConflictOutcome::Resolve { rival } => {
                     self.ask_verdict(key, rival, ready);
@@ -316,7 +283,7 @@ impl Registry {
             }
         }
         self.show(key, gone, ready);
-        let slots = self.names.get(key).map(NameRegistrations::slots);
+        let slots = self.names.contested(key).map(|name| &name.slots);
         if let Some(slots) = slots.filter(|slots| slots.len() > 1 && slots.contains(&OWN)) {
             self.contested.insert(key.clone());
             for &slot in slots {
@@ -333,10 +300,8 @@ impl Registry {
     }
 
     fn judge(&self, key: &Key) -> Option<ConflictOutcome> {
-        let slots = match self.names.get(key)? {
-            NameRegistrations::Crowded(crowd) if crowd.slots.contains(&OWN) => &crowd.slots,
-            _ => return None,
-        };
+        let name = self.names.contested(key);
+        let slots = &name.filter(|name| name.slots.contains(&OWN))?.slots;
         let own = self.items.get(key)?;
         let claims = self.claims(key, slots);
         if own.is_void() {
@@ -377,9 +342,7 @@ impl Registry {
     /// Withdraws the local registration. The caller reports the loss after updating the table.
     pub(super) fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>) -> Option<Loss> {
         let item = self.remove_own(key, Gone::Lost)?;
-        if let Some(registrations) = self.names.get_mut(key) {
-            registrations.remove(OWN);
-        }
+        self.names.withdraw(key, OWN);
         // Two nodes registered the same process, so it keeps the name.
         if kept.as_ref() == Some(&item.pid) {
             return None;
@@ -406,13 +369,13 @@ impl Registry {
 
     /// Updates the row of a possibly contested name.
     fn show(&mut self, key: &Key, gone: Gone, ready: &mut Ready) {
-        let Some(NameRegistrations::Crowded(crowd)) = self.names.get(key) else {
+        let Some(name) = self.names.contested(key) else {
             return;
         };
-        let winner = self.winner(key, &crowd.slots);
+        let winner = self.winner(key, &name.slots);
         let claim = winner.and_then(|slot| self.claim_of(slot, key));
-        let shown = crowd.shown.as_ref().filter(|row| self.is_shown(row.slot));
-        let entry = |claim: &Claim<'_>| self.entry_of(claim.slot, key, claim.item);
+        let shown = name.shown.as_ref().filter(|row| self.is_shown(row.slot));
+        let entry = |claim: &Claim<'_>| self.entry_of(claim.slot, key, &claim.item);
         let change = match (shown, &claim) {
             (None, None) => None,
             (Some(row), None) => Some(Change::Unregistered {
@@ -431,16 +394,16 @@ impl Registry {
             }),
         };
         ready.names.extend(change);
-        let row = claim.map(|claim| Row::new(claim.slot, claim.item));
-        match (&crowd.slots[..], row) {
-            ([], _) => drop(self.names.remove(key)),
+        let row = claim.map(|claim| Row::new(claim.slot, &claim.item));
+        match (&name.slots[..], row) {
+            ([], _) => self.names.remove(key),
             (&[sole], Some(_)) => {
-                self.names
-                    .insert(key.clone(), NameRegistrations::Sole(sole));
+                self.names.remove(key);
+                self.names.insert_sole(key, sole);
             }
             (_, row) => {
-                if let Some(NameRegistrations::Crowded(crowd)) = self.names.get_mut(key) {
-                    crowd.shown = row;
+                if let Some(name) = self.names.contested_mut(key) {
+                    name.shown = row;
                 }
             }
         }

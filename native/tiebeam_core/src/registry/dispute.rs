@@ -42,11 +42,9 @@ impl Registry {
                 return;
             }
         }
-        let younger = self.names.get(key).and_then(|registrations| {
-            let mut slots = registrations.slots().iter();
-            let slot = slots.find(|&&slot| self.is_claimant(slot, key, &rival))?;
-            self.entry(*slot, key)
-        });
+        let mut slots = self.names.slots(key).into_iter();
+        let slot = slots.find(|&slot| self.is_claimant(slot, key, &rival));
+        let younger = slot.and_then(|slot| self.entry(slot, key));
         let (Some(older), Some(younger)) = (self.entry(OWN, key), younger) else {
             return;
         };
@@ -95,10 +93,7 @@ impl Registry {
         else {
             return;
         };
-        let Some(registrations) = self.names.get(&key) else {
-            return;
-        };
-        let slots = registrations.slots();
+        let slots = self.names.slots(&key);
         let Some(&slot) = slots
             .iter()
             .find(|&&slot| self.is_claimant(slot, &key, &rival))
@@ -108,9 +103,7 @@ impl Registry {
             return;
         };
         if keep == Keep::Younger {
-            let kept = self
-                .claim_of(slot, &key)
-                .map(|claim| claim.item.pid.clone());
+            let kept = self.claim_of(slot, &key).map(|claim| claim.item.pid);
             let loss = self.withdraw(&key, kept);
             self.settle(&key, Gone::Lost, ready);
             ready.tasks.extend(loss.map(Task::Lost));
@@ -129,7 +122,7 @@ impl Registry {
         let (pid, on_conflict) = (own.pid.clone(), own.on_conflict);
         let item = Item {
             verdict: Some(Box::new(Verdict { void, beaten })),
-            ..own.clone()
+            ..own
         };
         self.put_own(key.clone(), item, ready);
         if void {

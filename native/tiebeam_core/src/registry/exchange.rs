@@ -147,9 +147,9 @@ impl Registry {
         let Some(replica) = self.replicas.get(&slot) else {
             return;
         };
-        let shown = replica.items.behind(None).map(|(key, _)| key);
+        let shown = replica.items.memberships().map(|(key, _)| key);
         let shown = shown.filter(|key| replica.shows(key));
-        let kept = shown.filter_map(|key| self.other_membership(slot, key));
+        let kept = shown.filter_map(|key| self.other_membership(slot, &key));
         ready.names.extend(kept.map(Change::Rejoined));
     }
 
@@ -167,11 +167,7 @@ impl Registry {
                     node: replica.node.clone(),
                     creation: replica.life.creation,
                     departure,
-                    keys: replica
-                        .items
-                        .behind(None)
-                        .map(|(key, _)| key.clone())
-                        .collect(),
+                    keys: replica.items.keys().collect(),
                 });
             }
             replica.shown = Shown::Sinking { upto: None };

@@ -1,13 +1,21 @@
 //! One owner's items, with range digests.
+//!
+//! Items are the values of a [`PackedMap`]:
+//!
+//! ```text
+//! value = seq:64  stamp:64  flags:8  pid prefix:8  suffix length:8  pid suffix  meta
+//!       | seq:64                                  the item is in `Items::unpacked`
+//! flags = on_conflict << 1 | resolve
+//! ```
 
 use alloc::collections::BTreeMap;
-use alloc::collections::btree_map::Entry;
 use alloc::vec;
 use alloc::vec::Vec;
-use core::ops::Bound;
 
-use super::entry::Item;
-use super::key::Key;
+use super::entry::{Item, OnConflict};
+use super::key::{Key, What};
+use super::packed_map::{MAX_VALUE_BYTES, PackedMap, Record};
+use super::prefixes::Prefixes;
 
 /// Maximum number of items per owner. Nodes rarely run a million processes, and that many items use
 /// about 300 MB on each peer.
@@ -20,9 +28,21 @@ pub(crate) const BUCKETS: u64 = 256;
 /// The number of hashes in a bucket.
 pub(crate) const BUCKET_SPAN: u64 = 1 << 56;
 
+/// Size of a packed item without its pid and metadata.
+const FIXED_BYTES: usize = 19;
+
+/// Size of the number, serial and creation, which follow the node name in an encoded pid.
+const PID_SUFFIX_BYTES: usize = 12;
+
 #[derive(Debug, Default)]
 pub(crate) struct Items {
-    map: BTreeMap<Key, Item>,
+    map: PackedMap,
+    pid_prefixes: Prefixes,
+    /// Items with conflict state, which is rare, or with large metadata, whose allocation the log
+    /// and a Rust node's table share.
+    unpacked: BTreeMap<Key, Item>,
+    /// Reused buffer for packing an item.
+    buffer: Vec<u8>,
     digest: u64,
     /// The digest of each bucket; empty until the first item.
     buckets: Vec<u64>,
@@ -33,43 +53,114 @@ impl Items {
         self.map.len()
     }
 
-    pub(crate) fn get(&self, key: &Key) -> Option<&Item> {
-        self.map.get(key)
+    pub(crate) fn get(&self, key: &Key) -> Option<Item> {
+        Some(self.unpack(key, self.map.get(key)?))
     }
 
-    pub(crate) fn get_mut(&mut self, key: &Key) -> Option<&mut Item> {
-        self.map.get_mut(key)
+    /// An item's sequence number. Unlike `get`, this does not allocate.
+    pub(crate) fn seq(&self, key: &Key) -> Option<u64> {
+        self.map.get(key).map(seq_of)
     }
 
     /// Stores an item and returns the previous one. Returns `None` and changes nothing if the
     /// stored item is at least as new.
-    pub(crate) fn put(&mut self, key: Key, item: Item) -> Option<Option<Item>> {
-        let (hash, seq) = (key.hash(), item.seq);
-        let old = match self.map.entry(key) {
-            Entry::Vacant(place) => {
-                place.insert(item);
-                None
-            }
-            Entry::Occupied(place) if place.get().seq >= seq => return None,
-            Entry::Occupied(mut place) => Some(place.insert(item)),
-        };
-        self.toggle(hash, seq);
-        if let Some(old) = &old {
-            self.toggle(hash, old.seq);
+    pub(crate) fn put(&mut self, key: &Key, item: &Item) -> Option<Option<Item>> {
+        if self.insert_new(key, item) {
+            return Some(None);
         }
-        Some(old)
+        (self.seq(key)? < item.seq).then(|| self.replace(key, item))
+    }
+
+    /// Stores an item regardless of its sequence number, and returns the previous one.
+    pub(crate) fn replace(&mut self, key: &Key, item: &Item) -> Option<Item> {
+        let old = self.remove(key);
+        self.insert_new(key, item);
+        old
     }
 
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Item> {
-        let old = self.map.remove(key)?;
-        self.toggle(key.hash(), old.seq);
+        let old = self.get(key)?;
+        self.delete(key, old.seq);
         Some(old)
     }
 
-    pub(crate) fn pop_first(&mut self) -> Option<(Key, Item)> {
-        let (key, item) = self.map.pop_first()?;
+    /// Removes the first item, and returns its key.
+    pub(crate) fn pop_first(&mut self) -> Option<Key> {
+        let record = self.map.iter_from(0).next()?;
+        let key = record.key();
+        self.delete(&key, seq_of(record));
+        Some(key)
+    }
+
+    fn insert_new(&mut self, key: &Key, item: &Item) -> bool {
+        let packed = self.pack(item);
+        if !self.map.insert_new(key, &self.buffer) {
+            return false;
+        }
+        if !packed {
+            self.unpacked.insert(key.clone(), item.clone());
+        }
         self.toggle(key.hash(), item.seq);
-        Some((key, item))
+        true
+    }
+
+    fn delete(&mut self, key: &Key, seq: u64) {
+        self.map.remove(key);
+        self.unpacked.remove(key);
+        self.toggle(key.hash(), seq);
+    }
+
+    /// Writes an item's value to `buffer`. Returns whether the value contains the whole item.
+    fn pack(&mut self, item: &Item) -> bool {
+        self.buffer.clear();
+        self.buffer.extend(item.seq.to_le_bytes());
+        let prefix_length = item.pid.len().saturating_sub(PID_SUFFIX_BYTES);
+        let (prefix, suffix) = self.pid_prefixes.split(&item.pid, prefix_length);
+        let size = FIXED_BYTES + suffix.len() + item.meta.len();
+        if item.verdict.is_some() || item.attempts > 0 || size > MAX_VALUE_BYTES {
+            return false;
+        }
+        let on_conflict = match item.on_conflict {
+            OnConflict::Exit => 0,
+            OnConflict::Notify => 1,
+            OnConflict::Standby => 2,
+        };
+        let flags = on_conflict << 1 | u8::from(item.resolve);
+        self.buffer.extend(item.stamp.to_le_bytes());
+        self.buffer.extend([flags, prefix, suffix.len() as u8]);
+        self.buffer.extend_from_slice(suffix);
+        self.buffer.extend_from_slice(&item.meta);
+        true
+    }
+
+    fn unpack(&self, key: &Key, record: Record<'_>) -> Item {
+        let after_seq = &record.value[size_of::<u64>()..];
+        let Some((&stamp, &[flags, prefix, length, ref rest @ ..])) = after_seq.split_first_chunk()
+        else {
+            return self.unpacked[key].clone();
+        };
+        let (suffix, meta) = rest.split_at(length.into());
+        let pid = self.pid_prefixes.get(prefix).iter().chain(suffix);
+        Item {
+            seq: seq_of(record),
+            resolve: flags & 1 != 0,
+            on_conflict: match flags >> 1 {
+                0 => OnConflict::Exit,
+                1 => OnConflict::Notify,
+                _ => OnConflict::Standby,
+            },
+            ..Item::new(
+                pid.copied().collect(),
+                meta.into(),
+                u64::from_le_bytes(stamp),
+            )
+        }
+    }
+
+    fn entry(&self, record: Record<'_>) -> (Key, Item) {
+        let key = record.key();
+        let item = self.unpack(&key, record);
+        (key, item)
     }
 
     fn toggle(&mut self, hash: u64, seq: u64) {
@@ -87,22 +178,37 @@ impl Items {
     }
 
     /// Items with hashes in `range.0..=range.1`, in key order.
-    pub(crate) fn range(&self, range: (u64, u64)) -> impl Iterator<Item = (&Key, &Item)> {
-        let from = Bound::Included(Key::floor(range.0));
-        let to = match range.1.checked_add(1) {
-            Some(end) => Bound::Excluded(Key::floor(end)),
-            None => Bound::Unbounded,
-        };
-        self.map.range((from, to))
+    pub(crate) fn range(&self, range: (u64, u64)) -> impl Iterator<Item = (Key, Item)> {
+        self.records(range).map(|record| self.entry(record))
     }
 
-    /// Items following `after`, or all items for `None`, in key order.
-    pub(crate) fn behind(&self, after: Option<&Key>) -> impl Iterator<Item = (&Key, &Item)> {
-        let from = match after {
-            Some(key) => Bound::Excluded(key),
-            None => Bound::Unbounded,
-        };
-        self.map.range::<Key, _>((from, Bound::Unbounded))
+    /// Whether a hash range has more than `count` items.
+    pub(crate) fn exceeds(&self, range: (u64, u64), count: usize) -> bool {
+        self.records(range).nth(count).is_some()
+    }
+
+    fn records(&self, range: (u64, u64)) -> impl Iterator<Item = Record<'_>> {
+        let records = self.map.iter_from(range.0);
+        records.take_while(move |record| record.hash <= range.1)
+    }
+
+    /// Items following `key`, or all items for `None`, in key order.
+    pub(crate) fn after(&self, key: Option<&Key>) -> impl Iterator<Item = (Key, Item)> {
+        self.map
+            .iter_from(key.map_or(0, Key::hash))
+            .skip_while(move |record| key.is_some_and(|key| record.cmp_key(key).is_le()))
+            .map(|record| self.entry(record))
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = Key> {
+        self.map.iter_from(0).map(|record| record.key())
+    }
+
+    pub(crate) fn memberships(&self) -> impl Iterator<Item = (Key, Item)> {
+        self.map
+            .iter_from(0)
+            .filter(|record| record.kind() == What::Member)
+            .map(|record| self.entry(record))
     }
 
     /// Returns a range's digest and the number of items scanned. Whole buckets need no scan.
@@ -116,19 +222,19 @@ impl Items {
             if part == (start, end) {
                 sum ^= self.buckets.get(bucket as usize).copied().unwrap_or(0);
             } else {
-                for (key, item) in self.range(part) {
-                    sum ^= digest(key.hash(), item.seq);
+                for record in self.records(part) {
+                    sum ^= digest(record.hash, seq_of(record));
                     counted += 1;
                 }
             }
         }
         (sum, counted)
     }
+}
 
-    #[cfg(test)]
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key, &Item)> {
-        self.map.iter()
-    }
+fn seq_of(record: Record<'_>) -> u64 {
+    let seq = record.value.first_chunk();
+    u64::from_le_bytes(*seq.expect("a value starts with a sequence number"))
 }
 
 /// Mixes both numbers with the finalizer of SplitMix64: one changed bit changes about half of the
@@ -154,20 +260,42 @@ mod tests {
     }
 
     #[test]
+    fn items_round_trip_at_every_size() {
+        let policies = [OnConflict::Exit, OnConflict::Notify, OnConflict::Standby];
+        let (mut items, mut model) = (Items::default(), BTreeMap::new());
+        for n in 0..2_000 {
+            let key = Key::name_in("s", &[(n % 37) as u8]);
+            let (pid, meta) = (vec![7; 1 + n % 599], vec![9; n % 301]);
+            let item = Item {
+                seq: n as u64,
+                resolve: n % 2 == 0,
+                on_conflict: policies[n % 3],
+                attempts: u8::from(n % 11 == 0),
+                verdict: (n % 13 == 0).then(Default::default),
+                ..Item::new(pid.into(), meta.into(), u64::MAX - n as u64)
+            };
+            assert_eq!(items.put(&key, &item), Some(model.insert(key, item)));
+        }
+        assert!(items.after(None).eq(model));
+        while items.pop_first().is_some() {}
+        assert_eq!((items.digest(), items.unpacked.len()), (0, 0));
+    }
+
+    #[test]
     fn digests_follow_from_what_is_there_and_not_from_how_it_came() {
         let mut random = Random::from_seed(3);
         let (mut one, mut two) = (Items::default(), Items::default());
         for n in 0..500 {
-            one.put(Key::name_in("s", format!("{n}").as_bytes()), item(n + 7));
+            one.put(&Key::name_in("s", format!("{n}").as_bytes()), &item(n + 7));
         }
         for n in (0..500).rev() {
             let key = Key::name_in("s", format!("{n}").as_bytes());
-            two.put(key.clone(), item(n));
-            two.put(key.clone(), item(n + 7));
-            assert_eq!(two.put(key.clone(), item(n + 7)), None);
+            two.put(&key, &item(n));
+            two.put(&key, &item(n + 7));
+            assert_eq!(two.put(&key, &item(n + 7)), None);
             if random.below(2) == 0 {
                 two.remove(&key);
-                two.put(key, item(n + 7));
+                two.put(&key, &item(n + 7));
             }
         }
         assert_eq!(one.digest(), two.digest());
@@ -182,7 +310,7 @@ mod tests {
         }
         assert_eq!(one.digest_of((0, u64::MAX)).0, one.digest());
         let key = Key::name_in("s", b"3");
-        two.put(key, item(1000));
+        two.put(&key, &item(1000));
         assert_ne!(one.digest(), two.digest());
     }
 }

@@ -46,15 +46,24 @@ pub struct Key {
 const NAME: u8 = 0;
 const MEMBER: u8 = 1;
 
+impl What {
+    /// The kind of a key that starts with this byte.
+    pub(super) fn from_tag(tag: u8) -> Self {
+        if tag == NAME {
+            Self::Name
+        } else {
+            Self::Member
+        }
+    }
+}
+
 impl Key {
     /// The key of a name. The caller has checked the lengths.
     pub(crate) fn name_in(scope: &str, name: &[u8]) -> Self {
-        let mut bytes = Vec::with_capacity(2 + scope.len() + name.len());
-        bytes.push(NAME);
-        bytes.push(scope.len() as u8);
-        bytes.extend_from_slice(scope.as_bytes());
-        bytes.extend_from_slice(name);
-        Self::of(&bytes)
+        let header = [NAME, scope.len() as u8];
+        let parts = header.iter().chain(scope.as_bytes()).chain(name);
+        let bytes: Arc<[u8]> = parts.copied().collect();
+        Self::with_hash(siphash(&bytes), bytes)
     }
 
     /// The key of a membership. The caller has checked the lengths.
@@ -69,10 +78,12 @@ impl Key {
     }
 
     fn of(bytes: &[u8]) -> Self {
-        Self {
-            hash: siphash(bytes),
-            bytes: bytes.into(),
-        }
+        Self::with_hash(siphash(bytes), bytes.into())
+    }
+
+    /// Restores a stored key.
+    pub(super) fn with_hash(hash: u64, bytes: Arc<[u8]>) -> Self {
+        Self { hash, bytes }
     }
 
     /// Parses a key from a peer. Returns `None` if the bytes are invalid, or a part is too long or
@@ -101,11 +112,7 @@ impl Key {
 
     /// The kind of the entry.
     pub fn what(&self) -> What {
-        if self.bytes[0] == NAME {
-            What::Name
-        } else {
-            What::Member
-        }
+        What::from_tag(self.bytes[0])
     }
 
     /// The scope.
@@ -134,7 +141,7 @@ impl Key {
         }
     }
 
-    fn scope_end(&self) -> usize {
+    pub(super) fn scope_end(&self) -> usize {
         2 + usize::from(self.bytes[1])
     }
 

@@ -101,7 +101,7 @@ impl Registry {
     ) -> Option<Answer> {
         let key = registration.key.clone();
         // Fast path: an unused name needs no further checks.
-        if !self.names.contains_key(&key) && self.waiting.is_empty() {
+        if !self.names.contains(&key) && self.waiting.is_empty() {
             if let Err(refusal) = self.make_room(&key) {
                 return Some(Answer::Refused(refusal));
             }
@@ -118,9 +118,9 @@ impl Registry {
                     item.meta = registration.meta;
                     item.resolve = registration.resolve;
                     self.put_own(key, item, ready);
-                } else if let Some(own) = self.items.get_mut(&key) {
+                } else {
                     // The conflict policy is local, so there is nothing to replicate.
-                    *own = item;
+                    self.items.replace(&key, &item);
                 }
                 return Some(Answer::Done);
             }
@@ -137,7 +137,7 @@ impl Registry {
                 );
             } else {
                 return Some(Answer::Taken {
-                    pid: own.pid.clone(),
+                    pid: own.pid,
                     node: self.me.clone(),
                 });
             }
@@ -157,7 +157,6 @@ impl Registry {
             }
         }
         if let Some((slot, pid)) = self.row(&key).filter(|_| !registration.claimed) {
-            let pid = pid.clone();
             let replica = self.replicas.get(&slot)?;
             let (node, item) = (replica.node.clone(), replica.items.get(&key)?);
             return if may_ask {
@@ -167,7 +166,7 @@ impl Registry {
             };
         }
         let void = self.items.get(&key);
-        let verdict = void.and_then(|own| own.verdict.clone());
+        let verdict = void.as_ref().and_then(|own| own.verdict.clone());
         if void.is_none()
             && let Err(refusal) = self.make_room(&key)
         {
@@ -231,7 +230,7 @@ impl Registry {
                 Answer::Done
             }
             Some(own) => Answer::Taken {
-                pid: own.pid.clone(),
+                pid: own.pid,
                 node: self.me.clone(),
             },
             None => {
@@ -248,10 +247,7 @@ impl Registry {
         match self.items.get(&key).filter(|own| !own.is_void()) {
             Some(own) => {
                 if own.meta != meta {
-                    let item = Item {
-                        meta,
-                        ..own.clone()
-                    };
+                    let item = Item { meta, ..own };
                     self.put_own(key, item, ready);
                 }
                 Answer::Done
@@ -266,7 +262,7 @@ impl Registry {
         let owner = row.and_then(|(slot, pid)| Some((pid, self.replicas.get(&slot)?)));
         match owner {
             Some((pid, replica)) => Answer::Taken {
-                pid: pid.clone(),
+                pid,
                 node: replica.node.clone(),
             },
             None => Answer::Unknown,
@@ -289,7 +285,7 @@ impl Registry {
     }
 
     fn leave(&mut self, key: &Key, ready: &mut Ready) -> Answer {
-        if self.items.get(key).is_none() {
+        if self.items.seq(key).is_none() {
             return Answer::Unknown;
         }
         self.drop_own(key, Gone::Unregistered, ready);
@@ -348,7 +344,7 @@ impl Registry {
     pub(crate) fn put_own(&mut self, key: Key, mut item: Item, ready: &mut Ready) {
         item.seq = self.log.head() + 1;
         self.record(Operation::Put(key.clone(), item.clone()), ready);
-        let old = self.items.put(key.clone(), item.clone()).flatten();
+        let old = self.items.put(&key, &item).flatten();
         let known = old
             .as_ref()
             .is_some_and(|old| old.pid == item.pid && !old.is_void());

@@ -1,19 +1,21 @@
-//! A name's registrations and its visible row.
+//! The index from each name to the replicas in which it is registered.
 
-use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::entry::Item;
+use super::key::Key;
+use super::packed_map::{PackedMap, Record};
 use super::replica::Slot;
 
-/// The registrations of one name. Every node stores one per name in the cluster, so the common
-/// variant is small.
-#[derive(Debug)]
-pub(crate) enum NameRegistrations {
-    /// One replica has the name. The table shows its item, unless the replica is hidden.
-    Sole(Slot),
-    Crowded(Box<ContestedName>),
+/// The registrations of all names. Each name is in one of the two maps.
+#[derive(Debug, Default)]
+pub(crate) struct Registrations {
+    /// The slots of the names that only one replica has. The table shows that replica's item,
+    /// unless the replica is hidden.
+    sole: PackedMap,
+    contested: BTreeMap<Key, ContestedName>,
 }
 
 /// A name that is registered in several replicas, or whose only registration must stay hidden.
@@ -42,23 +44,69 @@ impl Row {
     }
 }
 
-impl NameRegistrations {
+impl Registrations {
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.sole(key).is_some() || self.contested.contains_key(key)
+    }
+
+    /// The replica of an uncontested name.
+    pub(super) fn sole(&self, key: &Key) -> Option<Slot> {
+        self.sole.get(key).map(slot_of)
+    }
+
+    pub(super) fn contested(&self, key: &Key) -> Option<&ContestedName> {
+        self.contested.get(key)
+    }
+
+    pub(super) fn contested_mut(&mut self, key: &Key) -> Option<&mut ContestedName> {
+        self.contested.get_mut(key)
+    }
+
     /// The replicas with a registration of the name.
-    pub(super) fn slots(&self) -> &[Slot] {
-        match self {
-            Self::Sole(slot) => core::slice::from_ref(slot),
-            Self::Crowded(crowd) => &crowd.slots,
+    pub(super) fn slots(&self, key: &Key) -> Vec<Slot> {
+        match self.contested(key) {
+            Some(name) => name.slots.clone(),
+            None => self.sole(key).into_iter().collect(),
         }
     }
 
-    pub(super) fn is_sole(&self, slot: Slot) -> bool {
-        matches!(self, Self::Sole(sole) if *sole == slot)
+    /// Adds a name unless it is present. Returns whether `slot` is now its only replica.
+    pub(super) fn insert_sole(&mut self, key: &Key, slot: Slot) -> bool {
+        !self.contested.contains_key(key)
+            && (self.sole.insert_new(key, &slot.0.to_le_bytes()) || self.sole(key) == Some(slot))
+    }
+
+    pub(super) fn set_contested(&mut self, key: &Key, name: ContestedName) {
+        self.sole.remove(key);
+        self.contested.insert(key.clone(), name);
+    }
+
+    pub(super) fn remove(&mut self, key: &Key) {
+        if self.contested.remove(key).is_none() {
+            self.sole.remove(key);
+        }
     }
 
     /// Removes a replica from a contested name.
-    pub(super) fn remove(&mut self, slot: Slot) {
-        if let Self::Crowded(crowd) = self {
-            crowd.slots.retain(|&other| other != slot);
+    pub(super) fn withdraw(&mut self, key: &Key, slot: Slot) {
+        if let Some(name) = self.contested_mut(key) {
+            name.slots.retain(|&other| other != slot);
         }
     }
+
+    /// All names, each with the replica of its row, if it has one.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Key, Option<Slot>)> {
+        let sole = self.sole.iter_from(0);
+        let sole = sole.map(|record| (record.key(), Some(slot_of(record))));
+        sole.chain(
+            self.contested
+                .iter()
+                .map(|(key, name)| (key.clone(), name.shown.as_ref().map(|row| row.slot))),
+        )
+    }
+}
+
+fn slot_of(record: Record<'_>) -> Slot {
+    let bytes = record.value.try_into().expect("values are slots");
+    Slot(u32::from_le_bytes(bytes))
 }

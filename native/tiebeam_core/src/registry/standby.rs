@@ -41,11 +41,8 @@ impl Registry {
     /// Registers the local standby under its name, if the name is free.
     pub(crate) fn promote_now(&mut self, key: &Key, ready: &mut Ready) {
         self.timers.cancel(&Timer::Promote(key.clone()));
-        let claimed = self.names.get(key).is_some_and(|registrations| {
-            let mut slots = registrations.slots().iter();
-            slots.any(|&slot| self.claim_of(slot, key).is_some())
-        });
-        if claimed {
+        let mut slots = self.names.slots(key).into_iter();
+        if slots.any(|slot| self.claim_of(slot, key).is_some()) {
             return;
         }
         let Some(waiting) = self.waiting.remove(key) else {

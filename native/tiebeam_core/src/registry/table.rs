@@ -6,7 +6,6 @@ use super::Registry;
 use super::change::{Change, Gone};
 use super::entry::{Entry, Item};
 use super::key::{Key, What};
-use super::registrations::NameRegistrations;
 use super::replica::{OWN, Shown, Slot};
 use crate::ready::Ready;
 
@@ -24,32 +23,22 @@ impl Registry {
         core::iter::once((OWN, &self.items))
             .chain(others)
             .flat_map(move |(slot, items)| {
+                let replica = self.replicas.get(&slot);
                 items
-                    .behind(None)
-                    .filter(move |(key, _)| {
-                        key.what() == What::Member
-                            && (slot == OWN
-                                || self
-                                    .replicas
-                                    .get(&slot)
-                                    .is_some_and(|replica| replica.shows(key)))
-                    })
-                    .filter_map(move |(key, item)| self.entry_of(slot, key, item))
+                    .memberships()
+                    .filter(move |(key, _)| replica.is_none_or(|replica| replica.shows(key)))
+                    .filter_map(move |(key, item)| self.entry_of(slot, &key, &item))
             })
     }
 
     pub(crate) fn shown_names(&self) -> impl Iterator<Item = Entry> {
-        self.names.iter().filter_map(|(key, registrations)| {
-            let slot = match registrations {
-                NameRegistrations::Sole(slot) => *slot,
-                NameRegistrations::Crowded(crowd) => crowd.shown.as_ref()?.slot,
-            };
-            self.entry(slot, key)
-        })
+        self.names
+            .iter()
+            .filter_map(|(key, slot)| self.entry(slot?, &key))
     }
 
     pub(crate) fn entry(&self, slot: Slot, key: &Key) -> Option<Entry> {
-        self.entry_of(slot, key, self.claim_of(slot, key)?.item)
+        self.entry_of(slot, key, &self.claim_of(slot, key)?.item)
     }
 
     /// The table row for an item of a replica.
@@ -141,7 +130,7 @@ impl Registry {
             .into_iter()
             .chain(others)
             .find(|(other, _)| *other != slot)?;
-        self.entry_of(slot, key, item)
+        self.entry_of(slot, key, &item)
     }
 
     /// Hides, shows and drops a bounded number of entries.
@@ -152,7 +141,7 @@ impl Registry {
         {
             let slot = *slot;
             match items.pop_first() {
-                Some((key, _)) => {
+                Some(key) => {
                     left -= 1;
                     if key.what() == What::Name {
                         self.disclaim(slot, &key, ready);
@@ -180,12 +169,7 @@ impl Registry {
             self.moving.remove(&slot);
             return left;
         };
-        let part: Vec<_> = replica
-            .items
-            .behind(upto.as_ref())
-            .take(left)
-            .map(|(key, item)| (key.clone(), item.clone()))
-            .collect();
+        let part: Vec<_> = replica.items.after(upto.as_ref()).take(left).collect();
         let rising = match (&mut replica.shown, part.last()) {
             (Shown::Rising { upto }, Some((last, _))) => {
                 *upto = Some(last.clone());

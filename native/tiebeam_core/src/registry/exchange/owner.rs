@@ -203,7 +203,7 @@ impl Registry {
                     parts.push(Part::Same);
                     continue;
                 }
-                let many = self.items.range(range.span).nth(LEAF).is_some();
+                let many = self.items.exceeds(range.span, LEAF);
                 if many && split(range.span).is_some() {
                     parts.push(Part::Split);
                     continue;
@@ -234,14 +234,14 @@ impl Registry {
         let mut items: Vec<(Key, Item)> = Vec::new();
         let (mut size, mut upto) = (16, span.1);
         for (key, item) in self.items.range(span) {
-            let next = size_of(key, item);
+            let next = size_of(&key, &item);
             let last = items.last().map(|(last, _)| last.hash());
             if size + next > room && last != Some(key.hash()) {
                 match last {
                     Some(last) => upto = last,
                     None if must => {
                         size += next;
-                        items.push((key.clone(), item.clone()));
+                        items.push((key, item));
                         continue;
                     }
                     None => return (None, 0),
@@ -249,7 +249,7 @@ impl Registry {
                 break;
             }
             size += next;
-            items.push((key.clone(), item.clone()));
+            items.push((key, item));
         }
         (Some(Part::Fill { upto, items }), size)
     }

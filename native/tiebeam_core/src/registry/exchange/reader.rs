@@ -124,10 +124,10 @@ impl Registry {
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
         };
-        if replica.items.len() >= MAX_ENTRIES && replica.items.get(&key).is_none() {
+        if replica.items.len() >= MAX_ENTRIES && replica.items.seq(&key).is_none() {
             return self.refuse(slot, ready);
         }
-        let Some(old) = replica.items.put(key.clone(), item.clone()) else {
+        let Some(old) = replica.items.put(&key, &item) else {
             return;
         };
         if !replica.shows(&key) {
@@ -141,7 +141,7 @@ impl Registry {
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
         };
-        if replica.items.get(key).is_none_or(|item| item.seq > seq) {
+        if replica.items.seq(key).is_none_or(|stored| stored > seq) {
             return;
         }
         let shows = replica.shows(key);
@@ -300,7 +300,7 @@ impl Registry {
             let ranges = spans.iter().map(|&span| Range {
                 span,
                 digest: replica.items.digest_of(span).0,
-                empty: replica.items.range(span).next().is_none(),
+                empty: !replica.items.exceeds(span, 0),
             });
             let compare = Message::Compare {
                 of: replica.life,
@@ -413,7 +413,7 @@ impl Registry {
             .filter(|(key, item)| {
                 item.seq <= at && items.binary_search_by(|(other, _)| other.cmp(key)).is_err()
             })
-            .map(|(key, _)| key.clone())
+            .map(|(key, _)| key)
             .collect();
         for key in gone {
             self.drop(slot, &key, at, Gone::Missed, ready);
