@@ -1,7 +1,7 @@
 [
   inputs: [
     "{mix,.formatter}.exs",
-    "{lib,test,bin}/**/*.{ex,exs}",
+    "{lib,test,bin,bench}/**/*.{ex,exs}",
     "native/*/*.ex",
     "examples/**/*.exs"
   ],
