@@ -77,6 +77,27 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Term, D
     deserializer.deserialize_str(TextVisitor)
 }
 
+/// Formats at most `limit` bytes of a value, followed by `...` if there is more.
+#[doc(hidden)]
+pub fn excerpt(value: impl fmt::Display, limit: usize) -> String {
+    /// Fails at the limit, which stops the formatting.
+    struct Bounded(String, usize);
+
+    impl Write for Bounded {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            let end = text.floor_char_boundary(self.1 - self.0.len());
+            self.0.push_str(&text[..end]);
+            (end == text.len()).then_some(()).ok_or(fmt::Error)
+        }
+    }
+
+    let mut out = Bounded(String::new(), limit);
+    match write!(out, "{value}") {
+        Ok(()) => out.0,
+        Err(_) => out.0 + "...",
+    }
+}
+
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -10,22 +10,22 @@
 //! | integers to 128 bits | integer | |
 //! | `f32`, `f64` (finite) | float | integer, if the float represents it exactly |
 //! | `char` | binary of one character | code point, charlist, atom |
-//! | `String`, `&str` | UTF-8 binary, Elixir's string | atom other than `nil`, `true` and `false`; `[]`, which is Erlang's `""`; by `String` also another charlist, and Elixir's `Date`, `Time`, `NaiveDateTime`, `DateTime` and `Decimal` |
+//! | `String`, `&str` | UTF-8 binary, Elixir's string | atom other than `nil`, `undefined`, `null`, `true` and `false`; `[]`, which is Erlang's `""`; by `String` also chardata, and Elixir's `Date`, `Time`, `NaiveDateTime`, `DateTime` and `Decimal` |
 //! | `serde_bytes`, `&[u8]`, [`Binary`] | binary | iodata |
-//! | `Option` | `nil`, or the value | `undefined` as `None` |
+//! | `Option` | `nil`, or the value; see [`undefined`] | `undefined` as `None` |
 //! | `()` | `nil` | `undefined`, `ok` |
 //! | unit struct | its name as an atom | |
 //! | newtype struct | the inner value | |
 //! | `Vec`, sets | list, also of bytes | binary, for bytes; `MapSet` |
 //! | tuple, array, tuple struct | tuple | list of that length |
-//! | map | map; keys as any value | list of pairs; the first duplicate atom key wins, as in a keyword list |
-//! | struct | map with atoms as keys; see below | map with strings as keys, list of pairs |
+//! | map | map; keys as any value | proplist, where a bare atom is `true`; the first duplicate atom key wins, as in a keyword list |
+//! | struct | map with atoms as keys; see below | map with strings as keys, proplist, [record](records) |
 //! | unit variant | its name as an atom | binary |
 //! | newtype variant | `{name, Value}` | |
 //! | tuple variant | `{name, A, B}` | |
-//! | struct variant | `{name, #{field => Value}}` | list of pairs inside |
+//! | struct variant | `{name, #{field => Value}}` | proplist inside, [record](records) |
 //! | `IpAddr` | `{'V4', {A, B, C, D}}`; see [`inet`] | `{A, B, C, D}` |
-//! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone | |
+//! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone | `{ok, A, B}`, for a tuple |
 //! | [`Term`], [`Atom`], [`Pid`], [`Port`], [`Reference`] | themselves | |
 //!
 //! Serde's renaming applies, so `#[serde(rename_all = "snake_case")]` yields idiomatic atoms.
@@ -79,9 +79,12 @@ pub mod names;
 mod number;
 mod passage;
 mod probe;
+mod record_fields;
+pub mod records;
 mod serializer;
 mod stringify;
 pub mod unbuffered;
+pub mod undefined;
 mod variant;
 
 use bytes::Bytes;
@@ -92,6 +95,7 @@ pub(crate) use embedded::is_ours;
 pub use error::Error;
 pub use serializer::Serializer;
 
+use deserializer::Undefined;
 use input::Input;
 
 use crate::Term;
@@ -151,34 +155,47 @@ pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
     read(&passage::OWNING, || Input::term(term))
 }
 
-/// Reads a value. A field of an Elixir struct that rejects its `nil` is read again as absent, so
-/// that its default applies: that is how skipped fields are written.
+/// Reads a value. Serde does not reveal what a type accepts, so ambiguous input that is rejected
+/// gets a fallback reading:
+///
+/// - An unset field of an Elixir struct or a record is absent, so that its default applies. That is
+///   how skipped fields are written.
+/// - `{tag, MapOrList}` is a record with one field.
+/// - `undefined` in serde's buffer is the name of a variant.
 fn read<'de, T: Deserialize<'de>>(
     forms: &[passage::Form],
     input: impl Fn() -> Input<'de>,
 ) -> Result<T, Error> {
     let mut rejected: Vec<Error> = Vec::new();
+    let mut undefined = Undefined::Unseen;
+    let mut undefined_error = None;
     loop {
         let result = passage::read(forms, |form| {
             let mut deserializer = Deserializer::with(input(), form);
-            deserializer.absent = rejected
+            deserializer.fallbacks = rejected
                 .iter()
-                .filter_map(Error::nil_field)
+                .filter_map(Error::fallback)
                 .cloned()
                 .collect();
-            let value = T::deserialize(&mut deserializer)?;
-            deserializer.end()?;
-            Ok(value)
+            deserializer.undefined = undefined;
+            let value = T::deserialize(&mut deserializer);
+            undefined = deserializer.undefined;
+            value.and_then(|value| deserializer.end().map(|()| value))
         });
         let Err(error) = result else { return result };
-        let field = error.nil_field();
-        if field.is_some() && rejected.iter().all(|earlier| earlier.nil_field() != field) {
+        let field = error.fallback();
+        if field.is_some() && rejected.iter().all(|earlier| earlier.fallback() != field) {
             rejected.push(error);
             continue;
         }
+        if undefined == Undefined::AsNone {
+            (undefined, undefined_error) = (Undefined::AsVariant, Some(error));
+            continue;
+        }
+        let error = undefined_error.unwrap_or(error);
         // The field has no default, so its `nil` is the fault to report.
         let is_cause = |earlier: &Error| {
-            let field = earlier.nil_field();
+            let field = earlier.fallback();
             field.is_some_and(|(_, field)| error.is_missing_field(field))
         };
         return Err(rejected.into_iter().find(is_cause).unwrap_or(error));

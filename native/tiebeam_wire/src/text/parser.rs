@@ -99,6 +99,17 @@ impl FromStr for Term {
     }
 }
 
+/// Parses a pid as it displays. The BEAM's `<0.104.0>` is rejected, because it names no node.
+impl FromStr for Pid {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        match Term::parse(text) {
+            Ok(Term::Pid(pid)) => Ok(pid),
+            _ => Err(Parser::new(text).error("a pid as #Pid<node,id,serial,creation>")),
+        }
+    }
+}
+
 struct Parser<'t> {
     text: &'t str,
     at: usize,

@@ -12,7 +12,7 @@ use super::embedded::{ATOM, TERM};
 use super::input::{Input, Place};
 use super::{Error, passage};
 use crate::Term;
-use crate::decode::Head;
+use crate::decode::{Decoder, Head, Limits};
 
 /// The key that holds an Elixir struct's module.
 pub(super) const STRUCT: &str = "__struct__";
@@ -196,6 +196,8 @@ pub(super) struct Pairs<'s, 'de> {
     key: Place<'de>,
     /// Atom keys seen so far, if the pairs come from a list.
     seen: HashSet<Cow<'de, str>>,
+    /// Whether the key is a bare atom, which in a proplist is short for `{Key, true}`.
+    is_flag: bool,
 }
 
 impl<'s, 'de> Pairs<'s, 'de> {
@@ -210,6 +212,7 @@ impl<'s, 'de> Pairs<'s, 'de> {
             target,
             key: Place::Start,
             seen: HashSet::new(),
+            is_flag: false,
         }
     }
 
@@ -242,12 +245,12 @@ impl<'s, 'de> Pairs<'s, 'de> {
 
     /// Skips the next pair if it is a `nil` that stands for an absent field.
     fn skip_absent(&mut self) -> Result<bool, Error> {
-        let (Target::Struct { name, .. }, [_, ..]) = (self.target, &*self.deserializer.absent)
+        let (Target::Struct { name, .. }, [_, ..]) = (self.target, &*self.deserializer.fallbacks)
         else {
             return Ok(false);
         };
         let field = (name, self.deserializer.key_at(self.key));
-        if !self.deserializer.absent.contains(&field) {
+        if !self.deserializer.fallbacks.contains(&field) {
             return Ok(false);
         }
         let mut ahead = self.deserializer.input.clone();
@@ -267,7 +270,9 @@ impl<'s, 'de> Pairs<'s, 'de> {
         };
         if is_repeated {
             self.deserializer.input.skip()?;
-            self.deserializer.input.skip()?;
+            if !self.is_flag {
+                self.deserializer.input.skip()?;
+            }
         }
         Ok(is_repeated)
     }
@@ -287,7 +292,8 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
                 Some(Item::Byte(_)) => return Err(Error::shape(PAIR)),
             }
             if self.source.kind != Kind::Map {
-                if !matches!(self.deserializer.input.head()?, Head::Tuple(2)) {
+                self.is_flag = matches!(self.deserializer.input.peek()?, Head::Atom(_));
+                if !self.is_flag && !matches!(self.deserializer.input.head()?, Head::Tuple(2)) {
                     return Err(Error::shape(PAIR));
                 }
                 if self.skip_repeated()? {
@@ -295,14 +301,23 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
                 }
             }
             self.key = self.deserializer.input.place();
-            if !self.skip_struct()? && !self.skip_absent()? {
+            if self.is_flag || (!self.skip_struct()? && !self.skip_absent()?) {
                 break;
             }
         }
-        seed.deserialize(&mut *self.deserializer).map(Some)
+        self.deserializer.is_atom_key = matches!(self.target, Target::Unnamed { .. })
+            && matches!(self.deserializer.input.peek()?, Head::Atom(_));
+        let key = seed.deserialize(&mut *self.deserializer);
+        self.deserializer.is_atom_key = false;
+        key.map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        if self.is_flag {
+            let mut flag = Deserializer::new(Decoder::from_slice(TRUE, &Limits::DEFAULT));
+            let value = seed.deserialize(&mut flag);
+            return value.map_err(|error| error.in_key(self.deserializer.key_at(self.key)));
+        }
         let outer = self.deserializer.at;
         let position = match self.target {
             Target::Unnamed { position } => position,
@@ -327,7 +342,7 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
                     },
                     Some(Head::Atom(value)),
                 ) if value == "nil" && (declares_name || name.starts_with("Elixir.")) => {
-                    error.with_nil_field((name, key.clone())).in_key(key)
+                    error.with_fallback((name, key.clone())).in_key(key)
                 }
                 _ => error.in_key(key),
             }
@@ -338,6 +353,9 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
         Some(self.source.left)
     }
 }
+
+/// The encoded atom `true`.
+const TRUE: &[u8] = b"\x77\x04true";
 
 const PAIR: &str = "expected a map or a list of pairs, found another element in the list";
 

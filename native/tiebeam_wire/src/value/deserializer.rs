@@ -9,10 +9,11 @@ use super::containers::{Bytes, Elements, Item, Kind, Pairs, STRUCT, Source, Targ
 use super::embedded::{ATOM, BINARY, TERM};
 use super::error::Field;
 use super::input::{Input, Place};
+use super::iodata::Unit;
 use super::passage::{self, BORROWING, Form, Whole};
 use super::probe::{self, MARKER, Suspect};
 use super::variant::{Address, Variant};
-use super::{Error, iodata, number, stringify};
+use super::{Error, iodata, number, record_fields, stringify};
 use crate::decode::{Decoder, Head};
 use crate::error::DecodeErrorKind;
 
@@ -32,8 +33,21 @@ pub struct Deserializer<'de> {
     /// Whether serde is filling a buffer.
     is_buffering: bool,
     pub(super) at: Location<'de>,
-    /// The fields that count as absent where they are `nil`.
-    pub(super) absent: Vec<Field>,
+    /// The fields that get their fallback reading; see [`super::read`].
+    pub(super) fallbacks: Vec<Field>,
+    /// Whether the next term is an atom key, which is a name even if it is `undefined`.
+    pub(super) is_atom_key: bool,
+    pub(super) undefined: Undefined,
+}
+
+/// How `undefined` enters serde's buffer.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Undefined {
+    /// As `None`, but none has so far.
+    Unseen,
+    AsNone,
+    /// As a string, which only an enum may read.
+    AsVariant,
 }
 
 /// The surroundings of the next term, which identify it to [`probe`].
@@ -64,7 +78,9 @@ impl<'de> Deserializer<'de> {
                 element: 0,
                 map: (0, Place::Start),
             },
-            absent: Vec::new(),
+            fallbacks: Vec::new(),
+            is_atom_key: false,
+            undefined: Undefined::Unseen,
         }
     }
 
@@ -205,15 +221,24 @@ impl<'de> Deserializer<'de> {
         Ok(integers)
     }
 
-    /// Reads the code points of a list.
-    fn charlist(&mut self, source: Source<'de>) -> Result<String, Error> {
-        let character = |code| char::from_u32(u32::try_from(code).ok()?);
-        let characters = self.integers(
-            source,
-            character,
-            "expected a string, found a list that is not a charlist",
-        )?;
-        Ok(characters.into_iter().collect())
+    /// Reads a tuple of `arity` elements as the record `name`.
+    fn record<V: Visitor<'de>>(
+        &mut self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        arity: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        let tuple = self.head()?;
+        match self.head()? {
+            Head::Atom(tag) if tag == name => {
+                self.within(|this| record_fields::read(this, name, fields, arity - 1, visitor))
+            }
+            Head::Atom(tag) => Err(Error::shape(format!(
+                "expected a map or the record {name}, found a tuple tagged {tag}"
+            ))),
+            _ => Err(unexpected(&tuple, &visitor)),
+        }
     }
 
     /// Reads the items of a `MapSet`: the keys of the map inside it. `None` if the next term is not
@@ -238,7 +263,7 @@ impl<'de> Deserializer<'de> {
         }
         Ok(items.filter(|_| is_set).map(|input| Self {
             input,
-            absent: self.absent.clone(),
+            fallbacks: self.fallbacks.clone(),
             ..*self
         }))
     }
@@ -318,6 +343,7 @@ impl<'de> Deserializer<'de> {
                     "true" => visitor.visit_bool(true),
                     "false" => visitor.visit_bool(false),
                     "nil" => visitor.visit_unit(),
+                    "undefined" if !self.is_atom_key => self.visit_undefined(visitor),
                     _ => self.visit_atom(text, visitor),
                 }
             }
@@ -366,6 +392,18 @@ impl<'de> Deserializer<'de> {
         self.any(head, visitor)
     }
 
+    fn visit_undefined<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        if self.undefined != Undefined::AsVariant {
+            self.undefined = Undefined::AsNone;
+            return visitor.visit_none();
+        }
+        let Some(position) = probe::next_position() else {
+            return visitor.visit_char(MARKER);
+        };
+        probe::suspect(position, Suspect::Undefined, self.field(self.at.key));
+        visitor.visit_str("undefined")
+    }
+
     /// Passes an atom to a visitor that may fill serde's buffer.
     fn visit_atom<V: Visitor<'de>>(
         &self,
@@ -387,7 +425,7 @@ fn utf8(bytes: &[u8]) -> Result<&str, Error> {
         .map_err(|_| Error::shape("expected a string, found a binary that is not UTF-8"))
 }
 
-fn is_nil(text: &str) -> bool {
+pub(super) fn is_nil(text: &str) -> bool {
     text == "nil" || text == "undefined"
 }
 
@@ -521,10 +559,16 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             Head::Atom(text) if matches!(&*text, "nil" | "true" | "false") => {
                 Err(unexpected(&Head::Atom(text), &visitor))
             }
+            // Erlang's missing value, and that of its JSON and SQL libraries.
+            Head::Atom(text) if matches!(&*text, "undefined" | "null") && !self.is_atom_key => {
+                Err(unexpected(&Head::Atom(text), &visitor))
+            }
             Head::Atom(Cow::Borrowed(text)) => visitor.visit_borrowed_str(text),
             Head::Atom(Cow::Owned(text)) => visitor.visit_string(text),
-            Head::String(bytes) => visitor.visit_string(self.charlist(Source::string(bytes))?),
-            Head::List(len) => visitor.visit_string(self.charlist(Source::new(len, Kind::List))?),
+            Head::String(bytes) => visitor.visit_string(iodata::latin1(bytes)),
+            Head::List(len) => {
+                visitor.visit_str(utf8(&iodata::flatten(&mut self.input, len, Unit::Char)?)?)
+            }
             // Erlang's "" is the empty list.
             Head::Nil => visitor.visit_borrowed_str(""),
             Head::Map(len) if len <= stringify::KEYS_MAX => {
@@ -549,7 +593,9 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         match self.head()? {
             Head::Binary(bytes) | Head::String(bytes) => visitor.visit_borrowed_bytes(bytes),
             Head::Nil => visitor.visit_borrowed_bytes(&[]),
-            Head::List(len) => visitor.visit_byte_buf(iodata::flatten(&mut self.input, len)?),
+            Head::List(len) => {
+                visitor.visit_byte_buf(iodata::flatten(&mut self.input, len, Unit::Byte)?)
+            }
             head => Err(unexpected(&head, &visitor)),
         }
     }
@@ -613,11 +659,12 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             && let Some(mut set) = self.map_set()?
         {
             let items = match set.head()? {
-                Head::Map(len) => set.elements(Source::new(len, Kind::Keys), visitor)?,
+                Head::Map(len) => set.elements(Source::new(len, Kind::Keys), visitor),
                 head => return Err(unexpected(&head, &visitor)),
             };
+            self.undefined = set.undefined;
             self.input.skip()?;
-            return Ok(items);
+            return items;
         }
         let head = self.head()?;
         let is_list = !matches!(head, Head::Binary(_));
@@ -674,6 +721,12 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let declares_name = fields.contains(&STRUCT);
+        if let Head::Tuple(arity @ 1..) = self.peek()?
+            && !declares_name
+            && !name.starts_with("Elixir.")
+        {
+            return self.record(name, fields, arity, visitor);
+        }
         self.map_for(
             Target::Struct {
                 name,
@@ -712,6 +765,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         self.within(|deserializer| {
             visitor.visit_enum(Variant {
                 deserializer,
+                variants,
                 tag,
                 arity,
             })

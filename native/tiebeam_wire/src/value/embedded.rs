@@ -170,6 +170,10 @@ impl<'de> Visitor<'de> for PartVisitor {
         Ok(Part::Term(Term::atom("nil")))
     }
 
+    fn visit_none<E: de::Error>(self) -> Result<Part, E> {
+        Ok(Part::Term(Term::atom("undefined")))
+    }
+
     fn visit_some<D: Deserializer<'de>>(self, seal: D) -> Result<Part, D::Error> {
         Part::deserialize(seal)
     }
@@ -240,6 +244,10 @@ impl<'de> Visitor<'de> for AtomVisitor {
 
     fn visit_unit<E: de::Error>(self) -> Result<Atom, E> {
         self.visit_str("nil")
+    }
+
+    fn visit_none<E: de::Error>(self) -> Result<Atom, E> {
+        self.visit_str("undefined")
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Atom, D::Error> {

@@ -2,10 +2,12 @@
 
 use std::fmt;
 
+use serde::de::value::Error as PlainError;
 use serde::de::{Expected, Unexpected};
 
 use super::{passage, probe};
 use crate::error::DecodeError;
+use crate::text::excerpt;
 
 /// A value failed to serialize, or a term does not match the target type.
 #[derive(Clone, PartialEq, Eq)]
@@ -16,8 +18,8 @@ struct Parts {
     why: Why,
     /// The path, from the innermost segment outwards.
     path: Vec<Segment>,
-    /// The field of an Elixir struct whose `nil` caused the error.
-    nil_field: Option<Field>,
+    /// The field that caused the error, if it has a fallback reading; see [`super::read`].
+    fallback: Option<Field>,
 }
 
 /// The serde name of a struct, and one of its fields.
@@ -42,12 +44,12 @@ impl Error {
         Self(Box::new(Parts {
             why,
             path: Vec::new(),
-            nil_field: None,
+            fallback: None,
         }))
     }
 
     pub(super) fn shape(message: impl Into<String>) -> Self {
-        Self::new(Why::Shape(message.into()))
+        Self::new(Why::Shape(excerpt(message.into(), MESSAGE_MAX)))
     }
 
     /// Returns the underlying decoding error, if the input is malformed.
@@ -89,13 +91,13 @@ impl Error {
         self
     }
 
-    pub(super) fn with_nil_field(mut self, field: Field) -> Self {
-        self.0.nil_field = Some(field);
+    pub(super) fn with_fallback(mut self, field: Field) -> Self {
+        self.0.fallback = Some(field);
         self
     }
 
-    pub(super) fn nil_field(&self) -> Option<&Field> {
-        self.0.nil_field.as_ref()
+    pub(super) fn fallback(&self) -> Option<&Field> {
+        self.0.fallback.as_ref()
     }
 
     pub(super) fn is_missing_field(&self, field: &str) -> bool {
@@ -108,7 +110,9 @@ impl Error {
     }
 
     pub(super) fn in_key(mut self, key: impl Into<String>) -> Self {
-        self.0.path.push(Segment::Key(key.into()));
+        self.0
+            .path
+            .push(Segment::Key(excerpt(key.into(), TEXT_MAX)));
         self
     }
 }
@@ -116,7 +120,7 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.0.path.is_empty() {
-            write!(f, "{}: ", self.path())?;
+            write!(f, "{}: ", excerpt(self.path(), MESSAGE_MAX))?;
         }
         match &self.0.why {
             Why::Bytes(error) => error.fmt(f),
@@ -181,12 +185,26 @@ impl serde::de::Error for Error {
         Self::custom(format_args!("invalid length {len}, expected {expected}"))
     }
 
+    fn unknown_variant(variant: &str, expected: &'static [&'static str]) -> Self {
+        Self::custom(PlainError::unknown_variant(
+            &excerpt(variant, TEXT_MAX),
+            expected,
+        ))
+    }
+
+    fn unknown_field(field: &str, expected: &'static [&'static str]) -> Self {
+        Self::custom(PlainError::unknown_field(
+            &excerpt(field, TEXT_MAX),
+            expected,
+        ))
+    }
+
     fn missing_field(field: &'static str) -> Self {
         Self::custom(missing(field))
     }
 }
 
-fn missing(field: &str) -> String {
+pub(super) fn missing(field: &str) -> String {
     format!("missing field `{field}`")
 }
 
@@ -197,12 +215,17 @@ struct Found<'a>(Unexpected<'a>);
 /// Maximum length of a string shown in an error, in bytes.
 const TEXT_MAX: usize = 100;
 
+/// Maximum length of an error's message, and of its displayed path, in bytes. A type's own error
+/// may quote all of its input.
+const MESSAGE_MAX: usize = 1024;
+
 impl fmt::Display for Found<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Unexpected::Str(text) if text.len() > TEXT_MAX => {
                 write!(f, "a string of {} bytes", text.len())
             }
+            Unexpected::Option if !passage::has_placeholders() => f.write_str("the atom undefined"),
             found => found.fmt(f),
         }
     }

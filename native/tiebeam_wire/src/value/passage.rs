@@ -146,6 +146,11 @@ pub(super) fn copies_atoms() -> bool {
     PASS.with_borrow(|pass| pass.as_ref().is_some_and(|pass| pass.form.copies_atoms))
 }
 
+/// Whether the buffer may hold placeholders for terms that bypassed it.
+pub(super) fn has_placeholders() -> bool {
+    PASS.with_borrow(|pass| pass.as_ref().is_some_and(|pass| !pass.terms.is_empty()))
+}
+
 /// Builds a tuple or list from buffered elements. Returns `None` outside a pass, where the two are
 /// indistinguishable.
 pub(super) fn sequence(elements: Vec<Term>) -> Option<Term> {

@@ -40,6 +40,8 @@ pub(super) enum Suspect {
     Float,
     /// An integer that `f64` cannot represent.
     Integer,
+    /// `undefined`, buffered as the name of a variant.
+    Undefined,
 }
 
 /// A suspect and its surroundings. Equal sites, such as the elements of a list, are probed once.
@@ -124,7 +126,7 @@ pub(super) fn suspect(position: usize, suspect: Suspect, field: (String, usize))
     with_state(|state| {
         let sites = match site.suspect {
             Suspect::Struct(_) => &mut state.structs,
-            Suspect::Float | Suspect::Integer => &mut state.numbers,
+            Suspect::Float | Suspect::Integer | Suspect::Undefined => &mut state.numbers,
         };
         if sites.len() <= PROBES_MAX && !state.seen.contains(&site) {
             state.seen.insert(site.clone());
@@ -223,6 +225,11 @@ fn misread(site: &Site, readers: &[Reader], first: &State) -> Option<String> {
             let reader = types.find(|reader| wide.contains(reader))?;
             let is_float = reader.starts_with('f');
             is_float.then(|| format!("the integer{field} has no exact {reader} representation"))
+        }
+        Suspect::Undefined => {
+            let is_enum =
+                types.any(|reader| matches!(reader, "string or map" | "variant identifier"));
+            (!is_enum && !readers.is_empty()).then(|| format!("undefined{field} is not a string"))
         }
         Suspect::Struct(module) => {
             let (chosen, shadowed) = shadowing(module, readers, first)?;

@@ -9,6 +9,8 @@ use serde::ser::{self, Serialize};
 use super::containers::STRUCT;
 use super::embedded::{ATOM, TERM};
 use super::names::NAMES;
+use super::records::RECORDS;
+use super::undefined::UNDEFINED;
 use super::{Error, passage, to_term};
 use crate::decode::tag;
 use crate::encode::{
@@ -26,6 +28,10 @@ pub struct Serializer<'a, A = InlineAtoms> {
     /// Whether field names and enum tags are written as atoms instead of strings; see
     /// [`super::names`].
     names_are_atoms: bool,
+    /// Whether structs are written as [records](super::records).
+    structs_are_records: bool,
+    /// The atom for `None`.
+    none: &'static str,
     /// The offset of the last `__struct__` atom that a value wrote.
     struct_key_at: Option<usize>,
     /// Captures a top-level term instead of encoding it, if enabled.
@@ -49,6 +55,8 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             atoms,
             unit_at: None,
             names_are_atoms: false,
+            structs_are_records: false,
+            none: "nil",
             struct_key_at: None,
             whole: None,
             depth: 0,
@@ -273,7 +281,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
     }
 
     fn serialize_none(self) -> Result<(), Error> {
-        self.atom("nil")
+        self.atom(self.none)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
@@ -319,6 +327,14 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
                 let outer = std::mem::replace(&mut self.names_are_atoms, true);
                 let written = value.serialize(&mut *self);
                 self.names_are_atoms = outer;
+                written
+            }
+            RECORDS | UNDEFINED => {
+                let outer = (self.structs_are_records, self.none);
+                self.structs_are_records |= name == RECORDS;
+                self.none = "undefined";
+                let written = value.serialize(&mut *self);
+                (self.structs_are_records, self.none) = outer;
                 written
             }
             _ => value.serialize(self),
@@ -386,6 +402,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
             module: None,
             struct_key: None,
             names: Vec::new(),
+            is_record: false,
         })
     }
 
@@ -394,6 +411,8 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         if name.starts_with("Elixir.") {
             let module = Atom::new(name).map_err(|error| Error::shape(error.to_string()))?;
             pairs.set_module(module)?;
+        } else if pairs.serializer.structs_are_records {
+            return pairs.into_record(name);
         }
         Ok(pairs)
     }
@@ -405,6 +424,9 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         variant: &'static str,
         _len: usize,
     ) -> Result<Pairs<'s, 'a, A>, Error> {
+        if self.structs_are_records {
+            return self.serialize_map(None)?.into_record(variant);
+        }
         write_tuple(2, self.out);
         self.atom(variant)?;
         self.serialize_map(None)
@@ -500,7 +522,7 @@ impl<A: AtomWriter> ser::SerializeTupleVariant for Elements<'_, '_, A> {
     }
 }
 
-/// A map that is being written.
+/// A map or record that is being written.
 pub struct Pairs<'s, 'a, A> {
     serializer: &'s mut Serializer<'a, A>,
     start: usize,
@@ -511,9 +533,26 @@ pub struct Pairs<'s, 'a, A> {
     struct_key: Option<usize>,
     /// The field names that were written as strings. In a struct they must be atoms.
     names: Vec<Range<usize>>,
+    /// Whether keys are omitted, and the header becomes that of a tuple.
+    is_record: bool,
 }
 
 impl<A: AtomWriter> Pairs<'_, '_, A> {
+    fn into_record(mut self, tag: &str) -> Result<Self, Error> {
+        self.serializer.atom(tag)?;
+        self.is_record = true;
+        Ok(self)
+    }
+
+    /// Elixir structs and records always have all of their fields.
+    fn skip(&mut self, key: &'static str) -> Result<(), Error> {
+        match self.module {
+            Some(_) if key != STRUCT => self.field(key, &()),
+            None if self.is_record => self.field(key, &None::<()>),
+            _ => Ok(()),
+        }
+    }
+
     /// Writes `__struct__`, once: the serde name, a tag and a field may all supply it.
     fn set_module(&mut self, module: Atom) -> Result<(), Error> {
         match &self.module {
@@ -538,16 +577,36 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
         if key == STRUCT
             && let Some(module) = module_of(value)
         {
+            if std::mem::take(&mut self.is_record) {
+                if self.len > 0 {
+                    return Err(Error::shape(
+                        "among records, `__struct__` must be the first field",
+                    ));
+                }
+                // Remove the record's tag, which follows the header.
+                self.serializer.out.truncate(self.start + 5);
+            }
             return self.set_module(module);
         }
         self.len += 1;
-        self.serializer.atom(key)?;
+        if !self.is_record {
+            self.serializer.atom(key)?;
+        }
         self.serializer
             .part(value)
             .map_err(|error| error.in_key(key))
     }
 
     fn finish(self) -> Result<(), Error> {
+        if self.is_record {
+            let mut header = Vec::new();
+            write_tuple(self.len + 1, &mut header);
+            self.serializer
+                .out
+                .splice(self.start..self.start + 5, header);
+            self.serializer.unit_at = None;
+            return Ok(());
+        }
         if self.module.is_some() {
             for name in self.names.into_iter().rev() {
                 let text = &self.serializer.out[name.start + 5..name.end];
@@ -610,12 +669,8 @@ impl<A: AtomWriter> ser::SerializeStruct for Pairs<'_, '_, A> {
         self.field(key, value)
     }
 
-    /// An Elixir struct always has all of its keys.
     fn skip_field(&mut self, key: &'static str) -> Result<(), Error> {
-        match self.module {
-            Some(_) if key != STRUCT => self.field(key, &None::<()>),
-            _ => Ok(()),
-        }
+        self.skip(key)
     }
 
     fn end(self) -> Result<(), Error> {
@@ -633,6 +688,14 @@ impl<A: AtomWriter> ser::SerializeStructVariant for Pairs<'_, '_, A> {
         value: &T,
     ) -> Result<(), Error> {
         self.field(key, value)
+    }
+
+    fn skip_field(&mut self, key: &'static str) -> Result<(), Error> {
+        if self.is_record {
+            self.skip(key)
+        } else {
+            Ok(())
+        }
     }
 
     fn end(self) -> Result<(), Error> {

@@ -5,12 +5,14 @@ use std::borrow::Cow;
 use serde::de::{self, DeserializeSeed, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::Error;
 use super::containers::{Kind, Source};
 use super::deserializer::Deserializer;
+use super::{Error, record_fields};
+use crate::decode::Head;
 
 pub(super) struct Variant<'s, 'de> {
     pub(super) deserializer: &'s mut Deserializer<'de>,
+    pub(super) variants: &'static [&'static str],
     pub(super) tag: Cow<'de, str>,
     /// The number of terms that follow the tag in its tuple; `None` for the bare tag.
     pub(super) arity: Option<usize>,
@@ -56,6 +58,12 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
             // The bare atom `ok` is `Ok(())`.
             return seed.deserialize(().into_deserializer());
         }
+        if let (Some(len @ 2..), ["Ok", "Err"]) = (self.arity, self.variants) {
+            let values = Values(self.deserializer, len);
+            return seed
+                .deserialize(values)
+                .map_err(|error| error.in_key(self.tag));
+        }
         self.expect(1)?;
         seed.deserialize(&mut *self.deserializer)
             .map_err(|error| error.in_key(self.tag))
@@ -70,13 +78,87 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
 
     fn struct_variant<V: Visitor<'de>>(
         self,
-        _fields: &'static [&'static str],
+        fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.expect(1)?;
-        self.deserializer
-            .map(visitor)
-            .map_err(|error| error.in_key(self.tag))
+        if self.arity.is_none() && !fields.is_empty() {
+            self.expect(1)?;
+        }
+        let Self {
+            deserializer,
+            variants,
+            tag,
+            arity,
+        } = self;
+        let name = variants
+            .iter()
+            .find(|name| **name == tag)
+            .map_or("", |name| name);
+        let len = arity.unwrap_or(0);
+        let may_be_pairs = len == 1
+            && matches!(
+                deserializer.input.peek()?,
+                Head::Map(_) | Head::List(_) | Head::Nil
+            );
+        // `{tag, MapOrList}` holds the fields by name, or else is a record with one field.
+        let as_record = (name, String::new());
+        let value = if !may_be_pairs {
+            record_fields::read(deserializer, name, fields, len, visitor)
+        } else if let [field] = fields
+            && deserializer.fallbacks.contains(&as_record)
+        {
+            let is_map = matches!(deserializer.input.peek()?, Head::Map(_));
+            record_fields::read(deserializer, name, fields, len, visitor).map_err(|error| {
+                if is_map && error.path() == *field {
+                    de::Error::missing_field(field)
+                } else {
+                    error
+                }
+            })
+        } else {
+            deserializer.map(visitor).map_err(|error| match fields {
+                [_] if error.path().is_empty() => error.with_fallback(as_record),
+                _ => error,
+            })
+        };
+        value.map_err(|error| error.in_key(tag))
+    }
+}
+
+/// Presents the values of `{ok, A, B}` or `{error, A, B}` as one tuple of this length.
+struct Values<'s, 'de>(&'s mut Deserializer<'de>, usize);
+
+impl<'de> de::Deserializer<'de> for Values<'_, 'de> {
+    type Error = Error;
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let found = format!("{} values", self.1);
+        Err(de::Error::invalid_type(
+            de::Unexpected::Other(&found),
+            &visitor,
+        ))
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
+        self.0.all_of(Source::new(self.1, Kind::Tuple), visitor)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _name: &'static str,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.deserialize_tuple(len, visitor)
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
+        unit unit_struct newtype_struct seq map struct enum identifier ignored_any
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod beam_terms;
 mod elixir_data;
+mod erlang_data;
 #[cfg(feature = "erlang-term")]
 mod erlang_term;
 mod frames;

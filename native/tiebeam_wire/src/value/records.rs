@@ -1,0 +1,69 @@
+//! Serializes structs as Erlang records, which are also Gleam's custom types.
+//!
+//! A record is a tuple of the serde name of a struct or struct variant, and its fields in order.
+//! Records are always read. They are written, at every depth, inside [`Records`] or a field with
+//! `#[serde(with = "tiebeam_wire::value::records")]`. There, `None` and skipped fields are
+//! `undefined`. Elixir structs, and structs with a flattened field, remain maps.
+//!
+//! ```
+//! use tiebeam_wire::Term;
+//! use tiebeam_wire::value::{from_term, records::Records, to_term};
+//!
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! #[serde(rename = "account")]
+//! struct Account {
+//!     id: u64,
+//!     limit: Option<u32>,
+//! }
+//!
+//! let record = Term::parse("{account, 7, undefined}")?;
+//! let account: Account = from_term(&record)?;
+//! assert_eq!(to_term(&Records(account))?, record);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! For a variant with one field, `{tag, MapOrList}` is ambiguous. It is read as the variant's
+//! fields by name if that succeeds, and otherwise as a record. A newtype variant is unambiguous.
+
+use serde::de::{Deserialize, Deserializer};
+use serde::ser::{Serialize, Serializer};
+
+use super::embedded::is_ours;
+
+/// Reserved newtype name for a value that is written with structs as records.
+pub(super) const RECORDS: &str = "$tiebeam::Records";
+
+/// Serializes a value with structs as records. Other formats are unaffected.
+pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    if is_ours::<S::Error>() {
+        serializer.serialize_newtype_struct(RECORDS, value)
+    } else {
+        value.serialize(serializer)
+    }
+}
+
+/// Deserializes a value as usual.
+pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    T::deserialize(deserializer)
+}
+
+/// A value that is written with structs as records; see [the module](self).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Records<T>(
+    /// The value.
+    pub T,
+);
+
+impl<T: Serialize> Serialize for Records<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serialize(&self.0, serializer)
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Records<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserialize(deserializer).map(Self)
+    }
+}
