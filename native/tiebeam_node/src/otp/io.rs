@@ -3,16 +3,18 @@
 //!
 //! Source: *The Erlang I/O Protocol* in the STDLIB user's guide.
 
+pub(super) mod queues;
 pub(super) mod text;
 
 use std::io::Write;
 
-use tiebeam_wire::{Pid, Term};
+use tiebeam_wire::{Atom, Pid, Term};
 use tracing::warn;
 
 use crate::node::Node;
-use crate::node::process::{Process, Signal};
+use crate::node::process::{Sender, Signal};
 use crate::otp::notsup;
+use queues::Queues;
 
 /// Maximum length of the list in `{requests, List}`. A longer list is an error.
 const REQUESTS_MAX: usize = 1_000;
@@ -24,6 +26,7 @@ pub(super) fn start(node: &Node) {
     };
     node.router().set_group_leader(process.pid().clone());
     node.serve(process, |mut process| async move {
+        let mut queues = Queues::default();
         while let Some(signal) = process.recv().await {
             match signal {
                 Signal::Call(call) => drop(call.reply_term(notsup())),
@@ -32,12 +35,15 @@ pub(super) fn start(node: &Node) {
                         message.as_slice()
                         && *kind == "io_request"
                     {
-                        let request = request.clone();
-                        // Writing to stdout may block, which must not stall a thread that serves
-                        // connections.
-                        let answered = tokio::task::spawn_blocking(move || answer(&request)).await;
-                        let answer = answered.unwrap_or_else(|_| error("terminated"));
-                        reply(&process, from, reply_as, answer);
+                        let (from, reply_as, request) =
+                            (from.clone(), reply_as.clone(), request.clone());
+                        let (node, sender) = (process.node().clone(), process.sender());
+                        let origin = from.node.clone();
+                        let serve = async move {
+                            let result = answer(&node, &from.node, &request).await;
+                            reply(&sender, &from, &reply_as, result);
+                        };
+                        queues.push(origin, serve).await;
                     }
                 }
                 _ => {}
@@ -47,9 +53,9 @@ pub(super) fn start(node: &Node) {
     });
 }
 
-fn reply(process: &Process, from: &Pid, reply_as: &Term, answer: Term) {
+fn reply(sender: &Sender, from: &Pid, reply_as: &Term, answer: Term) {
     // An error means that the caller or its node is down, so no process is waiting.
-    let _ = process.sender().reply(
+    let _ = sender.reply(
         from.into(),
         Term::tuple([Term::atom("io_reply"), reply_as.clone(), answer]),
     );
@@ -59,7 +65,7 @@ fn error(reason: &'static str) -> Term {
     Term::tuple([Term::atom("error"), Term::atom(reason)])
 }
 
-fn answer(request: &Term) -> Term {
+async fn answer(node: &Node, origin: &Atom, request: &Term) -> Term {
     let Term::Tuple(elements) = request else {
         return match request {
             // No terminal: no options and no geometry.
@@ -72,14 +78,19 @@ fn answer(request: &Term) -> Term {
     };
     match (kind.as_str(), &elements[1..]) {
         ("put_chars", [characters] | [_, characters]) => match text::characters(characters) {
-            Some(text) => print(&text),
+            Some(text) => print(text).await,
             None => error("put_chars"),
         },
         ("put_chars", [.., module, function, Term::List(args)]) => {
             let known = module.is_atom("io_lib")
                 && (function.is_atom("format") || function.is_atom("fwrite"));
             match args.as_slice() {
-                [format, Term::List(args)] if known => print(&text::format(format, args)),
+                [format, Term::List(args)] if known => {
+                    match text::format(node, origin, format, args).await {
+                        Some(text) => print(text).await,
+                        None => error("format"),
+                    }
+                }
                 _ => error("enotsup"),
             }
         }
@@ -98,7 +109,7 @@ fn answer(request: &Term) -> Term {
                 last = if nested {
                     error("request")
                 } else {
-                    answer(request)
+                    Box::pin(answer(node, origin, request)).await
                 };
                 if last
                     .as_tuple()
@@ -113,10 +124,14 @@ fn answer(request: &Term) -> Term {
     }
 }
 
-fn print(text: &str) -> Term {
-    let mut out = std::io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Ok(()) => Term::atom("ok"),
-        Err(_) => error("terminated"),
+async fn print(text: String) -> Term {
+    // Writing to stdout may block, which must not stall a thread that serves connections.
+    let written = tokio::task::spawn_blocking(move || {
+        let mut out = std::io::stdout().lock();
+        out.write_all(text.as_bytes()).and_then(|()| out.flush())
+    });
+    match written.await {
+        Ok(Ok(())) => Term::atom("ok"),
+        _ => error("terminated"),
     }
 }

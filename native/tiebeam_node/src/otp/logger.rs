@@ -1,16 +1,19 @@
 //! `logger`: logs the reports from remote processes whose group leader is on this node.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tiebeam_wire::Term;
+use tiebeam_wire::{Atom, Term};
 use tracing::{debug, error, info, warn};
 
 use crate::node::Node;
 use crate::node::process::Signal;
+use crate::otp::io::queues::Queues;
 use crate::otp::io::text;
 use crate::otp::notsup;
 use crate::util::log_throttle::LogThrottle;
+use crate::util::sync::Mutex;
 
 /// The names that OTP sends reports to. `auth` receives those about rejected cookies.
 const NAMES: [&str; 4] = ["logger_proxy", "logger", "error_logger", "auth"];
@@ -40,12 +43,16 @@ pub(super) fn start(node: &Node) {
         }
     }
     node.serve(process, |mut process| async move {
-        let mut recent = Recent::default();
+        let recent = Arc::new(Mutex::new(Recent::default()));
+        let mut queues = Queues::default();
         while let Some(signal) = process.recv().await {
             match signal {
                 Signal::Call(call) => drop(call.reply_term(notsup())),
                 Signal::Message(Term::Tuple(message)) | Signal::Cast(Term::Tuple(message)) => {
-                    report(&message, &mut recent)
+                    let (node, recent) = (process.node().clone(), Arc::clone(&recent));
+                    let origin = process.origin().clone();
+                    let log = async move { report(&node, &origin, &message, &recent).await };
+                    queues.push(process.origin().clone(), log).await;
                 }
                 _ => {}
             }
@@ -54,28 +61,37 @@ pub(super) fn start(node: &Node) {
     });
 }
 
-fn report(message: &[Term], recent: &mut Recent) {
+async fn report(node: &Node, origin: &Atom, message: &[Term], recent: &Mutex<Recent>) {
     match message {
         // {log, Level, Format, Args, Meta} or {log, Level, StringOrReport, Meta}
         [Term::Atom(log), Term::Atom(level), rest @ ..] if *log == "log" && rest.len() >= 2 => {
             let what = match rest {
-                [format, Term::List(args), _meta] => text::format(format, args),
+                [format, Term::List(args), _meta] => formatted(node, origin, format, args).await,
                 [Term::Tuple(string), ..] if string.len() == 2 && string[0].is_atom("string") => {
                     text::characters(&string[1]).unwrap_or_else(|| string[1].to_string())
                 }
                 [report, ..] => report.to_string(),
                 [] => String::new(),
             };
-            if recent.admit(what.trim_end(), Instant::now()) {
+            if recent.lock().admit(what.trim_end(), Instant::now()) {
                 write(level.as_str(), &what);
             }
         }
         // {print, Format, Args}
         [Term::Atom(print), format, Term::List(args)] if *print == "print" => {
-            write("info", &text::format(format, args));
+            write("info", &formatted(node, origin, format, args).await);
         }
         _ => debug!("unknown log report format: {}", Term::tuple(message)),
     }
+}
+
+/// Formats locally if possible, because no process waits for a report and its node may be exiting.
+async fn formatted(node: &Node, origin: &Atom, format: &Term, args: &[Term]) -> String {
+    if let Some(text) = text::format_plain(format, args) {
+        return text;
+    }
+    let text = text::format(node, origin, format, args).await;
+    text.unwrap_or_else(|| text::unformatted(format, args))
 }
 
 fn write(level: &str, what: &str) {

@@ -1,6 +1,17 @@
-//! Erlang chardata, and the subset of `io_lib:format/2` used by log reports and output.
+//! Erlang chardata, and `io_lib:format/2`.
+//!
+//! The node that sent a format string also evaluates it. Only that node knows its release's
+//! directives and line breaking, its printable range, and how its pids print.
 
-use tiebeam_wire::Term;
+use std::time::Duration;
+
+use tiebeam_wire::{Atom, Term};
+
+use crate::node::Node;
+use crate::node::error::RpcError;
+
+/// Timeout for formatting on another node. Only that node's output waits for it.
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum output per request, in bytes. Legitimate reports are far smaller.
 const TEXT_MAX: usize = 16 << 20;
@@ -28,68 +39,56 @@ pub(crate) fn characters(data: &Term) -> Option<String> {
     Some(text)
 }
 
-/// Formats like `io_lib:format(Format, Args)`. A directive that is unknown or lacks an argument is
-/// printed verbatim, so that the report is not lost.
-pub(crate) fn format(format: &Term, args: &[Term]) -> String {
-    let format = match format {
+/// Evaluates `io_lib:format(Format, Args)` on `origin`. Returns `None` if the format is invalid. If
+/// `origin` is unreachable or not a BEAM node, approximates the text so that it is not lost.
+pub(crate) async fn format(
+    node: &Node,
+    origin: &Atom,
+    format: &Term,
+    args: &[Term],
+) -> Option<String> {
+    if node.router().connection(origin).is_some() {
+        let args = vec![format.clone(), Term::list(args)];
+        match node
+            .rpc(origin.as_str(), "io_lib", "format", args, FORMAT_TIMEOUT)
+            .await
+        {
+            Ok(text) => return characters(&text),
+            Err(RpcError::Error { reason, .. }) if reason.is_atom("badarg") => return None,
+            Err(_) => {}
+        }
+    }
+    Some(format_plain(format, args).unwrap_or_else(|| unformatted(format, args)))
+}
+
+/// Returns a line with the format and its arguments.
+pub(crate) fn unformatted(format: &Term, args: &[Term]) -> String {
+    format!("{format} {}\n", Term::list(args))
+}
+
+/// Formats locally, with each term on one line. Returns `None` for any directive but `~s`, `~p`,
+/// `~w`, `~n` and `~~`.
+pub(crate) fn format_plain(format: &Term, args: &[Term]) -> Option<String> {
+    let string = |term: &Term| match term {
         Term::Atom(atom) => Some(atom.as_str().to_owned()),
         other => characters(other),
     };
-    let Some(format) = format else {
-        return Term::list(args).to_string();
-    };
-    let mut text = String::new();
-    let mut args = args.iter();
-    let mut rest = format.chars();
-    while let Some(c) = rest.next() {
+    let format = string(format)?;
+    let (mut text, mut rest, mut args) = (String::new(), format.chars(), args.iter());
+    while let Some(c) = rest.next().filter(|_| text.len() <= TEXT_MAX) {
         if c != '~' {
             text.push(c);
             continue;
         }
-        let mut directive = String::new();
-        let control = loop {
-            match rest.next() {
-                // Field width, precision, padding and the modifiers for Unicode and long atoms.
-                Some(c @ ('0'..='9' | '-' | '.' | 't' | 'l' | 'k' | 'K')) => directive.push(c),
-                Some('*') => {
-                    args.next();
-                }
-                other => break other,
-            }
-        };
-        let mut next = |show: fn(&Term) -> String| args.next().map(show);
-        let shown = match control {
-            Some('~') => Some("~".to_owned()),
-            Some('n') => Some("\n".to_owned()),
-            Some('p' | 'w' | 'P' | 'W') => {
-                let shown = next(Term::to_string);
-                if matches!(control, Some('P' | 'W')) {
-                    args.next();
-                }
-                shown
-            }
-            Some('s') => next(|arg| match arg {
-                Term::Atom(atom) => atom.as_str().to_owned(),
-                other => characters(other).unwrap_or_else(|| other.to_string()),
-            }),
-            Some('c') => next(|arg| characters(arg).unwrap_or_default()),
-            Some('b' | 'B' | 'f' | 'e' | 'g' | 'x' | 'X' | '#' | '+') => next(Term::to_string),
-            Some('i') => next(|_| String::new()),
-            _ => None,
-        };
-        match shown {
-            Some(shown) => text.push_str(&shown),
-            None => {
-                text.push('~');
-                text.push_str(&directive);
-                text.extend(control);
-            }
-        }
-        if text.len() > TEXT_MAX {
-            break;
+        match rest.find(|modifier| *modifier != 't')? {
+            '~' => text.push('~'),
+            'n' => text.push('\n'),
+            'p' | 'w' => text.push_str(&args.next()?.to_string()),
+            's' => text.push_str(&string(args.next()?)?),
+            _ => return None,
         }
     }
-    text
+    Some(text)
 }
 
 #[cfg(test)]
@@ -109,20 +108,16 @@ mod tests {
     }
 
     #[test]
-    fn the_formats_of_reports_are_known() {
-        let format_text = Term::charlist("~ts is ~p~n");
-        assert_eq!(
-            format(&format_text, &[Term::from("x"), Term::atom("ok")]),
-            "x is ok\n"
-        );
-        assert_eq!(
-            format(&Term::charlist("100~~ ~w"), &[Term::from(5)]),
-            "100~ 5"
-        );
+    fn plain_directives_format_locally() {
+        let args = [Term::from("x"), Term::atom("ok"), Term::from(5)];
+        let text = format_plain(&Term::charlist("~ts is ~p ~~~w~n"), &args);
+        assert_eq!(text.as_deref(), Some("x is ok ~5\n"));
     }
 
     #[test]
-    fn a_directive_without_an_argument_is_shown() {
-        assert_eq!(format(&Term::charlist("~p and ~5.2q"), &[]), "~p and ~5.2q");
+    fn other_directives_are_not_approximated() {
+        for format in ["~.16B", "~5w", "~p ~p", "~"] {
+            assert_eq!(format_plain(&Term::charlist(format), &[255.into()]), None);
+        }
     }
 }
