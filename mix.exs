@@ -86,6 +86,7 @@ defmodule Tiebeam.MixProject do
           [Tiebeam.Command, Tiebeam.Placement, Tiebeam.Pool, Tiebeam.Ring, Tiebeam.Singleton] ++
             [Tiebeam.DynamicSupervisor],
         "Messages and calls": [
+          Tiebeam.BroadwayProducer,
           Tiebeam.CircuitBreaker,
           Tiebeam.Correlation,
           Tiebeam.Inbox,
