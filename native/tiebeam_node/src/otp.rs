@@ -9,6 +9,7 @@ pub(crate) mod global;
 mod io;
 mod live_dashboard;
 mod logger;
+mod name_hint;
 mod net_kernel;
 pub(crate) mod pg;
 mod process_info;

@@ -1,5 +1,6 @@
 //! Utilities with no dependency on the node.
 
+pub(crate) mod excerpt;
 pub(crate) mod log_throttle;
 pub(crate) mod panic;
 pub(crate) mod publisher;

@@ -34,7 +34,9 @@ pub(crate) async fn run(arguments: RpcArguments) -> Result<(), Failure> {
         )
         .await;
     visitor.leave().await;
-    let value = value.map_err(failure)?.to_string();
+    let value = value
+        .map_err(|error| failure(error, &arguments.module))?
+        .to_string();
     match arguments.json {
         true => visitor::print_json(&Answer { value }),
         false => visitor::print(format_args!("{value}")),
@@ -42,10 +44,14 @@ pub(crate) async fn run(arguments: RpcArguments) -> Result<(), Failure> {
 }
 
 /// Describes a failed call on one line, in Erlang syntax like the arguments and the result.
-fn failure(error: RpcError) -> Failure {
+fn failure(error: RpcError, module: &str) -> Failure {
+    let lacks_prefix = module.starts_with(char::is_uppercase) && !module.starts_with("Elixir.");
     Failure::new(match error {
         RpcError::Throw(value) => format!("the function threw {value}"),
         RpcError::Exit(reason) => format!("the function exited: {reason}"),
+        RpcError::Error { reason, .. } if reason.is_atom("undef") && lacks_prefix => {
+            format!("the function failed: undef; Elixir modules have a prefix, try Elixir.{module}")
+        }
         RpcError::Error { reason, stack } => format!("the function failed: {reason} at {stack}"),
         other => other.to_string(),
     })

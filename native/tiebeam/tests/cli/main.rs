@@ -9,6 +9,7 @@ mod log;
 mod orders;
 #[path = "../../../tiebeam_node/tests/ports/mod.rs"]
 mod ports;
+mod rpc;
 mod service;
 #[path = "../../../tiebeam_node/tests/skip/mod.rs"]
 mod skip;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::vec;
 
@@ -16,6 +17,7 @@ use super::message::{Content, ToConsumer, to_producer};
 use crate::actor::supervisor::is_expected;
 use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
+use crate::node::process::entry::OVERSIZED;
 use crate::node::process::{Destination, Process, Signal};
 use crate::otp::notsup;
 use crate::term::message::FromTerm;
@@ -135,6 +137,8 @@ pub struct Consumer<T> {
     cancelled: bool,
     /// The exit or cancellation reason.
     ended: Option<Term>,
+    /// The limit that a dropped batch exceeded.
+    oversized: Option<String>,
     of: PhantomData<fn() -> T>,
 }
 
@@ -155,6 +159,10 @@ impl Node {
             return Err(SpawnError::Invalid(reason));
         }
         let (process, producer) = (self.spawn_anonymous()?, producer.into());
+        process
+            .entry()
+            .reports_oversized
+            .store(true, Ordering::Relaxed);
         let tag = process.monitor(producer.clone());
         let mut consumer = Consumer {
             process,
@@ -167,6 +175,7 @@ impl Node {
             handling: false,
             cancelled: false,
             ended: None,
+            oversized: None,
             of: PhantomData,
         };
         consumer.tell([
@@ -187,6 +196,7 @@ impl<T: FromTerm> Consumer<T> {
     /// - [`StageError::Ended`] for any other producer exit or cancellation.
     /// - [`StageError::Misfit`] if the event has the wrong type. The next call returns the next
     ///   event.
+    /// - [`StageError::Oversized`] once a batch was dropped, in every [`Cancel`] mode.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future loses no events.
@@ -205,6 +215,9 @@ impl<T: FromTerm> Consumer<T> {
                     Ok(event) => Ok(Some(event)),
                     Err(misfit) => Err(StageError::Misfit { event, misfit }),
                 };
+            }
+            if let Some(limit) = &self.oversized {
+                return Err(StageError::Oversized(limit.clone()));
             }
             if let Some(reason) = &self.ended {
                 return self.end(reason);
@@ -256,6 +269,14 @@ impl<T> Consumer<T> {
     }
 
     fn handle(&mut self, signal: Signal) {
+        if let Signal::Message(message) = &signal
+            && let Some([tag, Term::Binary(limit)]) = message.as_tuple()
+            && tag.is_atom(OVERSIZED)
+        {
+            // The number of lost events is unknown, so the demand cannot be restored.
+            self.oversized = Some(String::from_utf8_lossy(limit).into_owned());
+            return self.cancel();
+        }
         match signal {
             Signal::Message(message) => match ToConsumer::from_term(message) {
                 Some(message) if message.tag.as_reference() == Some(&self.tag) => {

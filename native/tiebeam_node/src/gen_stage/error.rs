@@ -5,9 +5,10 @@ use std::fmt;
 use tiebeam_wire::Term;
 
 use crate::term::message::Misfit;
+use crate::util::excerpt::Excerpt;
 
 /// Error returned when sending or receiving an event fails.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, PartialEq)]
 #[non_exhaustive]
 pub enum StageError {
     /// The producer exited, or the subscription was cancelled, with this reason.
@@ -21,6 +22,24 @@ pub enum StageError {
         /// The decoding error.
         misfit: Misfit,
     },
+    /// A batch exceeded this node's message size limit, which the text states. Its events are lost,
+    /// and the subscription is cancelled.
+    Oversized(String),
+}
+
+impl fmt::Debug for StageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ended(reason) => write!(f, "Ended({reason:?})"),
+            Self::Encode(reason) => write!(f, "Encode({reason:?})"),
+            Self::Oversized(limit) => write!(f, "Oversized({limit:?})"),
+            Self::Misfit { event, misfit } => f
+                .debug_struct("Misfit")
+                .field("misfit", misfit)
+                .field("event", &Excerpt(event))
+                .finish(),
+        }
+    }
 }
 
 impl fmt::Display for StageError {
@@ -35,8 +54,9 @@ impl fmt::Display for StageError {
             Self::Ended(reason) => write!(f, "the stage exited: {reason}"),
             Self::Encode(reason) => write!(f, "failed to encode the event: {reason}"),
             Self::Misfit { event, misfit } => {
-                write!(f, "the event {event} is not of the expected type: {misfit}")
+                write!(f, "{misfit}, in the event {:?}", Excerpt(event))
             }
+            Self::Oversized(limit) => write!(f, "dropped a batch with {limit}; lower max_demand"),
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Errors returned by node operations, and whether they are retryable.
 
+use std::fmt;
 use std::time::Duration;
 
 use tiebeam_wire::elixir::inspect;
+use tiebeam_wire::text::excerpt;
 use tiebeam_wire::{Atom, Term};
 
 use crate::node::exception::Report;
@@ -10,6 +12,10 @@ use crate::resilience::Failure;
 use crate::term::message::VersionMismatch;
 use crate::term::name::Name;
 use crate::transport::ConnectError;
+use crate::util::excerpt::Excerpt;
+
+/// Maximum displayed length of an exit reason, in bytes. It may hold a whole request or state.
+const REASON_MAX: usize = 1024;
 
 /// An error sending a message.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -43,17 +49,17 @@ pub enum SendError {
 }
 
 /// An error calling a server.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
     /// No process has this name or pid. The request was not handled.
-    #[error("no such process")]
+    #[error("no such process (Elixir module names have a prefix: \"Elixir.MyApp.Server\")")]
     NoProcess,
     /// The process exited with this reason before replying. The request may have been handled.
     ///
     /// With reason `{system_limit, Text}`, the process may still be alive: its reply exceeded this
     /// node's size limit.
-    #[error("the process exited: {0}")]
+    #[error("the process exited: {}", excerpt(.0, REASON_MAX))]
     Exit(Term),
     /// The connection was lost before the reply arrived. The request may have been handled.
     #[error("the connection to {0} was lost before the reply arrived")]
@@ -77,7 +83,7 @@ pub enum CallError {
     #[error("a server cannot call itself; do the work in this callback, or call from another task")]
     CallingSelf,
     /// The reply is not of the expected type.
-    #[error("unexpected reply {reply}: {reason}")]
+    #[error("{reason}, in the reply {:?}", Excerpt(.reply))]
     Reply {
         /// The reply.
         reply: Term,
@@ -87,6 +93,28 @@ pub enum CallError {
     /// The server's node is [draining](crate::Node::drain). The request was not handled.
     #[error("the server's node is shutting down; retry on another node")]
     Draining,
+}
+
+impl fmt::Debug for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoProcess => f.write_str("NoProcess"),
+            Self::CallingSelf => f.write_str("CallingSelf"),
+            Self::Draining => f.write_str("Draining"),
+            Self::NodeDown(node) => write!(f, "NodeDown({node:?})"),
+            Self::Timeout(timeout) => write!(f, "Timeout({timeout:?})"),
+            Self::Connect(error) => write!(f, "Connect({error:?})"),
+            Self::Send(error) => write!(f, "Send({error:?})"),
+            Self::Version(mismatch) => write!(f, "Version({mismatch:?})"),
+            Self::BadRequest(reason) => write!(f, "BadRequest({reason:?})"),
+            Self::Exit(reason) => write!(f, "Exit({})", excerpt(reason, REASON_MAX)),
+            Self::Reply { reply, reason } => f
+                .debug_struct("Reply")
+                .field("reason", reason)
+                .field("reply", &Excerpt(reply))
+                .finish(),
+        }
+    }
 }
 
 impl From<SendError> for CallError {

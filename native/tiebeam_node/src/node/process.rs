@@ -27,6 +27,7 @@ use crate::node::router::SpawnOptions;
 use crate::node::runtime::wakeups;
 use crate::node::{Node, NodeEvent};
 use crate::term::message::{FromTerm, Misfit};
+use crate::util::excerpt::Excerpt;
 
 use beside::Beside;
 pub(crate) use beside::{CALLS, Places};
@@ -89,27 +90,25 @@ impl From<(Atom, Atom)> for Destination {
         Self::Name { name, node }
     }
 }
-/// Addresses a locally registered name.
-///
-/// # Panics
-/// If the name is longer than 255 characters.
+/// Addresses a locally registered name. Sends and calls fail if it exceeds 255 characters.
 impl From<&str> for Destination {
     fn from(name: &str) -> Self {
-        Self::Local(Atom::new(name).expect("process name exceeds 255 characters"))
+        Self::Local(Atom::new(name).unwrap_or_else(|_| Atom::of(NAME_TOO_LONG)))
     }
 }
-/// Addresses a registered name on a node, as `(name, node)`.
-///
-/// # Panics
-/// If either is longer than 255 characters.
+/// Addresses a registered name on a node, as `(name, node)`. Sends and calls fail if either exceeds
+/// 255 characters.
 impl From<(&str, &str)> for Destination {
     fn from((name, node): (&str, &str)) -> Self {
-        Self::Name {
-            name: Atom::new(name).expect("process name exceeds 255 characters"),
-            node: Atom::new(node).expect("node name exceeds 255 characters"),
+        match (Atom::new(name), Atom::new(node)) {
+            (Ok(name), Ok(node)) => Self::Name { name, node },
+            _ => Self::Local(Atom::of(NAME_TOO_LONG)),
         }
     }
 }
+
+/// Replaces a name that cannot be an atom, because conversions to [`Destination`] are infallible.
+pub(crate) const NAME_TOO_LONG: &str = "a name longer than 255 characters";
 
 /// A signal that a process receives.
 #[derive(Debug)]
@@ -430,7 +429,7 @@ impl fmt::Debug for Process {
 }
 
 /// An error returned by [`Process::receive`].
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiveError {
     /// No signal arrived within this timeout.
@@ -440,16 +439,31 @@ pub enum ReceiveError {
     #[error("the process has exited")]
     Ended,
     /// The next signal was not a plain message.
-    #[error("expected a message, received {0:?}")]
+    #[error("expected a message, received {:?}", Excerpt(.0))]
     Other(Signal),
     /// The next message was not of the expected type.
-    #[error("unexpected message {message}: {misfit}")]
+    #[error("{misfit}, in the message {:?}", Excerpt(.message))]
     Misfit {
         /// The message.
         message: Term,
         /// The decoding error.
         misfit: Misfit,
     },
+}
+
+impl fmt::Debug for ReceiveError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ended => f.write_str("Ended"),
+            Self::Timeout(timeout) => write!(f, "Timeout({timeout:?})"),
+            Self::Other(signal) => write!(f, "Other({:?})", Excerpt(signal)),
+            Self::Misfit { message, misfit } => f
+                .debug_struct("Misfit")
+                .field("misfit", misfit)
+                .field("message", &Excerpt(message))
+                .finish(),
+        }
+    }
 }
 
 /// Converts a mailbox item to a signal. Returns `None` if the process has exited.

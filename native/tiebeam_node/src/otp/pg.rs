@@ -25,6 +25,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use crate::node::Node;
 use crate::node::error::SpawnError;
+use crate::otp::name_hint::warn_if_confused;
 use crate::util::sync::Mutex;
 pub(super) use functions::export;
 use scope::Change;
@@ -43,6 +44,9 @@ const GROUP_DEPTH_MAX: usize = 256;
 /// A group name is any term, and a group exists while it has members. A process may join many
 /// groups, or one group several times, in which case it is listed, and must leave, that many times.
 /// Each node is authoritative for its own processes, and remote changes arrive asynchronously.
+///
+/// A `&str` names a group by an Elixir string. For `:workers`, pass `Atom::of("workers")`. Using an
+/// empty group while the other form has members logs a warning.
 #[derive(Clone)]
 pub struct Pg(Arc<Server>);
 
@@ -148,6 +152,7 @@ impl Pg {
     ) -> Result<(), PgError> {
         let group = group.into();
         check_group(&group)?;
+        self.warn_if_confused(&group);
         self.0.join(group, pids.into_iter().collect())
     }
 
@@ -169,7 +174,19 @@ impl Pg {
     /// Returns the members of a group on all nodes, in no particular order. Reads a local table,
     /// and never waits for another node.
     pub fn members(&self, group: impl Into<Term>) -> Vec<Pid> {
-        self.0.table().members(&group.into()).cloned().collect()
+        let group = group.into();
+        let members: Vec<Pid> = self.0.table().members(&group).cloned().collect();
+        if members.is_empty() {
+            self.warn_if_confused(&group);
+        }
+        members
+    }
+
+    fn warn_if_confused(&self, group: &Term) {
+        let exists = |group: &Term| self.0.table().members(group).next().is_some();
+        if !exists(group) {
+            warn_if_confused("pg group", group, exists);
+        }
     }
 
     /// Returns the members of a group on this node.
@@ -208,6 +225,7 @@ impl Pg {
     /// event is missed.
     pub fn monitor(&self, group: impl Into<Term>) -> (Vec<Pid>, PgEvents) {
         let group = group.into();
+        self.warn_if_confused(&group);
         let table = self.0.table();
         let members = table.members(&group).cloned().collect();
         let changes = table.subscribe();

@@ -8,7 +8,9 @@ mod apply;
 mod beam;
 mod calls;
 mod data;
+mod erlang;
 mod pubsub;
+mod records;
 mod stages;
 
 use std::net::Ipv4Addr;

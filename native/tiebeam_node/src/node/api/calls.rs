@@ -11,7 +11,7 @@ use crate::node::connection::{Connection, Urgency};
 use crate::node::drain;
 use crate::node::error::{CallError, SendError};
 use crate::node::process::entry::Entry;
-use crate::node::process::{Destination, encoded};
+use crate::node::process::{Destination, NAME_TOO_LONG, encoded};
 use crate::node::{Node, PendingRequest, gen_server};
 use crate::term::message::{FromTerm, Misfit, VersionMismatch};
 use crate::util::time::deadline_in;
@@ -85,6 +85,11 @@ impl Node {
     /// before the request is sent, and the monitor and the request must go to the same process.
     fn resolve_local(&self, to: Destination) -> Result<Destination, CallError> {
         let name = match &to {
+            Destination::Local(name) if *name == NAME_TOO_LONG => {
+                return Err(
+                    SendError::Encode(format!("it is addressed to {NAME_TOO_LONG}")).into(),
+                );
+            }
             Destination::Local(name) => name,
             Destination::Name { name, node } if node == self.name() => name,
             _ => return Ok(to),

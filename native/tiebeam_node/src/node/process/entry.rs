@@ -14,6 +14,9 @@ use crate::node::router::FastHash;
 use crate::node::runtime::Running;
 use crate::util::sync::{Mutex, MutexGuard};
 
+/// The tag of `{Tag, Text}`, which replaces a dropped message; see [`Entry::reports_oversized`].
+pub(crate) const OVERSIZED: &str = "$tiebeam_oversized";
+
 /// The state of a process that is shared with the rest of the node.
 #[derive(Debug)]
 pub(crate) struct Entry {
@@ -22,6 +25,8 @@ pub(crate) struct Entry {
     dead: AtomicBool,
     /// Whether the process is a `GenServer`, whose calls take part in draining.
     pub(crate) is_server: AtomicBool,
+    /// Whether the process is notified of oversized messages to its pid.
+    pub(crate) reports_oversized: AtomicBool,
     /// The lease without which the process neither runs nor replies, if it needs one.
     pub(crate) lease: OnceLock<Arc<dyn ProcessLease>>,
     /// Held while enqueuing a message from this process; see [`Entry::sending`].
@@ -64,6 +69,7 @@ impl Entry {
             mailbox,
             dead: AtomicBool::new(false),
             is_server: AtomicBool::new(false),
+            reports_oversized: AtomicBool::new(false),
             lease: OnceLock::new(),
             sending: Mutex::new(()),
             state: Mutex::new(state),

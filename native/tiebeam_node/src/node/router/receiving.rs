@@ -11,7 +11,7 @@ use tracing::{debug, error, warn};
 
 use crate::node::connection::{Connection, Urgency, held};
 use crate::node::drain;
-use crate::node::process::entry::{Entry, Remains, State};
+use crate::node::process::entry::{Entry, OVERSIZED, Remains, State};
 use crate::node::process::mailbox::{Full, Item};
 use crate::node::process::{Target, alias_of, reply_destination};
 use crate::node::router::{Outcome, Routed, Router, spawn};
@@ -86,7 +86,19 @@ impl Router {
         warn!(peer = %connection.peer, "dropped an oversized message with {why}: {control:?}");
         let reason = Term::tuple([Term::atom("system_limit"), Term::binary(&why)]);
         let target = match control {
-            Control::Send { to, .. } => tiebeam_wire::control::Target::Pid(to),
+            Control::Send { to, .. } => {
+                if let Some(entry) = self.process(&to)
+                    && entry.reports_oversized.load(Ordering::Relaxed)
+                {
+                    let notice = Term::tuple([Term::atom(OVERSIZED), Term::binary(&why)]);
+                    let control = Control::Send {
+                        from: None,
+                        to: to.clone(),
+                    };
+                    self.route(self.name.clone(), control, Some(notice));
+                }
+                tiebeam_wire::control::Target::Pid(to)
+            }
             Control::RegSend { name, .. } => tiebeam_wire::control::Target::Name(name),
             Control::AliasSend { alias, .. } => {
                 self.answer(&alias, Outcome::Down(reason));

@@ -15,6 +15,7 @@ use super::resolver::Resolver;
 use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Process, Signal};
+use crate::otp::name_hint::warn_if_confused;
 
 /// Capacity of the request channel to the driver. Beyond it, callers wait.
 const REQUESTS_MAX: usize = 64;
@@ -99,12 +100,10 @@ impl Shared {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct GlobalName(pub Term);
 
-/// # Panics
-/// If the name is longer than 255 characters.
+/// A name longer than 255 characters cannot be an atom, and becomes a string.
 impl From<&str> for GlobalName {
     fn from(name: &str) -> Self {
-        let name = Atom::new(name).expect("global name exceeds 255 characters");
-        Self(Term::from(name))
+        Self(Atom::new(name).map_or_else(|_| Term::from(name), Term::from))
     }
 }
 impl From<Atom> for GlobalName {
@@ -291,7 +290,11 @@ impl Global {
     /// Looks up a name in the local table, without waiting.
     pub fn whereis(&self, name: impl Into<GlobalName>) -> Option<Pid> {
         let GlobalName(name) = name.into();
-        let pid = self.shared().names.get(&name)?.clone();
+        let names = &self.shared().names;
+        let Some(pid) = names.get(&name).map(|pid| pid.clone()) else {
+            warn_if_confused("global name", &name, |name| names.contains_key(name));
+            return None;
+        };
         (!self.has_ended(&pid)).then_some(pid)
     }
 

@@ -232,6 +232,14 @@ async fn package_gen_stage_and_rust_stages_feed_each_other() {
     beam.node.stop().await;
 }
 
+async fn load_broadway_producer(beam: &Beam) {
+    for file in ["broadway_producer/subscription.ex", "broadway_producer.ex"] {
+        let path = format!("{}/../../lib/tiebeam/{file}", env!("CARGO_MANIFEST_DIR"));
+        beam.eval(&format!("Code.require_file({path:?}); :ok"))
+            .await;
+    }
+}
+
 /// Returns the guide's code block that starts with `module`.
 fn guide(module: &str) -> &'static str {
     let guide = include_str!("../../../src/guide/gen_stage.md");
@@ -280,11 +288,11 @@ async fn package_broadway_takes_events_from_rust() {
      spawn(fn ->
        {:ok, _} = Broadway.start_link(MyApp.Pipeline,
          name: MyApp.Pipeline,
-         producer: [module: {MyApp.RustProducer, from: {:orders, rust}}],
+         producer: [module: {Tiebeam.BroadwayProducer, from: {:orders, rust}}],
          processors: [default: [concurrency: 2, max_demand: 10]])
        Process.sleep(:infinity)
      end)";
-    beam.eval(guide("MyApp.RustProducer")).await;
+    load_broadway_producer(&beam).await;
     beam.eval(start).await;
     let orders: Producer<i64> = beam.node.gen_stage_producer("orders", 1).unwrap();
     let send = async {
@@ -308,7 +316,7 @@ async fn package_broadway_takes_events_from_rust() {
 async fn package_broadway_loses_no_event_at_a_graceful_stop() {
     let beam = Beam::with("broadway").await;
     let mut probe = beam.node.spawn("probe").unwrap();
-    beam.eval(guide("MyApp.RustProducer")).await;
+    load_broadway_producer(&beam).await;
     let orders: Producer<i64> = beam.node.gen_stage_producer("orders", 100).unwrap();
     let sending = tokio::spawn(async move {
         for id in 0.. {
@@ -323,7 +331,7 @@ async fn package_broadway_loses_no_event_at_a_graceful_stop() {
        {:ok, _} = Broadway.start_link(MyApp.Pipeline,
          name: MyApp.Pipeline,
          context: self(),
-         producer: [module: {MyApp.RustProducer, from: {:orders, rust}}],
+         producer: [module: {Tiebeam.BroadwayProducer, from: {:orders, rust}}],
          processors: [default: [concurrency: 2, max_demand: 10]])
        receive do: (id when is_integer(id) -> send({:probe, rust}, id))
        :ok = Broadway.stop(MyApp.Pipeline)
@@ -443,4 +451,36 @@ async fn a_consumer_asks_for_more_once_there_is_room() {
     assert_eq!(soon(read.recv()).await, Ok(Some(1)));
     a.stop().await;
     b.stop().await;
+}
+
+#[tokio::test]
+async fn oversized_batch_fails_the_consumer() {
+    let (a, b) = pair().await;
+    let mut producer = a.spawn("blobs").unwrap();
+    let options = SubscribeOptions::new().cancel(Cancel::Temporary);
+    let mut blobs: Consumer<Binary> = b
+        .gen_stage_consumer(("blobs", "a@127.0.0.1"), options)
+        .unwrap();
+    let (_, (consumer, tag), _): (Atom, (Pid, Term), Term) =
+        from_term(&message(&mut producer).await).unwrap();
+    let _demand = message(&mut producer).await;
+    for size in [1, 257 << 20] {
+        let from = Term::tuple([producer.pid().into(), tag.clone()]);
+        let events = Term::list([Term::Binary(vec![0; size].into())]);
+        producer
+            .send(
+                &consumer,
+                Term::tuple([Term::atom("$gen_consumer"), from, events]),
+            )
+            .unwrap();
+    }
+    assert_eq!(soon(blobs.recv()).await.unwrap().unwrap().len(), 1);
+    for _ in 0..2 {
+        assert!(matches!(
+            soon(blobs.recv()).await,
+            Err(StageError::Oversized(_))
+        ));
+    }
+    let cancel = stage_message("$gen_producer", &consumer, &tag, "{cancel, normal}");
+    assert_eq!(message(&mut producer).await, cancel);
 }
