@@ -61,5 +61,6 @@ defmodule Tiebeam.RustService.Keywords do
     end
   end
 
+  defp unknown([flag | pairs], keys) when is_atom(flag), do: unknown([{flag, true} | pairs], keys)
   defp unknown(_value, _keys), do: nil
 end

@@ -91,7 +91,7 @@ defmodule Tiebeam.RustService.CallsTest do
     assert Service.render("a", uppercase: true, settings: [fee: 1]) == "A"
     assert Service.render("a", %{upcase: true, other: 1}) == "A"
 
-    for options <- [[upcas: true], [settings: [fees: 1]], [timeout: 1]] do
+    for options <- [[upcas: true], [:upcas], [settings: [fees: 1]], [timeout: 1]] do
       assert_raise ArgumentError,
                    ~r/`options` .*render\/2: unknown key :\w+; the keys are :/,
                    fn ->

@@ -60,7 +60,7 @@ fn check_keys<T: DeserializeOwned>(term: &Term) -> Result<(), String> {
     };
     let mut keys = pairs
         .iter()
-        .filter_map(|it| it.as_tuple()?.first()?.as_atom());
+        .filter_map(|it| it.as_atom().or_else(|| it.as_tuple()?.first()?.as_atom()));
     match keys.find(|key| !fields.contains(&key.as_str())) {
         Some(key) => Err(format!(
             "unknown key :{key}; the keys are :{}",
