@@ -4,6 +4,8 @@ defmodule Tiebeam.BroadwayProducer do
 
       producer: [module: {Tiebeam.BroadwayProducer, from: {:orders, :"rust@127.0.0.1"}}]
 
+  The required option `:from` is the remote producer: a pid or `{name, node}`.
+
   Each event becomes the `data` of a message, and is not acknowledged. If the remote producer
   exits or is unreachable, this one resubscribes every second. On graceful shutdown, it cancels
   the subscription and emits the events in flight.
