@@ -229,12 +229,11 @@ defmodule GuidesTest do
     for {path, script, part} <- named do
       assert {:ok, text} = File.read(Path.join([@root, "bin", script])), "#{path}: bin/#{script}"
 
-      for word <- part,
-          do:
-            assert(
-              text =~ ~r/^ *([\w-]+ \| )*#{word}( \| [\w-]+)*\)/m,
-              "#{path}: bin/#{script} #{word}"
-            )
+      for word <- part do
+        assert text =~ ~r/^ *([\w-]+ \| )*#{word}( \| [\w-]+)*\)/m or
+                 File.exists?(Path.join([@root, script, word, "run"])),
+               "#{path}: bin/#{script} #{word}"
+      end
     end
   end
 
