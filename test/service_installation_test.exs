@@ -32,6 +32,7 @@ defmodule ServiceInstallationTest do
 
     # The checkout has compiled these versions already.
     File.cp!("Cargo.lock", Path.join(project, "native/billing/Cargo.lock"))
+    assert run.("cargo test --manifest-path native/billing/Cargo.toml") =~ "1 passed"
     output = run.("mix compile --warnings-as-errors")
     assert output =~ "Compiling billing"
     refute output =~ "warning"

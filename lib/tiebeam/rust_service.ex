@@ -25,6 +25,7 @@ defmodule Tiebeam.RustService do
   - `:otp_app` - the application of this module, whose `mix.exs` lists the crate. Required.
   - `:crate` - the name of the crate. Required.
   - `:executable` - the path of a service that Mix does not build. It must exist at compile time.
+    A release includes it, unless the path is absolute and outside `priv`.
 
   ## Options
 
@@ -65,6 +66,7 @@ defmodule Tiebeam.RustService do
     consumer. Default: 32, growing up to 8,192 for a fast consumer.
   """
 
+  alias Mix.Tiebeam.ServiceModule
   alias Tiebeam.RustService.{Client, Contract, Definition, Server}
 
   @typedoc "A [call option](#module-call-options)."
@@ -81,10 +83,7 @@ defmodule Tiebeam.RustService do
   @doc false
   @spec __define__(module, keyword) :: Macro.t()
   def __define__(module, options) do
-    definition = Definition.new!(module, options)
-    executable = Definition.built_executable(definition)
-    contract = Contract.read!(executable)
-    definition = %{definition | name: contract.name}
+    {definition, contract} = ServiceModule.prepare!(Definition.new!(module, options), options)
 
     quote do
       @doc """
@@ -102,7 +101,7 @@ defmodule Tiebeam.RustService do
 
       @doc false
       def __mix_recompile__?,
-        do: Contract.changed?(unquote(executable), unquote(Contract.digest(contract)))
+        do: ServiceModule.recompile?(__service__(), unquote(Contract.digest(contract)))
 
       @doc false
       def __service__, do: unquote(Macro.escape(Definition.without_env(definition)))

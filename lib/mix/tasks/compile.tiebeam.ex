@@ -11,91 +11,68 @@ defmodule Mix.Tasks.Compile.Tiebeam do
         ]
       end
 
-  Each executable is copied to `priv/native`, so releases include it. A service that is running in
-  this VM is restarted if its executable has changed.
-
-  The compiler also maintains the link `.tiebeam` in each crate. It points to the Tiebeam
-  dependency, so the crate always uses the same version as the Elixir code.
+  Each Mix environment runs its own build, from `_build`. A copy in `priv/native` is for releases.
+  A service that runs in this VM is restarted if it was started from another build.
 
   ## Options of a service
 
   - `:path` - the directory of the crate. Default: `"native/<name>"`.
   - `:profile` - the Cargo profile. Default: `"release"` if `Mix.env/0` is `:prod`, else `"dev"`.
   - `:cargo_args` - further arguments for `cargo build`. Default: `[]`.
+
+  ## Command line options
+
+  - `--warnings-as-errors` - fails if the project's Rust code has warnings.
   """
 
   use Mix.Task.Compiler
 
-  alias Mix.Tiebeam.Cargo
-  alias Tiebeam.RustService.{Definition, Server}
+  alias Mix.Tiebeam.{Build, Dependency, Diagnostics, Release}
+  alias Tiebeam.RustService.Server
 
   @recursive true
 
   @impl true
-  def run(_args) do
-    results = Enum.map(services(), &compile/1)
+  def run(args) do
+    # At an umbrella's root, `recompile` only re-enables the compilers of the root project.
+    Mix.Task.reenable("compile.tiebeam")
 
-    case for {:error, diagnostic} <- results, do: diagnostic do
-      [] -> {if(:ok in results, do: :ok, else: :noop), []}
-      diagnostics -> {:error, diagnostics}
+    services = Build.services()
+    Build.prune(services)
+    # Cargo reads every manifest of a workspace, so all are updated before the first build.
+    Enum.each(services, &Dependency.sync(&1.path))
+
+    {statuses, diagnostics} = services |> Enum.map(&Build.run/1) |> Enum.unzip()
+    diagnostics = diagnostics |> Enum.concat() |> Enum.uniq()
+    Diagnostics.print(diagnostics)
+
+    cond do
+      :error in statuses ->
+        {:error, diagnostics}
+
+      diagnostics != [] and "--warnings-as-errors" in args ->
+        Mix.shell().error("Compilation failed due to Rust warnings and --warnings-as-errors")
+        {:error, diagnostics}
+
+      true ->
+        if :ok in statuses, do: refresh_libraries(services)
+        Release.stage(services)
+        running = Server.running(Mix.Project.config()[:app])
+        restarts = Enum.map(running, &Build.restart_outdated/1)
+        {if(:ok in (statuses ++ restarts), do: :ok, else: :noop), diagnostics}
     end
+  end
+
+  # In a shared target directory, one service's build can replace an earlier service's library.
+  defp refresh_libraries(services) do
+    for service <- Enum.drop(services, -1),
+        length(Build.files(service)) > 1,
+        do: Build.run(service)
   end
 
   @impl true
-  def clean, do: Enum.each(services(), &File.rm(destination(&1)))
-
-  defp services do
-    for entry <- Mix.Project.config()[:tiebeam_services] || [] do
-      {name, options} = if is_tuple(entry), do: entry, else: {entry, []}
-      profile = if Mix.env() == :prod, do: "release", else: "dev"
-      defaults = [path: "native/#{name}", profile: profile, cargo_args: []]
-      options |> Tiebeam.Arguments.options!(defaults) |> Map.put(:name, name)
-    end
+  def clean do
+    Release.clean()
+    Build.prune([])
   end
-
-  defp compile(service) do
-    case Cargo.build(service.path, service.name, [
-           "--profile",
-           "#{service.profile}" | service.cargo_args
-         ]) do
-      {:ok, executable} ->
-        install(File.read!(executable), destination(service))
-
-      {:error, reason} ->
-        message = "failed to build the service #{service.name}: #{reason}"
-        Mix.shell().error(message)
-
-        {:error,
-         %Mix.Task.Compiler.Diagnostic{
-           compiler_name: "tiebeam",
-           file: Path.expand("Cargo.toml", service.path),
-           message: message,
-           position: 0,
-           severity: :error
-         }}
-    end
-  end
-
-  defp install(bytes, destination) do
-    if File.read(destination) == {:ok, bytes} do
-      :noop
-    else
-      # The old file may be running, so it is replaced, not overwritten.
-      temporary = "#{destination}.#{System.pid()}"
-      File.mkdir_p!(Path.dirname(destination))
-      File.write!(temporary, bytes)
-      File.chmod!(temporary, 0o755)
-      File.rename!(temporary, destination)
-      Enum.each(Server.running(destination), &restart/1)
-    end
-  end
-
-  defp restart(service) do
-    Mix.shell().info("Restarting #{inspect(service)}")
-
-    with {:error, reason} <- Server.restart(service),
-         do: Mix.shell().error("failed to restart #{inspect(service)}: #{inspect(reason)}")
-  end
-
-  defp destination(service), do: Path.join(Mix.Project.app_path(), Definition.path(service.name))
 end

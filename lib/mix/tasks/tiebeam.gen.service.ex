@@ -9,11 +9,13 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
   In the application `:my_app`, this creates the crate `native/billing`, the module
   `MyApp.Billing` and a test. It adds the crate to `mix.exs` and the service to the application's
   supervisor, and prints any edit that it cannot make. It never overwrites a file.
+
+  Inside a Cargo workspace, the crate becomes a member of it.
   """
 
   use Mix.Task
 
-  alias Mix.Tiebeam.{Cargo, Edits, Templates}
+  alias Mix.Tiebeam.{Dependency, Edits, Files, Templates, Workspace}
 
   # Names that Cargo or Rust reserve, or that the crate's dependencies have.
   @reserved ~w(alloc anyhow build core crate deps examples incremental result self serde std super
@@ -32,14 +34,17 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
     app = Mix.Project.get!().project()[:app]
     application = application_module()
     module = "#{namespace(app, application)}.#{Macro.camelize(name)}"
-    files = Templates.files(app, name, module)
+    crate = Path.expand("native/#{name}")
+    workspace = Workspace.root(crate)
+    cargo = %{tiebeam: Dependency.path(crate), member?: workspace != nil}
+    files = Templates.files(app, name, module, cargo)
 
     for {path, _content} <- files, File.exists?(path) do
       Mix.raise("#{path} already exists; choose another name, or remove the file")
     end
 
     for {path, content} <- files, do: Mix.Generator.create_file(path, content)
-    Cargo.link_tiebeam("native/#{name}")
+    if workspace, do: join_workspace(workspace, crate)
 
     edit("mix.exs", &Edits.add_to_project(&1, name), """
     Add the service to project/0 in mix.exs:
@@ -58,7 +63,7 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
       """
     )
 
-    # With a `priv` directory in the project, the executable is installed there.
+    # With a `priv` directory in the project, the release's copy of the executable is there.
     if File.exists?(".gitignore"), do: edit(".gitignore", &Edits.ignore(&1, "/priv/native/"), "")
 
     Mix.shell().info("""
@@ -68,6 +73,20 @@ defmodule Mix.Tasks.Tiebeam.Gen.Service do
         $ iex -S mix
         iex> #{module}.add(2, 3)
     """)
+  end
+
+  defp join_workspace(root, crate) do
+    manifest = Files.relative(Path.join(root, "Cargo.toml"), File.cwd!())
+    member = Files.relative(crate, root)
+
+    edit(manifest, &Workspace.add_member(&1, member), """
+    Add the crate to the workspace in #{manifest}:
+
+        [workspace]
+        members = ["#{member}"]
+    """)
+
+    Dependency.sync(crate)
   end
 
   defp name!([name]) do

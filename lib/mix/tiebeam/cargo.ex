@@ -1,89 +1,161 @@
 defmodule Mix.Tiebeam.Cargo do
   @moduledoc false
-  # Runs Cargo for a service's crate. Cargo runs at every compilation, because only it knows
-  # whether the crate is stale.
+  # Runs Cargo for a service's crate, and parses its output.
 
+  alias Mix.Tiebeam.{Build, Diagnostics}
+  alias Tiebeam.Command.Level
   alias Tiebeam.Discovery.JSON
 
-  @doc "Builds the executable `name`, shows Cargo's progress, and returns the executable's path."
-  @spec build(Path.t(), atom, [String.t()]) :: {:ok, Path.t()} | {:error, String.t()}
-  def build(crate, name, arguments) do
-    cargo = System.find_executable("cargo")
+  @type workspace :: %{root: Path.t(), target: Path.t()}
 
-    cond do
-      cargo == nil ->
-        {:error, "cargo is not in PATH; install Rust from https://rustup.rs"}
+  @typedoc "`:packages` maps the directories of path packages to their names."
+  @type output :: %{
+          executable: Path.t() | nil,
+          bytes: binary | nil,
+          packages: %{Path.t() => String.t()},
+          link_paths: [Path.t()],
+          diagnostics: [Diagnostics.t()]
+        }
 
-      not File.regular?(Path.join(crate, "Cargo.toml")) ->
-        {:error, "#{crate}/Cargo.toml does not exist; check :tiebeam_services in mix.exs"}
+  @doc "Returns the crate's workspace root and target directory."
+  @spec workspace(Build.service()) ::
+          {:ok, workspace} | {:unavailable, String.t()} | {:error, [Diagnostics.t()]}
+  def workspace(service) do
+    arguments = ~w(metadata --no-deps --format-version 1) ++ flags(service, ["--config"])
 
-      true ->
-        link_tiebeam(crate)
-        color = if IO.ANSI.enabled?(), do: "always", else: "never"
+    with {text, 0} <- run(service, arguments),
+         [json] <- Regex.run(~r/^\{.*/m, text),
+         {:ok, %{"workspace_root" => root, "target_directory" => target}} <- JSON.decode(json) do
+      target = List.last(flags(service, ["--target-dir"]), target)
+      {:ok, %{root: root, target: Path.expand(target, service.path)}}
+    else
+      # A version manager's shim is in PATH even if no toolchain is installed.
+      {text, _status} when is_binary(text) ->
+        if match?({_version, 0}, run(service, ["--version"])),
+          do: {:error, [Diagnostics.failure(service, text)]},
+          else: {:unavailable, text}
 
-        arguments =
-          ~w(build --bin #{name} --color #{color} --message-format json-render-diagnostics) ++
-            arguments
+      _invalid ->
+        {:unavailable, "invalid output of `cargo metadata`"}
+    end
+  end
 
-        options = [
+  @doc "Removes a package's artifacts. Does nothing if the crate no longer depends on it."
+  @spec clean(Build.service(), String.t()) :: :ok
+  def clean(service, package) do
+    flags =
+      flags(service, ~w(--config --target --target-dir)) ++
+        Enum.filter(service.cargo_args, &(&1 in ~w(--frozen --locked --offline)))
+
+    run(service, ~w(clean --package #{package} --profile #{service.profile}) ++ flags)
+    :ok
+  end
+
+  @doc "Builds the executable and shows Cargo's progress. The caller prints the diagnostics."
+  @spec build(Build.service(), workspace) :: {:ok, output} | {:error, [Diagnostics.t()]}
+  def build(service, workspace) do
+    color = if IO.ANSI.enabled?(), do: "always", else: "never"
+
+    arguments =
+      ~w(build --bin #{service.name} --profile #{service.profile} --color #{color}) ++
+        ~w(--message-format json-diagnostic-rendered-ansi) ++ service.cargo_args
+
+    port =
+      Port.open(
+        {:spawn_executable, System.find_executable("cargo")},
+        [
           :binary,
           :exit_status,
           :stderr_to_stdout,
           line: 65_536,
-          cd: crate,
+          cd: service.path,
           args: arguments
         ]
+      )
 
-        follow(Port.open({:spawn_executable, cargo}, options), "", nil)
+    empty = %{executable: nil, bytes: nil, packages: %{}, link_paths: [], messages: [], error: []}
+    {status, output} = follow(port, "", empty)
+    diagnostics = Diagnostics.from_rustc(Enum.reverse(output.messages), workspace.root)
+
+    cond do
+      status == 0 and output.executable != nil ->
+        {:ok, output |> Map.drop([:messages, :error]) |> Map.put(:diagnostics, diagnostics)}
+
+      Enum.any?(diagnostics, &(&1.severity == :error)) ->
+        {:error, diagnostics}
+
+      true ->
+        lines = ["cargo exited with status #{status}" | Enum.reverse(output.error)]
+        {:error, diagnostics ++ [Diagnostics.failure(service, Enum.join(lines, "\n"))]}
     end
   end
 
-  @doc "Points the crate's link `.tiebeam` at the Tiebeam dependency, wherever Mix has put it."
-  @spec link_tiebeam(Path.t()) :: :ok
-  def link_tiebeam(crate) do
-    link = Path.join(crate, ".tiebeam")
-
-    package =
-      Mix.Project.deps_paths()[:tiebeam] ||
-        Mix.raise("tiebeam is not a dependency of this project")
-
-    if File.read_link(link) != {:ok, package} do
-      # A copy of the project may have turned the link into a directory. A link is not followed.
-      File.rm_rf!(link)
-      File.ln_s!(package, link)
-    end
-
-    :ok
+  defp run(service, arguments) do
+    if cargo = System.find_executable("cargo"),
+      do: System.cmd(cargo, arguments, cd: service.path, stderr_to_stdout: true),
+      else: {"cargo is not in PATH; install Rust from https://rustup.rs", 127}
   end
 
-  defp follow(port, partial, executable) do
+  # Returns these flags of `:cargo_args`, each followed by its value.
+  defp flags(service, names) do
+    service.cargo_args
+    |> Enum.flat_map(&if(&1 =~ ~r/^--/, do: String.split(&1, "=", parts: 2), else: [&1]))
+    |> Enum.chunk_every(2, 1, :discard)
+    |> Enum.filter(&(hd(&1) in names))
+    |> Enum.concat()
+  end
+
+  defp follow(port, partial, output) do
     receive do
-      {^port, {:data, {:noeol, part}}} ->
-        follow(port, partial <> part, executable)
-
-      {^port, {:data, {:eol, rest}}} ->
-        follow(port, "", handle_line(partial <> rest) || executable)
-
-      {^port, {:exit_status, 0}} when executable != nil ->
-        {:ok, executable}
-
-      {^port, {:exit_status, status}} ->
-        {:error, "cargo exited with status #{status}; see its output above"}
+      {^port, {:data, {:noeol, part}}} -> follow(port, partial <> part, output)
+      {^port, {:data, {:eol, rest}}} -> follow(port, "", handle_line(partial <> rest, output))
+      {^port, {:exit_status, status}} -> {status, output}
     end
   end
 
-  # JSON messages name the built files, whose location depends on Cargo's configuration.
-  defp handle_line(~s({"reason":) <> _ = message) do
-    with true <- String.contains?(message, ~s("executable":")),
-         {:ok, %{"executable" => executable}} <- JSON.decode(message),
-         do: executable
+  defp handle_line(~s({"reason":) <> _ = line, output) do
+    case JSON.decode(line) do
+      {:ok, message} -> handle_message(message["reason"], message, output)
+      {:error, _reason} -> show(line, output)
+    end
   end
 
-  # Cargo prints "Finished" even if it had nothing to do.
-  defp handle_line(line) do
-    unless Tiebeam.Command.Level.strip_colors(line) =~ ~r/^ +Finished /,
-      do: Mix.shell().info(line)
+  defp handle_line(line, output) do
+    text = Level.strip_colors(line)
 
-    nil
+    cond do
+      output.error != [] or text =~ ~r/^error\b/ -> %{output | error: [text | output.error]}
+      # Cargo prints "Finished" even if it had nothing to do.
+      text =~ ~r/^ +Finished / -> output
+      true -> show(line, output)
+    end
   end
+
+  defp show(line, output) do
+    Mix.shell().info(line)
+    output
+  end
+
+  defp handle_message("compiler-artifact", %{"package_id" => "path+" <> id} = message, output) do
+    directory = Path.dirname(message["manifest_path"])
+    # The ID omits a name that equals the directory's.
+    [name] = Regex.run(~r/(?<=#)[^#@]+(?=@)/, id) || [Path.basename(directory)]
+    output = put_in(output.packages[directory], name)
+
+    # Read it immediately: a build with other features, which may be waiting for Cargo's lock,
+    # replaces this file.
+    if path = message["executable"],
+      do: %{output | executable: path, bytes: File.read!(path)},
+      else: output
+  end
+
+  defp handle_message("build-script-executed", message, output) do
+    paths = Enum.map(message["linked_paths"], &String.replace(&1, ~r/^\w+=/, ""))
+    %{output | link_paths: output.link_paths ++ paths}
+  end
+
+  defp handle_message("compiler-message", message, output),
+    do: %{output | messages: [message | output.messages]}
+
+  defp handle_message(_reason, _message, output), do: output
 end

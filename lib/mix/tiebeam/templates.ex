@@ -2,19 +2,22 @@ defmodule Mix.Tiebeam.Templates do
   @moduledoc false
   # The files of a new service.
 
+  @typedoc "Tiebeam's path from the crate, and whether the crate is a member of a workspace."
+  @type cargo :: %{tiebeam: Path.t(), member?: boolean}
+
   @doc "Returns the paths and contents of the files."
-  @spec files(atom, String.t(), String.t()) :: [{Path.t(), String.t()}]
-  def files(app, name, module) do
+  @spec files(atom, String.t(), String.t(), cargo) :: [{Path.t(), String.t()}]
+  def files(app, name, module, cargo) do
     [
-      {"native/#{name}/Cargo.toml", manifest(name)},
-      {"native/#{name}/.gitignore", "/.tiebeam\n/target/\n"},
-      {"native/#{name}/src/main.rs", main(Macro.camelize(name))},
+      {"native/#{name}/Cargo.toml", manifest(name, cargo) <> workspace(cargo)},
+      {"native/#{name}/.gitignore", "/target/\n"},
+      {"native/#{name}/src/main.rs", main(type(name))},
       {"lib/#{Macro.underscore(module)}.ex", service(app, name, module)},
       {"test/#{Macro.underscore(module)}_test.exs", test(module)}
     ]
   end
 
-  defp manifest(name) do
+  defp manifest(name, cargo) do
     """
     [package]
     name = "#{name}"
@@ -28,14 +31,21 @@ defmodule Mix.Tiebeam.Templates do
     tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
     tracing = "0.1"
 
-    # `mix compile` links .tiebeam to the project's Tiebeam dependency.
+    # `mix compile` keeps this path pointed at the project's Tiebeam dependency.
     [dependencies.tiebeam_node]
-    path = ".tiebeam/native/tiebeam_node"
+    path = "#{cargo.tiebeam}/native/tiebeam_node"
     default-features = false
     features = ["service"]
+    """
+  end
+
+  # Only a workspace's root may have profiles.
+  defp workspace(%{member?: true}), do: ""
+
+  defp workspace(_cargo) do
+    """
 
     [workspace]
-    exclude = [".tiebeam"]
 
     [profile.dev]
     debug = "line-tables-only"
@@ -45,9 +55,25 @@ defmodule Mix.Tiebeam.Templates do
     """
   end
 
+  # The state's type must not shadow one that the sample uses.
+  defp type(name) when name in ~w(binary deserialize ok prefix_error serialize string),
+    do: Macro.camelize(name) <> "Service"
+
+  defp type(name), do: Macro.camelize(name)
+
   defp main(type) do
     """
     use std::process;
+
+    use serde::{Deserialize, Serialize};
+    use tiebeam_node::Binary;
+
+    // `TooShort` is `:too_short` in Elixir. `Deserialize` gives the type a precise `@spec`.
+    #[derive(Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    enum PrefixError {
+        TooShort,
+    }
 
     /// The state of the service, shared by all calls.
     struct #{type};
@@ -60,12 +86,32 @@ defmodule Mix.Tiebeam.Templates do
         fn add(&self, a: i64, b: i64) -> i64 {
             a + b
         }
+
+        /// Returns a greeting.
+        fn greet(&self, name: &str) -> String {
+            format!("Hello, {name}!")
+        }
+
+        /// Returns the first bytes of a binary.
+        fn prefix(&self, data: &[u8], size: usize) -> Result<Binary, PrefixError> {
+            let bytes = data.get(..size).ok_or(PrefixError::TooShort)?;
+            // A `Binary` is a binary in Elixir, and a `Vec<u8>` is a list.
+            Ok(bytes.to_vec().into())
+        }
     }
 
     #[tokio::main]
     async fn main() -> process::ExitCode {
         // Initialize the service in the closure. The context has its node and its cluster.
         tiebeam_node::service::run(async |_context| Ok(#{type})).await
+    }
+
+    #[cfg(test)]
+    mod tests {
+        #[test]
+        fn add_returns_the_sum() {
+            assert_eq!(super::#{type}.add(2, 3), 5);
+        }
     }
     """
   end
@@ -89,6 +135,15 @@ defmodule Mix.Tiebeam.Templates do
 
       test "add/2" do
         assert #{module}.add(2, 3) == 5
+      end
+
+      test "greet/1" do
+        assert #{module}.greet("Ada") == "Hello, Ada!"
+      end
+
+      test "prefix/2" do
+        assert #{module}.prefix(<<1, 2, 3>>, 2) == {:ok, <<1, 2>>}
+        assert #{module}.prefix(<<1>>, 2) == {:error, :too_short}
       end
     end
     """

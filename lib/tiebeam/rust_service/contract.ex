@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Contract do
   # Reads the contract from a service's executable, and generates functions from it. The format is
   # defined in `tiebeam_node/src/service/contract.rs`.
 
-  alias Tiebeam.RustService.{Client, Handle, Keywords, Output, Streaming}
+  alias Tiebeam.RustService.{Client, Executable, Handle, Keywords, Output, Streaming}
 
   @versions 1..2
 
@@ -31,9 +31,26 @@ defmodule Tiebeam.RustService.Contract do
     end
   end
 
+  defp run(executable) do
+    env = Executable.put_library_path(%{}, executable)
+    System.cmd(executable, ["--contract"], env: env, stderr_to_stdout: true)
+  rescue
+    error in ErlangError -> {Exception.message(error), :not_started}
+  end
+
+  defp failure(_output, :not_started), do: "it failed to start; check that it is executable"
+
+  defp failure(output, status) do
+    if output =~ ~r/loading shared librar|Library not loaded|symbol lookup error|\(required by /,
+      do: "a shared library failed to load; install it, or put it beside the executable",
+      else:
+        "it exited with status #{status}; it must be built for this platform, and `main` must " <>
+          "call tiebeam_node::service::run before any other work"
+  end
+
   defp read(executable) do
     if File.regular?(executable) do
-      {output, status} = System.cmd(executable, ["--contract"], stderr_to_stdout: true)
+      {output, status} = run(executable)
 
       case output
            |> String.split("\n")
@@ -46,14 +63,12 @@ defmodule Tiebeam.RustService.Contract do
           {:error, "it was built with another version of Tiebeam; rebuild it"}
 
         nil ->
-          {:error,
-           "it exited with status #{status}; `main` must call tiebeam_node::service::run " <>
-             "before any other work. Its output:\n#{output}"}
+          {:error, "#{failure(output, status)}. Its output:\n#{output}"}
       end
     else
       {:error,
        "no such file; in mix.exs, add :tiebeam to the front of :compilers " <>
-         "and the crate to :tiebeam_services"}
+         "and the crate to :tiebeam_services, or check the option :executable"}
     end
   end
 

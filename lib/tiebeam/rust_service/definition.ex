@@ -6,13 +6,14 @@ defmodule Tiebeam.RustService.Definition do
   alias Tiebeam.Command.Env
 
   @enforce_keys [:module, :otp_app, :crate, :executable, :options]
-  defstruct [:name | @enforce_keys]
+  defstruct [:name, :release_path | @enforce_keys]
 
   @type t :: %__MODULE__{
           module: module,
           otp_app: atom,
           crate: atom,
           executable: Path.t() | nil,
+          release_path: Path.t() | nil,
           options: keyword,
           name: String.t() | nil
         }
@@ -82,20 +83,6 @@ defmodule Tiebeam.RustService.Definition do
       | options: options |> Keyword.delete(:env) |> Keyword.replace(:init_arg, redacted)
     }
   end
-
-  @doc "Returns the path of the executable at runtime."
-  @spec executable(t) :: Path.t()
-  def executable(definition),
-    do: definition.executable || Application.app_dir(definition.otp_app, path(definition.crate))
-
-  @doc "Returns the path of the executable at compile time, when its application is not loaded."
-  @spec built_executable(t) :: Path.t()
-  def built_executable(definition),
-    do: definition.executable || Path.join(Mix.Project.app_path(), path(definition.crate))
-
-  @doc "Returns the path of a crate's executable within its application."
-  @spec path(atom) :: Path.t()
-  def path(crate), do: "priv/native/#{crate}"
 
   @spec timeout?(term) :: boolean
   def timeout?(timeout), do: timeout == :infinity or timeout in 0..@max_timeout

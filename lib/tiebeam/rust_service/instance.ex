@@ -10,8 +10,8 @@ defmodule Tiebeam.RustService.Instance do
   use GenServer
 
   alias Tiebeam.Command
-  alias Tiebeam.RustService.{Channel, Definition, Environment, Exit, Frame, Listener, Log, Route}
-  alias Tiebeam.RustService.{Owners, Proxy}
+  alias Tiebeam.RustService.{Channel, Definition, Environment, Executable, Exit, Frame}
+  alias Tiebeam.RustService.{Listener, Log, Owners, Proxy, Route}
 
   @compile {:no_warn_undefined, :telemetry}
 
@@ -74,12 +74,14 @@ defmodule Tiebeam.RustService.Instance do
   @impl true
   def handle_continue(definition, %{log: log, options: options} = state) do
     Process.send_after(self(), :start_timeout, options.start_timeout)
-    env = Environment.variables(definition, options)
+    executable = Executable.path(definition)
+    env = definition |> Environment.variables(options) |> Executable.put_library_path(executable)
 
     with {:ok, listener} <- Listener.open(),
          {:ok, command, os_pid} <-
            Command.start_embedded(
-             run: [Definition.executable(definition)],
+             run: [executable],
+             cd: if(File.dir?(options.cwd), do: options.cwd),
              env: Map.put(env, "TIEBEAM_CHANNEL", listener.path),
              log: &Log.line(log, &1),
              max_line: @max_line,

@@ -8,7 +8,7 @@ defmodule Tiebeam.RustService.Server do
 
   require Logger
 
-  alias Tiebeam.RustService.{Definition, Distribution, Exit, Instance, Route}
+  alias Tiebeam.RustService.{Definition, Distribution, Executable, Exit, Instance, Route}
 
   @compile {:no_warn_undefined, :telemetry}
 
@@ -46,14 +46,23 @@ defmodule Tiebeam.RustService.Server do
   @spec os_pid(module) :: pos_integer | nil
   def os_pid(service), do: GenServer.call(service, :os_pid, :infinity)
 
-  @doc "Returns the services in this VM that run this executable."
-  @spec running(Path.t()) :: [module]
-  def running(executable) do
+  @doc "Returns an application's services that run in this VM."
+  @spec running(atom) :: [module]
+  def running(app) do
     for name <- Process.registered(),
         pid = Process.whereis(name),
         is_pid(pid) and :proc_lib.translate_initial_call(pid) == {__MODULE__, :init, 1},
-        lookup(name, :executable) == executable,
+        match?({%{otp_app: ^app}, _fingerprint}, lookup(name, :build)),
         do: name
+  end
+
+  @doc "Returns whether the executable was replaced since the local instance started."
+  @spec outdated?(module) :: boolean
+  def outdated?(service) do
+    case lookup(service, :build) do
+      {definition, fingerprint} -> Executable.fingerprint(definition) != fingerprint
+      nil -> false
+    end
   end
 
   @doc "Returns why the local instance exited, while its replacement is not ready."
@@ -80,15 +89,12 @@ defmodule Tiebeam.RustService.Server do
     # Spans are emitted only if the module is loaded.
     Code.ensure_loaded(:telemetry)
     table = :ets.new(definition.module, [:named_table, :public, read_concurrency: true])
-
-    :ets.insert(table,
-      call_defaults: Map.take(options, [:cluster, :timeout, :init_arg?]),
-      executable: Definition.executable(definition)
-    )
+    :ets.insert(table, call_defaults: Map.take(options, [:cluster, :timeout, :init_arg?]))
 
     state = %{
       definition: definition,
-      options: options,
+      # Mix changes the working directory while it recompiles an umbrella.
+      options: Map.put(options, :cwd, cwd()),
       table: table,
       instance: nil,
       os_pid: nil,
@@ -180,6 +186,7 @@ defmodule Tiebeam.RustService.Server do
     do: if(exit.cause == :unresponsive, do: log(state, :error, Exit.describe(exit)))
 
   defp start_instance(state) do
+    :ets.insert(state.table, build: {state.definition, Executable.fingerprint(state.definition)})
     {:ok, instance} = Instance.start_link(state.definition, state.options)
     %{state | instance: instance, ready_at: nil, restart?: false, timer: nil}
   end
@@ -242,6 +249,13 @@ defmodule Tiebeam.RustService.Server do
         %{count: 1, backoff: state.backoff},
         %{cluster: state.options.cluster, service: state.definition.module, reason: reason}
       )
+    end
+  end
+
+  defp cwd do
+    case File.cwd() do
+      {:ok, directory} -> directory
+      {:error, _deleted} -> "."
     end
   end
 

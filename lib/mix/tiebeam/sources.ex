@@ -1,0 +1,101 @@
+defmodule Mix.Tiebeam.Sources do
+  @moduledoc false
+  # Tracks the content of the files that a service was built from.
+  #
+  # Cargo compares modification times, so it misses a file that was replaced by an older one: after
+  # a link moved to another checkout, or when two checkouts share a target directory. A record in
+  # that directory finds such files, and their packages are cleaned before the build.
+
+  alias Mix.Tiebeam.{Build, Cargo, Diagnostics, Files, Snapshot}
+
+  @configuration ~w(Cargo.toml .cargo/config .cargo/config.toml rust-toolchain rust-toolchain.toml)
+
+  @doc "Builds a service. Also returns a snapshot of its sources, relative to the workspace root."
+  @spec build(Build.service(), Cargo.workspace()) ::
+          {:ok, Cargo.output(), Snapshot.t()} | {:error, [Diagnostics.t()]}
+  def build(service, %{root: root} = workspace) do
+    path = Path.join(workspace.target, ".tiebeam/#{service.name}.#{service.profile}")
+    record = Files.read_cache(path) || %{sources: %{}, packages: [], built_at: 0}
+    started_at = System.os_time(:second)
+    before = Snapshot.retake(record.sources, root)
+    Enum.each(backdated_packages(record, before, root), &Cargo.clean(service, &1))
+
+    case Cargo.build(service, workspace) do
+      {:ok, output} ->
+        sources = snapshot(list(service, workspace, output), root, before, started_at)
+        packages = for {dir, name} <- output.packages, do: {Path.relative_to(dir, root), name}
+        save(path, %{record | packages: packages}, sources)
+        # Cargo writes the lock file during the build.
+        {:ok, output, Map.merge(sources, Snapshot.take(["Cargo.lock"], root, %{}))}
+
+      {:error, diagnostics} ->
+        if before != %{}, do: save(path, record, before)
+        {:error, diagnostics}
+    end
+  end
+
+  defp save(path, record, sources),
+    do: Files.write_cache(path, %{record | sources: sources, built_at: System.os_time(:second)})
+
+  defp backdated_packages(record, current, root) do
+    packages = for {directory, name} <- record.packages, do: {Path.expand(directory, root), name}
+
+    for key <- Snapshot.changed(record.sources, current),
+        file = Path.expand(key, root),
+        not String.ends_with?(file, ["Cargo.lock" | @configuration]),
+        File.regular?(file) and Files.mtime(file) <= record.built_at,
+        {_directory, name} <- owners(packages, file),
+        uniq: true,
+        do: name
+  end
+
+  # Any package may include a file that is outside all of them.
+  defp owners(packages, file) do
+    case Enum.filter(packages, &Files.inside?(file, elem(&1, 0))) do
+      [] -> packages
+      enclosing -> [Enum.max(enclosing)]
+    end
+  end
+
+  # A file that was saved during the build must not count as built.
+  defp snapshot(paths, root, before, started_at) do
+    Map.new(Snapshot.take(paths, root, before), fn {key, entry} ->
+      file = Path.expand(key, root)
+
+      cond do
+        is_map_key(before, key) -> {key, before[key]}
+        File.regular?(file) and Files.mtime(file) > started_at -> {key, {:unknown, nil}}
+        true -> {key, entry}
+      end
+    end)
+  end
+
+  defp list(service, workspace, output) do
+    configuration =
+      for directory <- Files.ancestors(service.path),
+          name <- @configuration,
+          do: Path.join(directory, name)
+
+    # A build script may read any file of its package.
+    packages =
+      Enum.flat_map(output.packages, fn {directory, _name} ->
+        script = Path.join(directory, "build.rs")
+        if File.exists?(script), do: [directory], else: [script, "#{directory}/Cargo.toml"]
+      end)
+
+    (configuration ++ packages ++ dep_info(output, workspace.root))
+    |> Enum.flat_map(&Snapshot.tree/1)
+    |> Enum.reject(&Files.inside?(&1, workspace.target))
+  end
+
+  # Cargo lists the sources of all path packages in a Makefile rule beside the executable.
+  defp dep_info(output, root) do
+    with {:ok, rule} <- File.read(output.executable <> ".d"),
+         [_target, files] <- String.split(rule, ": ", parts: 2) do
+      for file <- String.split(files, ~r/(?<!\\) |\n/, trim: true),
+          do: file |> String.replace("\\ ", " ") |> Path.expand(root)
+    else
+      _none -> Map.keys(output.packages)
+    end
+  end
+end

@@ -1,0 +1,251 @@
+defmodule Mix.Tasks.Compile.TiebeamTest do
+  use ExUnit.Case, async: false
+
+  import Support.ServiceProject
+
+  alias Support.{Outside, Scratch}
+
+  setup do
+    folder = Scratch.folder()
+    # The space must survive Cargo's list of sources.
+    project = Path.join(folder, "my shop")
+    package(Path.join(folder, "one"))
+    create(project, "../one")
+    %{folder: folder, project: project}
+  end
+
+  describe "the running service" do
+    test "follows an edit, whichever process compiles first", %{project: project} do
+      script!(project, edit_loop("."))
+    end
+
+    @tag :full
+    test "follows an edit at an umbrella's root", %{folder: folder} do
+      create(Path.join(folder, "apps/shop"), "../../one", ~s(build_path: "../../_build"))
+
+      write(folder, "mix.exs", """
+      defmodule Umbrella.MixProject do
+        use Mix.Project
+        def project, do: [apps_path: "apps", consolidate_protocols: false]
+      end
+      """)
+
+      script!(folder, edit_loop("apps/shop"))
+    end
+
+    @tag :full
+    test "follows an edit when only the Elixir compiler runs, as in Phoenix", context do
+      script!(context.project, """
+      reload = fn -> Mix.Task.rerun("compile.elixir") end
+      assert Lab.version() == "1"
+      File.write!("native/lab/src/version.rs", "2")
+      reload.()
+      assert Lab.version() == "2"
+
+      File.write!("native/lab/src/version.rs", "missing")
+
+      for _request <- 1..2 do
+        assert {:error, [error]} = reload.()
+        assert error.message =~ "native/lab/src/version.rs:1"
+      end
+
+      File.write!("native/lab/src/version.rs", "3")
+      assert {:ok, []} = reload.()
+      assert Lab.version() == "3"
+
+      File.write!("native/lab/src/version.rs", "4")
+      {_, 0} = System.cmd("mix", ["compile"], stderr_to_stdout: true)
+      reload.()
+      assert Lab.version() == "4"
+      """)
+    end
+
+    @tag :full
+    test "follows a source that is replaced by an older file", %{project: project} do
+      script!(project, """
+      assert Lab.version() == "1"
+      File.write!("native/lab/src/version.rs", "2")
+      File.touch!("native/lab/src/version.rs", 1_000_000_000)
+      IEx.Helpers.recompile()
+      assert Lab.version() == "2"
+      """)
+    end
+
+    for layout <- [:path, :link] do
+      @tag full: true, layout: layout
+      test "follows the dependency to an older checkout, by #{layout}", context do
+        %{folder: folder, project: project} = context
+        package(Path.join(folder, "two"))
+        set_version(project, "tiebeam_node::NAME")
+
+        if context.layout == :link do
+          manifest = "native/lab/Cargo.toml"
+          replace(project, manifest, "../../../one", ".tiebeam")
+          replace(project, manifest, "[workspace]", ~s([workspace]\nexclude = [".tiebeam"]))
+        end
+
+        script!(project, ~s[assert Lab.version() == "one"])
+        replace(project, "mix.exs", "../one", "../two")
+        File.rm_rf!(Path.join(project, "_build"))
+        script!(project, ~s[assert Lab.version() == "two"])
+      end
+    end
+  end
+
+  @tag :full
+  test "a test build reaches neither a running service nor a release", %{project: project} do
+    set_version(project, ~s[cfg!(feature = "test")])
+    prod = [env: [{"MIX_ENV", "prod"}]]
+
+    script!(project, """
+    assert Lab.version() == "false"
+
+    for env <- ~w(prod test),
+        do: {_, 0} = System.cmd("mix", ["compile"], env: [{"MIX_ENV", env}], stderr_to_stdout: true)
+
+    :ok = Tiebeam.RustService.restart(Lab)
+    assert Lab.version() == "false"
+    """)
+
+    assert released_version(project, "--no-compile", prod) == "false"
+    assert released_version(project, "", env: [{"MIX_ENV", "test"}]) == "true"
+  end
+
+  @tag :full
+  test "errors and warnings are diagnostics with file and line", %{project: project} do
+    script!(project, ~S"""
+    compile = &Mix.Task.rerun("compile.tiebeam", &1)
+    file = Path.expand("native/lab/src/version.rs")
+    assert {:noop, []} = compile.(["--warnings-as-errors"])
+
+    File.write!(file, "{\n  let unused = 1;\n  2 }")
+    assert {:ok, [%{severity: :warning, file: ^file, position: {2, 7}} = warning]} = compile.([])
+    assert {:error, [^warning]} = compile.(["--warnings-as-errors"])
+
+    File.write!(file, "{\n\n  assert_eq!(1, \"\"); 2 }")
+    assert {:error, [%{severity: :error, file: ^file, position: {3, _}}]} = compile.([])
+
+    manifest = Path.expand("native/lab/Cargo.toml")
+    File.write!(manifest, "[package]\nname =\n")
+    assert {:error, [%{file: ^manifest, position: {2, _}}]} = compile.([])
+    """)
+  end
+
+  @tag :full
+  test "a current build needs no Cargo, even in a copy", %{folder: folder, project: project} do
+    run!(project, "mix compile")
+    File.rm_rf!(Path.join(project, "native/lab/target"))
+    copy = Path.join(folder, "copy")
+    File.cp_r!(project, copy)
+    Outside.program(Path.join(folder, "bin"), "cargo", "echo no toolchain; exit 1")
+
+    script!(
+      copy,
+      """
+      assert Lab.version() == "1"
+      System.put_env("PATH", "/nonexistent")
+
+      for file <- ~w(native/lab/src/version.rs native/lab/Cargo.toml native/lab/Cargo.lock
+                     ../one/native/tiebeam_node/src/lib.rs) do
+        assert {:noop, []} = Mix.Task.rerun("compile.tiebeam")
+        source = File.read!(file)
+        File.write!(file, source <> " ")
+        assert {:error, [error]} = Mix.Task.rerun("compile.tiebeam")
+        assert error.message =~ "cargo is not in PATH"
+        File.write!(file, source)
+      end
+      """,
+      programs: Path.join(folder, "bin")
+    )
+  end
+
+  @tag full: true, skip: :os.type() != {:unix, :linux}
+  test "a moved release has its shared libraries, built or prebuilt", %{project: project} do
+    write(project, "native/lab/model.c", "int model(void) { return 7; }")
+    set_version(project, ~s[{ unsafe extern "C" { safe fn model() -> i32; } model() }])
+
+    write(project, "native/lab/build.rs", ~S"""
+    fn main() {
+        let out = std::env::var("OUT_DIR").unwrap();
+        let arguments = ["-shared", "-fPIC", "model.c", "-o", &format!("{out}/libmodel.so")];
+        assert!(std::process::Command::new("cc").args(arguments).status().unwrap().success());
+        println!("cargo:rustc-link-search=native={out}\ncargo:rustc-link-lib=model");
+    }
+    """)
+
+    script!(project, """
+    assert Lab.version() == "7"
+    File.write!("native/lab/model.c", "int model(void) { return 8; }")
+    IEx.Helpers.recompile()
+    assert Lab.version() == "8"
+    """)
+
+    assert released_version(project) == "8"
+
+    for directory <- ~w(priv/bin vendor),
+        do: File.cp_r!(Path.join(project, "priv/native"), Path.join(project, directory))
+
+    replace(project, "mix.exs", ~r/tiebeam_services: .*/, "")
+
+    for path <- [~s("priv/bin/lab"), ~s[Path.expand("priv/bin/lab")], ~s("vendor/lab")] do
+      replace(project, "lib/lab.ex", ~r/crate: .*/, "crate: :lab, executable: #{path}")
+      assert released_version(project) == "8"
+    end
+
+    refute File.exists?(Path.join(project, "priv/native/lab"))
+    File.rm!(Path.join(project, "vendor/libmodel.so"))
+    assert {output, 1} = run(project, "mix compile")
+    assert output =~ ~r/a shared library failed to load.*libmodel/s
+  end
+
+  for {root, members} <- [{".", ~s("native/*")}, {".", ~s("native/lab")}, {"native", ~s("lab")}] do
+    @tag :full
+    test "generated crates join a workspace in #{root} with #{members}", %{project: project} do
+      package(Path.join(project, "deps/tiebeam"))
+      create(project, "deps/tiebeam")
+      replace(project, "native/lab/Cargo.toml", "[workspace]", "")
+
+      write(
+        project,
+        "#{unquote(root)}/Cargo.toml",
+        "[workspace]\nmembers = [#{unquote(members)}]"
+      )
+
+      for name <- ~w(billing search), do: run!(project, "mix tiebeam.gen.service #{name}")
+
+      metadata = run!("#{project}/native/search", "cargo metadata --no-deps --format-version 1")
+      {:ok, metadata} = Tiebeam.Discovery.JSON.decode(hd(Regex.run(~r/^\{.*/m, metadata)))
+      assert Enum.sort(Enum.map(metadata["packages"], & &1["name"])) == ~w(billing lab search)
+    end
+  end
+
+  defp edit_loop(app) do
+    """
+    assert Lab.version() == "1"
+    os_pid = Tiebeam.RustService.os_pid(Lab)
+    IEx.Helpers.recompile()
+    assert Tiebeam.RustService.os_pid(Lab) == os_pid
+
+    File.write!("#{app}/native/lab/src/version.rs", "2")
+    assert IEx.Helpers.recompile() == :ok
+    assert Lab.version() == "2"
+
+    File.write!("#{app}/native/lab/src/version.rs", "3")
+    {_, 0} = System.cmd("mix", ["compile"], stderr_to_stdout: true)
+    assert IEx.Helpers.recompile() == :ok
+    assert Lab.version() == "3"
+    """
+  end
+
+  # Runs a release in another directory, while the project is out of reach.
+  defp released_version(project, flags \\ "", options \\ []) do
+    release = Scratch.path()
+    run!(project, "mix release --path release #{flags}", options)
+    File.rename!(Path.join(project, "release"), release)
+    File.rename!(project, project <> ".hidden")
+    script = "Application.ensure_all_started(:shop);IO.write(Lab.version())"
+    version = run!(release, "#{release}/bin/shop eval #{script}")
+    File.rename!(project <> ".hidden", project)
+    version
+  end
+end
