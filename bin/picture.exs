@@ -9,7 +9,7 @@ defmodule Tiebeam.Picture do
   @file_name "docs/pictures/demo.svg"
 
   # Demo steps shown in the picture.
-  @steps ["1", "3", "7"]
+  @steps ["1", "7", "8"]
 
   # Line height, character width and margin, in pixels.
   @line 20

@@ -2,6 +2,7 @@
 //! and checked.
 
 mod child;
+mod cluster;
 mod page;
 mod services;
 
@@ -23,12 +24,12 @@ use crate::failure::Failure;
 
 /// The in-process node, which hosts the services.
 const RUST1: &str = "rust1@127.0.0.1";
-/// The node that is killed.
 const RUST2: &str = "rust2@127.0.0.1";
 const ELIXIR: &str = "elixir@127.0.0.1";
+const VOTERS: [&str; 3] = [ELIXIR, RUST1, RUST2];
 
 /// Timeout for each step.
-const SOON: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for the whole demo.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -37,37 +38,42 @@ pub(crate) async fn run(arguments: DemoArguments) -> Result<(), Failure> {
     let ended = super::node::ended()?;
     // The future owns the nodes, so dropping it always stops them.
     tokio::select! {
-        played = timeout(DEADLINE, play(arguments.package)) => match played {
-            Ok(played) => played,
+        result = timeout(DEADLINE, run_steps(arguments.package)) => match result {
+            Ok(result) => result,
             Err(_) => Err(Failure::new(format!("the demo timed out after {DEADLINE:?}"))),
         },
         signal = ended => Err(Failure::new(format!("the demo was interrupted by {signal}"))),
     }
 }
 
-async fn play(package: Option<PathBuf>) -> Result<(), Failure> {
+async fn run_steps(package: Option<PathBuf>) -> Result<(), Failure> {
     let mut page = Page::new();
     page.title("Tiebeam: BEAM nodes and Rust nodes in one cluster")?;
-    let mut stage = Stage::set(&mut page, package.as_deref()).await?;
-    match &stage.elixir {
+    let mut demo = Demo::start(&mut page, package.as_deref()).await?;
+    match &demo.elixir {
         Some(_) => {
-            stage.meet(&mut page).await?;
-            stage.elixir_calls_rust(&mut page).await?;
-            stage.rust_calls_elixir(&mut page).await?;
-            stage.link(&mut page).await?;
+            demo.connect(&mut page).await?;
+            demo.elixir_calls_rust(&mut page).await?;
+            demo.rust_calls_elixir(&mut page).await?;
+            demo.link(&mut page).await?;
         }
-        None => stage.meet_without_elixir(&mut page).await?,
+        None => demo.connect_without_elixir(&mut page).await?,
     }
-    stage.members(&mut page).await?;
-    stage.kill(&mut page).await?;
-    stage.leave(&mut page).await?;
-    stage.clear().await;
+    demo.members(&mut page).await?;
+    if demo.elixir_is_member {
+        demo.lookup(&mut page).await?;
+        demo.failover(&mut page).await?;
+        demo.leave(&mut page).await?;
+    } else {
+        demo.kill(&mut page).await?;
+    }
+    demo.stop().await;
     page.title(&format!("\nAll checks passed in {}.", time(page.elapsed())))?;
     Ok(())
 }
 
 /// The nodes of the demo.
-struct Stage {
+struct Demo {
     node: Node,
     cluster: ClusterHandle,
     events: ClusterEvents,
@@ -77,8 +83,8 @@ struct Stage {
     elixir_is_member: bool,
 }
 
-impl Stage {
-    async fn set(page: &mut Page, package: Option<&Path>) -> Result<Self, Failure> {
+impl Demo {
+    async fn start(page: &mut Page, package: Option<&Path>) -> Result<Self, Failure> {
         page.heading("Nodes start")?;
         let begin = Instant::now();
         let cookie = format!("{:016x}", rand::random::<u64>());
@@ -89,7 +95,13 @@ impl Stage {
             .epmd(EpmdMode::Serve, epmd);
         let node = Node::start(config).await?;
         services::start(&node).await?;
-        let cluster = node.cluster(ClusterConfig::fast()).await?;
+        // Without the package, the Elixir node cannot vote.
+        let voters: &[&str] = if package.is_some() { &VOTERS } else { &[] };
+        let settings = match voters {
+            [] => ClusterConfig::fast(),
+            _ => ClusterConfig::fast().voters(VOTERS),
+        };
+        let cluster = node.cluster(settings).await?;
         let events = cluster.subscribe();
         let ready = |name: &str, what: &str, after: Duration| {
             let line = format!("{name:17} {what}, ready after {}", time(after));
@@ -100,6 +112,7 @@ impl Stage {
         let common = Common {
             cookie: &cookie,
             epmd,
+            voters,
         };
         let rust2 = child::rust(common, RUST2, RUST1).await?;
         let what = format!("Rust, process {}", rust2.os_pid());
@@ -126,39 +139,37 @@ impl Stage {
         })
     }
 
-    async fn meet(&mut self, page: &mut Page) -> Result<(), Failure> {
+    async fn connect(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("The BEAM sees the Rust nodes as ordinary nodes")?;
         if self.elixir_is_member {
-            page.remark(
-                "elixir has only rust1 as a seed, and discovers rust2 through the cluster.",
-            )?;
+            page.remark("All three nodes are members of one cluster, and vote in its Raft group.")?;
         } else {
             page.remark("This Elixir node uses plain distribution, without Tiebeam.")?;
             let connect = format!("Enum.map([:\"{RUST1}\", :\"{RUST2}\"], &Node.connect/1)");
-            self.shown(page, &connect, "[true, true]").await?;
+            self.show(page, &connect, "[true, true]").await?;
         }
         let nodes = format!("[:\"{RUST1}\", :\"{RUST2}\"]");
         let code = "Enum.sort(Node.list())";
         self.until(code, &nodes).await?;
-        self.shown(page, code, &nodes).await?;
+        self.show(page, code, &nodes).await?;
         page.rust("node.nodes()")?;
         let nodes = self.node.nodes();
         let nodes: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
-        let as_promised = nodes == [ELIXIR, RUST2];
-        page.check(&nodes.join(", "), as_promised, "both other nodes")
+        let passed = nodes == [ELIXIR, RUST2];
+        page.check(&nodes.join(", "), passed, "both other nodes")
     }
 
-    async fn meet_without_elixir(&mut self, page: &mut Page) -> Result<(), Failure> {
+    async fn connect_without_elixir(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("Nodes connect")?;
         page.rust(&format!("node.ping(\"{RUST2}\", timeout).await?"))?;
-        let took = self.node.ping(RUST2, SOON).await?;
+        let took = self.node.ping(RUST2, STEP_TIMEOUT).await?;
         page.check(&time(took), true, "")?;
         page.rust(&format!(
             "node.rpc(\"{RUST2}\", \"erlang\", \"nodes\", vec![], timeout).await?"
         ))?;
         let nodes = self
             .node
-            .rpc(RUST2, "erlang", "nodes", vec![], SOON)
+            .rpc(RUST2, "erlang", "nodes", vec![], STEP_TIMEOUT)
             .await?;
         let nodes = nodes.to_string();
         let expected = format!("['{RUST1}']");
@@ -170,11 +181,11 @@ impl Stage {
         page.remark("A GenServer in Rust, with typed requests decoded by serde:")?;
         for (number, sum) in [("40", "40"), ("2", "42")] {
             let code = format!("GenServer.call({{:counter, :\"{RUST1}\"}}, {{:add, {number}}})");
-            self.shown(page, &code, sum).await?;
+            self.show(page, &code, sum).await?;
         }
         page.remark("A Rust function:")?;
         let code = format!(":rpc.call(:\"{RUST1}\", :prices, :total, [[19, 5, 18]])");
-        self.shown(page, &code, "42").await
+        self.show(page, &code, "42").await
     }
 
     async fn rust_calls_elixir(&mut self, page: &mut Page) -> Result<(), Failure> {
@@ -185,7 +196,11 @@ impl Stage {
         ))?;
         let greeting: String = self
             .node
-            .call(("greeter", ELIXIR), &GreeterRequest::Greet("Rust"), SOON)
+            .call(
+                ("greeter", ELIXIR),
+                &GreeterRequest::Greet("Rust"),
+                STEP_TIMEOUT,
+            )
             .await?;
         let expected = format!("Hello Rust at {RUST1}!");
         page.check(&format!("{greeting:?}"), greeting == expected, &expected)?;
@@ -195,7 +210,9 @@ impl Stage {
              timeout).await?"
         ))?;
         let args = vec![Term::from("beam")];
-        let upcase = self.node.rpc(ELIXIR, "Elixir.String", "upcase", args, SOON);
+        let upcase = self
+            .node
+            .rpc(ELIXIR, "Elixir.String", "upcase", args, STEP_TIMEOUT);
         let upcase = upcase.await?.to_string();
         page.check(&upcase, upcase == "<<\"BEAM\">>", "BEAM")
     }
@@ -213,9 +230,8 @@ impl Stage {
         );
         page.elixir(&code)?;
         let exit = self.eval(&code).await?;
-        let as_promised =
-            exit.starts_with("{:EXIT, #PID<") && exit.ends_with(">, {:too_hot, 104}}");
-        page.check(&exit, as_promised, "an exit signal with the reason")
+        let passed = exit.starts_with("{:EXIT, #PID<") && exit.ends_with(">, {:too_hot, 104}}");
+        page.check(&exit, passed, "an exit signal with the reason")
     }
 
     async fn members(&mut self, page: &mut Page) -> Result<(), Failure> {
@@ -236,7 +252,7 @@ impl Stage {
                 })
         });
         // After a timeout the table shows what is missing.
-        let complete = matches!(timeout(SOON, complete).await, Ok(Some(_)));
+        let complete = matches!(timeout(STEP_TIMEOUT, complete).await, Ok(Some(_)));
         page.rust("cluster.members()")?;
         self.table(page, complete)?;
         if self.elixir.is_none() {
@@ -257,36 +273,20 @@ impl Stage {
             ),
         };
         self.until(&code, &elixir).await?;
-        self.shown(page, &code, &elixir).await
+        self.show(page, &code, &elixir).await
     }
 
     async fn kill(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("A node is killed, and the others detect it")?;
         let pid = self.rust2.os_pid();
         let begin = Instant::now();
-        match self.elixir_is_member {
-            true => {
-                let code = format!(
-                    "Tiebeam.subscribe(Demo.Cluster)\n\
-                     System.cmd(\"kill\", [\"-9\", \"{pid}\"])\n\
-                     receive do\n  \
-                       {{:tiebeam, _, {{:member, :down, member}}}} -> {{:down, member.node}}\n\
-                     after 5_000 -> :nothing end"
-                );
-                let down = format!("{{:down, :\"{RUST2}\"}}");
-                self.shown(page, &code, &down).await?;
-            }
-            false => {
-                page.remark(&format!("kill -9 {pid}"))?;
-                self.rust2.kill()?;
-            }
-        }
+        page.remark(&format!("kill -9 {pid}"))?;
+        self.rust2.kill()?;
         page.rust("events.recv().await")?;
         let event = self.event().await?;
-        let as_promised =
-            matches!(&event, ClusterEvent::Down(member) if member.node.as_str() == RUST2);
+        let passed = matches!(&event, ClusterEvent::Down(member) if member.node.as_str() == RUST2);
         let after = format!("{}, within {}", event_name(&event), time(begin.elapsed()));
-        page.check(&after, as_promised, &format!("Down({RUST2})"))?;
+        page.check(&after, passed, &format!("Down({RUST2})"))?;
         page.rust("cluster.members()")?;
         let dead = self
             .cluster
@@ -297,32 +297,18 @@ impl Stage {
             Some(_) => {
                 let nodes = format!("[:\"{RUST1}\"]");
                 self.until("Node.list()", &nodes).await?;
-                self.shown(page, "Node.list()", &nodes).await
+                self.show(page, "Node.list()", &nodes).await
             }
             None => Ok(()),
         }
     }
 
-    async fn leave(&mut self, page: &mut Page) -> Result<(), Failure> {
-        if !self.elixir_is_member {
-            return Ok(());
-        }
-        page.heading("A node leaves gracefully")?;
-        self.shown(page, "Tiebeam.leave(Demo.Cluster)", ":ok")
-            .await?;
-        page.rust("events.recv().await")?;
-        let event = self.event().await?;
-        let as_promised =
-            matches!(&event, ClusterEvent::Left(member) if member.node.as_str() == ELIXIR);
-        page.check(&event_name(&event), as_promised, &format!("Left({ELIXIR})"))
-    }
-
     /// Stops the nodes.
-    async fn clear(self) {
+    async fn stop(self) {
         if let Some(elixir) = self.elixir {
-            elixir.end().await;
+            elixir.stop().await;
         }
-        self.rust2.end().await;
+        self.rust2.stop().await;
         self.node.stop().await;
     }
 
@@ -333,7 +319,7 @@ impl Stage {
         let args = vec![Term::from(code)];
         let value = self
             .node
-            .rpc(ELIXIR, "Elixir.Demo", "eval", args, SOON)
+            .rpc(ELIXIR, "Elixir.Demo", "eval", args, STEP_TIMEOUT)
             .await;
         match value {
             Ok(Term::Binary(value)) => Ok(String::from_utf8_lossy(value.as_slice()).into_owned()),
@@ -345,7 +331,7 @@ impl Stage {
     }
 
     /// Prints Elixir code and its result, and checks the result against `expected`.
-    async fn shown(&self, page: &Page, code: &str, expected: &str) -> Result<(), Failure> {
+    async fn show(&self, page: &Page, code: &str, expected: &str) -> Result<(), Failure> {
         page.elixir(code)?;
         let value = self.eval(code).await?;
         page.check(&value, value == expected, expected)
@@ -354,7 +340,7 @@ impl Stage {
     /// Polls until Elixir code evaluates to `expected`. On timeout, the caller's next check fails.
     async fn until(&self, code: &str, expected: &str) -> Result<(), Failure> {
         let begin = Instant::now();
-        while self.eval(code).await? != expected && begin.elapsed() < SOON {
+        while self.eval(code).await? != expected && begin.elapsed() < STEP_TIMEOUT {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
@@ -363,7 +349,7 @@ impl Stage {
     /// Waits for the next `Down` or `Left` event.
     async fn event(&mut self) -> Result<ClusterEvent, Failure> {
         loop {
-            match timeout(SOON, self.events.recv()).await {
+            match timeout(STEP_TIMEOUT, self.events.recv()).await {
                 Ok(Some(event @ (ClusterEvent::Down(_) | ClusterEvent::Left(_)))) => {
                     return Ok(event);
                 }
@@ -371,19 +357,23 @@ impl Stage {
                 // member is suspected first.
                 Ok(Some(_)) => {}
                 Ok(None) => return Err(Failure::new("the demo's own node has stopped")),
-                Err(_) => return Err(Failure::new(format!("no cluster event within {SOON:?}"))),
+                Err(_) => {
+                    return Err(Failure::new(format!(
+                        "no cluster event within {STEP_TIMEOUT:?}"
+                    )));
+                }
             }
         }
     }
 
-    fn table(&self, page: &Page, as_promised: bool) -> Result<(), Failure> {
+    fn table(&self, page: &Page, passed: bool) -> Result<(), Failure> {
         let members = self.cluster.members();
         let rows: Vec<String> = members.iter().map(row).collect();
-        let promise = "every member with the right status";
+        let expected = "every member with the right status";
         for row in &rows[..rows.len().saturating_sub(1)] {
-            page.check(row, true, promise)?;
+            page.check(row, true, expected)?;
         }
-        page.check(rows.last().map_or("", String::as_str), as_promised, promise)
+        page.check(rows.last().map_or("", String::as_str), passed, expected)
     }
 }
 

@@ -12,10 +12,10 @@ use crate::failure::Failure;
 
 /// Startup timeout. A BEAM starts in a second on an idle machine, but takes much longer during a
 /// build.
-const START_TIME: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Grace period for a node to exit after its stdin is closed.
-const END_TIME: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The script of the Elixir node.
 const SCRIPT: &str = include_str!("elixir.exs");
@@ -34,6 +34,7 @@ pub(super) struct Started {
 pub(super) struct Common<'a> {
     pub(super) cookie: &'a str,
     pub(super) epmd: u16,
+    pub(super) voters: &'a [&'a str],
 }
 
 /// Starts a Rust node that joins another one.
@@ -45,8 +46,13 @@ pub(super) async fn rust(common: Common<'_>, name: &str, join: &str) -> Result<S
         command.env_remove(name);
     }
     command.env_remove("NOTIFY_SOCKET");
+    // It would warn about the node that the demo kills.
+    command.env("RUST_LOG", "error");
     command.args(["node", "--name", name]);
     command.args(["--join", join, "--profile", "fast"]);
+    if !common.voters.is_empty() {
+        command.args(["--voters", &common.voters.join(",")]);
+    }
     match start(common, command, name).await? {
         Some(started) => Ok(started),
         None => Err(Failure::new(
@@ -75,7 +81,10 @@ pub(super) async fn elixir(
     if let Some(package) = package {
         command.arg("-pa").arg(package.join("ebin"));
     }
-    command.args(["-e", SCRIPT, join]).env("LC_ALL", "C.UTF-8");
+    command
+        .args(["-e", SCRIPT, join])
+        .args(common.voters)
+        .env("LC_ALL", "C.UTF-8");
     start(common, command, name).await
 }
 
@@ -99,15 +108,22 @@ async fn start(
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         spawned => spawned?,
     };
-    let failure = |why| Failure::new(format!("failed to start {name}: {why}"));
+    let failure = |reason| Failure::new(format!("failed to start {name}: {reason}"));
     let Some(stdout) = child.stdout.take() else {
         return Err(failure("its stdout is unavailable"));
     };
     let mut stdout = BufReader::new(stdout).lines();
-    let line = timeout(START_TIME, stdout.next_line()).await;
-    let line = line.map_err(|_| failure("timed out"))??;
-    let ready = line.as_deref().and_then(|line| line.strip_prefix("ready "));
-    let ready = ready.ok_or_else(|| failure("see above"))?.to_owned();
+    let ready = async {
+        // Log lines can come first: the other voters may dial a node before it has set its cookie.
+        while let Some(line) = stdout.next_line().await? {
+            if let Some(ready) = line.strip_prefix("ready ") {
+                return Ok(ready.to_owned());
+            }
+        }
+        Err(failure("see above"))
+    };
+    let ready = timeout(START_TIMEOUT, ready).await;
+    let ready = ready.map_err(|_| failure("timed out"))??;
     // Discard the remaining output, so that the node never blocks on a full pipe.
     tokio::spawn(async move { while let Ok(Some(_)) = stdout.next_line().await {} });
     Ok(Some(Started {
@@ -130,9 +146,9 @@ impl Started {
     }
 
     /// Gives the node a grace period to exit, then kills it.
-    pub(super) async fn end(mut self) {
+    pub(super) async fn stop(mut self) {
         drop(self.child.stdin.take());
-        if timeout(END_TIME, self.child.wait()).await.is_err() {
+        if timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
             // An error means that the node has just exited.
             let _ = self.child.kill().await;
         }

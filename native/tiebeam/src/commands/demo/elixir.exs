@@ -26,11 +26,11 @@ end
 
 # The cookie is passed in the environment, because arguments are visible to all users.
 Node.set_cookie(String.to_atom(System.fetch_env!("TIEBEAM_COOKIE")))
-[rust] = Enum.map(System.argv(), &String.to_atom/1)
+[rust | voters] = Enum.map(System.argv(), &String.to_atom/1)
 
 tiebeam =
   if Code.ensure_loaded?(Tiebeam),
-    do: [{Tiebeam, name: Demo.Cluster, profile: :fast, join: [rust]}],
+    do: [{Tiebeam, name: Demo.Cluster, profile: :fast, join: [rust], voters: voters}],
     else: []
 
 {:ok, _supervisor} = Supervisor.start_link([Greeter | tiebeam], strategy: :one_for_one)

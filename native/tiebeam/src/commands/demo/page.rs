@@ -73,21 +73,16 @@ impl Page {
     }
 
     /// Prints a value, and fails if it is not the expected one.
-    pub(super) fn check(
-        &self,
-        value: &str,
-        as_promised: bool,
-        promise: &str,
-    ) -> Result<(), Failure> {
-        let (colour, mark) = match as_promised {
+    pub(super) fn check(&self, value: &str, passed: bool, expected: &str) -> Result<(), Failure> {
+        let (colour, mark) = match passed {
             true => (GREEN, "✓"),
             false => (RED, "✗"),
         };
         self.line(&format!("   {} {value}", self.painted(colour, mark)))?;
-        match as_promised {
+        match passed {
             true => Ok(()),
             false => Err(Failure::new(format!(
-                "the demo failed in step {}: expected {promise}, got {value}",
+                "the demo failed in step {}: expected {expected}, got {value}",
                 self.headings
             ))),
         }

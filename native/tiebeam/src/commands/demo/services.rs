@@ -22,11 +22,11 @@ pub(super) async fn start(node: &Node) -> Result<(), SpawnError> {
 }
 
 /// Handles `GenServer.call({:counter, node}, {:add, 40})`.
-struct Counter(i64);
+pub(super) struct Counter(pub(super) i64);
 
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum CounterRequest {
+pub(super) enum CounterRequest {
     Add(i64),
 }
 
