@@ -1,5 +1,4 @@
-# Runs the examples whose Elixir part needs the package or is an IEx session. Each must print the
-# output shown in its README. native/tiebeam_node/tests/examples.rs runs the others.
+# Runs each example with the commands in its README, and compares the output.
 
 defmodule ExamplesTest.Readme do
   @moduledoc false
@@ -8,15 +7,14 @@ defmodule ExamplesTest.Readme do
   def all do
     for readme <- Path.wildcard("examples/*/README.md"),
         text = File.read!(readme),
-        text =~ "mix run" or text =~ "```iex\n",
+        text =~ "```output\n",
         do: {readme |> Path.dirname() |> Path.basename(), text}
   end
 
-  @doc """
-  Returns the shell commands in order, as word lists. The expected output belongs to the last.
-  """
+  @doc "Returns the shell commands in order, as word lists, except for the Phoenix page."
   def commands(text) do
     for [command] <- Regex.scan(~r/^(?:[A-Z_]+=\S+ )*(?:cargo|elixir|iex) .*$/m, text),
+        not String.ends_with?(command, "page.exs"),
         do: String.split(command)
   end
 
@@ -45,22 +43,118 @@ defmodule ExamplesTest.Readme do
   end
 end
 
+defmodule ExamplesTest.Output do
+  @moduledoc false
+
+  import ExUnit.Assertions
+
+  @doc "Checks an example's output, and masks the values that vary between runs."
+  def check("games", text) do
+    refute text =~ ~r/^(\w) stopped:.* on \1@/m
+    mask(text, ~r/on [ab]@/)
+  end
+
+  def check("jobs", text) do
+    seconds = for time <- scan(text, ~r/(.*) ran on/), do: unix_time(time)
+    assert seconds == Enum.to_list(hd(seconds)..List.last(seconds))
+    assert [first, second, first] = Enum.dedup(scan(text, ~r/ran on (.*)/))
+    assert scan(text, ~r/(.*) (?:stepped down|was killed)/) == [first, second]
+    mask(text, ~r/(.* ran on .*\n)+|[ab]@/)
+  end
+
+  def check("kv_store", text) do
+    assert_increasing(numbers(text, "revision"))
+    assert scan(text, ~r/killed: +(\w)/) != scan(text, ~r/leader: +(\w)/)
+    mask(text, ~r/revision \d+|[abc]@/)
+  end
+
+  def check("leader", text) do
+    [term, first, second] = numbers(text, "term|token")
+    assert term <= first and first < second
+    mask(text, ~r/elected (a|b|app)@|(term|token) \d+/)
+  end
+
+  def check("pool", text), do: mask(text, ~r/(by|on) [ab]@(?=.*\n.)/)
+
+  def check("singleton", text) do
+    assert_increasing(numbers(text, "token"))
+    mask(text, ~r/token \d+|[ab]@.*\nactive in (Rust|Elixir)/)
+  end
+
+  def check("state_machine", text) do
+    assert [digest, digest, digest] = scan(text, ~r/digest (\w+)/)
+    mask(text, digest)
+  end
+
+  def check("supervised_worker", text) do
+    assert [_crashed, _restarted] = Enum.uniq(scan(text, ~r/#PID<(.*)>/))
+    mask(text, ~r/#PID<.*>/)
+  end
+
+  def check(_name, text), do: text
+
+  defp mask(text, pattern), do: String.replace(text, pattern, "_")
+  defp scan(text, pattern), do: for([_, capture] <- Regex.scan(pattern, text), do: capture)
+
+  defp numbers(text, label),
+    do: Enum.map(scan(text, ~r/(?:#{label}) (\d+)/), &String.to_integer/1)
+
+  defp unix_time(text), do: text |> DateTime.from_iso8601() |> elem(1) |> DateTime.to_unix()
+  defp assert_increasing(numbers), do: assert(numbers == :lists.usort(numbers))
+end
+
+defmodule ExamplesTest.Service do
+  use ExUnit.Case, async: false
+
+  alias ExamplesTest.Readme
+  alias Support.{Outside, Scratch}
+
+  @moduletag full: true, example: "service"
+  @moduletag timeout: 900_000
+
+  test "examples/service passes its tests and matches its README" do
+    env = [
+      {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")},
+      {"CARGO_TARGET_DIR", Outside.target_dir()},
+      {"MIX_ENV", "test"},
+      {"MIX_BUILD_PATH", Scratch.path()}
+    ]
+
+    run = &Outside.run!(&1, "examples/service", env: env)
+    # The checkout has compiled these versions already.
+    File.cp!("Cargo.lock", "examples/service/native/engine/Cargo.lock")
+    run.("cargo fmt --check --manifest-path native/engine/Cargo.toml")
+    assert run.("cargo test --manifest-path native/engine/Cargo.toml") =~ "1 passed"
+    refute run.("mix compile --warnings-as-errors") =~ "updating"
+    assert run.("mix test") =~ " 0 failures"
+
+    script =
+      File.read!("examples/service/README.md")
+      |> Readme.block("iex")
+      |> Readme.transcript()
+      |> Enum.map(fn {expression, result} -> "#{result} = (#{expression})\n" end)
+
+    run.("mix run #{Scratch.file(script)}")
+  end
+end
+
 for {name, text} <- ExamplesTest.Readme.all() do
   defmodule Module.concat(ExamplesTest, Macro.camelize(name)) do
     use ExUnit.Case, async: true
 
-    @moduletag :full
+    @moduletag full: true, example: name
 
-    alias ExamplesTest.Readme
+    alias ExamplesTest.{Output, Readme}
     alias Support.{FailureLog, Multicast, Net, OsProcess}
 
+    @name name
     @text text
     @external_resource "examples/#{name}/README.md"
     # Generous, because only the output is checked and the run time depends on the machine.
     @deadline 120_000
 
     @tag skip: name == "gossip" and Multicast.skip()
-    test "examples/#{name} prints what it promises", context do
+    test "examples/#{name} matches its README", context do
       FailureLog.enter(context.module, context.test)
 
       # Examples share the node names in their READMEs, so each needs its own epmd.
@@ -70,28 +164,24 @@ for {name, text} <- ExamplesTest.Readme.all() do
 
       env = %{"ERL_EPMD_PORT" => "#{port}", "LC_ALL" => "C.UTF-8", "MIX_ENV" => "test"}
 
-      {halves, [last]} = @text |> Readme.commands() |> Enum.split(-1)
+      {shells, commands} = @text |> Readme.commands() |> Enum.split_with(&(hd(&1) == "iex"))
+      {servers, [script]} = Enum.split(commands, -1)
 
-      for half <- halves do
-        process = start(half, env)
+      for server <- servers do
+        process = start(server, env)
 
         assert {:ok, _} =
                  OsProcess.await_line(process, ~r/ is up; press Ctrl-C to stop$/, @deadline)
       end
 
-      case Readme.block(@text, "output") do
-        nil ->
-          transcript = @text |> Readme.block("iex") |> Readme.transcript()
+      assert {0, printed} = script |> start(env) |> OsProcess.await_exit(@deadline)
+      # Under load, `erl_child_setup` may print an error as the VM exits.
+      printed = printed |> without_log() |> String.replace(~r/^erl_child_setup: .*\r?\n/m, "")
+      assert Output.check(@name, printed) == Output.check(@name, Readme.block(@text, "output"))
 
-          assert typed(last, transcript, env) ==
-                   for({_expression, result} <- transcript, do: result)
-
-        promised ->
-          assert {0, printed} = last |> start(env) |> OsProcess.await_exit(@deadline)
-
-          # Under load, `erl_child_setup` may print an error as the VM exits.
-          assert printed |> without_log() |> String.replace(~r/^erl_child_setup: .*\r?\n/m, "") ==
-                   promised
+      for shell <- shells do
+        transcript = @text |> Readme.block("iex") |> Readme.transcript()
+        assert typed(shell, transcript, env) == Enum.map(transcript, &elem(&1, 1))
       end
     end
 
@@ -111,9 +201,13 @@ for {name, text} <- ExamplesTest.Readme.all() do
 
     # Runs the README's command without compiling the package or starting epmd.
     defp start_command(["elixir" | words], env) do
-      {options, ["-S", "mix", "run" | arguments]} = Enum.split_while(words, &(&1 != "-S"))
-      mix = ["-S", "mix", "run", "--no-compile", "--no-deps-check" | arguments]
-      start_program("elixir", options ++ ["--erl", "-start_epmd false" | mix], env)
+      words =
+        Enum.flat_map(
+          words,
+          &if(&1 == "run", do: ~w(run --no-compile --no-deps-check), else: [&1])
+        )
+
+      start_program("elixir", ["--erl", "-start_epmd false" | words], env)
     end
 
     defp start_program(program, arguments, env) do
@@ -138,7 +232,7 @@ for {name, text} <- ExamplesTest.Readme.all() do
       shell = ~s(typed=$1; shift; printf '%s' "$typed" | iex "$@" --erl "-start_epmd false")
       iex = start_program("sh", ["-c", shell, "sh", expressions | words], env)
       assert {0, output} = OsProcess.await_exit(iex, @deadline)
-      [_banner | results] = String.split(output, ~r/iex\(app@127\.0\.0\.1\)\d+> /)
+      [_banner | results] = String.split(output, ~r/iex\(shell@127\.0\.0\.1\)\d+> /)
       for result <- results, result = String.trim(result), result != "", do: result
     end
   end

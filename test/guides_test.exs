@@ -6,7 +6,7 @@
 # - The doctests of `tiebeam_node`: Rust code in the guides.
 # - `test/installation_test.exs`: the "Getting started" guide, step by step, and the Rust snippets
 #   in README.md.
-# - `test/examples_test.exs` and `native/tiebeam_node/tests/examples.rs`: `examples/`.
+# - `test/examples_test.exs`: `examples/`.
 defmodule GuidesTest do
   use ExUnit.Case, async: true
 

@@ -3,8 +3,10 @@
 
 use std::net::Ipv4Addr;
 
+use tiebeam_node::Node;
 use tiebeam_node::discovery::Gossip;
-use tiebeam_node::{ClusterConfig, Config, Cookie, Node};
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::setup::{Config, Cookie};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

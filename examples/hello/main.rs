@@ -1,8 +1,14 @@
-//! A Rust node that BEAM nodes can ping and call.
+//! A Rust node with a function, and a process that calls back into Elixir.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
-use tiebeam_node::{Config, Cookie, Node};
+use tiebeam_node::Node;
+use tiebeam_node::actor::{Call, Process, Signal};
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::Term;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -14,9 +20,37 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let name: String = args.decode()?;
         Ok(format!("Hello {name}, this is Rust."))
     });
+    node.run(node.spawn("echo")?, echo);
 
     println!("{} is up; press Ctrl-C to stop", node.name());
     tokio::signal::ctrl_c().await?;
     node.stop().await;
     Ok(())
+}
+
+/// A process body. The process exits when it is killed, or with the reason that this returns.
+async fn echo(mut process: Process) -> Result<(), Term> {
+    while let Some(signal) = process.recv().await {
+        match signal {
+            // send({:echo, node}, anything)
+            Signal::Message(message) => println!("received {message}"),
+            // GenServer.call({:echo, node}, "text")
+            Signal::Call(call) => {
+                let reply = numbered(process.node(), &call).await;
+                if let Err(error) = call.reply(&reply.map_err(|error| error.to_string())) {
+                    eprintln!("failed to reply: {error}");
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+async fn numbered(node: &Node, call: &Call) -> Result<String, Box<dyn std::error::Error>> {
+    let text: String = call.decode()?;
+    // GenServer.call({:counter, caller}, :next), from Rust.
+    let counter = ("counter", call.from().node.as_str());
+    let number: i64 = node.call(counter, &Term::atom("next"), TIMEOUT).await?;
+    Ok(format!("{number}: {text}"))
 }

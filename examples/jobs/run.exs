@@ -4,20 +4,22 @@
 Code.require_file("job.exs", __DIR__)
 
 defmodule Runs do
-  @doc "Collects the scheduled times of the runs, in order, up to the first one after `second`."
-  def until(second, runs \\ []) do
+  @doc "Prints each run, until there have been two on a node other than `previous`."
+  def print(previous, count \\ 2)
+  def print(_previous, 0), do: :ok
+
+  def print(previous, count) do
     receive do
-      {:ran, due} when due > second -> Enum.reverse([due | runs])
-      {:ran, due} -> until(second, [due | runs])
+      {:ran, due, node} ->
+        IO.puts("#{DateTime.from_unix!(due)} ran on #{node}")
+        print(previous, if(node == previous, do: count, else: count - 1))
     end
   end
 
-  def each_once?(runs), do: runs == Enum.to_list(hd(runs)..List.last(runs))
-
   @doc "Waits until the run for the current second is recorded as complete."
-  def settled do
+  def await_recorded do
     {:ok, last, _revision} = Tiebeam.KV.get(App, "jobs/report")
-    if last >= System.os_time(:second), do: last, else: settled()
+    if last >= System.os_time(:second), do: last, else: await_recorded()
   end
 end
 
@@ -25,7 +27,7 @@ app = :"app@127.0.0.1"
 voters = [:"a@127.0.0.1", :"b@127.0.0.1", app]
 tiebeam = {Tiebeam, name: App, join: voters, voters: voters, session_ttl: 1_000}
 
-report = [cluster: App, name: "report", every: 1, run: &send({:runs, app}, {:ran, &1})]
+report = [cluster: App, name: "report", every: 1, run: &send({:runs, app}, {:ran, &1, node()})]
 
 singleton =
   {Tiebeam.Singleton, cluster: App, name: "report", child: {MyApp.Job, report}, cooldown: 1_000}
@@ -33,28 +35,20 @@ singleton =
 if node() == app do
   Process.register(self(), :runs)
   {:ok, _} = Supervisor.start_link([tiebeam], strategy: :one_for_one)
-  [first] = Runs.until(0)
-  IO.puts("the job runs")
+  Runs.print(nil)
 
   # The active node steps down gracefully, as in a deploy.
-  {one, _token} = Tiebeam.Singleton.whereis(App, "report")
+  {active, _token} = Tiebeam.Singleton.whereis(App, "report")
   :ok = Tiebeam.Singleton.step_down(App, "report")
-  runs = Runs.until(first + 3)
-  {two, _token} = Tiebeam.Singleton.whereis(App, "report")
-
-  IO.puts(
-    "another node runs it: #{two != one}; each second once: #{Runs.each_once?([first | runs])}"
-  )
+  IO.puts("#{active} stepped down")
+  Runs.print(active)
 
   # The active node is killed. The job does not run until its session expires, a second later.
-  killed = Runs.settled()
-  :erpc.cast(two, :erlang, :halt, [1])
-  runs = runs ++ Runs.until(killed + 4)
-  {three, _token} = Tiebeam.Singleton.whereis(App, "report")
-
-  IO.puts(
-    "killed; another node runs it: #{three != two}; each second once: #{Runs.each_once?([first | runs])}"
-  )
+  {active, _token} = Tiebeam.Singleton.whereis(App, "report")
+  Runs.await_recorded()
+  :erpc.cast(active, :erlang, :halt, [1])
+  IO.puts("#{active} was killed")
+  Runs.print(active)
 else
   {:ok, _} = Supervisor.start_link([tiebeam, singleton], strategy: :rest_for_one)
   IO.puts("#{node()} is up; press Ctrl-C to stop")

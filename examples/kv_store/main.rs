@@ -2,7 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use tiebeam_node::{ClusterConfig, Config, Cookie, KvChange, Node};
+use tiebeam_node::Node;
+use tiebeam_node::leadership::KvChange;
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::setup::{Config, Cookie};
 
 const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
 

@@ -39,20 +39,22 @@ defmodule Store do
 end
 
 # Any node accepts a write, and acknowledges it once a quorum has it.
-first = Store.put(:"a@127.0.0.1", "user:1", "Alice")
-second = Store.put(:"b@127.0.0.1", "user:2", "Bob")
-IO.puts("written: Alice, then Bob: #{first < second}")
+write = fn node, key, value ->
+  IO.puts("wrote:   #{key} = #{value}, revision #{Store.put(node, key, value)}")
+end
+
+write.(:"a@127.0.0.1", "user:1", "Alice")
+write.(:"b@127.0.0.1", "user:2", "Bob")
 IO.puts("read:    #{inspect(for node <- nodes, do: Store.get(node, "user:1"))}")
 
 leader = Store.leader(hd(nodes))
 Node.monitor(leader, true)
 send({:crash, leader}, :now)
-receive do: ({:nodedown, ^leader} -> IO.puts("killed:  the leader"))
+receive do: ({:nodedown, ^leader} -> IO.puts("killed:  #{leader}, the leader"))
 
 # The remaining two elect a new leader, and keep every acknowledged write.
-left = nodes -- [leader]
-IO.puts("read:    #{inspect(for node <- left, do: Store.get(node, "user:2"))}")
-third = Store.put(hd(left), "user:2", "Carol")
-IO.puts("written: Carol, later: #{second < third}")
-IO.puts("read:    #{inspect(for node <- left, do: Store.get(node, "user:2"))}")
-IO.puts("leader:  one of the two: #{Store.leader(hd(left)) in left}")
+survivors = nodes -- [leader]
+IO.puts("read:    #{inspect(for node <- survivors, do: Store.get(node, "user:2"))}")
+write.(hd(survivors), "user:2", "Carol")
+IO.puts("read:    #{inspect(for node <- survivors, do: Store.get(node, "user:2"))}")
+IO.puts("leader:  #{Store.leader(hd(survivors))}")

@@ -3,7 +3,10 @@
 
 use std::net::Ipv4Addr;
 
-use tiebeam_node::{ClusterConfig, Config, Cookie, Node, Signal};
+use tiebeam_node::Node;
+use tiebeam_node::actor::Signal;
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::setup::{Config, Cookie};
 
 const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 

@@ -4,7 +4,7 @@ voters = [a, b, _app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 {:ok, _} = Tiebeam.start_link(name: App, join: voters, voters: voters)
 {:ok, leader, term} = Tiebeam.Leader.await(App, 60_000)
-IO.puts("elected: one of the three: #{leader in voters}")
+IO.puts("elected #{leader} in term #{term}")
 
 defmodule Import do
   # Runs `fun` as the leader, transferring leadership to this node if needed. The import carries
@@ -27,11 +27,11 @@ end
     {token, for(rust <- [a, b], do: GenServer.call({:importer, rust}, :import))}
   end)
 
-IO.puts("app:     imported, with a token no lower than the first: #{token >= term}")
-for {rust, {:error, _why}} <- Enum.zip([a, b], others), do: IO.puts("#{rust}: not the leader")
+IO.puts("#{node()}: imported with token #{token}")
+for {rust, {:error, _reason}} <- Enum.zip([a, b], others), do: IO.puts("#{rust}: not the leader")
 
 # Transfers leadership to a Rust node, which then runs the import.
-defmodule HandOver do
+defmodule Transfer do
   def to(rust) do
     Tiebeam.Leader.step_down(App, rust)
 
@@ -42,5 +42,4 @@ defmodule HandOver do
   end
 end
 
-later = HandOver.to(a)
-IO.puts("#{a}: imported, with a higher token: #{later > token}")
+IO.puts("#{a}: imported with token #{Transfer.to(a)}")

@@ -4,10 +4,13 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tiebeam_node::{
-    Answer, ClusterConfig, Config, Cookie, Exception, GenServer, LeadershipError, Node, Process,
-    ReplyTo, Term,
-};
+use tiebeam_node::Node;
+use tiebeam_node::actor::{Answer, GenServer, Process, ReplyTo};
+use tiebeam_node::leadership::LeadershipError;
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::otp::Exception;
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::Term;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -20,7 +23,7 @@ enum Request {
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Refusal {
+enum WriteError {
     /// From the ledger: another process has acquired the lock since.
     Stale,
     /// From the till: another process holds the lock.
@@ -30,14 +33,14 @@ enum Refusal {
 /// Tracks the highest token seen, and rejects former lock holders however late their writes arrive.
 #[derive(Default)]
 struct Ledger {
-    greatest: u64,
+    max_token: u64,
     lines: Vec<String>,
 }
 
 impl GenServer for Ledger {
     type Call = Request;
     type Cast = Term;
-    type Reply = Result<usize, Refusal>;
+    type Reply = Result<usize, WriteError>;
 
     async fn handle_call(
         &mut self,
@@ -45,10 +48,10 @@ impl GenServer for Ledger {
         _: &ReplyTo,
         _: &Process,
     ) -> Answer<Self::Reply> {
-        if token < self.greatest {
-            return Answer::Reply(Err(Refusal::Stale));
+        if token < self.max_token {
+            return Answer::Reply(Err(WriteError::Stale));
         }
-        self.greatest = token;
+        self.max_token = token;
         self.lines.push(text);
         Answer::Reply(Ok(self.lines.len()))
     }
@@ -71,12 +74,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         async move {
             let lock = match locks.try_acquire("till", None).await {
                 Ok(lock) => lock,
-                Err(LeadershipError::Held { .. }) => return Ok(Err(Refusal::Held)),
+                Err(LeadershipError::Held { .. }) => return Ok(Err(WriteError::Held)),
                 Err(error) => return Err(Exception::error(error.to_string())),
             };
             let line = Request::Write(lock.token().0, "closed".to_owned());
             let written = node.call("ledger", &line, TIMEOUT).await;
-            let written: Result<usize, Refusal> =
+            let written: Result<usize, WriteError> =
                 written.map_err(|error| Exception::error(error.to_string()))?;
             let released = lock.release().await;
             released.map_err(|error| Exception::error(error.to_string()))?;

@@ -1,54 +1,51 @@
-//! A Rust node that periodically lists its cluster, configured by environment variables.
+//! A Rust node that prints membership events, configured by environment variables.
 
 use std::env;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
-use tiebeam_node::{ClusterConfig, Config, Cookie, Node, Status};
+use tiebeam_node::Node;
+use tiebeam_node::membership::{ClusterConfig, ClusterEvent};
+use tiebeam_node::otp::Exception;
+use tiebeam_node::setup::{Config, Cookie};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let name = env::var("NODE_NAME").map_err(|_| "set NODE_NAME, such as a@127.0.0.1")?;
     let seeds = env::var("SEED_NODES").unwrap_or_default();
-    let seeds = seeds.split(',').map(str::trim);
-    let seeds: Vec<String> = seeds
-        .filter(|seed| !seed.is_empty() && *seed != name)
-        .map(str::to_owned)
-        .collect();
-    let interval: u64 = env::var("INTERVAL").map_or(Ok(5_000), |text| text.parse())?;
+    let seeds = seeds.split(',').filter(|seed| !seed.is_empty());
 
     // Install the handler first, to catch a signal during startup.
     let mut terminate = signal(SignalKind::terminate())?;
     let config = Config::new(name, Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
     let cluster = node.cluster(ClusterConfig::lan().join(seeds)).await?;
+    let mut events = cluster.subscribe();
+
+    node.export("monitor", "os_pid", 0, |_| async { Ok(std::process::id()) });
+    let handle = cluster.clone();
+    node.export("monitor", "set_metadata", 1, move |args| {
+        let cluster = handle.clone();
+        async move {
+            let text: String = args.decode()?;
+            let result = cluster.set_metadata(text).await;
+            result.map_err(|error| Exception::error(error.to_string()))
+        }
+    });
+
     println!("{} is up; press Ctrl-C to stop", node.name());
-
-    let mut looks = tokio::time::interval(Duration::from_millis(interval));
-    let mut seen = Vec::new();
-    let why = loop {
+    loop {
         tokio::select! {
-            _ = looks.tick() => {}
-            _ = terminate.recv() => break "SIGTERM",
-            _ = tokio::signal::ctrl_c() => break "SIGINT",
+            Some(event) = events.recv() => match event {
+                ClusterEvent::Up(member) => println!("up {}", member.node),
+                ClusterEvent::Left(member) => println!("left {}", member.node),
+                ClusterEvent::Down(member) => println!("down {}", member.node),
+                _ => {}
+            },
+            _ = terminate.recv() => break,
+            _ = tokio::signal::ctrl_c() => break,
         }
-        let members = cluster.members();
-        let alive = members
-            .iter()
-            .filter(|member| member.status == Status::Alive);
-        let alive: Vec<_> = alive.map(|member| member.node.to_string()).collect();
-        if alive != seen {
-            println!("alive: {}", alive.join(", "));
-            seen = alive;
-        }
-        let health = cluster.health();
-        if health.minority || health.multiplier > 1 {
-            println!("this node is unhealthy: {health:?}");
-        }
-    };
-
-    println!("{why}: leaving");
+    }
     cluster.leave().await;
     node.stop().await;
     Ok(())

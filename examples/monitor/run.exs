@@ -1,79 +1,37 @@
-# A BEAM node that periodically lists its cluster, configured by environment variables.
+# Subscribes to membership events, and makes the Rust nodes in main.rs produce them.
 
-defmodule Monitor do
-  # On SIGTERM the VM shuts down the application's children, so the node leaves gracefully.
-  use Application
+[a, b] = [:"a@127.0.0.1", :"b@127.0.0.1"]
 
-  @impl true
-  def start(_type, settings) do
-    children = [{Tiebeam, name: App, join: settings.seeds}, {Monitor.Looks, settings}]
-    Supervisor.start_link(children, strategy: :one_for_one)
+{:ok, _} = Tiebeam.start_link(name: App)
+:ok = Tiebeam.subscribe(App)
+
+# Prints a node's next event. Skips transient suspicions, which can occur under load.
+print_event = fn node ->
+  receive do
+    {:tiebeam, App, {:member, change, %{node: ^node} = member}}
+    when change not in [:suspect, :recovered] ->
+      metadata = inspect(member.metadata)
+      IO.puts("#{change} #{node}: #{member.kind}, #{member.status}, metadata #{metadata}")
   end
-
-  @impl true
-  def prep_stop(_state), do: IO.puts("SIGTERM: leaving")
-
-  @impl true
-  def stop(_state), do: IO.puts("left")
 end
 
-defmodule Monitor.Looks do
-  use GenServer
-
-  def start_link(settings), do: GenServer.start_link(__MODULE__, settings)
-
-  @impl true
-  def init(settings), do: {:ok, Map.put(settings, :seen, []), settings.interval}
-
-  @impl true
-  def handle_info(:timeout, %{seeds: seeds, seen: seen} = state) do
-    alive = for %{status: :alive, node: node} <- Tiebeam.members(App), do: node
-    # Wait for all seeds before the first report, rather than printing each join.
-    complete? = seen != [] or seeds -- alive == []
-    if complete? and alive != seen, do: IO.puts("alive: #{Enum.join(alive, ", ")}")
-
-    health = Tiebeam.health(App)
-    if health.minority, do: IO.puts("this node is unhealthy: #{inspect(health)}")
-
-    state = if complete?, do: looked(%{state | seen: alive}), else: state
-    {:noreply, state, state.interval}
-  end
-
-  defp looked(%{rounds: 1} = state) do
-    System.cmd("kill", ["-TERM", System.pid()])
-    looked(%{state | rounds: 0})
-  end
-
-  defp looked(state), do: %{state | rounds: state.rounds - 1}
+signal = fn node, name ->
+  {_, 0} = System.shell("kill -#{name} #{:erpc.call(node, :monitor, :os_pid, [])}")
 end
 
-names = fn text ->
-  for name <- String.split(text, ",", trim: true), do: name |> String.trim() |> String.to_atom()
-end
+# One connection is enough to join, and to discover the other members.
+true = Node.connect(a)
+Enum.each([a, b], print_event)
 
-[name] = names.(System.fetch_env!("NODE_NAME"))
-seeds = names.(System.get_env("SEED_NODES", ""))
-interval = String.to_integer(System.get_env("INTERVAL", "5000"))
+:erpc.call(a, :monitor, :set_metadata, ["busy"])
+print_event.(a)
 
-# To end the demo, the node sends itself SIGTERM after this many rounds, counted once all seeds
-# are alive.
-rounds = String.to_integer(System.get_env("ROUNDS", "0"))
+signal.(a, "TERM")
+print_event.(a)
 
-# Hide the VM's SIGTERM notice.
-Logger.configure(level: :warning)
-{:ok, _} = Node.start(name, :longnames)
-Node.set_cookie(:example)
+# A killed node sends no notification, so its peers detect the failure.
+signal.(b, "KILL")
+print_event.(b)
 
-IO.puts("#{name} checks for #{Enum.join(seeds, ", ")} every #{interval} ms")
-
-# An application like the one that `mix new --sup` generates.
-settings = %{interval: interval, seeds: seeds, rounds: rounds}
-
-:ok =
-  :application.load(
-    {:application, :monitor,
-     mod: {Monitor, settings}, applications: [:tiebeam], modules: [], registered: []}
-  )
-
-{:ok, _} = Application.ensure_all_started(:monitor)
-Process.sleep(:infinity)
+alive = for %{status: :alive, node: node} <- Tiebeam.members(App), do: node
+IO.puts("still alive: #{inspect(alive)}")

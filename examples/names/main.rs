@@ -4,9 +4,11 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tiebeam_node::{
-    ActorRef, Answer, ClusterConfig, Config, Cookie, GenServer, Node, Process, ReplyTo, Term,
-};
+use tiebeam_node::Node;
+use tiebeam_node::actor::{ActorRef, Answer, GenServer, Process, ReplyTo};
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::Term;
 
 /// The request to "pricing": `{:quote, fruit, quantity}`.
 #[derive(Deserialize)]
@@ -18,13 +20,13 @@ enum Request {
 /// The request to "stock", a GenServer in Elixir: `{:price, fruit}`.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Question {
+enum StockRequest {
     Price(String),
 }
 
 struct Pricing {
     /// Resolved on each call, because the name may move to another process.
-    stock: ActorRef<Question>,
+    stock: ActorRef<StockRequest>,
 }
 
 impl GenServer for Pricing {
@@ -38,8 +40,8 @@ impl GenServer for Pricing {
         _: &ReplyTo,
         _: &Process,
     ) -> Answer<Self::Reply> {
-        let question = Question::Price(fruit);
-        let price = self.stock.call(&question, Duration::from_secs(5)).await;
+        let request = StockRequest::Price(fruit);
+        let price = self.stock.call(&request, Duration::from_secs(5)).await;
         Answer::Reply(match price {
             Ok(price) => Ok(quantity * price),
             Err::<i64, _>(error) => Err(error.to_string()),

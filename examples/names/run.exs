@@ -37,7 +37,7 @@ for {fruit, quantity} <- [{"apple", 3}, {"pear", 2}] do
 end
 
 {:error, {:taken, ^pricing}} = Tiebeam.Registry.register(Shop, "pricing", self())
-IO.puts("taken:   \"pricing\" stays registered until its process exits")
+IO.puts("taken:   \"pricing\" by a process on #{node(pricing)}")
 
 # When the process exits, its name is released on all nodes.
 :ok = Tiebeam.Registry.subscribe(Shop)

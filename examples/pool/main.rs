@@ -3,9 +3,11 @@
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
-use tiebeam_node::{
-    Answer, ClusterConfig, Config, Cookie, GenServer, Node, Process, ReplyTo, Term,
-};
+use tiebeam_node::Node;
+use tiebeam_node::actor::{Answer, GenServer, Process, ReplyTo};
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::Term;
 
 /// `{:resize, image}`, `:crash`
 #[derive(Deserialize)]
@@ -39,7 +41,7 @@ impl GenServer for Resizer {
             Request::Resize(image) => {
                 Answer::Reply(Reply::Small(image, process.node().name().to_string()))
             }
-            Request::Crash => Answer::Stop(Term::atom("a_large_image")),
+            Request::Crash => Answer::Stop(Term::atom("image_too_large")),
         }
     }
 }

@@ -14,17 +14,29 @@ defmodule Workers do
       await(pool, nodes)
     end
   end
+
+  # Waits for a worker that is not among `known`.
+  def await_new(pool, known) do
+    case Tiebeam.Pool.workers(pool) -- known do
+      [worker | _] ->
+        worker
+
+      [] ->
+        Process.sleep(10)
+        await_new(pool, known)
+    end
+  end
 end
 
 IO.puts("workers: #{inspect(Workers.await(resizers, [a, b]))}")
 
-{:ok, {:small, "cat.png", _node}} =
+{:ok, {:small, "cat.png", node}} =
   Tiebeam.Pool.call(resizers, {:resize, "cat.png"}, timeout: 30_000)
 
-IO.puts("any:     resized by one of them")
+IO.puts("any:     resized by #{node}")
 
-answers = Tiebeam.Pool.call(resizers, {:resize, "cat.png"}, route: :all, timeout: 30_000)
-nodes = for {_worker, {:ok, {:small, "cat.png", node}}} <- answers, do: node
+replies = Tiebeam.Pool.call(resizers, {:resize, "cat.png"}, route: :all, timeout: 30_000)
+nodes = for {_worker, {:ok, {:small, "cat.png", node}}} <- replies, do: node
 IO.puts("all:     resized by #{inspect(Enum.sort(nodes))}")
 
 nodes =
@@ -37,34 +49,19 @@ nodes =
     node
   end
 
-IO.puts("key:     always resized by the same worker: #{length(Enum.uniq(nodes)) == 1}")
+for {node, count} <- Enum.frequencies(nodes), do: IO.puts("key:     #{count} resized by #{node}")
 
 # When a worker crashes, the caller gets an error and the pool restarts the worker.
 before = Tiebeam.Pool.workers(resizers)
 {:error, {:down, _reason}} = Tiebeam.Pool.call(resizers, :crash, route: :any, timeout: 30_000)
 
-defmodule Again do
-  def await(pool, before) do
-    workers = Tiebeam.Pool.workers(pool)
-
-    if length(workers) == 2 and workers -- before != [],
-      do: :ok,
-      else:
-        (
-          Process.sleep(10)
-          await(pool, before)
-        )
-  end
-end
-
-:ok = Again.await(resizers, before)
-IO.puts("crash:   the call fails, the worker is restarted")
+IO.puts("crash:   worker restarted on #{node(Workers.await_new(resizers, before))}")
 
 # Drain a node before stopping it: it finishes its pending requests and receives no more.
 :ok = :erpc.call(a, Tiebeam.Pool, :drain, [resizers])
 IO.puts("drained: #{inspect(Workers.await(resizers, [b]))}")
 
-{:ok, {:small, "dog.png", "b@127.0.0.1"}} =
+{:ok, {:small, "dog.png", node}} =
   Tiebeam.Pool.call(resizers, {:resize, "dog.png"}, timeout: 30_000)
 
-IO.puts("any:     resized by b")
+IO.puts("any:     resized by #{node}")

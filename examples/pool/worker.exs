@@ -12,7 +12,7 @@ defmodule Resizer do
   def handle_call({:resize, image}, _from, resized),
     do: {:reply, {:small, image, to_string(node())}, resized + 1}
 
-  def handle_call(:crash, _from, _resized), do: raise("a large image")
+  def handle_call(:crash, _from, _resized), do: raise("image too large")
 end
 
 children = [

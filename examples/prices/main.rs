@@ -4,7 +4,9 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tiebeam_node::{Config, Cookie, Node, Term, from_term};
+use tiebeam_node::Node;
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::{Term, from_term};
 
 #[derive(Serialize)]
 struct Price {
@@ -35,11 +37,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         pence,
         sold: 0,
     });
-    let mut turns = (0..prices.len()).cycle();
-    let mut clock = tokio::time::interval(Duration::from_millis(200));
+    let mut indices = (0..prices.len()).cycle();
+    let mut ticks = tokio::time::interval(Duration::from_millis(200));
     loop {
         let changed = tokio::select! {
-            _ = clock.tick() => turns.next().map(|turn| &mut prices[turn]),
+            _ = ticks.tick() => indices.next().map(|index| &mut prices[index]),
             Some(order) = orders.recv() => sell(&mut prices, &order),
             _ = tokio::signal::ctrl_c() => break,
         };

@@ -5,9 +5,12 @@ use std::net::Ipv4Addr;
 use std::sync::{Mutex, PoisonError};
 
 use serde::Deserialize;
-use tiebeam_node::{
-    ClusterConfig, Config, Cookie, Kv, Node, ReleaseReason, RingHandler, Term, Token, from_term,
-};
+use tiebeam_node::Node;
+use tiebeam_node::leadership::{Kv, Token};
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::placement::{ReleaseReason, RingHandler};
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::{Term, from_term};
 
 const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 
@@ -45,9 +48,9 @@ impl RingHandler for Shop {
     type Reply = Vec<String>;
 
     async fn on_own(&self, partition: u32, _: Token) -> Result<(), Term> {
-        let kept = self.kv.get::<Carts>(key(partition)).await;
-        let kept = kept.map_err(|error| Term::from(error.to_string()))?;
-        let carts = kept.map(|kept| kept.value).unwrap_or_default();
+        let stored = self.kv.get::<Carts>(key(partition)).await;
+        let stored = stored.map_err(|error| Term::from(error.to_string()))?;
+        let carts = stored.map(|stored| stored.value).unwrap_or_default();
         self.with(|partitions| partitions.insert(partition, carts));
         Ok(())
     }

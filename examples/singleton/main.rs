@@ -3,7 +3,12 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use tiebeam_node::{ClusterConfig, Config, Cookie, Node, Signal, Term, Token};
+use tiebeam_node::Node;
+use tiebeam_node::actor::Signal;
+use tiebeam_node::leadership::Token;
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::Term;
 
 const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 
@@ -46,8 +51,8 @@ async fn serve(node: Node, token: Token) -> Result<(), Term> {
     while let Some(signal) = db.recv().await {
         // GenServer.call({:db, node}, :who)
         if let Signal::Call(call) = signal {
-            let answered = call.reply(&("Rust", token.0));
-            answered.map_err(|error| Term::from(error.to_string()))?;
+            let sent = call.reply(&("Rust", token.0));
+            sent.map_err(|error| Term::from(error.to_string()))?;
         }
     }
     Ok(())

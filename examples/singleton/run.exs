@@ -14,9 +14,9 @@ defmodule Db do
   @doc "Polls the active node until its `{language, token}` reply satisfies `condition`."
   def await(condition) do
     with {node, _token} <- Tiebeam.Singleton.whereis(App, "db"),
-         {_language, _token} = answer <- ask(node),
-         true <- condition.(answer) do
-      answer
+         {_language, _token} = reply <- call(node),
+         true <- condition.(reply) do
+      reply
     else
       # No node is active, or not the expected one.
       _ ->
@@ -25,7 +25,7 @@ defmodule Db do
     end
   end
 
-  defp ask(node) do
+  defp call(node) do
     GenServer.call({:db, node}, :who)
   catch
     :exit, _ -> :gone
@@ -37,29 +37,30 @@ voters = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 tiebeam = {Tiebeam, name: App, join: voters, voters: voters, session_ttl: 1_000}
 {:ok, supervisor} = Supervisor.start_link([tiebeam], strategy: :rest_for_one)
 {language, first} = Db.await(fn _ -> true end)
-IO.puts("active in #{language}")
+IO.puts("active in #{language} with token #{first}")
 
 # Add this node as a standby.
 singleton = {Tiebeam.Singleton, cluster: App, name: "db", child: &{Db, &1}, cooldown: 1_000}
 {:ok, _} = Supervisor.start_child(supervisor, singleton)
 
 # The active node stops its work before a standby takes over: the other Rust node, or this one.
-hand_over = fn hand_over, to ->
+transfer = fn transfer, to ->
   Tiebeam.Singleton.step_down(App, "db")
 
   with {^to, token} <- Db.await(fn _ -> true end),
        do: token,
-       else: (_ -> hand_over.(hand_over, to))
+       else: (_ -> transfer.(transfer, to))
 end
 
-second = hand_over.(hand_over, "Elixir")
-IO.puts("active in Elixir, with a higher token: #{second > first}")
+second = transfer.(transfer, "Elixir")
+IO.puts("active in Elixir with token #{second}")
 
-third = hand_over.(hand_over, "Rust")
-IO.puts("active in Rust, with a higher token: #{third > second}")
+third = transfer.(transfer, "Rust")
+IO.puts("active in Rust with token #{third}")
 
 # A crashed node cannot release its claim, which expires a second later.
 {node, _token} = Tiebeam.Singleton.whereis(App, "db")
 send({:crash, node}, :now)
-{_language, fourth} = Db.await(fn {_language, token} -> token > third end)
-IO.puts("killed; another node is active, with a higher token: #{fourth > third}")
+IO.puts("killed #{node}")
+{language, fourth} = Db.await(fn {_language, token} -> token > third end)
+IO.puts("active in #{language} with token #{fourth}")

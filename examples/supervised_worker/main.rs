@@ -3,10 +3,11 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use tiebeam_node::{
-    Answer, ChildSpec, Config, Cookie, Flow, GenServer, Node, Process, ReplyTo, Strategy,
-    Supervisor,
+use tiebeam_node::Node;
+use tiebeam_node::actor::{
+    Answer, ChildSpec, Flow, GenServer, Process, ReplyTo, Strategy, Supervisor,
 };
+use tiebeam_node::setup::{Config, Cookie};
 
 /// Keeps a running sum, with a deliberate bug: it panics above 100.
 #[derive(Default)]

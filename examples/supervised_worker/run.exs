@@ -6,7 +6,7 @@ Process.flag(:trap_exit, true)
 
 for number <- 1..3, do: GenServer.call(adder, number)
 pid = :rpc.call(rust, :erlang, :whereis, [:adder])
-IO.puts("sum:      #{GenServer.call(pid, 0)}")
+IO.puts("sum:      #{GenServer.call(pid, 0)}, from #{inspect(pid)}")
 
 # Links to Rust processes work as usual. The exit reason comes from Rust.
 Process.link(pid)
@@ -22,11 +22,9 @@ defmodule Wait do
 end
 
 Wait.until(fn -> :rpc.call(rust, :erlang, :whereis, [:adder]) not in [:undefined, pid] end)
-other = :rpc.call(rust, :erlang, :whereis, [:adder])
+restarted = :rpc.call(rust, :erlang, :whereis, [:adder])
 
-IO.puts(
-  "sum:      #{GenServer.call(adder, 1)}, by #{if other == pid, do: "the same process", else: "another process"}"
-)
+IO.puts("sum:      #{GenServer.call(adder, 1)}, from #{inspect(restarted)}")
 
 children =
   for {id, _pid, kind, _modules} <- Supervisor.which_children({:workers, rust}), do: {id, kind}
@@ -47,4 +45,4 @@ receive do
   {:DOWN, ^supervisor, _, _, reason} -> IO.puts("stopped:  #{inspect(reason)}")
 end
 
-IO.puts("gone:     #{:rpc.call(rust, :erlang, :whereis, [:adder]) == :undefined}")
+IO.puts("whereis:  #{inspect(:rpc.call(rust, :erlang, :whereis, [:adder]))}")

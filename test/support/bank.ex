@@ -1,7 +1,7 @@
 defmodule Support.Bank do
   @moduledoc """
   A replicated state machine of accounts. Each transfer increments the `"seen"` counter.
-  `examples/machine/main.rs` is the Rust equivalent.
+  `examples/state_machine/main.rs` is the Rust equivalent.
   """
   use Tiebeam.StateMachine
 

@@ -11,7 +11,6 @@ mod discovery;
 #[cfg(feature = "discovery")]
 mod dns_server;
 mod elixir;
-mod examples;
 mod global;
 #[cfg(feature = "kubernetes")]
 mod kubernetes_api;

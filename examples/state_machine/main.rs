@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
-use tiebeam_node::{ClusterConfig, Config, Cookie, Node, StateMachine, Term, from_term};
+use tiebeam_node::Node;
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::placement::StateMachine;
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::{Term, from_term};
 
 const VOTERS: [&str; 3] = ["a@127.0.0.1", "b@127.0.0.1", "app@127.0.0.1"];
 

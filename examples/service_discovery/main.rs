@@ -1,13 +1,15 @@
 //! A Rust node that registers a service and lists the cluster's services:
-//! `cargo run --example coordinator api json http`.
+//! `cargo run --example service_discovery api json http`.
 
 use std::net::Ipv4Addr;
 
 use serde::Deserialize;
-use tiebeam_node::{
-    Answer, ChildSpec, ClusterConfig, Config, Cookie, GenServer, Node, Process, ReplyTo,
-    ServiceFilter, ServiceOptions, Services, Strategy, Supervisor, Term,
-};
+use tiebeam_node::Node;
+use tiebeam_node::actor::{Answer, ChildSpec, GenServer, Process, ReplyTo, Strategy, Supervisor};
+use tiebeam_node::membership::ClusterConfig;
+use tiebeam_node::registry::{ServiceFilter, ServiceOptions, Services};
+use tiebeam_node::setup::{Config, Cookie};
+use tiebeam_node::term::Term;
 
 /// Replies to `{:services, tag}` with the names of the live services that have this tag.
 struct Api(Services);
@@ -40,7 +42,9 @@ impl GenServer for Api {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let name = arguments.next().ok_or("usage: coordinator NAME [TAG...]")?;
+    let name = arguments
+        .next()
+        .ok_or("usage: service_discovery NAME [TAG...]")?;
     let tags = ServiceOptions::new().tags(arguments);
 
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("example"));
@@ -48,8 +52,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let services = node.cluster(ClusterConfig::lan()).await?.services();
 
     // The service is registered before the next child starts, and again after each restart.
-    let known = services.clone();
-    let api = ChildSpec::server("api", move || Api(known.clone()));
+    let directory = services.clone();
+    let api = ChildSpec::server("api", move || Api(directory.clone()));
     let supervisor = Supervisor::new(Strategy::OneForOne).child(api.service(&services, name, tags));
     supervisor.start(&node).await?;
 

@@ -1,15 +1,15 @@
-# Runs concurrent transfers during a leader change, and checks that all replicas converge.
+# Runs concurrent transfers during a leader change, and prints the state of each replica.
 
 Code.require_file("bank.exs", __DIR__)
 
 voters = [a, b, _app] = [:"a@127.0.0.1", :"b@127.0.0.1", :"app@127.0.0.1"]
 
 {:ok, supervisor} =
-  Supervisor.start_link([{Tiebeam, name: Town, join: voters, voters: voters}],
+  Supervisor.start_link([{Tiebeam, name: App, join: voters, voters: voters}],
     strategy: :one_for_one
   )
 
-{:ok, _leader, _term} = Tiebeam.Leader.await(Town, 60_000)
+{:ok, _leader, _term} = Tiebeam.Leader.await(App, 60_000)
 
 defmodule Bank.Client do
   # Any replica accepts commands: a module on a BEAM, or a process on a Rust node. Its reply is
@@ -20,14 +20,14 @@ defmodule Bank.Client do
   end
 
   # Waits until all replicas have applied the same number of commands and know of a snapshot.
-  def settled(servers) do
+  def await_convergence(servers) do
     infos = Enum.map(servers, &Tiebeam.StateMachine.info/1)
 
     if length(Enum.uniq_by(infos, & &1.commands)) == 1 and Enum.all?(infos, & &1.snapshot) do
       infos
     else
       Process.sleep(10)
-      settled(servers)
+      await_convergence(servers)
     end
   end
 end
@@ -40,8 +40,8 @@ for account <- ["alice", "bob"],
     do: :ok = Bank.Client.command(server, {:deposit, account, 500})
 
 {:ok, alice} = Tiebeam.StateMachine.query(rust, {:balance, "alice"}, consistency: :linear)
-IO.puts("alice has: #{alice}")
-IO.puts("too much: #{Bank.Client.command(rust, {:transfer, "alice", "bob", 5000})}")
+IO.puts("balance of alice: #{alice}")
+IO.puts("transfer of 5000: #{Bank.Client.command(rust, {:transfer, "alice", "bob", 5000})}")
 
 # Each replica submits 100 transfers while the leader steps down.
 transfers = fn server, from, to ->
@@ -51,16 +51,19 @@ transfers = fn server, from, to ->
 end
 
 work = [transfers.(beam, "alice", "bob"), transfers.(rust, "bob", "alice")]
-{:ok, _} = Tiebeam.Leader.step_down(Town, nil, timeout: 30_000)
+{:ok, _} = Tiebeam.Leader.step_down(App, nil, timeout: 30_000)
 Task.await_many(work, 120_000)
 
 # This replica starts late, and catches up from a snapshot and the commands after it.
 {:ok, _} =
-  Supervisor.start_child(supervisor, {Bank, cluster: Town, name: "bank", snapshot_every: 50})
+  Supervisor.start_child(supervisor, {Bank, cluster: App, name: "bank", snapshot_every: 50})
 
 {:ok, total} = Bank.query(:total, consistency: :linear)
 IO.puts("total: #{total}, alice: #{Bank.query({:balance, "alice"}) |> elem(1)}")
-infos = Bank.Client.settled([beam, rust, Bank])
-[commands] = infos |> Enum.map(& &1.commands) |> Enum.uniq()
-same? = match?([_digest], infos |> Enum.map(& &1.digest) |> Enum.uniq())
-IO.puts("commands on all three: #{commands}, the same state: #{same?}")
+infos = Bank.Client.await_convergence([beam, rust, Bank])
+
+for {node, info} <- Enum.zip(voters, infos),
+    do:
+      IO.puts(
+        "#{node}: #{info.commands} commands, digest #{Base.encode16(info.digest, case: :lower)}"
+      )

@@ -2,7 +2,7 @@
 
 alias Tiebeam.Services
 
-defmodule Coordinator do
+defmodule Directory do
   @doc "Waits until the matching services satisfy `condition`, and returns them by name."
   def await(filter, condition) do
     {:ok, watch, _services} = Services.watch(Shop, filter)
@@ -33,8 +33,8 @@ children = [
 
 {:ok, _} = Supervisor.start_link(children, strategy: :rest_for_one)
 
-http = Coordinator.await([tag: "http"], &(map_size(&1) == 2))
-json = Coordinator.await([tag: "json"], &(map_size(&1) == 2))
+http = Directory.await([tag: "http"], &(map_size(&1) == 2))
+json = Directory.await([tag: "json"], &(map_size(&1) == 2))
 IO.puts("http: #{inspect(Map.keys(http))}, json: #{inspect(Map.keys(json))}")
 
 # The Rust node sees the same services.
@@ -47,13 +47,13 @@ IO.puts("http: #{inspect(Map.keys(http))}, as seen by api")
 
 # A crashed service is removed, and registered with a new pid when its supervisor restarts it.
 Process.exit(http["web"], :kill)
-again = Coordinator.await([tag: "http"], &(map_size(&1) == 2 and &1["web"] != http["web"]))
-IO.puts("http: #{inspect(Map.keys(again))}, web has a new pid")
+restarted = Directory.await([tag: "http"], &(map_size(&1) == 2 and &1["web"] != http["web"]))
+IO.puts("http: #{inspect(Map.keys(restarted))}, after web restarted")
 
 # The services of a suspect node are hidden from queries for live services. They are removed once
 # the node is declared dead.
 node = node(json["db"])
 send({:crash, node}, :now)
-left = Coordinator.await([tag: "json", status: :any], &(map_size(&1) == 1))
+remaining = Directory.await([tag: "json", status: :any], &(map_size(&1) == 1))
 Wait.until(fn -> Tiebeam.member(Shop, node).status == :dead end)
-IO.puts("json: #{inspect(Map.keys(left))}, db's node is dead")
+IO.puts("json: #{inspect(Map.keys(remaining))}, after db's node crashed")
