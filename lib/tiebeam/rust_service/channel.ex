@@ -47,6 +47,13 @@ defmodule Tiebeam.RustService.Channel do
     channel
   end
 
+  @doc "Queues a control message that may come in bursts, so that they share a write."
+  @spec queue_control(t, term) :: t
+  def queue_control(%{socket: nil} = channel, _message), do: channel
+
+  def queue_control(channel, message),
+    do: enqueue(channel, 0, :signal, Frame.encode(:control, 0, message))
+
   @spec request(t, id, {reference | pid, pid, atom}, {iodata, non_neg_integer}) :: t
   def request(channel, _id, call, {_frame, size}) when channel.bytes + size > @max_queued do
     fail(call, :overloaded)

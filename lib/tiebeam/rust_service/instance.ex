@@ -114,7 +114,7 @@ defmodule Tiebeam.RustService.Instance do
       do: handle_info({:signal, {:cancel, id}}, state)
 
   def handle_info({{:owner, id}, _monitor, :process, _pid, _reason}, state),
-    do: {:noreply, control(state, {:down, id})}
+    do: {:noreply, queued(state, Channel.queue_control(state.channel, {:down, id}))}
 
   def handle_info(message, state)
       when elem(message, 0) in [:call, :batches, :demand, :cancel] and
