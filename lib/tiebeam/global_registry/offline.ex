@@ -86,7 +86,8 @@ defmodule Tiebeam.GlobalRegistry.Offline do
 
   defp lose(view, key, pid, reason) do
     Logger.warning(
-      "#{inspect(view.name)}: failed to restore the key #{inspect(key)}: #{Reason.describe(reason)}"
+      "#{inspect(view.name)}: failed to restore the key #{inspect(key)}: " <>
+        Reason.describe(reason)
     )
 
     lose(view, key, pid, {:taken, nil})
