@@ -54,6 +54,29 @@ defmodule Tiebeam.RegistryStartsTest do
     :ok = Beam.on(b, :sys, :resume, [:tiebeam])
   end
 
+  test "a process keeps its name against an older registration whose process has exited" do
+    [a, b] = start_nodes(2)
+    name = &{:via, Registry, {@cluster, &1}}
+    watcher = Beam.on(b, :sys, :get_state, [:tiebeam]).names.holders.watcher
+
+    # `a` sees the old registration only after its own, and the exit later still.
+    :ok = Beam.on(a, :sys, :suspend, [:tiebeam])
+    :ok = Beam.on(b, :sys, :suspend, [watcher])
+    {:ok, successor} = Beam.on(a, Starts, :replace, [b.node, name.(:exited), false])
+
+    [ok: _winner, ok: loser] =
+      for node <- [b, a], do: Beam.on(node, Starts, :start, [name.(:alive)])
+
+    assert Beam.on(b, Registry, :count, [@cluster]) == 2
+    :ok = Beam.on(a, :sys, :resume, [:tiebeam])
+    eventually(fn -> not Beam.on(a, Process, :alive?, [loser]) end)
+    :ok = Beam.on(b, :sys, :resume, [watcher])
+
+    eventually(fn ->
+      on_all([a, b], GenServer, :whereis, [name.(:exited)]) == [successor, successor]
+    end)
+  end
+
   test "a holder on a Rust node is confirmed by that node" do
     a = BeamMember.start(Net.name("b"))
     rust = RustMember.start(Net.name("r"), join: [a.node])

@@ -243,7 +243,8 @@ defmodule Tiebeam.Registry.Driver do
          pids
        ) do
     choose(state, elem(row, 1), Claim.choice(row, command))
-    claims(rest, state, [{:claimed, row, command} | events], [elem(row, 1) | pids])
+    event = {:claimed, row, Request.defer_exit(command)}
+    claims(rest, state, [event | events], [elem(row, 1) | pids])
   end
 
   defp claims(rest, state, events, pids) do
@@ -625,7 +626,7 @@ defmodule Tiebeam.Registry.Driver do
   # A standby process has regained its name.
   def act({:promoted, {scope, name}, pid}, state) do
     with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
-      notify(state, pid, {:promoted, scope, name})
+      unless exits?(state, pid, scope, name), do: notify(state, pid, {:promoted, scope, name})
     end
 
     state
@@ -674,13 +675,23 @@ defmodule Tiebeam.Registry.Driver do
 
   # A process has lost its name. `kept` is the current holder.
   defp lost(state, {scope, name, pid, on_conflict}, kept) do
-    if on_conflict == :exit,
-      do: Loser.stop(state.cluster, pid, name, kept),
-      else: notify(state, pid, {:lost, scope, name, kept})
+    cond do
+      on_conflict == :exit ->
+        Loser.stop(state.cluster, pid, name, kept)
+
+      on_conflict == :standby and exits?(state, pid, scope, name) ->
+        Loser.stop_unless_promoted(state.cluster, pid, {scope, name}, kept)
+
+      true ->
+        notify(state, pid, {:lost, scope, name, kept})
+    end
 
     metadata = %{scope: scope, name: name, pid: pid, kept: kept}
     Reporter.measure(state.reporter, [:registry, :conflict], %{count: 1}, metadata)
   end
+
+  defp exits?(state, pid, scope, name),
+    do: match?({:exit, _resolve}, choice(state.members, pid, scope, name))
 
   defp notify(state, pid, event) do
     :erlang.send(pid, {:tiebeam, state.cluster, event}, [:noconnect, :nosuspend])
