@@ -27,8 +27,7 @@ defmodule ConstantsTest do
     {"outbox.ex", :keep, "node/src/cluster/delivery", "KEEP"},
     {"courier.ex", :max_bytes, "node/src/setup/config", "send_queue"},
     {"unreached.ex", :forgetting, "node/src/transport", "FORGETTING"},
-    {"table/readiness.ex", :missing, "node/src/transport", {:microseconds, "MISSING"}},
-    {"plug/health.ex", :unwell, "cli/src", "UNWELL"}
+    {"table/readiness.ex", :missing, "node/src/transport", {:microseconds, "MISSING"}}
   ]
 
   test "the constants that Elixir copies equal those in Rust" do
@@ -49,7 +48,7 @@ defmodule ConstantsTest do
   defp rust(place, {first, last}), do: rust(place, first)..rust(place, last)
 
   defp rust(place, name) do
-    path = String.replace("native/tiebeam_#{place}", "tiebeam_cli", "tiebeam")
+    path = "native/tiebeam_#{place}"
 
     source =
       ["#{path}.rs", "#{path}/**/*.rs"]

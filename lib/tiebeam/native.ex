@@ -327,6 +327,11 @@ defmodule Tiebeam.Native do
   @spec health(cluster) :: Tiebeam.health()
   def health(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
+  @doc "Checks health or readiness. The map has the fields of the core's `health::Observation`."
+  @spec health_check(map, :health | {:ready, members :: pos_integer, leader? :: boolean}) ::
+          :ok | :raft_stopped | :foreign_group | :no_leader | {:failed, String.t()}
+  def health_check(_observation, _check), do: :erlang.nif_error(:nif_not_loaded)
+
   @spec metrics(cluster) :: Tiebeam.metrics()
   def metrics(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 

@@ -39,13 +39,9 @@ defmodule Tiebeam.Plug.Health do
   # Plug is not a dependency: an application that uses this plug has it.
   @compile {:no_warn_undefined, Plug.Conn}
 
-  alias Tiebeam.{Arguments, Metrics, Table}
+  alias Tiebeam.{Arguments, Metrics, Native, Table}
 
   @defaults [cluster: nil, at: nil, members: 1, leader: false]
-
-  # At or above this local health multiplier, a node misses messages or stalls, so its view of its
-  # peers is unreliable. A Rust node uses the same value.
-  @unwell 4
 
   @text "text/plain; charset=utf-8"
 
@@ -108,8 +104,8 @@ defmodule Tiebeam.Plug.Health do
   """
   @spec answer(options, [String.t()] | nil) ::
           {status :: 200 | 503, content_type :: String.t(), body :: String.t()} | nil
-  def answer(options, ["health"]), do: verdict(options, &health/1)
-  def answer(options, ["ready"]), do: verdict(options, &ready/1)
+  def answer(options, ["health"]), do: verdict(options, :health)
+  def answer(options, ["ready"]), do: verdict(options, {:ready, options.members, options.leader})
 
   def answer(options, ["metrics"]) do
     served(options, fn -> {200, Metrics.content_type(), Metrics.prometheus(options.cluster)} end)
@@ -117,9 +113,14 @@ defmodule Tiebeam.Plug.Health do
 
   def answer(_options, _other), do: nil
 
-  defp verdict(options, check) do
+  defp verdict(%{cluster: cluster} = options, check) do
     served(options, fn ->
-      if why = check.(options), do: {503, @text, why}, else: {200, @text, "ok\n"}
+      health = Tiebeam.health(cluster)
+
+      case Native.health_check(observe(cluster, health), check) do
+        :ok -> {200, @text, "ok\n"}
+        failure -> {503, @text, describe(failure, health.group) <> "\n"}
+      end
     end)
   end
 
@@ -134,78 +135,29 @@ defmodule Tiebeam.Plug.Health do
     Table.served({503, @text, why}, answer)
   end
 
-  # Returns why the node is unhealthy, or `nil`.
-  defp health(%{cluster: cluster}) do
-    health = Tiebeam.health(cluster)
-
-    cond do
-      health.minority and health.group != :none and not led?(cluster) ->
-        "this node sees no majority of the last known members, and no leader\n"
-
-      health.multiplier >= @unwell ->
-        "this node is overloaded, or its network is losing packets\n"
-
-      match?({:stopped, _why}, health.group) ->
-        "this node has stopped participating in its Raft group: #{elem(health.group, 1)}\n"
-
-      true ->
-        nil
-    end
-  end
-
-  # A partitioned learner remembers its leader until the connection closes.
-  defp led?(cluster) do
+  defp observe(cluster, health) do
+    alive = for %{status: :alive, node: node} <- Tiebeam.members(cluster), do: node
     {leader, _term} = Table.Raft.leader(cluster)
-    leader != nil and match?(%{status: :alive}, Table.Members.get(cluster, leader))
+
+    %{
+      multiplier: health.multiplier,
+      minority: health.minority,
+      is_member: node() in alive,
+      alive: length(alive),
+      readiness: Table.Readiness.get(cluster),
+      has_leader: leader != nil,
+      is_leader_alive: leader in alive,
+      is_raft_stopped: match?({:stopped, _reason}, health.group),
+      sees_foreign_group: match?({:foreign, _nodes}, health.group)
+    }
   end
 
-  defp ready(options),
-    do:
-      health(options) || present(options) || one_group(options) || settled(options) ||
-        led(options)
+  defp describe({:failed, reason}, _group), do: "this node #{reason}"
+  defp describe(:no_leader, _group), do: "no leader is known"
 
-  defp present(%{cluster: cluster, members: wanted}) do
-    alive = alive(cluster)
+  defp describe(:raft_stopped, {:stopped, reason}),
+    do: "this node has stopped participating in its Raft group: #{reason}"
 
-    cond do
-      node() not in alive -> "this node is not a cluster member\n"
-      length(alive) < wanted -> "this node sees #{length(alive)} of #{wanted} members\n"
-      true -> nil
-    end
-  end
-
-  defp alive(cluster),
-    do: for(%{status: :alive, node: node} <- Tiebeam.members(cluster), do: node)
-
-  defp one_group(%{cluster: cluster}) do
-    with {:foreign, nodes} <- Tiebeam.health(cluster).group do
-      "these nodes are in a different Raft group: #{Enum.join(nodes, ", ")}\n"
-    else
-      _other -> nil
-    end
-  end
-
-  # A rolling restart must not proceed until this node has assumed its role in the Raft group, if
-  # it has one.
-  defp settled(%{cluster: cluster}) do
-    case {Table.Readiness.get(cluster), alive(cluster)} do
-      {:founding, [_this_node]} ->
-        "this node cannot find or reach another member; see its log\n"
-
-      {readiness, _alive} when readiness in [:founding, :joining] ->
-        "this node is catching up with the Raft log, or waiting to become a voter " <>
-          "or for its disk\n"
-
-      _settled ->
-        nil
-    end
-  end
-
-  defp led(%{leader: false}), do: nil
-
-  # A node that is waiting for peers and has found none is ready, so that they can discover it.
-  defp led(%{cluster: cluster}) do
-    if match?({nil, _}, Table.Raft.leader(cluster)) and Table.Readiness.get(cluster) != :alone,
-      do: "no leader is known\n"
-  end
+  defp describe(:foreign_group, {:foreign, nodes}),
+    do: "these nodes are in a different Raft group: #{Enum.join(nodes, ", ")}"
 end

@@ -88,6 +88,7 @@ pub mod discovery;
 mod event;
 mod growth;
 mod hash;
+pub mod health;
 mod identity;
 pub mod leadership;
 mod membership;

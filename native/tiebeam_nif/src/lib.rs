@@ -15,6 +15,7 @@ mod contacts;
 mod delivery;
 mod discovery;
 mod entry;
+mod health_check;
 mod keeper;
 mod leadership;
 mod partition;

@@ -1,0 +1,193 @@
+//! The health and readiness checks, which every host serves at `/health` and `/ready`.
+
+use crate::leadership::group::Readiness;
+
+/// Local health multiplier at which a node is unhealthy: it is missing messages or stalling.
+const OVERLOADED_MULTIPLIER: u32 = 4;
+
+/// What a host observes about its node.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Observation {
+    /// [`Health::multiplier`](crate::Health::multiplier).
+    pub multiplier: u32,
+    /// [`Health::minority`](crate::Health::minority).
+    pub minority: bool,
+    /// Whether this node is an alive member.
+    pub is_member: bool,
+    /// Number of alive members, including this node.
+    pub alive: usize,
+    /// Progress in joining the Raft group. `None` if no voters are configured.
+    pub readiness: Option<Readiness>,
+    /// Whether a leader is known.
+    pub has_leader: bool,
+    /// Whether that leader is an alive member. A partitioned learner remembers its leader until
+    /// the connection closes.
+    pub is_leader_alive: bool,
+    /// Whether the local Raft replica has stopped.
+    pub is_raft_stopped: bool,
+    /// Whether a connected node belongs to a different Raft group.
+    pub sees_foreign_group: bool,
+}
+
+/// Why a node is unhealthy or not ready. Displays as a phrase that follows the node's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HealthError {
+    /// The local cluster server has exited.
+    #[error("has stopped participating in its cluster; check its log and restart it")]
+    ClusterStopped,
+    /// A kernel process that serves peers has exited.
+    #[error("is not responding to other nodes; check its log and restart it")]
+    Unresponsive,
+    /// The node is on the minority side of a partition, without a leader.
+    #[error("sees no majority of the last known members, and no leader")]
+    Minority,
+    /// The node misses messages or stalls.
+    #[error("is overloaded, or its network is losing packets")]
+    Overloaded,
+    /// The local Raft replica has stopped.
+    #[error("has stopped participating in its Raft group; see its log")]
+    RaftStopped,
+    /// The node's service is initializing.
+    #[error("is starting")]
+    Starting,
+    /// The node is draining or leaving.
+    #[error("is shutting down")]
+    ShuttingDown,
+    /// The node is not an alive member.
+    #[error("is not a cluster member")]
+    NotMember,
+    /// Fewer members are alive than required.
+    #[error("sees {alive} of {required} members")]
+    TooFewMembers {
+        /// Number of alive members.
+        alive: usize,
+        /// The required minimum.
+        required: usize,
+    },
+    /// Two Raft groups were bootstrapped separately.
+    #[error("is connected to a node of a different Raft group; see its log")]
+    ForeignGroup,
+    /// The node is waiting to bootstrap, and has no peer.
+    #[error("cannot find or reach another member; see its log")]
+    NoPeers,
+    /// A leader is required, and none is known.
+    #[error("knows of no leader")]
+    NoLeader,
+    /// The node has not reached its Raft role.
+    #[error("is catching up with the Raft log, or waiting to become a voter or for its disk")]
+    Joining,
+}
+
+impl Observation {
+    /// Checks that the node can serve requests.
+    pub fn check_health(&self) -> Result<(), HealthError> {
+        if self.minority && self.readiness.is_some() && !self.is_leader_alive {
+            Err(HealthError::Minority)
+        } else if self.multiplier >= OVERLOADED_MULTIPLIER {
+            Err(HealthError::Overloaded)
+        } else if self.is_raft_stopped {
+            Err(HealthError::RaftStopped)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that the node is healthy, and that a rolling restart can proceed to the next one.
+    pub fn check_ready(&self, min_members: usize, require_leader: bool) -> Result<(), HealthError> {
+        self.check_health()?;
+        if !self.is_member {
+            return Err(HealthError::NotMember);
+        }
+        if self.alive < min_members {
+            return Err(HealthError::TooFewMembers {
+                alive: self.alive,
+                required: min_members,
+            });
+        }
+        if self.sees_foreign_group {
+            return Err(HealthError::ForeignGroup);
+        }
+        match self.readiness {
+            // The first node must be ready before the others can discover it.
+            Some(Readiness::Alone) => Ok(()),
+            Some(Readiness::Founding) if self.alive == 1 => Err(HealthError::NoPeers),
+            _ if require_leader && !self.has_leader => Err(HealthError::NoLeader),
+            Some(Readiness::Founding | Readiness::Joining) => Err(HealthError::Joining),
+            Some(Readiness::Ready) | None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::HealthError::*;
+    use super::*;
+
+    /// A ready voter in a cluster of three, after `change`.
+    fn voter(change: fn(&mut Observation)) -> Observation {
+        let mut node = Observation {
+            is_member: true,
+            alive: 3,
+            readiness: Some(Readiness::Ready),
+            has_leader: true,
+            is_leader_alive: true,
+            ..Observation::default()
+        };
+        change(&mut node);
+        node
+    }
+
+    #[test]
+    fn unhealthy_node_is_not_ready() {
+        for (node, error) in [
+            (voter(|it| it.multiplier = 4), Overloaded),
+            (voter(|it| it.is_raft_stopped = true), RaftStopped),
+            (
+                voter(|it| (it.minority, it.is_leader_alive) = (true, false)),
+                Minority,
+            ),
+        ] {
+            assert_eq!(node.check_health(), Err(error));
+            assert_eq!(node.check_ready(1, false), Err(error));
+        }
+    }
+
+    #[test]
+    fn minority_is_healthy_with_a_leader_or_without_voters() {
+        let mut node = voter(|it| it.minority = true);
+        assert_eq!(node.check_health(), Ok(()));
+        (node.readiness, node.is_leader_alive) = (None, false);
+        assert_eq!(node.check_health(), Ok(()));
+    }
+
+    #[test]
+    fn healthy_node_is_not_ready_until_it_has_joined() {
+        for (node, error) in [
+            (voter(|it| it.is_member = false), NotMember),
+            (voter(|it| it.sees_foreign_group = true), ForeignGroup),
+            (voter(|it| it.readiness = Some(Readiness::Joining)), Joining),
+            (
+                voter(|it| (it.readiness, it.alive) = (Some(Readiness::Founding), 1)),
+                NoPeers,
+            ),
+        ] {
+            assert_eq!(node.check_health(), Ok(()));
+            assert_eq!(node.check_ready(1, false), Err(error));
+        }
+    }
+
+    #[test]
+    fn readiness_applies_the_requirements() {
+        let mut node = voter(|it| it.has_leader = false);
+        assert_eq!(node.check_ready(3, false), Ok(()));
+        assert!(matches!(
+            node.check_ready(4, false),
+            Err(TooFewMembers { .. })
+        ));
+        assert_eq!(node.check_ready(1, true), Err(NoLeader));
+        node.readiness = Some(Readiness::Alone);
+        assert_eq!(node.check_ready(1, true), Ok(()));
+    }
+}
