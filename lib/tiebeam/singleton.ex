@@ -225,7 +225,8 @@ defmodule Tiebeam.Singleton do
           {:no_group, String.t()} | :unavailable | :timeout | {:down, term} | {:bad_request, term}
 
   @doc """
-  Calls the child like `GenServer.call/3`, on whichever BEAM node it runs.
+  Calls the child like `GenServer.call/3`, on whichever node it runs. On a Rust node, the child is
+  the server of `Singleton::start_server`.
 
   While the child moves or restarts, the call waits for the next process. It is sent again only if
   it was certainly not handled. The option `:timeout` covers all attempts; the default is 5,000

@@ -183,6 +183,20 @@ defmodule Tiebeam.SingletonClusterTest do
   end
 
   if :rust in Target.kinds() do
+    test "a BEAM and a Rust node call each other's singleton" do
+      beam = BeamMember.start(Net.name("a"), [])
+      options = [cluster: @cluster, name: "beam", promise: :eventual, child: Support.PoolWorker]
+      {:ok, _} = Beam.start_child(beam, {Singleton, options})
+      rust = Support.RustMember.start(Net.name("r"), join: [beam.node], args: ["--fixture"])
+      fixture = &Beam.on(beam, :erpc, :call, [rust.node, :fixture, &1, &2])
+      fixture.(:serve_singleton, ["rust"])
+
+      assert Beam.on(beam, Singleton, :call, [{@cluster, "rust"}, :hello, [timeout: 30_000]]) ==
+               {:ok, {rust.node, :hello}}
+
+      assert fixture.(:call_singleton, ["beam", :hello]) == {beam.node, :hello}
+    end
+
     test "a BEAM and a Rust node are each other's standby" do
       [beam] = start(["a"])
       assert active([beam]) == beam

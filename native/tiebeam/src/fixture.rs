@@ -140,6 +140,14 @@ pub(crate) fn host_member(node: &Node, cluster: &ClusterHandle) -> Result<(), Sp
     });
     let of_leader = cluster.clone();
     export(node, "leads", move |_, []| member::leads(of_leader.clone()));
+    let of_server = cluster.clone();
+    export(node, "serve_singleton", move |_, args| {
+        member::serve_singleton(of_server.clone(), args)
+    });
+    let of_caller = cluster.clone();
+    export(node, "call_singleton", move |_, args| {
+        member::call_singleton(of_caller.clone(), args)
+    });
     let of_voters = cluster.clone();
     export(node, "stand_by", move |process, args| {
         member::stand_by(process, of_voters.clone(), args, identity)

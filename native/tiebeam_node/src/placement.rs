@@ -26,6 +26,6 @@ pub use pool::{ClusterPool, ClusterPoolMember, Route, RouteError};
 pub use ring::{Ring, RingError, RingHandler, RingMember};
 pub use runner::ReleaseReason;
 pub use settings::{Operator, OperatorError, Participation, Placement, Rebalance};
-pub use singleton::{PassiveReason, Singleton, SingletonHolder, Standby};
+pub use singleton::{PassiveReason, Singleton, SingletonError, SingletonHolder, Standby};
 pub use task::SlotHolder;
 pub use tiebeam_core::placement::Participant;

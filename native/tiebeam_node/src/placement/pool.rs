@@ -158,11 +158,7 @@ impl ClusterPool {
         S: GenServer,
         F: Fn(Option<Token>) -> S + Send + Sync + 'static,
     {
-        let work = Workers {
-            task: self.task.clone(),
-            worker,
-            running: Mutex::default(),
-        };
+        let work = Workers::new(&self.task, Task::workers(&self.task.name), worker);
         self.task.clone().start(work)
     }
 
@@ -349,8 +345,10 @@ impl From<CallError> for RouteError {
 }
 
 /// The `Work` implementation for pools: the local workers, by slot.
-struct Workers<F> {
+pub(super) struct Workers<F> {
     task: Task,
+    /// The process group in which callers find the workers.
+    group: Name,
     worker: F,
     running: Mutex<HashMap<u32, Worker>>,
 }
@@ -363,6 +361,15 @@ struct Worker {
 }
 
 impl<F> Workers<F> {
+    pub(super) fn new(task: &Task, group: Name, worker: F) -> Self {
+        Self {
+            task: task.clone(),
+            group,
+            worker,
+            running: Mutex::default(),
+        }
+    }
+
     fn running(&self) -> MutexGuard<'_, HashMap<u32, Worker>> {
         self.running.lock()
     }
@@ -408,7 +415,7 @@ where
             gate,
         };
         started.wait().await.map_err(|error| why(&error))?;
-        let (groups, group) = (self.task.cluster.groups(), Task::workers(&self.task.name));
+        let (groups, group) = (self.task.cluster.groups(), self.group.clone());
         let joined = groups
             .join_term(
                 group,
@@ -443,9 +450,7 @@ where
             }
             let groups = self.task.cluster.groups();
             // If this fails, the worker still leaves the group when it exits.
-            let _ = groups
-                .leave(Task::workers(&self.task.name), worker.server.pid())
-                .await;
+            let _ = groups.leave(&self.group, worker.server.pid()).await;
             let plan = ReleasePlan::new(core_duration(self.task.handover));
             let drained = worker.gate.drain(&worker.node, worker.server.pid());
             let _ = timeout(std_duration(plan.replies), drained).await;

@@ -1,5 +1,8 @@
 //! Singletons: work that runs on one node of the cluster at a time, while others stand by.
 
+mod server;
+
+use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -23,6 +26,8 @@ use crate::node::error::CallError;
 use crate::node::process::under_lease;
 use crate::term::name::Name;
 use crate::util::time::core_duration;
+
+pub use server::SingletonError;
 
 const DEFAULT_COOLDOWN: Duration = Duration::from_secs(5);
 const DEFAULT_SETTLE: Duration = Duration::from_secs(1);
@@ -51,6 +56,8 @@ const DEFAULT_SETTLE: Duration = Duration::from_secs(1);
 /// standby (*passive*). A standby takes over when the active node releases its claim or its session
 /// expires ([`ClusterConfig::session`](crate::ClusterConfig::session)). A BEAM node that starts
 /// `Tiebeam.Singleton` with the same name participates in the same way.
+///
+/// To run a server that any node can [call](Singleton::call), use [`Singleton::start_server`].
 ///
 /// # Guarantees
 ///
@@ -352,26 +359,8 @@ where
         self.active.send_replace(None);
     }
 
-    /// Parses `{step_down, Token}`, and replies to `status`.
     fn order(&self, request: &Term) -> Option<Result<Order, Term>> {
-        if request.is_atom("status") {
-            let active = |token: Token| Term::tuple([Term::atom("active"), Term::from(token.0)]);
-            let status = self.active.borrow().map(active);
-            return Some(Err(status.unwrap_or_else(|| Term::atom("passive"))));
-        }
-        Some(match request.as_tuple() {
-            Some([tag, token]) if tag.is_atom("step_down") => {
-                let token = token
-                    .as_integer()
-                    .and_then(|token| u64::try_from(token).ok());
-                // No claim has the token 0.
-                Ok(Order::StepDown(token.unwrap_or_default()))
-            }
-            _ => Err(Term::tuple([
-                Term::atom("error"),
-                Term::atom("unknown_request"),
-            ])),
-        })
+        parse_request(request, *self.active.borrow())
     }
 }
 
@@ -390,25 +379,17 @@ where
     }
 
     async fn hold(&self, _slot: u32, lease: &Arc<Lease>) -> Term {
-        let mut active = *self.active.borrow();
         // Without a token the slot is about to be released.
-        if active.is_none() {
+        if self.active.borrow().is_none() {
             return std::future::pending().await;
         }
         let work = under_lease(Some(lease.clone()), async {
             self.begun.store(true, Ordering::Relaxed);
             (self.on_active)(lease.token()).await
         });
-        let publish_status = async {
-            loop {
-                lease.changed(active).await;
-                active = lease.current();
-                self.active.send_replace(active);
-            }
-        };
         tokio::select! {
             biased;
-            never = publish_status => never,
+            never = publish_status(lease, &self.active) => match never {},
             Err(why) = work => why,
         }
     }
@@ -424,5 +405,37 @@ where
             ReleaseReason::Drain => PassiveReason::Shutdown,
         };
         self.passive(reason).await;
+    }
+}
+
+/// Parses `{step_down, Token}`, and replies to `status`.
+fn parse_request(request: &Term, token: Option<Token>) -> Option<Result<Order, Term>> {
+    if request.is_atom("status") {
+        let active = |token: Token| Term::tuple([Term::atom("active"), Term::from(token.0)]);
+        let status = token.map(active);
+        return Some(Err(status.unwrap_or_else(|| Term::atom("passive"))));
+    }
+    Some(match request.as_tuple() {
+        Some([tag, token]) if tag.is_atom("step_down") => {
+            let token = token
+                .as_integer()
+                .and_then(|token| u64::try_from(token).ok());
+            // No claim has the token 0.
+            Ok(Order::StepDown(token.unwrap_or_default()))
+        }
+        _ => Err(Term::tuple([
+            Term::atom("error"),
+            Term::atom("unknown_request"),
+        ])),
+    })
+}
+
+/// Publishes each suspension and confirmation of the lease.
+async fn publish_status(lease: &Lease, status: &watch::Sender<Option<Token>>) -> Infallible {
+    let mut active = *status.borrow();
+    loop {
+        lease.changed(active).await;
+        active = lease.current();
+        status.send_replace(active);
     }
 }

@@ -1,0 +1,169 @@
+//! A singleton that runs a server, and calls to it.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use tiebeam_core::placement::keeper::Order;
+use tiebeam_wire::{Atom, Term};
+use tokio::sync::watch;
+
+use super::{Singleton, Standby, parse_request, publish_status};
+use crate::cluster::leadership::{LeadershipError, Token};
+use crate::node::Node;
+use crate::node::error::CallError;
+use crate::node::gen_server::GenServer;
+use crate::node::process::encoded;
+use crate::placement::callbacks::{self, Callbacks};
+use crate::placement::eventual::NO_TOKEN;
+use crate::placement::gate::{self, Kind, Target};
+use crate::placement::lease::Lease;
+use crate::placement::pool::Workers;
+use crate::placement::runner::{ReleaseReason, Slot, Work};
+use crate::placement::task::Task;
+use crate::resilience::Failure;
+use crate::term::message::FromTerm;
+use crate::term::name::Name;
+use crate::util::time::deadline_in;
+
+impl Singleton {
+    /// Like [`Singleton::start`], but the work is a server, which Rust nodes reach with
+    /// [`Singleton::call`] and BEAM nodes with `Tiebeam.Singleton.call/3`.
+    ///
+    /// `server` creates it from the fencing token whenever this node becomes active. If it exits,
+    /// the node steps down. A graceful stop lets it finish its calls and run
+    /// [`GenServer::terminate`] within the [`grace`](Self::grace); a lost claim kills it.
+    ///
+    /// # Errors
+    /// As for [`Singleton::start`].
+    pub fn start_server<S, F>(&self, server: F) -> Result<Standby, LeadershipError>
+    where
+        S: GenServer,
+        F: Fn(Token) -> S + Send + Sync + 'static,
+    {
+        let server = move |token: Option<Token>| server(token.unwrap_or(NO_TOKEN));
+        let (status, active) = watch::channel(None);
+        let member = self.task.clone().start(ServerWork {
+            workers: Workers::new(&self.task, self.server_group(), server),
+            status,
+            is_eventual: self.task.is_eventual(),
+        })?;
+        Ok(Standby { member, active })
+    }
+
+    /// Calls the singleton's [server](Self::start_server), or its child on a BEAM node. The calling
+    /// node need not have started the singleton.
+    ///
+    /// While the server moves or restarts, the call waits up to `timeout` for the next one. It is
+    /// retried only if it was definitely not handled, so no call is handled twice.
+    ///
+    /// # Cancel safety
+    /// Dropping the future discards the reply; the request may still be handled.
+    pub async fn call<R, T>(&self, request: &R, timeout: Duration) -> Result<T, SingletonError>
+    where
+        R: Serialize + ?Sized,
+        T: FromTerm,
+    {
+        let request = (Kind::Call, encoded(request).map_err(CallError::from)?);
+        let find = || ready(Ok::<_, SingletonError>(self.target()));
+        let reply = gate::send(self.task.node(), request, deadline_in(timeout), find).await?;
+        Ok(Node::read_reply(reply.ok_or(SingletonError::Unavailable)?)?)
+    }
+
+    /// The process group of the server, which `Tiebeam.Singleton` also uses.
+    fn server_group(&self) -> Name {
+        Name::from((Atom::of("tiebeam"), Atom::of("child"), &self.task.name))
+    }
+
+    /// Finds the server. During a failover the group can also list its predecessor.
+    fn target(&self) -> Option<Target> {
+        let active = self.active().or_else(|| self.task.registered());
+        let active = active.map(|holder| holder.pid.node);
+        let servers = self.task.cluster.groups().members(self.server_group());
+        let server = servers
+            .into_iter()
+            .max_by_key(|server| Some(&server.pid.node) == active.as_ref())?;
+        // Dialing a lost node could take the whole timeout, while another node takes over.
+        let (node, peer) = (self.task.node(), &server.pid.node);
+        (peer == node.name() || node.router().connection(peer).is_some()).then(|| server.into())
+    }
+}
+
+/// Error returned by [`Singleton::call`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SingletonError {
+    /// No server was reachable within the timeout. The request was not handled.
+    #[error("timed out waiting for the singleton's server; check that a reachable node runs it")]
+    Unavailable,
+    /// The call failed. See [`CallError`] for whether the request may have been handled.
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+impl Failure for SingletonError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Unavailable => true,
+            Self::Call(error) => error.is_retryable(),
+        }
+    }
+
+    fn is_outage(&self) -> bool {
+        match self {
+            Self::Unavailable => true,
+            Self::Call(error) => error.is_outage(),
+        }
+    }
+}
+
+/// Runs the server like a pool's worker, and reports the singleton's status.
+struct ServerWork<W> {
+    workers: W,
+    status: watch::Sender<Option<Token>>,
+    is_eventual: bool,
+}
+
+impl<W: Callbacks> Work for ServerWork<W> {
+    async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
+        callbacks::run(&self, slot, &task).await
+    }
+
+    fn closed(&self, _slot: u32) {
+        self.status.send_replace(None);
+    }
+
+    fn order(&self, request: &Term) -> Option<Result<Order, Term>> {
+        parse_request(request, *self.status.borrow())
+    }
+}
+
+impl<W: Callbacks> Callbacks for ServerWork<W> {
+    async fn own(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
+        self.workers.own(slot, lease).await?;
+        self.status.send_replace(lease.current());
+        Ok(())
+    }
+
+    async fn hold(&self, slot: u32, lease: &Arc<Lease>) -> Term {
+        tokio::select! {
+            never = publish_status(lease, &self.status) => match never {},
+            reason = self.workers.hold(slot, lease) => reason,
+        }
+    }
+
+    async fn failed(&self, slot: u32, _reason: &Term) {
+        self.status.send_replace(None);
+        self.workers.release(slot, ReleaseReason::Lost).await;
+    }
+
+    async fn release(&self, slot: u32, mut reason: ReleaseReason) {
+        self.status.send_replace(None);
+        // Without voters, the loser of a conflict stops gracefully.
+        if self.is_eventual {
+            reason = ReleaseReason::Drain;
+        }
+        self.workers.release(slot, reason).await;
+    }
+}
