@@ -8,7 +8,7 @@ pub use crate::node::error::{CallError, SendError, SpawnError};
 pub use crate::node::gen_server::{Answer, Flow, GenServer};
 pub use crate::node::process::{
     Call, Destination, Process, ReceiveError, ReplyTo, Sender, Signal, Target, ThreadProcess,
-    TimedOut,
+    TimedOut, Timer,
 };
 pub use actor_ref::{ActorRef, BatchReport};
 pub use supervisor::{

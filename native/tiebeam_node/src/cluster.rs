@@ -153,6 +153,7 @@ impl Node {
     /// cancels the join. Without one, the node joins on the first poll, unless it has previously
     /// left.
     pub async fn cluster(&self, config: ClusterConfig) -> Result<ClusterHandle, ClusterError> {
+        self.runtime().set_networked();
         self.runtime().within(self.start_cluster(config)).await
     }
 

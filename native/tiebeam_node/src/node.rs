@@ -36,6 +36,7 @@ use crate::otp;
 use crate::otp::global::{self, Global};
 use crate::setup::Config;
 use crate::transport::{StartError, Transport};
+use crate::util::paused_clock::pace;
 
 pub(crate) use crate::node::router::Outcome;
 pub use api::Arguments;
@@ -101,6 +102,7 @@ impl Node {
     /// # Cancel safety
     /// Once polled, the node stops even if the future is dropped.
     pub async fn stop(&self) {
+        let _pace = pace();
         let mut stopped = self.0.stopped.subscribe();
         if self.router().begin_stop() {
             let node = self.clone();

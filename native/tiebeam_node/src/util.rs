@@ -3,6 +3,7 @@
 pub(crate) mod excerpt;
 pub(crate) mod log_throttle;
 pub(crate) mod panic;
+pub(crate) mod paused_clock;
 pub(crate) mod publisher;
 pub(crate) mod sync;
 pub(crate) mod text_file;

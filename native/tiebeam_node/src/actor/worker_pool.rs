@@ -291,6 +291,7 @@ impl WorkerPool {
         let deadline = deadline_in(timeout);
         let request = typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()));
         let (node, question) = self.send_request(request.map_err(CallError::from)?, None)?;
+        let _pace = node.runtime().pace_if_networked();
         let reply = question.reply(deadline, timeout).await?;
         drop(node);
         Ok(Node::read_reply(reply)?)
@@ -348,7 +349,7 @@ async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
                 }
                 match pool.send_request(request, Some(from.pid())) {
                     Ok((node, question)) => {
-                        let services = node.runtime().services().clone();
+                        let relays = node.runtime().relays().clone();
                         let replying = async move {
                             let outcome = tokio::select! {
                                 outcome = question.outcome() => outcome,
@@ -365,7 +366,7 @@ async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
                             drop(node);
                             reply_to(from, reply);
                         };
-                        waiting.spawn_on(replying, &services);
+                        waiting.spawn_on(replying, &relays);
                     }
                     Err(PoolError::Busy { .. }) => reply_to(from, error("busy")),
                     Err(PoolError::Down | PoolError::Call(_)) => reply_to(from, error("no_worker")),

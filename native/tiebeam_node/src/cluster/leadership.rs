@@ -28,6 +28,7 @@ use crate::node::Node;
 use crate::node::error::SpawnError;
 use crate::resilience::Failure;
 use crate::term::typed;
+use crate::util::paused_clock::pace;
 use crate::util::publisher::Subscriptions;
 use crate::util::time::core_duration;
 
@@ -76,12 +77,19 @@ pub(super) struct Shared {
 impl Shared {
     /// Sends a read command to the driver and waits for the reply. Rejections become errors.
     pub(super) async fn ask(&self, command: Command) -> Result<Answer, LeadershipError> {
+        let _pace = pace();
         let answered = self.send(command).await?;
         granted(answered.await.map_err(|_| LeadershipError::Ended)?)
     }
 
     /// Sends a write command and returns the index in its reply; see [`Shared::ask`].
     pub(super) async fn done(&self, command: Command) -> Result<u64, LeadershipError> {
+        let _pace = pace();
+        self.done_unpaced(command).await
+    }
+
+    /// Like [`Shared::done`], but lets a paused clock advance: a standby waits indefinitely.
+    async fn done_unpaced(&self, command: Command) -> Result<u64, LeadershipError> {
         let answered = self.send(command).await?;
         // If the driver exits after receiving the command, the command may still have committed.
         match granted(answered.await.map_err(|_| LeadershipError::Unknown)?)? {

@@ -28,6 +28,7 @@ use crate::cluster::registry::resolvers::Resolvers;
 use crate::cluster::registry::table::Table;
 use crate::node::Node;
 use crate::resilience::Backoff;
+use crate::util::paused_clock::pace;
 use crate::util::publisher::Subscriptions;
 use crate::util::time::deadline_in;
 
@@ -84,6 +85,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) async fn ask(&self, command: Command) -> Result<(), RegistryError> {
+        let _pace = pace();
         let (answer, answered) = oneshot::channel();
         let request = DriverRequest {
             command: tiebeam_core::Command::Registry(command),
@@ -272,6 +274,7 @@ impl Registry {
         options: RegisterOptions,
         timeout: Duration,
     ) -> Result<(), RegistryError> {
+        let _pace = pace();
         let name = self.checked(name)?;
         let deadline = deadline_in(timeout);
         let mut pauses = RETRY_BACKOFF.start();
@@ -377,6 +380,7 @@ impl Registry {
         name: impl Into<Name>,
         timeout: Duration,
     ) -> Result<Registration, RegistryError> {
+        let _pace = pace();
         let name = self.checked_name(name)?;
         if let Err(error @ RegistryError::Strong) = self.shared.writable() {
             return Err(error);

@@ -43,6 +43,7 @@ impl Node {
     /// # Cancel safety
     /// Once polled, the node refuses new calls even if the future is dropped.
     pub async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
+        let _pace = self.runtime().pace_if_networked();
         let gate = self.router().gate();
         gate.is_closed.store(true, SeqCst);
         timeout_at(deadline_in(timeout), gate.idle())

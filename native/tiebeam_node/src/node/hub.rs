@@ -80,6 +80,7 @@ impl Hub for NodeHub {
             &self.connection,
         );
         node.0.running.0.lock().insert(id, Arc::clone(&connection));
+        node.runtime().set_networked();
         node.router().node_up(&connection);
         debug!(peer = %connection.peer, visible, dialled, offered = ?peer_flags, "connected");
         let net_ticktime = self.net_ticktime;

@@ -9,6 +9,7 @@ pub(crate) mod link;
 pub(crate) mod mailbox;
 mod sender;
 mod thread;
+mod timer;
 pub(crate) mod watchers;
 
 use std::fmt;
@@ -37,6 +38,7 @@ pub(crate) use lease::{ProcessLease, await_lease, under_lease};
 pub use sender::Sender;
 pub(crate) use sender::encoded;
 pub use thread::{ThreadProcess, TimedOut};
+pub use timer::Timer;
 
 /// The target of a monitor: a pid or a registered name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -241,6 +243,7 @@ impl Process {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn receive<M: FromTerm>(&mut self, timeout: Duration) -> Result<M, ReceiveError> {
+        let _pace = self.node.runtime().pace_if_networked();
         match tokio::time::timeout(timeout, self.recv()).await {
             Ok(Some(Signal::Message(message))) => {
                 M::from_term(&message).map_err(|misfit| ReceiveError::Misfit { message, misfit })

@@ -19,6 +19,7 @@ pub(crate) mod wakeups;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::runtime::{Builder, Handle};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -26,6 +27,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 pub(crate) use jobs::Jobs;
 pub(crate) use run_queue::Lane;
 
+use crate::util::paused_clock::{Pace, is_paused, pace};
 use crate::util::sync::Mutex;
 pub(crate) use scheduler::{Poller, Schedulers, Work, may_block, tasks_woken};
 
@@ -39,6 +41,8 @@ pub(crate) struct Runtime {
     services: Mutex<Option<tokio::runtime::Runtime>>,
     handle: Handle,
     schedulers: Schedulers,
+    /// Whether the node has had a peer or a cluster.
+    is_networked: AtomicBool,
 }
 
 /// The task that runs a process.
@@ -71,6 +75,7 @@ impl Runtime {
             handle: services.handle().clone(),
             services: Mutex::new(Some(services)),
             schedulers: Schedulers::start(Handle::current(), processors)?,
+            is_networked: AtomicBool::new(false),
         })
     }
 
@@ -85,6 +90,24 @@ impl Runtime {
     /// A handle to the service runtime, for spawning task sets.
     pub(crate) fn services(&self) -> &Handle {
         &self.handle
+    }
+
+    /// The runtime for tasks that relay results between processes. A paused clock must see them,
+    /// or it would advance while they run.
+    pub(crate) fn relays(&self) -> &Handle {
+        match is_paused() {
+            true => self.schedulers.runtime(),
+            false => &self.handle,
+        }
+    }
+
+    pub(crate) fn set_networked(&self) {
+        self.is_networked.store(true, Ordering::Relaxed);
+    }
+
+    /// Paces a paused clock if a local process may be waiting for a peer or the cluster.
+    pub(crate) fn pace_if_networked(&self) -> Option<Pace> {
+        self.is_networked.load(Ordering::Relaxed).then(pace)?
     }
 
     pub(crate) fn schedulers(&self) -> &Schedulers {
@@ -115,12 +138,13 @@ impl Runtime {
 
     /// Creates a task set for user code.
     pub(crate) fn jobs<T: Send + 'static>(&self) -> Jobs<T> {
-        Jobs::new(self.schedulers.clone(), self.handle.clone())
+        Jobs::new(self.schedulers.clone(), self.relays().clone())
     }
 
     /// Polls a future in the context of the service runtime, which then owns any tasks, sockets and
     /// timers that it creates.
     pub(crate) async fn within<T>(&self, future: impl Future<Output = T>) -> T {
+        let _pace = pace();
         let mut future = pin!(future);
         poll_fn(|context| {
             let _entered = self.handle.enter();

@@ -68,6 +68,7 @@ impl Node {
             let Some(inner) = weak.upgrade() else { return };
             let node = Self(inner);
             let runtime = Arc::clone(node.runtime());
+            runtime.set_networked();
             runtime.serve(async move {
                 if let Err(error) = node
                     .transport()

@@ -19,6 +19,7 @@ use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Sender, encoded};
 use crate::otp::pg::Pg;
+use crate::util::paused_clock::pace;
 
 /// A handle to a Phoenix pubsub, shared with all connected nodes that run it. Created by
 /// [`Node::phoenix_pubsub`]. Clones refer to the same pubsub.
@@ -287,6 +288,7 @@ impl PubSub {
             }
             Some(())
         };
+        let _pace = pace();
         match tokio::time::timeout(timeout, found).await {
             Ok(Some(())) => Ok(()),
             Ok(None) => Err(SendError::Stopping.into()),

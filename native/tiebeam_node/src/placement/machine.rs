@@ -20,6 +20,7 @@ use tokio::time::timeout_at;
 use crate::cluster::leadership::{Consistency, LeadershipError};
 use crate::cluster::membership::ClusterHandle;
 use crate::term::typed;
+use crate::util::paused_clock::pace;
 use crate::util::time::deadline_in;
 use batches::MAX_WAITING;
 use replica::Replica;
@@ -320,6 +321,7 @@ impl<M: StateMachine> MachineHandle<M> {
         asked: ReplicaRequest<M>,
         answered: oneshot::Receiver<Result<T, LeadershipError>>,
     ) -> Result<T, LeadershipError> {
+        let _pace = pace();
         let answer = async {
             let sent = self.requests.send(asked).await;
             sent.map_err(|_| LeadershipError::Ended)?;

@@ -29,6 +29,7 @@ use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::panic::caught;
+use crate::util::paused_clock::pace;
 use crate::util::time::deadline_in;
 
 /// Backoff between lookups of a slot's owner.
@@ -288,6 +289,7 @@ impl Ring {
     ) -> Result<Term, RingError> {
         let key = key.into();
         key.check().map_err(RingError::Name)?;
+        let _pace = pace();
         let deadline = deadline_in(timeout);
         let partition = self.partition_for(&key);
         let message = Term::tuple([

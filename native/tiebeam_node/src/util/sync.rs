@@ -10,6 +10,8 @@ use std::sync::{self, PoisonError};
 use std::time::Duration;
 
 pub(crate) use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
+// The scheduler's model test replaces this module.
+pub(crate) use std::thread::Builder as ThreadBuilder;
 
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(sync::Mutex<T>);

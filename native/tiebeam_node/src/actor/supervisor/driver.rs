@@ -230,8 +230,8 @@ impl Driver {
                 let _ = timeout(DROP_TIME, dropped).await;
                 (key, reason)
             };
-            let services = self.process.node().runtime().services();
-            self.dropping.spawn_on(dropping, services);
+            let relays = self.process.node().runtime().relays();
+            self.dropping.spawn_on(dropping, relays);
         } else {
             self.step(Event::Ended(key, reason));
         }

@@ -36,7 +36,7 @@ pub(in crate::cluster) async fn acquire(
 ) -> Result<u64, LeadershipError> {
     let deadline = deadline_in(shared.timeout);
     loop {
-        let answer = until(shared, deadline).done(command.clone()).await;
+        let answer = until(shared, deadline).done_unpaced(command.clone()).await;
         let Err(LeadershipError::Held { token, .. }) = answer else {
             return answer;
         };

@@ -11,6 +11,7 @@ use tiebeam_wire::Pid;
 use crate::cluster::leadership::claim::{ClaimGuard, Claims};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, replica, unexpected};
 use crate::term::name::Name;
+use crate::util::paused_clock::pace;
 
 /// Distributed locks, granted through Raft to at most one holder at a time. Clones share the same
 /// locks.
@@ -90,6 +91,7 @@ impl Locks {
         ttl: Option<Duration>,
         wait: bool,
     ) -> Result<LockGuard, LeadershipError> {
+        let _pace = pace();
         let claims = Claims::new(self.shared.clone(), Kind::Lock);
         let timeout = self.shared.timeout;
         let claim = ClaimGuard::acquire(claims, name, None, ttl, wait, timeout).await?;

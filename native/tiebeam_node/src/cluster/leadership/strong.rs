@@ -18,6 +18,7 @@ use crate::cluster::leadership::replica::{self, Changed};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::paused_clock::pace;
 use crate::util::time::deadline_in;
 
 /// Strongly consistent names, granted through Raft. Unlike a [`Registry`](crate::Registry) name, a
@@ -110,6 +111,7 @@ impl StrongNames {
             pid: pid_bytes(pid),
             wait: false,
         };
+        let _pace = pace();
         let deadline = deadline_in(self.shared.timeout);
         loop {
             let shared = claim::until(&self.shared, deadline);
@@ -217,6 +219,7 @@ impl StrongNames {
                 }
             }
         };
+        let _pace = pace();
         tokio::time::timeout(timeout, found)
             .await
             .unwrap_or(Ok(None))

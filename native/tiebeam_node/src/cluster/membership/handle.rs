@@ -19,6 +19,7 @@ use crate::cluster::membership::event::{ClusterEvent, ClusterEvents};
 use crate::cluster::registry::{Groups, Registry, Services, Shared};
 use crate::node::Node;
 use crate::node::process::ReplyTo;
+use crate::util::paused_clock::pace;
 use crate::util::publisher::Subscriptions;
 use crate::util::sync::Mutex;
 
@@ -308,6 +309,7 @@ impl ClusterHandle {
     /// # Cancel safety
     /// Once polled, the node leaves even if the future is dropped.
     pub async fn leave(&self) {
+        let _pace = pace();
         let cluster = self.clone();
         let left = async move { cluster.leave_in_order().await };
         // An error means that the node has stopped.
@@ -327,6 +329,7 @@ impl ClusterHandle {
     }
 
     async fn command(&self, command: Command) -> Result<(), CommandError> {
+        let _pace = pace();
         let (answer, answered) = oneshot::channel();
         let request = DriverRequest {
             command,

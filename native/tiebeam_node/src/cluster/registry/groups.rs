@@ -17,6 +17,7 @@ use crate::node::error::{CallError, SendError};
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
+use crate::util::paused_clock::pace;
 use crate::util::time::deadline_in;
 
 /// Maximum number of concurrent calls in one [`Groups::call`]. Each needs a task, and all replies
@@ -218,6 +219,7 @@ impl Groups {
         R: Serialize + ?Sized,
         T: FromTerm + Send + 'static,
     {
+        let _pace = pace();
         let deadline = deadline_in(timeout);
         let request =
             typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()))?;

@@ -14,6 +14,7 @@ use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, NAME_TOO_LONG, encoded};
 use crate::node::{Node, PendingRequest, gen_server};
 use crate::term::message::{FromTerm, Misfit, VersionMismatch};
+use crate::util::paused_clock::{Pace, is_paused, pace};
 use crate::util::time::deadline_in;
 
 impl Node {
@@ -75,10 +76,26 @@ impl Node {
         if matches!(&to, Destination::Pid(pid) if gen_server::is_serving(pid)) {
             return Err(CallError::CallingSelf);
         }
+        let _pace = self.pace_call(&to);
         let deadline = deadline_in(timeout);
         self.reach(&to, deadline, timeout).await?;
         let pending = self.send_request(process, &process.pid, to, request)?;
         pending.reply(deadline, timeout).await
+    }
+
+    /// Paces a paused clock, unless the reply depends only on tasks that the clock waits for.
+    fn pace_call(&self, to: &Destination) -> Option<Pace> {
+        if !is_paused() {
+            return None;
+        }
+        if let Destination::Pid(pid) = to
+            && pid.node == *self.name()
+            && let Some(server) = self.router().process(pid)
+            && server.mailbox.is_read_by_task()
+        {
+            return self.runtime().pace_if_networked();
+        }
+        pace()
     }
 
     /// Resolves a local name to its current pid, as OTP's `gen` does. The name may be re-registered

@@ -14,6 +14,7 @@ use crate::node::process::entry::Entry;
 use crate::node::router::SpawnOptions;
 use crate::node::{Node, Outcome, PendingRequest, exception};
 use crate::otp::Mfa;
+use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 
@@ -65,6 +66,7 @@ impl Node {
         output: Output,
         timeout: Duration,
     ) -> Result<Term, RpcError> {
+        let _pace = pace();
         let name = |text: &str| {
             Atom::new(text).map_err(|e| CallError::Send(SendError::Encode(e.to_string())))
         };

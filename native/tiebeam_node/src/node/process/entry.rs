@@ -8,6 +8,7 @@ use tiebeam_wire::{Atom, Pid, Reference, Term};
 
 use crate::node::process::link::Links;
 use crate::node::process::mailbox::Mailbox;
+use crate::node::process::timer::Timers;
 use crate::node::process::watchers::Watchers;
 use crate::node::process::{ProcessLease, Target};
 use crate::node::router::FastHash;
@@ -49,6 +50,8 @@ pub(crate) struct State {
     pub(crate) group_leader: Pid,
     /// The task that runs the process, if the node started one.
     pub(crate) task: Option<Running>,
+    /// Created with the first timer.
+    pub(super) timers: Option<Arc<Timers>>,
 }
 
 impl Entry {
@@ -63,6 +66,7 @@ impl Entry {
             aliases: HashSet::new(),
             group_leader,
             task: None,
+            timers: None,
         };
         Arc::new(Self {
             pid,
@@ -112,7 +116,11 @@ impl Entry {
             aliases: std::mem::take(&mut state.aliases),
             task: state.task.take(),
         };
+        let timers = state.timers.take();
         drop(state);
+        if let Some(timers) = timers {
+            timers.close();
+        }
         // Wait for any send in progress.
         drop(self.sending.lock());
         Some(remains)

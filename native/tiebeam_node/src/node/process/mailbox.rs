@@ -119,6 +119,11 @@ impl Mailbox {
         self.guarded.load(Ordering::Relaxed)
     }
 
+    /// Whether its reader is a task of the application, rather than a service or an OS thread.
+    pub(crate) fn is_read_by_task(&self) -> bool {
+        matches!(self.queue, Queue::Task(_)) && !self.is_guarded()
+    }
+
     /// Enqueues a signal without blocking.
     pub(crate) fn push(&self, item: Item) -> Result<(), Full> {
         if matches!(self.queue, Queue::Nowhere) {

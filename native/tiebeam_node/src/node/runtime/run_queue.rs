@@ -79,6 +79,11 @@ impl<T> RunQueue<T> {
         self.next_turn().is_some()
     }
 
+    /// Whether no task is waiting or running.
+    pub(super) fn is_idle(&self) -> bool {
+        self.running == 0 && self.turns.is_empty()
+    }
+
     pub(super) fn waiting(&self, lane: Lane) -> usize {
         self.lanes
             .get(lane.0)

@@ -8,6 +8,8 @@
 //!
 //! If the replacements block too, their number doubles each time. A burst of blocking tasks thus
 //! leaves the queue in logarithmic time.
+//!
+//! `test/scheduler` compiles this file against Shuttle, to check that no wakeup is lost.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,7 +19,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::thread::Builder;
 use std::time::Duration;
 
 use async_task::Runnable;
@@ -27,7 +28,8 @@ use tracing::{error, warn};
 
 use super::run_queue::{Lane, RunQueue};
 use crate::util::panic::log_panic;
-use crate::util::sync::{Condvar, Mutex, MutexGuard};
+use crate::util::paused_clock::Pacer;
+use crate::util::sync::{Condvar, Mutex, MutexGuard, ThreadBuilder};
 
 /// A task that runs user code. Dropping it cancels the task, at its next `await` if it is running.
 pub(crate) type Work<T> = async_task::Task<T>;
@@ -91,6 +93,8 @@ struct Queue {
     has_poller: bool,
     /// That poller, unless a scheduler is using it.
     poller: Option<Box<dyn Poller>>,
+    /// Holds back a paused clock while tasks are waiting or running.
+    pacer: Pacer,
     closed: bool,
 }
 
@@ -137,7 +141,7 @@ impl Schedulers {
         });
         shared.start(&mut shared.queue())?;
         let watch = Arc::clone(&shared);
-        let thread = Builder::new().name("tiebeam-watch".to_owned());
+        let thread = ThreadBuilder::new().name("tiebeam-watch".to_owned());
         thread.spawn(move || watch.watch())?;
         Ok(Self(shared))
     }
@@ -166,6 +170,11 @@ impl Schedulers {
 
     pub(super) fn waiting(&self, lane: Lane) -> usize {
         self.0.queue().waiting.waiting(lane)
+    }
+
+    /// The runtime whose context processes run in.
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.0.runtime
     }
 
     pub(crate) fn has_poller(&self) -> bool {
@@ -239,6 +248,9 @@ impl Shared {
         // If a process wakes a task and no other is ready, the same scheduler runs it next, which
         // is cheaper than waking another. If the process blocks, the watchdog steps in.
         let keeps = !queue.waiting.is_ready() && self.is_here();
+        if queue.waiting.is_idle() {
+            queue.pacer.start(&self.runtime);
+        }
         queue.waiting.push(lane, runnable);
         let called = if keeps {
             queue.call_watch()
@@ -287,7 +299,7 @@ impl Shared {
     fn start(self: &Arc<Self>, queue: &mut Queue) -> io::Result<()> {
         queue.started += 1;
         let (id, shared) = (queue.started, Arc::clone(self));
-        let thread = Builder::new().name(format!("tiebeam-{id}"));
+        let thread = ThreadBuilder::new().name(format!("tiebeam-{id}"));
         thread.spawn(move || shared.run(id))?;
         queue.schedulers.insert(id, None);
         Ok(())
@@ -316,6 +328,9 @@ impl Shared {
         let mut queue = self.queue();
         if let Some(lane) = last {
             queue.waiting.finish(lane);
+            if queue.waiting.is_idle() {
+                queue.pacer.stop();
+            }
         }
         let task = if queue.schedulers.contains_key(&id) {
             queue.schedulers.insert(id, None);

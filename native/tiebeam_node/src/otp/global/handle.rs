@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::node::error::{SendError, SpawnError};
 use crate::node::process::{Process, Signal};
 use crate::otp::name_hint::warn_if_confused;
+use crate::util::paused_clock::pace;
 
 /// Capacity of the request channel to the driver. Beyond it, callers wait.
 const REQUESTS_MAX: usize = 64;
@@ -330,6 +331,7 @@ impl Global {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn sync(&self) -> Result<(), GlobalError> {
+        let _pace = pace();
         let (done, synced) = oneshot::channel();
         self.ask(HandleRequest::Sync(done)).await?;
         synced.await.map_err(|_| GlobalError::Ended)
@@ -393,6 +395,7 @@ impl Global {
     }
 
     async fn change(&self, change: Change) -> Result<Outcome, GlobalError> {
+        let _pace = pace();
         let (done, changed) = oneshot::channel();
         self.ask(HandleRequest::Change(change, done)).await?;
         changed.await.map_err(|_| GlobalError::Ended)

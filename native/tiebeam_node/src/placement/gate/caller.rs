@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
+use crate::util::paused_clock::pace;
 use crate::util::time::std_duration;
 
 /// The kind of a request.
@@ -89,6 +90,7 @@ where
     E: From<CallError>,
     F: Future<Output = Result<Option<Target>, E>>,
 {
+    let _pace = pace();
     let mut attempt = 0_u32;
     loop {
         let target = find().await?;
