@@ -128,7 +128,7 @@ defmodule GuidesTest do
     {"queued calls per exported function",
      [{"native/tiebeam_node/src/setup/config.rs", " queued_calls: "}]},
     {"connections to the status page",
-     [{"native/tiebeam/src/status/http.rs", "const MAX_CONNECTIONS: usize = "}]}
+     [{"native/tiebeam_node/src/http/server.rs", "const MAX_CONNECTIONS: usize = "}]}
   ]
 
   test "every block of Elixir is Elixir, and what it calls is there" do

@@ -21,7 +21,7 @@ defmodule Support.RustService do
     do: {:module, ^module} = Beam.on(peer, :code, :load_binary, [module, ~c"nofile", bytecode])
 
   @doc "Starts the service by itself, as on another machine, and waits until it is ready."
-  def start_standalone(join, executable \\ executable()) do
+  def start_standalone(join, executable \\ executable(), variables \\ %{}) do
     node = Net.name("service")
 
     env = %{
@@ -32,7 +32,7 @@ defmodule Support.RustService do
 
     process =
       ExUnit.Callbacks.start_supervised!(
-        {OsProcess, {executable, [], env: env, label: "#{node}"}}
+        {OsProcess, {executable, [], env: Map.merge(env, variables), label: "#{node}"}}
       )
 
     {:ok, _} = OsProcess.await_line(process, ~r/^ready /)

@@ -10,7 +10,6 @@ mod member;
 mod plain;
 mod registry;
 mod service;
-mod status;
 mod table;
 mod visitor;
 

@@ -62,6 +62,8 @@ pub mod discovery;
 pub mod epmd;
 pub mod gen_stage;
 pub mod guide;
+#[cfg(feature = "http")]
+pub mod http;
 mod node;
 pub mod otp;
 pub mod phoenix;
@@ -77,6 +79,8 @@ pub mod setup;
 #[path = "../tests/skip/mod.rs"]
 mod skip;
 pub mod term;
+#[cfg(feature = "test-util")]
+pub mod testing;
 mod transport;
 mod util;
 #[cfg(test)]

@@ -131,6 +131,44 @@ defmodule Tiebeam.RustService.ClusterTest do
     assert called(other) == called(peer)
   end
 
+  test "a standalone service is ready only between its init and its shutdown" do
+    node = Net.name("b")
+    peer = start_member(node, [])
+    {port, pipe} = {Net.free_port(), Scratch.path()}
+    {_, 0} = System.cmd("mkfifo", [pipe])
+
+    # The service's init blocks until the pipe is written.
+    starting =
+      Task.async(fn ->
+        eventually(fn -> get(port, "/ready") =~ ~r/ 503 .*is starting/s end)
+        assert get(port, "/health") =~ " 200 "
+        System.cmd("cp", ["/dev/null", pipe])
+      end)
+
+    variables = %{"TIEBEAM_HTTP" => "127.0.0.1:#{port}", "TEST_SERVICE_DATA" => pipe}
+    service = RustService.start_standalone(node, RustService.executable(), variables)
+    Task.await(starting, :infinity)
+    for path <- ~w(/ready /), do: eventually(fn -> get(port, path) =~ " 200 " end)
+    assert get(port, "/metrics") =~ "tiebeam_service_handles 0"
+
+    await_instances(peer, 1)
+    file = Scratch.path()
+    Beam.on(peer, :erlang, :spawn, [Service, :sleep, [600_000, file]])
+    eventually(fn -> File.exists?(file) end)
+    OsProcess.signal(service.process, :TERM)
+    eventually(fn -> get(port, "/ready") =~ ~r/ 503 .*is shutting down/s end)
+    OsProcess.signal(service.process, :KILL)
+  end
+
+  defp get(port, path) do
+    with {:ok, socket} <- :gen_tcp.connect({127, 0, 0, 1}, port, [:binary, active: false]),
+         :ok <- :gen_tcp.send(socket, "GET #{path} HTTP/1.0\r\n\r\n"),
+         {:ok, response} <- :gen_tcp.recv(socket, 0, 5_000),
+         :ok <- :gen_tcp.close(socket),
+         do: response,
+         else: (error -> inspect(error))
+  end
+
   test "a standalone service explains missing settings" do
     assert {output, 2} = System.cmd(RustService.executable(), [], stderr_to_stdout: true)
     assert output =~ "TIEBEAM_NAME is not set"

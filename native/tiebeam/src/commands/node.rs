@@ -3,13 +3,13 @@
 use std::future::pending;
 
 use serde::Serialize;
+use tiebeam_node::http::{Endpoints, Server};
 use tiebeam_node::wire::handshake::NodeName;
 use tiebeam_node::{ClusterConfig, ClusterError, Config, ConnectError, EpmdMode, Node};
 use tracing::info;
 
 use crate::arguments::{NodeArguments, Switch, seconds};
 use crate::failure::Failure;
-use crate::status::{Server, Source};
 use crate::{fixture, service, visitor};
 
 pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
@@ -86,10 +86,13 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     let served = async {
         match status {
             Some(server) => {
-                let source = Source::new(node.clone(), cluster.clone());
-                let mut hosts = arguments.http_host;
-                hosts.push(name.host().to_owned());
-                server.serve(source, hosts).await
+                let endpoints = cluster
+                    .as_ref()
+                    .map_or_else(|| Endpoints::for_node(&node), Endpoints::new);
+                server
+                    .allow_hosts(arguments.http_host)
+                    .serve(endpoints)
+                    .await
             }
             None => pending().await,
         }

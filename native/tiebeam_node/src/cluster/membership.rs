@@ -4,13 +4,15 @@ mod capability;
 pub(super) mod config;
 pub(super) mod event;
 pub(super) mod handle;
-mod metrics;
+mod health;
+pub(crate) mod metrics;
 
 pub use capability::{Announced, Announcement, Capabilities};
 pub use config::{ClusterConfig, ClusterError};
 pub use event::{ClusterEvent, ClusterEvents};
 pub use handle::{ClusterHandle, CommandError};
 pub use metrics::METRICS_CONTENT_TYPE;
+pub use tiebeam_core::health::HealthError;
 pub use tiebeam_core::{
     Contest, Health, Kind, MAX_BROADCAST_BYTES, MAX_HEALTH_MULTIPLIER, MAX_METADATA_BYTES, Member,
     Metrics, NodeName, Random, Status, Timing,

@@ -1,4 +1,4 @@
-//! Status page assets and data. Used by the CLI; not a stable API.
+//! Status page assets and data. Not a stable API.
 //!
 //! `Tiebeam.Plug` serves the same assets and builds the same JSON. The assets are in this crate
 //! because the mix package includes it. Nothing here reads application metadata or key values.

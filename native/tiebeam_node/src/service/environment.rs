@@ -33,9 +33,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const STUCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Variables that work only if a feature of this crate is enabled.
-const FEATURES: [(&str, &str, bool); 2] = [
+const FEATURES: [(&str, &str, bool); 3] = [
     ("DATA_DIR", "store", cfg!(feature = "store")),
     ("DISCOVER", "discovery", cfg!(feature = "discovery")),
+    ("HTTP", "http", cfg!(feature = "http")),
 ];
 
 pub(super) struct Settings {
@@ -52,6 +53,10 @@ pub(super) struct Settings {
     pub(super) init_arg: Arc<InitArg>,
     /// Further tags of the registration. `Tiebeam.RustService.Router` defines them.
     pub(super) tags: Vec<String>,
+    #[cfg(feature = "http")]
+    pub(super) http: Option<SocketAddr>,
+    #[cfg(feature = "http")]
+    pub(super) http_hosts: Vec<String>,
     pub(super) capabilities: Vec<String>,
     pub(super) limits: Limits,
     pub(super) drain_timeout: Duration,
@@ -79,9 +84,6 @@ impl Variables {
                 return Err(unsupported(name, feature));
             }
         }
-        if self.text("HTTP").is_some() {
-            tracing::warn!("ignored TIEBEAM_HTTP: a service has no status page");
-        }
         let needs_node = !self.is_supervised()
             || self.read("NO_CLUSTER", flag)? != Some(true)
             || self.read("HIDDEN", flag)? != Some(true)
@@ -107,6 +109,10 @@ impl Variables {
             discover: self.list("DISCOVER", ' ', str::parse)?,
             init_arg: Arc::new(InitArg::read(self)?),
             tags: self.list("SERVICE_TAGS", ',', str::parse)?,
+            #[cfg(feature = "http")]
+            http: self.read("HTTP", str::parse)?,
+            #[cfg(feature = "http")]
+            http_hosts: self.list("HTTP_HOST", ',', str::parse)?,
             capabilities: self.list("CAPABILITY", ',', str::parse)?,
             limits: Limits {
                 calls: self.read("MAX_CALLS", count)?.unwrap_or(MAX_CALLS),
@@ -343,6 +349,7 @@ mod tests {
             ("ADDRESS", "a@h=9100"),
             ("PROFILE", "slow"),
             ("DISCOVER", "somewhere"),
+            ("HTTP", "8080"),
             ("TLS_CERT", "cert.pem"),
         ] {
             let error = settings(&[(name, value)]).err().unwrap();

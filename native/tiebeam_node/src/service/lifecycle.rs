@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -19,6 +20,7 @@ use super::lazy_node::LazyNode;
 use super::local::{self, Stop};
 use super::{Interface, log, parent, remote, rpc};
 use crate::cluster::membership::ClusterHandle;
+use crate::cluster::membership::metrics::ServiceHandles;
 use crate::cluster::registry::ServiceOptions;
 use crate::node::Node;
 use crate::term::{Pid, Term};
@@ -108,13 +110,18 @@ async fn serve<S: Interface>(
         cluster,
         init_arg: Arc::clone(&settings.init_arg),
     };
+    let is_starting = Arc::new(AtomicBool::new(true));
+    #[cfg(feature = "http")]
+    serve_http(&context, &settings, &is_starting).await?;
     let service = tokio::select! {
         service = catch_panic(async { Ok(init(context.clone()).await) }) => Some(service),
         _ = requested(&stop) => None,
     };
     log::forward_log_crate();
     let code = match service {
-        Some(Ok(Ok(service))) => accept_calls(service, &context, &settings, stop).await,
+        Some(Ok(Ok(service))) => {
+            accept_calls(service, &context, &settings, stop, &is_starting).await
+        }
         Some(Ok(Err(error))) => Err(error),
         Some(Err(Failure::Panic(message))) => Err(format!("panicked: {message}").into()),
         _ => Ok(Some(ExitCode::SUCCESS)),
@@ -130,6 +137,31 @@ async fn serve<S: Interface>(
     }
     // The runtime would wait for blocking methods forever.
     Ok(code?.unwrap_or_else(|| std::process::exit(1)))
+}
+
+/// Serves the HTTP endpoints, if configured, until the process exits.
+#[cfg(feature = "http")]
+async fn serve_http(
+    context: &Context,
+    settings: &Settings,
+    is_starting: &Arc<AtomicBool>,
+) -> Result<(), InitError> {
+    use crate::http::{Endpoints, Server};
+
+    let Some(address) = settings.http else {
+        return Ok(());
+    };
+    let server = Server::bind(address)
+        .await?
+        .allow_hosts(&settings.http_hosts);
+    info!("serving http://{}/", server.address());
+    let mut endpoints = match &context.cluster {
+        Some(cluster) => Endpoints::new(cluster),
+        None => Endpoints::for_node(context.node.get_or_start()?),
+    };
+    endpoints.is_starting = Arc::clone(is_starting);
+    tokio::spawn(server.serve(endpoints));
+    Ok(())
 }
 
 /// Connects the node to its peers, and joins the cluster.
@@ -159,6 +191,7 @@ async fn accept_calls<S: Interface>(
     context: &Context,
     settings: &Settings,
     stop: watch::Sender<Option<Stop>>,
+    is_starting: &AtomicBool,
 ) -> Result<Option<ExitCode>, InitError> {
     let (service, definition) = (Arc::new(service), S::definition());
     let (name, limit) = (definition.name, settings.drain_timeout);
@@ -175,6 +208,11 @@ async fn accept_calls<S: Interface>(
             announcement = Some(cluster.capabilities().announce(capabilities).await?);
         }
     }
+    if let Some(node) = context.node.get() {
+        let gauge = node.extension::<ServiceHandles>();
+        gauge.0.get_or_init(|| dispatcher.handles.count());
+    }
+    is_starting.store(false, Ordering::Relaxed);
     if let Some(channel) = Channel::get() {
         local::start(channel, Arc::clone(&dispatcher), stop.clone());
         report(

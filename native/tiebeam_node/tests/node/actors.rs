@@ -6,6 +6,7 @@ mod pools;
 mod restarts;
 mod servers;
 mod supervision;
+mod timers;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -32,18 +33,7 @@ async fn start_node(name: &str, others: &[&Node]) -> Node {
 
 /// Polls until `look` returns a value. Panics after the deadline.
 async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let found = async {
-        loop {
-            if let Some(found) = look() {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    match tokio::time::timeout(DEADLINE, found).await {
-        Ok(found) => found,
-        Err(_) => panic!("{what}: not within {DEADLINE:?}"),
-    }
+    tiebeam_node::testing::eventually(what, async || look()).await
 }
 
 /// Waits until `name` is registered to a process other than `of`.

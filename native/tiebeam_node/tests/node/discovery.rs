@@ -43,14 +43,7 @@ async fn start(name: &str, others: &[&Node]) -> Node {
 }
 
 async fn until(what: &str, mut test: impl FnMut() -> bool) {
-    let start = tokio::time::Instant::now();
-    while !test() {
-        assert!(
-            start.elapsed() < DEADLINE,
-            "not within {DEADLINE:?}: {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    tiebeam_node::testing::eventually(what, async || test()).await;
 }
 
 async fn until_connected(node: &Node, expected: &[&str]) {

@@ -36,15 +36,7 @@ async fn start_with(name: &str, others: &[&Node], change: impl FnOnce(Config) ->
 
 /// Polls until `test` returns true.
 async fn until(what: &str, mut test: impl FnMut() -> bool) {
-    let reached = async {
-        while !test() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    assert!(
-        timeout(DEADLINE, reached).await.is_ok(),
-        "not in time: {what}"
-    );
+    tiebeam_node::testing::eventually(what, async || test()).await;
 }
 
 /// Starts three connected nodes. Each dials those started before it.

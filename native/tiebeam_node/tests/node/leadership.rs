@@ -1,12 +1,13 @@
 //! Leader election, keys, locks and strong names on real Rust nodes, with static addresses instead
 //! of epmd.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tiebeam_node::testing::{TestCluster, eventually};
 use tiebeam_node::{
     ClusterConfig, ClusterError, ClusterEvent, ClusterHandle, Config, Consistency, Cookie,
     EpmdMode, Expected, GroupCondition, KvChange, Leader, LeadershipError, Map, MissingVoters,
@@ -46,15 +47,8 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Starts a node with static addresses for `others`.
-async fn start(name: &str, others: &[(String, u16)]) -> Node {
-    let mut config = Config::new(name, Cookie::new("secret"))
-        .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
-        .epmd(EpmdMode::None, 0);
-    for (other, port) in others {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, *port));
-        config.addresses.insert(other.clone(), address);
-    }
+async fn start(name: &str) -> Node {
+    let config = Config::new(name, Cookie::new("secret")).epmd(EpmdMode::None, 0);
     Node::start(config).await.unwrap()
 }
 
@@ -83,6 +77,7 @@ impl Drop for Directory {
 struct Trio {
     nodes: Vec<Node>,
     clusters: Vec<ClusterHandle>,
+    kit: TestCluster,
 }
 
 impl Trio {
@@ -91,43 +86,30 @@ impl Trio {
     }
 
     async fn start_with(settings: &ClusterConfig, directory: Option<&Directory>) -> Self {
-        let mut known: Vec<(String, u16)> = Vec::new();
-        let (mut nodes, mut clusters) = (Vec::new(), Vec::new());
-        for name in NAMES {
-            let node = start(name, &known).await;
-            known.push((name.to_owned(), node.port()));
-            let mut config = settings.clone();
-            if let Some(directory) = directory {
-                config = config.data_dir(directory.of(name));
-            }
-            clusters.push(node.cluster(config).await.unwrap());
-            nodes.push(node);
+        let kit = TestCluster::start_with(3, |at, _| match directory {
+            Some(directory) => settings.clone().data_dir(directory.of(NAMES[at])),
+            None => settings.clone(),
+        })
+        .await;
+        let nodes = (0..3).map(|at| kit.node(at).clone()).collect();
+        let clusters = kit.handles().to_vec();
+        Self {
+            nodes,
+            clusters,
+            kit,
         }
-        Self { nodes, clusters }
     }
 
     /// Waits until a node holds the leader lease, and returns its index.
     async fn leader(&self) -> usize {
         let of = |cluster: &ClusterHandle| cluster.leader().is_leader().is_some();
-        within("a leader", async {
-            loop {
-                if let Some(at) = self.clusters.iter().position(of) {
-                    return at;
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        })
-        .await
+        eventually("a node leads", async || self.clusters.iter().position(of)).await
     }
 
     /// Waits until this node holds the leader lease.
     async fn leads(&self, at: usize) {
-        within("this leader", async {
-            while self.clusters[at].leader().is_leader().is_none() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        })
-        .await;
+        let leader = self.clusters[at].leader();
+        eventually("this node leads", async || leader.is_leader()).await;
     }
 
     /// Kills a node's cluster process without notifying peers, to simulate a crash.
@@ -475,7 +457,7 @@ async fn what_was_acknowledged_is_on_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_fails_knows_of_no_leader() {
     let directory = Directory::new();
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let config = ClusterConfig::lan().expect(1).data_dir(directory.of("a"));
     let cluster = node.cluster(config).await.unwrap();
     put(&cluster, "k", 1).await;
@@ -558,12 +540,7 @@ async fn a_fourth_node_learns_and_votes_when_it_is_told_to() {
     let trio = Trio::start(None).await;
     trio.leader().await;
     put(&trio.clusters[0], "k", 1).await;
-    let known: Vec<(String, u16)> = trio
-        .nodes
-        .iter()
-        .map(|node| (node.name().as_str().to_owned(), node.port()))
-        .collect();
-    let node = start(D, &known).await;
+    let node = Node::start(trio.kit.config(D)).await.unwrap();
     let d = node.cluster(settings()).await.unwrap();
     consists(&trio.clusters[0], &NAMES, &[D]).await;
     let local = d.kv().consistency(Consistency::Local);
@@ -617,7 +594,7 @@ async fn the_last_node_of_a_group_founds_it_anew_with_what_it_has() {
     // This also holds after a restart.
     trio.kill(2);
     trio.nodes[2].stop().await;
-    let node = start(NAMES[2], &[]).await;
+    let node = start(NAMES[2]).await;
     let path = directory.of(NAMES[2]);
     let again = node.cluster(settings().data_dir(path)).await.unwrap();
     assert_eq!(get(&again, "k").await, Some(3));
@@ -628,11 +605,11 @@ async fn the_last_node_of_a_group_founds_it_anew_with_what_it_has() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_has_one_node() {
     let directory = Directory::new();
-    let a = start(NAMES[0], &[]).await;
+    let a = start(NAMES[0]).await;
     let of = |path: &Path| settings().data_dir(path);
     let path = directory.of("a");
     let cluster = a.cluster(of(&path)).await.unwrap();
-    let b = start(NAMES[1], &[]).await;
+    let b = start(NAMES[1]).await;
     let error = b.cluster(of(&path)).await.unwrap_err();
     let ClusterError::Store(error) = error else {
         panic!("{error}");
@@ -831,7 +808,7 @@ async fn strong_names_are_awaited_updated_and_told_of() {
 /// A worker exits, and its successor immediately claims the same name and lock.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_claims_of_a_dead_process_are_free() {
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     // An unreleased claim would outlast every timeout below.
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
@@ -880,7 +857,7 @@ async fn crash(node: &Node, config: ClusterConfig) -> ClusterHandle {
 /// The Raft group still maps the name to the process, but in a session that is no longer renewed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_gets_its_name_anew_after_a_crash_of_the_cluster() {
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
@@ -903,7 +880,7 @@ async fn a_process_gets_its_name_anew_after_a_crash_of_the_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn a_lock_from_before_a_crash_of_the_node_is_held() {
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
@@ -916,7 +893,7 @@ async fn a_lock_from_before_a_crash_of_the_node_is_held() {
     node.stop().await;
     let token = lock.token();
 
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let cluster = node.cluster(config).await.unwrap();
     put(&cluster, "k", 2).await;
     let locks = cluster.locks().timeout(DEADLINE);
@@ -933,7 +910,7 @@ async fn a_lock_from_before_a_crash_of_the_node_is_held() {
 /// As above, but only the cluster process crashes, and the task that held the lock has exited.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_from_before_a_crash_of_the_cluster_is_held() {
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
@@ -973,12 +950,9 @@ async fn any_node_may_ask_a_member() {
     let trio = Trio::start(None).await;
     let leader = trio.leader().await;
     let follower = (leader + 1) % 3;
-    let known: Vec<(String, u16)> = trio
-        .nodes
-        .iter()
-        .map(|node| (node.name().as_str().to_owned(), node.port()))
-        .collect();
-    let visitor = start("visitor@127.0.0.1", &known).await;
+    let visitor = Node::start(trio.kit.config("visitor@127.0.0.1"))
+        .await
+        .unwrap();
     let (_, term) = trio.clusters[leader].leader().current().unwrap();
     assert_eq!(
         ask(&visitor, leader, "leader").await,
@@ -1056,7 +1030,7 @@ async fn any_node_may_ask_a_member() {
 
 #[tokio::test]
 async fn a_node_without_voters_says_so() {
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let cluster = node.cluster(ClusterConfig::lan()).await.unwrap();
     assert_eq!(cluster.group_condition(), None);
     let put = cluster.kv().put("k", &1).await;
@@ -1071,7 +1045,7 @@ async fn a_node_without_voters_says_so() {
 
 #[tokio::test]
 async fn who_is_missing_before_a_group_is_founded_is_said() {
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let cluster = node.cluster(settings()).await.unwrap();
     let missing = MissingVoters::Voters(Vec::from(
         [NAMES[1], NAMES[2]].map(|name| NodeName::parse(name).unwrap()),
@@ -1096,7 +1070,7 @@ async fn who_is_missing_before_a_group_is_founded_is_said() {
 /// The change may have committed before this node stopped.
 #[tokio::test]
 async fn the_end_of_a_node_leaves_open_what_became_of_a_change() {
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let cluster = node.cluster(settings()).await.unwrap();
     let kv = cluster.kv().timeout(DEADLINE);
     let (put, get, ()) = tokio::join!(kv.put("k", &1), kv.get::<i64>("k"), node.stop());
@@ -1109,7 +1083,7 @@ async fn the_end_of_a_node_leaves_open_what_became_of_a_change() {
 /// A single voter is its own quorum.
 #[tokio::test]
 async fn a_cluster_of_one_leads_itself() {
-    let node = start(NAMES[0], &[]).await;
+    let node = start(NAMES[0]).await;
     let directory = Directory::new();
     let config = ClusterConfig::lan().expect(1).data_dir(directory.of("a"));
     let cluster = node.cluster(config.clone()).await.unwrap();

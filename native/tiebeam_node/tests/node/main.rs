@@ -12,6 +12,8 @@ mod discovery;
 mod dns_server;
 mod elixir;
 mod global;
+#[cfg(feature = "http")]
+mod http;
 #[cfg(feature = "kubernetes")]
 mod kubernetes_api;
 mod leadership;
@@ -19,12 +21,14 @@ mod logs;
 mod nodes;
 mod outbox;
 mod patterns;
+mod paused_clock;
 mod pg;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod registry;
 #[path = "../skip/mod.rs"]
 mod skip;
+mod testing;
 mod threads;
 #[cfg(feature = "tls")]
 mod tls;

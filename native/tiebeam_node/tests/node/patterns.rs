@@ -9,6 +9,7 @@ mod pools;
 mod probe;
 mod releases;
 mod rings;
+mod singleton_servers;
 mod singletons;
 mod supervisors;
 
@@ -16,11 +17,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tiebeam_node::testing::{self, TestCluster};
 use tiebeam_node::{
     ClusterConfig, ClusterHandle, Config, Cookie, EpmdMode, LeadershipError, Node, Term, Timing,
     Token,
 };
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// Long enough for a loaded machine; a test that passes never waits for it.
@@ -63,15 +64,7 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 /// Polls until `look` returns a value.
 async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    within(what, async {
-        loop {
-            if let Some(found) = look() {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await
+    testing::eventually(what, async || look()).await
 }
 
 /// Starts a node with static addresses for `others`.
@@ -86,42 +79,11 @@ async fn start(name: &str, others: &[(&str, u16)]) -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// A proxy to a node, which can be cut.
-struct Link {
-    port: u16,
-    cut: watch::Sender<bool>,
-}
-
-impl Link {
-    async fn to(port: u16) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let own = listener.local_addr().unwrap().port();
-        let (cut, is_cut) = watch::channel(false);
-        tokio::spawn(async move {
-            while let Ok((mut from, _)) = listener.accept().await {
-                let mut is_cut = is_cut.clone();
-                tokio::spawn(async move {
-                    let relay = async {
-                        let mut to = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-                        tokio::io::copy_bidirectional(&mut from, &mut to).await
-                    };
-                    tokio::select! {
-                        biased;
-                        _ = is_cut.wait_for(|cut| *cut) => {}
-                        _ = relay => {}
-                    }
-                });
-            }
-        });
-        Self { port: own, cut }
-    }
-}
-
-/// Three nodes. All connections to and from the last one use proxies that can be cut.
+/// Three voters.
 struct Trio {
     nodes: Vec<Node>,
     clusters: Vec<ClusterHandle>,
-    links: Vec<Link>,
+    kit: TestCluster,
 }
 
 impl Trio {
@@ -130,38 +92,21 @@ impl Trio {
     }
 
     async fn with_session(session: Duration) -> Self {
-        let a = start(NAMES[0], &[]).await;
-        let b = start(NAMES[1], &[(NAMES[0], a.port())]).await;
-        let links = vec![Link::to(a.port()).await, Link::to(b.port()).await];
-        let known = [(NAMES[0], links[0].port), (NAMES[1], links[1].port)];
-        let c = start(NAMES[2], &known).await;
-        let nodes = vec![a, b, c];
-        let mut clusters = Vec::new();
-        for node in &nodes {
-            clusters.push(node.cluster(settings(session)).await.unwrap());
-        }
-        for cluster in &clusters {
-            let complete = || (cluster.members().len() == NAMES.len()).then_some(());
-            eventually("all know all", complete).await;
-        }
+        let kit = TestCluster::start_with(3, |_, _| settings(session)).await;
         Self {
-            nodes,
-            clusters,
-            links,
+            nodes: (0..3).map(|at| kit.node(at).clone()).collect(),
+            clusters: kit.handles().to_vec(),
+            kit,
         }
     }
 
     /// Isolates the last node.
-    fn cut(&self) {
-        for link in &self.links {
-            link.cut.send_replace(true);
-        }
+    async fn cut(&self) {
+        self.kit.partition(&[0, 1], &[2]).await;
     }
 
-    fn heal(&self) {
-        for link in &self.links {
-            link.cut.send_replace(false);
-        }
+    async fn heal(&self) {
+        self.kit.heal().await;
     }
 
     /// Kills a node's cluster process to simulate a crash.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tiebeam_node::testing::TestCluster;
 use tiebeam_node::{
     Answer, Atom, CallError, ChildSpec, ClusterConfig, ClusterHandle, Config, Cookie, Departure,
     EpmdMode, GenServer, Gone, Keep, Name, Node, OnConflict, Pid, Process, RegisterOptions,
@@ -11,9 +12,6 @@ use tiebeam_node::{
     Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Signal, Status,
     Strategy, Supervisor, Term, Timing,
 };
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 
 /// Long enough for a loaded machine; a test that passes never waits for it.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -68,47 +66,6 @@ async fn start_with(name: &str, others: &[(&Node, u16)]) -> Node {
 async fn start(name: &str, others: &[&Node]) -> Node {
     let others: Vec<_> = others.iter().map(|other| (*other, other.port())).collect();
     start_with(name, &others).await
-}
-
-/// A proxy that is the only route between two nodes, and can be cut.
-struct Link {
-    port: u16,
-    open: watch::Sender<bool>,
-}
-
-impl Link {
-    async fn to(node: &Node) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let target = SocketAddr::from((Ipv4Addr::LOCALHOST, node.port()));
-        let (open, opened) = watch::channel(true);
-        tokio::spawn(async move {
-            while let Ok((mut near, _)) = listener.accept().await {
-                let mut opened = opened.clone();
-                if !*opened.borrow() {
-                    continue;
-                }
-                tokio::spawn(async move {
-                    let Ok(mut far) = TcpStream::connect(target).await else {
-                        return;
-                    };
-                    tokio::select! {
-                        _ = copy_bidirectional(&mut near, &mut far) => {}
-                        _ = opened.wait_for(|open| !*open) => {}
-                    }
-                });
-            }
-        });
-        Self { port, open }
-    }
-
-    fn cut(&self) {
-        self.open.send_replace(false);
-    }
-
-    fn heal(&self) {
-        self.open.send_replace(true);
-    }
 }
 
 async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -350,16 +307,14 @@ async fn names_of_a_node_go_when_it_dies_or_leaves_and_no_others() {
 
 #[tokio::test]
 async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
-    let a = start("a", &[]).await;
-    let link = Link::to(&a).await;
-    let b = start_with("b", &[(&a, link.port)]).await;
-    let on_a = a.cluster(settings()).await.unwrap();
-    let on_b = b.cluster(settings().join([A])).await.unwrap();
+    let kit = TestCluster::start_with(2, |_, _| settings().join([A])).await;
+    let [a, b] = [0, 1].map(|at| kit.node(at).clone());
+    let [on_a, on_b] = [0, 1].map(|at| kit.handle(at).clone());
     let (here, there) = (on_a.registry(), on_b.registry());
     for cluster in [&on_a, &on_b] {
         seen(cluster, &[(A, Status::Alive), (B, Status::Alive)]).await;
     }
-    link.cut();
+    kit.partition(&[0], &[1]).await;
     seen(&on_a, &[(A, Status::Alive), (B, Status::Dead)]).await;
     seen(&on_b, &[(A, Status::Dead), (B, Status::Alive)]).await;
 
@@ -409,7 +364,7 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
     let supervisor = supervisor.start(&b).await.unwrap();
     let sibling = supervisor.child("sibling").await.expect("a sibling");
 
-    link.heal();
+    kit.heal().await;
     for names in [&here, &there] {
         has(names, "only a", only_a.pid()).await;
         has(names, "only b", only_b.pid()).await;
@@ -831,11 +786,9 @@ async fn services_are_listed_by_name_and_tag_and_watched() {
 
 #[tokio::test]
 async fn what_runs_on_a_suspect_is_flagged_and_can_be_hidden() {
-    let a = start("a", &[]).await;
-    let link = Link::to(&a).await;
-    let b = start_with("b", &[(&a, link.port)]).await;
-    let on_a = a.cluster(patient()).await.unwrap();
-    let on_b = b.cluster(patient().join([A])).await.unwrap();
+    let kit = TestCluster::start_with(2, |_, _| patient().join([A])).await;
+    let [a, b] = [0, 1].map(|at| kit.node(at).clone());
+    let [on_a, on_b] = [0, 1].map(|at| kit.handle(at).clone());
     let api = b.spawn_anonymous().unwrap();
     let options = ServiceOptions::new();
     let services = on_b.services();
@@ -857,7 +810,7 @@ async fn what_runs_on_a_suspect_is_flagged_and_can_be_hidden() {
     };
     assert_eq!(shown(), ((1, 1), true, true));
 
-    link.cut();
+    kit.partition(&[0], &[1]).await;
     let changed = change(&mut any).await;
     assert!(
         matches!(&changed, ServiceChange::Changed(service) if service.status == Status::Suspect)
@@ -867,7 +820,7 @@ async fn what_runs_on_a_suspect_is_flagged_and_can_be_hidden() {
     assert!(services.list(&ServiceFilter::alive()).is_empty());
     assert_eq!(shown(), ((1, 0), true, false));
 
-    link.heal();
+    kit.heal().await;
     assert_eq!(up(&mut alive).await.pid, *api.pid());
     assert!(matches!(change(&mut any).await, ServiceChange::Changed(_)));
     assert_eq!(shown(), ((1, 1), true, true));

@@ -2,8 +2,10 @@
 //! node.
 
 use std::fmt::{Display, Write as _};
+use std::sync::OnceLock;
 
 use tiebeam_core::Status;
+use tokio::sync::watch;
 
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::status::FAILING_SCOPE;
@@ -37,6 +39,10 @@ impl ClusterHandle {
     }
 }
 
+/// The number of open handles, on a node that runs a service.
+#[derive(Default)]
+pub(crate) struct ServiceHandles(pub(crate) OnceLock<watch::Receiver<usize>>);
+
 /// An OpenMetrics text buffer.
 #[derive(Default)]
 struct Exposition(String);
@@ -57,6 +63,10 @@ impl Exposition {
         );
         let processes = node.processes().len() as f64;
         self.gauge("processes", "Number of processes on the node", processes);
+        if let Some(count) = node.extension::<ServiceHandles>().0.get() {
+            let count = *count.borrow() as f64;
+            self.gauge("service_handles", "Number of open service handles", count);
+        }
     }
 
     fn cluster(&mut self, cluster: &ClusterHandle) {

@@ -15,7 +15,7 @@ const SHORT_SESSION: Duration = Duration::from_secs(2);
 async fn expire(trio: &Trio, supervisor: &str) {
     let ring = trio.clusters[0].ring(supervisor, 256);
     until("the claims", || ring.owned_by(NAMES[2]).len() == 256).await;
-    trio.cut();
+    trio.cut().await;
     until("the expiry", || ring.owned_by(NAMES[2]).is_empty()).await;
 }
 
@@ -65,7 +65,7 @@ async fn suspend_during_calls(
 async fn suspended_children_resume_with_their_states_and_calls() {
     let trio = Trio::with_session(SHORT_SESSION).await;
     let (supervisor, token, calls) = suspend_during_calls(&trio, "resumed").await;
-    trio.heal();
+    trio.heal().await;
     for (call, expected) in calls.into_iter().zip([0, 0, 0, 2]) {
         assert_eq!(call.await.unwrap().unwrap(), expected);
     }
@@ -89,7 +89,7 @@ async fn a_former_owner_acknowledges_nothing_and_its_queued_calls_move() {
     for count in 1..=5 {
         assert_eq!(increment(&successor, 0).await, count);
     }
-    trio.heal();
+    trio.heal().await;
     assert_eq!(calls.pop().unwrap().await.unwrap().unwrap(), 6);
     for call in calls {
         call.await.unwrap().unwrap_err();
@@ -116,7 +116,7 @@ async fn a_former_owner_cannot_delete_a_child() {
     let (former, _) = probes(&trio.clusters[2], "fenced");
     former.start().unwrap();
     add(&former, 0, "stateful", Restart::Permanent).await;
-    trio.cut();
+    trio.cut().await;
     let (successor, _) = probes(&trio.clusters[0], "fenced");
     let take_over = async {
         successor.start().unwrap();
@@ -125,7 +125,7 @@ async fn a_former_owner_cannot_delete_a_child() {
         })
         .await;
         assert_eq!(increment(&successor, 0).await, 1);
-        trio.heal();
+        trio.heal().await;
     };
     tokio::join!(former.terminate_child(0), take_over)
         .0
@@ -147,7 +147,7 @@ async fn unsuspendable_children_are_killed_and_restart_with_their_states() {
     call(&supervisor, 1, Request::LinkHelper).await;
     expire(&trio, "killed").await;
     assert_eq!([0, 1].map(|id| supervisor.whereis(id)), [None, None]);
-    trio.heal();
+    trio.heal().await;
     for id in [0, 1] {
         assert_eq!(increment(&supervisor, id).await, 2);
     }
@@ -182,7 +182,7 @@ async fn a_suspendable_singleton_resumes_unless_another_node_was_active() {
             ticks.load(SeqCst) > before && other.active().is_some()
         })
         .await;
-        trio.cut();
+        trio.cut().await;
         until("the suspension", || standby.is_active().is_none()).await;
         let suspended = ticks.load(SeqCst);
         until("the expiry", || other.active().is_none()).await;
@@ -191,14 +191,14 @@ async fn a_suspendable_singleton_resumes_unless_another_node_was_active() {
     };
     let first = within("the claim", standby.wait_until_active()).await;
     suspend().await;
-    trio.heal();
+    trio.heal().await;
     assert!(within("the resumption", standby.wait_until_active()).await > first);
 
     let suspended = suspend().await;
     assert_eq!(*reasons.lock().unwrap(), []);
     let successor = other.start(|_| async { Ok(()) }, |_| async {}).unwrap();
     within("the takeover", successor.wait_until_active()).await;
-    trio.heal();
+    trio.heal().await;
     until("the loss", || {
         *reasons.lock().unwrap() == [PassiveReason::Lost]
     })

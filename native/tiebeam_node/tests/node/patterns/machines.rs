@@ -99,8 +99,7 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
     .await;
 
     // The first query on a new node waits until it has caught up.
-    let known = [0, 1, 2].map(|at| (NAMES[at], trio.nodes[at].port()));
-    let new = start("d@127.0.0.1", &known).await;
+    let new = Node::start(trio.kit.config("d@127.0.0.1")).await.unwrap();
     let machine = counters(&new.cluster(settings(LONG_SESSION)).await.unwrap());
     let done = machine.query(|state| state.done).await;
     assert_eq!(done.unwrap(), 210);
@@ -127,7 +126,7 @@ async fn a_command_does_not_wait_as_long_as_those_before_it() {
     let hasty = patient.timeout(Duration::from_millis(200));
     let add = Count::Add("a".to_owned(), 1);
     within("the machine", patient.command(&add)).await.unwrap();
-    trio.cut();
+    trio.cut().await;
     // There are at most four batches at a time.
     let before = async {
         tokio::join!(

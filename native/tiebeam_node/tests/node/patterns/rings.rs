@@ -204,7 +204,7 @@ async fn partitions_of_a_node_that_is_cut_off_are_released_before_others_own_the
     let _members: Vec<_> = (0..3).map(|at| take_part(&trio, at, &history)).collect();
     let three = spread(&trio, &[0, 1, 2], 4).await;
     told(&history, &three).await;
-    trio.cut();
+    trio.cut().await;
     let two = spread(&trio, &[0, 1], 6).await;
     told(&history, &two).await;
     for (was, is) in three.iter().zip(&two) {

@@ -178,7 +178,7 @@ async fn an_active_node_that_is_cut_off_is_passive_before_another_is_active() {
     let (first, token) = next_active(&history, None).await;
     assert_eq!(first, 2);
     let mut standbys: Vec<_> = (0..2).map(|at| stand_by(&on(at), at, &history)).collect();
-    trio.cut();
+    trio.cut().await;
     let (second, token) = next_active(&history, Some(token)).await;
     assert_eq!(
         history.lock().unwrap()[2],
@@ -226,7 +226,7 @@ async fn work_that_holds_its_thread_for_too_long_is_told_that_it_is_passive() {
     let cut_off = trio.clusters[2].singleton("db");
     cut_off.start(on_active, on_passive).unwrap();
     eventually("the work", || begun.load(Ordering::SeqCst).then_some(())).await;
-    trio.cut();
+    trio.cut().await;
     stand_by(&trio.clusters[0].singleton("db"), 0, &history);
     next_active(&history, None).await;
     drop(holds);

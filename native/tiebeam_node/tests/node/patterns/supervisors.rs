@@ -549,11 +549,11 @@ async fn a_child_that_was_not_stored_is_not_reported_as_started() {
     eventually("the owner", || ring.node_for("x")).await;
     let ended = devices.terminate_child("x");
     within("its end", ended).await.unwrap();
-    trio.cut();
+    trio.cut().await;
     let (first, second) = (start(), start());
     let heal = async {
         eventually("the expiry", || ring.node_for("x").is_none().then_some(())).await;
-        trio.heal();
+        trio.heal().await;
     };
     let mut both = std::pin::pin!(futures_util::future::select(
         Box::pin(first),

@@ -1,41 +1,26 @@
-//! The HTTP status server. It is read-only and exposes no secrets. The listen address is the only
-//! access control.
+//! An HTTP server for the endpoints.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Request, State};
 use axum::http::uri::Authority;
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use serde::{Deserialize, Serialize};
-use tiebeam_node::METRICS_CONTENT_TYPE;
-use tiebeam_node::status::{CSS, HTML, JS};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tracing::debug;
 
-use super::Source;
-use crate::failure::Failure;
-
-/// Content Security Policy: allows only this server's scripts, so that a node name cannot inject
-/// one.
-const POLICY: (HeaderName, &str) = (
-    header::CONTENT_SECURITY_POLICY,
-    "default-src 'self'; img-src data:",
-);
-
-const FRESH: (HeaderName, &str) = (header::CACHE_CONTROL, "no-store");
+use super::{Endpoints, page};
 
 /// Maximum number of concurrent connections. A browser and a few monitors need only a handful.
 /// Beyond it, a new connection evicts the oldest, which has been served or is idle.
@@ -44,46 +29,50 @@ const MAX_CONNECTIONS: usize = 64;
 /// Retry delay after `accept` fails, typically for lack of file descriptors.
 const NO_SOCKET: Duration = Duration::from_millis(100);
 
-/// Allows one scan of the cluster's tables at a time, so that requests cannot occupy all cores.
-static SCANS: Semaphore = Semaphore::const_new(1);
-
-/// A server that has bound its address.
-pub(crate) struct Server {
+/// Serves [`Endpoints`] on a port of their own, as `tiebeam node --http` does.
+#[derive(Debug)]
+pub struct Server {
     listener: TcpListener,
     address: SocketAddr,
+    hosts: Vec<String>,
 }
 
 impl Server {
-    pub(crate) async fn bind(address: SocketAddr) -> Result<Self, Failure> {
-        let cannot =
-            |error| Failure::new(format!("failed to listen for HTTP on {address}: {error}"));
-        let listener = TcpListener::bind(address).await.map_err(cannot)?;
-        let address = listener.local_addr().map_err(cannot)?;
-        Ok(Self { listener, address })
+    /// Binds the address, which is the only access control. Port 0 picks a free port.
+    pub async fn bind(address: SocketAddr) -> io::Result<Self> {
+        let listener = TcpListener::bind(address).await.map_err(|error| {
+            let message = format!("failed to listen for HTTP on {address}: {error}");
+            io::Error::new(error.kind(), message)
+        })?;
+        Ok(Self {
+            address: listener.local_addr()?,
+            listener,
+            hosts: Vec::new(),
+        })
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
+    /// Returns the bound address.
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Serves until the future is dropped. `hosts` lists the allowed host names for the page.
-    pub(crate) async fn serve(self, source: Source, hosts: Vec<String>) -> Infallible {
-        let page = Router::new()
-            .route("/", get(|| file("text/html; charset=utf-8", HTML)))
-            .route("/page.css", get(|| file("text/css; charset=utf-8", CSS)))
-            .route(
-                "/page.js",
-                get(|| file("text/javascript; charset=utf-8", JS)),
-            )
-            .route("/status", get(status))
-            .route("/names", get(names))
-            .route_layer(from_fn_with_state(Arc::from(hosts), known));
-        let router = page
+    /// Allows further host names for the status page. IP addresses, unqualified names and the host
+    /// in the node name are always allowed.
+    #[must_use]
+    pub fn allow_hosts(mut self, hosts: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.hosts.extend(hosts.into_iter().map(Into::into));
+        self
+    }
+
+    /// Serves until the future is dropped.
+    pub async fn serve(mut self, endpoints: Endpoints) -> Infallible {
+        let name = endpoints.node.name().as_str();
+        self.hosts
+            .extend(name.split_once('@').map(|(_, host)| host.to_owned()));
+        let router: Router = page::routes(&endpoints)
+            .route_layer(from_fn_with_state(Arc::from(self.hosts), known))
             // No host check: these responses contain no names, and monitors use any host name.
-            .route("/metrics", get(metrics))
-            .route("/health", get(health))
-            .route("/ready", get(ready))
-            .with_state(source);
+            .merge(endpoints.probes());
         let service = TowerToHyperService::new(router);
         let mut connections = JoinSet::new();
         let mut oldest = VecDeque::new();
@@ -145,64 +134,8 @@ fn is_known(host: &str, hosts: &[String]) -> bool {
 
 fn refusal() -> Response {
     let why = "host name not allowed; open the page by IP address, or start the node with \
-               --http-host NAME\n";
+               --http-host NAME or TIEBEAM_HTTP_HOST=NAME\n";
     (StatusCode::MISDIRECTED_REQUEST, why).into_response()
-}
-
-async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, kind), POLICY, FRESH], text)
-}
-
-async fn status(State(source): State<Source>) -> Response {
-    scan(move || source.read_with_inventory()).await
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Search {
-    search: String,
-    page: usize,
-}
-
-async fn names(State(source): State<Source>, Query(query): Query<Search>) -> Response {
-    scan(move || source.names(&query.search, query.page)).await
-}
-
-/// Runs a potentially slow read on the blocking pool, and responds with JSON.
-async fn scan<T: Serialize>(read: impl FnOnce() -> T + Send + 'static) -> Response {
-    let permit = SCANS.acquire().await;
-    let response = tokio::task::spawn_blocking(move || {
-        let _permit = permit;
-        ([POLICY, FRESH], axum::Json(read())).into_response()
-    });
-    let failed = |_panic| StatusCode::INTERNAL_SERVER_ERROR.into_response();
-    response.await.unwrap_or_else(failed)
-}
-
-async fn metrics(State(source): State<Source>) -> impl IntoResponse {
-    let kind = [(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)];
-    (kind, source.metrics())
-}
-
-/// Returns 200 while the node is a healthy member, otherwise 503 with the reason. A node without a
-/// cluster is healthy as long as it responds to peers.
-async fn health(State(source): State<Source>) -> impl IntoResponse {
-    verdict(source.read().trouble)
-}
-
-/// Readiness check for load balancers and rolling restarts. Responds like `/health`.
-async fn ready(State(source): State<Source>) -> impl IntoResponse {
-    verdict(source.read().waits)
-}
-
-fn verdict(why: Option<&'static str>) -> impl IntoResponse {
-    match why {
-        None => (StatusCode::OK, "ok\n".to_owned()),
-        Some(why) => {
-            let why = format!("this node {why}\n");
-            (StatusCode::SERVICE_UNAVAILABLE, why)
-        }
-    }
 }
 
 #[cfg(test)]

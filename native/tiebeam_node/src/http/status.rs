@@ -1,0 +1,190 @@
+//! The JSON document at `/status`.
+
+use serde::Serialize;
+use tiebeam_core::{Kind, Member, NodeName, Status as MemberStatus};
+
+use super::Endpoints;
+use crate::cluster::membership::ClusterHandle;
+use crate::cluster::status::Inventory;
+
+/// A snapshot of the node and cluster status.
+#[derive(Debug, Serialize)]
+pub(super) struct Status {
+    node: String,
+    version: &'static str,
+    /// In seconds.
+    uptime: f64,
+    /// Connected visible nodes.
+    connected: Vec<String>,
+    processes: usize,
+    /// `None` if the node is not a cluster member.
+    cluster: Option<Cluster>,
+    /// Why the node is not ready to take work, or for a rolling restart to proceed. `None` if it is
+    /// ready.
+    waits: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Cluster {
+    members: Vec<MemberRow>,
+    /// The leader, as far as this node knows.
+    leader: Option<String>,
+    /// Latest term. 0 if there has never been a leader, or the node is not in the Raft group.
+    term: u64,
+    health: Health,
+    metrics: Counters,
+    /// `None` without a Raft group.
+    quorum: Option<Quorum>,
+    #[serde(flatten)]
+    inventory: Inventory,
+}
+
+#[derive(Debug, Serialize)]
+struct Quorum {
+    voters: Vec<String>,
+    /// Number of voters that are alive.
+    alive: usize,
+    /// Quorum size.
+    needed: usize,
+    /// Number of further voters that may fail.
+    tolerates: usize,
+}
+
+#[derive(Debug, Serialize)]
+struct MemberRow {
+    node: String,
+    kind: &'static str,
+    status: &'static str,
+    /// `None` for a member that is not in the Raft group.
+    role: Option<&'static str>,
+    /// In microseconds.
+    round_trip: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+struct Health {
+    multiplier: u32,
+    stalls: u64,
+    minority: bool,
+    /// Why the node is unhealthy, if it is.
+    trouble: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Counters {
+    sent: u64,
+    sent_bytes: u64,
+    received: u64,
+    received_bytes: u64,
+    probes: u64,
+    probes_failed: u64,
+    suspicions: u64,
+    deaths: u64,
+    evictions: u64,
+    contested: u64,
+}
+
+impl Status {
+    /// The cost is linear in the size of the cluster's tables.
+    pub(super) fn read(endpoints: &Endpoints) -> Self {
+        let node = &endpoints.node;
+        Self {
+            node: node.name().to_string(),
+            version: env!("CARGO_PKG_VERSION"),
+            uptime: node.uptime().as_secs_f64(),
+            connected: node.nodes().iter().map(ToString::to_string).collect(),
+            processes: node.processes().len(),
+            cluster: endpoints.cluster.as_ref().map(Cluster::read),
+            waits: endpoints.check_ready().err().map(|error| error.to_string()),
+        }
+    }
+}
+
+impl Cluster {
+    fn read(cluster: &ClusterHandle) -> Self {
+        let health = cluster.health();
+        let metrics = cluster.metrics();
+        let leader = cluster.leader().current().map(|(node, _)| node);
+        let (voters, learners) = cluster.leader().composition();
+        let row = |member: &Member| {
+            let role = match &member.node {
+                node if leader.as_ref() == Some(node) => Some("leader"),
+                node if voters.contains(node) => Some("voter"),
+                node => learners.contains(node).then_some("learner"),
+            };
+            MemberRow::new(member, role)
+        };
+        let members: Vec<MemberRow> = cluster.members().iter().map(row).collect();
+        let leader = leader.map(|node| node.to_string());
+        Self {
+            quorum: Quorum::new(&voters, &members),
+            members,
+            leader,
+            term: cluster.leader().term(),
+            health: Health {
+                multiplier: health.multiplier,
+                stalls: health.stalls,
+                minority: health.minority,
+                trouble: cluster.check_health().err().map(|error| error.to_string()),
+            },
+            metrics: Counters {
+                sent: metrics.sent,
+                sent_bytes: metrics.sent_bytes,
+                received: metrics.received,
+                received_bytes: metrics.received_bytes,
+                probes: metrics.probes,
+                probes_failed: metrics.probes_failed,
+                suspicions: metrics.suspicions,
+                deaths: metrics.deaths,
+                evictions: metrics.evictions,
+                contested: metrics.contested,
+            },
+            inventory: Inventory::read(cluster),
+        }
+    }
+}
+
+impl Quorum {
+    fn new(voters: &[NodeName], members: &[MemberRow]) -> Option<Self> {
+        let voters: Vec<String> = voters.iter().map(ToString::to_string).collect();
+        let alive = voters.iter().filter(|node| is_alive(members, node)).count();
+        let needed = voters.len() / 2 + 1;
+        (!voters.is_empty()).then_some(Self {
+            voters,
+            alive,
+            needed,
+            tolerates: alive.saturating_sub(needed),
+        })
+    }
+}
+
+impl MemberRow {
+    fn new(member: &Member, role: Option<&'static str>) -> Self {
+        Self {
+            node: member.node.to_string(),
+            kind: match member.kind {
+                Kind::Rust => "rust",
+                Kind::Beam => "beam",
+                Kind::Plain => "plain",
+            },
+            status: status_word(member.status),
+            role,
+            round_trip: member.round_trip.map(|time| time.as_micros()),
+        }
+    }
+}
+
+fn is_alive(members: &[MemberRow], node: &str) -> bool {
+    members
+        .iter()
+        .any(|member| member.node == node && member.status == "alive")
+}
+
+const fn status_word(status: MemberStatus) -> &'static str {
+    match status {
+        MemberStatus::Alive => "alive",
+        MemberStatus::Suspect => "suspect",
+        MemberStatus::Dead => "dead",
+        MemberStatus::Left => "left",
+    }
+}

@@ -1,0 +1,261 @@
+//! Clusters of real nodes inside one test, like `Tiebeam.Test`. Requires the feature `test-util`.
+//!
+//! Nodes use free loopback ports and no epmd, so tests can run in parallel. Every function here
+//! panics on failure. See the [guide](crate::guide::testing).
+
+mod link;
+
+use std::fmt::Debug;
+use std::net::Ipv4Addr;
+use std::panic::Location;
+use std::time::Duration;
+
+use tiebeam_core::Status;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::membership::{ClusterConfig, ClusterHandle};
+use crate::node::Node;
+use crate::setup::{Config, Cookie, EpmdMode};
+use crate::util::paused_clock::pace;
+use crate::util::time::core_duration;
+use link::Link;
+
+/// Long enough for a loaded machine. A passing test never waits for it.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Maximum number of voters by default.
+const VOTERS: usize = 5;
+
+/// Nodes named `a@127.0.0.1`, `b@127.0.0.1` and so on, addressed by index from 0. They stop when
+/// the test's runtime shuts down.
+#[derive(Debug)]
+pub struct TestCluster {
+    handles: Vec<ClusterHandle>,
+    links: Vec<Link>,
+    cookie: Cookie,
+}
+
+impl TestCluster {
+    /// Starts 1 to 26 nodes, and waits until all see each other and are
+    /// [ready](ClusterHandle::check_ready). They use [`ClusterConfig::fast`], and the first five
+    /// are voters.
+    pub async fn start(size: usize) -> Self {
+        Self::start_with(size, |_, config| config).await
+    }
+
+    /// Like [`TestCluster::start`], but `configure` adjusts each node's configuration, given its
+    /// index.
+    pub async fn start_with(
+        size: usize,
+        mut configure: impl FnMut(usize, ClusterConfig) -> ClusterConfig,
+    ) -> Self {
+        assert!((1..=26).contains(&size), "a test cluster has 1 to 26 nodes");
+        let names: Vec<_> = ('a'..)
+            .take(size)
+            .map(|it| format!("{it}@127.0.0.1"))
+            .collect();
+        let mut links = Vec::new();
+        for from in 0..size {
+            for to in (0..size).filter(|to| *to != from) {
+                links.push(Link::bind(from, to).expect("failed to bind a proxy"));
+            }
+        }
+        // Another test may reuse the port of a stopped node.
+        let cookie = Cookie::new(format!("{:x}", rand::random::<u128>()));
+        let mut defaults = ClusterConfig::fast()
+            .join(&names)
+            .voters(names.iter().take(VOTERS));
+        defaults.timing.greet_first = core_duration(Duration::from_millis(50));
+        defaults.timing.greet_max = core_duration(Duration::from_millis(400));
+
+        let mut nodes = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            let mut config = node_config(name, &cookie);
+            for link in links.iter().filter(|link| link.from == index) {
+                config
+                    .addresses
+                    .insert(names[link.to].clone(), link.address);
+            }
+            nodes.push(Node::start(config).await.expect("failed to start a node"));
+        }
+        for link in &mut links {
+            link.open(&nodes[link.to]);
+        }
+        let mut handles = Vec::new();
+        for (index, node) in nodes.iter().enumerate() {
+            let joined = node.cluster(configure(index, defaults.clone())).await;
+            handles.push(joined.expect("failed to start a cluster member"));
+        }
+        for handle in &handles {
+            eventually("all nodes are ready", async || {
+                handle.check_ready_with(size, None)
+            })
+            .await;
+        }
+        Self {
+            handles,
+            links,
+            cookie,
+        }
+    }
+
+    /// Returns a node.
+    #[track_caller]
+    pub fn node(&self, index: usize) -> &Node {
+        self.handle(index).node()
+    }
+
+    /// Returns a node's handle to the cluster.
+    #[track_caller]
+    pub fn handle(&self, index: usize) -> &ClusterHandle {
+        &self.handles[index]
+    }
+
+    /// Returns the handles of all nodes, including stopped ones.
+    pub fn handles(&self) -> &[ClusterHandle] {
+        &self.handles
+    }
+
+    /// Returns the configuration for a further node, such as `client@127.0.0.1`, that can dial
+    /// these nodes. Partitions do not affect it.
+    pub fn config(&self, name: &str) -> Config {
+        let mut config = node_config(name, &self.cookie);
+        for node in self.handles.iter().map(ClusterHandle::node) {
+            let address = (Ipv4Addr::LOCALHOST, node.port()).into();
+            config
+                .addresses
+                .insert(node.name().as_str().to_owned(), address);
+        }
+        config
+    }
+
+    /// Closes the connections between two sides, and rejects new ones until [`TestCluster::heal`].
+    /// Returns once they are closed. Failure detection and failover follow later.
+    pub async fn partition(&self, side: &[usize], other: &[usize]) {
+        for index in side.iter().chain(other) {
+            assert!(*index < self.handles.len(), "there is no node {index}");
+            assert!(
+                side.contains(index) != other.contains(index),
+                "node {index} is on both sides"
+            );
+        }
+        let crosses = |from, to| side.contains(&from) && other.contains(&to);
+        let mut links: Vec<_> = self.links.iter().collect();
+        links.retain(|link| crosses(link.from, link.to) || crosses(link.to, link.from));
+        for link in &links {
+            link.is_cut.send_replace(true);
+        }
+        for link in links {
+            eventually("the sides disconnect", async || !self.is_connected(link)).await;
+        }
+    }
+
+    /// Removes all partitions. Returns once the remaining members see each other as alive.
+    pub async fn heal(&self) {
+        for link in &self.links {
+            link.is_cut.send_replace(false);
+        }
+        for link in &self.links {
+            let (from, to) = (link.from, link.to);
+            let is_healed = async || {
+                !(self.sees(from, from) && self.sees(to, to))
+                    || self.is_connected(link) && self.sees(from, to)
+            };
+            eventually("the sides reconnect", is_healed).await;
+        }
+    }
+
+    /// Stops a node gracefully: it hands off its work and leaves the cluster.
+    pub async fn stop_node(&self, index: usize) {
+        self.handle(index).leave().await;
+        self.node(index).stop().await;
+    }
+
+    /// Stops a node without a handoff. Its peers see a crash.
+    pub async fn kill_node(&self, index: usize) {
+        self.node(index).stop().await;
+    }
+
+    fn is_connected(&self, link: &Link) -> bool {
+        self.node(link.from)
+            .nodes()
+            .contains(self.node(link.to).name())
+    }
+
+    /// Whether `observer` is running, and lists `peer` as alive.
+    fn sees(&self, observer: usize, peer: usize) -> bool {
+        let observer = self.handle(observer);
+        let member = observer.member(self.node(peer).name().as_str());
+        !observer.has_ended() && member.is_some_and(|member| member.status == Status::Alive)
+    }
+}
+
+fn node_config(name: &str, cookie: &Cookie) -> Config {
+    Config::new(name, cookie.clone())
+        .epmd(EpmdMode::None, 0)
+        // `global` would react to a partition by also closing connections within a side.
+        .prevent_overlapping_partitions(false)
+}
+
+/// Polls `condition` until it returns `true`, `Some` or `Ok`, and returns the value.
+///
+/// # Panics
+/// After 60 seconds, with `description` and the last result.
+#[track_caller]
+pub fn eventually<C: Condition>(
+    description: &str,
+    mut condition: impl AsyncFnMut() -> C,
+) -> impl Future<Output = C::Output> {
+    let caller = Location::caller();
+    async move {
+        let _pace = pace();
+        let mut last = "the condition did not return".to_owned();
+        let poll = async {
+            loop {
+                match condition().await.into_result() {
+                    Ok(value) => return value,
+                    Err(result) => last = result,
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let result = timeout(TIMEOUT, poll).await;
+        result
+            .unwrap_or_else(|_| panic!("timed out at {caller} waiting until {description}: {last}"))
+    }
+}
+
+/// A result that [`eventually`] can wait for.
+pub trait Condition {
+    /// The value of a condition that holds.
+    type Output;
+
+    /// Returns the value, or describes why the condition does not hold.
+    fn into_result(self) -> Result<Self::Output, String>;
+}
+
+impl Condition for bool {
+    type Output = ();
+
+    fn into_result(self) -> Result<(), String> {
+        self.then_some(()).ok_or_else(|| "false".to_owned())
+    }
+}
+
+impl<T> Condition for Option<T> {
+    type Output = T;
+
+    fn into_result(self) -> Result<T, String> {
+        self.ok_or_else(|| "None".to_owned())
+    }
+}
+
+impl<T, E: Debug> Condition for Result<T, E> {
+    type Output = T;
+
+    fn into_result(self) -> Result<T, String> {
+        self.map_err(|error| format!("{error:?}"))
+    }
+}

@@ -1,0 +1,81 @@
+//! The endpoints in an application's router. The CLI's tests cover their content and the server.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::Router;
+use tiebeam_node::Term;
+use tiebeam_node::http::Endpoints;
+use tiebeam_node::testing::{TestCluster, eventually};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+async fn serve(router: Router) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(axum::serve(listener, router).into_future());
+    address
+}
+
+/// Waits for a response with this status that contains `text`.
+async fn expect(address: SocketAddr, path: &str, status: u16, text: &str) {
+    eventually(path, async || {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let (request, mut response) = (format!("GET {path} HTTP/1.0\r\n\r\n"), String::new());
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.read_to_string(&mut response).await.unwrap();
+        let matches =
+            response.starts_with(&format!("HTTP/1.0 {status}")) && response.contains(text);
+        matches.then_some(()).ok_or(response)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn routes_mount_under_any_prefix() {
+    let cluster = TestCluster::start(1).await;
+    let endpoints = Endpoints::new(cluster.handle(0));
+    let router = Router::new()
+        .merge(endpoints.probes())
+        .nest("/admin/cluster", endpoints.router())
+        .nest("/slash/", endpoints.router());
+    let app = serve(router.with_state("the application's state")).await;
+    expect(app, "/ready", 200, "ok").await;
+    expect(app, "/metrics", 200, "tiebeam_uptime_seconds").await;
+    expect(app, "/status", 404, "").await;
+    expect(app, "/admin/cluster", 307, "./cluster/index.html").await;
+    expect(app, "/admin/cluster/index.html", 200, "page.js").await;
+    expect(app, "/admin/cluster/status", 200, "a@127.0.0.1").await;
+    expect(app, "/slash/", 200, "page.js").await;
+    expect(app, "/slash/page.js", 200, "javascript").await;
+}
+
+#[tokio::test]
+async fn readiness_follows_options_and_drain() {
+    let cluster = TestCluster::start(2).await;
+    let endpoints = || Endpoints::new(cluster.handle(0));
+    let app = serve(endpoints().probes()).await;
+    let strict = serve(endpoints().min_members(3).probes()).await;
+    expect(strict, "/ready", 503, "sees 2 of 3 members").await;
+    expect(app, "/ready", 200, "ok").await;
+    cluster.node(0).drain(Duration::MAX).await.unwrap();
+    expect(app, "/ready", 503, "is shutting down").await;
+    expect(app, "/health", 200, "ok").await;
+}
+
+#[tokio::test]
+async fn health_fails_after_a_system_process_exits() {
+    let cluster = TestCluster::start(1).await;
+    let node = cluster.node(0);
+    let member = serve(Endpoints::new(cluster.handle(0)).probes()).await;
+    let plain = serve(Endpoints::for_node(node).probes()).await;
+    for (app, process, text) in [
+        (member, "tiebeam", "has stopped participating"),
+        (plain, "rex", "is not responding"),
+    ] {
+        expect(app, "/health", 200, "ok").await;
+        node.send_exit(&node.whereis(process).unwrap(), Term::atom("kill"));
+        expect(app, "/health", 503, text).await;
+        expect(app, "/ready", 503, text).await;
+    }
+}

@@ -1,0 +1,72 @@
+//! Singletons that run a server.
+
+use tiebeam_node::{Answer, CallError, GenServer, Pid, Process, ReplyTo, SingletonError};
+
+use super::*;
+
+/// Records each request and replies with its pid. Exits on the request 0.
+struct Recorder(History<u32>);
+
+impl GenServer for Recorder {
+    type Call = u32;
+    type Cast = ();
+    type Reply = Pid;
+
+    async fn handle_call(&mut self, request: u32, _: &ReplyTo, process: &Process) -> Answer<Pid> {
+        self.0.lock().unwrap().push(request);
+        match request {
+            0 => Answer::Stop(Term::atom("crashed")),
+            _ => Answer::Reply(process.pid().clone()),
+        }
+    }
+}
+
+async fn calls_survive_failover(is_eventual: bool) {
+    let cluster = TestCluster::start_with(3, |_, _| settings(LONG_SESSION)).await;
+    let (caller, history) = (cluster.handle(0).singleton("db"), History::default());
+    let early = caller.call::<_, Pid>(&9, Duration::from_millis(20)).await;
+    assert!(matches!(early, Err(SingletonError::Unavailable)));
+    let standbys = [1, 2].map(|index| {
+        let mut singleton = cluster
+            .handle(index)
+            .singleton("db")
+            .cooldown(Duration::ZERO);
+        if is_eventual {
+            singleton = singleton.eventual().settle(Duration::ZERO);
+        }
+        let history = Arc::clone(&history);
+        singleton
+            .start_server(move |_| Recorder(Arc::clone(&history)))
+            .unwrap()
+    });
+    let call = async |request: u32| caller.call::<_, Pid>(&request, DEADLINE).await;
+
+    let crash = call(0).await;
+    assert!(matches!(
+        crash,
+        Err(SingletonError::Call(CallError::Exit(_)))
+    ));
+    let first = call(1).await.unwrap();
+    let active = usize::from(first.node == NAMES[2]);
+    let calls = async {
+        let mut request = 2;
+        while call(request).await.unwrap().node == first.node {
+            request += 1;
+        }
+        request
+    };
+    let (last, ()) = tokio::join!(calls, standbys[active].stop());
+    assert_eq!(*history.lock().unwrap(), Vec::from_iter(0..=last));
+    assert_eq!(standbys[active].is_active(), None);
+    eventually("the other is active", || standbys[1 - active].is_active()).await;
+}
+
+#[tokio::test]
+async fn calls_are_handled_once_across_failovers() {
+    calls_survive_failover(false).await;
+}
+
+#[tokio::test]
+async fn eventual_calls_are_handled_once_across_failovers() {
+    calls_survive_failover(true).await;
+}

@@ -1,0 +1,47 @@
+//! The test kit.
+
+use std::time::Duration;
+
+use tiebeam_node::testing::{TestCluster, eventually};
+use tiebeam_node::{HealthError, Status};
+
+#[tokio::test]
+async fn partition_isolates_a_node_until_healed() {
+    let cluster = TestCluster::start(3).await;
+    cluster.partition(&[0], &[1, 2]).await;
+    assert!(cluster.node(0).connect("b@127.0.0.1").await.is_err());
+    assert!(cluster.node(2).connect("a@127.0.0.1").await.is_err());
+    let (minority, majority) = (cluster.handle(0), cluster.handle(1));
+    eventually("a write commits", async || {
+        majority.kv().put("key", &1).await
+    })
+    .await;
+    eventually("a is unhealthy", async || {
+        minority.check_health() == Err(HealthError::Minority)
+    })
+    .await;
+    cluster.heal().await;
+    assert_eq!(cluster.node(0).nodes().len(), 2);
+    eventually("a is ready", async || minority.check_ready()).await;
+}
+
+#[tokio::test]
+async fn stopped_node_leaves_and_killed_node_is_dead() {
+    let cluster = TestCluster::start(3).await;
+    let status = |node| cluster.handle(0).member(node).unwrap().status;
+    cluster.stop_node(1).await;
+    eventually("b has left", async || status("b@127.0.0.1") == Status::Left).await;
+    cluster.kill_node(2).await;
+    eventually("c is dead", async || status("c@127.0.0.1") == Status::Dead).await;
+    cluster.heal().await;
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "waiting until it works: \"not yet\"")]
+async fn eventually_reports_the_last_result() {
+    eventually("it works", async || {
+        tokio::time::advance(Duration::from_secs(10)).await;
+        Err::<(), _>("not yet")
+    })
+    .await;
+}
