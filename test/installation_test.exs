@@ -174,7 +174,10 @@ defmodule InstallationTest do
     for {"Cargo.toml", dependencies} <- files() do
       own = String.replace(dependencies, @checkout, File.cwd!())
       assert own != dependencies
-      # The Phoenix guide also needs serde.
+      # The testing guide needs the test kit, and the Phoenix guide serde.
+      own =
+        String.replace(own, ~s(tiebeam_node" }), ~s(tiebeam_node", features = ["test-util"] }))
+
       own = own <> ~s(serde = { version = "1", features = ["derive"] }\n)
       # Match the workspace's profile to reuse its build artifacts.
       profile = """

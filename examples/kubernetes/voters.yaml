@@ -46,8 +46,8 @@ spec:
             matchLabels:
               app: app
               part: voter
-      # The preStop timeout, plus 20 seconds for a graceful leave.
-      terminationGracePeriodSeconds: 50
+      # The preStop timeout, plus 120 seconds for the slowest default shutdown.
+      terminationGracePeriodSeconds: 150
       securityContext:
         runAsUser: 1000
         runAsGroup: 1000

@@ -45,7 +45,7 @@ defmodule Tiebeam.KubernetesExampleTest do
       [_, timeout] = Regex.run(~r/--timeout (\d+)/, List.last(command))
 
       assert Manifest.at(workload, @template)["terminationGracePeriodSeconds"] >=
-               String.to_integer(timeout) + 20
+               String.to_integer(timeout) + 120
     end
   end
 

@@ -18,8 +18,8 @@ spec:
     spec:
       # This account may list endpoint slices: see rbac.yaml.
       serviceAccountName: app
-      # The preStop timeout, plus 20 seconds for a graceful leave.
-      terminationGracePeriodSeconds: 50
+      # The preStop timeout, plus 120 seconds for the slowest default shutdown.
+      terminationGracePeriodSeconds: 150
       securityContext:
         runAsUser: 1000
         runAsGroup: 1000
