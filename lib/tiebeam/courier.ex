@@ -28,6 +28,9 @@ defmodule Tiebeam.Courier do
   # How long a forwarder keeps draining requests after its caller exits, in milliseconds.
   @late 1_000
 
+  # How often a caller checks whether to abandon its request, in milliseconds.
+  @check_interval 250
+
   @on_load :create_counters
 
   @doc false
@@ -43,15 +46,30 @@ defmodule Tiebeam.Courier do
   # A Rust server replies `{:error, {:bad_request, why}}` if the request has the wrong type.
   @type error :: :timeout | :noproc | {:down, reason :: term} | {:bad_request, why :: term}
 
-  @doc "Calls a process of a pool or a ring, like `Tiebeam.Placement.Manager.ask/3`."
-  @spec ask(pid, request :: term, timeout :: non_neg_integer) ::
+  @doc """
+  Calls a process of a pool or a ring, like `Tiebeam.Placement.Manager.ask/3`. A remote call times
+  out early once `abandon?` returns `true`.
+  """
+  @spec ask(pid, request :: term, timeout :: non_neg_integer, (-> boolean) | nil) ::
           {:ok, reply :: term} | {:error, error}
-  def ask(pid, request, timeout) when node(pid) == node(), do: Manager.ask(pid, request, timeout)
+  def ask(pid, request, timeout, abandon? \\ nil)
 
-  def ask(pid, request, timeout) do
-    case call([pid], request, timeout) do
-      [{_pid, {:error, {:down, :noconnection}}}] -> {:error, {:down, {:nodedown, node(pid)}}}
-      [{_pid, answer}] -> answer
+  def ask(pid, request, timeout, _abandon?) when node(pid) == node(),
+    do: Manager.ask(pid, request, timeout)
+
+  def ask(pid, request, timeout, abandon?) do
+    with {:error, {:down, :noconnection}} <-
+           poll(send_request(pid, request), now() + timeout, abandon?),
+         do: {:error, {:down, {:nodedown, node(pid)}}}
+  end
+
+  defp poll(pending, deadline, nil), do: answer(pending, deadline)
+
+  defp poll({reply_to, _forwarder} = pending, deadline, abandon?) do
+    with :timeout <- take(reply_to, min(max(deadline - now(), 0), @check_interval)) do
+      if now() >= deadline or abandon?.(),
+        do: answer(pending, now()),
+        else: poll(pending, deadline, abandon?)
     end
   end
 

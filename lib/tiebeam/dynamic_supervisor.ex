@@ -232,7 +232,7 @@ defmodule Tiebeam.DynamicSupervisor do
     it, unless its code is missing or its name is taken. Default: `:retry`.
   """
 
-  alias Tiebeam.{Arguments, Gate, Leader, Placement, Registry, Ring}
+  alias Tiebeam.{Arguments, Gate, Leader, Placement, Registry, Ring, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Config, Failing, Locator, Names, Partition}
   alias Tiebeam.DynamicSupervisor.{Replica, Report, Runner, Store}
   alias Tiebeam.Placement.{Lease, Manager}
@@ -418,7 +418,8 @@ defmodule Tiebeam.DynamicSupervisor do
 
     with started when elem(started, 0) == :ok <-
            ask(supervisor, child.id, {:start_child, Child.describe(child)}, timeout) do
-      await_name(supervisor, child.id, elem(started, 1), @news)
+      # The child runs, even if the cluster stops on this node now.
+      Table.served(nil, fn -> await_name(supervisor, child.id, elem(started, 1), @news) end)
       started
     end
   end
@@ -504,7 +505,7 @@ defmodule Tiebeam.DynamicSupervisor do
     do: ask(supervisor, id, {:terminate_child, nil}, timeout)
 
   defp ask(supervisor, id, request, timeout) do
-    with {:ok, {:answer, answer}} <- Ring.call(supervisor, id, request, timeout) do
+    with {:ok, {:answer, answer}} <- Ring.call(supervisor, id, request, timeout, true) do
       Failing.settle(supervisor, id)
       answer
     end

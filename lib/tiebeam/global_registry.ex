@@ -79,6 +79,7 @@ defmodule Tiebeam.GlobalRegistry do
   Starts the registry on this node, linked to the caller. Start it after the cluster, on every
   BEAM node that uses it. While the cluster is stopped on this node, the registry keeps working
   with its local entries, as in a netsplit. It publishes them again when the cluster is back.
+  Changes wait while the cluster is shutting down.
 
   Registered processes exit with it, through their links. A child of `Tiebeam.DynamicSupervisor`
   first hands off its state, and restarts when it can register again, here or on another node.
@@ -361,9 +362,10 @@ defmodule Tiebeam.GlobalRegistry do
   Runs `function` in the caller while it holds the lock `lock_key`, and returns its result, like
   `lock/3` of `Registry`. Lock keys are independent of the registry's keys.
 
-  The lock excludes callers on all connected nodes, and costs a round trip to each. It is released
-  when the function returns or fails, the caller exits, or its node disconnects. Each side of a
-  netsplit can hold it; `Tiebeam.Lock` prevents that. It is not reentrant.
+  The lock excludes callers on all connected nodes, and costs a round trip to each that is not
+  suspect. It is released when the function returns or fails, the caller exits, or its node
+  disconnects. Each side of a netsplit can hold it, even while the sides only suspect each other;
+  `Tiebeam.Lock` prevents that. It is not reentrant.
   """
   @spec lock(registry, lock_key :: term, (-> result)) :: result when result: term
   def lock(registry, lock_key, function) when is_function(function, 0),

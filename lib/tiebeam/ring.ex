@@ -91,7 +91,7 @@ defmodule Tiebeam.Ring do
     supervisor handles the failure. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Courier, Leader, Native, Placement, Registry, Telemetry}
+  alias Tiebeam.{Arguments, Courier, Leader, Native, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Placement.{Lease, Manager, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.{Follower, Partition}
@@ -313,35 +313,59 @@ defmodule Tiebeam.Ring do
   """
   @spec call(t, Registry.name(), request :: term, timeout :: pos_integer) ::
           {:ok, reply :: term} | {:error, error}
-  def call({cluster, name} = ring, key, request, timeout \\ 5_000) when is_integer(timeout) do
+  def call(ring, key, request, timeout \\ 5_000), do: call(ring, key, request, timeout, false)
+
+  @doc false
+  # With `resend?`, a request is also sent to the successor of an owner that hangs.
+  @spec call(t, Registry.name(), term, non_neg_integer, boolean) :: {:ok, term} | {:error, term}
+  def call({cluster, name} = ring, key, request, timeout, resend?) when is_integer(timeout) do
     check_key!(key)
 
     Telemetry.span([:ring, :call], %{cluster: cluster, ring: name, key: key}, fn ->
-      call_owner(ring, key, request, now() + timeout)
+      call_owner(ring, key, request, now() + timeout, resend?)
     end)
   end
 
-  defp call_owner(ring, key, request, deadline) do
+  defp call_owner(ring, key, request, deadline, resend?) do
     left = max(deadline - now(), 0)
 
     with partition when partition != nil <- find_partition(ring, key),
          {pid, _token} <- holder(ring, partition),
          true <- node(pid) in [node() | Node.list(:connected)],
-         {:ok, reply} <- Courier.ask(pid, {:ring_call, partition, key, request}, left) do
+         abandon? = if(resend?, do: fn -> failed_over?(ring, partition, pid) end),
+         {:ok, reply} <- Courier.ask(pid, {:ring_call, partition, key, request}, left, abandon?) do
       case reply do
-        {:error, {:not_owner, _hint}} -> look_again(ring, key, request, deadline)
+        {:error, {:not_owner, _hint}} -> look_again(ring, key, request, deadline, resend?)
         {:error, {:failed, text}} when is_binary(text) -> {:error, {:failed, text}}
         reply -> {:ok, reply}
       end
     else
-      {:error, :noproc} -> look_again(ring, key, request, deadline)
-      {:error, reason} -> {:error, reason}
+      {:error, :timeout} when resend? ->
+        # The first request may have taken effect.
+        with {:error, :no_owner} <- look_again(ring, key, request, deadline, resend?),
+             do: {:error, :timeout}
+
+      {:error, :noproc} ->
+        look_again(ring, key, request, deadline, resend?)
+
+      {:error, reason} ->
+        {:error, reason}
+
       # A disconnected owner is down or cut off, so the partition will be reassigned.
-      unreachable when unreachable in [nil, false] -> look_again(ring, key, request, deadline)
+      unreachable when unreachable in [nil, false] ->
+        look_again(ring, key, request, deadline, resend?)
     end
   end
 
-  defp look_again({cluster, name} = ring, key, request, deadline) do
+  # A responsive former owner still replies.
+  defp failed_over?({cluster, _name} = ring, partition, owner) do
+    Table.served(false, fn ->
+      not match?(%{status: :alive}, Table.Members.get(cluster, node(owner))) and
+        match?({pid, _token} when pid != owner, holder(ring, partition))
+    end)
+  end
+
+  defp look_again({cluster, name} = ring, key, request, deadline, resend?) do
     case deadline - now() do
       left when left <= 0 ->
         {:error, :no_owner}
@@ -349,7 +373,7 @@ defmodule Tiebeam.Ring do
       left ->
         with :ok <- Manager.check_quorum(cluster, :ring, name) do
           Process.sleep(min(left, @look))
-          call_owner(ring, key, request, deadline)
+          call_owner(ring, key, request, deadline, resend?)
         end
     end
   end

@@ -114,6 +114,33 @@ defmodule Tiebeam.RegistryStartsTest do
     end
   end
 
+  @tag :full
+  test "a hung node blocks neither locks nor child starts" do
+    [a, _b, hung] = nodes = start_nodes(3)
+    supervisor = {@cluster, "s"}
+    spec = {DynamicSupervisor, cluster: @cluster, name: "s", settle: 50}
+    for node <- nodes, do: {:ok, _pid} = Beam.start_child(node, spec)
+
+    owned? =
+      &match?(
+        {node, _token} when node == hung.node,
+        Beam.on(a, Tiebeam.Ring, :owner, [supervisor, &1])
+      )
+
+    id = eventually(fn -> Enum.find(1..20, owned?) end)
+    child = %{id: id, start: {Agent, :start_link, [Map, :new, []]}}
+    lock = &Beam.on(&1, GlobalRegistry, :lock, [Names, :key, Function.capture(Map, :new, 0)])
+
+    os_process = %{os_pid: Beam.os_pid(hung)}
+    Support.Cluster.freeze(os_process)
+    locked = Task.async(fn -> lock.(a) end)
+    assert {:ok, _pid} = Beam.on(a, DynamicSupervisor, :start_child, [supervisor, child])
+    assert Task.await(locked, 30_000) == %{}
+    assert hung.node in Beam.on(a, Node, :list, [])
+    Support.Cluster.thaw(os_process)
+    assert lock.(hung) == %{}
+  end
+
   defp fail(:is_killed, node), do: BeamMember.kill(node)
 
   defp fail(:stops, node) do

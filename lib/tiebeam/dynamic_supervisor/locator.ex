@@ -43,7 +43,7 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
   end
 
   defp ask(supervisor, id, request, timeout) do
-    case Ring.call(supervisor, id, request, timeout) do
+    case Ring.call(supervisor, id, request, timeout, true) do
       {:ok, {:answer, answer}} -> answer
       {:error, {kind, _why}} = error when kind in [:bad_request, :no_group] -> error
       _no_answer -> nil

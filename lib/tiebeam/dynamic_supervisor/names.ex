@@ -9,6 +9,9 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # Backoff between two attempts to register, in milliseconds.
   @retry 20
 
+  # How long a child's node has to look up its id, in milliseconds.
+  @index_timeout 1_000
+
   @spec scope :: atom
   def scope, do: :tiebeam_children
 
@@ -32,7 +35,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @doc "Returns the ids that a process has in a supervisor, according to its own node."
   @spec ids(Tiebeam.DynamicSupervisor.t(), pid, timeout :: pos_integer) :: [Registry.name()]
   def ids({cluster, name}, pid, timeout) do
-    ask = fn request ->
+    ask = fn request, timeout ->
       case Courier.call([{Table.process(cluster), node(pid)}], request, timeout) do
         [{_server, {:ok, names}}] when is_list(names) -> names
         _failed -> nil
@@ -42,9 +45,9 @@ defmodule Tiebeam.DynamicSupervisor.Names do
     # Rust nodes and earlier releases have no index. The last step finds a name that has not
     # replicated yet.
     names =
-      with nil <- ask.({:child_names, pid}),
+      with nil <- ask.({:child_names, pid}, min(timeout, @index_timeout)),
            [] <- Registry.names_of(cluster, pid, scope: scope()),
-           do: for({key, ^pid, _metadata} <- ask.({:names, scope()}) || [], do: key)
+           do: for({key, ^pid, _metadata} <- ask.({:names, scope()}, timeout) || [], do: key)
 
     for {^name, id} <- names, do: id
   end

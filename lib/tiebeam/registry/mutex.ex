@@ -1,6 +1,6 @@
 defmodule Tiebeam.Registry.Mutex do
   @moduledoc false
-  # Locks that need no voters, and exclude only callers on connected BEAM members. A caller locks
+  # Locks that need no voters, and exclude only callers on responsive BEAM members. A caller locks
   # the key in the process of this name on each member, in the order of the node names, so callers
   # cannot deadlock on one key. Waiters are queued, whereas `:global.trans/2` sleeps for seconds
   # under contention. Each is a blocked process, which bounds the queues.
@@ -9,6 +9,9 @@ defmodule Tiebeam.Registry.Mutex do
 
   alias Tiebeam.Server.{Calls, Monitor}
   alias Tiebeam.Table
+
+  # How often a caller checks that the member it waits for is responsive, in milliseconds.
+  @check_interval 250
 
   @spec start_link(name :: atom) :: GenServer.on_start()
   def start_link(name) do
@@ -29,59 +32,71 @@ defmodule Tiebeam.Registry.Mutex do
   @doc "Runs `fun` in the caller while it holds the lock."
   @spec with_lock(Tiebeam.name(), name :: atom, key :: term, (-> result)) :: result
         when result: term
-  def with_lock(cluster, name, key, fun), do: run([node() | peers(cluster)], name, key, fun)
+  def with_lock(cluster, name, key, fun),
+    do: run(cluster, [node() | peers(cluster)], name, key, fun)
 
   @doc "Like `with_lock/4`, but only on this node."
   @spec with_local_lock(name :: atom, key :: term, (-> result)) :: result when result: term
-  def with_local_lock(name, key, fun), do: run([node()], name, key, fun)
+  def with_local_lock(name, key, fun), do: run(nil, [node()], name, key, fun)
 
-  defp run(nodes, name, key, fun) do
-    # A member that lacks the process, or disconnects, is skipped.
-    held =
-      for node <- Enum.sort(nodes),
-          do: Table.served(nil, fn -> GenServer.call({name, node}, {:lock, key}, :infinity) end)
+  defp run(cluster, nodes, name, key, fun) do
+    ticket = make_ref()
+
+    # A member that lacks the process, disconnects or becomes suspect is skipped.
+    for node <- Enum.sort(nodes),
+        do: await(:gen_server.send_request({name, node}, {:lock, key, ticket}), cluster, node)
 
     try do
       fun.()
     after
-      for {pid, ticket} <- Enum.reverse(held),
-          do: :erlang.send(pid, {:unlock, ticket}, [:noconnect])
+      for node <- nodes, do: :erlang.send({name, node}, {:unlock, key, ticket}, [:noconnect])
+    end
+  end
+
+  defp await(request, _cluster, node) when node == node(),
+    do: :gen_server.receive_response(request, :infinity)
+
+  defp await(request, cluster, node) do
+    with :timeout <- :gen_server.wait_response(request, @check_interval) do
+      if node in peers(cluster),
+        do: await(request, cluster, node),
+        else: :gen_server.receive_response(request, 0)
     end
   end
 
   defp peers(cluster) do
     connected = Node.list(:connected)
 
-    for %{kind: :beam} = member <- Table.served([], fn -> Table.Members.list(cluster) end),
-        member.status in [:alive, :suspect] and member.node in connected,
-        do: member.node
+    for %{kind: :beam, status: :alive, node: node} <-
+          Table.served([], fn -> Table.Members.list(cluster) end),
+        node in connected,
+        do: node
   end
 
-  # `holders` maps each holder's monitor to its key, and `waiters` each held key to its queue.
+  # `locks` maps each held key to `{ticket, monitor, waiters}`, and `keys` a monitor to its key.
   @impl true
   def init(parent) do
     # A link is not enough, because a `:normal` exit does not propagate.
     :erlang.monitor(:process, parent, tag: :parent_down)
-    {:ok, %{holders: %{}, waiters: %{}}}
+    {:ok, %{locks: %{}, keys: %{}}}
   end
 
   @impl true
-  def handle_call({:lock, key}, from, state) do
-    case state.waiters do
-      %{^key => queue} -> {:noreply, put_in(state.waiters[key], :queue.in(from, queue))}
-      %{} -> {:noreply, grant(state, key, from, :queue.new())}
-    end
-  end
+  def handle_call({:lock, key, ticket}, from, state) when is_map_key(state.locks, key),
+    do: {:noreply, update_waiters(state, key, &:queue.in({from, ticket}, &1))}
+
+  def handle_call({:lock, key, ticket}, from, state),
+    do: {:noreply, grant(state, key, {from, ticket}, :queue.new())}
 
   @impl true
   def handle_info({:DOWN, monitor, :process, _pid, _reason}, state)
-      when is_map_key(state.holders, monitor),
-      do: {:noreply, release(state, monitor)}
+      when is_map_key(state.keys, monitor),
+      do: {:noreply, release(state, state.keys[monitor])}
 
-  def handle_info({:unlock, monitor}, state) when is_map_key(state.holders, monitor) do
-    # Flushing would scan a long mailbox.
-    if is_reference(monitor), do: Process.demonitor(monitor), else: Monitor.stop(monitor)
-    {:noreply, release(state, monitor)}
+  def handle_info({:unlock, key, ticket}, state) when is_map_key(state.locks, key) do
+    if elem(state.locks[key], 0) == ticket,
+      do: {:noreply, release(state, key)},
+      else: {:noreply, update_waiters(state, key, &cancel(&1, ticket))}
   end
 
   def handle_info({:parent_down, _monitor, :process, _pid, _reason}, state),
@@ -89,18 +104,27 @@ defmodule Tiebeam.Registry.Mutex do
 
   def handle_info(_message, state), do: {:noreply, state}
 
-  defp release(state, monitor) do
-    {key, state} = pop_in(state.holders[monitor])
+  defp cancel(waiters, ticket), do: :queue.delete_with(&match?({_from, ^ticket}, &1), waiters)
 
-    case :queue.out(state.waiters[key]) do
-      {{:value, from}, queue} -> grant(state, key, from, queue)
-      {:empty, _queue} -> %{state | waiters: Map.delete(state.waiters, key)}
+  defp update_waiters(state, key, fun),
+    do: update_in(state.locks[key], &put_elem(&1, 2, fun.(elem(&1, 2))))
+
+  defp release(state, key) do
+    {{_ticket, monitor, waiters}, locks} = Map.pop!(state.locks, key)
+    # Flushing would scan a long mailbox.
+    if is_reference(monitor), do: Process.demonitor(monitor), else: Monitor.stop(monitor)
+    state = %{locks: locks, keys: Map.delete(state.keys, monitor)}
+
+    case :queue.out(waiters) do
+      {{:value, next}, waiters} -> grant(state, key, next, waiters)
+      {:empty, _waiters} -> state
     end
   end
 
-  defp grant(state, key, {pid, _tag} = from, queue) do
+  defp grant(state, key, {{pid, _tag} = from, ticket}, waiters) do
     monitor = Monitor.start(pid)
-    Calls.send_reply(from, {self(), monitor})
-    %{holders: Map.put(state.holders, monitor, key), waiters: Map.put(state.waiters, key, queue)}
+    Calls.send_reply(from, :ok)
+    locks = Map.put(state.locks, key, {ticket, monitor, waiters})
+    %{locks: locks, keys: Map.put(state.keys, monitor, key)}
   end
 end
