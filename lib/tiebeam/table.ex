@@ -49,7 +49,7 @@ defmodule Tiebeam.Table do
     agreed = :ets.new(Tiebeam.Agreed, [:ordered_set, :public, read_concurrency: true])
 
     :ets.insert(cluster, [
-      {:process, process, :atomics.new(2, []), false},
+      {:process, process, :atomics.new(3, []), false},
       {:liveness, :"#{cluster}.Liveness"},
       {:backpressure, :"#{cluster}.Backpressure"},
       {{:default}, 0, cluster},

@@ -67,6 +67,24 @@ defmodule Tiebeam.RegistryLoadTest do
     await(callers)
   end
 
+  test "a mass exit reaches the server one batch at a time" do
+    callers = burst(1_000, &Registry.register(@cluster, &1, self()))
+    await(callers)
+    %{watcher: watcher} = :sys.get_state(:tiebeam).names.holders
+    :sys.get_state(watcher)
+    :sys.suspend(:tiebeam)
+    for caller <- callers, Process.unlink(caller), do: Process.exit(caller, :kill)
+
+    eventually(fn ->
+      Process.info(watcher, :current_function) == {:current_function, {:gen, :do_call, 4}}
+    end)
+
+    {:messages, messages} = Process.info(Process.whereis(:tiebeam), :messages)
+    assert Enum.count(messages, &match?({:exited, ^watcher, _pids}, &1)) == 1
+    :sys.resume(:tiebeam)
+    eventually(fn -> Registry.count(@cluster) == 0 end)
+  end
+
   for {scope, count} <- [default: 100_000, strong: 20_000] do
     @tag :full
     test "a burst of #{count} #{scope} registrations fails no caller" do

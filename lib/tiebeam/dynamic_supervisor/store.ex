@@ -147,7 +147,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   @spec count(Tiebeam.name(), Registry.name()) :: Counts.t()
   def count(cluster, name) do
     # A linearizable read of any key brings the local copy up to date.
-    KV.get(cluster, "tiebeam/child/")
+    Table.served(nil, fn -> KV.get(cluster, "tiebeam/child/") end)
     Counts.get(Table.agreed_of(cluster), name)
   end
 

@@ -37,7 +37,7 @@ defmodule Tiebeam.Registry.Backpressure do
     server = Process.whereis(name) || await_server(cluster, gate, @max_polls)
 
     try do
-      if :atomics.add_get(counters, 2, 1) <= @max_mailbox,
+      if room?(counters, request),
         do: GenServer.call(server, request, :infinity),
         else: enqueue(cluster, server, request)
     catch
@@ -46,6 +46,10 @@ defmodule Tiebeam.Registry.Backpressure do
         call(cluster, gate, request, retries - 1)
     end
   end
+
+  # Reads send `:settle`. It is cheap and has its own allowance, so it overtakes queued changes.
+  defp room?(counters, :settle), do: :atomics.add_get(counters, 3, 1) <= 3 * @max_mailbox
+  defp room?(counters, _request), do: :atomics.add_get(counters, 2, 1) <= @max_mailbox
 
   defp gate(cluster) do
     case Table.read(cluster, fn -> :ets.lookup(cluster, :process) end) do
@@ -88,6 +92,7 @@ defmodule Tiebeam.Registry.Backpressure do
   def report(counters) do
     {:message_queue_len, length} = Process.info(self(), :message_queue_len)
     :atomics.put(counters, 2, length)
+    :atomics.put(counters, 3, length)
   end
 
   @impl true

@@ -9,7 +9,8 @@ defmodule Tiebeam.Registry.Driver do
   alias Tiebeam.{Codec, Native, Reporter, Table}
   alias Tiebeam.DynamicSupervisor.Counts
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Registry.{Audience, Claim, Holders, Key, Loser, Request, Scopes, Verdicts, Views}
+  alias Tiebeam.Registry.{Audience, Claim, Holders, Index, Key, Loser, Name, Request, Scopes}
+  alias Tiebeam.Registry.{Verdicts, View, Views}
   alias Tiebeam.Server.Calls
 
   # Each field after `groups` is the state of the module with that name. `counts` is the number of
@@ -29,6 +30,10 @@ defmodule Tiebeam.Registry.Driver do
 
   @spec new(cluster :: atom, struct) :: struct
   def new(cluster, reporter) do
+    # Outside a release, modules load on first use. In a burst, the server would wait for the code
+    # server behind all the callers.
+    :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Request, View])
+
     %__MODULE__{
       cluster: cluster,
       reporter: reporter,

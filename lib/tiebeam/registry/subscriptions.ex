@@ -14,7 +14,7 @@ defmodule Tiebeam.Registry.Subscriptions do
   # `topics` maps each topic to its pids, and `subscribers` each pid to its monitor and topics.
   # `prefix_sizes` holds every prefix size seen so far, and is bounded by the maximum name size.
   @enforce_keys [:cluster]
-  defstruct @enforce_keys ++ [topics: %{}, subscribers: %{}, prefix_sizes: MapSet.new()]
+  defstruct @enforce_keys ++ [topics: %{}, subscribers: %{}, prefix_sizes: []]
 
   @doc "Returns the topic for the options of `Tiebeam.Registry.subscribe/2`."
   @spec topic!(keyword) :: topic
@@ -74,9 +74,11 @@ defmodule Tiebeam.Registry.Subscriptions do
   end
 
   defp put_size(sizes, {:prefix, _scope, prefix}) when is_tuple(prefix),
-    do: MapSet.put(sizes, tuple_size(prefix))
+    do: :ordsets.add_element(tuple_size(prefix), sizes)
 
-  defp put_size(sizes, {:prefix, _scope, prefix}), do: MapSet.put(sizes, byte_size(prefix))
+  defp put_size(sizes, {:prefix, _scope, prefix}),
+    do: :ordsets.add_element(byte_size(prefix), sizes)
+
   defp put_size(sizes, _topic), do: sizes
 
   @doc "Removes one subscription of a process, or all of them with `:all`."
@@ -117,10 +119,12 @@ defmodule Tiebeam.Registry.Subscriptions do
     prefixes =
       for size <- state.prefix_sizes, prefix = prefix(name, size), do: {:prefix, scope, prefix}
 
-    state.topics
-    |> Map.take([:all, {:scope, scope}, {:name, scope, name} | prefixes])
-    |> Enum.reduce(MapSet.new(), fn {_topic, pids}, all -> MapSet.union(all, pids) end)
-    |> MapSet.to_list()
+    topics = [:all, {:scope, scope}, {:name, scope, name} | prefixes]
+
+    case state.topics |> Map.take(topics) |> Map.values() do
+      [] -> []
+      sets -> sets |> Enum.reduce(&MapSet.union/2) |> MapSet.to_list()
+    end
   end
 
   defp prefix(name, size) when is_binary(name) and byte_size(name) >= size,

@@ -11,7 +11,7 @@ defmodule Tiebeam.Registry.Watcher do
   use GenServer
 
   # Maximum number of exits per message, to keep the server's turns short.
-  @max_exited 256
+  @max_exited 128
 
   @typedoc "The monitored processes, and the batches that are not monitored yet."
   @type tables :: {watched :: :ets.table(), pending :: :ets.table()}
@@ -22,7 +22,11 @@ defmodule Tiebeam.Registry.Watcher do
   @doc "Starts a watcher for the calling process, and links to it."
   @spec start_link(tables) :: pid
   def start_link(tables) do
-    {:ok, watcher} = GenServer.start_link(__MODULE__, {self(), tables})
+    {:ok, watcher} =
+      GenServer.start_link(__MODULE__, {self(), tables},
+        spawn_opt: [message_queue_data: :off_heap]
+      )
+
     send(watcher, :recover)
     watcher
   end
@@ -81,6 +85,8 @@ defmodule Tiebeam.Registry.Watcher do
   defp tell(state) do
     send(state.server, {:exited, self(), state.exited})
     for pid <- state.exited, do: :ets.delete(state.watched, pid)
+    # One batch at a time, or a mass exit would queue ahead of probes and Raft messages.
+    Tiebeam.Table.served(:ok, fn -> GenServer.call(state.server, :settle, :infinity) end)
     %{state | exited: [], count: 0}
   end
 end
