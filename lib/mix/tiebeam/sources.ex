@@ -18,24 +18,32 @@ defmodule Mix.Tiebeam.Sources do
     record = Files.read_cache(path) || %{sources: %{}, packages: [], built_at: 0}
     started_at = System.os_time(:second)
     before = Snapshot.retake(record.sources, root)
-    Enum.each(backdated_packages(record, before, root), &Cargo.clean(service, &1))
+
+    for package <- backdated_packages(record, before, root) do
+      Mix.shell().info("Rebuilding #{package}: a changed source is no newer than its last build")
+      Cargo.clean(service, package)
+    end
 
     case Cargo.build(service, workspace) do
       {:ok, output} ->
         sources = snapshot(list(service, workspace, output), root, before, started_at)
         packages = for {dir, name} <- output.packages, do: {Path.relative_to(dir, root), name}
-        save(path, %{record | packages: packages}, sources)
+        save(path, %{record | packages: packages}, sources, root)
         # Cargo writes the lock file during the build.
         {:ok, output, Map.merge(sources, Snapshot.take(["Cargo.lock"], root, %{}))}
 
       {:error, diagnostics} ->
-        if before != %{}, do: save(path, record, before)
+        if before != %{}, do: save(path, record, before, root)
         {:error, diagnostics}
     end
   end
 
-  defp save(path, record, sources),
-    do: Files.write_cache(path, %{record | sources: sources, built_at: System.os_time(:second)})
+  # Cargo notices files that were saved during the build, so the record has their latest content.
+  defp save(path, record, sources, root) do
+    built_at = System.os_time(:second)
+    sources = Snapshot.retake(sources, root)
+    Files.write_cache(path, %{record | sources: sources, built_at: built_at})
+  end
 
   defp backdated_packages(record, current, root) do
     packages = for {directory, name} <- record.packages, do: {Path.expand(directory, root), name}
@@ -49,10 +57,10 @@ defmodule Mix.Tiebeam.Sources do
         do: name
   end
 
-  # Any package may include a file that is outside all of them.
+  # Any of the project's own packages may include a file that is outside all of them.
   defp owners(packages, file) do
     case Enum.filter(packages, &Files.inside?(file, elem(&1, 0))) do
-      [] -> packages
+      [] -> Enum.reject(packages, &String.starts_with?(elem(&1, 1), "tiebeam_"))
       enclosing -> [Enum.max(enclosing)]
     end
   end

@@ -93,6 +93,25 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
   end
 
   @tag :full
+  test "a changed data file rebuilds only the crate that includes it", %{project: project} do
+    set_version(project, ~s[include_str!("../../../data.txt")])
+    write(project, "data.txt", "first")
+    run!(project, "mix compile")
+
+    write(project, "native/lab/build.rs", """
+    fn main() { std::fs::write("../../data.txt", "saved during the build").unwrap() }
+    """)
+
+    File.touch!(Path.join(project, "native/lab/build.rs"), System.os_time(:second) + 1)
+    refute script!(project, ~s[assert Lab.version() == "saved during the build"]) =~ "Rebuilding"
+
+    File.rm!(Path.join(project, "native/lab/build.rs"))
+    write(project, "data.txt", "older")
+    File.touch!(Path.join(project, "data.txt"), 1_000_000_000)
+    refute script!(project, ~s[assert Lab.version() == "older"]) =~ "tiebeam_node"
+  end
+
+  @tag :full
   test "a test build reaches neither a running service nor a release", %{project: project} do
     set_version(project, ~s[cfg!(feature = "test")])
     prod = [env: [{"MIX_ENV", "prod"}]]
