@@ -196,6 +196,8 @@ defmodule Tiebeam.Server do
     {:noreply, step(state, [])}
   end
 
+  def handle_info(:purge, state), do: {:noreply, update_in(state.names, &Driver.continue_purge/1)}
+
   def handle_info({:tell_leader, pid}, state),
     do: {:noreply, update_in(state.group.followers, &Followers.tell_again(&1, pid))}
 

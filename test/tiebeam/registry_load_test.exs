@@ -85,6 +85,43 @@ defmodule Tiebeam.RegistryLoadTest do
     eventually(fn -> Registry.count(@cluster) == 0 end)
   end
 
+  test "a large purge runs in batches, and spares the entries that return meanwhile" do
+    for {name, keys} <- [{Names, :unique}, {Topics, :duplicate}],
+        do:
+          start_supervised!(
+            {GlobalRegistry, keys: keys, name: name, scope: :s, cluster: @cluster}
+          )
+
+    test = self()
+    add = &for(what <- [:registered, :joined], n <- &1, do: {what, {{:s, n}, test, nil, &2}})
+    purge = &{:purged, :a@h, 1, :down, for(n <- &1, do: {:s, n}), for(n <- &1, do: {:s, n, test})}
+
+    changes =
+      add.(1..3_000, :a@h) ++
+        [purge.(1..3_000)] ++
+        add.(1..1_500, :a@h) ++
+        [purge.(1..1_500)] ++
+        add.([1, 1_500, 3_000], :a@h) ++ add.([2_000], :b@h)
+
+    state =
+      :sys.replace_state(:tiebeam, fn state ->
+        update_in(state.names, &Registry.Driver.change(&1, changes))
+      end)
+
+    assert length(state.names.purges) == 2
+    eventually(fn -> :sys.get_state(:tiebeam).names.purges == [] end)
+
+    for keys <- [
+          Registry.names(@cluster, scope: :s),
+          Group.groups(@cluster, scope: :s),
+          GlobalRegistry.keys(Names, test),
+          GlobalRegistry.keys(Topics, test)
+        ],
+        do: assert(Enum.sort(keys) == [1, 1_500, 2_000, 3_000])
+
+    assert Registry.count(@cluster, scope: :s) == 4
+  end
+
   for {scope, count} <- [default: 100_000, strong: 20_000] do
     @tag :full
     test "a burst of #{count} #{scope} registrations fails no caller" do

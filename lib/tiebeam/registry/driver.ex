@@ -10,16 +10,24 @@ defmodule Tiebeam.Registry.Driver do
   alias Tiebeam.DynamicSupervisor.Counts
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Registry.{Audience, Claim, Holders, Index, Key, Loser, Name, Request, Scopes}
-  alias Tiebeam.Registry.{Verdicts, View, Views}
+  alias Tiebeam.Registry.{Purge, Verdicts, View, Views}
   alias Tiebeam.Server.Calls
 
   # Each field after `groups` is the state of the module with that name. `counts` is the number of
   # names per scope, and `counted` lists the scopes whose count row is stale. `placed?` is whether
   # ring, pool and singleton managers must be notified of a change. `replaying` holds the
-  # entries that stayed in the tables, but that a new core has not confirmed yet.
+  # entries that stayed in the tables, but that a new core has not confirmed yet. `purges` are
+  # unfinished, and take turns.
   @enforce_keys [:cluster, :reporter, :members, :groups, :audience, :holders, :claims]
   defstruct @enforce_keys ++
-              [verdicts: %{}, counts: %{}, counted: [], placed?: false, replaying: %{}]
+              [
+                verdicts: %{},
+                counts: %{},
+                counted: [],
+                placed?: false,
+                replaying: %{},
+                purges: []
+              ]
 
   @children :tiebeam_children
 
@@ -32,7 +40,7 @@ defmodule Tiebeam.Registry.Driver do
   def new(cluster, reporter) do
     # Outside a release, modules load on first use. In a burst, the server would wait for the code
     # server behind all the callers.
-    :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Request, View])
+    :code.ensure_modules_loaded([Calls, Codec, Index, Key, Name, Purge, Request, View])
 
     %__MODULE__{
       cluster: cluster,
@@ -63,7 +71,7 @@ defmodule Tiebeam.Registry.Driver do
     {own, others} = Enum.split_with(names ++ joined, fn {_, pid, owner} -> own?(pid, owner) end)
 
     state = recount(%{state | claims: claims, replaying: Map.new(own, &{elem(&1, 0), &1})}, names)
-    state = Enum.reduce(others, state, &discard/2)
+    state = Enum.reduce(others, %{state | purges: []}, &discard/2)
 
     {calls, state} =
       rows |> requests(memberships, members) |> Enum.flat_map_reduce(state, &ask_again/2)
@@ -113,7 +121,7 @@ defmodule Tiebeam.Registry.Driver do
   """
   @spec left(struct) :: struct
   def left(state) do
-    state = lose_work(state)
+    state = state |> finish_purges() |> lose_work()
 
     # The owner of a claim is a tuple.
     others = [{:is_atom, :"$3"}, {:"=/=", :"$3", node()}]
@@ -132,13 +140,11 @@ defmodule Tiebeam.Registry.Driver do
 
     owners = Map.keys(Map.merge(names, memberships))
 
-    change(
-      state,
-      for(
-        owner <- owners,
-        do: {:purged, owner, nil, :left, names[owner] || [], memberships[owner] || []}
-      )
-    )
+    changes =
+      for owner <- owners,
+          do: {:purged, owner, nil, :left, names[owner] || [], memberships[owner] || []}
+
+    state |> change(changes) |> finish_purges()
   end
 
   # Without voters, a node runs a singleton or partition for as long as one of its processes holds
@@ -414,14 +420,15 @@ defmodule Tiebeam.Registry.Driver do
          [{:registered, {{scope, _name}, _pid, _meta, _node}} = first | others] = changes,
          state
        )
-       when scope != @children and map_size(state.replaying) == 0 do
+       when scope != @children and map_size(state.replaying) == 0 and state.purges == [] do
     case write_unwatched(changes, scope, Scopes.ensure_table(state.cluster, scope), state, 0) do
       {_rest, 0} -> apply_changes(others, apply_change(first, state))
       {rest, written} -> apply_changes(rest, count(state, scope, written))
     end
   end
 
-  defp apply_changes([change | rest], state), do: apply_changes(rest, apply_change(change, state))
+  defp apply_changes([change | rest], state),
+    do: apply_changes(rest, apply_change(change, overtake_purges(state, change)))
 
   # Fast path for the common case: new names without subscribers. Writes and counts the leading
   # run of such names in one scope.
@@ -508,7 +515,7 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   defp apply_change({:purged, node, _creation, why, keys, memberships}, state),
-    do: purge(state, node, why, keys, memberships)
+    do: purge(state, Purge.new(state.cluster, node, why, keys ++ memberships))
 
   defp unregistered(state, scope, name, pid, why) do
     # A process that lost its name may be on standby for it, so its conflict policy is kept.
@@ -533,42 +540,58 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  # The core lists the node's entries, which avoids a table scan. Rows with another owner are
-  # kept.
-  defp purge(state, node, why, names, memberships) do
-    began = System.monotonic_time()
+  @doc "Handles `:purge`, which the server receives once for each unfinished purge."
+  @spec continue_purge(struct) :: struct
+  def continue_purge(%{purges: []} = state), do: state
 
-    names =
-      for {scope, name} = key <- names,
-          [{_key, pid, _meta, ^node}] <- [Scopes.lookup(state.cluster, key)] do
-        Scopes.delete(state.cluster, key)
-        {scope, name, pid}
-      end
+  def continue_purge(%{purges: [next | rest]} = state),
+    do: %{state | purges: rest} |> purge(next) |> write_counts() |> tell_managers()
 
-    groups =
-      for {scope, group, pid} = membership <- memberships,
-          [{key, _meta, ^node}] <- [:ets.lookup(state.groups, {scope, Key.from_name(group), pid})] do
-        :ets.delete(state.groups, key)
-        membership
-      end
+  defp finish_purges(%{purges: []} = state), do: state
+  defp finish_purges(state), do: state |> continue_purge() |> finish_purges()
 
-    state =
-      Enum.reduce(names, state, fn {scope, name, pid}, state ->
-        state |> count(scope, name, -1) |> tell({:unregistered, scope, name, pid, why})
-      end)
+  defp purge(state, purge) do
+    {events, purge} = Purge.next(purge)
+    state = Enum.reduce(events, state, &purged/2)
 
-    state =
-      Enum.reduce(groups, state, fn {scope, group, pid}, state ->
-        state |> placed(group) |> tell({:left, scope, group, pid, why})
-      end)
-
-    duration = System.monotonic_time() - began
-    measurements = %{names: length(names), memberships: length(groups), duration: duration}
-
-    Reporter.measure(state.reporter, [:registry, :purge], measurements, %{node: node, reason: why})
-
-    state
+    if purge.keys == [] do
+      metadata = %{node: purge.node, reason: purge.reason}
+      Reporter.measure(state.reporter, [:registry, :purge], Purge.measurements(purge), metadata)
+      state
+    else
+      send(self(), :purge)
+      %{state | purges: state.purges ++ [purge]}
+    end
   end
+
+  defp purged({change, scope, name, _pid, _reason} = event, state) do
+    state = if change == :unregistered, do: count(state, scope, name, -1), else: state
+    state |> placed(name) |> tell(event)
+  end
+
+  # To the core, purged rows are already gone, so a new entry may take the place of one.
+  defp overtake_purges(%{purges: []} = state, _change), do: state
+
+  defp overtake_purges(state, {:passed_on, row, _pid, _why}),
+    do: %{state | purges: Enum.map(state.purges, &Purge.exempt(&1, elem(row, 0)))}
+
+  defp overtake_purges(state, {what, entry}) when what in [:registered, :joined] do
+    case row(entry) do
+      {{scope, name}, pid, _meta, _node} ->
+        key = if what == :joined, do: {scope, name, pid}, else: {scope, name}
+        {events, purges} = state.purges |> Enum.map(&Purge.overwrite(&1, key)) |> Enum.unzip()
+        # Several purges of one node report the same row.
+        events
+        |> Enum.concat()
+        |> Enum.take(1)
+        |> Enum.reduce(%{state | purges: purges}, &purged/2)
+
+      :error ->
+        state
+    end
+  end
+
+  defp overtake_purges(state, _change), do: state
 
   defp tell(state, event), do: %{state | audience: Audience.tell(state.audience, event)}
 

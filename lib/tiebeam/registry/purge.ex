@@ -1,0 +1,81 @@
+defmodule Tiebeam.Registry.Purge do
+  @moduledoc false
+  # Deletes the rows of a node that is gone, one batch per server turn. All at once, they would
+  # delay probes and Raft messages beyond the lease. The core lists the keys, which avoids a scan.
+
+  alias Tiebeam.Registry.{Key, Scopes}
+  alias Tiebeam.Table
+
+  # Rows per batch: a few milliseconds of work.
+  @batch 1_024
+
+  # `rewritten` holds the keys that have a newer row, which may belong to the same node again.
+  # `names` and `memberships` count the deleted rows.
+  @enforce_keys [:cluster, :node, :reason, :keys, :started]
+  defstruct @enforce_keys ++ [rewritten: %{}, names: 0, memberships: 0]
+
+  @type t :: %__MODULE__{}
+  @type key :: Scopes.key() | {scope :: atom, group :: term, pid}
+
+  @spec new(Tiebeam.name(), node, reason :: atom, [key]) :: t
+  def new(cluster, node, reason, keys) do
+    %__MODULE__{
+      cluster: cluster,
+      node: node,
+      reason: reason,
+      keys: keys,
+      started: System.monotonic_time()
+    }
+  end
+
+  @doc "Deletes the next batch. Returns the events for subscribers."
+  @spec next(t) :: {[tuple], t}
+  def next(purge) do
+    {batch, keys} = Enum.split(purge.keys, @batch)
+    Enum.flat_map_reduce(batch, %{purge | keys: keys}, &take(&2, &1, true))
+  end
+
+  @doc "Returns the event for a row that is about to be overwritten, if it is yet to be deleted."
+  @spec overwrite(t, key) :: {[tuple], t}
+  def overwrite(purge, key) do
+    {events, purge} = take(purge, key, false)
+    {events, exempt(purge, key)}
+  end
+
+  @spec exempt(t, key) :: t
+  def exempt(purge, key), do: put_in(purge.rewritten[key], true)
+
+  @spec measurements(t) :: map
+  def measurements(purge) do
+    duration = System.monotonic_time() - purge.started
+    %{names: purge.names, memberships: purge.memberships, duration: duration}
+  end
+
+  defp take(purge, key, _delete?) when is_map_key(purge.rewritten, key), do: {[], purge}
+
+  defp take(%{node: node} = purge, {scope, name} = key, delete?) do
+    case Scopes.lookup(purge.cluster, key) do
+      [{_key, pid, _meta, ^node}] ->
+        if delete?, do: Scopes.delete(purge.cluster, key)
+        {[{:unregistered, scope, name, pid, purge.reason}], %{purge | names: purge.names + 1}}
+
+      _other_owner ->
+        {[], purge}
+    end
+  end
+
+  defp take(%{node: node} = purge, {scope, group, pid}, delete?) do
+    groups = Table.groups_of(purge.cluster)
+
+    case :ets.lookup(groups, {scope, Key.from_name(group), pid}) do
+      [{key, _meta, ^node}] ->
+        if delete?, do: :ets.delete(groups, key)
+
+        {[{:left, scope, group, pid, purge.reason}],
+         %{purge | memberships: purge.memberships + 1}}
+
+      _other_owner ->
+        {[], purge}
+    end
+  end
+end
