@@ -125,7 +125,14 @@ defmodule Tiebeam.RustService do
   @spec os_pid(module) :: pos_integer | nil
   defdelegate os_pid(service), to: Server
 
-  @doc "Returns the number of open handles in the instance that a call to `service` reaches."
+  @doc "Returns the number of open handles in the instance that a call reaches, or 0 without one."
   @spec handle_count(module) :: non_neg_integer
-  def handle_count(service), do: Client.builtin(service.__service__(), :count, [], [])
+  def handle_count(service) do
+    Client.builtin(service.__service__(), :count, [], [])
+  rescue
+    error in Tiebeam.RustService.Error ->
+      if error.reason in [:unavailable, :undefined_function],
+        do: 0,
+        else: reraise(error, __STACKTRACE__)
+  end
 end

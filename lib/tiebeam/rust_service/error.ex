@@ -26,11 +26,12 @@ defmodule Tiebeam.RustService.Error do
 
   The reason in `{:bad_handle, reason}` is one of:
 
-  - `:closed` - the handle was closed, or its owner exited or was disconnected.
+  - `:closed` - the handle was closed, its owner exited or was disconnected, or a panic poisoned
+    a lock in its value.
   - `:stale` - its instance has restarted or stopped.
   - `:unreachable` - the node of its instance is down or cannot be reached.
-  - `:other_instance` - it belongs to another service, or to another instance than the call's
-    first handle.
+  - `:other_instance` - it belongs to another crate, to a module with its own `:init_arg`, or to
+    another instance than the call's first handle.
   - `{:wrong_type, expected, actual}` - it refers to another Rust type.
   """
 

@@ -15,12 +15,13 @@ defmodule Tiebeam.RustService.Handle do
   alias Tiebeam.RustService.{Client, Definition, Error}
 
   # Built by `tiebeam_node/src/service/handle.rs`.
-  defstruct [:id, :instance, :service, :type, :channel, :dispatcher]
+  defstruct [:id, :instance, :service, :tags, :type, :channel, :dispatcher]
 
   @opaque t :: %__MODULE__{
             id: pos_integer,
             instance: non_neg_integer,
             service: String.t(),
+            tags: [String.t()],
             type: String.t(),
             channel: pid | nil,
             dispatcher: pid | nil
@@ -53,10 +54,11 @@ defmodule Tiebeam.RustService.Handle do
     do: Client.builtin(definition(handle), :give_away, [handle, pid], options)
 
   @doc false
-  # Returns the processes of the instance that holds the first handle of this crate in a term.
-  @spec locate(term, String.t() | nil) :: {channel :: pid | nil, dispatcher :: pid | nil} | nil
-  def locate(%__MODULE__{service: service, channel: channel, dispatcher: dispatcher}, service),
-    do: {channel, dispatcher}
+  # Describes the instance that holds the first handle of this crate in a term.
+  @spec locate(term, String.t() | nil) ::
+          %{channel: pid | nil, dispatcher: pid | nil, tags: [String.t()]} | nil
+  def locate(%__MODULE__{service: service} = handle, service),
+    do: %{channel: handle.channel, dispatcher: handle.dispatcher, tags: handle.tags}
 
   def locate([head | tail], service), do: locate(head, service) || locate(tail, service)
   def locate(tuple, service) when is_tuple(tuple), do: locate(Tuple.to_list(tuple), service)

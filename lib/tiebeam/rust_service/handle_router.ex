@@ -4,9 +4,9 @@ defmodule Tiebeam.RustService.HandleRouter do
 
   alias Tiebeam.RustService.{Exit, Instance, Route, Router, Server}
 
-  @spec run({pid | nil, pid | nil}, module, Router.attempt(), Router.deadline()) ::
+  @spec run(map, module, Router.attempt(), Router.deadline()) ::
           {Route.t() | nil, Router.result()}
-  def run({channel, dispatcher}, service, attempt, deadline) do
+  def run(%{channel: channel, dispatcher: dispatcher}, service, attempt, deadline) do
     case route(channel, dispatcher, service, deadline) do
       %Route{} = route -> {route, translate(attempt.(route, deadline))}
       reason -> {nil, {:failed, {:bad_handle, reason}}}

@@ -27,8 +27,13 @@ defmodule Tiebeam.RustService.Router do
     deadline = if timeout == :infinity, do: :infinity, else: now() + timeout
 
     case Handle.locate(request.arguments, request.definition.name) do
-      nil -> run(request, attempt, deadline, [], @restart_time)
-      location -> HandleRouter.run(location, request.definition.module, attempt, deadline)
+      nil ->
+        run(request, attempt, deadline, [], @restart_time)
+
+      instance ->
+        if request.definition.module == Handle or with_same_settings([instance], request) != [],
+          do: HandleRouter.run(instance, request.definition.module, attempt, deadline),
+          else: {nil, {:failed, {:bad_handle, :other_instance}}}
     end
   end
 

@@ -340,6 +340,14 @@ impl TestService {
         counter.clone()
     }
 
+    fn wrap(&self, counter: Counter) -> Handle<Counter> {
+        Handle::new(counter)
+    }
+
+    fn increment_wrapped(&self, wrapper: Handle<Counter>) {
+        self.increment(Counter::clone(&wrapper));
+    }
+
     fn sum(&self, counters: &[Counter]) -> u8 {
         counters.iter().map(|it| *it.lock().unwrap()).sum()
     }

@@ -147,15 +147,17 @@ defmodule Tiebeam.RustService.HandleTest do
     if ending == :reply, do: assert(%Handle{} = Task.await(call, 30_000))
   end
 
-  test "a slow or panicking Drop affects no call and no other type" do
+  test "a slow or panicking Drop affects no other call" do
     {counter, gate, file} = {Service.counter(1), Scratch.path(), Scratch.path()}
     in_task(fn -> for _ <- 1..20, do: Service.resource(gate, "/") end)
     await_count(1)
     assert Handle.close(Service.counter(1), timeout: 30_000) == :ok
 
-    File.touch!(gate)
     assert Handle.close(Service.resource("/", file), timeout: 30_000) == :ok
     assert File.exists?(file)
+
+    File.touch!(gate)
+    assert Handle.close(Service.resource("/", "/"), timeout: 30_000) == :ok
     assert Service.sum([counter]) == 1
   end
 
@@ -167,9 +169,41 @@ defmodule Tiebeam.RustService.HandleTest do
     assert Service.sum([other]) == 1
   end
 
+  test "a poisoned lock in a nested handle causes no restart" do
+    other = Service.counter(1)
+
+    for order <- [& &1, &Enum.reverse/1] do
+      counter = Service.counter(255)
+      wrapper = Service.wrap(counter)
+
+      [first, second] =
+        order.([
+          fn -> Service.increment(counter) end,
+          fn -> Service.increment_wrapped(wrapper) end
+        ])
+
+      assert {:panic, _message} = reason(first)
+      assert_raise Error, ~r/in a handle, which is now closed/, second
+      assert reason(fn -> Service.sum([counter]) end) == {:bad_handle, :closed}
+    end
+
+    assert Service.sum([other]) == 1
+  end
+
+  test "modules with different settings refuse each other's handles" do
+    start_supervised!({Other, init_arg: [fee: 1]})
+    {counter, other} = {Service.counter(1), Other.counter(2)}
+    assert reason(fn -> Other.sum([counter]) end) == {:bad_handle, :other_instance}
+    assert reason(fn -> Service.sum([other]) end) == {:bad_handle, :other_instance}
+    assert Other.sum([other]) == 2
+    Handle.close(other)
+    assert RustService.handle_count(Other) == 0
+  end
+
   test "a stop drops the values of open handles" do
     Service.resource("/", file = Scratch.path())
     stop_supervised!(Service)
+    assert RustService.handle_count(Service) == 0
     assert File.exists?(file)
   end
 

@@ -373,8 +373,8 @@ impl<S: Interface> Dispatcher<S> {
         let (this, capacity, handler) = (Arc::clone(self), Arc::clone(capacity), method.handler);
         let task = async move {
             let span = invocation.request.span(capacity.name);
-            let outcome = catch_panic(handler(service, invocation).instrument(span)).await;
-            if let Err(Failure::Panic(message)) = &outcome {
+            let mut outcome = catch_panic(handler(service, invocation).instrument(span)).await;
+            if let Err(Failure::Panic(message)) = &mut outcome {
                 Box::pin(this.health.panicked(&capacity, &CURRENT.get(), message)).await;
             }
             // The slot is free before the caller can send its next request.

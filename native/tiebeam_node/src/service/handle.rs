@@ -74,6 +74,7 @@ impl<T: 'static> Deref for Handle<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
+        let _ = CURRENT.try_with(|it| it.handles().touch(&self.value));
         self.value.get().expect("type was checked on creation")
     }
 }
@@ -117,6 +118,7 @@ struct Encoded {
     id: u64,
     instance: u64,
     service: &'static str,
+    tags: Vec<String>,
     r#type: String,
     channel: Option<Pid>,
     dispatcher: Option<Pid>,

@@ -71,12 +71,19 @@ impl Health {
 
     /// Recognizes `unwrap` and `expect` on a poisoned lock, and a poisoned `Once` or `LazyLock`.
     /// A lock in a handle costs only that handle.
-    pub(super) async fn panicked(&self, method: &Capacity, request: &Request, message: &str) {
+    pub(super) async fn panicked(
+        &self,
+        method: &Capacity,
+        request: &Request,
+        message: &mut String,
+    ) {
         let is_poisoned = message.ends_with(": PoisonError { .. }")
             || message.ends_with("instance has previously been poisoned");
         if !is_poisoned {
             request.handles().mark_panicked();
-        } else if !request.handles().close_poisoned().await {
+        } else if request.handles().close_poisoned().await {
+            message.push_str("; an earlier panic poisoned a lock in a handle, which is now closed");
+        } else {
             self.fail(method, Fault::Poisoned(method.name));
         }
     }

@@ -197,6 +197,10 @@ async fn accept_calls<S: Interface>(
     let (name, limit) = (definition.name, settings.drain_timeout);
     let dispatcher = Dispatcher::new(&service, definition, settings.limits)?;
     let (mut registered, mut announcement) = (None, None);
+    dispatcher
+        .handles
+        .tags
+        .get_or_init(|| settings.tags.clone());
     let receiver = accept_remote_calls(context, name, &dispatcher)?;
     if let (Some(cluster), Some(pid)) = (&context.cluster, receiver) {
         let options = ServiceOptions::new().tag(TAG).tag(VERSION_TAG);

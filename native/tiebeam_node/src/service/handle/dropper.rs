@@ -12,8 +12,15 @@ use tokio::sync::{oneshot, watch};
 
 use crate::util::sync::Mutex;
 
-/// Maximum number of concurrent drops. It is per type, so that a slow one does not delay others.
+/// Maximum number of concurrent drops per queue.
 const MAX_THREADS: usize = 8;
+
+/// Each type has two queues, so that slow drops delay neither other types nor a waiting caller.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct QueueId {
+    type_name: &'static str,
+    has_waiter: bool,
+}
 
 /// The value behind one or more handles.
 pub(super) struct Value {
@@ -22,6 +29,8 @@ pub(super) struct Value {
     pub(super) type_name: &'static str,
     /// Set when the first handle is opened. Until then, the value is dropped in place.
     pub(super) dropper: OnceLock<Arc<Dropper>>,
+    /// Whether a call panicked after it used the value.
+    pub(super) has_panicked: AtomicBool,
     waiter: Option<oneshot::Sender<()>>,
 }
 
@@ -31,6 +40,7 @@ impl Value {
             content: Some(Box::new(content)),
             type_name: type_name::<T>(),
             dropper: OnceLock::new(),
+            has_panicked: AtomicBool::new(false),
             waiter: None,
         }
     }
@@ -53,8 +63,12 @@ impl Value {
 impl Drop for Value {
     fn drop(&mut self) {
         if let Some(dropper) = self.dropper.take() {
+            let queue = QueueId {
+                type_name: self.type_name,
+                has_waiter: self.waiter.is_some(),
+            };
             let job = Box::new((self.content.take(), self.waiter.take()));
-            dropper.push(self.type_name, job);
+            dropper.push(queue, job);
         }
     }
 }
@@ -67,7 +81,7 @@ struct Queue {
 
 pub(super) struct Dropper {
     runtime: runtime::Handle,
-    queues: Mutex<HashMap<&'static str, Queue>>,
+    queues: Mutex<HashMap<QueueId, Queue>>,
     pending: watch::Sender<usize>,
     is_stopped: AtomicBool,
 }
@@ -94,19 +108,19 @@ impl Dropper {
         let _ = self.pending.subscribe().wait_for(|it| *it == 0).await;
     }
 
-    fn push(self: Arc<Self>, type_name: &'static str, job: Box<dyn Send>) {
+    fn push(self: Arc<Self>, id: QueueId, job: Box<dyn Send>) {
         if self.is_stopped.load(Ordering::Relaxed) {
             return drop_contained(job);
         }
         self.pending.send_modify(|count| *count += 1);
         let mut queues = self.queues.lock();
-        let queue = queues.entry(type_name).or_default();
+        let queue = queues.entry(id).or_default();
         queue.jobs.push_back(job);
         if queue.threads < MAX_THREADS {
             queue.threads += 1;
             let this = Arc::clone(&self);
             self.runtime.spawn_blocking(move || {
-                while let Some(job) = this.next(type_name) {
+                while let Some(job) = this.next(id) {
                     drop_contained(job);
                     this.pending.send_modify(|count| *count -= 1);
                 }
@@ -115,9 +129,9 @@ impl Dropper {
     }
 
     /// Takes a job, or else retires the calling thread.
-    fn next(&self, type_name: &str) -> Option<Box<dyn Send>> {
+    fn next(&self, id: QueueId) -> Option<Box<dyn Send>> {
         let mut queues = self.queues.lock();
-        let queue = queues.get_mut(type_name)?;
+        let queue = queues.get_mut(&id)?;
         let job = queue.jobs.pop_front();
         if job.is_none() {
             queue.threads -= 1;

@@ -2,12 +2,11 @@
 //! through the current request.
 
 use std::any::type_name;
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, mem};
-
-use tracing::warn;
 
 use super::dropper::Value;
 use super::table::{Owner, Table, Transport};
@@ -21,9 +20,14 @@ use crate::util::sync::Mutex;
 /// Time for the call that has just poisoned a lock to finish unwinding.
 const UNWIND_TIME: Duration = Duration::from_millis(100);
 
+/// Maximum number of used values that a call remembers. The oldest ones are forgotten.
+const MAX_USED: usize = 32;
+
 pub(in crate::service) struct Scope {
     pub(super) table: Arc<Table>,
     call: CallId,
+    /// The address of the last used value, so that a loop over one handle takes no lock.
+    last_used: AtomicUsize,
     state: Mutex<State>,
 }
 
@@ -31,6 +35,8 @@ pub(in crate::service) struct Scope {
 struct State {
     /// The IDs of the handles among the arguments.
     arguments: BTreeSet<u64>,
+    /// The values that the call has used, including those inside other values.
+    used: VecDeque<Weak<Value>>,
     /// Serde keeps only the text of an error.
     error: Option<HandleError>,
     /// The new handles, while a reply or an item is encoded.
@@ -64,6 +70,7 @@ impl Scope {
         Self {
             table: Arc::clone(table),
             call,
+            last_used: AtomicUsize::new(0),
             state: Mutex::default(),
         }
     }
@@ -75,7 +82,9 @@ impl Scope {
 
     /// Records that the call panicked, and may have poisoned a lock in one of its handles.
     pub(in crate::service) fn mark_panicked(&self) {
-        self.table.mark_panicked(&self.state.lock().arguments);
+        for value in self.used() {
+            value.has_panicked.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Closes the handles that may hold the poisoned lock that the call has met. Returns `false`
@@ -85,14 +94,37 @@ impl Scope {
         if arguments.is_empty() {
             return false;
         }
-        if !self.table.close_panicked(&arguments) {
+        let has_panicked = |value: &Arc<Value>| value.has_panicked.load(Ordering::Relaxed);
+        let mut values = self.used();
+        if !values.iter().any(has_panicked) {
             tokio::time::sleep(UNWIND_TIME).await;
         }
-        let is_closed = self.table.close_panicked(&arguments);
-        if is_closed {
-            warn!("closed a handle whose lock an earlier panic has poisoned");
+        values.retain(has_panicked);
+        values.iter().for_each(|it| self.table.close_value(it));
+        // A concurrent call may have closed the handle, and its value may be gone.
+        !values.is_empty() || !arguments.iter().all(|id| self.table.is_open(*id))
+    }
+
+    /// Records that the call uses a value.
+    pub(super) fn touch(&self, value: &Arc<Value>) {
+        let address = Arc::as_ptr(value).addr();
+        if self.last_used.load(Ordering::Relaxed) != address {
+            self.last_used.store(address, Ordering::Relaxed);
+            let used = &mut self.state.lock().used;
+            if used.iter().all(|it| it.as_ptr().addr() != address) {
+                used.truncate(MAX_USED - 1);
+                used.push_front(Arc::downgrade(value));
+            }
         }
-        is_closed
+    }
+
+    fn used(&self) -> Vec<Arc<Value>> {
+        self.state
+            .lock()
+            .used
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect()
     }
 
     pub(super) fn owner(&self, pid: &Pid) -> Owner {
@@ -125,6 +157,8 @@ impl Scope {
                     actual: value.type_name,
                 }),
             });
+        // The method may use the value only on threads of its own.
+        let result = result.inspect(|value| self.touch(value));
         let mut state = self.state.lock();
         match &result {
             Ok(_) => _ = state.arguments.insert(key.id),

@@ -35,8 +35,6 @@ struct Entry {
     /// The hash of the call that opened the handle, and the position of its item in a stream.
     call: u64,
     item: u64,
-    /// Whether a call panicked while it used the handle.
-    has_panicked: bool,
 }
 
 /// B-trees, unlike hash tables, release their memory after a burst.
@@ -60,6 +58,8 @@ pub(in crate::service) struct Table {
     /// The processes through which callers reach this instance.
     pub(in crate::service) channel: Mutex<Option<Pid>>,
     pub(in crate::service) dispatcher: OnceLock<Pid>,
+    /// The tags that say which Elixir modules this instance serves.
+    pub(in crate::service) tags: OnceLock<Vec<String>>,
     next_id: AtomicU64,
     hasher: RandomState,
     state: Mutex<State>,
@@ -77,6 +77,7 @@ impl Table {
             limit,
             channel: Mutex::default(),
             dispatcher: OnceLock::new(),
+            tags: OnceLock::new(),
             next_id: AtomicU64::new(1),
             hasher: RandomState::new(),
             state: Mutex::default(),
@@ -139,6 +140,7 @@ impl Table {
             id,
             instance: self.instance,
             service: self.service,
+            tags: self.tags.get().cloned().unwrap_or_default(),
             r#type: short_name(value.type_name),
             channel: self.channel.lock().clone(),
             dispatcher: self.dispatcher.get().cloned(),
@@ -174,7 +176,6 @@ impl Table {
                 owner,
                 call,
                 item,
-                has_panicked: false,
             };
             state.entries.insert(*id, entry);
             state.by_owner.insert((owner, *id));
@@ -207,23 +208,19 @@ impl Table {
         Ok(())
     }
 
-    pub(super) fn mark_panicked(&self, ids: &BTreeSet<u64>) {
-        let mut state = self.state.lock();
-        for id in ids {
-            if let Some(entry) = state.entries.get_mut(id) {
-                entry.has_panicked = true;
-            }
-        }
+    /// Closes all handles to a value.
+    pub(super) fn close_value(&self, value: &Arc<Value>) {
+        self.close_many(|state| {
+            let entries = state
+                .entries
+                .iter()
+                .filter(|it| Arc::ptr_eq(&it.1.value, value));
+            entries.map(|it| *it.0).collect()
+        });
     }
 
-    /// Closes those of the handles that a panic has marked. Returns whether any is now closed.
-    pub(super) fn close_panicked(&self, ids: &BTreeSet<u64>) -> bool {
-        self.close_many(|state| {
-            let has_panicked = |id: &u64| state.entries.get(id).is_some_and(|it| it.has_panicked);
-            ids.iter().copied().filter(has_panicked).collect()
-        });
-        let state = self.state.lock();
-        ids.iter().any(|id| !state.entries.contains_key(id))
+    pub(super) fn is_open(&self, id: u64) -> bool {
+        self.state.lock().entries.contains_key(&id)
     }
 
     fn id(&self, key: Key) -> Result<u64, HandleError> {
