@@ -80,6 +80,8 @@ defmodule GuidesTest do
     {"arguments of a call", [{"lib/tiebeam/rust_service/call.ex", "@max_bytes "}]},
     {"running and queued calls per method",
      [{"native/tiebeam_node/src/service/environment.rs", "const MAX_CALLS: usize = "}]},
+    {"iterators of a method that block at a time",
+     [{"native/tiebeam_node/src/service/blocking.rs", "const BLOCKED_ITERATORS: usize = "}]},
     {"open handles per instance",
      [{"native/tiebeam_node/src/service/environment.rs", "const MAX_HANDLES: usize = "}]},
     {"items of a stream called by RPC",

@@ -108,7 +108,10 @@ fn handler(method: &Method, is_stream: bool, is_iterator: bool) -> TokenStream {
     let invoke = quote!(Self::#ident(&*__service, #(#variables),*));
     let invoke = match (method.is_async, is_iterator) {
         (true, _) => quote!(#invoke.await),
-        (false, true) => quote!(__tiebeam::blocking(|| #invoke)),
+        (false, true) => quote!({
+            let __permit = __call.reserve_iterator().await;
+            __tiebeam::blocking(|| #invoke)
+        }),
         (false, false) => invoke,
     };
     let encode = quote_spanned! {output.span()=> {

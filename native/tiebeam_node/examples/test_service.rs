@@ -317,6 +317,10 @@ impl TestService {
         Ok(BufReader::new(std::fs::File::open(file)?).lines())
     }
 
+    fn blocked(&self, witness: Pid, gate: &Path) -> impl Iterator<Item = ()> {
+        std::iter::once_with(move || self.block(witness, gate.to_owned()))
+    }
+
     async fn repeat(&self, value: Term) -> Box<dyn Iterator<Item = Term> + Send> {
         Box::new(std::iter::repeat(value))
     }

@@ -53,6 +53,7 @@ defmodule Tiebeam.RustService.HandleTest do
 
     kept =
       in_task(fn ->
+        Service.nest(List.duplicate(1, 200))
         Service.resource("/", file)
         tap(Service.counter(1), &Handle.give_away(&1, test))
       end)

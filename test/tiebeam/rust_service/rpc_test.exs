@@ -41,6 +41,15 @@ defmodule Tiebeam.RustService.RpcTest do
     assert_receive :dropped
   end
 
+  test "a disconnect closes only earlier handles", %{node: node, rpc: rpc} do
+    earlier = List.last(rpc.(:counters, [:binary.copy(<<1>>, 1_000)]))
+    Node.disconnect(node)
+    later = eventually(fn -> with {:badrpc, _reason} <- rpc.(:counter, [2]), do: nil end)
+    assert reason(rpc.(:sum, [[earlier]])) == {:bad_handle, :closed}
+    eventually(fn -> :rpc.call(node, :tiebeam_handle, :count, []) == 1 end)
+    assert rpc.(:sum, [[later]]) == 2
+  end
+
   test "the caller owns the handles in a result", %{node: node, rpc: rpc} do
     counter = rpc.(:counter, [1])
     Task.await(Task.async(fn -> rpc.(:counter, [2]) end), 30_000)

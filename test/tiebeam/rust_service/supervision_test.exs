@@ -107,6 +107,17 @@ defmodule Tiebeam.RustService.SupervisionTest do
     end
   end
 
+  test "blocked iterators are bounded, and delay no other method" do
+    start_supervised!({Service, threads: 2})
+    stream = Service.blocked(self(), gate = Scratch.path())
+    tasks = for _ <- 1..80, do: Task.async(fn -> Enum.count(stream) end)
+    for _ <- 1..64, do: assert_receive(:started)
+    assert Service.add(2, 3) == 5
+    refute_received :started
+    File.touch!(gate)
+    assert Enum.sum(Task.await_many(tasks, 30_000)) == 80
+  end
+
   test "a restart loses no call" do
     start_supervised!(Service)
     os_pid = RustService.os_pid(Service)

@@ -17,10 +17,15 @@ const QUICK: Duration = Duration::from_micros(50);
 /// about twenty calls after an outlier.
 const OUTLIER: Duration = Duration::from_millis(5);
 
+/// Number of iterators of one method that may block at a time, unless it has more threads. Each
+/// holds a scheduler's thread, and those are limited.
+const BLOCKED_ITERATORS: usize = 64;
+
 /// The threads of one method. Calls go to Tokio's blocking pool, unless the recent ones were quick.
 /// If such a call blocks after all, its scheduler is replaced as for any process.
 pub(super) struct Threads {
     free: Arc<Semaphore>,
+    pub(super) iterators: Arc<Semaphore>,
     average: Average,
 }
 
@@ -28,6 +33,7 @@ impl Threads {
     pub(super) fn new(count: usize) -> Arc<Self> {
         Arc::new(Self {
             free: Arc::new(Semaphore::new(count)),
+            iterators: Arc::new(Semaphore::new(count.max(BLOCKED_ITERATORS))),
             average: Average::default(),
         })
     }

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use futures_core::Stream;
 use serde::de::DeserializeOwned;
@@ -135,12 +135,25 @@ impl Invocation {
         outcome.await.unwrap_or(Err(Failure::Draining))
     }
 
+    /// Waits until another iterator of the method may block.
+    pub async fn reserve_iterator(&mut self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.threads.iterators)
+            .acquire_owned()
+            .await
+            .ok()
+    }
+
     /// Sends the items of an iterator, which may block.
     pub async fn iterate(self, mut items: Items<'_>) -> Outcome {
         let sender = self.stream.ok_or(Failure::UndefinedFunction)?;
-        sender
-            .run(|_| Poll::Ready(may_block(|| items.next())))
-            .await
+        let iterators = &self.threads.iterators;
+        let mut acquire = pin!(iterators.acquire());
+        let outcome = sender.run(|cx| {
+            let _permit = ready!(acquire.as_mut().poll(cx));
+            acquire.set(iterators.acquire());
+            Poll::Ready(may_block(|| items.next()))
+        });
+        outcome.await
     }
 
     /// Sends the items of a stream. The stream is polled only while the caller has demand.

@@ -295,7 +295,7 @@ fn accept_remote_calls<S: Interface>(
     let dispatcher = Arc::clone(dispatcher);
     if context.cluster.is_none() && Channel::get().is_some() {
         let start = move |node: &Node| match remote::start(node, Arc::clone(&dispatcher)) {
-            Ok(_) => rpc::export(node, name, &dispatcher),
+            Ok(pid) => rpc::export(node, &pid, name, &dispatcher),
             Err(error) => error!("failed to export the methods: {error}"),
         };
         context.node.on_start(start);
@@ -303,7 +303,7 @@ fn accept_remote_calls<S: Interface>(
     }
     let pid = remote::start(context.node(), Arc::clone(&dispatcher))?;
     dispatcher.handles.dispatcher.get_or_init(|| pid.clone());
-    rpc::export(context.node(), name, &dispatcher);
+    rpc::export(context.node(), &pid, name, &dispatcher);
     Ok(Some(pid))
 }
 

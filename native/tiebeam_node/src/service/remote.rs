@@ -77,6 +77,10 @@ impl<S: Interface> Receiver<S> {
 
     fn handle(&mut self, signal: Signal) {
         match signal {
+            // An RPC waits here for earlier signals.
+            Signal::Message(Term::Pid(rpc)) if rpc.node == *self.node.name() => {
+                let _ = self.node.send(&rpc, Term::atom("ok"));
+            }
             Signal::Message(message) => {
                 let Some([_, Term::Reference(alias), ..]) = message.as_tuple() else {
                     return ignored();

@@ -67,7 +67,12 @@ impl<S: Interface> Drop for CancelGuard<'_, S> {
     }
 }
 
-pub(super) fn export<S: Interface>(node: &Node, service: &'static str, to: &Arc<Dispatcher<S>>) {
+pub(super) fn export<S: Interface>(
+    node: &Node,
+    receiver: &Pid,
+    service: &'static str,
+    to: &Arc<Dispatcher<S>>,
+) {
     for method in to.methods() {
         let (name, arity, is_stream) = (method.name, method.arguments.len(), method.is_stream);
         let (module, function) = match name.strip_prefix(PREFIX) {
@@ -79,20 +84,32 @@ pub(super) fn export<S: Interface>(node: &Node, service: &'static str, to: &Arc<
             warn!("did not export the method {module}:{function}/{arity}: the function exists");
             continue;
         }
-        let dispatcher = Arc::clone(to);
+        let (dispatcher, receiver) = (Arc::clone(to), receiver.clone());
         node.export_process(module, function, arity, move |process, arguments| {
-            call(Arc::clone(&dispatcher), process, name, is_stream, arguments)
+            call(
+                Arc::clone(&dispatcher),
+                receiver.clone(),
+                process,
+                name,
+                is_stream,
+                arguments,
+            )
         });
     }
 }
 
 async fn call<S: Interface>(
     dispatcher: Arc<Dispatcher<S>>,
-    process: Process,
+    receiver: Pid,
+    mut process: Process,
     function: &'static str,
     is_stream: bool,
     Args(arguments): Args,
 ) -> Result<Term, Exception> {
+    // An earlier disconnect must be handled first, or it would close the handles of this call.
+    if process.send(&receiver, Term::from(process.pid())).is_ok() {
+        process.recv().await;
+    }
     let (sender, outcome) = oneshot::channel();
     let collector = Arc::new(Collector {
         process: process.pid().clone(),

@@ -17,6 +17,9 @@ use crate::util::sync::Mutex;
 /// The number of closed values that may wait for their `Drop`, however low the limit of handles.
 const MIN_DROP_BACKLOG: usize = 1024;
 
+/// Maximum number of handles of an exited owner that are removed under the lock at a time.
+const CLOSE_BATCH: usize = 64;
+
 /// How an owner is monitored: over the transport of the call that made it one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::service) enum Transport {
@@ -98,18 +101,33 @@ impl Table {
         std::mem::take(&mut self.state.lock().changes[transport as usize])
     }
 
-    pub(in crate::service) fn owner_exited(&self, owner: u64) {
-        self.close_many(|state| ids(&state.by_owner, owner).collect());
+    /// Invalidates the handles of an owner. If there are many, another thread removes them, so
+    /// that the transport can go on reading calls.
+    pub(in crate::service) fn owner_exited(self: &Arc<Self>, owner: u64) {
+        self.remove_owner(&mut self.state.lock(), owner);
+        let table = Arc::clone(self);
+        let close_batch = move || {
+            let closed =
+                table.close_many(|it| ids(&it.by_owner, owner).take(CLOSE_BATCH).collect());
+            closed.len() == CLOSE_BATCH
+        };
+        if close_batch() {
+            tokio::task::spawn_blocking(move || while close_batch() {});
+        }
     }
 
-    pub(in crate::service) fn node_disconnected(&self, node: &Atom) {
-        self.close_many(|state| {
-            let owners = state.owners.iter();
-            owners
-                .filter(|(_, (transport, pid))| *transport == Transport::Node && pid.node == *node)
-                .flat_map(|(owner, _)| ids(&state.by_owner, *owner))
-                .collect()
-        });
+    pub(in crate::service) fn node_disconnected(self: &Arc<Self>, node: &Atom) {
+        let on_node = |(id, (transport, pid)): (&u64, &Owner)| {
+            (*transport == Transport::Node && pid.node == *node).then_some(*id)
+        };
+        let owners: Vec<_> = self
+            .state
+            .lock()
+            .owners
+            .iter()
+            .filter_map(on_node)
+            .collect();
+        owners.into_iter().for_each(|it| self.owner_exited(it));
     }
 
     /// Closes the handles that a call opened, except for those in its first `received` items.
@@ -230,7 +248,10 @@ impl Table {
 
     fn entry<'a>(&self, state: &'a mut State, key: Key) -> Result<&'a mut Entry, HandleError> {
         let id = self.id(key)?;
-        state.entries.get_mut(&id).ok_or(HandleError::Closed)
+        let entry = state.entries.get_mut(&id);
+        entry
+            .filter(|it| state.owners.contains_key(&it.owner))
+            .ok_or(HandleError::Closed)
     }
 
     /// Returns the values, so that they are released outside the lock.
@@ -262,9 +283,13 @@ impl Table {
     /// Takes a handle from its owner, and forgets an owner that has no others.
     fn disown(&self, state: &mut State, owner: u64, id: u64) {
         state.by_owner.remove(&(owner, id));
-        if ids(&state.by_owner, owner).next().is_none()
-            && let Some(removed) = state.owners.remove(&owner)
-        {
+        if ids(&state.by_owner, owner).next().is_none() {
+            self.remove_owner(state, owner);
+        }
+    }
+
+    fn remove_owner(&self, state: &mut State, owner: u64) {
+        if let Some(removed) = state.owners.remove(&owner) {
             state.owner_ids.remove(&removed);
             let transport = removed.0 as usize;
             if state.changes[transport].remove(&owner).is_none() {
