@@ -12,7 +12,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
-/// How far a paced clock advances at a time.
+/// How often a paced clock advances.
 const STEP: Duration = Duration::from_millis(10);
 
 /// Keeps a paused clock from running faster than real time, until dropped.
@@ -22,11 +22,19 @@ impl Pace {
     /// Stops the clock of `runtime` for `hold`, and then lets it follow real time.
     pub(crate) fn start(runtime: &Handle, mut hold: Duration) -> Self {
         let task = runtime.spawn(async move {
+            let mut previous = None;
             loop {
                 // Aborting this task drops the sender, which ends the blocking task.
                 let (_sender, receiver) = mpsc::channel::<()>();
                 let _ = spawn_blocking(move || receiver.recv_timeout(hold)).await;
-                sleep(STEP).await;
+                // Under load, a step takes longer than requested.
+                let now = std::time::Instant::now();
+                sleep(
+                    previous
+                        .replace(now)
+                        .map_or(STEP, |previous| now - previous),
+                )
+                .await;
                 hold = STEP;
             }
         });
