@@ -27,7 +27,7 @@ pub use server::Server;
 /// let endpoints = tiebeam_node::http::Endpoints::new(&cluster);
 /// axum::Router::new()
 ///     .merge(endpoints.probes())
-///     .nest("/admin/cluster", endpoints.router())
+///     .nest_service("/admin/cluster", endpoints.router())
 /// # }
 /// ```
 #[derive(Clone, Debug)]

@@ -38,7 +38,7 @@ async fn routes_mount_under_any_prefix() {
     let router = Router::new()
         .merge(endpoints.probes())
         .nest("/admin/cluster", endpoints.router())
-        .nest("/slash/", endpoints.router());
+        .nest_service("/slash", endpoints.router());
     let app = serve(router.with_state("the application's state")).await;
     expect(app, "/ready", 200, "ok").await;
     expect(app, "/metrics", 200, "tiebeam_uptime_seconds").await;
@@ -46,6 +46,7 @@ async fn routes_mount_under_any_prefix() {
     expect(app, "/admin/cluster", 307, "./cluster/index.html").await;
     expect(app, "/admin/cluster/index.html", 200, "page.js").await;
     expect(app, "/admin/cluster/status", 200, "a@127.0.0.1").await;
+    expect(app, "/slash", 307, "./slash/index.html").await;
     expect(app, "/slash/", 200, "page.js").await;
     expect(app, "/slash/page.js", 200, "javascript").await;
 }

@@ -30,6 +30,10 @@ async fn stopped_node_leaves_and_killed_node_is_dead() {
     let cluster = TestCluster::start(3).await;
     let status = |node| cluster.handle(0).member(node).unwrap().status;
     cluster.stop_node(1).await;
+    assert_eq!(
+        cluster.handle(1).check_health(),
+        Err(HealthError::ShuttingDown)
+    );
     eventually("b has left", async || status("b@127.0.0.1") == Status::Left).await;
     cluster.kill_node(2).await;
     eventually("c is dead", async || status("c@127.0.0.1") == Status::Dead).await;

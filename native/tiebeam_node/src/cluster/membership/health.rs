@@ -2,7 +2,7 @@
 
 use tiebeam_core::Status;
 use tiebeam_core::health::{HealthError, Observation};
-use tiebeam_core::leadership::group::Condition;
+use tiebeam_core::leadership::group::{Condition, Stopped};
 
 use super::ClusterHandle;
 use crate::node::Node;
@@ -54,6 +54,10 @@ impl ClusterHandle {
     }
 
     fn observe(&self) -> Result<Observation, HealthError> {
+        let has_left = self.group_condition() == Some(Condition::Stopped(Stopped::Left));
+        if has_left || self.node().router().is_stopping() {
+            return Err(HealthError::ShuttingDown);
+        }
         if self.has_ended() {
             return Err(HealthError::ClusterStopped);
         }
