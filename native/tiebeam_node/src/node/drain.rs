@@ -35,7 +35,8 @@ impl Node {
     /// another node.
     ///
     /// Calls within this node are still accepted, because running calls may depend on them. Casts
-    /// to servers, plain messages and the cluster are unaffected. Draining cannot be undone.
+    /// to servers, plain messages, singletons, children of dynamic supervisors and the cluster are
+    /// unaffected. Draining cannot be undone.
     ///
     /// # Errors
     /// [`DrainError`] if calls are still running after `timeout`. It is also logged.

@@ -8,6 +8,7 @@ mod caller;
 mod server;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 use tiebeam_wire::{Map, Pid, Term};
@@ -111,6 +112,8 @@ pub(super) struct Gated<S: GenServer> {
     gate: Arc<Gate>,
     /// Whether the server is between callbacks, so that its state is consistent.
     is_idle: bool,
+    /// Whether other nodes run equivalent servers, on which a refused caller can retry.
+    pub(super) has_replicas: bool,
 }
 
 impl<S: GenServer> Drop for Gated<S> {
@@ -136,6 +139,7 @@ impl<S: GenServer> Gated<S> {
             server,
             gate,
             is_idle: false,
+            has_replicas: false,
         }
     }
 
@@ -215,6 +219,11 @@ impl<S: GenServer> GenServer for Gated<S> {
     type Reply = Reply<S::Reply>;
 
     async fn init(&mut self, process: &Process) -> Result<(), Term> {
+        // A draining node keeps serving a unique server's calls. The gate drains them when it moves.
+        process
+            .entry()
+            .is_server
+            .store(self.has_replicas, Ordering::Release);
         self.server.init(process).await?;
         self.is_idle = true;
         Ok(())

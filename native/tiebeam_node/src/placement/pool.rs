@@ -403,7 +403,8 @@ where
         // must not block.
         let process = node.spawn_anonymous().map_err(|error| why(&error))?;
         let gate = Arc::default();
-        let server = Gated::new((self.worker)((!local).then_some(token)), Arc::clone(&gate));
+        let mut server = Gated::new((self.worker)((!local).then_some(token)), Arc::clone(&gate));
+        server.has_replicas = !self.task.is_singleton();
         let (startup, started) = Startup::new(None, None);
         let server = ServerProcess::run(process, lease, |process| {
             run_lifecycle(server, process, startup)

@@ -126,6 +126,8 @@ impl Singleton {
     /// the future is dropped and `on_passive` runs with [`PassiveReason::Lost`], possibly long
     /// after another node has taken over.
     ///
+    /// A [server](Self::start_server) is suspended in the same way, with its timers.
+    ///
     /// Use this only if that future does all of the work: tasks, threads and processes that it has
     /// spawned keep running. It has no effect on an [eventual](Self::eventual) singleton.
     #[must_use]

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::{Singleton, Standby, parse_request, publish_status};
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::node::Node;
-use crate::node::error::CallError;
+use crate::node::error::{CallError, SendError};
 use crate::node::gen_server::GenServer;
 use crate::node::process::encoded;
 use crate::placement::callbacks::{self, Callbacks};
@@ -33,7 +33,8 @@ impl Singleton {
     ///
     /// `server` creates it from the fencing token whenever this node becomes active. If it exits,
     /// the node steps down. A graceful stop lets it finish its calls and run
-    /// [`GenServer::terminate`] within the [`grace`](Self::grace); a lost claim kills it.
+    /// [`GenServer::terminate`] within the [`grace`](Self::grace); a lost claim kills it. To
+    /// keep its state through a short loss of quorum, make it [`suspendable`](Self::suspendable).
     ///
     /// # Errors
     /// As for [`Singleton::start`].
@@ -56,7 +57,8 @@ impl Singleton {
     /// node need not have started the singleton.
     ///
     /// While the server moves or restarts, the call waits up to `timeout` for the next one. It is
-    /// retried only if it was definitely not handled, so no call is handled twice.
+    /// retried only if it was definitely not handled, so no call is handled twice. A call that
+    /// was sent to a frozen node therefore times out, even if another node takes over.
     ///
     /// # Cancel safety
     /// Dropping the future discards the reply; the request may still be handled.
@@ -66,9 +68,20 @@ impl Singleton {
         T: FromTerm,
     {
         let request = (Kind::Call, encoded(request).map_err(CallError::from)?);
-        let find = || ready(Ok::<_, SingletonError>(self.target()));
-        let reply = gate::send(self.task.node(), request, deadline_in(timeout), find).await?;
-        Ok(Node::read_reply(reply.ok_or(SingletonError::Unavailable)?)?)
+        let node = self.task.node();
+        let find = || {
+            ready(match node.router().is_stopping() {
+                true => Err(CallError::Send(SendError::Stopping)),
+                false => Ok(self.target()),
+            })
+        };
+        match gate::send(node, request, deadline_in(timeout), find).await {
+            // The last attempt reports only the time that was left.
+            Err(CallError::Timeout(_)) => Err(CallError::Timeout(timeout).into()),
+            reply => Ok(Node::read_reply(
+                reply?.ok_or(SingletonError::Unavailable)?,
+            )?),
+        }
     }
 
     /// The process group of the server, which `Tiebeam.Singleton` also uses.

@@ -48,8 +48,10 @@ async fn calls_survive_failover(is_eventual: bool) {
     ));
     let first = call(1).await.unwrap();
     let active = usize::from(first.node == NAMES[2]);
+    cluster.node(active + 1).drain(DEADLINE).await.unwrap();
+    assert_eq!(call(2).await.unwrap(), first);
     let calls = async {
-        let mut request = 2;
+        let mut request = 3;
         while call(request).await.unwrap().node == first.node {
             request += 1;
         }
@@ -59,6 +61,11 @@ async fn calls_survive_failover(is_eventual: bool) {
     assert_eq!(*history.lock().unwrap(), Vec::from_iter(0..=last));
     assert_eq!(standbys[active].is_active(), None);
     eventually("the other is active", || standbys[1 - active].is_active()).await;
+    cluster.kill_node(0).await;
+    assert!(matches!(
+        call(1).await,
+        Err(SingletonError::Call(CallError::Send(_)))
+    ));
 }
 
 #[tokio::test]
@@ -69,4 +76,21 @@ async fn calls_are_handled_once_across_failovers() {
 #[tokio::test]
 async fn eventual_calls_are_handled_once_across_failovers() {
     calls_survive_failover(true).await;
+}
+
+#[tokio::test]
+async fn supervised_child_serves_while_its_node_drains() {
+    let cluster = TestCluster::start_with(2, |_, config| config.session(LONG_SESSION)).await;
+    let [caller, owner] = [0, 1].map(|index| cluster.handle(index).dynamic_supervisor("db"));
+    owner
+        .factory("recorder", |_: u32| Recorder(History::default()))
+        .start()
+        .unwrap();
+    let caller = caller.on_demand(tiebeam_node::ClusterChild::new("recorder", &0));
+    let child: Pid = caller.call("x", &1, DEADLINE).await.unwrap();
+    cluster.node(1).drain(DEADLINE).await.unwrap();
+    assert_eq!(
+        caller.call::<_, Pid>("x", &2, DEADLINE).await.unwrap(),
+        child
+    );
 }
