@@ -68,6 +68,7 @@
 //! Deserialization is recursive, up to [`DEPTH_MAX`] levels. Compressed terms are rejected; decode
 //! them to a [`Term`] first.
 
+pub mod charlist;
 mod containers;
 mod deserializer;
 mod embedded;

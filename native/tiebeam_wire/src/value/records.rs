@@ -3,7 +3,8 @@
 //! A record is a tuple of the serde name of a struct or struct variant, and its fields in order.
 //! Records are always read. They are written, at every depth, inside [`Records`] or a field with
 //! `#[serde(with = "tiebeam_wire::value::records")]`. There, `None` and skipped fields are
-//! `undefined`. Elixir structs, and structs with a flattened field, remain maps.
+//! `undefined`, and an `IpAddr` is an `inet` tuple. Elixir structs, and structs with a flattened
+//! field, remain maps.
 //!
 //! ```
 //! use tiebeam_wire::Term;
@@ -22,8 +23,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! For a variant with one field, `{tag, MapOrList}` is ambiguous. It is read as the variant's
-//! fields by name if that succeeds, and otherwise as a record. A newtype variant is unambiguous.
+//! For a variant with one field, `{tag, MapOrList}` is ambiguous. A non-empty list that does not
+//! name the field is its value. Anything else is read as the variant's fields by name if that
+//! succeeds, and otherwise as a record. A newtype variant is unambiguous.
 
 use serde::de::{Deserialize, Deserializer};
 use serde::ser::{Serialize, Serializer};

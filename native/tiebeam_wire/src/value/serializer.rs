@@ -1,6 +1,7 @@
 //! The serde serializer.
 
 use std::any::TypeId;
+use std::net::Ipv6Addr;
 use std::ops::Range;
 
 use num_bigint::BigInt;
@@ -11,7 +12,7 @@ use super::embedded::{ATOM, TERM};
 use super::names::NAMES;
 use super::records::RECORDS;
 use super::undefined::UNDEFINED;
-use super::{Error, passage, to_term};
+use super::{Error, from_term, passage, to_term};
 use crate::decode::tag;
 use crate::encode::{
     AtomWriter, InlineAtoms, header, try_write_term, write_big, write_binary, write_float,
@@ -348,6 +349,13 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         variant: &'static str,
         value: &T,
     ) -> Result<(), Error> {
+        match (self.structs_are_records, name, variant) {
+            (true, "IpAddr", "V4") => return self.nested(value),
+            (true, "IpAddr", "V6") => {
+                return self.nested(&from_term::<Ipv6Addr>(&to_term(value)?)?.segments());
+            }
+            _ => {}
+        }
         let variant = Serializer::<A>::variant(name, variant);
         let start = self.out.len();
         write_tuple(2, self.out);

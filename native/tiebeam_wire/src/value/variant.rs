@@ -102,8 +102,21 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
             );
         // `{tag, MapOrList}` holds the fields by name, or else is a record with one field.
         let as_record = (name, String::new());
+        let by_name = (name, "[]".to_owned());
         let value = if !may_be_pairs {
             record_fields::read(deserializer, name, fields, len, visitor)
+        } else if let [field] = fields
+            && is_list_without_key(deserializer, field)?
+            && !deserializer.fallbacks.contains(&by_name)
+        {
+            // By name, an optional field would be absent and the list silently lost.
+            record_fields::read(deserializer, name, fields, len, visitor).map_err(|error| {
+                if error.path() == *field {
+                    error.with_fallback(by_name)
+                } else {
+                    error
+                }
+            })
         } else if let [field] = fields
             && deserializer.fallbacks.contains(&as_record)
         {
@@ -123,6 +136,29 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         };
         value.map_err(|error| error.in_key(tag))
     }
+}
+
+/// Whether the next term is a non-empty list in which no pair or flag has this key.
+fn is_list_without_key(deserializer: &Deserializer<'_>, key: &str) -> Result<bool, Error> {
+    let mut input = deserializer.input.clone();
+    let Head::List(len) = input.head()? else {
+        return Ok(false);
+    };
+    for _ in 0..len {
+        let is_pair = matches!(input.peek()?, Head::Tuple(2));
+        if is_pair {
+            input.head()?;
+        }
+        match input.peek()? {
+            Head::Atom(text) if text == key => return Ok(false),
+            Head::Binary(bytes) if is_pair && bytes == key.as_bytes() => return Ok(false),
+            _ => input.skip()?,
+        };
+        if is_pair {
+            input.skip()?;
+        }
+    }
+    Ok(true)
 }
 
 /// Presents the values of `{ok, A, B}` or `{error, A, B}` as one tuple of this length.

@@ -120,6 +120,50 @@ fn struct_variants_round_trip_as_records() {
 }
 
 #[test]
+fn optional_field_of_variant_keeps_its_list() {
+    #[derive(Serialize, Deserialize, Debug, PartialEq)]
+    #[serde(rename_all = "snake_case")]
+    enum Setting {
+        Tags {
+            tags: Option<Vec<Atom>>,
+        },
+        Limits {
+            #[serde(default)]
+            limits: Vec<(Atom, u8)>,
+        },
+        Size {
+            size: Option<u8>,
+        },
+    }
+    round_trip::<Vec<Setting>>("[{tags, [a, b]}, {limits, [{a, 1}]}, {limits, []}]");
+    assert_eq!(
+        read::<Setting>("{tags, [{other, 1}, {tags, [a]}]}"),
+        read("{tags, [a]}")
+    );
+    assert_eq!(
+        read("{size, [{other, 1}]}"),
+        Ok(Setting::Size { size: None })
+    );
+    read::<Setting>("{limits, [{a, many}]}").unwrap_err();
+}
+
+#[test]
+fn hostent_round_trips() {
+    #[derive(Serialize, Deserialize, Debug)]
+    #[serde(rename = "hostent")]
+    struct Hostent {
+        #[serde(with = "tiebeam_wire::value::charlist")]
+        name: String,
+        aliases: Vec<Term>,
+        family: Atom,
+        length: u8,
+        addresses: Vec<std::net::IpAddr>,
+    }
+    round_trip::<Hostent>(r#"{hostent, "db", [], inet, 4, [{127, 0, 0, 1}]}"#);
+    round_trip::<Hostent>(r#"{hostent, "db", ["a"], inet6, 16, [{65152, 0, 0, 0, 0, 0, 0, 1}]}"#);
+}
+
+#[test]
 fn elixir_structs_remain_maps_among_records() {
     struct_tag!(UserTag = "Elixir.User");
     #[derive(Serialize, Default)]
