@@ -30,7 +30,7 @@ defmodule ConstantsTest do
     {"table/readiness.ex", :missing, "node/src/transport", {:microseconds, "MISSING"}}
   ]
 
-  test "the constants that Elixir copies equal those in Rust" do
+  test "Elixir constants match their Rust definitions" do
     for {file, attribute, place, name} <- @copies do
       assert elixir(file, attribute) == rust(place, name),
              "@#{attribute} in lib/tiebeam/#{file} differs from #{inspect(name)} in #{place}"

@@ -23,7 +23,7 @@ defmodule DeployingTest do
   end
   """
 
-  test "one tree works in tests and in a release" do
+  test "one supervision tree works in tests and releases" do
     project = project()
     nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
 

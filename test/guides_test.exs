@@ -133,7 +133,7 @@ defmodule GuidesTest do
      [{"native/tiebeam_node/src/http/server.rs", "const MAX_CONNECTIONS: usize = "}]}
   ]
 
-  test "every block of Elixir is Elixir, and what it calls is there" do
+  test "Elixir blocks parse and call existing functions" do
     blocks = for path <- @pages, block <- blocks(path, "elixir") ++ typed(path), do: {path, block}
     assert length(blocks) > 30
 
@@ -141,7 +141,7 @@ defmodule GuidesTest do
         do: assert(missing(Code.string_to_quoted!(block, file: path)) == [], "#{path}:\n#{block}")
   end
 
-  test "what the text names is there" do
+  test "Elixir items named in the guides exist" do
     texts = for path <- @pages, do: {path, File.read!(path)}
 
     named =
@@ -157,7 +157,7 @@ defmodule GuidesTest do
   end
 
   # Skips doctests, and indented blocks that do not parse as Elixir (file contents or lists).
-  test "what the examples in the documentation of the modules call is there" do
+  test "module doc examples call existing functions" do
     blocks =
       for {module, text} <- documentation(),
           [block] <- Regex.scan(~r/(?:^(?: {4}.*)?\n)+/m, text <> "\n"),
@@ -171,7 +171,7 @@ defmodule GuidesTest do
         do: assert(missing(quoted) == [], "#{module}:\n#{block}")
   end
 
-  test "the files and headings that the pages link to are there" do
+  test "links point to existing files and headings" do
     own = ~r{^#{Mix.Project.config()[:source_url]}/(?:blob|tree)/HEAD}
 
     links =
@@ -191,7 +191,7 @@ defmodule GuidesTest do
     end
   end
 
-  test "the Rust items that the text names are there" do
+  test "Rust items named in the guides exist" do
     sources =
       for part <- ~w(core node wire), do: Path.join(@root, "native/tiebeam_#{part}/src/**/*.rs")
 
@@ -217,7 +217,7 @@ defmodule GuidesTest do
     for {place, item} <- named, do: assert(item in items, "#{place}: #{item}")
   end
 
-  test "the scripts that the pages name are there, with their parts" do
+  test "documented scripts and subcommands exist" do
     named =
       for path <- @pages,
           [_, script | part] <-
@@ -239,7 +239,7 @@ defmodule GuidesTest do
     end
   end
 
-  test "the picture shows what the demo prints" do
+  test "the demo picture matches the demo output" do
     picture = File.read!(Path.join(@root, "docs/pictures/demo.svg"))
     demo = ["demo", "--package", Mix.Project.app_path()]
     assert {output, 0} = System.cmd(Support.RustPeer.program(), demo, stderr_to_stdout: true)
@@ -262,7 +262,7 @@ defmodule GuidesTest do
     end
   end
 
-  test "the guides are pages of the Elixir documentation, and modules of the Rust one" do
+  test "the guides are included in ExDoc and rustdoc" do
     extras = Mix.Project.config()[:docs][:extras] |> Enum.map(&Path.expand(&1, @root))
     assert @guides != [] and @guides -- extras == []
 
@@ -303,7 +303,7 @@ defmodule GuidesTest do
     end
   end
 
-  test "the configuration page lists every option of Tiebeam.start_link/1 with its default" do
+  test "the configuration page lists every option and default" do
     defaults = Tiebeam.Options.validate!(name: __MODULE__)
     rows = option_rows()
     assert Enum.sort(Map.keys(rows)) == Enum.sort(Map.keys(defaults))
@@ -315,7 +315,7 @@ defmodule GuidesTest do
     end
   end
 
-  test "the messages that the troubleshooting page quotes are in the code" do
+  test "quoted troubleshooting messages exist in the code" do
     source =
       ["lib/**/*.ex", "native/tiebeam_nif/*.ex", "native/*/src/**/*.rs"]
       |> Enum.flat_map(&Path.wildcard(Path.join(@root, &1)))

@@ -44,13 +44,13 @@ defmodule InstallationTest do
     assert Outside.run!(command, context.folder, env: context.env) =~ ~r/^%{pence: \d+}$/m
   end
 
-  test "from a path, built here", context do
+  test "a path dependency builds from source", context do
     project = project(context, "path", path: File.cwd!())
     Outside.run!("mix compile", project)
     assert_calls(context, fn -> run(project, context.env) end)
   end
 
-  test "from git, with the tests of the guide", context do
+  test "a git dependency passes the guide's tests", context do
     project = project(context, "git", git: context.repository)
 
     # Reuse the compiled NIF: compiling the test suite already covers the source build.
@@ -60,7 +60,7 @@ defmodule InstallationTest do
     assert_calls(context, fn -> run(project, env) end)
   end
 
-  test "from the files of the Hex package, as a release, without Rust", context do
+  test "the Hex package builds a release without Rust", context do
     served = Path.join(context.folder, "served")
     File.mkdir_p!(served)
     package = Path.join(context.folder, "package")

@@ -4,7 +4,7 @@ defmodule LayersTest do
   @moduletag :tmp_dir
   @check Path.expand("../bin/test.d/layers", __DIR__)
 
-  test "upward imports are reported, however they are written", %{tmp_dir: root} do
+  test "upward imports are reported in every syntax", %{tmp_dir: root} do
     upward = [
       "use crate::cluster::Name;",
       "use crate::{util::time, placement::{Ring as R, Route}};",

@@ -14,7 +14,7 @@ for {name, programs} <- [{"default", nil} | pairs] do
     @moduletag :releases
     @programs programs
 
-    test "a new project compiles without warnings and calls a Rust node by name" do
+    test "a new project compiles and calls a Rust node" do
       epmd = {"ERL_EPMD_PORT", "#{Net.free_port()}"}
       # One build of the NIF loads on every release.
       nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}

@@ -44,7 +44,7 @@ defmodule PackagesTest do
   end
 
   @tag :full
-  test "the NIF loads after the build steps of rebar_mix", %{folder: folder, package: package} do
+  test "the NIF loads after a rebar_mix build", %{folder: folder, package: package} do
     nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
     Outside.run!("mix compile", package, env: [nif, {"MIX_ENV", "prod"}])
     File.cp_r!(Path.join(package, "_build/prod/lib/tiebeam/ebin"), Path.join(package, "ebin"))
@@ -54,7 +54,7 @@ defmodule PackagesTest do
     assert Outside.run!("elixir -pa tiebeam/ebin run.exs", folder) =~ "{:ok, #PID"
   end
 
-  test "the Hex package has the pages that cargo doc includes", %{package: package} do
+  test "the Hex package contains the rustdoc pages", %{package: package} do
     source = Path.join(package, "native/tiebeam_node/src")
     pages = Regex.scan(~r{guide/\w+\.md}, File.read!(Path.join(source, "guide.rs")))
     assert pages != []

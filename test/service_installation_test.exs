@@ -10,7 +10,7 @@ defmodule ServiceInstallationTest do
 
   @guide "docs/services.md"
 
-  test "from the generator to a release" do
+  test "a generated service runs in a release" do
     folder = Scratch.folder()
 
     env = [

@@ -10,7 +10,7 @@ defmodule ServiceUpgradeTest do
   @released Path.expand("_build/upgrade/77c38e8")
   @nif "priv/native/tiebeam_nif.so"
 
-  test "an executable of 77c38e8 answers, supervised and on another node" do
+  test "a 77c38e8 executable serves local and remote calls" do
     executable = Path.join(@released, "test_service")
     {service, node} = {__MODULE__.Service, Net.name("b")}
     options = [executable: executable, cluster: BeamMember.cluster(), timeout: 30_000]

@@ -12,14 +12,14 @@ defmodule TiebeamTest do
 
   doctest Tiebeam
 
-  test "a node alone lists itself at once" do
+  test "a single node lists itself immediately" do
     assert [%Member{kind: :beam, status: :alive} = me] = Tiebeam.members(@cluster)
     assert me.node == node()
     assert me.creation == :erlang.system_info(:creation)
     assert Tiebeam.member(@cluster, node()) == me
   end
 
-  test "an unknown cluster is refused with words that help" do
+  test "an unknown cluster raises a descriptive error" do
     message =
       "cluster Nobody is not running on this node; start it in a supervision tree: {Tiebeam, name: Nobody}"
 
@@ -38,7 +38,7 @@ defmodule TiebeamTest do
     end
   end
 
-  test "a second cluster needs another registered name, and the error says so" do
+  test "a second cluster requires its own process name" do
     Process.flag(:trap_exit, true)
 
     assert {:error,
@@ -55,7 +55,7 @@ defmodule TiebeamTest do
     assert [%Member{}] = Tiebeam.members(Another.Cluster)
   end
 
-  test "a string where a name of a node belongs is refused with words" do
+  test "a string node name raises" do
     for option <- [:join, :voters] do
       assert_raise ArgumentError,
                    ~r/to be a list of node names, which are atoms such as :"app@host"/,
@@ -69,7 +69,7 @@ defmodule TiebeamTest do
     end
   end
 
-  test "what starts after the cluster registers anew when the cluster starts again" do
+  test "later siblings re-register after a cluster restart" do
     name = {:via, Tiebeam.Registry, {Another.Cluster, "cart"}}
     cart = %{id: :cart, start: {Agent, :start_link, [fn -> 1 end, [name: name]]}}
     children = [{Tiebeam, name: Another.Cluster, process: :another}, cart]
@@ -86,12 +86,12 @@ defmodule TiebeamTest do
     assert GenServer.whereis(name) == cart.()
   end
 
-  test "the same name twice is an error of its supervisor", %{supervisor: supervisor} do
+  test "a duplicate cluster name fails to start", %{supervisor: supervisor} do
     assert Tiebeam.start_link(name: @cluster, process: :another) ==
              {:error, {:already_started, supervisor}}
   end
 
-  test "too much metadata is the caller's mistake" do
+  test "oversized metadata raises" do
     assert_raise ArgumentError,
                  "set_metadata: payload too large: 513 bytes, the limit is 512",
                  fn ->
@@ -105,18 +105,18 @@ defmodule TiebeamTest do
     assert Tiebeam.member(@cluster, node()).metadata == ""
   end
 
-  test "a node that is alone may broadcast without end" do
+  test "broadcasts on a single node are unlimited" do
     for n <- 1..200, do: assert(Tiebeam.broadcast(@cluster, "#{n}") == :ok)
   end
 
-  test "who has left says nothing any more" do
+  test "broadcasts and metadata updates fail after leaving" do
     :ok = Tiebeam.leave(@cluster)
     assert {:error, %Tiebeam.Error{reason: :left} = error} = Tiebeam.broadcast(@cluster, "x")
     assert {:error, %Tiebeam.Error{reason: :left}} = Tiebeam.set_metadata(@cluster, "x")
     assert Exception.message(error) =~ "has left"
   end
 
-  test "leaving is told, final, and the same when repeated" do
+  test "leave/1 is published, final and idempotent" do
     :ok = Tiebeam.subscribe(@cluster)
     assert Tiebeam.leave(@cluster) == :ok
     assert_received {:tiebeam, @cluster, {:member, :left, %Member{status: :left}}}
@@ -125,7 +125,7 @@ defmodule TiebeamTest do
     refute_received {:tiebeam, @cluster, {:member, _, _}}
   end
 
-  test "a subscriber is told once however often it subscribed, and not after it unsubscribed" do
+  test "subscribe/1 is idempotent and unsubscribe/1 stops events" do
     :ok = Tiebeam.subscribe(@cluster)
     :ok = Tiebeam.subscribe(@cluster)
     :ok = Tiebeam.leave(@cluster)
@@ -140,7 +140,7 @@ defmodule TiebeamTest do
     refute_received {:tiebeam, @cluster, {:member, _, _}}
   end
 
-  test "a subscription ends with its process" do
+  test "a subscription is removed when its process exits" do
     {pid, monitor} = spawn_monitor(fn -> Tiebeam.subscribe(@cluster) end)
     assert_receive {:DOWN, ^monitor, :process, ^pid, :normal}
     # The server may receive its own `:DOWN` slightly later.
@@ -157,7 +157,7 @@ defmodule TiebeamTest do
     assert_received {:tiebeam, @cluster, {:member, :left, _}}
   end
 
-  test "plain nodes ask the registered name" do
+  test "the registered name serves plain calls" do
     assert GenServer.call(:tiebeam, :members) == Tiebeam.members(@cluster)
     eventually(fn -> GenServer.call(:tiebeam, :health) == Tiebeam.health(@cluster) end)
     assert Map.keys(GenServer.call(:tiebeam, :metrics)) == Map.keys(Tiebeam.metrics(@cluster))
@@ -170,7 +170,7 @@ defmodule TiebeamTest do
     assert [%Member{status: :alive}] = Tiebeam.members(@cluster)
   end
 
-  test "more broadcasts than can be under way are refused with words" do
+  test "broadcasts beyond the in-flight limit are rejected" do
     BeamMember.start(Net.name("b"), join: [node()])
     eventually(fn -> length(Tiebeam.members(@cluster)) == 2 end)
     answers = Stream.repeatedly(fn -> Tiebeam.broadcast(@cluster, "news") end)
@@ -181,7 +181,7 @@ defmodule TiebeamTest do
     assert Exception.message(error) =~ "try again in a second"
   end
 
-  test "a restarted member is another incarnation" do
+  test "a restarted member has a new incarnation" do
     [%{incarnation: first}] = Tiebeam.members(@cluster)
     stop_supervised!({Tiebeam, @cluster})
     # A member that starts within the same millisecond would have the same incarnation.

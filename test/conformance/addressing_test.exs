@@ -30,7 +30,7 @@ for kind <- Support.Target.kinds() do
 
     describe "without epmd (#{kind})" do
       @tag skip: Net.skip_without_loopback_range()
-      test "check 17: all nodes listen on one port; P dials, U dials" do
+      test "check 17: nodes on a common port connect both ways" do
         port = Net.free_port()
 
         start_p = fn host ->
@@ -62,7 +62,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "dynamic names (#{kind})" do
-      test "check 15: a node without a name of its own gets one from U" do
+      test "check 15: an unnamed node gets its name from U" do
         u = Target.start(@kind, node: Net.name("u", "localhost"))
         [p, q] = for _ <- 1..2, do: Beam.start_nameless()
         # A ping does not connect a node that has no name yet.
@@ -89,7 +89,7 @@ for kind <- Support.Target.kinds() do
     end
 
     if kind == :rust do
-      test "check 17: U has a map of addresses, and P an epmd that U does not ask (rust)" do
+      test "check 17: an address map bypasses epmd (rust)" do
         p = Beam.start_peer(Net.name("p"))
         address = "#{p.node}=127.0.0.1:#{Net.port_of(p.node)}"
         args = ["--address", address, "--join", to_string(p.node)]
@@ -107,7 +107,7 @@ for kind <- Support.Target.kinds() do
       end
 
       @tag :full
-      test "check 3: U is the epmd of its host; when it ends another takes over, and creations stay (rust)" do
+      test "check 3: embedded epmd failover preserves creations (rust)" do
         port = Net.free_port()
         env = %{"ERL_EPMD_PORT" => "#{port}"}
         # The test kills this node, so it cannot be the module's shared target.
@@ -149,7 +149,7 @@ for kind <- Support.Target.kinds() do
     describe "IPv6 (#{kind})" do
       @describetag skip: Net.skip_without_ipv6()
 
-      test "the host in the name is an address; P dials, U dials" do
+      test "nodes named by address connect both ways" do
         u = start_u("::1")
         [p, q] = for name <- ["p", "z"], do: start_p(name, "::1")
         assert ping(p, u) == :pong
@@ -159,7 +159,7 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(q, :gen_server, :call, [{:echo, u.node}, bytes, 60_000]) == bytes
       end
 
-      test "an address in another spelling is another name" do
+      test "a differently spelled address is another name" do
         u = start_u("0:0:0:0:0:0:0:1")
         p = start_p("p", "::1")
         assert ping(p, u) == :pong

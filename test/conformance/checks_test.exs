@@ -5,7 +5,7 @@ defmodule Conformance.ChecksTest do
   @directory "test/conformance"
   @last 77
 
-  test "each check is a test, or the table says why not" do
+  test "every check has a test or an exemption" do
     assert Enum.map(table(), &elem(&1, 0)) == Enum.to_list(1..@last)
 
     for {number, why} <- table(),
@@ -13,7 +13,7 @@ defmodule Conformance.ChecksTest do
         do: assert(String.length(why) > 20, "check #{number}")
   end
 
-  test "the table names the files whose tests have the number" do
+  test "the table lists each check's test files" do
     for {number, told} <- table(), do: assert({number, files(told)} == {number, named(number)})
     assert Enum.all?(Map.keys(names()), &(&1 in 1..@last))
   end

@@ -14,8 +14,8 @@ for kind <- Support.Target.kinds() do
     @erl_call erl_call
     @jinterface jinterface
 
-    describe "those who watch nodes (#{kind})" do
-      test "net_kernel:monitor_nodes tells of U's coming and going, once each" do
+    describe "node monitoring (#{kind})" do
+      test "monitor_nodes reports each nodeup and nodedown once" do
         # The test node also sees unrelated nodes, whose events are ignored.
         :ok = :net_kernel.monitor_nodes(true)
         :ok = :net_kernel.monitor_nodes(true, [:nodedown_reason, node_type: :visible])
@@ -44,7 +44,7 @@ for kind <- Support.Target.kinds() do
         :net_kernel.monitor_nodes(false, [:nodedown_reason, node_type: :visible])
       end
 
-      test "a hidden U is told only to those who ask for hidden nodes" do
+      test "a hidden U is reported only on request" do
         :ok = :net_kernel.monitor_nodes(true)
         :ok = :net_kernel.monitor_nodes(true, node_type: :hidden)
         u = Target.start(@kind, hidden: true)
@@ -58,7 +58,7 @@ for kind <- Support.Target.kinds() do
         :net_kernel.monitor_nodes(false, node_type: :hidden)
       end
 
-      test "Node.monitor tells of U's end, and of a node that is not there" do
+      test "Node.monitor reports exited and unknown nodes" do
         u = Target.start(@kind)
         node = u.node
         assert Node.connect(node)
@@ -72,7 +72,7 @@ for kind <- Support.Target.kinds() do
         refute_received {:nodedown, ^node}
       end
 
-      test "Node.connect, ping, list and disconnect" do
+      test "Node.connect, ping, list and disconnect succeed" do
         u = Target.start(@kind)
         refute u.node in Node.list()
         assert Node.connect(u.node) == true
@@ -85,8 +85,8 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "code that a node does not have (#{kind})" do
-      test "Task.Supervisor.async on U: no such supervisor, at once", %{u: u} do
+    describe "missing code (#{kind})" do
+      test "Task.Supervisor.async fails immediately without a supervisor", %{u: u} do
         supervisor = {MyApp.TaskSupervisor, u.node}
 
         for start <- [
@@ -101,14 +101,14 @@ for kind <- Support.Target.kinds() do
         assert {:noproc, _} = catch_exit(DynamicSupervisor.which_children(supervisor))
       end
 
-      test "Task.Supervisor.async on a server of U that is none: an error, no hang", %{u: u} do
+      test "Task.Supervisor.async fails on a non-supervisor", %{u: u} do
         task =
           Task.async(fn -> catch_error(Task.Supervisor.async({:echo, u.node}, fn -> 1 end)) end)
 
         assert {:ok, _error} = Task.yield(task, 20_000)
       end
 
-      test "a closure: erpc, Task and spawn say what is missing", %{u: u} do
+      test "remote closures fail and name the missing code", %{u: u} do
         # No other node has the module of this test.
         fun = fn -> 1 end
 
@@ -120,9 +120,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:EXIT, ^pid, {:undef, [{_, [], []} | _]}}
       end
 
-      test "check 51: what observer and etop start on U ends with a reason, and does not hang", %{
-        u: u
-      } do
+      test "check 51: observer and etop processes exit without hanging", %{u: u} do
         Process.flag(:trap_exit, true)
 
         # The modules of observer and etop start a linked process on U, which sends its results.
@@ -161,13 +159,13 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "hidden clients of a member of a cluster (#{kind})" do
+    describe "hidden clients (#{kind})" do
       setup do
         %{u: Target.start(@kind, cluster: true)}
       end
 
       # Such clients treat the next message as the reply to their request.
-      test "hear nothing that they did not ask for", %{u: u} do
+      test "a client receives no unsolicited messages", %{u: u} do
         raw = RawPeer.connect!(u.node, flags: RawPeer.hidden())
         assert RawPeer.round_trip_with_greetings(raw) == []
         # A cluster sends its first hellos within this time.
@@ -175,7 +173,7 @@ for kind <- Support.Target.kinds() do
       end
 
       @tag skip: no_erl_call || false
-      test "erl_call is answered, each time", %{u: u} do
+      test "repeated erl_call requests get replies", %{u: u} do
         for n <- 1..20,
             do: assert({n, erl_call(u, ["-a", "erlang node []"])} == {n, {"'#{u.node}'", 0}})
       end
@@ -184,7 +182,7 @@ for kind <- Support.Target.kinds() do
     describe "erl_call (#{kind})" do
       @describetag skip: no_erl_call || false
 
-      test "connects, and calls functions", %{u: u} do
+      test "a client connects and calls functions", %{u: u} do
         assert erl_call(u, []) == {"", 0}
         assert erl_call(u, ["-a", "erlang node []"]) == {"'#{u.node}'", 0}
         assert erl_call(u, ["-a", "fixture add [20,22]"]) == {"42", 0}
@@ -197,12 +195,12 @@ for kind <- Support.Target.kinds() do
 
       # A BEAM node may reject a call if it has not yet seen the previous connection close.
       if kind == :rust do
-        test "one call after the other, all under one name", %{u: u} do
+        test "sequential calls can reuse a node name", %{u: u} do
           for n <- 1..50, do: assert({n, erl_call(u, ["-h", "one"])} == {n, {"", 0}})
         end
       end
 
-      test "several at once", %{u: u} do
+      test "concurrent calls succeed", %{u: u} do
         1..20
         |> Task.async_stream(
           fn i -> {i, erl_call(u, ["-h", "c#{i}", "-a", "fixture add [#{i},1]"])} end,
@@ -211,7 +209,7 @@ for kind <- Support.Target.kinds() do
         |> Enum.each(fn {:ok, {i, answer}} -> assert answer == {"#{i + 1}", 0} end)
       end
 
-      test "is refused with another cookie", %{u: u} do
+      test "a wrong cookie is rejected", %{u: u} do
         assert {output, 1} = erl_call(u, ["-a", "fixture add [1,2]"], "wrong")
         assert output =~ "failed to connect to node #{u.node}"
       end
@@ -233,7 +231,7 @@ for kind <- Support.Target.kinds() do
     describe "JInterface (#{kind})" do
       @describetag skip: no_jinterface || false
 
-      test "connects, pings, calls rpc, sends, links", %{u: u} do
+      test "a client can ping, call, send and link", %{u: u} do
         # Java starts slowly under load.
         arguments = [
           "-cp",

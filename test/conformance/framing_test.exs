@@ -20,7 +20,7 @@ for kind <- Support.Target.kinds() do
     describe "large messages (#{kind})" do
       for size <- [65_535, 65_536, 65_537, 131_072, 1_000_000, 64_000_000] do
         @size size
-        test "check 22: #{size} bytes there and back", %{u: u} do
+        test "check 22: a message of #{size} bytes round-trips", %{u: u} do
           binary = pattern(@size)
           # Compare digests to avoid printing a 64 MB diff.
           back = echo(u, binary, 120_000)
@@ -29,14 +29,14 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 22: around the border of a fragment, byte by byte", %{u: u} do
+      test "check 22: sizes around a fragment boundary round-trip", %{u: u} do
         for size <- 65_400..65_560//7 do
           binary = pattern(size)
           assert echo(u, binary, 30_000) === binary
         end
       end
 
-      test "check 22: a large reason, a large argument, a large result", %{u: u} do
+      test "check 22: large exit reasons, arguments and results arrive", %{u: u} do
         large = pattern(300_000)
         {pid, ref} = :erlang.spawn_monitor(u.node, :fixture, :exit, [large])
         assert_receive {:DOWN, ^ref, :process, ^pid, reason}
@@ -51,14 +51,14 @@ for kind <- Support.Target.kinds() do
         assert reason === large
       end
 
-      test "check 22: large, and full of atoms", %{u: u} do
+      test "check 22: a large message of atoms round-trips", %{u: u} do
         term =
           for i <- 1..8_000, do: {:"fragment_#{rem(i, 400)}", pid(:n@h, i, 0, 1), "value #{i}"}
 
         for _ <- 1..3, do: assert(echo(u, term, 30_000) === term)
       end
 
-      test "check 23: fifty senders of large and small messages, each in its order", %{u: u} do
+      test "check 23: fifty concurrent senders keep per-sender order", %{u: u} do
         senders =
           for sender <- 1..50 do
             Task.async(fn ->
@@ -80,7 +80,7 @@ for kind <- Support.Target.kinds() do
         Task.await_many(senders, 120_000)
       end
 
-      test "check 23: the same from U's processes", %{u: u} do
+      test "check 23: concurrent senders on U keep per-sender order", %{u: u} do
         test = self()
 
         for sender <- 1..20, into: %{} do
@@ -105,9 +105,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "limits (#{kind})" do
-      test "check 24: a frame that announces more than U takes costs that connection only", %{
-        u: u
-      } do
+      test "check 24: an oversized frame closes only its connection", %{u: u} do
         other = RawPeer.connect!(u.node)
 
         for length <- [0xFFFFFFFF, 0x7FFFFFFF, 1_073_741_824] do
@@ -126,8 +124,7 @@ for kind <- Support.Target.kinds() do
 
       if kind == :rust do
         @tag :full
-        test "check 24: a message above the limit is refused to its caller, and the connection stays",
-             %{u: u} do
+        test "check 24: an oversized send fails without disconnecting", %{u: u} do
           :net_kernel.monitor_nodes(true)
           large = :binary.copy(<<7>>, 257 * 1024 * 1024)
 
@@ -146,7 +143,7 @@ for kind <- Support.Target.kinds() do
       # Rust only: OTP 25.2 crashes on a fragment count of 0, and allocates whatever a large count
       # announces.
       @tag kind: kind
-      test "check 27: a count of fragments that is 0, or larger than any message", %{u: u} do
+      test "check 27: an invalid fragment count closes the connection", %{u: u} do
         if @kind == :rust do
           for count <- [0, 0xFFFFFFFFFFFFFFFF, 1 <<< 40] do
             raw = fragments(u)
@@ -167,7 +164,7 @@ for kind <- Support.Target.kinds() do
         bytes
       end
 
-      test "check 27: fragments in order are one message, also with others in between", %{u: u} do
+      test "check 27: interleaved fragments are reassembled", %{u: u} do
         raw = fragments(u)
         me = RawPeer.pid(raw, 1)
         echo = Target.on(u, :erlang, :whereis, [:echo])
@@ -195,7 +192,7 @@ for kind <- Support.Target.kinds() do
 
       defp echo_to(pid), do: pid
 
-      test "check 27: fragments out of order, twice, or without a beginning", %{u: u} do
+      test "check 27: misordered, duplicate or orphaned fragments close the connection", %{u: u} do
         echo = Target.on(u, :erlang, :whereis, [:echo])
 
         broken = [
@@ -223,8 +220,8 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "bytes that are no packet (#{kind})" do
-      test "check 27: cost that connection only", %{u: u} do
+    describe "malformed input (#{kind})" do
+      test "check 27: an invalid packet closes only its connection", %{u: u} do
         other = RawPeer.connect!(u.node)
         echo = Target.on(u, :erlang, :whereis, [:echo])
         connected = Node.monitor(u.node, true)
@@ -336,7 +333,7 @@ for kind <- Support.Target.kinds() do
         }
       end
 
-      test "check 27: an atom cache reference to an empty slot", %{u: u} do
+      test "check 27: an empty atom cache slot closes the connection", %{u: u} do
         raw = RawPeer.connect!(u.node, flags: RawPeer.pass_through() ||| 0x2000)
         # The header has one reference, which is not new: slot 7 of segment 0, which is empty.
         RawPeer.send_packet(raw, [
@@ -349,7 +346,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :add, [1, 2]) == 3
       end
 
-      test "check 27: an atom cache that is filled, used and filled again", %{u: u} do
+      test "check 27: atom cache slots can be overwritten", %{u: u} do
         raw = RawPeer.connect!(u.node, flags: RawPeer.pass_through() ||| 0x2000)
         echo = Target.on(u, :erlang, :whereis, [:echo])
         control = versionless({22, RawPeer.pid(raw, 1), echo})
@@ -375,7 +372,7 @@ for kind <- Support.Target.kinds() do
         RawPeer.close(raw)
       end
 
-      test "what OTP tolerates does not cost the connection", %{u: u} do
+      test "packets that OTP tolerates keep the connection open", %{u: u} do
         raw = RawPeer.connect!(u.node)
         me = RawPeer.pid(raw, 1)
         echo = Target.on(u, :erlang, :whereis, [:echo])
@@ -409,9 +406,8 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "a flood (#{kind})" do
-      test "check 29: to one process that does not read: others on the connection are served, senders are not held",
-           %{} do
+    describe "floods (#{kind})" do
+      test "check 29: a flooded process blocks no senders or neighbours", None do
         u = Target.start(@kind)
         slow = Node.spawn(u.node, :fixture, :sleep, [60_000])
         message = pattern(1_000)
@@ -422,7 +418,7 @@ for kind <- Support.Target.kinds() do
         assert GenServer.call({:echo, u.node}, :after_it, 20_000) == :after_it
       end
 
-      test "check 29: by U to a process of the BEAM", %{u: u} do
+      test "check 29: a flood from U reaches a BEAM process", %{u: u} do
         test = self()
         counter = Task.async(fn -> count(20_000, test) end)
         assert Target.on(u, :flood, [counter.pid, {:flood, pattern(100)}, 20_000]) == :ok
@@ -435,7 +431,7 @@ for kind <- Support.Target.kinds() do
         end)
       end
 
-      test "check 29: every message of a flood is counted", %{u: u} do
+      test "check 29: a flood loses no messages", %{u: u} do
         assert GenServer.call({:sink, u.node}, :reset) == :ok
         for i <- 1..100_000, do: send({:sink, u.node}, {:message, i})
         assert GenServer.call({:sink, u.node}, :count, 60_000) == 100_000

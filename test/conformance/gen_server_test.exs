@@ -41,7 +41,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "calls to U (#{kind})" do
-      test "check 42: by name and by pid, with a time limit and without", %{u: u} do
+      test "check 42: calls succeed by name and by pid", %{u: u} do
         echo = Target.on(u, :erlang, :whereis, [:echo])
 
         for server <- [{:echo, u.node}, echo], timeout <- [5_000, :infinity] do
@@ -50,7 +50,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 42: a thousand at once from a hundred processes", %{u: u} do
+      test "check 42: a thousand concurrent calls get their replies", %{u: u} do
         1..100
         |> Task.async_stream(
           fn i ->
@@ -61,7 +61,7 @@ for kind <- Support.Target.kinds() do
         |> Stream.run()
       end
 
-      test "check 42: send_request and its answer", %{u: u} do
+      test "check 42: send_request receives its reply", %{u: u} do
         requests = for i <- 1..50, do: {i, :gen_server.send_request({:echo, u.node}, i)}
 
         for {i, request} <- Enum.shuffle(requests),
@@ -71,14 +71,14 @@ for kind <- Support.Target.kinds() do
         assert {:error, {:noproc, _}} = :gen_server.receive_response(unknown, 10_000)
       end
 
-      test "check 42: an unknown name is noproc at once, also without a time limit", %{u: u} do
+      test "check 42: an unknown name fails immediately with noproc", %{u: u} do
         for timeout <- [5_000, :infinity] do
           assert {:noproc, _} =
                    catch_exit(GenServer.call({:no_such_name, u.node}, :hello, timeout))
         end
       end
 
-      test "check 42: the server exits in the middle", %{u: u} do
+      test "check 42: a server exit fails the pending call", %{u: u} do
         for reason <- [{:shutdown, :asked}, :boom, :normal] do
           # The process never replies, and exits while the request is pending.
           pid = Node.spawn(u.node, :fixture, :sleep, [60_000])
@@ -103,12 +103,12 @@ for kind <- Support.Target.kinds() do
         Task.await(killer, 60_000)
       end
 
-      test "check 42: no answer is a timeout", %{u: u} do
+      test "check 42: a call without a reply times out", %{u: u} do
         pid = Node.spawn(u.node, :fixture, :sleep, [60_000])
         assert {:timeout, {GenServer, :call, _}} = catch_exit(GenServer.call(pid, :hello, 100))
       end
 
-      test "check 42: the node goes down in the middle: nodedown" do
+      test "check 42: node loss fails a pending call with nodedown" do
         u = Target.start(@kind)
         pid = Node.spawn(u.node, :fixture, :sleep, [60_000])
         node = u.node
@@ -121,7 +121,7 @@ for kind <- Support.Target.kinds() do
                  catch_exit(GenServer.call({:echo, node}, :hello, 20_000))
       end
 
-      test "check 43: an answer after the timeout does not reach the caller" do
+      test "check 43: a late reply is dropped" do
         u = Target.start(@kind)
         echo = Target.on(u, :erlang, :whereis, [:echo])
 
@@ -138,8 +138,8 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "casts and calls to many (#{kind})" do
-      test "check 44: cast", %{u: u} do
+    describe "casts and multi-node calls (#{kind})" do
+      test "check 44: a cast is delivered", %{u: u} do
         assert GenServer.cast({:echo, u.node}, {:send, self(), :by_cast}) == :ok
         assert_receive :by_cast
         assert GenServer.cast({:no_such_name, u.node}, :hello) == :ok
@@ -152,7 +152,7 @@ for kind <- Support.Target.kinds() do
         assert_receive :by_pid
       end
 
-      test "check 44: abcast and multi_call over U, this node and a dead one", %{u: u} do
+      test "check 44: abcast and multi_call tolerate a dead node", %{u: u} do
         {name, _} = start_server()
         dead = Net.name("dead")
         nodes = [u.node, node(), dead]
@@ -173,8 +173,7 @@ for kind <- Support.Target.kinds() do
         assert {[_], [^dead]} = :gen_server.multi_call([u.node, dead], :echo, :question)
       end
 
-      test "check 45: system messages to a process that knows none fail in time, and do no harm",
-           %{u: u} do
+      test "check 45: unsupported system messages fail without harm", %{u: u} do
         for call <- [
               fn -> :sys.get_state({:echo, u.node}, 200) end,
               fn -> :sys.get_status({:echo, u.node}, 200) end,
@@ -189,9 +188,7 @@ for kind <- Support.Target.kinds() do
         assert {:noproc, _} = catch_exit(:sys.get_state({:no_such_name, u.node}, 5_000))
       end
 
-      test "other relatives: gen_event, gen_statem and supervisor calls to an unknown name", %{
-        u: u
-      } do
+      test "other behaviours get noproc for unknown names", %{u: u} do
         unknown = {:no_such_name, u.node}
         assert :noproc = catch_exit(:gen_event.sync_notify(unknown, :event))
         assert {:noproc, _} = catch_exit(:gen_statem.call(unknown, :hello, 5_000))
@@ -202,7 +199,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "calls by U (#{kind})" do
-      test "check 46: by pid and by name", %{u: u} do
+      test "check 46: calls succeed by pid and by name", %{u: u} do
         {name, pid} = start_server()
         term = %{list: [1, 2.5, "three"], pid: self()}
 
@@ -217,7 +214,7 @@ for kind <- Support.Target.kinds() do
         assert node(client) == u.node
       end
 
-      test "check 46: a time limit", %{u: u} do
+      test "check 46: a slow call times out", %{u: u} do
         {name, pid} = start_server()
 
         for server <- [pid, {name, node()}] do
@@ -233,7 +230,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :call, [pid, {:echo, 1}, 5_000]) == 1
       end
 
-      test "check 46: a server that is not there, that crashes, that stops", %{u: u} do
+      test "check 46: missing, crashed and stopped servers fail the call", %{u: u} do
         unknown = {:no_such_name, node()}
 
         assert {:badrpc, {:EXIT, {:noproc, {:gen_server, :call, [^unknown, :hello, 5_000]}}}} =
@@ -250,7 +247,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 46: the server's node is cut off, or cannot be reached", %{u: u} do
+      test "check 46: a disconnected or unreachable node fails the call", %{u: u} do
         p = Beam.start_peer(Net.name("p"))
         node = p.node
         server = Beam.on(p, :erlang, :spawn, [:timer, :sleep, [:infinity]])

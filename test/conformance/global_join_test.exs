@@ -9,7 +9,7 @@ defmodule Conformance.GlobalJoinTest do
   @rounds "TIEBEAM_JOIN_ROUNDS" |> System.get_env("20") |> String.to_integer()
 
   @tag timeout: 60_000 + @rounds * 60_000
-  test "check 59: #{@rounds} rounds of four nodes that dial each other at once end in one mesh with one table" do
+  test "check 59: simultaneous joins converge in each of #{@rounds} rounds" do
     Joining.rounds(@rounds, fn random ->
       Enum.map_reduce(1..4, random, fn _, random -> Joining.one_of(Target.kinds(), random) end)
     end)

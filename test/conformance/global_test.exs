@@ -23,7 +23,7 @@ for kind <- Support.Target.kinds() do
     describe "names (#{kind})" do
       for {order, prefix} <- [smaller: "a", greater: "z"] do
         @prefix prefix
-        test "check 52: names of both sides are merged when U, whose name is #{order}, meets P" do
+        test "check 52: names merge on connect (U's name is #{order})" do
           u = Target.start(@kind, prefix: @prefix)
           [p] = start_beams(["p"])
           {:yes, on_u} = Target.on(u, :global_register, [:of_u])
@@ -39,7 +39,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 53: what is registered on one node is seen on all, and taken on all" do
+      test "check 53: a registered name is visible and taken everywhere" do
         %{u: u, p: p, q: q} = cluster()
         {:yes, on_u} = Target.on(u, :global_register, [:from_u])
         assert everywhere?([u, p, q], :from_u, on_u)
@@ -61,7 +61,7 @@ for kind <- Support.Target.kinds() do
         Mesh.await_joined([u, p, q])
       end
 
-      test "check 54: names change owners and go, by hand, with the process, and with the node" do
+      test "check 54: names follow re-registration, process exit and node exit" do
         %{u: u, p: p, q: q} = cluster()
         all = [u, p, q]
         {:yes, first} = Target.on(u, :global_register, [:name])
@@ -95,7 +95,7 @@ for kind <- Support.Target.kinds() do
         Mesh.await_joined([q])
       end
 
-      test "check 54: a process that is dead already has no name for long" do
+      test "check 54: a dead process loses its name" do
         %{u: u, p: p, q: q} = cluster()
         dead = Target.on(p, :spawn_echo, [])
         Process.exit(dead, :kill)
@@ -103,7 +103,7 @@ for kind <- Support.Target.kinds() do
         eventually(fn -> everywhere?([u, p, q], :dead, :undefined) end)
       end
 
-      test "check 55: any term is a name" do
+      test "check 55: any term is a valid name" do
         %{u: u, p: p, q: q} = cluster()
         deep = Enum.reduce(1..200, [], fn n, rest -> [n, {rest}] end)
 
@@ -172,14 +172,14 @@ for kind <- Support.Target.kinds() do
 
       for {order, prefix} <- [smaller: "a", greater: "z"] do
         @prefix prefix
-        test "check 56: U, whose name is #{order}: one process is killed by default" do
+        test "check 56: the default resolver kills one process (U's name is #{order})" do
           c = conflict(@prefix, [], [])
           assert_killed(c, c.greater)
           assert_alive(c, c.smaller)
           assert everywhere?(c.all, :name, c.smaller)
         end
 
-        test "check 56: U, whose name is #{order}: one process is notified" do
+        test "check 56: random_notify_name notifies one process (U's name is #{order})" do
           method = [&:global.random_notify_name/3]
           c = conflict(@prefix, method, method)
           loser = c.greater
@@ -188,7 +188,7 @@ for kind <- Support.Target.kinds() do
           assert everywhere?(c.all, :name, c.smaller)
         end
 
-        test "check 56: U, whose name is #{order}: both processes are notified, and the name is nobody's" do
+        test "check 56: notify_all_name notifies both and unregisters (U's name is #{order})" do
           method = [&:global.notify_all_name/3]
           %{smaller: one, greater: other} = c = conflict(@prefix, method, method)
           assert_receive {:relayed, ^one, {:global_name_conflict, :name, ^other}}
@@ -197,7 +197,7 @@ for kind <- Support.Target.kinds() do
           assert everywhere?(c.all, :name, :undefined)
         end
 
-        test "check 56: U, whose name is #{order}: a function of the users decides" do
+        test "check 56: a custom resolver picks the winner (U's name is #{order})" do
           method = [Function.capture(:fixture, :keep_greater, 3)]
           c = conflict(@prefix, method, method)
           loser = c.smaller
@@ -207,7 +207,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 56: a closure of P decides where P decides" do
+      test "check 56: a resolver closure runs on P" do
         [helper] = start_beams(["h"])
         closure = Target.on(helper, :closure, [:told])
         c = conflict("z", [], [closure])
@@ -216,7 +216,7 @@ for kind <- Support.Target.kinds() do
         assert everywhere?(c.all, :name, c.greater)
       end
 
-      test "check 56: a closure goes through U unchanged" do
+      test "check 56: a resolver closure passes through U unchanged" do
         [p, q] = start_beams(["p", "q"])
         u = Target.start(@kind, prefix: "a")
         closure = Target.on(p, :closure, [:told])
@@ -236,7 +236,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "joining (#{kind})" do
-      test "check 57: U dials one node of three, and is part of the mesh within seconds" do
+      test "check 57: U joins the mesh through one node" do
         beams = start_beams(["p", "q", "r"])
         Mesh.join(beams)
         u = Target.start(@kind)
@@ -252,7 +252,7 @@ for kind <- Support.Target.kinds() do
         refute Enum.any?([u | beams], &Mesh.warned?/1)
       end
 
-      test "check 58: two partitions become one through U" do
+      test "check 58: two partitions merge through U" do
         left = start_beams(["b", "p"])
         right = start_beams(["q", "y"])
         Mesh.join(left)
@@ -270,7 +270,7 @@ for kind <- Support.Target.kinds() do
         refute Enum.any?([u] ++ left ++ right, &Mesh.warned?/1)
       end
 
-      test "check 61: global:sync returns on P and on U, with the names of the other" do
+      test "check 61: global:sync returns with the peer's names" do
         u = Target.start(@kind)
         p = Beam.start_peer(Net.name("p"))
         {:yes, on_u} = Target.on(u, :global_register, [:of_u])
@@ -283,7 +283,7 @@ for kind <- Support.Target.kinds() do
       if @kind == :rust do
         # Simulates a stale hello from an earlier connection, after which two BEAM nodes would
         # cancel each other's sessions forever.
-        test "check 57: U and P agree in the end when a hello out of turn has put them out of step" do
+        test "check 57: U and P converge after an out-of-order hello" do
           [p] = start_beams(["p"])
           u = Target.start(@kind)
           assert :net_adm.ping(u.node) == :pong
@@ -309,7 +309,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 74: three nodes of this kind, and a BEAM" do
+      test "check 74: three nodes form a mesh with a BEAM node" do
         kinds = for prefix <- ["a", "k", "z"], do: Target.start(@kind, prefix: prefix)
         for target <- kinds, do: {:yes, _} = Target.on(target, :global_register, [target.node])
         {:yes, _} = Target.on(hd(kinds), :global_register, [:same])
@@ -324,7 +324,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "locks (#{kind})" do
-      test "check 60: two contenders exclude each other, and the death of an owner frees its lock" do
+      test "check 60: a lock is exclusive until its owner exits" do
         %{u: u, p: p, q: q} = cluster()
         nodes = Enum.map([u, p, q], & &1.node)
         me = {:resource, self()}
@@ -352,7 +352,7 @@ for kind <- Support.Target.kinds() do
         eventually(fn -> Mesh.locks(u) == [] end)
       end
 
-      test "check 60: contenders on P and Q never hold a resource of U and P and Q at once" do
+      test "check 60: a lock across three nodes is mutually exclusive" do
         %{u: u, p: p, q: q} = cluster()
         nodes = Enum.map([u, p, q], & &1.node)
         inside = :atomics.new(1, [])
@@ -370,7 +370,7 @@ for kind <- Support.Target.kinds() do
         for target <- [u, p, q], do: eventually(fn -> Mesh.locks(target) == [] end)
       end
 
-      test "check 60: transactions of U, P and Q exclude each other, and a node that dies inside makes room" do
+      test "check 60: transactions are exclusive and survive a node crash" do
         %{u: u, p: p, q: q} = cluster()
         all = [u, p, q]
 
@@ -416,9 +416,9 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "nodes that stop answering (#{kind})" do
+    describe "unresponsive nodes (#{kind})" do
       @tag :full
-      test "check 62: U stands still for 30 s: P's registrations go on after U is taken for dead" do
+      test "check 62: registrations resume after a frozen U times out" do
         [p, q] = for prefix <- ["p", "q"], do: Beam.start_peer(Net.name(prefix), net_ticktime: 4)
         u = Target.start(@kind, net_ticktime: 4)
         for peer <- [p, q], do: true = Beam.on(peer, :net_kernel, :connect_node, [u.node])
@@ -458,10 +458,10 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "connections that go (#{kind})" do
+    describe "lost connections (#{kind})" do
       if @kind == :rust do
         @tag :full
-        test "check 65: U looks for the cluster that removed it, and all tables agree" do
+        test "check 65: a removed U rejoins and the tables converge" do
           u = Target.start(@kind, args: ["--rejoin"])
           all = [u, p | _] = [u | start_beams(["p", "q", "r"])]
           Mesh.join(all)
@@ -476,7 +476,7 @@ for kind <- Support.Target.kinds() do
           Mesh.await_joined(Enum.filter(all, &(&1.node in group)))
         end
 
-        test "check 65: U joins again the nodes that it was told to join" do
+        test "check 65: U reconnects to its seed nodes" do
           [p, q] = start_beams(["p", "q"])
 
           u =
@@ -490,7 +490,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 66: without prevent_overlapping_partitions a lost connection is just that" do
+      test "check 66: a disconnect stays local without prevent_overlapping_partitions" do
         off = ["-kernel", "prevent_overlapping_partitions", "false"]
 
         off_of_kind =
@@ -509,7 +509,7 @@ for kind <- Support.Target.kinds() do
         refute Enum.any?([u, p, q], &Mesh.warned?/1)
       end
 
-      test "check 66: a peer with connect_all off takes no part and holds nobody up" do
+      test "check 66: a peer without connect_all blocks no node" do
         [p] = start_beams(["p"])
         [alone] = start_beams(["q"], args: ["-kernel", "connect_all", "false"])
         u = Target.start(@kind)
@@ -524,7 +524,7 @@ for kind <- Support.Target.kinds() do
         Mesh.await_joined([u, p])
       end
 
-      test "check 66: U with connect_all off takes no part" do
+      test "check 66: U without connect_all stays out of global" do
         off =
           if @kind == :beam,
             do: ["-kernel", "connect_all", "false"],
@@ -542,7 +542,7 @@ for kind <- Support.Target.kinds() do
         assert Mesh.known(u) == []
       end
 
-      test "check 67: disconnect_node, then ping again" do
+      test "check 67: ping reconnects after disconnect_node" do
         [p] = start_beams(["p"])
         u = Target.start(@kind)
         {:yes, on_u} = Target.on(u, :global_register, [:of_u])
@@ -558,7 +558,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "a hidden connection takes no part" do
+      test "a hidden connection stays out of global" do
         [p] = start_beams(["p"])
         [hidden] = start_beams(["h"], hidden: true)
         u = Target.start(@kind)
@@ -573,8 +573,8 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "what U must not fail on (#{kind})" do
-      test "calls and messages of no known shape" do
+    describe "invalid input (#{kind})" do
+      test "unknown calls and messages are harmless" do
         %{u: u, p: p, q: q} = cluster()
 
         junk = [

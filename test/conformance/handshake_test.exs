@@ -5,7 +5,7 @@ for kind <- Support.Target.kinds() do
     import Bitwise
 
     describe "connecting (#{kind})" do
-      test "check 4: ping, and U is a visible node", %{u: u} do
+      test "check 4: ping connects U as a visible node", %{u: u} do
         p = Beam.start_peer(Net.name("p"))
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
         assert Beam.on(p, :erlang, :nodes, []) == [u.node]
@@ -15,21 +15,21 @@ for kind <- Support.Target.kinds() do
 
       for {order, prefix} <- [smaller: "a", greater: "z"] do
         @prefix prefix
-        test "check 5: P dials U, whose name is #{order}" do
+        test "check 5: P connects to U (U's name is #{order})" do
           u = Target.start(@kind, prefix: @prefix)
           p = Beam.start_peer(Net.name("p"))
           assert Beam.on(p, :net_kernel, :connect_node, [u.node]) == true
           assert both_directions(p, u)
         end
 
-        test "check 5: U, whose name is #{order}, dials P" do
+        test "check 5: U connects to P (U's name is #{order})" do
           u = Target.start(@kind, prefix: @prefix)
           p = Beam.start_peer(Net.name("p"))
           assert Target.on(u, :rpc, [p.node, :erlang, :node, []]) == p.node
           assert both_directions(p, u)
         end
 
-        test "check 6: both dial at once, U's name is #{order}: one connection, one nodeup" do
+        test "check 6: simultaneous connects yield one connection (U's name is #{order})" do
           u = Target.start(@kind, prefix: @prefix)
           p = Beam.start_peer(Net.name("p"))
           observer = Beam.on(p, Support.NodeObserver, :start, [])
@@ -103,7 +103,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :rpc, [p.node, :fixture, :add, [3, 4]]) == 7
       end
 
-      test "disconnect_node, and again", %{u: _} do
+      test "nodes reconnect after disconnect_node", %{u: _} do
         u = Target.start(@kind)
 
         for _ <- 1..5 do
@@ -116,7 +116,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "statuses (#{kind})" do
-      test "check 7: U gets ok_simultaneous and goes on" do
+      test "check 7: U continues after ok_simultaneous" do
         dialled("raw", fn listener, u, socket, flags ->
           RawPeer.send_status(socket, "ok_simultaneous")
           {:ok, raw} = RawPeer.accept_proof(socket, listener, u.node, flags)
@@ -124,7 +124,7 @@ for kind <- Support.Target.kinds() do
         end)
       end
 
-      test "check 7: U gets alive, insists with true and goes on" do
+      test "check 7: U replies true to alive and continues" do
         dialled("raw", fn listener, u, socket, flags ->
           RawPeer.send_status(socket, "alive")
           assert {:ok, "true"} = RawPeer.status(socket)
@@ -133,7 +133,7 @@ for kind <- Support.Target.kinds() do
         end)
       end
 
-      test "check 7: U gets nok, keeps what it has to send, and takes our connection instead" do
+      test "check 7: U keeps queued messages after nok" do
         # Only the node with the greater name replies `nok`.
         dialled("z", fn listener, u, socket, _flags ->
           RawPeer.send_status(socket, "nok")
@@ -142,7 +142,7 @@ for kind <- Support.Target.kinds() do
         end)
       end
 
-      test "check 7: U dials, and before its attempt has an answer the other, with a smaller name, dials: nok" do
+      test "check 7: a simultaneous connect from a smaller name gets nok" do
         u = Target.start(@kind)
         listener = RawPeer.listen(Net.name("raw"))
         task = send_from(u, listener.name)
@@ -154,7 +154,7 @@ for kind <- Support.Target.kinds() do
         received(raw, u, task)
       end
 
-      test "check 7: U dials, and before its attempt has an answer the other, with a greater name, dials: ok_simultaneous" do
+      test "check 7: a simultaneous connect from a greater name gets ok_simultaneous" do
         u = Target.start(@kind)
         listener = RawPeer.listen(Net.name("z"))
         task = send_from(u, listener.name)
@@ -207,8 +207,7 @@ for kind <- Support.Target.kinds() do
         eventually(fn -> raw.name not in Target.on(u, :erlang, :nodes, []) end)
       end
 
-      test "check 8: a new connection of a peer that U still holds for connected takes the place of the old one",
-           %{u: u} do
+      test "check 8: a new connection replaces a stale one", %{u: u} do
         name = Net.name("raw")
         old = RawPeer.connect!(u.node, name: name)
         # U sends the acknowledgement before it lists the connection.
@@ -225,7 +224,7 @@ for kind <- Support.Target.kinds() do
         RawPeer.close(new)
       end
 
-      test "check 8: alive, and the peer does not insist: the old connection stays", %{u: u} do
+      test "check 8: replying false to alive keeps the old connection", %{u: u} do
         name = Net.name("raw")
         old = RawPeer.connect!(u.node, name: name)
         # U sends the acknowledgement before it treats the connection as up.
@@ -265,7 +264,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 8: U is killed and started again at once" do
+      test "check 8: an immediately restarted U reconnects" do
         u = Target.start(@kind)
         p = Beam.start_peer(Net.name("p"))
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
@@ -289,7 +288,7 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(p, Support.NodeObserver, :call_reason, [old_echo, :hello]) == :noproc
       end
 
-      test "check 7: U's own name, and no name at all, are refused", %{u: u} do
+      test "check 7: duplicate and invalid node names are rejected", %{u: u} do
         assert {:error, {:status, "nok"}} = RawPeer.connect(u.node, name: u.node)
         assert {:error, _} = RawPeer.connect(u.node, name: :no_host_part)
         assert {:error, _} = RawPeer.connect(u.node, name: :"@127.0.0.1")
@@ -299,7 +298,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "cookies (#{kind})" do
-      test "check 9: a wrong cookie is a pang, in both directions; the right one works afterwards" do
+      test "check 9: a wrong cookie fails in both directions" do
         u = Target.start(@kind)
         p = Beam.start_peer(Net.name("p"), cookie: "wrong")
         for _ <- 1..3, do: assert(Beam.on(p, :net_adm, :ping, [u.node]) == :pang)
@@ -311,7 +310,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :rpc, [p.node, :erlang, :node, []]) == p.node
       end
 
-      test "check 9: U closes the connection when the digest is wrong", %{u: u} do
+      test "check 9: a wrong digest closes the connection", %{u: u} do
         name = Net.name("raw")
 
         for _ <- 1..20,
@@ -325,9 +324,7 @@ for kind <- Support.Target.kinds() do
         RawPeer.close(raw)
       end
 
-      test "check 9: U, as the one who dials, refuses a peer that does not prove the cookie", %{
-        u: u
-      } do
+      test "check 9: U rejects an acceptor with a wrong digest", %{u: u} do
         listener = RawPeer.listen(Net.name("raw"))
         task = Task.async(fn -> Target.try_on(u, :rpc, [listener.name, :erlang, :node, []]) end)
         {socket, _, flags, _} = RawPeer.accept(listener)
@@ -347,7 +344,7 @@ for kind <- Support.Target.kinds() do
         assert Task.await(task, 60_000) == {:badrpc, :nodedown}
       end
 
-      test "check 10: a cookie for one node only" do
+      test "check 10: a per-node cookie applies only to that node" do
         u = Target.start(@kind, cookie: "another_cookie")
         p = Beam.start_peer(Net.name("p"))
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pang
@@ -365,7 +362,7 @@ for kind <- Support.Target.kinds() do
       defp asks_for_more?(:rust), do: false
       defp asks_for_more?(:beam), do: Support.Releases.own() >= 26
 
-      test "check 12: a mandatory flag is missing: not_allowed", %{u: u} do
+      test "check 12: a missing mandatory flag gets not_allowed", %{u: u} do
         # The flags that OTP 25 requires: extended references, fun tags, new fun tags, extended
         # pids and ports, export, bit binaries, new floats, UTF-8 atoms, maps, big creations, the
         # handshake of OTP 23.
@@ -395,7 +392,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 13: the flag that stands for all mandatory ones is enough", %{u: u} do
+      test "check 13: the digest flag implies all mandatory flags", %{u: u} do
         digest = 0x4000000
 
         # The digest flag covers only OTP 25's mandatory flags.
@@ -416,7 +413,7 @@ for kind <- Support.Target.kinds() do
         RawPeer.close(socket)
       end
 
-      test "U offers what it has, and nothing unknown", %{u: u} do
+      test "U offers only supported flags", %{u: u} do
         socket = RawPeer.open(u.node)
         {:ok, "ok"} = RawPeer.introduce(socket, Net.name("raw"), RawPeer.otp25())
         {:ok, %{flags: flags}} = RawPeer.challenge(socket)
@@ -439,7 +436,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "unknown flags and bytes after the name are passed over", %{u: u} do
+      test "unknown flags and trailing bytes are ignored", %{u: u} do
         socket = RawPeer.open(u.node)
         name = Net.name("raw")
         flags = RawPeer.pass_through() ||| 1 <<< 60
@@ -450,7 +447,7 @@ for kind <- Support.Target.kinds() do
         RawPeer.close(raw)
       end
 
-      test "bytes that are no handshake cost that socket only", %{u: u} do
+      test "an invalid handshake closes only its socket", %{u: u} do
         for bytes <- [
               <<0, 0>>,
               <<0, 1, "x">>,
@@ -467,7 +464,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :add, [1, 2]) == 3
       end
 
-      test "a name longer than 255 characters costs that socket only", %{u: u} do
+      test "an overlong name closes only its socket", %{u: u} do
         socket = RawPeer.open(u.node)
         name = String.duplicate("n", 250) <> "@127.0.0.1"
         :ok = :gen_tcp.send(socket, RawPeer.send_name(name, RawPeer.pass_through()))
@@ -475,7 +472,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :add, [1, 2]) == 3
       end
 
-      test "check 15: a peer without a name of its own gets one, or not_allowed", %{u: u} do
+      test "check 15: an unnamed peer gets a name or not_allowed", %{u: u} do
         socket = RawPeer.open(u.node)
         flags = (RawPeer.pass_through() &&& bnot(RawPeer.published())) ||| RawPeer.name_me()
 
@@ -494,7 +491,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "long and short names (#{kind})" do
-      test "check 14: nodes with short names connect, in both directions" do
+      test "check 14: short names connect in both directions" do
         u = Target.start(@kind, node: Net.name("u", "localhost"))
         p = Beam.start_peer(Net.name("p", "localhost"))
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
@@ -506,7 +503,7 @@ for kind <- Support.Target.kinds() do
 
       # In OTP the initiator decides: it rejects a host without a dot if its own has one, and vice
       # versa.
-      test "check 14: a node with a long name and one with a short name stay apart", %{u: u} do
+      test "check 14: long and short names cannot connect", %{u: u} do
         p = Beam.start_peer(Net.name("p", "localhost"))
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pang
         assert Target.try_on(u, :rpc, [p.node, :erlang, :node, []]) == {:badrpc, :nodedown}
@@ -515,7 +512,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "hidden peers (#{kind})" do
-      test "check 16: a hidden BEAM connects, and neither lists the other as visible", %{u: u} do
+      test "check 16: a hidden peer is not listed as visible", %{u: u} do
         p = Beam.start_peer(Net.name("p"), hidden: true)
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
         assert Beam.on(p, :erlang, :nodes, []) == []
@@ -525,7 +522,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :rpc, [p.node, :fixture, :add, [1, 2]]) == 3
       end
 
-      test "check 16: a hidden peer hears nothing of global, pg or rex", %{u: u} do
+      test "check 16: a hidden peer receives no service hellos", %{u: u} do
         raw =
           RawPeer.connect!(u.node, flags: RawPeer.pass_through() &&& bnot(RawPeer.published()))
 

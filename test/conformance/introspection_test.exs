@@ -5,7 +5,7 @@ for kind <- Support.Target.kinds() do
 
     defp info(u, pid, items), do: Target.on(u, :erlang, :process_info, [pid, items])
 
-    test "process_info/2 has the name, queue length, links and monitors", %{u: u} do
+    test "process_info/2 returns name, queue length, links and monitors", %{u: u} do
       echo = Target.on(u, :erlang, :whereis, [:echo])
       assert info(u, echo, :registered_name) == {:registered_name, :echo}
 
@@ -25,7 +25,7 @@ for kind <- Support.Target.kinds() do
       refute self() in links
     end
 
-    test "process_info/2 of unnamed, dead and remote processes", %{u: u} do
+    test "process_info/2 handles unnamed, dead and remote processes", %{u: u} do
       unnamed =
         Enum.find(Target.on(u, :erlang, :processes, []), &(info(u, &1, :registered_name) == []))
 
@@ -46,7 +46,7 @@ for kind <- Support.Target.kinds() do
     end
 
     if kind == :rust do
-      test "LiveDashboard gets a reply on each of its pages", %{u: u} do
+      test "every LiveDashboard page gets a reply", %{u: u} do
         module = Phoenix.LiveDashboard.SystemInfo
         call = &:erpc.call(u.node, module, &1, &2)
         assert :erpc.call(u.node, :code, :is_loaded, [module]) == false

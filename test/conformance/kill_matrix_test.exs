@@ -124,7 +124,7 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins],
     @names [:of_p, :of_q, :of_u, :same]
 
     @tag timeout: 60_000 + Aftermath.rounds() * 900_000
-    test "check 63: #{who} (#{order}), and U is killed at every word: the others end as BEAMs do, and no lock stays" do
+    test "check 63: killing U mid-join leaves no lock (#{who}, #{order})" do
       clusters =
         for kind <- Aftermath.kinds(),
             do: {kind, for(role <- [p: "p", q: "q"], do: survivor(role))}

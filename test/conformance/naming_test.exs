@@ -4,7 +4,7 @@ for kind <- Support.Target.kinds() do
     use Support.Case, async: true, kind: kind
 
     describe "epmd (#{kind})" do
-      test "check 1: U is registered as a visible node of protocol 6", %{u: u} do
+      test "check 1: U registers as visible with protocol 6", %{u: u} do
         found = Net.epmd_lookup(u.node)
         assert found.type == 77
         assert found.protocol == 0
@@ -16,7 +16,7 @@ for kind <- Support.Target.kinds() do
         assert {String.to_charlist(Net.alive(u.node)), found.port} in names
       end
 
-      test "check 1: a hidden U is registered as hidden" do
+      test "check 1: a hidden U registers as hidden" do
         u = Target.start(@kind, hidden: true)
         assert Net.epmd_lookup(u.node).type == type_of_hidden(u.kind)
         assert :net_adm.ping(u.node) == :pong
@@ -28,9 +28,7 @@ for kind <- Support.Target.kinds() do
       defp type_of_hidden(:beam), do: 77
       defp type_of_hidden(:rust), do: 72
 
-      test "check 2: a name that is taken is refused with an error, and its owner goes on", %{
-        u: u
-      } do
+      test "check 2: a duplicate name is rejected", %{u: u} do
         second = Target.start_unready(@kind, node: u.node)
         {status, output} = OsProcess.await_exit(second.process)
         assert status == 1
@@ -42,7 +40,7 @@ for kind <- Support.Target.kinds() do
         assert Net.epmd_lookup(u.node).name == Net.alive(u.node)
       end
 
-      test "check 2: the name of a node that was killed is free at once" do
+      test "check 2: a killed node's name is freed immediately" do
         u = Target.start(@kind)
         Target.kill(u)
         eventually(fn -> Net.epmd_lookup(u.node) == :unknown end)
@@ -50,7 +48,7 @@ for kind <- Support.Target.kinds() do
         assert :net_adm.ping(again.node) == :pong
       end
 
-      test "check 3: U registers again when epmd was restarted, with the same port and creation" do
+      test "check 3: U re-registers unchanged after an epmd restart" do
         port = Net.free_port()
         epmd = Net.start_epmd(port)
         u = Target.start(@kind, env: %{"ERL_EPMD_PORT" => Integer.to_string(port)})

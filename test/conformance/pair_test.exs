@@ -14,7 +14,7 @@ for kind <- kinds, other <- kinds do
       %{v: Target.start(@other, prefix: "s")}
     end
 
-    test "U calls, casts, sends to and asks V", %{u: u, v: v} do
+    test "calls, casts, sends and RPCs reach V", %{u: u, v: v} do
       term = {:request, %{pid: self(), list: [1, 2.5, "three"], atom: :ä}, <<5::3>>}
       assert Target.on(u, :call, [{:echo, v.node}, term, 5_000]) == term
       echo = Target.on(v, :erlang, :whereis, [:echo])
@@ -69,7 +69,7 @@ for kind <- kinds, other <- kinds do
       assert_receive {:down, ^unknown, :noproc}
     end
 
-    test "U spawns on V and sends exit signals to it", %{u: u, v: v} do
+    test "spawns and exit signals reach V", %{u: u, v: v} do
       pid = Target.on(u, :remote_spawn, [v.node, :fixture, :echo_loop, []])
       assert node(pid) == v.node
       ref = Process.monitor(pid)
@@ -81,7 +81,7 @@ for kind <- kinds, other <- kinds do
       assert_receive {:DOWN, ^ref, :process, ^pid, {:by, :u}}
     end
 
-    test "large messages and many atoms between U and V", %{u: u, v: v} do
+    test "large messages and many atoms round-trip", %{u: u, v: v} do
       for size <- [65_535, 65_536, 65_537, 3_000_000] do
         binary = :binary.copy(<<size::64>>, div(size, 8) + 1) |> binary_part(0, size)
         assert Target.on(u, :call, [{:echo, v.node}, binary, 30_000]) === binary
@@ -104,7 +104,7 @@ for kind <- kinds, other <- kinds do
 
     for {greater, prefix} <- ["greater than U's": "z", "smaller than U's": "a"] do
       @prefix prefix
-      test "both dial at once, V's name is #{greater}", %{u: u} do
+      test "simultaneous connects succeed (V's name is #{greater})", %{u: u} do
         v = Target.start(@other, prefix: @prefix)
 
         [a, b] =
@@ -121,7 +121,7 @@ for kind <- kinds, other <- kinds do
       end
     end
 
-    test "V is killed: U's processes hear noconnection, and V can come back", %{u: u} do
+    test "a killed V signals noconnection and can rejoin", %{u: u} do
       v = Target.start(@other)
       echo = Target.on(v, :erlang, :whereis, [:echo])
       Target.on(u, :watch, [echo, self()])

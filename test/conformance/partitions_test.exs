@@ -16,19 +16,17 @@ things = [
       {one, other} <- [u: :p, p: :u, p: :q],
       do: {{:disconnects, one, other}, "#{one} closes its connection to #{other}"}
     ) ++
-      for(role <- [:u, :p], do: {{:waits, role}, "#{role} stands still for a moment"}),
+      for(role <- [:u, :p], do: {{:waits, role}, "#{role} stalls briefly"}),
   nodes:
     for(
       role <- [:u, :p],
-      {how, told} <- [stops: "stops in order", ends: "is told to terminate", dies: "is killed"],
+      {how, told} <- [stops: "stops gracefully", ends: "gets SIGTERM", dies: "is killed"],
       do: {{how, role}, "#{role} #{told}"}
     ),
   freezes:
     for(
       role <- [:u, :p],
-      do:
-        {{:freezes, role},
-         "#{role} stands still until all have given it up, and comes back to itself"}
+      do: {{:freezes, role}, "#{role} freezes, times out and resumes"}
     )
 ]
 
@@ -45,7 +43,9 @@ for {group, things} <- things do
     for {thing, told} <- things do
       @tag thing: thing
       @tag timeout: 60_000 + Aftermath.rounds() * 400_000
-      test "check 64: #{told |> String.replace("_", " ")}", %{thing: thing} do
+      test "check 64: the mesh converges after #{told |> String.replace("_", " ")}", %{
+        thing: thing
+      } do
         for _ <- 1..Aftermath.rounds() do
           # Only the test process can start nodes. The faults then run in parallel.
           clusters = for kind <- Aftermath.kinds(), do: {kind, start(kind, thing)}

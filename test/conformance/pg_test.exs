@@ -69,7 +69,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "members (#{kind})" do
-      test "check 68: those of before the connection are merged, and vanish with it" do
+      test "check 68: members merge on connect and vanish on disconnect" do
         u = Target.start(@kind)
         p = start_peer()
         [u1, u2] = for _ <- 1..2, do: Target.on(u, :pg_join, [:g])
@@ -97,7 +97,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 68: joins and leaves go both ways", %{u: u} do
+      test "check 68: joins and leaves replicate both ways", %{u: u} do
         scope = shared_scope(u)
         here = process()
         there = join(u, scope, "g")
@@ -110,7 +110,7 @@ for kind <- Support.Target.kinds() do
         agree(u, scope, "g", [])
       end
 
-      test "check 68: several at once, and one several times", %{u: u} do
+      test "check 68: batched and repeated joins replicate", %{u: u} do
         scope = shared_scope(u)
         [a, b, c] = for _ <- 1..3, do: process()
         [x, y, z] = for _ <- 1..3, do: Target.on(u, :spawn_echo, [])
@@ -131,7 +131,7 @@ for kind <- Support.Target.kinds() do
         agree(u, scope, :g, [])
       end
 
-      test "check 68: the fixture's own functions", %{u: u} do
+      test "check 68: the fixture's pg functions manage members", %{u: u} do
         group = {:group, make_ref()}
         pid = Target.on(u, :pg_join, [group])
         assert Target.on(u, :pg_members, [group]) == [pid]
@@ -140,7 +140,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :pg_members, [group]) == []
       end
 
-      test "check 68: death is a leave from all groups", %{u: u} do
+      test "check 68: an exited process leaves all groups", %{u: u} do
         scope = shared_scope(u)
         {here, there} = {process(), join(u, scope, :a)}
         assert :pg.join(scope, :a, here) == :ok
@@ -164,7 +164,7 @@ for kind <- Support.Target.kinds() do
         agree(u, scope, :a, [])
       end
 
-      test "check 68: a process joins on its own node only", %{u: u} do
+      test "check 68: only local processes can join", %{u: u} do
         scope = shared_scope(u)
 
         for {function, arguments} <- [join: [scope, :g, self()], leave: [scope, :g, [self()]]] do
@@ -181,7 +181,7 @@ for kind <- Support.Target.kinds() do
       defp nolocal({:badrpc, {:EXIT, {reason, []}}}), do: {:badrpc, {:EXIT, {reason, [:none]}}}
       defp nolocal(answer), do: answer
 
-      test "check 68: groups are any term, and differ as terms do", %{u: u} do
+      test "check 68: any term is a distinct group name", %{u: u} do
         scope = shared_scope(u)
 
         groups = [
@@ -229,7 +229,7 @@ for kind <- Support.Target.kinds() do
       end
 
       @tag :full
-      test "check 68: thousands of members and groups", %{u: u} do
+      test "check 68: thousands of members and groups replicate", %{u: u} do
         scope = shared_scope(u)
         here = for _ <- 1..500, do: spawn_link(fn -> Process.sleep(:infinity) end)
         there = for _ <- 1..500, do: Target.on(u, :spawn_echo, [])
@@ -249,7 +249,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "restarts (#{kind})" do
-      test "check 69: U is killed and comes back: the old members vanish, new ones appear" do
+      test "check 69: a restarted U replaces its members" do
         u = Target.start(@kind)
         p = start_peer()
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
@@ -266,7 +266,7 @@ for kind <- Support.Target.kinds() do
         agree_with_peer(again, p, :g, [new, mine])
       end
 
-      test "check 69: U is killed and back before anybody has noticed" do
+      test "check 69: an undetected restart of U replaces its members" do
         u = Target.start(@kind)
         p = start_peer()
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
@@ -280,7 +280,7 @@ for kind <- Support.Target.kinds() do
         agree_with_peer(again, p, :g, [new])
       end
 
-      test "check 69: P's scope ends and starts again" do
+      test "check 69: a restarted scope on P resyncs" do
         u = Target.start(@kind)
         p = start_peer()
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
@@ -303,7 +303,7 @@ for kind <- Support.Target.kinds() do
         agree_with_peer(u, p, :g, [mine, theirs])
       end
 
-      test "check 69: P is gone and comes back" do
+      test "check 69: a restarted P resyncs" do
         u = Target.start(@kind)
         node = Net.name("p")
         theirs = Target.on(u, :pg_join, [:g])
@@ -321,7 +321,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "scopes (#{kind})" do
-      test "check 70: they know nothing of each other", %{u: u} do
+      test "check 70: different scopes are isolated", %{u: u} do
         [one, two] = for _ <- 1..2, do: shared_scope(u)
         here = process()
         there = join(u, one, :g)
@@ -330,7 +330,7 @@ for kind <- Support.Target.kinds() do
         agree(u, two, :g, [here])
       end
 
-      test "check 70: one that starts later on U", %{u: u} do
+      test "check 70: a scope started later on U syncs", %{u: u} do
         scope = scope()
         here = process()
         assert :pg.join(scope, :g, here) == :ok
@@ -339,7 +339,7 @@ for kind <- Support.Target.kinds() do
         agree(u, scope, :g, [here, there])
       end
 
-      test "check 70: one that starts later on P, and again", %{u: u} do
+      test "check 70: a scope started later on P syncs", %{u: u} do
         name = :"pg_test_#{System.unique_integer([:positive])}"
         assert Target.on(u, :pg_start, [name]) == :ok
         there = join(u, name, :g)
@@ -354,7 +354,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 70: what asks for a scope that does not run is told so", %{u: u} do
+      test "check 70: requests to a missing scope fail", %{u: u} do
         assert Target.on(u, :pg, :get_members, [:no_such_scope, :g]) == []
         pid = Target.on(u, :spawn_echo, [])
 
@@ -363,8 +363,8 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "what is said (#{kind})" do
-      test "check 71: whatever is done on U, the scope on P goes on, and they agree", %{u: u} do
+    describe "protocol (#{kind})" do
+      test "check 71: scopes converge under random operations", %{u: u} do
         scope = shared_scope(u)
         before = Process.whereis(scope)
         fuzz(u, scope, seed(), fn step -> step <= 400 end)
@@ -380,7 +380,7 @@ for kind <- Support.Target.kinds() do
       if kind == :rust do
         # Allows for a large `TIEBEAM_ROUNDS`.
         @tag timeout: 600_000
-        test "check 71: also while the connection is lost again and again" do
+        test "check 71: scopes converge despite repeated disconnects" do
           u = Target.start(@kind)
           p = start_peer()
           before = Beam.on(p, :erlang, :whereis, [:pg])
@@ -474,8 +474,7 @@ for kind <- Support.Target.kinds() do
 
       # Rust only: OTP's scope sends such a peer joins and leaves before its initial sync.
       if kind == :rust do
-        test "check 71: a peer that tells its groups unasked is told ours before any join or leave",
-             %{u: u} do
+        test "check 71: an unsolicited sync is answered before any update", %{u: u} do
           scope = shared_scope(u)
           there = join(u, scope, :before)
           raw = RawPeer.connect!(u.node)
@@ -513,7 +512,7 @@ for kind <- Support.Target.kinds() do
 
       # The scope of a BEAM node crashes on most of these terms.
       if kind == :rust do
-        test "check 71: what U's scope does not understand does it no harm", %{u: u} do
+        test "check 71: unknown messages are harmless", %{u: u} do
           scope = shared_scope(u)
           there = join(u, scope, :g)
           agree(u, scope, :g, [there])
@@ -574,7 +573,7 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "Phoenix.PubSub's way (#{kind})" do
+    describe "Phoenix.PubSub (#{kind})" do
       # The adapter has its own scope and one group, whose members are the workers, one per node.
       # A broadcast goes to the members on other nodes, which pass it on to their own subscribers.
       defmodule Worker do
@@ -597,7 +596,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 76: broadcasts reach the members on the other side, in order", %{u: u} do
+      test "check 76: broadcasts reach remote members in order", %{u: u} do
         {scope, group} = {shared_scope(u), MyApp.PubSub.Adapter}
 
         workers =
@@ -624,7 +623,7 @@ for kind <- Support.Target.kinds() do
         for i <- 1..50, _ <- workers, do: assert_receive({:broadcast, "rooms:lobby", %{id: ^i}})
       end
 
-      test "check 76: a node that looks for others in epmd, as libcluster does, finds U and its members" do
+      test "check 76: epmd discovery finds U and its members" do
         u = Target.start(@kind)
         theirs = Target.on(u, :pg_join, [MyApp.PubSub.Adapter])
         p = start_peer()

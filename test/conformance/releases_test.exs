@@ -33,7 +33,7 @@ defmodule Conformance.ReleasesTest do
     pid
   end
 
-  test "check 73: each lists the others, and asks them by rpc, erpc and a ping" do
+  test "check 73: all releases list, ping and call each other" do
     %{all: all, beams: beams} = cluster()
     # Each BEAM node must run the release of its kind.
     for beam <- beams do
@@ -73,7 +73,7 @@ defmodule Conformance.ReleasesTest do
     refute Enum.any?(all, &Mesh.warned?/1)
   end
 
-  test "check 73: terms pass through all of them unchanged" do
+  test "check 73: terms round-trip through every release" do
     %{all: all} = cluster()
     pids = for target <- all, do: Target.on(target, :erlang, :whereis, [:echo])
 
@@ -92,7 +92,7 @@ defmodule Conformance.ReleasesTest do
         do: assert(Target.on(a, :call, [{:echo, b.node}, term, 30_000]) === term)
   end
 
-  test "check 73: a process of each is linked with and monitored by all others" do
+  test "check 73: links and monitors work across releases" do
     %{all: all} = cluster()
 
     for owner <- all, reason <- [:normal, {:shutdown, %{why: "told"}}, :crashed] do
@@ -131,7 +131,7 @@ defmodule Conformance.ReleasesTest do
     end
   end
 
-  test "check 73: global names of each are seen by all, taken for all, and go with their process" do
+  test "check 73: global names replicate across releases" do
     %{all: all} = cluster()
 
     for {target, at} <- Enum.with_index(all) do
@@ -159,7 +159,7 @@ defmodule Conformance.ReleasesTest do
     assert map_size(Mesh.names(hd(all))) == 4 * length(all)
   end
 
-  test "check 73: locks of all nodes exclude whoever asks, on whichever release" do
+  test "check 73: global locks are exclusive across releases" do
     %{all: all, beams: beams} = cluster()
     nodes = Enum.map(all, & &1.node)
     me = {:resource, self()}
@@ -190,7 +190,7 @@ defmodule Conformance.ReleasesTest do
   # without the oldest.
   for {kinds, which} <- [{List.delete_at(@kinds, -2), "the newest"}, {tl(@kinds), "the oldest"}] do
     @some kinds
-    test "check 73: a pg group of all but #{which} has their members, and loses those that leave, end, or are on a node that does" do
+    test "check 73: pg members replicate on all releases but #{which}" do
       %{all: all, u: u, beams: beams} = cluster(@some)
       scopes = for target <- all, do: Target.on(target, :erlang, :whereis, [:pg])
       joined = for target <- all, do: {target, Target.on(target, :pg_join, [:group])}
@@ -219,7 +219,7 @@ defmodule Conformance.ReleasesTest do
     eventually(fn -> Enum.all?(targets, &(members(&1, group) == pids)) end)
   end
 
-  test "check 73: a BEAM of each release is killed: the others hear it, and keep nothing of it" do
+  test "check 73: a killed BEAM node leaves no state behind" do
     %{all: all, u: u, beams: beams} = cluster()
 
     Enum.reduce(beams, all, fn beam, alive ->
@@ -252,7 +252,7 @@ defmodule Conformance.ReleasesTest do
 
   for {order, prefix} <- [smaller: "a", greater: "z"] do
     @prefix prefix
-    test "check 73: the Rust node, whose name is #{order}, is killed and comes back: no lock and no name stays, the others stay together" do
+    test "check 73: a restarted Rust node leaves no stale state (its name is #{order})" do
       %{all: all, u: u, beams: beams} = cluster(@kinds, @prefix)
       for target <- all, do: named(target, {:of, target.kind})
       pid = whereis(u, {:of, :rust})
@@ -289,14 +289,14 @@ defmodule Conformance.ReleasesTest do
   end
 
   @tag timeout: 60_000 + @rounds * 60_000
-  test "check 73: #{@rounds} rounds of one node of each kind that dial each other at once end in one mesh with one table" do
+  test "check 73: simultaneous joins converge in each of #{@rounds} rounds" do
     # Names are shuffled, so the order of the kinds does not matter.
     kinds = [:rust | @kinds -- [:rust]] |> Stream.cycle() |> Enum.take(4)
     Joining.rounds(@rounds, fn random -> Joining.shuffle(kinds, random) end)
   end
 
   @tag timeout: 60_000 + @rounds * 60_000
-  test "check 73: #{@rounds} times the Rust node is killed while it joins: no lock and no name stays" do
+  test "check 73: #{@rounds} kills during joins leave no locks or names" do
     {seed, random} = Joining.seed()
     beams = for kind <- @kinds, kind != :rust, do: Target.start(kind, prefix: "p")
     Mesh.join(beams)

@@ -13,7 +13,7 @@ for kind <- Support.Target.kinds() do
     defp failed_in?(_, _), do: false
 
     describe "rpc:call and erpc:call to U (#{kind})" do
-      test "check 47: a value", %{u: u} do
+      test "check 47: a return value reaches the caller", %{u: u} do
         assert :rpc.call(u.node, :fixture, :add, [1, 2]) == 3
         assert :rpc.call(u.node, :fixture, :add, [1, 2], 5_000) == 3
         assert :rpc.call(u.node, :fixture, :add, [1, 2.5], :infinity) == 3.5
@@ -40,12 +40,12 @@ for kind <- Support.Target.kinds() do
         assert :rpc.call(u.node, :erlang, :is_process_alive, [stale(echo)]) == false
       end
 
-      test "check 47: a throw", %{u: u} do
+      test "check 47: a throw propagates to the caller", %{u: u} do
         assert :rpc.call(u.node, :fixture, :throw, [{:thrown, 1}]) == {:thrown, 1}
         assert catch_throw(:erpc.call(u.node, :fixture, :throw, [{:thrown, 1}])) == {:thrown, 1}
       end
 
-      test "check 47: an exit", %{u: u} do
+      test "check 47: an exit propagates to the caller", %{u: u} do
         assert :rpc.call(u.node, :fixture, :exit, [{:left, 1}]) == {:badrpc, {:EXIT, {:left, 1}}}
 
         assert catch_exit(:erpc.call(u.node, :fixture, :exit, [{:left, 1}])) ==
@@ -54,7 +54,7 @@ for kind <- Support.Target.kinds() do
         assert catch_exit(:erpc.call(u.node, :fixture, :exit, [:normal])) == {:exception, :normal}
       end
 
-      test "check 47: an error with its stack", %{u: u} do
+      test "check 47: an error propagates with its stack trace", %{u: u} do
         assert {:badrpc, {:EXIT, {{:wrong, 1}, stack}}} =
                  :rpc.call(u.node, :fixture, :raise, [{:wrong, 1}])
 
@@ -76,7 +76,7 @@ for kind <- Support.Target.kinds() do
         error in ErlangError -> :erlang.error(error.original)
       end
 
-      test "check 47: an unknown function", %{u: u} do
+      test "check 47: an unknown function fails with undef", %{u: u} do
         for {m, f, a} <- [
               {:no_such_module, :f, [1, 2]},
               {:fixture, :no_such_function, []},
@@ -86,7 +86,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 47: a timeout", %{u: u} do
+      test "check 47: a slow call times out", %{u: u} do
         assert :rpc.call(u.node, :fixture, :sleep, [60_000], 100) == {:badrpc, :timeout}
 
         assert {:erpc, :timeout} =
@@ -101,14 +101,14 @@ for kind <- Support.Target.kinds() do
         error in ErlangError -> error.original
       end
 
-      test "check 47: arguments that are no proper list", %{u: u} do
+      test "check 47: an improper argument list fails with badarg", %{u: u} do
         improper = fn -> :erpc.call(u.node, :fixture, :add, [1 | 2]) end
         assert {:exception, :badarg, stack} = erpc_error(improper)
         assert is_list(stack)
         assert {:badrpc, {:EXIT, {:badarg, ^stack}}} = :rpc.call(u.node, :fixture, :add, [1 | 2])
       end
 
-      test "check 47: a node that is not there, and one that goes away" do
+      test "check 47: a missing or lost node fails the call" do
         assert :rpc.call(Net.name("absent"), :fixture, :add, [1, 2]) == {:badrpc, :nodedown}
 
         assert {:erpc, :noconnection} =
@@ -129,7 +129,7 @@ for kind <- Support.Target.kinds() do
         assert Task.await(erpc, 60_000) == {:erpc, :noconnection}
       end
 
-      test "check 47: multicall, cast, async_call, send_request", %{u: u} do
+      test "check 47: multicall, cast, async_call and send_request succeed", %{u: u} do
         dead = Net.name("dead")
         assert :rpc.multicall([u.node, dead], :fixture, :add, [1, 2]) == {[3], [dead]}
         assert :erpc.multicall([u.node, u.node], :fixture, :add, [1, 2]) == [ok: 3, ok: 3]
@@ -185,7 +185,7 @@ for kind <- Support.Target.kinds() do
         assert :rpc.server_call(u.node, :no_such_name, :wrapper, :hello) == {:error, :nodedown}
       end
 
-      test "check 48: what a C node or an old release says to rex", %{u: u} do
+      test "check 48: rex serves legacy and C node requests", %{u: u} do
         send({:rex, u.node}, {self(), :features_request})
         node = u.node
         assert_receive {:features_reply, ^node, features}
@@ -220,7 +220,7 @@ for kind <- Support.Target.kinds() do
 
     describe "rpc by U (#{kind})" do
       @tag :full
-      test "check 47: a value, an exit, an unknown function, a node that is not there", %{u: u} do
+      test "check 47: results and failures reach the caller", %{u: u} do
         assert Target.on(u, :rpc, [node(), :erlang, :abs, [-5]]) == 5
         assert Target.on(u, :rpc, [node(), Map, :new, [[a: 1]]]) == %{a: 1}
 
@@ -276,9 +276,7 @@ for kind <- Support.Target.kinds() do
       defp leader(%{kind: :rust} = u),
         do: Target.on(u, :rpc, [node(), :erlang, :group_leader, []])
 
-      test "check 49: output of a process on the BEAM whose group leader is on U completes", %{
-        u: u
-      } do
+      test "check 49: output to a group leader on U completes", %{u: u} do
         marker = "marker#{System.unique_integer([:positive])}"
 
         with_leader_on_u(u, fn ->
@@ -292,7 +290,7 @@ for kind <- Support.Target.kinds() do
         eventually(fn -> OsProcess.output(u.process) =~ marker end)
       end
 
-      test "check 49: input ends, and every request is answered", %{u: u} do
+      test "check 49: input and other I/O requests get replies", %{u: u} do
         with_leader_on_u(u, fn ->
           # On a BEAM node started with -noinput, a read blocks forever.
           if @kind == :rust, do: assert(IO.gets("") in [:eof, {:error, :enotsup}])
@@ -336,7 +334,7 @@ for kind <- Support.Target.kinds() do
       defp of_newer_beams(:beam), do: if(Support.Releases.own() >= 26, do: [:enotsup], else: [])
       defp of_newer_beams(:rust), do: []
 
-      test "check 50: the crash report of such a process reaches U's logger", %{u: u} do
+      test "check 50: a remote crash report reaches U's logger", %{u: u} do
         p = Beam.start_peer(Net.name("p"), logger_level: "error")
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
         marker = "crash#{System.unique_integer([:positive])}"
@@ -346,8 +344,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "tools (#{kind})" do
-      test "check 51: erl -remsh gives a shell on a BEAM, and fails with a message on a Rust node",
-           %{u: u} do
+      test "check 51: erl -remsh opens a shell or explains the failure", %{u: u} do
         shell =
           shell("erl -name #{Net.name("shell")} -setcookie #{Net.cookie()} -remsh #{u.node}")
 
@@ -360,7 +357,7 @@ for kind <- Support.Target.kinds() do
         assert Target.on(u, :add, [1, 2]) == 3
       end
 
-      test "check 51: iex --remsh says that there is no IEx", %{u: u} do
+      test "check 51: iex --remsh reports that IEx is missing", %{u: u} do
         shell = shell("iex --name #{Net.name("iex")} --cookie #{Net.cookie()} --remsh #{u.node}")
 
         # Since OTP 26 OTP starts the shell on the other node, and its message confuses the two
@@ -396,7 +393,7 @@ for kind <- Support.Target.kinds() do
         OsProcess.await_exit(shell)
       end
 
-      test "check 51: what observer asks is answered", %{u: u} do
+      test "check 51: observer requests get replies", %{u: u} do
         assert :net_adm.ping(u.node) == :pong
         assert u.node in Node.list()
 

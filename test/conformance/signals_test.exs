@@ -35,7 +35,7 @@ for kind <- Support.Target.kinds() do
     describe "monitors on U (#{kind})" do
       for reason <- [:normal, :shutdown, {:shutdown, "why"}, :kill, {:crashed, [1, 2.5, "three"]}] do
         @reason reason
-        test "check 31: a process that exits with #{inspect(reason)}", %{u: u} do
+        test "check 31: a monitor reports the exit reason #{inspect(reason)}", %{u: u} do
           pid = spawn_echo(u)
           ref = Process.monitor(pid)
           send(pid, {:stop, @reason})
@@ -44,14 +44,14 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 31: a registered name", %{u: u} do
+      test "check 31: a registered name can be monitored", %{u: u} do
         ref = Process.monitor({:echo, u.node})
         round_trip({:echo, u.node})
         refute_received {:DOWN, ^ref, _, _, _}
         assert Process.demonitor(ref, [:flush, :info])
       end
 
-      test "check 31: a dead pid, a pid of an earlier life, an unknown name: noproc", %{u: u} do
+      test "check 31: dead, stale and unknown targets report noproc", %{u: u} do
         node = u.node
 
         for pid <- [dead(u), stale_pid(u)] do
@@ -63,7 +63,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^ref, :process, {:no_such_name, ^node}, :noproc}
       end
 
-      test "check 31: many monitors on one process, each told once", %{u: u} do
+      test "check 31: each of many monitors fires once", %{u: u} do
         pid = spawn_echo(u)
         refs = for _ <- 1..500, do: Process.monitor(pid)
         send(pid, {:stop, :done})
@@ -71,7 +71,7 @@ for kind <- Support.Target.kinds() do
         refute_received {:DOWN, _, _, _, _}
       end
 
-      test "check 31: the connection is cut: noconnection", %{} do
+      test "check 31: a disconnect reports noconnection", None do
         u = Target.start(@kind)
         pid = spawn_echo(u)
         by_pid = Process.monitor(pid)
@@ -83,7 +83,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^by_name, :process, {:echo, ^node}, :noconnection}
       end
 
-      test "check 32: demonitor with flush, while the process exits", %{u: u} do
+      test "check 32: demonitor with flush discards a concurrent exit", %{u: u} do
         for _ <- 1..300 do
           pid = spawn_echo(u)
           ref = Process.monitor(pid)
@@ -95,7 +95,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 32: a monitor that is gone is not answered", %{u: u} do
+      test "check 32: a removed monitor does not fire", %{u: u} do
         pid = spawn_echo(u)
         for _ <- 1..200, do: pid |> Process.monitor() |> Process.demonitor()
         kept = Process.monitor(pid)
@@ -106,7 +106,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "monitors from U (#{kind})" do
-      test "check 31, 39: a pid and a name of the BEAM node", %{u: u} do
+      test "check 31, 39: BEAM pids and names can be monitored", %{u: u} do
         for reason <- [:normal, {:shutdown, 1}, {:crashed, "because"}] do
           pid = spawn(fn -> receive do: (:stop -> exit(reason)) end)
           Target.on(u, :watch, [pid, self()])
@@ -125,7 +125,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:down, ^target, :by_name}
       end
 
-      test "check 31, 39: what is not there is noproc", %{u: u} do
+      test "check 31, 39: a missing process reports noproc", %{u: u} do
         dead = spawn(fn -> :ok end)
         eventually(fn -> not Process.alive?(dead) end)
         Target.on(u, :watch, [dead, self()])
@@ -140,13 +140,13 @@ for kind <- Support.Target.kinds() do
         assert_receive {:down, ^target, :noproc}
       end
 
-      test "check 31, 39: a node that cannot be reached is noconnection", %{u: u} do
+      test "check 31, 39: an unreachable node reports noconnection", %{u: u} do
         target = {:anybody, Net.name("absent")}
         Target.on(u, :watch_name, [target, self()])
         assert_receive {:down, ^target, :noconnection}
       end
 
-      test "check 32, 39: a monitor taken back", %{u: u} do
+      test "check 32, 39: a removed monitor does not fire", %{u: u} do
         pid = spawn(fn -> receive do: (:stop -> exit(:late)) end)
         Target.on(u, :monitor_then_demonitor, [pid, self()])
         assert_receive {:demonitored, _}
@@ -157,7 +157,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "links (#{kind})" do
-      test "check 33: U's process ends and the BEAM's hears of it", %{u: u} do
+      test "check 33: an exit on U signals the BEAM process", %{u: u} do
         Process.flag(:trap_exit, true)
 
         for reason <- [:normal, :shutdown, {:shutdown, 1}, {:crashed, %{why: "x"}}, :kill] do
@@ -173,8 +173,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:EXIT, ^pid, :killed}
       end
 
-      test "check 33: an abnormal reason kills a linked process that does not trap exits, a normal one does not",
-           %{u: u} do
+      test "check 33: only abnormal exits kill a linked BEAM process", %{u: u} do
         for {reason, expected} <- [normal: :alive, boom: :boom, kill: :kill] do
           pid = spawn_echo(u)
           test = self()
@@ -199,7 +198,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^ref, :process, ^pid, _}
       end
 
-      test "check 33: the BEAM's process ends and U's hears of it", %{u: u} do
+      test "check 33: an exit on the BEAM signals U's process", %{u: u} do
         for reason <- [:normal, :boom, {:crashed, [<<1, 2, 3>>]}] do
           pid = spawn(fn -> receive do: (:stop -> exit(reason)) end)
           Target.on(u, :linker, [pid, self()])
@@ -215,8 +214,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:exit_seen, ^pid, :killed}
       end
 
-      test "check 33: a process of U that does not trap exits dies with its link, unless the reason is normal",
-           %{u: u} do
+      test "check 33: only abnormal exits kill U's linked process", %{u: u} do
         for {reason, expected} <- [boom: :boom, kill: :kill, normal: :asked] do
           test = self()
 
@@ -237,7 +235,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 33: a link to what is not there is noproc", %{u: u} do
+      test "check 33: a link to a missing process signals noproc", %{u: u} do
         Process.flag(:trap_exit, true)
 
         for pid <- [dead(u), stale_pid(u)] do
@@ -254,7 +252,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 33: the connection is cut: noconnection on both sides", %{} do
+      test "check 33: a disconnect signals noconnection on both sides", None do
         Process.flag(:trap_exit, true)
         u = Target.start(@kind)
         p = Beam.start_peer(Net.name("p"))
@@ -273,7 +271,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:EXIT, ^pid, :noconnection}
       end
 
-      test "check 33: unlink from both sides", %{u: u} do
+      test "check 33: either side can unlink", %{u: u} do
         Process.flag(:trap_exit, true)
         pid = spawn_echo(u)
         Process.link(pid)
@@ -290,7 +288,7 @@ for kind <- Support.Target.kinds() do
         assert quiet == :quiet
       end
 
-      test "check 34: a storm of links and unlinks from the BEAM ends with none", %{u: u} do
+      test "check 34: rapid links and unlinks leave no link", %{u: u} do
         pid = spawn_echo(u)
         test = self()
 
@@ -308,9 +306,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^ref, :process, ^storm, :survived}
       end
 
-      test "check 34: storms from both sides at once leave the one link that was made last", %{
-        u: u
-      } do
+      test "check 34: concurrent links and unlinks keep the last link", %{u: u} do
         Process.flag(:trap_exit, true)
         pid = spawn_echo(u)
         victims = for _ <- 1..100, do: spawn(fn -> receive do: (:stop -> exit(:boom)) end)
@@ -326,8 +322,7 @@ for kind <- Support.Target.kinds() do
         refute_received {:unexpected, _}
       end
 
-      test "check 34: every UNLINK_ID is acknowledged once, with its own id, also without a link or a process",
-           %{u: u} do
+      test "check 34: every UNLINK_ID is acknowledged exactly once", %{u: u} do
         raw = RawPeer.connect!(u.node)
         me = RawPeer.pid(raw, 1)
         pid = spawn_echo(u)
@@ -380,7 +375,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^ref, :process, ^pid, :killed}
       end
 
-      test "check 35: normal is ignored, another reason ends the process", %{u: u} do
+      test "check 35: only an abnormal reason terminates the process", %{u: u} do
         pid = spawn_echo(u)
         ref = Process.monitor(pid)
         Process.exit(pid, :normal)
@@ -403,7 +398,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^ref, :process, ^linker, :normal}
       end
 
-      test "check 35, 39: sent by a process of U", %{u: u} do
+      test "check 35, 39: a signal from U reaches a BEAM process", %{u: u} do
         {pid, ref} = spawn_monitor(fn -> Process.sleep(:infinity) end)
         assert Target.on(u, :exit_signal, [pid, {:from, "u"}]) == true
         assert_receive {:DOWN, ^ref, :process, ^pid, {:from, "u"}}
@@ -420,13 +415,13 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "spawn on U (#{kind})" do
-      test "check 36: spawn", %{u: u} do
+      test "check 36: spawn starts a process", %{u: u} do
         pid = Node.spawn(u.node, :fixture, :echo_loop, [])
         assert node(pid) == u.node
         round_trip(pid)
       end
 
-      test "check 36: spawn_link", %{u: u} do
+      test "check 36: spawn_link links the child", %{u: u} do
         Process.flag(:trap_exit, true)
         pid = Node.spawn_link(u.node, :fixture, :exit, [{:linked, 1}])
         assert_receive {:EXIT, ^pid, {:linked, 1}}
@@ -434,7 +429,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:EXIT, ^pid, :normal}
       end
 
-      test "check 36: spawn_monitor", %{u: u} do
+      test "check 36: spawn_monitor monitors the child", %{u: u} do
         {pid, ref} = :erlang.spawn_monitor(u.node, :fixture, :exit, [{:monitored, 1}])
         assert node(pid) == u.node
         assert_receive {:DOWN, ^ref, :process, ^pid, {:monitored, 1}}
@@ -442,7 +437,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^ref, :process, ^pid, :normal}
       end
 
-      test "check 36: spawn_opt with link, monitor and the options of a process", %{u: u} do
+      test "check 36: spawn_opt accepts link, monitor and process options", %{u: u} do
         Process.flag(:trap_exit, true)
 
         options = [
@@ -460,7 +455,7 @@ for kind <- Support.Target.kinds() do
         assert_receive {:DOWN, ^ref, :process, ^pid, :both}
       end
 
-      test "check 36: spawn_request and its reply", %{u: u} do
+      test "check 36: spawn_request gets a reply", %{u: u} do
         request =
           :erlang.spawn_request(u.node, :fixture, :echo_loop, [], [
             :monitor,
@@ -482,7 +477,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 36: the reply comes before anything of the child, a thousand times", %{u: u} do
+      test "check 36: the spawn reply precedes the child's signals", %{u: u} do
         requests =
           for _ <- 1..1000,
               do: :erlang.spawn_request(u.node, :fixture, :exit, [:at_once], [:monitor])
@@ -493,7 +488,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 37: an unknown function: the child exits undef", %{u: u} do
+      test "check 37: an unknown function exits with undef", %{u: u} do
         {pid, ref} = :erlang.spawn_monitor(u.node, :no_such_module, :f, [1, :two])
 
         assert_receive {:DOWN, ^ref, :process, ^pid,
@@ -521,14 +516,14 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "spawn by U (#{kind})" do
-      test "check 39: on the BEAM node", %{u: u} do
+      test "check 39: a process starts on the BEAM node", %{u: u} do
         pid = Target.on(u, :remote_spawn, [node(), Kernel, :send, [self(), {:spawned, :by_u}]])
         assert_receive {:spawned, :by_u}
         assert node(pid) == node()
         eventually(fn -> not Process.alive?(pid) end)
       end
 
-      test "check 39: of an unknown function", %{u: u} do
+      test "check 39: an unknown function fails the child", %{u: u} do
         pid = Target.on(u, :remote_spawn, [node(), :no_such_module, :f, []])
         assert node(pid) == node()
         eventually(fn -> not Process.alive?(pid) end)
@@ -536,7 +531,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "stale pids (#{kind})" do
-      test "check 40: signals to pids of an earlier life of U do not cost the connection", %{u: u} do
+      test "check 40: signals to U's stale pids keep the connection", %{u: u} do
         Process.flag(:trap_exit, true)
         connected = watch_connection(u)
         stale = stale_pid(u)
@@ -568,10 +563,7 @@ for kind <- Support.Target.kinds() do
         connected.()
       end
 
-      test "check 40: signals of U to pids of an earlier life of the BEAM node do not cost the connection",
-           %{
-             u: u
-           } do
+      test "check 40: signals to stale BEAM pids keep the connection", %{u: u} do
         connected = watch_connection(u)
         stale = stale(self())
         assert Target.on(u, :send, [stale, :hello]) == :ok
@@ -600,7 +592,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 40: a raw peer's signals to stale pids that OTP tolerates", %{u: u} do
+      test "check 40: a raw peer's stale signals are tolerated", %{u: u} do
         raw = RawPeer.connect!(u.node)
         me = RawPeer.pid(raw, 1)
         stale = stale_pid(u)
@@ -635,8 +627,8 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    describe "the order of a loss (#{kind})" do
-      test "check 41: links and monitors first, then nodedown, then the next nodeup", %{} do
+    describe "disconnect ordering (#{kind})" do
+      test "check 41: exit signals precede nodedown, which precedes nodeup", None do
         u = Target.start(@kind)
         Process.flag(:trap_exit, true)
         node = u.node

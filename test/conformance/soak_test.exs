@@ -16,7 +16,7 @@ defmodule Conformance.SoakTest do
 
   if @seconds == 0, do: @tag(skip: "a soak runs for TIEBEAM_SOAK_SECONDS")
   @tag timeout: :infinity
-  test "check 75: for #{@seconds} s nodes are killed at random: nodes, names, locks and pg members agree" do
+  test "check 75: nodes converge during #{@seconds} s of random faults" do
     seed = "TIEBEAM_SEED" |> System.get_env("#{System.os_time()}") |> String.to_integer()
     :rand.seed(:exsss, seed)
     # The timing depends on the machine, so a replay repeats the plan, but not the exact run.

@@ -13,7 +13,7 @@ for kind <- Support.Target.kinds() do
     describe "stalled peers (#{kind})" do
       @describetag timeout: 120_000
 
-      test "check 11: whoever dials and stalls is dropped after the setup time, at each step" do
+      test "check 11: a stalled handshake times out at every step" do
         u = Target.start(@kind)
 
         says_nothing = fn -> RawPeer.open(u.node) end
@@ -60,7 +60,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 11: a thousand that say nothing do not exhaust U" do
+      test "check 11: a thousand silent connections do not exhaust U" do
         u = Target.start(@kind)
         sockets = for _ <- 1..1000, do: patient_open(u.node)
         p = Beam.start_peer(Net.name("p"))
@@ -84,7 +84,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 11: U gives up on a peer that accepts and says nothing" do
+      test "check 11: a connect to a silent acceptor times out" do
         u = Target.start(@kind)
         listener = RawPeer.listen(Net.name("raw"))
         started = System.monotonic_time(:millisecond)

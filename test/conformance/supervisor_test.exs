@@ -50,9 +50,7 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    test "check 77: a server is linked to, monitored and called by name while it is killed", %{
-      u: u
-    } do
+    test "check 77: a repeatedly killed server stays reachable by name", %{u: u} do
       [_, a | _] = names = names()
       permanent(u, names, :one_for_one)
       Process.flag(:trap_exit, true)
@@ -98,7 +96,7 @@ for kind <- Support.Target.kinds() do
           rest_for_one: [:b, :c],
           one_for_all: [:a, :b, :c]
         ] do
-      test "check 77: #{strategy}", %{u: u} do
+      test "check 77: #{strategy} restarts the expected children", %{u: u} do
         [_ | children] = names = names()
         permanent(u, names, unquote(strategy))
         before = Enum.map(children, &who(u, &1))
@@ -114,7 +112,7 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    test "check 77: who is restarted is a matter of the reason", %{u: u} do
+    test "check 77: the exit reason determines which children restart", %{u: u} do
       [sup, permanent, transient, temporary] = names = names()
       supervise(u, names, :one_for_one, {@kills, 3600}, [:permanent, :transient, :temporary])
       fail = fn name, reason -> GenServer.cast({name, u.node}, {:fail, reason}) end
@@ -137,7 +135,7 @@ for kind <- Support.Target.kinds() do
       end)
     end
 
-    test "check 77: Supervisor's functions", %{u: u} do
+    test "check 77: Supervisor functions behave as in OTP", %{u: u} do
       [sup, a, b, c] = names = names()
       permanent(u, names, :one_for_one)
       sup = {sup, u.node}
@@ -165,7 +163,7 @@ for kind <- Support.Target.kinds() do
       assert [{^c, ^pid_c, :worker, _}, {^a, ^pid_a, :worker, _}] = Supervisor.which_children(sup)
     end
 
-    test "check 77: a supervisor ends for the reasons of OTP, and its children with it", %{u: u} do
+    test "check 77: a supervisor exits with OTP's reasons and stops its children", %{u: u} do
       Process.flag(:trap_exit, true)
 
       ends = fn end_it, reason, of_children ->
@@ -202,7 +200,7 @@ for kind <- Support.Target.kinds() do
       )
     end
 
-    test "check 77: what others send it is no reason to end", %{u: u} do
+    test "check 77: a supervisor survives unexpected messages", %{u: u} do
       [sup | _] = names = names()
       pid = permanent(u, names, :one_for_one)
       Process.exit(pid, :shutdown)

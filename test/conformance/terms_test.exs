@@ -165,7 +165,7 @@ for kind <- Support.Target.kinds() do
       }
     end
 
-    test "check 19: every kind of term", %{u: u} do
+    test "check 19: every term type round-trips", %{u: u} do
       for {what, term} <- zoo() do
         back = echo(u, term)
         assert {what, back} === {what, term}
@@ -175,7 +175,7 @@ for kind <- Support.Target.kinds() do
 
     if Support.Releases.own() >= 29 do
       # The record is `#m:pair{a = 7, b = [7]}`, which Elixir has no syntax for.
-      test "check 19: a native record", %{u: u} do
+      test "check 19: a native record round-trips", %{u: u} do
         fields = <<119, 1, "a", 119, 1, "b", 97, 7, 107, 0, 1, 7>>
 
         record =
@@ -188,24 +188,24 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    test "check 19: all of them in one message, and as a call", %{u: u} do
+    test "check 19: all term types round-trip in one message", %{u: u} do
       zoo = zoo()
       assert_same(echo(u, zoo), zoo)
       assert_same(GenServer.call({:echo, u.node}, zoo, 30_000), zoo)
     end
 
-    test "check 19: as an argument and a result of rpc", %{u: u} do
+    test "check 19: terms round-trip through rpc", %{u: u} do
       zoo = zoo()
       assert_same(Target.on(u, :call, [{:echo, u.node}, zoo, 30_000]), zoo)
     end
 
-    test "check 19: a closure that went through U still runs", %{u: u} do
+    test "check 19: a closure still runs after a round trip", %{u: u} do
       test = self()
       add = fn a, b -> {a + b, test} end
       assert echo(u, add).(1, 2) == {3, test}
     end
 
-    test "check 19: encodings that OTP only reads", %{u: u} do
+    test "check 19: non-canonical encodings are decoded", %{u: u} do
       raw = RawPeer.connect!(u.node)
       me = RawPeer.pid(raw, 1)
       name = <<119, 3, "n@h">>
@@ -254,7 +254,7 @@ for kind <- Support.Target.kinds() do
       bytes
     end
 
-    test "check 20: ten thousand atoms in random order, twice", %{u: u} do
+    test "check 20: ten thousand shuffled atoms round-trip", %{u: u} do
       atoms = for i <- 1..10_000, do: :"conformance_atom_#{i}"
 
       for _ <- 1..2 do
@@ -267,7 +267,7 @@ for kind <- Support.Target.kinds() do
       for atom <- Enum.take_random(atoms, 300), do: assert(echo(u, {atom}) === {atom})
     end
 
-    test "check 20: from several processes at once", %{u: u} do
+    test "check 20: atoms round-trip from concurrent senders", %{u: u} do
       1..8
       |> Task.async_stream(
         fn worker ->
@@ -281,14 +281,14 @@ for kind <- Support.Target.kinds() do
       |> Stream.run()
     end
 
-    test "check 21: atoms of more than 255 bytes, new and known", %{u: u} do
+    test "check 21: atoms longer than 255 bytes round-trip", %{u: u} do
       long = for i <- 1..20, do: String.to_atom(String.duplicate("ü", 200) <> "#{i}")
       for _ <- 1..3, do: assert(echo(u, {long, :short}) === {long, :short})
       emoji = for i <- 1..5, do: String.to_atom(String.duplicate("😀", 250) <> "#{i}")
       for atom <- emoji, _ <- 1..2, do: assert(echo(u, atom) === atom)
     end
 
-    test "check 25: a list a million deep", %{u: u} do
+    test "check 25: deeply nested terms round-trip", %{u: u} do
       for depth <- [1_000, 100_000, 1_000_000] do
         deep = nested(depth)
         assert echo(u, deep, 60_000) === deep
@@ -302,7 +302,7 @@ for kind <- Support.Target.kinds() do
 
     # `term_to_binary` can compress terms, but distribution never does. OTP 25 closes the
     # connection, and a Rust node reads the term.
-    test "check 26: a compressed payload", %{u: u} do
+    test "check 26: a compressed payload does not harm the node", %{u: u} do
       raw = RawPeer.connect!(u.node)
       me = RawPeer.pid(raw, 1)
       term = {me, List.duplicate(:again, 20_000)}

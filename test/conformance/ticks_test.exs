@@ -6,7 +6,7 @@ for kind <- Support.Target.kinds() do
     @ticktime 4
 
     @tag :full
-    test "check 28: a connection that carries nothing lives on for five tick times" do
+    test "check 28: an idle connection survives five tick periods" do
       u = Target.start(@kind, net_ticktime: @ticktime)
       p = Beam.start_peer(Net.name("p"), net_ticktime: @ticktime)
       assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
@@ -48,7 +48,7 @@ for kind <- Support.Target.kinds() do
     defp now, do: System.monotonic_time(:millisecond)
 
     @tag :full
-    test "check 28: a frozen P is declared down by U, and can come back" do
+    test "check 28: a frozen P times out and can reconnect" do
       u = start_u()
       p = start_peer()
       q = start_peer()
@@ -71,7 +71,7 @@ for kind <- Support.Target.kinds() do
     end
 
     @tag :full
-    test "check 28: a frozen U is declared down by P, and can come back" do
+    test "check 28: a frozen U times out and can reconnect" do
       u = start_u()
       p = start_peer()
       observer = connect(p, u)
@@ -86,7 +86,7 @@ for kind <- Support.Target.kinds() do
       assert Beam.on(p, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
     end
 
-    test "check 28: U sends ticks to a peer that says nothing, then gives it up" do
+    test "check 28: a silent peer gets ticks, then times out" do
       u = start_u()
       started = now()
       raw = RawPeer.connect!(u.node)
@@ -96,7 +96,7 @@ for kind <- Support.Target.kinds() do
     end
 
     @tag :full
-    test "check 28: ticks alone keep a connection, and any bytes count" do
+    test "check 28: ticks or any bytes keep a connection alive" do
       u = start_u()
       raw = RawPeer.connect!(u.node)
 
@@ -126,9 +126,9 @@ for kind <- Support.Target.kinds() do
     use Support.Case, async: true, kind: kind, start: false
 
     # After a clean exit of a peer the reason is `connection_closed`.
-    for {how, stop} <- ["asked by a function": :function, "told by the operating system": :signal] do
+    for {how, stop} <- ["by function call": :function, "by signal": :signal] do
       @stop stop
-      test "check 30: U exits cleanly, #{how}: connection_closed" do
+      test "check 30: a clean exit #{how} reports connection_closed" do
         u = Target.start(@kind)
         node = u.node
         echo = Target.on(u, :erlang, :whereis, [:echo])

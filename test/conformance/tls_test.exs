@@ -39,7 +39,7 @@ for kind <- Support.Target.kinds() do
       @version version
       @key key
 
-      test "check 18: #{version}, #{key} certificates on both sides, P dials (#{kind})",
+      test "check 18: P connects with mutual #{version} and #{key} certificates (#{kind})",
            context do
         identity = Certificates.certificate(context.ours, ["localhost"], @key)
         u = start_u(context.ours, identity: identity)
@@ -49,7 +49,7 @@ for kind <- Support.Target.kinds() do
         assert echoes(p, u)
       end
 
-      test "check 18: #{version}, #{key} certificates on both sides, U dials (#{kind})",
+      test "check 18: U connects with mutual #{version} and #{key} certificates (#{kind})",
            context do
         identity = Certificates.certificate(context.ours, ["localhost"], @key)
         u = start_u(context.ours, identity: identity)
@@ -74,8 +74,7 @@ for kind <- Support.Target.kinds() do
     for version <- [:"tlsv1.2", :"tlsv1.3"] do
       @version version
 
-      test "check 18: #{version}, certificates of those who dial are not required (#{kind})",
-           context do
+      test "check 18: client certificates can be optional in #{version} (#{kind})", context do
         u = start_u(context.ours, identity: context.member, require_client_certificate: false)
         tls = [identity: context.member, client_identity: nil, version: @version]
         p = start_p(context.ours, tls ++ [require_client_certificate: false])
@@ -85,7 +84,8 @@ for kind <- Support.Target.kinds() do
         assert u_calls(q, u, p) == p.node
       end
 
-      test "check 18: #{version}, P has no certificate and U requires one (#{kind})", context do
+      test "check 18: a missing client certificate is rejected in #{version} (#{kind})",
+           context do
         u = start_u(context.ours, identity: context.member)
 
         p =
@@ -97,7 +97,8 @@ for kind <- Support.Target.kinds() do
         assert ping(q, u) == :pong
       end
 
-      test "check 18: #{version}, P's certificate is of another authority (#{kind})", context do
+      test "check 18: an untrusted certificate of P is rejected in #{version} (#{kind})",
+           context do
         u = start_u(context.ours, identity: context.member)
         q = start_p(context.ours, identity: context.member)
 
@@ -109,7 +110,7 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(q, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
       end
 
-      test "check 18: #{version}, P does not know the authority of U's certificate (#{kind})",
+      test "check 18: an untrusted certificate of U is rejected in #{version} (#{kind})",
            context do
         u = start_u(context.ours, identity: context.member)
         p = start_p(context.theirs, identity: context.member, version: @version)
@@ -124,8 +125,7 @@ for kind <- Support.Target.kinds() do
     defp said(%{kind: :beam}, _regex), do: :ok
     defp said(u, regex), do: eventually(fn -> OsProcess.output(u.process) =~ regex end)
 
-    test "check 18: U looks for the host's name in the certificate of a node that it dials (#{kind})",
-         context do
+    test "check 18: U verifies the peer's host name (#{kind})", context do
       u = start_u(context.ours, identity: context.member)
       q = start_p(context.ours, identity: context.member)
       elsewhere = Certificates.certificate(context.ours, ["other.example"])
@@ -136,8 +136,7 @@ for kind <- Support.Target.kinds() do
     end
 
     if kind == :rust do
-      test "check 18: the program asks through TLS, and says in one line why it cannot (rust)",
-           context do
+      test "check 18: the CLI uses TLS and explains its failures (rust)", context do
         p = start_p(context.ours, identity: context.member)
 
         ["--tls-ca", ca | identity] =
@@ -166,7 +165,7 @@ for kind <- Support.Target.kinds() do
         System.cmd(Support.RustPeer.program(), args, stderr_to_stdout: true)
       end
 
-      test "check 18: U may be told not to look for the host's name (rust)", context do
+      test "check 18: host name verification can be disabled (rust)", context do
         u = start_u(context.ours, [identity: context.member], args: ["--tls-any-host"])
         q = start_p(context.ours, identity: context.member)
 
@@ -181,7 +180,7 @@ for kind <- Support.Target.kinds() do
       end
     end
 
-    test "check 18: the host in the name is an address (#{kind})", context do
+    test "check 18: nodes named by IP address connect (#{kind})", context do
       identity = Certificates.certificate(context.ours, ["127.0.0.1"])
       u = start_u(context.ours, [identity: identity], node: Net.name("u"))
       [p, q] = for _ <- 1..2, do: start_p(context.ours, [identity: identity], host: "127.0.0.1")
@@ -190,7 +189,7 @@ for kind <- Support.Target.kinds() do
     end
 
     @tag skip: Net.skip_without_ipv6()
-    test "check 18: over IPv6 (#{kind})", context do
+    test "check 18: nodes connect over IPv6 (#{kind})", context do
       tls = [identity: Certificates.certificate(context.ours, ["::1"]), protocol: "inet6_tls"]
       u = start_u(context.ours, tls, node: Net.name("u", "::1"))
       [p, q] = for _ <- 1..2, do: start_p(context.ours, tls, host: "::1")
@@ -199,7 +198,7 @@ for kind <- Support.Target.kinds() do
     end
 
     @tag :full
-    test "a node inside TLS and one outside stay apart (#{kind})", context do
+    test "TLS and plaintext nodes cannot connect (#{kind})", context do
       u = start_u(context.ours, identity: context.member)
       plain = Beam.start_peer(Net.name("p", "localhost"))
       assert ping(plain, u) == :pang
@@ -211,7 +210,7 @@ for kind <- Support.Target.kinds() do
     end
 
     @tag :full
-    test "an idle connection lives on, and its end is seen at once (#{kind})", context do
+    test "an idle connection survives, and its close is detected (#{kind})", context do
       u = start_u(context.ours, [identity: context.member], net_ticktime: 4)
       p = start_p(context.ours, [identity: context.member], net_ticktime: 4)
 
@@ -228,8 +227,7 @@ for kind <- Support.Target.kinds() do
       end)
     end
 
-    test "U names the host that it dials, and lengths have four bytes from the first message on (#{kind})",
-         context do
+    test "U sends SNI and four-byte length prefixes (#{kind})", context do
       u = start_u(context.ours, identity: context.member)
       q = start_p(context.ours, identity: context.member)
       raw = Net.name("raw", "localhost")

@@ -21,7 +21,7 @@ defmodule Tiebeam.AnyKeyTest do
     assert length(left) == length(right)
   end
 
-  test "names have the encoding that Rust nodes write" do
+  test "name encoding matches Rust nodes" do
     vectors = File.read!("native/tiebeam_node/tests/vectors/names.txt")
 
     for line <- String.split(vectors, "\n", trim: true), not String.starts_with?(line, "#") do
@@ -32,7 +32,7 @@ defmodule Tiebeam.AnyKeyTest do
   end
 
   for scope <- [:default, :strong] do
-    test "names of the scope #{scope} stay apart", %{keys: keys} do
+    test "names in the #{scope} scope stay distinct", %{keys: keys} do
       scope = [scope: unquote(scope)]
       for key <- keys, do: assert(:ok = Registry.register(@cluster, key, self(), key, scope))
       for key <- keys, do: assert(Registry.lookup(@cluster, key, scope) === {self(), key})
@@ -42,7 +42,7 @@ defmodule Tiebeam.AnyKeyTest do
     end
   end
 
-  test "groups stay apart, also across a crash of the server", %{keys: keys} do
+  test "group names stay distinct across a server crash", %{keys: keys} do
     for key <- keys, do: assert(:ok = Group.join(@cluster, key, self(), key))
     server = Process.whereis(:tiebeam)
     Process.exit(server, :kill)
@@ -55,12 +55,12 @@ defmodule Tiebeam.AnyKeyTest do
     assert Group.groups(@cluster) == []
   end
 
-  test "locks stay apart", %{keys: keys} do
+  test "lock names stay distinct", %{keys: keys} do
     for key <- keys, do: assert({:ok, _token} = Lock.acquire(@cluster, key))
     assert_same(Enum.map(Lock.list(@cluster), & &1.name), keys)
   end
 
-  test "negative zero is zero" do
+  test "negative zero equals zero as a key" do
     <<negative::float>> = <<1::1, 0::63>>
     assert :ok = Registry.register(@cluster, {negative}, self())
     assert :ok = Group.join(@cluster, negative, self())
@@ -75,7 +75,7 @@ defmodule Tiebeam.AnyKeyTest do
   end
 
   for promise <- [:strong, :eventual] do
-    test "children of a #{promise} supervisor have any id", %{keys: keys} do
+    test "a #{promise} supervisor accepts any child id", %{keys: keys} do
       name = %{games: 1.5}
 
       start_supervised!(

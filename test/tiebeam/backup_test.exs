@@ -43,9 +43,7 @@ defmodule Tiebeam.BackupTest do
   end
 
   @tag :tmp_dir
-  test "keys and state machines move from a BEAM cluster through a Rust cluster to a new one", %{
-    tmp_dir: directory
-  } do
+  test "a backup round-trips through BEAM and Rust clusters", %{tmp_dir: directory} do
     [first, second] = Enum.map(~w(first second), &Path.join(directory, &1))
     old = start_beam()
     {:ok, _revision} = call(old, KV, :put, [@cluster, <<0, 255>>, %{any: {"term", 1.5}}])
@@ -79,13 +77,13 @@ defmodule Tiebeam.BackupTest do
       %{node: node, directory: Support.Scratch.folder()}
     end
 
-    test "- is standard output or input", %{node: node, directory: directory} do
+    test "a dash means standard input or output", %{node: node, directory: directory} do
       assert shell(node, ~s(cd "$1" && kv export - | kv import -), [directory]) == {"0\n", 0}
       assert File.ls!(directory) == []
       assert {_error, 2} = kv(node, ~w(export - --json))
     end
 
-    test "a link is kept, and its target is private", %{node: node, directory: directory} do
+    test "a symlink is preserved and its target is private", %{node: node, directory: directory} do
       [link, target] = Enum.map(~w(link target), &Path.join(directory, &1))
       File.ln_s!("target", link)
 

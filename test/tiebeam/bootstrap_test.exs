@@ -50,7 +50,7 @@ defmodule Tiebeam.BootstrapTest do
     if how == :discovery, do: @tag(:full)
 
     @tag old: old, new: new, state: state
-    test "a #{new} node waits for a frozen, #{state} #{old} node known by #{how}", context do
+    test "a #{new} node waits for a frozen #{old} node (#{state}, #{how})", context do
       # Bootstrap does not wait for a node that is not running.
       old = start(context.old, unquote(how), [:"absent@127.0.0.1"])
       if context.state == :running, do: eventually(fn -> bootstrapped?(old) end)
@@ -70,7 +70,7 @@ defmodule Tiebeam.BootstrapTest do
   end
 
   @tag :full
-  test "a node that sees another Raft group is not ready until that one is gone" do
+  test "a foreign Raft group blocks readiness" do
     [first, second] = for _ <- 1..2, do: start(:beam, :join, [])
     {:ok, _revision} = call(first, KV, :put, [@cluster, "key", "kept"])
     true = call(first, Node, :connect, [second.node])

@@ -28,7 +28,7 @@ defmodule Tiebeam.BusyLinkTest do
   # Returns the result of a call that must not block on the connection.
   defp soon(call), do: call |> Task.async() |> Task.yield(10_000)
 
-  test "a frozen node holds up nobody else" do
+  test "a frozen node does not block other traffic" do
     start_supervised!({Tiebeam, name: @cluster})
     start_supervised!({Outbox, cluster: @cluster})
     peer = BeamMember.start(Net.name("b"), join: [node()])
@@ -57,7 +57,7 @@ defmodule Tiebeam.BusyLinkTest do
   end
 
   @tag :full
-  test "a frozen node holds up nobody who starts a child, or calls a pool or a ring" do
+  test "a frozen node does not block placement calls" do
     {supervisor, pool} = {{@cluster, "s"}, {@cluster, "p"}}
     start_supervised!({Tiebeam, name: @cluster})
     peer = BeamMember.start(Net.name("b"), join: [node()])
@@ -151,7 +151,7 @@ defmodule Tiebeam.BusyLinkTest do
     eventually(fn -> length(Beam.on(peer, DynamicSupervisor, :children, [supervisor])) == 1 end)
   end
 
-  test "a call waits for another worker if the node of the only one cannot be reached" do
+  test "a pool call waits for a reachable worker" do
     pool = {@cluster, "p"}
     child = {Pool, cluster: @cluster, name: "p", child: Support.PoolWorker}
     start_supervised!({Tiebeam, name: @cluster})
@@ -168,7 +168,7 @@ defmodule Tiebeam.BusyLinkTest do
     assert Task.await(call, 60_000) == {:ok, {node(), :who}}
   end
 
-  test "a busy link does not hold up who asks over it" do
+  test "a busy link does not block its callers" do
     %{node: node} = peer = Beam.start_peer(Net.name("p"))
     true = Node.connect(node)
     there = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
@@ -181,7 +181,7 @@ defmodule Tiebeam.BusyLinkTest do
     assert soon(fn -> Enum.find(casts, &(&1 != :ok)) end) == {:ok, {:error, {:busy, 100_000}}}
   end
 
-  test "casts to a frozen node fill no memory, from however many processes" do
+  test "casts to a frozen node use bounded memory" do
     %{node: node} = peer = Beam.start_peer(Net.name("p"))
     true = Node.connect(node)
     there = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
@@ -201,7 +201,7 @@ defmodule Tiebeam.BusyLinkTest do
     eventually(fn -> Courier.cast(there, request) == :ok end)
   end
 
-  test "the answer of a kernel does not hide that the cluster's process is missing" do
+  test "a kernel probe detects a missing cluster server" do
     %{node: node} = Beam.start_peer(Net.name("p"))
     true = Node.connect(node)
 

@@ -6,7 +6,7 @@ defmodule Tiebeam.CapabilitiesTest do
   alias Support.{Beam, BeamMember, Net, RustMember}
   alias Tiebeam.{Capabilities, Group}
 
-  test "the gate opens when BEAM and Rust nodes all can, and closes when an old one comes" do
+  test "all?/3 requires the capability on every node" do
     a = BeamMember.start(Net.name("a"))
 
     on_a = fn function, args ->
@@ -42,16 +42,14 @@ defmodule Tiebeam.CapabilitiesTest do
     eventually(fn -> on_a.(:all?, ["v2"]) end)
   end
 
-  describe "alone" do
+  describe "on one node" do
     setup context do
       cluster = :"#{__MODULE__}.#{context.line}"
       start_supervised!({Tiebeam, name: cluster, process: :"#{cluster}.Process"})
       %{cluster: cluster}
     end
 
-    test "what is announced can be replaced, and outlives the cluster's server", %{
-      cluster: cluster
-    } do
+    test "an announcement is replaceable and survives server restarts", %{cluster: cluster} do
       start_supervised!({Capabilities, cluster: cluster, capabilities: ["a"]})
       assert Capabilities.nodes(cluster, "a") == [node()]
       assert Capabilities.put(cluster, ["b", "b"]) == :ok
@@ -66,7 +64,7 @@ defmodule Tiebeam.CapabilitiesTest do
       eventually(fn -> Capabilities.of(cluster, node()) == nil end)
     end
 
-    test "what others put there is read with care", %{cluster: cluster} do
+    test "malformed announcements are tolerated", %{cluster: cluster} do
       for said <- [
             %{capabilities: ["a" | :b]},
             %{capabilities: ["c", 1], version: 2},
@@ -84,7 +82,7 @@ defmodule Tiebeam.CapabilitiesTest do
       assert %{version: nil, capabilities: ["c"]} = Capabilities.of(cluster, node())
     end
 
-    test "options that cannot be used are refused", %{cluster: cluster} do
+    test "invalid options raise", %{cluster: cluster} do
       for options <- [
             [],
             [cluster: cluster, capabilities: "a"],

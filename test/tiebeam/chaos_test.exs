@@ -20,14 +20,14 @@ defmodule Tiebeam.ChaosTest do
   @released "_build/upgrade/82f0277/_build/dev/lib/tiebeam/ebin"
   @seeds if seed = System.get_env("TIEBEAM_SEED"), do: [String.to_integer(seed)], else: 1..4
 
-  test "a deploy, a slow node and a crash" do
+  test "invariants hold through a deploy, slow starts and a crash" do
     run(0, fn -> [:deploy, :slow_starts, :kill] end, expect: 3)
   end
 
   for seed <- @seeds do
     @tag :full
     @tag :seeded
-    test "every step once, in the order of seed #{seed}" do
+    test "invariants hold through all steps (seed #{seed})" do
       # Two voters tolerate no fault.
       {expect, faults} = if rem(unquote(seed), 4) == 0, do: {2, []}, else: {3, Steps.faults()}
       run(unquote(seed), fn -> Enum.shuffle(Steps.graceful() ++ faults) end, expect: expect)
@@ -38,13 +38,13 @@ defmodule Tiebeam.ChaosTest do
     @tag :full
     @tag :seeded
     @tag host: :rust
-    test "every step once on Rust servers, in the order of seed #{seed}" do
+    test "invariants hold on Rust servers (seed #{seed})" do
       run(unquote(seed), fn -> Enum.shuffle(Steps.rust()) end, expect: 3, host: :rust)
     end
   end
 
   @tag :upgrade
-  test "servers of 82f0277 are replaced one by one, and their children keep their states" do
+  test "a rolling upgrade from 82f0277 preserves child state" do
     assert File.dir?(@released)
     # Those servers stop a child without answering the calls in its mailbox.
     options = [expect: 3, ebin: Path.expand(@released), tolerated: [{:down, :shutdown}]]
@@ -52,7 +52,7 @@ defmodule Tiebeam.ChaosTest do
   end
 
   @tag :upgrade
-  test "servers of 77c38e8 are replaced one by one, and their children keep their states" do
+  test "a rolling upgrade from 77c38e8 preserves child state" do
     ebin = Path.expand("_build/upgrade/77c38e8/_build/dev/lib/tiebeam/ebin")
     assert File.dir?(ebin)
     run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, expect: 3, ebin: ebin)

@@ -14,7 +14,7 @@ defmodule Tiebeam.CircuitBreakerTest do
 
   defp fail(breaker), do: CircuitBreaker.call(breaker, fn -> {:error, :noproc} end)
 
-  test "an open one asks nobody, and one call after the pause closes it" do
+  test "an open breaker rejects calls during the cooldown" do
     breaker = start(failures: 2, pause: 50)
     assert CircuitBreaker.call(breaker, fn -> :pong end) == :pong
     fail(breaker)
@@ -31,14 +31,14 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert CircuitBreaker.state(breaker) == :closed
   end
 
-  test "opens by the default rules if the application's settings are missing" do
+  test "nil options use the defaults" do
     missing = Application.get_env(:my_app, :missing)
     breaker = start(failures: missing, pause: missing, trials: missing)
     for _ <- 1..5, do: fail(breaker)
     assert CircuitBreaker.state(breaker) == :open
   end
 
-  test "exits count, and go on to the caller; exceptions and refusals do not count" do
+  test "exits count as failures, but exceptions do not" do
     breaker = start(failures: 2)
 
     for _ <- 1..3,
@@ -63,7 +63,7 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert CircuitBreaker.state(breaker) == :open
   end
 
-  test "a success forgives the failures before it, and what is a failure can be told" do
+  test "a success resets failures, and :outage? classifies them" do
     breaker = start(failures: 2)
     fail(breaker)
     CircuitBreaker.call(breaker, fn -> :ok end)
@@ -77,7 +77,7 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert CircuitBreaker.state(breaker) == :open
   end
 
-  test "a trial whose caller is killed gives its turn back" do
+  test "a killed trial caller releases its permit" do
     breaker = start(failures: 1, pause: 0)
     fail(breaker)
     me = self()
@@ -97,7 +97,7 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert CircuitBreaker.state(breaker) == :closed
   end
 
-  test "retries around one end when it opens" do
+  test "retries stop when the breaker opens" do
     breaker = start(failures: 3)
     {:ok, asked} = Agent.start_link(fn -> 0 end)
 
@@ -113,7 +113,7 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert Agent.get(asked, & &1) == 3
   end
 
-  test "without one of that name it says so" do
+  test "an unknown breaker raises" do
     assert_raise ArgumentError, ~r/circuit breaker NoSuchBreaker is not running/, fn ->
       CircuitBreaker.call(NoSuchBreaker, fn -> :ok end)
     end

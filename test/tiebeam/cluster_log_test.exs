@@ -17,7 +17,7 @@ defmodule Tiebeam.ClusterLogTest do
        [cluster: @cluster, name: {:job, "mail"}, child: {PoolWorker, nil}] ++ options}
 
   if :rust in Support.Target.kinds() do
-    test "both kinds of node log members, the leader, singletons and the quorum" do
+    test "BEAM and Rust nodes log cluster changes" do
       voters = [beam_node, rust_node] = [Net.name("b"), Net.name("r")]
       beam = start_beam(beam_node, voters: voters)
       args = ["--voters", Enum.join(voters, ","), "--data-dir", Support.Scratch.path()]
@@ -51,7 +51,7 @@ defmodule Tiebeam.ClusterLogTest do
   end
 
   @tag :full
-  test "a singleton without voters moves" do
+  test "an eventual singleton's move is logged" do
     first = start_beam(Net.name("b"), [])
     second = start_beam(Net.name("b"), join: [first.node])
     {:ok, _} = Beam.start_child(first, singleton(promise: :eventual, settle: 0))
@@ -63,7 +63,7 @@ defmodule Tiebeam.ClusterLogTest do
   end
 
   @tag :full
-  test "two BEAM nodes with one name are logged" do
+  test "a duplicate node name is logged" do
     observer = start_beam(Net.name("b"), [])
     name = Net.name("twin")
     relayed = ["-relayed", Net.alive(observer.node), "#{Net.port_of(observer.node)}"]

@@ -16,7 +16,7 @@ defmodule Tiebeam.ClusterRestartTest do
         Supervisor.child_spec({Game, {id, self()}}, [id: id] ++ options)
       )
 
-  test "a machine and a supervisor survive the stop of their cluster, and take part again afterwards" do
+  test "state machines and supervisors survive a cluster restart" do
     Process.flag(:trap_exit, true)
 
     children = [
@@ -52,7 +52,7 @@ defmodule Tiebeam.ClusterRestartTest do
     assert Supervisor.stop(top) == :ok
   end
 
-  test "a singleton without voters and what a node announces survive it, too" do
+  test "eventual singletons and capabilities survive a cluster restart" do
     Process.flag(:trap_exit, true)
     me = self()
     child = {Agent, fn -> 1 end}
@@ -91,7 +91,7 @@ defmodule Tiebeam.ClusterRestartTest do
     assert_received {:passive, :shutdown}
   end
 
-  test "what starts after a node has left asks the cluster for nothing, and takes part when that runs again" do
+  test "work started after a leave idles until rejoin" do
     supervisor =
       &{DynamicSupervisor, cluster: @cluster, name: &1, promise: :eventual, settle: 100}
 

@@ -24,7 +24,7 @@ defmodule Tiebeam.ClusterTest do
     "false"
   ]
 
-  test "three nodes find each other through one seed, and all list all" do
+  test "three nodes converge through one seed" do
     a = BeamMember.start(Net.name("a"), args: @no_mesh)
     b = BeamMember.start(Net.name("b"), args: @no_mesh, join: [a.node])
     c = BeamMember.start(Net.name("c"), args: @no_mesh, join: [a.node])
@@ -40,21 +40,21 @@ defmodule Tiebeam.ClusterTest do
     assert BeamMember.told(b, c) == [:up]
   end
 
-  test "nodes that are connected need no seed" do
+  test "connected nodes need no seed" do
     [a, b, c] = peers = for prefix <- ~w(a b c), do: BeamMember.start(Net.name(prefix))
     connect(a, b)
     connect(b, c)
     all_alive(peers)
   end
 
-  test "a cluster that starts on nodes long connected finds itself" do
+  test "a cluster forms over existing connections" do
     [a, b] = peers = for prefix <- ~w(a b), do: BeamMember.start_node(Net.name(prefix))
     connect(a, b)
     Enum.each(peers, &BeamMember.start_cluster/1)
     all_alive(peers)
   end
 
-  test "what a member says of itself, and whether it stays, is its own affair" do
+  test "remote leave, metadata and broadcast requests are rejected" do
     [a, b] = peers = for prefix <- ~w(a b), do: BeamMember.start(Net.name(prefix))
     connect(a, b)
     all_alive(peers)
@@ -76,7 +76,7 @@ defmodule Tiebeam.ClusterTest do
     all_alive([a, BeamMember.start(seed)])
   end
 
-  test "a killed node is down on all others, and its restart is up once" do
+  test "a killed node is reported down, then up once" do
     [a, b, c] = peers = for prefix <- ~w(a b c), do: BeamMember.start(Net.name(prefix))
     connect(a, b)
     connect(a, c)
@@ -101,7 +101,7 @@ defmodule Tiebeam.ClusterTest do
     end
   end
 
-  test "a lost connection is dialled again, and nobody is declared dead for it" do
+  test "a lost connection is redialled without a death" do
     a = BeamMember.start(Net.name("a"), args: @no_mesh)
     b = BeamMember.start(Net.name("b"), args: @no_mesh)
     connect(a, b)
@@ -118,7 +118,7 @@ defmodule Tiebeam.ClusterTest do
     assert BeamMember.told(b, a) == [:up]
   end
 
-  test "who leaves has left, stays connected, and may come back" do
+  test "a departed member stays connected and can rejoin" do
     [a, b] = peers = for prefix <- ~w(a b), do: BeamMember.start(Net.name(prefix))
     connect(a, b)
     all_alive(peers)
@@ -155,7 +155,7 @@ defmodule Tiebeam.ClusterTest do
     assert BeamMember.told(a, b) == [:up, :left, :up]
   end
 
-  test "an orderly stop is a leave" do
+  test "a graceful stop counts as a leave" do
     [a, b] = peers = for prefix <- ~w(a b), do: BeamMember.start(Net.name(prefix))
     connect(a, b)
     all_alive(peers)
@@ -164,7 +164,7 @@ defmodule Tiebeam.ClusterTest do
     assert BeamMember.told(a, b) == [:up, :left]
   end
 
-  test "a cluster that ends without a word has left, though its node runs on" do
+  test "a killed cluster on a live node counts as left" do
     [a, b] = peers = for prefix <- ~w(a b), do: BeamMember.start(Net.name(prefix))
     connect(a, b)
     all_alive(peers)
@@ -183,7 +183,7 @@ defmodule Tiebeam.ClusterTest do
     assert BeamMember.told(a, b) == [:up, :left, :up]
   end
 
-  test "another cluster is refused on both sides" do
+  test "different clusters reject each other" do
     a = BeamMember.start(Net.name("a"))
     b = BeamMember.start(Net.name("b"), cluster: "blue")
     connect(a, b)
@@ -194,7 +194,7 @@ defmodule Tiebeam.ClusterTest do
     assert BeamMember.alive(b) == [b.node]
   end
 
-  test "a node without the package is observed, and asks any member" do
+  test "a plain node is observed and can query members" do
     a = BeamMember.start(Net.name("a"))
     plain = BeamMember.start_node(Net.name("p"))
     connect(plain, a)
@@ -213,7 +213,7 @@ defmodule Tiebeam.ClusterTest do
     eventually(fn -> BeamMember.alive(peer) == nodes end)
   end
 
-  test "metadata is seen by all, a broadcast by the others" do
+  test "metadata and broadcasts reach the other members" do
     [a, b] =
       peers = for prefix <- ~w(a b), do: BeamMember.start(Net.name(prefix), metadata: "first")
 
@@ -235,7 +235,7 @@ defmodule Tiebeam.ClusterTest do
     refute {:broadcast, b.node, "hello"} in BeamMember.events(b)
   end
 
-  test "a process of another node subscribes, and hears of the cluster by its identity" do
+  test "remote subscribers receive events with the cluster identity" do
     [a, b] = peers = for prefix <- ~w(a b), do: BeamMember.start(Net.name(prefix), args: @no_mesh)
     connect(a, b)
     all_alive(peers)
@@ -264,7 +264,7 @@ defmodule Tiebeam.ClusterTest do
     end)
   end
 
-  test "a subscriber behind a busy link is told how much it missed, and nobody waits for it" do
+  test "a slow remote subscriber gets a missed-event count" do
     a = BeamMember.start(Net.name("a"), args: @no_mesh)
     listener = Listener.start_node()
     Listener.listen(listener, a.node)
@@ -304,7 +304,7 @@ defmodule Tiebeam.ClusterTest do
     assert Enum.sum(for {:missed, count} <- told.(), do: count) >= 20 - passed
   end
 
-  test "what a connection received is counted, over TCP and over TLS" do
+  test "received traffic is counted over TCP and TLS" do
     {:ok, _} = Application.ensure_all_started(:ssl)
     authority = Certificates.authority("ours")
     identity = Certificates.certificate(authority, ["localhost"])
@@ -325,13 +325,13 @@ defmodule Tiebeam.ClusterTest do
     end
   end
 
-  test "a hidden node is a member" do
+  test "a hidden node can be a member" do
     a = BeamMember.start(Net.name("a"))
     b = BeamMember.start(Net.name("b"), hidden: true, join: [a.node])
     all_alive([a, b])
   end
 
-  test "a node that becomes distributed continues under its name, and back" do
+  test "a cluster survives starting and stopping distribution" do
     a = BeamMember.start(Net.name("a"))
     name = Net.name("b")
 

@@ -40,7 +40,7 @@ defmodule Tiebeam.CommandTest do
 
   defp gone(os_pid), do: eventually(fn -> not running?(os_pid) end)
 
-  test "a program has the token, is logged, and gets TERM at the end", context do
+  test "a program gets the token, logging and SIGTERM", context do
     log =
       capture_log(fn ->
         script =
@@ -61,7 +61,7 @@ defmodule Tiebeam.CommandTest do
     assert log =~ "trap: bye"
   end
 
-  test "what ignores TERM is killed after the grace, with what it started", context do
+  test "a program ignoring SIGTERM is killed with its children", context do
     command = start([run: ["sh", "-c", @stubborn], grace: 100], context)
     os_pid = Command.os_pid(command)
     child = written(context, "child")
@@ -70,7 +70,7 @@ defmodule Tiebeam.CommandTest do
     if System.find_executable("setsid"), do: gone(child), else: System.cmd("kill", [child])
   end
 
-  test "a child that is killed takes its program with it, and what stops it is run", context do
+  test "a killed command kills its program and runs :stop", context do
     options = [
       run: @stubborn,
       start: "echo 1 >started",
@@ -86,7 +86,7 @@ defmodule Tiebeam.CommandTest do
     assert written(context, "stopped") == "3"
   end
 
-  test "a VM that is killed takes its programs with it", context do
+  test "a killed VM leaves no programs", context do
     peer = BeamMember.start_node(Net.name("c"))
 
     spec =
@@ -103,7 +103,7 @@ defmodule Tiebeam.CommandTest do
     assert written(context, "stopped") == "1"
   end
 
-  describe "when systemd sends TERM to all processes of the unit" do
+  describe "unit-wide SIGTERM" do
     # The wrapper shell between the VM and the program has its own process group.
     defp shell(command) do
       {:links, links} = Process.info(command, :links)
@@ -113,14 +113,14 @@ defmodule Tiebeam.CommandTest do
 
     defp terminate(shell), do: assert({_, 0} = System.cmd("kill", ["-TERM", "--", "-#{shell}"]))
 
-    test "what was started is stopped all the same", context do
+    test ":stop still runs", context do
       command = start([start: "true", stop: "echo 1 >stopped"], context)
       command |> shell() |> terminate()
       GenServer.stop(command)
       assert read(context, "stopped") == "1"
     end
 
-    test "the child lives as long as a program that takes its time to end", context do
+    test "the command waits for a slow exit", context do
       end_slowly = "echo 1 >told; while ! test -e go; do sleep 0.05; done; exit 0"
 
       command =
@@ -138,7 +138,7 @@ defmodule Tiebeam.CommandTest do
       assert_receive {:DOWN, ^monitor, :process, ^command, {:shutdown, {:exited, 0}}}, 30_000
     end
 
-    test "a :stop that runs is not cut short", context do
+    test "a running :stop is not interrupted", context do
       stop = "echo 1 >stopping; while ! test -e go; do sleep 0.05; done; echo 1 >stopped"
       command = start([start: "true", stop: stop], context)
       shell = shell(command)
@@ -151,7 +151,7 @@ defmodule Tiebeam.CommandTest do
     end
   end
 
-  test "without a program, what was started is stopped", context do
+  test ":start and :stop work without :run", context do
     command = start([start: "echo up >state", stop: "echo down >state"], context)
     assert read(context, "state") == "up"
     assert Command.os_pid(command) == nil
@@ -160,7 +160,7 @@ defmodule Tiebeam.CommandTest do
     assert read(context, "state") == "down"
   end
 
-  test "what one child prepared stays when a later one starts again", context do
+  test "a sibling's restart does not rerun :start", context do
     children = [
       {Command, start: "echo 1 >>prepared", cd: context.folder},
       {Command, run: ["sleep", "1000"]}
@@ -176,7 +176,7 @@ defmodule Tiebeam.CommandTest do
     Supervisor.stop(supervisor)
   end
 
-  test "what cannot be started is stopped all the same, and told", context do
+  test "a failed :start runs :stop and is reported", context do
     Process.flag(:trap_exit, true)
 
     assert {:error, {:start_failed, 4}} =
@@ -202,7 +202,7 @@ defmodule Tiebeam.CommandTest do
     assert read(context, "stopped") == "2"
   end
 
-  test "the end of the program is the end of the child", context do
+  test "the command exits with its program", context do
     Process.flag(:trap_exit, true)
     {:ok, well} = Command.start_link(run: ["true"])
     assert_receive {:EXIT, ^well, {:shutdown, {:exited, 0}}}
@@ -216,7 +216,7 @@ defmodule Tiebeam.CommandTest do
     assert_receive {:EXIT, ^told, {:exited, 137}}
   end
 
-  test "the end of the program is known although something it left has its output open" do
+  test "an exit is detected despite an open output pipe" do
     Process.flag(:trap_exit, true)
     me = self()
 
@@ -228,8 +228,7 @@ defmodule Tiebeam.CommandTest do
     System.cmd("kill", [os_pid])
   end
 
-  test "the end is known although :stop left something with its output open, and its last line is logged",
-       context do
+  test "an orphan of :stop does not delay the exit", context do
     Process.flag(:trap_exit, true)
     me = self()
     stop = "sleep 1000 & echo $! >left; printf last"
@@ -243,7 +242,7 @@ defmodule Tiebeam.CommandTest do
     assert_received {:logged, "last"}
   end
 
-  test "what does not start in time is killed, and the program is not started", context do
+  test "a start timeout kills :start and skips :run", context do
     Process.flag(:trap_exit, true)
     start = "trap 'exit 0' TERM; while :; do sleep 0.05; done"
 
@@ -258,7 +257,7 @@ defmodule Tiebeam.CommandTest do
     assert read(context, "ran") == nil
   end
 
-  test "with :ready, the child has started when the program says so", context do
+  test ":ready delays startup until the matching line", context do
     script = "echo loading; sleep 0.2; echo done >loaded; echo ready; sleep 1000"
 
     for log <- [false, :debug] do
@@ -269,7 +268,7 @@ defmodule Tiebeam.CommandTest do
     end
   end
 
-  test "a program that does not get ready fails to start" do
+  test "a program that never becomes ready fails to start" do
     Process.flag(:trap_exit, true)
     options = [ready: ~r/^ready/u, log: false]
 
@@ -286,7 +285,7 @@ defmodule Tiebeam.CommandTest do
     end
   end
 
-  test "output is logged at the level that it states" do
+  test "output is logged at its own level" do
     lines = [
       error: "\e[2m2026-01-02T03:04:05.6Z\e[0m \e[31mERROR\e[0m main: from tracing",
       warning: " WARN main: without a time",
@@ -311,7 +310,7 @@ defmodule Tiebeam.CommandTest do
         do: assert(log =~ "#{level} sh: #{Command.Level.strip_colors(line)}\n")
   end
 
-  test "output in another encoding is logged whole" do
+  test "non-UTF-8 output is logged in full" do
     log =
       capture_log(fn ->
         Process.flag(:trap_exit, true)
@@ -322,7 +321,7 @@ defmodule Tiebeam.CommandTest do
     assert log =~ "the end"
   end
 
-  test "a program whose check fails so often is stopped", context do
+  test "repeated check failures stop the program", context do
     Process.flag(:trap_exit, true)
 
     {:ok, command} =
@@ -345,14 +344,14 @@ defmodule Tiebeam.CommandTest do
     assert read(context, "stopped") == "1"
   end
 
-  test "a check that hangs has failed, and is killed" do
+  test "a hung check is killed and counts as failed" do
     Process.flag(:trap_exit, true)
     options = [check: ["sleep", "1000"], check_interval: 10, check_timeout: 20, check_failures: 1]
     {:ok, command} = Command.start_link([run: ["sleep", "1000"]] ++ options)
     assert_receive {:EXIT, ^command, {:unhealthy, 1}}
   end
 
-  test "a singleton runs it with its token, and not while it is passive", context do
+  test "a singleton runs the command only while active", context do
     start_supervised!({Tiebeam, name: Commanded, process: :commanded, voters: [node()]})
 
     child =
@@ -372,7 +371,7 @@ defmodule Tiebeam.CommandTest do
     assert read(context, "stopped") == "1"
   end
 
-  test "a setting that is missing stands for the default" do
+  test "nil options use the defaults" do
     Process.flag(:trap_exit, true)
     missing = Application.get_env(:my_app, :missing)
     limits = [check_failures: missing, check_timeout: missing, grace: missing, stop: false]
@@ -394,7 +393,7 @@ defmodule Tiebeam.CommandTest do
     GenServer.stop(unchecked)
   end
 
-  test "options that cannot be used are refused with words that help" do
+  test "invalid options raise descriptive errors" do
     for {options, message} <- [
           {[], ~r/one of the options :run and :start is required/},
           {[run: "a", stop: []], ~r/the option :stop must be a program with its arguments/},

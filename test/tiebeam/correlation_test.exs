@@ -24,7 +24,7 @@ defmodule Tiebeam.CorrelationTest do
     end
   end
 
-  test "an id goes along from process to process, and into the log" do
+  test "an id propagates across processes and into logs" do
     {:ok, second} = GenServer.start_link(Stock, nil)
     {:ok, first} = GenServer.start_link(Stock, second)
     id = Correlation.begin()
@@ -40,7 +40,7 @@ defmodule Tiebeam.CorrelationTest do
     refute log =~ "correlation_id=#{id} asked for :coffee"
   end
 
-  test "the id from before is back afterwards, also after a failure" do
+  test "unwrap/2 restores the previous id, even on failure" do
     Correlation.begin("mine")
     wrapped = {:"$tiebeam_correlated", "theirs", :message}
     assert Correlation.unwrap(wrapped, fn :message -> Correlation.id() end) == "theirs"
@@ -48,7 +48,7 @@ defmodule Tiebeam.CorrelationTest do
     assert Correlation.id() == "mine"
   end
 
-  test "an id that is none is left out" do
+  test "an invalid id is omitted" do
     for id <- ["", 17, <<255>>, String.duplicate("a", 65)] do
       assert Correlation.unwrap({:"$tiebeam_correlated", id, :message}, &{Correlation.id(), &1}) ==
                {nil, :message}

@@ -83,7 +83,7 @@ defmodule Tiebeam.DeployClusterTest do
     @mix mix
     if :rust not in mix, do: @tag(:full)
 
-    test "nodes are replaced one by one by others with new names, and nothing is lost: #{inspect(mix)}" do
+    test "a rolling deploy with new names loses nothing: #{inspect(mix)}" do
       {:ok, _} = Application.ensure_all_started(:inets)
 
       first =
@@ -123,7 +123,7 @@ defmodule Tiebeam.DeployClusterTest do
   end
 
   @tag :full
-  test "of two nodes one restarts, then crashes, and the other one goes on once it is back" do
+  test "a two-node cluster recovers from restarts and crashes" do
     [a, b] = [Net.name("b"), Net.name("b")]
     options = [join: [a, b], expect: 2, profile: :fast]
     first = a |> BeamMember.start(options) |> Map.put(:kind, :beam)

@@ -21,7 +21,7 @@ defmodule Tiebeam.DetectionTest do
   for kind <- Enum.uniq(@kinds) do
     if kind != :rust, do: @tag(:full)
 
-    test "a frozen node is known in time, nobody else is lost, and it returns: #{kind}" do
+    test "a frozen #{kind} node is detected and rejoins" do
       nodes = Cluster.start(@kinds)
       # The victim is not the seed node.
       victim = nodes |> tl() |> Enum.find(&(&1.kind == unquote(kind)))
@@ -63,7 +63,7 @@ defmodule Tiebeam.DetectionTest do
   for kind <- Enum.uniq(@kinds) do
     if kind != :rust, do: @tag(:full)
 
-    test "a killed node is dead for all without the time of a suspicion: #{kind}" do
+    test "a killed #{kind} node skips the suspicion timeout" do
       nodes = Cluster.start(@kinds, profile: :lan)
       victim = nodes |> tl() |> Enum.find(&(&1.kind == unquote(kind)))
       others = List.delete(nodes, victim)
@@ -100,7 +100,7 @@ defmodule Tiebeam.DetectionTest do
   end
 
   @tag :full
-  test "a node whose schedulers are all busy with other work is alive" do
+  test "a CPU-saturated node stays alive" do
     nodes = Cluster.start(@kinds)
     busy = Enum.at(nodes, 1)
     since = Cluster.now()
@@ -124,7 +124,7 @@ defmodule Tiebeam.DetectionTest do
   @transfer String.to_integer(System.get_env("TIEBEAM_TRANSFER_MB", "128"))
 
   @tag :full
-  test "a large transfer evicts nobody" do
+  test "a large transfer causes no eviction" do
     nodes = Cluster.start(@kinds)
     [sender | receivers] = Cluster.members(nodes)
     since = Cluster.now()

@@ -16,11 +16,11 @@ defmodule Tiebeam.DiscoveryClusterTest do
     end
   end
 
-  describe "by gossip" do
+  describe "gossip" do
     @describetag skip: Multicast.skip()
 
     for secret <- [nil, "somepassword"] do
-      test "members of both kinds find each other, with the secret #{inspect(secret)}" do
+      test "BEAM and Rust members connect with secret #{inspect(secret)}" do
         secret = unquote(secret)
         port = Multicast.port!()
         gossip = [port: port, multicast_if: "127.0.0.1"]
@@ -55,7 +55,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
     defp secret_file(secret), do: "&secret-file=#{Support.Scratch.file(secret <> "\n")}"
   end
 
-  test "by epmd: those with matching names" do
+  test "epmd discovery connects matching names" do
     prefix = "epmd#{System.unique_integer([:positive])}-"
     plain = Beam.start_peer(Net.name("plain"))
     options = [hosts: ["127.0.0.1"], matching: prefix <> "*", interval: 100]
@@ -64,7 +64,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
     assert Beam.on(plain, Node, :list, []) == []
   end
 
-  test "by DNS: a node that comes later" do
+  test "DNS discovery finds a late node" do
     dns = start_supervised!(DnsServer)
     DnsServer.set(dns, "app.internal", [])
     later = Net.name("later")
@@ -82,7 +82,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
     all_alive([first, later])
   end
 
-  test "by a list: a node that is lost is found again when it is back" do
+  test "static discovery reconnects a restarted node" do
     back = Net.name("back")
     lost = BeamMember.start(back)
 
@@ -96,7 +96,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
     assert again.node == back
   end
 
-  describe "nodes that vanish" do
+  describe "vanished nodes" do
     defp search(answers, options) do
       name = Module.concat(__MODULE__, "C#{System.unique_integer([:positive])}")
 
@@ -115,7 +115,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
       name
     end
 
-    test "stay connected, or not if the option says so" do
+    test ":disconnect_vanished controls the disconnect" do
       kept = Beam.start_peer(Net.name("kept")).node
       vanished = Beam.start_peer(Net.name("vanished")).node
       stays = ToldDiscovery.answers([{:ok, [kept, vanished]}])
@@ -145,7 +145,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
       eventually(fn -> kept not in Node.list(:hidden) end, @soon)
     end
 
-    test "stay connected while they are members" do
+    test "members stay connected" do
       plain = Beam.start_peer(Net.name("plain")).node
       %{node: member} = peer = BeamMember.start_node(Net.name("member"))
       answers = ToldDiscovery.answers([{:ok, [plain, member]}])
@@ -166,7 +166,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
   end
 
   describe "telemetry" do
-    test "tells of connections and of what fails" do
+    test "connections and failures emit events" do
       Support.Telemetry.start()
       peer = Beam.start_peer(Net.name("t")).node
       nobody = Net.name("nobody")
@@ -188,7 +188,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
   end
 
   @tag skip: Net.skip_without_ipv6()
-  test "the epmd of a host with IPv6 alone is asked" do
+  test "epmd discovery reaches an IPv6-only host" do
     assert {:ok, names, _state} = Epmd.find(Epmd.init(hosts: ["::1"]))
     [alive, _host] = node() |> Atom.to_string() |> String.split("@")
     assert "#{alive}@::1" in names

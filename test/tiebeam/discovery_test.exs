@@ -43,7 +43,7 @@ defmodule Tiebeam.DiscoveryTest do
   @golden "native/tiebeam_node/tests/vectors/gossip.txt"
 
   describe "options" do
-    test "a discovery of one's own gets its secret as it was given" do
+    test "a custom strategy receives its secret unchanged" do
       %{start: {_module, _function, [options]}} =
         Tiebeam.child_spec(name: C, discovery: [{Consul, secret: "token"}])
 
@@ -51,7 +51,7 @@ defmodule Tiebeam.DiscoveryTest do
                Enum.map(options[:discovery], &Discovery.new!/1)
     end
 
-    test "each mistake says which option is wrong and how" do
+    test "errors name the invalid option" do
       cases = [
         {:gossip,
          "invalid discovery strategy :gossip: find/1 is not defined; see Tiebeam.Discovery", ""},
@@ -109,7 +109,7 @@ defmodule Tiebeam.DiscoveryTest do
                    end
     end
 
-    test "what is not given has a default; gossip has a pace of its own" do
+    test "omitted options use the strategy's defaults" do
       assert %{
                module: DNS,
                interval: 5_000,
@@ -124,7 +124,7 @@ defmodule Tiebeam.DiscoveryTest do
                Discovery.new!(Gossip)
     end
 
-    test "a secret may be a function, and is not in what is printed" do
+    test "a secret may be a function and is redacted" do
       for secret <- ["somepassword", fn -> "somepassword" end] do
         discovery = Discovery.new!({Gossip, secret: secret})
         assert discovery.state.key.() == :crypto.hash(:sha256, "somepassword")
@@ -133,7 +133,7 @@ defmodule Tiebeam.DiscoveryTest do
     end
   end
 
-  describe "packets of gossip" do
+  describe "gossip packets" do
     defp golden do
       for line <- File.stream!(@golden), not String.starts_with?(line, "#") do
         [node, secret, packet] = line |> String.trim_trailing("\n") |> String.split("\t")
@@ -143,7 +143,7 @@ defmodule Tiebeam.DiscoveryTest do
       end
     end
 
-    test "what libcluster sends is read with its secret and no other" do
+    test "libcluster packets decode only with their secret" do
       assert length(golden()) > 10
 
       for {node, key, packet} <- golden() do
@@ -153,7 +153,7 @@ defmodule Tiebeam.DiscoveryTest do
       end
     end
 
-    test "what is written is what libcluster reads: its own steps, backwards" do
+    test "encoded packets match libcluster's format" do
       iv = :crypto.strong_rand_bytes(16)
 
       for {node, key, _packet} <- golden() do
@@ -177,7 +177,7 @@ defmodule Tiebeam.DiscoveryTest do
       end
     end
 
-    test "what names no node is ignored, and makes no atoms" do
+    test "invalid names are ignored without creating atoms" do
       for term <- [
             <<131, 119, 1, "a">>,
             <<131, 116, 0::32>>,
@@ -197,7 +197,7 @@ defmodule Tiebeam.DiscoveryTest do
       assert_raise ArgumentError, fn -> String.to_existing_atom(name) end
     end
 
-    test "what is not padded as it should be is ignored" do
+    test "invalid padding is rejected" do
       {key, iv} = {Packet.key("somepassword"), <<0::128>>}
       # The packet has 28 bytes, so four bytes of padding are missing.
       plain = Packet.write("a@h")
@@ -208,7 +208,7 @@ defmodule Tiebeam.DiscoveryTest do
           do: assert(Packet.read(encrypt.(padding), key) == :error)
     end
 
-    test "cut and changed packets are ignored or read, and raise nothing" do
+    test "truncated and corrupt packets never raise" do
       for {_node, key, packet} <- golden() do
         for size <- 0..(byte_size(packet) - 1) do
           assert Packet.read(binary_part(packet, 0, size), key) == :error
@@ -236,7 +236,7 @@ defmodule Tiebeam.DiscoveryTest do
     defp secret(secret), do: {secret, Packet.key(secret)}
 
     for secret <- [nil, "somepassword"] do
-      test "is sent as it is heard, with the secret #{inspect(secret)}" do
+      test "multicast heartbeats round-trip with secret #{inspect(secret)}" do
         {secret, key} = secret(unquote(secret))
         {port, group} = {Multicast.port!(), {233, 252, 1, 32}}
         options = [port: port, if_addr: "127.0.0.1", secret: secret]
@@ -263,7 +263,7 @@ defmodule Tiebeam.DiscoveryTest do
     end
 
     @tag skip: Multicast.skip() || Support.Net.skip_without_loopback_range()
-    test "is broadcast as it is heard" do
+    test "broadcast heartbeats round-trip" do
       {port, address} = {Multicast.port!(), {127, 255, 255, 255}}
       options = [port: port, broadcast_only: true, multicast_addr: address, if_addr: "127.0.0.1"]
 
@@ -278,13 +278,13 @@ defmodule Tiebeam.DiscoveryTest do
     end
   end
 
-  describe "name servers" do
+  describe "DNS" do
     setup do
       dns = start_supervised!(DnsServer)
       %{dns: dns, servers: [nameservers: [DnsServer.address(dns)]]}
     end
 
-    test "addresses are names of nodes", %{dns: dns, servers: servers} do
+    test "addresses map to node names", %{dns: dns, servers: servers} do
       state = DNS.init([query: "app.internal", basename: "app"] ++ servers)
       assert {:ok, [], ^state} = DNS.find(state)
       DnsServer.set(dns, "app.internal", [])
@@ -306,7 +306,7 @@ defmodule Tiebeam.DiscoveryTest do
       assert name == own <> "@10.0.0.5"
     end
 
-    test "an answer that is cut over TCP, too, is a part of all", %{dns: dns, servers: servers} do
+    test "a truncated TCP response is incomplete", %{dns: dns, servers: servers} do
       host = &~c"app-#{&1}.app-headless.production.svc.cluster.local"
       DnsServer.set(dns, "app", for(n <- 1..4_000, do: {:srv, {0, 0, 4369, host.(n)}}))
       # Under load the response may be late, so retry the lookup.
@@ -319,13 +319,13 @@ defmodule Tiebeam.DiscoveryTest do
     end
 
     @tag :full
-    test "a server that does not answer is an error", %{dns: dns, servers: servers} do
+    test "an unresponsive server returns an error", %{dns: dns, servers: servers} do
       DnsServer.set(dns, "app.internal", :silent)
       state = DNS.init([query: "app.internal"] ++ servers)
       assert {:error, {"app.internal", {:a, :timeout}}, ^state} = DNS.find(state)
     end
 
-    test "targets of SRV records are names of nodes", %{dns: dns, servers: servers} do
+    test "SRV targets map to node names", %{dns: dns, servers: servers} do
       DnsServer.set(dns, "_app._tcp.internal",
         srv: {0, 0, 4369, ~c"h1.internal"},
         srv: {9, 9, 1, ~c"h2.internal"}
@@ -338,7 +338,7 @@ defmodule Tiebeam.DiscoveryTest do
       assert {:error, {"_app._tcp.internal", {:srv, _reason}}, ^state} = SRV.find(state)
     end
 
-    test "pods of a headless service are named in three ways", %{dns: dns, servers: servers} do
+    test "headless service pods support three naming schemes", %{dns: dns, servers: servers} do
       name = "app-headless.prod.svc.cluster.local"
 
       DnsServer.set(dns, name,
@@ -364,7 +364,7 @@ defmodule Tiebeam.DiscoveryTest do
     end
   end
 
-  test "who finds only itself by epmd, and cannot ask another host, has not looked for others" do
+  test "an epmd lookup without peers fails on unreachable hosts" do
     [alive, host] = node() |> Atom.to_string() |> String.split("@")
     find = fn hosts -> Epmd.find(Epmd.init(hosts: hosts, matching: alive)) end
     own = Atom.to_string(node())
@@ -375,8 +375,8 @@ defmodule Tiebeam.DiscoveryTest do
     assert {:some, [^own], _} = find.([host, String.duplicate("a", 64)])
   end
 
-  describe "a file of hosts" do
-    test "is read at each look, and epmd asked on its hosts" do
+  describe "hosts file" do
+    test "every lookup rereads the file and queries epmd" do
       path = Support.Scratch.path()
       [alive, host] = node() |> Atom.to_string() |> String.split("@")
       state = ErlangHosts.init(path: path, matching: alive)
@@ -391,7 +391,7 @@ defmodule Tiebeam.DiscoveryTest do
     end
   end
 
-  describe "the system's name servers" do
+  describe "system resolver" do
     # The settings match a pod's /etc/resolv.conf.
     setup do
       dns = start_supervised!(DnsServer)
@@ -421,7 +421,7 @@ defmodule Tiebeam.DiscoveryTest do
       }
     end
 
-    test "are asked in the domains of the search list, too", %{dns: dns, peer: peer} do
+    test "lookups use the search domains", %{dns: dns, peer: peer} do
       DnsServer.set(dns, "app.prod.svc.cluster.local", a: {10, 0, 0, 5})
 
       DnsServer.set(dns, "app.other.svc.cluster.local",
@@ -456,7 +456,7 @@ defmodule Tiebeam.DiscoveryTest do
 
     # All addresses must be found. inet's cache of 100 records would drop some of them, and live
     # nodes would be disconnected.
-    test "tell all of many addresses at each look", %{dns: dns, peer: peer} do
+    test "every lookup returns all addresses", %{dns: dns, peer: peer} do
       addresses = for n <- 0..999, do: {10, 0, div(n, 250), rem(n, 250)}
 
       DnsServer.set(
@@ -477,7 +477,7 @@ defmodule Tiebeam.DiscoveryTest do
       assert {:ok, ["app@10.0.0.1"], ^state} = Beam.on(peer, DNS, :find, [state])
     end
 
-    test "a failure in one domain of the search list is not \"none\"", %{dns: dns, peer: peer} do
+    test "a failed search domain is not an empty result", %{dns: dns, peer: peer} do
       state = DNS.init(query: "app", basename: "x")
       find = fn -> peer |> Beam.on(DNS, :find, [state]) |> Tuple.delete_at(2) end
       assert find.() == {:ok, []}
@@ -492,10 +492,7 @@ defmodule Tiebeam.DiscoveryTest do
 
     # A service's first pod finds no ready pod. The host's name servers, which resolve names
     # outside the cluster, may fail.
-    test "say of a pod's own domain that there is nobody yet, whatever happens elsewhere", %{
-      dns: dns,
-      peer: peer
-    } do
+    test "an empty reply for the pod's domain is trusted", %{dns: dns, peer: peer} do
       DnsServer.set(dns, "app", :broken)
       find = fn module, state -> peer |> Beam.on(module, :find, [state]) |> Tuple.delete_at(2) end
 
@@ -513,10 +510,7 @@ defmodule Tiebeam.DiscoveryTest do
 
     # FQDNs are usually written without the trailing dot. In a pod, such a name has too few dots
     # (`ndots`) to be tried as an absolute name first.
-    test "know of a full name, with no dot at its end, that there is nobody yet", %{
-      dns: dns,
-      peer: peer
-    } do
+    test "an empty reply for a full name is trusted", %{dns: dns, peer: peer} do
       name = "app.prod.svc.cluster.local"
       state = & &1.init(query: name, basename: "x")
 
@@ -544,7 +538,7 @@ defmodule Tiebeam.DiscoveryTest do
     end
   end
 
-  describe "a search" do
+  describe "connector" do
     defp discover(answers, result) do
       name = Module.concat(__MODULE__, "C#{System.unique_integer([:positive])}")
       connect = {ToldDiscovery, :connect, [self(), result]}
@@ -564,7 +558,7 @@ defmodule Tiebeam.DiscoveryTest do
       pid
     end
 
-    test "dials what it finds, but not itself, and what is no name" do
+    test "dials skip the local node and invalid names" do
       made_up = "made_up#{System.unique_integer([:positive])}@192.0.2.1"
       discover([{:ok, [node(), "no name", :"a@192.0.2.1", made_up, 5]}], true)
       assert_receive {:connect, first}, 30_000
@@ -573,13 +567,13 @@ defmodule Tiebeam.DiscoveryTest do
     end
 
     @tag :full
-    test "dials a node that it knows even while it fails" do
+    test "known nodes are redialled while lookups fail" do
       discover([{:ok, [:"a@192.0.2.1"]}, {:error, :broken}], false)
       for _ <- 1..2, do: assert_receive({:connect, :"a@192.0.2.1"}, 60_000)
     end
 
     @tag :full
-    test "says each new reason why a node is not reached, once" do
+    test "each new connection failure is logged once" do
       reasons =
         start_supervised!({Agent, fn -> [:no_epmd, :another_cookie, :another_cookie, true] end})
 
@@ -595,7 +589,7 @@ defmodule Tiebeam.DiscoveryTest do
           do: assert([_before, _after] = String.split(log, "retrying: #{reason}"))
     end
 
-    test "goes on in the same process after an upgrade from a version that knew nothing of blind searches" do
+    test "a state without a status survives a code reload" do
       {supervisor, _name} = discover([{:error, :broken}], false)
       connector = connector(supervisor)
 
@@ -612,7 +606,7 @@ defmodule Tiebeam.DiscoveryTest do
     end
 
     @tag :full
-    test "goes on after errors and faults, and the cluster stays as it is" do
+    test "strategy errors and crashes leave the cluster running" do
       log =
         capture_log(fn ->
           faults = [

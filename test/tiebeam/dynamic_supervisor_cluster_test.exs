@@ -61,7 +61,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     end)
   end
 
-  test "no child is lost, doubled or set back when the nodes are replaced one after the other", %{
+  test "a rolling deploy preserves every child and state", %{
     nodes: [one, two, three] = nodes,
     about: about
   } do
@@ -99,7 +99,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
   end
 
   @tag :full
-  test "the children of a node that is killed or cut off run elsewhere, and none of them twice",
+  test "children of a lost node fail over without duplicates",
        %{
          nodes: [one, two, three] = nodes,
          about: about

@@ -67,7 +67,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     nodes |> Enum.map(&length(Beam.on(&1, Game, :local, []))) |> Enum.sum()
   end
 
-  test "children and their states survive a deploy, and move to the last node that is left", %{
+  test "child state survives a deploy and a scale-down", %{
     nodes: [one, two, three] = nodes
   } do
     start_children(one, @ids)
@@ -96,7 +96,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   end
 
   @tag :full
-  test "the children of a killed node run elsewhere, and those that ended or always fail run nowhere",
+  test "failover restarts only live children",
        %{
          nodes: [one, two, three] = nodes
        } do
@@ -133,7 +133,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   end
 
   @tag :full
-  test "changes during a brief cut survive a graceful stop", %{nodes: [one | others] = nodes} do
+  test "changes during a netsplit survive a graceful stop", %{nodes: [one | others] = nodes} do
     start_children(one, @ids)
     [started, ended | _] = for {id, pid} <- running(nodes, @ids), node(pid) == one.node, do: id
     :ok = on(one, :terminate_child, [started])
@@ -151,7 +151,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   end
 
   @tag :full
-  test "a node that starts the same children before it joins resets none", %{
+  test "a late joiner's duplicate children reset no state", %{
     nodes: [one | _] = nodes
   } do
     start_children(one, @ids)
@@ -165,7 +165,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     eventually(fn -> Enum.all?(@ids, &(ask(one, &1, {:add, 0}) == &1)) end)
   end
 
-  test "a node that leaves the cluster ends its children, and the others begin them", %{
+  test "a leaving node's children move to its peers", %{
     nodes: [one, two, three] = nodes
   } do
     start_children(one, @ids)
@@ -176,7 +176,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   end
 
   @tag :full
-  test "a node that leaves the cluster goes on with children that no other node may take", %{
+  test "a leaving node keeps children without an eligible peer", %{
     nodes: [one, two, three] = nodes
   } do
     # A second supervisor's children are restricted to the first node.
@@ -219,7 +219,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   end
 
   @tag :full
-  test "after a split one process of each child is left, and none that ended on one side", %{
+  test "a healed netsplit removes duplicates and terminated children", %{
     nodes: [one, two, three] = nodes
   } do
     start_children(one, @ids)

@@ -52,7 +52,7 @@ defmodule Tiebeam.DynamicSupervisorFaultsTest do
     end
   end
 
-  test "quorum loss suspends children, and they resume with their state", %{nodes: [one, two]} do
+  test "quorum loss suspends children and preserves their state", %{nodes: [one, two]} do
     start(one)
     pids = start_counters(one, @ids)
     suspended? = &(Beam.on(one, Process, :info, [&1, :status]) == {:status, :suspended})
@@ -71,7 +71,7 @@ defmodule Tiebeam.DynamicSupervisorFaultsTest do
   end
 
   @tag :full
-  test "a listening child is stopped without a quorum, and keeps its state", %{nodes: [one, two]} do
+  test "quorum loss stops a listening child, keeping its state", %{nodes: [one, two]} do
     start(one)
     [pid] = start_counters(one, [1])
     {:ok, {:ok, _socket}} = call(one, 1, {:apply, :gen_tcp, :listen, [0, [ip: :loopback]]})
@@ -81,7 +81,7 @@ defmodule Tiebeam.DynamicSupervisorFaultsTest do
 
   @tag :full
   @tag nodes: 3
-  test "a thawed owner answers no queued call", %{nodes: [one, _two, three] = nodes} do
+  test "a resumed former owner serves no queued calls", %{nodes: [one, _two, three] = nodes} do
     Enum.each(nodes, &start/1)
     await_settled(nodes)
     pids = start_counters(one, @ids)
@@ -129,7 +129,7 @@ defmodule Tiebeam.DynamicSupervisorFaultsTest do
     end
 
     @tag full: promise == :strong
-    test "#{promise}: a joining node ends no temporary child", %{nodes: [one, two] = nodes} do
+    test "#{promise}: a joining node stops no temporary child", %{nodes: [one, two] = nodes} do
       start(one, promise: unquote(promise))
       start_counters(one, @ids, restart: :temporary)
 
@@ -149,7 +149,7 @@ defmodule Tiebeam.DynamicSupervisorFaultsTest do
   end
 
   @tag :full
-  test "a handoff larger than the store's free space keeps all states", %{
+  test "a handoff exceeding free store space keeps all states", %{
     nodes: [one, two] = nodes
   } do
     Enum.each(nodes, &start/1)

@@ -11,7 +11,7 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
   @supervisor {@cluster, "devices"}
 
   if :rust in Target.kinds() do
-    test "a BEAM node starts, finds and ends children of a Rust node" do
+    test "a BEAM node manages children on a Rust node" do
       Support.FailureLog.enter(__MODULE__)
       names = [beam_node, rust_node] = [Net.name("b"), Net.name("r")]
       beam = BeamMember.start(beam_node, join: names, voters: names, profile: :fast)
@@ -54,7 +54,7 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
     end
 
     @tag :upgrade
-    test "children move between Rust nodes of 82f0277 and new ones" do
+    test "children move between 82f0277 and current Rust nodes" do
       Support.FailureLog.enter(__MODULE__)
       [beam_node, old, new] = [Net.name("b"), Net.name("r"), Net.name("r")]
       beam = BeamMember.start(beam_node, join: [], voters: [beam_node], profile: :fast)

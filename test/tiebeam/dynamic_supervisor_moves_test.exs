@@ -33,7 +33,7 @@ defmodule Tiebeam.DynamicSupervisorMovesTest do
 
   for promise <- [:strong, :eventual] do
     @tag full: promise == :eventual
-    test "#{promise}: a deploy fails no call and handles none twice", %{nodes: [one, two] = nodes} do
+    test "#{promise}: a deploy neither fails nor repeats calls", %{nodes: [one, two] = nodes} do
       for node <- nodes, do: start(node, promise: unquote(promise))
       for node <- nodes, do: await_share(node, 128..128)
       start_children(one, @ids)
@@ -52,7 +52,7 @@ defmodule Tiebeam.DynamicSupervisorMovesTest do
     end
 
     @tag full: promise == :strong
-    test "#{promise}: a node that cannot start children hands them on with their states", %{
+    test "#{promise}: children move off a failing node with their state", %{
       nodes: [one, two]
     } do
       options = [promise: unquote(promise), max_restarts: 0]
@@ -72,7 +72,7 @@ defmodule Tiebeam.DynamicSupervisorMovesTest do
   end
 
   @tag :full
-  test "after a split, children with names of their own are left once, with the older state", %{
+  test "named children keep the older state after a netsplit", %{
     nodes: [one, two] = nodes
   } do
     ids = for id <- @ids, do: {:named, @cluster, id}

@@ -55,7 +55,7 @@ defmodule Tiebeam.DynamicSupervisorReplicaTest do
     assert {:ok, _pid} = start(21)
   end
 
-  test "entries and digests of version 0.1 are understood, and malformed ones are skipped" do
+  test "version 0.1 messages decode, and malformed ones are skipped" do
     {replica, version} = {process(:replica), {5, 0, :old@host}}
     send(replica, {:digests, 2, self(), {:check, :malformed}})
     send(replica, {{:no_node, -1}, :merged})

@@ -104,7 +104,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
       end
 
       @tag options: [release_timeout: 2_000]
-      test "a state survives a failed start and a move during a start", %{supervisor: supervisor} do
+      test "state survives failed and interrupted starts", %{supervisor: supervisor} do
         {:ok, _pid} = start(supervisor, 1)
         assert call(supervisor, 1, :up) == {:ok, 1}
         intercept(:continue)
@@ -156,9 +156,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
         assert call(supervisor, 1, :get) == {:ok, 0}
       end
 
-      test "a child that loses its own name is restarted with its state", %{
-        supervisor: supervisor
-      } do
+      test "a name conflict restarts the child with its state", %{supervisor: supervisor} do
         {:ok, pid} = start(supervisor, 1, restart: :transient)
         assert call(supervisor, 1, :up) == {:ok, 1}
         Tiebeam.Registry.Loser.run(@cluster, pid, "name", nil)
@@ -169,9 +167,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
   end
 
   @tag promise: :eventual
-  test "the state of the older copy is left, in whichever order they are stored", %{
-    supervisor: supervisor
-  } do
+  test "the older copy's state wins in either order", %{supervisor: supervisor} do
     {cluster, name} = supervisor
     {:ok, _pid} = start(supervisor, 1)
     Tiebeam.Ring.drain(supervisor)
@@ -187,7 +183,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
   end
 
   @tag options: [max_restarts: 0]
-  test "a child that cannot start anywhere is kept for a while", %{supervisor: supervisor} do
+  test "a child that fails to start is retained", %{supervisor: supervisor} do
     {:ok, _pid} = start(supervisor, 1)
     intercept(:init)
 
@@ -206,9 +202,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
 
   @tag :full
   @tag options: [max_restarts: 0, max_seconds: 1]
-  test "a state with which the child cannot start is dropped instead of the child", %{
-    supervisor: supervisor
-  } do
+  test "an unusable state is dropped, not its child", %{supervisor: supervisor} do
     {:ok, _pid} = start(supervisor, 1)
     call(supervisor, 1, {:run, fn _from, _state -> {:reply, :ok, {:obsolete, 5}} end})
     Counter.hook(fn _step, id -> 1 = id end)
@@ -233,9 +227,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     assert call(supervisor, idle, :get) == {:ok, 1}
   end
 
-  test "an anonymous function gets a warning, and its child outlives the code", %{
-    supervisor: supervisor
-  } do
+  test "an anonymous function warns, and its child is retained", %{supervisor: supervisor} do
     load = fn version ->
       :code.purge(Support.Release)
       :code.delete(Support.Release)
@@ -275,7 +267,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
            end) =~ "dropped the handoff state of the child 1"
   end
 
-  test "children with the default id are not mistaken for each other", %{supervisor: supervisor} do
+  test "default child ids are not conflated", %{supervisor: supervisor} do
     {:ok, pid} = DynamicSupervisor.start_child(supervisor, {Counter, "alice"})
 
     assert DynamicSupervisor.start_child(supervisor, {Counter, "alice"}) ==

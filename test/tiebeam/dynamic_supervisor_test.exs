@@ -39,7 +39,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
   defp call(id, request), do: GenServer.call(DynamicSupervisor.via(@supervisor, id), request)
 
-  test "answers like OTP's DynamicSupervisor" do
+  test "return values match OTP's DynamicSupervisor" do
     {:ok, otp} = Elixir.DynamicSupervisor.start_link(strategy: :one_for_one)
 
     # Both get the same requests. Pids are replaced by a placeholder.
@@ -81,7 +81,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert ours == theirs
   end
 
-  test "starts a child again that fails, alone, and gives it up if that happens too often" do
+  test "a crashing child restarts alone, up to its limit" do
     restart(on_give_up: :delete)
 
     children =
@@ -123,7 +123,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
   end
 
   @tag :full
-  test "runs a short job once, and again only if it failed" do
+  test "a short job reruns only after a failure" do
     me = self()
     job = fn id, run -> child(id, restart: :transient, start: {Task, :start_link, [run]}) end
 
@@ -145,7 +145,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     refute_received {:ran, _id}
   end
 
-  test "runs a job once that comes to its end while the supervisor stops" do
+  test "a job finishing during shutdown runs once" do
     me = self()
 
     run = fn ->
@@ -191,7 +191,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert_raise ArgumentError, ~r/must be called by a child/, &DynamicSupervisor.token/0
   end
 
-  test "starts the children again when it starts, with the states that they handed over" do
+  test "a restart restores children with their handoff state" do
     for id <- 1..20 do
       {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child(id))
       assert call(id, {:add, id}) == id
@@ -218,7 +218,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert_receive {:started, 7, 0}
   end
 
-  test "hands over no states of children that are gone" do
+  test "terminated children leave no handoff state" do
     stop = fn -> stop_supervised!({DynamicSupervisor, @cluster, "s"}) end
     handed_over = fn -> KV.list(@cluster, "tiebeam/handoff/") end
 
@@ -237,7 +237,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert handed_over.() == {:ok, []}
   end
 
-  test "keeps a child whose code this node does not have yet, with its state" do
+  test "a child with missing code keeps its state" do
     {:module, module, binary, _} =
       defmodule NewGame do
         @behaviour Tiebeam.DynamicSupervisor
@@ -269,7 +269,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     assert_receive {:started, "new", 5}
   end
 
-  test "has one process of a child at a time, also if the process that supervises it is killed" do
+  test "a killed parent leaves no duplicate child" do
     {:ok, pid} = DynamicSupervisor.start_child(@supervisor, child("slow"))
     assert_receive {:started, "slow", 0}
     # The child does not notice its supervisor's exit, so only the next supervisor can stop it.
@@ -284,7 +284,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     end)
   end
 
-  test "says what is wrong with a request" do
+  test "invalid requests return descriptive errors" do
     start = &DynamicSupervisor.start_child(@supervisor, &1)
     assert_raise ArgumentError, ~r/child specification/, fn -> start.(%{id: 1, start: :wrong}) end
 

@@ -62,9 +62,7 @@ defmodule Tiebeam.FailoverTest do
     for tag <- tags, do: @tag(tag)
 
     @tag promise: promise
-    test "named children and singletons of a frozen node move, and it rejoins (#{promise})", %{
-      promise: promise
-    } do
+    test "a frozen node's children and singletons fail over (#{promise})", %{promise: promise} do
       raft = if promise == :strong, do: [voters: :all, session_ttl: 1_500], else: []
       [survivor, frozen, _rust] = start([:beam, :beam, :rust], promise, raft)
       start_children(survivor)
@@ -94,7 +92,7 @@ defmodule Tiebeam.FailoverTest do
     end
   end
 
-  test "the pool replica of a frozen node moves, and the old worker exits when it resumes" do
+  test "a frozen node's pool replica fails over" do
     [survivor, frozen, _rust] =
       start([:beam, :beam, :rust], :strong, voters: :all, session_ttl: 1_500)
 
@@ -117,7 +115,7 @@ defmodule Tiebeam.FailoverTest do
   end
 
   @tag :full
-  test "the children of a frozen Rust node move to another Rust node" do
+  test "a frozen Rust node's children fail over" do
     [beam | hosts] =
       start_cluster([:beam, :rust, :rust],
         name: @cluster,

@@ -71,14 +71,12 @@ defmodule Tiebeam.GateTest do
         %{kind: unquote(kind)}
       end
 
-      test "a call in the mailbox of a server that stops or crashes goes to the next one", %{
-        kind: kind
-      } do
+      test "a queued call is retried on the next server", %{kind: kind} do
         assert queue_call(kind, &{:stop, :normal, &1}) == {:ok, 1}
         assert queue_call(kind, fn _state -> exit(:crash) end) == {:ok, 1}
       end
 
-      test "a call that was taken is never sent again", %{kind: kind} do
+      test "a received call is never retried", %{kind: kind} do
         test = self()
 
         for reason <- [:normal, :shutdown] do
@@ -119,7 +117,7 @@ defmodule Tiebeam.GateTest do
     assert call(:singleton, :get) == {:ok, 1}
   end
 
-  test "errors say whether the request may have been handled" do
+  test "errors distinguish undelivered from possibly handled requests" do
     assert Singleton.call(@name, :get, timeout: 10) == {:error, :unavailable}
     assert DynamicSupervisor.call(@name, 1, :get, timeout: 10) == {:error, :unavailable}
     start(:child)
@@ -153,7 +151,7 @@ defmodule Tiebeam.GateTest do
     def handle_event({:call, _from}, :stop, _state, _data), do: :stop
   end
 
-  test "state machines and agents have gates, too" do
+  test "state machines and agents support gates" do
     start(:child)
     machine = [start: %{start: {Machine, :start_link, []}, restart: :transient}] ++ @options
     assert DynamicSupervisor.call(@name, 1, :ping, machine) == {:ok, :pong}

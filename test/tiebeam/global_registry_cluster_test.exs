@@ -29,7 +29,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
 
   defp same?(left, right), do: Enum.frequencies(left) === Enum.frequencies(right)
 
-  test "BEAM and Rust nodes see the same entries under keys of every kind" do
+  test "BEAM and Rust nodes agree on all key types" do
     a = start()
     b = start(join: [a.node])
     rust = RustMember.start(Net.name("r"), join: [a.node])
@@ -87,7 +87,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
   end
 
   @tag :full
-  test "after a split the older registration keeps its key, and the other process is stopped" do
+  test "the older registration wins after a netsplit" do
     a = start()
     b = start(join: [a.node])
     joined([a, b])
@@ -135,7 +135,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
   end
 
   @tag :full
-  test "a restarted cluster publishes its entries again, except keys that were taken meanwhile" do
+  test "a restarted cluster republishes its uncontested keys" do
     a = start()
     b = start(join: [a.node])
     {:ok, _owner} = on(b, :register, [Names, :kept, 1])
@@ -155,7 +155,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
   end
 
   @tag :full
-  test "a ring and a supervisor of Rust nodes take keys and ids of every kind" do
+  test "Rust rings and supervisors accept all key types" do
     name = Net.name("b")
     a = name |> BeamMember.start(voters: [name]) |> Caller.start()
 
@@ -184,7 +184,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
            )
   end
 
-  describe "beside nodes of 82f0277" do
+  describe "with 82f0277 nodes" do
     @describetag :upgrade
     @old Path.expand("_build/upgrade/82f0277")
 
@@ -196,7 +196,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
       BeamMember.start_cluster(peer, options)
     end
 
-    test "old nodes keep working with the names that they know" do
+    test "old nodes keep serving legacy names" do
       new = start()
       old = start_old(join: [new.node])
       rust = RustMember.start(Net.name("r"), join: [new.node], program: "#{@old}/tiebeam")
@@ -237,7 +237,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
     end
 
     for promise <- [:strong, :eventual] do
-      test "an old #{promise} supervisor skips children with new kinds of ids, and runs the others" do
+      test "an old #{promise} supervisor skips unsupported child ids" do
         names = [Net.name("b")]
         new = BeamMember.start(hd(names), voters: names)
 

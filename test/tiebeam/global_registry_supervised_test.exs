@@ -21,7 +21,7 @@ defmodule Tiebeam.GlobalRegistrySupervisedTest do
   defp room(id), do: %{id: id, restart: :transient, start: {Room, :start_link, [id, 0]}}
 
   for promise <- [:strong, :eventual] do
-    test "#{promise} transient children outlive their registry, with their states" do
+    test "#{promise} transient children keep state across registry restarts" do
       start_supervised!({Tiebeam, name: @cluster, expect: 1})
 
       start_supervised!(

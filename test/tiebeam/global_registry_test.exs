@@ -20,7 +20,7 @@ defmodule Tiebeam.GlobalRegistryTest do
     start_supervised!({GlobalRegistry, options}, id: make_ref(), restart: :temporary)
   end
 
-  test "a value in a :via name is no part of the key" do
+  test "a :via value is not part of the key" do
     start()
     {:ok, pid} = Agent.start_link(fn -> 1 end, name: {:via, GlobalRegistry, {Reg, Mailer, :idle}})
 
@@ -35,7 +35,7 @@ defmodule Tiebeam.GlobalRegistryTest do
     assert_raise ArgumentError, fn -> GlobalRegistry.send({Reg, :nobody}, :hello) end
   end
 
-  test "a registry shows the entries that its scope already has" do
+  test "a new registry lists its scope's existing entries" do
     Process.register(self(), Listener)
     :ok = Tiebeam.Registry.register(@cluster, "name", self(), 1, scope: :shared)
     :ok = Tiebeam.Group.join(@cluster, "group", self(), 2, scope: :shared)
@@ -53,7 +53,7 @@ defmodule Tiebeam.GlobalRegistryTest do
   end
 
   for keys <- [:unique, :duplicate] do
-    test "#{keys} entries survive a crash of the cluster's server, but not their registry" do
+    test "#{keys} entries outlive the server but not the registry" do
       Process.flag(:trap_exit, true)
       start(keys: unquote(keys))
       {:ok, owner} = GlobalRegistry.register(Reg, :key, :value)
@@ -116,7 +116,7 @@ defmodule Tiebeam.GlobalRegistryTest do
     refute_received _other
   end
 
-  test "a lock is released when its function returns or raises, or its holder exits" do
+  test "a lock is released on return, raise or exit" do
     start()
     test = self()
     assert GlobalRegistry.lock(Reg, 1, fn -> GlobalRegistry.lock(Reg, 1.0, &self/0) end) == test
@@ -148,7 +148,7 @@ defmodule Tiebeam.GlobalRegistryTest do
     end
   end
 
-  test "what exceeds a limit raises, and changes nothing" do
+  test "exceeding a limit raises without side effects" do
     start()
     large = String.duplicate("x", 5_000)
     {:ok, _owner} = GlobalRegistry.register(Reg, :key, 1)

@@ -14,7 +14,7 @@ defmodule Tiebeam.GroupHistoryTest do
     assert error.message =~ message
   end
 
-  test "one leader after the other" do
+  test "overlapping leaders are rejected" do
     first = %{leads: [{:leads, 1, 2, 7}, {:leads, 10, 12, 7}]}
     # The second node may have become leader at 11, after the first node's last instant as leader.
     assert judge(first, %{leads: [{:leads, 9, 11, 8}]}).leaders == [a: 7, b: 8]
@@ -24,14 +24,14 @@ defmodule Tiebeam.GroupHistoryTest do
     refused("a term has two leaders", first, %{leads: [{:believes, 7, :c}]})
   end
 
-  test "one holder of a lock after the other" do
+  test "overlapping lock holders are rejected" do
     assert judge(%{turns: [{1, 10, 20}, {3, 40, :lost}]}, %{turns: [{2, 21, 30}]}).turns == 3
     refused("two processes had a lock at once", %{turns: [{1, 10, 20}]}, %{turns: [{2, 19, 30}]})
     refused("two processes had a lock at once", %{turns: [{2, 10, 20}]}, %{turns: [{1, 21, 30}]})
     refused("a token was granted twice", %{turns: [{1, 10, 20}]}, %{turns: [{1, 21, 30}]})
   end
 
-  test "reads of what is there" do
+  test "non-linearizable reads are rejected" do
     writes = [
       {"x", 1, 0, 10, {:ok, 5}},
       {"x", 2, 20, 30, {:ok, 6}},

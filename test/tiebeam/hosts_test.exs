@@ -22,7 +22,7 @@ defmodule Tiebeam.HostsTest do
     answer
   end
 
-  test "a process that is slow to close its port is found gone" do
+  test "a slowly closing port is reported as gone" do
     {:ok, hosts} = Hosts.start_link()
     # Under load, the 100 ms may outlast the probe.
     answers = Stream.repeatedly(fn -> answer_about_slow_end(hosts) end)

@@ -12,19 +12,13 @@ defmodule Tiebeam.KubernetesExampleTest do
     %{documents: documents, voters: Pods.manifest(documents, "StatefulSet", "app")}
   end
 
-  test "nodes that start for the first time can find each other", %{
-    documents: documents,
-    voters: voters
-  } do
+  test "new pods can discover each other", %{documents: documents, voters: voters} do
     service = Pods.manifest(documents, "Service", voters["spec"]["serviceName"])
     assert %{"clusterIP" => "None", "publishNotReadyAddresses" => true} = service["spec"]
     assert voters["spec"]["podManagementPolicy"] == "Parallel"
   end
 
-  test "the followers name the same voters, and there are so many", %{
-    documents: documents,
-    voters: voters
-  } do
+  test "learners and voters share one voter list", %{documents: documents, voters: voters} do
     named = fn workload ->
       arguments = Manifest.at(workload, @template ++ ["containers", 0, "args"])
       for "--voters=" <> names <- arguments, name <- String.split(names, ","), do: name
@@ -34,7 +28,7 @@ defmodule Tiebeam.KubernetesExampleTest do
     assert named.(voters) == named.(Pods.manifest(documents, "Deployment", "app-worker"))
   end
 
-  test "preStop ends before the time that a pod has", %{documents: documents} do
+  test "preStop finishes within the grace period", %{documents: documents} do
     for %{"kind" => kind} = workload <- documents, kind in ["StatefulSet", "Deployment"] do
       command =
         Manifest.at(
@@ -49,7 +43,7 @@ defmodule Tiebeam.KubernetesExampleTest do
     end
   end
 
-  describe "with a network of the test's own" do
+  describe "in network namespaces" do
     @describetag :partitions
     @describetag timeout: 300_000
 
@@ -68,9 +62,7 @@ defmodule Tiebeam.KubernetesExampleTest do
           do: Support.Eventually.eventually(fn -> members(cluster, pod) == count end)
     end
 
-    test "voters found a group, others follow, and an update loses nothing", %{
-      documents: documents
-    } do
+    test "the cluster bootstraps and survives a rolling update", %{documents: documents} do
       voters = ["app-0", "app-1", "app-2"]
       cluster = Pods.start(documents, 9)
       cluster = Enum.reduce(voters, cluster, &Pods.create(&2, "StatefulSet", "app", &1))

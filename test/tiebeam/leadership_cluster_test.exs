@@ -137,7 +137,7 @@ defmodule Tiebeam.LeadershipClusterTest do
 
   for mix <- @mixes do
     @mix mix
-    test "three nodes agree, hand over, and go on without the leader: #{inspect(mix)}" do
+    test "three voters elect, transfer and fail over: #{inspect(mix)}" do
       nodes = start(@mix)
       beams = Enum.filter(nodes, &(&1.kind == :beam))
       first = agreed(nodes)
@@ -275,7 +275,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     do: for(other <- others, pair <- [{one, other}, {other, one}], do: pair)
 
   @tag :full
-  test "a node that is cut off knows that what it held is lost before another one has it" do
+  test "an isolated holder loses its claim before reassignment" do
     nodes = start([:beam, :beam, :beam])
     [one | others] = nodes
 
@@ -384,7 +384,7 @@ defmodule Tiebeam.LeadershipClusterTest do
 
   if :rust in Target.kinds() do
     @tag :full
-    test "a BEAM and a Rust node are each other's standby" do
+    test "a singleton fails over between BEAM and Rust" do
       [beam, rust, _] = start([:beam, :rust, :rust])
 
       file = Support.Scratch.file()
@@ -420,7 +420,7 @@ defmodule Tiebeam.LeadershipClusterTest do
   end
 
   if :rust in Target.kinds() do
-    test "partitions move between a BEAM and a Rust node, and calls find them" do
+    test "calls follow partitions between BEAM and Rust nodes" do
       [beam, rust, _] = start([:beam, :rust, :rust])
 
       file = Support.Scratch.file()
@@ -521,7 +521,7 @@ defmodule Tiebeam.LeadershipClusterTest do
   end
 
   @tag :full
-  test "nodes follow, become voters and are voters no more; what is left of a group can be one again" do
+  test "voters can be added, removed and force-recovered" do
     [a, b, c] = start([:beam, :beam, :beam])
     names = for node <- [a, b, c], do: node.node
     {:ok, revision} = put(a, "kept", 1)

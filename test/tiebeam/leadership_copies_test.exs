@@ -64,10 +64,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
 
   for kind <- @kinds do
     @tag :full
-    test "a #{kind} voter whose directory was put back from an old copy is noticed, and learns anew",
-         %{
-           directory: directory
-         } do
+    test "a #{kind} voter with a stale directory catches up", %{directory: directory} do
       voters = for prefix <- ["a", "b", "c"], do: Net.name(prefix)
       of = &Path.join(directory, "#{&1}")
       [a, b, c] = for name <- voters, do: start(unquote(kind), name, voters, of.(name))
@@ -90,10 +87,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
     end
 
     @tag :full
-    test "a #{kind} node with a copy of another one's directory says so, and nobody else minds",
-         %{
-           directory: directory
-         } do
+    test "a #{kind} node rejects another node's directory", %{directory: directory} do
       voters = for prefix <- ["a", "b", "c"], do: Net.name(prefix)
 
       [a, b, _c] =

@@ -88,10 +88,7 @@ defmodule Tiebeam.LeadershipDiskTest do
   end
 
   for kind <- [:beam, :rust] do
-    test "a #{kind} node whose disk is full leads no more, says why, and stays; the others go on",
-         %{
-           directory: directory
-         } do
+    test "a #{kind} leader with a full disk steps down", %{directory: directory} do
       [name | others] = voters = for prefix <- ["d", "b", "b"], do: Net.name(prefix)
       node = start_node(unquote(kind), name, voters, directory)
 

@@ -134,16 +134,13 @@ defmodule Tiebeam.LeadershipPartitionsTest do
   defp cuts(:to, some, others), do: [{:cut, places(others), places(some)}]
 
   for {what, kind, size, way} <- [
-        {"a BEAM node that leads is cut off", :beam, 1, :both_ways},
-        {"a Rust node that leads is cut off", :rust, 1, :both_ways},
-        {"two nodes, one of which leads, are apart from three", :beam, 2, :both_ways},
-        {"nothing arrives that the leader sends", :beam, 1, :from},
-        {"nothing arrives at the leader", :rust, 1, :to}
+        {"a BEAM leader is isolated", :beam, 1, :both_ways},
+        {"a Rust leader is isolated", :rust, 1, :both_ways},
+        {"the leader is in a minority", :beam, 2, :both_ways},
+        {"the leader cannot send", :beam, 1, :from},
+        {"the leader cannot receive", :rust, 1, :to}
       ] do
-    test "#{what}: one leader at every instant, and nothing that was acknowledged is lost", %{
-      hosts: hosts,
-      nodes: nodes
-    } do
+    test "Raft stays safe when #{what}", %{hosts: hosts, nodes: nodes} do
       first = led_by(nodes, unquote(kind))
       # The smaller side has nodes of both kinds, if it has two.
       some = [first | Enum.take(Enum.filter(nodes, &(&1.kind != first.kind)), unquote(size) - 1)]
@@ -214,7 +211,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
 
   # When the node resumes, the querying process may run before the cluster server.
   for kind <- [:beam, :rust] do
-    test "a #{kind} node that leads stands still and is cut off: when it goes on it never says that it leads",
+    test "a resumed #{kind} leader never claims stale leadership",
          %{
            hosts: hosts,
            nodes: nodes

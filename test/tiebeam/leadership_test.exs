@@ -38,9 +38,9 @@ defmodule Tiebeam.LeadershipTest do
   # Starts a process that runs until it is told to stop.
   defp idle, do: spawn(fn -> receive(do: (:stop -> :ok)) end)
 
-  describe "a node" do
+  describe "configuration" do
     @tag group: false
-    test "without voters has no group, and says so" do
+    test "requests without voters return :no_group" do
       start_supervised!({Tiebeam, name: @cluster})
       log = capture_log(fn -> for _ <- 1..3, do: assert(Leader.leader?(@cluster) == false) end)
 
@@ -66,7 +66,7 @@ defmodule Tiebeam.LeadershipTest do
       assert GenServer.call(:tiebeam, {:subscribe_leader, self()}) == {:error, :no_group}
     end
 
-    test "refuses keys that are no binaries, and options that it does not know, with words" do
+    test "non-binary keys and unknown options raise" do
       for call <- [
             &KV.put(&1, :a, 1),
             &KV.get(&1, :a),
@@ -91,7 +91,7 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     @tag group: false
-    test "without voters starts no singleton, and says why" do
+    test "a singleton fails to start without voters" do
       start_supervised!({Tiebeam, name: @cluster})
       Process.flag(:trap_exit, true)
       child = %{id: :work, start: {Agent, :start_link, [fn -> :ok end]}}
@@ -106,7 +106,7 @@ defmodule Tiebeam.LeadershipTest do
       assert {:error, {:already_started, ^singleton}} = Singleton.start_link(promised)
     end
 
-    test "whose cluster is killed tells those who held something, and starts again" do
+    test "a killed cluster notifies holders and restarts" do
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "l"])
       before = server()
 
@@ -121,7 +121,7 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     @tag group: false
-    test "without voters says which options have no effect" do
+    test "Raft options without voters log a warning" do
       log =
         capture_log(fn -> start_supervised!({Tiebeam, name: @cluster, data_dir: "/nowhere"}) end)
 
@@ -130,7 +130,7 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     @tag group: false
-    test "alone of three has no leader, and is told who is missing" do
+    test "a lone voter reports the missing voters" do
       start_supervised!(
         {Tiebeam, name: @cluster, voters: [node(), :"x@127.0.0.1", :"y@127.0.0.1"]}
       )
@@ -152,7 +152,7 @@ defmodule Tiebeam.LeadershipTest do
       assert Leader.leader?(@cluster) == false
     end
 
-    test "misused says how" do
+    test "invalid arguments raise descriptive errors" do
       message =
         "cluster Nobody is not running on this node; start it in a supervision tree: {Tiebeam, name: Nobody}"
 
@@ -188,8 +188,8 @@ defmodule Tiebeam.LeadershipTest do
     end
   end
 
-  describe "keys" do
-    test "have revisions that grow, and change only as expected" do
+  describe "KV" do
+    test "writes increase revisions and honour preconditions" do
       {:ok, r1} = KV.put(@cluster, "a", 1, on_follower: :error)
       {:ok, r2} = KV.put(@cluster, "b", <<0, 255>>)
       assert r2 > r1
@@ -205,7 +205,7 @@ defmodule Tiebeam.LeadershipTest do
       assert KV.get(@cluster, "b", consistency: :local) == {:ok, <<0, 255>>, r2}
     end
 
-    test "change by value, whatever the bytes of an equal one are" do
+    test "cas compares values regardless of their encoding" do
       value = %{a: 1, b: 2}
 
       # One of these key orders differs from this node's. Nodes that created their atoms in
@@ -228,7 +228,7 @@ defmodule Tiebeam.LeadershipTest do
       end
     end
 
-    test "that are too long, and values, are refused with the limit" do
+    test "oversized keys and values are rejected" do
       assert {:error, {:too_long, :key, 1025, 1024}} =
                KV.put(@cluster, String.duplicate("k", 1025), 1)
 
@@ -241,7 +241,7 @@ defmodule Tiebeam.LeadershipTest do
       assert {:ok, _} = KV.put(@cluster, "k", String.duplicate("v", limit - 10))
     end
 
-    test "are listed in order, also more than a page" do
+    test "listing returns ordered keys across pages" do
       put = fn n ->
         {:ok, _} = KV.put(@cluster, "page:#{String.pad_leading("#{n}", 4, "0")}", n)
       end
@@ -261,7 +261,7 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     @tag group: false
-    test "of several pages are listed within one timeout" do
+    test "a paginated listing shares one timeout" do
       Table.new(@cluster, :slow_group)
       me = self()
 
@@ -285,7 +285,7 @@ defmodule Tiebeam.LeadershipTest do
       assert first >= second + 10 and second >= third + 10
     end
 
-    test "are watched by prefix, in order, until the watch or its process ends" do
+    test "a watch reports changes in order until cancelled" do
       {:ok, since} = KV.watch(@cluster, "w")
       {:ok, _} = KV.watch(@cluster, "w")
       {:ok, r1} = KV.put(@cluster, "w1", 1)
@@ -314,8 +314,8 @@ defmodule Tiebeam.LeadershipTest do
     end
   end
 
-  describe "a lock" do
-    test "is one process's, and the next one's when that ends, with a greater token" do
+  describe "locks" do
+    test "the next holder gets a higher token" do
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "l", [metadata: :first]])
       assert [%{name: "l", token: ^token, pid: ^holder, metadata: :first}] = Lock.list(@cluster)
       assert Lock.try_acquire(@cluster, "l") == {:error, :held}
@@ -333,7 +333,7 @@ defmodule Tiebeam.LeadershipTest do
       eventually(fn -> Lock.list(@cluster) == [] end)
     end
 
-    test "is free at once, though its holder ended before it knew of its lock" do
+    test "a holder exiting mid-acquire frees the lock" do
       for _ <- 1..200 do
         {holder, monitor} =
           spawn_monitor(fn ->
@@ -349,7 +349,7 @@ defmodule Tiebeam.LeadershipTest do
       end
     end
 
-    test "ends with its time, unless it is renewed, and its holder is told before another one has it" do
+    test "an expiring lock notifies its holder before reassignment" do
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "short", [ttl: 500]])
       assert {:ok, next} = Lock.acquire(@cluster, "short", ttl: 60_000, timeout: 30_000)
       assert next > token
@@ -359,7 +359,7 @@ defmodule Tiebeam.LeadershipTest do
       crash(holder)
     end
 
-    test "is held while a function runs, which ends with it" do
+    test "with/4 runs a function only under the lock" do
       assert Lock.with(@cluster, "w", fn token -> {token, hd(Lock.list(@cluster)).token} end)
              |> then(fn {:ok, {token, token}} -> true end)
 
@@ -388,7 +388,7 @@ defmodule Tiebeam.LeadershipTest do
   end
 
   describe "leadership" do
-    test "runs a function, and kills it when it is lost" do
+    test "with_leadership/2 kills its function on loss" do
       {:ok, term} = leads()
       assert Leader.with_leadership(@cluster, & &1) == {:ok, term}
       assert catch_exit(Leader.with_leadership(@cluster, fn _ -> exit(:mistake) end)) == :mistake
@@ -409,7 +409,7 @@ defmodule Tiebeam.LeadershipTest do
       assert_receive {:DOWN, ^monitor, :process, ^worker, :killed}, 30_000
     end
 
-    test "is told to subscribers, who survive a crash of the server" do
+    test "subscriptions survive a server crash" do
       :ok = Leader.subscribe(@cluster)
       {:ok, term} = leads()
       me = node()
@@ -422,15 +422,15 @@ defmodule Tiebeam.LeadershipTest do
       assert :sys.get_state(server()).group.followers.processes == %{}
     end
 
-    test "cannot be handed to anybody by the only voter" do
+    test "the only voter cannot step down" do
       assert {:error, _} = Leader.step_down(@cluster, nil, timeout: 2_000)
       assert {:error, _} = Leader.remove_voter(@cluster, node(), timeout: 2_000)
       leads()
     end
   end
 
-  describe "what any node may ask" do
-    test "is answered, with reasons that are atoms or words" do
+  describe "remote requests" do
+    test "errors use atoms or strings as reasons" do
       ask = &GenServer.call(:tiebeam, &1)
       {:ok, term} = leads()
       assert ask.(:leader) == {:ok, node(), term}
@@ -457,7 +457,7 @@ defmodule Tiebeam.LeadershipTest do
   end
 
   describe "leaving" do
-    test "ends what was held, and is told" do
+    test "claims are released and their holders notified" do
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "l"])
       :ok = Leader.subscribe(@cluster)
       :ok = Tiebeam.leave(@cluster)
@@ -469,8 +469,8 @@ defmodule Tiebeam.LeadershipTest do
     end
   end
 
-  describe "a crash of the server" do
-    test "in memory tells the holders, and everything begins anew" do
+  describe "server crash" do
+    test "an in-memory node notifies holders and resets" do
       {:ok, _} = KV.put(@cluster, "a", 1)
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "l"])
       before = server()
@@ -488,9 +488,7 @@ defmodule Tiebeam.LeadershipTest do
 
     setup do: %{directory: Support.Scratch.path()}
 
-    test "what was agreed outlives the cluster, its server and the process that has the disk", %{
-      directory: directory
-    } do
+    test "committed data survives cluster, server and store restarts", %{directory: directory} do
       start(data_dir: directory)
       {:ok, revision} = KV.put(@cluster, "a", :kept)
       term = Leader.term(@cluster)
@@ -522,7 +520,7 @@ defmodule Tiebeam.LeadershipTest do
       assert length(rows) == 200
     end
 
-    test "a lock from before a crash is refused with few writes", %{directory: directory} do
+    test "retrying an orphaned lock causes few writes", %{directory: directory} do
       start(data_dir: directory, session_ttl: 60_000)
       {holder, {:ok, _token}} = Holder.start(Lock, :acquire, [@cluster, "l"])
       before = server()
@@ -537,9 +535,7 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     @tag :full
-    test "a directory that is in use, or another node's, is refused with words that help", %{
-      directory: directory
-    } do
+    test "a locked or foreign directory is rejected", %{directory: directory} do
       Process.flag(:trap_exit, true)
       start(data_dir: directory)
 
@@ -562,9 +558,7 @@ defmodule Tiebeam.LeadershipTest do
       assert refused.(name: @cluster) =~ "damaged"
     end
 
-    test "a write that fails stops the member, and nobody is told otherwise", %{
-      directory: directory
-    } do
+    test "a failed write stops the member unacknowledged", %{directory: directory} do
       start(data_dir: directory)
       :ok = Leader.subscribe(@cluster)
       {:ok, _revision} = KV.watch(@cluster, "watched")
@@ -588,8 +582,8 @@ defmodule Tiebeam.LeadershipTest do
     end
   end
 
-  describe "the scope :strong" do
-    test "gives a name to one process, with a token that grows, until the process ends" do
+  describe ":strong scope" do
+    test "a name has one holder and increasing tokens" do
       pid = idle()
       strong = [scope: :strong]
       assert Registry.register(@cluster, {:shard, 1}, pid, :old, strong) == :ok
@@ -634,7 +628,7 @@ defmodule Tiebeam.LeadershipTest do
       assert Registry.whereis(@cluster, {:shard, 1}, strong) == nil
     end
 
-    test "replaces metadata, registers without waiting, and tells of all of it" do
+    test "metadata updates and async registrations notify subscribers" do
       strong = [scope: :strong]
       assert Registry.subscribe(@cluster) == :ok
       pid = idle()
@@ -662,7 +656,7 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     @tag group: false
-    test "registers a name anew for a process that lost it when the server crashed" do
+    test "a holder can re-register after a server crash" do
       start(data_dir: Support.Scratch.folder(), session_ttl: 1_000)
       pid = idle()
       options = [scope: :strong, timeout: 60_000]
@@ -680,7 +674,7 @@ defmodule Tiebeam.LeadershipTest do
 
     @tag group: false
     @tag :full
-    test "lets callers say how long they wait for a name that was lost in a crash of the server" do
+    test "waiting for an orphaned name honours the timeout" do
       start(data_dir: Support.Scratch.folder(), session_ttl: 15_000)
       pid = idle()
 
@@ -696,7 +690,7 @@ defmodule Tiebeam.LeadershipTest do
       assert retry.(60_000) == :ok
     end
 
-    test "gives a name, like a lock, to the successor of a dead process at once" do
+    test "a dead holder's name is available immediately" do
       for _ <- 1..200 do
         {worker, {:ok, _token}} = Holder.start(Lock, :try_acquire, [@cluster, "job"])
         assert Registry.register(@cluster, "worker", worker, nil, scope: :strong) == :ok
@@ -704,7 +698,7 @@ defmodule Tiebeam.LeadershipTest do
       end
     end
 
-    test "waits for a name that the group still has for a process of an earlier run of this node" do
+    test "registration waits out a previous instance's claim" do
       dead = idle()
       crash(dead)
 
@@ -722,7 +716,7 @@ defmodule Tiebeam.LeadershipTest do
       assert_receive {^reference, :ok}, 30_000
     end
 
-    test "has nothing to do with an ordinary scope of that name, which another node may have" do
+    test "a peer's eventual scope of that name is ignored" do
       :ok = Registry.subscribe(@cluster)
       _waiting = :gen_server.send_request(:tiebeam, {:await, {:strong, "weak"}, :infinity})
 
@@ -739,7 +733,7 @@ defmodule Tiebeam.LeadershipTest do
       assert Registry.whereis(@cluster, "weak", scope: :strong) == nil
     end
 
-    test "serves OTP's :via" do
+    test ":via tuples register and resolve names" do
       via = {:via, Registry, {@cluster, :strong, "agent"}}
       {:ok, agent} = Agent.start_link(fn -> 1 end, name: via)
       assert Agent.get(via, & &1) == 1
@@ -751,7 +745,7 @@ defmodule Tiebeam.LeadershipTest do
     end
   end
 
-  describe "a singleton" do
+  describe "singletons" do
     defp singleton(options) do
       me = self()
 
@@ -771,7 +765,7 @@ defmodule Tiebeam.LeadershipTest do
       token
     end
 
-    test "starts its child with the token, stops it in good order, and gives way for a while" do
+    test "step_down stops the child and starts a cooldown" do
       me = self()
 
       child = fn token ->
@@ -798,7 +792,7 @@ defmodule Tiebeam.LeadershipTest do
       assert Singleton.step_down(@cluster, "s") == {:error, :passive}
     end
 
-    test "steps down when its child ends, and tries again" do
+    test "a child exit causes a step-down and retry" do
       me = self()
 
       child = fn _token ->
@@ -813,7 +807,7 @@ defmodule Tiebeam.LeadershipTest do
       assert active() > token
     end
 
-    test "kills all that its child started when the claim is lost, also what traps exits" do
+    test "a lost claim kills all descendants" do
       me = self()
 
       start_below = fn start_below, depth ->
@@ -840,7 +834,7 @@ defmodule Tiebeam.LeadershipTest do
       active()
     end
 
-    test "calls on_passive when its child cannot start, and when it is killed itself" do
+    test "on_passive runs after a failed start or a kill" do
       singleton(child: fn _token -> raise "no child" end)
       active()
       assert_receive {:passive, {:exit, {%RuntimeError{message: "no child"}, _stacktrace}}}
@@ -854,7 +848,7 @@ defmodule Tiebeam.LeadershipTest do
       refute Process.alive?(child)
     end
 
-    test "becomes active again when the end of the crashed server is told late" do
+    test "a late server :DOWN does not prevent reactivation" do
       singleton = singleton([])
       active()
       late = LateNews.hold(singleton)
@@ -866,7 +860,7 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     # An in-memory Raft group bootstraps again after the crash, and reissues the same token.
-    test "becomes active again when the loss of its last claim is told after it has asked for the next one" do
+    test "a stale loss notification does not prevent reactivation" do
       singleton = singleton([])
       token = active()
       crashed = server()
@@ -881,7 +875,7 @@ defmodule Tiebeam.LeadershipTest do
       active()
     end
 
-    test "kills its child when the claim is lost" do
+    test "a lost claim kills the child" do
       me = self()
 
       child = fn ->

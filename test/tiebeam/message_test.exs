@@ -14,7 +14,7 @@ defmodule Tiebeam.MessageTest do
     use Tiebeam.Message, tag: "orders.cancel", version: 0
   end
 
-  test "versions that are none are no versions" do
+  test "invalid versions raise at compile time" do
     for options <- [[version: -1], [version: 1, from: 2], [version: 1, from: -1]] do
       code = quote do: use(Tiebeam.Message, [tag: "t"] ++ unquote(options))
       module = Module.concat(__MODULE__, "Wrong#{System.unique_integer([:positive])}")
@@ -26,13 +26,13 @@ defmodule Tiebeam.MessageTest do
   end
 
   # `native/tiebeam_node/src/term/message.rs` uses the same terms.
-  test "an envelope is the term that Rust nodes know" do
+  test "the envelope format matches Rust nodes" do
     assert Place.wrap(%{item: "tea"}) == {:"$tiebeam_message", "orders.place", 3, %{item: "tea"}}
     assert Place.open(Place.wrap(:payload)) == {:ok, :payload}
     assert Cancel.open(Cancel.wrap("tea")) == {:ok, "tea"}
   end
 
-  test "older versions are lifted step by step" do
+  test "older versions migrate step by step" do
     assert Place.open({:"$tiebeam_message", "orders.place", 1, "tea"}) ==
              {:ok, %{item: "tea", count: 1}}
 
@@ -43,7 +43,7 @@ defmodule Tiebeam.MessageTest do
              {:error, {:not_an_order, :tea}}
   end
 
-  test "what is not understood is refused with both versions" do
+  test "an unsupported message reports both versions" do
     refused = fn got -> {:error, {:"$tiebeam_version", {"orders.place", 3}, got}} end
 
     for version <- [0, 4, 1_000_000],

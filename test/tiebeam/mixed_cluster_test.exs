@@ -23,7 +23,7 @@ if :rust in Support.Target.kinds() do
       [beam | rusts]
     end
 
-    test "all list all, with their kinds" do
+    test "every member lists all members and their kinds" do
       [beam, rust, other] = start_three()
 
       for peer <- [beam, rust, other] do
@@ -32,7 +32,7 @@ if :rust in Support.Target.kinds() do
       end
     end
 
-    test "metadata is seen by all, a broadcast by the others, health and metrics by whoever asks" do
+    test "metadata, broadcasts, health and metrics cross node kinds" do
       [beam, rust, other] = start_three()
       :ok = Beam.on(beam, Tiebeam, :set_metadata, [BeamMember.cluster(), "zone=1"])
 
@@ -60,7 +60,7 @@ if :rust in Support.Target.kinds() do
             )
     end
 
-    test "a pool has workers of both kinds, and both find the same one for a key" do
+    test "BEAM and Rust route a key to the same worker" do
       beam = BeamMember.start(Net.name("b"))
       rust = RustMember.start(Net.name("r"), join: [beam.node], args: ["--fixture"])
       all_alive([beam, rust])
@@ -107,7 +107,7 @@ if :rust in Support.Target.kinds() do
       assert on.(:call, [:nobody, [timeout: 100]]) == {:error, :no_worker}
     end
 
-    test "a Rust node that is killed is down on all others, and its restart is up once" do
+    test "a killed Rust node is down, then up once" do
       [beam, rust, other] = start_three()
       OsProcess.kill(rust.process)
       eventually(fn -> BeamMember.status(beam, rust) == :dead end)
@@ -119,7 +119,7 @@ if :rust in Support.Target.kinds() do
       assert BeamMember.told(beam, rust) == [:up, :down, :up]
     end
 
-    test "a Rust node that is told to end has left" do
+    test "a terminated Rust node leaves gracefully" do
       [beam, rust, other] = start_three()
       OsProcess.signal(rust.process, :TERM)
       eventually(fn -> BeamMember.status(beam, rust) == :left end)
@@ -128,7 +128,7 @@ if :rust in Support.Target.kinds() do
       assert BeamMember.told(beam, rust) == [:up, :left]
     end
 
-    test "a BEAM node that is killed is down on the Rust nodes, one that stops has left" do
+    test "Rust nodes distinguish BEAM crashes from leaves" do
       [beam, rust, other] = start_three()
       second = BeamMember.start(Net.name("c"), join: [rust.node])
       all_alive([beam, rust, other, second])
@@ -142,7 +142,7 @@ if :rust in Support.Target.kinds() do
       for peer <- [rust, other], do: eventually(fn -> RustMember.status(peer, beam) == :left end)
     end
 
-    test "a Rust node of another cluster is refused" do
+    test "a Rust node from another cluster is rejected" do
       beam = BeamMember.start(Net.name("b"))
       rust = RustMember.start(Net.name("r"), join: [beam.node], cluster: "blue")
       eventually(fn -> {:refused, rust.node, "blue"} in BeamMember.events(beam) end)
@@ -150,7 +150,7 @@ if :rust in Support.Target.kinds() do
       assert RustMember.alive(rust) == [rust.node]
     end
 
-    test "a Rust node with --no-cluster is observed, as any node without Tiebeam" do
+    test "a --no-cluster Rust node is a plain member" do
       rust = RustMember.start(Net.name("r"), args: ["--no-cluster"])
       beam = BeamMember.start(Net.name("b"), join: [rust.node])
       eventually(fn -> BeamMember.alive(beam) == Enum.sort([beam.node, rust.node]) end)

@@ -24,7 +24,7 @@ defmodule Tiebeam.NamingTest do
     peer
   end
 
-  test "the disk is that of the named node" do
+  test "the data directory belongs to the named node" do
     {name, data_dir} = {Net.name("a"), Path.join(Scratch.folder(), "data")}
     a = start(name, data_dir)
     eventually(fn -> match?({:ok, _revision}, on(a, KV, :put, ["key", 1, []])) end)
@@ -33,7 +33,7 @@ defmodule Tiebeam.NamingTest do
     eventually(fn -> match?({:ok, 1, _revision}, on(a, KV, :get, ["key", []])) end)
   end
 
-  test "a group of one has a disk without the name, and another one with it" do
+  test "named and unnamed nodes use separate stores" do
     {name, data_dir} = {Net.name("a"), Path.join(Scratch.folder(), "data")}
     a = BeamMember.start(nil, expect: 1, data_dir: data_dir)
     eventually(fn -> match?({:ok, _revision}, on(a, KV, :put, ["key", "unnamed", []])) end)
@@ -45,7 +45,7 @@ defmodule Tiebeam.NamingTest do
     eventually(fn -> match?({:ok, "named", _revision}, on(a, KV, :get, ["key", []])) end)
   end
 
-  test "a node with a name says that it does not read what it kept without one" do
+  test "a named node warns about its unnamed store" do
     data_dir = Path.join(Scratch.folder(), "data")
     File.mkdir_p!(Path.join(data_dir, "nonode@nohost"))
     start = fn -> start_supervised!({Tiebeam, name: @cluster, expect: 1, data_dir: data_dir}) end
@@ -55,7 +55,7 @@ defmodule Tiebeam.NamingTest do
     refute capture_log(start) =~ "without a node name"
   end
 
-  test "a node without a name opens the disk of an earlier release, where it is" do
+  test "an unnamed node opens a legacy store in place" do
     data_dir = Path.join(Scratch.folder(), "data")
     {:ok, {store, _loaded}} = Native.store_open(data_dir, "nonode@nohost", "default", 1)
     Native.store_close(store)
@@ -64,7 +64,7 @@ defmodule Tiebeam.NamingTest do
     refute File.exists?(Path.join(data_dir, "nonode@nohost"))
   end
 
-  test "what has waited for the name works from then on, and a request to the group is answered" do
+  test "pending work proceeds once distribution starts" do
     name = Net.name("a")
     a = BeamMember.start(nil, voters: [name])
 

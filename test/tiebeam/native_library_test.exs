@@ -35,7 +35,7 @@ defmodule Tiebeam.NativeLibraryTest do
     %{compile: compile, made: Path.join(build, "lib/tiebeam/priv/native/tiebeam_nif.so")}
   end
 
-  test "it comes from the release, once", %{made: made} = context do
+  test "the prebuilt NIF is downloaded once", %{made: made} = context do
     assert {said, 0} = context.compile.(context.package, [])
 
     assert said =~
@@ -45,7 +45,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert {"", 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", "/nowhere"}])
   end
 
-  test "it comes from a folder or an address that the user names", context do
+  test "the NIF source can be a directory or URL", context do
     for from <- [Path.dirname(context.library), context.release <> "/"] do
       File.rm(context.made)
       assert {said, 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
@@ -54,14 +54,14 @@ defmodule Tiebeam.NativeLibraryTest do
     end
   end
 
-  test "a file with other bytes is not taken", context do
+  test "a checksum mismatch is rejected", context do
     from = folder(context, "damaged")
     <<first, rest::binary>> = File.read!(context.library)
     File.write!(Path.join(from, Path.basename(context.library)), <<first + 1, rest::binary>>)
     assert refused(context, from) =~ "is not the file that was published with this package"
   end
 
-  test "what is missing, or out of reach, is named with what to do", context do
+  test "a failed download suggests a fix", context do
     assert refused(context, context.release <> "/elsewhere") =~ "HTTP 404"
 
     assert refused(context, "http://127.0.0.1:#{Net.free_port()}") =~
@@ -78,7 +78,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert refused(context, from) =~ "no such file or directory"
   end
 
-  test "without a library for this system it is built, by a Rust that is new enough", context do
+  test "an unsupported target requires a recent Rust toolchain", context do
     package = folder(context, "other")
 
     {:ok, [address | _]} =
@@ -113,7 +113,7 @@ defmodule Tiebeam.NativeLibraryTest do
   end
 
   if Mix.Tasks.Compile.TiebeamNif.Prebuilt.system().glibc do
-    test "with a glibc that is too old for the prebuilt NIF, it is built from source", context do
+    test "an old glibc triggers a source build", context do
       programs = Outside.rust(folder(context, "old_glibc"), "1.999.0")
       Outside.program(programs, "getconf", "echo 'glibc 2.9'")
       options = [programs: programs, env: [{"MIX_BUILD_PATH", Path.join(programs, "build")}]]
@@ -126,7 +126,7 @@ defmodule Tiebeam.NativeLibraryTest do
     end
   end
 
-  test "a cargo that says why it does not work is quoted", context do
+  test "a cargo failure includes its output", context do
     rust = Outside.rust(folder(context, "unchosen"), "1.999.0")
     Outside.program(rust, "cargo", "echo 'No version is set for command cargo'; exit 126")
 
@@ -140,7 +140,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert said =~ "): No version is set for command cargo"
   end
 
-  test "a checkout may have the line ends of another system", context do
+  test "CRLF line endings are accepted", context do
     package = folder(context, "lines")
     File.cp_r!(context.package, package)
     manifest = Path.join(package, "native/tiebeam_nif/Cargo.toml")
@@ -149,7 +149,7 @@ defmodule Tiebeam.NativeLibraryTest do
     assert said =~ ~r"\S+/cargo is 1\.63\.0, and building the NIF requires Rust 1\.\d+"
   end
 
-  test "the password of a mirror is not shown", context do
+  test "a mirror's password is redacted", context do
     from = String.replace(context.release, "http://", "http://user:secret@")
     assert {said, 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
     assert said =~ "fetching the NIF from #{context.release}/"
@@ -157,14 +157,14 @@ defmodule Tiebeam.NativeLibraryTest do
     refute refused(context, from <> "/elsewhere") =~ "secret"
   end
 
-  test "a library that was built elsewhere is taken as it is", context do
+  test "a custom NIF is used unchanged", context do
     assert {"", 0} = context.compile.(context.package, [{"TIEBEAM_NIF", Path.expand(@library)}])
     assert File.read!(context.made) == File.read!(@library)
     assert {said, 1} = context.compile.(context.package, [{"TIEBEAM_NIF", "/nowhere/nif.so"}])
     assert said =~ "failed to read the NIF /nowhere/nif.so: no such file or directory"
   end
 
-  test "a path begins where mix was started, also for a dependency", context do
+  test "relative paths resolve from the root project", context do
     # This is how Mix compiles a dependency.
     File.write!(Path.join(context.folder, "dependency.exs"), """
     Mix.start()

@@ -42,7 +42,7 @@ defmodule Tiebeam.NativeTest do
     end
   end
 
-  test "a batch of events gives actions in order and the next deadline, in microseconds" do
+  test "step/3 returns ordered actions and the next deadline" do
     cluster = new()
 
     assert {[{:send, :b@h, <<1, 1, _::binary>>}, {:send, :c@h, <<1, 1, _::binary>>}], deadline} =
@@ -56,7 +56,7 @@ defmodule Tiebeam.NativeTest do
     assert {[], ^deadline} = Native.step(cluster, 10_001, [])
   end
 
-  test "two cores find each other, and tell what they are" do
+  test "two cores discover each other" do
     a = new(%{metadata: "zone=1"})
     b = new(%{node: :b@h, incarnation: 6})
     {told_a, told_b} = connect(a, b, 1_000)
@@ -70,13 +70,13 @@ defmodule Tiebeam.NativeTest do
     assert Native.view(a) == Native.view(b)
   end
 
-  test "another cluster is refused with its name" do
+  test "a foreign cluster is rejected by name" do
     {told_a, told_b} = connect(new(), new(%{node: :b@h, cluster: "blue"}), 1)
     assert told_a == [{:refused, :b@h, "blue"}]
     assert told_b == [{:refused, :a@h, "default"}]
   end
 
-  test "who goes without a word is a suspect, then down" do
+  test "a silent member becomes suspect, then down" do
     [a, b] = [new(), new(%{node: :b@h})]
     connect(a, b, 1_000)
     {actions, deadline} = Native.step(a, 2_000, [{:disconnected, :b@h}])
@@ -96,7 +96,7 @@ defmodule Tiebeam.NativeTest do
     end
   end
 
-  test "a node without the package is observed, and a member once its kernel answers" do
+  test "a plain node joins once its kernel replies" do
     cluster = new()
     {_hello, deadline} = Native.step(cluster, 1_000, [{:connected, :p@h, true}])
     {now, probe} = until_observed(cluster, deadline)
@@ -126,7 +126,7 @@ defmodule Tiebeam.NativeTest do
     end
   end
 
-  test "a dead member that is still connected is sampled and, in the end, evicted" do
+  test "a dead but connected member is evicted" do
     timing = Native.timing(:fast)
 
     [a, b, c] =
@@ -163,7 +163,7 @@ defmodule Tiebeam.NativeTest do
     end
   end
 
-  test "commands are answered, each call once" do
+  test "each command gets exactly one reply" do
     assert {actions, _} =
              Native.step(new(), 1, [
                {:asked, 7, {:set_metadata, "x"}},
@@ -177,7 +177,7 @@ defmodule Tiebeam.NativeTest do
     assert [{:updated, %Member{node: :a@h, metadata: "x"}}] = notices(actions)
   end
 
-  test "a broadcast is a notice at the others" do
+  test "a broadcast notifies the other members" do
     [a, b] = [new(), new(%{node: :b@h})]
     connect(a, b, 1_000)
     {actions, deadline} = Native.step(a, 2_000, [{:asked, 1, {:broadcast, <<0, 255>>}}])
@@ -187,7 +187,7 @@ defmodule Tiebeam.NativeTest do
     assert {:broadcast, :a@h, <<0, 255>>} in notices(actions)
   end
 
-  test "a late timer is a stall, in milliseconds, and costs health" do
+  test "a late timer reports a stall and degrades health" do
     cluster = new()
     {_, deadline} = Native.step(cluster, 1_000, [])
     {actions, _} = Native.step(cluster, deadline + 3_000_999, [:woke])
@@ -203,7 +203,7 @@ defmodule Tiebeam.NativeTest do
     assert multiplier > 1
   end
 
-  test "metrics are counts" do
+  test "metrics/1 returns counters" do
     [a, b] = [new(), new(%{node: :b@h})]
     connect(a, b, 1_000)
     metrics = Native.metrics(a)
@@ -211,21 +211,21 @@ defmodule Tiebeam.NativeTest do
     assert metrics.sent > 0 and metrics.received > 0 and metrics.received_bytes > 0
   end
 
-  test "bad bytes are a notice" do
+  test "invalid bytes produce a notice" do
     assert {[
               _hello,
               {:notify, {:ignored, :b@h, "malformed: unexpected end of input (at byte 0)"}}
             ], _} = Native.step(new(), 1, [{:connected, :b@h, true}, {:received, :b@h, ""}])
   end
 
-  test "a brief step leaves what may take long" do
+  test "a brief step defers slow events" do
     cluster = new()
     long = {:received, :b@h, String.duplicate("x", 20_000)}
     assert {[], _deadline, [^long, :woke]} = Native.step_briefly(cluster, 1, [long, :woke])
     assert {[{:notify, {:ignored, :b@h, _}}], _deadline} = Native.step(cluster, 1, [long, :woke])
   end
 
-  test "a brief step leaves the farewell, which drops the log" do
+  test "a brief step defers a leave" do
     assert {[], _deadline, [{:asked, 1, :leave}]} =
              Native.step_briefly(new(), 1, [{:asked, 1, :leave}])
   end
@@ -236,7 +236,7 @@ defmodule Tiebeam.NativeTest do
     assert catch_error(Native.step(cluster, 1, [:woke])) == :closed
   end
 
-  test "leaving answers the call and needs no deadline any more" do
+  test "leaving replies and clears the deadline" do
     assert {[
               {:notify, {:left, %Member{status: :left}}},
               {:answer, 42, :left},
@@ -245,7 +245,7 @@ defmodule Tiebeam.NativeTest do
              Native.step(new(), 1, [{:asked, 42, :leave}, {:asked, 43, {:set_metadata, ""}}])
   end
 
-  test "a node whose name the core cannot take is passed over" do
+  test "an invalid node name is skipped" do
     # The formatter of Elixir 1.14 would unquote a literal, which later versions then reject.
     for odd <- [:odd, String.to_atom("日本@h")] do
       assert {[{:send, :b@h, _}], _} =
@@ -257,7 +257,7 @@ defmodule Tiebeam.NativeTest do
     end
   end
 
-  test "settings that cannot be used are an error in words" do
+  test "invalid settings return an error message" do
     assert Native.new(%{PlayedCore.settings(:a@h) | cluster: ""}) ==
              {:error, "cluster must have 1 to 255 bytes, got 0"}
 

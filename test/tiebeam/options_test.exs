@@ -3,7 +3,7 @@ defmodule Tiebeam.OptionsTest do
 
   alias Tiebeam.Options
 
-  test "defaults" do
+  test "omitted options use their defaults" do
     assert %{name: A, cluster: "default", join: [], process: :tiebeam, metadata: "", evict: false} =
              options = Options.validate!(name: A)
 
@@ -11,21 +11,21 @@ defmodule Tiebeam.OptionsTest do
     assert options.timing == Tiebeam.Native.timing(:lan)
   end
 
-  test "a profile decides what was not given" do
+  test "the profile supplies omitted values" do
     assert %{evict: true, timing: timing} = Options.validate!(name: A, profile: :fast)
     assert timing == Tiebeam.Native.timing(:fast)
     assert %{evict: false} = Options.validate!(name: A, profile: :fast, evict: false)
     assert %{evict: true} = Options.validate!(name: A, evict: true)
   end
 
-  test "the documented values of the profiles are the core's" do
+  test "documented profile values match the core" do
     timings = Enum.map(Options.profiles(), &Tiebeam.Native.timing/1)
 
     for key <- Map.keys(hd(timings)),
         do: assert({key, Options.documented(key)} == {key, Enum.map(timings, & &1[key])})
   end
 
-  test "given values replace defaults one by one" do
+  test "explicit values override individual defaults" do
     options = Options.validate!(name: A, join: [:b@h], timing: [greet_max: 5_000])
     assert options.join == [:b@h]
     assert %{greet_first: 1_000, greet_max: 5_000} = options.timing
@@ -34,7 +34,7 @@ defmodule Tiebeam.OptionsTest do
              Options.validate!(name: A, profile: :fast, timing: [sync_interval: 5])
   end
 
-  test "each mistake says which option is wrong and how" do
+  test "errors name the invalid option" do
     cases = [
       {[], "the option :name is required"},
       {[name: true], "expected the option :name to be an atom, got: true"},
@@ -83,7 +83,7 @@ defmodule Tiebeam.OptionsTest do
     end
   end
 
-  test "what only the core can judge is judged by the core" do
+  test "the core's validation errors are raised" do
     assert_raise ArgumentError, "cluster must have 1 to 255 bytes, got 0", fn ->
       Options.validate!(name: A, cluster: "")
     end

@@ -20,7 +20,7 @@ defmodule Tiebeam.OutboxTest do
     on_exit(fn -> Till.stop(name) end)
   end
 
-  test "a message waits for its receiver, and for the next one if that crashes" do
+  test "a message survives a missing or crashed receiver" do
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
     assert Outbox.count(@cluster) == 1
     start_here("till")
@@ -33,9 +33,7 @@ defmodule Tiebeam.OutboxTest do
   end
 
   # A hot code upgrade keeps the previous release's state.
-  test "messages outlive an upgrade from a release that did not note the copies under way", %{
-    outbox: outbox
-  } do
+  test "messages survive a reload from an older state", %{outbox: outbox} do
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
     :sys.replace_state(outbox, &Map.delete(&1, :copies))
     start_here("till")
@@ -44,7 +42,7 @@ defmodule Tiebeam.OutboxTest do
     eventually(fn -> Outbox.count(@cluster) == 0 end)
   end
 
-  test "no message overtakes those that wait for their receiver" do
+  test "queued messages keep their order" do
     for n <- 1..20, do: :ok = Outbox.send(@cluster, "till", {:ask, self(), n})
     start_here("till")
     for n <- 21..40, do: :ok = Outbox.send(@cluster, "till", {:ask, self(), n})
@@ -59,7 +57,7 @@ defmodule Tiebeam.OutboxTest do
     assert asked == Enum.to_list(1..40)
   end
 
-  test "a message is handled once though its answer got lost, and each member of a group gets it" do
+  test "each receiver handles a message once despite lost replies" do
     peer = BeamMember.start(Net.name("b"), join: [node()], cluster: "outbox")
     :ok = Beam.on(peer, Till, :start, [@cluster, "there", "tills"])
     start_here("here", "tills")
@@ -78,10 +76,7 @@ defmodule Tiebeam.OutboxTest do
     assert :news in Beam.on(peer, Till, :handled, [])
   end
 
-  test "messages are handled once though what carries them is killed, or the cluster is stopped",
-       %{
-         outbox: outbox
-       } do
+  test "forwarder and cluster restarts cause no duplicates", %{outbox: outbox} do
     start_here("till")
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
     assert_receive {:asked, till, :tea}
@@ -99,7 +94,7 @@ defmodule Tiebeam.OutboxTest do
   end
 
   # Sends more messages than a receiver's per-sender deduplication window holds.
-  test "one slow receiver stops no others, and handles its message once" do
+  test "a slow receiver blocks no others" do
     start_here("till")
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
     assert_receive {:asked, till, :tea}
@@ -133,7 +128,7 @@ defmodule Tiebeam.OutboxTest do
     assert Till.handled() == [:tea]
   end
 
-  test "a Rust node keeps and handles messages like a BEAM node" do
+  test "a Rust outbox and inbox interoperate with BEAM" do
     rust = RustMember.start(Net.name("r"), join: [node()], cluster: "outbox", args: ["--fixture"])
     :ok = Outbox.send(@cluster, "there", {:ask, 7})
     eventually(fn -> Tiebeam.member(@cluster, rust.node) != nil end)
@@ -149,7 +144,7 @@ defmodule Tiebeam.OutboxTest do
     assert Till.handled() == [{:cut, rust.node}]
   end
 
-  test "what is not kept is refused, or told" do
+  test "invalid, excess and expired messages are reported" do
     large = :binary.copy("x", 40 * 1024 * 1024)
     assert Outbox.publish(@cluster, "nobody", :news) == {:ok, 0}
     # No process can have these names.

@@ -46,7 +46,7 @@ defmodule Tiebeam.PartitionsTest do
     assert Cluster.complete?(nodes)
   end
 
-  test "a link that is cut is nobody's death", %{hosts: hosts, nodes: [a, _, _, d, _] = nodes} do
+  test "a broken link causes no deaths", %{hosts: hosts, nodes: [a, _, _, d, _] = nodes} do
     since = Cluster.now()
     Namespaces.drop(hosts, [{:cut, places([a]), places([d])}, {:cut, places([d]), places([a])}])
     Process.sleep(@watched)
@@ -55,7 +55,7 @@ defmodule Tiebeam.PartitionsTest do
     heal(hosts, nodes)
   end
 
-  test "a link that is cut in one direction is nobody's death", %{
+  test "a one-way link failure causes no deaths", %{
     hosts: hosts,
     nodes: [a, _, _, d, _] = nodes
   } do
@@ -67,7 +67,7 @@ defmodule Tiebeam.PartitionsTest do
     heal(hosts, nodes)
   end
 
-  test "a tenth of all packets lost is nobody's death", %{hosts: hosts, nodes: nodes} do
+  test "ten percent packet loss causes no deaths", %{hosts: hosts, nodes: nodes} do
     since = Cluster.now()
     Namespaces.drop(hosts, [{:lose, 10}])
     Process.sleep(2 * @watched)
@@ -77,10 +77,7 @@ defmodule Tiebeam.PartitionsTest do
   end
 
   # The smaller side has a BEAM node and a Rust node.
-  test "a partition: the majority knows, the minority waits, and all agree afterwards", %{
-    hosts: hosts,
-    nodes: nodes
-  } do
+  test "only the majority declares deaths in a netsplit", %{hosts: hosts, nodes: nodes} do
     [a, b, c, d, e] = nodes
     {minority, majority} = {[b, e], [a, c, d]}
     since = Cluster.now()
@@ -113,10 +110,7 @@ defmodule Tiebeam.PartitionsTest do
     assert verdicts(majority, majority, since) == []
   end
 
-  test "one node alone: the others know, it evicts nobody, and it returns", %{
-    hosts: hosts,
-    nodes: nodes
-  } do
+  test "an isolated node evicts no peers and rejoins", %{hosts: hosts, nodes: nodes} do
     [lonely | others] = [Enum.at(nodes, 1) | List.delete_at(nodes, 1)]
     since = Cluster.now()
 

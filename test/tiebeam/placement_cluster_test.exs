@@ -35,7 +35,7 @@ defmodule Tiebeam.PlacementClusterTest do
   defp owned(at, nodes, name),
     do: for(node <- nodes, do: ring(at, name, :partitions, [node.node]))
 
-  test "weights, moves, cordons, drains and followers, ordered from any node",
+  test "admin requests work from any node",
        %{nodes: [one, _two, three] = nodes, names: [_, second, third]} do
     options = [cluster: @cluster, name: "r", partitions: 12, settle: 100, followers: 1]
     for node <- nodes, do: start_ring(node, options)
@@ -87,7 +87,7 @@ defmodule Tiebeam.PlacementClusterTest do
   end
 
   @tag :full
-  test "labels say where a ring may be, and a threshold when it moves",
+  test "labels restrict placement, and thresholds limit moves",
        %{nodes: [one, two, _three] = nodes, names: [_, second, third]} do
     label = [
       cluster: @cluster,

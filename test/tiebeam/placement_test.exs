@@ -28,7 +28,7 @@ defmodule Tiebeam.PlacementTest do
   defp owned?(partitions),
     do: eventually(fn -> not Ring.rebalancing?(@ring) and Ring.owned(@ring) == partitions end)
 
-  test "an order reaches a ring and a pool as soon as they are started" do
+  test "admin requests reach newly started rings and pools" do
     for n <- 1..20 do
       {:ok, _} = Ring.start_link(options(name: {"new", n}, handler: {Placed, "placed"}))
       assert Placement.cordon({@cluster, {:ring, {"new", n}}}, node()) == :ok
@@ -37,7 +37,7 @@ defmodule Tiebeam.PlacementTest do
     end
   end
 
-  test "what a node says of itself is read as on Rust nodes" do
+  test "participant metadata parses as on Rust nodes" do
     lines =
       @vectors
       |> File.read!()
@@ -62,7 +62,7 @@ defmodule Tiebeam.PlacementTest do
     end
   end
 
-  test "the core is asked in the right words" do
+  test "weights and policies reach the core's planner" do
     [a, b, c] = nodes = [:a@h, :b@h, :c@h]
 
     turns = fn policy, said ->
@@ -109,7 +109,7 @@ defmodule Tiebeam.PlacementTest do
     assert turns.([prefer: [zone: "x"]], two) == [{0, 3}, {0, 1}, {0, 3}]
   end
 
-  test "one of two that start at the same time is told that there is another" do
+  test "a concurrent duplicate start returns :already_started" do
     options = options(handler: {Placed, "placed"})
 
     for start <- [
@@ -143,7 +143,7 @@ defmodule Tiebeam.PlacementTest do
     owned?([0, 1, 2, 3])
   end
 
-  test "a ring is only where its labels are, and moves when they change" do
+  test "partitions follow label changes" do
     start(placement: [label: [zone: "a"]])
     eventually(fn -> Ring.members(@ring) == [node()] end)
     assert Placement.move(@task, 1, node()) == {:error, :not_eligible}
@@ -155,7 +155,7 @@ defmodule Tiebeam.PlacementTest do
     eventually(fn -> Ring.owned(@ring) == [] end)
   end
 
-  test "a cordoned node keeps what it has, and nothing is moved to it" do
+  test "a cordoned node keeps its slots and gains none" do
     start()
     owned?([0, 1, 2, 3])
     assert Placement.cordon(@cluster, node()) == :ok
@@ -175,7 +175,7 @@ defmodule Tiebeam.PlacementTest do
     assert Placement.move(@task, 1, node()) == {:error, :draining}
   end
 
-  test "orders that cannot be carried out say why" do
+  test "invalid admin requests return their reason" do
     start_supervised!({Pool, cluster: @cluster, name: "placed", child: {Agent, fn -> 1 end}})
     pool = {@cluster, {:pool, "placed"}}
     eventually(fn -> Map.has_key?(Placement.participants(pool), node()) end)
@@ -194,7 +194,7 @@ defmodule Tiebeam.PlacementTest do
              {:error, {:bad_request, {:of_a_later_release, 1}}}
   end
 
-  test "options that cannot be are refused" do
+  test "invalid options raise" do
     for {options, pattern} <- [
           {[weight: 0], ~r/:weight/},
           {[labels: [zone: 5]], ~r/:labels/},

@@ -24,7 +24,7 @@ defmodule Tiebeam.Plug.HealthTest do
 
   defp type(conn), do: :proplists.get_value("content-type", conn.resp_headers)
 
-  test "below a forward it is the whole answer" do
+  test "a forwarded plug handles every path" do
     assert %{resp_body: "ok\n", halted: true} = healthy("/health", cluster: Plugged)
     assert %{status: 200, resp_body: text} = conn = get("/metrics", cluster: Plugged)
     assert type(conn) == Metrics.content_type()
@@ -32,7 +32,7 @@ defmodule Tiebeam.Plug.HealthTest do
     assert %{status: 404, halted: true} = get("/nothing", cluster: Plugged)
   end
 
-  test "in a pipeline it lets go on what is not for it" do
+  test "a pipeline plug passes other paths through" do
     options = [cluster: Plugged, at: "/cluster"]
     assert %{halted: true} = healthy("/cluster/health", options)
 
@@ -40,7 +40,7 @@ defmodule Tiebeam.Plug.HealthTest do
         do: assert(%{status: nil, halted: false} = get(path, options))
   end
 
-  test "ready says what is missing" do
+  test "/ready names the failed condition" do
     eventually(fn -> get("/ready", cluster: Plugged, leader: true).status == 200 end)
 
     eventually(fn ->
@@ -53,7 +53,7 @@ defmodule Tiebeam.Plug.HealthTest do
     assert %{status: 503} = get("/metrics", cluster: NoSuchCluster)
   end
 
-  test "a minority serves, unless it lacks the leader that it needs" do
+  test "a minority is healthy unless it needs a leader" do
     start_supervised!({Tiebeam, name: Halved, process: :halved})
     start_supervised!({Tiebeam, name: Voting, process: :voting, voters: [node()]})
     {:ok, _node, _term} = Tiebeam.Leader.await(Voting, timeout: 30_000)
@@ -74,7 +74,7 @@ defmodule Tiebeam.Plug.HealthTest do
     for process <- [:halved, :voting], do: :sys.resume(process)
   end
 
-  test "a node that found nobody is ready, so that others get its address, unless it fails to reach somebody" do
+  test "a lone node is ready unless a dial fails" do
     stranger = Beam.start_peer(Net.name("stranger"), cookie: "another").node
 
     for {name, other, status} <- [{First, Net.name("nobody"), 200}, {Lost, stranger, 503}] do
@@ -105,7 +105,7 @@ defmodule Tiebeam.Plug.HealthTest do
   end
 
   @tag :full
-  test "a node that cannot look for others is not ready; one that finds none is" do
+  test "failed discovery blocks readiness, but empty discovery does not" do
     told = fn answers ->
       {ToldDiscovery, answers: ToldDiscovery.answers(answers), interval: 20}
     end
@@ -144,7 +144,7 @@ defmodule Tiebeam.Plug.HealthTest do
   end
 
   @tag :full
-  test "a node that gets its name later is ready when it has dialled what it found" do
+  test "a late-named node is ready after dialling its peers" do
     node = BeamMember.start_node(nil)
     on = &Beam.on(node, &1, &2, &3)
     name = Net.name("late")
@@ -201,7 +201,7 @@ defmodule Tiebeam.Plug.HealthTest do
   end
 
   @tag skip: Net.skip_without_loopback_range()
-  test "the first node is ready although no epmd answers on the hosts of the others" do
+  test "the first node is ready without its peers' epmd" do
     first = Tiebeam.Test.start_node()
     # The test kit's epmd listens on only one address.
     discovery = [{Epmd, hosts: ["127.0.0.9"]}]
@@ -221,7 +221,7 @@ defmodule Tiebeam.Plug.HealthTest do
   end
 
   @tag skip: Net.skip_without_loopback_range()
-  test "without epmd, too, the first node is ready before the second one runs" do
+  test "the first node is ready when epmd is disabled" do
     second = Net.name("second", "127.0.0.3")
 
     # Each node uses the same port, on its own host.
@@ -239,7 +239,7 @@ defmodule Tiebeam.Plug.HealthTest do
     assert {200, _type, "ok\n"} = Beam.on(first, Health, :answer, ready)
   end
 
-  test "a cluster that opens its disk is not ready yet" do
+  test "a cluster opening its store is not ready" do
     # The cluster's tables exist before its server starts.
     options = Options.validate!(name: Opening)
     start_supervised!({Table.Owner, {options, Reporter.new(Opening)}})
@@ -250,14 +250,14 @@ defmodule Tiebeam.Plug.HealthTest do
     end
   end
 
-  test "a node that leaves is not ready any more" do
+  test "a leaving node is not ready" do
     start_supervised!({Tiebeam, name: Leaving, process: :leaving})
     assert get("/ready", cluster: Leaving).status == 200
     :ok = Tiebeam.leave(Leaving)
     assert get("/ready", cluster: Leaving).status == 503
   end
 
-  test "the metrics have the names, the types and the words of those of a Rust node" do
+  test "metric names, types and help match Rust nodes" do
     port = Net.free_port()
     RustMember.start(Net.name("r"), args: ["--http", "127.0.0.1:#{port}"])
 

@@ -20,7 +20,7 @@ defmodule Tiebeam.PlugTest do
 
   defp header(conn, name), do: :proplists.get_value(name, conn.resp_headers)
 
-  test "the page is served below its mount point, with a policy" do
+  test "the mounted page has a content security policy" do
     options = [at: "/admin/cluster"] ++ @options
     assert %{status: 302} = conn = request(options, "/admin/cluster")
     assert header(conn, "location") == "./cluster/"

@@ -30,7 +30,7 @@ defmodule Tiebeam.PoolTest do
     assert_receive {:DOWN, ^monitor, :process, _, _}
   end
 
-  test "that spreads runs a worker, calls it by every route, and stops it" do
+  test "a spread pool serves calls on every route" do
     start()
     worker = worker()
     get = {:get, & &1}
@@ -63,7 +63,7 @@ defmodule Tiebeam.PoolTest do
     assert Pool.cast(@pool, get) == {:error, :no_worker}
   end
 
-  test "starts a worker again that ended, and ends itself when that goes on" do
+  test "a crashing worker restarts up to the limit" do
     pid = start(max_restarts: 1, max_seconds: 60)
     first = worker()
     crash(first)
@@ -75,7 +75,7 @@ defmodule Tiebeam.PoolTest do
     eventually(fn -> Enum.any?(Pool.workers(@pool), &(&1 not in [first, second])) end)
   end
 
-  test "tries a worker again that cannot start yet, and ends if it never can" do
+  test "a failed worker start is retried up to the limit" do
     # A port may still be in use where the worker ran before.
     attempts = :counters.new(1, [])
 
@@ -101,7 +101,7 @@ defmodule Tiebeam.PoolTest do
     assert :counters.get(attempts, 1) >= 4
   end
 
-  test "a call is told that its worker went away" do
+  test "a worker exit fails the pending call" do
     start()
     worker()
 
@@ -111,7 +111,7 @@ defmodule Tiebeam.PoolTest do
     assert {:ok, :state} = Pool.call(@pool, {:get, & &1}, timeout: 30_000)
   end
 
-  test "goes on while the server is gone, and its worker is found again" do
+  test "a pool survives a cluster server crash" do
     start()
     worker = worker()
     server = Process.whereis(:tiebeam)
@@ -121,13 +121,13 @@ defmodule Tiebeam.PoolTest do
     assert Pool.call(@pool, {:get, & &1}) == {:ok, :state}
   end
 
-  test "waits for a worker" do
+  test "a call waits for a worker" do
     early = Task.async(fn -> Pool.call(@pool, {:get, & &1}, timeout: 60_000) end)
     start()
     assert Task.await(early, 60_000) == {:ok, :state}
   end
 
-  test "drains, and starts no worker any more" do
+  test "a drained pool starts no workers" do
     start()
     worker = worker()
     assert Pool.drain(@pool) == :ok
@@ -139,7 +139,7 @@ defmodule Tiebeam.PoolTest do
     assert Pool.drain({@cluster, "other"}) == {:error, :not_started}
   end
 
-  test "of replicas runs one per node, under a token that grows" do
+  test "replicas run one per node with increasing tokens" do
     start(replicas: 3, child: fn token -> {Agent, fn -> token end} end)
     assert {:ok, token} = Pool.call(@pool, {:get, & &1}, timeout: 30_000)
     assert is_integer(token)
@@ -165,7 +165,7 @@ defmodule Tiebeam.PoolTest do
     eventually(fn -> Enum.find(Pool.workers(@pool), &(&1 not in [first, second])) end)
   end
 
-  test "stays away from another pool" do
+  test "away_from avoids another pool's nodes" do
     start_supervised!({Pool, cluster: @cluster, name: "other", child: {Agent, fn -> nil end}})
     eventually(fn -> Pool.workers({@cluster, "other"}) != [] end)
     start(replicas: 1, away_from: "other")
@@ -190,7 +190,7 @@ defmodule Tiebeam.PoolTest do
     end
   end
 
-  test "kills a worker that hangs when it starts" do
+  test "a worker hanging at startup is killed" do
     me = self()
 
     child = %{
@@ -217,7 +217,7 @@ defmodule Tiebeam.PoolTest do
     assert log =~ "worker 0 of the pool \"p\" was killed: timed out while starting"
   end
 
-  test "gives a worker the time of the pool to end, whatever its own shutdown" do
+  test "the pool's release timeout overrides the worker's shutdown" do
     me = self()
 
     run = fn ->
@@ -232,7 +232,7 @@ defmodule Tiebeam.PoolTest do
     assert_received :ended_well
   end
 
-  test "misused says how" do
+  test "invalid arguments raise descriptive errors" do
     start_supervised!({Tiebeam, name: MyApp.Lone, process: :tiebeam_lone})
     Process.flag(:trap_exit, true)
     options = [cluster: @cluster, name: "p", child: {Agent, fn -> nil end}]

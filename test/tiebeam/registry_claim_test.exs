@@ -24,7 +24,7 @@ defmodule Tiebeam.RegistryClaimTest do
   defp claimed,
     do: :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [true]}])
 
-  test "of many callers at once one has the name, and the others are told who" do
+  test "concurrent registrations have exactly one winner" do
     for round <- 1..100 do
       parent = self()
 
@@ -49,7 +49,7 @@ defmodule Tiebeam.RegistryClaimTest do
     end
   end
 
-  test "what a caller does next is done after its registration" do
+  test "a caller reads its own registration" do
     pid = idle()
 
     for n <- 1..200 do
@@ -65,7 +65,7 @@ defmodule Tiebeam.RegistryClaimTest do
     end
   end
 
-  test "callers that are killed at any moment leave no row behind that the server does not know" do
+  test "killed callers leave no orphaned rows" do
     holder = idle()
 
     callers =
@@ -91,7 +91,7 @@ defmodule Tiebeam.RegistryClaimTest do
     assert Registry.names(@cluster) == []
   end
 
-  test "the row of a caller that never told the server goes, at once if somebody wants the name" do
+  test "an orphaned claim is swept or replaced on demand" do
     {_process, counter, _open} = Registry.Claim.gate(@cluster)
     {dead, monitor} = spawn_monitor(fn -> :ok end)
     assert_receive {:DOWN, ^monitor, :process, ^dead, _reason}, 5_000
@@ -109,7 +109,7 @@ defmodule Tiebeam.RegistryClaimTest do
   end
 
   @tag :capture_log
-  test "a server that crashes with claims in its mailbox finds them in the table" do
+  test "pending claims survive a server crash" do
     pid = idle()
     server = Process.whereis(Table.process(@cluster))
     eventually(fn -> elem(Registry.Claim.gate(@cluster), 2) end)
@@ -130,7 +130,7 @@ defmodule Tiebeam.RegistryClaimTest do
   end
 
   @tag options: [entries_per_scope: 600]
-  test "a table that is nearly full is closed to claims: the limit is exact" do
+  test "a nearly full table enforces its exact limit" do
     pid = idle()
 
     answers =
@@ -147,7 +147,7 @@ defmodule Tiebeam.RegistryClaimTest do
     assert length(Registry.names(@cluster)) == 600
   end
 
-  test "a node that left claims nothing more" do
+  test "claims are rejected after a leave" do
     assert :ok = Registry.register(@cluster, :before, self())
     :ok = Tiebeam.leave(@cluster)
     assert {:error, :left} = Registry.register(@cluster, :after, self())

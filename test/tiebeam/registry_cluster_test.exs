@@ -29,7 +29,7 @@ defmodule Tiebeam.RegistryClusterTest do
   defp group(peer, function, arguments),
     do: Beam.on(peer, Group, function, [@cluster | arguments])
 
-  test "what one node registers all find, until the process or its node ends" do
+  test "a name is visible cluster-wide until its holder exits" do
     [a, b, c] = members = start(3)
     names = for n <- 1..200, do: {"name", n}
     registered = register(a, names)
@@ -65,7 +65,7 @@ defmodule Tiebeam.RegistryClusterTest do
     eventually(fn -> on(c, :count, []) == 1 end)
   end
 
-  test "somebody who waits on another node is answered, and a name follows its process's metadata" do
+  test "remote waiters see registrations and metadata updates" do
     [a, b] = start(2)
     waiting = Task.async(fn -> on(b, :await, [:service, [timeout: 20_000]]) end)
     [{_, pid, :ok}] = register(a, [:service])
@@ -75,7 +75,7 @@ defmodule Tiebeam.RegistryClusterTest do
     eventually(fn -> on(b, :lookup, [:service]) == {pid, :new} end)
   end
 
-  test "groups have members on all nodes" do
+  test "groups span all nodes" do
     [a, b] = start(2)
     [init_a, init_b] = for peer <- [a, b], do: Beam.on(peer, :erlang, :whereis, [:init])
 
@@ -101,7 +101,7 @@ defmodule Tiebeam.RegistryClusterTest do
     eventually(fn -> group(b, :members, [:g]) == [init_b] end)
   end
 
-  test "a plain node asks a member, and registers a process of its own there" do
+  test "a plain node registers through a member" do
     [a, b] = start(2)
     plain = Beam.start_peer(Net.name("p"))
     true = Beam.on(plain, :net_kernel, :connect_node, [a.node])
@@ -140,7 +140,7 @@ defmodule Tiebeam.RegistryClusterTest do
     assert ask.({:unregister, :default, "guest"}) == {:error, :unknown}
   end
 
-  test "a process of a plain node is in a group while one of its members is there" do
+  test "a plain node's membership lasts while any owner does" do
     [a, b] = members = start(2)
     plain = Beam.start_peer(Net.name("p"))
     guest = Beam.on(plain, :erlang, :spawn, [:timer, :sleep, [:infinity]])
@@ -169,7 +169,7 @@ defmodule Tiebeam.RegistryClusterTest do
   end
 
   # A Rust CLI node registers names and groups on request.
-  test "names and groups are the same on a Rust node" do
+  test "names and groups replicate to Rust nodes" do
     [a, b] = start(2)
     rust = Support.RustMember.start(Net.name("r"), join: [a.node], args: ["--profile", "fast"])
     nodes = Enum.sort([a.node, b.node, rust.node])
@@ -204,7 +204,7 @@ defmodule Tiebeam.RegistryClusterTest do
     eventually(fn -> Support.RustMember.ask(rust, {:names, :default}) == [] end)
   end
 
-  test "a Rust node may have a scope that is no atom on the BEAM yet, and is not in Latin-1" do
+  test "a Rust node's new Unicode scope replicates" do
     [a] = start(1)
     rust = Support.RustMember.start(Net.name("r"), join: [a.node], args: ["--profile", "fast"])
     server = Beam.on(a, Process, :whereis, [:tiebeam])
@@ -217,7 +217,7 @@ defmodule Tiebeam.RegistryClusterTest do
     assert Beam.on(a, Process, :whereis, [:tiebeam]) == server
   end
 
-  test "after a split each name has one process, every loser was told, and nothing is lost" do
+  test "a healed netsplit resolves conflicts and notifies losers" do
     [a, b, c] = members = start(3)
     cut([a], [b, c])
     both = for n <- 1..1_000, do: {:both, n}
@@ -274,7 +274,7 @@ defmodule Tiebeam.RegistryClusterTest do
     end
   end
 
-  test "a loser ends, or waits and has the name again, as it asked for" do
+  test "a conflict loser follows its :on_conflict policy" do
     [a, b] = members = start(2)
     cut([a], [b])
     [exit_a, exit_b] = for peer <- members, do: register(peer, [:exit], on_conflict: :exit)
@@ -312,7 +312,7 @@ defmodule Tiebeam.RegistryClusterTest do
     eventually(fn -> {waiting, {:promoted, :default, :wait}} in Beam.on(at, Names, :told, []) end)
   end
 
-  test "the user decides whose a name is" do
+  test "a custom resolver picks the winner" do
     [a, b] = members = start(2)
     cut([a], [b])
 

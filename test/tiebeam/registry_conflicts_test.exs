@@ -38,7 +38,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     end)
   end
 
-  test "of two processes with one name by :via one is left, whatever kind of process they are" do
+  test "a :via conflict leaves exactly one process" do
     [a, b] = members = start()
     names = for kind <- [:plain, :traps_exits, :supervisor], n <- 1..5, do: {kind, n}
     started = for peer <- members, do: on(peer, Rivals, :start, [names ++ [{:notify, 1}]])
@@ -59,7 +59,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     for {peer, pids} <- Enum.zip(members, started), do: assert(alive?(peer, List.last(pids)))
   end
 
-  test "a process with a name by :via ends also if its server crashed before it heard of the name" do
+  test "a :via conflict policy survives a server crash" do
     [a, b] = members = start()
 
     pids =
@@ -76,7 +76,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     for {peer, pid} <- pids, do: eventually(fn -> alive?(peer, pid) == (pid == kept) end)
   end
 
-  test "a node that started a moment ago takes no name from one that runs" do
+  test "a new node cannot take an existing name" do
     register = fn peer, names ->
       for {_, pid, :ok} <- on(peer, Names, :register, [names, []]), do: pid
     end
@@ -93,7 +93,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     assert holder([old, new], "db") == List.last(pids)
   end
 
-  test "a new name is no older for a server that crashed before" do
+  test "a server crash does not backdate new names" do
     register = fn peer ->
       for {_, pid, :ok} <- on(peer, Names, :register, [["db"], []]), do: pid
     end
@@ -108,7 +108,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     assert holder([old, new], "db") == first
   end
 
-  test "many conflicts at once end no supervisor, whatever the restart type of its children" do
+  test "mass conflicts do not exhaust restart intensity" do
     [a, b] = members = start()
     names = fn kind -> for n <- 1..10, do: {kind, n} end
     kinds = [:permanent, :transient, :temporary, :dynamic]
@@ -132,7 +132,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     for {peer, supervisor} <- supervisors, do: assert(alive?(peer, supervisor))
   end
 
-  test "the cluster says what holds for names of which nothing is said" do
+  test "the cluster's :on_conflict is the default policy" do
     [a, b] = members = start(on_conflict: :standby)
     [[one], [other]] = for peer <- members, do: on(peer, Rivals, :start, [[{:plain, 1}]])
     heal([a], [b])

@@ -22,8 +22,8 @@ defmodule Tiebeam.RegistryPartitionsTest do
   defp told(peer), do: Beam.on(peer, Names, :told, [])
 
   # One netsplit is too short to detect. In the other, the majority declares the minority dead.
-  for {what, noticed?} <- ["a short cut": false, "a cut that was noticed": true] do
-    test "#{what}: one process per name, every loser told, and what one side had is everywhere",
+  for {what, noticed?} <- ["a brief netsplit": false, "a detected netsplit": true] do
+    test "names converge after #{what}",
          %{
            hosts: [host | others] = hosts,
            nodes: [a, b, c] = nodes

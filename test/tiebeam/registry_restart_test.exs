@@ -36,7 +36,7 @@ defmodule Tiebeam.RegistryRestartTest do
     pid
   end
 
-  test "a server crash hides no local entry, and fails no registration", %{worker: worker} do
+  test "local entries and registrations survive a server crash", %{worker: worker} do
     child = start_child(:eventual)
     :ok = Registry.register(@cluster, :strong, self(), nil, scope: :strong)
     for n <- 1..2_000, do: :ok = Registry.register(@cluster, n, worker)
@@ -60,7 +60,7 @@ defmodule Tiebeam.RegistryRestartTest do
     refute_received {:unregister, Names, _key, _pid}
   end
 
-  test "a helper crash costs neither the server, nor a child, nor an exit" do
+  test "a helper crash loses no children or exits" do
     child = start_child(:strong)
     server = Process.whereis(:tiebeam)
 
@@ -81,8 +81,7 @@ defmodule Tiebeam.RegistryRestartTest do
     assert DynamicSupervisor.children({@cluster, "s"}) == [{1, child}]
   end
 
-  test "a registry works while its cluster is stopped, and publishes its entries afterwards",
-       %{top: top, worker: worker} do
+  test "offline registrations are published after a restart", %{top: top, worker: worker} do
     subscribe = &({:ok, _owner} = GlobalRegistry.register(Topics, :topic, &1))
     subscribe.(1)
     Agent.get(worker, fn _state -> subscribe.(2) end)

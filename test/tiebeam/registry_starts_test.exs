@@ -25,7 +25,7 @@ defmodule Tiebeam.RegistryStartsTest do
     Enum.map(Beam.on(hd(nodes), :erpc, :multicall, call), fn {:ok, result} -> result end)
   end
 
-  test "an exited holder blocks no start, and strong names and locks admit one process" do
+  test "starts skip exited holders and stay exclusive" do
     [a, b] = nodes = start_nodes(2)
 
     for round <- 1..10, look_up? <- [true, false], name <- names({round, look_up?}) do
@@ -77,7 +77,7 @@ defmodule Tiebeam.RegistryStartsTest do
     end)
   end
 
-  test "a holder on a Rust node is confirmed by that node" do
+  test "a Rust node confirms its own holders" do
     a = BeamMember.start(Net.name("b"))
     rust = RustMember.start(Net.name("r"), join: [a.node])
     eventually(fn -> rust.node in BeamMember.alive(a) end)
@@ -90,7 +90,7 @@ defmodule Tiebeam.RegistryStartsTest do
 
   for fault <- [:stops, :is_killed] do
     @tag :full
-    test "supervisors that link to a holder survive when its node #{fault}" do
+    test "linked supervisors survive when the holder's node #{fault}" do
       [first | others] = nodes = start_nodes(3)
 
       supervisors =

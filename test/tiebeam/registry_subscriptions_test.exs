@@ -46,7 +46,7 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
     end
   end
 
-  test "the options choose the events" do
+  test "subscription options filter events" do
     for {options, expected} <- [
           {[name: 1.0], [default: 1.0]},
           {[name: nil, scope: :other], [other: nil]},
@@ -63,7 +63,7 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
     refute_received {:tiebeam, _cluster, _event}
   end
 
-  test "overlapping subscriptions give an event once, and survive a crash of the server" do
+  test "overlapping subscriptions deliver once and survive server crashes" do
     for options <- [[name: "room"], [name: "room"], [prefix: "room"], [name: 1], [name: 1.0]],
         do: :ok = Registry.subscribe(@cluster, options)
 
@@ -79,7 +79,7 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
     assert heard() == []
   end
 
-  test "the subscriptions of a process end with it" do
+  test "subscriptions are removed when their process exits" do
     Task.await(
       Task.async(fn -> for name <- @names, do: Registry.subscribe(@cluster, name: name) end)
     )

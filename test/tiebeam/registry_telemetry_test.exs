@@ -24,7 +24,7 @@ defmodule Tiebeam.RegistryTelemetryTest do
     receive_count(event, left - count)
   end
 
-  test "names and memberships that come and go, and the entries of a node that ends" do
+  test "registry changes and purges emit events" do
     for n <- 1..20, do: :ok = Registry.register(@cluster, n, self())
     receive_count(:registered, 20)
     :ok = Registry.update_meta(@cluster, 1, :new)
@@ -48,7 +48,7 @@ defmodule Tiebeam.RegistryTelemetryTest do
                    @soon
   end
 
-  test "a process that lost its name" do
+  test "a name conflict emits an event" do
     peer = BeamMember.start(Net.name("b"), cluster: "telemetry")
     [{_, older, :ok}] = Beam.on(peer, Names, :register, [@cluster, [:disputed]])
 

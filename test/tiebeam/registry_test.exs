@@ -24,8 +24,8 @@ defmodule Tiebeam.RegistryTest do
     Process.exit(pid, :kill)
   end
 
-  describe "names" do
-    test "are there when they are answered, and gone with their process" do
+  describe "registration" do
+    test "a name lasts until its process exits" do
       pid = idle()
       names = for n <- 1..500, do: {:room, n}
       for name <- names, do: assert(:ok = Registry.register(@cluster, name, pid))
@@ -37,7 +37,7 @@ defmodule Tiebeam.RegistryTest do
       assert Registry.names(@cluster) == []
     end
 
-    test "are for processes that run" do
+    test "a dead process is rejected" do
       {dead, monitor} = spawn_monitor(fn -> :ok end)
       assert_receive {:DOWN, ^monitor, :process, ^dead, _reason}
       assert Registry.register(@cluster, "a", dead) == {:error, :noproc}
@@ -46,7 +46,7 @@ defmodule Tiebeam.RegistryTest do
       assert_receive {^reference, {:error, :noproc}}
     end
 
-    test "are of every kind that is allowed, and come back as they were" do
+    test "all supported name types round-trip" do
       names =
         [
           :atom,
@@ -73,7 +73,7 @@ defmodule Tiebeam.RegistryTest do
       assert Enum.sort(Registry.names(@cluster)) == Enum.sort(names)
     end
 
-    test "of other kinds are refused with the reason, and nothing is there" do
+    test "unsupported name types are rejected" do
       nested = Enum.reduce(1..17, :a, fn _, inner -> {inner} end)
 
       for {name, reason} <- [
@@ -98,7 +98,7 @@ defmodule Tiebeam.RegistryTest do
 
     for {scope, options, updaters} <- [{:default, [], 20}, {:strong, [expect: 1], 2}] do
       @tag options: options
-      test "of the scope #{scope} lose no concurrent update by a function" do
+      test "concurrent updates in scope #{scope} are atomic" do
         scope = [scope: unquote(scope)]
         :ok = Registry.register(@cluster, "counter", self(), 0, scope)
 
@@ -115,7 +115,7 @@ defmodule Tiebeam.RegistryTest do
       end
     end
 
-    test "over a limit are refused with the limit" do
+    test "oversized entries return the limit" do
       long = String.duplicate("x", 1024)
       assert {:error, {:too_long, :name, 1030, 1024}} = Registry.register(@cluster, long, self())
       meta = String.duplicate("x", 4096)
@@ -134,7 +134,7 @@ defmodule Tiebeam.RegistryTest do
     end
 
     @tag options: [entries_per_scope: 3]
-    test "in a full scope are refused with the limit" do
+    test "a full scope returns its limit" do
       for n <- 1..3, do: assert(:ok = Registry.register(@cluster, n, self()))
       assert {:error, {:scope_full, 3}} = Registry.register(@cluster, 4, self())
       assert {:error, {:scope_full, 3}} = Group.join(@cluster, 4, self())
@@ -144,7 +144,7 @@ defmodule Tiebeam.RegistryTest do
       assert :ok = Registry.register(@cluster, 4, self())
     end
 
-    test "that are taken say by whom; one that has it gets the new metadata" do
+    test "a taken name accepts only its holder's updates" do
       pid = idle()
       assert :ok = Registry.register(@cluster, :a, pid, 1)
       assert {:error, {:taken, ^pid}} = Registry.register(@cluster, :a, self(), 2)
@@ -156,7 +156,7 @@ defmodule Tiebeam.RegistryTest do
       assert {:error, :unknown} = Registry.update_meta(@cluster, :a, 1)
     end
 
-    test "of a scope in any script are kept, and the server lives on" do
+    test "Unicode scopes are supported" do
       server = Process.whereis(Tiebeam.Table.process(@cluster))
 
       for scope <- [:café, :日本, String.to_atom(String.duplicate("語", 85))] do
@@ -170,7 +170,7 @@ defmodule Tiebeam.RegistryTest do
       assert Process.whereis(Tiebeam.Table.process(@cluster)) == server
     end
 
-    test "of scopes have nothing to do with each other" do
+    test "scopes are isolated" do
       pid = idle()
       assert :ok = Registry.register(@cluster, :a, self(), nil, scope: :one)
       assert :ok = Registry.register(@cluster, :a, pid, nil, scope: :two)
@@ -180,7 +180,7 @@ defmodule Tiebeam.RegistryTest do
       assert Registry.count(@cluster, scope: :one) == 1
     end
 
-    test "of :global are seen as its scope" do
+    test "the :global scope exposes OTP's names" do
       :yes = :global.register_name({:test, self()}, self())
       assert Registry.whereis(@cluster, {:test, self()}, scope: :global) == self()
       assert Registry.lookup(@cluster, {:test, self()}, scope: :global) == {self(), nil}
@@ -190,7 +190,7 @@ defmodule Tiebeam.RegistryTest do
       assert Registry.whereis(@cluster, {:test, self()}, scope: :global) == nil
     end
 
-    test "of a process that has just ended do not point to it, and are free at once" do
+    test "an exited process frees its name immediately" do
       for n <- 1..200 do
         pid = idle()
         :ok = Registry.register(@cluster, :a, pid)
@@ -203,7 +203,7 @@ defmodule Tiebeam.RegistryTest do
       end
     end
 
-    test "are waited for, and the waiting ends" do
+    test "await/3 returns on registration or timeout" do
       waiting =
         for n <- 1..10, do: Task.async(fn -> Registry.await(@cluster, {:later, rem(n, 2)}) end)
 
@@ -223,7 +223,7 @@ defmodule Tiebeam.RegistryTest do
     end
 
     # The server sees the first process's exit last.
-    test "are waited for until a running process has them" do
+    test "await/3 ignores a dead holder" do
       first = idle()
       :ok = Registry.register(@cluster, "db", first)
       watcher = :sys.get_state(:tiebeam).names.holders.watcher
@@ -240,7 +240,7 @@ defmodule Tiebeam.RegistryTest do
     end
 
     # A caller could claim a name that has no row.
-    test "never look free while they pass from an ended process to the next one" do
+    test "a name never appears free during a takeover" do
       first = idle()
       :ok = Registry.register(@cluster, "db", first)
       :erlang.suspend_process(:sys.get_state(:tiebeam).names.holders.watcher)
@@ -259,7 +259,7 @@ defmodule Tiebeam.RegistryTest do
       refute_received {:trace, ^server, :call, {:ets, :delete, [@cluster, {:default, "db"}]}}
     end
 
-    test "are selected by a match specification of {name, pid, metadata}" do
+    test "select/3 matches on name, pid and metadata" do
       pid = idle()
       for n <- 1..50, do: :ok = Registry.register(@cluster, {:room, n}, pid, %{floor: rem(n, 5)})
       :ok = Registry.register(@cluster, {:hall, 1}, self(), %{floor: 1})
@@ -321,7 +321,7 @@ defmodule Tiebeam.RegistryTest do
       end
     end
 
-    test "are found by tag, and those of :global as well" do
+    test "names/2 filters by tag and supports :global" do
       for {name, meta} <- [
             a: %{tags: [:x, "y"]},
             b: %{tags: ["y"]},
@@ -342,7 +342,7 @@ defmodule Tiebeam.RegistryTest do
       :global.unregister_name({:tagged, self()})
     end
 
-    test "that nobody can use for a cluster raise" do
+    test "an invalid cluster name raises" do
       assert_raise ArgumentError, ~r/cluster Nobody is not running/, fn ->
         Registry.whereis(Nobody, :a)
       end
@@ -373,8 +373,8 @@ defmodule Tiebeam.RegistryTest do
     end
   end
 
-  describe "a server that crashed" do
-    test "knows the names and groups of its processes again" do
+  describe "server crash" do
+    test "local names and groups are restored" do
       pid = idle()
       :ok = Registry.subscribe(@cluster)
 
@@ -400,7 +400,7 @@ defmodule Tiebeam.RegistryTest do
   end
 
   describe "groups" do
-    test "have members while these run" do
+    test "a membership lasts until its process exits" do
       [a, b] = [idle(), idle()]
 
       for pid <- [a, b],
@@ -424,7 +424,7 @@ defmodule Tiebeam.RegistryTest do
     end
   end
 
-  describe "a call to a group" do
+  describe "Group.call/4" do
     defmodule Member do
       use GenServer
       def start(name), do: GenServer.start(__MODULE__, name)
@@ -436,7 +436,7 @@ defmodule Tiebeam.RegistryTest do
       def handle_call(:late, _from, name), do: {:noreply, name}
     end
 
-    test "has what each member replied, or why it did not" do
+    test "each member yields a reply or an error" do
       members =
         for n <- 1..20, into: %{} do
           {:ok, pid} = Member.start(n)
@@ -464,7 +464,7 @@ defmodule Tiebeam.RegistryTest do
                Map.new(members, fn {pid, _n} -> {pid, {:error, {:down, :asked}}} end)
     end
 
-    test "of more members than are asked at a time reaches them all" do
+    test "members beyond the concurrency limit are reached" do
       members = for n <- 1..2_500, do: n |> Member.start() |> elem(1)
       for pid <- members, do: :ok = Group.join(@cluster, "many", pid)
       answers = Group.call(@cluster, "many", :name, timeout: 60_000)
@@ -472,7 +472,7 @@ defmodule Tiebeam.RegistryTest do
       for pid <- members, do: Process.exit(pid, :kill)
     end
 
-    test "leaves nothing behind" do
+    test "a finished call leaks nothing" do
       {:ok, pid} = Member.start(1)
       :ok = Group.join(@cluster, "late", pid)
       assert Group.call(@cluster, "late", :late, timeout: 10) == [{pid, {:error, :timeout}}]
@@ -490,12 +490,12 @@ defmodule Tiebeam.RegistryTest do
     end
   end
 
-  describe "a registry of one's own" do
+  describe "use Tiebeam.Registry" do
     defmodule Rooms do
       use Tiebeam.Registry, cluster: MyApp.Cluster, scope: :rooms
     end
 
-    test "registers, finds and forgets names of its scope" do
+    test "generated functions manage names in their scope" do
       pid = idle()
       assert Rooms.lookup_name({:room, 7}) == {:error, :not_found}
       assert Rooms.register_name({:room, 7}, pid) == :ok
@@ -511,7 +511,7 @@ defmodule Tiebeam.RegistryTest do
       assert Agent.get(Rooms.via(:agent), & &1) == 1
     end
 
-    test "says in its names what becomes of who loses one" do
+    test "via/1 includes the conflict policy" do
       defmodule Standbys do
         use Tiebeam.Registry, cluster: MyApp.Cluster, scope: :standbys, on_conflict: :standby
       end
@@ -533,7 +533,7 @@ defmodule Tiebeam.RegistryTest do
       assert text =~ ":on_conflict cannot be :kill"
     end
 
-    test "is in its place behind the cluster, or fails with words" do
+    test "the child spec requires a running cluster" do
       {:ok, supervisor} = Supervisor.start_link([Rooms], strategy: :one_for_one)
       assert [{Rooms, :undefined, :worker, _}] = Supervisor.which_children(supervisor)
       Supervisor.stop(supervisor)
@@ -548,7 +548,7 @@ defmodule Tiebeam.RegistryTest do
       assert text =~ "cluster MyApp.Cluster is not running"
     end
 
-    test "of names on which a group agrees lets the application start without voters" do
+    test "a :strong registry starts without voters" do
       defmodule Agreed do
         use Tiebeam.Registry, cluster: MyApp.Cluster, scope: :strong
       end
@@ -562,7 +562,7 @@ defmodule Tiebeam.RegistryTest do
       assert Agreed.register_name("a", self()) == {:error, :no_group}
     end
 
-    test "is told of options that make no sense when it is compiled" do
+    test "invalid options raise at compile time" do
       for {options, words} <- [
             {[], ~r/needs the option :cluster/},
             {[cluster: C, on_conflict: :x], ~r/:on_conflict cannot be :x/}
@@ -576,8 +576,8 @@ defmodule Tiebeam.RegistryTest do
     end
   end
 
-  describe "requests from anywhere" do
-    test "are those of the table" do
+  describe "remote requests" do
+    test "the server handles every documented request" do
       assert GenServer.call(:tiebeam, {:whereis, :default, "a"}) == nil
       assert GenServer.call(:tiebeam, {:register, :default, "a", self()}) == :ok
       assert GenServer.call(:tiebeam, {:register, :s, "a", self(), 1}) == :ok
@@ -605,7 +605,7 @@ defmodule Tiebeam.RegistryTest do
 
   # A child is killed repeatedly while other processes call it by name.
   @tag :full
-  test "a supervised child has its name again after every crash" do
+  test "a restarted child regains its name" do
     defmodule Child do
       use GenServer
       def start_link(name), do: GenServer.start_link(__MODULE__, nil, name: name)

@@ -19,7 +19,7 @@ defmodule Tiebeam.ReloadTest do
       end)
 
   @tag :full
-  test "a cluster and all that it runs live on, however often the code is loaded" do
+  test "a cluster survives repeated code reloads" do
     a = BeamMember.start(Net.name("a"), expect: 1, session_ttl: 60_000)
     b = BeamMember.start(Net.name("b"), join: [a.node])
     put(a, 0)
@@ -50,7 +50,7 @@ defmodule Tiebeam.ReloadTest do
     eventually(fn -> on(b, Registry, :whereis, ["guest"]) == nil end)
   end
 
-  test "another build of the native library takes over, with the names, what is on disk and the discoveries" do
+  test "a NIF reload preserves names, data and discovery" do
     directory = Support.Scratch.folder()
     late = Net.name("late")
     discovery = [{Tiebeam.Discovery.Static, nodes: [late], interval: 50}]
@@ -74,7 +74,7 @@ defmodule Tiebeam.ReloadTest do
     eventually(fn -> late in Beam.on(a, Node, :list, []) end, 60_000)
   end
 
-  test "another build of the native library gets the disk although a write of the earlier one waits" do
+  test "a reloaded NIF opens the store despite pending writes" do
     directory = Support.Scratch.folder()
     a = BeamMember.start(Net.name("a"), expect: 1, data_dir: Path.join(directory, "data"))
     put(a, :kept)
@@ -97,7 +97,7 @@ defmodule Tiebeam.ReloadTest do
     assert Beam.on(a, Process, :alive?, [store])
   end
 
-  test "a discovery begins anew while modules that it calls are still those of an earlier release" do
+  test "discovery restarts during a partial code reload" do
     # The host name is invalid, so every lookup fails.
     discovery = [{Tiebeam.Discovery.Epmd, hosts: [String.duplicate("a", 64)], interval: 50}]
     a = BeamMember.start(Net.name("a"), discovery: discovery)
@@ -127,7 +127,7 @@ defmodule Tiebeam.ReloadTest do
   end
 
   @tag :full
-  test "a ring and a singleton go on with another build of the native library" do
+  test "rings and singletons survive a NIF reload" do
     directory = Support.Scratch.folder()
     a = BeamMember.start(Net.name("a"), expect: 1, data_dir: Path.join(directory, "data"))
     put(a, 0)

@@ -3,7 +3,7 @@ defmodule Tiebeam.ReporterTest do
 
   alias Tiebeam.Reporter
 
-  test "a crash in a task of a handler does not end the reporter" do
+  test "the reporter survives a handler's task crash" do
     reporter = Reporter.new(__MODULE__.Running)
     pid = start_supervised!({Reporter, reporter})
     test = self()
@@ -20,7 +20,7 @@ defmodule Tiebeam.ReporterTest do
     assert :sys.get_state(pid) == reporter
   end
 
-  test "a notice that comes while the reporter starts is counted" do
+  test "a notice during startup is counted" do
     # The test stands in for a starting reporter that is already registered.
     reporter = Reporter.new(__MODULE__.Starting)
     Process.register(self(), reporter.process)

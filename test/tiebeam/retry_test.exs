@@ -17,7 +17,7 @@ defmodule Tiebeam.RetryTest do
     {Agent.get(count, & &1), answer}
   end
 
-  test "only what was not done is tried again" do
+  test "only errors without side effects are retried" do
     policy = Retry.new(attempts: 4, delay: 1)
     assert counted(policy, {:error, :busy}, nil) == {4, {:error, :busy}}
     assert counted(policy, {:error, {:busy, 4_096}}, nil) == {4, {:error, {:busy, 4_096}}}

@@ -38,7 +38,7 @@ defmodule Tiebeam.RingClusterTest do
 
   defp counts(owners), do: owners |> Map.values() |> Enum.map(&length/1) |> Enum.sort()
 
-  test "twelve partitions over three nodes are four each, six when one is gone, and the others keep their own",
+  test "partitions rebalance evenly with minimal moves",
        %{
          nodes: [one, two, three] = nodes
        } do
@@ -87,7 +87,7 @@ defmodule Tiebeam.RingClusterTest do
   end
 
   @tag :full
-  test "a node that is cut off loses its partitions before the others own them, and gets its share when it is back",
+  test "an isolated node releases partitions before their reassignment",
        %{
          nodes: [one | others] = nodes
        } do
@@ -108,7 +108,7 @@ defmodule Tiebeam.RingClusterTest do
   end
 
   @tag :full
-  test "partitions of a node whose disk failed go to the others", %{nodes: [_, _, three] = nodes} do
+  test "partitions fail over after a disk failure", %{nodes: [_, _, three] = nodes} do
     start_ring(nodes, Support.Scratch.file())
     assert counts(settled(nodes)) == [4, 4, 4]
     server = Beam.on(three, Process, :whereis, [:tiebeam])
@@ -158,7 +158,7 @@ defmodule Tiebeam.RingClusterTest do
   end
 
   @tag :full
-  test "a pool of two replicas goes on when a node of these is killed; one that spreads is on each",
+  test "replica and spread pools survive a node crash",
        %{
          nodes: [one | _] = nodes
        } do

@@ -35,7 +35,7 @@ defmodule Tiebeam.RingTest do
 
   defp manager, do: Tiebeam.Placement.Manager.of_this_node(@cluster, :ring, "r")
 
-  test "one node owns all, is told each once, and gives all back" do
+  test "a single node owns and releases every partition" do
     start()
 
     tokens =
@@ -71,7 +71,7 @@ defmodule Tiebeam.RingTest do
         do: assert_receive({:own, ^partition, next, nil} when next > token)
   end
 
-  test "a call that arrives while the ring says its last goodbye is refused, so that its caller looks for the next owner" do
+  test "a call during shutdown is refused for retry" do
     ring = start([], restart: :temporary)
     settled()
     :ok = Ring.drain(@ring)
@@ -89,7 +89,7 @@ defmodule Tiebeam.RingTest do
     Task.await(stopping)
   end
 
-  test "calls and casts go to the process of the key's partition, which keeps its state" do
+  test "calls and casts reach the key's partition" do
     start()
     keys = for i <- 1..50, do: {:user, i}
     me = node()
@@ -106,7 +106,7 @@ defmodule Tiebeam.RingTest do
     assert_raise ArgumentError, fn -> Ring.call(@ring, & &1, :get) end
   end
 
-  test "without an owner a call waits, and says that nothing was done" do
+  test "a call without an owner returns :no_owner" do
     assert Ring.call(@ring, "a", :get, 50) == {:error, :no_owner}
     assert Ring.cast(@ring, "a", :get) == {:error, :no_owner}
 
@@ -121,7 +121,7 @@ defmodule Tiebeam.RingTest do
     assert {:ok, {:put, _, _}} = Task.await(early, 60_000)
   end
 
-  test "a handler that fails is told to the caller, and starts again under its token" do
+  test "a crashed handler fails the call and restarts" do
     start()
     {:ok, token} = Ring.call(@ring, "a", :token, 30_000)
     partition = Ring.partition_for(@ring, "a")
@@ -138,7 +138,7 @@ defmodule Tiebeam.RingTest do
     assert Ring.call(@ring, "a", :token, 30_000) == {:ok, token}
   end
 
-  test "that fails again and again ends, and its supervisor starts it anew" do
+  test "repeated handler crashes restart the ring" do
     start(max_restarts: 1, max_seconds: 60)
     {:ok, token} = Ring.call(@ring, "a", :token, 30_000)
     before = manager()
@@ -152,7 +152,7 @@ defmodule Tiebeam.RingTest do
     assert next > token
   end
 
-  test "drains: gives all up in good order, takes nothing any more, and a handler that hangs is killed" do
+  test "a drain releases partitions and kills hung handlers" do
     start(release_timeout: 3_000)
     partition = Tiebeam.Placement.partition("hang", 8)
     {:ok, _} = Ring.call(@ring, "hang", {:put, true}, 30_000)
@@ -171,7 +171,7 @@ defmodule Tiebeam.RingTest do
     assert Ring.drain({@cluster, "other"}) == {:error, :not_started}
   end
 
-  test "what is lost with the node's session is released at once, and owned anew" do
+  test "partitions are released and reacquired after session loss" do
     start(lost_timeout: 30_000)
     {:ok, _} = Ring.call(@ring, "a", {:put, 1}, 30_000)
     settled()
@@ -181,7 +181,7 @@ defmodule Tiebeam.RingTest do
     assert Ring.call(@ring, "a", :get, 60_000) == {:ok, nil}
   end
 
-  test "owns its partitions anew when the end of the crashed server is told late" do
+  test "partitions are reacquired despite a late server :DOWN" do
     manager = start(lost_timeout: 30_000)
     {:ok, _} = Ring.call(@ring, "a", {:put, 1}, 30_000)
     settled()
@@ -193,7 +193,7 @@ defmodule Tiebeam.RingTest do
     for key <- 1..50, do: assert(Ring.call(@ring, key, :get, 60_000) == {:ok, nil})
   end
 
-  test "reads the partition count from its first valid member, and from no other ring" do
+  test "the partition count comes from the first valid member" do
     join = fn name, metadata, options ->
       pid = start_supervised!({Agent, fn -> nil end}, id: make_ref())
       :ok = Tiebeam.Group.join(@cluster, {:tiebeam, :ring, name}, pid, metadata, options)
@@ -215,14 +215,14 @@ defmodule Tiebeam.RingTest do
     assert Ring.partition_for({@cluster, 1.0}, :k) == 0
   end
 
-  test "is there once on a node" do
+  test "a duplicate ring fails to start" do
     pid = start()
     settled()
     options = [cluster: @cluster, name: "r", partitions: 8, handler: RingDiary]
     assert Ring.start_link(options) == {:error, {:already_started, pid}}
   end
 
-  test "misused says how" do
+  test "invalid arguments raise descriptive errors" do
     start_supervised!({Tiebeam, name: MyApp.Lone, process: :tiebeam_lone})
     Process.flag(:trap_exit, true)
     options = [cluster: @cluster, name: "r", partitions: 8, handler: RingDiary]

@@ -8,14 +8,14 @@ defmodule Tiebeam.RustServerTest do
 
   @servers [:stream, :streams]
 
-  test "parts that a task sends are there before the reply", %{u: u} do
+  test "a task's messages arrive before its reply", %{u: u} do
     for _ <- 1..20 do
       assert GenServer.call({:stream, u.node}, {:parts, 200}, 60_000) == 200
       assert parts() == Enum.to_list(1..200)
     end
   end
 
-  test "a caller that runs out of time is known, also behind a pool", %{u: u} do
+  test "a server detects a caller's timeout", %{u: u} do
     me = self()
 
     for server <- @servers do
@@ -24,14 +24,14 @@ defmodule Tiebeam.RustServerTest do
     end
   end
 
-  test "a caller of a pool that runs out of time is known", %{u: u} do
+  test "a server detects a pool caller's timeout", %{u: u} do
     me = self()
     server = {:stream, u.node}
     assert [{^server, {:error, :timeout}}] = Tiebeam.Courier.call([server], {:wait, me}, 50)
     assert_receive {:given_up, ^me}, 60_000
   end
 
-  test "a caller that is killed is known, also behind a pool", %{u: u} do
+  test "a server detects a killed caller", %{u: u} do
     me = self()
 
     for server <- @servers do
@@ -42,7 +42,7 @@ defmodule Tiebeam.RustServerTest do
     end
   end
 
-  test "a request of another type is answered with what is wrong", %{u: u} do
+  test "a mistyped request returns a descriptive error", %{u: u} do
     assert {:error, {:bad_request, text}} =
              GenServer.call({:stream, u.node}, {:parts, "many"}, 60_000)
 

@@ -7,7 +7,7 @@ defmodule Tiebeam.RustServiceLogTest do
 
   @moduletag :capture_log
 
-  test "a burst of events stays within the handler's limit, and loses nothing" do
+  test "a log burst is paced without loss" do
     file = Support.Scratch.file()
     :ok = :logger.add_handler(__MODULE__, :logger_std_h, %{config: %{file: to_charlist(file)}})
     on_exit(fn -> :logger.remove_handler(__MODULE__) end)

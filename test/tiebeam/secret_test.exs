@@ -27,12 +27,12 @@ defmodule Tiebeam.SecretTest do
     end)
   end
 
-  test "a marked secret would be found" do
+  test "the leak check detects a planted secret" do
     for term <- [@secret, {:a, [@secret]}, to_charlist(@secret), "error: #{@secret}"],
         do: assert(shown?(term))
   end
 
-  test "options that are wrong are refused without their secrets" do
+  test "option errors omit secrets" do
     for entry <- [
           {Gossip, secret: {:a, @secret}},
           {Gossip, secret: to_charlist(@secret)},
@@ -54,7 +54,7 @@ defmodule Tiebeam.SecretTest do
 
   @tag skip: Multicast.skip()
   @tag :full
-  test "a supervisor, its children and their ends tell nothing of the secret of gossip" do
+  test "supervisor reports omit the gossip secret" do
     gossip = {Gossip, secret: @secret, port: Multicast.port!(), multicast_if: "127.0.0.1"}
     options = [name: __MODULE__.Cluster, process: :secret_test, discovery: [gossip]]
     # Supervisors print the child specification.
@@ -96,7 +96,7 @@ defmodule Tiebeam.SecretTest do
         do: found
   end
 
-  test "a program has its variables, and no report has them" do
+  test "command reports omit environment values" do
     options = [run: "echo \"$TOKEN\"; exit 3", env: %{"TOKEN" => @secret}, log: reader(self())]
     refute shown?(Command.child_spec(options))
     Process.flag(:trap_exit, true)
@@ -122,7 +122,7 @@ defmodule Tiebeam.SecretTest do
     end
   end
 
-  test "a token that cannot be used is not in the reason" do
+  test "an invalid token is omitted from the error" do
     account = Support.Scratch.folder()
     File.write!(Path.join(account, "namespace"), "prod")
     # This mock server closes every connection.

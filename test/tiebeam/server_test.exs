@@ -44,7 +44,7 @@ defmodule Tiebeam.ServerTest do
     :sys.get_state(Module.concat(@cluster, Reporter))
   end
 
-  test "a member comes, goes and comes back", %{peer: peer} do
+  test "a member's join, leave and rejoin are published", %{peer: peer} do
     nodeup()
     received(hello(peer))
     assert_receive {:tiebeam, @cluster, {:member, :up, %Member{node: @peer, status: :alive}}}
@@ -64,14 +64,14 @@ defmodule Tiebeam.ServerTest do
     assert_receive {:tiebeam, @cluster, {:member, :up, %Member{node: @peer, creation: 2}}}
   end
 
-  test "the core of a killed server is closed, so that no normal scheduler has to free it" do
+  test "a killed server's core is closed explicitly" do
     core = :sys.get_state(@process).core.cluster
     refute closed?(core)
     Process.exit(Process.whereis(@process), :kill)
     eventually(fn -> closed?(core) end)
   end
 
-  test "what waits in the mailbox is taken in its order", %{peer: peer} do
+  test "queued messages are handled in order", %{peer: peer} do
     :sys.suspend(@process)
     nodeup()
     received(hello(peer))
@@ -90,7 +90,7 @@ defmodule Tiebeam.ServerTest do
     end
   end
 
-  test "more than one batch is taken completely", %{peer: peer} do
+  test "a backlog of several batches is drained", %{peer: peer} do
     :sys.suspend(@process)
     nodeup()
     hello = hello(peer)
@@ -111,7 +111,7 @@ defmodule Tiebeam.ServerTest do
     List.last(for {:send, ^name, bytes} <- ready, do: bytes)
   end
 
-  test "another cluster is told to subscribers and to the log" do
+  test "a foreign cluster is published and logged" do
     log =
       capture_log(fn ->
         nodeup()
@@ -124,7 +124,7 @@ defmodule Tiebeam.ServerTest do
     assert Tiebeam.member(@cluster, @peer) == nil
   end
 
-  test "bytes that mean nothing are logged and change nothing", %{peer: peer} do
+  test "invalid bytes are logged and ignored", %{peer: peer} do
     nodeup()
     received(hello(peer))
     # The peer acks no probes, so it may have become suspect.
@@ -141,9 +141,7 @@ defmodule Tiebeam.ServerTest do
     assert log =~ "ignored a message from #{@peer}: malformed: unsupported version 103"
   end
 
-  test "a node that was restarted, and has yet to outdo its earlier life, is no warning", %{
-    peer: peer
-  } do
+  test "a restarted node's stale message logs no warning", %{peer: peer} do
     nodeup()
     received(hello(peer))
     settle()
@@ -162,7 +160,7 @@ defmodule Tiebeam.ServerTest do
     refute log =~ "[warning] #{inspect(@cluster)}: ignored"
   end
 
-  test "messages that are none of its business are dropped" do
+  test "unexpected messages are dropped" do
     pid = Process.whereis(@process)
     before = settle()
 
@@ -188,7 +186,7 @@ defmodule Tiebeam.ServerTest do
     assert Process.whereis(@process) == pid
   end
 
-  test "a crash starts a fresh core, and subscribers can follow", %{peer: peer} do
+  test "a crash starts a new core and keeps subscribers", %{peer: peer} do
     nodeup()
     received(hello(peer))
     assert_receive {:tiebeam, @cluster, {:member, :up, %Member{node: @peer}}}
@@ -203,14 +201,14 @@ defmodule Tiebeam.ServerTest do
     assert [%Member{status: :alive}] = Tiebeam.members(@cluster)
   end
 
-  test "a server that takes over keeps the metadata" do
+  test "a restarted server keeps the metadata" do
     :ok = Tiebeam.set_metadata(@cluster, "zone=1")
     assert_receive {:tiebeam, @cluster, {:member, :updated, %Member{metadata: "zone=1"}}}
     Process.exit(Process.whereis(@process), :kill)
     assert_receive {:tiebeam, @cluster, {:member, :up, %Member{metadata: "zone=1"}}}
   end
 
-  test "health and metrics are read from the table, which follows", %{peer: peer} do
+  test "health and metrics are refreshed in the table", %{peer: peer} do
     before = Tiebeam.metrics(@cluster)
     nodeup()
     received(hello(peer))
@@ -220,7 +218,7 @@ defmodule Tiebeam.ServerTest do
     assert GenServer.call(@process, :health).multiplier >= 1
   end
 
-  test "a stop of this node is told" do
+  test "a local stall is reported" do
     :sys.suspend(@process)
     # Longer than the stall threshold.
     Process.sleep(2_000)
@@ -231,9 +229,7 @@ defmodule Tiebeam.ServerTest do
   end
 
   describe "telemetry" do
-    test "gets every event where it is loaded, and its handlers do not hold up the server", %{
-      peer: peer
-    } do
+    test "handlers receive events without blocking the server", %{peer: peer} do
       Support.Telemetry.start()
       stop_supervised!({Tiebeam, @cluster})
       start_supervised!({Tiebeam, name: @cluster, process: @process, voters: [node()]})

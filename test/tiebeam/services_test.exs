@@ -32,8 +32,8 @@ defmodule Tiebeam.ServicesTest do
     {change, service.name, service.tags}
   end
 
-  describe "the list" do
-    test "is of what passes the filter" do
+  describe "list/2" do
+    test "filters select the matching services" do
       :ok =
         Services.register(@cluster, "api", tags: ["http", "json"], meta: %{zone: "a", port: 1})
 
@@ -55,7 +55,7 @@ defmodule Tiebeam.ServicesTest do
       assert names(scope: :none) == []
     end
 
-    test "has a process under each of its services, and each process of a service once" do
+    test "a process appears once per service" do
       [one, other] = pids = [idle(), idle()]
 
       for pid <- pids,
@@ -72,7 +72,7 @@ defmodule Tiebeam.ServicesTest do
       assert for(%{pid: pid} <- Services.list(@cluster, name: "a"), do: pid) == [other]
     end
 
-    test "never shows a process of this node that has ended" do
+    test "exited local processes are omitted" do
       for _ <- 1..100 do
         pid = idle()
         :ok = Services.register(@cluster, "short", pid: pid)
@@ -82,7 +82,7 @@ defmodule Tiebeam.ServicesTest do
     end
 
     # Any node could have written this metadata.
-    test "takes what is in the groups as it is" do
+    test "arbitrary group metadata is tolerated" do
       for {name, metadata} <- [
             {"nothing", nil},
             {"number", %{tags: 7, meta: 1}},
@@ -100,7 +100,7 @@ defmodule Tiebeam.ServicesTest do
                Services.list(@cluster, name: "number")
     end
 
-    test "is asked for in words that can be understood" do
+    test "invalid filters raise" do
       for {options, words} <- [
             {[status: :dead], ~r/:status cannot be :dead/},
             {[meta: [a: 1]], ~r/:meta cannot be/},
@@ -129,8 +129,8 @@ defmodule Tiebeam.ServicesTest do
     end
   end
 
-  describe "a watch" do
-    test "tells what passes its filter, and what does no longer" do
+  describe "watch/2" do
+    test "services entering and leaving the filter are reported" do
       pid = idle()
       :ok = Services.register(@cluster, "old", tags: ["http"])
       {:ok, watch, [%Service{name: "old"}]} = Services.watch(@cluster, tag: "http")
@@ -155,7 +155,7 @@ defmodule Tiebeam.ServicesTest do
       refute_received {:tiebeam, @cluster, {:service, ^watch, _, _}}
     end
 
-    test "takes structs for metadata, in its filter and in the groups" do
+    test "struct metadata is supported" do
       server = Process.whereis(:tiebeam)
       home = URI.parse("http://127.0.0.1:80")
       {:ok, watch, []} = Services.watch(@cluster, meta: home)
@@ -166,7 +166,7 @@ defmodule Tiebeam.ServicesTest do
       assert Process.whereis(:tiebeam) == server
     end
 
-    test "ends with its process, and leaves nothing behind" do
+    test "a watch is removed when its process exits" do
       task = Task.async(fn -> Services.watch(@cluster, scope: :one) end)
       {:ok, watch, []} = Task.await(task)
       eventually(fn -> :sys.get_state(:tiebeam).names.audience.services.watches == %{} end)
@@ -177,7 +177,7 @@ defmodule Tiebeam.ServicesTest do
       assert :ets.match(members, {{:service_watch, :_}, :_, :_}) == []
     end
 
-    test "outlives a crash of the server, and tells the differences" do
+    test "a watch survives a server crash" do
       pid = idle()
       :ok = Services.register(@cluster, "api", pid: pid, tags: ["http"])
       {:ok, watch, [_api]} = Services.watch(@cluster, tag: "http")
@@ -189,7 +189,7 @@ defmodule Tiebeam.ServicesTest do
       assert next_change(watch) == {:down, "api", ["http"]}
     end
 
-    test "is told that this node's services are none any more when it leaves" do
+    test "a leave reports local services as down" do
       :ok = Services.register(@cluster, "api", [])
       {:ok, watch, [_api]} = Services.watch(@cluster)
       :ok = Tiebeam.leave(@cluster)
@@ -197,14 +197,14 @@ defmodule Tiebeam.ServicesTest do
       assert Services.list(@cluster, status: :any) == []
     end
 
-    test "more of them than there may be are refused" do
+    test "watches beyond the limit are rejected" do
       answers = for _ <- 1..4_100, do: Services.watch(@cluster, name: "nobody")
       assert Enum.count(answers, &match?({:ok, _, []}, &1)) == 4_096
       assert List.last(answers) == {:error, {:busy, 4_096}}
     end
   end
 
-  describe "a node that is suspected" do
+  describe "suspect nodes" do
     # This node is never connected: the test drives its core, and messages to it are dropped.
     @peer :"nobody@127.0.0.1"
 
@@ -249,7 +249,7 @@ defmodule Tiebeam.ServicesTest do
       do: for(message <- bytes, do: send(:tiebeam, {:"$tiebeam", @peer, message}))
 
     # The peer acks no probes, so it becomes suspect regardless of timing.
-    test "has services that are flagged, and hidden from who wants them so" do
+    test "services are flagged and can be hidden" do
       {pid, messages} = joins(%{tags: ["http"], meta: 1})
       {:ok, alive, []} = Services.watch(@cluster)
       {:ok, any, []} = Services.watch(@cluster, status: :any)
@@ -317,7 +317,7 @@ defmodule Tiebeam.ServicesTest do
     end
   end
 
-  describe "a supervised child" do
+  describe "child_spec/1" do
     defmodule Child do
       use GenServer
       def start_link(argument), do: GenServer.start_link(__MODULE__, argument)
@@ -346,7 +346,7 @@ defmodule Tiebeam.ServicesTest do
        Keyword.merge([cluster: @cluster, name: "api", tags: ["http"], child: child], options)}
     end
 
-    test "is registered before its supervisor goes on, also after each restart" do
+    test "a child registers synchronously on every start" do
       observer = %{id: Observer, start: {Observer, :start_link, [self()]}}
 
       {:ok, supervisor} =
@@ -366,7 +366,7 @@ defmodule Tiebeam.ServicesTest do
       assert Services.list(@cluster) == []
     end
 
-    test "keeps what its specification says" do
+    test "the child's own specification is preserved" do
       slow = Supervisor.child_spec({Child, :x}, id: :slow, shutdown: 7, restart: :transient)
       {Services, options} = service(child: slow)
 
@@ -382,7 +382,7 @@ defmodule Tiebeam.ServicesTest do
       Supervisor.stop(supervisor)
     end
 
-    test "that cannot be registered is stopped, and its start says why" do
+    test "a failed registration stops the child" do
       Process.flag(:trap_exit, true)
       long = String.duplicate("x", 4096)
 
@@ -400,7 +400,7 @@ defmodule Tiebeam.ServicesTest do
       assert Services.list(@cluster) == []
     end
 
-    test "is described in full" do
+    test "missing and invalid options raise" do
       for {options, words} <- [
             {[cluster: @cluster, name: "a"], ~r/:child is required/},
             {[cluster: @cluster, name: "a", child: Child, pid: self()], ~r/:pid is not allowed/},

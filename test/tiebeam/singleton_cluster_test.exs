@@ -95,7 +95,7 @@ defmodule Tiebeam.SingletonClusterTest do
   end
 
   @tag :full
-  test "each node boots, one runs the child, and it moves when its node steps down, stops or is killed" do
+  test "a singleton moves on step-down, stop and crash" do
     members = start(["a", "b", "c"], cooldown: 2_000)
     one = active(members)
     assert children(members) == 1
@@ -132,7 +132,7 @@ defmodule Tiebeam.SingletonClusterTest do
     assert children(others) == 1
   end
 
-  test "after a split one child is left, and the other node stands by again" do
+  test "a healed netsplit leaves one active child" do
     [a, b] = members = start(["a", "b"])
     active(members)
     cut([a], [b])
@@ -153,7 +153,7 @@ defmodule Tiebeam.SingletonClusterTest do
     assert active([other]) == other
   end
 
-  test "a standby that has left its cluster asks for nothing" do
+  test "a standby stays idle after leaving" do
     members = start(["a", "b"])
     [standby] = members -- [active(members)]
     ready(members)
@@ -161,7 +161,7 @@ defmodule Tiebeam.SingletonClusterTest do
     eventually(fn -> passive(standby) > 2_000 end)
   end
 
-  test "an active node that leaves its cluster stops its child and stands by, and another one begins it" do
+  test "a singleton fails over when its node leaves" do
     members = start(["a", "b"])
     one = active(members)
     ready(members)
@@ -173,7 +173,7 @@ defmodule Tiebeam.SingletonClusterTest do
     eventually(fn -> not Beam.on(one, Process, :alive?, [child]) and passive(one) > 2_000 end)
   end
 
-  test "a node that steps down and then leaves its cluster has nobody to tell when it may take over" do
+  test "leaving during the cooldown keeps a standby idle" do
     members = start(["a", "b"], cooldown: 500)
     one = active(members)
     ready(members)
@@ -197,7 +197,7 @@ defmodule Tiebeam.SingletonClusterTest do
       assert fixture.(:call_singleton, ["beam", :hello]) == {beam.node, :hello}
     end
 
-    test "a BEAM and a Rust node are each other's standby" do
+    test "a singleton fails over between BEAM and Rust" do
       [beam] = start(["a"])
       assert active([beam]) == beam
       rust = Support.RustMember.start(Net.name("r"), join: [beam.node], args: ["--fixture"])

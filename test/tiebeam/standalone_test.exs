@@ -12,14 +12,12 @@ defmodule Tiebeam.StandaloneTest do
 
   defp requests(peer, cluster), do: Beam.on(peer, ProductionTree, :requests, [cluster])
 
-  test "a node without a name is ready when its tree has started" do
+  test "an unnamed node is ready after startup" do
     assert start_tree(BeamMember.start_node(nil), One, expect: 1) == @ready
   end
 
   @tag :tmp_dir
-  test "production options need one line of configuration, which the errors name", %{
-    tmp_dir: directory
-  } do
+  test "production options require standalone: true", %{tmp_dir: directory} do
     peer = BeamMember.start_node(nil)
 
     assert start_tree(peer, Stranded, expect: 3) == %{
@@ -47,7 +45,7 @@ defmodule Tiebeam.StandaloneTest do
     assert File.ls!(directory) == []
   end
 
-  test "nil stands for the default of every option" do
+  test "nil selects the default for every option" do
     defaults = Options.validate!(name: C)
     nils = for {key, _value} <- defaults, key != :name, do: {key, nil}
     assert Options.validate!([name: C] ++ nils) == defaults

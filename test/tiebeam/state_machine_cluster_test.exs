@@ -52,7 +52,7 @@ defmodule Tiebeam.StateMachineClusterTest do
   end
 
   @tag :full
-  test "a query never lacks a command that was answered on its node, also when the server there crashes" do
+  test "queries see acknowledged commands across server crashes" do
     [one | _] = nodes = BeamMember.start_voters(3)
     for node <- nodes, do: start_machine(node)
     eventually(fn -> on(one, Bank, :command, [{:deposit, "a", 5}]) == {:ok, :ok} end)
@@ -64,7 +64,7 @@ defmodule Tiebeam.StateMachineClusterTest do
     assert Enum.uniq(answers) == [{:ok, balance}]
   end
 
-  test "the leader is killed under way: no command is lost or done twice, all states are equal, and a new node gets a snapshot" do
+  test "leader failover applies each command exactly once" do
     nodes = BeamMember.start_voters(3, session_ttl: 3_000)
     for node <- nodes, do: start_machine(node)
 

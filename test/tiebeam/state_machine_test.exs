@@ -24,7 +24,7 @@ defmodule Tiebeam.StateMachineTest do
     for {key, _value, _revision} <- rows, do: key
   end
 
-  test "commands are done in order, and answered; queries see them", %{name: name} do
+  test "commands apply in order and queries see them", %{name: name} do
     bank(name)
     assert Bank.command({:deposit, "a", 5}) == {:ok, :ok}
     assert Bank.command({:transfer, "a", "b", 2}) == {:ok, :ok}
@@ -45,7 +45,7 @@ defmodule Tiebeam.StateMachineTest do
 
   @tag :capture_log
   @tag :full
-  test "an oversized machine shrinks in steps and recovers, also after a restart", %{name: name} do
+  test "an oversized machine shrinks and recovers", %{name: name} do
     start = fn -> start_supervised!({Pages, cluster: @cluster, name: name}, id: :pages) end
     resize = &Pages.command({&1, String.duplicate("x", 100 * 1024)}, timeout: 60_000)
     start.()
@@ -67,7 +67,7 @@ defmodule Tiebeam.StateMachineTest do
     assert Pages.query(:count) == {:ok, 2}
   end
 
-  test "commands of many callers share batches, and each has its own reply", %{name: name} do
+  test "batched commands get individual replies", %{name: name} do
     bank(name, snapshot_every: 100_000)
     bytes = for n <- 1..300, do: String.duplicate("b", n)
     size = &Bank.command({:size, &1}, timeout: 60_000)
@@ -89,7 +89,7 @@ defmodule Tiebeam.StateMachineTest do
     assert {:ok, _} = Bank.command({:size, String.duplicate("l", limit - 30)})
   end
 
-  test "a snapshot stands for the commands before it, and a machine begins with it", %{name: name} do
+  test "a replica restores from a compacting snapshot", %{name: name} do
     bank(name, snapshot_every: 20)
     for _ <- 1..50, do: {:ok, :ok} = Bank.command({:deposit, "a", 1})
 
@@ -110,9 +110,7 @@ defmodule Tiebeam.StateMachineTest do
     end)
   end
 
-  test "a snapshot of many parts is read again, and no parts are left of earlier ones", %{
-    name: name
-  } do
+  test "a chunked snapshot loads and prunes old chunks", %{name: name} do
     bank(name, snapshot_every: 1)
     {:ok, :ok} = Bank.command({:fill, 700_000})
     {:ok, :ok} = Bank.command({:fill, 600_000})
@@ -126,7 +124,7 @@ defmodule Tiebeam.StateMachineTest do
   end
 
   @tag capture_log: true
-  test "a command that fails ends the machine, again and again", %{name: name} do
+  test "a poison command crashes every replay", %{name: name} do
     Process.flag(:trap_exit, true)
     options = [cluster: @cluster, name: name]
     {:ok, pid} = Bank.start_link(options)
@@ -136,10 +134,7 @@ defmodule Tiebeam.StateMachineTest do
     assert {:error, {%RuntimeError{}, _}} = Bank.start_link(options)
   end
 
-  test "a machine whose state is another one than the snapshot's says so, and begins anew with that",
-       %{
-         name: name
-       } do
+  test "a diverged replica restarts from the snapshot", %{name: name} do
     Process.flag(:trap_exit, true)
     {:ok, first} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 2)
 
@@ -163,7 +158,7 @@ defmodule Tiebeam.StateMachineTest do
     for pid <- [first, second], do: GenServer.stop(pid)
   end
 
-  test "who writes the snapshot may be gone: another one does", %{name: name} do
+  test "another replica takes over a stalled snapshot", %{name: name} do
     {:ok, first} = Bank.start_link(cluster: @cluster, name: name, snapshot_every: 5)
 
     {:ok, second} =
@@ -178,7 +173,7 @@ defmodule Tiebeam.StateMachineTest do
   end
 
   @tag capture_log: true
-  test "when the cluster's server crashes the machine begins anew and goes on", %{name: name} do
+  test "a replica recovers from a server crash", %{name: name} do
     bank(name)
     {:ok, :ok} = Bank.command({:deposit, "a", 5})
     server = Process.whereis(Tiebeam.Table.process(@cluster))
@@ -191,7 +186,7 @@ defmodule Tiebeam.StateMachineTest do
     assert Bank.query({:balance, "a"}) == {:ok, 0}
   end
 
-  test "a state is written as a Rust node writes it" do
+  test "state encoding matches Rust nodes" do
     lines =
       "native/tiebeam_node/tests/vectors/states.txt"
       |> File.read!()
@@ -228,7 +223,7 @@ defmodule Tiebeam.StateMachineTest do
     def handle_query(:count, count), do: count
   end
 
-  test "the first state is made once, and not where there is a snapshot", %{name: name} do
+  test "init/1 runs once, and never with a snapshot", %{name: name} do
     start = fn ->
       start_supervised!(
         {Told, cluster: @cluster, name: name, argument: self(), snapshot_every: 1}
@@ -264,7 +259,7 @@ defmodule Tiebeam.StateMachineTest do
   end
 
   @tag :capture_log
-  test "a machine without a state says what its callback must return", %{name: name} do
+  test "an invalid init/1 result raises", %{name: name} do
     Process.flag(:trap_exit, true)
 
     assert {:error, {%ArgumentError{message: text}, _trace}} =
@@ -273,7 +268,7 @@ defmodule Tiebeam.StateMachineTest do
     assert text =~ "Stateless.init/1 to return {:ok, state}, got: 0"
   end
 
-  test "options are checked", %{name: name} do
+  test "invalid options raise", %{name: name} do
     for {options, message} <- [
           {[name: name], ~r/:cluster must be/},
           {[cluster: @cluster], ~r/:name must be/},

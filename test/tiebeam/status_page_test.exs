@@ -89,7 +89,7 @@ if :rust in Support.Target.kinds() do
     defp shape([first | _]), do: [shape(first)]
     defp shape(_value), do: :value
 
-    test "both serve the same page and the same data", %{beam: beam, rust: rust, pages: pages} do
+    test "the plug and the CLI serve identical pages", %{beam: beam, rust: rust, pages: pages} do
       node = to_string(beam.node)
       share = &[%{"node" => node, "state" => "open", "slots" => &1, "processes" => "1"}]
 

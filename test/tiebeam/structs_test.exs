@@ -3,7 +3,7 @@ defmodule Tiebeam.StructsTest do
 
   alias Tiebeam.Structs
 
-  test "names the missing fields of a struct at any depth" do
+  test "check/1 reports missing fields at any depth" do
     broken = Map.drop(~D[2024-02-29], [:day, :calendar])
     message = "%Date{} lacks the fields [:calendar, :day]; add them to the Rust struct"
 
@@ -12,7 +12,7 @@ defmodule Tiebeam.StructsTest do
     end
   end
 
-  test "accepts complete structs, extra fields and unknown modules" do
+  test "check/1 accepts extra fields and unknown modules" do
     terms = [%URI{}, Map.put(%URI{}, :newer, 1), %{__struct__: Unknown}, %{__struct__: "text"}]
     assert Structs.check(terms) == :ok
   end

@@ -58,7 +58,7 @@ defmodule Tiebeam.SuspensionTest do
   end
 
   for kind <- [:beam | if(:rust in Target.kinds(), do: [:rust], else: [])] do
-    test "a #{kind} node that was suspended never says that it leads while another one does" do
+    test "a suspended #{kind} node never claims stale leadership" do
       kinds = [unquote(kind), :beam, :beam]
       voters = for _ <- kinds, do: Net.name("v")
       clock = Suspension.clock()

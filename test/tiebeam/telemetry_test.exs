@@ -45,7 +45,7 @@ defmodule Tiebeam.TelemetryTest do
     Map.drop(ended, Map.keys(metadata))
   end
 
-  test "requests for keys and locks are spans, with their errors" do
+  test "KV and lock requests emit spans" do
     request = &%{cluster: @cluster, operation: &1, key: &2}
     {:ok, revision} = KV.put(@cluster, "k", 1)
     assert stopped([:kv, :request], request.(:put, "k")) == %{}
@@ -82,7 +82,7 @@ defmodule Tiebeam.TelemetryTest do
                     %{kind: :exit, reason: {:killed, _}}}
   end
 
-  test "a child of the cluster that is given up is an event" do
+  test "giving up on a child emits an event" do
     supervisor = {@cluster, "s"}
     start_supervised!({DynamicSupervisor, cluster: @cluster, name: "s", max_restarts: 0})
     {:ok, pid} = DynamicSupervisor.start_child(supervisor, {Agent, fn -> 1 end}, 30_000)
@@ -92,7 +92,7 @@ defmodule Tiebeam.TelemetryTest do
     assert metadata == %{cluster: @cluster, supervisor: "s", id: Agent, reason: :killed}
   end
 
-  test "calls of pools, rings and machines are spans, and so is the work of this node" do
+  test "placement calls and ownership emit spans" do
     start_supervised!({Pool, cluster: @cluster, name: "p", child: {Agent, fn -> 1 end}})
     assert {:ok, 1} = Pool.call({@cluster, "p"}, {:get, & &1}, timeout: 30_000)
     assert stopped([:pool, :call], %{cluster: @cluster, pool: "p", route: :any}) == %{}
@@ -120,7 +120,7 @@ defmodule Tiebeam.TelemetryTest do
     assert stopped([:state_machine, :query], %{machine: Support.Bank}) == %{}
   end
 
-  test "the span of a singleton tells an order from a child that ended" do
+  test "a singleton span distinguishes step-down from child exit" do
     start =
       &Singleton.start_link(
         cluster: @cluster,
@@ -155,7 +155,7 @@ defmodule Tiebeam.TelemetryTest do
                     }}
   end
 
-  test "every notice of the cluster that is an event is listed" do
+  test "every cluster event is listed" do
     member = Tiebeam.Table.Members.get(@cluster, node())
 
     changes =
@@ -182,7 +182,7 @@ defmodule Tiebeam.TelemetryTest do
         do: def(unquote(kind)(name, options \\ []), do: {name, options})
   end
 
-  test "the metrics in the documentation are of listed events, and their tags can be printed" do
+  test "documented metrics use listed events and printable tags" do
     {:docs_v1, _, _, _, %{"en" => text}, _, _} = Code.fetch_docs(Telemetry)
     [_all, code] = Regex.run(~r/^    def metrics do\n(.*?)^    end$/ms, text)
     {metrics, _binding} = Code.eval_string("import #{inspect(Metrics)}\n" <> code)

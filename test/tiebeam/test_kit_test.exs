@@ -12,7 +12,7 @@ defmodule Tiebeam.TestKitTest do
 
   defp seen(nodes), do: [on: nodes] ++ @soon
 
-  test "a cluster is cut in two and heals, and its names with it" do
+  test "names converge after partition/2 and heal/1" do
     [a, b, c] = nodes = start_cluster(3, name: Kit, options: [voters: :all])
     pid = start_child(c, %{id: Agent, start: {Agent, :start_link, [Map, :new, []]}})
     :ok = call(c, Tiebeam.Registry, :register, [Kit, "one", pid])
@@ -38,7 +38,7 @@ defmodule Tiebeam.TestKitTest do
     assert_leader(Kit, seen(nodes))
   end
 
-  test "the cookie of a node is in no list of processes" do
+  test "the cookie is absent from process listings" do
     for node <- [start_node(), start_rust_node(program: RustPeer.program())],
         {:ok, arguments} <- [File.read("/proc/#{node.os_pid}/cmdline")] do
       assert arguments =~ "127.0.0.1"
@@ -47,7 +47,7 @@ defmodule Tiebeam.TestKitTest do
   end
 
   @tag :full
-  test "nodes are killed, stopped and frozen" do
+  test "nodes can be killed, stopped and paused" do
     [a, b, c] = start_cluster(3, name: Kit)
     kill_node(c)
     assert_members(Kit, [a, b], seen([a, b]))
@@ -69,7 +69,7 @@ defmodule Tiebeam.TestKitTest do
     pause_node(b)
   end
 
-  test "a node whose application has the cluster leaves it when it is stopped" do
+  test "stop_node/1 leaves an application's cluster gracefully" do
     [a] = start_cluster(1, name: Kit)
     b = start_node()
     :ok = call(b, Support.ClusterApplication, :run, [[name: Kit, profile: :fast, join: [a.node]]])
@@ -80,14 +80,14 @@ defmodule Tiebeam.TestKitTest do
     assert status.() == :left
   end
 
-  test "a program is ready although it says much more after that" do
+  test "readiness is detected despite verbose output" do
     program = Path.join(Support.Scratch.folder(), "talkative")
     File.write!(program, "#!/bin/sh\necho ready now\nseq 500\nexec sleep 1000\n")
     File.chmod!(program, 0o755)
     assert %Node{kind: :rust} = start_rust_node(program: program)
   end
 
-  test "Rust nodes are members, and are parted from BEAM nodes" do
+  test "Rust nodes can join and be partitioned" do
     [a, rust] = nodes = start_cluster([:beam, :rust], name: Kit, program: RustPeer.program())
     assert %Node{kind: :rust} = rust
     partition([a], [rust])
@@ -117,7 +117,7 @@ defmodule Tiebeam.TestKitTest do
     eventually(fn -> call(a, Tiebeam, :member, [Kit, again.node]).status == :left end, @soon)
   end
 
-  test "a node has the environment of its applications, and what it is given beside" do
+  test "a node inherits application config and overrides" do
     Application.put_env(:tiebeam, :in_the_test, 1)
     on_exit(fn -> Application.delete_env(:tiebeam, :in_the_test) end)
     config = [an_application: [given: 2]]
@@ -140,7 +140,7 @@ defmodule Tiebeam.TestKitTest do
     end
   end
 
-  test "what is not so is told with what is" do
+  test "failed assertions show the actual state" do
     a = start_node(children: [{Tiebeam, name: Kit}])
 
     error =

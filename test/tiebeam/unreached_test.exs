@@ -6,21 +6,21 @@ defmodule Tiebeam.UnreachedTest do
 
   alias Tiebeam.Unreached
 
-  describe "the reason" do
-    test "is that nobody of that name is there" do
+  describe "diagnose" do
+    test "an unregistered node is reported" do
       assert Unreached.why(NoCluster, Net.name("nobody")) =~
                "the node is not registered with epmd on 127.0.0.1"
     end
 
-    test "is the form of the names" do
+    test "mixed short and long names are reported" do
       assert Unreached.why(NoCluster, :a@short) =~ "short is a short host name"
     end
 
-    test "is a host without an address" do
+    test "an unresolvable host is reported" do
       assert Unreached.why(NoCluster, :"a@::1") =~ "failed to resolve ::1"
     end
 
-    test "is another cookie, most often, where the node runs" do
+    test "a rejected handshake suggests a cookie mismatch" do
       peer = Beam.start_peer(Net.name("other"), cookie: "another")
       refute Node.connect(peer.node)
 
@@ -28,12 +28,12 @@ defmodule Tiebeam.UnreachedTest do
                "check for a cookie mismatch"
     end
 
-    test "is not asked for where the user's own function connects" do
+    test "a custom connect function skips diagnosis" do
       assert Unreached.why(NoCluster, {Kernel, :==, [nil]}, :"a@127.0.0.1") =~ "Kernel.=="
     end
 
     # Simulates a host that publishes epmd's port but not the node's.
-    test "is a closed port, and this node misses the other one until epmd has forgotten it" do
+    test "a closed port is reported while epmd lists it" do
       start_supervised!({Tiebeam, name: Shut, process: :shut})
       behind = Net.name("behind")
       registration = Net.epmd_register(behind, Net.free_port())
@@ -51,7 +51,7 @@ defmodule Tiebeam.UnreachedTest do
 
     # A socket with a full backlog drops new connections, like a firewall or a host that is down.
     @tag skip: Net.skip_without_loopback_range()
-    test "is a silent host, and is found in seconds" do
+    test "an unresponsive host is reported within seconds" do
       a = Tiebeam.Test.start_node()
       port = a |> Tiebeam.Test.call(System, :fetch_env!, ["ERL_EPMD_PORT"]) |> String.to_integer()
       {:ok, _listener} = :gen_tcp.listen(port, ip: {127, 0, 0, 2}, backlog: 0)
@@ -62,7 +62,7 @@ defmodule Tiebeam.UnreachedTest do
   end
 
   @tag :full
-  test "a node of `join:` that is not reached is said once, after a while" do
+  test "an unreachable seed is logged once" do
     nobody = Net.name("nobody")
     timing = [greet_first: 100, greet_max: 200]
 

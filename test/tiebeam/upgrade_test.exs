@@ -43,7 +43,7 @@ defmodule Tiebeam.UpgradeTest do
   for commit <- ~w(44e6c1f 77c38e8),
       {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
-    test "three voters of #{commit} #{kind} are replaced one by one", %{tmp_dir: directory} do
+    test "three #{commit} voters #{kind} survive a rolling upgrade", %{tmp_dir: directory} do
       old = Path.expand("_build/upgrade/#{unquote(commit)}/tiebeam")
       names = for _ <- 1..3, do: Net.name("r")
 
@@ -88,7 +88,7 @@ defmodule Tiebeam.UpgradeTest do
     end
   end
 
-  test "nodes with new names take the places of old ones whose votes are removed" do
+  test "new nodes fill the slots of removed voters" do
     {old, new} = {for(_ <- 1..3, do: Net.name("r")), for(_ <- 1..3, do: Net.name("n"))}
     start = fn name, program -> start_with(name, program, old ++ new, ["--expect", "3"]) end
     nodes = for name <- old, do: start.(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"))
@@ -111,7 +111,7 @@ defmodule Tiebeam.UpgradeTest do
     assert Enum.sort(voters(last)) == Enum.sort(new)
   end
 
-  test "two voters without disks are replaced one by one" do
+  test "two in-memory voters survive a rolling upgrade" do
     names = for _ <- 1..2, do: Net.name("r")
 
     nodes =

@@ -4,7 +4,7 @@ defmodule Tiebeam.WatchTest do
 
   alias Support.{Beam, BeamMember, Net, OsProcess, RustPeer}
 
-  test "each new leader is shown, and once" do
+  test "tiebeam watch prints each new leader once" do
     [node, _other] = BeamMember.start_voters(2)
     arguments = ["watch", to_string(node.node), "--json", "--cookie", Net.cookie()]
     watch = start_supervised!({OsProcess, {RustPeer.program(), arguments, label: "watch"}})

@@ -14,13 +14,13 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     %{folder: folder, project: project}
   end
 
-  describe "the running service" do
-    test "follows an edit, whichever process compiles first", %{project: project} do
+  describe "recompilation" do
+    test "an edit applies whichever process compiles first", %{project: project} do
       script!(project, edit_loop("."))
     end
 
     @tag :full
-    test "follows an edit at an umbrella's root", %{folder: folder} do
+    test "an edit applies from an umbrella root", %{folder: folder} do
       create(Path.join(folder, "apps/shop"), "../../one", ~s(build_path: "../../_build"))
 
       write(folder, "mix.exs", """
@@ -34,7 +34,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     end
 
     @tag :full
-    test "follows an edit when only the Elixir compiler runs, as in Phoenix", context do
+    test "an edit applies with only the Elixir compiler", context do
       script!(context.project, """
       reload = fn -> Mix.Task.rerun("compile.elixir") end
       assert Lab.version() == "1"
@@ -61,7 +61,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     end
 
     @tag :full
-    test "follows a source that is replaced by an older file", %{project: project} do
+    test "a backdated source triggers a rebuild", %{project: project} do
       script!(project, """
       assert Lab.version() == "1"
       File.write!("native/lab/src/version.rs", "2")
@@ -73,7 +73,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
 
     for layout <- [:path, :link] do
       @tag full: true, layout: layout
-      test "follows the dependency to an older checkout, by #{layout}", context do
+      test "a dependency downgrade triggers a rebuild (#{layout})", context do
         %{folder: folder, project: project} = context
         package(Path.join(folder, "two"))
         set_version(project, "tiebeam_node::NAME")
@@ -112,7 +112,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
   end
 
   @tag :full
-  test "a test build reaches neither a running service nor a release", %{project: project} do
+  test "a test build affects no service or release", %{project: project} do
     set_version(project, ~s[cfg!(feature = "test")])
     prod = [env: [{"MIX_ENV", "prod"}]]
 

@@ -4,7 +4,7 @@ defmodule Mix.Tiebeam.LibrariesTest do
   alias Mix.Tiebeam.Libraries
   alias Tiebeam.RustService.Executable
 
-  test "select/3 keeps needed libraries and plugins, and omits aliases and NIFs" do
+  test "select/3 keeps only needed libraries and plugins" do
     [beside, linked] = [Support.Scratch.folder(), Support.Scratch.folder()]
     for name <- ~w(liba.so libplugin.so libnif.so libnif.d), do: File.touch!("#{beside}/#{name}")
     for name <- ~w(libb.so libunused.so), do: File.touch!("#{linked}/#{name}")

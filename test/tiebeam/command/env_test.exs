@@ -23,7 +23,7 @@ defmodule Tiebeam.Command.EnvTest do
     end
   end
 
-  test "names that a shell drops or uses reach every command, or are reported" do
+  test "shell-reserved names are passed on or reported" do
     test = self()
     names = ~w(discovery.type -my-key 1A Ü IFS PWD OPTIND status child mark ended watcher)
     env = Map.new(names, &{&1, "#{@secret} '${HOME}' \\n #"})
@@ -47,7 +47,7 @@ defmodule Tiebeam.Command.EnvTest do
     refute log =~ @secret
   end
 
-  test "a custom PATH keeps the process group and the output of :stop" do
+  test "a custom PATH preserves process groups and :stop output" do
     test = self()
     run = "#{System.find_executable("sleep")} 100 & echo child $!; wait"
     options = [run: run, stop: "echo $PATH", env: %{"PATH" => "/none"}, log: &send(test, &1)]
@@ -59,7 +59,7 @@ defmodule Tiebeam.Command.EnvTest do
     Support.Eventually.eventually(fn -> not Support.RustService.running?(child) end)
   end
 
-  test "a check gets the variables, and its status counts" do
+  test "a check receives the environment" do
     Process.flag(:trap_exit, true)
     options = [start: "true", check: "exit $status", check_interval: 1, env: %{"status" => "9"}]
 
@@ -69,7 +69,7 @@ defmodule Tiebeam.Command.EnvTest do
            end) =~ "{:exited, 9}"
   end
 
-  test "an oversized environment fails a start, and a restart is retried" do
+  test "an oversized environment fails the start" do
     Process.flag(:trap_exit, true)
     huge = %{"TOKEN" => String.duplicate("x", 2_200_000)}
     error = {:error, {:spawn_failed, :e2big}}
@@ -134,7 +134,7 @@ defmodule Tiebeam.Command.EnvTest do
     end
   end
 
-  test "specifications of singletons and pools omit their child's values" do
+  test "singleton and pool specs hide environment values" do
     env = %{"TOKEN" => @secret}
 
     for parent <- [Tiebeam.Singleton, Tiebeam.Pool],
@@ -144,7 +144,7 @@ defmodule Tiebeam.Command.EnvTest do
     end
   end
 
-  test "variables given to use reach the service, but not its crash report" do
+  test "a service's crash report hides its environment" do
     server = start_supervised!(Service, restart: :temporary)
     assert %{"TOKEN" => @secret, "EMPTY" => ""} = Service.environment(timeout: 30_000)
     refute inspect(:sys.get_status(server), limit: :infinity) =~ @secret
@@ -153,7 +153,7 @@ defmodule Tiebeam.Command.EnvTest do
     refute log =~ @secret
   end
 
-  test "a node of the test kit gets empty values, and hides its cookie" do
+  test "a test node gets empty values and hides its cookie" do
     node = Tiebeam.Test.start_node(env: %{"EMPTY" => ""})
     assert Tiebeam.Test.call(node, System, :get_env, ["EMPTY"]) == ""
     refute inspect(node) =~ "#{node.cookie}"

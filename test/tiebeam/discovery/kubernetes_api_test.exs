@@ -76,7 +76,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
 
   defp find(options), do: options |> KubernetesAPI.init() |> KubernetesAPI.find()
 
-  test "the files of an account are read as they are saved", %{
+  test "service account files are read as saved", %{
     server: server,
     account: account,
     options: options
@@ -92,7 +92,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     assert {:error, {:service_account, _path, :empty}, _state} = find(options)
   end
 
-  test "endpoints and pods are names of nodes", %{server: server, options: options} do
+  test "endpoints and pods map to node names", %{server: server, options: options} do
     for {resource, body} <- [endpoints: @endpoints, endpoint_slices: @slices, pods: @pods],
         do: KubernetesServer.set(server, @paths[resource], body)
 
@@ -117,7 +117,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     assert {:ok, [], _state} = find(options)
   end
 
-  test "endpoint slices are listed, and endpoints where the role has these alone", %{
+  test "endpoint slices fall back to endpoints when forbidden", %{
     server: server,
     options: options
   } do
@@ -133,7 +133,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
   end
 
   # If a truncated list counted as complete, live nodes beyond the limit would be disconnected.
-  test "endpoints that were cut are not all", %{server: server, options: options} do
+  test "a truncated endpoint list is incomplete", %{server: server, options: options} do
     cut = fn state ->
       annotations = ~s("annotations": {"endpoints.kubernetes.io/over-capacity": "#{state}"})
 
@@ -151,7 +151,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     assert {:ok, [_, _], _state} = find([resource: :endpoints] ++ options)
   end
 
-  test "a pod with two addresses has the name that is like this node's" do
+  test "a dual-stack pod uses the local address family" do
     for {list, like, names, expected} <- [
           {@slices, ["10.0.0.9"], :address, ["x@10.0.0.5", "x@10.0.0.6"]},
           {@slices, ["fd00::9"], :address, ["x@10.0.0.6", "x@fd00::5"]},
@@ -165,7 +165,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     end
   end
 
-  test "a pod of two services has its host name from the headless one" do
+  test "a pod's host name comes from the headless service" do
     slice = fn service, more ->
       endpoint =
         Map.merge(%{"addresses" => ["10.0.0.5"], "targetRef" => %{"name" => "app-0"}}, more)
@@ -183,7 +183,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     end
   end
 
-  test "the server may be behind a path", %{server: server, options: options} do
+  test "the server URL may have a path prefix", %{server: server, options: options} do
     KubernetesServer.set(server, "/k8s/clusters/c-1" <> @paths.endpoint_slices, @slices)
 
     assert {:ok, [_, _], _state} =
@@ -191,7 +191,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
   end
 
   @tag :capture_log
-  test "the certificate must be for the address that is asked", %{
+  test "the certificate must match the server address", %{
     authority: authority,
     options: options
   } do
@@ -234,7 +234,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     assert KubernetesServer.answered(server, @paths.endpoint_slices) == 1
   end
 
-  test "a body may be chunked or end with the connection", %{server: server, options: options} do
+  test "chunked and close-delimited bodies are read", %{server: server, options: options} do
     chunks =
       for line <- String.split(@slices, "\n", trim: true),
           do: [Integer.to_string(byte_size(line), 16), ";x=y\r\n", line, "\r\n"]
@@ -270,7 +270,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     end
   end
 
-  test "the token is read anew at each look", %{
+  test "the token is reread on every lookup", %{
     server: server,
     account: account,
     options: options
@@ -283,7 +283,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     assert {:ok, [_, _], _state} = KubernetesAPI.find(state)
   end
 
-  test "an error says what is wrong", %{server: server, account: account, options: options} do
+  test "errors name their cause", %{server: server, account: account, options: options} do
     assert {:error, {:status, 404, "404 page not found"}, _state} = find(options)
     KubernetesServer.set(server, @paths.endpoint_slices, "[")
     assert {:error, {:json, 1}, _state} = find(options)
@@ -298,14 +298,14 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
   end
 
   @tag :capture_log
-  test "a server of another authority gets no token", %{account: account, options: options} do
+  test "an untrusted server never receives the token", %{account: account, options: options} do
     stranger = Certificates.authority("another authority")
     File.cp!(stranger.ca, Path.join(account, "ca.crt"))
     assert {:error, {:request, {:failed_connect, reason}}, _state} = find(options)
     assert inspect(reason) =~ "tls_alert"
   end
 
-  test "what is not as it should be is passed over" do
+  test "malformed entries are skipped" do
     for resource <- [:endpoints, :endpoint_slices, :pods],
         names <- [:address, :pod, :hostname],
         state = KubernetesAPI.init(selector: "a", resource: resource, names: names),

@@ -18,7 +18,7 @@ defmodule Tiebeam.Discovery.LibclusterTest do
 
   if :rust in Support.Target.kinds() do
     for {title, secret} <- [{"without a secret", nil}, {"with a secret", "somepassword"}] do
-      test "a Rust node and plain nodes with libcluster find one another by gossip, #{title}" do
+      test "Rust and libcluster nodes connect by gossip, #{title}" do
         port = Multicast.port!()
         secret = unquote(secret)
         spec = "gossip:#{port}?interface=127.0.0.1" <> secret_file(secret)
@@ -33,7 +33,7 @@ defmodule Tiebeam.Discovery.LibclusterTest do
       end
 
       # Each side receives the other's gossip. If one cannot dial, the other does.
-      test "either side dials, #{title}" do
+      test "either side can connect, #{title}" do
         secret = unquote(secret)
 
         for dialler <- [:rust, :beam] do
@@ -56,7 +56,7 @@ defmodule Tiebeam.Discovery.LibclusterTest do
     defp secret_file(secret), do: "&secret-file=#{Support.Scratch.file(secret <> "\n")}"
   end
 
-  test "nodes that run Tiebeam and are connected by libcluster are members by themselves" do
+  test "nodes connected by libcluster become members" do
     port = Multicast.port!()
 
     members =
@@ -70,7 +70,7 @@ defmodule Tiebeam.Discovery.LibclusterTest do
     for member <- members, do: eventually(fn -> BeamMember.alive(member) == nodes end, 60_000)
   end
 
-  test "a cluster is a topology of libcluster, with seeds or with a discovery" do
+  test "a cluster runs as a libcluster topology" do
     [a, b, c] =
       for prefix <- ~w(a b c),
           do: BeamMember.start_node(Net.name(prefix), args: Libcluster.args())
@@ -91,7 +91,7 @@ defmodule Tiebeam.Discovery.LibclusterTest do
     for member <- [a, b, c], do: eventually(fn -> BeamMember.alive(member) == nodes end, 60_000)
   end
 
-  test "the strategy has what libcluster's behaviour asks for" do
+  test "the strategy implements libcluster's behaviour" do
     Code.append_path(Libcluster.ebin("libcluster"))
     Code.ensure_loaded!(Cluster.Strategy.Tiebeam)
 

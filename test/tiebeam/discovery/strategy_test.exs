@@ -20,7 +20,7 @@ defmodule Tiebeam.Discovery.StrategyTest do
     end
   end
 
-  test "a cluster under libcluster's supervisor shuts down gracefully, also after a restart" do
+  test "a cluster under libcluster shuts down gracefully" do
     {:ok, supervisor} = Supervisor.start_link(Topologies, __MODULE__)
     first = Process.whereis(__MODULE__)
     eventually(fn -> guarded?(supervisor, first) end)

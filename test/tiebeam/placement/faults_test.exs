@@ -27,7 +27,7 @@ defmodule Tiebeam.Placement.FaultsTest do
   defp status(member, pid),
     do: with({:status, status} <- Beam.on(member, Process, :info, [pid, :status]), do: status)
 
-  test "singletons without a quorum are suspended where that is safe", %{members: [a | others]} do
+  test "quorum loss suspends singletons where safe", %{members: [a | others]} do
     counter = start(a, "counter")
     stopped = start(a, "stopped")
     callback = start(a, "callback", on_passive: &Function.identity/1)
@@ -50,7 +50,7 @@ defmodule Tiebeam.Placement.FaultsTest do
     eventually(fn -> Beam.on(a, Singleton, :whereis, [@cluster, "stopped"]) == nil end)
   end
 
-  test "a call to a thawed singleton is answered by its successor", %{members: [a, b, _c]} do
+  test "a resumed singleton's calls go to its successor", %{members: [a, b, _c]} do
     former = start(a, "counter")
     start(b, "counter")
     assert increment(a) == {:ok, 1}

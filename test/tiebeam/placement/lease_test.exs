@@ -36,7 +36,7 @@ defmodule Tiebeam.Placement.LeaseTest do
     tag
   end
 
-  describe "a gate" do
+  describe "expired lease" do
     setup %{lease: lease} do
       server = start_supervised!(Counter.spec(1, restart: :temporary))
       gate = Gate.Server.start(server, lease)
@@ -45,7 +45,7 @@ defmodule Tiebeam.Placement.LeaseTest do
       %{server: server, gate: gate, answered: answered}
     end
 
-    test "holds replies and requests until the lease is valid", %{answered: answered} = context do
+    test "a gate holds traffic until renewal", %{answered: answered} = context do
       [_expired, first, second] =
         for ms <- [0, 60_000, 60_000], do: send_call(context.gate, :up, ms)
 
@@ -58,7 +58,7 @@ defmodule Tiebeam.Placement.LeaseTest do
       assert_receive {^second, 2}
     end
 
-    test "closes without a reply, and only held requests are retried",
+    test "a closing gate retries only held requests",
          %{answered: answered} = context do
       held = send_call(context.gate, :up)
       Process.exit(context.server, :kill)
@@ -69,7 +69,7 @@ defmodule Tiebeam.Placement.LeaseTest do
     end
   end
 
-  test "a lost ring partition withholds its reply and refuses queued calls", %{lease: lease} do
+  test "a lost partition withholds replies and rejects calls", %{lease: lease} do
     Process.flag(:trap_exit, true)
     partition = Ring.Partition.start_link(Handler, nil, 0, lease)
     call = {:ring_call, 0, "key", expiring_request(lease)}
@@ -88,7 +88,7 @@ defmodule Tiebeam.Placement.LeaseTest do
         do: assert(module.call(@name, :up, timeout: 30_000) == {:ok, 1})
   end
 
-  test "no owner answers while the cluster server is stalled", %{lease: lease} do
+  test "no owner replies while the server is stalled", %{lease: lease} do
     start_servers()
 
     start_supervised!(
@@ -109,7 +109,7 @@ defmodule Tiebeam.Placement.LeaseTest do
     assert Singleton.call(@name, :up, timeout: 30_000) == {:ok, 2}
   end
 
-  test "a killed gate is replaced, and its server keeps its state" do
+  test "a killed gate is replaced without losing state" do
     start_servers()
 
     for {module, group} <- [{Singleton, Singleton.children("n")}, {Pool, Manager.workers("n")}] do

@@ -10,7 +10,7 @@ defmodule Tiebeam.Placement.SingletonNameTest do
     receive do: ({:result, result} -> result)
   end
 
-  test "a start is retried while the previous node still has the child's name" do
+  test "a start retries until the child's name is free" do
     remote = :erlang.binary_to_term(<<131, 88, 119, 3, "a@b", 1::32, 0::32, 1::32>>)
     child = %{id: :child, start: {__MODULE__, :start_link, [self()]}}
     start_supervised!({Tiebeam.Singleton, cluster: @cluster, name: "s", child: child})

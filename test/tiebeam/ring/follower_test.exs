@@ -12,7 +12,7 @@ defmodule Tiebeam.Ring.FollowerTest do
     def on_unfollow(partition, test), do: send(test, {:unfollows, partition})
   end
 
-  test "what the callbacks started may end in good order, but not fail" do
+  test "a follower tolerates only normal linked exits" do
     Process.flag(:trap_exit, true)
     follower = Follower.start_link(Loader, self())
     Follower.follow(follower, [1])

@@ -16,7 +16,7 @@ defmodule Tiebeam.RustService.CallsTest do
     :ok
   end
 
-  describe "the contract" do
+  describe "contract" do
     setup do
       code =
         Support.RustService.executable()
@@ -27,7 +27,7 @@ defmodule Tiebeam.RustService.CallsTest do
       %{code: String.replace(code, ~r/\s+/, "")}
     end
 
-    test "has docs and specs", %{code: code} do
+    test "generated functions have docs and specs", %{code: code} do
       for expected <- [
             ~S|@doc "Adds two integers.\n\n    add(2, 3)"|,
             "@spec add(a :: integer(), b :: integer()) :: integer()",
@@ -49,14 +49,14 @@ defmodule Tiebeam.RustService.CallsTest do
       refute code =~ "new("
     end
 
-    test "explains a missing executable" do
+    test "a missing executable raises a descriptive error" do
       assert_raise ArgumentError, ~r/no such file.*:tiebeam_services/, fn ->
         Contract.read!(Scratch.path())
       end
     end
   end
 
-  test "values and results" do
+  test "values and results map to Elixir terms" do
     assert Service.add(2, 3) == 5
     assert Service.length(["a", ?b], {1, 2}, true) == 2
     large = {self(), :binary.copy("x", 3_000_000)}
@@ -70,7 +70,7 @@ defmodule Tiebeam.RustService.CallsTest do
     assert Process.info(self(), [:messages, :monitors]) == [messages: [], monitors: []]
   end
 
-  test "a wrong argument or option is named" do
+  test "errors name the invalid argument or option" do
     assert_raise ArgumentError,
                  ~r/invalid argument `order` of .*Service.invoice\/1: items\[1\].cents: /,
                  fn ->
@@ -87,7 +87,7 @@ defmodule Tiebeam.RustService.CallsTest do
     assert_raise ArgumentError, ~r/`text`.*not UTF-8/, fn -> Service.render(<<255>>, []) end
   end
 
-  test "a keyword list for a struct refuses unknown keys, unlike a map" do
+  test "a keyword argument rejects unknown struct keys" do
     assert Service.render("a", uppercase: true, settings: [fee: 1]) == "A"
     assert Service.render("a", %{upcase: true, other: 1}) == "A"
 
@@ -100,7 +100,7 @@ defmodule Tiebeam.RustService.CallsTest do
     end
   end
 
-  test "a call option in place of an argument raises, unless it is a field" do
+  test "a misplaced call option raises" do
     for call <- [
           &Service.render("a", &1),
           &Service.echo/1,
@@ -123,7 +123,7 @@ defmodule Tiebeam.RustService.CallsTest do
     assert_raise Error, ~r/No such file/, fn -> Enum.to_list(Service.read(Scratch.path())) end
   end
 
-  test "a panic or an invalid result fails that call alone" do
+  test "a panic or invalid result fails only its call" do
     os_pid = Tiebeam.RustService.os_pid(Service)
     assert_raise Error, ~r/Service.panic\/0 panicked: in a thread/, fn -> Service.panic() end
 
@@ -136,7 +136,7 @@ defmodule Tiebeam.RustService.CallsTest do
     assert Tiebeam.RustService.os_pid(Service) == os_pid
   end
 
-  test "an oversized argument or a deep reply names the limit" do
+  test "oversized arguments and deep replies name the limit" do
     os_pid = Tiebeam.RustService.os_pid(Service)
     video = List.duplicate(:binary.copy("x", 1_000_000), 270)
     assert_raise Error, ~r/limit of 256 MiB/, fn -> Service.echo(video) end
@@ -156,7 +156,7 @@ defmodule Tiebeam.RustService.CallsTest do
     end
   end
 
-  test "a quick method that blocks does not delay other methods" do
+  test "a fast method that blocks delays no others" do
     {test, file} = {self(), Scratch.path()}
     for _ <- 1..100, do: Service.block(spawn(fn -> :ok end), "/")
     call = Task.async(fn -> Service.block(test, file) end)
@@ -166,7 +166,7 @@ defmodule Tiebeam.RustService.CallsTest do
     assert Task.await(call, 30_000) == :ok
   end
 
-  test "a function that the instance lacks is reported by name" do
+  test "an undefined function is reported by name" do
     definition = Definition.new!(Service, otp_app: :tiebeam, crate: :test_service)
 
     for {function, arguments} <- [refund: [1], add: [1], count: [self()]] do
@@ -197,7 +197,7 @@ defmodule Tiebeam.RustService.CallsTest do
     end
   end
 
-  test "a blocking method is bounded, and does not delay other methods" do
+  test "a blocking method is bounded and isolated" do
     {test, file} = {self(), Scratch.path()}
 
     calls =
@@ -219,8 +219,8 @@ defmodule Tiebeam.RustService.CallsTest do
     assert calls |> Task.await_many(30_000) |> Enum.frequencies() == %{ok: 8, overloaded: 1}
   end
 
-  describe "a stream" do
-    test "is lazy, bounded by demand, and cancelled when it is halted" do
+  describe "streams" do
+    test "production is lazy, demand-driven and stops on halt" do
       stream = Service.count(self(), max_demand: 4)
       assert Service.add(1, 1) == 2
       refute_received :started
@@ -233,7 +233,7 @@ defmodule Tiebeam.RustService.CallsTest do
       assert stream |> Enum.zip([:a, :b]) == [{1, :a}, {2, :b}]
     end
 
-    test "is cancelled when its consumer exits" do
+    test "a consumer exit cancels the stream" do
       stream = Service.count(self())
       consumer = spawn(fn -> Enum.each(stream, fn _ -> Process.sleep(:infinity) end) end)
       assert_receive {:produced, 32}
@@ -242,11 +242,11 @@ defmodule Tiebeam.RustService.CallsTest do
       refute_received {:produced, 33}
     end
 
-    test "keeps its order across batches" do
+    test "items stay ordered across batches" do
       assert Enum.to_list(Service.numbers(30_000, "/")) == Enum.to_list(1..30_000)
     end
 
-    test "delivers the items before its producer blocks or panics" do
+    test "items arrive before the producer blocks or panics" do
       file = Scratch.path()
       stream = Stream.each(Service.numbers(3, file), &(&1 == 3 and File.touch!(file)))
       assert Enum.to_list(stream) == [1, 2, 3]
@@ -255,7 +255,7 @@ defmodule Tiebeam.RustService.CallsTest do
       assert_received {:ok, 7}
     end
 
-    test "ends, and reports errors" do
+    test "completion and errors reach the consumer" do
       assert [{:ok, 1}, {:error, "invalid digit" <> _}] =
                Enum.to_list(Service.lines("1\nx", max_demand: 1))
 
@@ -273,7 +273,7 @@ defmodule Tiebeam.RustService.CallsTest do
       on_exit(fn -> :logger.remove_handler(__MODULE__) end)
     end
 
-    test "an event arrives once, with its level, its fields and the caller's metadata" do
+    test "an event keeps its level, fields and metadata" do
       Logger.metadata(request_id: "r1", conn: %{large: true})
       assert Service.log("100%\r\npaid", traceparent: @traceparent) == @traceparent
       assert_receive {:logged, :warning, "100%\r\npaid", metadata}
@@ -302,7 +302,7 @@ defmodule Tiebeam.RustService.CallsTest do
       assert_receive {:logged, :error, "panicked at " <> _, %{rust_function: "panic_async"}}
     end
 
-    test "the traceparent comes from the metadata, or from OpenTelemetry's" do
+    test "the traceparent comes from Logger or OpenTelemetry metadata" do
       assert Service.log("") == nil
 
       Logger.metadata(
@@ -316,7 +316,7 @@ defmodule Tiebeam.RustService.CallsTest do
       assert Service.log("") == other
     end
 
-    test "an invalid traceparent raises as an option, and is ignored as metadata" do
+    test "an invalid traceparent raises only as an option" do
       for invalid <- [
             "00-other",
             @traceparent <> "-more",

@@ -24,7 +24,7 @@ defmodule Tiebeam.RustService.ClusterTest do
 
   defp called(peer), do: Beam.on(peer, Service, :node, [])
 
-  test "calls go to the local instance first, otherwise to any live one" do
+  test "calls prefer the local instance" do
     node = Net.name("b")
     peer = start_member(node, voters: [node])
     [first, second] = for _ <- 1..2, do: RustService.start_standalone(node)
@@ -49,7 +49,7 @@ defmodule Tiebeam.RustService.ClusterTest do
     assert called(peer) == second.node
   end
 
-  test "a refused call goes to another instance, and a frozen one does not block its callers" do
+  test "calls bypass refusing and frozen instances" do
     node = Net.name("b")
     peer = start_member(node, voters: [node])
     remote = RustService.start_standalone(node)
@@ -89,7 +89,7 @@ defmodule Tiebeam.RustService.ClusterTest do
     OsProcess.signal(remote.process, :KILL)
   end
 
-  test "an instance with an init argument serves only its own module" do
+  test "an init argument restricts an instance to its module" do
     node = Net.name("b")
     {peer, other} = {start_member(node, voters: [node]), __MODULE__.Other}
 
@@ -116,7 +116,7 @@ defmodule Tiebeam.RustService.ClusterTest do
   end
 
   @tag :full
-  test "a child uses the Raft group of a cluster with :expect, and never votes" do
+  test "a supervised service joins Raft as a learner" do
     [a, b] = for _ <- 1..2, do: Net.name("b")
     peer = start_member(a, expect: 2)
     {:ok, _} = Beam.start_child(peer, Service)
@@ -131,7 +131,7 @@ defmodule Tiebeam.RustService.ClusterTest do
     assert called(other) == called(peer)
   end
 
-  test "a standalone service is ready only between its init and its shutdown" do
+  test "a standalone service is ready only while serving" do
     node = Net.name("b")
     peer = start_member(node, [])
     {port, pipe} = {Net.free_port(), Scratch.path()}

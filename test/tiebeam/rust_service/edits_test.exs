@@ -8,7 +8,7 @@ defmodule Tiebeam.RustService.EditsTest do
     "def project do\n  [\n#{lines}\n  ]\nend\n"
   end
 
-  test "adds the compiler and the service to a project" do
+  test "add_to_project/2 adds the compiler and the service" do
     for {before, edited} <- [
           {[], ["compilers: [:tiebeam] ++ Mix.compilers()", "tiebeam_services: [:billing]"]},
           {["compilers: [:phoenix_live_view] ++ Mix.compilers()"],
@@ -27,7 +27,7 @@ defmodule Tiebeam.RustService.EditsTest do
     end
   end
 
-  test "adds the first child" do
+  test "add_child/2 prepends the child" do
     for {before, edited} <- [
           {"children = [\n  # {Worker, arg}\n]", "children = [\n  Child\n  # {Worker, arg}\n]"},
           {"children = [\n  # First\n  Web\n]", "children = [\n  Child,\n  # First\n  Web\n]"},
@@ -40,7 +40,7 @@ defmodule Tiebeam.RustService.EditsTest do
     end
   end
 
-  test "leaves unusual code alone" do
+  test "unrecognized code is left unchanged" do
     assert Edits.add_to_project("def project, do: [app: :a, deps: []]", "billing") == :error
 
     assert Edits.add_to_project(project(["app: :a", "tiebeam_services: @services"]), "billing") ==

@@ -48,7 +48,7 @@ defmodule Tiebeam.RustService.HandleTest do
     eventually(fn -> :sys.get_state(Server.instance(Service).channel).owners == %{} end)
   end
 
-  test "an owner's exit closes its handles, except those that it gave away" do
+  test "an exit closes only the handles still owned" do
     {test, file} = {self(), Scratch.path()}
 
     kept =
@@ -129,7 +129,7 @@ defmodule Tiebeam.RustService.HandleTest do
   end
 
   for ending <- [:reply, :exit] do
-    test "a running call keeps a closed value until its caller's #{ending}" do
+    test "a closed value lives until its caller's #{ending}" do
       [dropped, started, gate] = for _ <- 1..3, do: Scratch.path()
       resource = Service.resource("/", dropped)
       call = Task.async(fn -> Service.hold(resource, started, gate) end)
@@ -208,7 +208,7 @@ defmodule Tiebeam.RustService.HandleTest do
     assert File.exists?(file)
   end
 
-  test "other nodes use the handles of a service that is not a node" do
+  test "handles of a non-distributed service work remotely" do
     %{node: node} = peer = start_peer()
     {:ok, _} = Beam.start_child(peer, Service)
     {owner, caller} = {Beam.on(peer, Process, :whereis, [Service]), start_peer()}

@@ -24,7 +24,7 @@ defmodule Tiebeam.RustService.RecoveryTest do
     if message =~ text, do: message, else: await_error(text)
   end
 
-  test "repeated crashes fail their calls with the cause, and restart with backoff" do
+  test "repeated crashes report their cause and back off" do
     start()
 
     for _ <- 1..4 do
@@ -57,7 +57,7 @@ defmodule Tiebeam.RustService.RecoveryTest do
     assert_receive {:DOWN, ^server, :process, _pid, {:exited, 137}}
   end
 
-  test "a stuck method is replaced once its caller has left, and its queued calls move" do
+  test "a stuck instance is replaced, keeping queued calls" do
     start(threads: 1, stuck_timeout: :infinity, env: %{"TIEBEAM_STUCK_TIMEOUT" => "0.05"})
     {os_pid, file} = {RustService.os_pid(Service), Scratch.path()}
     for time <- [400, 0], do: assert(Service.sleep(time, nil) == {:ok, os_pid})
@@ -70,7 +70,7 @@ defmodule Tiebeam.RustService.RecoveryTest do
     refute running?(os_pid)
   end
 
-  test "a poisoned lock is replaced" do
+  test "a poisoned lock restarts the service" do
     start()
     assert Service.accumulate(200) == 200
     assert_raise Error, fn -> Service.accumulate(200) end
@@ -118,7 +118,7 @@ defmodule Tiebeam.RustService.RecoveryTest do
     eventually(fn -> not running?(os_pid) end)
   end
 
-  test "errors of the log crate and on stderr arrive amid noise" do
+  test "logged errors survive an output flood" do
     start()
     Service.chatter(3_000)
 
@@ -139,7 +139,7 @@ defmodule Tiebeam.RustService.RecoveryTest do
 
   # ExUnit seeds `:rand`, and prints the value for `--seed`.
   @tag :full
-  test "aborts, freezes and kills under calls cost only those calls" do
+  test "aborts, freezes and kills fail only in-flight calls" do
     server = start(stuck_timeout: 1_500)
     journal = Scratch.path()
     callers = for caller <- 1..8, do: Task.async(fn -> keep_calling(journal, caller, 0, []) end)

@@ -16,7 +16,7 @@ defmodule Tiebeam.RustService.RpcTest do
 
   defp reason({:badrpc, {:EXIT, {reason, _stack}}}), do: reason
 
-  test "a method returns its result, and a failure is an error", %{node: node, rpc: rpc} do
+  test "results and errors reach the RPC caller", %{node: node, rpc: rpc} do
     assert rpc.(:add, [2, 3]) == 5
     assert :rpc.block_call(node, :test_service, :parse, [~c"7"]) == {:ok, 7}
     assert {:bad_argument, "b", _message} = reason(rpc.(:add, [2, :a]))
@@ -31,7 +31,7 @@ defmodule Tiebeam.RustService.RpcTest do
     assert {:bad_reply, "the stream exceeds the limit" <> _} = reason(endless)
   end
 
-  test "a call shares the method's limit, and is cancelled with its caller", %{rpc: rpc} do
+  test "RPC calls honour method limits and cancellation", %{rpc: rpc} do
     arguments = [self(), Scratch.path()]
     caller = spawn(fn -> rpc.(:block, arguments) end)
     assert_receive :started

@@ -33,7 +33,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     end
   end
 
-  test "is hidden, and gets its secrets privately" do
+  test "a service is hidden and receives secrets privately" do
     spec = Service.child_spec(env: %{"TOKEN" => "s3cret"})
     refute inspect(spec) =~ "s3cret"
     start_supervised!(spec)
@@ -45,7 +45,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert String.trim(command_line) == Support.RustService.executable()
   end
 
-  test "a crash fails the running calls, and the service is restarted" do
+  test "a crash fails running calls and restarts the service" do
     start_supervised!(Service)
     {os_pid, node, finish} = {RustService.os_pid(Service), Service.node(), running_call(:wait)}
     server = Process.whereis(Service)
@@ -78,7 +78,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert {:down, _reason} = finish.()
   end
 
-  test "a stop does not wait out the drain timeout for an abandoned call" do
+  test "an abandoned call does not delay a stop" do
     start_supervised!({Service, drain_timeout: 20_000})
     file = Scratch.path()
     caller = spawn(fn -> Service.sleep(600_000, file) end)
@@ -88,7 +88,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert log =~ "aborting abandoned calls"
   end
 
-  test "the init argument is typed, private, and passed again after a restart" do
+  test "the init argument stays private and survives restarts" do
     spec = Service.child_spec(init_arg: %{fee: 7, token: String.duplicate("s3cret", 100_000)})
     start_supervised!(spec)
 
@@ -130,7 +130,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert RustService.os_pid(Service) != os_pid
   end
 
-  test "a restart interrupts an open stream instead of delaying new calls" do
+  test "a restart interrupts open streams" do
     start_supervised!({Service, drain_timeout: 600_000})
     stream = Service.count(self(), max_demand: 1)
     restart = &(&1 == 1 and RustService.restart(Service))
@@ -160,7 +160,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert Service.node() == :"#{name}"
   end
 
-  test "needs no distribution, and names the option when its node does" do
+  test "a service runs without distribution" do
     peer = BeamMember.start_node(nil, args: ~w(-proto_dist inet6_tcp))
     Support.RustService.load(peer, Service, @bytecode)
     assert {:ok, _} = Beam.start_child(peer, Service)
@@ -175,7 +175,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert Service.add(1, 2) == 3
   end
 
-  test "a failed start says why" do
+  test "a failed start reports its cause" do
     Process.flag(:trap_exit, true)
 
     assert {:error, {:start_failed, "failed to load the data: No such file" <> _}} =
@@ -184,7 +184,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
     assert_raise ArgumentError, ~r/:threads must be/, fn -> Service.start_link(threads: 0) end
   end
 
-  test "starts distribution on request, can be visible, and does not outlive the VM" do
+  test "a service can start distribution and exits with the VM" do
     peer = BeamMember.start_node(nil)
     Support.RustService.load(peer, Service, @bytecode)
 
@@ -209,7 +209,7 @@ defmodule Tiebeam.RustService.SupervisionTest do
   end
 
   @tag :full
-  test "works with short names, and without epmd" do
+  test "a service supports short names and no epmd" do
     port = "#{Net.free_port()}"
 
     for {node, args} <- [

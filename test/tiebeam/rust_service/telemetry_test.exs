@@ -6,7 +6,7 @@ defmodule Tiebeam.RustService.TelemetryTest do
 
   Support.RustService.define(Service, timeout: 30_000)
 
-  test "a restart is an event" do
+  test "a restart emits an event" do
     start_supervised!(Service)
     Support.Telemetry.start()
     Support.OsProcess.send_signal(Tiebeam.RustService.os_pid(Service), :KILL)
@@ -15,7 +15,7 @@ defmodule Tiebeam.RustService.TelemetryTest do
                     %{service: Service, reason: {:exited, 137}}}
   end
 
-  test "the number of handles is an event" do
+  test "the handle count emits an event" do
     start_supervised!(Service)
     Support.Telemetry.start()
     Service.nest([1, 2])
@@ -24,7 +24,7 @@ defmodule Tiebeam.RustService.TelemetryTest do
     assert_receive {[:tiebeam, :rust_service, :handles], %{count: 0}, %{service: Service}}
   end
 
-  test "each call is a span" do
+  test "each call emits a span" do
     start_supervised!(Service)
     Support.Telemetry.start()
 
