@@ -67,6 +67,19 @@ defmodule Tiebeam.Arguments do
     end)
   end
 
+  @doc "Translates deprecated option names, given as `old: new`. The new name takes precedence."
+  @spec rename_deprecated(keyword, keyword(atom)) :: keyword
+  def rename_deprecated(options, names) do
+    for {old, new} <- names, reduce: keyword!(options) do
+      options ->
+        {values, options} = Keyword.pop_values(options, old)
+
+        if options[new] == nil,
+          do: Keyword.merge(options, for(value <- values, do: {new, value})),
+          else: options
+    end
+  end
+
   # Malformed options may still hold secrets.
   defp describe(term) when is_map(term), do: "a map"
   defp describe(term) when is_tuple(term), do: "a tuple"

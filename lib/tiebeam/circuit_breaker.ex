@@ -40,7 +40,7 @@ defmodule Tiebeam.CircuitBreaker do
 
   - `:name` - an atom that names the breaker, its process and its ETS table. Required.
   - `:failures` - the number of consecutive failures that opens the breaker. Default: 5.
-  - `:pause` - the cooldown: how long the breaker stays open, in milliseconds. Default: 30,000.
+  - `:cooldown` - how long the breaker stays open, in milliseconds. Default: 30,000.
   - `:trials` - the number of trial calls admitted after the cooldown. The breaker closes if all
     succeed, and reopens if one fails. Default: 1.
 
@@ -76,7 +76,7 @@ defmodule Tiebeam.CircuitBreaker do
   """
   @type state :: :closed | :open | :half_open
 
-  @defaults [name: nil, failures: 5, pause: 30_000, trials: 1]
+  @defaults [name: nil, failures: 5, cooldown: 30_000, trials: 1]
 
   # A day.
   @max_pause 86_400_000
@@ -92,6 +92,7 @@ defmodule Tiebeam.CircuitBreaker do
   def start_link(options) do
     options =
       options
+      |> Arguments.rename_deprecated(pause: :cooldown)
       |> Arguments.options!(@defaults)
       |> Arguments.check!(:name, "an atom", &(is_atom(&1) and &1 not in [nil, true, false]))
       |> Arguments.check!(
@@ -99,7 +100,7 @@ defmodule Tiebeam.CircuitBreaker do
         "a positive integer",
         &(is_integer(&1) and &1 > 0)
       )
-      |> Arguments.check!(:pause, "milliseconds", &(is_integer(&1) and &1 in 0..@max_pause))
+      |> Arguments.check!(:cooldown, "milliseconds", &(is_integer(&1) and &1 in 0..@max_pause))
 
     GenServer.start_link(__MODULE__, options, name: options.name)
   end
@@ -208,7 +209,7 @@ defmodule Tiebeam.CircuitBreaker do
   @impl true
   def init(options) do
     :ets.new(options.name, [:named_table, :protected, read_concurrency: true])
-    machine = struct!(Machine, Map.take(options, [:failures, :pause, :trials]))
+    machine = struct!(Machine, Map.take(options, [:failures, :cooldown, :trials]))
     {:ok, show(%{name: options.name, machine: machine, trials: %{}})}
   end
 
@@ -253,7 +254,7 @@ defmodule Tiebeam.CircuitBreaker do
 
   defp log(%{phase: {:open, _until}} = machine, name) do
     Logger.warning(
-      "circuit breaker #{inspect(name)} opened, rejecting calls for #{machine.pause} ms"
+      "circuit breaker #{inspect(name)} opened, rejecting calls for #{machine.cooldown} ms"
     )
   end
 

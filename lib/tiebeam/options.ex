@@ -3,7 +3,7 @@ defmodule Tiebeam.Options do
   # The options of `Tiebeam.start_link/1`: one schema validates them and renders their
   # documentation.
 
-  alias Tiebeam.{Discovery, Native, Registry}
+  alias Tiebeam.{Arguments, Discovery, Native, Registry}
 
   @profiles [:lan, :fast, :wan]
 
@@ -39,16 +39,19 @@ defmodule Tiebeam.Options do
       {:milliseconds, {:profile, "30000 / 15000 / 60000"},
        "The interval between full state syncs, with each member in turn. Longer above 32 " <>
          "members."},
-    greet_first:
+    reconnect_min:
       {:milliseconds, {:profile, "1000 / 250 / 3000"},
        "The initial backoff between hellos to an unresponsive node. Doubles with each attempt."},
-    greet_max:
+    reconnect_max:
       {:milliseconds, {:profile, "30000 / 10000 / 60000"},
        "The maximum backoff between hellos. A healed netsplit is detected within this time."},
     forget_after:
       {:milliseconds, {:profile, "86400000 / 86400000 / 86400000"},
        "How long members that are dead or have left stay listed, and dead members are dialled."}
   ]
+
+  # The core still uses the deprecated names.
+  @renamed_timing [greet_first: :reconnect_min, greet_max: :reconnect_max]
 
   @schema [
     name:
@@ -146,7 +149,7 @@ defmodule Tiebeam.Options do
           discovery: [Discovery.t()],
           process: atom,
           profile: :lan | :fast | :wan,
-          timing: Native.timing(),
+          timing: %{atom => non_neg_integer},
           metadata: binary,
           entries_per_scope: pos_integer,
           on_conflict: Registry.on_conflict() | nil,
@@ -162,7 +165,7 @@ defmodule Tiebeam.Options do
   @doc "Validates the options and applies the defaults. Raises a descriptive `ArgumentError`."
   @spec validate!(keyword) :: t
   def validate!(options) do
-    options = options |> validate!(@schema, "") |> complete()
+    options = options |> rename_deprecated() |> validate!(@schema, "") |> complete()
 
     if options.voters != [] and options.expect > 0 do
       raise ArgumentError,
@@ -206,7 +209,7 @@ defmodule Tiebeam.Options do
       metadata: options.metadata,
       evict: options.evict,
       entries_per_scope: options.entries_per_scope,
-      timing: options.timing,
+      timing: rename_keys(options.timing, for({old, new} <- @renamed_timing, do: {new, old})),
       leadership: leadership(options)
     }
   end
@@ -271,13 +274,28 @@ defmodule Tiebeam.Options do
   # Fills in missing values from the profile.
   defp complete(options) do
     given = Map.reject(options.timing, fn {_key, value} -> value == nil end)
-    timing = Map.merge(Native.timing(options.profile), given)
+
+    timing =
+      options.profile |> Native.timing() |> rename_keys(@renamed_timing) |> Map.merge(given)
+
     evict = if options.evict == nil, do: options.profile == :fast, else: options.evict
 
     discovery =
       for entry <- options.discovery, not Discovery.ignored?(entry), do: Discovery.new!(entry)
 
     %{options | timing: timing, evict: evict, discovery: discovery}
+  end
+
+  defp rename_keys(map, names),
+    do: Map.new(map, fn {key, value} -> {names[key] || key, value} end)
+
+  defp rename_deprecated(options) do
+    if Keyword.keyword?(options) and Keyword.keyword?(options[:timing]) do
+      timing = Arguments.rename_deprecated(options[:timing], @renamed_timing)
+      List.keyreplace(options, :timing, 0, {:timing, timing})
+    else
+      options
+    end
   end
 
   defp validate!(options, schema, path) do

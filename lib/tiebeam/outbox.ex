@@ -17,7 +17,7 @@ defmodule Tiebeam.Outbox do
   ## Guarantees
 
   - A message is handled at least once, provided that the sending node and its outbox stay up and
-    a receiver appears within `:keep`. Expired messages are logged.
+    a receiver appears within `:retention`. Expired messages are logged.
   - A message is deduplicated across all processes that held the name on one node. It may be
     handled twice if the receiver crashes while handling it, or if the name moves to another node
     before the acknowledgement arrives. A process that loses the name has five seconds to reply
@@ -54,6 +54,9 @@ defmodule Tiebeam.Outbox do
   invalid (see `Tiebeam.Registry.validate_name/1`).
   """
   @type error :: {:full, String.t()} | :not_started | Registry.invalid()
+
+  @typedoc "`:keep` is the deprecated name of `:retention`."
+  @type option :: {:retention | :keep, pos_integer}
 
   # An hour, in milliseconds.
   @keep 3_600_000
@@ -94,9 +97,10 @@ defmodule Tiebeam.Outbox do
   Sends a message to the current or future holder of a `Tiebeam.Registry` name. Returns once the
   message is enqueued.
 
-  The `:keep` option is the time until the message expires, in milliseconds. Default: one hour.
+  The `:retention` option is the time until the message expires, in milliseconds. Default: one
+  hour.
   """
-  @spec send(Tiebeam.name(), Registry.name(), message :: term, keep: pos_integer) ::
+  @spec send(Tiebeam.name(), Registry.name(), message :: term, [option]) ::
           :ok | {:error, error}
   def send(cluster, name, message, options \\ []) do
     with :ok <- Registry.validate_name(name),
@@ -107,7 +111,7 @@ defmodule Tiebeam.Outbox do
   Sends a message to each currently known member of a `Tiebeam.Group`, and returns their number.
   Accepts the same options as `send/4`.
   """
-  @spec publish(Tiebeam.name(), Registry.name(), message :: term, keep: pos_integer) ::
+  @spec publish(Tiebeam.name(), Registry.name(), message :: term, [option]) ::
           {:ok, non_neg_integer} | {:error, error}
   def publish(cluster, group, message, options \\ []) do
     with :ok <- Registry.validate_name(group) do
@@ -127,10 +131,11 @@ defmodule Tiebeam.Outbox do
   def count(cluster), do: GenServer.call(process(cluster), :count)
 
   defp keep(cluster, target, copies, message, options) do
-    %{keep: time} =
+    %{retention: time} =
       options
-      |> Arguments.options!(keep: @keep)
-      |> Arguments.check!(:keep, "milliseconds", &(is_integer(&1) and &1 > 0))
+      |> Arguments.rename_deprecated(keep: :retention)
+      |> Arguments.options!(retention: @keep)
+      |> Arguments.check!(:retention, "milliseconds", &(is_integer(&1) and &1 > 0))
 
     case Process.whereis(process(cluster)) do
       nil -> {:error, :not_started}

@@ -373,8 +373,8 @@ defmodule Tiebeam.Placement do
   the ring or pool `name`.
 
   `holders` lists each slot's holder, and `nodes` the eligible nodes. All nodes are treated
-  equally, without labels or admin requests. The `:most` option is the maximum number of slots per
-  node.
+  equally, without labels or admin requests. The `:max_per_node` option is the maximum number of
+  slots per node.
 
   If all nodes follow their plans, they quickly converge on even shares without unnecessary moves.
   For example, three nodes hold four of twelve slots each. After one leaves, the others keep
@@ -400,7 +400,8 @@ defmodule Tiebeam.Placement do
           {release :: [non_neg_integer], acquire :: [non_neg_integer]}
   def plan(name, holders, nodes, me, options \\ []) when length(holders) <= @max_slots do
     participants = for node <- Enum.uniq(nodes), do: Participant.native(node, %Participant{})
-    most = Keyword.get(options, :most, @max_slots)
+    options = Arguments.rename_deprecated(options, most: :max_per_node)
+    most = Keyword.get(options, :max_per_node, @max_slots)
     view = {encode!(name), most, Policy.native(%Policy{}), holders, participants}
     {release, acquire, nil, _moves} = Native.turn(view, me, 0, {nil, [], false}, false)
     {release, acquire}

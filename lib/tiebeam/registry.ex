@@ -339,7 +339,7 @@ defmodule Tiebeam.Registry do
 
     if policy do
       register = fn -> register(cluster, name, pid, metadata, options) end
-      Attempts.after_pauses(register, Retry.pauses(policy))
+      Attempts.after_pauses(register, Retry.delays(policy))
     else
       Attempts.within(&register(cluster, name, pid, metadata, options, &1), timeout || 5_000)
     end

@@ -4,7 +4,7 @@ defmodule Tiebeam.Retry do
   `RetryPolicy` in Rust.
 
       iex> policy = Tiebeam.Retry.new(attempts: 5, delay: 100, max: 500, jitter: :none)
-      iex> Tiebeam.Retry.pauses(policy)
+      iex> Tiebeam.Retry.delays(policy)
       [100, 200, 400, 500]
 
       iex> {:ok, tries} = Agent.start_link(fn -> 0 end)
@@ -62,11 +62,11 @@ defmodule Tiebeam.Retry do
   returns numbers from 0.0 to 1.0.
 
       iex> policy = Tiebeam.Retry.new(attempts: 4, jitter: :equal)
-      iex> Tiebeam.Retry.pauses(policy, fn -> 0.0 end)
+      iex> Tiebeam.Retry.delays(policy, fn -> 0.0 end)
       [50, 100, 200]
   """
-  @spec pauses(t, (-> float)) :: [non_neg_integer]
-  def pauses(%__MODULE__{} = policy, chance \\ &:rand.uniform/0) do
+  @spec delays(t, (-> float)) :: [non_neg_integer]
+  def delays(%__MODULE__{} = policy, chance \\ &:rand.uniform/0) do
     {pauses, _} =
       Enum.map_reduce(Enum.take(0..policy.attempts, policy.attempts - 1), 0, fn count, last ->
         pause = pause(policy, count, last, chance)
@@ -75,6 +75,11 @@ defmodule Tiebeam.Retry do
 
     pauses
   end
+
+  @doc "Returns the retry delays, like `delays/2`."
+  @doc deprecated: "Use delays/2 instead"
+  @spec pauses(t, (-> float)) :: [non_neg_integer]
+  def pauses(policy, random \\ &:rand.uniform/0), do: delays(policy, random)
 
   defp pause(%{jitter: :decorrelated} = policy, _count, last, chance) do
     high = 3 * max(last, policy.delay)
@@ -112,7 +117,7 @@ defmodule Tiebeam.Retry do
   """
   @spec run(t, (-> answer), (term -> boolean)) :: answer when answer: term
   def run(%__MODULE__{} = policy, fun, retryable? \\ &retryable?/1) do
-    attempt(fun, retryable?, pauses(policy))
+    attempt(fun, retryable?, delays(policy))
   end
 
   defp attempt(fun, _retryable?, []), do: fun.()

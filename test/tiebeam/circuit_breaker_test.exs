@@ -15,7 +15,7 @@ defmodule Tiebeam.CircuitBreakerTest do
   defp fail(breaker), do: CircuitBreaker.call(breaker, fn -> {:error, :noproc} end)
 
   test "an open breaker rejects calls during the cooldown" do
-    breaker = start(failures: 2, pause: 50)
+    breaker = start(failures: 2, cooldown: 50)
     assert CircuitBreaker.call(breaker, fn -> :pong end) == :pong
     fail(breaker)
     assert CircuitBreaker.state(breaker) == :closed
@@ -33,7 +33,7 @@ defmodule Tiebeam.CircuitBreakerTest do
 
   test "nil options use the defaults" do
     missing = Application.get_env(:my_app, :missing)
-    breaker = start(failures: missing, pause: missing, trials: missing)
+    breaker = start(failures: missing, cooldown: missing, trials: missing)
     for _ <- 1..5, do: fail(breaker)
     assert CircuitBreaker.state(breaker) == :open
   end
@@ -78,7 +78,7 @@ defmodule Tiebeam.CircuitBreakerTest do
   end
 
   test "a killed trial caller releases its permit" do
-    breaker = start(failures: 1, pause: 0)
+    breaker = start(failures: 1, cooldown: 0)
     fail(breaker)
     me = self()
 
@@ -117,5 +117,11 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert_raise ArgumentError, ~r/circuit breaker NoSuchBreaker is not running/, fn ->
       CircuitBreaker.call(NoSuchBreaker, fn -> :ok end)
     end
+  end
+
+  test "the deprecated :pause sets the cooldown" do
+    breaker = start(failures: 1, pause: 0)
+    fail(breaker)
+    assert CircuitBreaker.state(breaker) == :half_open
   end
 end

@@ -8,27 +8,27 @@ defmodule Tiebeam.OptionsTest do
              options = Options.validate!(name: A)
 
     assert options.profile == :lan
-    assert options.timing == Tiebeam.Native.timing(:lan)
+    assert Options.settings(options).timing == Tiebeam.Native.timing(:lan)
   end
 
   test "the profile supplies omitted values" do
-    assert %{evict: true, timing: timing} = Options.validate!(name: A, profile: :fast)
-    assert timing == Tiebeam.Native.timing(:fast)
+    assert %{evict: true} = options = Options.validate!(name: A, profile: :fast)
+    assert Options.settings(options).timing == Tiebeam.Native.timing(:fast)
     assert %{evict: false} = Options.validate!(name: A, profile: :fast, evict: false)
     assert %{evict: true} = Options.validate!(name: A, evict: true)
   end
 
   test "documented profile values match the core" do
-    timings = Enum.map(Options.profiles(), &Tiebeam.Native.timing/1)
+    timings = Enum.map(Options.profiles(), &Options.validate!(name: A, profile: &1).timing)
 
     for key <- Map.keys(hd(timings)),
         do: assert({key, Options.documented(key)} == {key, Enum.map(timings, & &1[key])})
   end
 
   test "explicit values override individual defaults" do
-    options = Options.validate!(name: A, join: [:b@h], timing: [greet_max: 5_000])
+    options = Options.validate!(name: A, join: [:b@h], timing: [reconnect_max: 5_000])
     assert options.join == [:b@h]
-    assert %{greet_first: 1_000, greet_max: 5_000} = options.timing
+    assert %{reconnect_min: 1_000, reconnect_max: 5_000} = options.timing
 
     assert %{timing: %{gossip_interval: 50, sync_interval: 5}} =
              Options.validate!(name: A, profile: :fast, timing: [sync_interval: 5])
@@ -42,8 +42,8 @@ defmodule Tiebeam.OptionsTest do
       {[name: A, cluster: :blue], "expected the option :cluster to be a string, got: :blue"},
       {[name: A, join: :b@h],
        "expected the option :join to be a list of node names, which are atoms such as :\"app@host\", got: :b@h"},
-      {[name: A, timing: [greet_max: 0]],
-       "expected the option :timing :greet_max to be a positive number of milliseconds, got: 0"},
+      {[name: A, timing: [reconnect_max: 0]],
+       "expected the option :timing :reconnect_max to be a positive number of milliseconds, got: 0"},
       {[name: A, timing: 5], "expected :timing options to be a keyword list, got: 5"},
       {[name: A, names: B],
        "unknown or repeated option :names; the options are " <>
@@ -112,12 +112,23 @@ defmodule Tiebeam.OptionsTest do
   test "every option is documented" do
     docs = Options.docs()
 
-    timing = Map.keys(Tiebeam.Native.timing(:lan))
+    timing = Map.keys(Options.validate!(name: A).timing)
 
     for option <-
           ~w(name cluster join process profile timing metadata evict voters expect data_dir session_ttl)a ++
             timing do
       assert docs =~ "- `:#{option}` ("
+    end
+  end
+
+  test "deprecated timing names still reach the core" do
+    for timing <- [
+          [reconnect_min: 7, reconnect_max: 9],
+          [greet_first: 7, greet_max: 9],
+          [greet_first: 1, reconnect_min: 7, reconnect_max: nil, greet_max: 9]
+        ] do
+      options = Options.validate!(name: A, timing: timing)
+      assert %{greet_first: 7, greet_max: 9} = Options.settings(options).timing
     end
   end
 end

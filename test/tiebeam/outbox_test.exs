@@ -10,7 +10,7 @@ defmodule Tiebeam.OutboxTest do
   @cluster BeamMember.cluster()
 
   setup do
-    start_supervised!({Tiebeam, name: @cluster, cluster: "outbox", timing: [greet_first: 100]})
+    start_supervised!({Tiebeam, name: @cluster, cluster: "outbox", timing: [reconnect_min: 100]})
     :persistent_term.erase(Till)
     %{outbox: start_supervised!({Outbox, cluster: @cluster})}
   end
@@ -154,7 +154,7 @@ defmodule Tiebeam.OutboxTest do
     assert {:error, {:too_long, :name, _, _}} =
              Outbox.send(@cluster, String.duplicate("x", 2_000), :tea)
 
-    assert Outbox.send(@cluster, "later", large, keep: 500) == :ok
+    assert Outbox.send(@cluster, "later", large, retention: 500) == :ok
     assert {:error, {:full, text}} = Outbox.send(@cluster, "later", large)
     assert text =~ "outbox full"
     # The message expires.
@@ -162,11 +162,16 @@ defmodule Tiebeam.OutboxTest do
 
     # A message whose receiver never replies also expires.
     start_here("till")
-    :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea}, keep: 500)
+    :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea}, retention: 500)
     assert_receive {:asked, till, :tea}
     eventually(fn -> Outbox.count(@cluster) == 0 end)
     send(till, :handle)
     stop_supervised!({Outbox, @cluster})
     assert Outbox.send(@cluster, "later", :tea) == {:error, :not_started}
+  end
+
+  test "the deprecated :keep sets the retention" do
+    :ok = Outbox.send(@cluster, "absent", :message, keep: 1)
+    eventually(fn -> Outbox.count(@cluster) == 0 end)
   end
 end

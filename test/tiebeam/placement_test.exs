@@ -222,4 +222,10 @@ defmodule Tiebeam.PlacementTest do
     twice = [replicas: 1, away_from: "a", placement: [away_from: "b"]]
     assert_raise ArgumentError, ~r/twice/, fn -> Pool.start_link(twice ++ pool) end
   end
+
+  test "plan/5 honours :max_per_node and the deprecated :most" do
+    for options <- [[max_per_node: 1], [most: 1]] do
+      assert {[], [_slot]} = Placement.plan("pool", [nil, nil], [:a@h], :a@h, options)
+    end
+  end
 end

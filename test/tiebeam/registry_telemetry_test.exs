@@ -12,7 +12,11 @@ defmodule Tiebeam.RegistryTelemetryTest do
 
   setup do
     Support.Telemetry.start()
-    start_supervised!({Tiebeam, name: @cluster, cluster: "telemetry", timing: [greet_first: 100]})
+
+    start_supervised!(
+      {Tiebeam, name: @cluster, cluster: "telemetry", timing: [reconnect_min: 100]}
+    )
+
     :ok
   end
 

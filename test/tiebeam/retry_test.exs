@@ -34,9 +34,9 @@ defmodule Tiebeam.RetryTest do
   test "every jitter stays within its bounds" do
     for jitter <- [:none, :full, :equal, :decorrelated], chance <- [0.0, 0.3, 1.0] do
       policy = Retry.new(attempts: 50, delay: 100, max: 2_000, jitter: jitter)
-      pauses = Retry.pauses(policy, fn -> chance end)
+      pauses = Retry.delays(policy, fn -> chance end)
       assert length(pauses) == 49
-      plain = Retry.pauses(%{policy | jitter: :none})
+      plain = Retry.delays(%{policy | jitter: :none})
 
       for {pause, plain, last} <- Enum.zip([pauses, plain, [0 | pauses]]) do
         case jitter do
@@ -47,5 +47,9 @@ defmodule Tiebeam.RetryTest do
         end
       end
     end
+  end
+
+  test "the deprecated pauses/1 returns the delays" do
+    assert Retry.pauses(Retry.new(jitter: :none)) == [100, 200]
   end
 end

@@ -64,7 +64,7 @@ defmodule Tiebeam.UnreachedTest do
   @tag :full
   test "an unreachable seed is logged once" do
     nobody = Net.name("nobody")
-    timing = [greet_first: 100, greet_max: 200]
+    timing = [reconnect_min: 100, reconnect_max: 200]
 
     log =
       capture_log(fn ->

@@ -20,7 +20,7 @@ defmodule Tiebeam.VectorsTest do
     replay("backoff.txt", fn words, nil ->
       [delay, max, retry] = integers(words)
       policy = Retry.new(delay: delay, max: max, attempts: retry + 2, jitter: :none)
-      {List.last(Retry.pauses(policy)), nil}
+      {List.last(Retry.delays(policy)), nil}
     end)
   end
 
@@ -84,7 +84,7 @@ defmodule Tiebeam.VectorsTest do
 
   defp breaker_step(["new" | settings], _state) do
     [failures, cooldown, trials] = integers(settings)
-    machine = %Machine{failures: failures, pause: cooldown, trials: trials}
+    machine = %Machine{failures: failures, cooldown: cooldown, trials: trials}
     {Machine.state(machine, 0), {machine, %{}}}
   end
 

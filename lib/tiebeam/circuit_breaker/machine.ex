@@ -6,7 +6,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   # `phase` is `{:closed, consecutive_failures}`, `{:open, until}` or
   # `{:half_open, running, successes}`, which counts trial calls. `epoch` counts phase changes. It
   # doubles as a call's permit, because a result counts only in the phase that admitted the call.
-  @enforce_keys [:failures, :pause, :trials]
+  @enforce_keys [:failures, :cooldown, :trials]
   defstruct @enforce_keys ++ [phase: {:closed, 0}, epoch: 0]
 
   @type epoch :: non_neg_integer
@@ -16,7 +16,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
           | {:half_open, non_neg_integer, non_neg_integer}
   @type t :: %__MODULE__{
           failures: pos_integer,
-          pause: non_neg_integer,
+          cooldown: non_neg_integer,
           trials: pos_integer,
           phase: phase,
           epoch: epoch
@@ -76,7 +76,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   def state(%{phase: {:open, until}}, now) when now < until, do: :open
   def state(_machine, _now), do: :half_open
 
-  defp open(machine, now), do: change(machine, {:open, now + machine.pause})
+  defp open(machine, now), do: change(machine, {:open, now + machine.cooldown})
 
   defp change(machine, phase), do: %{machine | phase: phase, epoch: machine.epoch + 1}
 end
