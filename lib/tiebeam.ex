@@ -98,8 +98,8 @@ defmodule Tiebeam do
   - `{:no_replica, limit}` - the Raft group is at its member limit, and this node is not a member.
   - `{:foreign, nodes}` - these nodes belong to a separately bootstrapped Raft group. The two
     groups reject each other.
-  - `{:stopped, why}` - Raft has stopped on this node, for example after a disk failure. Restart
-    the cluster on this node.
+  - `{:stopped, reason}` - Raft has stopped on this node, for example after a disk failure.
+    Restart the cluster on this node.
   """
   @type group_condition ::
           :none
@@ -349,13 +349,14 @@ defmodule Tiebeam do
   @spec leave(name) :: :ok
   def leave(name), do: GenServer.call(Table.process(name), :leave)
 
-  defp command(name, {what, _bytes} = command) do
+  defp command(name, {operation, _bytes} = command) do
     case GenServer.call(Table.process(name), command) do
       :ok ->
         :ok
 
       {:error, {:too_long, bytes, limit}} ->
-        raise ArgumentError, "#{what}: payload too large: #{bytes} bytes, the limit is #{limit}"
+        raise ArgumentError,
+              "#{operation}: payload too large: #{bytes} bytes, the limit is #{limit}"
 
       {:error, reason} ->
         {:error, %Error{reason: reason}}

@@ -10,8 +10,8 @@ defmodule ConstantsTest do
     {"registry/name.ex", :max_meta_bytes, "core/src/registry", "MAX_META_BYTES"},
     {"registry/name.ex", :max_scope_bytes, "core/src/registry", "MAX_SCOPE_BYTES"},
     {"registry/verdicts.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
-    {"kv.ex", :page, "core/src/leadership", "MAX_LIST"},
-    {"server.ex", :gather, "core/src/leadership", "GATHER"},
+    {"kv.ex", :page_size, "core/src/leadership", "MAX_LIST"},
+    {"server.ex", :batch_delay, "core/src/leadership", "GATHER"},
     {"options.ex", :session_ttl, "core/src/leadership", {"MIN_TTL", "MAX_TTL"}},
     {"placement.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},
     {"placement/policy.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},
@@ -23,17 +23,18 @@ defmodule ConstantsTest do
     {"dynamic_supervisor.ex", :partitions, "node/src/placement/dynamic_supervisor", "PARTITIONS"},
     {"state_machine.ex", :max_command_bytes, "node/src/placement", "MAX_MACHINE_COMMAND_BYTES"},
     {"state_machine/snapshot.ex", :max_bytes, "node/src/placement/machine/snapshot", "MAX_BYTES"},
-    {"state_machine/snapshot.ex", :part, "node/src/placement/machine/snapshot", "PART_BYTES"},
-    {"outbox.ex", :keep, "node/src/cluster/delivery", "KEEP"},
+    {"state_machine/snapshot.ex", :chunk_bytes, "node/src/placement/machine/snapshot",
+     "PART_BYTES"},
+    {"outbox.ex", :default_retention, "node/src/cluster/delivery", "KEEP"},
     {"courier.ex", :max_bytes, "node/src/setup/config", "send_queue"},
-    {"unreached.ex", :forgetting, "node/src/transport", "FORGETTING"},
-    {"table/readiness.ex", :missing, "node/src/transport", {:microseconds, "MISSING"}}
+    {"unreached.ex", :epmd_unregister_delay, "node/src/transport", "FORGETTING"},
+    {"table/readiness.ex", :dial_failure_ttl, "node/src/transport", {:microseconds, "MISSING"}}
   ]
 
   test "Elixir constants match their Rust definitions" do
-    for {file, attribute, place, name} <- @copies do
-      assert elixir(file, attribute) == rust(place, name),
-             "@#{attribute} in lib/tiebeam/#{file} differs from #{inspect(name)} in #{place}"
+    for {file, attribute, location, name} <- @copies do
+      assert elixir(file, attribute) == rust(location, name),
+             "@#{attribute} in lib/tiebeam/#{file} differs from #{inspect(name)} in #{location}"
     end
   end
 
@@ -44,11 +45,11 @@ defmodule ConstantsTest do
     evaluate(expression)
   end
 
-  defp rust(place, {:microseconds, name}), do: rust(place, name) * 1_000
-  defp rust(place, {first, last}), do: rust(place, first)..rust(place, last)
+  defp rust(location, {:microseconds, name}), do: rust(location, name) * 1_000
+  defp rust(location, {first, last}), do: rust(location, first)..rust(location, last)
 
-  defp rust(place, name) do
-    path = "native/tiebeam_#{place}"
+  defp rust(location, name) do
+    path = "native/tiebeam_#{location}"
 
     source =
       ["#{path}.rs", "#{path}/**/*.rs"]

@@ -55,9 +55,9 @@ defmodule DeployingTest do
 
   # Each Elixir block in the guide starts with its file name.
   defp project do
-    folder = Scratch.folder()
-    Outside.run!("mix new my_app --sup", folder, [])
-    project = Path.join(folder, "my_app")
+    dir = Scratch.dir()
+    Outside.run!("mix new my_app --sup", dir, [])
+    project = Path.join(dir, "my_app")
     manifest = File.read!(Path.join(project, "mix.exs"))
     dependency = "{:tiebeam, path: #{inspect(File.cwd!())}}"
 

@@ -19,14 +19,14 @@ defmodule ExamplesTest.Readme do
   end
 
   @doc "Splits off a command's leading environment variables, as a shell does."
-  def variables(words) do
-    {variables, words} = Enum.split_while(words, &(&1 =~ ~r/^[A-Z_]+=/))
+  def variables(argv) do
+    {variables, argv} = Enum.split_while(argv, &(&1 =~ ~r/^[A-Z_]+=/))
 
     {for(
        variable <- variables,
        into: %{},
        do: variable |> String.split("=", parts: 2) |> List.to_tuple()
-     ), words}
+     ), argv}
   end
 
   @doc "Returns the text of the first block in this language."
@@ -189,25 +189,25 @@ for {name, text} <- ExamplesTest.Readme.all() do
     defp without_log(printed),
       do: String.replace(printed, ~r/\n\d\d:\d\d:\d\d\.\d{3} \[\w+\] .*\n/, "")
 
-    defp start(words, env) do
-      {variables, words} = Readme.variables(words)
-      start_command(words, Map.merge(env, variables))
+    defp start(argv, env) do
+      {variables, argv} = Readme.variables(argv)
+      start_command(argv, Map.merge(env, variables))
     end
 
-    defp start_command(["cargo", "run" | words], env) do
-      [example | arguments] = words |> Enum.drop_while(&(&1 != "--example")) |> Enum.drop(1)
+    defp start_command(["cargo", "run" | argv], env) do
+      [example | arguments] = argv |> Enum.drop_while(&(&1 != "--example")) |> Enum.drop(1)
       start_program(program(example), arguments, env)
     end
 
     # Runs the README's command without compiling the package or starting epmd.
-    defp start_command(["elixir" | words], env) do
-      words =
+    defp start_command(["elixir" | argv], env) do
+      argv =
         Enum.flat_map(
-          words,
+          argv,
           &if(&1 == "run", do: ~w(run --no-compile --no-deps-check), else: [&1])
         )
 
-      start_program("elixir", ["--erl", "-start_epmd false" | words], env)
+      start_program("elixir", ["--erl", "-start_epmd false" | argv], env)
     end
 
     defp start_program(program, arguments, env) do
@@ -227,10 +227,10 @@ for {name, text} <- ExamplesTest.Readme.all() do
     end
 
     # With piped input, IEx prints each prompt followed by the result.
-    defp typed(["iex" | words], transcript, env) do
+    defp typed(["iex" | argv], transcript, env) do
       expressions = Enum.map_join(transcript, &(elem(&1, 0) <> "\n"))
       shell = ~s(typed=$1; shift; printf '%s' "$typed" | iex "$@" --erl "-start_epmd false")
-      iex = start_program("sh", ["-c", shell, "sh", expressions | words], env)
+      iex = start_program("sh", ["-c", shell, "sh", expressions | argv], env)
       assert {0, output} = OsProcess.await_exit(iex, @deadline)
       [_banner | results] = String.split(output, ~r/iex\(shell@127\.0\.0\.1\)\d+> /)
       for result <- results, result = String.trim(result), result != "", do: result

@@ -62,14 +62,14 @@ defmodule GuideTreesTest do
 
   # The examples administer the host, so they must find none of its real tools.
   defp mock_programs do
-    folder = Scratch.folder()
+    dir = Scratch.dir()
     serve = "exec #{System.find_executable("sleep")} 600"
     script = ~s[case "$1" in run | replicate | --serve) #{serve} ;; esac]
 
     for name <- ~w(arping docker grep ip litestream mv reports rm systemctl touch),
-        do: Outside.program(folder, name, script)
+        do: Outside.program(dir, name, script)
 
-    File.ln_s!(System.find_executable("cat"), Path.join(folder, "cat"))
-    folder
+    File.ln_s!(System.find_executable("cat"), Path.join(dir, "cat"))
+    dir
   end
 end

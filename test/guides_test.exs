@@ -31,7 +31,7 @@ defmodule GuidesTest do
     {"scopes per node",
      [{"native/tiebeam_core/src/registry/command.rs", "const MAX_SCOPES: usize = "}]},
     {"remote processes registered through a BEAM member",
-     [{"lib/tiebeam/registry/holders.ex", "@max_guests "}]},
+     [{"lib/tiebeam/registry/holders.ex", "@max_remote_holders "}]},
     {"name metadata",
      [{"native/tiebeam_core/src/registry/key.rs", "const MAX_META_BYTES: usize = "}]},
     {"deleted metadata keys remembered per `Tiebeam.GlobalRegistry`",
@@ -145,15 +145,15 @@ defmodule GuidesTest do
     texts = for path <- @pages, do: {path, File.read!(path)}
 
     named =
-      for {place, text} <- texts ++ documentation(),
+      for {location, text} <- texts ++ documentation(),
           code <- spans(text),
           code =~ ~r/^\{?Tiebeam\b/,
-          do: {place, code}
+          do: {location, code}
 
     assert length(named) > 200
 
-    for {place, code} <- named,
-        do: assert(missing(Code.string_to_quoted!(code)) == [], "#{place}: #{code}")
+    for {location, code} <- named,
+        do: assert(missing(Code.string_to_quoted!(code)) == [], "#{location}: #{code}")
   end
 
   # Skips doctests, and indented blocks that do not parse as Elixir (file contents or lists).
@@ -208,13 +208,13 @@ defmodule GuidesTest do
     texts = for path <- @guides, do: {path, File.read!(path)}
 
     named =
-      for {place, text} <- texts ++ documentation(),
+      for {location, text} <- texts ++ documentation(),
           code <- spans(text),
           [_, item] <- Regex.scan(~r/\b[A-Z]\w+::(\w+)/, code),
-          do: {place, item}
+          do: {location, item}
 
     assert length(named) > 50
-    for {place, item} <- named, do: assert(item in items, "#{place}: #{item}")
+    for {location, item} <- named, do: assert(item in items, "#{location}: #{item}")
   end
 
   test "documented scripts and subcommands exist" do
@@ -298,7 +298,7 @@ defmodule GuidesTest do
     assert Enum.sort(Enum.map(limits, &elem(&1, 0))) == Enum.sort(Enum.map(@sizes, &elem(&1, 0)))
     limits = Map.new(limits)
 
-    for {row, places} <- @sizes, {file, before} <- places do
+    for {row, locations} <- @sizes, {file, before} <- locations do
       assert constant(file, before) == limits[row], "#{row}: #{file} has another limit"
     end
   end
@@ -424,7 +424,7 @@ defmodule GuidesTest do
   # Returns the modules, functions and options that the code uses but that do not exist.
   defp missing(quoted) do
     {_, uses} = Macro.prewalk(quoted, [], &collect/2)
-    uses |> Enum.reverse() |> Enum.reject(&there?/1)
+    uses |> Enum.reverse() |> Enum.reject(&exists?/1)
   end
 
   # value |> Tiebeam.Module.function(argument)
@@ -469,15 +469,15 @@ defmodule GuidesTest do
 
   # Rings and pools also accept the `Tiebeam.Placement` options, and discovery strategies the
   # `Tiebeam.Discovery` options.
-  defp there?({:option, module, key}) do
+  defp exists?({:option, module, key}) do
     texts = Enum.flat_map([module, Tiebeam.Placement, Tiebeam.Discovery], &documentation/1)
     Enum.any?(texts, fn {_module, text} -> text =~ "`:#{key}`" end)
   end
 
-  defp there?({module, function, arity}) do
+  defp exists?({module, function, arity}) do
     Code.ensure_loaded?(module) and
       (function_exported?(module, function, arity) or macro_exported?(module, function, arity))
   end
 
-  defp there?(module), do: Code.ensure_loaded?(module)
+  defp exists?(module), do: Code.ensure_loaded?(module)
 end

@@ -14,15 +14,15 @@ defmodule InstallationTest do
   @moduletag timeout: 900_000
 
   setup_all do
-    folder = Support.Scratch.folder()
+    dir = Support.Scratch.dir()
     repository = Outside.repository()
 
     FailureLog.enter(__MODULE__, :setup_all)
 
     # A private epmd, served by the Rust application, keeps the guide's node names free.
     env = [{"ERL_EPMD_PORT", "#{Net.free_port()}"}]
-    [first, second] = rust_programs(folder)
-    %{folder: folder, repository: repository, env: env, push: first, program: second}
+    [first, second] = rust_programs(dir)
+    %{folder: dir, repository: repository, env: env, push: first, program: second}
   end
 
   test "the Phoenix guide's program reaches the pubsub", context do
@@ -64,7 +64,7 @@ defmodule InstallationTest do
     served = Path.join(context.folder, "served")
     File.mkdir_p!(served)
     package = Path.join(context.folder, "package")
-    Outside.lay_out(package, FileServer.start(served), [Outside.publish(served, @library)])
+    Outside.build_package(package, FileServer.start(served), [Outside.publish(served, @library)])
 
     # The package must include the pages and the image that the README links to.
     links = Regex.scan(~r/\]\(([^):#]+)[)#]/, File.read!(Path.join(package, "README.md")))
@@ -109,10 +109,10 @@ defmodule InstallationTest do
   # Creates the guide's application, depending on the package from `source`. `MyApp.Calls` replays
   # the guide's IEx session.
   defp project(context, name, source) do
-    folder = Path.join(context.folder, name)
-    File.mkdir_p!(folder)
-    Outside.run!("mix new my_app --sup", folder)
-    project = Path.join(folder, "my_app")
+    dir = Path.join(context.folder, name)
+    File.mkdir_p!(dir)
+    Outside.run!("mix new my_app --sup", dir)
+    project = Path.join(dir, "my_app")
 
     for {"lib/" <> _ = path, text} <- files() do
       path = Path.join(project, path)
@@ -121,9 +121,9 @@ defmodule InstallationTest do
 
     for {"mix.exs", dependencies} <- files() do
       option = String.slice(inspect(source), 1..-2//1)
-      own = String.replace(dependencies, "path: #{inspect(@checkout)}", option)
-      assert own != dependencies
-      add_entries(Path.join(project, "mix.exs"), own)
+      local = String.replace(dependencies, "path: #{inspect(@checkout)}", option)
+      assert local != dependencies
+      add_entries(Path.join(project, "mix.exs"), local)
     end
 
     for {"test/" <> _ = path, text} <- files(), do: File.write!(Path.join(project, path), text)
@@ -147,20 +147,20 @@ defmodule InstallationTest do
 
   # Merges a list from the guide into the list with the same prefix in the file.
   defp add_entries(path, list) do
-    [_, beginning, entries] = Regex.run(~r/\A(.*?\[)(.*,\n)/s, list)
+    [_, prefix, entries] = Regex.run(~r/\A(.*?\[)(.*,\n)/s, list)
 
-    beginning =
-      beginning |> String.split() |> Enum.map_join("\\s+", &Regex.escape/1) |> Regex.compile!()
+    prefix =
+      prefix |> String.split() |> Enum.map_join("\\s+", &Regex.escape/1) |> Regex.compile!()
 
     text = File.read!(path)
-    assert text =~ beginning
-    File.write!(path, Regex.replace(beginning, text, &(&1 <> entries)))
+    assert text =~ prefix
+    File.write!(path, Regex.replace(prefix, text, &(&1 <> entries)))
   end
 
   # Builds and tests the Rust programs of the Phoenix guide and this one. Returns their paths.
-  defp rust_programs(folder) do
-    Outside.run!("cargo new prices", folder)
-    project = Path.join(folder, "prices")
+  defp rust_programs(dir) do
+    Outside.run!("cargo new prices", dir)
+    project = Path.join(dir, "prices")
     for part <- ["tests", "src/bin"], do: File.mkdir_p!(Path.join(project, part))
 
     for {path, text} <- files(),
@@ -172,13 +172,13 @@ defmodule InstallationTest do
     File.write!(Path.join(project, "tests/pages.rs"), short_examples())
 
     for {"Cargo.toml", dependencies} <- files() do
-      own = String.replace(dependencies, @checkout, File.cwd!())
-      assert own != dependencies
+      local = String.replace(dependencies, @checkout, File.cwd!())
+      assert local != dependencies
       # The testing guide needs the test kit, and the Phoenix guide serde.
-      own =
-        String.replace(own, ~s(tiebeam_node" }), ~s(tiebeam_node", features = ["test-util"] }))
+      local =
+        String.replace(local, ~s(tiebeam_node" }), ~s(tiebeam_node", features = ["test-util"] }))
 
-      own = own <> ~s(serde = { version = "1", features = ["derive"] }\n)
+      local = local <> ~s(serde = { version = "1", features = ["derive"] }\n)
       # Match the workspace's profile to reuse its build artifacts.
       profile = """
 
@@ -188,7 +188,7 @@ defmodule InstallationTest do
       """
 
       path = Path.join(project, "Cargo.toml")
-      File.write!(path, String.replace(File.read!(path), "[dependencies]\n", own <> profile))
+      File.write!(path, String.replace(File.read!(path), "[dependencies]\n", local <> profile))
     end
 
     # The workspace was tested with these versions.

@@ -20,9 +20,9 @@ for {name, programs} <- [{"default", nil} | pairs] do
       nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
       options = [programs: @programs, env: [epmd, nif]]
 
-      folder = Scratch.folder()
-      Outside.lay_out(Path.join(folder, "package"), "http://127.0.0.1", [])
-      project = Outside.new_project(folder, "../package", options)
+      dir = Scratch.dir()
+      Outside.build_package(Path.join(dir, "package"), "http://127.0.0.1", [])
+      project = Outside.new_project(dir, "../package", options)
       refute Outside.run!("mix compile --warnings-as-errors", project, options) =~ ~r/warning/i
 
       example = Path.join(Outside.target_dir(), "debug/examples/names")

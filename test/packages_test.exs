@@ -7,10 +7,10 @@ defmodule PackagesTest do
   @moduletag timeout: 1_800_000
 
   setup do
-    folder = Scratch.folder()
-    package = Path.join(folder, "tiebeam")
-    Outside.lay_out(package, "http://127.0.0.1", [])
-    %{folder: folder, package: package}
+    dir = Scratch.dir()
+    package = Path.join(dir, "tiebeam")
+    Outside.build_package(package, "http://127.0.0.1", [])
+    %{folder: dir, package: package}
   end
 
   @tag :full
@@ -44,14 +44,14 @@ defmodule PackagesTest do
   end
 
   @tag :full
-  test "the NIF loads after a rebar_mix build", %{folder: folder, package: package} do
+  test "the NIF loads after a rebar_mix build", %{folder: dir, package: package} do
     nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
     Outside.run!("mix compile", package, env: [nif, {"MIX_ENV", "prod"}])
     File.cp_r!(Path.join(package, "_build/prod/lib/tiebeam/ebin"), Path.join(package, "ebin"))
     File.rm_rf!(Path.join(package, "_build"))
 
-    File.write!(Path.join(folder, "run.exs"), "IO.inspect(Tiebeam.start_link(name: Cluster))")
-    assert Outside.run!("elixir -pa tiebeam/ebin run.exs", folder) =~ "{:ok, #PID"
+    File.write!(Path.join(dir, "run.exs"), "IO.inspect(Tiebeam.start_link(name: Cluster))")
+    assert Outside.run!("elixir -pa tiebeam/ebin run.exs", dir) =~ "{:ok, #PID"
   end
 
   test "the Hex package contains the rustdoc pages", %{package: package} do
@@ -63,7 +63,7 @@ defmodule PackagesTest do
 
   # Builds examples/names with a dependency by version, and returns the executable.
   defp build_rust_node(env) do
-    workspace = Scratch.folder()
+    workspace = Scratch.dir()
 
     assert {_output, 0} =
              System.cmd(Path.expand("bin/test.d/crates"), [workspace], stderr_to_stdout: true)

@@ -11,7 +11,7 @@ defmodule ServiceInstallationTest do
   @guide "docs/services.md"
 
   test "a generated service runs in a release" do
-    folder = Scratch.folder()
+    dir = Scratch.dir()
 
     env = [
       {"ERL_EPMD_PORT", "#{Net.free_port()}"},
@@ -21,7 +21,7 @@ defmodule ServiceInstallationTest do
       {"MIX_ENV", "test"}
     ]
 
-    project = new_project(folder)
+    project = new_project(dir)
     run = &Outside.run!(&1, project, env: env)
 
     assert run.("mix tiebeam.gen.service billing") =~ "* updating lib/my_app/application.ex"
@@ -43,18 +43,18 @@ defmodule ServiceInstallationTest do
     assert run.("mix run session.exs") =~ "the session has passed"
 
     run.("mix release")
-    release = Path.join(folder, "release")
+    release = Path.join(dir, "release")
     File.rename!(Path.join(project, "_build/test/rel/my_app"), release)
     File.rm_rf!(project)
     script = "Application.ensure_all_started(:my_app);IO.inspect(MyApp.Billing.add(20,22))"
-    options = [env: env, programs: Outside.rust(Path.join(folder, "no_rust"), "0.0.0")]
-    assert Outside.run!("#{release}/bin/my_app eval #{script}", folder, options) =~ ~r/^42$/m
+    options = [env: env, programs: Outside.rust(Path.join(dir, "no_rust"), "0.0.0")]
+    assert Outside.run!("#{release}/bin/my_app eval #{script}", dir, options) =~ ~r/^42$/m
   end
 
-  defp new_project(folder) do
-    package = Path.join(folder, "package")
-    Outside.lay_out(package, "http://127.0.0.1", [])
-    project = Outside.new_project(folder, "../package")
+  defp new_project(dir) do
+    package = Path.join(dir, "package")
+    Outside.build_package(package, "http://127.0.0.1", [])
+    project = Outside.new_project(dir, "../package")
     Outside.run!("mix format", project)
     project
   end

@@ -25,7 +25,7 @@ defmodule SetupTest do
 
   # Returns the output, the exit status and the calls to apt-get.
   defp run(tools) do
-    {path, calls} = {Scratch.folder(), Scratch.file()}
+    {path, calls} = {Scratch.dir(), Scratch.file()}
     defaults = [cargo: "echo cargo 1.100.0", id: "echo 0", "apt-get": ~s(echo "$@" >> #{calls})]
     for {name, script} <- defaults ++ tools, do: Outside.program(path, "#{name}", script)
 

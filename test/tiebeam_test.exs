@@ -13,10 +13,10 @@ defmodule TiebeamTest do
   doctest Tiebeam
 
   test "a single node lists itself immediately" do
-    assert [%Member{kind: :beam, status: :alive} = me] = Tiebeam.members(@cluster)
-    assert me.node == node()
-    assert me.creation == :erlang.system_info(:creation)
-    assert Tiebeam.member(@cluster, node()) == me
+    assert [%Member{kind: :beam, status: :alive} = local] = Tiebeam.members(@cluster)
+    assert local.node == node()
+    assert local.creation == :erlang.system_info(:creation)
+    assert Tiebeam.member(@cluster, node()) == local
   end
 
   test "an unknown cluster raises a descriptive error" do
@@ -173,10 +173,10 @@ defmodule TiebeamTest do
   test "broadcasts beyond the in-flight limit are rejected" do
     BeamMember.start(Net.name("b"), join: [node()])
     eventually(fn -> length(Tiebeam.members(@cluster)) == 2 end)
-    answers = Stream.repeatedly(fn -> Tiebeam.broadcast(@cluster, "news") end)
+    replies = Stream.repeatedly(fn -> Tiebeam.broadcast(@cluster, "news") end)
 
     assert {:error, %Tiebeam.Error{reason: {:busy, 64}} = error} =
-             Enum.find(answers, &(&1 != :ok))
+             Enum.find(replies, &(&1 != :ok))
 
     assert Exception.message(error) =~ "try again in a second"
   end

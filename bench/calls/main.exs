@@ -161,7 +161,7 @@ defmodule Bench.Calls do
 
   defp same(a, b, count), do: await(fn -> count.(a) == count.(b) end)
 
-  defp keys(at), do: on(at, :ets, :info, [on(at, Tiebeam.Table, :agreed_of, [@cluster]), :size])
+  defp keys(at), do: on(at, :ets, :info, [on(at, Tiebeam.Table, :raft_of, [@cluster]), :size])
   defp names(at), do: on(at, Tiebeam.Registry, :count, [@cluster])
 
   defp await(fun), do: fun.() || (Process.sleep(50) && await(fun))

@@ -9,22 +9,22 @@ defmodule Tiebeam.Package do
 
   @list "native/tiebeam_nif/prebuilt.config"
 
-  def lay_out(folder, address, libraries) do
+  def build_package(dir, address, libraries) do
     package = Mix.Project.config()[:package]
-    File.rm_rf!(folder)
+    File.rm_rf!(dir)
 
     for pattern <- package[:files],
         path <- Path.wildcard(pattern),
         file <- files(path, package[:exclude_patterns]),
         file != @list do
-      copy = Path.join(folder, file)
+      copy = Path.join(dir, file)
       File.mkdir_p!(Path.dirname(copy))
       File.cp!(file, copy)
     end
 
     list = [{:address, address} | Enum.flat_map(libraries, &entries/1)]
     text = Enum.map(list, &:io_lib.format("~p.~n", [&1]))
-    File.write!(Path.join(folder, @list), ["%% The native libraries of this release.\n" | text])
+    File.write!(Path.join(dir, @list), ["%% The native libraries of this release.\n" | text])
   end
 
   defp entries(library) do
@@ -69,5 +69,5 @@ defmodule Tiebeam.Package do
   end
 end
 
-[folder, address | libraries] = System.argv()
-Tiebeam.Package.lay_out(folder, address, libraries)
+[dir, address | libraries] = System.argv()
+Tiebeam.Package.build_package(dir, address, libraries)

@@ -11,13 +11,13 @@ defmodule Tiebeam.Arguments do
   """
   @spec options!(keyword, keyword) :: map
   def options!(options, defaults) do
-    known!(options, Keyword.keys(defaults), &(&2 == nil or valid?(&1, &2)))
+    check_known!(options, Keyword.keys(defaults), &(&2 == nil or valid?(&1, &2)))
     for {key, value} <- options, value != nil, into: Map.new(defaults), do: {key, value}
   end
 
   @doc "Returns the options if all of them are known and valid."
-  @spec known!(keyword, [atom], (atom, term -> boolean)) :: keyword
-  def known!(options, known, valid?) do
+  @spec check_known!(keyword, [atom], (atom, term -> boolean)) :: keyword
+  def check_known!(options, known, valid?) do
     for {key, value} <- keyword!(options) do
       cond do
         key not in known ->
@@ -87,21 +87,22 @@ defmodule Tiebeam.Arguments do
   defp describe(term), do: inspect(term)
 
   @doc """
-  Validates `keys` and returns the options. `what` completes "the option must be ...".
+  Validates `keys` and returns the options. `expected` completes "the option must be ...".
   """
-  @spec check!(map, atom | [atom], what :: String.t(), (term -> boolean)) :: map
-  def check!(options, keys, what, valid?) do
+  @spec check!(map, atom | [atom], expected :: String.t(), (term -> boolean)) :: map
+  def check!(options, keys, expected, valid?) do
     for {key, value} <- Map.take(options, List.wrap(keys)), not valid?.(value) do
-      raise ArgumentError, "the option #{inspect(key)} must be #{what}, got: #{inspect(value)}"
+      raise ArgumentError,
+            "the option #{inspect(key)} must be #{expected}, got: #{inspect(value)}"
     end
 
     options
   end
 
   @doc "Like `check!/4`, but also accepts `nil` and `false`."
-  @spec check_given!(map, atom | [atom], what :: String.t(), (term -> boolean)) :: map
-  def check_given!(options, keys, what, valid?),
-    do: check!(options, keys, what, &(&1 in [nil, false] or valid?.(&1)))
+  @spec check_optional!(map, atom | [atom], expected :: String.t(), (term -> boolean)) :: map
+  def check_optional!(options, keys, expected, valid?),
+    do: check!(options, keys, expected, &(&1 in [nil, false] or valid?.(&1)))
 
   @doc "Returns the options if they name a cluster."
   @spec cluster!(map) :: map

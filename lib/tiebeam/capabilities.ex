@@ -59,9 +59,9 @@ defmodule Tiebeam.Capabilities do
   @max_bytes 64
 
   # Retry delay after a failed announcement, in milliseconds.
-  @pause 500
+  @retry_delay 500
 
-  @tiebeam Mix.Project.config()[:version]
+  @tiebeam_version Mix.Project.config()[:version]
 
   @doc "Starts the announcing process, linked to the caller. See [Options](#module-options)."
   @spec start_link(keyword) :: GenServer.on_start()
@@ -108,7 +108,7 @@ defmodule Tiebeam.Capabilities do
       nil
   """
   @spec of(Tiebeam.name(), node) :: announced | nil
-  def of(cluster, node) when is_atom(node), do: cluster |> announced() |> Map.get(node)
+  def of(cluster, node) when is_atom(node), do: cluster |> announcements() |> Map.get(node)
 
   @doc """
   Returns whether all members have a capability.
@@ -123,7 +123,7 @@ defmodule Tiebeam.Capabilities do
   @spec missing(Tiebeam.name(), String.t(), keyword) :: [node]
   def missing(cluster, capability, options \\ []) when is_binary(capability) do
     %{among: among} = Arguments.options!(options, among: nil)
-    announced = announced(cluster)
+    announced = announcements(cluster)
 
     for node <- among || members(cluster),
         capability not in Map.get(announced, node, %{capabilities: []}).capabilities,
@@ -133,7 +133,11 @@ defmodule Tiebeam.Capabilities do
   @doc "Returns the nodes that have a capability, sorted."
   @spec nodes(Tiebeam.name(), String.t()) :: [node]
   def nodes(cluster, capability) when is_binary(capability) do
-    Enum.sort(for {node, %{capabilities: has}} <- announced(cluster), capability in has, do: node)
+    Enum.sort(
+      for {node, %{capabilities: capabilities}} <- announcements(cluster),
+          capability in capabilities,
+          do: node
+    )
   end
 
   defp members(cluster) do
@@ -144,22 +148,22 @@ defmodule Tiebeam.Capabilities do
 
   # A Rust node may have several announcements, and other code may have joined the group with
   # arbitrary metadata.
-  defp announced(cluster) do
-    for {pid, %{} = said} <- Group.lookup(cluster, @group), reduce: %{} do
-      nodes -> Map.update(nodes, node(pid), read(said), &together(&1, read(said)))
+  defp announcements(cluster) do
+    for {pid, %{} = announcement} <- Group.lookup(cluster, @group), reduce: %{} do
+      nodes -> Map.update(nodes, node(pid), parse(announcement), &merge(&1, parse(announcement)))
     end
   end
 
   # Uses `Map.get/2`, because structs do not implement `Access`.
-  defp read(said) do
+  defp parse(announcement) do
     %{
-      tiebeam: text(Map.get(said, :tiebeam)) || "",
-      version: text(Map.get(said, :version)),
-      capabilities: Enum.filter(list(Map.get(said, :capabilities)), &is_binary/1)
+      tiebeam: text(Map.get(announcement, :tiebeam)) || "",
+      version: text(Map.get(announcement, :version)),
+      capabilities: Enum.filter(list(Map.get(announcement, :capabilities)), &is_binary/1)
     }
   end
 
-  defp together(one, other) do
+  defp merge(one, other) do
     capabilities = Enum.sort(Enum.uniq(one.capabilities ++ other.capabilities))
     %{one | version: one.version || other.version, capabilities: capabilities}
   end
@@ -199,7 +203,7 @@ defmodule Tiebeam.Capabilities do
   # The announcement is lost when the server restarts.
   @impl true
   def handle_info({:DOWN, monitor, :process, _pid, _reason}, %{monitor: monitor} = state),
-    do: {:noreply, later(%{state | monitor: nil})}
+    do: {:noreply, schedule_retry(%{state | monitor: nil})}
 
   def handle_info({:timeout, timer, :announce}, %{timer: timer} = state),
     do: {:noreply, announce(%{state | timer: nil})}
@@ -207,26 +211,29 @@ defmodule Tiebeam.Capabilities do
   def handle_info(_message, state), do: {:noreply, state}
 
   defp announce(%{cluster: cluster} = state) do
-    said = %{
-      tiebeam: @tiebeam,
+    announcement = %{
+      tiebeam: @tiebeam_version,
       version: state.version,
       capabilities: Enum.sort(Enum.uniq(state.capabilities))
     }
 
     # The cluster may be temporarily down. After a leave, wait for the next server instead of
     # retrying.
-    state = Table.served(state, fn -> watch(state) end)
-    joined = Table.served(:unserved, fn -> Group.join(cluster, @group, self(), said) end)
-    if joined in [:ok, {:error, :left}], do: state, else: later(state)
+    state = Table.if_running(state, fn -> monitor_server(state) end)
+
+    result =
+      Table.if_running(:unavailable, fn -> Group.join(cluster, @group, self(), announcement) end)
+
+    if result in [:ok, {:error, :left}], do: state, else: schedule_retry(state)
   end
 
-  defp watch(%{monitor: nil, cluster: cluster} = state),
+  defp monitor_server(%{monitor: nil, cluster: cluster} = state),
     do: %{state | monitor: Process.monitor(Table.process(cluster))}
 
-  defp watch(state), do: state
+  defp monitor_server(state), do: state
 
-  defp later(%{timer: nil} = state),
-    do: %{state | timer: :erlang.start_timer(@pause, self(), :announce)}
+  defp schedule_retry(%{timer: nil} = state),
+    do: %{state | timer: :erlang.start_timer(@retry_delay, self(), :announce)}
 
-  defp later(state), do: state
+  defp schedule_retry(state), do: state
 end

@@ -79,7 +79,7 @@ defmodule Tiebeam.CircuitBreaker do
   @defaults [name: nil, failures: 5, cooldown: 30_000, trials: 1]
 
   # A day.
-  @max_pause 86_400_000
+  @max_cooldown 86_400_000
 
   @doc """
   Starts a closed breaker, linked to the caller. Raises `ArgumentError` for invalid
@@ -100,7 +100,7 @@ defmodule Tiebeam.CircuitBreaker do
         "a positive integer",
         &(is_integer(&1) and &1 > 0)
       )
-      |> Arguments.check!(:cooldown, "milliseconds", &(is_integer(&1) and &1 in 0..@max_pause))
+      |> Arguments.check!(:cooldown, "milliseconds", &(is_integer(&1) and &1 in 0..@max_cooldown))
 
     GenServer.start_link(__MODULE__, options, name: options.name)
   end
@@ -126,15 +126,15 @@ defmodule Tiebeam.CircuitBreaker do
 
   Raises `ArgumentError` if there is no breaker of that name on this node.
   """
-  @spec call(t, (-> answer), keyword) ::
-          answer | {:error, {:open, milliseconds :: non_neg_integer}}
-        when answer: term
+  @spec call(t, (-> result), keyword) ::
+          result | {:error, {:open, milliseconds :: non_neg_integer}}
+        when result: term
   def call(breaker, fun, options \\ []) when is_function(fun, 0) do
     %{outage?: outage?} = Arguments.options!(options, outage?: &outage?/1)
 
     case admit(breaker) do
       {:ok, permit} -> run(breaker, permit, fun, outage?)
-      {:error, pause} -> {:error, {:open, pause}}
+      {:error, retry_after} -> {:error, {:open, retry_after}}
     end
   end
 
@@ -142,7 +142,7 @@ defmodule Tiebeam.CircuitBreaker do
   @spec state(t) :: state
   def state(breaker) do
     case read(breaker) do
-      {:open, _epoch, until} -> if now() < until, do: :open, else: :half_open
+      {:open, _epoch, deadline} -> if now() < deadline, do: :open, else: :half_open
       {phase, _epoch, _detail} -> phase
     end
   end
@@ -153,39 +153,44 @@ defmodule Tiebeam.CircuitBreaker do
 
     case read(breaker) do
       {:closed, epoch, _clean?} -> {:ok, {epoch, nil}}
-      {:open, _epoch, until} when now < until -> {:error, until - now}
-      _to_be_tried -> GenServer.call(breaker, :admit)
+      {:open, _epoch, deadline} when now < deadline -> {:error, deadline - now}
+      _half_open -> GenServer.call(breaker, :admit)
     end
   end
 
   defp run(breaker, permit, fun, outage?) do
-    answer = fun.()
+    result = fun.()
 
-    case answer do
+    case result do
       {:error, reason} ->
-        ended(breaker, permit, if(outage?.(reason), do: :failed, else: :succeeded))
+        record_outcome(breaker, permit, if(outage?.(reason), do: :failed, else: :succeeded))
 
       _ ->
-        ended(breaker, permit, :succeeded)
+        record_outcome(breaker, permit, :succeeded)
     end
 
-    answer
+    result
   catch
     kind, reason ->
-      ended(breaker, permit, if(kind == :exit, do: :failed, else: :given_up))
+      record_outcome(breaker, permit, if(kind == :exit, do: :failed, else: :abandoned))
       :erlang.raise(kind, reason, __STACKTRACE__)
   end
 
-  defp ended(breaker, {epoch, trial} = permit, how) do
+  defp record_outcome(breaker, {epoch, trial} = permit, outcome) do
     cond do
       # A closed breaker without failures needs no message about a success or an abandoned call.
-      trial == nil and how == :given_up -> :ok
-      trial == nil and how == :succeeded and match?({:closed, ^epoch, true}, read(breaker)) -> :ok
-      true -> GenServer.call(breaker, {:ended, permit, how})
+      trial == nil and outcome == :abandoned ->
+        :ok
+
+      trial == nil and outcome == :succeeded and match?({:closed, ^epoch, true}, read(breaker)) ->
+        :ok
+
+      true ->
+        GenServer.call(breaker, {:outcome, permit, outcome})
     end
   catch
     # The breaker has exited. The caller still gets its result.
-    _kind, _gone -> :ok
+    _kind, _reason -> :ok
   end
 
   defp read(breaker) do
@@ -210,7 +215,7 @@ defmodule Tiebeam.CircuitBreaker do
   def init(options) do
     :ets.new(options.name, [:named_table, :protected, read_concurrency: true])
     machine = struct!(Machine, Map.take(options, [:failures, :cooldown, :trials]))
-    {:ok, show(%{name: options.name, machine: machine, trials: %{}})}
+    {:ok, publish(%{name: options.name, machine: machine, trials: %{}})}
   end
 
   # Monitor the caller of a trial, so that its permit is released if it exits.
@@ -221,38 +226,40 @@ defmodule Tiebeam.CircuitBreaker do
         trial = Process.monitor(caller)
 
         {:reply, {:ok, {epoch, trial}},
-         show(%{put_in(state.trials[trial], epoch) | machine: machine})}
+         publish(%{put_in(state.trials[trial], epoch) | machine: machine})}
 
       {:ok, epoch, machine} ->
-        {:reply, {:ok, {epoch, nil}}, show(%{state | machine: machine})}
+        {:reply, {:ok, {epoch, nil}}, publish(%{state | machine: machine})}
 
-      {:error, pause, machine} ->
-        {:reply, {:error, pause}, show(%{state | machine: machine})}
+      {:error, retry_after, machine} ->
+        {:reply, {:error, retry_after}, publish(%{state | machine: machine})}
     end
   end
 
-  def handle_call({:ended, {epoch, trial}, how}, _from, state) do
+  def handle_call({:outcome, {epoch, trial}, outcome}, _from, state) do
     if trial, do: Process.demonitor(trial, [:flush])
-    {:reply, :ok, ended_here(%{state | trials: Map.delete(state.trials, trial)}, epoch, how)}
+
+    {:reply, :ok,
+     apply_outcome(%{state | trials: Map.delete(state.trials, trial)}, epoch, outcome)}
   end
 
   @impl true
   def handle_info({:DOWN, trial, :process, _pid, _reason}, state) do
     case Map.pop(state.trials, trial) do
       {nil, _trials} -> {:noreply, state}
-      {epoch, trials} -> {:noreply, ended_here(%{state | trials: trials}, epoch, :given_up)}
+      {epoch, trials} -> {:noreply, apply_outcome(%{state | trials: trials}, epoch, :abandoned)}
     end
   end
 
   def handle_info(_message, state), do: {:noreply, state}
 
-  defp ended_here(%{machine: before} = state, epoch, how) do
-    machine = Machine.ended(before, epoch, how, now())
-    if machine.epoch != before.epoch, do: log(machine, state.name)
-    show(%{state | machine: machine})
+  defp apply_outcome(%{machine: previous} = state, epoch, outcome) do
+    machine = Machine.record_outcome(previous, epoch, outcome, now())
+    if machine.epoch != previous.epoch, do: log(machine, state.name)
+    publish(%{state | machine: machine})
   end
 
-  defp log(%{phase: {:open, _until}} = machine, name) do
+  defp log(%{phase: {:open, _deadline}} = machine, name) do
     Logger.warning(
       "circuit breaker #{inspect(name)} opened, rejecting calls for #{machine.cooldown} ms"
     )
@@ -261,11 +268,11 @@ defmodule Tiebeam.CircuitBreaker do
   defp log(%{phase: {:closed, _failures}}, name),
     do: Logger.info("circuit breaker #{inspect(name)} closed")
 
-  defp show(%{name: name, machine: %{epoch: epoch} = machine} = state) do
+  defp publish(%{name: name, machine: %{epoch: epoch} = machine} = state) do
     row =
       case machine.phase do
         {:closed, failures} -> {:phase, :closed, epoch, failures == 0}
-        {:open, until} -> {:phase, :open, epoch, until}
+        {:open, deadline} -> {:phase, :open, epoch, deadline}
         {:half_open, _running, _successes} -> {:phase, :half_open, epoch, nil}
       end
 

@@ -25,7 +25,7 @@ defmodule Tiebeam.Codec do
   def decode(bytes) do
     {:ok, :erlang.binary_to_term(bytes, [:safe])}
   rescue
-    ArgumentError -> if room_for_atoms?(), do: decode_with_new_atoms(bytes), else: :error
+    ArgumentError -> if atoms_available?(), do: decode_with_new_atoms(bytes), else: :error
   end
 
   defp decode_with_new_atoms(bytes) do
@@ -34,7 +34,7 @@ defmodule Tiebeam.Codec do
     ArgumentError -> :error
   end
 
-  defp room_for_atoms? do
+  defp atoms_available? do
     100 * :erlang.system_info(:atom_count) <
       @max_atom_table_usage * :erlang.system_info(:atom_limit)
   end

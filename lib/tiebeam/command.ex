@@ -111,7 +111,7 @@ defmodule Tiebeam.Command do
   @max_line 256..1_048_576
 
   # Maximum number of lines queued while the logger is slow. Ports have no backpressure.
-  @max_waiting 1_000
+  @max_queued_lines 1_000
 
   # A port whose executable cannot be run exits with the error number.
   @e2big 7
@@ -120,13 +120,13 @@ defmodule Tiebeam.Command do
   @max_timeout 86_400_000
 
   # Extra time for the program's exit message to arrive, in milliseconds.
-  @margin 1_000
+  @exit_margin 1_000
 
   # Descriptor 3 is the shell's stdin, read only by a program's watcher. The shell writes status
   # lines to descriptor 4. Programs inherit neither. The output of `:stop` is drained, so that
-  # `:stop` does not fail on a closed pipe when the VM is gone. `tell` falls back to the single
-  # process, because there is no process group without `setsid`. Its `kill` omits `--`, which
-  # busybox treats as a nonexistent process, failing after it has sent the signal.
+  # `:stop` does not fail on a closed pipe when the VM is gone. `signal_child` falls back to the
+  # single process, because there is no process group without `setsid`. Its `kill` omits `--`,
+  # which busybox treats as a nonexistent process, failing after it has sent the signal.
   #
   # Variables have a prefix, because an assignment would change a variable of the program.
   #
@@ -138,18 +138,18 @@ defmodule Tiebeam.Command do
   # forked process therefore reports its own start, using the marker in the first argument of
   # `guarded`. `start_link/1` waits for that report, so no signal is sent while it would be
   # ignored.
-  @functions """
+  @shell_functions """
   trap '' HUP TERM
   exec 3<&0 4>&1 </dev/null
   quiet() { "$@" 2>/dev/null; }
   drain() { quiet "$tb_cat"; "$tb_cat" >/dev/null; }
-  tell() { quiet kill "-$1" "-$tb_child" || quiet kill "-$1" "$tb_child"; }
+  signal_child() { quiet kill "-$1" "-$tb_child" || quiet kill "-$1" "$tb_child"; }
   guarded() {
     set -- /bin/sh -c '[ -z "$1" ] || printf "\\n%s%s\\n" "$1" "$$" >&4; shift; exec "$@" 4>&-' sh "$@"
     if command -v "$tb_setsid" >/dev/null 2>&1; then set -- "$tb_setsid" "$@"; fi
     { trap - HUP TERM; exec "$@" 3<&- 4>&4; } &
     tb_child=$!
-    { while read -r tb_signal <&3; do tell "$tb_signal"; done; tell KILL; } >/dev/null 2>&1 4>&- &
+    { while read -r tb_signal <&3; do signal_child "$tb_signal"; done; signal_child KILL; } >/dev/null 2>&1 4>&- &
     tb_watcher=$!
     quiet wait "$tb_child"
     tb_status=$?
@@ -206,7 +206,7 @@ defmodule Tiebeam.Command do
       id: {__MODULE__, options[:name] || options[:run] || options[:start]},
       # Supervisors print the child specification, so the values of `:env` are sealed.
       start: {__MODULE__, :start_link, [Keyword.put(options, :env, checked.env)]},
-      shutdown: checked.grace + checked.stop_timeout + 2 * @margin
+      shutdown: checked.grace + checked.stop_timeout + 2 * @exit_margin
     }
   end
 
@@ -256,10 +256,10 @@ defmodule Tiebeam.Command do
     ]
 
     options
-    |> Arguments.check_given!([:run, :start, :stop, :check], program, &command?/1)
+    |> Arguments.check_optional!([:run, :start, :stop, :check], program, &command?/1)
     |> Arguments.check!(times, "a positive integer", &(is_integer(&1) and &1 in 1..@max_timeout))
     |> Arguments.check!(:token, "a token", &(&1 == nil or Arguments.revision?(&1)))
-    |> Arguments.check_given!(:ready, "a regular expression", &is_struct(&1, Regex))
+    |> Arguments.check_optional!(:ready, "a regular expression", &is_struct(&1, Regex))
     |> Arguments.check!(:log, "a log level, :auto, a function or false", &log?/1)
     |> Arguments.check!(:max_line, "an integer in #{inspect(@max_line)}", &(&1 in @max_line))
     |> Arguments.check!(:name, "an atom", &is_atom/1)
@@ -269,7 +269,7 @@ defmodule Tiebeam.Command do
 
   defp log?(log), do: log in [false, :auto | @levels] or is_function(log, 1)
 
-  defp command?([_ | _] = words), do: Enum.all?(words, &text?/1)
+  defp command?([_ | _] = argv), do: Enum.all?(argv, &text?/1)
   defp command?(line), do: text?(line)
 
   # OS strings are NUL-terminated.
@@ -281,18 +281,18 @@ defmodule Tiebeam.Command do
     Process.flag(:trap_exit, true)
 
     # The marker is random, so that program output cannot forge the shell's status lines.
-    mark = "tiebeam #{Base.encode16(:crypto.strong_rand_bytes(8))} "
+    marker = "tiebeam #{Base.encode16(:crypto.strong_rand_bytes(8))} "
 
     state = %{
       options: options,
       label: label(options.run || options.start),
       port: nil,
       os_pid: nil,
-      mark: mark,
+      marker: marker,
       checker: nil,
       timer: nil,
       failures: 0,
-      part: "",
+      continuation: "",
       next_level: nil,
       dropped: 0
     }
@@ -300,16 +300,16 @@ defmodule Tiebeam.Command do
     env = environment(options)
     warn_of_dropped_names(state, env)
 
-    case open(script(options, mark, env), options, env) do
+    case open(script(options, marker, env), options, env) do
       {:ok, port} -> await_start(%{state | port: port}, now() + options.start_timeout)
       {:error, reason} -> {:stop, reason}
     end
   end
 
-  defp await_start(%{port: port, mark: mark} = state, deadline) do
+  defp await_start(%{port: port, marker: marker} = state, deadline) do
     receive do
       {^port, {:data, data}} ->
-        case said(data, mark) do
+        case parse_status(data, marker) do
           {:started, os_pid} -> started(%{state | os_pid: os_pid}, deadline)
           {:ended, status} -> {:stop, {:start_failed, status}}
           nil -> startup_output(state, data, deadline)
@@ -327,7 +327,7 @@ defmodule Tiebeam.Command do
 
   defp start_timed_out(state) do
     # After TERM, `:start` could still exit with 0, and `:run` would start.
-    tell(state.port, :kill)
+    send_signal(state.port, :kill)
     stop_program(state)
     {:stop, :start_timeout}
   end
@@ -338,13 +338,17 @@ defmodule Tiebeam.Command do
   end
 
   defp started(state, deadline),
-    do: if(state.options.ready, do: await_start(state, deadline), else: {:ok, check_later(state)})
+    do:
+      if(state.options.ready,
+        do: await_start(state, deadline),
+        else: {:ok, schedule_check(state)}
+      )
 
   # Without an OS pid the output is that of `:start`. The ready line is never dropped.
-  defp startup_output(state, {ending, text} = data, deadline) do
+  defp startup_output(state, {line_end, text} = data, deadline) do
     cond do
       state.os_pid && ready?(state.options.ready, text) ->
-        {:ok, state |> log(ending, text) |> check_later()}
+        {:ok, state |> log(line_end, text) |> schedule_check()}
 
       now() > deadline ->
         start_timed_out(state)
@@ -365,13 +369,13 @@ defmodule Tiebeam.Command do
   def handle_call(:os_pid, _from, state), do: {:reply, state.os_pid, state}
 
   def handle_call({:signal, signal}, _from, state) do
-    tell(state.port, signal)
+    send_signal(state.port, signal)
     {:reply, :ok, state}
   end
 
   @impl true
   def handle_info({port, {:data, data}}, %{port: port} = state) do
-    case said(data, state.mark) do
+    case parse_status(data, state.marker) do
       {:ended, status} -> handle_info({port, {:exit_status, status}}, state)
       _output -> {:noreply, output(state, data)}
     end
@@ -388,10 +392,10 @@ defmodule Tiebeam.Command do
     do: {:noreply, %{state | checker: spawn_link(fn -> exit({:checked, check(options)}) end)}}
 
   def handle_info({:EXIT, checker, {:checked, result}}, %{checker: checker} = state),
-    do: checked(state, result)
+    do: handle_check_result(state, result)
 
   def handle_info({:EXIT, checker, reason}, %{checker: checker} = state),
-    do: checked(state, reason)
+    do: handle_check_result(state, reason)
 
   def handle_info({:EXIT, port, reason}, %{port: port} = state),
     do: {:stop, reason, %{state | port: nil}}
@@ -403,12 +407,12 @@ defmodule Tiebeam.Command do
   def terminate(_reason, state), do: stop_program(state)
 
   defp stop_program(%{port: port, options: options} = state) do
-    tell(port, :term)
+    send_signal(port, :term)
 
-    with :still_there <- await_end(state, options.grace),
+    with :running <- await_exit(state, options.grace),
          # Nothing reads signals while `:stop` runs, so KILL reaches only the program.
-         :ok <- tell(port, :kill),
-         :still_there <- await_end(state, options.stop_timeout + @margin) do
+         :ok <- send_signal(port, :kill),
+         :running <- await_exit(state, options.stop_timeout + @exit_margin) do
       Logger.error(
         "#{state.label}: failed to stop within #{options.grace + options.stop_timeout} ms, " <>
           "leaving it running"
@@ -418,31 +422,31 @@ defmodule Tiebeam.Command do
     :ok
   end
 
-  defp await_end(state, timeout), do: await_end_until(state, now() + timeout)
+  defp await_exit(state, timeout), do: await_exit_until(state, now() + timeout)
 
-  defp await_end_until(%{port: port} = state, deadline) do
+  defp await_exit_until(%{port: port} = state, deadline) do
     receive do
       {^port, {:exit_status, _status}} ->
         :ended
 
       {^port, {:data, data}} ->
-        case said(data, state.mark) do
+        case parse_status(data, state.marker) do
           {:ended, _status} -> :ended
-          _output -> state |> output(data) |> await_end_until(deadline)
+          _output -> state |> output(data) |> await_exit_until(deadline)
         end
 
       {:EXIT, ^port, _reason} ->
         :ended
     after
-      max(deadline - now(), 0) -> :still_there
+      max(deadline - now(), 0) -> :running
     end
   end
 
   # Parses a status line from the shell, which starts with the marker. Returns `nil` for program
   # output. The shell reports its own exit, because the port does so only once the output pipe is
   # closed, and orphaned processes may hold it open.
-  defp said({_ending, text}, mark) do
-    case String.split(text, mark) do
+  defp parse_status({_line_end, text}, marker) do
+    case String.split(text, marker) do
       ["", "ended " <> status] -> {:ended, String.to_integer(status)}
       ["", "0"] -> {:started, nil}
       ["", os_pid] -> {:started, String.to_integer(os_pid)}
@@ -450,7 +454,7 @@ defmodule Tiebeam.Command do
     end
   end
 
-  defp tell(port, signal) do
+  defp send_signal(port, signal) do
     Port.command(port, [signal |> Atom.to_string() |> String.upcase(), "\n"])
     :ok
   rescue
@@ -460,15 +464,16 @@ defmodule Tiebeam.Command do
 
   # ---- checks
 
-  defp check_later(%{options: %{check: none}} = state) when none in [nil, false], do: state
+  defp schedule_check(%{options: %{check: none}} = state) when none in [nil, false], do: state
 
-  defp check_later(%{options: options} = state) do
+  defp schedule_check(%{options: options} = state) do
     %{state | checker: nil, timer: :erlang.start_timer(options.check_interval, self(), :check)}
   end
 
-  defp checked(state, {:exited, 0}), do: {:noreply, check_later(%{state | failures: 0})}
+  defp handle_check_result(state, {:exited, 0}),
+    do: {:noreply, schedule_check(%{state | failures: 0})}
 
-  defp checked(state, result) do
+  defp handle_check_result(state, result) do
     state = %{state | failures: state.failures + 1}
 
     Logger.warning(
@@ -478,7 +483,7 @@ defmodule Tiebeam.Command do
 
     if state.failures >= state.options.check_failures,
       do: {:stop, {:unhealthy, state.failures}, state},
-      else: {:noreply, check_later(state)}
+      else: {:noreply, schedule_check(state)}
   end
 
   # Runs in a separate process. When it exits, its port closes, which kills the command.
@@ -486,9 +491,9 @@ defmodule Tiebeam.Command do
     env = environment(options)
 
     script = [
-      @functions,
+      @shell_functions,
       "exec >/dev/null 2>&1\nguarded '' ",
-      quoted(Shell.words(options.check, env)),
+      quoted(Shell.argv(options.check, env)),
       "\n"
     ]
 
@@ -503,21 +508,21 @@ defmodule Tiebeam.Command do
 
   # ---- output
 
-  defp output(state, {ending, text}) do
-    {:message_queue_len, waiting} = Process.info(self(), :message_queue_len)
+  defp output(state, {line_end, text}) do
+    {:message_queue_len, queued} = Process.info(self(), :message_queue_len)
 
-    if waiting > max_waiting(state.options, text),
-      do: %{state | dropped: state.dropped + 1, part: part(ending)},
-      else: log(state, ending, text)
+    if queued > max_queued_lines(state.options, text),
+      do: %{state | dropped: state.dropped + 1, continuation: continuation(line_end)},
+      else: log(state, line_end, text)
   end
 
   # The owner has its own queue, so lines wait here only during a burst.
-  defp max_waiting(%{owner: _pid}, text),
-    do: @max_waiting * if(Level.error?(text), do: 1_000, else: 20)
+  defp max_queued_lines(%{owner: _pid}, text),
+    do: @max_queued_lines * if(Level.error?(text), do: 1_000, else: 20)
 
-  defp max_waiting(_options, _text), do: @max_waiting
+  defp max_queued_lines(_options, _text), do: @max_queued_lines
 
-  defp log(state, ending, text) do
+  defp log(state, line_end, text) do
     if state.dropped > 0,
       do:
         Logger.warning(
@@ -526,29 +531,29 @@ defmodule Tiebeam.Command do
 
     # The shell writes a newline before each status line. After a complete line of output this
     # produces an empty line, which is not logged.
-    {log, next_level} = level(state, ending, text)
+    {log, next_level} = level(state, line_end, text)
 
-    unless text == "" and state.part == "",
+    unless text == "" and state.continuation == "",
       do: write(log, text, state.label)
 
-    %{state | dropped: 0, part: part(ending), next_level: next_level}
+    %{state | dropped: 0, continuation: continuation(line_end), next_level: next_level}
   end
 
   # The rest of a split line, and the message of a panic, keep the level of what came before.
-  defp level(%{options: %{log: :auto}} = state, ending, text) do
+  defp level(%{options: %{log: :auto}} = state, line_end, text) do
     level = state.next_level || Level.of(text) || :info
-    {level, if(ending == :noeol or Level.panic?(text), do: level)}
+    {level, if(line_end == :noeol or Level.panic?(text), do: level)}
   end
 
-  defp level(state, _ending, _text), do: {state.options.log, nil}
+  defp level(state, _line_end, _text), do: {state.options.log, nil}
 
   defp write(write, text, _label) when is_function(write), do: write.(text)
   defp write(false, _text, _label), do: :ok
   defp write(level, text, label), do: Logger.log(level, fn -> [label, ": ", printable(text)] end)
 
   # Whether the next text continues this line.
-  defp part(:eol), do: ""
-  defp part(:noeol), do: :more
+  defp continuation(:eol), do: ""
+  defp continuation(:noeol), do: :more
 
   defp printable(text),
     do:
@@ -600,46 +605,47 @@ defmodule Tiebeam.Command do
     :error, reason -> {:error, {:spawn_failed, reason}}
   end
 
-  defp script(options, mark, env) do
+  defp script(options, marker, env) do
     [
-      @functions,
-      "tb_mark='#{mark}'\nsay() { printf '\\n%s%s\\n' \"$tb_mark\" \"$1\" >&4; }\n",
+      @shell_functions,
+      "tb_mark='#{marker}'\nreport_status() { printf '\\n%s%s\\n' \"$tb_mark\" \"$1\" >&4; }\n",
       if(options.log || options.ready, do: "", else: "exec >/dev/null 2>&1\n"),
       "tb_status=0\n",
       if(options.start,
-        do: ["guarded '' ", quoted(Shell.words(options.start, env)), "\n"],
+        do: ["guarded '' ", quoted(Shell.argv(options.start, env)), "\n"],
         else: ""
       ),
       "if [ $tb_status = 0 ]; then\n",
       if(options.run,
-        do: ["guarded \"$tb_mark\" ", quoted(Shell.words(options.run, env)), "\n"],
+        do: ["guarded \"$tb_mark\" ", quoted(Shell.argv(options.run, env)), "\n"],
         else:
-          "say 0\nwhile read -r tb_signal <&3; do if [ \"$tb_signal\" = TERM ]; then break; fi; done\n"
+          "report_status 0\nwhile read -r tb_signal <&3; do if [ \"$tb_signal\" = TERM ]; then break; fi; done\n"
       ),
       "tb_ended=$tb_status\nelse tb_ended=$tb_status\nfi\n",
-      finish(options, env),
+      stop_script(options, env),
       "exit $tb_ended\n"
     ]
   end
 
   # Runs `:stop`, then reports the exit through the same pipe, after its output. Processes that
   # `:stop` leaves running may hold the pipe open forever.
-  defp finish(%{stop: none}, _env) when none in [nil, false], do: "say \"ended $tb_ended\"\n"
+  defp stop_script(%{stop: none}, _env) when none in [nil, false],
+    do: "report_status \"ended $tb_ended\"\n"
 
-  defp finish(%{stop: stop, log: log}, env) do
+  defp stop_script(%{stop: stop, log: log}, env) do
     output = if log, do: "2>&1", else: ">/dev/null 2>&1"
 
     [
       "{ ",
-      quoted(Shell.words(stop, env)),
+      quoted(Shell.argv(stop, env)),
       " 3<&- 4>&- ",
       output,
-      "; say \"ended $tb_ended\" 4>&1; } | drain >&4\n"
+      "; report_status \"ended $tb_ended\" 4>&1; } | drain >&4\n"
     ]
   end
 
-  defp quoted(words) do
-    Enum.map_intersperse(words, " ", fn word -> ["'", String.replace(word, "'", "'\\''"), "'"] end)
+  defp quoted(argv) do
+    Enum.map_intersperse(argv, " ", fn word -> ["'", String.replace(word, "'", "'\\''"), "'"] end)
   end
 
   defp label([program | _arguments]), do: Path.basename(program)

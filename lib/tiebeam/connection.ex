@@ -40,11 +40,11 @@ defmodule Tiebeam.Connection do
   Returns `nil` if the connection is busy, in which case its receive counter shows whether the
   node is alive.
   """
-  @spec ask(node) :: reference | nil
-  def ask(node) do
+  @spec ping(node) :: reference | nil
+  def ping(node) do
     reference = make_ref()
-    question = {:"$gen_call", {self(), reference}, {:is_auth, node()}}
-    if :erlang.send({:net_kernel, node}, question, [:noconnect, :nosuspend]) == :ok, do: reference
+    request = {:"$gen_call", {self(), reference}, {:is_auth, node()}}
+    if :erlang.send({:net_kernel, node}, request, [:noconnect, :nosuspend]) == :ok, do: reference
   end
 
   @doc """
@@ -63,12 +63,14 @@ defmodule Tiebeam.Connection do
   end
 
   @doc """
-  Makes `at` disconnect from `node`. May block while the connection to `at` is busy. Never
-  connects.
+  Makes `observer` disconnect from `node`. May block while the connection to `observer` is busy.
+  Never connects.
   """
   @spec disconnect_at(node, node) :: :ok
-  def disconnect_at(at, node) do
-    if at in Node.list(:connected), do: :erpc.cast(at, :erlang, :disconnect_node, [node])
+  def disconnect_at(observer, node) do
+    if observer in Node.list(:connected),
+      do: :erpc.cast(observer, :erlang, :disconnect_node, [node])
+
     :ok
   end
 end

@@ -92,9 +92,9 @@ defmodule Tiebeam.Correlation do
       iex> Tiebeam.Correlation.unwrap(:ship, fn :ship -> Tiebeam.Correlation.id() end)
       nil
   """
-  @spec unwrap(t | term, (message :: term -> answer)) :: answer when answer: term
+  @spec unwrap(t | term, (message :: term -> result)) :: result when result: term
   def unwrap(message, fun) when is_function(fun, 1) do
-    before = id()
+    previous = id()
 
     {id, message} =
       case message do
@@ -107,7 +107,7 @@ defmodule Tiebeam.Correlation do
     try do
       fun.(message)
     after
-      Logger.metadata(correlation_id: before)
+      Logger.metadata(correlation_id: previous)
     end
   end
 

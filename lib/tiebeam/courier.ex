@@ -9,7 +9,7 @@ defmodule Tiebeam.Courier do
 
   # Maximum number of queued casts per process and connection. A tight loop outpaces any
   # connection.
-  @max_waiting 100_000
+  @max_queued_casts 100_000
 
   # Maximum total size of the casts queued for one node, in bytes, as on a Rust node. Keeps a
   # frozen node from exhausting its peers' memory.
@@ -17,16 +17,16 @@ defmodule Tiebeam.Courier do
 
   # Memory used by a forwarder, in bytes. Charged to the cast that spawns it, because many
   # processes may each cast only once.
-  @courier_bytes 3_000
+  @forwarder_bytes 3_000
 
   # Number of counters for queued bytes. Nodes are hashed to a counter, and share it on collision.
   @counters 4_096
 
   # Retry delay for a call that finds the cast queue full, in milliseconds.
-  @pause 50
+  @retry_delay 50
 
   # How long a forwarder keeps draining requests after its caller exits, in milliseconds.
-  @late 1_000
+  @drain_timeout 1_000
 
   # How often a caller checks whether to abandon its request, in milliseconds.
   @check_interval 250
@@ -43,32 +43,32 @@ defmodule Tiebeam.Courier do
     :ok
   end
 
-  # A Rust server replies `{:error, {:bad_request, why}}` if the request has the wrong type.
-  @type error :: :timeout | :noproc | {:down, reason :: term} | {:bad_request, why :: term}
+  # A Rust server replies `{:error, {:bad_request, reason}}` if the request has the wrong type.
+  @type error :: :timeout | :noproc | {:down, reason :: term} | {:bad_request, reason :: term}
 
   @doc """
-  Calls a process of a pool or a ring, like `Tiebeam.Placement.Manager.ask/3`. A remote call times
-  out early once `abandon?` returns `true`.
+  Calls a process of a pool or a ring, like `Tiebeam.Placement.Manager.call/3`. A remote call
+  times out early once `abandon?` returns `true`.
   """
-  @spec ask(pid, request :: term, timeout :: non_neg_integer, (-> boolean) | nil) ::
+  @spec call_one(pid, request :: term, timeout :: non_neg_integer, (-> boolean) | nil) ::
           {:ok, reply :: term} | {:error, error}
-  def ask(pid, request, timeout, abandon? \\ nil)
+  def call_one(pid, request, timeout, abandon? \\ nil)
 
-  def ask(pid, request, timeout, _abandon?) when node(pid) == node(),
-    do: Manager.ask(pid, request, timeout)
+  def call_one(pid, request, timeout, _abandon?) when node(pid) == node(),
+    do: Manager.call(pid, request, timeout)
 
-  def ask(pid, request, timeout, abandon?) do
+  def call_one(pid, request, timeout, abandon?) do
     with {:error, {:down, :noconnection}} <-
            poll(send_request(pid, request), now() + timeout, abandon?),
          do: {:error, {:down, {:nodedown, node(pid)}}}
   end
 
-  defp poll(pending, deadline, nil), do: answer(pending, deadline)
+  defp poll(pending, deadline, nil), do: await_reply(pending, deadline)
 
   defp poll({reply_to, _forwarder} = pending, deadline, abandon?) do
-    with :timeout <- take(reply_to, min(max(deadline - now(), 0), @check_interval)) do
+    with :timeout <- receive_reply(reply_to, min(max(deadline - now(), 0), @check_interval)) do
       if now() >= deadline or abandon?.(),
-        do: answer(pending, now()),
+        do: await_reply(pending, now()),
         else: poll(pending, deadline, abandon?)
     end
   end
@@ -88,64 +88,67 @@ defmodule Tiebeam.Courier do
         when process: pid | {name :: atom, node}
   def call_each(calls, timeout) do
     deadline = now() + timeout
-    asked = for {process, request} <- calls, do: {process, send_request(process, request)}
-    for {process, question} <- asked, do: {process, answer(question, deadline)}
+    pending = for {process, request} <- calls, do: {process, send_request(process, request)}
+    for {process, call} <- pending, do: {process, await_reply(call, deadline)}
   end
 
   # The forwarder replies to a one-shot alias of the caller.
   defp send_request(process, request) do
     {caller, reply_to} = {self(), :erlang.alias([:reply])}
     casts = Process.get({__MODULE__, node_of(process)})
-    {reply_to, spawn(fn -> carry(process, request, {caller, reply_to}, casts) end)}
+    {reply_to, spawn(fn -> forward_call(process, request, {caller, reply_to}, casts) end)}
   end
 
   # The request is ordered after the caller's queued casts.
   #
   # As in OTP's calls, the tag contains the monitor reference. The demonitor tells a Rust server
   # that the call was abandoned.
-  @dialyzer {:no_improper_lists, carry: 4}
-  defp carry(process, request, {caller, reply_to}, casts) do
-    watched = Process.monitor(caller)
+  @dialyzer {:no_improper_lists, forward_call: 4}
+  defp forward_call(process, request, {caller, reply_to}, casts) do
+    caller_monitor = Process.monitor(caller)
     monitor = :erlang.monitor(:process, process, alias: :reply_demonitor)
     tag = [:alias | monitor]
     message = {:"$gen_call", {caller, tag}, request}
-    if casts, do: pass_on(casts, process, message, watched), else: send(process, message)
+
+    if casts,
+      do: enqueue_with_retry(casts, process, message, caller_monitor),
+      else: send(process, message)
 
     receive do
       {^tag, reply} -> send(reply_to, {reply_to, :reply, reply})
       {:DOWN, ^monitor, :process, _process, reason} -> send(reply_to, {reply_to, :down, reason})
-      {:DOWN, ^watched, :process, _caller, _reason} -> :ok
+      {:DOWN, ^caller_monitor, :process, _caller, _reason} -> :ok
     end
   end
 
   # Waits for queue capacity. The caller kills this process on timeout. If the caller exits, so
   # does its cast forwarder: a request enqueued after that would never be sent, and its bytes
   # would never be released.
-  defp pass_on(casts, process, message, watched) do
-    with {:error, _busy} <- pass(casts, process, message) do
+  defp enqueue_with_retry(casts, process, message, caller_monitor) do
+    with {:error, _busy} <- enqueue(casts, process, message) do
       receive do
-        {:DOWN, ^watched, :process, _caller, _reason} -> exit(:normal)
+        {:DOWN, ^caller_monitor, :process, _caller, _reason} -> exit(:normal)
       after
-        @pause -> pass_on(casts, process, message, watched)
+        @retry_delay -> enqueue_with_retry(casts, process, message, caller_monitor)
       end
     end
   end
 
-  defp answer({reply_to, courier}, deadline) do
-    answer =
-      with :timeout <- take(reply_to, max(deadline - now(), 0)) do
+  defp await_reply({reply_to, forwarder}, deadline) do
+    reply =
+      with :timeout <- receive_reply(reply_to, max(deadline - now(), 0)) do
         :erlang.unalias(reply_to)
         # The reply may have arrived just before the unalias.
-        with :timeout <- take(reply_to, 0), do: {:error, :timeout}
+        with :timeout <- receive_reply(reply_to, 0), do: {:error, :timeout}
       end
 
-    Process.exit(courier, :kill)
-    answer
+    Process.exit(forwarder, :kill)
+    reply
   end
 
-  defp take(reply_to, timeout) do
+  defp receive_reply(reply_to, timeout) do
     receive do
-      {^reply_to, :reply, {:error, {:bad_request, _why}} = refusal} -> refusal
+      {^reply_to, :reply, {:error, {:bad_request, _reason}} = error} -> error
       {^reply_to, :reply, reply} -> {:ok, reply}
       {^reply_to, :down, :noproc} -> {:error, :noproc}
       {^reply_to, :down, reason} -> {:error, {:down, reason}}
@@ -185,15 +188,15 @@ defmodule Tiebeam.Courier do
     message = {:"$gen_cast", request}
     key = {__MODULE__, node(pid)}
 
-    with courier when courier != nil <- Process.get(key),
-         {:message_queue_len, waiting} <- Process.info(courier, :message_queue_len) do
-      if waiting < @max_waiting,
-        do: pass(courier, pid, message),
-        else: {:error, {:busy, @max_waiting}}
+    with forwarder when forwarder != nil <- Process.get(key),
+         {:message_queue_len, queued} <- Process.info(forwarder, :message_queue_len) do
+      if queued < @max_queued_casts,
+        do: enqueue(forwarder, pid, message),
+        else: {:error, {:busy, @max_queued_casts}}
     else
       nil ->
         with :nosuspend <- :erlang.send(pid, message, [:nosuspend]),
-             bytes = @courier_bytes + :erlang.external_size(message),
+             bytes = @forwarder_bytes + :erlang.external_size(message),
              :ok <- reserve(node(pid), bytes) do
           caller = self()
           Process.put(key, spawn(fn -> serve(caller, pid, message, bytes) end))
@@ -202,9 +205,9 @@ defmodule Tiebeam.Courier do
     end
   end
 
-  defp pass(courier, process, message) do
+  defp enqueue(forwarder, process, message) do
     with :ok <- reserve(node_of(process), :erlang.external_size(message)) do
-      send(courier, {process, message})
+      send(forwarder, {process, message})
       :ok
     end
   end
@@ -238,7 +241,7 @@ defmodule Tiebeam.Courier do
   def serve do
     receive do
       {:DOWN, _monitor, :process, _caller, _reason} ->
-        drop_late()
+        discard_remaining()
 
       {process, message} ->
         send(process, message)
@@ -250,13 +253,13 @@ defmodule Tiebeam.Courier do
   end
 
   # A call forwarder may enqueue its request before it sees the caller's exit.
-  defp drop_late do
+  defp discard_remaining do
     receive do
       {process, message} ->
         release(node_of(process), :erlang.external_size(message))
-        drop_late()
+        discard_remaining()
     after
-      @late -> :ok
+      @drain_timeout -> :ok
     end
   end
 

@@ -143,7 +143,7 @@ defmodule Tiebeam.Discovery do
     unless Keyword.keyword?(options) do
       raise ArgumentError,
             "expected the options of #{inspect(module)} to be a keyword list, " <>
-              "got: #{Options.shown(options)}"
+              "got: #{Options.redact(options)}"
     end
 
     unless Code.ensure_loaded?(module) and function_exported?(module, :find, 1) do
@@ -171,7 +171,7 @@ defmodule Tiebeam.Discovery do
   def new!(other) do
     raise ArgumentError,
           "expected an entry of :discovery to be a module or {module, options}, " <>
-            "got: #{Options.shown(other)}"
+            "got: #{Options.redact(other)}"
   end
 
   @doc false
@@ -206,12 +206,12 @@ defmodule Tiebeam.Discovery do
 
   defp mfa?(_other), do: false
 
-  defp check!(discovery, key, valid?, what) do
+  defp check!(discovery, key, valid?, expected) do
     value = Map.fetch!(discovery, key)
 
     unless valid?.(value) do
       raise ArgumentError,
-            "expected #{inspect(key)} of #{inspect(discovery.module)} to be #{what}, " <>
+            "expected #{inspect(key)} of #{inspect(discovery.module)} to be #{expected}, " <>
               "got: #{inspect(value)}"
     end
   end
@@ -221,7 +221,7 @@ defmodule Tiebeam.Discovery do
   # predicate and a description of valid values.
   @spec options!(module, keyword, [{atom, default :: term, (term -> boolean), String.t()}]) :: map
   def options!(module, options, schema) do
-    known = for {key, _default, _valid?, _what} <- schema, do: key
+    known = for {key, _default, _valid?, _expected} <- schema, do: key
 
     with [key | _] <- Keyword.keys(options) -- known do
       known =
@@ -232,12 +232,14 @@ defmodule Tiebeam.Discovery do
               "are #{known}"
     end
 
-    Map.new(schema, fn {key, default, valid?, what} ->
+    Map.new(schema, fn {key, default, valid?, expected} ->
       value = with nil <- options[key], do: default
 
       unless valid?.(value) do
         got = if key == :secret, do: "", else: ", got: #{inspect(value)}"
-        raise ArgumentError, "expected #{inspect(key)} of #{inspect(module)} to be #{what}#{got}"
+
+        raise ArgumentError,
+              "expected #{inspect(key)} of #{inspect(module)} to be #{expected}#{got}"
       end
 
       {key, value}

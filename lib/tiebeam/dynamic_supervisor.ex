@@ -276,8 +276,8 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:unavailable` - the child did not run within the timeout.
   - `{:no_group, text}` - this node has no name, so it cannot reach a quorum.
   - `{:not_started, reason}` - the option `:start` failed, as `start_child/3` would have.
-  - `{:bad_request, why}` - a Rust child expects another type, or the child replied
-    `{:error, {:bad_request, why}}`.
+  - `{:bad_request, reason}` - a Rust child expects another type, or the child replied
+    `{:error, {:bad_request, reason}}`.
   - `:timeout`, `{:down, reason}` - the child did not reply, or exited. Only in these two cases
     may it have handled the request.
   """
@@ -325,7 +325,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   # Maximum wait for a new child's registration, in milliseconds. It never arrives if the child
   # has already exited.
-  @news 50
+  @registration_timeout 50
 
   @doc """
   Starts the supervisor on this node, linked to the caller. See [Options](#module-options).
@@ -365,11 +365,10 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   defp start(ring, %{promise: :strong}, partition) do
-    with {:error, {:no_group, what_to_do}} <-
+    with {:error, {:no_group, hint}} <-
            ring |> Map.to_list() |> Ring.start_link(Placement.Strong, partition),
          do:
-           {:error,
-            {:no_group, what_to_do <> "; a supervisor with promise: :eventual needs no voters"}}
+           {:error, {:no_group, hint <> "; a supervisor with promise: :eventual needs no voters"}}
   end
 
   defp start(ring, %{promise: :eventual} = config, partition) do
@@ -417,9 +416,12 @@ defmodule Tiebeam.DynamicSupervisor do
     Report.anonymous_functions(supervisor, child)
 
     with started when elem(started, 0) == :ok <-
-           ask(supervisor, child.id, {:start_child, Child.describe(child)}, timeout) do
+           call_partition(supervisor, child.id, {:start_child, Child.describe(child)}, timeout) do
       # The child runs, even if the cluster stops on this node now.
-      Table.served(nil, fn -> await_name(supervisor, child.id, elem(started, 1), @news) end)
+      Table.if_running(nil, fn ->
+        await_name(supervisor, child.id, elem(started, 1), @registration_timeout)
+      end)
+
       started
     end
   end
@@ -430,10 +432,10 @@ defmodule Tiebeam.DynamicSupervisor do
   end
 
   # Callers usually use the name next, and the registration takes a moment to reach this node.
-  defp await_name(supervisor, id, pid, left) do
-    if left > 0 and whereis(supervisor, id) != pid do
+  defp await_name(supervisor, id, pid, remaining) do
+    if remaining > 0 and whereis(supervisor, id) != pid do
       Process.sleep(1)
-      await_name(supervisor, id, pid, left - 1)
+      await_name(supervisor, id, pid, remaining - 1)
     end
   end
 
@@ -491,23 +493,23 @@ defmodule Tiebeam.DynamicSupervisor do
   def terminate_child(supervisor, pid, timeout) when is_pid(pid) do
     case Names.ids(supervisor, pid, timeout) do
       [id | _others] ->
-        ask(supervisor, id, {:terminate_child, pid}, timeout)
+        call_partition(supervisor, id, {:terminate_child, pid}, timeout)
 
       # The pid may be the id of a child.
       [] ->
         if whereis(supervisor, pid),
-          do: ask(supervisor, pid, {:terminate_child, nil}, timeout),
+          do: call_partition(supervisor, pid, {:terminate_child, nil}, timeout),
           else: {:error, :not_found}
     end
   end
 
   def terminate_child(supervisor, id, timeout),
-    do: ask(supervisor, id, {:terminate_child, nil}, timeout)
+    do: call_partition(supervisor, id, {:terminate_child, nil}, timeout)
 
-  defp ask(supervisor, id, request, timeout) do
-    with {:ok, {:answer, answer}} <- Ring.call(supervisor, id, request, timeout, true) do
-      Failing.settle(supervisor, id)
-      answer
+  defp call_partition(supervisor, id, request, timeout) do
+    with {:ok, {:answer, reply}} <- Ring.call(supervisor, id, request, timeout, true) do
+      Failing.sync(supervisor, id)
+      reply
     end
   end
 

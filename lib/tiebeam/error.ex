@@ -7,7 +7,7 @@ defmodule Tiebeam.Error do
   - `{:process_taken, name, pid}` - another process is registered under the name that members send
     to.
   - `{:busy, limit}` - the limit on pending broadcasts is reached. Nothing was sent.
-  - `{:store, why}` - the Raft data in `:data_dir` cannot be read.
+  - `{:store, reason}` - the Raft data in `:data_dir` cannot be read.
   - `:left` - this node has left the cluster. Nothing was changed or sent.
   """
 
@@ -20,7 +20,7 @@ defmodule Tiebeam.Error do
   @type reason ::
           {:process_taken, name :: atom, pid}
           | {:busy, limit :: pos_integer}
-          | {:store, why :: String.t()}
+          | {:store, reason :: String.t()}
           | :left
 
   @impl true
@@ -34,7 +34,7 @@ defmodule Tiebeam.Error do
     "too many broadcasts in flight, the limit is #{limit}; try again in a second"
   end
 
-  def message(%__MODULE__{reason: {:store, why}}), do: why
+  def message(%__MODULE__{reason: {:store, reason}}), do: reason
 
   def message(%__MODULE__{reason: :left}) do
     "this node has left the cluster; to rejoin, restart the cluster in its supervisor"

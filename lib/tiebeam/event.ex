@@ -88,12 +88,12 @@ defmodule Tiebeam.Event do
       do: {:member, change, member}
 
   def from_notice({change, %Member{}}) when change in [:refreshed, :forgotten], do: nil
-  def from_notice({:ignored, _node, _why}), do: nil
+  def from_notice({:ignored, _node, _reason}), do: nil
   def from_notice({:foreign_group, _node}), do: nil
   def from_notice({:log, _level, _text, _metadata}), do: nil
-  def from_notice({:unreached, _node, _why}), do: nil
+  def from_notice({:unreached, _node, _reason}), do: nil
   def from_notice({:old_copy, _node, _missing}), do: nil
-  def from_notice({:group_stopped, _why}), do: nil
+  def from_notice({:group_stopped, _reason}), do: nil
   def from_notice({:group, condition, _text}), do: {:group, condition}
   def from_notice(notice), do: notice
 end

@@ -170,7 +170,7 @@ defmodule Tiebeam.Gate do
     gate = List.foldr(held.replies, %{gate | held: nil}, &handle_info(&2, &1))
 
     List.foldr(held.requests, gate, fn {request, from, deadline}, gate ->
-      case left(deadline) do
+      case remaining(deadline) do
         0 -> gate
         timeout -> admit(gate, put_elem(request, 2, timeout), from)
       end
@@ -263,7 +263,7 @@ defmodule Tiebeam.Gate do
 
     # A barrier: the server replies only after it has handled the casts.
     try do
-      if gate.observable?, do: :sys.statistics(gate.server, :get, left(deadline))
+      if gate.observable?, do: :sys.statistics(gate.server, :get, remaining(deadline))
     catch
       :exit, _reason -> :ok
     end
@@ -288,7 +288,7 @@ defmodule Tiebeam.Gate do
       {:DOWN, ^monitor, :process, _server, _reason} ->
         gate
     after
-      left(deadline) -> gate
+      remaining(deadline) -> gate
     end
   end
 
@@ -312,5 +312,5 @@ defmodule Tiebeam.Gate do
     :ok
   end
 
-  defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
+  defp remaining(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
 end

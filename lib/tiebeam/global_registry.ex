@@ -187,7 +187,7 @@ defmodule Tiebeam.GlobalRegistry do
         ok!(result)
         Process.link(view.owner)
         # Ensures that listeners are notified before the caller continues.
-        if view.listeners != [], do: Owner.with_view(registry, &View.settle/1)
+        if view.listeners != [], do: Owner.with_view(registry, &View.sync/1)
         {:ok, view.owner}
     end
   end

@@ -30,7 +30,7 @@ defmodule Tiebeam.Group do
 
   # Maximum number of in-flight requests per `call/4`. Each needs a monitor, and all replies may
   # arrive together. The limit is divided among nodes in proportion to their members.
-  @max_asked 1_000
+  @max_in_flight 1_000
 
   @max_timeout 0xFFFFFFFF
 
@@ -50,7 +50,7 @@ defmodule Tiebeam.Group do
   def join(cluster, group, pid, metadata \\ nil, options \\ []) when is_pid(pid) do
     options = options!(options, [:scope])
 
-    with :ok <- Request.running(pid),
+    with :ok <- Request.check_alive(pid),
          {:ok, request} <- Request.new(:join, options[:scope] || :default, group, pid, metadata),
          do: Request.call(cluster, group, request)
   end
@@ -63,7 +63,7 @@ defmodule Tiebeam.Group do
   """
   @spec leave(Tiebeam.name(), Registry.name(), pid, keyword) :: :ok | {:error, Registry.error()}
   def leave(cluster, group, pid, options \\ []) when is_pid(pid) do
-    with :ok <- Request.local(pid),
+    with :ok <- Request.check_local(pid),
          {:ok, request} <- Request.new(:leave, scope!(options), group, pid),
          do: Request.call(cluster, group, request)
   end
@@ -80,7 +80,7 @@ defmodule Tiebeam.Group do
 
     cluster
     |> select(options[:scope] || :default, group, :_, :_, :"$1")
-    |> shown(cluster, options)
+    |> filter_suspects(cluster, options)
   end
 
   @doc "Like `members/3`, but returns only local members. Accepts the `:scope` option."
@@ -94,7 +94,7 @@ defmodule Tiebeam.Group do
   def lookup(cluster, group, options \\ []) do
     options = options!(options, [:scope, :hide_suspect])
     rows = select(cluster, options[:scope] || :default, group, :"$2", :_, {{:"$1", :"$2"}})
-    shown(rows, cluster, options, &elem(&1, 0))
+    filter_suspects(rows, cluster, options, &elem(&1, 0))
   end
 
   @doc """
@@ -166,80 +166,80 @@ defmodule Tiebeam.Group do
 
     case members(cluster, group, options) do
       [] -> []
-      members -> ask(members, request, System.monotonic_time(:millisecond) + timeout)
+      members -> call_members(members, request, System.monotonic_time(:millisecond) + timeout)
     end
   end
 
   # One process per node makes the calls. It blocks on a busy connection in place of the caller,
   # and absorbs late replies.
-  defp ask(members, request, deadline) do
-    to = {self(), make_ref()}
+  defp call_members(members, request, deadline) do
+    reply_to = {self(), make_ref()}
     nodes = Enum.group_by(members, &node/1)
     count = length(members)
 
-    askers =
+    workers =
       for {_node, members} <- nodes, into: %{} do
-        share = max(div(@max_asked * length(members), count), 1)
+        limit = max(div(@max_in_flight * length(members), count), 1)
 
-        {asker, monitor} =
-          spawn_monitor(fn -> ask_node(to, members, share, request, deadline) end)
+        {worker, monitor} =
+          spawn_monitor(fn -> call_node(reply_to, members, limit, request, deadline) end)
 
-        {monitor, asker}
+        {monitor, worker}
       end
 
-    answers = collect(elem(to, 1), askers, %{}, deadline)
-    for member <- members, do: {member, Map.get(answers, member, {:error, :timeout})}
+    replies = collect(elem(reply_to, 1), workers, %{}, deadline)
+    for member <- members, do: {member, Map.get(replies, member, {:error, :timeout})}
   end
 
-  defp ask_node(to, members, share, request, deadline) do
-    {first, waiting} = Enum.split(members, share)
+  defp call_node(reply_to, members, limit, request, deadline) do
+    {first, queued} = Enum.split(members, limit)
 
-    asked =
+    in_flight =
       Enum.reduce(first, :gen_server.reqids_new(), &:gen_server.send_request(&1, request, &1, &2))
 
-    pass_on(to, asked, waiting, request, deadline)
+    forward_replies(reply_to, in_flight, queued, request, deadline)
   end
 
-  defp pass_on({caller, reference} = to, asked, waiting, request, deadline) do
-    case :gen_server.receive_response(asked, {:abs, deadline}, true) do
-      {answer, member, asked} ->
-        send(caller, {reference, member, answer(answer)})
-        {next, waiting} = Enum.split(waiting, 1)
-        asked = Enum.reduce(next, asked, &:gen_server.send_request(&1, request, &1, &2))
-        pass_on(to, asked, waiting, request, deadline)
+  defp forward_replies({caller, reference} = reply_to, in_flight, queued, request, deadline) do
+    case :gen_server.receive_response(in_flight, {:abs, deadline}, true) do
+      {reply, member, in_flight} ->
+        send(caller, {reference, member, to_result(reply)})
+        {next, queued} = Enum.split(queued, 1)
+        in_flight = Enum.reduce(next, in_flight, &:gen_server.send_request(&1, request, &1, &2))
+        forward_replies(reply_to, in_flight, queued, request, deadline)
 
-      done_or_late when done_or_late in [:no_request, :timeout] ->
+      done when done in [:no_request, :timeout] ->
         :ok
     end
   end
 
-  defp answer({:reply, reply}), do: {:ok, reply}
-  defp answer({:error, {:noproc, _member}}), do: {:error, :noproc}
-  defp answer({:error, {reason, _member}}), do: {:error, {:down, reason}}
+  defp to_result({:reply, reply}), do: {:ok, reply}
+  defp to_result({:error, {:noproc, _member}}), do: {:error, :noproc}
+  defp to_result({:error, {reason, _member}}), do: {:error, {:down, reason}}
 
   # Collects replies until all per-node processes have exited. Their replies precede their `:DOWN`
   # messages.
-  defp collect(_reference, askers, answers, _deadline) when askers == %{}, do: answers
+  defp collect(_reference, workers, replies, _deadline) when workers == %{}, do: replies
 
-  defp collect(reference, askers, answers, deadline) do
+  defp collect(reference, workers, replies, deadline) do
     receive do
-      {^reference, member, answer} ->
-        collect(reference, askers, Map.put(answers, member, answer), deadline)
+      {^reference, member, reply} ->
+        collect(reference, workers, Map.put(replies, member, reply), deadline)
 
-      {:DOWN, monitor, :process, _asker, _reason} when is_map_key(askers, monitor) ->
-        collect(reference, Map.delete(askers, monitor), answers, deadline)
+      {:DOWN, monitor, :process, _worker, _reason} when is_map_key(workers, monitor) ->
+        collect(reference, Map.delete(workers, monitor), replies, deadline)
     after
-      left(deadline) ->
-        for {_monitor, asker} <- askers, do: Process.exit(asker, :kill)
-        collect(reference, askers, answers, :infinity)
+      remaining(deadline) ->
+        for {_monitor, worker} <- workers, do: Process.exit(worker, :kill)
+        collect(reference, workers, replies, :infinity)
     end
   end
 
-  defp left(:infinity), do: :infinity
-  defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
+  defp remaining(:infinity), do: :infinity
+  defp remaining(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
 
   # Applies `:hide_suspect`. `pid` extracts the process from an element.
-  defp shown(members, cluster, options, pid \\ & &1) do
+  defp filter_suspects(members, cluster, options, pid \\ & &1) do
     if options[:hide_suspect],
       do: Enum.reject(members, &Table.Members.suspect?(cluster, node(pid.(&1)))),
       else: members

@@ -17,8 +17,8 @@ defmodule Tiebeam.Hosts do
   @max_nodes 4096
 
   # Timeouts for an epmd lookup and a host probe, in milliseconds.
-  @look_up_time 5_000
-  @answer_time 1_000
+  @lookup_timeout 5_000
+  @connect_timeout 1_000
 
   # The OS still accepts connections for an exiting process, and resets them shortly after. An
   # accepted connection is therefore watched for `@linger` milliseconds, unless the core overrides
@@ -26,11 +26,11 @@ defmodule Tiebeam.Hosts do
   @linger 20
   @attempts 3
 
-  # `tasks` holds the running lookups and probes by monitor. `questions` (probes) and `look_ups`
+  # `tasks` holds the running lookups and probes by monitor. `probes` (probes) and `lookups`
   # are queued. Each is valid while its reference is the node's `latest`.
   @enforce_keys [:server]
   defstruct @enforce_keys ++
-              [addresses: %{}, latest: %{}, tasks: %{}, questions: [], look_ups: []]
+              [addresses: %{}, latest: %{}, tasks: %{}, probes: [], lookups: []]
 
   @typep address :: {:inet.ip_address(), :inet.port_number()}
 
@@ -44,15 +44,15 @@ defmodule Tiebeam.Hosts do
 
   @doc "Reports that a node has connected."
   @spec connected(pid, node) :: :ok
-  def connected(hosts, node), do: GenServer.cast(hosts, {:connected, node})
+  def connected(prober, node), do: GenServer.cast(prober, {:connected, node})
 
   @doc """
   Probes the host of a disconnected node, and watches an accepted connection for `linger`
   milliseconds.
   """
-  @spec ask(pid, node, creation :: non_neg_integer, linger :: non_neg_integer) :: :ok
-  def ask(hosts, node, creation, linger),
-    do: GenServer.cast(hosts, {:ask, node, creation, linger})
+  @spec probe(pid, node, creation :: non_neg_integer, linger :: non_neg_integer) :: :ok
+  def probe(prober, node, creation, linger),
+    do: GenServer.cast(prober, {:probe, node, creation, linger})
 
   @doc "Resolves a node's listen address as `inet_tcp_dist` does. Blocks on DNS and epmd."
   @spec locate(node) ::
@@ -89,18 +89,18 @@ defmodule Tiebeam.Hosts do
   def handle_cast({:connected, node}, state) do
     state = forget(state, node)
     state = if map_size(state.latest) < @max_nodes, do: state, else: forget_unconnected(state)
-    look_up = {node, make_ref()}
-    {:noreply, work(remember(%{state | look_ups: [look_up | state.look_ups]}, look_up))}
+    lookup = {node, make_ref()}
+    {:noreply, start_queued(put_latest(%{state | lookups: [lookup | state.lookups]}, lookup))}
   end
 
-  def handle_cast({:ask, node, creation, linger}, state) do
+  def handle_cast({:probe, node, creation, linger}, state) do
     case state.addresses do
       %{^node => address} ->
-        question = {node, make_ref()}
-        state = remember(state, question)
+        probe = {node, make_ref()}
+        state = put_latest(state, probe)
 
         {:noreply,
-         work(%{state | questions: [{question, creation, address, linger} | state.questions]})}
+         start_queued(%{state | probes: [{probe, creation, address, linger} | state.probes]})}
 
       %{} ->
         {:noreply, forget(state, node)}
@@ -113,38 +113,38 @@ defmodule Tiebeam.Hosts do
 
   def handle_info({:DOWN, task, :process, _pid, outcome}, state) do
     {purpose, tasks} = Map.pop!(state.tasks, task)
-    {:noreply, work(done(purpose, outcome, %{state | tasks: tasks}))}
+    {:noreply, start_queued(handle_result(purpose, outcome, %{state | tasks: tasks}))}
   end
 
-  defp done({:look_up, {node, _tag} = look_up}, {:done, {_ip, _port} = address}, state) do
-    if latest?(state, look_up),
+  defp handle_result({:lookup, {node, _tag} = lookup}, {:done, {_ip, _port} = address}, state) do
+    if latest?(state, lookup),
       do: %{state | addresses: Map.put(state.addresses, node, address)},
       else: state
   end
 
-  defp done({:look_up, _look_up}, _unknown, state), do: state
+  defp handle_result({:lookup, _lookup}, _unknown, state), do: state
 
-  defp done({:question, {{node, _tag} = question, creation}}, {:done, answer}, state) do
+  defp handle_result({:probe, {{node, _tag} = probe, creation}}, {:done, result}, state) do
     cond do
-      not latest?(state, question) ->
+      not latest?(state, probe) ->
         state
 
       # Keep the address for the next probe.
-      answer == :silence ->
+      result == :silence ->
         send(state.server, {:silent, node})
         state
 
-      answer == :refusal ->
+      result == :refusal ->
         send(state.server, {:gone, node, creation})
         forget(state, node)
 
-      answer == :connection ->
+      result == :connection ->
         send(state.server, {:reachable, node})
         forget(state, node)
     end
   end
 
-  defp remember(state, {node, tag}), do: %{state | latest: Map.put(state.latest, node, tag)}
+  defp put_latest(state, {node, tag}), do: %{state | latest: Map.put(state.latest, node, tag)}
   defp latest?(state, {node, tag}), do: state.latest[node] == tag
 
   defp forget(state, node),
@@ -165,17 +165,18 @@ defmodule Tiebeam.Hosts do
   end
 
   # Starts queued probes and lookups, up to the limit.
-  defp work(state) when map_size(state.tasks) >= @max_tasks, do: state
+  defp start_queued(state) when map_size(state.tasks) >= @max_tasks, do: state
 
-  defp work(%{questions: [{question, creation, address, linger} | questions]} = state) do
-    ask = fn -> ask_host(address, linger, @attempts) end
-    work(start(%{state | questions: questions}, {:question, {question, creation}}, ask))
+  defp start_queued(%{probes: [{probe, creation, address, linger} | probes]} = state) do
+    run = fn -> probe_address(address, linger, @attempts) end
+    start_queued(start(%{state | probes: probes}, {:probe, {probe, creation}}, run))
   end
 
-  defp work(%{look_ups: [{node, _tag} = look_up | look_ups]} = state),
-    do: work(start(%{state | look_ups: look_ups}, {:look_up, look_up}, fn -> address(node) end))
+  defp start_queued(%{lookups: [{node, _tag} = lookup | lookups]} = state),
+    do:
+      start_queued(start(%{state | lookups: lookups}, {:lookup, lookup}, fn -> address(node) end))
 
-  defp work(state), do: state
+  defp start_queued(state), do: state
 
   defp start(state, purpose, fun) do
     {_pid, task} = spawn_monitor(fn -> exit({:done, fun.()}) end)
@@ -183,28 +184,30 @@ defmodule Tiebeam.Hosts do
   end
 
   @doc "Probes an address by connecting to it. A refusal means that no node listens there."
-  @spec ask_host(address) :: :connection | :refusal | :silence
-  def ask_host(address), do: ask_host(address, @linger, @attempts)
+  @spec probe_address(address) :: :connection | :refusal | :silence
+  def probe_address(address), do: probe_address(address, @linger, @attempts)
 
-  defp ask_host(_address, _linger, 0), do: :connection
+  defp probe_address(_address, _linger, 0), do: :connection
 
-  defp ask_host({ip, port} = address, linger, attempts) do
-    case :gen_tcp.connect(ip, port, [active: false], @answer_time) do
+  defp probe_address({ip, port} = address, linger, attempts) do
+    case :gen_tcp.connect(ip, port, [active: false], @connect_timeout) do
       {:error, :econnrefused} ->
         :refusal
 
       {:error, :econnreset} ->
-        ask_host(address, linger, attempts - 1)
+        probe_address(address, linger, attempts - 1)
 
-      {:error, _no_answer} ->
+      {:error, _reason} ->
         :silence
 
       {:ok, socket} ->
-        if ends?(socket, linger), do: ask_host(address, linger, attempts - 1), else: :connection
+        if closes?(socket, linger),
+          do: probe_address(address, linger, attempts - 1),
+          else: :connection
     end
   end
 
-  defp ends?(socket, linger) do
+  defp closes?(socket, linger) do
     outcome = :gen_tcp.recv(socket, 0, linger)
     :gen_tcp.close(socket)
     match?({:error, reason} when reason != :timeout, outcome)
@@ -233,7 +236,7 @@ defmodule Tiebeam.Hosts do
 
   defp port(epmd, name, ip) do
     if exports?(epmd, :port_please, 3),
-      do: epmd.port_please(name, ip, @look_up_time),
+      do: epmd.port_please(name, ip, @lookup_timeout),
       else: epmd.port_please(name, ip)
   end
 

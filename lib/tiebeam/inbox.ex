@@ -61,13 +61,13 @@ defmodule Tiebeam.Inbox do
   # its mailbox after they are gone. It is created on first use, and again after a hot upgrade
   # loads a different NIF. The lock serializes creation.
   defp inbox(key) do
-    with nil <- present(key) do
-      make = fn -> present(key) || tap(Native.inbox_new(), &:persistent_term.put(key, &1)) end
-      :global.trans({key, self()}, make, [node()])
+    with nil <- lookup(key) do
+      create = fn -> lookup(key) || tap(Native.inbox_new(), &:persistent_term.put(key, &1)) end
+      :global.trans({key, self()}, create, [node()])
     end
   end
 
-  defp present(key) do
+  defp lookup(key) do
     inbox = :persistent_term.get(key, nil)
     if inbox && Native.current?(inbox), do: inbox
   end

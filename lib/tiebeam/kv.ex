@@ -55,7 +55,7 @@ defmodule Tiebeam.KV do
           :invalid_backup | {:unsupported_format, pos_integer} | {:conflict, key} | Leader.error()
 
   # Page size in keys, as in the core.
-  @page 1000
+  @page_size 1000
 
   @doc """
   Sets the value of a key. Linearizable. See [Writes on followers](#module-writes-on-followers)
@@ -135,26 +135,26 @@ defmodule Tiebeam.KV do
   # `command` builds the command from a precondition.
   defp write(cluster, operation, key, command, expect, options) do
     options = Arguments.options!(options, timeout: Leadership.timeout(), on_follower: :forward)
-    until = now() + options.timeout
+    deadline = now() + options.timeout
 
     span(cluster, operation, key, fn ->
-      with :ok <- here(cluster, options.on_follower),
-           do: change(cluster, key, command, expect, expect, until)
+      with :ok <- check_leader(cluster, options.on_follower),
+           do: commit(cluster, key, command, expect, expect, deadline)
     end)
   end
 
   # The Raft group compares values bytewise, but equal terms can have different encodings, because
   # map key order varies between nodes. On a mismatch, compare the decoded terms here and, if they
   # are equal, retry conditionally on that revision.
-  defp change(cluster, key, command, condition, expect, until) do
+  defp commit(cluster, key, command, condition, expect, deadline) do
     with {:error, {:differs, revision}} <-
-           Leadership.change(cluster, command.(condition), left(until)),
-         {:equal, revision} <- compare(cluster, key, expect, revision, until),
-         do: change(cluster, key, command, {:revision, revision}, expect, until)
+           Leadership.submit(cluster, command.(condition), remaining(deadline)),
+         {:equal, revision} <- compare(cluster, key, expect, revision, deadline),
+         do: commit(cluster, key, command, {:revision, revision}, expect, deadline)
   end
 
-  defp compare(cluster, key, {:value, expected}, revision, until) when revision > 0 do
-    case Leadership.ask(cluster, {:get, key, {:at_least, revision}}, left(until)) do
+  defp compare(cluster, key, {:value, expected}, revision, deadline) when revision > 0 do
+    case Leadership.request(cluster, {:get, key, {:at_least, revision}}, remaining(deadline)) do
       {:value, {revision, found}} ->
         if Codec.decode(found) === Codec.decode(expected),
           do: {:equal, revision},
@@ -168,10 +168,10 @@ defmodule Tiebeam.KV do
     end
   end
 
-  defp compare(_cluster, _key, _expect, revision, _until), do: {:error, {:differs, revision}}
+  defp compare(_cluster, _key, _expect, revision, _deadline), do: {:error, {:differs, revision}}
 
   # All Raft requests of one call share its timeout.
-  defp left(until), do: max(until - now(), 0)
+  defp remaining(deadline), do: max(deadline - now(), 0)
   defp now, do: System.monotonic_time(:millisecond)
 
   defp span(cluster, operation, key, request),
@@ -182,9 +182,9 @@ defmodule Tiebeam.KV do
         request
       )
 
-  defp here(_cluster, :forward), do: :ok
+  defp check_leader(_cluster, :forward), do: :ok
 
-  defp here(cluster, :error) do
+  defp check_leader(cluster, :error) do
     case Table.Raft.leader(cluster) do
       {leader, _term} when leader == node() -> :ok
       {leader, _term} -> {:error, {:not_leader, leader}}
@@ -213,13 +213,13 @@ defmodule Tiebeam.KV do
     {read, timeout} = read!(options)
 
     if read == :local do
-      case :ets.lookup(Table.agreed_of(cluster), {:key, key}) do
+      case :ets.lookup(Table.raft_of(cluster), {:key, key}) do
         [{_key, revision, value}] -> {:ok, Leadership.decode!(value), revision}
         [] -> :not_found
       end
     else
       span(cluster, :get, key, fn ->
-        case Leadership.ask(cluster, {:get, key, read}, timeout) do
+        case Leadership.request(cluster, {:get, key, read}, timeout) do
           {:value, {revision, value}} -> {:ok, Leadership.decode!(value), revision}
           {:value, nil} -> :not_found
           other -> Leadership.error(other)
@@ -248,17 +248,20 @@ defmodule Tiebeam.KV do
 
     case read!(options) do
       {:local, _timeout} ->
-        table = Table.agreed_of(cluster)
-        {:ok, local(table, {:key, prefix}, prefix, :ets.lookup(table, {:key, prefix}), [])}
+        table = Table.raft_of(cluster)
+        {:ok, list_local(table, {:key, prefix}, prefix, :ets.lookup(table, {:key, prefix}), [])}
 
       {read, timeout} ->
-        until = now() + timeout
-        span(cluster, :list, prefix, fn -> pages(cluster, prefix, nil, read, until, []) end)
+        deadline = now() + timeout
+
+        span(cluster, :list, prefix, fn ->
+          list_pages(cluster, prefix, nil, read, deadline, [])
+        end)
     end
   end
 
   # The table is ordered, so matching keys directly follow the prefix.
-  defp local(table, last, prefix, found, rows) do
+  defp list_local(table, last, prefix, found, rows) do
     rows =
       for({{:key, key}, revision, value} <- found, do: {key, Leadership.decode!(value), revision}) ++
         rows
@@ -266,7 +269,7 @@ defmodule Tiebeam.KV do
     case :ets.next(table, last) do
       {:key, key} = next ->
         if String.starts_with?(key, prefix),
-          do: local(table, next, prefix, :ets.lookup(table, next), rows),
+          do: list_local(table, next, prefix, :ets.lookup(table, next), rows),
           else: Enum.reverse(rows)
 
       _ ->
@@ -274,15 +277,15 @@ defmodule Tiebeam.KV do
     end
   end
 
-  defp pages(cluster, prefix, last, read, until, pages) do
-    case Leadership.ask(cluster, {:list, prefix, last, @page, read}, left(until)) do
+  defp list_pages(cluster, prefix, last, read, deadline, pages) do
+    case Leadership.request(cluster, {:list, prefix, last, @page_size, read}, remaining(deadline)) do
       {:values, rows, more} ->
         page =
           for {key, {revision, value}} <- rows, do: {key, Leadership.decode!(value), revision}
 
         if more and page != [] do
           {last, _value, _revision} = List.last(page)
-          pages(cluster, prefix, last, read, until, [page | pages])
+          list_pages(cluster, prefix, last, read, deadline, [page | pages])
         else
           {:ok, [page | pages] |> Enum.reverse() |> Enum.concat()}
         end
@@ -370,13 +373,13 @@ defmodule Tiebeam.KV do
   """
   @spec watch(Tiebeam.name(), prefix :: binary) :: {:ok, revision} | {:error, Leader.error()}
   def watch(cluster, prefix),
-    do: Leadership.change(cluster, {:watch, key!(prefix)}, Leadership.timeout())
+    do: Leadership.submit(cluster, {:watch, key!(prefix)}, Leadership.timeout())
 
   @doc "Cancels the caller's watch. Earlier messages may still be in its mailbox."
   @spec unwatch(Tiebeam.name(), prefix :: binary) :: :ok | {:error, Leader.error()}
   def unwatch(cluster, prefix) do
     with {:ok, _revision} <-
-           Leadership.change(cluster, {:unwatch, key!(prefix)}, Leadership.timeout()),
+           Leadership.submit(cluster, {:unwatch, key!(prefix)}, Leadership.timeout()),
          do: :ok
   end
 end

@@ -131,11 +131,11 @@ defmodule Tiebeam.Leader do
   @spec leader?(Tiebeam.name()) :: {:ok, token} | false
   def leader?(cluster) do
     case Table.Raft.lease(cluster) do
-      {term, until} ->
-        if Native.now() < until, do: {:ok, term}, else: false
+      {term, expires_at} ->
+        if Native.now() < expires_at, do: {:ok, term}, else: false
 
       nil ->
-        Leadership.complain(cluster)
+        Leadership.warn_unconfigured(cluster)
         false
     end
   end
@@ -152,7 +152,7 @@ defmodule Tiebeam.Leader do
   def leader(cluster) do
     case Table.Raft.leader(cluster) do
       {nil, _term} ->
-        Leadership.complain(cluster)
+        Leadership.warn_unconfigured(cluster)
         :none
 
       {node, term} ->
@@ -196,7 +196,7 @@ defmodule Tiebeam.Leader do
       {pid, monitor} = spawn_monitor(fn -> exit({:leader, wait(cluster)}) end)
 
       receive do
-        {:DOWN, ^monitor, :process, _pid, {:leader, answer}} -> answer
+        {:DOWN, ^monitor, :process, _pid, {:leader, result}} -> result
         {:DOWN, ^monitor, :process, _pid, reason} -> exit(reason)
       after
         timeout ->
@@ -255,18 +255,18 @@ defmodule Tiebeam.Leader do
   @spec with_leadership(Tiebeam.name(), (token -> result)) ::
           {:ok, result} | {:error, {:not_leader, node | nil} | :lost}
         when result: term
-  def with_leadership(cluster, work) when is_function(work, 1) do
+  def with_leadership(cluster, fun) when is_function(fun, 1) do
     guard = %{
-      take: {__MODULE__, :take, [cluster]},
-      left: {__MODULE__, :left, [cluster]},
+      acquire: {__MODULE__, :acquire_lease, [cluster]},
+      remaining: {__MODULE__, :remaining, [cluster]},
       release: {Function, :identity, []}
     }
 
-    Guard.run(cluster, guard, work)
+    Guard.run(cluster, guard, fun)
   end
 
   @doc false
-  def take(cluster) do
+  def acquire_lease(cluster) do
     with {:ok, term} <- leader?(cluster),
          :ok <- GenServer.call(Table.process(cluster), {:guard_lease, term}) do
       {:ok, term}
@@ -276,12 +276,12 @@ defmodule Tiebeam.Leader do
   end
 
   @doc false
-  def left(cluster, term) do
+  def remaining(cluster, term) do
     case Table.Raft.lease(cluster) do
-      {^term, until} ->
-        left = until - Native.now()
+      {^term, expires_at} ->
+        remaining = expires_at - Native.now()
         # Round down, so that the result never exceeds the lease.
-        if left > 0, do: div(left, 1000), else: :lost
+        if remaining > 0, do: div(remaining, 1000), else: :lost
 
       _ ->
         :lost
@@ -300,7 +300,7 @@ defmodule Tiebeam.Leader do
           {:ok, term :: token} | {:error, {:no_member, node} | {:refused, String.t()} | error}
   def step_down(cluster, to \\ nil, options \\ []) do
     to = to && Leadership.node!(to)
-    change(cluster, {:step_down, to}, options)
+    submit(cluster, {:step_down, to}, options)
   end
 
   @doc """
@@ -315,7 +315,7 @@ defmodule Tiebeam.Leader do
   def members(cluster, options \\ []) do
     %{timeout: timeout} = Arguments.options!(options, timeout: Leadership.timeout())
 
-    case Leadership.ask(cluster, :members, timeout) do
+    case Leadership.request(cluster, :members, timeout) do
       {:members, members} -> {:ok, members}
       other -> Leadership.error(other)
     end
@@ -329,7 +329,7 @@ defmodule Tiebeam.Leader do
   @spec add_voter(Tiebeam.name(), node, keyword) ::
           :ok | {:error, {:no_member, node} | {:refused, String.t()} | error}
   def add_voter(cluster, node, options \\ []),
-    do: done(cluster, {:add_voter, Leadership.node!(node)}, options)
+    do: submit_ok(cluster, {:add_voter, Leadership.node!(node)}, options)
 
   @doc """
   Demotes a voter to learner, and returns when that is complete.
@@ -342,7 +342,7 @@ defmodule Tiebeam.Leader do
   @spec remove_voter(Tiebeam.name(), node, keyword) ::
           :ok | {:error, {:no_member, node} | {:refused, String.t()} | error}
   def remove_voter(cluster, node, options \\ []),
-    do: done(cluster, {:remove_voter, Leadership.node!(node)}, options)
+    do: submit_ok(cluster, {:remove_voter, Leadership.node!(node)}, options)
 
   @doc """
   Bootstraps a new Raft group from this node's data, with this node as the only voter.
@@ -373,15 +373,15 @@ defmodule Tiebeam.Leader do
               "are permanently lost, call force_new_cluster(cluster, i_know: true)"
     end
 
-    with {:ok, _entry} <- Leadership.change(cluster, :force_new_group, options.timeout), do: :ok
+    with {:ok, _entry} <- Leadership.submit(cluster, :force_new_group, options.timeout), do: :ok
   end
 
-  defp done(cluster, command, options) do
-    with {:ok, _entry} <- change(cluster, command, options), do: :ok
+  defp submit_ok(cluster, command, options) do
+    with {:ok, _entry} <- submit(cluster, command, options), do: :ok
   end
 
-  defp change(cluster, command, options) do
+  defp submit(cluster, command, options) do
     %{timeout: timeout} = Arguments.options!(options, timeout: Leadership.timeout())
-    Leadership.change(cluster, command, timeout)
+    Leadership.submit(cluster, command, timeout)
   end
 end

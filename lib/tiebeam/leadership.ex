@@ -11,14 +11,14 @@ defmodule Tiebeam.Leadership do
 
   # The core replies within the timeout. A server that takes this many milliseconds longer is
   # hung.
-  @margin 5_000
+  @timeout_margin 5_000
 
   @doc """
   Sends a request and waits for the reply. `pid` is the process that will hold the claim, if any.
   A write may be wrapped as `{:with, command, options}`; see `t:Tiebeam.Native.write_options/0`.
   """
-  @spec ask(atom, tuple | atom, timeout :: non_neg_integer, pid | nil) :: term
-  def ask(cluster, command, timeout, pid \\ nil) do
+  @spec request(atom, tuple | atom, timeout :: non_neg_integer, pid | nil) :: term
+  def request(cluster, command, timeout, pid \\ nil) do
     case Standalone.check(cluster) do
       :ok ->
         call(cluster, command, timeout, pid)
@@ -39,29 +39,29 @@ defmodule Tiebeam.Leadership do
 
   # Fenced and bulk writes may outlast their timeout.
   defp call_timeout({:with, _command, _options}, _timeout), do: :infinity
-  defp call_timeout(_command, timeout), do: timeout + @margin
+  defp call_timeout(_command, timeout), do: timeout + @timeout_margin
 
   @doc "Returns whether a local process has exited. Remote processes count as alive."
-  @spec ended?(pid) :: boolean
-  def ended?(pid), do: node(pid) == node() and not Process.alive?(pid)
+  @spec exited?(pid) :: boolean
+  def exited?(pid), do: node(pid) == node() and not Process.alive?(pid)
 
   @doc "Submits a command. On success, returns its revision, token or log index."
-  @spec change(atom, tuple | atom, timeout :: non_neg_integer) ::
+  @spec submit(atom, tuple | atom, timeout :: non_neg_integer) ::
           {:ok, non_neg_integer} | {:error, term}
-  def change(cluster, command, timeout) do
-    case ask(cluster, command, timeout) do
+  def submit(cluster, command, timeout) do
+    case request(cluster, command, timeout) do
       {:done, number} -> {:ok, number}
       other -> error(other)
     end
   end
 
   @doc """
-  Sends a request asynchronously. The reply is `{reference, answer}`, and never arrives if the
+  Sends a request asynchronously. The reply is `{reference, reply}`, and never arrives if the
   server exits.
   """
-  @spec ask_async(GenServer.server(), tuple | atom, timeout :: pos_integer, pid | nil) ::
+  @spec request_async(GenServer.server(), tuple | atom, timeout :: pos_integer, pid | nil) ::
           reference
-  def ask_async(server, command, timeout, pid \\ nil) do
+  def request_async(server, command, timeout, pid \\ nil) do
     reference = make_ref()
     send(server, {:"$gen_call", {self(), reference}, {:leadership, command, timeout, pid}})
     reference
@@ -71,8 +71,8 @@ defmodule Tiebeam.Leadership do
   Returns an error if Raft is not configured on this node. A cluster that has not started yet
   passes the check.
   """
-  @spec group(Tiebeam.name()) :: :ok | {:error, no_group}
-  def group(cluster) do
+  @spec check_configured(Tiebeam.name()) :: :ok | {:error, no_group}
+  def check_configured(cluster) do
     if Table.Config.group?(cluster), do: :ok, else: {:error, no_group()}
   end
 
@@ -87,13 +87,11 @@ defmodule Tiebeam.Leadership do
   end
 
   @doc "Logs once that Raft is not configured, for functions that cannot return an error."
-  @spec complain(Tiebeam.name()) :: :ok
-  def complain(cluster) do
-    with {:error, {:no_group, what_to_do}} <- group(cluster),
-         true <- Table.Config.first?(cluster, :no_group) do
-      Logger.warning(
-        "#{inspect(cluster)}: leader queried, but Raft is not configured; #{what_to_do}"
-      )
+  @spec warn_unconfigured(Tiebeam.name()) :: :ok
+  def warn_unconfigured(cluster) do
+    with {:error, {:no_group, hint}} <- check_configured(cluster),
+         true <- Table.Config.log_once?(cluster, :no_group) do
+      Logger.warning("#{inspect(cluster)}: leader queried, but Raft is not configured; #{hint}")
     end
 
     :ok

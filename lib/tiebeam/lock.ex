@@ -45,10 +45,10 @@ defmodule Tiebeam.Lock do
   # How long `try_acquire/3` waits for the Raft group to learn of a local holder's exit, in
   # milliseconds. A lock that is still held after that predates a crash of the cluster server, and
   # lasts until its session expires.
-  @learns 500
+  @holder_exit_timeout 500
 
   # Polling interval, in milliseconds.
-  @pause 5
+  @poll_interval 5
 
   @doc """
   Acquires a lock for the calling process, waiting while it is held.
@@ -71,7 +71,7 @@ defmodule Tiebeam.Lock do
       :ok
   """
   @spec acquire(Tiebeam.name(), name, keyword) :: {:ok, token} | {:error, error}
-  def acquire(cluster, name, options \\ []), do: take(cluster, name, true, options)
+  def acquire(cluster, name, options \\ []), do: request_lock(cluster, name, true, options)
 
   @doc """
   Like `acquire/3`, but returns `{:error, :held}` instead of waiting.
@@ -86,9 +86,9 @@ defmodule Tiebeam.Lock do
       :ok
   """
   @spec try_acquire(Tiebeam.name(), name, keyword) :: {:ok, token} | {:error, error}
-  def try_acquire(cluster, name, options \\ []), do: take(cluster, name, false, options)
+  def try_acquire(cluster, name, options \\ []), do: request_lock(cluster, name, false, options)
 
-  defp take(cluster, name, wait?, options) do
+  defp request_lock(cluster, name, wait?, options) do
     options = Arguments.options!(options, timeout: Leadership.timeout(), ttl: nil, metadata: nil)
     pid = self()
     value = Leadership.holder(pid, options.metadata)
@@ -98,12 +98,16 @@ defmodule Tiebeam.Lock do
 
       span(cluster, :acquire, name, fn ->
         deadline = now() + options.timeout
-        ask = fn -> Leadership.ask(cluster, command, max(deadline - now(), 0), pid) end
-        answer = ask.()
-        until = min(deadline, now() + @learns)
-        answer = if wait?, do: answer, else: outlast(answer, {cluster, bytes}, ask, until)
+        request = fn -> Leadership.request(cluster, command, max(deadline - now(), 0), pid) end
+        reply = request.()
+        retry_deadline = min(deadline, now() + @holder_exit_timeout)
 
-        case answer do
+        reply =
+          if wait?,
+            do: reply,
+            else: retry_if_orphaned(reply, {cluster, bytes}, request, retry_deadline)
+
+        case reply do
           {:done, token} -> {:ok, token}
           other -> Leadership.error(other)
         end
@@ -112,28 +116,28 @@ defmodule Tiebeam.Lock do
   end
 
   # If the holder is a dead local process, retries once the lock is free.
-  defp outlast({:held, value, token} = held, lock, ask, until) do
-    if ended?(value) and freed?(lock, token, until),
-      do: outlast(ask.(), lock, ask, until),
+  defp retry_if_orphaned({:held, value, token} = held, lock, request, deadline) do
+    if holder_exited?(value) and await_release(lock, token, deadline),
+      do: retry_if_orphaned(request.(), lock, request, deadline),
       else: held
   end
 
-  defp outlast(answer, _lock, _ask, _until), do: answer
+  defp retry_if_orphaned(reply, _lock, _request, _deadline), do: reply
 
   # Waits until the local replica no longer has the lock under this token. Polls locally, because
   # every Raft member would write each new attempt to disk.
-  defp freed?({cluster, bytes} = lock, token, until) do
-    Process.sleep(@pause)
+  defp await_release({cluster, bytes} = lock, token, deadline) do
+    Process.sleep(@poll_interval)
 
     cond do
-      now() >= until ->
+      now() >= deadline ->
         false
 
       match?(
         {:holder, {^token, _value}},
-        Leadership.ask(cluster, {:holder, :lock, bytes, :local}, 0)
+        Leadership.request(cluster, {:holder, :lock, bytes, :local}, 0)
       ) ->
-        freed?(lock, token, until)
+        await_release(lock, token, deadline)
 
       true ->
         true
@@ -141,11 +145,11 @@ defmodule Tiebeam.Lock do
   end
 
   # Without a value, the lock was just released, or its holder has not replicated here yet.
-  defp ended?(nil), do: true
+  defp holder_exited?(nil), do: true
 
-  defp ended?(value) do
+  defp holder_exited?(value) do
     case Codec.decode(value) do
-      {:ok, {holder, _meta}} when is_pid(holder) -> Leadership.ended?(holder)
+      {:ok, {holder, _meta}} when is_pid(holder) -> Leadership.exited?(holder)
       _ -> false
     end
   end
@@ -172,7 +176,7 @@ defmodule Tiebeam.Lock do
 
     with {:ok, bytes} <- Name.encode(name) do
       command = {:renew, :lock, bytes, token!(token), ttl}
-      span(cluster, :renew, name, fn -> done(cluster, command, timeout) end)
+      span(cluster, :renew, name, fn -> submit(cluster, command, timeout) end)
     end
   end
 
@@ -188,7 +192,7 @@ defmodule Tiebeam.Lock do
 
     with {:ok, bytes} <- Name.encode(name) do
       command = {:release, :lock, bytes, token!(token)}
-      span(cluster, :release, name, fn -> done(cluster, command, timeout) end)
+      span(cluster, :release, name, fn -> submit(cluster, command, timeout) end)
     end
   end
 
@@ -200,8 +204,8 @@ defmodule Tiebeam.Lock do
         request
       )
 
-  defp done(cluster, command, timeout) do
-    with {:ok, _token} <- Leadership.change(cluster, command, timeout), do: :ok
+  defp submit(cluster, command, timeout) do
+    with {:ok, _token} <- Leadership.submit(cluster, command, timeout), do: :ok
   end
 
   defp token!(token) do
@@ -224,14 +228,14 @@ defmodule Tiebeam.Lock do
   @spec with(Tiebeam.name(), name, keyword, (token -> result)) ::
           {:ok, result} | {:error, :lost | error}
         when result: term
-  def with(cluster, name, options \\ [], work) when is_function(work, 1) do
+  def with(cluster, name, options \\ [], fun) when is_function(fun, 1) do
     guard = %{
-      take: {__MODULE__, :acquire, [cluster, name, options]},
-      left: {Guard, :unlimited, []},
+      acquire: {__MODULE__, :acquire, [cluster, name, options]},
+      remaining: {Guard, :unlimited, []},
       release: {__MODULE__, :release, [cluster, name]}
     }
 
-    Guard.run(cluster, guard, work)
+    Guard.run(cluster, guard, fun)
   end
 
   @doc """
@@ -249,7 +253,7 @@ defmodule Tiebeam.Lock do
   """
   @spec list(Tiebeam.name()) :: [holding]
   def list(cluster) do
-    rows = :ets.select(Table.agreed_of(cluster), [{{{:lock, :_}, :_, :_, :_}, [], [:"$_"]}])
+    rows = :ets.select(Table.raft_of(cluster), [{{{:lock, :_}, :_, :_, :_}, [], [:"$_"]}])
 
     for {{:lock, key}, token, pid, metadata} <- rows,
         do: %{name: Key.to_name(key), token: token, pid: pid, metadata: metadata}

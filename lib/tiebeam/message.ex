@@ -40,7 +40,7 @@ defmodule Tiebeam.Message do
   @typedoc "Why a message was rejected. Errors from `c:migrate/2` are passed through."
   @type refused ::
           {:"$tiebeam_version", expected :: {String.t(), non_neg_integer},
-           got :: {String.t(), non_neg_integer} | nil}
+           actual :: {String.t(), non_neg_integer} | nil}
           | term
 
   @doc "Converts a payload of this version to the next version."
@@ -77,22 +77,23 @@ defmodule Tiebeam.Message do
   def open({:"$tiebeam_message", tag, version, payload}, module, tag, versions)
       when is_integer(version) do
     if version in versions,
-      do: lift(payload, version, versions.last, module),
-      else: refused(tag, versions, {tag, version})
+      do: migrate(payload, version, versions.last, module),
+      else: version_error(tag, versions, {tag, version})
   end
 
-  def open({:"$tiebeam_message", got, version, _payload}, _module, tag, versions)
-      when is_binary(got) and is_integer(version),
-      do: refused(tag, versions, {got, version})
+  def open({:"$tiebeam_message", actual, version, _payload}, _module, tag, versions)
+      when is_binary(actual) and is_integer(version),
+      do: version_error(tag, versions, {actual, version})
 
-  def open(_message, _module, tag, versions), do: refused(tag, versions, nil)
+  def open(_message, _module, tag, versions), do: version_error(tag, versions, nil)
 
-  defp lift(payload, last, last, _module), do: {:ok, payload}
+  defp migrate(payload, last, last, _module), do: {:ok, payload}
 
-  defp lift(payload, version, last, module) do
-    with {:ok, lifted} <- module.migrate(version, payload),
-         do: lift(lifted, version + 1, last, module)
+  defp migrate(payload, version, last, module) do
+    with {:ok, migrated} <- module.migrate(version, payload),
+         do: migrate(migrated, version + 1, last, module)
   end
 
-  defp refused(tag, versions, got), do: {:error, {:"$tiebeam_version", {tag, versions.last}, got}}
+  defp version_error(tag, versions, actual),
+    do: {:error, {:"$tiebeam_version", {tag, versions.last}, actual}}
 end

@@ -19,11 +19,11 @@ defmodule Tiebeam.Native do
           evict: boolean,
           entries_per_scope: pos_integer,
           timing: timing,
-          leadership: part | nil
+          leadership: raft_settings | nil
         }
 
   @typedoc "This node's Raft configuration. `voters` is the voter list or the expected count."
-  @type part :: %{
+  @type raft_settings :: %{
           voters: [node] | pos_integer,
           profile: :lan | :fast | :wan,
           session_ttl: pos_integer | nil,
@@ -73,7 +73,7 @@ defmodule Tiebeam.Native do
           | {:checked, id :: non_neg_integer, alive :: boolean}
           | {:resolved, id :: non_neg_integer, :older | :younger | :neither}
           | {:persisted, token :: non_neg_integer}
-          | {:unpersisted, why :: String.t()}
+          | {:unpersisted, reason :: String.t()}
           | :woke
 
   @type command ::
@@ -133,7 +133,7 @@ defmodule Tiebeam.Native do
   @type kind :: :lock | :singleton | :name
   @type stored :: {revision :: pos_integer, value :: encoded}
 
-  @type group_answer ::
+  @type group_reply ::
           {:done, non_neg_integer}
           | {:differs, revision :: non_neg_integer}
           | {:held, value :: encoded | nil, token :: pos_integer}
@@ -147,10 +147,10 @@ defmodule Tiebeam.Native do
           | {:no_replica, limit :: pos_integer}
           | :unknown
           | {:busy, limit :: pos_integer}
-          | {:too_long, part :: atom, bytes :: non_neg_integer, limit :: pos_integer}
+          | {:too_long, raft_settings :: atom, bytes :: non_neg_integer, limit :: pos_integer}
           | {:full, :sessions | :outstanding | :store | :claims}
           | {:no_member, node}
-          | {:refused, why :: String.t()}
+          | {:refused, reason :: String.t()}
           | :stopped
 
   @type group_report ::
@@ -160,8 +160,8 @@ defmodule Tiebeam.Native do
            | {:claimed, kind, name :: encoded, token :: pos_integer, value :: encoded}
            | {:freed, kind, name :: encoded, token :: pos_integer}}
           | {:led, term :: non_neg_integer, node | nil}
-          | {:lease, term :: non_neg_integer, until :: non_neg_integer | nil}
-          | {:session_lease, session :: non_neg_integer, until :: non_neg_integer}
+          | {:lease, term :: non_neg_integer, deadline :: non_neg_integer | nil}
+          | {:session_lease, session :: non_neg_integer, deadline :: non_neg_integer}
           | {:disk_stalled, boolean}
           | {:lost | :suspended | :resumed, pid :: encoded, kind, name :: encoded,
              token :: pos_integer}
@@ -172,7 +172,7 @@ defmodule Tiebeam.Native do
           | {:old_copy, node, missing :: non_neg_integer}
           | {:readiness, :founding | :alone | :joining | :ready}
           | {:condition, Tiebeam.group_condition(), text :: String.t()}
-          | {:stopped, :fault | :disk | :left, why :: String.t()}
+          | {:stopped, :fault | :disk | :left, reason :: String.t()}
 
   @type on_conflict :: :exit | :notify | :standby
 
@@ -192,30 +192,30 @@ defmodule Tiebeam.Native do
           | {:promoted, key, pid :: encoded}
           | {:resolve, id :: non_neg_integer, older :: entry, younger :: entry}
           | {:notify, notice}
-          | {:answer, call :: non_neg_integer, answer}
-          | {:unclaimed, row, answer}
+          | {:answer, call :: non_neg_integer, reply}
+          | {:unclaimed, row, reply}
         ]
 
   @type key :: {scope :: atom, name :: encoded}
   @type entry :: {scope :: atom, name :: encoded, pid :: encoded, meta :: encoded, node}
   @typedoc "An entry that the NIF could decode, which is the common case."
   @type row :: {{scope :: atom, name :: term}, pid, meta :: term, node}
-  @type gone :: :unregistered | :exited | :lost | :missed
+  @type removal_reason :: :unregistered | :exited | :lost | :missed
 
   @typedoc "`:requested` is a `:registered` that reuses the row of a call in the same step."
   @type change ::
           {:requested, call :: non_neg_integer}
           | {:registered | :updated | :joined | :rejoined, row | entry}
-          | {:replaced, entry, was :: encoded}
-          | {:unregistered | :left, key, pid :: encoded, gone}
+          | {:replaced, entry, previous :: encoded}
+          | {:unregistered | :left, key, pid :: encoded, removal_reason}
           | {:purged, node, creation :: non_neg_integer, :down | :left | :restarted,
              names :: [{scope :: atom, name :: term}],
              memberships :: [{scope :: atom, group :: term, pid :: term}]}
 
-  @type answer ::
+  @type reply ::
           :left
           | :done
-          | {:leadership, group_answer}
+          | {:leadership, group_reply}
           | :no_group
           | {:too_long, bytes :: non_neg_integer, limit :: pos_integer}
           | {:busy, limit :: pos_integer}
@@ -223,7 +223,7 @@ defmodule Tiebeam.Native do
           | :unknown
           | :exited
           | {:refused,
-             {:length, part :: atom, bytes :: non_neg_integer, limit :: pos_integer}
+             {:length, raft_settings :: atom, bytes :: non_neg_integer, limit :: pos_integer}
              | {:scope_full | :scopes_full | :full, limit :: pos_integer}}
 
   @type notice ::
@@ -236,7 +236,7 @@ defmodule Tiebeam.Native do
           | {:broadcast, node, binary}
           | {:refused, node, cluster :: String.t()}
           | {:log, :info | :warning, String.t(), metadata :: keyword}
-          | {:ignored, node, why :: String.t() | :stale}
+          | {:ignored, node, reason :: String.t() | :stale}
 
   @doc false
   def load do
@@ -260,7 +260,7 @@ defmodule Tiebeam.Native do
   Returns whether a resource is still usable. It is not once the NIF build that created it has
   been replaced.
   """
-  @spec current?(cluster | store | keeper | discovered | outbox | inbox) :: boolean
+  @spec current?(cluster | store | reconciler | discovered | outbox | inbox) :: boolean
   def current?(_value), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the values of a profile."
@@ -336,17 +336,18 @@ defmodule Tiebeam.Native do
   def metrics(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
-  Opens and loads the store in `directory`. `fresh` is the member id to use if it is empty. Runs
-  on a dirty scheduler.
+  Opens and loads the store in `directory`. `new_member_id` is the member id to use if it is
+  empty. Runs on a dirty scheduler.
   """
   @spec store_open(
           directory :: Path.t(),
           node :: String.t(),
           cluster :: String.t(),
-          fresh :: non_neg_integer
+          new_member_id :: non_neg_integer
         ) ::
-          {:ok, {store, loaded}} | {:error, {:in_use | :foreign | :failed, why :: String.t()}}
-  def store_open(_directory, _node, _cluster, _fresh), do: :erlang.nif_error(:nif_not_loaded)
+          {:ok, {store, loaded}} | {:error, {:in_use | :foreign | :failed, reason :: String.t()}}
+  def store_open(_directory, _node, _cluster, _new_member_id),
+    do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns warnings about data that was repaired or dropped when the store was opened."
   @spec store_warnings(store) :: [String.t()]
@@ -354,7 +355,7 @@ defmodule Tiebeam.Native do
 
   @doc "Persists writes atomically and in order. Runs on a dirty scheduler."
   @spec store_write(store, [pending]) ::
-          {:ok, count :: non_neg_integer} | {:error, why :: String.t()}
+          {:ok, count :: non_neg_integer} | {:error, reason :: String.t()}
   def store_write(_store, _pending), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the partition of a key."
@@ -373,7 +374,7 @@ defmodule Tiebeam.Native do
 
   @typedoc "A node's view of a ring or pool. See `Tiebeam.Placement.View`."
   @type view ::
-          {name :: binary, most :: pos_integer, policy, holders :: [node | nil],
+          {name :: binary, max_per_node :: pos_integer, policy, holders :: [node | nil],
            participants :: [participant]}
 
   @type policy ::
@@ -389,16 +390,16 @@ defmodule Tiebeam.Native do
 
   @typedoc "The state kept between rebalancing rounds. The time is in milliseconds."
   @type moves ::
-          {last :: non_neg_integer | nil, under_way :: [non_neg_integer], by_hand :: boolean}
+          {last :: non_neg_integer | nil, in_progress :: [non_neg_integer], manual? :: boolean}
 
   @doc """
   Runs a rebalancing round on a dirty scheduler. Returns the slots to release and acquire, the
   time of the next round, and the new state.
   """
-  @spec turn(view, me :: node, now :: non_neg_integer, moves, by_hand :: boolean) ::
+  @spec turn(view, local_node :: node, now :: non_neg_integer, moves, manual? :: boolean) ::
           {release :: [non_neg_integer], acquire :: [non_neg_integer],
-           again :: non_neg_integer | nil, moves}
-  def turn(_view, _me, _now, _moves, _by_hand), do: :erlang.nif_error(:nif_not_loaded)
+           retry_at :: non_neg_integer | nil, moves}
+  def turn(_view, _local_node, _now, _moves, _manual?), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
   Returns how many slots still have to move, including slots without a holder. Runs on a dirty
@@ -407,17 +408,17 @@ defmodule Tiebeam.Native do
   @spec unsettled(view) :: non_neg_integer
   def unsettled(_view), do: :erlang.nif_error(:nif_not_loaded)
 
-  @doc "Returns up to `most` followers of a slot."
-  @spec followers(view, slot :: non_neg_integer, most :: non_neg_integer) :: [node]
-  def followers(_view, _slot, _most), do: :erlang.nif_error(:nif_not_loaded)
+  @doc "Returns up to `max` followers of a slot."
+  @spec followers(view, slot :: non_neg_integer, max_per_node :: non_neg_integer) :: [node]
+  def followers(_view, _slot, _max), do: :erlang.nif_error(:nif_not_loaded)
 
-  @opaque keeper :: reference
+  @opaque reconciler :: reference
 
   @typedoc """
   Settings of the slot reconciler. Durations are in milliseconds, except `max_seconds`. `nil`
   means no limit.
   """
-  @type keeper_settings :: %{
+  @type reconciler_settings :: %{
           name: encoded,
           slots: pos_integer,
           most: pos_integer,
@@ -438,11 +439,11 @@ defmodule Tiebeam.Native do
   @type slot :: non_neg_integer
 
   @typedoc "A slot reconciler event. See `tiebeam_core::placement::keeper`."
-  @type keeper_event ::
+  @type reconciler_event ::
           :woke
           | :changed
-          | {:seen, [participant], held :: [{slot, node}], led :: boolean, able :: boolean,
-             alike :: boolean}
+          | {:seen, [participant], held :: [{slot, node}], has_leader? :: boolean,
+             available? :: boolean, consistent? :: boolean}
           | {:published, boolean}
           | {:granted, slot, token :: pos_integer}
           | {:refused, slot, :held | :unanswered | :denied}
@@ -451,7 +452,7 @@ defmodule Tiebeam.Native do
           | :server_gone
           | {:started | :ended | :hand_on | :decline | :movable, slot}
           | :follower_ended
-          | {:ordered, order, call :: non_neg_integer}
+          | {:ordered, admin_request, call :: non_neg_integer}
           | :stop
 
   @typedoc "The placement attributes that a node publishes."
@@ -459,7 +460,7 @@ defmodule Tiebeam.Native do
           {weight :: pos_integer, [label], draining :: boolean, cordoned :: boolean,
            pinned :: [slot]}
 
-  @type order ::
+  @type admin_request ::
           :rebalance
           | :cordon
           | :uncordon
@@ -469,14 +470,14 @@ defmodule Tiebeam.Native do
           | {:labels, [label]}
           | {:step_down, token :: non_neg_integer}
 
-  @type keeper_action ::
+  @type reconciler_action ::
           :look
           | {:publish, description}
-          | {:claim, slot, milliseconds :: pos_integer, in_line :: boolean}
+          | {:claim, slot, milliseconds :: pos_integer, queue? :: boolean}
           | {:give_back, slot, token :: pos_integer, milliseconds :: pos_integer}
           | {:start, slot, token :: pos_integer | nil}
           | {:release, slot, :balance | :rebalance | :drain | :step_down | :shutdown | :lost}
-          | {:kill, slot, ending :: boolean}
+          | {:kill, slot, stopping? :: boolean}
           | {:follow, [slot]}
           | {:answer, call :: non_neg_integer, :ok | (reason :: atom)}
           | :warn_unlike
@@ -486,21 +487,21 @@ defmodule Tiebeam.Native do
           | :end
 
   @doc "Creates a slot reconciler."
-  @spec keeper_new(keeper_settings) :: keeper
+  @spec keeper_new(reconciler_settings) :: reconciler
   def keeper_new(_settings), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
   Passes an event at `now` (monotonic microseconds) to a slot reconciler. Also returns whether the
   next step may be slow.
   """
-  @spec keeper_step(keeper, now :: non_neg_integer, keeper_event) ::
-          {[keeper_action], deadline :: non_neg_integer | nil, long :: boolean}
-  def keeper_step(_keeper, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
+  @spec keeper_step(reconciler, now :: non_neg_integer, reconciler_event) ::
+          {[reconciler_action], deadline :: non_neg_integer | nil, long :: boolean}
+  def keeper_step(_reconciler, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Like `keeper_step/3`, but on a dirty scheduler. For `:seen` and other slow steps."
-  @spec keeper_step_long(keeper, now :: non_neg_integer, keeper_event) ::
-          {[keeper_action], deadline :: non_neg_integer | nil, long :: boolean}
-  def keeper_step_long(_keeper, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
+  @spec keeper_step_long(reconciler, now :: non_neg_integer, reconciler_event) ::
+          {[reconciler_action], deadline :: non_neg_integer | nil, long :: boolean}
+  def keeper_step_long(_reconciler, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
   @typedoc """
   A sender's pending messages. See `tiebeam_core::delivery`. Targets and receivers are encoded
@@ -617,29 +618,29 @@ defmodule Tiebeam.Native do
   def discovery_found(_discovered, _names, _complete?), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
-  Returns up to `room` nodes to dial at `now` (microseconds), and marks them as being dialled.
+  Returns up to `capacity` nodes to dial at `now` (microseconds), and marks them as being dialled.
   Runs on a dirty scheduler.
   """
   @spec discovery_dials(
           discovered,
           now :: non_neg_integer,
-          room :: non_neg_integer,
+          capacity :: non_neg_integer,
           connected :: [String.t()]
         ) ::
           [String.t()]
-  def discovery_dials(_discovered, _now, _room, _connected),
+  def discovery_dials(_discovered, _now, _capacity, _connected),
     do: :erlang.nif_error(:nif_not_loaded)
 
   @spec discovery_reached(discovered, String.t()) :: :ok
   def discovery_reached(_discovered, _name), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc """
-  Records a failed dial. Returns the number of consecutive failures. `chance` adds jitter to the
+  Records a failed dial. Returns the number of consecutive failures. `random` adds jitter to the
   backoff.
   """
-  @spec discovery_failed(discovered, String.t(), now :: non_neg_integer, chance :: float) ::
+  @spec discovery_failed(discovered, String.t(), now :: non_neg_integer, random :: float) ::
           non_neg_integer
-  def discovery_failed(_discovered, _name, _now, _chance), do: :erlang.nif_error(:nif_not_loaded)
+  def discovery_failed(_discovered, _name, _now, _random), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns whether this failure reason has not been logged for the node yet."
   @spec discovery_is_news(discovered, String.t(), reason :: String.t()) :: boolean
@@ -649,9 +650,9 @@ defmodule Tiebeam.Native do
   Returns the delay before the next lookup, given the number of consecutive failures. Times are in
   milliseconds.
   """
-  @spec discovery_pause(interval :: non_neg_integer, failures :: non_neg_integer, chance :: float) ::
+  @spec discovery_pause(interval :: non_neg_integer, failures :: non_neg_integer, random :: float) ::
           pos_integer
-  def discovery_pause(_interval, _failures, _chance), do: :erlang.nif_error(:nif_not_loaded)
+  def discovery_pause(_interval, _failures, _random), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Expands a DNS name with the search list. Returns the candidates in query order."
   @spec discovery_full_names(String.t(), search :: [String.t()], ndots :: non_neg_integer) :: [

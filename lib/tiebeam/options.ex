@@ -165,7 +165,7 @@ defmodule Tiebeam.Options do
   @doc "Validates the options and applies the defaults. Raises a descriptive `ArgumentError`."
   @spec validate!(keyword) :: t
   def validate!(options) do
-    options = options |> rename_deprecated() |> validate!(@schema, "") |> complete()
+    options = options |> rename_deprecated() |> validate!(@schema, "") |> apply_profile()
 
     if options.voters != [] and options.expect > 0 do
       raise ArgumentError,
@@ -233,7 +233,7 @@ defmodule Tiebeam.Options do
         session_ttl: options.session_ttl,
         replace_after: options.replace_after,
         durable: options.data_dir != :memory and member?(options),
-        stored: {:memory, fresh_member()}
+        stored: {:memory, new_member_id()}
       }
     end
   end
@@ -244,8 +244,8 @@ defmodule Tiebeam.Options do
     do: node() != :nonode@nohost or options.expect == 1 or node() in options.voters
 
   @doc "Returns a new Raft member id."
-  @spec fresh_member() :: non_neg_integer
-  def fresh_member, do: :binary.decode_unsigned(:crypto.strong_rand_bytes(8))
+  @spec new_member_id() :: non_neg_integer
+  def new_member_id, do: :binary.decode_unsigned(:crypto.strong_rand_bytes(8))
 
   @doc "Returns the documentation of all options, in Markdown."
   @spec docs() :: String.t()
@@ -272,11 +272,11 @@ defmodule Tiebeam.Options do
       )
 
   # Fills in missing values from the profile.
-  defp complete(options) do
-    given = Map.reject(options.timing, fn {_key, value} -> value == nil end)
+  defp apply_profile(options) do
+    overrides = Map.reject(options.timing, fn {_key, value} -> value == nil end)
 
     timing =
-      options.profile |> Native.timing() |> rename_keys(@renamed_timing) |> Map.merge(given)
+      options.profile |> Native.timing() |> rename_keys(@renamed_timing) |> Map.merge(overrides)
 
     evict = if options.evict == nil, do: options.profile == :fast, else: options.evict
 
@@ -301,7 +301,7 @@ defmodule Tiebeam.Options do
   defp validate!(options, schema, path) do
     unless Keyword.keyword?(options) do
       raise ArgumentError,
-            "expected #{path <> "options"} to be a keyword list, got: #{shown(options)}"
+            "expected #{path <> "options"} to be a keyword list, got: #{redact(options)}"
     end
 
     case Keyword.keys(options) -- Keyword.keys(schema) do
@@ -333,8 +333,8 @@ defmodule Tiebeam.Options do
     if valid?(type, value) do
       value
     else
-      got = if type == :list, do: shown(value), else: inspect(value)
-      raise ArgumentError, "expected the option #{path} to be #{describe(type)}, got: #{got}"
+      actual = if type == :list, do: redact(value), else: inspect(value)
+      raise ArgumentError, "expected the option #{path} to be #{describe(type)}, got: #{actual}"
     end
   end
 
@@ -342,11 +342,11 @@ defmodule Tiebeam.Options do
   Describes an invalid value for an error message. Values that may contain a secret are shown only
   by their type.
   """
-  @spec shown(term) :: String.t()
-  def shown(value) when is_list(value), do: "another list"
-  def shown(value) when is_tuple(value), do: "a tuple"
-  def shown(value) when is_map(value), do: "a map"
-  def shown(value), do: inspect(value)
+  @spec redact(term) :: String.t()
+  def redact(value) when is_list(value), do: "another list"
+  def redact(value) when is_tuple(value), do: "a tuple"
+  def redact(value) when is_map(value), do: "a map"
+  def redact(value), do: inspect(value)
 
   defp valid?(:atom, value), do: is_atom(value) and value not in [nil, true, false]
   defp valid?(:string, value), do: is_binary(value) and String.valid?(value)

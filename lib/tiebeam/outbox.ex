@@ -59,16 +59,16 @@ defmodule Tiebeam.Outbox do
   @type option :: {:retention | :keep, pos_integer}
 
   # An hour, in milliseconds.
-  @keep 3_600_000
+  @default_retention 3_600_000
 
   # Drain timeout at shutdown, in milliseconds. The supervisor waits slightly longer.
-  @farewell 5_000
+  @drain_timeout 5_000
 
-  # `messages` holds each message's target, payload, copy count and retention time. `couriers`
+  # `messages` holds each message's target, payload, copy count and retention time. `forwarders`
   # maps nodes to forwarders, `copies` maps in-flight copies to their forwarder, and `sent` maps
   # messages to their sent copies.
   @enforce_keys [:cluster, :outbox, :sender, :origin]
-  defstruct @enforce_keys ++ [:timer, messages: %{}, couriers: %{}, copies: %{}, sent: %{}]
+  defstruct @enforce_keys ++ [:timer, messages: %{}, forwarders: %{}, copies: %{}, sent: %{}]
 
   @doc "Starts the outbox of this node, linked to the caller."
   @spec start_link(keyword) :: GenServer.on_start()
@@ -87,7 +87,7 @@ defmodule Tiebeam.Outbox do
     %{
       id: {__MODULE__, options[:cluster]},
       start: {__MODULE__, :start_link, [options]},
-      shutdown: @farewell + 1_000
+      shutdown: @drain_timeout + 1_000
     }
   end
 
@@ -104,7 +104,7 @@ defmodule Tiebeam.Outbox do
           :ok | {:error, error}
   def send(cluster, name, message, options \\ []) do
     with :ok <- Registry.validate_name(name),
-         do: keep(cluster, {:name, name}, 1, message, options)
+         do: enqueue(cluster, {:name, name}, 1, message, options)
   end
 
   @doc """
@@ -120,7 +120,7 @@ defmodule Tiebeam.Outbox do
           {:ok, 0}
 
         members ->
-          with :ok <- keep(cluster, {:group, group}, members, message, options),
+          with :ok <- enqueue(cluster, {:group, group}, members, message, options),
                do: {:ok, members}
       end
     end
@@ -130,16 +130,16 @@ defmodule Tiebeam.Outbox do
   @spec count(Tiebeam.name()) :: non_neg_integer
   def count(cluster), do: GenServer.call(process(cluster), :count)
 
-  defp keep(cluster, target, copies, message, options) do
-    %{retention: time} =
+  defp enqueue(cluster, target, copies, message, options) do
+    %{retention: retention} =
       options
       |> Arguments.rename_deprecated(keep: :retention)
-      |> Arguments.options!(retention: @keep)
+      |> Arguments.options!(retention: @default_retention)
       |> Arguments.check!(:retention, "milliseconds", &(is_integer(&1) and &1 > 0))
 
     case Process.whereis(process(cluster)) do
       nil -> {:error, :not_started}
-      outbox -> GenServer.call(outbox, {:keep, target, copies, message, time}, :infinity)
+      outbox -> GenServer.call(outbox, {:keep, target, copies, message, retention}, :infinity)
     end
   end
 
@@ -147,13 +147,13 @@ defmodule Tiebeam.Outbox do
   def init(cluster) do
     # `terminate/2` must run, to wait for receivers.
     Process.flag(:trap_exit, true)
-    {:ok, renew(%__MODULE__{cluster: cluster, outbox: nil, sender: nil, origin: nil})}
+    {:ok, rebuild(%__MODULE__{cluster: cluster, outbox: nil, sender: nil, origin: nil})}
   end
 
   # Creates the native outbox and re-enqueues pending messages, which a reloaded NIF does not
   # have.
-  defp renew(%{messages: messages} = state) do
-    for {_node, courier} <- state.couriers, do: Process.exit(courier, :kill)
+  defp rebuild(%{messages: messages} = state) do
+    for {_node, forwarder} <- state.forwarders, do: Process.exit(forwarder, :kill)
 
     state =
       Map.merge(state, %{
@@ -161,24 +161,24 @@ defmodule Tiebeam.Outbox do
         sender: :crypto.strong_rand_bytes(12),
         origin: System.monotonic_time(:microsecond),
         messages: %{},
-        couriers: %{},
+        forwarders: %{},
         copies: %{},
         sent: %{}
       })
 
     messages
     |> Enum.sort()
-    |> Enum.reduce(state, fn {_number, {target, message, copies, time}}, state ->
-      {:ok, state} = take(state, target, copies, message, time)
+    |> Enum.reduce(state, fn {_number, {target, message, copies, retention}}, state ->
+      {:ok, state} = insert(state, target, copies, message, retention)
       state
     end)
   end
 
   @impl true
-  def handle_call({:keep, target, copies, message, time}, _from, state) do
-    state = current(state)
+  def handle_call({:keep, target, copies, message, retention}, _from, state) do
+    state = ensure_current(state)
 
-    case take(state, target, copies, message, time) do
+    case insert(state, target, copies, message, retention) do
       {:ok, state} -> {:reply, :ok, step(state, :woke)}
       {:error, text} -> {:reply, {:error, {:full, text}}, state}
     end
@@ -186,19 +186,19 @@ defmodule Tiebeam.Outbox do
 
   def handle_call(:count, _from, state), do: {:reply, map_size(state.messages), state}
 
-  defp take(state, target, copies, message, time) do
+  defp insert(state, target, copies, message, retention) do
     bytes = :erlang.external_size(message)
 
     key = :erlang.term_to_binary(target)
     group_size = if match?({:group, _group}, target), do: copies
 
     with {:ok, number} <-
-           Native.outbox_keep(state.outbox, now(state), key, group_size, bytes, time),
-         do: {:ok, put_in(state.messages[number], {target, message, copies, time})}
+           Native.outbox_keep(state.outbox, now(state), key, group_size, bytes, retention),
+         do: {:ok, put_in(state.messages[number], {target, message, copies, retention})}
   end
 
   @impl true
-  def handle_info({:timeout, timer, :wake}, %{timer: {timer, _due}} = state),
+  def handle_info({:timeout, timer, :wake}, %{timer: {timer, _deadline}} = state),
     do: {:noreply, step(%{state | timer: nil}, :woke)}
 
   def handle_info({sender, {:answered, copy, reply}}, %{sender: sender} = state) do
@@ -208,27 +208,27 @@ defmodule Tiebeam.Outbox do
           "#{inspect(state.cluster)}: a receiver refused a message: #{inspect(reply)}"
         )
 
-    {:noreply, ended(state, {:answered, copy})}
+    {:noreply, complete(state, {:answered, copy})}
   end
 
   def handle_info({sender, {:failed, _copy} = failed}, %{sender: sender} = state),
-    do: {:noreply, ended(state, failed)}
+    do: {:noreply, complete(state, failed)}
 
   # A stopped forwarder has reported all its copies, but a killed one has not.
-  def handle_info({:EXIT, courier, _reason}, state) do
-    couriers = Map.reject(state.couriers, &match?({_node, ^courier}, &1))
-    state = step(%{state | couriers: couriers}, :woke)
-    failed = for {copy, ^courier} <- copies(state), do: {:failed, copy}
-    {:noreply, Enum.reduce(failed, state, &ended(&2, &1))}
+  def handle_info({:EXIT, forwarder, _reason}, state) do
+    forwarders = Map.reject(state.forwarders, &match?({_node, ^forwarder}, &1))
+    state = step(%{state | forwarders: forwarders}, :woke)
+    failed = for {copy, ^forwarder} <- copies(state), do: {:failed, copy}
+    {:noreply, Enum.reduce(failed, state, &complete(&2, &1))}
   end
 
   def handle_info(_message, state), do: {:noreply, state}
 
   @impl true
   def terminate(_reason, state) do
-    timer = :erlang.start_timer(@farewell, self(), :farewell)
+    timer = :erlang.start_timer(@drain_timeout, self(), :drain_timeout)
 
-    case farewell(state, timer) do
+    case drain(state, timer) do
       0 ->
         :ok
 
@@ -239,65 +239,66 @@ defmodule Tiebeam.Outbox do
     end
   end
 
-  defp farewell(%{messages: messages}, _timer) when messages == %{}, do: 0
+  defp drain(%{messages: messages}, _timer) when messages == %{}, do: 0
 
-  defp farewell(state, timer) do
+  defp drain(state, timer) do
     receive do
-      {:timeout, ^timer, :farewell} ->
+      {:timeout, ^timer, :drain_timeout} ->
         map_size(state.messages)
 
       {:"$gen_call", from, _request} ->
         GenServer.reply(from, {:error, :not_started})
-        farewell(state, timer)
+        drain(state, timer)
 
       message ->
         {:noreply, state} = handle_info(message, state)
-        farewell(state, timer)
+        drain(state, timer)
     end
   end
 
   # ---- the state machine in the NIF
 
-  defp ended(state, {_how, copy} = event),
+  defp complete(state, {_outcome, copy} = event),
     do: step(Map.put(state, :copies, Map.delete(copies(state), copy)), event)
 
   # State from before a hot upgrade may lack these fields.
   defp copies(state), do: Map.get(state, :copies, %{})
   defp sent(state), do: Map.get(state, :sent, %{})
 
-  defp current(state), do: if(Native.current?(state.outbox), do: state, else: renew(state))
+  defp ensure_current(state),
+    do: if(Native.current?(state.outbox), do: state, else: rebuild(state))
 
   defp step(state, event) do
-    # After `renew/1`, the event's copy number is no longer valid.
+    # After `rebuild/1`, the event's copy number is no longer valid.
     {state, event} =
-      if Native.current?(state.outbox), do: {state, event}, else: {renew(state), :woke}
+      if Native.current?(state.outbox), do: {state, event}, else: {rebuild(state), :woke}
 
-    {actions, due} = Native.outbox_step(state.outbox, now(state), event)
+    {actions, deadline} = Native.outbox_step(state.outbox, now(state), event)
     # Set the timer first, because steps triggered by the actions update it.
-    Enum.reduce(actions, wake_at(state, due), &carry_out/2)
+    Enum.reduce(actions, set_timer(state, deadline), &perform/2)
   end
 
-  defp carry_out({:look, target}, state),
+  defp perform({:look, target}, state),
     do: step(state, {:found, target, receivers(state.cluster, target)})
 
-  defp carry_out({:send, copy, number, receiver, oldest}, state) do
-    {_target, message, _copies, _time} = state.messages[number]
+  defp perform({:send, copy, number, receiver, oldest}, state) do
+    {_target, message, _copies, _retention} = state.messages[number]
     pid = :erlang.binary_to_term(receiver)
     # A process that lost the name may still have this copy.
-    with %{^copy => previous} <- copies(state), do: Courier.hang_up(previous, [copy])
-    {courier, state} = courier(state, node(pid))
+    with %{^copy => previous} <- copies(state), do: Courier.cancel(previous, [copy])
+    {forwarder, state} = forwarder(state, node(pid))
 
     # Receivers identify a sender by 16 bytes, and must treat each number series as a separate
     # sender. The last four bytes are therefore the series.
     <<series::binary-4, _rest::binary>> = <<copy::64>>
     request = {:"$tiebeam_delivery", {state.sender <> series, copy, oldest}, message}
-    Courier.call(courier, copy, pid, request)
+    Courier.call(forwarder, copy, pid, request)
     sent = Map.update(sent(state), number, [copy], &[copy | &1])
-    Map.merge(state, %{copies: Map.put(copies(state), copy, courier), sent: sent})
+    Map.merge(state, %{copies: Map.put(copies(state), copy, forwarder), sent: sent})
   end
 
-  defp carry_out({:forget, number, undelivered}, state) do
-    {{target, _message, _copies, _time}, messages} = Map.pop!(state.messages, number)
+  defp perform({:forget, number, undelivered}, state) do
+    {{target, _message, _copies, _retention}, messages} = Map.pop!(state.messages, number)
     {copies, sent} = Map.pop(sent(state), number, [])
 
     state =
@@ -309,21 +310,21 @@ defmodule Tiebeam.Outbox do
           "retention time expired"
       )
 
-      for {_node, courier} <- state.couriers, do: Courier.hang_up(courier, copies)
+      for {_node, forwarder} <- state.forwarders, do: Courier.cancel(forwarder, copies)
     end
 
     state
   end
 
   # Returns a node's forwarder. Before starting a new one, stops those of disconnected nodes.
-  defp courier(%{couriers: couriers} = state, node) when is_map_key(couriers, node),
-    do: {couriers[node], state}
+  defp forwarder(%{forwarders: forwarders} = state, node) when is_map_key(forwarders, node),
+    do: {forwarders[node], state}
 
-  defp courier(state, node) do
-    {couriers, gone} = Map.split(state.couriers, [node() | Node.list(:connected)])
-    for {_node, courier} <- gone, do: Courier.stop(courier)
-    courier = Courier.start_link(state.sender)
-    {courier, %{state | couriers: Map.put(couriers, node, courier)}}
+  defp forwarder(state, node) do
+    {forwarders, disconnected} = Map.split(state.forwarders, [node() | Node.list(:connected)])
+    for {_node, forwarder} <- disconnected, do: Courier.stop(forwarder)
+    forwarder = Courier.start_link(state.sender)
+    {forwarder, %{state | forwarders: Map.put(forwarders, node, forwarder)}}
   end
 
   # Returns the receivers on connected nodes, without waiting.
@@ -341,15 +342,18 @@ defmodule Tiebeam.Outbox do
     ArgumentError -> []
   end
 
-  defp wake_at(%{timer: {_timer, due}} = state, due), do: state
+  defp set_timer(%{timer: {_timer, deadline}} = state, deadline), do: state
 
-  defp wake_at(state, due) do
-    with {timer, _due} <- state.timer, do: :erlang.cancel_timer(timer, async: true, info: false)
-    %{state | timer: due && {start_timer(state.origin + due), due}}
+  defp set_timer(state, deadline) do
+    with {timer, _deadline} <- state.timer,
+         do: :erlang.cancel_timer(timer, async: true, info: false)
+
+    %{state | timer: deadline && {start_timer(state.origin + deadline), deadline}}
   end
 
   # Timers count whole milliseconds, and must not fire too early.
-  defp start_timer(due), do: :erlang.start_timer(div(due + 999, 1000), self(), :wake, abs: true)
+  defp start_timer(deadline),
+    do: :erlang.start_timer(div(deadline + 999, 1000), self(), :wake, abs: true)
 
   defp now(state), do: System.monotonic_time(:microsecond) - state.origin
 end

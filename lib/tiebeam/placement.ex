@@ -133,12 +133,12 @@ defmodule Tiebeam.Placement do
           | [{{:ring | :pool, Registry.name()}, error}]
 
   # Timeout of an admin request, in milliseconds.
-  @order 5_000
+  @admin_timeout 5_000
 
   # How long to wait for a member's manager to appear, since it may have just started, and the
   # polling interval. Both in milliseconds.
-  @news 2_000
-  @look 10
+  @manager_timeout 2_000
+  @poll_interval 10
 
   # Mirrors the core's limit, where the reason is documented.
   @max_slots 4096
@@ -181,10 +181,10 @@ defmodule Tiebeam.Placement do
   end
 
   @doc false
-  def policy!(options), do: Policy.of!(options.placement, options.rebalance)
+  def policy!(options), do: Policy.new!(options.placement, options.rebalance)
 
   @doc false
-  def says!(options) do
+  def attributes!(options) do
     Arguments.check!(options, :weight, "a number from 1 to 1000", &Participant.weight?/1)
 
     labels = Participant.labels!(options.labels, "the option :labels")
@@ -212,7 +212,8 @@ defmodule Tiebeam.Placement do
   @spec move(task, slot, node) :: :ok | {:error, error}
   def move({_cluster, {kind, _name}} = task, slot, node)
       when kind in [:ring, :pool] and is_integer(slot) and slot >= 0 and is_atom(node) do
-    with :ok <- order(task, node, {:pin, slot}, @order), do: unpin(task, slot, &(&1 != node))
+    with :ok <- admin_request(task, node, {:pin, slot}, @admin_timeout),
+         do: unpin(task, slot, &(&1 != node))
   end
 
   @doc """
@@ -224,12 +225,12 @@ defmodule Tiebeam.Placement do
       when kind in [:ring, :pool] and is_integer(slot),
       do: unpin(task, slot, fn _node -> true end)
 
-  defp unpin(task, slot, from) do
+  defp unpin(task, slot, filter) do
     nodes =
-      for {node, %{pinned: pinned}} <- participants(task), slot in pinned, from.(node), do: node
+      for {node, %{pinned: pinned}} <- participants(task), slot in pinned, filter.(node), do: node
 
     Enum.reduce(nodes, :ok, fn node, result ->
-      with :ok <- order(task, node, {:unpin, slot}, @order), do: result
+      with :ok <- admin_request(task, node, {:unpin, slot}, @admin_timeout), do: result
     end)
   end
 
@@ -238,11 +239,11 @@ defmodule Tiebeam.Placement do
   node's reply.
   """
   @spec cordon(Tiebeam.name() | task, node) :: :ok | {:error, error}
-  def cordon(what, node), do: order(what, node, :cordon, @order)
+  def cordon(target, node), do: admin_request(target, node, :cordon, @admin_timeout)
 
   @doc "Uncordons a node, so that it receives its share again. Blocks like `cordon/2`."
   @spec uncordon(Tiebeam.name() | task, node) :: :ok | {:error, error}
-  def uncordon(what, node), do: order(what, node, :uncordon, @order)
+  def uncordon(target, node), do: admin_request(target, node, :uncordon, @admin_timeout)
 
   @doc """
   Drains a node: it gracefully releases all slots, and accepts none until the ring or pool is
@@ -252,11 +253,12 @@ defmodule Tiebeam.Placement do
   while draining continues.
   """
   @spec drain(Tiebeam.name() | task, node, timeout :: pos_integer) :: :ok | {:error, error}
-  def drain(what, node, timeout \\ 30_000), do: order(what, node, :drain, timeout)
+  def drain(target, node, timeout \\ 30_000), do: admin_request(target, node, :drain, timeout)
 
   @doc "Sets a node's weight, from 1 to 1,000. Blocks like `cordon/2`."
   @spec weight(Tiebeam.name() | task, node, 1..1000) :: :ok | {:error, error}
-  def weight(what, node, weight), do: order(what, node, {:weight, weight}, @order)
+  def weight(target, node, weight),
+    do: admin_request(target, node, {:weight, weight}, @admin_timeout)
 
   @doc "Replaces a node's labels, given as for the `:labels` option. Blocks like `cordon/2`."
   @spec label(
@@ -265,38 +267,47 @@ defmodule Tiebeam.Placement do
           labels :: keyword | %{(binary | atom) => binary | atom}
         ) ::
           :ok | {:error, error}
-  def label(what, node, labels),
-    do: order(what, node, {:labels, Participant.labels!(labels, "labels")}, @order)
+  def label(target, node, labels),
+    do:
+      admin_request(
+        target,
+        node,
+        {:labels, Participant.labels!(labels, "labels")},
+        @admin_timeout
+      )
 
   @doc """
   Rebalances immediately, ignoring the threshold, the cooldown and `:settle`. Also moves slots to
   preferred nodes. Returns once all nodes have received the request, within five seconds.
   """
   @spec rebalance(Tiebeam.name() | task) :: :ok | {:error, error}
-  def rebalance(what) do
-    what |> managers(fn _node -> true end) |> tell(:rebalance, @order) |> result(what)
+  def rebalance(target) do
+    target
+    |> managers(fn _node -> true end)
+    |> call_all(:rebalance, @admin_timeout)
+    |> result(target)
   end
 
-  defp order(what, node, request, timeout) when is_atom(node) do
-    case managers_of(what, node, now() + @news) do
+  defp admin_request(target, node, request, timeout) when is_atom(node) do
+    case await_managers(target, node, now() + @manager_timeout) do
       [] -> {:error, :not_started}
-      managers -> managers |> tell(request, timeout) |> result(what)
+      managers -> managers |> call_all(request, timeout) |> result(target)
     end
   end
 
-  defp order(_what, node, _request, _timeout),
+  defp admin_request(_target, node, _request, _timeout),
     do:
       raise(
         ArgumentError,
         "invalid node name: expected an atom such as :\"app@host\", got: #{inspect(node)}"
       )
 
-  defp managers_of(what, node, until) do
-    with [] <- managers(what, &(&1 == node)),
-         %Member{} <- Table.Members.get(cluster(what), node),
-         true <- now() < until do
-      Process.sleep(@look)
-      managers_of(what, node, until)
+  defp await_managers(target, node, deadline) do
+    with [] <- managers(target, &(&1 == node)),
+         %Member{} <- Table.Members.get(cluster(target), node),
+         true <- now() < deadline do
+      Process.sleep(@poll_interval)
+      await_managers(target, node, deadline)
     else
       managers when is_list(managers) -> managers
       _none -> []
@@ -308,26 +319,26 @@ defmodule Tiebeam.Placement do
 
   defp now, do: System.monotonic_time(:millisecond)
 
-  defp managers({cluster, {kind, name}}, from) when kind in [:ring, :pool] do
+  defp managers({cluster, {kind, name}}, filter) when kind in [:ring, :pool] do
     for {pid, _metadata} <- Manager.all(cluster, kind, name),
-        from.(node(pid)),
+        filter.(node(pid)),
         do: {{kind, name}, pid}
   end
 
-  defp managers(cluster, from) when is_atom(cluster) do
+  defp managers(cluster, filter) when is_atom(cluster) do
     for {:tiebeam, kind, name} when kind in [:ring, :pool] <- Enum.sort(Group.groups(cluster)),
-        manager <- managers({cluster, {kind, name}}, from),
+        manager <- managers({cluster, {kind, name}}, filter),
         do: manager
   end
 
   # Calls all managers concurrently.
-  defp tell(managers, request, timeout) do
-    asked =
+  defp call_all(managers, request, timeout) do
+    calls =
       for {task, pid} <- managers,
-          do: {task, Task.async(fn -> Manager.ask(pid, request, timeout) end)}
+          do: {task, Task.async(fn -> Manager.call(pid, request, timeout) end)}
 
-    for {task, question} <- asked do
-      case Task.await(question, :infinity) do
+    for {task, call} <- calls do
+      case Task.await(call, :infinity) do
         {:ok, :ok} -> {task, :ok}
         {:ok, {:error, reason}} -> {task, {:error, reason}}
         {:ok, other} -> {task, {:error, other}}
@@ -336,10 +347,10 @@ defmodule Tiebeam.Placement do
     end
   end
 
-  defp result(answers, what) do
-    case for {task, {:error, reason}} <- answers, do: {task, reason} do
+  defp result(replies, target) do
+    case for {task, {:error, reason}} <- replies, do: {task, reason} do
       [] -> :ok
-      [{_task, reason} | _] when is_tuple(what) -> {:error, reason}
+      [{_task, reason} | _] when is_tuple(target) -> {:error, reason}
       reasons -> {:error, reasons}
     end
   end
@@ -369,8 +380,8 @@ defmodule Tiebeam.Placement do
   def rank(key, nodes), do: Native.rank(encode!(key), nodes)
 
   @doc """
-  Returns the slots that node `me` should release, and the free slots that it should acquire, in
-  the ring or pool `name`.
+  Returns the slots that node `local_node` should release, and the free slots that it should
+  acquire, in the ring or pool `name`.
 
   `holders` lists each slot's holder, and `nodes` the eligible nodes. All nodes are treated
   equally, without labels or admin requests. The `:max_per_node` option is the maximum number of
@@ -396,14 +407,14 @@ defmodule Tiebeam.Placement do
       iex> Enum.all?(Enum.zip(left, two), fn {was, is} -> was in [nil, is] end)
       true
   """
-  @spec plan(Registry.name(), [node | nil], [node], me :: node, keyword) ::
+  @spec plan(Registry.name(), [node | nil], [node], local_node :: node, keyword) ::
           {release :: [non_neg_integer], acquire :: [non_neg_integer]}
-  def plan(name, holders, nodes, me, options \\ []) when length(holders) <= @max_slots do
-    participants = for node <- Enum.uniq(nodes), do: Participant.native(node, %Participant{})
+  def plan(name, holders, nodes, local_node, options \\ []) when length(holders) <= @max_slots do
+    participants = for node <- Enum.uniq(nodes), do: Participant.to_native(node, %Participant{})
     options = Arguments.rename_deprecated(options, most: :max_per_node)
-    most = Keyword.get(options, :max_per_node, @max_slots)
-    view = {encode!(name), most, Policy.native(%Policy{}), holders, participants}
-    {release, acquire, nil, _moves} = Native.turn(view, me, 0, {nil, [], false}, false)
+    max_per_node = Keyword.get(options, :max_per_node, @max_slots)
+    view = {encode!(name), max_per_node, Policy.to_native(%Policy{}), holders, participants}
+    {release, acquire, nil, _moves} = Native.turn(view, local_node, 0, {nil, [], false}, false)
     {release, acquire}
   end
 

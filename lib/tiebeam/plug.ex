@@ -132,7 +132,8 @@ defmodule Tiebeam.Plug do
 
   defp json(%{cluster: cluster}, read) do
     unavailable = {503, @text, "the cluster #{inspect(cluster)} is not running on this node\n"}
-    Table.served(unavailable, fn -> {200, "application/json", Status.JSON.encode(read.())} end)
+
+    Table.if_running(unavailable, fn -> {200, "application/json", Status.JSON.encode(read.())} end)
   end
 
   # The pipeline's fetch directives describe the application's pages, and could block this one.

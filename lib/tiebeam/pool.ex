@@ -105,16 +105,16 @@ defmodule Tiebeam.Pool do
     was not handled.
   - `:timeout` - the worker did not reply. It may have handled the request.
   - `{:down, reason}` - the worker exited. It may have handled the request.
-  - `{:bad_request, why}` - the worker rejected the request without handling it, for example a
+  - `{:bad_request, reason}` - the worker rejected the request without handling it, for example a
     Rust worker that expects another type. Also returned if the worker replies
-    `{:error, {:bad_request, why}}`.
+    `{:error, {:bad_request, reason}}`.
   """
   @type error ::
           :no_worker
           | {:no_group, String.t()}
           | :timeout
           | {:down, term}
-          | {:bad_request, why :: term}
+          | {:bad_request, reason :: term}
 
   @defaults [
     cluster: nil,
@@ -152,7 +152,7 @@ defmodule Tiebeam.Pool do
     slots = slots!(options)
     child!(options.child)
 
-    policy = Placement.policy!(away!(options))
+    policy = Placement.policy!(merge_away_from!(options))
 
     for {key, default} <- [placement: [], rebalance: [], away_from: nil],
         options[key] != default and slots == :local do
@@ -174,7 +174,7 @@ defmodule Tiebeam.Pool do
       kind: :pool,
       name: options.name,
       slots: slots,
-      most: 1,
+      max_per_node: 1,
       start: &Runner.start_link(runner, &1, &2),
       settle: options.settle,
       start_timeout: options.start_timeout,
@@ -186,14 +186,14 @@ defmodule Tiebeam.Pool do
       max_seconds: 1,
       metadata: %{},
       policy: policy,
-      says: Placement.says!(options)
+      attributes: Placement.attributes!(options)
     })
   end
 
   # `:away_from` is accepted both at the top level, for compatibility, and in `:placement`.
-  defp away!(%{away_from: nil} = options), do: options
+  defp merge_away_from!(%{away_from: nil} = options), do: options
 
-  defp away!(%{away_from: pool, placement: placement} = options) do
+  defp merge_away_from!(%{away_from: pool, placement: placement} = options) do
     if is_list(placement) and List.keymember?(placement, :away_from, 0),
       do: raise(ArgumentError, "away_from: is given twice, as an option and in :placement"),
       else: %{options | placement: [{:away_from, pool} | List.wrap(placement)]}
@@ -239,7 +239,7 @@ defmodule Tiebeam.Pool do
   - `:timeout` - in milliseconds, including any wait for a worker. Default: 5,000.
 
   With `route: :all`, the workers are called concurrently. The result is a list of
-  `{worker, answer}`, which is empty if there are no workers.
+  `{worker, reply}`, which is empty if there are no workers.
 
   With other routes, a call that a worker had not started handling when it stopped or crashed is
   sent to another worker. No call is handled twice.
@@ -296,9 +296,9 @@ defmodule Tiebeam.Pool do
   def cast(pool, request, options \\ []) do
     case options!(options, route: :any).route do
       :all ->
-        answers = for worker <- workers(pool), do: Courier.cast(worker, request)
+        results = for worker <- workers(pool), do: Courier.cast(worker, request)
         # A caller may retry after an error, and some workers would then receive duplicates.
-        if :ok in answers, do: :ok, else: List.first(answers, :ok)
+        if :ok in results, do: :ok, else: List.first(results, :ok)
 
       route ->
         case choose(pool, route) do

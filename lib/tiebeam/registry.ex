@@ -162,8 +162,8 @@ defmodule Tiebeam.Registry do
 
   - `{:registered, scope, name, pid, metadata}` - the name was registered.
   - `{:updated, scope, name, pid, metadata}` - the metadata or the owning node changed.
-  - `{:replaced, scope, name, pid, metadata, was}` - the name has a new holder; `was` lost a
-    conflict or exited.
+  - `{:replaced, scope, name, pid, metadata, previous}` - the name has a new holder; `previous`
+    lost a conflict or exited.
   - `{:unregistered, scope, name, pid, reason}` - the name was removed. The reason is
     `:unregistered`, `:exited`, `:lost` (a conflict), `:missed` (the change happened while this
     node was disconnected), or `:down`, `:left` or `:restarted` (the state of its node). In the
@@ -194,8 +194,8 @@ defmodule Tiebeam.Registry do
 
   @typedoc "Why a term is not a valid name, metadata or scope."
   @type invalid ::
-          {:invalid_name, why :: String.t()}
-          | {:invalid_scope, why :: String.t()}
+          {:invalid_name, reason :: String.t()}
+          | {:invalid_scope, reason :: String.t()}
           | {:too_long, :name | :metadata | :scope, bytes :: pos_integer, limit :: pos_integer}
 
   @typedoc """
@@ -205,7 +205,7 @@ defmodule Tiebeam.Registry do
     not reply within a second.
   - `:unknown` - the name is not registered, or the process is not in the group.
   - `:noproc` - the process has exited.
-  - `{:invalid_name, why}`, `{:invalid_scope, why}` - the term is not a valid name or scope.
+  - `{:invalid_name, reason}`, `{:invalid_scope, reason}` - the term is not a valid name or scope.
   - `{:too_long, part, bytes, limit}` - the `:name`, `:metadata` or `:scope` exceeds its size
     limit.
   - `{:not_local, pid, node}` - the process must be registered on its own node.
@@ -279,14 +279,14 @@ defmodule Tiebeam.Registry do
   def register(cluster, name, pid, metadata \\ nil, options \\ []) when is_pid(pid),
     do: register(cluster, name, pid, metadata, options, @strong_timeout)
 
-  # `patience` applies only to strong names: see `Tiebeam.Registry.Strong`.
-  defp register(cluster, name, pid, metadata, options, patience) do
+  # `release_timeout` applies only to strong names: see `Tiebeam.Registry.Strong`.
+  defp register(cluster, name, pid, metadata, options, release_timeout) do
     options = options!(options, [:scope, :on_conflict, :resolve])
 
-    with :ok <- Request.local(pid) do
+    with :ok <- Request.check_local(pid) do
       if options[:scope] == :strong do
-        with :ok <- Request.running(pid),
-             do: Strong.register(cluster, name, pid, metadata, @strong_timeout, patience)
+        with :ok <- Request.check_alive(pid),
+             do: Strong.register(cluster, name, pid, metadata, @strong_timeout, release_timeout)
       else
         Eventual.register(cluster, name, pid, metadata, Options.conflict(cluster, options))
       end
@@ -294,7 +294,7 @@ defmodule Tiebeam.Registry do
   end
 
   @doc """
-  Like `register/5`, but asynchronous: the caller receives the result as `{reference, answer}`.
+  Like `register/5`, but asynchronous: the caller receives the result as `{reference, reply}`.
 
   No reply arrives if the cluster server exits first.
 
@@ -309,7 +309,7 @@ defmodule Tiebeam.Registry do
     options = options!(options, [:scope, :on_conflict, :resolve])
     process = Table.process(cluster)
 
-    if options[:scope] == :strong and Request.running(pid) == :ok,
+    if options[:scope] == :strong and Request.check_alive(pid) == :ok,
       do: Strong.register_async(cluster, name, pid, metadata, @strong_timeout),
       else:
         Eventual.register_async(process, name, pid, metadata, Options.conflict(cluster, options))
@@ -339,9 +339,12 @@ defmodule Tiebeam.Registry do
 
     if policy do
       register = fn -> register(cluster, name, pid, metadata, options) end
-      Attempts.after_pauses(register, Retry.delays(policy))
+      Attempts.with_delays(register, Retry.delays(policy))
     else
-      Attempts.within(&register(cluster, name, pid, metadata, options, &1), timeout || 5_000)
+      Attempts.with_timeout(
+        &register(cluster, name, pid, metadata, options, &1),
+        timeout || 5_000
+      )
     end
   end
 

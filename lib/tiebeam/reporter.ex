@@ -17,26 +17,26 @@ defmodule Tiebeam.Reporter do
   # Maximum number of notices queued for slow handlers. Further ones are dropped, and their count
   # is logged. A normal cluster has a few notices a minute, but every message from a faulty peer
   # can cause one.
-  @max_waiting 1024
+  @max_queued 1024
 
-  @enforce_keys [:cluster, :process, :waiting, :telemetry?]
+  @enforce_keys [:cluster, :process, :counters, :telemetry?]
   defstruct @enforce_keys
 
   @type t :: %__MODULE__{
           cluster: atom,
           process: atom,
-          waiting: :atomics.atomics_ref(),
+          counters: :atomics.atomics_ref(),
           telemetry?: boolean
         }
 
   @doc "Returns a cluster's reporter handle, which its process shares with the publishers."
   @spec new(cluster :: atom) :: t
   def new(cluster) do
-    # `waiting` has two counters: queued notices, and notices dropped since the last report.
+    # `counters` has two counters: queued notices, and notices dropped since the last report.
     %__MODULE__{
       cluster: cluster,
       process: Module.concat(cluster, Reporter),
-      waiting: :atomics.new(2, signed: false),
+      counters: :atomics.new(2, signed: false),
       telemetry?: Code.ensure_loaded?(:telemetry)
     }
   end
@@ -45,39 +45,39 @@ defmodule Tiebeam.Reporter do
   def start_link(reporter) do
     # A crashed process's mailbox is lost. Reset the count before the new process registers its
     # name, because notices count from then on.
-    :atomics.put(reporter.waiting, 1, 0)
+    :atomics.put(reporter.counters, 1, 0)
     GenServer.start_link(__MODULE__, reporter, name: reporter.process)
   end
 
   @typedoc "An unreachable `join:` node, and the reason."
-  @type unreached :: {:unreached, node, why :: String.t()}
+  @type unreached :: {:unreached, node, reason :: String.t()}
 
   @doc "Enqueues a notice without blocking."
   @spec publish(t, Tiebeam.Native.notice() | Tiebeam.Leadership.Driver.notice() | unreached) ::
           :ok
-  def publish(reporter, notice), do: hand_on(reporter, {:notice, notice})
+  def publish(reporter, notice), do: enqueue(reporter, {:notice, notice})
 
   @doc """
   Enqueues a telemetry-only event without blocking. Does nothing if telemetry is not installed.
   """
-  @spec measure(t, [atom], map, map) :: :ok
-  def measure(%__MODULE__{telemetry?: false}, _event, _measurements, _metadata), do: :ok
+  @spec emit(t, [atom], map, map) :: :ok
+  def emit(%__MODULE__{telemetry?: false}, _event, _measurements, _metadata), do: :ok
 
-  def measure(reporter, event, measurements, metadata),
-    do: hand_on(reporter, {:measured, event, measurements, metadata})
+  def emit(reporter, event, measurements, metadata),
+    do: enqueue(reporter, {:measured, event, measurements, metadata})
 
-  defp hand_on(%__MODULE__{waiting: waiting} = reporter, message) do
+  defp enqueue(%__MODULE__{counters: counters} = reporter, message) do
     pid = Process.whereis(reporter.process)
 
     cond do
       pid == nil ->
         :ok
 
-      :atomics.get(waiting, 1) >= @max_waiting ->
-        :atomics.add(waiting, 2, 1)
+      :atomics.get(counters, 1) >= @max_queued ->
+        :atomics.add(counters, 2, 1)
 
       true ->
-        :atomics.add(waiting, 1, 1)
+        :atomics.add(counters, 1, 1)
         send(pid, message)
         :ok
     end
@@ -98,20 +98,20 @@ defmodule Tiebeam.Reporter do
     log(notice, inspect(cluster))
     event = Event.from_notice(notice)
     if reporter.telemetry? and event != nil, do: event |> describe() |> execute(cluster)
-    reported(reporter)
+    mark_handled(reporter)
   end
 
   def handle_info({:measured, event, measurements, metadata}, reporter) do
     execute({event, measurements, metadata}, reporter.cluster)
-    reported(reporter)
+    mark_handled(reporter)
   end
 
   # Exits and replies from tasks that handlers started.
   def handle_info(_message, reporter), do: {:noreply, reporter}
 
-  defp reported(%{cluster: cluster, waiting: waiting} = reporter) do
-    if :atomics.sub_get(waiting, 1, 1) == 0 do
-      case :atomics.exchange(waiting, 2, 0) do
+  defp mark_handled(%{cluster: cluster, counters: counters} = reporter) do
+    if :atomics.sub_get(counters, 1, 1) == 0 do
+      case :atomics.exchange(counters, 2, 0) do
         0 ->
           :ok
 
@@ -138,8 +138,8 @@ defmodule Tiebeam.Reporter do
     Logger.debug("#{cluster}: ignored a stale message from #{node}")
   end
 
-  defp log({:ignored, node, why}, cluster) do
-    Logger.warning("#{cluster}: ignored a message from #{node}: #{why}")
+  defp log({:ignored, node, reason}, cluster) do
+    Logger.warning("#{cluster}: ignored a message from #{node}: #{reason}")
   end
 
   defp log({:contested, member, reason}, cluster) do
@@ -149,15 +149,15 @@ defmodule Tiebeam.Reporter do
     )
   end
 
-  defp log({:unreached, node, why}, cluster) do
+  defp log({:unreached, node, reason}, cluster) do
     Logger.warning(
-      "#{cluster}: failed to connect to #{node} (listed in `join:`), retrying: #{why}"
+      "#{cluster}: failed to connect to #{node} (listed in `join:`), retrying: #{reason}"
     )
   end
 
-  defp log({:stalled, late}, cluster) do
+  defp log({:stalled, duration}, cluster) do
     Logger.warning(
-      "#{cluster}: node stalled for #{late} ms; frequent stalls indicate CPU starvation"
+      "#{cluster}: node stalled for #{duration} ms; frequent stalls indicate CPU starvation"
     )
   end
 
@@ -188,8 +188,8 @@ defmodule Tiebeam.Reporter do
     )
   end
 
-  defp log({:group_stopped, why}, cluster) do
-    Logger.error("#{cluster}: this node no longer participates in the Raft group: #{why}")
+  defp log({:group_stopped, reason}, cluster) do
+    Logger.error("#{cluster}: this node no longer participates in the Raft group: #{reason}")
   end
 
   # These conditions have their own notices.
@@ -203,8 +203,8 @@ defmodule Tiebeam.Reporter do
     )
   end
 
-  defp log({:group, {_trouble, _}, text}, cluster), do: Logger.warning("#{cluster}: #{text}")
-  defp log({:group, _well, text}, cluster), do: Logger.info("#{cluster}: #{text}")
+  defp log({:group, {_problem, _}, text}, cluster), do: Logger.warning("#{cluster}: #{text}")
+  defp log({:group, _healthy, text}, cluster), do: Logger.info("#{cluster}: #{text}")
 
   defp log(_notice, _cluster), do: :ok
 
@@ -226,7 +226,7 @@ defmodule Tiebeam.Reporter do
   defp describe({:refused, node, identity}),
     do: {[:refused], %{count: 1}, %{node: node, identity: identity}}
 
-  defp describe({:stalled, late}), do: {[:stalled], %{milliseconds: late}, %{}}
+  defp describe({:stalled, duration}), do: {[:stalled], %{milliseconds: duration}, %{}}
   defp describe({:health, multiplier}), do: {[:health], %{multiplier: multiplier}, %{}}
   defp describe({:group, condition}), do: {[:group], %{count: 1}, %{condition: condition}}
 

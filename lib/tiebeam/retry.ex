@@ -58,7 +58,7 @@ defmodule Tiebeam.Retry do
   end
 
   @doc """
-  Returns the `attempts - 1` retry delays, in milliseconds. `chance` is a random source that
+  Returns the `attempts - 1` retry delays, in milliseconds. `random` is a random source that
   returns numbers from 0.0 to 1.0.
 
       iex> policy = Tiebeam.Retry.new(attempts: 4, jitter: :equal)
@@ -66,14 +66,14 @@ defmodule Tiebeam.Retry do
       [50, 100, 200]
   """
   @spec delays(t, (-> float)) :: [non_neg_integer]
-  def delays(%__MODULE__{} = policy, chance \\ &:rand.uniform/0) do
-    {pauses, _} =
+  def delays(%__MODULE__{} = policy, random \\ &:rand.uniform/0) do
+    {delays, _} =
       Enum.map_reduce(Enum.take(0..policy.attempts, policy.attempts - 1), 0, fn count, last ->
-        pause = pause(policy, count, last, chance)
-        {pause, pause}
+        delay = delay(policy, count, last, random)
+        {delay, delay}
       end)
 
-    pauses
+    delays
   end
 
   @doc "Returns the retry delays, like `delays/2`."
@@ -81,23 +81,23 @@ defmodule Tiebeam.Retry do
   @spec pauses(t, (-> float)) :: [non_neg_integer]
   def pauses(policy, random \\ &:rand.uniform/0), do: delays(policy, random)
 
-  defp pause(%{jitter: :decorrelated} = policy, _count, last, chance) do
+  defp delay(%{jitter: :decorrelated} = policy, _count, last, random) do
     high = 3 * max(last, policy.delay)
-    min(policy.max, between(policy.delay, high, chance))
+    min(policy.max, between(policy.delay, high, random))
   end
 
-  defp pause(policy, count, _last, chance) do
+  defp delay(policy, count, _last, random) do
     # After 32 doublings, every delay has reached the maximum.
-    plain = min(policy.max, policy.delay * Integer.pow(2, min(count, 32)))
+    base = min(policy.max, policy.delay * Integer.pow(2, min(count, 32)))
 
     case policy.jitter do
-      :none -> plain
-      :full -> between(0, plain, chance)
-      :equal -> between(div(plain, 2), plain, chance)
+      :none -> base
+      :full -> between(0, base, random)
+      :equal -> between(div(base, 2), base, random)
     end
   end
 
-  defp between(low, high, chance), do: low + round((high - low) * chance.())
+  defp between(low, high, random), do: low + round((high - low) * random.())
 
   @doc """
   Calls `fun` until it returns anything but a retryable error or the attempts are exhausted,
@@ -115,20 +115,20 @@ defmodule Tiebeam.Retry do
       iex> Tiebeam.Retry.run(Tiebeam.Retry.new(delay: 1), fn -> {:error, :timeout} end, always)
       {:error, :timeout}
   """
-  @spec run(t, (-> answer), (term -> boolean)) :: answer when answer: term
+  @spec run(t, (-> result), (term -> boolean)) :: result when result: term
   def run(%__MODULE__{} = policy, fun, retryable? \\ &retryable?/1) do
     attempt(fun, retryable?, delays(policy))
   end
 
   defp attempt(fun, _retryable?, []), do: fun.()
 
-  defp attempt(fun, retryable?, [pause | pauses]) do
-    with {:error, reason} = answer <- fun.() do
+  defp attempt(fun, retryable?, [delay | delays]) do
+    with {:error, reason} = result <- fun.() do
       if retryable?.(reason) do
-        Process.sleep(pause)
-        attempt(fun, retryable?, pauses)
+        Process.sleep(delay)
+        attempt(fun, retryable?, delays)
       else
-        answer
+        result
       end
     end
   end

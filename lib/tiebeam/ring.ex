@@ -112,16 +112,16 @@ defmodule Tiebeam.Ring do
   - `{:down, reason}` - the owner exited. It may have handled the request.
   - `{:failed, text}` - the handler failed, or its partition exited or was lost during the call. It
     may have handled the request.
-  - `{:bad_request, why}` - the owner rejected the request without handling it, for example a Rust
-    node that expects another type. Also returned if the handler replies
-    `{:error, {:bad_request, why}}`.
+  - `{:bad_request, reason}` - the owner rejected the request without handling it, for example a
+    Rust node that expects another type. Also returned if the handler replies
+    `{:error, {:bad_request, reason}}`.
   """
   @type error ::
           :no_owner
           | :timeout
           | {:down, term}
           | {:failed | :no_group, String.t()}
-          | {:bad_request, why :: term}
+          | {:bad_request, reason :: term}
 
   @typedoc """
   Why a partition is released: it is moving to another node, `drain/1` was called, the local ring
@@ -214,7 +214,7 @@ defmodule Tiebeam.Ring do
   @internal [retain: false, metadata: %{}, report: nil]
 
   # Polling interval while waiting for an owner, in milliseconds.
-  @look 20
+  @poll_interval 20
 
   @doc """
   Starts the ring on this node, linked to the caller. See [Options](#module-options).
@@ -244,16 +244,16 @@ defmodule Tiebeam.Ring do
     do: options |> Arguments.options!(@defaults ++ @internal) |> start_manager(claims, start, nil)
 
   defp start_manager(options, claims, start, follower) do
-    most = Placement.max_slots()
+    max_slots = Placement.max_slots()
 
     Arguments.check!(
       options,
       :partitions,
-      "a number from 1 to #{most}",
-      &(is_integer(&1) and &1 in 1..most)
+      "a number from 1 to #{max_slots}",
+      &(is_integer(&1) and &1 in 1..max_slots)
     )
 
-    Arguments.check!(options, :followers, "a number", &(is_integer(&1) and &1 in 0..most))
+    Arguments.check!(options, :followers, "a number", &(is_integer(&1) and &1 in 0..max_slots))
     %{partitions: partitions, followers: followers} = options
 
     Manager.start_link(%Manager{
@@ -261,7 +261,7 @@ defmodule Tiebeam.Ring do
       kind: :ring,
       name: options.name,
       slots: partitions,
-      most: partitions,
+      max_per_node: partitions,
       start: start,
       settle: options.settle,
       start_timeout: options.own_timeout,
@@ -275,7 +275,7 @@ defmodule Tiebeam.Ring do
           if(followers > 0, do: %{followers: followers}, else: %{})
         ),
       policy: Placement.policy!(options),
-      says: Placement.says!(options),
+      attributes: Placement.attributes!(options),
       claims: claims,
       retain: options.retain,
       report: options.report,
@@ -327,52 +327,53 @@ defmodule Tiebeam.Ring do
   end
 
   defp call_owner(ring, key, request, deadline, resend?) do
-    left = max(deadline - now(), 0)
+    remaining = max(deadline - now(), 0)
 
     with partition when partition != nil <- find_partition(ring, key),
          {pid, _token} <- holder(ring, partition),
          true <- node(pid) in [node() | Node.list(:connected)],
          abandon? = if(resend?, do: fn -> failed_over?(ring, partition, pid) end),
-         {:ok, reply} <- Courier.ask(pid, {:ring_call, partition, key, request}, left, abandon?) do
+         {:ok, reply} <-
+           Courier.call_one(pid, {:ring_call, partition, key, request}, remaining, abandon?) do
       case reply do
-        {:error, {:not_owner, _hint}} -> look_again(ring, key, request, deadline, resend?)
+        {:error, {:not_owner, _hint}} -> retry_call(ring, key, request, deadline, resend?)
         {:error, {:failed, text}} when is_binary(text) -> {:error, {:failed, text}}
         reply -> {:ok, reply}
       end
     else
       {:error, :timeout} when resend? ->
         # The first request may have taken effect.
-        with {:error, :no_owner} <- look_again(ring, key, request, deadline, resend?),
+        with {:error, :no_owner} <- retry_call(ring, key, request, deadline, resend?),
              do: {:error, :timeout}
 
       {:error, :noproc} ->
-        look_again(ring, key, request, deadline, resend?)
+        retry_call(ring, key, request, deadline, resend?)
 
       {:error, reason} ->
         {:error, reason}
 
       # A disconnected owner is down or cut off, so the partition will be reassigned.
       unreachable when unreachable in [nil, false] ->
-        look_again(ring, key, request, deadline, resend?)
+        retry_call(ring, key, request, deadline, resend?)
     end
   end
 
   # A responsive former owner still replies.
   defp failed_over?({cluster, _name} = ring, partition, owner) do
-    Table.served(false, fn ->
+    Table.if_running(false, fn ->
       not match?(%{status: :alive}, Table.Members.get(cluster, node(owner))) and
         match?({pid, _token} when pid != owner, holder(ring, partition))
     end)
   end
 
-  defp look_again({cluster, name} = ring, key, request, deadline, resend?) do
+  defp retry_call({cluster, name} = ring, key, request, deadline, resend?) do
     case deadline - now() do
-      left when left <= 0 ->
+      remaining when remaining <= 0 ->
         {:error, :no_owner}
 
-      left ->
+      remaining ->
         with :ok <- Manager.check_quorum(cluster, :ring, name) do
-          Process.sleep(min(left, @look))
+          Process.sleep(min(remaining, @poll_interval))
           call_owner(ring, key, request, deadline, resend?)
         end
     end
@@ -491,7 +492,10 @@ defmodule Tiebeam.Ring do
           do: {slot, node(pid)}
 
     policy = Manager.policy(cluster, :ring, name)
-    participants = members |> View.participants() |> Map.drop(Manager.avoided(cluster, policy))
+
+    participants =
+      members |> View.participants() |> Map.drop(Manager.excluded_nodes(cluster, policy))
+
     View.new({:ring, name}, count, count, policy, held, participants)
   end
 

@@ -22,20 +22,21 @@ defmodule Tiebeam.Server do
 
   # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
   # up to 20 s, and the supervisor waits longer.
-  @farewell 21_000_000
+  @shutdown_timeout 21_000_000
 
   # Refresh interval of the round-trip times, health and metrics in the table, in microseconds.
   # All other values are written when they change.
-  @refresh 1_000_000
+  @refresh_interval 1_000_000
 
   # Maximum batching delay for key writes, in milliseconds, as in the core.
-  @gather 5
+  @batch_delay 5
 
-  # `membership`, `names` and `group` are the states of the three driver modules. `refreshed` is
-  # the time of the last table refresh. `caused` holds follow-up events produced by the core's
-  # effects, and `gathered` the key writes batched for the next turn, newest first.
+  # `membership`, `names` and `group` are the states of the three driver modules. `refreshed_at`
+  # is the time of the last table refresh. `follow_ups` holds follow-up events produced by the
+  # core's effects, and `batched` the key writes batched for the next turn, newest first.
   @enforce_keys [:options, :membership, :names, :group]
-  defstruct @enforce_keys ++ [:core, calls: %Calls{}, refreshed: 0, caused: [], gathered: []]
+  defstruct @enforce_keys ++
+              [:core, calls: %Calls{}, refreshed_at: 0, follow_ups: [], batched: []]
 
   @spec start_link({Options.t(), struct}) :: {:ok, pid} | {:error, Error.t() | term}
   def start_link({options, _reporter} = argument) do
@@ -82,9 +83,9 @@ defmodule Tiebeam.Server do
 
   defp call(:members, _from, state), do: {:reply, Table.Members.list(state.options.name), state}
 
-  defp call(vitals, _from, state) when vitals in [:health, :metrics] do
+  defp call(query, _from, state) when query in [:health, :metrics] do
     state = if current?(state.core), do: state, else: start_core(state)
-    {:reply, apply(Native, vitals, [state.core.cluster]), state}
+    {:reply, apply(Native, query, [state.core.cluster]), state}
   end
 
   defp call(:export, {caller, _tag}, state) when node(caller) == node() do
@@ -93,15 +94,19 @@ defmodule Tiebeam.Server do
   end
 
   defp call(:leave, {caller, _tag} = from, state) when node(caller) == node() do
-    ask(tell_names(%{state | group: Leadership.Driver.give_up(state.group)}), from, :leave)
+    submit(
+      notify_strong_names(%{state | group: Leadership.Driver.abandon_claims(state.group)}),
+      from,
+      :leave
+    )
   end
 
-  defp call({command, bytes} = asked, {caller, _tag} = from, state)
+  defp call({command, bytes} = request, {caller, _tag} = from, state)
        when command in [:set_metadata, :broadcast] and is_binary(bytes) and node(caller) == node(),
-       do: ask(state, from, asked)
+       do: submit(state, from, request)
 
   # For local callers only: the request, with the data that the tables need.
-  defp call({:registry, _command, _pid, _choice, _entry} = request, from, state) do
+  defp call({:registry, _command, _pid, _policy, _entry} = request, from, state) do
     batch(state, [{:"$gen_call", from, request}])
   end
 
@@ -115,9 +120,9 @@ defmodule Tiebeam.Server do
 
     # A turn costs as much as many writes, so batch them until the next one, which the store's
     # reply or any other message triggers.
-    if Leadership.Driver.gathers?(state.group, command) do
-      if state.gathered == [], do: Process.send_after(self(), :gathered, @gather)
-      {:noreply, %{state | gathered: [message | state.gathered]}}
+    if Leadership.Driver.batch?(state.group, command) do
+      if state.batched == [], do: Process.send_after(self(), :flush_batch, @batch_delay)
+      {:noreply, %{state | batched: [message | state.batched]}}
     else
       batch(state, [message])
     end
@@ -131,20 +136,20 @@ defmodule Tiebeam.Server do
       handled = Leadership.Driver.call(state.group, request, from) ->
         reply(handled, &%{state | group: &1})
 
-      handled = Audience.call(state.names.audience, request, from) ->
-        reply(handled, &put_in(state.names.audience, &1))
+      handled = Audience.call(state.names.notifier, request, from) ->
+        reply(handled, &put_in(state.names.notifier, &1))
 
       true ->
-        answer(request, from, state)
+        handle_remote(request, from, state)
     end
   end
 
-  defp reply({:reply, reply, part}, put), do: {:reply, reply, put.(part)}
-  defp reply({:noreply, part}, put), do: {:noreply, put.(part)}
+  defp reply({:reply, reply, driver}, put), do: {:reply, reply, put.(driver)}
+  defp reply({:noreply, driver}, put), do: {:noreply, put.(driver)}
 
   # Requests from any node. An unknown request from a newer release must not crash the server.
-  defp answer(request, from, state) do
-    case Question.answer(request, from, state.options.name, state.group.waiting) do
+  defp handle_remote(request, from, state) do
+    case Question.handle(request, from, state.options.name, state.group.in_flight) do
       {:reply, reply} -> {:reply, reply, state}
       {:ask, request} -> batch(state, [{:checked, from, request}])
       :later -> {:noreply, state}
@@ -158,36 +163,37 @@ defmodule Tiebeam.Server do
 
   @impl true
   def handle_info({:timeout, timer, :wake}, %{core: %{timer: {_deadline, timer}}} = state) do
-    batch(%{state | core: Core.woken(state.core)}, [])
+    batch(%{state | core: Core.clear_timer(state.core)}, [])
   end
 
   def handle_info({task, result}, state)
       when is_map_key(state.membership.connections.tasks, task),
       do:
-        {:noreply, update_in(state.membership.connections, &Connections.ended(&1, task, result))}
+        {:noreply,
+         update_in(state.membership.connections, &Connections.handle_result(&1, task, result))}
 
   # Helpers restart alone, because a new server would lose this node's Raft session.
   def handle_info({:EXIT, pid, _reason}, state) when pid == state.names.holders.watcher,
     do: {:noreply, update_in(state.names.holders, &Holders.start_watcher/1)}
 
-  def handle_info({:EXIT, pid, _reason}, state) when pid == state.membership.hosts,
-    do: {:noreply, update_in(state.membership, &Membership.restart_hosts/1)}
+  def handle_info({:EXIT, pid, _reason}, state) when pid == state.membership.port_probe,
+    do: {:noreply, update_in(state.membership, &Membership.restart_port_probe/1)}
 
   def handle_info({:DOWN, monitor, :process, pid, _reason} = message, state) when is_pid(pid) do
     cond do
-      state.names.holders.guests[pid] == monitor ->
+      state.names.holders.remote_holders[pid] == monitor ->
         batch(state, [message])
 
-      names = Driver.ended(state.names, monitor, pid) ->
+      names = Driver.handle_down(state.names, monitor, pid) ->
         {:noreply, %{state | names: names}}
 
-      ended = Leadership.Driver.ended(state.group, monitor, pid) ->
-        {command, group} = ended
+      handled = Leadership.Driver.handle_down(state.group, monitor, pid) ->
+        {command, group} = handled
         state = %{state | group: group}
-        if command, do: ask(state, nil, {:leadership, command, 0}), else: {:noreply, state}
+        if command, do: submit(state, nil, {:leadership, command, 0}), else: {:noreply, state}
 
       true ->
-        {:noreply, update_in(state.membership, &Membership.ended(&1, monitor, pid))}
+        {:noreply, update_in(state.membership, &Membership.handle_down(&1, monitor, pid))}
     end
   end
 
@@ -198,14 +204,14 @@ defmodule Tiebeam.Server do
 
   def handle_info(:purge, state), do: {:noreply, update_in(state.names, &Driver.continue_purge/1)}
 
-  def handle_info({:tell_leader, pid}, state),
-    do: {:noreply, update_in(state.group.followers, &Followers.tell_again(&1, pid))}
+  def handle_info({:notify_leader, pid}, state),
+    do: {:noreply, update_in(state.group.subscribers, &Followers.retry_notify(&1, pid))}
 
   def handle_info({:timeout, _timer, {:await, monitor}}, state),
-    do: {:noreply, update_in(state.names.audience, &Audience.give_up(&1, monitor))}
+    do: {:noreply, update_in(state.names.notifier, &Audience.expire_waiter(&1, monitor))}
 
-  def handle_info({:timeout, _timer, {:verdict, monitor}}, state),
-    do: {:noreply, update_in(state.names.verdicts, &Verdicts.expire(&1, monitor))}
+  def handle_info({:timeout, _timer, {:resolver, monitor}}, state),
+    do: {:noreply, update_in(state.names.resolvers, &Verdicts.expire(&1, monitor))}
 
   def handle_info(message, state), do: batch(state, [message])
 
@@ -214,45 +220,45 @@ defmodule Tiebeam.Server do
   @impl true
   def terminate(reason, state) do
     # No graceful leave after a crash, because a new core is about to take over.
-    state = if orderly?(reason), do: leave(state), else: state
-    Leadership.Driver.give_up(state.group)
+    state = if graceful?(reason), do: leave(state), else: state
+    Leadership.Driver.abandon_claims(state.group)
     Core.stop(state.core)
     :ok
   end
 
   # Waits until the Raft group has transferred this node's leadership and claims.
   defp leave(state) do
-    {:noreply, state} = if state.gathered == [], do: {:noreply, state}, else: batch(state, [])
-    state = %{state | group: Leadership.Driver.give_up(state.group)}
-    {:noreply, state} = ask(state, nil, :leave)
-    hand_over(state, Native.now() + @farewell)
+    {:noreply, state} = if state.batched == [], do: {:noreply, state}, else: batch(state, [])
+    state = %{state | group: Leadership.Driver.abandon_claims(state.group)}
+    {:noreply, state} = submit(state, nil, :leave)
+    await_transfer(state, Native.now() + @shutdown_timeout)
   end
 
-  defp hand_over(state, deadline) do
-    left = div(deadline - Native.now(), 1000)
+  defp await_transfer(state, deadline) do
+    remaining = div(deadline - Native.now(), 1000)
     wake = with {_deadline, timer} <- state.core.timer, do: timer
 
-    if Leadership.Driver.stopped?(state.group) or left <= 0 do
+    if Leadership.Driver.stopped?(state.group) or remaining <= 0 do
       state
     else
       receive do
         {:timeout, ^wake, :wake} ->
-          step(%{state | core: Core.woken(state.core)}, [])
+          step(%{state | core: Core.clear_timer(state.core)}, [])
 
         message ->
           {events, state} = events([message], state, [])
           step(state, events)
       after
-        left -> state
+        remaining -> state
       end
-      |> hand_over(deadline)
+      |> await_transfer(deadline)
     end
   end
 
-  defp orderly?(:normal), do: true
-  defp orderly?(:shutdown), do: true
-  defp orderly?({:shutdown, _}), do: true
-  defp orderly?(_reason), do: false
+  defp graceful?(:normal), do: true
+  defp graceful?(:shutdown), do: true
+  defp graceful?({:shutdown, _}), do: true
+  defp graceful?(_reason), do: false
 
   # ---- the core
 
@@ -268,7 +274,7 @@ defmodule Tiebeam.Server do
     core = Core.new(settings, origin)
     if state.core, do: Core.stop(state.core)
     {registrations, names} = Driver.restart(state.names)
-    {unanswered, calls} = Calls.take(state.calls)
+    {pending, calls} = Calls.take(state.calls)
 
     state = %{
       state
@@ -281,45 +287,45 @@ defmodule Tiebeam.Server do
 
     {registered, state} =
       Enum.flat_map_reduce(registrations, state, fn {call, command}, state ->
-        asked(state, call, command)
+        track_call(state, call, command)
       end)
 
     # The older registration wins a name conflict, so the previous core's names are re-registered
     # with the start time of the first server.
-    Native.set_wall_clock(core.cluster, 0, began(state))
+    Native.set_wall_clock(core.cluster, 0, started_at(state))
     Contacts.start(core, state.options)
     state = turn(state, Membership.connected(membership) ++ [:woke | registered])
     state = update_in(state.names, &Driver.replayed/1)
-    {asked, state} = Enum.flat_map_reduce(unanswered, state, &ask_again/2)
-    state |> step(asked) |> refresh()
+    {replayed, state} = Enum.flat_map_reduce(pending, state, &replay/2)
+    state |> step(replayed) |> refresh()
   end
 
   # The outcome of a pending Raft request is unknown.
-  defp ask_again({_from, {:leadership, _command, _timeout}} = asked, state),
-    do: {[], answered(asked, {:leadership, :unknown}, state)}
+  defp replay({_from, {:leadership, _command, _timeout}} = pending, state),
+    do: {[], handle_reply(pending, {:leadership, :unknown}, state)}
 
-  defp ask_again({from, {:registry, _command, _pid, _choice, _entry} = request}, state),
+  defp replay({from, {:registry, _command, _pid, _policy, _entry} = request}, state),
     do: event({:checked, from, request}, state, [])
 
-  defp ask_again({_from, command} = asked, state), do: asked(state, asked, command)
+  defp replay({_from, command} = pending, state), do: track_call(state, pending, command)
 
-  defp ask(state, from, command) do
-    {events, state} = asked(state, {from, command}, command)
+  defp submit(state, from, command) do
+    {events, state} = track_call(state, {from, command}, command)
     {:noreply, step(state, events)}
   end
 
-  defp asked(state, asked, command) do
-    {call, calls} = Calls.add(state.calls, asked)
+  defp track_call(state, pending, command) do
+    {call, calls} = Calls.add(state.calls, pending)
     {[{:asked, call, command}], %{state | calls: calls}}
   end
 
   defp batch(state, messages) do
     messages =
-      Mailbox.take(messages ++ state.gathered, state.membership.observations, state.names)
+      Mailbox.take(messages ++ state.batched, state.membership.kernel_probes, state.names)
 
-    {events, state} = events(messages, %{state | gathered: []}, [])
+    {events, state} = events(messages, %{state | batched: []}, [])
     state = if events == [] and state.core.timer != nil, do: state, else: step(state, events)
-    claims = Claim.turn_ended(state.names.claims, state.core.cluster, length(messages))
+    claims = Claim.finish_turn(state.names.claims, state.core.cluster, length(messages))
     Backpressure.report(claims.counter)
     {:noreply, %{state | names: %{state.names | claims: claims}}}
   end
@@ -336,16 +342,16 @@ defmodule Tiebeam.Server do
   end
 
   defp turn(state, events) do
-    {core, state} = Core.turn(state.core, events, state, &carry_out/2)
+    {core, state} = Core.turn(state.core, events, state, &perform_all/2)
     state = %{state | core: core}
-    if Native.now() - state.refreshed >= @refresh, do: refresh(state), else: state
+    if Native.now() - state.refreshed_at >= @refresh_interval, do: refresh(state), else: state
   end
 
   defp wall_clock, do: max(System.os_time(:microsecond), 0)
 
   # Returns the first server's start time in terms of the current wall clock, which may have been
   # wrong back then. If nothing is stored, this is the first server.
-  defp began(state) do
+  defp started_at(state) do
     members = Table.members_of(state.options.name)
 
     # The first clock stops while the machine is suspended, and the second restarts with each new
@@ -363,30 +369,30 @@ defmodule Tiebeam.Server do
   defp refresh(%{core: %{cluster: core}, options: %{name: name}} = state) do
     Table.Members.refresh(name, Native.view(core), Native.health(core), Native.metrics(core))
     names = %{state.names | claims: Claim.refresh(state.names.claims, core)}
-    %{state | names: names, refreshed: Native.now()}
+    %{state | names: names, refreshed_at: Native.now()}
   end
 
   # ---- events for the core
 
-  # Converts a turn's messages to core events. `earlier` holds the events so far, newest first.
-  defp events([], state, earlier), do: {Enum.reverse(earlier), state}
+  # Converts a turn's messages to core events. `preceding` holds the events so far, newest first.
+  defp events([], state, preceding), do: {Enum.reverse(preceding), state}
 
-  defp events([{:claim, counter, _row, _command} | _] = messages, state, earlier)
+  defp events([{:claim, counter, _row, _command} | _] = messages, state, preceding)
        when counter == state.names.claims.counter do
-    {earlier, rest, names} = Driver.claims(messages, state.names, earlier)
-    events(rest, %{state | names: names}, earlier)
+    {preceding, rest, names} = Driver.claims(messages, state.names, preceding)
+    events(rest, %{state | names: names}, preceding)
   end
 
-  defp events([message | rest], state, earlier) do
-    {events, state} = event(message, state, earlier)
-    events(rest, state, Enum.reverse(events, earlier))
+  defp events([message | rest], state, preceding) do
+    {events, state} = event(message, state, preceding)
+    events(rest, state, Enum.reverse(events, preceding))
   end
 
   # Converts a message to core events. Returns no events if it is not for the core.
-  defp event({:"$gen_call", {caller, _tag} = from, request}, state, earlier) do
+  defp event({:"$gen_call", {caller, _tag} = from, request}, state, preceding) do
     # Only local callers validate their requests, so this form is rejected from other nodes.
     if node(caller) == node() do
-      event({:checked, from, request}, state, earlier)
+      event({:checked, from, request}, state, preceding)
     else
       Calls.send_reply(from, {:error, :unknown_request})
       {[], state}
@@ -396,17 +402,17 @@ defmodule Tiebeam.Server do
   defp event(
          {:checked, {caller, _tag} = from, {:leadership, command, timeout, pid}},
          state,
-         _earlier
+         _preceding
        ) do
     # Claim holders are monitored, like name holders.
     case Holders.add(state.names.holders, pid) do
       {:ok, holders} ->
-        before = Leadership.Driver.before(state.group, command)
-        {command, watches} = Watches.asked(state.group.watches, command, caller)
+        exits = Leadership.Driver.preceding_events(state.group, command)
+        {command, watches} = Watches.handle_request(state.group.watches, command, caller)
         command = {:leadership, command, timeout}
         state = put_in(put_in(state.names.holders, holders).group.watches, watches)
-        {events, state} = asked(state, {from, command}, command)
-        {before ++ events, state}
+        {events, state} = track_call(state, {from, command}, command)
+        {exits ++ events, state}
 
       error ->
         Calls.send_reply(from, error)
@@ -415,13 +421,17 @@ defmodule Tiebeam.Server do
   end
 
   # Ignores store replies that were meant for a previous core.
-  defp event({:tiebeam_store, life, what}, %{group: %{life: life}} = state, _earlier),
-    do: {[what], %{state | group: Leadership.Driver.persisted(state.group, what)}}
+  defp event(
+         {:tiebeam_store, instance_id, result},
+         %{group: %{instance_id: instance_id}} = state,
+         _preceding
+       ),
+       do: {[result], %{state | group: Leadership.Driver.persisted(state.group, result)}}
 
-  defp event(message, state, earlier) do
-    case Driver.event(message, state.names, earlier) do
+  defp event(message, state, preceding) do
+    case Driver.event(message, state.names, preceding) do
       {:ask, call, command, names} ->
-        asked(%{state | names: names}, call, command)
+        track_call(%{state | names: names}, call, command)
 
       {events, names} ->
         {events, %{state | names: names}}
@@ -435,115 +445,121 @@ defmodule Tiebeam.Server do
   # ---- effects
 
   # Performs the effects, and returns the events that they produce immediately.
-  defp carry_out(ready, state) do
-    state = Enum.reduce(ready, update_in(state.names.holders, &Holders.watch/1), &act/2)
-    {Enum.reverse(state.caused), %{state | caused: []}}
+  defp perform_all(ready, state) do
+    state = Enum.reduce(ready, update_in(state.names.holders, &Holders.watch/1), &perform/2)
+    {Enum.reverse(state.follow_ups), %{state | follow_ups: []}}
   end
 
-  defp act({:sample, node}, state), do: cause(state, {:sampled, node, Connection.received(node)})
+  defp perform({:sample, node}, state),
+    do: add_follow_up(state, {:sampled, node, Connection.received(node)})
 
-  defp act({:check, id, pid}, state) do
+  defp perform({:check, id, pid}, state) do
     alive? = with {:ok, pid} <- Codec.decode(pid), do: Holders.alive?(state.names.holders, pid)
-    cause(state, {:checked, id, alive? == true})
+    add_follow_up(state, {:checked, id, alive? == true})
   end
 
-  defp act({:names, changes}, state),
+  defp perform({:names, changes}, state),
     do: %{
       state
       | names: Driver.change(state.names, Enum.map(changes, &Calls.with_row(state.calls, &1)))
     }
 
-  defp act(conflict, state) when elem(conflict, 0) in [:lost, :promoted, :resolve],
-    do: %{state | names: Driver.act(conflict, state.names)}
+  defp perform(conflict, state) when elem(conflict, 0) in [:lost, :promoted, :resolve],
+    do: %{state | names: Driver.perform(conflict, state.names)}
 
-  defp act({:unclaimed, row, answer}, state),
-    do: %{state | names: Driver.unclaimed(state.names, row, answer)}
+  defp perform({:unclaimed, row, reply}, state),
+    do: %{state | names: Driver.reject_claim(state.names, row, reply)}
 
-  defp act({:leadership, {:condition, condition, text}}, state),
+  defp perform({:leadership, {:condition, condition, text}}, state),
     do: publish(state, {:group, condition, text})
 
-  defp act({:leadership, report}, state) do
-    tell_names(%{state | group: Leadership.Driver.act(state.group, report)})
+  defp perform({:leadership, report}, state) do
+    notify_strong_names(%{state | group: Leadership.Driver.perform(state.group, report)})
   end
 
-  defp act({:persist, token, pending}, state) do
+  defp perform({:persist, token, pending}, state) do
     case Leadership.Driver.persist(state.group, token, pending) do
-      :done -> cause(state, {:persisted, token})
+      :done -> add_follow_up(state, {:persisted, token})
       {:later, group} -> %{state | group: group}
     end
   end
 
-  defp act({:notify, notice}, state) do
+  defp perform({:notify, notice}, state) do
     Membership.record(state.membership, notice)
-    publish(look(state, notice), notice)
+    publish(refresh_services(state, notice), notice)
   end
 
-  defp act({:answer, call, answer}, state) do
-    {asked, calls} = Calls.pop(state.calls, call)
-    answered(asked, answer, %{state | calls: calls})
+  defp perform({:answer, call, reply}, state) do
+    {pending, calls} = Calls.pop(state.calls, call)
+    handle_reply(pending, reply, %{state | calls: calls})
   end
 
-  defp act(other, state), do: %{state | membership: Membership.act(other, state.membership)}
+  defp perform(other, state),
+    do: %{state | membership: Membership.perform(other, state.membership)}
 
-  defp cause(state, event), do: %{state | caused: [event | state.caused]}
+  defp add_follow_up(state, event), do: %{state | follow_ups: [event | state.follow_ups]}
 
   # ---- replies from the core
 
-  defp answered(nil, _answer, state), do: state
+  defp handle_reply(nil, _reply, state), do: state
 
-  defp answered({from, command}, answer, state) when from == nil or is_tuple(from) do
-    state = done(command, answer, state)
+  defp handle_reply({from, command}, reply, state) when from == nil or is_tuple(from) do
+    state = apply_result(command, reply, state)
 
     # Without `from`, the server itself is stopping. The tables are no longer read, and
     # subscribers must not be notified that all peers have left.
-    state = if command == :leave and from != nil, do: forget_others(state), else: state
-    if from, do: Calls.send_reply(from, Calls.reply(command, answer))
+    state = if command == :leave and from != nil, do: forget_peers(state), else: state
+    if from, do: Calls.send_reply(from, Calls.reply(command, reply))
     state
   end
 
-  defp answered(asked, answer, state) do
-    Driver.answered(state.names, asked, answer)
+  defp handle_reply(pending, reply, state) do
+    Driver.handle_reply(state.names, pending, reply)
     state
   end
 
-  defp done({:leadership, command, _timeout}, answer, state),
-    do: update_in(state.group.watches, &Watches.answered(&1, command, answer))
+  defp apply_result({:leadership, command, _timeout}, reply, state),
+    do: update_in(state.group.watches, &Watches.handle_reply(&1, command, reply))
 
   # After a crash, the restarted server uses this metadata.
-  defp done({:set_metadata, metadata}, :done, state) do
+  defp apply_result({:set_metadata, metadata}, :done, state) do
     Table.Config.put_metadata(state.options.name, metadata)
     state
   end
 
-  defp done({:registry, _command, _pid, _choice, _entry} = request, :done, state) do
-    Driver.note_guest(state.names, request)
+  defp apply_result({:registry, _command, _pid, _policy, _entry} = request, :done, state) do
+    Driver.track_remote_holder(state.names, request)
     state
   end
 
   # After leaving, every caller must get `:left`, so the table is closed to claims.
-  defp done(:leave, _answer, state),
+  defp apply_result(:leave, _reply, state),
     do: %{state | names: %{state.names | claims: Claim.close(state.names.claims)}}
 
-  defp done(_command, _answer, state), do: state
+  defp apply_result(_command, _reply, state), do: state
 
   # This node no longer receives updates about its peers, so its view of them would become stale.
-  defp forget_others(state) do
-    %{state | membership: Membership.left(state.membership), names: Driver.left(state.names)}
+  defp forget_peers(state) do
+    %{
+      state
+      | membership: Membership.handle_leave(state.membership),
+        names: Driver.handle_leave(state.names)
+    }
   end
 
   # ---- notifications
 
   # Forwards changes of strong names to registry subscribers.
-  defp tell_names(state) do
+  defp notify_strong_names(state) do
     {changed, group} = Leadership.Driver.changed(state.group)
-    update_in(%{state | group: group}.names.audience, &Audience.agreed(&1, changed))
+    update_in(%{state | group: group}.names.notifier, &Audience.notify_strong(&1, changed))
   end
 
   # A service inherits its node's status, so service watchers may need a notification.
-  defp look(state, {change, %Member{}}) when change != :updated,
-    do: update_in(state.names.audience, &Audience.look/1)
+  defp refresh_services(state, {change, %Member{}}) when change != :updated,
+    do: update_in(state.names.notifier, &Audience.refresh_services/1)
 
-  defp look(state, _notice), do: state
+  defp refresh_services(state, _notice), do: state
 
   defp publish(state, notice), do: update_in(state.membership, &Membership.publish(&1, notice))
 end

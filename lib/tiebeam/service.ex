@@ -28,9 +28,9 @@ defmodule Tiebeam.Service do
   @doc false
   # Converts a group row to a service. Returns `nil` if its node is gone or its local process has
   # exited. Metadata that does not come from `Tiebeam.Services` is ignored.
-  @spec of_row(cluster :: atom, {Registry.name(), pid, Registry.metadata(), owner :: node}) ::
+  @spec from_row(cluster :: atom, {Registry.name(), pid, Registry.metadata(), owner :: node}) ::
           t | nil
-  def of_row(cluster, {name, pid, metadata, owner}) do
+  def from_row(cluster, {name, pid, metadata, owner}) do
     status = status(cluster, pid, owner)
 
     if status in [:alive, :suspect] and (node(pid) != node() or Process.alive?(pid)) do
@@ -48,13 +48,15 @@ defmodule Tiebeam.Service do
   # The metadata may be a struct, which `metadata[:tags]` could not read.
   defp read(%{} = metadata) do
     tags =
-      with tags when is_list(tags) <- Map.get(metadata, :tags), do: proper(tags), else: (_ -> [])
+      with tags when is_list(tags) <- Map.get(metadata, :tags),
+           do: proper_list(tags),
+           else: (_ -> [])
 
     {tags, Map.get(metadata, :meta)}
   end
 
   defp read(_metadata), do: {[], nil}
 
-  defp proper([tag | tags]), do: [tag | proper(tags)]
-  defp proper(_end), do: []
+  defp proper_list([tag | tags]), do: [tag | proper_list(tags)]
+  defp proper_list(_end), do: []
 end

@@ -60,7 +60,7 @@ defmodule Tiebeam.Services do
 
   # Shutdown timeout for a child that failed to register and specifies no `:shutdown`, in
   # milliseconds: OTP's default for workers.
-  @shutdown 5_000
+  @shutdown_timeout 5_000
 
   @registration [pid: nil, tags: [], meta: nil, scope: :services]
 
@@ -127,8 +127,8 @@ defmodule Tiebeam.Services do
     rows = Group.rows(cluster, filter.scope, filter.name)
 
     for row <- rows,
-        service = Service.of_row(cluster, row),
-        Filter.passes?(filter, service),
+        service = Service.from_row(cluster, row),
+        Filter.matches?(filter, service),
         do: service
   end
 
@@ -198,10 +198,10 @@ defmodule Tiebeam.Services do
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options) do
-    {given, registration} =
+    {required, registration} =
       options |> Arguments.keyword!() |> Keyword.split([:cluster, :name, :child])
 
-    for key <- [:cluster, :name, :child], not Keyword.has_key?(given, key) do
+    for key <- [:cluster, :name, :child], not Keyword.has_key?(required, key) do
       raise ArgumentError, "the option #{inspect(key)} is required"
     end
 
@@ -209,8 +209,8 @@ defmodule Tiebeam.Services do
       do: raise(ArgumentError, "the option :pid is not allowed; the child's pid is used")
 
     registration!(registration)
-    %{start: {module, _, _} = start} = spec = Supervisor.child_spec(given[:child], [])
-    arguments = [start, shutdown(spec), given[:cluster], given[:name], registration]
+    %{start: {module, _, _} = start} = spec = Supervisor.child_spec(required[:child], [])
+    arguments = [start, shutdown(spec), required[:cluster], required[:name], registration]
 
     spec
     |> Map.put_new(:modules, [module])
@@ -219,7 +219,7 @@ defmodule Tiebeam.Services do
 
   defp shutdown(%{shutdown: shutdown}), do: shutdown
   defp shutdown(%{type: :supervisor}), do: :infinity
-  defp shutdown(_spec), do: @shutdown
+  defp shutdown(_spec), do: @shutdown_timeout
 
   @doc false
   # Runs in the supervisor, so the process becomes the supervisor's child.

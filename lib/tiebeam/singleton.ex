@@ -219,7 +219,7 @@ defmodule Tiebeam.Singleton do
   - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters.
   - `:timeout`, `{:down, reason}` - the child did not reply, or exited. It may have handled the
     request.
-  - `{:bad_request, why}` - the child replied `{:error, {:bad_request, why}}`.
+  - `{:bad_request, reason}` - the child replied `{:error, {:bad_request, reason}}`.
   """
   @type call_error ::
           {:no_group, String.t()} | :unavailable | :timeout | {:down, term} | {:bad_request, term}

@@ -12,8 +12,8 @@ defmodule Tiebeam.Standalone do
   @ready_timeout 5_000
 
   @doc "Returns whether this node cannot have peers."
-  @spec alone?() :: boolean
-  def alone?, do: not Node.alive?() or configured?()
+  @spec standalone?() :: boolean
+  def standalone?, do: not Node.alive?() or configured?()
 
   defp configured? do
     case Application.get_env(:tiebeam, :standalone) do
@@ -51,8 +51,8 @@ defmodule Tiebeam.Standalone do
   end
 
   @doc "Returns the `:settle` time to use. A standalone node has no peers to wait for."
-  @spec settle(non_neg_integer) :: non_neg_integer
-  def settle(milliseconds), do: if(alone?(), do: 0, else: milliseconds)
+  @spec settle_time(non_neg_integer) :: non_neg_integer
+  def settle_time(milliseconds), do: if(standalone?(), do: 0, else: milliseconds)
 
   @doc """
   Returns an error if the cluster needs other voters, which a non-distributed node cannot reach.
@@ -84,7 +84,7 @@ defmodule Tiebeam.Standalone do
   """
   @spec await(started, (pid -> boolean)) :: started when started: term
   def await({:ok, pid} = started, ready?) do
-    if alone?(), do: poll(pid, ready?, System.monotonic_time(:millisecond) + @ready_timeout)
+    if standalone?(), do: poll(pid, ready?, System.monotonic_time(:millisecond) + @ready_timeout)
     started
   end
 
@@ -92,7 +92,7 @@ defmodule Tiebeam.Standalone do
 
   defp poll(pid, ready?, deadline) do
     # Without a running cluster there is nothing to wait for.
-    done? = Table.served(true, fn -> not Process.alive?(pid) or ready?.(pid) end)
+    done? = Table.if_running(true, fn -> not Process.alive?(pid) or ready?.(pid) end)
 
     unless done? or System.monotonic_time(:millisecond) >= deadline do
       Process.sleep(1)

@@ -145,7 +145,7 @@ defmodule Tiebeam.StateMachine do
               {:reply, reply :: term, state :: term}
 
   @doc "Handles a query, on the caller's node. By default the query fails."
-  @callback handle_query(query :: term, state :: term) :: answer :: term
+  @callback handle_query(query :: term, state :: term) :: reply :: term
 
   @doc """
   Returns the part of the state to store and to compare between replicas. Defaults to the whole
@@ -180,7 +180,7 @@ defmodule Tiebeam.StateMachine do
         do: Tiebeam.StateMachine.command(__MODULE__, command, options)
 
       @doc "Queries the state: see `Tiebeam.StateMachine.query/3`."
-      @spec query(term, keyword) :: {:ok, answer :: term} | {:error, Tiebeam.StateMachine.error()}
+      @spec query(term, keyword) :: {:ok, reply :: term} | {:error, Tiebeam.StateMachine.error()}
       def query(query, options \\ []), do: Tiebeam.StateMachine.query(__MODULE__, query, options)
 
       @impl Tiebeam.StateMachine
@@ -206,7 +206,7 @@ defmodule Tiebeam.StateMachine do
 
   # The replica replies within the timeout. After this many more milliseconds, it is considered
   # hung.
-  @margin 5_000
+  @timeout_margin 5_000
 
   @defaults [cluster: nil, name: nil, argument: nil, snapshot_every: 1_000, process: nil]
 
@@ -272,7 +272,7 @@ defmodule Tiebeam.StateMachine do
       iex> MyApp.Bank.query({:balance, "carol"}, consistency: :linear)
       {:ok, 3}
   """
-  @spec query(server, term, keyword) :: {:ok, answer :: term} | {:error, error}
+  @spec query(server, term, keyword) :: {:ok, reply :: term} | {:error, error}
   def query(server, query, options \\ []) do
     options = Arguments.options!(options, consistency: :local, timeout: Leadership.timeout())
     request = {:query, query, options.consistency, options.timeout}
@@ -284,11 +284,11 @@ defmodule Tiebeam.StateMachine do
 
   @doc "Returns the local replica's progress. Serializes the whole state to compute the digest."
   @spec info(server) :: info
-  def info(server), do: GenServer.call(server, :info, Leadership.timeout() + @margin)
+  def info(server), do: GenServer.call(server, :info, Leadership.timeout() + @timeout_margin)
 
-  defp call(server, request, timeout, late) do
-    GenServer.call(server, request, timeout + @margin)
+  defp call(server, request, timeout, timeout_reason) do
+    GenServer.call(server, request, timeout + @timeout_margin)
   catch
-    :exit, {:timeout, _call} -> {:error, late}
+    :exit, {:timeout, _call} -> {:error, timeout_reason}
   end
 end

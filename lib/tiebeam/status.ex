@@ -25,7 +25,7 @@ defmodule Tiebeam.Status do
     }
   end
 
-  defp membership(cluster, trouble) do
+  defp membership(cluster, problem) do
     members = Tiebeam.members(cluster)
     {leader, term} = Table.Raft.leader(cluster)
     {voters, learners} = Table.Raft.members(cluster)
@@ -43,7 +43,7 @@ defmodule Tiebeam.Status do
       leader: leader,
       term: term,
       quorum: quorum(voters, members),
-      health: Map.put(health, :trouble, trouble),
+      health: Map.put(health, :trouble, problem),
       metrics: Map.take(Tiebeam.metrics(cluster), @counters)
     }
   end

@@ -32,9 +32,9 @@ defmodule Tiebeam.Supervisor do
 
   @impl true
   def init(options) do
-    unless Options.leadership?(options), do: name_useless(options)
+    unless Options.leadership?(options), do: warn_unused_options(options)
     reporter = Reporter.new(options.name)
-    server = with_disk({Server, {options, reporter}}, options)
+    server = with_store({Server, {options, reporter}}, options)
 
     children = [
       {Table.Owner, {options, reporter}},
@@ -49,18 +49,18 @@ defmodule Tiebeam.Supervisor do
   end
 
   # Warns about options that have no effect without a Raft group.
-  defp name_useless(options) do
-    {:no_group, what_to_do} = Leadership.no_group()
+  defp warn_unused_options(options) do
+    {:no_group, hint} = Leadership.no_group()
 
     for {option, default} <- [data_dir: :memory, session_ttl: nil, replace_after: 60_000],
         options[option] != default do
       Logger.warning(
-        "#{inspect(options.name)}: the option #{inspect(option)} has no effect: #{what_to_do}"
+        "#{inspect(options.name)}: the option #{inspect(option)} has no effect: #{hint}"
       )
     end
   end
 
-  defp with_disk(server, options) do
+  defp with_store(server, options) do
     if Options.leadership?(options) and options.data_dir != :memory do
       children = [{Store, {options.name, options.data_dir}}, server]
 

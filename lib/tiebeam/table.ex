@@ -46,7 +46,7 @@ defmodule Tiebeam.Table do
     members = :ets.new(Tiebeam.Members, [:ordered_set, :public, read_concurrency: true])
     groups = :ets.new(Tiebeam.Groups, [:ordered_set, :public, read_concurrency: true])
     index = :ets.new(Tiebeam.Index, [:ordered_set, :public, read_concurrency: true])
-    agreed = :ets.new(Tiebeam.Agreed, [:ordered_set, :public, read_concurrency: true])
+    raft = :ets.new(Tiebeam.Agreed, [:ordered_set, :public, read_concurrency: true])
 
     :ets.insert(cluster, [
       {:process, process, :atomics.new(3, []), false},
@@ -57,7 +57,7 @@ defmodule Tiebeam.Table do
       {:members, members},
       {:groups, groups},
       {:index, index},
-      {:agreed, agreed}
+      {:agreed, raft}
     ])
 
     :ok
@@ -84,8 +84,8 @@ defmodule Tiebeam.Table do
   def index_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :index, 2) end)
 
   @doc "Returns the table of data that the Raft group has committed."
-  @spec agreed_of(atom) :: :ets.table()
-  def agreed_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :agreed, 2) end)
+  @spec raft_of(atom) :: :ets.table()
+  def raft_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :agreed, 2) end)
 
   @doc "Runs `fun`, which reads the cluster's tables. Raises a helpful error if they are missing."
   @spec read(atom, (-> result)) :: result when result: term
@@ -98,8 +98,8 @@ defmodule Tiebeam.Table do
   def read(cluster, _fun), do: no_cluster!(cluster, [])
 
   @doc "Runs `fun`. Returns `default` if the cluster's server or its tables go away meanwhile."
-  @spec served(default, (-> result)) :: default | result when default: term, result: term
-  def served(default, fun) do
+  @spec if_running(default, (-> result)) :: default | result when default: term, result: term
+  def if_running(default, fun) do
     fun.()
   rescue
     ArgumentError -> default

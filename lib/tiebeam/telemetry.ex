@@ -51,7 +51,7 @@ defmodule Tiebeam.Telemetry do
   ]
 
   # Each row is a span's event prefix, what it covers, and its metadata.
-  @calls [
+  @call_spans [
     {[:kv, :request],
      "a `Tiebeam.KV` request to the Raft group; `:operation` is `:put`, `:cas`, `:delete`, " <>
        "`:get` or `:list`, whose `:key` is the prefix", [:cluster, :operation, :key]},
@@ -69,7 +69,7 @@ defmodule Tiebeam.Telemetry do
      "a call to a `Tiebeam.RustService`, or one enumeration of its stream", [:service, :function]}
   ]
 
-  @tenures [
+  @ownership_spans [
     {[:pool, :worker],
      "this node runs a worker of a `Tiebeam.Pool`; `:token` is `nil` with `mode: :spread`",
      [:cluster, :pool, :slot, :token]},
@@ -81,20 +81,20 @@ defmodule Tiebeam.Telemetry do
 
   # All events with their measurements and metadata, except for the keys that only some span
   # events have: `:error` and the span context.
-  @listed for(
-            {name, _when, measurements, metadata} <- @events,
-            do: {name, measurements, [:cluster | metadata]}
-          ) ++
-            for(
-              {spans, ended} <- [{@calls, []}, {@tenures, [:reason]}],
-              {name, _covers, metadata} <- spans,
-              {step, measurements, more} <- [
-                {:start, [:system_time, :monotonic_time], []},
-                {:stop, [:duration, :monotonic_time], ended},
-                {:exception, [:duration, :monotonic_time], [:kind, :reason, :stacktrace]}
-              ],
-              do: {name ++ [step], measurements, metadata ++ more}
-            )
+  @all_events for(
+                {name, _when, measurements, metadata} <- @events,
+                do: {name, measurements, [:cluster | metadata]}
+              ) ++
+                for(
+                  {spans, stop_keys} <- [{@call_spans, []}, {@ownership_spans, [:reason]}],
+                  {name, _covers, metadata} <- spans,
+                  {step, measurements, extra} <- [
+                    {:start, [:system_time, :monotonic_time], []},
+                    {:stop, [:duration, :monotonic_time], stop_keys},
+                    {:exception, [:duration, :monotonic_time], [:kind, :reason, :stacktrace]}
+                  ],
+                  do: {name ++ [step], measurements, metadata ++ extra}
+                )
 
   keys = fn keys -> Enum.map_join(keys, ", ", &"`#{inspect(&1)}`") end
 
@@ -122,7 +122,7 @@ defmodule Tiebeam.Telemetry do
 
   | prefix | covers | metadata |
   |---|---|---|
-  #{table.(@calls)}
+  #{table.(@call_spans)}
 
   - `:start` measures `:system_time` and `:monotonic_time`. `:stop` and `:exception` measure
     `:duration` and `:monotonic_time`. All are in native units.
@@ -140,7 +140,7 @@ defmodule Tiebeam.Telemetry do
 
   | prefix | covers | metadata |
   |---|---|---|
-  #{table.(@tenures)}
+  #{table.(@ownership_spans)}
 
   - Measurements are the same as for calls.
   - `:stop` adds `:reason`: `:rebalance`, `:drain`, `:step_down`, `:shutdown`, or `:lost` if
@@ -210,7 +210,7 @@ defmodule Tiebeam.Telemetry do
       true
   """
   @spec events() :: [[atom, ...]]
-  def events, do: for({name, _measurements, _metadata} <- @listed, do: [:tiebeam | name])
+  def events, do: for({name, _measurements, _metadata} <- @all_events, do: [:tiebeam | name])
 
   @doc """
   Makes event metadata printable by reporters, for the `:tag_values` option of
@@ -231,19 +231,19 @@ defmodule Tiebeam.Telemetry do
   # Returns the keys of an event's measurements and metadata, or `nil` if it is not listed.
   @spec keys([atom]) :: {measurements :: [atom], metadata :: [atom]} | nil
   def keys([:tiebeam | name]) do
-    with {_name, measurements, metadata} <- List.keyfind(@listed, name, 0),
+    with {_name, measurements, metadata} <- List.keyfind(@all_events, name, 0),
          do: {measurements, metadata}
   end
 
   @doc false
   # Runs a call as a span.
-  @spec span([atom], map, (-> answer)) :: answer when answer: term
+  @spec span([atom], map, (-> result)) :: result when result: term
   def span(name, metadata, call) do
     if function_exported?(:telemetry, :span, 3) do
       :telemetry.span([:tiebeam | name], metadata, fn ->
         case call.() do
-          {:error, reason} = answer -> {answer, Map.put(metadata, :error, reason)}
-          answer -> {answer, metadata}
+          {:error, reason} = result -> {result, Map.put(metadata, :error, reason)}
+          result -> {result, metadata}
         end
       end)
     else
@@ -252,31 +252,31 @@ defmodule Tiebeam.Telemetry do
   end
 
   @typedoc false
-  @type tenure :: {name :: [atom], metadata :: map, since :: integer}
+  @type tenure :: {name :: [atom], metadata :: map, started_at :: integer}
 
   @doc false
   # Starts an ownership span, without waiting for handlers.
-  @spec begin([atom], map) :: tenure
-  def begin(name, metadata) do
-    since = System.monotonic_time()
+  @spec start_span([atom], map) :: tenure
+  def start_span(name, metadata) do
+    started_at = System.monotonic_time()
     metadata = Map.put(metadata, :telemetry_span_context, make_ref())
 
     report(
       name ++ [:start],
-      %{system_time: System.system_time(), monotonic_time: since},
+      %{system_time: System.system_time(), monotonic_time: started_at},
       metadata
     )
 
-    {name, metadata, since}
+    {name, metadata, started_at}
   end
 
   @doc false
   # Ends an ownership span: the work was released or lost, or its process exited.
-  @spec finish(tenure, reason :: atom | {:exit, term}) :: :ok
-  def finish({name, metadata, since}, reason) do
+  @spec stop_span(tenure, reason :: atom | {:exit, term}) :: :ok
+  def stop_span({name, metadata, started_at}, reason) do
     now = System.monotonic_time()
 
-    {step, more} =
+    {step, extra} =
       case reason do
         {:exit, reason} -> {:exception, %{kind: :exit, reason: reason, stacktrace: []}}
         reason -> {:stop, %{reason: reason}}
@@ -284,8 +284,8 @@ defmodule Tiebeam.Telemetry do
 
     report(
       name ++ [step],
-      %{duration: now - since, monotonic_time: now},
-      Map.merge(metadata, more)
+      %{duration: now - started_at, monotonic_time: now},
+      Map.merge(metadata, extra)
     )
   end
 
@@ -296,7 +296,7 @@ defmodule Tiebeam.Telemetry do
   def report(event, measurements, %{cluster: cluster} = metadata) do
     case Table.Config.reporter(cluster) do
       nil -> :ok
-      reporter -> Reporter.measure(reporter, event, measurements, metadata)
+      reporter -> Reporter.emit(reporter, event, measurements, metadata)
     end
   end
 end

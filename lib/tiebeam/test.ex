@@ -77,11 +77,11 @@ defmodule Tiebeam.Test do
   @call_timeout 60_000
 
   # Default assertion timeout and polling interval, in milliseconds.
-  @within 5_000
-  @pause 10
+  @default_timeout 5_000
+  @poll_interval 10
 
   # Number of output lines kept from a Rust node, to show why it failed to start.
-  @kept_lines 100
+  @max_output_lines 100
 
   @node_options [
     name: nil,
@@ -243,9 +243,10 @@ defmodule Tiebeam.Test do
     output = %{id: make_ref(), start: {Agent, :start_link, [fn -> {false, []} end]}}
     output = ExUnit.Callbacks.start_supervised!(output)
 
-    note = fn line ->
+    record_line = fn line ->
       Agent.update(output, fn {ready?, lines} ->
-        {ready? or line =~ (options.ready || ~r/^ready /), Enum.take([line | lines], @kept_lines)}
+        {ready? or line =~ (options.ready || ~r/^ready /),
+         Enum.take([line | lines], @max_output_lines)}
       end)
     end
 
@@ -256,7 +257,7 @@ defmodule Tiebeam.Test do
             run: [options.program | rust_args(options, name, cookie)],
             env: env,
             grace: 5_000,
-            log: note
+            log: record_line
           )
           | id: make_ref()
         }
@@ -430,14 +431,16 @@ defmodule Tiebeam.Test do
           )
 
     # Change all cookies before closing any connection, or the nodes would reconnect immediately.
-    for pair <- both_ways(pairs),
-        {%{kind: :beam} = at, of} = pair,
-        do: call(at, :erlang, :set_cookie, [of.node, :"cut off by #{at.node}"])
+    for pair <- both_directions(pairs),
+        {%{kind: :beam} = from, to} = pair,
+        do: call(from, :erlang, :set_cookie, [to.node, :"cut off by #{from.node}"])
 
-    for {at, of} <- both_ways(pairs), do: call(at, :erlang, :disconnect_node, [of.node])
+    for {from, to} <- both_directions(pairs), do: call(from, :erlang, :disconnect_node, [to.node])
 
     eventually(
-      fn -> Enum.all?(both_ways(pairs), fn {at, of} -> of.node not in connected(at) end) end,
+      fn ->
+        Enum.all?(both_directions(pairs), fn {from, to} -> to.node not in connected(from) end)
+      end,
       within: @call_timeout
     )
 
@@ -448,12 +451,14 @@ defmodule Tiebeam.Test do
   @spec heal([Node.t()]) :: :ok
   def heal(nodes) do
     pairs = for a <- nodes, b <- nodes, a.node < b.node, do: {a, b}
-    for {at, of} <- both_ways(pairs), do: call(at, :erlang, :set_cookie, [of.node, of.cookie])
+
+    for {from, to} <- both_directions(pairs),
+        do: call(from, :erlang, :set_cookie, [to.node, to.cookie])
 
     eventually(
       fn ->
-        Enum.all?(both_ways(pairs), fn {at, of} ->
-          call(at, :net_kernel, :connect_node, [of.node]) == true
+        Enum.all?(both_directions(pairs), fn {from, to} ->
+          call(from, :net_kernel, :connect_node, [to.node]) == true
         end)
       end,
       within: @call_timeout
@@ -464,8 +469,8 @@ defmodule Tiebeam.Test do
 
   # Returns the pairs in both directions, keeping those whose first node is a BEAM node, which the
   # kit can control.
-  defp both_ways(pairs) do
-    for {a, b} <- pairs, {%{kind: :beam} = at, of} <- [{a, b}, {b, a}], do: {at, of}
+  defp both_directions(pairs) do
+    for {a, b} <- pairs, {%{kind: :beam} = from, to} <- [{a, b}, {b, a}], do: {from, to}
   end
 
   defp connected(node), do: call(node, :erlang, :nodes, [:connected])
@@ -476,17 +481,17 @@ defmodule Tiebeam.Test do
   """
   @spec kill_node(Node.t()) :: :ok
   def kill_node(%Node{} = node),
-    do: end_node(node, "killed", fn -> Pause.signal(node.os_pid, :KILL) end)
+    do: terminate_node(node, "killed", fn -> Pause.signal(node.os_pid, :KILL) end)
 
-  defp end_node(%{process: process} = node, how, order) do
+  defp terminate_node(%{process: process} = node, action, fun) do
     monitor = Process.monitor(process)
-    order.()
+    fun.()
 
     receive do
       {:DOWN, ^monitor, :process, ^process, _reason} -> :ok
     after
       @call_timeout ->
-        ExUnit.Assertions.flunk("#{node.node} is still running after it was #{how}")
+        ExUnit.Assertions.flunk("#{node.node} is still running after it was #{action}")
     end
   end
 
@@ -499,7 +504,7 @@ defmodule Tiebeam.Test do
     :ok =
       call(node, Supervisor, :stop, [__MODULE__.Supervisor, :normal, :infinity], @start_timeout)
 
-    end_node(node, "stopped", fn -> :ok = call(node, :init, :stop, []) end)
+    terminate_node(node, "stopped", fn -> :ok = call(node, :init, :stop, []) end)
   end
 
   # A Rust node leaves the cluster on SIGTERM.
@@ -531,7 +536,7 @@ defmodule Tiebeam.Test do
 
   Options:
 
-  - `:within` - the timeout in milliseconds. Default: #{@within}.
+  - `:within` - the timeout in milliseconds. Default: #{@default_timeout}.
   - `:scope` - as in `Tiebeam.Registry`.
   - `:on` - the BEAM nodes that must all resolve the name to the same process. Default: this VM.
 
@@ -543,7 +548,7 @@ defmodule Tiebeam.Test do
   def assert_registered(cluster, name, options \\ []) do
     {options, scope} = with_scope(options)
 
-    agreed(
+    await_agreement(
       options,
       {Registry, :whereis, [cluster, name, scope]},
       "on the holder of the name #{inspect(name)}",
@@ -559,7 +564,7 @@ defmodule Tiebeam.Test do
   def refute_registered(cluster, name, options \\ []) do
     {options, scope} = with_scope(options)
 
-    agreed(
+    await_agreement(
       options,
       {Registry, :whereis, [cluster, name, scope]},
       "that the name #{inspect(name)} is not registered",
@@ -578,7 +583,7 @@ defmodule Tiebeam.Test do
   def assert_group(cluster, group, count, options \\ []) do
     {options, scope} = with_scope(options)
 
-    agreed(
+    await_agreement(
       options,
       {Group, :members, [cluster, group, scope]},
       "on #{count} members of #{inspect(group)}",
@@ -599,10 +604,15 @@ defmodule Tiebeam.Test do
   def assert_members(cluster, nodes, options \\ []) do
     names = names(nodes)
 
-    agreed(options, {__MODULE__, :alive, [cluster]}, "that #{inspect(names)} are alive", fn
-      [^names] -> {:ok, :ok}
-      _ -> :wait
-    end)
+    await_agreement(
+      options,
+      {__MODULE__, :alive, [cluster]},
+      "that #{inspect(names)} are alive",
+      fn
+        [^names] -> {:ok, :ok}
+        _ -> :wait
+      end
+    )
   end
 
   @doc false
@@ -621,41 +631,46 @@ defmodule Tiebeam.Test do
   """
   @spec assert_leader(Tiebeam.name(), keyword) :: node
   def assert_leader(cluster, options \\ []) do
-    among = if options[:on], do: names(options[:on]), else: [node()]
+    candidates = if options[:on], do: names(options[:on]), else: [node()]
 
-    agreed(options, {Leader, :leader, [cluster]}, "on a leader among #{inspect(among)}", fn
-      [{:ok, leader, _term}] -> if leader in among, do: {:ok, leader}, else: :wait
-      _ -> :wait
-    end)
+    await_agreement(
+      options,
+      {Leader, :leader, [cluster]},
+      "on a leader among #{inspect(candidates)}",
+      fn
+        [{:ok, leader, _term}] -> if leader in candidates, do: {:ok, leader}, else: :wait
+        _ -> :wait
+      end
+    )
   end
 
   @doc """
   Waits until `fun` returns neither `nil` nor `false`, and returns that value. Fails after
-  `:within` milliseconds (default #{@within}).
+  `:within` milliseconds (default #{@default_timeout}).
 
       iex> Tiebeam.Test.eventually(fn -> 42 end, within: 1_000)
       42
   """
-  @spec eventually((-> answer), keyword) :: answer when answer: term
+  @spec eventually((-> result), keyword) :: result when result: term
   def eventually(fun, options \\ []) when is_function(fun, 0) do
-    within = Keyword.get(options, :within, @within)
+    timeout = Keyword.get(options, :within, @default_timeout)
 
-    await(fun, now() + within, fn ->
-      "condition not true within #{within} ms: #{inspect(fun)}"
+    await(fun, now() + timeout, fn ->
+      "condition not true within #{timeout} ms: #{inspect(fun)}"
     end)
   end
 
-  defp await(fun, deadline, why) do
+  defp await(fun, deadline, message) do
     cond do
       value = fun.() ->
         value
 
       now() >= deadline ->
-        ExUnit.Assertions.flunk(why.())
+        ExUnit.Assertions.flunk(message.())
 
       true ->
-        Process.sleep(@pause)
-        await(fun, deadline, why)
+        Process.sleep(@poll_interval)
+        await(fun, deadline, message)
     end
   end
 
@@ -664,38 +679,38 @@ defmodule Tiebeam.Test do
     {options, scope}
   end
 
-  # Waits until all nodes return the same result, and `wanted` accepts it.
-  defp agreed(options, question, what, wanted) do
-    options = Arguments.options!(options, within: @within, on: nil)
+  # Waits until all nodes return the same result, and `accept` accepts it.
+  defp await_agreement(options, query, description, accept) do
+    options = Arguments.options!(options, within: @default_timeout, on: nil)
     nodes = options.on && List.wrap(options.on)
 
-    {:ok, answer} =
+    {:ok, result} =
       await(
         fn ->
           with :wait <-
-                 nodes |> ask_all(question) |> Keyword.values() |> Enum.uniq() |> wanted.(),
+                 nodes |> query_all(query) |> Keyword.values() |> Enum.uniq() |> accept.(),
                do: nil
         end,
         now() + options.within,
         fn ->
-          "nodes did not agree within #{options.within} ms #{what}: " <>
-            inspect(ask_all(nodes, question), pretty: true)
+          "nodes did not agree within #{options.within} ms #{description}: " <>
+            inspect(query_all(nodes, query), pretty: true)
         end
       )
 
-    answer
+    result
   end
 
-  defp ask_all(nil, {module, function, args}), do: [{node(), apply(module, function, args)}]
+  defp query_all(nil, {module, function, args}), do: [{node(), apply(module, function, args)}]
 
-  defp ask_all(nodes, question),
-    do: for(node <- nodes, do: {node.node, ask(node, nodes, question)})
+  defp query_all(nodes, query),
+    do: for(node <- nodes, do: {node.node, query(node, nodes, query)})
 
-  defp ask(%{kind: :beam} = node, _nodes, {module, function, args}),
+  defp query(%{kind: :beam} = node, _nodes, {module, function, args}),
     do: call(node, module, function, args)
 
   # A Rust node's members are queried through a BEAM node.
-  defp ask(%{kind: :rust} = node, nodes, {__MODULE__, :alive, _args}) do
+  defp query(%{kind: :rust} = node, nodes, {__MODULE__, :alive, _args}) do
     case Enum.find(nodes, &(&1.kind == :beam)) do
       nil ->
         raise ArgumentError, "#{node.node} is a Rust node: add a BEAM node to :on to query it"
@@ -707,7 +722,7 @@ defmodule Tiebeam.Test do
     :exit, reason -> {:no_answer, reason}
   end
 
-  defp ask(%{kind: :rust, node: node}, _nodes, _question),
+  defp query(%{kind: :rust, node: node}, _nodes, _query),
     do: raise(ArgumentError, "#{node} is a Rust node, which supports only assert_members/3")
 
   defp names(nodes) do

@@ -10,46 +10,51 @@ defmodule Tiebeam.Unreached do
 
   # Diagnosis timeout, in milliseconds. OTP has no timeout for an epmd request to an unresponsive
   # host, and Linux gives up after two minutes.
-  @limit 2_000
+  @timeout 2_000
 
   # How long epmd may take to notice that a node has exited, in milliseconds. A Rust node uses the
   # same value.
-  @forgetting 500
+  @epmd_unregister_delay 500
 
   @doc """
   Explains why a connect function, which takes the node as its last argument, failed. For a
   user-supplied function, the reason is unknown and nothing is checked.
   """
-  @spec why(Tiebeam.name(), {module, atom, [term]}, node) :: String.t()
-  def why(cluster, {module, _function, _arguments}, node) when module in [Node, :net_kernel],
-    do: why(cluster, node)
+  @spec diagnose(Tiebeam.name(), {module, atom, [term]}, node) :: String.t()
+  def diagnose(cluster, {module, _function, _arguments}, node) when module in [Node, :net_kernel],
+    do: diagnose(cluster, node)
 
-  def why(_cluster, {module, function, _arguments}, _node),
+  def diagnose(_cluster, {module, function, _arguments}, _node),
     do: "#{inspect(module)}.#{function} gave no reason"
 
   @doc """
   Returns the cause and the remedy, within two seconds. Also reports to the cluster whether the
   node is known not to be running, or may be running but is unreachable.
   """
-  @spec why(Tiebeam.name(), node) :: String.t()
-  def why(cluster, node) do
+  @spec diagnose(Tiebeam.name(), node) :: String.t()
+  def diagnose(cluster, node) do
     [_name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
 
-    {runs?, why} =
-      with :alike <- form(host), do: look(host, node), else: (what_to_do -> {true, what_to_do})
+    {running?, reason} =
+      with :compatible <- check_name_type(host),
+           do: probe(host, node),
+           else: (hint -> {true, hint})
 
-    if runs?, do: Table.Readiness.put_missed(cluster), else: Contacts.not_running(cluster, node)
-    why
+    if running?,
+      do: Table.Readiness.put_dial_failure(cluster),
+      else: Contacts.not_running(cluster, node)
+
+    reason
   end
 
-  defp look(host, node) do
+  defp probe(host, node) do
     task =
       Task.async(fn ->
         found = locate(node)
-        {runs?(host, found), located(host, found)}
+        {running?(host, found), describe(host, found)}
       end)
 
-    case Task.yield(task, @limit) || Task.shutdown(task, :brutal_kill) do
+    case Task.yield(task, @timeout) || Task.shutdown(task, :brutal_kill) do
       {:ok, found} -> found
       nil -> {true, "#{host} did not respond: it is down or firewalled, or DNS is slow"}
     end
@@ -57,24 +62,24 @@ defmodule Tiebeam.Unreached do
 
   # Only a reply proves that a node is not running. OTP also returns `:not_registered` if there is
   # no route to the host.
-  defp runs?(host, {:error, :not_registered}),
-    do: :net_kernel.epmd_module() == :erl_epmd and Epmd.ask(host) == {:error, :address}
+  defp running?(host, {:error, :not_registered}),
+    do: :net_kernel.epmd_module() == :erl_epmd and Epmd.query(host) == {:error, :address}
 
-  defp runs?(_host, {:error, {:host, reason}}), do: reason == :timeout
-  defp runs?(_host, {:error, {:epmd, reason}}), do: reason != :econnrefused
-  defp runs?(_host, {:error, {:refused, _ip, _port}}), do: false
-  defp runs?(_host, _found), do: true
+  defp running?(_host, {:error, {:host, reason}}), do: reason == :timeout
+  defp running?(_host, {:error, {:epmd, reason}}), do: reason != :econnrefused
+  defp running?(_host, {:error, {:refused, _ip, _port}}), do: false
+  defp running?(_host, _found), do: true
 
   defp locate(node) do
     with {:ok, ip, port} = found <- Hosts.locate(node) do
       cond do
-        Hosts.ask_host({ip, port}) != :refusal ->
+        Hosts.probe_address({ip, port}) != :refusal ->
           found
 
         # epmd lists only running nodes, so either the port is blocked, or the node has just
         # exited and epmd is about to unregister it.
-        asks_epmd?(node) ->
-          Process.sleep(@forgetting)
+        uses_epmd?(node) ->
+          Process.sleep(@epmd_unregister_delay)
           with ^found <- Hosts.locate(node), do: {:error, {:closed, ip, port}}
 
         # Without epmd, every name resolves to an address, even if its node is not running.
@@ -84,7 +89,7 @@ defmodule Tiebeam.Unreached do
     end
   end
 
-  defp asks_epmd?(node) do
+  defp uses_epmd?(node) do
     [name, host] =
       node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
 
@@ -93,11 +98,11 @@ defmodule Tiebeam.Unreached do
       :erl_epmd.listen_port_please(name, host) == {:ok, 0}
   end
 
-  defp form(_host) when node() == :nonode@nohost,
+  defp check_name_type(_host) when node() == :nonode@nohost,
     do: "this node is not distributed; start it with --name or --sname"
 
   # Compares name types like `inet_tcp_dist`: an IP address counts as a long name.
-  defp form(host) do
+  defp check_name_type(host) do
     long? = String.contains?(host, [".", ":"])
 
     case :net_kernel.longnames() do
@@ -111,41 +116,41 @@ defmodule Tiebeam.Unreached do
           "but #{node()} uses short names. " <>
           "Start both with --name, or both with --sname"
 
-      _alike ->
-        :alike
+      _compatible ->
+        :compatible
     end
   end
 
-  defp located(host, {:error, {:host, reason}}),
+  defp describe(host, {:error, {:host, reason}}),
     do: "failed to resolve #{host} (#{inspect(reason)}); check the name, and DNS or /etc/hosts"
 
   # OTP's lookup returns the same error for an unregistered node and for a missing epmd.
-  defp located(host, {:error, :not_registered}) do
+  defp describe(host, {:error, :not_registered}) do
     case Epmd.names(host) do
       {:ok, _names} ->
         "the node is not registered with epmd on #{host}; start it with --name or --sname"
 
       {:error, reason} ->
-        located(host, {:error, {:epmd, reason}})
+        describe(host, {:error, {:epmd, reason}})
     end
   end
 
-  defp located(host, {:error, {:epmd, reason}}),
+  defp describe(host, {:error, {:epmd, reason}}),
     do:
       "failed to reach epmd on #{host} (#{inspect(reason)}): no node is running there, " <>
         "it uses another ERL_EPMD_PORT, or a firewall blocks it"
 
-  defp located(_host, {:error, {:refused, ip, port}}),
+  defp describe(_host, {:error, {:refused, ip, port}}),
     do: "no node is listening at #{:inet.ntoa(ip)}, port #{port}; start it, or correct its port"
 
-  defp located(_host, {:error, {:closed, ip, port}}),
+  defp describe(_host, {:error, {:closed, ip, port}}),
     do:
       "connection refused at #{:inet.ntoa(ip)}, port #{port}, although epmd lists the node; " <>
         "publish the port, or open the firewall"
 
-  defp located(_host, {:error, :not_tcp}), do: "the node did not respond"
+  defp describe(_host, {:error, :not_tcp}), do: "the node did not respond"
 
-  defp located(_host, {:ok, ip, port}),
+  defp describe(_host, {:ok, ip, port}),
     do:
       "connection not accepted at #{:inet.ntoa(ip)}, port #{port}; " <>
         "check for a cookie mismatch (the most common cause, shown in that node's log), " <>

@@ -61,18 +61,18 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
         args: ~w(build --release --message-format json-render-diagnostics)
       ])
 
-    follow(port, "", nil)
+    read_output(port, "", nil)
   end
 
   # Cargo's JSON lines name the built files, whose location depends on its configuration. All
   # other lines are shown to the user.
-  defp follow(port, begun, library) do
+  defp read_output(port, partial, library) do
     receive do
       {^port, {:data, {:noeol, part}}} ->
-        follow(port, begun <> part, library)
+        read_output(port, partial <> part, library)
 
       {^port, {:data, {:eol, rest}}} ->
-        follow(port, "", said(begun <> rest) || library)
+        read_output(port, "", handle_line(partial <> rest) || library)
 
       {^port, {:exit_status, 0}} ->
         library ||
@@ -89,7 +89,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     end
   end
 
-  defp said("{" <> _ = message) do
+  defp handle_line("{" <> _ = message) do
     with true <- message =~ ~s("reason":"compiler-artifact"),
          true <- message =~ ~s("crate_types":["cdylib"]),
          [_, file] <- Regex.run(~r/"filenames":\["([^"]+)"/, message) do
@@ -99,7 +99,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
     end
   end
 
-  defp said(line) do
+  defp handle_line(line) do
     # Cargo prints "Finished" even if it had nothing to do.
     if not (line =~ ~r/^[^a-z]*Finished/), do: Mix.shell().info(line)
     nil

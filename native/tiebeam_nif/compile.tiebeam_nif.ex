@@ -13,13 +13,13 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
     library = library()
 
     cond do
-      file = place("TIEBEAM_NIF") ->
-        install(given(file), library)
+      file = location("TIEBEAM_NIF") ->
+        install(custom_library(file), library)
 
       setting("TIEBEAM_BUILD") in [nil, "0", "false"] ->
         case Prebuilt.find() do
           {:ok, prebuilt} -> prebuilt(prebuilt, library)
-          {:none, why} -> build(library, why)
+          {:none, reason} -> build(library, reason)
           :source -> build(library, nil)
         end
 
@@ -49,23 +49,23 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   # Check the installed library first, so that recompiling needs no network.
   defp prebuilt(prebuilt, library) do
-    with {:ok, bytes} <- File.read(library), true <- Prebuilt.genuine?(prebuilt, bytes) do
+    with {:ok, bytes} <- File.read(library), true <- Prebuilt.checksum_valid?(prebuilt, bytes) do
       {:noop, []}
     else
       _ ->
-        case Prebuilt.fetch(prebuilt, place("TIEBEAM_NIF_FROM")) do
+        case Prebuilt.fetch(prebuilt, location("TIEBEAM_NIF_FROM")) do
           {:ok, bytes} -> install(bytes, library)
           {:error, message} -> Mix.raise(message)
         end
     end
   end
 
-  defp build(library, why) do
+  defp build(library, cause) do
     first? = not File.exists?(library)
 
     if first? do
       Cargo.check()
-      reason = if why, do: "#{why}; building the NIF", else: "building the NIF"
+      reason = if cause, do: "#{cause}; building the NIF", else: "building the NIF"
       Mix.shell().info("tiebeam: #{reason} with cargo, which takes a minute or two")
     end
 
@@ -86,7 +86,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
   end
 
   # Every build of the NIF contains its module name, which identifies it.
-  defp given(file) do
+  defp custom_library(file) do
     bytes = read(file)
 
     if :binary.match(bytes, "Elixir.Tiebeam.Native") == :nomatch,
@@ -100,18 +100,18 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
       {:ok, bytes} ->
         bytes
 
-      {:error, why} ->
-        Mix.raise("tiebeam: failed to read the NIF #{file}: #{:file.format_error(why)}")
+      {:error, reason} ->
+        Mix.raise("tiebeam: failed to read the NIF #{file}: #{:file.format_error(reason)}")
     end
   end
 
   # Relative paths refer to the directory where Mix was started, but Mix compiles a dependency in
   # another. Only the shell's `PWD` still has the original.
-  defp place(name) do
-    with place when place != nil <- setting(name) do
-      if place =~ ~r{^https?://}i,
-        do: place,
-        else: Path.expand(place, setting("PWD") || File.cwd!())
+  defp location(name) do
+    with location when location != nil <- setting(name) do
+      if location =~ ~r{^https?://}i,
+        do: location,
+        else: Path.expand(location, setting("PWD") || File.cwd!())
     end
   end
 

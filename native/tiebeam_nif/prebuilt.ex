@@ -13,8 +13,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   defstruct [:name, :sha256, :address]
 
   @doc """
-  Finds the library for this VM. Returns `{:ok, prebuilt}`, `{:none, why}`, or `:source` if there
-  is no `prebuilt.config`.
+  Finds the library for this VM. Returns `{:ok, prebuilt}`, `{:none, reason}`, or `:source` if
+  there is no `prebuilt.config`.
   """
   def find(list \\ @list, system \\ system()) do
     case :file.consult(list) do
@@ -42,9 +42,9 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
       {:error, :enoent} ->
         :source
 
-      {:error, why} ->
+      {:error, reason} ->
         Mix.raise(
-          "tiebeam: failed to read #{list}: #{:file.format_error(why)}; fetch the package again"
+          "tiebeam: failed to read #{list}: #{:file.format_error(reason)}; fetch the package again"
         )
     end
   end
@@ -62,33 +62,33 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   end
 
   @doc "Returns whether the bytes match the published checksum."
-  def genuine?(prebuilt, bytes) do
+  def checksum_valid?(prebuilt, bytes) do
     Base.encode16(:crypto.hash(:sha256, bytes), case: :lower) == prebuilt.sha256
   end
 
   @doc "Fetches the library from a directory or URL, by default the release URL."
   def fetch(prebuilt, from) do
     from = from || prebuilt.address
-    place = "#{String.trim_trailing(from, "/")}/#{prebuilt.name}"
-    shown = without_login(place)
-    Mix.shell().info("tiebeam: fetching the NIF from #{shown}")
+    location = "#{String.trim_trailing(from, "/")}/#{prebuilt.name}"
+    redacted = redact_credentials(location)
+    Mix.shell().info("tiebeam: fetching the NIF from #{redacted}")
 
-    with {:ok, bytes} <- if(from =~ ~r{^https?://}i, do: download(place), else: read(place)),
-         {:genuine, true} <- {:genuine, genuine?(prebuilt, bytes)} do
+    with {:ok, bytes} <- if(from =~ ~r{^https?://}i, do: download(location), else: read(location)),
+         {:genuine, true} <- {:genuine, checksum_valid?(prebuilt, bytes)} do
       {:ok, bytes}
     else
       {:genuine, false} ->
         {:error,
-         "tiebeam: SHA-256 mismatch: #{shown} is not the file that was published with this " <>
+         "tiebeam: SHA-256 mismatch: #{redacted} is not the file that was published with this " <>
            "package. #{remedy()}"}
 
-      {:error, why} ->
-        {:error, "tiebeam: failed to fetch #{shown}: #{why}. #{remedy()}"}
+      {:error, reason} ->
+        {:error, "tiebeam: failed to fetch #{redacted}: #{reason}. #{remedy()}"}
     end
   end
 
   # Keep mirror credentials out of build logs.
-  defp without_login(place), do: String.replace(place, ~r{^(https?://)[^/@]*@}i, "\\1")
+  defp redact_credentials(location), do: String.replace(location, ~r{^(https?://)[^/@]*@}i, "\\1")
 
   defp remedy do
     "Set TIEBEAM_NIF_FROM to a directory or URL that has the file, or set TIEBEAM_BUILD=1 " <>
@@ -147,8 +147,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   defp describe(%{target: nil}), do: to_string(:erlang.system_info(:system_architecture))
   defp describe(%{target: target, nif: nif}), do: "#{target} with NIF version #{nif}"
 
-  defp read(place) do
-    with {:error, why} <- File.read(place), do: {:error, :file.format_error(why)}
+  defp read(location) do
+    with {:error, reason} <- File.read(location), do: {:error, :file.format_error(reason)}
   end
 
   defp download(address) do
@@ -165,7 +165,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
       case :httpc.request(:get, request, options, [body_format: :binary], :tiebeam) do
         {:ok, {{_, 200, _}, _, bytes}} -> {:ok, bytes}
         {:ok, {{_, status, reason}, _, _}} -> {:error, "HTTP #{status} #{reason}"}
-        {:error, why} -> {:error, unreachable(why)}
+        {:error, cause} -> {:error, unreachable(cause)}
       end
     after
       :inets.stop(:httpc, :tiebeam)
@@ -190,8 +190,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
       {_family, _options, {:tls_alert, {_, text}}} ->
         to_string(text)
 
-      {_family, _options, why} when is_atom(why) ->
-        "failed to connect (#{why}: #{:inet.format_error(why)})"
+      {_family, _options, reason} when is_atom(reason) ->
+        "failed to connect (#{reason}: #{:inet.format_error(reason)})"
 
       other ->
         inspect(other)
@@ -199,12 +199,12 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   end
 
   defp unreachable(:timeout), do: "request timed out"
-  defp unreachable(why), do: inspect(why)
+  defp unreachable(reason), do: inspect(reason)
 
   defp tls do
     authorities =
       case System.get_env("HEX_CACERTS_PATH") do
-        nil -> [cacerts: system_authorities()]
+        nil -> [cacerts: system_cas()]
         file -> [cacertfile: to_charlist(file)]
       end
 
@@ -213,7 +213,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   end
 
   # Without certificates no server is trusted, and the error says so.
-  defp system_authorities do
+  defp system_cas do
     :public_key.cacerts_get()
   rescue
     _ -> []

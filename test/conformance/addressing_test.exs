@@ -34,17 +34,17 @@ for kind <- Support.Target.kinds() do
         port = Net.free_port()
 
         start_p = fn host ->
-          told = without_epmd(port, host)
-          Beam.start_peer(Net.name("p", host), env: told.env, args: told.beam)
+          node_args = without_epmd(port, host)
+          Beam.start_peer(Net.name("p", host), env: node_args.env, args: node_args.beam)
         end
 
-        told = without_epmd(port, "127.0.0.2")
+        node_args = without_epmd(port, "127.0.0.2")
 
         u =
           Target.start(@kind,
             node: Net.name("u", "127.0.0.2"),
-            env: told.env,
-            args: told[@kind],
+            env: node_args.env,
+            args: node_args[@kind],
             epmd: "none"
           )
 
@@ -64,7 +64,7 @@ for kind <- Support.Target.kinds() do
     describe "dynamic names (#{kind})" do
       test "check 15: an unnamed node gets its name from U" do
         u = Target.start(@kind, node: Net.name("u", "localhost"))
-        [p, q] = for _ <- 1..2, do: Beam.start_nameless()
+        [p, q] = for _ <- 1..2, do: Beam.start_unnamed()
         # A ping does not connect a node that has no name yet.
         assert Beam.on(p, :net_kernel, :connect_node, [u.node]) == true
         assert Beam.on(q, :net_kernel, :connect_node, [u.node]) == true
@@ -83,8 +83,8 @@ for kind <- Support.Target.kinds() do
         # After a disconnect, the node reconnects under whichever name it is assigned.
         Beam.on(p, :erlang, :disconnect_node, [u.node])
         eventually(fn -> Beam.on(p, :net_kernel, :connect_node, [u.node]) == true end)
-        again = %{p | node: Beam.on(p, :erlang, :node, [])}
-        assert u_calls(again, u, again) == again.node
+        named = %{p | node: Beam.on(p, :erlang, :node, [])}
+        assert u_calls(named, u, named) == named.node
       end
     end
 
@@ -174,13 +174,13 @@ for kind <- Support.Target.kinds() do
         port = Net.free_port()
         args = ["-proto_dist", "inet6_tcp", "-start_epmd", "false", "-erl_epmd_port", "#{port}"]
         env = %{"ERL_EPMD_PORT" => "#{Net.free_port()}"}
-        told = [beam: args, rust: ["--common-port", "#{port}"]]
+        node_args = [beam: args, rust: ["--common-port", "#{port}"]]
 
         u =
           Target.start(@kind,
             node: Net.name("u", "::1"),
             env: env,
-            args: told[@kind],
+            args: node_args[@kind],
             epmd: "none"
           )
 

@@ -8,13 +8,15 @@ defmodule Conformance.ChecksTest do
   test "every check has a test or an exemption" do
     assert Enum.map(table(), &elem(&1, 0)) == Enum.to_list(1..@last)
 
-    for {number, why} <- table(),
-        files(why) == [],
-        do: assert(String.length(why) > 20, "check #{number}")
+    for {number, reason} <- table(),
+        files(reason) == [],
+        do: assert(String.length(reason) > 20, "check #{number}")
   end
 
   test "the table lists each check's test files" do
-    for {number, told} <- table(), do: assert({number, files(told)} == {number, named(number)})
+    for {number, description} <- table(),
+        do: assert({number, files(description)} == {number, named(number)})
+
     assert Enum.all?(Map.keys(names()), &(&1 in 1..@last))
   end
 
@@ -25,12 +27,13 @@ defmodule Conformance.ChecksTest do
             ~r/^\| (\d+) \| [^|]+ \| ([^|]+) \|$/m,
             File.read!("#{@directory}/README.md")
           ) do
-      [_, number, told] = row
-      {String.to_integer(number), told}
+      [_, number, description] = row
+      {String.to_integer(number), description}
     end
   end
 
-  defp files(told), do: ~r/`(\w+_test\.exs)`/ |> Regex.scan(told) |> Enum.map(&List.last/1)
+  defp files(description),
+    do: ~r/`(\w+_test\.exs)`/ |> Regex.scan(description) |> Enum.map(&List.last/1)
 
   defp named(number), do: names() |> Map.get(number, []) |> Enum.uniq()
 

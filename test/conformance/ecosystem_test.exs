@@ -131,7 +131,7 @@ for kind <- Support.Target.kinds() do
             ] do
           pid = Node.spawn_link(u.node, :observer_backend, function, arguments)
           send(pid, {self(), :fetch})
-          unless answered?(pid, @kind), do: flunk("#{function} neither answers nor ends")
+          unless replied?(pid, @kind), do: flunk("#{function} neither answers nor ends")
           Process.unlink(pid)
           Process.exit(pid, :kill)
         end
@@ -140,17 +140,17 @@ for kind <- Support.Target.kinds() do
       end
 
       # A BEAM node has the module, so it sends a result.
-      defp answered?(pid, :beam) do
+      defp replied?(pid, :beam) do
         receive do
           {:EXIT, ^pid, _} -> true
-          {:EXIT, _, _} -> answered?(pid, :beam)
+          {:EXIT, _, _} -> replied?(pid, :beam)
           _ -> true
         after
           10_000 -> false
         end
       end
 
-      defp answered?(pid, :rust) do
+      defp replied?(pid, :rust) do
         receive do
           {:EXIT, ^pid, {:undef, [{:observer_backend, _, _, _} | _]}} -> true
         after
@@ -167,7 +167,7 @@ for kind <- Support.Target.kinds() do
       # Such clients treat the next message as the reply to their request.
       test "a client receives no unsolicited messages", %{u: u} do
         raw = RawPeer.connect!(u.node, flags: RawPeer.hidden())
-        assert RawPeer.round_trip_with_greetings(raw) == []
+        assert RawPeer.round_trip_with_hellos(raw) == []
         # A cluster sends its first hellos within this time.
         assert RawPeer.receive_signal(raw, 3_000) == :timeout
       end
@@ -206,7 +206,7 @@ for kind <- Support.Target.kinds() do
           fn i -> {i, erl_call(u, ["-h", "c#{i}", "-a", "fixture add [#{i},1]"])} end,
           timeout: 60_000
         )
-        |> Enum.each(fn {:ok, {i, answer}} -> assert answer == {"#{i + 1}", 0} end)
+        |> Enum.each(fn {:ok, {i, reply}} -> assert reply == {"#{i + 1}", 0} end)
       end
 
       test "a wrong cookie is rejected", %{u: u} do

@@ -13,8 +13,8 @@ for kind <- Support.Target.kinds() do
 
     defp echo(u, term, timeout) do
       send({:echo, u.node}, {self(), term})
-      assert_receive {pid, back} when node(pid) == u.node, timeout
-      back
+      assert_receive {pid, echoed} when node(pid) == u.node, timeout
+      echoed
     end
 
     describe "large messages (#{kind})" do
@@ -23,9 +23,9 @@ for kind <- Support.Target.kinds() do
         test "check 22: a message of #{size} bytes round-trips", %{u: u} do
           binary = pattern(@size)
           # Compare digests to avoid printing a 64 MB diff.
-          back = echo(u, binary, 120_000)
-          assert byte_size(back) == @size
-          assert :erlang.md5(back) == :erlang.md5(binary)
+          echoed = echo(u, binary, 120_000)
+          assert byte_size(echoed) == @size
+          assert :erlang.md5(echoed) == :erlang.md5(binary)
         end
       end
 
@@ -147,8 +147,8 @@ for kind <- Support.Target.kinds() do
         if @kind == :rust do
           for count <- [0, 0xFFFFFFFFFFFFFFFF, 1 <<< 40] do
             raw = fragments(u)
-            me = RawPeer.pid(raw, 1)
-            control = versionless({22, me, Target.on(u, :erlang, :whereis, [:echo])})
+            raw_pid = RawPeer.pid(raw, 1)
+            control = versionless({22, raw_pid, Target.on(u, :erlang, :whereis, [:echo])})
             RawPeer.send_packet(raw, [<<131, 69, 5::64, count::64, 0>>, control, "part"])
             RawPeer.await_closed(raw)
           end
@@ -166,13 +166,13 @@ for kind <- Support.Target.kinds() do
 
       test "check 27: interleaved fragments are reassembled", %{u: u} do
         raw = fragments(u)
-        me = RawPeer.pid(raw, 1)
+        raw_pid = RawPeer.pid(raw, 1)
         echo = Target.on(u, :erlang, :whereis, [:echo])
 
         <<a::binary-size(3), b::binary-size(4), c::binary>> =
           versionless({echo_to(self()), "in three parts"})
 
-        control = versionless({22, me, echo})
+        control = versionless({22, raw_pid, echo})
         RawPeer.send_packet(raw, [<<131, 69, 5::64, 3::64, 0>>, control, a])
         RawPeer.send_packet(raw, [<<131, 68, 0>>, control, versionless({self(), :in_between})])
         RawPeer.send_packet(raw, [<<131, 70, 5::64, 2::64>>, b])
@@ -228,20 +228,20 @@ for kind <- Support.Target.kinds() do
         assert connected
 
         outcomes =
-          for {what, packet} <- bad_packets() do
+          for {label, packet} <- bad_packets() do
             Task.async(fn ->
               raw = RawPeer.connect!(u.node)
               RawPeer.send_packet(raw, packet.(RawPeer.pid(raw, 1), echo))
               # If the round trip succeeds, the connection was left open.
               RawPeer.send_name_message(raw, :echo, {RawPeer.pid(raw, 7), :still_open})
-              outcome = what_follows(raw)
+              outcome = connection_state(raw)
               RawPeer.close(raw)
-              {what, outcome}
+              {label, outcome}
             end)
           end
           |> Task.await_many(30_000)
 
-        still_open = for {what, :open} <- outcomes, do: what
+        still_open = for {label, :open} <- outcomes, do: label
         assert Enum.sort(still_open) == tolerated(u.kind)
 
         RawPeer.round_trip(other)
@@ -256,29 +256,32 @@ for kind <- Support.Target.kinds() do
       defp tolerated(:beam), do: ["a wrong head"]
       defp tolerated(:rust), do: ["an UNLINK_ID to an earlier life", "an exit to an earlier life"]
 
-      defp what_follows(raw) do
+      defp connection_state(raw) do
         case RawPeer.receive_signal(raw) do
           :closed -> :closed
           {_, {_, :still_open}} -> :open
-          {_, _} -> what_follows(raw)
+          {_, _} -> connection_state(raw)
         end
       end
 
       # Packets that are invalid on a connection without atom cache and fragments. Each function
       # takes a pid on the peer and the pid of U's `echo`.
       defp bad_packets do
-        send_with = fn payload -> fn me, echo -> [112, encode({22, me, echo}), payload] end end
+        send_with = fn payload ->
+          fn raw_pid, echo -> [112, encode({22, raw_pid, echo}), payload] end
+        end
+
         control = fn control -> fn _, _ -> [112, control] end end
 
         %{
           "one byte" => fn _, _ -> [112] end,
-          "a wrong head" => fn me, echo -> [113, encode({22, me, echo}), encode(:x)] end,
-          "a distribution header where none is agreed" => fn me, echo ->
-            [131, 68, 0, versionless({22, me, echo}), versionless(:x)]
+          "a wrong head" => fn raw_pid, echo -> [113, encode({22, raw_pid, echo}), encode(:x)] end,
+          "a distribution header where none is agreed" => fn raw_pid, echo ->
+            [131, 68, 0, versionless({22, raw_pid, echo}), versionless(:x)]
           end,
           "a fragment where none is agreed" => fn _, _ -> [<<131, 70, 5::64, 1::64>>, "x"] end,
-          "a control message without a version" => fn me, echo ->
-            [112, versionless({22, me, echo}), encode(:x)]
+          "a control message without a version" => fn raw_pid, echo ->
+            [112, versionless({22, raw_pid, echo}), encode(:x)]
           end,
           "a control message that is an atom" => control.(encode(:hello)),
           "an empty tuple" => control.(encode({})),
@@ -287,7 +290,7 @@ for kind <- Support.Target.kinds() do
           "an operation of long ago" => control.(encode({5})),
           "too few elements" => control.(encode({1, 2})),
           "a control message cut off" => control.(<<131, 104, 3, 97>>),
-          "no payload" => fn me, echo -> [112, encode({22, me, echo})] end,
+          "no payload" => fn raw_pid, echo -> [112, encode({22, raw_pid, echo})] end,
           "a payload cut off" => send_with.(<<131, 109, 100::32, "short">>),
           "a payload without a version" => send_with.(<<97, 1>>),
           "a tag that does not exist" => send_with.(<<131, 255>>),
@@ -316,19 +319,21 @@ for kind <- Support.Target.kinds() do
           "exit/2 from another node's pid" => fn _, echo ->
             [112, encode({26, pid(:other@h, 1, 0, 1), echo}), encode(:kill)]
           end,
-          "a link to a third node's pid" => fn me, _ ->
-            [112, encode({1, me, pid(:other@h, 1, 0, 1)})]
+          "a link to a third node's pid" => fn raw_pid, _ ->
+            [112, encode({1, raw_pid, pid(:other@h, 1, 0, 1)})]
           end,
-          "an exit to an earlier life" => fn me, echo ->
-            [112, encode({24, me, stale(echo)}), encode(:x)]
+          "an exit to an earlier life" => fn raw_pid, echo ->
+            [112, encode({24, raw_pid, stale(echo)}), encode(:x)]
           end,
-          "an UNLINK_ID of 0" => fn me, echo -> [112, encode({35, 0, me, echo})] end,
-          "an UNLINK_ID of 65 bits" => fn me, echo -> [112, encode({35, 1 <<< 64, me, echo})] end,
-          "an UNLINK_ID to an earlier life" => fn me, echo ->
-            [112, encode({35, 1, me, stale(echo)})]
+          "an UNLINK_ID of 0" => fn raw_pid, echo -> [112, encode({35, 0, raw_pid, echo})] end,
+          "an UNLINK_ID of 65 bits" => fn raw_pid, echo ->
+            [112, encode({35, 1 <<< 64, raw_pid, echo})]
           end,
-          "a message to an atom as if it were a pid" => fn me, _ ->
-            [112, encode({22, me, :echo}), encode(:x)]
+          "an UNLINK_ID to an earlier life" => fn raw_pid, echo ->
+            [112, encode({35, 1, raw_pid, stale(echo)})]
+          end,
+          "a message to an atom as if it were a pid" => fn raw_pid, _ ->
+            [112, encode({22, raw_pid, :echo}), encode(:x)]
           end
         }
       end
@@ -374,33 +379,38 @@ for kind <- Support.Target.kinds() do
 
       test "packets that OTP tolerates keep the connection open", %{u: u} do
         raw = RawPeer.connect!(u.node)
-        me = RawPeer.pid(raw, 1)
+        raw_pid = RawPeer.pid(raw, 1)
         echo = Target.on(u, :erlang, :whereis, [:echo])
         ref = RawPeer.reference(raw, [1, 2, 3])
-        ours = reference(u.node, creation(echo), [1, 2, 3])
+        local_ref = reference(u.node, creation(echo), [1, 2, 3])
         other = pid(:other@h, 1, 0, 1)
 
-        RawPeer.send_signal(raw, {24, me, echo}, :no_link)
-        RawPeer.send_signal(raw, {3, me, echo, :no_link})
-        RawPeer.send_signal(raw, {28, me, echo, ours}, :unknown)
-        RawPeer.send_signal(raw, {21, me, echo, ours, :unknown})
-        RawPeer.send_signal(raw, {36, 77, me, echo})
-        RawPeer.send_signal(raw, {20, me, echo, ref})
-        RawPeer.send_signal(raw, {20, me, :no_such_name, ref})
-        RawPeer.send_signal(raw, {31, ours, echo, 0, me})
-        RawPeer.send_signal(raw, {33, me, ours}, :no_alias)
-        RawPeer.send_signal(raw, {33, me, reference(:other@h, 1, [1, 2, 3])}, :no_alias)
-        RawPeer.send_signal(raw, {6, me, :"", :no_such_name}, :hello)
+        RawPeer.send_signal(raw, {24, raw_pid, echo}, :no_link)
+        RawPeer.send_signal(raw, {3, raw_pid, echo, :no_link})
+        RawPeer.send_signal(raw, {28, raw_pid, echo, local_ref}, :unknown)
+        RawPeer.send_signal(raw, {21, raw_pid, echo, local_ref, :unknown})
+        RawPeer.send_signal(raw, {36, 77, raw_pid, echo})
+        RawPeer.send_signal(raw, {20, raw_pid, echo, ref})
+        RawPeer.send_signal(raw, {20, raw_pid, :no_such_name, ref})
+        RawPeer.send_signal(raw, {31, local_ref, echo, 0, raw_pid})
+        RawPeer.send_signal(raw, {33, raw_pid, local_ref}, :no_alias)
+        RawPeer.send_signal(raw, {33, raw_pid, reference(:other@h, 1, [1, 2, 3])}, :no_alias)
+        RawPeer.send_signal(raw, {6, raw_pid, :"", :no_such_name}, :hello)
         RawPeer.send_signal(raw, {22, other, echo}, :from_another)
-        RawPeer.send_signal(raw, {22, me, other}, :to_another)
+        RawPeer.send_signal(raw, {22, raw_pid, other}, :to_another)
         RawPeer.send_signal(raw, {2, :"", echo}, :old_operation)
         RawPeer.send_signal(raw, {7, other, echo})
 
-        RawPeer.send_packet(raw, [112, encode({22, me, echo}), encode(:then), "bytes that follow"])
+        RawPeer.send_packet(raw, [
+          112,
+          encode({22, raw_pid, echo}),
+          encode(:then),
+          "bytes that follow"
+        ])
 
         RawPeer.send_packet(raw, [])
-        RawPeer.send_signal(raw, {12, :"", echo, {1, 17, 2, me, 0}}, :traced)
-        RawPeer.send_signal(raw, {23, me, echo, {1, 17, 2, me, 0}}, :traced)
+        RawPeer.send_signal(raw, {12, :"", echo, {1, 17, 2, raw_pid, 0}}, :traced)
+        RawPeer.send_signal(raw, {23, raw_pid, echo, {1, 17, 2, raw_pid, 0}}, :traced)
         assert RawPeer.round_trip(raw) == []
         RawPeer.close(raw)
       end

@@ -89,11 +89,11 @@ for kind <- Support.Target.kinds() do
         end
 
         pid = Node.spawn(u.node, :fixture, :sleep, [60_000])
-        me = self()
+        parent = self()
 
         killer =
           Task.async(fn ->
-            eventually(fn -> Process.info(me, :status) == {:status, :waiting} end)
+            eventually(fn -> Process.info(parent, :status) == {:status, :waiting} end)
             Process.exit(pid, {:shutdown, 1})
           end)
 

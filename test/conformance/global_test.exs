@@ -18,7 +18,8 @@ for kind <- Support.Target.kinds() do
     defp whereis(target, name), do: Target.on(target, :global, :whereis_name, [name])
     defp register(target, name, pid), do: Target.on(target, :global, :register_name, [name, pid])
 
-    defp everywhere?(targets, name, pid), do: Enum.all?(targets, &(whereis(&1, name) == pid))
+    defp registered_on_all?(targets, name, pid),
+      do: Enum.all?(targets, &(whereis(&1, name) == pid))
 
     describe "names (#{kind})" do
       for {order, prefix} <- [smaller: "a", greater: "z"] do
@@ -42,18 +43,18 @@ for kind <- Support.Target.kinds() do
       test "check 53: a registered name is visible and taken everywhere" do
         %{u: u, p: p, q: q} = cluster()
         {:yes, on_u} = Target.on(u, :global_register, [:from_u])
-        assert everywhere?([u, p, q], :from_u, on_u)
+        assert registered_on_all?([u, p, q], :from_u, on_u)
         {:yes, on_p} = Target.on(p, :global_register, [:from_p])
-        assert everywhere?([u, p, q], :from_p, on_p)
+        assert registered_on_all?([u, p, q], :from_p, on_p)
         assert {:no, _} = Target.on(u, :global_register, [:from_p])
         assert {:no, _} = Target.on(q, :global_register, [:from_u])
-        assert everywhere?([u, p, q], :from_p, on_p)
+        assert registered_on_all?([u, p, q], :from_p, on_p)
         # `global` allows a process only one name.
         assert register(u, :another, on_u) == :no
         # Any node may register a process that runs on another one.
-        elsewhere = Target.on(q, :spawn_echo, [])
-        assert register(u, :elsewhere, elsewhere) == :yes
-        assert everywhere?([u, p, q], :elsewhere, elsewhere)
+        remote = Target.on(q, :spawn_echo, [])
+        assert register(u, :elsewhere, remote) == :yes
+        assert registered_on_all?([u, p, q], :elsewhere, remote)
         assert Target.on(p, :global, :send, [:from_u, {self(), :hello}]) == on_u
         assert_receive {^on_u, :hello}
         assert Target.on(u, :global, :send, [:from_p, {self(), :hello}]) == on_p
@@ -67,29 +68,29 @@ for kind <- Support.Target.kinds() do
         {:yes, first} = Target.on(u, :global_register, [:name])
         second = Target.on(p, :spawn_echo, [])
         assert Target.on(u, :global, :re_register_name, [:name, second]) == :yes
-        assert everywhere?(all, :name, second)
+        assert registered_on_all?(all, :name, second)
         assert Target.on(q, :global, :re_register_name, [:name, first]) == :yes
-        assert everywhere?(all, :name, first)
+        assert registered_on_all?(all, :name, first)
         # The exit of a process that has lost the name does not unregister it.
         Process.exit(second, :kill)
         assert Target.on(p, :global_unregister, [:name]) == :ok
-        assert everywhere?(all, :name, :undefined)
+        assert registered_on_all?(all, :name, :undefined)
         {:yes, _} = Target.on(q, :global_register, [:name])
         assert Target.on(u, :global_unregister, [:name]) == :ok
         assert Target.on(u, :global_unregister, [:name]) == :ok
-        assert everywhere?(all, :name, :undefined)
+        assert registered_on_all?(all, :name, :undefined)
 
         {:yes, on_u} = Target.on(u, :global_register, [:dies_on_u])
         {:yes, on_p} = Target.on(p, :global_register, [:dies_on_p])
         send(on_u, {:stop, :normal})
         Process.exit(on_p, :kill)
-        eventually(fn -> everywhere?(all, :dies_on_u, :undefined) end)
-        eventually(fn -> everywhere?(all, :dies_on_p, :undefined) end)
+        eventually(fn -> registered_on_all?(all, :dies_on_u, :undefined) end)
+        eventually(fn -> registered_on_all?(all, :dies_on_p, :undefined) end)
 
         {:yes, _} = Target.on(u, :global_register, [:of_u])
         {:yes, _} = Target.on(p, :global_register, [:of_p])
         Target.kill(p)
-        eventually(fn -> everywhere?([u, q], :of_p, :undefined) end)
+        eventually(fn -> registered_on_all?([u, q], :of_p, :undefined) end)
         Target.kill(u)
         eventually(fn -> whereis(q, :of_u) == :undefined end)
         Mesh.await_joined([q])
@@ -100,7 +101,7 @@ for kind <- Support.Target.kinds() do
         dead = Target.on(p, :spawn_echo, [])
         Process.exit(dead, :kill)
         assert register(u, :dead, dead) == :yes
-        eventually(fn -> everywhere?([u, p, q], :dead, :undefined) end)
+        eventually(fn -> registered_on_all?([u, p, q], :dead, :undefined) end)
       end
 
       test "check 55: any term is a valid name" do
@@ -176,7 +177,7 @@ for kind <- Support.Target.kinds() do
           c = conflict(@prefix, [], [])
           assert_killed(c, c.greater)
           assert_alive(c, c.smaller)
-          assert everywhere?(c.all, :name, c.smaller)
+          assert registered_on_all?(c.all, :name, c.smaller)
         end
 
         test "check 56: random_notify_name notifies one process (U's name is #{order})" do
@@ -185,7 +186,7 @@ for kind <- Support.Target.kinds() do
           loser = c.greater
           assert_receive {:relayed, ^loser, {:global_name_conflict, :name}}
           for pid <- [c.smaller, c.greater], do: assert_alive(c, pid)
-          assert everywhere?(c.all, :name, c.smaller)
+          assert registered_on_all?(c.all, :name, c.smaller)
         end
 
         test "check 56: notify_all_name notifies both and unregisters (U's name is #{order})" do
@@ -194,7 +195,7 @@ for kind <- Support.Target.kinds() do
           assert_receive {:relayed, ^one, {:global_name_conflict, :name, ^other}}
           assert_receive {:relayed, ^other, {:global_name_conflict, :name, ^one}}
           for pid <- [one, other], do: assert_alive(c, pid)
-          assert everywhere?(c.all, :name, :undefined)
+          assert registered_on_all?(c.all, :name, :undefined)
         end
 
         test "check 56: a custom resolver picks the winner (U's name is #{order})" do
@@ -203,7 +204,7 @@ for kind <- Support.Target.kinds() do
           loser = c.smaller
           assert_receive {:relayed, ^loser, {:lost, :name}}
           for pid <- [c.smaller, c.greater], do: assert_alive(c, pid)
-          assert everywhere?(c.all, :name, c.greater)
+          assert registered_on_all?(c.all, :name, c.greater)
         end
       end
 
@@ -213,7 +214,7 @@ for kind <- Support.Target.kinds() do
         c = conflict("z", [], [closure])
         loser = c.smaller
         assert_receive {:relayed, ^loser, {:lost, {:told, :name}}}
-        assert everywhere?(c.all, :name, c.greater)
+        assert registered_on_all?(c.all, :name, c.greater)
       end
 
       test "check 56: a resolver closure passes through U unchanged" do
@@ -241,10 +242,10 @@ for kind <- Support.Target.kinds() do
         Mesh.join(beams)
         u = Target.start(@kind)
         Mesh.dial(u, hd(beams))
-        took = Mesh.await_joined([u | beams])
+        elapsed = Mesh.await_joined([u | beams])
 
         # OTP's locker waits 0.2 to 3 s before it starts. The rest allows for load.
-        assert took < 30_000
+        assert elapsed < 30_000
         for beam <- beams, do: assert(Mesh.call(beam, :get_protocol_version) == 8)
         assert Mesh.call(u, :get_protocol_version) == 8
         assert Enum.sort(Mesh.call(u, :get_synced)) == Enum.sort(Enum.map(beams, & &1.node))
@@ -300,11 +301,11 @@ for kind <- Support.Target.kinds() do
 
         # The test node stores U's hello without replying.
         defp locker(u) do
-          {:dictionary, kept} =
+          {:dictionary, dictionary} =
             :global_name_server |> Process.whereis() |> Process.info(:dictionary)
 
           with {_, {_version, {:locker, _, _, locker}, _tag}} <-
-                 List.keyfind(kept, {:pre_connect, u.node}, 0),
+                 List.keyfind(dictionary, {:pre_connect, u.node}, 0),
                do: locker
         end
       end
@@ -327,11 +328,11 @@ for kind <- Support.Target.kinds() do
       test "check 60: a lock is exclusive until its owner exits" do
         %{u: u, p: p, q: q} = cluster()
         nodes = Enum.map([u, p, q], & &1.node)
-        me = {:resource, self()}
+        lock_id = {:resource, self()}
         other = {:resource, :other}
-        assert :global.set_lock(me, nodes)
+        assert :global.set_lock(lock_id, nodes)
         # A second request with the same requester id gets the lock, too.
-        assert :global.set_lock(me, nodes, 0)
+        assert :global.set_lock(lock_id, nodes, 0)
         assert Task.await(Task.async(fn -> :global.set_lock(other, nodes, 0) end)) == false
         assert Task.await(Task.async(fn -> :global.set_lock(other, [u.node], 0) end)) == false
         assert [{:resource, owner, [{owner, _}]}] = Mesh.locks(u)
@@ -339,15 +340,15 @@ for kind <- Support.Target.kinds() do
         # Another requester cannot release the lock.
         Task.await(Task.async(fn -> :global.del_lock(other, nodes) end))
         assert [{:resource, ^owner, _}] = Mesh.locks(u)
-        assert :global.del_lock(me, nodes)
+        assert :global.del_lock(lock_id, nodes)
         for target <- [u, p, q], do: assert(Mesh.locks(target) == [])
 
-        {:ok, dies} =
+        {:ok, victim} =
           Task.start(fn -> :global.set_lock(other, nodes) && Process.sleep(:infinity) end)
 
         eventually(fn -> length(Mesh.locks(u)) == 1 end)
-        waits = Task.async(fn -> :global.set_lock(me, nodes) end)
-        Process.exit(dies, :kill)
+        waits = Task.async(fn -> :global.set_lock(lock_id, nodes) end)
+        Process.exit(victim, :kill)
         assert Task.await(waits, 30_000)
         eventually(fn -> Mesh.locks(u) == [] end)
       end
@@ -392,8 +393,8 @@ for kind <- Support.Target.kinds() do
         end
 
         for target <- all, do: assert(Mesh.locks(target) == [])
-        dies = Target.on(u, :global_trans, [:of_u, self()])
-        assert_receive {:entered, ^dies}
+        victim = Target.on(u, :global_trans, [:of_u, self()])
+        assert_receive {:entered, ^victim}
         waits = Target.on(p, :global_trans, [:of_u, self()])
         refute_receive {:entered, _}, 300
         Target.kill(u)
@@ -441,20 +442,26 @@ for kind <- Support.Target.kinds() do
         # tell it to remove P, and restarts its exchange with P. Each `global` then waits forever
         # for the other (`pending` in OTP's state), although the nodes are connected. This was
         # observed in two of about thirty all-BEAM clusters.
-        together = [p: [:q, :u], q: [:p, :u]]
-        away = [p: [:q], q: [:p]]
+        connected = [p: [:q, :u], q: [:p, :u]]
+        disconnected = [p: [:q], q: [:p]]
         halfway = [p: [:q, :u], q: [:p]]
 
         roles = %{u.node => :u, p.node => :p, q.node => :q}
-        ended = Aftermath.ended([p: p, q: q], roles, [:meanwhile], [together, away, halfway])
 
-        for {role, seen} <- ended do
-          assert seen.known == seen.nodes or seen.known == away[role]
+        outcome =
+          Aftermath.await_topology([p: p, q: q], roles, [:meanwhile], [
+            connected,
+            disconnected,
+            halfway
+          ])
+
+        for {role, seen} <- outcome do
+          assert seen.known == seen.nodes or seen.known == disconnected[role]
           assert seen.names == [meanwhile: :p]
           assert seen.locks == []
         end
 
-        assert Aftermath.registers?(p: p, q: q)
+        assert Aftermath.can_register?(p: p, q: q)
       end
     end
 
@@ -470,7 +477,7 @@ for kind <- Support.Target.kinds() do
           Target.on(p, :erlang, :disconnect_node, [u.node])
           eventually(fn -> u.node not in Mesh.known(p) end)
           eventually(fn -> Mesh.known(u) != [] end)
-          groups = Mesh.settled(all)
+          groups = Mesh.await_stable(all)
           group = Enum.find(groups, &(u.node in &1))
           assert length(group) > 1
           Mesh.await_joined(Enum.filter(all, &(&1.node in group)))
@@ -511,16 +518,16 @@ for kind <- Support.Target.kinds() do
 
       test "check 66: a peer without connect_all blocks no node" do
         [p] = start_beams(["p"])
-        [alone] = start_beams(["q"], args: ["-kernel", "connect_all", "false"])
+        [isolated] = start_beams(["q"], args: ["-kernel", "connect_all", "false"])
         u = Target.start(@kind)
         Mesh.join([u, p])
-        assert Mesh.dial(alone, u)
-        eventually(fn -> alone.node in Target.on(u, :erlang, :nodes, []) end)
+        assert Mesh.dial(isolated, u)
+        eventually(fn -> isolated.node in Target.on(u, :erlang, :nodes, []) end)
         assert {:yes, pid} = Target.on(u, :global_register, [:of_u])
         assert whereis(p, :of_u) == pid
-        assert whereis(alone, :of_u) == :undefined
-        refute alone.node in Target.on(p, :erlang, :nodes, [])
-        Target.on(alone, :erlang, :disconnect_node, [u.node])
+        assert whereis(isolated, :of_u) == :undefined
+        refute isolated.node in Target.on(p, :erlang, :nodes, [])
+        Target.on(isolated, :erlang, :disconnect_node, [u.node])
         Mesh.await_joined([u, p])
       end
 

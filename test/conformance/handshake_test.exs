@@ -47,7 +47,7 @@ for kind <- Support.Target.kinds() do
             # milliseconds.
             {delay, random} = :rand.uniform_s(2_000, random)
             {first, random} = :rand.uniform_s(random)
-            told = "round #{round} of #{rounds}, replay with TIEBEAM_SEED=#{seed}"
+            label = "round #{round} of #{rounds}, replay with TIEBEAM_SEED=#{seed}"
 
             dials = [
               fn -> Beam.on(p, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) end,
@@ -65,13 +65,13 @@ for kind <- Support.Target.kinds() do
                 end)
               end
 
-            assert Task.await_many(tasks, 60_000) == [3, 3], told
+            assert Task.await_many(tasks, 60_000) == [3, 3], label
             events = Beam.on(p, Support.NodeObserver, :events, [observer])
-            assert events == [nodeup: u.node], "#{told}: #{inspect(events)}"
+            assert events == [nodeup: u.node], "#{label}: #{inspect(events)}"
 
             # A connection that comes up later belongs to the next round, and is reported there.
             eventually(fn ->
-              apart?(p, u) and Beam.on(p, Support.NodeObserver, :forget, [observer]) == :ok and
+              disconnected?(p, u) and Beam.on(p, Support.NodeObserver, :forget, [observer]) == :ok and
                 Beam.on(p, :erlang, :nodes, []) == []
             end)
 
@@ -81,7 +81,7 @@ for kind <- Support.Target.kinds() do
       end
 
       # An in-flight `global` hello may reconnect the nodes.
-      defp apart?(p, u) do
+      defp disconnected?(p, u) do
         Beam.on(p, :erlang, :disconnect_node, [u.node])
         Beam.on(p, :erlang, :nodes, []) == [] and p.node not in Target.on(u, :erlang, :nodes, [])
       end
@@ -119,7 +119,7 @@ for kind <- Support.Target.kinds() do
       test "check 7: U continues after ok_simultaneous" do
         dialled("raw", fn listener, u, socket, flags ->
           RawPeer.send_status(socket, "ok_simultaneous")
-          {:ok, raw} = RawPeer.accept_proof(socket, listener, u.node, flags)
+          {:ok, raw} = RawPeer.finish_accept(socket, listener, u.node, flags)
           raw
         end)
       end
@@ -128,7 +128,7 @@ for kind <- Support.Target.kinds() do
         dialled("raw", fn listener, u, socket, flags ->
           RawPeer.send_status(socket, "alive")
           assert {:ok, "true"} = RawPeer.status(socket)
-          {:ok, raw} = RawPeer.accept_proof(socket, listener, u.node, flags)
+          {:ok, raw} = RawPeer.finish_accept(socket, listener, u.node, flags)
           raw
         end)
       end
@@ -150,7 +150,7 @@ for kind <- Support.Target.kinds() do
         assert name == u.node
         assert {:error, {:status, "nok"}} = RawPeer.connect(u.node, name: listener.name)
         RawPeer.send_status(socket, "ok")
-        {:ok, raw} = RawPeer.accept_proof(socket, listener, u.node, flags)
+        {:ok, raw} = RawPeer.finish_accept(socket, listener, u.node, flags)
         received(raw, u, task)
       end
 
@@ -159,20 +159,23 @@ for kind <- Support.Target.kinds() do
         listener = RawPeer.listen(Net.name("z"))
         task = send_from(u, listener.name)
         {socket, _, _, _} = RawPeer.accept(listener)
-        ours = RawPeer.open(u.node)
+        outgoing = RawPeer.open(u.node)
 
         assert {:ok, "ok_simultaneous"} =
-                 RawPeer.introduce(ours, listener.name, RawPeer.pass_through())
+                 RawPeer.start_handshake(outgoing, listener.name, RawPeer.pass_through())
 
         # U gave up its own attempt.
         RawPeer.await_closed(socket)
-        {:ok, raw} = RawPeer.prove(ours, u.node, listener.name, RawPeer.pass_through())
+
+        {:ok, raw} =
+          RawPeer.finish_handshake(outgoing, u.node, listener.name, RawPeer.pass_through())
+
         received(raw, u, task)
       end
 
-      # Makes U dial a raw peer that responds with `answer`. U's queued data must arrive on the
+      # Makes U dial a raw peer that responds with `reply`. U's queued data must arrive on the
       # winning connection.
-      defp dialled(prefix, answer) do
+      defp dialled(prefix, reply) do
         u = Target.start(@kind)
         listener = RawPeer.listen(Net.name(prefix))
         task = send_from(u, listener.name)
@@ -180,7 +183,7 @@ for kind <- Support.Target.kinds() do
         assert name == u.node
         assert creation == creation(Target.on(u, :erlang, :whereis, [:echo]))
         assert (flags &&& RawPeer.published()) == RawPeer.published()
-        raw = answer.(listener, u, socket, flags)
+        raw = reply.(listener, u, socket, flags)
         received(raw, u, task)
       end
 
@@ -197,9 +200,9 @@ for kind <- Support.Target.kinds() do
 
         assert Task.await(task, 60_000) == :ok
         assert raw.name in Target.on(u, :erlang, :nodes, [])
-        after_it = RawPeer.round_trip(raw)
+        signals = RawPeer.round_trip(raw)
 
-        refute Enum.any?(before ++ after_it, fn {_, message} ->
+        refute Enum.any?(before ++ signals, fn {_, message} ->
                  is_tuple(message) and elem(message, 0) == :lost_connection
                end)
 
@@ -215,9 +218,9 @@ for kind <- Support.Target.kinds() do
         assert old.name in Target.on(u, :erlang, :nodes, [])
 
         socket = RawPeer.open(u.node)
-        assert {:ok, "alive"} = RawPeer.introduce(socket, name, RawPeer.pass_through(), 77)
+        assert {:ok, "alive"} = RawPeer.start_handshake(socket, name, RawPeer.pass_through(), 77)
         :ok = RawPeer.send_status(socket, "true")
-        {:ok, new} = RawPeer.prove(socket, u.node, name, RawPeer.pass_through(), 77)
+        {:ok, new} = RawPeer.finish_handshake(socket, u.node, name, RawPeer.pass_through(), 77)
         RawPeer.await_closed(old)
         RawPeer.round_trip(new)
         assert name in Target.on(u, :erlang, :nodes, [])
@@ -230,18 +233,23 @@ for kind <- Support.Target.kinds() do
         # U sends the acknowledgement before it treats the connection as up.
         RawPeer.round_trip(old)
         socket = RawPeer.open(u.node)
-        assert {:ok, "alive"} = RawPeer.introduce(socket, name, RawPeer.pass_through(), 77)
+        assert {:ok, "alive"} = RawPeer.start_handshake(socket, name, RawPeer.pass_through(), 77)
         :ok = RawPeer.send_status(socket, "false")
         RawPeer.await_closed(socket)
         RawPeer.round_trip(old)
 
         # The old connection also survives if the peer disconnects or fails the cookie challenge.
-        gone = RawPeer.open(u.node)
-        assert {:ok, "alive"} = RawPeer.introduce(gone, name, RawPeer.pass_through(), 78)
-        RawPeer.close(gone)
+        abandoned = RawPeer.open(u.node)
+
+        assert {:ok, "alive"} =
+                 RawPeer.start_handshake(abandoned, name, RawPeer.pass_through(), 78)
+
+        RawPeer.close(abandoned)
         RawPeer.round_trip(old)
 
-        wrong = eventually(fn -> with {:error, :closed} <- insist(u, name), do: nil end)
+        wrong =
+          eventually(fn -> with {:error, :closed} <- replace_connection(u, name), do: nil end)
+
         assert wrong == :wrong_cookie
         RawPeer.round_trip(old)
         RawPeer.close(old)
@@ -249,14 +257,14 @@ for kind <- Support.Target.kinds() do
 
       # Confirms the new connection, then fails the cookie challenge. U does not reply while an
       # earlier attempt holds the slot.
-      defp insist(u, name) do
+      defp replace_connection(u, name) do
         socket = RawPeer.open(u.node)
 
-        with {:ok, "alive"} <- RawPeer.introduce(socket, name, RawPeer.pass_through(), 79) do
+        with {:ok, "alive"} <- RawPeer.start_handshake(socket, name, RawPeer.pass_through(), 79) do
           :ok = RawPeer.send_status(socket, "true")
 
           assert {:error, :closed} =
-                   RawPeer.prove(socket, u.node, name, RawPeer.pass_through(), 79,
+                   RawPeer.finish_handshake(socket, u.node, name, RawPeer.pass_through(), 79,
                      cookie: "wrong"
                    )
 
@@ -273,8 +281,8 @@ for kind <- Support.Target.kinds() do
 
         Target.kill(u)
         eventually(fn -> Net.epmd_lookup(u.node) == :unknown end)
-        again = Target.start(@kind, node: u.node)
-        eventually(fn -> Beam.on(p, :net_adm, :ping, [again.node]) == :pong end)
+        restarted = Target.start(@kind, node: u.node)
+        eventually(fn -> Beam.on(p, :net_adm, :ping, [restarted.node]) == :pong end)
 
         assert Beam.on(p, Support.NodeObserver, :events, [observer]) == [
                  nodedown: u.node,
@@ -359,8 +367,8 @@ for kind <- Support.Target.kinds() do
       # them.
       @since_26 [0x2000000, 0x400000000]
 
-      defp asks_for_more?(:rust), do: false
-      defp asks_for_more?(:beam), do: Support.Releases.own() >= 26
+      defp requires_more_flags?(:rust), do: false
+      defp requires_more_flags?(:beam), do: Support.Releases.own() >= 26
 
       test "check 12: a missing mandatory flag gets not_allowed", %{u: u} do
         # The flags that OTP 25 requires: extended references, fun tags, new fun tags, extended
@@ -380,12 +388,12 @@ for kind <- Support.Target.kinds() do
           0x1000000
         ]
 
-        for flag <- if(asks_for_more?(u.kind), do: of_25 ++ @since_26, else: of_25) do
+        for flag <- if(requires_more_flags?(u.kind), do: of_25 ++ @since_26, else: of_25) do
           digest = 0x4000000
           flags = RawPeer.pass_through() &&& bnot(digest ||| flag)
           socket = RawPeer.open(u.node)
 
-          assert {:ok, "not_allowed"} = RawPeer.introduce(socket, Net.name("raw"), flags),
+          assert {:ok, "not_allowed"} = RawPeer.start_handshake(socket, Net.name("raw"), flags),
                  "without flag 0x#{Integer.to_string(flag, 16)}"
 
           RawPeer.await_closed(socket)
@@ -396,18 +404,20 @@ for kind <- Support.Target.kinds() do
         digest = 0x4000000
 
         # The digest flag covers only OTP 25's mandatory flags.
-        if asks_for_more?(u.kind) do
+        if requires_more_flags?(u.kind) do
           socket = RawPeer.open(u.node)
-          assert {:ok, "not_allowed"} = RawPeer.introduce(socket, Net.name("raw"), digest)
+          assert {:ok, "not_allowed"} = RawPeer.start_handshake(socket, Net.name("raw"), digest)
           RawPeer.close(socket)
         end
 
         socket = RawPeer.open(u.node)
 
         flags =
-          if asks_for_more?(u.kind), do: Enum.reduce(@since_26, digest, &bor/2), else: digest
+          if requires_more_flags?(u.kind),
+            do: Enum.reduce(@since_26, digest, &bor/2),
+            else: digest
 
-        assert {:ok, "ok"} = RawPeer.introduce(socket, Net.name("raw"), flags)
+        assert {:ok, "ok"} = RawPeer.start_handshake(socket, Net.name("raw"), flags)
         assert {:ok, %{flags: flags}} = RawPeer.challenge(socket)
         assert (flags &&& 0x4000000) != 0
         RawPeer.close(socket)
@@ -415,7 +425,7 @@ for kind <- Support.Target.kinds() do
 
       test "U offers only supported flags", %{u: u} do
         socket = RawPeer.open(u.node)
-        {:ok, "ok"} = RawPeer.introduce(socket, Net.name("raw"), RawPeer.otp25())
+        {:ok, "ok"} = RawPeer.start_handshake(socket, Net.name("raw"), RawPeer.otp25())
         {:ok, %{flags: flags}} = RawPeer.challenge(socket)
         RawPeer.close(socket)
         # The flags that OTP 26 requires.
@@ -442,7 +452,7 @@ for kind <- Support.Target.kinds() do
         flags = RawPeer.pass_through() ||| 1 <<< 60
         :ok = :gen_tcp.send(socket, [RawPeer.send_name(name, flags), "more"])
         assert {:ok, "ok"} = RawPeer.status(socket)
-        {:ok, raw} = RawPeer.prove(socket, u.node, name, RawPeer.pass_through())
+        {:ok, raw} = RawPeer.finish_handshake(socket, u.node, name, RawPeer.pass_through())
         RawPeer.round_trip(raw)
         RawPeer.close(raw)
       end
@@ -476,9 +486,11 @@ for kind <- Support.Target.kinds() do
         socket = RawPeer.open(u.node)
         flags = (RawPeer.pass_through() &&& bnot(RawPeer.published())) ||| RawPeer.name_me()
 
-        case RawPeer.introduce(socket, "127.0.0.1", flags, 0) do
+        case RawPeer.start_handshake(socket, "127.0.0.1", flags, 0) do
           {:ok, <<"named:", n::16, name::binary-size(n), creation::32>>} ->
-            {:ok, raw} = RawPeer.prove(socket, u.node, String.to_atom(name), flags, creation)
+            {:ok, raw} =
+              RawPeer.finish_handshake(socket, u.node, String.to_atom(name), flags, creation)
+
             RawPeer.round_trip(raw)
 
           {:ok, "not_allowed"} ->
@@ -526,7 +538,7 @@ for kind <- Support.Target.kinds() do
         raw =
           RawPeer.connect!(u.node, flags: RawPeer.pass_through() &&& bnot(RawPeer.published()))
 
-        assert RawPeer.round_trip_with_greetings(raw) == []
+        assert RawPeer.round_trip_with_hellos(raw) == []
         assert RawPeer.receive_signal(raw, 300) == :timeout
         RawPeer.close(raw)
       end

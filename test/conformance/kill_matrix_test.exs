@@ -47,54 +47,58 @@ defmodule Conformance.KillMatrixTest.Outcome do
   `{outcome, :lost_on_q}` that only Q recorded the loss.
   """
 
-  @together [p: {[:q], [:q], [:of_p, :of_q, :same]}, q: {[:p], [:p], [:of_p, :of_q, :same]}]
+  @connected [p: {[:q], [:q], [:of_p, :of_q, :same]}, q: {[:p], [:p], [:of_p, :of_q, :same]}]
   @states [
-    together: @together,
+    together: @connected,
     apart: [p: {[], [], [:of_p, :same]}, q: {[], [], [:of_q]}],
-    p_knows: [p: @together[:p], q: {[:p], [], [:of_q]}],
-    q_knows: [p: {[:q], [], [:of_p, :same]}, q: @together[:q]]
+    p_knows: [p: @connected[:p], q: {[:p], [], [:of_q]}],
+    q_knows: [p: {[:q], [], [:of_p, :same]}, q: @connected[:q]]
   ]
   @owners [of_p: :p, of_q: :q, same: :p]
 
   # The first lock is requested 200 ms after the hellos.
-  @greetings [:init_connect, :init_connect_ack]
+  @hellos [:init_connect, :init_connect_ack]
   # These messages are sent after everything is decided.
-  @last_words [:in_sync, :new_nodes, :del_lock]
+  @final_messages [:in_sync, :new_nodes, :del_lock]
 
   @doc "Returns the final states observed in all-BEAM clusters, plus `:q_knows` (see README.md)."
-  def known(:u_joins, :smaller, word) when word in @greetings, do: [:together]
-  def known(:u_joins, :smaller, word) when word in @last_words, do: [{:together, :lost}]
+  def known(:u_joins, :smaller, message) when message in @hellos, do: [:together]
+  def known(:u_joins, :smaller, message) when message in @final_messages, do: [{:together, :lost}]
   def known(:u_joins, :smaller, _), do: [:together, {:together, :lost}]
   # P has the smaller node name, so its process keeps the name.
   def known(:u_joins, :greater, _), do: [:together]
-  def known(:p_joins, _, word) when word in @greetings, do: [:apart]
+  def known(:p_joins, _, message) when message in @hellos, do: [:apart]
 
   # U may die after introducing only one node to the other. OTP's protocol cannot repair that.
-  def known(:p_joins, :greater, word) when word in @last_words,
+  def known(:p_joins, :greater, message) when message in @final_messages,
     do: [:together, :p_knows, :q_knows]
 
   def known(:p_joins, :greater, _), do: [:apart | known(:p_joins, :greater, :del_lock)]
 
-  def known(:p_joins, :smaller, word) when word in @last_words,
+  def known(:p_joins, :smaller, message) when message in @final_messages,
     do: [{:together, :lost}, {:p_knows, :lost}, {:q_knows, :lost}, {:q_knows, :lost_on_q}]
 
   def known(:p_joins, :smaller, _),
     do: [:apart, {:apart, :lost} | known(:p_joins, :smaller, :del_lock)]
 
   @doc """
-  Returns the name of an outcome of `Support.Aftermath.settled/5`, or the outcome itself if it has
-  no name.
+  Returns the name of an outcome of `Support.Aftermath.await_stable/5`, or the outcome itself if
+  it has no name.
   """
   def name(outcome) do
-    names = for {who, _} <- @states, name <- [who, {who, :lost}, {who, :lost_on_q}], do: name
+    names =
+      for {scenario, _} <- @states,
+          name <- [scenario, {scenario, :lost}, {scenario, :lost_on_q}],
+          do: name
+
     Enum.find(names, outcome, &(state(&1) == outcome))
   end
 
-  defp state({who, :lost}), do: for({role, seen} <- state(who), do: {role, lose(seen)})
-  defp state({who, :lost_on_q}), do: Keyword.update!(state(who), :q, &lose/1)
+  defp state({scenario, :lost}), do: for({role, seen} <- state(scenario), do: {role, lose(seen)})
+  defp state({scenario, :lost_on_q}), do: Keyword.update!(state(scenario), :q, &lose/1)
 
-  defp state(who) do
-    for {role, {nodes, known, names}} <- @states[who] do
+  defp state(scenario) do
+    for {role, {nodes, known, names}} <- @states[scenario] do
       {role,
        %{
          nodes: nodes,
@@ -108,28 +112,31 @@ defmodule Conformance.KillMatrixTest.Outcome do
   defp lose(seen), do: %{seen | names: Keyword.delete(seen.names, :same)}
 end
 
-for {who, moments} <- [u_joins: u_joins, p_joins: p_joins],
+for {scenario, kill_points} <- [u_joins: u_joins, p_joins: p_joins],
     {order, prefix} <- [smaller: "a", greater: "z"] do
-  defmodule Module.concat(Conformance.KillMatrixTest, Macro.camelize("#{who}_#{order}")) do
+  defmodule Module.concat(Conformance.KillMatrixTest, Macro.camelize("#{scenario}_#{order}")) do
     use Support.NodeCase, async: true
 
     @moduletag :full
     alias Conformance.KillMatrixTest.Outcome
     alias Support.{Aftermath, Beam, Net, OsProcess, PhaseKiller, Target}
 
-    @who who
+    @scenario scenario
     @order order
     @prefix prefix
-    @moments for {at, ways} <- moments, {way, words} <- ways, word <- words, do: {at, way, word}
+    @kill_points for {at, directions} <- kill_points,
+                     {direction, messages} <- directions,
+                     message <- messages,
+                     do: {at, direction, message}
     @names [:of_p, :of_q, :of_u, :same]
 
     @tag timeout: 60_000 + Aftermath.rounds() * 900_000
-    test "check 63: killing U mid-join leaves no lock (#{who}, #{order})" do
+    test "check 63: killing U mid-join leaves no lock (#{scenario}, #{order})" do
       clusters =
         for kind <- Aftermath.kinds(),
             do: {kind, for(role <- [p: "p", q: "q"], do: survivor(role))}
 
-      for _ <- 1..Aftermath.rounds(), moment <- @moments do
+      for _ <- 1..Aftermath.rounds(), kill_point <- @kill_points do
         # Only the test process can start nodes. The rounds then run in parallel.
         started =
           for {kind, survivors} <- clusters,
@@ -137,35 +144,36 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins],
 
         tasks =
           for {u, survivors} <- started,
-              do: Task.async(fn -> {u.kind, round(u, survivors, moment)} end)
+              do: Task.async(fn -> {u.kind, round(u, survivors, kill_point)} end)
 
-        for {kind, ended} <- Task.await_many(tasks, 300_000), do: judge(kind, moment, ended)
+        for {kind, result} <- Task.await_many(tasks, 300_000),
+            do: verify(kind, kill_point, result)
       end
     end
 
     defp survivor({role, prefix}), do: {role, Beam.start_peer(Net.name(prefix))}
 
-    defp judge(kind, {at, way, word} = moment, {outcome, registers?}) do
-      told =
-        "U is a #{kind} node, killed when #{at} has #{way} #{word}: #{inspect(outcome, pretty: true)}"
+    defp verify(kind, {at, direction, message} = kill_point, {outcome, registers?}) do
+      label =
+        "U is a #{kind} node, killed when #{at} has #{direction} #{message}: #{inspect(outcome, pretty: true)}"
 
-      Aftermath.count({@who, @order, moment}, kind, Outcome.name(outcome))
-      assert Outcome.name(outcome) in Outcome.known(@who, @order, word), told
-      assert registers?, "some lock cannot be had; #{told}"
+      Aftermath.print_outcome({@scenario, @order, kill_point}, kind, Outcome.name(outcome))
+      assert Outcome.name(outcome) in Outcome.known(@scenario, @order, message), label
+      assert registers?, "some lock cannot be had; #{label}"
     end
 
-    defp round(u, [p: p, q: q] = survivors, {at, way, word}) do
+    defp round(u, [p: p, q: q] = survivors, {at, direction, message}) do
       {:yes, _} = Beam.on(p, :fixture, :global_register, [:of_p])
       {:yes, same} = Beam.on(p, :fixture, :global_register, [:same])
       {:yes, _} = Beam.on(q, :fixture, :global_register, [:of_q])
       Target.await_ready(u)
-      if @who == :u_joins, do: meet(p, q), else: meet(q, u)
+      if @scenario == :u_joins, do: connect(p, q), else: connect(q, u)
       for name <- [:of_u, :same], do: {:yes, _} = Target.on(u, :global_register, [name])
 
       killer =
         Beam.on(survivors[at], PhaseKiller, :start, [
-          way,
-          word,
+          direction,
+          message,
           u.node,
           "#{OsProcess.os_pid(u.process)}"
         ])
@@ -174,13 +182,13 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins],
       assert {137, _} = OsProcess.await_exit(u.process)
       assert Beam.on(survivors[at], PhaseKiller, :killed?, [killer]) == true
       roles = %{u.node => :u, p.node => :p, q.node => :q}
-      outcome = Aftermath.settled(survivors, roles, @names)
-      registers? = Aftermath.registers?(survivors)
+      outcome = Aftermath.await_stable(survivors, roles, @names)
+      registers? = Aftermath.can_register?(survivors)
       clear(survivors, same)
       {outcome, registers?}
     end
 
-    defp meet(peer, other) do
+    defp connect(peer, other) do
       true = Beam.on(peer, :net_kernel, :connect_node, [other.node])
       eventually(fn -> other.node in Aftermath.known(peer) end)
     end
@@ -193,7 +201,7 @@ for {who, moments} <- [u_joins: u_joins, p_joins: p_joins],
 
       Process.exit(same, :kill)
 
-      if @who == :p_joins do
+      if @scenario == :p_joins do
         Beam.on(p, :erlang, :disconnect_node, [q.node])
         for {_, peer} <- survivors, do: eventually(fn -> Aftermath.known(peer) == [] end)
       end

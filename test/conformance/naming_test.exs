@@ -44,8 +44,8 @@ for kind <- Support.Target.kinds() do
         u = Target.start(@kind)
         Target.kill(u)
         eventually(fn -> Net.epmd_lookup(u.node) == :unknown end)
-        again = Target.start(@kind, node: u.node)
-        assert :net_adm.ping(again.node) == :pong
+        restarted = Target.start(@kind, node: u.node)
+        assert :net_adm.ping(restarted.node) == :pong
       end
 
       test "check 3: U re-registers unchanged after an epmd restart" do
@@ -67,7 +67,7 @@ for kind <- Support.Target.kinds() do
         {:ok, socket} =
           :gen_tcp.connect({127, 0, 0, 1}, port, [:binary, active: false, packet: 2])
 
-        {:ok, "ok"} = RawPeer.introduce(socket, Net.name("raw"), RawPeer.pass_through())
+        {:ok, "ok"} = RawPeer.start_handshake(socket, Net.name("raw"), RawPeer.pass_through())
         {:ok, challenge} = RawPeer.challenge(socket)
         assert challenge.name == to_string(u.node)
         RawPeer.close(socket)

@@ -144,8 +144,8 @@ for kind <- kinds, other <- kinds do
       assert v.node not in Target.on(u, :erlang, :nodes, [])
 
       eventually(fn -> Net.epmd_lookup(v.node) == :unknown end)
-      again = Target.start(@other, node: v.node)
-      assert Target.on(u, :rpc, [again.node, :fixture, :add, [1, 2]]) == 3
+      restarted = Target.start(@other, node: v.node)
+      assert Target.on(u, :rpc, [restarted.node, :fixture, :add, [1, 2]]) == 3
     end
   end
 end

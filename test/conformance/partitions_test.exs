@@ -4,12 +4,12 @@
 # OTP's outcome is partly a race: each node reports a lost peer to the rest, and the first node
 # reported is removed. Both clusters must reach a state that was observed in all-BEAM clusters.
 # README.md has the frequencies.
-things = [
+faults = [
   links:
     for(
       {one, other} <- [u: :p, p: :q],
-      how <- [:is_cut, :breaks],
-      do: {{how, one, other}, "the link between #{one} and #{other} #{how}"}
+      mode <- [:is_cut, :breaks],
+      do: {{mode, one, other}, "the link between #{one} and #{other} #{mode}"}
     ),
   connections:
     for(
@@ -20,8 +20,8 @@ things = [
   nodes:
     for(
       role <- [:u, :p],
-      {how, told} <- [stops: "stops gracefully", ends: "gets SIGTERM", dies: "is killed"],
-      do: {{how, role}, "#{role} #{told}"}
+      {mode, label} <- [stops: "stops gracefully", ends: "gets SIGTERM", dies: "is killed"],
+      do: {{mode, role}, "#{role} #{label}"}
     ),
   freezes:
     for(
@@ -30,7 +30,7 @@ things = [
     )
 ]
 
-for {group, things} <- things do
+for {group, faults} <- faults do
   defmodule Module.concat(Conformance.PartitionsTest, Macro.camelize("#{group}")) do
     use Support.NodeCase, async: true
 
@@ -40,17 +40,20 @@ for {group, things} <- things do
     @roles [:p, :q, :r, :u]
     @names for role <- @roles, do: {:of, role}
 
-    for {thing, told} <- things do
-      @tag thing: thing
+    for {fault, label} <- faults do
+      @tag fault: fault
       @tag timeout: 60_000 + Aftermath.rounds() * 400_000
-      test "check 64: the mesh converges after #{told |> String.replace("_", " ")}", %{
-        thing: thing
+      test "check 64: the mesh converges after #{label |> String.replace("_", " ")}", %{
+        fault: fault
       } do
         for _ <- 1..Aftermath.rounds() do
           # Only the test process can start nodes. The faults then run in parallel.
-          clusters = for kind <- Aftermath.kinds(), do: {kind, start(kind, thing)}
-          tasks = for {kind, c} <- clusters, do: Task.async(fn -> {kind, aftermath(c, thing)} end)
-          for {kind, ended} <- Task.await_many(tasks, 300_000), do: judge(kind, thing, ended)
+          clusters = for kind <- Aftermath.kinds(), do: {kind, start(kind, fault)}
+
+          tasks =
+            for {kind, c} <- clusters, do: Task.async(fn -> {kind, final_state(c, fault)} end)
+
+          for {kind, result} <- Task.await_many(tasks, 300_000), do: verify(kind, fault, result)
 
           for {_, c} <- clusters,
               role <- @roles,
@@ -60,53 +63,55 @@ for {group, things} <- things do
       end
     end
 
-    defp judge(kind, thing, {outcome, registers?}) do
-      told = "U is a #{kind} node: #{inspect(outcome, pretty: true)}"
+    defp verify(kind, fault, {outcome, registers?}) do
+      label = "U is a #{kind} node: #{inspect(outcome, pretty: true)}"
       partitions = Aftermath.partitions(outcome)
-      Aftermath.count(thing, kind, partitions)
-      assert partitions in ends_in(thing), told
+      Aftermath.print_outcome(fault, kind, partitions)
+      assert partitions in expected_partitions(fault), label
 
       for {role, seen} <- outcome do
         group = Enum.find(partitions, &(role in &1))
-        assert seen.names == for(role <- group, do: {{:of, role}, role}), told
-        assert seen.locks == [], told
+        assert seen.names == for(role <- group, do: {{:of, role}, role}), label
+        assert seen.locks == [], label
       end
 
-      assert registers?, "some lock cannot be had; #{told}"
+      assert registers?, "some lock cannot be had; #{label}"
     end
 
     # Returns the possible partitions, by roles.
-    defp ends_in({how, role}) when how in [:stops, :ends, :dies], do: [[@roles -- [role]]]
-    defp ends_in({:waits, _}), do: [[@roles]]
-    defp ends_in({:freezes, role}), do: [Enum.sort([[role], @roles -- [role]])]
+    defp expected_partitions({mode, role}) when mode in [:stops, :ends, :dies],
+      do: [[@roles -- [role]]]
+
+    defp expected_partitions({:waits, _}), do: [[@roles]]
+    defp expected_partitions({:freezes, role}), do: [Enum.sort([[role], @roles -- [role]])]
 
     # The others remove the node that is reported first, or each of them removes both.
-    defp ends_in({_, one, other}) do
+    defp expected_partitions({_, one, other}) do
       both = Enum.sort([[one], [other], @roles -- [one, other]])
       [both | for(removed <- [one, other], do: Enum.sort([[removed], @roles -- [removed]]))]
     end
 
-    defp befalls(c, {:is_cut, one, other}), do: lose(c, one, other, fn -> Link.cut(c.link) end)
-    defp befalls(c, {:breaks, one, other}), do: lose(c, one, other, fn -> Link.break(c.link) end)
+    defp inject(c, {:is_cut, one, other}), do: lose(c, one, other, fn -> Link.cut(c.link) end)
+    defp inject(c, {:breaks, one, other}), do: lose(c, one, other, fn -> Link.break(c.link) end)
 
-    defp befalls(c, {:disconnects, one, other}),
+    defp inject(c, {:disconnects, one, other}),
       do:
         lose(c, one, other, fn ->
           Target.on(c[one], :erlang, :disconnect_node, [c[other].node])
         end)
 
-    defp befalls(c, {:stops, role}), do: await_end(c, role, &Target.on(&1, :stop, []))
-    defp befalls(c, {:ends, role}), do: await_end(c, role, &Target.signal(&1, :TERM))
-    defp befalls(c, {:dies, role}), do: await_end(c, role, &Target.signal(&1, :KILL))
+    defp inject(c, {:stops, role}), do: await_exit(c, role, &Target.on(&1, :stop, []))
+    defp inject(c, {:ends, role}), do: await_exit(c, role, &Target.signal(&1, :TERM))
+    defp inject(c, {:dies, role}), do: await_exit(c, role, &Target.signal(&1, :KILL))
 
-    defp befalls(c, {:waits, role}) do
+    defp inject(c, {:waits, role}) do
       Target.signal(c[role], :STOP)
       Process.sleep(1_500)
       Target.signal(c[role], :CONT)
       @roles
     end
 
-    defp befalls(c, {:freezes, role}) do
+    defp inject(c, {:freezes, role}) do
       Target.signal(c[role], :STOP)
 
       # Wait for all connections to close, or the node's stale messages would reach its peers when
@@ -119,15 +124,15 @@ for {group, things} <- things do
       @roles
     end
 
-    defp lose(c, one, other, how) do
-      how.()
+    defp lose(c, one, other, mode) do
+      mode.()
       lost? = fn -> not connected?(c[one], c[other]) and not connected?(c[other], c[one]) end
       eventually(lost?, 30_000)
       @roles
     end
 
-    defp await_end(c, role, how) do
-      how.(c[role])
+    defp await_exit(c, role, mode) do
+      mode.(c[role])
       OsProcess.await_exit(c[role].process)
       @roles -- [role]
     end
@@ -135,7 +140,7 @@ for {group, things} <- things do
     defp connected?(target, other), do: other.node in Target.on(target, :erlang, :nodes, [])
 
     # Returns a map from roles to targets, with `:link` if there is one.
-    defp start(kind, {how, one, other}) when how in [:is_cut, :breaks] do
+    defp start(kind, {mode, one, other}) when mode in [:is_cut, :breaks] do
       # The node that is dialled over the link must start first.
       dialled = Target.start(:beam, prefix: "#{other}", net_ticktime: 4)
       link = Link.start(Net.port_of(dialled.node))
@@ -160,8 +165,8 @@ for {group, things} <- things do
       Map.put(c, :link, link)
     end
 
-    defp start(kind, thing) do
-      opts = if elem(thing, 0) in [:freezes], do: [net_ticktime: 4], else: []
+    defp start(kind, fault) do
+      opts = if elem(fault, 0) in [:freezes], do: [net_ticktime: 4], else: []
 
       c =
         for role <- @roles,
@@ -181,20 +186,20 @@ for {group, things} <- things do
       do: ["-epmd_module", "relayed_epmd", "-relayed", Net.alive(dialled.node), "#{port}"]
 
     # The test node ticks every 15 s, but these nodes time out after 4 s of silence.
-    defp keep_talking(targets) do
+    defp generate_traffic(targets) do
       for target <- targets, do: :erlang.send({:sink, target.node}, :still_here, [:noconnect])
       Process.sleep(500)
-      keep_talking(targets)
+      generate_traffic(targets)
     end
 
-    defp aftermath(c, thing) do
-      spawn_link(fn -> keep_talking(for role <- @roles, do: c[role]) end)
+    defp final_state(c, fault) do
+      spawn_link(fn -> generate_traffic(for role <- @roles, do: c[role]) end)
       for role <- @roles, do: {:yes, _} = Target.on(c[role], :global_register, [{:of, role}])
       Mesh.join(for role <- @roles, do: c[role])
-      survivors = for role <- befalls(c, thing), do: {role, c[role]}
+      survivors = for role <- inject(c, fault), do: {role, c[role]}
       roles = for role <- @roles, into: %{}, do: {c[role].node, role}
-      outcome = Aftermath.settled(survivors, roles, @names, 1_000, 40_000)
-      {outcome, Aftermath.registers?(survivors)}
+      outcome = Aftermath.await_stable(survivors, roles, @names, 1_000, 40_000)
+      {outcome, Aftermath.can_register?(survivors)}
     end
   end
 end

@@ -99,14 +99,14 @@ for kind <- Support.Target.kinds() do
 
       test "check 68: joins and leaves replicate both ways", %{u: u} do
         scope = shared_scope(u)
-        here = process()
-        there = join(u, scope, "g")
-        assert :pg.join(scope, "g", here) == :ok
-        agree(u, scope, "g", [here, there])
+        local = process()
+        remote = join(u, scope, "g")
+        assert :pg.join(scope, "g", local) == :ok
+        agree(u, scope, "g", [local, remote])
 
-        assert :pg.leave(scope, "g", here) == :ok
-        agree(u, scope, "g", [there])
-        assert Target.on(u, :pg, :leave, [scope, "g", there]) == :ok
+        assert :pg.leave(scope, "g", local) == :ok
+        agree(u, scope, "g", [remote])
+        assert Target.on(u, :pg, :leave, [scope, "g", remote]) == :ok
         agree(u, scope, "g", [])
       end
 
@@ -142,25 +142,25 @@ for kind <- Support.Target.kinds() do
 
       test "check 68: an exited process leaves all groups", %{u: u} do
         scope = shared_scope(u)
-        {here, there} = {process(), join(u, scope, :a)}
-        assert :pg.join(scope, :a, here) == :ok
+        {local, remote} = {process(), join(u, scope, :a)}
+        assert :pg.join(scope, :a, local) == :ok
 
         for {group, times} <- [b: 1, c: 3], _ <- 1..times do
-          assert :pg.join(scope, group, here) == :ok
-          assert Target.on(u, :pg, :join, [scope, group, there]) == :ok
+          assert :pg.join(scope, group, local) == :ok
+          assert Target.on(u, :pg, :join, [scope, group, remote]) == :ok
         end
 
-        agree(u, scope, :c, List.duplicate(here, 3) ++ List.duplicate(there, 3))
-        send(there, {:stop, :done})
+        agree(u, scope, :c, List.duplicate(local, 3) ++ List.duplicate(remote, 3))
+        send(remote, {:stop, :done})
 
         for {group, times} <- [a: 1, b: 1, c: 3],
-            do: agree(u, scope, group, List.duplicate(here, times))
+            do: agree(u, scope, group, List.duplicate(local, times))
 
-        Process.exit(here, :kill)
+        Process.exit(local, :kill)
         for group <- [:a, :b, :c], do: agree(u, scope, group, [])
 
         # A dead process joins and immediately leaves.
-        assert Target.on(u, :pg, :join, [scope, :a, there]) == :ok
+        assert Target.on(u, :pg, :join, [scope, :a, remote]) == :ok
         agree(u, scope, :a, [])
       end
 
@@ -168,9 +168,9 @@ for kind <- Support.Target.kinds() do
         scope = shared_scope(u)
 
         for {function, arguments} <- [join: [scope, :g, self()], leave: [scope, :g, [self()]]] do
-          me = self()
+          sender = self()
 
-          assert {:badrpc, {:EXIT, {{:nolocal, ^me}, [_ | _]}}} =
+          assert {:badrpc, {:EXIT, {{:nolocal, ^sender}, [_ | _]}}} =
                    nolocal(Target.try_on(u, :pg, function, arguments))
         end
 
@@ -179,7 +179,7 @@ for kind <- Support.Target.kinds() do
 
       # Errors raised by a Rust node have no stack trace.
       defp nolocal({:badrpc, {:EXIT, {reason, []}}}), do: {:badrpc, {:EXIT, {reason, [:none]}}}
-      defp nolocal(answer), do: answer
+      defp nolocal(reply), do: reply
 
       test "check 68: any term is a distinct group name", %{u: u} do
         scope = shared_scope(u)
@@ -211,16 +211,16 @@ for kind <- Support.Target.kinds() do
 
         members =
           for group <- groups do
-            {here, there} = {process(), join(u, scope, group)}
-            assert :pg.join(scope, group, here) == :ok
-            [here, there]
+            {local, remote} = {process(), join(u, scope, group)}
+            assert :pg.join(scope, group, local) == :ok
+            [local, remote]
           end
 
         for {group, members} <- Enum.zip(groups, members), do: agree(u, scope, group, members)
 
-        for {group, [here, there]} <- Enum.zip(groups, members) do
-          assert :pg.leave(scope, group, here) == :ok
-          assert Target.on(u, :pg, :leave, [scope, group, there]) == :ok
+        for {group, [local, remote]} <- Enum.zip(groups, members) do
+          assert :pg.leave(scope, group, local) == :ok
+          assert Target.on(u, :pg, :leave, [scope, group, remote]) == :ok
         end
 
         for group <- groups, do: agree(u, scope, group, [])
@@ -231,20 +231,20 @@ for kind <- Support.Target.kinds() do
       @tag :full
       test "check 68: thousands of members and groups replicate", %{u: u} do
         scope = shared_scope(u)
-        here = for _ <- 1..500, do: spawn_link(fn -> Process.sleep(:infinity) end)
-        there = for _ <- 1..500, do: Target.on(u, :spawn_echo, [])
-        assert :pg.join(scope, :many, here) == :ok
-        assert Target.on(u, :pg, :join, [scope, :many, there]) == :ok
-        agree(u, scope, :many, here ++ there)
-        for i <- 1..2_000, do: assert(:pg.join(scope, {:room, i}, hd(here)) == :ok)
+        local = for _ <- 1..500, do: spawn_link(fn -> Process.sleep(:infinity) end)
+        remote = for _ <- 1..500, do: Target.on(u, :spawn_echo, [])
+        assert :pg.join(scope, :many, local) == :ok
+        assert Target.on(u, :pg, :join, [scope, :many, remote]) == :ok
+        agree(u, scope, :many, local ++ remote)
+        for i <- 1..2_000, do: assert(:pg.join(scope, {:room, i}, hd(local)) == :ok)
 
         for i <- 1..2_000,
-            do: assert(Target.on(u, :pg, :join, [scope, {:room, i}, hd(there)]) == :ok)
+            do: assert(Target.on(u, :pg, :join, [scope, {:room, i}, hd(remote)]) == :ok)
 
-        agree(u, scope, {:room, 2_000}, [hd(here), hd(there)])
-        for pid <- there, do: send(pid, {:stop, :done})
-        agree(u, scope, :many, here)
-        agree(u, scope, {:room, 2_000}, [hd(here)])
+        agree(u, scope, {:room, 2_000}, [hd(local), hd(remote)])
+        for pid <- remote, do: send(pid, {:stop, :done})
+        agree(u, scope, :many, local)
+        agree(u, scope, {:room, 2_000}, [hd(local)])
       end
     end
 
@@ -253,17 +253,17 @@ for kind <- Support.Target.kinds() do
         u = Target.start(@kind)
         p = start_peer()
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
-        mine = process_on(p)
-        assert Beam.on(p, :pg, :join, [:g, mine]) == :ok
+        on_p = process_on(p)
+        assert Beam.on(p, :pg, :join, [:g, on_p]) == :ok
         old = Target.on(u, :pg_join, [:g])
-        agree_with_peer(u, p, :g, [old, mine])
+        agree_with_peer(u, p, :g, [old, on_p])
 
         Target.kill(u)
-        eventually(fn -> Beam.on(p, :pg, :get_members, [:g]) == [mine] end)
-        again = Target.start(@kind, node: u.node)
+        eventually(fn -> Beam.on(p, :pg, :get_members, [:g]) == [on_p] end)
+        restarted = Target.start(@kind, node: u.node)
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
-        new = Target.on(again, :pg_join, [:g])
-        agree_with_peer(again, p, :g, [new, mine])
+        new = Target.on(restarted, :pg_join, [:g])
+        agree_with_peer(restarted, p, :g, [new, on_p])
       end
 
       test "check 69: an undetected restart of U replaces its members" do
@@ -273,21 +273,21 @@ for kind <- Support.Target.kinds() do
         for _ <- 1..10, do: Target.on(u, :pg_join, [:g])
         eventually(fn -> length(Beam.on(p, :pg, :get_members, [:g])) == 10 end)
         Target.kill(u)
-        again = Target.start(@kind, node: u.node)
-        new = Target.on(again, :pg_join, [:g])
+        restarted = Target.start(@kind, node: u.node)
+        new = Target.on(restarted, :pg_join, [:g])
         # U must initiate scope discovery: nothing on P requested the connection.
-        assert Target.on(again, :net_adm, :ping, [p.node]) == :pong
-        agree_with_peer(again, p, :g, [new])
+        assert Target.on(restarted, :net_adm, :ping, [p.node]) == :pong
+        agree_with_peer(restarted, p, :g, [new])
       end
 
       test "check 69: a restarted scope on P resyncs" do
         u = Target.start(@kind)
         p = start_peer()
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
-        mine = process_on(p)
-        assert Beam.on(p, :pg, :join, [:g, mine]) == :ok
-        theirs = Target.on(u, :pg_join, [:g])
-        agree_with_peer(u, p, :g, [mine, theirs])
+        on_p = process_on(p)
+        assert Beam.on(p, :pg, :join, [:g, on_p]) == :ok
+        on_u = Target.on(u, :pg_join, [:g])
+        agree_with_peer(u, p, :g, [on_p, on_u])
 
         # A restarted scope loses its own members, as in OTP.
         old = Beam.on(p, :erlang, :whereis, [:pg])
@@ -298,24 +298,24 @@ for kind <- Support.Target.kinds() do
             Beam.on(p, :erlang, :whereis, [:pg]) != old
         end)
 
-        agree_with_peer(u, p, :g, [theirs])
-        assert Beam.on(p, :pg, :join, [:g, mine]) == :ok
-        agree_with_peer(u, p, :g, [mine, theirs])
+        agree_with_peer(u, p, :g, [on_u])
+        assert Beam.on(p, :pg, :join, [:g, on_p]) == :ok
+        agree_with_peer(u, p, :g, [on_p, on_u])
       end
 
       test "check 69: a restarted P resyncs" do
         u = Target.start(@kind)
         node = Net.name("p")
-        theirs = Target.on(u, :pg_join, [:g])
+        on_u = Target.on(u, :pg_join, [:g])
 
         for _ <- 1..2 do
           p = start_peer(node: node)
           assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
-          mine = process_on(p)
-          assert Beam.on(p, :pg, :join, [:g, mine]) == :ok
-          agree_with_peer(u, p, :g, [mine, theirs])
+          on_p = process_on(p)
+          assert Beam.on(p, :pg, :join, [:g, on_p]) == :ok
+          agree_with_peer(u, p, :g, [on_p, on_u])
           stop_supervised!(node)
-          eventually(fn -> Target.on(u, :pg_members, [:g]) == [theirs] end)
+          eventually(fn -> Target.on(u, :pg_members, [:g]) == [on_u] end)
         end
       end
     end
@@ -323,34 +323,34 @@ for kind <- Support.Target.kinds() do
     describe "scopes (#{kind})" do
       test "check 70: different scopes are isolated", %{u: u} do
         [one, two] = for _ <- 1..2, do: shared_scope(u)
-        here = process()
-        there = join(u, one, :g)
-        assert :pg.join(two, :g, here) == :ok
-        agree(u, one, :g, [there])
-        agree(u, two, :g, [here])
+        local = process()
+        remote = join(u, one, :g)
+        assert :pg.join(two, :g, local) == :ok
+        agree(u, one, :g, [remote])
+        agree(u, two, :g, [local])
       end
 
       test "check 70: a scope started later on U syncs", %{u: u} do
         scope = scope()
-        here = process()
-        assert :pg.join(scope, :g, here) == :ok
+        local = process()
+        assert :pg.join(scope, :g, local) == :ok
         assert Target.on(u, :pg_start, [scope]) == :ok
-        there = join(u, scope, :g)
-        agree(u, scope, :g, [here, there])
+        remote = join(u, scope, :g)
+        agree(u, scope, :g, [local, remote])
       end
 
       test "check 70: a scope started later on P syncs", %{u: u} do
         name = :"pg_test_#{System.unique_integer([:positive])}"
         assert Target.on(u, :pg_start, [name]) == :ok
-        there = join(u, name, :g)
+        remote = join(u, name, :g)
 
         for _ <- 1..3 do
           {:ok, scope} = :pg.start(name)
-          here = process()
-          assert :pg.join(name, :g, here) == :ok
-          agree(u, name, :g, [here, there])
+          local = process()
+          assert :pg.join(name, :g, local) == :ok
+          agree(u, name, :g, [local, remote])
           GenServer.stop(scope)
-          eventually(fn -> Target.on(u, :pg, :get_members, [name, :g]) == [there] end)
+          eventually(fn -> Target.on(u, :pg, :get_members, [name, :g]) == [remote] end)
         end
       end
 
@@ -410,13 +410,13 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      # Starts four clients that make seeded random calls to U's scope while `go_on?` holds.
-      defp fuzz(u, scope, seed, go_on?) do
+      # Starts four clients that make seeded random calls to U's scope while `continue?` holds.
+      defp fuzz(u, scope, seed, continue?) do
         work = fn client ->
           :rand.seed(:exsss, {seed, client, 0})
 
           Stream.iterate(1, &(&1 + 1))
-          |> Stream.take_while(go_on?)
+          |> Stream.take_while(continue?)
           |> Enum.reduce([], fn _, pids -> step(u, scope, pids) end)
         end
 
@@ -476,34 +476,40 @@ for kind <- Support.Target.kinds() do
       if kind == :rust do
         test "check 71: an unsolicited sync is answered before any update", %{u: u} do
           scope = shared_scope(u)
-          there = join(u, scope, :before)
+          remote = join(u, scope, :before)
           raw = RawPeer.connect!(u.node)
-          {me, theirs} = {RawPeer.pid(raw, 3), Target.on(u, :erlang, :whereis, [scope])}
-          RawPeer.receive_until(raw, fn _, message -> message == {:discover, theirs} end)
+          {sender, on_u} = {RawPeer.pid(raw, 3), Target.on(u, :erlang, :whereis, [scope])}
+          RawPeer.receive_until(raw, fn _, message -> message == {:discover, on_u} end)
           # U does not know the peer's scope yet.
-          assert Target.on(u, :pg, :join, [scope, :before, there]) == :ok
-          assert messages(RawPeer.round_trip(raw), me) == []
+          assert Target.on(u, :pg, :join, [scope, :before, remote]) == :ok
+          assert messages(RawPeer.round_trip(raw), sender) == []
 
-          RawPeer.send_signal(raw, {22, me, theirs}, {:"$gen_cast", {:sync, me, [{:g, [me]}]}})
-          RawPeer.receive_until(raw, fn control, _ -> match?({19, ^theirs, ^me, _}, control) end)
-          assert Target.on(u, :pg, :get_members, [scope, :g]) == [me]
-          assert Target.on(u, :pg, :join, [scope, :after, there]) == :ok
-          assert Target.on(u, :pg, :leave, [scope, :before, there]) == :ok
+          RawPeer.send_signal(
+            raw,
+            {22, sender, on_u},
+            {:"$gen_cast", {:sync, sender, [{:g, [sender]}]}}
+          )
 
-          assert messages(RawPeer.round_trip(raw), me) == [
-                   {:"$gen_cast", {:sync, theirs, [{:before, [there, there]}]}},
-                   {:join, theirs, :after, there},
-                   {:leave, theirs, there, [:before]}
+          RawPeer.receive_until(raw, fn control, _ -> match?({19, ^on_u, ^sender, _}, control) end)
+
+          assert Target.on(u, :pg, :get_members, [scope, :g]) == [sender]
+          assert Target.on(u, :pg, :join, [scope, :after, remote]) == :ok
+          assert Target.on(u, :pg, :leave, [scope, :before, remote]) == :ok
+
+          assert messages(RawPeer.round_trip(raw), sender) == [
+                   {:"$gen_cast", {:sync, on_u, [{:before, [remote, remote]}]}},
+                   {:join, on_u, :after, remote},
+                   {:leave, on_u, remote, [:before]}
                  ]
 
-          RawPeer.send_signal(raw, {22, me, theirs}, {:discover, me})
+          RawPeer.send_signal(raw, {22, sender, on_u}, {:discover, sender})
 
-          {{:"$gen_cast", {:sync, ^theirs, groups}}, _} =
+          {{:"$gen_cast", {:sync, ^on_u, groups}}, _} =
             RawPeer.receive_until(raw, fn control, message ->
-              elem(control, 2) == me and message
+              elem(control, 2) == sender and message
             end)
 
-          assert Enum.sort(groups) == [after: [there], before: [there]]
+          assert Enum.sort(groups) == [after: [remote], before: [remote]]
         end
 
         defp messages(signals, to),
@@ -514,30 +520,30 @@ for kind <- Support.Target.kinds() do
       if kind == :rust do
         test "check 71: unknown messages are harmless", %{u: u} do
           scope = shared_scope(u)
-          there = join(u, scope, :g)
-          agree(u, scope, :g, [there])
+          remote = join(u, scope, :g)
+          agree(u, scope, :g, [remote])
           before = Target.on(u, :erlang, :whereis, [scope])
-          mine = Process.whereis(scope)
+          on_p = Process.whereis(scope)
 
-          for strange <- [
+          for malformed <- [
                 :hello,
                 {:discover, :nobody},
-                {:discover, mine, 2},
-                {:leave, mine, self(), [:never]},
+                {:discover, on_p, 2},
+                {:leave, on_p, self(), [:never]},
                 {:leave, self(), self(), [:g]},
-                {:join, mine, :g},
-                {:join, mine, :g, [self() | :improper]},
-                {:join, mine, :g, [there]},
+                {:join, on_p, :g},
+                {:join, on_p, :g, [self() | :improper]},
+                {:join, on_p, :g, [remote]},
                 {:nodeup, node()},
-                {:DOWN, make_ref(), :process, mine, :noconnection}
+                {:DOWN, make_ref(), :process, on_p, :noconnection}
               ] do
-            send({scope, u.node}, strange)
-            GenServer.cast({scope, u.node}, strange)
+            send({scope, u.node}, malformed)
+            GenServer.cast({scope, u.node}, malformed)
           end
 
           assert GenServer.call({scope, u.node}, {:join_local, :g, self()}) == {:error, :notsup}
           assert Target.on(u, :erlang, :whereis, [scope]) == before
-          agree(u, scope, :g, [there])
+          agree(u, scope, :g, [remote])
         end
       end
     end
@@ -548,23 +554,23 @@ for kind <- Support.Target.kinds() do
         first = join(u, scope, :g)
         agree(u, scope, :g, [first])
         assert {group, [^first]} = :pg.monitor(scope, :g)
-        assert {whole, %{g: [^first]}} = :pg.monitor_scope(scope)
+        assert {scope_monitor, %{g: [^first]}} = :pg.monitor_scope(scope)
 
         second = join(u, scope, :g)
-        for ref <- [group, whole], do: assert_receive({^ref, :join, :g, [^second]})
+        for ref <- [group, scope_monitor], do: assert_receive({^ref, :join, :g, [^second]})
         other = join(u, scope, :h)
-        assert_receive {^whole, :join, :h, [^other]}
+        assert_receive {^scope_monitor, :join, :h, [^other]}
         assert Target.on(u, :pg, :join, [scope, :g, [first, second]]) == :ok
-        for ref <- [group, whole], do: assert_receive({^ref, :join, :g, [_, _]})
+        for ref <- [group, scope_monitor], do: assert_receive({^ref, :join, :g, [_, _]})
 
         assert Target.on(u, :pg, :leave, [scope, :g, first]) == :ok
-        for ref <- [group, whole], do: assert_receive({^ref, :leave, :g, [^first]})
+        for ref <- [group, scope_monitor], do: assert_receive({^ref, :leave, :g, [^first]})
         send(other, {:stop, :done})
-        assert_receive {^whole, :leave, :h, [^other]}
+        assert_receive {^scope_monitor, :leave, :h, [^other]}
         # The process has joined twice.
         send(second, {:stop, :done})
 
-        for ref <- [group, whole] do
+        for ref <- [group, scope_monitor] do
           assert_receive {^ref, :leave, :g, [^second | _] = left}
           if left == [second], do: assert_receive({^ref, :leave, :g, [^second]})
         end
@@ -602,15 +608,15 @@ for kind <- Support.Target.kinds() do
         workers =
           for _ <- 1..2, do: start_supervised!({Worker, {scope, group, self()}}, id: make_ref())
 
-        there = join(u, scope, group)
-        agree(u, scope, group, [there | workers])
+        remote = join(u, scope, group)
+        agree(u, scope, group, [remote | workers])
 
         # Broadcasts from the test node. U's member echoes each message.
         for i <- 1..200, pid <- :pg.get_members(scope, group), node(pid) != node() do
           send(pid, {self(), {:forward_to_local, "rooms:lobby", i, Phoenix.PubSub}})
         end
 
-        for i <- 1..200, do: assert_receive({^there, {:forward_to_local, "rooms:lobby", ^i, _}})
+        for i <- 1..200, do: assert_receive({^remote, {:forward_to_local, "rooms:lobby", ^i, _}})
 
         # Broadcasts from U.
         for i <- 1..50,
@@ -625,14 +631,14 @@ for kind <- Support.Target.kinds() do
 
       test "check 76: epmd discovery finds U and its members" do
         u = Target.start(@kind)
-        theirs = Target.on(u, :pg_join, [MyApp.PubSub.Adapter])
+        on_u = Target.on(u, :pg_join, [MyApp.PubSub.Adapter])
         p = start_peer()
         {:ok, names} = Beam.on(p, :erl_epmd, :names, [~c"127.0.0.1"])
         found = for {name, _port} <- names, do: :"#{name}@127.0.0.1"
         assert u.node in found
         assert Beam.on(p, :net_kernel, :connect_node, [u.node])
         assert u.node in Beam.on(p, :erlang, :nodes, [])
-        agree_with_peer(u, p, MyApp.PubSub.Adapter, [theirs])
+        agree_with_peer(u, p, MyApp.PubSub.Adapter, [on_u])
       end
     end
   end

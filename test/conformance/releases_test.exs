@@ -25,7 +25,7 @@ defmodule Conformance.ReleasesTest do
 
   defp pairs(all), do: for(a <- all, b <- all, a != b, do: {a, b})
   defp whereis(target, name), do: Target.on(target, :global, :whereis_name, [name])
-  defp everywhere?(all, name, pid), do: Enum.all?(all, &(whereis(&1, name) == pid))
+  defp registered_on_all?(all, name, pid), do: Enum.all?(all, &(whereis(&1, name) == pid))
   defp members(target, group), do: target |> Target.on(:pg_members, [group]) |> Enum.sort()
 
   defp named(target, name) do
@@ -141,18 +141,18 @@ defmodule Conformance.ReleasesTest do
           do: named(target, name)
 
       pid = named(target, :name)
-      assert everywhere?(all, :name, pid)
+      assert registered_on_all?(all, :name, pid)
       assert Target.on(next, :global_register, [:name]) |> elem(0) == :no
       moved = Target.on(next, :spawn_echo, [])
       assert Target.on(target, :global, :re_register_name, [:name, moved]) == :yes
-      assert everywhere?(all, :name, moved)
+      assert registered_on_all?(all, :name, moved)
       assert Target.on(next, :global, :send, [:name, {self(), :hello}]) == moved
       assert_receive {^moved, :hello}
       assert Target.on(target, :global_unregister, [:name]) == :ok
-      assert everywhere?(all, :name, :undefined)
-      mortal = named(target, :mortal)
-      send(mortal, {:stop, :normal})
-      eventually(fn -> everywhere?(all, :mortal, :undefined) end)
+      assert registered_on_all?(all, :name, :undefined)
+      victim = named(target, :mortal)
+      send(victim, {:stop, :normal})
+      eventually(fn -> registered_on_all?(all, :mortal, :undefined) end)
     end
 
     Mesh.await_joined(all)
@@ -162,8 +162,8 @@ defmodule Conformance.ReleasesTest do
   test "check 73: global locks are exclusive across releases" do
     %{all: all, beams: beams} = cluster()
     nodes = Enum.map(all, & &1.node)
-    me = {:resource, self()}
-    assert :global.set_lock(me, nodes)
+    lock_id = {:resource, self()}
+    assert :global.set_lock(lock_id, nodes)
     requester = self()
     for target <- all, do: assert([{:resource, ^requester, _}] = Mesh.locks(target))
 
@@ -180,7 +180,7 @@ defmodule Conformance.ReleasesTest do
     # They block on the lock, then acquire it in turn.
     waiting = for beam <- beams, do: Task.async(fn -> attempt.(beam, :infinity) end)
     assert Enum.all?(waiting, &(Task.yield(&1, 100) == nil))
-    assert :global.del_lock(me, nodes)
+    assert :global.del_lock(lock_id, nodes)
     assert Task.await_many(waiting, 60_000) == Enum.map(beams, & &1.node)
     for target <- all, do: eventually(fn -> Mesh.locks(target) == [] end)
   end
@@ -188,22 +188,25 @@ defmodule Conformance.ReleasesTest do
   # OTP 29's pg discovery message has extra data that crashes an OTP 25 scope. OTP guarantees
   # compatibility only across two releases, so test once without the newest release and once
   # without the oldest.
-  for {kinds, which} <- [{List.delete_at(@kinds, -2), "the newest"}, {tl(@kinds), "the oldest"}] do
+  for {kinds, excluded} <- [
+        {List.delete_at(@kinds, -2), "the newest"},
+        {tl(@kinds), "the oldest"}
+      ] do
     @some kinds
-    test "check 73: pg members replicate on all releases but #{which}" do
+    test "check 73: pg members replicate on all releases but #{excluded}" do
       %{all: all, u: u, beams: beams} = cluster(@some)
       scopes = for target <- all, do: Target.on(target, :erlang, :whereis, [:pg])
       joined = for target <- all, do: {target, Target.on(target, :pg_join, [:group])}
       members?(all, :group, joined)
 
       for {target, pid} <- joined do
-        again = Target.on(target, :pg_join, [:group])
-        members?(all, :group, [{target, again} | joined])
-        assert Target.on(target, :pg_leave, [:group, again]) == :ok
+        rejoined = Target.on(target, :pg_join, [:group])
+        members?(all, :group, [{target, rejoined} | joined])
+        assert Target.on(target, :pg_leave, [:group, rejoined]) == :ok
         members?(all, :group, joined)
-        mortal = Target.on(target, :pg_join, [{:only, target.node}])
-        members?(all, {:only, target.node}, [{target, mortal}])
-        Process.exit(mortal, :kill)
+        victim = Target.on(target, :pg_join, [{:only, target.node}])
+        members?(all, {:only, target.node}, [{target, victim}])
+        Process.exit(victim, :kill)
         members?(all, {:only, target.node}, [])
         assert Target.on(target, :erlang, :is_process_alive, [pid])
       end
@@ -242,7 +245,7 @@ defmodule Conformance.ReleasesTest do
         assert_receive {:exit_seen, ^pid, :noconnection}
       end
 
-      eventually(fn -> everywhere?(left, name, :undefined) end)
+      eventually(fn -> registered_on_all?(left, name, :undefined) end)
       Mesh.await_joined(left)
       left
     end)
@@ -274,12 +277,12 @@ defmodule Conformance.ReleasesTest do
           do: assert({:yes, _} = Target.on(beam, :global_register, [{:after, beam.kind}]))
 
       eventually(fn -> Net.epmd_lookup(u.node) == :unknown end)
-      again = Target.start(:rust, node: u.node)
-      named(again, {:of, :rust})
-      Mesh.dial(List.last(beams), again)
-      Mesh.await_joined([again | beams])
-      assert map_size(Mesh.names(again)) == 2 * length(beams) + 1
-      assert nodes -- [again.node | Target.on(again, :erlang, :nodes, [])] == []
+      rejoined = Target.start(:rust, node: u.node)
+      named(rejoined, {:of, :rust})
+      Mesh.dial(List.last(beams), rejoined)
+      Mesh.await_joined([rejoined | beams])
+      assert map_size(Mesh.names(rejoined)) == 2 * length(beams) + 1
+      assert nodes -- [rejoined.node | Target.on(rejoined, :erlang, :nodes, [])] == []
     end
   end
 
@@ -306,7 +309,7 @@ defmodule Conformance.ReleasesTest do
       {prefix, random} = Joining.one_of(["a", "z"], random)
       # OTP's locker waits for up to 3 s before it begins.
       {delay, random} = :rand.uniform_s(1_500, random)
-      told = "round #{round}, replay with TIEBEAM_SEED=#{seed}: #{inspect({prefix, delay})}"
+      label = "round #{round}, replay with TIEBEAM_SEED=#{seed}: #{inspect({prefix, delay})}"
       u = Target.start(:rust, prefix: prefix)
       named(u, :of_u)
       for beam <- beams, do: Task.async(fn -> Mesh.dial(beam, u) end)
@@ -321,7 +324,7 @@ defmodule Conformance.ReleasesTest do
         Mesh.await_joined(beams)
         eventually(fn -> Enum.all?(beams, &(whereis(&1, :of_u) == :undefined)) end)
       rescue
-        error in ExUnit.AssertionError -> flunk("#{told}\n#{error.message}")
+        error in ExUnit.AssertionError -> flunk("#{label}\n#{error.message}")
       end
 
       random

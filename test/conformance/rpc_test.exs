@@ -301,8 +301,8 @@ for kind <- Support.Target.kinds() do
           request = fn request ->
             tag = make_ref()
             send(Process.group_leader(), {:io_request, self(), tag, request})
-            assert_receive {:io_reply, ^tag, answer}
-            answer
+            assert_receive {:io_reply, ^tag, reply}
+            reply
           end
 
           assert request.({:put_chars, :unicode, "text\n"}) == :ok
@@ -314,15 +314,15 @@ for kind <- Support.Target.kinds() do
                  ) ==
                    :ok
 
-          for strange <- [
+          for malformed <- [
                 :nonsense,
                 {:get_geometry, :rows},
                 {:put_chars, :unicode, :no_such_module, :f, []}
               ] do
-            answer = request.(strange)
+            reply = request.(malformed)
 
-            assert answer == :eof or match?({:error, _}, answer) or
-                     answer in of_newer_beams(u.kind)
+            assert reply == :eof or match?({:error, _}, reply) or
+                     reply in of_newer_beams(u.kind)
           end
 
           assert :io.format("still ~p~n", [:here]) == :ok
@@ -362,12 +362,12 @@ for kind <- Support.Target.kinds() do
 
         # Since OTP 26 OTP starts the shell on the other node, and its message confuses the two
         # nodes.
-        told =
+        output =
           if Support.Releases.own() >= 26,
             do: ~s(Could not load "#{u.node}" on iex),
             else: "Could not find IEx on remote node #{u.node}"
 
-        eventually(fn -> OsProcess.output(shell) =~ told end)
+        eventually(fn -> OsProcess.output(shell) =~ output end)
         leave(shell)
         assert Target.on(u, :add, [1, 2]) == 3
       end

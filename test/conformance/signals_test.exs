@@ -89,8 +89,8 @@ for kind <- Support.Target.kinds() do
           ref = Process.monitor(pid)
           Process.exit(pid, :race)
           Process.demonitor(ref, [:flush])
-          again = Process.monitor(pid)
-          assert_receive {:DOWN, ^again, :process, ^pid, reason} when reason in [:race, :noproc]
+          second = Process.monitor(pid)
+          assert_receive {:DOWN, ^second, :process, ^pid, reason} when reason in [:race, :noproc]
           refute_received {:DOWN, ^ref, _, _, _}
         end
       end
@@ -324,14 +324,14 @@ for kind <- Support.Target.kinds() do
 
       test "check 34: every UNLINK_ID is acknowledged exactly once", %{u: u} do
         raw = RawPeer.connect!(u.node)
-        me = RawPeer.pid(raw, 1)
+        raw_pid = RawPeer.pid(raw, 1)
         pid = spawn_echo(u)
         n = 10_000
 
         Task.async(fn ->
           for id <- 1..n do
-            RawPeer.send_signal(raw, {1, me, pid})
-            RawPeer.send_signal(raw, {35, id, me, pid})
+            RawPeer.send_signal(raw, {1, raw_pid, pid})
+            RawPeer.send_signal(raw, {35, id, raw_pid, pid})
           end
         end)
 
@@ -339,7 +339,7 @@ for kind <- Support.Target.kinds() do
           for _ <- 1..n do
             {id, _} =
               RawPeer.receive_until(raw, fn control, _ ->
-                match?({36, _, ^pid, ^me}, control) && elem(control, 1)
+                match?({36, _, ^pid, ^raw_pid}, control) && elem(control, 1)
               end)
 
             id
@@ -348,11 +348,11 @@ for kind <- Support.Target.kinds() do
         assert ids == Enum.to_list(1..n)
 
         dead = dead(u)
-        RawPeer.send_signal(raw, {35, 0xFFFFFFFFFFFFFFFF, me, dead})
+        RawPeer.send_signal(raw, {35, 0xFFFFFFFFFFFFFFFF, raw_pid, dead})
 
         {_, _} =
           RawPeer.receive_until(raw, fn control, _ ->
-            control == {36, 0xFFFFFFFFFFFFFFFF, dead, me}
+            control == {36, 0xFFFFFFFFFFFFFFFF, dead, raw_pid}
           end)
 
         # No link remains, so no exit signal is sent.
@@ -586,7 +586,7 @@ for kind <- Support.Target.kinds() do
         if @kind == :rust do
           Target.on(u, :link_then_unlink, [stale, self()])
           assert_receive {:unlinked, _}
-          assert_receive answer when answer == :quiet or elem(answer, 0) == :unexpected
+          assert_receive reply when reply == :quiet or elem(reply, 0) == :unexpected
           assert Target.on(u, :add, [1, 2]) == 3
           connected.()
         end
@@ -594,32 +594,32 @@ for kind <- Support.Target.kinds() do
 
       test "check 40: a raw peer's stale signals are tolerated", %{u: u} do
         raw = RawPeer.connect!(u.node)
-        me = RawPeer.pid(raw, 1)
+        raw_pid = RawPeer.pid(raw, 1)
         stale = stale_pid(u)
         ref = RawPeer.reference(raw, [1, 2, 3])
 
-        RawPeer.send_signal(raw, {22, me, stale}, :hello)
-        RawPeer.send_signal(raw, {1, me, stale})
+        RawPeer.send_signal(raw, {22, raw_pid, stale}, :hello)
+        RawPeer.send_signal(raw, {1, raw_pid, stale})
 
         assert {_, _} =
                  RawPeer.receive_until(raw, fn control, reason ->
-                   {control, reason} == {{24, stale, me}, :noproc}
+                   {control, reason} == {{24, stale, raw_pid}, :noproc}
                  end)
 
-        RawPeer.send_signal(raw, {19, me, stale, ref})
+        RawPeer.send_signal(raw, {19, raw_pid, stale, ref})
 
         assert {_, _} =
                  RawPeer.receive_until(raw, fn control, reason ->
-                   {control, reason} == {{28, stale, me, ref}, :noproc}
+                   {control, reason} == {{28, stale, raw_pid, ref}, :noproc}
                  end)
 
-        RawPeer.send_signal(raw, {20, me, stale, ref})
-        RawPeer.send_signal(raw, {26, me, stale}, :kill)
-        RawPeer.send_signal(raw, {28, me, stale, ref}, :whatever)
+        RawPeer.send_signal(raw, {20, raw_pid, stale, ref})
+        RawPeer.send_signal(raw, {26, raw_pid, stale}, :kill)
+        RawPeer.send_signal(raw, {28, raw_pid, stale, ref}, :whatever)
 
         RawPeer.send_signal(
           raw,
-          {31, reference(u.node, creation(stale), [1, 2, 3]), stale, 0, me}
+          {31, reference(u.node, creation(stale), [1, 2, 3]), stale, 0, raw_pid}
         )
 
         assert RawPeer.round_trip(raw) == []
@@ -641,19 +641,19 @@ for kind <- Support.Target.kinds() do
         Target.kill(u)
         # The node restarts under the same name, and reconnects.
         eventually(fn -> Net.epmd_lookup(node) == :unknown end)
-        again = Target.start(@kind, node: node)
-        assert :net_adm.ping(again.node) == :pong
+        second = Target.start(@kind, node: node)
+        assert :net_adm.ping(second.node) == :pong
         eventually(fn -> {:nodeup, node} in messages() end)
         :ok = :net_kernel.monitor_nodes(false)
 
-        about_u = fn
+        concerns_u? = fn
           {:EXIT, p, _} -> p == pid
           {:DOWN, r, :process, _, _} -> r in [ref, by_name]
           {event, n} -> event in [:nodeup, :nodedown] and n == node
           _ -> false
         end
 
-        {signals, nodes} = messages() |> Enum.filter(about_u) |> Enum.split(3)
+        {signals, nodes} = messages() |> Enum.filter(concerns_u?) |> Enum.split(3)
         assert nodes == [nodedown: node, nodeup: node]
 
         assert Enum.sort(signals) ==

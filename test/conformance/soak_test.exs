@@ -9,10 +9,10 @@ defmodule Conformance.SoakTest do
   alias Support.{Mesh, Net, OsProcess, Target}
 
   @seconds "TIEBEAM_SOAK_SECONDS" |> System.get_env("0") |> String.to_integer()
-  @places [:a, :h, :p, :u, :z]
+  @prefixes [:a, :h, :p, :u, :z]
   @groups [:g1, {:g, 2}, "g3"]
   # A mesh of five nodes on one machine settles in far less than half a minute.
-  @patience 30_000
+  @timeout 30_000
 
   if @seconds == 0, do: @tag(skip: "a soak runs for TIEBEAM_SOAK_SECONDS")
   @tag timeout: :infinity
@@ -21,24 +21,28 @@ defmodule Conformance.SoakTest do
     :rand.seed(:exsss, seed)
     # The timing depends on the machine, so a replay repeats the plan, but not the exact run.
     IO.puts("soak: TIEBEAM_SEED=#{seed}")
-    names = for place <- @places, into: %{}, do: {place, Net.name("#{place}")}
+    names = for prefix <- @prefixes, into: %{}, do: {prefix, Net.name("#{prefix}")}
     # The cluster starts with at least one node of each kind.
     kinds =
-      for {place, at} <- Enum.with_index(@places),
-          do: {place, Enum.at(Target.kinds(), at) || Enum.random(Target.kinds())}
+      for {prefix, at} <- Enum.with_index(@prefixes),
+          do: {prefix, Enum.at(Target.kinds(), at) || Enum.random(Target.kinds())}
 
-    cluster = for {place, kind} <- kinds, into: %{}, do: {place, start(kind, names[place])}
+    cluster = for {prefix, kind} <- kinds, into: %{}, do: {prefix, start(kind, names[prefix])}
     now = System.monotonic_time(:millisecond)
     s = %{cluster: cluster, names: %{}, members: %{}, done: %{}, said: now, began: now}
-    s |> rest() |> soak(now + @seconds * 1000) |> say()
+    s |> rest() |> soak(now + @seconds * 1000) |> log_progress()
   end
 
   defp soak(s, until) do
     if System.monotonic_time(:millisecond) > until do
       s
     else
-      s = s |> work() |> trouble(:rand.uniform(5)) |> rest()
-      soak(if(System.monotonic_time(:millisecond) - s.said > 60_000, do: say(s), else: s), until)
+      s = s |> work() |> inject_faults(:rand.uniform(5)) |> rest()
+
+      soak(
+        if(System.monotonic_time(:millisecond) - s.said > 60_000, do: log_progress(s), else: s),
+        until
+      )
     end
   end
 
@@ -51,9 +55,9 @@ defmodule Conformance.SoakTest do
       end)
 
   defp work(:register, s) do
-    place = Enum.random(@places)
+    prefix = Enum.random(@prefixes)
     name = {:name, System.unique_integer([:positive])}
-    {:yes, pid} = Target.on(s.cluster[place], :global_register, [name])
+    {:yes, pid} = Target.on(s.cluster[prefix], :global_register, [name])
     %{s | names: Map.put(s.names, name, pid)}
   end
 
@@ -63,7 +67,7 @@ defmodule Conformance.SoakTest do
         s
 
       [{name, _}] ->
-        :ok = Target.on(somebody(s), :global_unregister, [name])
+        :ok = Target.on(random_node(s), :global_unregister, [name])
         %{s | names: Map.delete(s.names, name)}
     end
   end
@@ -81,7 +85,7 @@ defmodule Conformance.SoakTest do
 
   defp work(:join, s) do
     group = Enum.random(@groups)
-    pid = Target.on(somebody(s), :pg_join, [group])
+    pid = Target.on(random_node(s), :pg_join, [group])
     %{s | members: Map.update(s.members, group, [pid], &[pid | &1])}
   end
 
@@ -99,68 +103,69 @@ defmodule Conformance.SoakTest do
     end
   end
 
-  defp somebody(s), do: s.cluster[Enum.random(@places)]
+  defp random_node(s), do: s.cluster[Enum.random(@prefixes)]
 
   # ---- faults, which may overlap
 
   # No process leaves a group in this phase: a BEAM node may send a leave before its initial sync,
   # which crashes OTP's scope.
-  defp trouble(s, 0), do: s
+  defp inject_faults(s, 0), do: s
 
-  defp trouble(s, times) do
+  defp inject_faults(s, times) do
     if :rand.uniform(3) == 1, do: Process.sleep(:rand.uniform(1_500))
-    what = Enum.random([:kill, :kill, :stop, :freeze, :disconnect, :dial, :dial])
-    place = Enum.random(@places)
-    s = %{s | done: Map.update(s.done, what, 1, &(&1 + 1))}
-    trouble(trouble(what, place, s), times - 1)
+    fault = Enum.random([:kill, :kill, :stop, :freeze, :disconnect, :dial, :dial])
+    prefix = Enum.random(@prefixes)
+    s = %{s | done: Map.update(s.done, fault, 1, &(&1 + 1))}
+    inject_faults(inject_faults(fault, prefix, s), times - 1)
   end
 
-  defp trouble(:kill, place, s) do
-    Target.kill(s.cluster[place])
-    again(s, place)
+  defp inject_faults(:kill, prefix, s) do
+    Target.kill(s.cluster[prefix])
+    restart(s, prefix)
   end
 
-  defp trouble(:stop, place, s) do
-    Target.signal(s.cluster[place], :TERM)
-    OsProcess.await_exit(s.cluster[place].process)
-    again(s, place)
+  defp inject_faults(:stop, prefix, s) do
+    Target.signal(s.cluster[prefix], :TERM)
+    OsProcess.await_exit(s.cluster[prefix].process)
+    restart(s, prefix)
   end
 
-  defp trouble(:freeze, place, s) do
-    Target.signal(s.cluster[place], :STOP)
+  defp inject_faults(:freeze, prefix, s) do
+    Target.signal(s.cluster[prefix], :STOP)
     Process.sleep(:rand.uniform(2_000))
-    Target.signal(s.cluster[place], :CONT)
+    Target.signal(s.cluster[prefix], :CONT)
     s
   end
 
-  defp trouble(:disconnect, place, s) do
-    Target.on(s.cluster[place], :erlang, :disconnect_node, [
-      s.cluster[Enum.random(@places -- [place])].node
+  defp inject_faults(:disconnect, prefix, s) do
+    Target.on(s.cluster[prefix], :erlang, :disconnect_node, [
+      s.cluster[Enum.random(@prefixes -- [prefix])].node
     ])
 
     s
   end
 
-  defp trouble(:dial, place, s) do
-    Mesh.dial(s.cluster[place], s.cluster[Enum.random(@places -- [place])])
+  defp inject_faults(:dial, prefix, s) do
+    Mesh.dial(s.cluster[prefix], s.cluster[Enum.random(@prefixes -- [prefix])])
     s
   end
 
   # A node with the same name replaces the old one, perhaps of the other kind.
-  defp again(s, place) do
-    %{node: node, process: process} = s.cluster[place]
+  defp restart(s, prefix) do
+    %{node: node, process: process} = s.cluster[prefix]
     GenServer.stop(process)
-    lives = fn pid -> node(pid) != node end
+    survives? = fn pid -> node(pid) != node end
 
     s = %{
       s
-      | names: Map.filter(s.names, fn {_, pid} -> lives.(pid) end),
-        members: Map.new(s.members, fn {group, pids} -> {group, Enum.filter(pids, lives)} end),
-        cluster: Map.put(s.cluster, place, start(Enum.random(Target.kinds()), node))
+      | names: Map.filter(s.names, fn {_, pid} -> survives?.(pid) end),
+        members:
+          Map.new(s.members, fn {group, pids} -> {group, Enum.filter(pids, survives?)} end),
+        cluster: Map.put(s.cluster, prefix, start(Enum.random(Target.kinds()), node))
     }
 
     if :rand.uniform(2) == 1,
-      do: Mesh.dial(s.cluster[place], s.cluster[Enum.random(@places -- [place])])
+      do: Mesh.dial(s.cluster[prefix], s.cluster[Enum.random(@prefixes -- [prefix])])
 
     s
   end
@@ -175,16 +180,16 @@ defmodule Conformance.SoakTest do
   # ---- convergence
 
   defp rest(s) do
-    s = whole(s)
+    s = await_mesh(s)
     targets = Map.values(s.cluster)
-    told = inspect(s, pretty: true, limit: :infinity)
+    details = inspect(s, pretty: true, limit: :infinity)
 
     try do
       eventually(fn -> Enum.all?(targets, &(Mesh.names(&1) == s.names)) end)
     rescue
       ExUnit.AssertionError ->
         flunk(
-          "names: #{inspect(for target <- targets, do: {target.node, Mesh.names(target)})}\n#{told}"
+          "names: #{inspect(for target <- targets, do: {target.node, Mesh.names(target)})}\n#{details}"
         )
     end
 
@@ -193,7 +198,7 @@ defmodule Conformance.SoakTest do
     rescue
       ExUnit.AssertionError ->
         flunk(
-          "members: #{inspect(for target <- targets, do: {target.node, members(target)})}\n#{told}"
+          "members: #{inspect(for target <- targets, do: {target.node, members(target)})}\n#{details}"
         )
     end
 
@@ -207,7 +212,7 @@ defmodule Conformance.SoakTest do
 
   # Restores a full mesh with no locks held. BEAM nodes do not reconnect automatically, so each
   # node dials its missing peers.
-  defp whole(s, mended \\ 0) do
+  defp await_mesh(s, repairs \\ 0) do
     targets = Map.values(s.cluster)
 
     try do
@@ -216,11 +221,11 @@ defmodule Conformance.SoakTest do
           dialled?(targets) and
             Mesh.partitions(targets) == [targets |> Enum.map(& &1.node) |> Enum.sort()]
         end,
-        @patience
+        @timeout
       )
 
       Mesh.await_joined(targets)
-      %{s | done: Map.update(s.done, :mended, mended, &(&1 + mended))}
+      %{s | done: Map.update(s.done, :mended, repairs, &(&1 + repairs))}
     rescue
       error in ExUnit.AssertionError ->
         state =
@@ -232,8 +237,8 @@ defmodule Conformance.SoakTest do
         # A node that dies mid-exchange can leave two connected nodes where only one knows the
         # other. That needs an operator, since OTP's protocol cannot repair it. A stuck lock is a
         # failure.
-        told = "#{error.message}\n#{inspect(state, pretty: true)}\n#{inspect(s, pretty: true)}"
-        if mended == 2 or Enum.any?(targets, &(Mesh.locks(&1) != [])), do: flunk(told)
+        details = "#{error.message}\n#{inspect(state, pretty: true)}\n#{inspect(s, pretty: true)}"
+        if repairs == 2 or Enum.any?(targets, &(Mesh.locks(&1) != [])), do: flunk(details)
         IO.puts("soak: mended #{inspect(state)}")
 
         for one <- targets,
@@ -242,7 +247,7 @@ defmodule Conformance.SoakTest do
             other.node not in Mesh.known(one),
             do: Target.on(one, :erlang, :disconnect_node, [other.node])
 
-        whole(s, mended + 1)
+        await_mesh(s, repairs + 1)
     end
   end
 
@@ -261,7 +266,7 @@ defmodule Conformance.SoakTest do
 
   # ---- the report, every minute
 
-  defp say(s) do
+  defp log_progress(s) do
     now = System.monotonic_time(:millisecond)
 
     memory =

@@ -8,7 +8,7 @@ for kind <- Support.Target.kinds() do
     # OTP allows 7 s per handshake step (net_setuptime). Load adds to that, especially with fifty
     # concurrent peers.
     @setup_time 7_000
-    @given_up (@setup_time - 500)..(@setup_time + 20_000)
+    @timeout_range (@setup_time - 500)..(@setup_time + 20_000)
 
     describe "stalled peers (#{kind})" do
       @describetag timeout: 120_000
@@ -16,32 +16,32 @@ for kind <- Support.Target.kinds() do
       test "check 11: a stalled handshake times out at every step" do
         u = Target.start(@kind)
 
-        says_nothing = fn -> RawPeer.open(u.node) end
+        silent = fn -> RawPeer.open(u.node) end
 
-        says_half = fn ->
+        partial_name = fn ->
           socket = RawPeer.open(u.node)
           :ok = :inet.setopts(socket, packet: 0)
           :ok = :gen_tcp.send(socket, <<0, 30, "N", 0>>)
           socket
         end
 
-        does_not_reply = fn ->
+        no_reply = fn ->
           socket = RawPeer.open(u.node)
-          {:ok, "ok"} = RawPeer.introduce(socket, Net.name("raw"), RawPeer.pass_through())
+          {:ok, "ok"} = RawPeer.start_handshake(socket, Net.name("raw"), RawPeer.pass_through())
           {:ok, _} = RawPeer.challenge(socket)
           socket
         end
 
-        does_not_insist = fn ->
+        no_status = fn ->
           name = Net.name("raw")
           u.node |> RawPeer.connect!(name: name) |> RawPeer.round_trip()
           socket = RawPeer.open(u.node)
-          {:ok, "alive"} = RawPeer.introduce(socket, name, RawPeer.pass_through())
+          {:ok, "alive"} = RawPeer.start_handshake(socket, name, RawPeer.pass_through())
           socket
         end
 
-        crowd = for _ <- 1..50, do: says_nothing
-        steps = [says_half, does_not_reply, does_not_insist | crowd]
+        silent_peers = for _ <- 1..50, do: silent
+        steps = [partial_name, no_reply, no_status | silent_peers]
 
         tasks =
           for step <- steps do
@@ -56,13 +56,13 @@ for kind <- Support.Target.kinds() do
         assert Beam.on(p, :net_adm, :ping, [u.node]) == :pong
 
         for elapsed <- Task.await_many(tasks, 100_000) do
-          assert elapsed in @given_up
+          assert elapsed in @timeout_range
         end
       end
 
       test "check 11: a thousand silent connections do not exhaust U" do
         u = Target.start(@kind)
-        sockets = for _ <- 1..1000, do: patient_open(u.node)
+        sockets = for _ <- 1..1000, do: open_with_retry(u.node)
         p = Beam.start_peer(Net.name("p"))
         assert eventually(fn -> Beam.on(p, :net_adm, :ping, [u.node]) == :pong end)
         Enum.each(sockets, &RawPeer.close/1)
@@ -70,7 +70,7 @@ for kind <- Support.Target.kinds() do
       end
 
       # The listen backlog is short, so retry refused connections.
-      defp patient_open(node), do: eventually(fn -> try_open(node) end)
+      defp open_with_retry(node), do: eventually(fn -> try_open(node) end)
 
       defp try_open(node) do
         case :gen_tcp.connect(
@@ -92,7 +92,7 @@ for kind <- Support.Target.kinds() do
         {socket, _, _, _} = RawPeer.accept(listener)
         RawPeer.await_closed(socket, 60_000)
         elapsed = System.monotonic_time(:millisecond) - started
-        assert elapsed in @given_up
+        assert elapsed in @timeout_range
         assert {:badrpc, _} = Task.await(task, 60_000)
       end
     end

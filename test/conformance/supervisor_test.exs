@@ -19,7 +19,7 @@ for kind <- Support.Target.kinds() do
       do: supervise(u, names, strategy, {@kills, 3600}, [:permanent, :permanent, :permanent])
 
     # Calls the registered process and returns its pid, or `nil` if it exits during the call.
-    defp who(u, name) do
+    defp child_pid(u, name) do
       GenServer.call({name, u.node}, :who, 60_000)
     catch
       :exit, {reason, {GenServer, :call, _}} when reason != :timeout -> nil
@@ -27,7 +27,7 @@ for kind <- Support.Target.kinds() do
 
     defp successor(u, name, pid) do
       eventually(fn ->
-        now = who(u, name)
+        now = child_pid(u, name)
         now != pid && now
       end)
     end
@@ -59,7 +59,7 @@ for kind <- Support.Target.kinds() do
       callers =
         for _ <- 1..4 do
           Task.async(fn ->
-            Stream.repeatedly(fn -> who(u, a) end)
+            Stream.repeatedly(fn -> child_pid(u, a) end)
             |> Enum.reduce_while(MapSet.new(), fn pid, seen ->
               receive do
                 :stop -> {:halt, seen}
@@ -70,8 +70,8 @@ for kind <- Support.Target.kinds() do
           end)
         end
 
-      lives =
-        Enum.scan(1..@kills, who(u, a), fn _, pid ->
+      instances =
+        Enum.scan(1..@kills, child_pid(u, a), fn _, pid ->
           Process.link(pid)
           by_pid = Process.monitor(pid)
           by_name = Process.monitor({a, u.node})
@@ -87,7 +87,7 @@ for kind <- Support.Target.kinds() do
 
       for caller <- callers, do: send(caller.pid, :stop)
       seen = callers |> Enum.map(&Task.await(&1, 60_000)) |> Enum.reduce(&MapSet.union/2)
-      assert length(Enum.uniq(lives)) == @kills
+      assert length(Enum.uniq(instances)) == @kills
       assert MapSet.size(seen) > 1
     end
 
@@ -99,14 +99,14 @@ for kind <- Support.Target.kinds() do
       test "check 77: #{strategy} restarts the expected children", %{u: u} do
         [_ | children] = names = names()
         permanent(u, names, unquote(strategy))
-        before = Enum.map(children, &who(u, &1))
+        before = Enum.map(children, &child_pid(u, &1))
         kill(u, Enum.at(before, 1))
 
         for {name, letter, pid} <- Enum.zip([children, [:a, :b, :c], before]) do
           if letter in unquote(restarted) do
             successor(u, name, pid)
           else
-            assert who(u, name) == pid
+            assert child_pid(u, name) == pid
           end
         end
       end
@@ -118,12 +118,12 @@ for kind <- Support.Target.kinds() do
       fail = fn name, reason -> GenServer.cast({name, u.node}, {:fail, reason}) end
 
       for reason <- [:normal, :shutdown, {:shutdown, :done}, :crash] do
-        pid = who(u, permanent)
+        pid = child_pid(u, permanent)
         fail.(permanent, reason)
         successor(u, permanent, pid)
       end
 
-      pid = who(u, transient)
+      pid = child_pid(u, transient)
       fail.(transient, :crash)
       successor(u, transient, pid)
       fail.(transient, {:shutdown, :done})
@@ -139,7 +139,7 @@ for kind <- Support.Target.kinds() do
       [sup, a, b, c] = names = names()
       permanent(u, names, :one_for_one)
       sup = {sup, u.node}
-      [pid_a, pid_b, pid_c] = for name <- [a, b, c], do: who(u, name)
+      [pid_a, pid_b, pid_c] = for name <- [a, b, c], do: child_pid(u, name)
 
       children =
         for {id, pid, kind, _modules} <- Supervisor.which_children(sup), do: {id, pid, kind}
@@ -150,10 +150,10 @@ for kind <- Support.Target.kinds() do
       assert Supervisor.restart_child(sup, b) == {:error, :running}
       assert Supervisor.delete_child(sup, b) == {:error, :running}
       assert Supervisor.terminate_child(sup, b) == :ok
-      assert who(u, b) == nil
+      assert child_pid(u, b) == nil
       assert Supervisor.count_children(sup) == %{specs: 3, active: 2, supervisors: 0, workers: 3}
       assert {:ok, pid} = Supervisor.restart_child(sup, b)
-      assert who(u, b) == pid
+      assert child_pid(u, b) == pid
       assert Supervisor.terminate_child(sup, b) == :ok
       assert Supervisor.delete_child(sup, b) == :ok
 
@@ -166,32 +166,32 @@ for kind <- Support.Target.kinds() do
     test "check 77: a supervisor exits with OTP's reasons and stops its children", %{u: u} do
       Process.flag(:trap_exit, true)
 
-      ends = fn end_it, reason, of_children ->
+      assert_stops = fn stop, reason, child_reason ->
         names = [sup | children] = names()
         pid = supervise(u, names, :one_for_one, {1, 3600}, [:permanent, :permanent, :permanent])
         monitors = for name <- children, do: Process.monitor({name, u.node})
         Process.link(pid)
         monitor = Process.monitor({sup, u.node})
-        end_it.(pid, names)
+        stop.(pid, names)
         assert_exit(pid, reason)
         assert_down(monitor, reason)
-        for child <- monitors, of_children != nil, do: assert_down(child, of_children)
-        for name <- children, do: assert(eventually(fn -> who(u, name) == nil end))
+        for child <- monitors, child_reason != nil, do: assert_down(child, child_reason)
+        for name <- children, do: assert(eventually(fn -> child_pid(u, name) == nil end))
       end
 
-      ends.(fn pid, _ -> kill(u, pid) end, :killed, :killed)
-      ends.(fn _, [sup | _] -> Supervisor.stop({sup, u.node}) end, :normal, :shutdown)
+      assert_stops.(fn pid, _ -> kill(u, pid) end, :killed, :killed)
+      assert_stops.(fn _, [sup | _] -> Supervisor.stop({sup, u.node}) end, :normal, :shutdown)
 
-      ends.(
+      assert_stops.(
         fn _, [sup | _] -> Supervisor.stop({sup, u.node}, {:shutdown, :moved}) end,
         {:shutdown, :moved},
         :shutdown
       )
 
       # One restart is allowed. A second exceeds the restart intensity.
-      ends.(
+      assert_stops.(
         fn _, [_, a | _] ->
-          pid = who(u, a)
+          pid = child_pid(u, a)
           kill(u, pid)
           kill(u, successor(u, a, pid))
         end,

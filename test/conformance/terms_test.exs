@@ -6,21 +6,21 @@ for kind <- Support.Target.kinds() do
     # Round-trips a term as a message (`{pid, term}` returns `{echo, term}`) and as a call.
     defp echo(u, term, timeout \\ 30_000) do
       send({:echo, u.node}, {self(), term})
-      assert_receive {pid, back} when node(pid) == u.node, timeout
-      back
+      assert_receive {pid, echoed} when node(pid) == u.node, timeout
+      echoed
     end
 
     # `===` treats 0.0 and -0.0 as equal, but their bytes differ.
-    defp assert_same(back, term) do
-      assert back === term
-      assert bytes(back) == bytes(term)
+    defp assert_same(echoed, term) do
+      assert echoed === term
+      assert bytes(echoed) == bytes(term)
     end
 
     defp bytes(term), do: :erlang.term_to_binary(term, [:deterministic, minor_version: 2])
 
-    defp many_words(n), do: reference(:n@h, 7, Enum.to_list(1..n))
+    defp long_reference(n), do: reference(:n@h, 7, Enum.to_list(1..n))
 
-    defp zoo do
+    defp sample_terms do
       free = {:free, ["variables"], 1.5}
       binary = for byte <- 0..255, into: "", do: <<byte>>
 
@@ -136,7 +136,7 @@ for kind <- Support.Target.kinds() do
         ],
         "references" => [
           make_ref(),
-          :erlang.alias([:explicit_unalias]) | Enum.map(1..5, &many_words/1)
+          :erlang.alias([:explicit_unalias]) | Enum.map(1..5, &long_reference/1)
         ],
         "a reference with all bits set" =>
           reference(:n@h, 0xFFFFFFFF, List.duplicate(0xFFFFFFFF, 5)),
@@ -166,10 +166,10 @@ for kind <- Support.Target.kinds() do
     end
 
     test "check 19: every term type round-trips", %{u: u} do
-      for {what, term} <- zoo() do
-        back = echo(u, term)
-        assert {what, back} === {what, term}
-        assert_same(back, term)
+      for {label, term} <- sample_terms() do
+        echoed = echo(u, term)
+        assert {label, echoed} === {label, term}
+        assert_same(echoed, term)
       end
     end
 
@@ -189,14 +189,14 @@ for kind <- Support.Target.kinds() do
     end
 
     test "check 19: all term types round-trip in one message", %{u: u} do
-      zoo = zoo()
-      assert_same(echo(u, zoo), zoo)
-      assert_same(GenServer.call({:echo, u.node}, zoo, 30_000), zoo)
+      samples = sample_terms()
+      assert_same(echo(u, samples), samples)
+      assert_same(GenServer.call({:echo, u.node}, samples, 30_000), samples)
     end
 
     test "check 19: terms round-trip through rpc", %{u: u} do
-      zoo = zoo()
-      assert_same(Target.on(u, :call, [{:echo, u.node}, zoo, 30_000]), zoo)
+      samples = sample_terms()
+      assert_same(Target.on(u, :call, [{:echo, u.node}, samples, 30_000]), samples)
     end
 
     test "check 19: a closure still runs after a round trip", %{u: u} do
@@ -207,7 +207,7 @@ for kind <- Support.Target.kinds() do
 
     test "check 19: non-canonical encodings are decoded", %{u: u} do
       raw = RawPeer.connect!(u.node)
-      me = RawPeer.pid(raw, 1)
+      raw_pid = RawPeer.pid(raw, 1)
       name = <<119, 3, "n@h">>
 
       spellings = [
@@ -231,15 +231,15 @@ for kind <- Support.Target.kinds() do
       ]
 
       for {bytes, term} <- spellings do
-        payload = <<131, 104, 2, versionless(me)::binary, bytes::binary>>
-        RawPeer.send_packet(raw, [112, encode({6, me, :"", :echo}), payload])
+        payload = <<131, 104, 2, versionless(raw_pid)::binary, bytes::binary>>
+        RawPeer.send_packet(raw, [112, encode({6, raw_pid, :"", :echo}), payload])
 
-        {{:back, back}, _} =
+        {{:back, echoed}, _} =
           RawPeer.receive_until(raw, fn control, message ->
-            to(control) == me and {:back, elem(message, 1)}
+            to(control) == raw_pid and {:back, elem(message, 1)}
           end)
 
-        assert back === term
+        assert echoed === term
       end
 
       RawPeer.close(raw)
@@ -304,25 +304,25 @@ for kind <- Support.Target.kinds() do
     # connection, and a Rust node reads the term.
     test "check 26: a compressed payload does not harm the node", %{u: u} do
       raw = RawPeer.connect!(u.node)
-      me = RawPeer.pid(raw, 1)
-      term = {me, List.duplicate(:again, 20_000)}
+      raw_pid = RawPeer.pid(raw, 1)
+      term = {raw_pid, List.duplicate(:again, 20_000)}
 
       <<131, 80, _::binary>> =
         compressed = :erlang.term_to_binary(term, [:compressed, minor_version: 2])
 
-      RawPeer.send_packet(raw, [112, encode({6, me, :"", :echo}), compressed])
+      RawPeer.send_packet(raw, [112, encode({6, raw_pid, :"", :echo}), compressed])
 
       case @kind do
         :beam ->
           RawPeer.await_closed(raw)
 
         :rust ->
-          {back, _} =
+          {echoed, _} =
             RawPeer.receive_until(raw, fn control, message ->
-              to(control) == me and elem(message, 1)
+              to(control) == raw_pid and elem(message, 1)
             end)
 
-          assert back == elem(term, 1)
+          assert echoed == elem(term, 1)
       end
 
       RawPeer.close(raw)

@@ -126,9 +126,9 @@ for kind <- Support.Target.kinds() do
     use Support.Case, async: true, kind: kind, start: false
 
     # After a clean exit of a peer the reason is `connection_closed`.
-    for {how, stop} <- ["by function call": :function, "by signal": :signal] do
+    for {trigger, stop} <- ["by function call": :function, "by signal": :signal] do
       @stop stop
-      test "check 30: a clean exit #{how} reports connection_closed" do
+      test "check 30: a clean exit #{trigger} reports connection_closed" do
         u = Target.start(@kind)
         node = u.node
         echo = Target.on(u, :erlang, :whereis, [:echo])

@@ -7,14 +7,14 @@ for kind <- Support.Target.kinds() do
 
     setup_all do
       {:ok, _} = Application.ensure_all_started(:ssl)
-      ours = Certificates.authority("ours")
-      theirs = Certificates.authority("theirs")
+      trusted_ca = Certificates.authority("ours")
+      foreign_ca = Certificates.authority("theirs")
 
       %{
-        ours: ours,
-        theirs: theirs,
-        member: Certificates.certificate(ours, ["localhost"]),
-        stranger: Certificates.certificate(theirs, ["localhost"])
+        trusted_ca: trusted_ca,
+        foreign_ca: foreign_ca,
+        member: Certificates.certificate(trusted_ca, ["localhost"]),
+        outsider: Certificates.certificate(foreign_ca, ["localhost"])
       }
     end
 
@@ -41,9 +41,9 @@ for kind <- Support.Target.kinds() do
 
       test "check 18: P connects with mutual #{version} and #{key} certificates (#{kind})",
            context do
-        identity = Certificates.certificate(context.ours, ["localhost"], @key)
-        u = start_u(context.ours, identity: identity)
-        p = start_p(context.ours, identity: identity, version: @version)
+        identity = Certificates.certificate(context.trusted_ca, ["localhost"], @key)
+        u = start_u(context.trusted_ca, identity: identity)
+        p = start_p(context.trusted_ca, identity: identity, version: @version)
         assert ping(p, u) == :pong
         assert Beam.on(p, :erlang, :nodes, []) == [u.node]
         assert echoes(p, u)
@@ -51,10 +51,10 @@ for kind <- Support.Target.kinds() do
 
       test "check 18: U connects with mutual #{version} and #{key} certificates (#{kind})",
            context do
-        identity = Certificates.certificate(context.ours, ["localhost"], @key)
-        u = start_u(context.ours, identity: identity)
-        q = start_p(context.ours, identity: context.member)
-        p = start_p(context.ours, identity: identity, version: @version)
+        identity = Certificates.certificate(context.trusted_ca, ["localhost"], @key)
+        u = start_u(context.trusted_ca, identity: identity)
+        q = start_p(context.trusted_ca, identity: context.member)
+        p = start_p(context.trusted_ca, identity: identity, version: @version)
         assert u_calls(q, u, p) == p.node
         eventually(fn -> u.node in Beam.on(p, :erlang, :nodes, []) end)
         assert echoes(p, u)
@@ -75,61 +75,72 @@ for kind <- Support.Target.kinds() do
       @version version
 
       test "check 18: client certificates can be optional in #{version} (#{kind})", context do
-        u = start_u(context.ours, identity: context.member, require_client_certificate: false)
+        u =
+          start_u(context.trusted_ca, identity: context.member, require_client_certificate: false)
+
         tls = [identity: context.member, client_identity: nil, version: @version]
-        p = start_p(context.ours, tls ++ [require_client_certificate: false])
+        p = start_p(context.trusted_ca, tls ++ [require_client_certificate: false])
         assert ping(p, u) == :pong
         assert Beam.on(p, :erlang, :disconnect_node, [u.node])
-        q = start_p(context.ours, tls ++ [require_client_certificate: false])
+        q = start_p(context.trusted_ca, tls ++ [require_client_certificate: false])
         assert u_calls(q, u, p) == p.node
       end
 
       test "check 18: a missing client certificate is rejected in #{version} (#{kind})",
            context do
-        u = start_u(context.ours, identity: context.member)
+        u = start_u(context.trusted_ca, identity: context.member)
 
         p =
-          start_p(context.ours, identity: context.member, client_identity: nil, version: @version)
+          start_p(context.trusted_ca,
+            identity: context.member,
+            client_identity: nil,
+            version: @version
+          )
 
         assert ping(p, u) == :pang
-        said(u, ~r/none was presented, and this node requires one/)
-        q = start_p(context.ours, identity: context.member)
+        assert_logged(u, ~r/none was presented, and this node requires one/)
+        q = start_p(context.trusted_ca, identity: context.member)
         assert ping(q, u) == :pong
       end
 
       test "check 18: an untrusted certificate of P is rejected in #{version} (#{kind})",
            context do
-        u = start_u(context.ours, identity: context.member)
-        q = start_p(context.ours, identity: context.member)
+        u = start_u(context.trusted_ca, identity: context.member)
+        q = start_p(context.trusted_ca, identity: context.member)
 
         # P trusts our CA, so the rejection must come from U.
-        p = start_p(context.ours, identity: context.stranger, version: @version)
+        p = start_p(context.trusted_ca, identity: context.outsider, version: @version)
         assert ping(p, u) == :pang
-        said(u, ~r/invalid peer certificate: unknown issuer; every node needs a certificate/)
+
+        assert_logged(
+          u,
+          ~r/invalid peer certificate: unknown issuer; every node needs a certificate/
+        )
+
         assert u_calls(q, u, p) == {:badrpc, :nodedown}
         assert Beam.on(q, :rpc, :call, [u.node, :fixture, :add, [1, 2]]) == 3
       end
 
       test "check 18: an untrusted certificate of U is rejected in #{version} (#{kind})",
            context do
-        u = start_u(context.ours, identity: context.member)
-        p = start_p(context.theirs, identity: context.member, version: @version)
+        u = start_u(context.trusted_ca, identity: context.member)
+        p = start_p(context.foreign_ca, identity: context.member, version: @version)
         assert ping(p, u) == :pang
-        said(u, ~r/UnknownCA/)
-        q = start_p(context.ours, identity: context.member)
+        assert_logged(u, ~r/UnknownCA/)
+        q = start_p(context.trusted_ca, identity: context.member)
         assert u_calls(q, u, p) == {:badrpc, :nodedown}
       end
     end
 
     # Checks that a Rust node logs why the handshake failed. OTP's wording differs.
-    defp said(%{kind: :beam}, _regex), do: :ok
-    defp said(u, regex), do: eventually(fn -> OsProcess.output(u.process) =~ regex end)
+    defp assert_logged(%{kind: :beam}, _regex), do: :ok
+    defp assert_logged(u, regex), do: eventually(fn -> OsProcess.output(u.process) =~ regex end)
 
     test "check 18: U verifies the peer's host name (#{kind})", context do
-      u = start_u(context.ours, identity: context.member)
-      q = start_p(context.ours, identity: context.member)
-      elsewhere = Certificates.certificate(context.ours, ["other.example"])
-      p = start_p(context.ours, identity: elsewhere)
+      u = start_u(context.trusted_ca, identity: context.member)
+      q = start_p(context.trusted_ca, identity: context.member)
+      wrong_host = Certificates.certificate(context.trusted_ca, ["other.example"])
+      p = start_p(context.trusted_ca, identity: wrong_host)
       assert u_calls(q, u, p) == {:badrpc, :nodedown}
       # U does not verify the host name in a client certificate.
       assert ping(p, u) == :pong
@@ -137,25 +148,25 @@ for kind <- Support.Target.kinds() do
 
     if kind == :rust do
       test "check 18: the CLI uses TLS and explains its failures (rust)", context do
-        p = start_p(context.ours, identity: context.member)
+        p = start_p(context.trusted_ca, identity: context.member)
 
         ["--tls-ca", ca | identity] =
-          Certificates.args(:rust, context.ours, identity: context.member) --
+          Certificates.args(:rust, context.trusted_ca, identity: context.member) --
             ["--tls-require-client-cert"]
 
-        stranger =
-          Certificates.args(:rust, context.theirs, identity: context.stranger) --
+        outsider =
+          Certificates.args(:rust, context.foreign_ca, identity: context.outsider) --
             ["--tls-require-client-cert"]
 
         assert {"pong" <> _, 0} = tiebeam_ping(p, ["--tls-ca", ca | identity])
 
-        for {args, why} <- [
-              {stranger, "invalid peer certificate: unknown issuer"},
+        for {args, reason} <- [
+              {outsider, "invalid peer certificate: unknown issuer"},
               {["--tls-ca", ca], "requires a certificate"},
               {[], "one side uses TLS"}
             ] do
           assert {line, 1} = tiebeam_ping(p, args)
-          assert line =~ ~r/^tiebeam: handshake with '#{p.node}' failed: [^\n]*#{why}[^\n]*\n$/
+          assert line =~ ~r/^tiebeam: handshake with '#{p.node}' failed: [^\n]*#{reason}[^\n]*\n$/
         end
       end
 
@@ -166,53 +177,60 @@ for kind <- Support.Target.kinds() do
       end
 
       test "check 18: host name verification can be disabled (rust)", context do
-        u = start_u(context.ours, [identity: context.member], args: ["--tls-any-host"])
-        q = start_p(context.ours, identity: context.member)
+        u = start_u(context.trusted_ca, [identity: context.member], args: ["--tls-any-host"])
+        q = start_p(context.trusted_ca, identity: context.member)
 
         p =
-          start_p(context.ours,
-            identity: Certificates.certificate(context.ours, ["other.example"])
+          start_p(context.trusted_ca,
+            identity: Certificates.certificate(context.trusted_ca, ["other.example"])
           )
 
         assert u_calls(q, u, p) == p.node
-        stranger = start_p(context.ours, identity: context.stranger)
-        assert u_calls(q, u, stranger) == {:badrpc, :nodedown}
+        outsider = start_p(context.trusted_ca, identity: context.outsider)
+        assert u_calls(q, u, outsider) == {:badrpc, :nodedown}
       end
     end
 
     test "check 18: nodes named by IP address connect (#{kind})", context do
-      identity = Certificates.certificate(context.ours, ["127.0.0.1"])
-      u = start_u(context.ours, [identity: identity], node: Net.name("u"))
-      [p, q] = for _ <- 1..2, do: start_p(context.ours, [identity: identity], host: "127.0.0.1")
+      identity = Certificates.certificate(context.trusted_ca, ["127.0.0.1"])
+      u = start_u(context.trusted_ca, [identity: identity], node: Net.name("u"))
+
+      [p, q] =
+        for _ <- 1..2, do: start_p(context.trusted_ca, [identity: identity], host: "127.0.0.1")
+
       assert ping(p, u) == :pong
       assert u_calls(p, u, q) == q.node
     end
 
     @tag skip: Net.skip_without_ipv6()
     test "check 18: nodes connect over IPv6 (#{kind})", context do
-      tls = [identity: Certificates.certificate(context.ours, ["::1"]), protocol: "inet6_tls"]
-      u = start_u(context.ours, tls, node: Net.name("u", "::1"))
-      [p, q] = for _ <- 1..2, do: start_p(context.ours, tls, host: "::1")
+      tls = [
+        identity: Certificates.certificate(context.trusted_ca, ["::1"]),
+        protocol: "inet6_tls"
+      ]
+
+      u = start_u(context.trusted_ca, tls, node: Net.name("u", "::1"))
+      [p, q] = for _ <- 1..2, do: start_p(context.trusted_ca, tls, host: "::1")
       assert ping(p, u) == :pong
       assert u_calls(p, u, q) == q.node
     end
 
     @tag :full
     test "TLS and plaintext nodes cannot connect (#{kind})", context do
-      u = start_u(context.ours, identity: context.member)
+      u = start_u(context.trusted_ca, identity: context.member)
       plain = Beam.start_peer(Net.name("p", "localhost"))
       assert ping(plain, u) == :pang
-      q = start_p(context.ours, identity: context.member)
+      q = start_p(context.trusted_ca, identity: context.member)
       # P reads the TLS data as the start of a handshake message, and waits for the rest.
-      assert {:badrpc, why} = u_calls(q, u, plain)
-      assert why in [:nodedown, :timeout]
+      assert {:badrpc, reason} = u_calls(q, u, plain)
+      assert reason in [:nodedown, :timeout]
       assert ping(q, u) == :pong
     end
 
     @tag :full
     test "an idle connection survives, and its close is detected (#{kind})", context do
-      u = start_u(context.ours, [identity: context.member], net_ticktime: 4)
-      p = start_p(context.ours, [identity: context.member], net_ticktime: 4)
+      u = start_u(context.trusted_ca, [identity: context.member], net_ticktime: 4)
+      p = start_p(context.trusted_ca, [identity: context.member], net_ticktime: 4)
 
       # The first handshake loads the TLS code, which can exceed the tick time under load.
       eventually(fn -> ping(p, u) == :pong end)
@@ -228,8 +246,8 @@ for kind <- Support.Target.kinds() do
     end
 
     test "U sends SNI and four-byte length prefixes (#{kind})", context do
-      u = start_u(context.ours, identity: context.member)
-      q = start_p(context.ours, identity: context.member)
+      u = start_u(context.trusted_ca, identity: context.member)
+      q = start_p(context.trusted_ca, identity: context.member)
       raw = Net.name("raw", "localhost")
       test = self()
       files = [certfile: context.member.certificate, keyfile: context.member.key]

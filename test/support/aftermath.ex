@@ -13,13 +13,13 @@ defmodule Support.Aftermath do
   def kinds, do: Enum.uniq([:beam | Target.kinds()])
 
   @doc "Prints the outcome of a round, if there is more than one."
-  def count(thing, kind, outcome) do
-    if rounds() > 1, do: IO.puts("ended: #{inspect(thing)} #{kind} #{inspect(outcome)}")
+  def print_outcome(fault, kind, outcome) do
+    if rounds() > 1, do: IO.puts("ended: #{inspect(fault)} #{kind} #{inspect(outcome)}")
   end
 
   @doc """
-  Returns each survivor's state once it has been stable for `quiet` milliseconds, with no locks
-  held and no names of dead processes. The state is a keyword list from roles to:
+  Returns each survivor's state once it has been stable for `stable_for` milliseconds, with no
+  locks held and no names of dead processes. The state is a keyword list from roles to:
 
     * `:nodes`: its connected nodes,
     * `:known`: the nodes known to its `global`,
@@ -29,11 +29,18 @@ defmodule Support.Aftermath do
   After `timeout` milliseconds, returns the state with any remaining locks and names. `roles` maps
   every node, including dead ones, to its role.
   """
-  def settled(survivors, roles, names, quiet \\ 1_000, timeout \\ 20_000) do
-    settled(survivors, roles, names, quiet, System.monotonic_time(:millisecond) + timeout, nil)
+  def await_stable(survivors, roles, names, stable_for \\ 1_000, timeout \\ 20_000) do
+    await_stable(
+      survivors,
+      roles,
+      names,
+      stable_for,
+      System.monotonic_time(:millisecond) + timeout,
+      nil
+    )
   end
 
-  defp settled(survivors, roles, names, quiet, deadline, before) do
+  defp await_stable(survivors, roles, names, stable_for, deadline, previous) do
     now = for {role, target} <- survivors, do: {role, state(target, roles, names)}
 
     clean? =
@@ -41,60 +48,67 @@ defmodule Support.Aftermath do
         seen.locks == [] and Enum.all?(seen.names, fn {_, owner} -> survivors[owner] end)
       end)
 
-    if (now == before and clean?) or System.monotonic_time(:millisecond) > deadline do
+    if (now == previous and clean?) or System.monotonic_time(:millisecond) > deadline do
       now
     else
-      Process.sleep(quiet)
-      settled(survivors, roles, names, quiet, deadline, now)
+      Process.sleep(stable_for)
+      await_stable(survivors, roles, names, stable_for, deadline, now)
     end
   end
 
   @doc """
-  Returns the state like `settled/5`, once the survivors are connected in one of `ways`: keyword
-  lists from roles to the roles of the connected nodes. Fails with the actual state if that does
-  not happen.
+  Returns the state like `await_stable/5`, once the survivors are connected in one of
+  `topologies`: keyword lists from roles to the roles of the connected nodes. Fails with the
+  actual state if that does not happen.
   """
-  def ended(survivors, roles, names, ways, timeout \\ 60_000) do
-    ended(survivors, roles, names, ways, timeout, System.monotonic_time(:millisecond) + timeout)
+  def await_topology(survivors, roles, names, topologies, timeout \\ 60_000) do
+    await_topology(
+      survivors,
+      roles,
+      names,
+      topologies,
+      timeout,
+      System.monotonic_time(:millisecond) + timeout
+    )
   end
 
-  defp ended(survivors, roles, names, ways, timeout, deadline) do
+  defp await_topology(survivors, roles, names, topologies, timeout, deadline) do
     # Longer than the backoff of OTP's locker.
-    now = settled(survivors, roles, names, 4_000)
+    now = await_stable(survivors, roles, names, 4_000)
     seen = for {role, %{nodes: nodes}} <- now, do: {role, nodes}
 
     cond do
-      seen in ways ->
+      seen in topologies ->
         now
 
       System.monotonic_time(:millisecond) > deadline ->
         ExUnit.Assertions.flunk("""
-        not one of #{inspect(ways)} within #{timeout} ms:
+        not one of #{inspect(topologies)} within #{timeout} ms:
         #{inspect(now, pretty: true)}
         """)
 
       true ->
-        ended(survivors, roles, names, ways, timeout, deadline)
+        await_topology(survivors, roles, names, topologies, timeout, deadline)
     end
   end
 
   defp state(target, roles, names) do
     %{
-      nodes: named(ask(target, :erlang, :nodes, []), roles),
-      known: named(known(target), roles),
+      nodes: to_roles(call(target, :erlang, :nodes, []), roles),
+      known: to_roles(known(target), roles),
       names:
         for(
           name <- names,
-          pid = ask(target, :global, :whereis_name, [name]),
+          pid = call(target, :global, :whereis_name, [name]),
           is_pid(pid),
           do: {name, roles[node(pid)]}
         ),
-      locks: ask(target, :ets, :tab2list, [:global_locks])
+      locks: call(target, :ets, :tab2list, [:global_locks])
     }
   end
 
   # The test node has no role.
-  defp named(nodes, roles), do: for(node <- nodes, role = roles[node], do: role) |> Enum.sort()
+  defp to_roles(nodes, roles), do: for(node <- nodes, role = roles[node], do: role) |> Enum.sort()
 
   @doc "Returns the nodes that the `global` of a target or peer knows."
   def known(%Target{} = target), do: Support.Mesh.known(target)
@@ -102,10 +116,10 @@ defmodule Support.Aftermath do
   def known(peer),
     do: Beam.on(peer, :gen_server, :call, [:global_name_server, :get_known, 20_000])
 
-  defp ask(%Target{} = target, module, function, args),
+  defp call(%Target{} = target, module, function, args),
     do: Target.on(target, module, function, args)
 
-  defp ask(peer, module, function, args), do: Beam.on(peer, module, function, args)
+  defp call(peer, module, function, args), do: Beam.on(peer, module, function, args)
 
   @doc """
   Returns the groups of connected nodes that know each other, as lists of roles, if all nodes
@@ -128,12 +142,12 @@ defmodule Support.Aftermath do
   Returns whether each survivor can still register a name: `global` needs its lock on all nodes
   that it knows.
   """
-  def registers?(survivors) do
+  def can_register?(survivors) do
     Enum.all?(survivors, fn {role, target} ->
       name = {:after_all, role}
-      {answer, _} = ask(target, :fixture, :global_register, [name])
-      ask(target, :fixture, :global_unregister, [name])
-      answer == :yes
+      {reply, _} = call(target, :fixture, :global_register, [name])
+      call(target, :fixture, :global_unregister, [name])
+      reply == :yes
     end)
   end
 end

@@ -72,7 +72,7 @@ defmodule Support.Beam do
 
   An unnamed peer is not distributed until a test calls `Node.start/2` on it. Options: `:cookie`,
   `:hidden`, `:net_ticktime`, `:logger_level`, `:args` (strings), `:env` (a map of strings),
-  `:through` (a wrapper command with arguments).
+  `:wrapper` (a wrapper command with arguments).
   """
   def start_peer(node, opts \\ [])
 
@@ -92,7 +92,7 @@ defmodule Support.Beam do
   end
 
   @doc "Starts a peer with a dynamic node name. Accepts the options of `start_peer/2`."
-  def start_nameless(opts \\ []),
+  def start_unnamed(opts \\ []),
     do:
       start_peer(
         nil,
@@ -121,7 +121,7 @@ defmodule Support.Beam do
     }
 
     exec =
-      case opts[:through] do
+      case opts[:wrapper] do
         nil ->
           %{}
 

@@ -110,7 +110,7 @@ defmodule Support.BeamMember do
   Returns the membership changes that `peer` reported for a node, in order: `[:up, :down]`. Omits
   suspicions, which occur spuriously under load.
   """
-  def told(peer, %{node: node}) do
+  def changes(peer, %{node: node}) do
     for {:member, change, %Member{node: ^node}} when change in [:up, :down, :left] <-
           events(peer),
         do: change

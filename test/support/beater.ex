@@ -4,7 +4,7 @@ defmodule Support.Beater do
   so the records of a killed node survive.
   """
 
-  @pause 2
+  @interval 2
 
   @doc "Returns the child specification of a singleton with such a child."
   def singleton(cluster, name, file) do
@@ -26,7 +26,7 @@ defmodule Support.Beater do
   defp beat(file, token) do
     # Short appends are atomic, so lines from different nodes do not interleave.
     File.write!(file, "#{System.os_time(:microsecond)} #{token} #{node()}\n", [:append])
-    Process.sleep(@pause)
+    Process.sleep(@interval)
     beat(file, token)
   end
 end

@@ -17,13 +17,13 @@ defmodule Support.Certificates do
 
   @doc "Creates a CA. Call it in `setup_all` or in a test."
   def authority(name) do
-    folder = Support.Scratch.folder()
+    dir = Support.Scratch.dir()
 
     # Use RSA: OTP 25's elliptic-curve signatures violate RFC 5758, and other implementations
     # reject them.
     root = :public_key.pkix_test_root_cert(to_charlist(name), digest: :sha256, key: @rsa)
     root = %{root | cert: with_parameters(root.cert, root.key)}
-    %{root: root, ca: write(folder, "ca.pem", [{:Certificate, root.cert}]), folder: folder}
+    %{root: root, ca: write(dir, "ca.pem", [{:Certificate, root.cert}]), folder: dir}
   end
 
   @doc """
@@ -45,16 +45,16 @@ defmodule Support.Certificates do
     peer = [digest: :sha256, key: key, extensions: extensions]
     chain = %{root: authority.root, intermediates: [], peer: peer}
 
-    %{server_config: made} =
+    %{server_config: generated} =
       :public_key.pkix_test_data(%{server_chain: chain, client_chain: chain})
 
     file = "#{System.unique_integer([:positive])}"
-    {type, secret} = made[:key]
+    {type, secret} = generated[:key]
 
     %{
       certificate:
         write(authority.folder, file <> ".pem", [
-          {:Certificate, with_parameters(made[:cert], authority.root.key)}
+          {:Certificate, with_parameters(generated[:cert], authority.root.key)}
         ]),
       key: write(authority.folder, file <> ".key", [{type, secret}])
     }
@@ -100,8 +100,8 @@ defmodule Support.Certificates do
     end
   end
 
-  defp write(folder, name, entries) do
-    path = Path.join(folder, name)
+  defp write(dir, name, entries) do
+    path = Path.join(dir, name)
     pem = :public_key.pem_encode(for {type, der} <- entries, do: {type, der, :not_encrypted})
     File.write!(path, pem)
     path

@@ -29,7 +29,7 @@ defmodule Support.Chaos do
     duplicates = Scratch.file("")
     chaos = %__MODULE__{expect: options[:expect], duplicates: duplicates, ebin: options[:ebin]}
     chaos = start_nodes(%{chaos | host: options[:host] || :beam})
-    chaos = settle(%{chaos | ebin: options[:later_ebin]})
+    chaos = await_stable(%{chaos | ebin: options[:later_ebin]})
     chaos = %{chaos | tolerated: options[:tolerated] || []}
     {:ok, _revision} = call(chaos.client, KV, :put, [@cluster, "marker", 1])
     add_children(chaos, 20)
@@ -131,7 +131,7 @@ defmodule Support.Chaos do
   end
 
   # Waits until all voters are alive, so that the cluster tolerates the next fault.
-  defp settle(chaos) do
+  defp await_stable(chaos) do
     nodes = [chaos.client | chaos.servers]
     names = for node <- nodes, do: node.node
     assert_members(@cluster, nodes, on: beam_nodes(chaos), within: 60_000)
@@ -186,7 +186,7 @@ defmodule Support.Chaos do
     chaos = add_children(chaos, 2)
     tokens = tokens(chaos)
     {kind, chaos} = step.(chaos)
-    settle(chaos)
+    await_stable(chaos)
 
     if kind != :graceful and :eventual in promises(chaos),
       do: eventually(fn -> merged?(chaos) end)

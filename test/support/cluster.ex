@@ -14,76 +14,76 @@ defmodule Support.Cluster do
   @doc """
   Starts nodes of `kinds` and waits until each lists all others and is connected to them.
 
-  Options: `:profile` (default `:fast`), and `:places`: for each node a result of `place/1`.
+  Options: `:profile` (default `:fast`), and `:locations`: for each node a result of `location/1`.
   """
   def start(kinds, opts \\ []) do
     profile = opts[:profile] || :fast
-    places = opts[:places] || List.duplicate(place(), length(kinds))
+    locations = opts[:locations] || List.duplicate(location(), length(kinds))
 
     nodes =
-      for {kind, place} <- Enum.zip(kinds, places), reduce: [] do
+      for {kind, location} <- Enum.zip(kinds, locations), reduce: [] do
         started ->
           started ++
-            [start_node(kind, place, Enum.map(Enum.take(started, 1), & &1.node), profile)]
+            [start_node(kind, location, Enum.map(Enum.take(started, 1), & &1.node), profile)]
       end
 
-    complete(nodes)
+    await_mesh(nodes)
 
     for %{kind: kind} = node when kind != :plain <- nodes,
         do: Listener.listen(node.listener, node.node)
 
     # Recheck the mesh after the listeners connect, so that tests start without a fault.
-    complete(nodes)
+    await_mesh(nodes)
     nodes
   end
 
   @doc "Returns a node location: its host, a wrapper command to run there, and a local listener."
-  def place(host \\ "127.0.0.1", through \\ nil, listener \\ nil) do
+  def location(host \\ "127.0.0.1", wrapper \\ nil, listener \\ nil) do
     %{
       host: host,
-      through: through,
-      listener: listener || Listener.start_node(Net.name("l", host), through: through)
+      wrapper: wrapper,
+      listener: listener || Listener.start_node(Net.name("l", host), wrapper: wrapper)
     }
   end
 
-  defp start_node(:beam, place, join, profile) do
-    node = Net.name("b", place.host)
-    peer = BeamMember.start(node, join: join, profile: profile, through: place.through)
+  defp start_node(:beam, location, join, profile) do
+    node = Net.name("b", location.host)
+    peer = BeamMember.start(node, join: join, profile: profile, wrapper: location.wrapper)
 
     Map.merge(peer, %{
       kind: :beam,
       os_pid: Beam.os_pid(peer),
-      listener: place.listener,
+      listener: location.listener,
       observer: observer(peer)
     })
   end
 
-  defp start_node(:plain, place, join, _profile) do
-    peer = Beam.start_peer(Net.name("p", place.host), through: place.through)
+  defp start_node(:plain, location, join, _profile) do
+    peer = Beam.start_peer(Net.name("p", location.host), wrapper: location.wrapper)
     observer = observer(peer)
     for node <- join, do: eventually(fn -> Beam.on(peer, Node, :connect, [node]) end)
 
     Map.merge(peer, %{
       kind: :plain,
       os_pid: Beam.os_pid(peer),
-      listener: place.listener,
+      listener: location.listener,
       observer: observer
     })
   end
 
-  defp start_node(:rust, place, join, profile) do
-    node = Net.name("r", place.host)
+  defp start_node(:rust, location, join, profile) do
+    node = Net.name("r", location.host)
 
     member =
       RustMember.start(node,
         join: join,
-        through: place.through,
+        wrapper: location.wrapper,
         args: ["--profile", "#{profile}"]
       )
 
     Map.merge(member, %{
       os_pid: "#{Support.OsProcess.os_pid(member.process)}",
-      listener: place.listener
+      listener: location.listener
     })
   end
 
@@ -96,7 +96,7 @@ defmodule Support.Cluster do
   def view(%{kind: :beam} = node), do: BeamMember.members(node)
 
   def view(%{kind: :rust} = node),
-    do: Listener.ask(node.listener, {:tiebeam, node.node}, :members)
+    do: Listener.call(node.listener, {:tiebeam, node.node}, :members)
 
   @doc "Returns `nodes()` of a node."
   def connected(%{kind: :rust} = node),
@@ -108,16 +108,16 @@ defmodule Support.Cluster do
   Returns whether each of `nodes` lists exactly these nodes as alive, and is connected to all of
   them.
   """
-  def complete?(nodes) do
+  def full_mesh?(nodes) do
     names = names(nodes)
 
     Enum.all?(members(nodes), &(alive(&1) == names)) and
       Enum.all?(nodes, &(Enum.sort([&1.node | connected(&1)]) == names))
   end
 
-  @doc "Waits until `complete?/1` holds."
-  def complete(nodes, timeout \\ 120_000) do
-    eventually(fn -> complete?(nodes) end, timeout)
+  @doc "Waits until `full_mesh?/1` holds."
+  def await_mesh(nodes, timeout \\ 120_000) do
+    eventually(fn -> full_mesh?(nodes) end, timeout)
   rescue
     error in ExUnit.AssertionError ->
       views =
@@ -138,25 +138,26 @@ defmodule Support.Cluster do
 
   def alive(node), do: for(%Member{status: :alive, node: name} <- view(node), do: name)
 
-  @doc "Returns the current time, for use with `told/3`."
+  @doc "Returns the current time, for use with `changes/3`."
   def now, do: :os.system_time(:millisecond)
 
   @doc """
-  Returns the changes of `about` that the member `at` reported since `since`, as
+  Returns the changes of `subject` that the member `observer` reported since `since`, as
   `{milliseconds, change}`, counted from `since`.
   """
-  def told(at, about, since) do
-    for {time, node, {:member, change, %Member{node: name}}} <- history(at),
-        node == at.node and name == about.node and time >= since,
+  def changes(observer, subject, since) do
+    for {time, node, {:member, change, %Member{node: name}}} <- history(observer),
+        node == observer.node and name == subject.node and time >= since,
         do: {time - since, change}
   end
 
   @doc """
-  Returns all events that the member `at` reported since `since`, as `{milliseconds, event}`.
+  Returns all events that the member `observer` reported since `since`, as
+  `{milliseconds, event}`.
   """
-  def events(at, since) do
-    for {time, node, event} <- history(at),
-        node == at.node and time >= since,
+  def events(observer, since) do
+    for {time, node, event} <- history(observer),
+        node == observer.node and time >= since,
         do: {time - since, event}
   end
 

@@ -62,28 +62,28 @@ defmodule Support.DnsServer do
     do: {:reply, :ok, %{state | zone: zone, answers: %{}}}
 
   def handle_call({:answer, packet}, _from, state) do
-    {answer, state} = cached(packet, @tcp, state)
-    {:reply, answer, state}
+    {response, state} = cached(packet, @tcp, state)
+    {:reply, response, state}
   end
 
   @impl true
   def handle_info({:udp, socket, address, port, packet}, state) do
-    {answer, state} = cached(packet, @udp, state)
-    if answer, do: :gen_udp.send(socket, address, port, answer)
+    {response, state} = cached(packet, @udp, state)
+    if response, do: :gen_udp.send(socket, address, port, response)
     {:noreply, state}
   end
 
   # Under load, encoding thousands of records can exceed the resolver's timeout. Cache the
   # response so that the retry succeeds.
-  defp cached(<<id::16, question::binary>> = packet, longest, state) do
-    answer =
-      Map.get_lazy(state.answers, {question, longest}, fn ->
-        answer(packet, state.zone, longest)
+  defp cached(<<id::16, question::binary>> = packet, max_bytes, state) do
+    response =
+      Map.get_lazy(state.answers, {question, max_bytes}, fn ->
+        response(packet, state.zone, max_bytes)
       end)
 
-    state = put_in(state.answers[{question, longest}], answer)
+    state = put_in(state.answers[{question, max_bytes}], response)
 
-    case answer do
+    case response do
       <<_id::16, rest::binary>> -> {<<id::16, rest::binary>>, state}
       nil -> {nil, state}
     end
@@ -97,28 +97,28 @@ defmodule Support.DnsServer do
 
   defp serve(socket, server) do
     with {:ok, packet} <- :gen_tcp.recv(socket, 0),
-         answer when answer != nil <- GenServer.call(server, {:answer, packet}, :infinity),
-         :ok <- :gen_tcp.send(socket, answer),
+         response when response != nil <- GenServer.call(server, {:answer, packet}, :infinity),
+         :ok <- :gen_tcp.send(socket, response),
          do: serve(socket, server)
   end
 
-  defp answer(packet, zone, longest) do
+  defp response(packet, zone, max_bytes) do
     {:ok, message} = :inet_dns.decode(packet)
     [question] = :inet_dns.msg(message, :qdlist)
     domain = :inet_dns.dns_query(question, :domain)
     type = :inet_dns.dns_query(question, :type)
 
-    with {code, records} <- found(zone[to_string(domain)]) do
+    with {code, records} <- lookup_result(zone[to_string(domain)]) do
       answers =
         for {^type, data} <- records do
           :inet_dns.make_rr(domain: domain, type: type, class: :in, ttl: 30, data: data)
         end
 
-      reply(message, [rcode: code], answers, longest)
+      reply(message, [rcode: code], answers, max_bytes)
     end
   end
 
-  defp reply(message, fields, answers, longest) do
+  defp reply(message, fields, answers, max_bytes) do
     header =
       :inet_dns.make_header(
         :inet_dns.msg(message, :header),
@@ -128,14 +128,14 @@ defmodule Support.DnsServer do
     packet =
       :inet_dns.encode(:inet_dns.make_msg(message, header: header, anlist: answers, arlist: []))
 
-    if byte_size(packet) <= longest,
+    if byte_size(packet) <= max_bytes,
       do: packet,
-      else: reply(message, [tc: true], Enum.take(answers, div(length(answers), 2)), longest)
+      else: reply(message, [tc: true], Enum.take(answers, div(length(answers), 2)), max_bytes)
   end
 
   # Codes: NXDOMAIN, SERVFAIL, no error.
-  defp found(nil), do: {3, []}
-  defp found(:broken), do: {2, []}
-  defp found(:silent), do: nil
-  defp found(records), do: {0, records}
+  defp lookup_result(nil), do: {3, []}
+  defp lookup_result(:broken), do: {2, []}
+  defp lookup_result(:silent), do: nil
+  defp lookup_result(records), do: {0, records}
 end

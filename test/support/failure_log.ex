@@ -11,10 +11,10 @@ defmodule Support.FailureLog do
 
   @table __MODULE__
   # Enough to see a crash report and what led to it.
-  @lines 60
+  @max_lines 60
 
   # Maximum length of a failure summary, in characters. Fits the test, error and location.
-  @brief 900
+  @max_summary_length 900
 
   @doc "Creates the table. Call it once, before the tests."
   def open, do: :ets.new(@table, [:named_table, :public, :duplicate_bag])
@@ -43,7 +43,7 @@ defmodule Support.FailureLog do
 
   @impl true
   def handle_cast({:test_finished, %ExUnit.Test{state: {:failed, failures}} = test}, s) do
-    keep(ExUnit.Formatter.format_test_failure(test, failures, 1, :infinity, &plain/2))
+    store_summary(ExUnit.Formatter.format_test_failure(test, failures, 1, :infinity, &plain/2))
     print({test.module, test.name}, "by the programs of #{test.name}")
     print({test.module, :all}, "by the programs of #{inspect(test.module)}")
     {:noreply, s}
@@ -62,7 +62,7 @@ defmodule Support.FailureLog do
   def handle_cast({:module_finished, module}, s) do
     with {:failed, failures} <- module.state,
          do:
-           keep(
+           store_summary(
              ExUnit.Formatter.format_test_all_failure(module, failures, 1, :infinity, &plain/2)
            )
 
@@ -72,9 +72,13 @@ defmodule Support.FailureLog do
 
   def handle_cast(_event, s), do: {:noreply, s}
 
-  defp keep(report) do
+  defp store_summary(report) do
     ["1)" | words] = String.split(report)
-    :ets.insert(@table, {:failed, words |> Enum.join(" ") |> String.slice(0, @brief)})
+
+    :ets.insert(
+      @table,
+      {:failed, words |> Enum.join(" ") |> String.slice(0, @max_summary_length)}
+    )
   end
 
   defp plain(:diff_enabled?, _default), do: false
@@ -93,7 +97,7 @@ defmodule Support.FailureLog do
         ": ",
         label,
         "\n",
-        lines |> Enum.take(-@lines) |> Enum.join("\n")
+        lines |> Enum.take(-@max_lines) |> Enum.join("\n")
       ])
     end
   end

@@ -2,16 +2,16 @@ defmodule Support.FileServer do
   @moduledoc "Serves a folder over HTTP on the loopback interface, until the test ends."
 
   @doc "Starts the server and returns its address."
-  def start(folder) do
-    folder = to_charlist(folder)
+  def start(dir) do
+    dir = to_charlist(dir)
 
     {:ok, server} =
       :inets.start(:httpd,
         port: 0,
         bind_address: {127, 0, 0, 1},
         server_name: ~c"localhost",
-        server_root: folder,
-        document_root: folder
+        server_root: dir,
+        document_root: dir
       )
 
     ExUnit.Callbacks.on_exit(fn -> :inets.stop(:httpd, server) end)

@@ -4,8 +4,8 @@ defmodule Support.Game do
 
   @behaviour Tiebeam.DynamicSupervisor
 
-  def start_link({_id, _to} = about, score \\ 0),
-    do: GenServer.start_link(__MODULE__, {about, score})
+  def start_link({_id, _to} = args, score \\ 0),
+    do: GenServer.start_link(__MODULE__, {args, score})
 
   def start_with_info(to), do: with({:ok, pid} <- start_link({"info", to}), do: {:ok, pid, :info})
 
@@ -18,7 +18,7 @@ defmodule Support.Game do
   end
 
   @impl Tiebeam.DynamicSupervisor
-  def handoff({about, score}), do: [about, score]
+  def handoff({args, score}), do: [args, score]
 
   @impl GenServer
   def init({{id, to}, score}) do
@@ -29,8 +29,8 @@ defmodule Support.Game do
   end
 
   @impl GenServer
-  def handle_call({:add, points}, _from, {about, score}),
-    do: {:reply, score + points, {about, score + points}}
+  def handle_call({:add, points}, _from, {args, score}),
+    do: {:reply, score + points, {args, score + points}}
 
   def handle_call({:stop, reason}, _from, state), do: {:stop, reason, :ok, state}
 end

@@ -12,10 +12,10 @@ defmodule Support.GroupHistory do
   alias Tiebeam.{KV, Leader, Lock}
 
   # Intervals, lock hold time and timeout, in milliseconds.
-  @sample_pause 2
-  @write_pause 10
-  @read_pause 20
-  @turn 50
+  @sample_interval 2
+  @write_interval 10
+  @read_interval 20
+  @hold_time 50
   @timeout 1_000
 
   @prefix "history:"
@@ -25,12 +25,12 @@ defmodule Support.GroupHistory do
   Starts to record: `{:beam, cluster}` is this node, `{:rust, node}` a Rust node with the fixture.
   """
   def start(target) do
-    leads = fn -> sample(target, []) end
+    leadership = fn -> sample(target, []) end
     writes = fn -> write(target, 0, 1, []) end
     reads = fn -> read(target, []) end
-    turns = fn -> turn(target, []) end
+    holds = fn -> hold_lock(target, []) end
     # `stop/1` expects the parts of a history in this order.
-    for loop <- [leads, writes, reads, turns], do: spawn(fn -> record(loop) end)
+    for loop <- [leadership, writes, reads, holds], do: spawn(fn -> record(loop) end)
   end
 
   # A failed recorder keeps the reason until it is stopped.
@@ -39,14 +39,14 @@ defmodule Support.GroupHistory do
   catch
     :exit, reason ->
       receive do
-        {:stop, asker} -> send(asker, {:failed, self(), reason})
+        {:stop, caller} -> send(caller, {:failed, self(), reason})
       end
   end
 
   @doc "Stops the recorder and returns the history."
   def stop(pids) do
-    [leads, writes, reads, turns] = Enum.map(pids, &stop_one/1)
-    %{leads: leads, writes: writes, reads: reads, turns: turns}
+    [leadership, writes, reads, holds] = Enum.map(pids, &stop_one/1)
+    %{leads: leadership, writes: writes, reads: reads, turns: holds}
   end
 
   defp stop_one(pid) do
@@ -64,24 +64,24 @@ defmodule Support.GroupHistory do
   Polls for leadership in a busy loop on all schedulers, to sample the instant at which a frozen
   node resumes. `clock` may differ from the histories' clock.
   """
-  def start_hasty(target, clock \\ &__MODULE__.now/0) do
-    for _ <- 1..System.schedulers_online(), do: spawn(fn -> haste(target, clock, %{}) end)
+  def start_polling(target, clock \\ &__MODULE__.now/0) do
+    for _ <- 1..System.schedulers_online(), do: spawn(fn -> poll(target, clock, %{}) end)
   end
 
   @doc """
   Stops it and returns the first and the last sample of each token, in the form of `leads` in a
   history.
   """
-  def stop_hasty(pids), do: Enum.concat(for pid <- pids, do: pid |> stop_one() |> Enum.concat())
+  def stop_polling(pids), do: Enum.concat(for pid <- pids, do: pid |> stop_one() |> Enum.concat())
 
   # Keeps the first and the last sample of each token.
-  defp haste(target, clock, seen) do
+  defp poll(target, clock, seen) do
     since = clock.()
-    leads = leads?(target)
+    leadership = leader?(target)
     until = clock.()
 
     seen =
-      case leads do
+      case leadership do
         {:ok, token} ->
           sample = {:leads, since, until, token}
           Map.update(seen, token, [sample, sample], fn [first, _last] -> [first, sample] end)
@@ -90,18 +90,18 @@ defmodule Support.GroupHistory do
           seen
       end
 
-    next(0, Map.values(seen), fn -> haste(target, clock, seen) end)
+    next(0, Map.values(seen), fn -> poll(target, clock, seen) end)
   end
 
   @doc "Returns the current time."
   def now, do: :os.perf_counter(:microsecond)
 
   # Continues after a delay, or replies to a stop request with the history, oldest first.
-  defp next(pause, history, go_on) do
+  defp next(delay, history, continue) do
     receive do
-      {:stop, asker} -> send(asker, {:history, self(), Enum.reverse(history)})
+      {:stop, caller} -> send(caller, {:history, self(), Enum.reverse(history)})
     after
-      pause -> go_on.()
+      delay -> continue.()
     end
   end
 
@@ -109,11 +109,11 @@ defmodule Support.GroupHistory do
   # `{:leads, since, until, token}`, `{:believes, term, node}`.
   defp sample(target, history) do
     since = now()
-    leads = leads?(target)
+    leadership = leader?(target)
     until = now()
 
     history =
-      case leads do
+      case leadership do
         {:ok, token} -> [{:leads, since, until, token} | history]
         false -> history
       end
@@ -126,11 +126,11 @@ defmodule Support.GroupHistory do
         _ -> history
       end
 
-    next(@sample_pause, history, fn -> sample(target, history) end)
+    next(@sample_interval, history, fn -> sample(target, history) end)
   end
 
-  defp leads?({:beam, cluster}), do: Leader.leader?(cluster)
-  defp leads?({:rust, node}), do: :erpc.call(node, :fixture, :leads, [], 30_000)
+  defp leader?({:beam, cluster}), do: Leader.leader?(cluster)
+  defp leader?({:rust, node}), do: :erpc.call(node, :fixture, :leads, [], 30_000)
 
   defp leader({:beam, cluster}), do: Leader.leader(cluster)
   defp leader({:rust, node}), do: GenServer.call({:tiebeam, node}, :leader, 30_000)
@@ -140,11 +140,11 @@ defmodule Support.GroupHistory do
   defp write(target, register, number, history) do
     key = "#{@prefix}#{node()}:#{register}"
     since = now()
-    answer = put(target, key, number)
-    entry = {key, number, since, now(), answer}
+    reply = put(target, key, number)
+    entry = {key, number, since, now(), reply}
     history = [entry | history]
-    register = if match?({:ok, _}, answer), do: register, else: register + 1
-    next(@write_pause, history, fn -> write(target, register, number + 1, history) end)
+    register = if match?({:ok, _}, reply), do: register, else: register + 1
+    next(@write_interval, history, fn -> write(target, register, number + 1, history) end)
   end
 
   @doc "Writes through a node, like the recorder."
@@ -156,11 +156,11 @@ defmodule Support.GroupHistory do
   # Reads all registers at one instant.
   defp read(target, history) do
     since = now()
-    answer = list(target)
+    reply = list(target)
     until = now()
 
     history =
-      case answer do
+      case reply do
         {:ok, rows} ->
           [{since, until, Map.new(rows, fn {key, value, _} -> {key, value} end)} | history]
 
@@ -168,7 +168,7 @@ defmodule Support.GroupHistory do
           history
       end
 
-    next(@read_pause, history, fn -> read(target, history) end)
+    next(@read_interval, history, fn -> read(target, history) end)
   end
 
   @doc "Reads all registers through a node, with a linearizable read."
@@ -177,7 +177,7 @@ defmodule Support.GroupHistory do
 
   # Repeatedly acquires one lock, recording `{token, granted, until}`. A hold ends just before the
   # release, or when the lock is lost.
-  defp turn({:beam, cluster} = target, history) do
+  defp hold_lock({:beam, cluster} = target, history) do
     history =
       case Lock.acquire(cluster, @lock, timeout: @timeout) do
         {:ok, token} ->
@@ -187,122 +187,123 @@ defmodule Support.GroupHistory do
             {:tiebeam, ^cluster, {:lost, :lock, @lock, ^token}} ->
               [{token, granted, :lost} | history]
           after
-            @turn ->
-              given_up = now()
+            @hold_time ->
+              released = now()
               _ = Lock.release(cluster, @lock, token, timeout: @timeout)
-              [{token, granted, given_up} | history]
+              [{token, granted, released} | history]
           end
 
         {:error, _} ->
           history
       end
 
-    next(@sample_pause, history, fn -> turn(target, history) end)
+    next(@sample_interval, history, fn -> hold_lock(target, history) end)
   end
 
   # A Rust node does not acquire locks on behalf of other nodes.
-  defp turn(target, history), do: next(@read_pause, history, fn -> turn(target, history) end)
+  defp hold_lock(target, history),
+    do: next(@read_interval, history, fn -> hold_lock(target, history) end)
 
   @doc """
   Asserts that the histories, `[{node, history}]`, are consistent, and returns a summary:
   `:leaders` is a list of `{node, token}` in the order of the tokens, and the rest are counts.
   """
-  def judge(histories) do
-    leaders = judge_leaders(histories)
-    turns = judge_turns(for {_node, history} <- histories, turn <- history.turns, do: turn)
+  def verify(histories) do
+    leaders = verify_leaders(histories)
+    holds = verify_locks(for {_node, history} <- histories, hold <- history.turns, do: hold)
     writes = for {_node, history} <- histories, write <- history.writes, do: write
     reads = for {_node, history} <- histories, read <- history.reads, do: read
-    judge_reads(reads, writes)
+    verify_reads(reads, writes)
     acknowledged = Enum.count(writes, &match?({_, _, _, _, {:ok, _}}, &1))
-    %{leaders: leaders, turns: length(turns), writes: acknowledged, reads: length(reads)}
+    %{leaders: leaders, turns: length(holds), writes: acknowledged, reads: length(reads)}
   end
 
   # Each token belongs to one node, which was the leader at some instant before its first sample
   # ended, and at some instant after its last began. If these intervals overlap for two tokens,
   # there were two leaders.
-  defp judge_leaders(histories) do
+  defp verify_leaders(histories) do
     samples =
       for {node, history} <- histories,
           {:leads, since, until, token} <- history.leads,
           do: {token, node, since, until}
 
-    said = for {token, node, _, _} <- samples, uniq: true, do: {token, node}
+    claimed = for {token, node, _, _} <- samples, uniq: true, do: {token, node}
 
-    believed =
+    observed =
       for {_, history} <- histories,
           {:believes, term, node} <- history.leads,
           uniq: true,
           do: {term, node}
 
-    leaders = Enum.uniq(said ++ believed)
+    leaders = Enum.uniq(claimed ++ observed)
 
     assert length(leaders) == length(Enum.uniq_by(leaders, &elem(&1, 0))),
            "a term has two leaders: #{inspect(leaders)}"
 
-    reigns =
+    terms =
       for {token, samples} <- samples |> Enum.group_by(&elem(&1, 0)) |> Enum.sort() do
         {token, Enum.min(for {_, _, _, until} <- samples, do: until),
          Enum.max(for {_, _, since, _} <- samples, do: since)}
       end
 
-    in_order(reigns, "two nodes led at once")
-    for {token, node} <- Enum.sort(said), do: {node, token}
+    assert_ordered(terms, "two nodes led at once")
+    for {token, node} <- Enum.sort(claimed), do: {node, token}
   end
 
   # Checks lock holds likewise. A loss precedes its notification, so only the start of a lost hold
   # counts.
-  defp judge_turns(turns) do
-    turns =
+  defp verify_locks(holds) do
+    holds =
       Enum.sort(
-        for {token, granted, until} <- turns,
+        for {token, granted, until} <- holds,
             do: {token, granted, if(until == :lost, do: granted, else: until)}
       )
 
-    tokens = Enum.map(turns, &elem(&1, 0))
+    tokens = Enum.map(holds, &elem(&1, 0))
     assert tokens == Enum.uniq(tokens), "a token was granted twice"
-    in_order(turns, "two processes had a lock at once")
-    turns
+    assert_ordered(holds, "two processes had a lock at once")
+    holds
   end
 
-  defp in_order(spans, what) do
+  defp assert_ordered(spans, message) do
     for {{_, _, until} = one, {_, since, _} = other} <- Enum.zip(spans, Enum.drop(spans, 1)) do
-      assert until < since, "#{what}: #{inspect(one)}, #{inspect(other)}"
+      assert until < since, "#{message}: #{inspect(one)}, #{inspect(other)}"
     end
   end
 
   # Checks that the reads, `{since, until, registers}`, are linearizable: each sees all writes
   # acknowledged before it began, none that began after it ended, and everything that earlier
   # reads saw.
-  defp judge_reads(reads, writes) do
+  defp verify_reads(reads, writes) do
     started = for {key, number, since, _, _} <- writes, into: %{}, do: {{key, number}, since}
 
     acknowledged =
       for {key, number, _, until, {:ok, _}} <- writes, do: {until, {:least, %{key => number}}}
 
     seen = for {_, until, registers} <- reads, do: {until, {:least, registers}}
-    begun = for {since, _, registers} <- reads, do: {since, {:read, registers}}
+    read_starts = for {since, _, registers} <- reads, do: {since, {:read, registers}}
 
     # Sort by time. Reads win ties, because they need not see writes that complete at that
     # instant.
     events =
-      Enum.sort_by(acknowledged ++ seen ++ begun, fn {time, {what, _}} ->
-        {time, what != :read}
+      Enum.sort_by(acknowledged ++ seen ++ read_starts, fn {time, {message, _}} ->
+        {time, message != :read}
       end)
 
     Enum.reduce(events, %{}, fn
-      {_, {:least, registers}}, least ->
-        Map.merge(least, registers, fn _, one, other -> max(one, other) end)
+      {_, {:least, registers}}, minimum ->
+        Map.merge(minimum, registers, fn _, one, other -> max(one, other) end)
 
-      {time, {:read, registers}}, least ->
+      {time, {:read, registers}}, minimum ->
         old =
-          for {key, number} <- least,
+          for {key, number} <- minimum,
               Map.get(registers, key, 0) < number,
               do: {key, number, registers[key]}
 
         assert old == [],
                "a read that began at #{time} is too old (register, at least, read): #{inspect(old)}"
 
-        least
+        minimum
     end)
 
     for {_, until, registers} <- reads, {key, number} <- registers do

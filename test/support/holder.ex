@@ -5,69 +5,69 @@ defmodule Support.Holder do
   """
 
   # Maximum interval between wakeups, in milliseconds.
-  @pause 5
+  @tick_interval 5
 
   @doc """
   Starts a process that calls `module.function` with the arguments. Returns the process and the
   result.
   """
   def start(module, function, arguments) do
-    pid = start_waiting(module, function, arguments)
-    {pid, answer(pid)}
+    pid = start_async(module, function, arguments)
+    {pid, result(pid)}
   end
 
   @doc "Starts such a process without waiting for the result."
-  def start_waiting(module, function, arguments) do
+  def start_async(module, function, arguments) do
     spawn(fn ->
-      answer = apply(module, function, arguments)
-      keep({now(), answer}, [])
+      result = apply(module, function, arguments)
+      loop({now(), result}, [])
     end)
   end
 
   @doc "Returns the result of the process's call."
-  def answer(pid), do: pid |> answered() |> elem(1)
+  def result(pid), do: pid |> timed_result() |> elem(1)
 
   @doc "Returns the result with its time, in microseconds of the system's clock."
-  def answered(pid), do: ask(pid, :answered)
+  def timed_result(pid), do: call(pid, :result)
 
   @doc "Returns the messages of the process, in order."
-  def told(pid), do: for({_time, event} <- told_at(pid), do: event)
+  def events(pid), do: for({_time, event} <- timed_events(pid), do: event)
 
   @doc "Returns the messages with their times."
-  def told_at(pid), do: ask(pid, :told)
+  def timed_events(pid), do: call(pid, :events)
 
   @doc "Returns the longest node stall that the process observed, in microseconds."
-  def longest_pause(pid), do: ask(pid, :longest_pause)
+  def longest_stall(pid), do: call(pid, :longest_stall)
 
-  defp ask(pid, what) do
-    send(pid, {what, self()})
+  defp call(pid, request) do
+    send(pid, {request, self()})
 
     receive do
-      {^what, ^pid, answer} -> answer
+      {^request, ^pid, result} -> result
     end
   end
 
-  defp keep({at, _} = answer, events, last \\ nil, longest \\ 0) do
+  defp loop({at, _} = result, events, last \\ nil, longest \\ 0) do
     now = now()
     longest = max(longest, now - (last || at))
 
     receive do
       {:tiebeam, _cluster, event} ->
-        keep(answer, [{now(), event} | events], now, longest)
+        loop(result, [{now(), event} | events], now, longest)
 
-      {:answered, asker} ->
-        send(asker, {:answered, self(), answer})
-        keep(answer, events, now, longest)
+      {:result, caller} ->
+        send(caller, {:result, self(), result})
+        loop(result, events, now, longest)
 
-      {:told, asker} ->
-        send(asker, {:told, self(), Enum.reverse(events)})
-        keep(answer, events, now, longest)
+      {:events, caller} ->
+        send(caller, {:events, self(), Enum.reverse(events)})
+        loop(result, events, now, longest)
 
-      {:longest_pause, asker} ->
-        send(asker, {:longest_pause, self(), longest})
-        keep(answer, events, now, longest)
+      {:longest_stall, caller} ->
+        send(caller, {:longest_stall, self(), longest})
+        loop(result, events, now, longest)
     after
-      @pause -> keep(answer, events, now, longest)
+      @tick_interval -> loop(result, events, now, longest)
     end
   end
 

@@ -41,17 +41,17 @@ defmodule Support.Joining do
     # Each node dials, or is dialled by, one of the nodes before it. Then there are four
     # additional dials.
     {tree, random} =
-      Enum.map_reduce(1..3, random, fn at, random ->
-        {other, random} = :rand.uniform_s(at, random)
+      Enum.map_reduce(1..3, random, fn index, random ->
+        {other, random} = :rand.uniform_s(index, random)
         {coin, random} = :rand.uniform_s(random)
-        {if(coin < 0.5, do: {at, other - 1}, else: {other - 1, at}), random}
+        {if(coin < 0.5, do: {index, other - 1}, else: {other - 1, index}), random}
       end)
 
     {more, random} =
       Enum.map_reduce(1..4, random, fn _, random ->
         {from, random} = :rand.uniform_s(4, random)
-        {away, random} = :rand.uniform_s(3, random)
-        {{from - 1, rem(from - 1 + away, 4)}, random}
+        {offset, random} = :rand.uniform_s(3, random)
+        {{from - 1, rem(from - 1 + offset, 4)}, random}
       end)
 
     {dials, random} =
@@ -65,8 +65,8 @@ defmodule Support.Joining do
 
   @doc "Returns a random element."
   def one_of(all, random) do
-    {at, random} = :rand.uniform_s(length(all), random)
-    {Enum.at(all, at - 1), random}
+    {index, random} = :rand.uniform_s(length(all), random)
+    {Enum.at(all, index - 1), random}
   end
 
   @doc "Returns the elements in a random order."
@@ -80,12 +80,12 @@ defmodule Support.Joining do
     {keyed |> Enum.sort() |> Enum.map(&elem(&1, 1)), random}
   end
 
-  defp run(%{nodes: nodes, dials: dials}, told) do
+  defp run(%{nodes: nodes, dials: dials}, label) do
     targets = for {kind, prefix} <- nodes, do: Target.start_unready(kind, prefix: prefix)
     Enum.each(targets, &Target.await_ready/1)
 
-    for {target, at} <- Enum.with_index(targets),
-        do: {:yes, _} = Target.on(target, :global_register, [{:own, at}])
+    for {target, index} <- Enum.with_index(targets),
+        do: {:yes, _} = Target.on(target, :global_register, [{:own, index}])
 
     # All four nodes register this name.
     for target <- targets, do: {:yes, _} = Target.on(target, :global_register, [:same])
@@ -103,7 +103,7 @@ defmodule Support.Joining do
     try do
       Mesh.await_joined(targets, 30_000)
     rescue
-      error in ExUnit.AssertionError -> flunk("#{told}\n#{error.message}")
+      error in ExUnit.AssertionError -> flunk("#{label}\n#{error.message}")
     end
 
     names = Mesh.names(hd(targets))
@@ -115,10 +115,10 @@ defmodule Support.Joining do
              {:own, 2},
              {:own, 3}
            ],
-           told
+           label
 
     for target <- targets,
-        do: refute(Mesh.warned?(target), "#{told}\n#{target.node} has removed a node")
+        do: refute(Mesh.warned?(target), "#{label}\n#{target.node} has removed a node")
 
     for target <- targets, do: OsProcess.kill(target.process)
   end

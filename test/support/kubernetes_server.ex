@@ -29,10 +29,10 @@ defmodule Support.KubernetesServer do
   Sets the response to `GET path`: a body, a status and a body, or `{:raw, bytes}`. Other paths
   return 404.
   """
-  def set(server, path, answer), do: GenServer.call(server, {:set, path, answer})
+  def set(server, path, response), do: GenServer.call(server, {:set, path, response})
 
   @doc "Returns how often the server has answered `GET path` from the table."
-  def answered(server, path), do: GenServer.call(server, {:answered, path})
+  def request_count(server, path), do: GenServer.call(server, {:request_count, path})
 
   @impl true
   def init(opts) do
@@ -44,7 +44,7 @@ defmodule Support.KubernetesServer do
     {:ok, listener} = :ssl.listen(opts[:port] || 0, options)
     server = self()
     spawn_link(fn -> accept(listener, server) end)
-    {:ok, %{listener: listener, token: opts[:token], answers: %{}, answered: %{}}}
+    {:ok, %{listener: listener, token: opts[:token], responses: %{}, request_counts: %{}}}
   end
 
   @impl true
@@ -54,19 +54,19 @@ defmodule Support.KubernetesServer do
     {:reply, "https://#{host}:#{port}", state}
   end
 
-  def handle_call({:set, path, answer}, _from, state),
-    do: {:reply, :ok, put_in(state.answers[path], answer)}
+  def handle_call({:set, path, response}, _from, state),
+    do: {:reply, :ok, put_in(state.responses[path], response)}
 
-  def handle_call({:answered, path}, _from, state),
-    do: {:reply, Map.get(state.answered, path, 0), state}
+  def handle_call({:request_count, path}, _from, state),
+    do: {:reply, Map.get(state.request_counts, path, 0), state}
 
   def handle_call({:get, path, token}, _from, state) do
     cond do
       token != "Bearer " <> state.token ->
         {:reply, {401, ~s({"kind": "Status", "message": "Unauthorized"})}, state}
 
-      answer = state.answers[path] ->
-        {:reply, answer, update_in(state.answered[path], &((&1 || 0) + 1))}
+      response = state.responses[path] ->
+        {:reply, response, update_in(state.request_counts[path], &((&1 || 0) + 1))}
 
       true ->
         {:reply, {404, "404 page not found"}, state}

@@ -6,18 +6,18 @@ defmodule Support.LateNews do
 
   @doc """
   Hides the server's exit from a singleton, or a ring or pool manager. Returns a handle for
-  `tell/1`, which delivers it.
+  `deliver/1`, which delivers it.
   """
   def hold(process) do
-    late = spawn(fn -> receive(do: (:tell -> :ok)) end)
+    proxy = spawn(fn -> receive(do: (:deliver -> :ok)) end)
 
     :sys.replace_state(process, fn %{server: {_pid, monitor}} = state ->
       Process.demonitor(monitor, [:flush])
-      %{state | server: {late, Process.monitor(late)}}
+      %{state | server: {proxy, Process.monitor(proxy)}}
     end)
 
-    late
+    proxy
   end
 
-  def tell(late), do: send(late, :tell)
+  def deliver(proxy), do: send(proxy, :deliver)
 end

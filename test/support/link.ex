@@ -28,18 +28,18 @@ defmodule Support.Link do
   @impl true
   def init(port) do
     {:ok, listener} = :gen_tcp.listen(0, options())
-    {:ok, own} = :inet.port(listener)
+    {:ok, listen_port} = :inet.port(listener)
     owner = self()
 
     # The link accepts only one connection, so it stays cut.
     spawn_link(fn ->
-      with {:ok, dialled} <- :gen_tcp.accept(listener) do
-        :ok = :gen_tcp.controlling_process(dialled, owner)
-        send(owner, {:dialled, dialled})
+      with {:ok, downstream} <- :gen_tcp.accept(listener) do
+        :ok = :gen_tcp.controlling_process(downstream, owner)
+        send(owner, {:dialled, downstream})
       end
     end)
 
-    {:ok, %{target: port, port: own, listener: listener, ends: %{}}}
+    {:ok, %{target: port, port: listen_port, listener: listener, ends: %{}}}
   end
 
   defp options, do: [:binary, ip: {127, 0, 0, 1}, active: false, nodelay: true]
@@ -55,11 +55,11 @@ defmodule Support.Link do
   end
 
   @impl true
-  def handle_info({:dialled, dialled}, s) do
+  def handle_info({:dialled, downstream}, s) do
     :gen_tcp.close(s.listener)
-    {:ok, onward} = :gen_tcp.connect({127, 0, 0, 1}, s.target, options())
-    for socket <- [dialled, onward], do: :ok = :inet.setopts(socket, active: true)
-    {:noreply, %{s | ends: %{dialled => onward, onward => dialled}}}
+    {:ok, upstream} = :gen_tcp.connect({127, 0, 0, 1}, s.target, options())
+    for socket <- [downstream, upstream], do: :ok = :inet.setopts(socket, active: true)
+    {:noreply, %{s | ends: %{downstream => upstream, upstream => downstream}}}
   end
 
   def handle_info({:tcp, socket, bytes}, s) do

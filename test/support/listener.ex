@@ -36,7 +36,7 @@ defmodule Support.Listener do
   def history(peer), do: Beam.on(peer, GenServer, :call, [__MODULE__, :history])
 
   @doc "Sends a request to any node from the listener's node, and returns the reply."
-  def ask(peer, destination, request),
+  def call(peer, destination, request),
     do: Beam.on(peer, GenServer, :call, [destination, request, 30_000])
 
   def start_link([]), do: GenServer.start_link(__MODULE__, [], name: __MODULE__)
@@ -62,12 +62,12 @@ defmodule Support.Listener do
   def handle_call(:history, _from, history), do: {:reply, Enum.reverse(history), history}
 
   @impl true
-  def handle_info({:told, entry}, history), do: {:noreply, [entry | history]}
+  def handle_info({:event, entry}, history), do: {:noreply, [entry | history]}
 
   defp relay(listener, node) do
     receive do
       {:tiebeam, _cluster, event} ->
-        send(listener, {:told, {:os.system_time(:millisecond), node, event}})
+        send(listener, {:event, {:os.system_time(:millisecond), node, event}})
     end
 
     relay(listener, node)

@@ -22,7 +22,7 @@ defmodule Support.Mesh do
   """
   def await_joined(targets, timeout \\ 60_000) do
     started = System.monotonic_time(:millisecond)
-    eventually(fn -> state(targets) == whole(targets) end, timeout)
+    eventually(fn -> state(targets) == expected_state(targets) end, timeout)
     System.monotonic_time(:millisecond) - started
   rescue
     error in ExUnit.AssertionError ->
@@ -53,11 +53,11 @@ defmodule Support.Mesh do
        else: :unsettled
   end
 
-  @doc "Returns the partitions, once they have stayed the same for `quiet` milliseconds."
-  def settled(targets, quiet \\ 1_500) do
+  @doc "Returns the partitions, once they have stayed the same for `stable_for` milliseconds."
+  def await_stable(targets, stable_for \\ 1_500) do
     groups = eventually(fn -> with :unsettled <- partitions(targets), do: nil end)
-    Process.sleep(quiet)
-    if partitions(targets) == groups, do: groups, else: settled(targets, quiet)
+    Process.sleep(stable_for)
+    if partitions(targets) == groups, do: groups, else: await_stable(targets, stable_for)
   end
 
   @doc "Returns the nodes that `global` on the target knows."
@@ -96,7 +96,7 @@ defmodule Support.Mesh do
     end
   end
 
-  defp whole([first | _] = targets) do
+  defp expected_state([first | _] = targets) do
     all = Enum.map(targets, & &1.node)
     names = names(first)
 

@@ -8,7 +8,7 @@ defmodule Support.Multicast do
   def skip do
     case port() do
       {:ok, _port} -> false
-      {:error, why} -> "loopback has no multicast here: #{inspect(why)}"
+      {:error, reason} -> "loopback has no multicast here: #{inspect(reason)}"
     end
   end
 

@@ -2,7 +2,7 @@ defmodule Support.Names do
   @moduledoc "Registered processes that record their messages. Runs on the node under test."
 
   @doc """
-  Starts a process for each name and registers it. Returns `{name, pid, answer}` in the order of
+  Starts a process for each name and registers it. Returns `{name, pid, reply}` in the order of
   the names.
   """
   def register(cluster, names, options \\ []) do
@@ -15,11 +15,11 @@ defmodule Support.Names do
   end
 
   @doc "Returns the messages of the processes, as `{pid, event}`, in order."
-  def told do
-    send(recorder(), {:told, self()})
+  def events do
+    send(recorder(), {:events, self()})
 
     receive do
-      {:told, events} -> events
+      {:events, events} -> events
     end
   end
 
@@ -58,8 +58,8 @@ defmodule Support.Names do
       {:event, pid, event} ->
         record([{pid, event} | events])
 
-      {:told, asker} ->
-        send(asker, {:told, Enum.reverse(events)})
+      {:events, caller} ->
+        send(caller, {:events, Enum.reverse(events)})
         record(events)
     end
   end

@@ -10,7 +10,7 @@ defmodule Support.Namespaces do
 
   @doc """
   Creates `count` hosts on a switch, which are removed with the test:
-  `%{host: "10.96.0.1", through: [...], port: "tbu1"}`, where `through` is the command that runs
+  `%{host: "10.96.0.1", wrapper: [...], port: "tbu1"}`, where `wrapper` is the command that runs
   programs on the host.
   """
   def start(count) do
@@ -36,7 +36,7 @@ defmodule Support.Namespaces do
       ip(~w(-n #{name} addr add #{host}/24 dev eth0))
       for {at, link} <- [{name, "eth0"}, {name, "lo"}], do: ip(~w(-n #{at} link set #{link} up))
       ip(~w(-n #{switch} link set #{port} master br0 up))
-      %{host: host, through: ~w(ip netns exec #{name}), port: port, switch: switch}
+      %{host: host, wrapper: ~w(ip netns exec #{name}), port: port, switch: switch}
     end
   end
 
@@ -52,7 +52,7 @@ defmodule Support.Namespaces do
   end
 
   @doc "Starts the epmd through which the nodes of a host find each other."
-  def start_epmd(%{through: [command | arguments]}) do
+  def start_epmd(%{wrapper: [command | arguments]}) do
     arguments = arguments ++ ["epmd", "-port", "#{Net.epmd_port()}"]
     ExUnit.Callbacks.start_supervised!({OsProcess, {command, arguments, label: "epmd"}})
   end

@@ -29,7 +29,7 @@ defmodule Support.Net do
   def skip_without_ipv6 do
     case :gen_tcp.listen(0, [:inet6, ip: {0, 0, 0, 0, 0, 0, 0, 1}]) do
       {:ok, socket} -> :gen_tcp.close(socket) != :ok
-      {:error, why} -> "no IPv6 here: #{why}"
+      {:error, reason} -> "no IPv6 here: #{reason}"
     end
   end
 
@@ -102,9 +102,9 @@ defmodule Support.Net do
   defp epmd_request(port, request) do
     with {:ok, socket} <- :gen_tcp.connect({127, 0, 0, 1}, port, [:binary, active: false]) do
       :ok = :gen_tcp.send(socket, <<byte_size(request)::16, request::binary>>)
-      answer = until_closed(socket, "")
+      reply = until_closed(socket, "")
       :gen_tcp.close(socket)
-      {:ok, answer}
+      {:ok, reply}
     end
   end
 

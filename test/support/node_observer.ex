@@ -19,8 +19,8 @@ defmodule Support.NodeObserver do
   end
 
   @doc "Returns the events since `start` or `forget`, the oldest first."
-  def events(pid), do: ask(pid, :events)
-  def forget(pid), do: ask(pid, :forget)
+  def events(pid), do: call(pid, :events)
+  def forget(pid), do: call(pid, :forget)
 
   @doc "Returns why a `gen_server` call from the peer fails, or `{:answered, reply}`."
   def call_reason(destination, request) do
@@ -37,9 +37,9 @@ defmodule Support.NodeObserver do
     end)
   end
 
-  defp ask(pid, what) do
-    send(pid, {what, self()})
-    receive do: ({^pid, answer} -> answer)
+  defp call(pid, request) do
+    send(pid, {request, self()})
+    receive do: ({^pid, reply} -> reply)
   end
 
   defp loop(events) do

@@ -5,7 +5,7 @@ defmodule Support.Notices do
   def capture_notices({cluster, name}, function) do
     ExUnit.CaptureLog.capture_log(fn ->
       function.()
-      manager = Tiebeam.Placement.Manager.of_this_node(cluster, :ring, name)
+      manager = Tiebeam.Placement.Manager.whereis(cluster, :ring, name)
       send(manager, :flush_notices)
       :sys.get_state(manager)
     end)

@@ -105,13 +105,13 @@ defmodule Support.OsProcess do
 
   @impl true
   def handle_call(:os_pid, from, s),
-    do: {:noreply, answer(%{s | waiters: [{from, :os_pid} | s.waiters]})}
+    do: {:noreply, reply_to_waiters(%{s | waiters: [{from, :os_pid} | s.waiters]})}
 
-  def handle_call({:await_line, _} = what, from, s),
-    do: {:noreply, answer(%{s | waiters: [{from, what} | s.waiters]})}
+  def handle_call({:await_line, _} = request, from, s),
+    do: {:noreply, reply_to_waiters(%{s | waiters: [{from, request} | s.waiters]})}
 
   def handle_call(:await_exit, from, s),
-    do: {:noreply, answer(%{s | waiters: [{from, :await_exit} | s.waiters]})}
+    do: {:noreply, reply_to_waiters(%{s | waiters: [{from, :await_exit} | s.waiters]})}
 
   def handle_call(:output, _from, s), do: {:reply, s.output, s}
   def handle_call(:status, _from, s), do: {:reply, s.status, s}
@@ -119,11 +119,11 @@ defmodule Support.OsProcess do
   @impl true
   def handle_info({port, {:data, data}}, %{port: port} = s) do
     Support.FailureLog.add(s.log, data)
-    {:noreply, s |> read(s.rest <> data) |> answer()}
+    {:noreply, s |> read(s.rest <> data) |> reply_to_waiters()}
   end
 
   def handle_info({port, {:exit_status, status}}, %{port: port} = s),
-    do: {:noreply, answer(%{s | status: status})}
+    do: {:noreply, reply_to_waiters(%{s | status: status})}
 
   def handle_info(_, s), do: {:noreply, s}
 
@@ -154,10 +154,10 @@ defmodule Support.OsProcess do
 
   defp read(s, data), do: %{s | output: s.output <> data, rest: ""}
 
-  defp answer(s), do: %{s | waiters: Enum.reject(s.waiters, &answered?(&1, s))}
+  defp reply_to_waiters(s), do: %{s | waiters: Enum.reject(s.waiters, &replied?(&1, s))}
 
-  defp answered?({from, what}, s) do
-    case reply(what, s) do
+  defp replied?({from, request}, s) do
+    case reply(request, s) do
       :wait -> false
       reply -> GenServer.reply(from, reply) == :ok
     end

@@ -5,11 +5,11 @@ defmodule Support.Outside do
   """
 
   @doc """
-  Runs a command in `folder`, and returns its output and exit status. A `nil` variable is unset.
+  Runs a command in `dir`, and returns its output and exit status. A `nil` variable is unset.
 
   The `:programs` option prepends a directory to `PATH`.
   """
-  def run(command, folder, opts \\ []) do
+  def run(command, dir, opts \\ []) do
     path = Enum.join(List.wrap(opts[:programs]) ++ [System.get_env("PATH")], ":")
 
     clean =
@@ -20,20 +20,20 @@ defmodule Support.Outside do
     [program | arguments] = String.split(command)
     # `System.cmd/3` would search the PATH of this VM.
     program = to_string(:os.find_executable(to_charlist(program), to_charlist(path)) || program)
-    System.cmd(program, arguments, cd: folder, env: env, stderr_to_stdout: true)
+    System.cmd(program, arguments, cd: dir, env: env, stderr_to_stdout: true)
   end
 
   @doc "Runs a command that must succeed, and returns its output."
-  def run!(command, folder, opts \\ []) do
-    {output, status} = run(command, folder, opts)
+  def run!(command, dir, opts \\ []) do
+    {output, status} = run(command, dir, opts)
     ExUnit.Assertions.assert(status == 0, "#{command} ended with #{status}:\n#{output}")
     output
   end
 
-  @doc "Creates the application `my_app` in `folder`, with a path dependency on `package`."
-  def new_project(folder, package, opts \\ []) do
-    run!("mix new my_app --sup", folder, opts)
-    project = Path.join(folder, "my_app")
+  @doc "Creates the application `my_app` in `dir`, with a path dependency on `package`."
+  def new_project(dir, package, opts \\ []) do
+    run!("mix new my_app --sup", dir, opts)
+    project = Path.join(dir, "my_app")
     manifest = Path.join(project, "mix.exs")
     dependency = "{:tiebeam, path: #{inspect(package)}}"
 
@@ -49,43 +49,43 @@ defmodule Support.Outside do
   def target_dir, do: Path.expand(System.get_env("CARGO_TARGET_DIR", "target"))
 
   @doc "Creates cargo and rustc stubs that only print this version."
-  def rust(folder, version) do
+  def rust(dir, version) do
     for name <- ["cargo", "rustc"] do
       program(
-        folder,
+        dir,
         name,
         ~s([ "$1" = --version ] && echo "#{name} #{version}" && exit\necho "#{name} was asked" >&2\nexit 1)
       )
     end
 
-    folder
+    dir
   end
 
-  @doc "Creates an executable shell script in `folder`."
-  def program(folder, name, script) do
-    File.mkdir_p!(folder)
-    program = Path.join(folder, name)
+  @doc "Creates an executable shell script in `dir`."
+  def program(dir, name, script) do
+    File.mkdir_p!(dir)
+    program = Path.join(dir, name)
     File.write!(program, "#!/bin/sh\n#{script}\n")
     File.chmod!(program, 0o755)
   end
 
-  @doc "Copies a NIF to `folder`, under its release artifact name for this platform."
-  def publish(folder, library) do
+  @doc "Copies a NIF to `dir`, under its release artifact name for this platform."
+  def publish(dir, library) do
     %{target: target} = Mix.Tasks.Compile.TiebeamNif.Prebuilt.system()
 
     file =
-      Path.join(folder, "tiebeam_nif-#{Mix.Project.config()[:version]}-nif-2.16-#{target}.so")
+      Path.join(dir, "tiebeam_nif-#{Mix.Project.config()[:version]}-nif-2.16-#{target}.so")
 
     File.cp_r!(library, file)
     file
   end
 
   @doc "Lays out the Hex package, with prebuilt NIFs served from `address`."
-  def lay_out(folder, address, libraries) do
+  def build_package(dir, address, libraries) do
     script = "mix run --no-compile --no-start bin/release.d/package.exs"
     # The checkout's default build may belong to another version of Elixir.
     env = [{"MIX_BUILD_PATH", Support.Scratch.path()}]
-    run!(Enum.join([script, folder, address | libraries], " "), File.cwd!(), env: env)
+    run!(Enum.join([script, dir, address | libraries], " "), File.cwd!(), env: env)
   end
 
   @doc """
@@ -95,25 +95,25 @@ defmodule Support.Outside do
   test causes no rebuild.
   """
   def repository do
-    folder = Path.expand("_build/test/repository")
-    File.rm_rf!(folder)
+    dir = Path.expand("_build/test/repository")
+    File.rm_rf!(dir)
 
     listed = run!("git ls-files --cached --others --exclude-standard -- :!test", File.cwd!())
     files = String.split(listed, "\n", trim: true)
 
     for file <- files, File.exists?(file) do
-      File.mkdir_p!(Path.dirname(Path.join(folder, file)))
-      File.cp_r!(file, Path.join(folder, file))
+      File.mkdir_p!(Path.dirname(Path.join(dir, file)))
+      File.cp_r!(file, Path.join(dir, file))
     end
 
-    run!("git init --quiet", folder)
-    run!("git add --all", folder)
+    run!("git init --quiet", dir)
+    run!("git add --all", dir)
 
     time =
       for name <- ["GIT_AUTHOR_DATE", "GIT_COMMITTER_DATE"], do: {name, "2000-01-01T00:00:00Z"}
 
     author = "-c user.name=tiebeam -c user.email=tiebeam@localhost -c commit.gpgsign=false"
-    run!("git #{author} commit --quiet --message=all", folder, env: time)
-    "file://" <> folder
+    run!("git #{author} commit --quiet --message=all", dir, env: time)
+    "file://" <> dir
   end
 end

@@ -8,9 +8,9 @@ defmodule Support.PhaseKiller do
   Waits for a message (`:set_lock`, `:lock_set`, ...) that is `:received` from `node` or `:sent`
   to it, and then kills the program `os_pid`. Returns a pid for `killed?/1`.
   """
-  def start(direction, word, node, os_pid) do
+  def start(direction, tag, node, os_pid) do
     caller = self()
-    pid = spawn(fn -> prepare(caller, {direction, word, node}, os_pid) end)
+    pid = spawn(fn -> prepare(caller, {direction, tag, node}, os_pid) end)
     receive do: ({:ready, ^pid} -> pid)
   end
 
@@ -24,7 +24,7 @@ defmodule Support.PhaseKiller do
     end
   end
 
-  defp prepare(caller, moment, os_pid) do
+  defp prepare(caller, trigger, os_pid) do
     server = Process.whereis(:global_name_server)
 
     # Start the shell in advance to minimize the kill latency.
@@ -39,23 +39,27 @@ defmodule Support.PhaseKiller do
     for pid <- [server | links], is_pid(pid), do: :erlang.trace(pid, true, [:send, :set_on_spawn])
     :erlang.trace(server, true, [:receive])
     send(caller, {:ready, self()})
-    wait(moment, shell, server)
+    wait(trigger, shell, server)
   end
 
-  defp wait(moment, shell, server) do
+  defp wait(trigger, shell, server) do
     receive do
       {:trace, ^server, :receive, message} ->
-        if received(message) == moment, do: kill(shell, server), else: wait(moment, shell, server)
+        if received(message) == trigger,
+          do: kill(shell, server),
+          else: wait(trigger, shell, server)
 
       {:trace, _, :send, message, to} ->
-        if sent(message, to) == moment, do: kill(shell, server), else: wait(moment, shell, server)
+        if sent(message, to) == trigger,
+          do: kill(shell, server),
+          else: wait(trigger, shell, server)
 
       {:killed?, from} ->
         send(from, {self(), false})
-        wait(moment, shell, server)
+        wait(trigger, shell, server)
 
       _ ->
-        wait(moment, shell, server)
+        wait(trigger, shell, server)
     end
   end
 
@@ -69,19 +73,24 @@ defmodule Support.PhaseKiller do
   end
 
   defp received(message) do
-    with {word, node} <- word(message), do: {:received, word, node}
+    with {tag, node} <- message_tag(message), do: {:received, tag, node}
   end
 
   # Most messages go to registered names, except the locker's replies to lockers and to calls.
   defp sent(message, {:global_name_server, node}),
-    do: with({word, _} <- word(message), do: {:sent, word, node})
+    do: with({tag, _} <- message_tag(message), do: {:sent, tag, node})
 
   defp sent(_, _), do: :other
 
-  defp word({:"$gen_call", {from, _}, {request, _}}) when is_pid(from), do: {request, node(from)}
-  defp word({:"$gen_cast", {:lock_set, locker, _, _, _}}), do: {:lock_set, node(locker)}
-  defp word({:"$gen_cast", {:init_connect, _, node, _}}), do: {:init_connect, node}
-  defp word({:"$gen_cast", cast}) when tuple_size(cast) > 1, do: {elem(cast, 0), elem(cast, 1)}
-  defp word({word, node, _, _}) when is_atom(word), do: {word, node}
-  defp word(_), do: :other
+  defp message_tag({:"$gen_call", {from, _}, {request, _}}) when is_pid(from),
+    do: {request, node(from)}
+
+  defp message_tag({:"$gen_cast", {:lock_set, locker, _, _, _}}), do: {:lock_set, node(locker)}
+  defp message_tag({:"$gen_cast", {:init_connect, _, node, _}}), do: {:init_connect, node}
+
+  defp message_tag({:"$gen_cast", cast}) when tuple_size(cast) > 1,
+    do: {elem(cast, 0), elem(cast, 1)}
+
+  defp message_tag({tag, node, _, _}) when is_atom(tag), do: {tag, node}
+  defp message_tag(_), do: :other
 end

@@ -27,20 +27,20 @@ defmodule Support.Pods do
 
   @doc "Starts an empty cluster for the duration of the test, with `hosts` single-use pod hosts."
   def start(documents, hosts) do
-    folder = Support.Scratch.path()
+    dir = Support.Scratch.path()
     [control | free] = Namespaces.start(hosts + 1)
     {:ok, address} = :inet.parse_address(to_charlist(control.host))
 
     authority = Certificates.authority("a cluster's authority")
-    write(folder, "account/ca.crt", File.read!(authority.ca))
-    write(folder, "account/token", @token)
-    write(folder, "account/namespace", @namespace)
-    write(folder, "cookie/cookie", "a cookie\n")
-    write(folder, "resolv.conf", "nameserver #{control.host}\n")
-    File.mkdir_p!(Path.join(folder, "bin"))
-    File.ln_s!(RustPeer.program(), Path.join(folder, "bin/tiebeam"))
+    write(dir, "account/ca.crt", File.read!(authority.ca))
+    write(dir, "account/token", @token)
+    write(dir, "account/namespace", @namespace)
+    write(dir, "cookie/cookie", "a cookie\n")
+    write(dir, "resolv.conf", "nameserver #{control.host}\n")
+    File.mkdir_p!(Path.join(dir, "bin"))
+    File.ln_s!(RustPeer.program(), Path.join(dir, "bin/tiebeam"))
 
-    services = Beam.start_nameless(through: control.through, args: ["-start_epmd", "false"])
+    services = Beam.start_unnamed(wrapper: control.wrapper, args: ["-start_epmd", "false"])
     {:ok, _} = Beam.on(services, Application, :ensure_all_started, [:ssl])
     {:ok, _} = Beam.on(services, Application, :ensure_all_started, [:inets])
     certificate = KubernetesServer.certificate(authority, address)
@@ -54,7 +54,7 @@ defmodule Support.Pods do
       services: services,
       control: control,
       free: free,
-      folder: folder
+      folder: dir
     }
   end
 
@@ -87,7 +87,7 @@ defmodule Support.Pods do
       started: false
     }
 
-    {executable, arguments} = inside(cluster, pod, command)
+    {executable, arguments} = container_command(cluster, pod, command)
     options = [label: name, env: env]
     id = make_ref()
 
@@ -109,17 +109,20 @@ defmodule Support.Pods do
     pod = cluster.pods[name]
     stop = Manifest.at(pod.spec, ["containers", 0, "lifecycle", "preStop", "exec", "command"])
     grace = pod.spec["terminationGracePeriodSeconds"] * 1_000
-    begin = System.monotonic_time(:millisecond)
+    started_at = System.monotonic_time(:millisecond)
     stopped = run(cluster, name, stop, grace)
     OsProcess.signal(pod.process, :TERM)
-    ended = OsProcess.await_exit(pod.process, begin + grace - System.monotonic_time(:millisecond))
-    {stopped, ended, publish(%{cluster | pods: Map.delete(cluster.pods, name)})}
+
+    exited =
+      OsProcess.await_exit(pod.process, started_at + grace - System.monotonic_time(:millisecond))
+
+    {stopped, exited, publish(%{cluster | pods: Map.delete(cluster.pods, name)})}
   end
 
   @doc "Runs a command in the container of a pod. Returns `{status, output}`."
   def run(cluster, name, command, timeout \\ 30_000) do
     pod = cluster.pods[name]
-    {executable, arguments} = inside(cluster, pod, command)
+    {executable, arguments} = container_command(cluster, pod, command)
 
     {:ok, process} =
       OsProcess.start_link(executable, arguments, label: "#{name}, #{hd(command)}", env: pod.env)
@@ -128,11 +131,11 @@ defmodule Support.Pods do
   end
 
   @doc "Returns how often the API has listed the endpoints to pods."
-  def told(cluster) do
+  def api_request_count(cluster) do
     {path, allowed?} = {slices_path(cluster), allowed?(cluster.documents)}
 
     if allowed?,
-      do: Beam.on(cluster.services, KubernetesServer, :answered, [KubernetesServer, path]),
+      do: Beam.on(cluster.services, KubernetesServer, :request_count, [KubernetesServer, path]),
       else: 0
   end
 
@@ -150,8 +153,8 @@ defmodule Support.Pods do
   end
 
   @doc "Probes the pods until all are ready."
-  def await_ready(cluster, within \\ 60_000) do
-    deadline = System.monotonic_time(:millisecond) + within
+  def await_ready(cluster, timeout \\ 60_000) do
+    deadline = System.monotonic_time(:millisecond) + timeout
     await_ready_until(cluster, deadline)
   end
 
@@ -178,8 +181,8 @@ defmodule Support.Pods do
     %{"path" => path, "port" => port} = Manifest.at(pod.spec, ["containers", 0, kind, "httpGet"])
     url = to_charlist("http://#{pod.host.host}:#{port}#{path}")
     options = [timeout: Manifest.at(pod.spec, ["containers", 0, kind, "timeoutSeconds"]) * 1_000]
-    answer = Beam.on(cluster.services, :httpc, :request, [:get, {url, []}, options, []])
-    match?({:ok, {{_version, 200, _phrase}, _headers, _body}}, answer)
+    response = Beam.on(cluster.services, :httpc, :request, [:get, {url, []}, options, []])
+    match?({:ok, {{_version, 200, _phrase}, _headers, _body}}, response)
   end
 
   # ---- containers
@@ -220,8 +223,8 @@ defmodule Support.Pods do
 
   # `ip netns exec` gives each command its own mounts. The volumes are mounted below existing
   # folders, which are hidden by empty ones.
-  defp inside(cluster, pod, command) do
-    [executable | arguments] = pod.host.through
+  defp container_command(cluster, pod, command) do
+    [executable | arguments] = pod.host.wrapper
 
     mounts =
       for mount <- volumes(cluster, pod),
@@ -250,8 +253,8 @@ defmodule Support.Pods do
       else: [%{from: Path.join(cluster.folder, "account"), at: @account} | mounts]
   end
 
-  defp write(folder, file, text) do
-    path = Path.join(folder, file)
+  defp write(dir, file, text) do
+    path = Path.join(dir, file)
     File.mkdir_p!(Path.dirname(path))
     File.write!(path, text)
   end

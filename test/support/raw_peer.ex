@@ -22,7 +22,7 @@ defmodule Support.RawPeer do
   @pass_through @otp25 &&& bnot(@dist_hdr_atom_cache ||| @fragments)
 
   # The timeout for one step of a handshake, in milliseconds: OTP's net_setuptime is 7 s.
-  @patience 15_000
+  @timeout 15_000
   @creation 0x0BADCAFE
 
   def otp25, do: @otp25
@@ -53,20 +53,20 @@ defmodule Support.RawPeer do
   end
 
   @doc "Sends `send_name` and reads the status. Returns `{:ok, text}` or `{:error, :closed}`."
-  def introduce(socket, name, flags, creation \\ @creation) do
+  def start_handshake(socket, name, flags, creation \\ @creation) do
     :ok = :gen_tcp.send(socket, send_name(name, flags, creation))
     status(socket)
   end
 
   def status(socket) do
-    with {:ok, <<"s", text::binary>>} <- :gen_tcp.recv(socket, 0, @patience), do: {:ok, text}
+    with {:ok, <<"s", text::binary>>} <- :gen_tcp.recv(socket, 0, @timeout), do: {:ok, text}
   end
 
   @doc "Reads the challenge. Returns `{:ok, fields}` with a map, or `{:error, :closed}`."
   def challenge(socket) do
     with {:ok,
           <<"N", flags::64, challenge::32, creation::32, n::16, name::binary-size(n), _::binary>>} <-
-           :gen_tcp.recv(socket, 0, @patience) do
+           :gen_tcp.recv(socket, 0, @timeout) do
       {:ok, %{flags: flags, challenge: challenge, creation: creation, name: name}}
     end
   end
@@ -84,15 +84,15 @@ defmodule Support.RawPeer do
     creation = opts[:creation] || @creation
     socket = open(node)
 
-    case introduce(socket, name, flags, creation) do
+    case start_handshake(socket, name, flags, creation) do
       {:ok, ok} when ok in ["ok", "ok_simultaneous"] ->
-        prove(socket, node, name, flags, creation, opts)
+        finish_handshake(socket, node, name, flags, creation, opts)
 
       {:ok, status} ->
         {:error, {:status, status}}
 
-      {:error, why} ->
-        {:error, why}
+      {:error, reason} ->
+        {:error, reason}
     end
   end
 
@@ -102,16 +102,21 @@ defmodule Support.RawPeer do
   end
 
   @doc "Continues the handshake after the status: challenge, reply, acknowledgement."
-  def prove(socket, node, name, flags, creation \\ @creation, opts \\ []) do
+  def finish_handshake(socket, node, name, flags, creation \\ @creation, opts \\ []) do
     cookie = opts[:cookie] || Net.cookie()
-    ours = :rand.uniform(1 <<< 32) - 1
+    local_challenge = :rand.uniform(1 <<< 32) - 1
 
-    with {:ok, %{challenge: theirs, flags: their_flags, name: their_name}} <- challenge(socket),
-         :ok = :gen_tcp.send(socket, <<"r", ours::32, digest(cookie, theirs)::binary>>),
-         {:ok, <<"a", digest::binary>>} <- :gen_tcp.recv(socket, 0, @patience) do
-      if digest != digest(cookie, ours), do: raise("#{node} does not know the cookie")
-      if their_name != to_string(node), do: raise("#{node} calls itself #{their_name}")
-      {:ok, up(socket, name, creation, node, flags &&& their_flags)}
+    with {:ok, %{challenge: peer_challenge, flags: peer_flags, name: peer_name}} <-
+           challenge(socket),
+         :ok =
+           :gen_tcp.send(
+             socket,
+             <<"r", local_challenge::32, digest(cookie, peer_challenge)::binary>>
+           ),
+         {:ok, <<"a", digest::binary>>} <- :gen_tcp.recv(socket, 0, @timeout) do
+      if digest != digest(cookie, local_challenge), do: raise("#{node} does not know the cookie")
+      if peer_name != to_string(node), do: raise("#{node} calls itself #{peer_name}")
+      {:ok, up(socket, name, creation, node, flags &&& peer_flags)}
     end
   end
 
@@ -129,10 +134,10 @@ defmodule Support.RawPeer do
   `{socket, name, flags, creation}`.
   """
   def accept(listener) do
-    {:ok, socket} = :gen_tcp.accept(listener.socket, @patience)
+    {:ok, socket} = :gen_tcp.accept(listener.socket, @timeout)
 
     {:ok, <<"N", flags::64, creation::32, n::16, name::binary-size(n), _::binary>>} =
-      :gen_tcp.recv(socket, 0, @patience)
+      :gen_tcp.recv(socket, 0, @timeout)
 
     {socket, String.to_atom(name), flags, creation}
   end
@@ -140,23 +145,23 @@ defmodule Support.RawPeer do
   def send_status(socket, text), do: :gen_tcp.send(socket, ["s", text])
 
   @doc "Continues the handshake after the status, on the accepting side."
-  def accept_proof(socket, listener, node, their_flags, opts \\ []) do
+  def finish_accept(socket, listener, node, peer_flags, opts \\ []) do
     cookie = opts[:cookie] || Net.cookie()
     flags = opts[:flags] || @pass_through
-    ours = :rand.uniform(1 <<< 32) - 1
+    local_challenge = :rand.uniform(1 <<< 32) - 1
     text = to_string(listener.name)
 
     :ok =
       :gen_tcp.send(
         socket,
-        <<"N", flags::64, ours::32, @creation::32, byte_size(text)::16, text::binary>>
+        <<"N", flags::64, local_challenge::32, @creation::32, byte_size(text)::16, text::binary>>
       )
 
-    with {:ok, <<"r", theirs::32, digest::binary-size(16)>>} <-
-           :gen_tcp.recv(socket, 0, @patience) do
-      if digest != digest(cookie, ours), do: raise("#{node} does not know the cookie")
-      :ok = :gen_tcp.send(socket, ["a", digest(cookie, theirs)])
-      {:ok, up(socket, listener.name, @creation, node, flags &&& their_flags)}
+    with {:ok, <<"r", peer_challenge::32, digest::binary-size(16)>>} <-
+           :gen_tcp.recv(socket, 0, @timeout) do
+      if digest != digest(cookie, local_challenge), do: raise("#{node} does not know the cookie")
+      :ok = :gen_tcp.send(socket, ["a", digest(cookie, peer_challenge)])
+      {:ok, up(socket, listener.name, @creation, node, flags &&& peer_flags)}
     end
   end
 
@@ -195,7 +200,7 @@ defmodule Support.RawPeer do
   Reads the next signal. Returns `{control, payload}` (`payload` is `nil` for operations without
   one), `:closed` or `:timeout`. Skips ticks. Works only without atom cache and fragments.
   """
-  def receive_signal(raw, timeout \\ @patience) do
+  def receive_signal(raw, timeout \\ @timeout) do
     case :gen_tcp.recv(raw.socket, 0, timeout) do
       {:ok, ""} -> receive_signal(raw, timeout)
       {:ok, <<112, terms::binary>>} -> split(terms)
@@ -233,23 +238,23 @@ defmodule Support.RawPeer do
   Makes a round trip through `echo`, and returns the signals received before the reply. Omits the
   hellos sent to every new peer, which may arrive at any time.
   """
-  def round_trip(raw), do: raw |> round_trip_with_greetings() |> Enum.reject(&greeting?/1)
+  def round_trip(raw), do: raw |> round_trip_with_hellos() |> Enum.reject(&hello?/1)
 
-  defp greeting?({{6, _, _, service}, _}),
+  defp hello?({{6, _, _, service}, _}),
     do: service in [:rex, :global_name_server, :pg, :tiebeam]
 
-  defp greeting?(_), do: false
+  defp hello?(_), do: false
 
   @doc "Like `round_trip/1`, but includes the hellos from `rex`, `global`, `pg` and the cluster."
-  def round_trip_with_greetings(raw) do
-    me = pid(raw, 7)
+  def round_trip_with_hellos(raw) do
+    sender = pid(raw, 7)
     unique = System.unique_integer()
-    send_name_message(raw, :echo, {me, unique})
+    send_name_message(raw, :echo, {sender, unique})
 
     {_, before} =
       receive_until(raw, fn
-        {22, _, ^me}, {_, ^unique} -> true
-        {2, _, ^me}, {_, ^unique} -> true
+        {22, _, ^sender}, {_, ^unique} -> true
+        {2, _, ^sender}, {_, ^unique} -> true
         _, _ -> false
       end)
 
@@ -257,7 +262,7 @@ defmodule Support.RawPeer do
   end
 
   @doc "Waits until the peer closes the connection. Returns how many milliseconds that took."
-  def await_closed(socket, timeout \\ @patience) do
+  def await_closed(socket, timeout \\ @timeout) do
     started = System.monotonic_time(:millisecond)
     until_closed(socket, started, started + timeout)
   end

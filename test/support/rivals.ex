@@ -11,7 +11,7 @@ defmodule Support.Rivals do
   of the names.
   """
   def start(cluster, names) do
-    held(fn ->
+    run_detached(fn ->
       for name <- names do
         {:ok, pid} = start_one(name, {:via, Registry, {cluster, name}})
         pid
@@ -41,7 +41,7 @@ defmodule Support.Rivals do
   dynamic supervisor. The supervisor has the default restart limit: three in five seconds.
   """
   def supervise(cluster, :dynamic, names) do
-    held(fn ->
+    run_detached(fn ->
       {:ok, supervisor} = DynamicSupervisor.start_link([])
 
       for name <- names,
@@ -53,7 +53,7 @@ defmodule Support.Rivals do
   end
 
   def supervise(cluster, restart, names) do
-    held(fn ->
+    run_detached(fn ->
       children = for name <- names, do: child(cluster, restart, name)
       {:ok, supervisor} = Supervisor.start_link(children, strategy: :one_for_one)
       supervisor
@@ -72,7 +72,7 @@ defmodule Support.Rivals do
 
   # Runs `start` in a separate process, which survives the call, and an exit of the linked
   # supervisors.
-  defp held(start) do
+  defp run_detached(start) do
     caller = self()
 
     spawn(fn ->

@@ -5,7 +5,7 @@ defmodule Support.RustMember do
 
   @doc """
   Starts a node and waits until it is ready. Options: `:join` (a list of nodes), `:cluster`,
-  `:args`, `:through` (a wrapper command with arguments), `:program` (an alternative executable).
+  `:args`, `:wrapper` (a wrapper command with arguments), `:program` (an alternative executable).
   """
   def start(node, opts \\ []) do
     args =
@@ -13,7 +13,7 @@ defmodule Support.RustMember do
         Enum.flat_map(opts[:join] || [], &["--join", to_string(&1)]) ++
         if(opts[:cluster], do: ["--cluster", opts[:cluster]], else: []) ++ (opts[:args] || [])
 
-    [command | args] = (opts[:through] || []) ++ [opts[:program] || RustPeer.program() | args]
+    [command | args] = (opts[:wrapper] || []) ++ [opts[:program] || RustPeer.program() | args]
 
     process =
       ExUnit.Callbacks.start_supervised!({OsProcess, {command, args, label: "tiebeam #{node}"}})
@@ -23,13 +23,13 @@ defmodule Support.RustMember do
   end
 
   @doc "Queries the node's members over distribution."
-  def members(peer), do: ask(peer, :members)
+  def members(peer), do: call(peer, :members)
 
   @doc """
   Calls the node over a hidden connection. A visible one would list the test node as a `:plain`
   member.
   """
-  def ask(%{node: node}, request) do
+  def call(%{node: node}, request) do
     :net_kernel.hidden_connect_node(node)
     GenServer.call({:tiebeam, node}, request, 30_000)
   end

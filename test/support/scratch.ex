@@ -18,10 +18,10 @@ defmodule Support.Scratch do
   end
 
   @doc "Returns the path of a new folder."
-  def folder do
-    folder = path()
-    File.mkdir_p!(folder)
-    folder
+  def dir do
+    dir = path()
+    File.mkdir_p!(dir)
+    dir
   end
 
   @doc "Returns the path of a new file."

@@ -25,7 +25,7 @@ defmodule Support.Sole do
   Starts each child, immediately calls it by name, and terminates it by pid. Returns the
   termination results.
   """
-  def pass_by(supervisor, ids, port, file) do
+  def start_and_terminate(supervisor, ids, port, file) do
     for id <- ids do
       {:ok, pid} = Tiebeam.DynamicSupervisor.start_child(supervisor, spec(id, port, file))
       0 = GenServer.call(Tiebeam.DynamicSupervisor.via(supervisor, id), :score)
@@ -35,13 +35,13 @@ defmodule Support.Sole do
 
   @doc "Returns the score of each child that this node finds."
   def scores(supervisor, ids) do
-    for id <- ids, into: %{}, do: {id, ask(supervisor, id, :score)}
+    for id <- ids, into: %{}, do: {id, call(supervisor, id, :score)}
   end
 
   @doc "Adds a point to the score of each child."
-  def score_all(supervisor, ids), do: for(id <- ids, do: ask(supervisor, id, :add))
+  def score_all(supervisor, ids), do: for(id <- ids, do: call(supervisor, id, :add))
 
-  defp ask(supervisor, id, request) do
+  defp call(supervisor, id, request) do
     GenServer.call(Tiebeam.DynamicSupervisor.via(supervisor, id), request)
   catch
     :exit, _reason -> nil
@@ -51,11 +51,11 @@ defmodule Support.Sole do
   def handoff({{id, port, file, score}, _socket}), do: [id, port, file, score]
 
   @impl GenServer
-  def init({id, port, file, _score} = about) do
+  def init({id, port, file, _score} = args) do
     # Each child has its own loopback address.
     case :gen_udp.open(port, ip: {127, 7, div(id, 250), rem(id, 250) + 1}) do
       {:ok, socket} ->
-        {:ok, {about, socket}}
+        {:ok, {args, socket}}
 
       {:error, reason} ->
         File.write!(file, "#{id} on #{node()}: #{reason}\n", [:append])

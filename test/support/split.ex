@@ -9,32 +9,32 @@ defmodule Support.Split do
   alias Support.{Beam, BeamMember}
 
   @doc "Waits until all members see each other."
-  def joined(members) do
+  def await_joined(members) do
     nodes = members |> Enum.map(& &1.node) |> Enum.sort()
     eventually(fn -> Enum.all?(members, &(BeamMember.alive(&1) == nodes)) end)
   end
 
-  def cut(ones, others) do
-    for {from, to} <- both_ways(ones, others),
+  def cut(side, others) do
+    for {from, to} <- both_directions(side, others),
         do: Beam.on(from, :erlang, :set_cookie, [to.node, from.node])
 
-    for {from, to} <- both_ways(ones, others),
+    for {from, to} <- both_directions(side, others),
         do: Beam.on(from, :erlang, :disconnect_node, [to.node])
 
-    for {from, to} <- both_ways(ones, others) do
+    for {from, to} <- both_directions(side, others) do
       eventually(fn -> BeamMember.status(from, to) == :dead end)
       assert to.node not in Beam.on(from, :erlang, :nodes, [])
     end
   end
 
-  def heal(ones, others) do
-    for {from, to} <- both_ways(ones, others),
+  def heal(side, others) do
+    for {from, to} <- both_directions(side, others),
         do:
           Beam.on(from, :erlang, :set_cookie, [to.node, Beam.on(from, :erlang, :get_cookie, [])])
 
-    joined(ones ++ others)
+    await_joined(side ++ others)
   end
 
-  defp both_ways(ones, others),
-    do: for(a <- ones, b <- others, pair <- [{a, b}, {b, a}], do: pair)
+  defp both_directions(side, others),
+    do: for(a <- side, b <- others, pair <- [{a, b}, {b, a}], do: pair)
 end

@@ -6,9 +6,9 @@ defmodule Support.Starts do
   def start(name), do: Agent.start(Map, :new, [], name: name)
 
   @doc "Stops a holder on another node, sees it exit, and starts its successor here."
-  def replace(node, name, look_up?) do
+  def replace(node, name, lookup?) do
     {:ok, holder} = :erpc.call(node, __MODULE__, :start, [name])
-    if look_up?, do: eventually(fn -> GenServer.whereis(name) == holder end)
+    if lookup?, do: eventually(fn -> GenServer.whereis(name) == holder end)
     :ok = Agent.stop(holder)
     start(name)
   end

@@ -7,29 +7,33 @@ defmodule Support.Suspension do
 
   @source "test/fixture/suspended_clock.c"
 
-  @doc "Creates the clock for one OS process. `:through` is the wrapper command that installs it."
+  @doc "Creates the clock for one OS process. `:wrapper` is the wrapper command that installs it."
   def clock do
-    directory = Support.Scratch.folder()
-    [library, behind] = for file <- ["clock.so", "behind"], do: Path.join(directory, file)
+    directory = Support.Scratch.dir()
+    [library, offset_file] = for file <- ["clock.so", "behind"], do: Path.join(directory, file)
     {_, 0} = System.cmd("cc", ["-shared", "-fPIC", "-o", library, @source, "-ldl"])
-    File.write!(behind, <<0::64-native>>)
-    %{behind: behind, through: ["env", "LD_PRELOAD=#{library}", "SUSPENDED=#{behind}"]}
+    File.write!(offset_file, <<0::64-native>>)
+
+    %{
+      offset_file: offset_file,
+      wrapper: ["env", "LD_PRELOAD=#{library}", "SUSPENDED=#{offset_file}"]
+    }
   end
 
   @doc "Suspends a program while `fun` runs."
-  def suspend(os_pid, %{behind: behind}, fun) do
+  def suspend(os_pid, %{offset_file: offset_file}, fun) do
     ExUnit.Callbacks.start_supervised!({Pause, os_pid})
     stopped = now()
-    answer = fun.()
-    <<before::64-native>> = File.read!(behind)
+    result = fun.()
+    <<before::64-native>> = File.read!(offset_file)
 
     # Update the file in place, because it is memory-mapped. The offset is slightly less than the
     # suspension, so the clock never runs backwards.
-    {:ok, file} = :file.open(behind, [:read, :write, :raw, :binary])
+    {:ok, file} = :file.open(offset_file, [:read, :write, :raw, :binary])
     :ok = :file.pwrite(file, 0, <<before + now() - stopped::64-native>>)
     :ok = :file.close(file)
     ExUnit.Callbacks.stop_supervised!({Pause, os_pid})
-    answer
+    result
   end
 
   @doc "Returns the wall-clock time in microseconds, which suspension does not affect."

@@ -66,15 +66,15 @@ defmodule Support.Target do
   @doc "Calls a function of the fixture, or of any module, on U."
   def on(%__MODULE__{node: node}, module \\ :fixture, function, args) do
     case :rpc.call(node, module, function, args, 60_000) do
-      {:badrpc, why} ->
-        ExUnit.Assertions.flunk("#{module}.#{function} on #{node}: #{inspect(why)}")
+      {:badrpc, reason} ->
+        ExUnit.Assertions.flunk("#{module}.#{function} on #{node}: #{inspect(reason)}")
 
       value ->
         value
     end
   end
 
-  @doc "Calls a function on U like `on/4`, but returns `{:badrpc, why}` if that fails."
+  @doc "Calls a function on U like `on/4`, but returns `{:badrpc, reason}` if that fails."
   def try_on(%__MODULE__{node: node}, module \\ :fixture, function, args) do
     :rpc.call(node, module, function, args, 60_000)
   end

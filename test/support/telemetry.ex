@@ -17,7 +17,7 @@ defmodule Support.Telemetry do
     functions =
       quote do
         defdelegate execute(event, measurements, metadata), to: unquote(__MODULE__)
-        defdelegate span(prefix, metadata, work), to: unquote(__MODULE__)
+        defdelegate span(prefix, metadata, fun), to: unquote(__MODULE__)
       end
 
     {:module, _, _, _} = Module.create(:telemetry, functions, Macro.Env.location(__ENV__))
@@ -48,7 +48,7 @@ defmodule Support.Telemetry do
   end
 
   @doc "Like `:telemetry.span/3`, except for the span context."
-  def span(prefix, metadata, work) do
+  def span(prefix, metadata, fun) do
     since = System.monotonic_time()
 
     execute(
@@ -58,16 +58,16 @@ defmodule Support.Telemetry do
     )
 
     try do
-      work.()
+      fun.()
     catch
       kind, reason ->
         metadata = Map.merge(metadata, %{kind: kind, reason: reason, stacktrace: __STACKTRACE__})
         execute(prefix ++ [:exception], finish(since), metadata)
         :erlang.raise(kind, reason, __STACKTRACE__)
     else
-      {answer, metadata} ->
+      {result, metadata} ->
         execute(prefix ++ [:stop], finish(since), metadata)
-        answer
+        result
     end
   end
 

@@ -30,8 +30,8 @@ defmodule Support.Till do
   def handle_call({:"$tiebeam_delivery", _id, _message} = delivery, _from, cluster),
     do: {:reply, :ok, Tiebeam.Inbox.handle(cluster, delivery, cluster, &handle/2)}
 
-  defp handle({:ask, asked, message}, cluster) do
-    send(asked, {:asked, self(), message})
+  defp handle({:ask, test_pid, message}, cluster) do
+    send(test_pid, {:asked, self(), message})
 
     receive do
       :crash -> exit(:crashed)
@@ -42,12 +42,12 @@ defmodule Support.Till do
   # The reply gets lost with the connection.
   defp handle({:cut, node} = message, cluster) do
     Node.disconnect(node)
-    note(message, cluster)
+    record(message, cluster)
   end
 
-  defp handle(message, cluster), do: note(message, cluster)
+  defp handle(message, cluster), do: record(message, cluster)
 
-  defp note(message, cluster) do
+  defp record(message, cluster) do
     :persistent_term.put(__MODULE__, [message | :persistent_term.get(__MODULE__, [])])
     cluster
   end

@@ -5,28 +5,29 @@ defmodule Support.ToldDiscovery do
   """
   @behaviour Tiebeam.Discovery
 
-  @doc "Starts an agent with the scripted results, for the `:answers` option."
-  def answers(answers),
-    do: ExUnit.Callbacks.start_supervised!({Agent, fn -> {answers, 0} end}, id: make_ref())
+  @doc "Starts an agent with the scripted results, for the `:script` option."
+  def start_script(results),
+    do: ExUnit.Callbacks.start_supervised!({Agent, fn -> {results, 0} end}, id: make_ref())
 
-  def tell(agent, answers), do: Agent.update(agent, fn {_answers, _looks} -> {answers, 0} end)
+  def set_results(agent, results),
+    do: Agent.update(agent, fn {_results, _lookups} -> {results, 0} end)
 
-  @doc "Returns the number of lookups since the last `tell/2`."
-  def looks(agent), do: Agent.get(agent, fn {_answers, looks} -> looks end)
+  @doc "Returns the number of lookups since the last `set_results/2`."
+  def lookup_count(agent), do: Agent.get(agent, fn {_results, lookups} -> lookups end)
 
   @impl true
-  def init(options), do: Keyword.fetch!(options, :answers)
+  def init(options), do: Keyword.fetch!(options, :script)
 
   @impl true
   def find(agent) do
     case Agent.get_and_update(agent, &next/1) do
       :raise -> raise "a fault of the user's"
-      {known, nodes} -> {known, nodes, agent}
+      {status, nodes} -> {status, nodes, agent}
     end
   end
 
-  defp next({[last], looks}), do: {last, {[last], looks + 1}}
-  defp next({[answer | rest], looks}), do: {answer, {rest, looks + 1}}
+  defp next({[last], lookups}), do: {last, {[last], lookups + 1}}
+  defp next({[result | rest], lookups}), do: {result, {rest, lookups + 1}}
 
   @doc """
   A `:connect` stub that reports the node to `test` and returns `result`, calling it if it is a
@@ -38,5 +39,5 @@ defmodule Support.ToldDiscovery do
   end
 
   @doc "A `:connect` stub that hangs, as with an unresponsive node."
-  def dial_silence(_node), do: Process.sleep(:infinity)
+  def hang(_node), do: Process.sleep(:infinity)
 end

@@ -25,9 +25,9 @@ defmodule Tiebeam.AnyKeyTest do
     vectors = File.read!("native/tiebeam_node/tests/vectors/names.txt")
 
     for line <- String.split(vectors, "\n", trim: true), not String.starts_with?(line, "#") do
-      [what, input, canonical] = String.split(line, " ")
+      [label, input, canonical] = String.split(line, " ")
       term = input |> Base.decode16!(case: :lower) |> :erlang.binary_to_term()
-      assert Name.encode(term) == Base.decode16(canonical, case: :lower), what
+      assert Name.encode(term) == Base.decode16(canonical, case: :lower), label
     end
   end
 

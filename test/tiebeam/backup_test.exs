@@ -74,7 +74,7 @@ defmodule Tiebeam.BackupTest do
     setup do
       node = start_rust_node(program: RustPeer.program(), args: ["--expect", "1"])
       Support.Eventually.eventually(fn -> match?({_, 0}, kv(node, ~w(put key value))) end)
-      %{node: node, directory: Support.Scratch.folder()}
+      %{node: node, directory: Support.Scratch.dir()}
     end
 
     test "a dash means standard input or output", %{node: node, directory: directory} do

@@ -14,9 +14,9 @@ defmodule Tiebeam.BootstrapTest do
   # Shorter than the 30 seconds that a node waits for an unresponsive peer.
   defp eventually(fun), do: Tiebeam.Test.eventually(fun, within: 20_000)
 
-  defp start(:beam, how, nodes) do
+  defp start(:beam, source, nodes) do
     contacts =
-      if how == :join, do: [join: nodes], else: [discovery: [{Discovery.Static, nodes: nodes}]]
+      if source == :join, do: [join: nodes], else: [discovery: [{Discovery.Static, nodes: nodes}]]
 
     start_node(children: [{Tiebeam, [name: @cluster, expect: 1] ++ contacts}])
   end
@@ -29,7 +29,7 @@ defmodule Tiebeam.BootstrapTest do
     start_rust_node(program: RustPeer.program(), args: args)
   end
 
-  defp ask(via, node, request),
+  defp call(via, node, request),
     do: call(via, GenServer, :call, [{:tiebeam, node.node}, request, 10_000])
 
   defp ready(node), do: call(node, Health, :answer, [Health.init(cluster: @cluster), ["ready"]])
@@ -46,17 +46,17 @@ defmodule Tiebeam.BootstrapTest do
   end
 
   for {old, new} <- [rust: :beam, beam: :rust],
-      {how, state} <- [join: :running, join: :starting, discovery: :running] do
-    if how == :discovery, do: @tag(:full)
+      {source, state} <- [join: :running, join: :starting, discovery: :running] do
+    if source == :discovery, do: @tag(:full)
 
     @tag old: old, new: new, state: state
-    test "a #{new} node waits for a frozen #{old} node (#{state}, #{how})", context do
+    test "a #{new} node waits for a frozen #{old} node (#{state}, #{source})", context do
       # Bootstrap does not wait for a node that is not running.
-      old = start(context.old, unquote(how), [:"absent@127.0.0.1"])
+      old = start(context.old, unquote(source), [:"absent@127.0.0.1"])
       if context.state == :running, do: eventually(fn -> bootstrapped?(old) end)
 
       pause_node(old)
-      new = start(context.new, unquote(how), [old.node])
+      new = start(context.new, unquote(source), [old.node])
       if context.new == :beam, do: assert({503, _, _} = ready(new))
       # Longer than a bootstrap takes.
       Process.sleep(300)
@@ -64,8 +64,8 @@ defmodule Tiebeam.BootstrapTest do
 
       beam = Enum.find([old, new], &(&1.kind == :beam))
       eventually(fn -> old.node in call(beam, Node, :list, [[:this, :connected]]) end)
-      eventually(fn -> match?({:ok, _}, ask(beam, old, {:kv, :put, "key", "kept"})) end)
-      eventually(fn -> match?({:ok, "kept", _}, ask(beam, new, {:kv, :get, "key"})) end)
+      eventually(fn -> match?({:ok, _}, call(beam, old, {:kv, :put, "key", "kept"})) end)
+      eventually(fn -> match?({:ok, "kept", _}, call(beam, new, {:kv, :get, "key"})) end)
     end
   end
 

@@ -26,30 +26,35 @@ defmodule Tiebeam.BusyLinkTest do
   end
 
   # Returns the result of a call that must not block on the connection.
-  defp soon(call), do: call |> Task.async() |> Task.yield(10_000)
+  defp yield_call(call), do: call |> Task.async() |> Task.yield(10_000)
 
   test "a frozen node does not block other traffic" do
     start_supervised!({Tiebeam, name: @cluster})
     start_supervised!({Outbox, cluster: @cluster})
     peer = BeamMember.start(Net.name("b"), join: [node()])
     :ok = Beam.on(peer, Till, :start, [@cluster, "there", "all"])
-    here = start_supervised!({Agent, fn -> 1 end})
-    :ok = Group.join(@cluster, "all", here)
+    local = start_supervised!({Agent, fn -> 1 end})
+    :ok = Group.join(@cluster, "all", local)
     eventually(fn -> length(Group.members(@cluster, "all")) == 2 end)
-    there = Beam.on(peer, :erlang, :whereis, [:init])
+    remote = Beam.on(peer, :erlang, :whereis, [:init])
     os_pid = Beam.os_pid(peer)
     start_supervised!({Pause, os_pid})
     fill(peer.node)
 
-    assert {here, {:ok, 1}} in Group.call(@cluster, "all", {:get, & &1}, timeout: 3_000)
-    assert soon(fn -> Outbox.send(@cluster, "there", :first) end) == {:ok, :ok}
-    assert soon(fn -> Outbox.send(@cluster, "there", :second) end) == {:ok, :ok}
+    assert {local, {:ok, 1}} in Group.call(@cluster, "all", {:get, & &1}, timeout: 3_000)
+    assert yield_call(fn -> Outbox.send(@cluster, "there", :first) end) == {:ok, :ok}
+    assert yield_call(fn -> Outbox.send(@cluster, "there", :second) end) == {:ok, :ok}
 
     # Requests that were in flight when the node froze.
-    for request <- [:members, {:subscribe, there}, {:unsubscribe, there}, {:join, "all", there}],
-        do: send(:tiebeam, {:"$gen_call", {there, make_ref()}, request})
+    for request <- [
+          :members,
+          {:subscribe, remote},
+          {:unsubscribe, remote},
+          {:join, "all", remote}
+        ],
+        do: send(:tiebeam, {:"$gen_call", {remote, make_ref()}, request})
 
-    assert soon(fn -> Tiebeam.broadcast(@cluster, "news") end) == {:ok, :ok}
+    assert yield_call(fn -> Tiebeam.broadcast(@cluster, "news") end) == {:ok, :ok}
 
     stop_supervised!({Pause, os_pid})
     eventually(fn -> Outbox.count(@cluster) == 0 end)
@@ -83,7 +88,7 @@ defmodule Tiebeam.BusyLinkTest do
         length(Pool.workers(pool)) == 2
     end)
 
-    {[here | _], [there | _]} = Enum.split_with(1..999, &Ring.owns?(supervisor, &1))
+    {[local | _], [remote | _]} = Enum.split_with(1..999, &Ring.owns?(supervisor, &1))
     [worker] = for worker <- Pool.workers(pool), node(worker) == node(), do: worker
     get = {:get, {Function, :identity, []}}
     init = Beam.on(peer, :erlang, :whereis, [:init])
@@ -93,14 +98,14 @@ defmodule Tiebeam.BusyLinkTest do
     start_supervised!({Pause, os_pid})
     fill(peer.node)
 
-    assert {:ok, {:error, _no_answer}} =
-             soon(fn -> Ring.call(supervisor, there, :question, 500) end)
+    assert {:ok, {:error, _reason}} =
+             yield_call(fn -> Ring.call(supervisor, remote, :question, 500) end)
 
     # Requests that were in flight when the node froze.
     [replica] = Group.local_members(@cluster, {:tiebeam, :replica, "s"})
-    request = {:ring_call, Ring.partition_for(supervisor, here), here, :nothing}
+    request = {:ring_call, Ring.partition_for(supervisor, local), local, :nothing}
 
-    ring = Manager.of_this_node(@cluster, :ring, "s")
+    ring = Manager.whereis(@cluster, :ring, "s")
 
     for {process, request} <- [
           {replica, :all},
@@ -112,20 +117,22 @@ defmodule Tiebeam.BusyLinkTest do
         ],
         do: send(process, {:"$gen_call", {init, make_ref()}, request})
 
-    assert {:ok, _status} = soon(fn -> GenServer.call(singleton, :status) end)
+    assert {:ok, _status} = yield_call(fn -> GenServer.call(singleton, :status) end)
 
-    child = %{id: here, start: {Agent, :start_link, [:erlang, :node, []]}}
-    assert {:ok, {:ok, _pid}} = soon(fn -> DynamicSupervisor.start_child(supervisor, child) end)
+    child = %{id: local, start: {Agent, :start_link, [:erlang, :node, []]}}
+
+    assert {:ok, {:ok, _pid}} =
+             yield_call(fn -> DynamicSupervisor.start_child(supervisor, child) end)
 
     # A handoff stops waiting for the frozen node.
-    place = {@cluster, "s", Ring.partition_for(supervisor, here)}
+    partition_id = {@cluster, "s", Ring.partition_for(supervisor, local)}
 
-    batch = {"", [{Tiebeam.Codec.encode(here), Tiebeam.Codec.encode([:late]), 0}]}
-    assert soon(fn -> Replica.request(place, {:save, batch}) end) == {:ok, :done}
+    batch = {"", [{Tiebeam.Codec.encode(local), Tiebeam.Codec.encode([:late]), 0}]}
+    assert yield_call(fn -> Replica.request(partition_id, {:save, batch}) end) == {:ok, :done}
 
-    assert soon(fn -> Enum.map(2..9, add) end) == {:ok, List.duplicate(:ok, 8)}
-    assert {:ok, answers} = soon(fn -> Pool.call(pool, get, route: :all, timeout: 500) end)
-    assert {worker, {:ok, Enum.to_list(1..9)}} in answers
+    assert yield_call(fn -> Enum.map(2..9, add) end) == {:ok, List.duplicate(:ok, 8)}
+    assert {:ok, replies} = yield_call(fn -> Pool.call(pool, get, route: :all, timeout: 500) end)
+    assert {worker, {:ok, Enum.to_list(1..9)}} in replies
 
     # A request counts as sent once any worker has it, so that callers do not retry it.
     [frozen] = Pool.workers(pool) -- [worker]
@@ -135,10 +142,10 @@ defmodule Tiebeam.BusyLinkTest do
       Enum.find(Stream.repeatedly(fn -> Courier.cast(frozen, large) end), &(&1 != :ok))
     end
 
-    assert {:ok, {:error, {:busy, _bytes}} = busy} = soon(fill_up)
+    assert {:ok, {:error, {:busy, _bytes}} = busy} = yield_call(fill_up)
     none = {:cast, {List, :delete, [:none]}}
-    assert soon(fn -> Courier.cast(frozen, none) end) == {:ok, busy}
-    assert soon(fn -> Pool.cast(pool, none, route: :all) end) == {:ok, :ok}
+    assert yield_call(fn -> Courier.cast(frozen, none) end) == {:ok, busy}
+    assert yield_call(fn -> Pool.cast(pool, none, route: :all) end) == {:ok, :ok}
 
     # The casts arrive in order when the node resumes.
     stop_supervised!({Pause, os_pid})
@@ -171,34 +178,36 @@ defmodule Tiebeam.BusyLinkTest do
   test "a busy link does not block its callers" do
     %{node: node} = peer = Beam.start_peer(Net.name("p"))
     true = Node.connect(node)
-    there = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
+    remote = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
     start_supervised!({Pause, Beam.os_pid(peer)})
     fill(node)
-    assert soon(fn -> Observations.ask(%{}, :tiebeam, node, 1) end) == {:ok, %{}}
+    assert yield_call(fn -> Observations.start(%{}, :tiebeam, node, 1) end) == {:ok, %{}}
 
     # Casts are queued while the connection is busy, up to a limit.
-    casts = Stream.repeatedly(fn -> Courier.cast(there, :unheard) end)
-    assert soon(fn -> Enum.find(casts, &(&1 != :ok)) end) == {:ok, {:error, {:busy, 100_000}}}
+    casts = Stream.repeatedly(fn -> Courier.cast(remote, :unheard) end)
+
+    assert yield_call(fn -> Enum.find(casts, &(&1 != :ok)) end) ==
+             {:ok, {:error, {:busy, 100_000}}}
   end
 
   test "casts to a frozen node use bounded memory" do
     %{node: node} = peer = Beam.start_peer(Net.name("p"))
     true = Node.connect(node)
-    there = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
+    remote = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
     os_pid = Beam.os_pid(peer)
     start_supervised!({Pause, os_pid})
     fill(node)
 
     # The binary is shared, but each message counts in full.
     request = String.duplicate("x", 1024 * 1024)
-    casts = for _ <- 1..300, do: Task.await(Task.async(fn -> Courier.cast(there, request) end))
+    casts = for _ <- 1..300, do: Task.await(Task.async(fn -> Courier.cast(remote, request) end))
     {sent, refused} = Enum.split_while(casts, &(&1 == :ok))
     assert length(sent) in 100..200
     assert Enum.uniq(refused) == [{:error, {:busy, 128 * 1024 * 1024}}]
 
     # The queue drains when the node resumes.
     stop_supervised!({Pause, os_pid})
-    eventually(fn -> Courier.cast(there, request) == :ok end)
+    eventually(fn -> Courier.cast(remote, request) == :ok end)
   end
 
   test "a kernel probe detects a missing cluster server" do
@@ -206,9 +215,9 @@ defmodule Tiebeam.BusyLinkTest do
     true = Node.connect(node)
 
     for probe <- 1..100 do
-      [asked] = Map.keys(observations = Observations.ask(%{}, :nobody, node, probe))
-      assert_receive {^asked, _answer}, 30_000
-      Observations.answered(asked, observations)
+      [ref] = Map.keys(observations = Observations.start(%{}, :nobody, node, probe))
+      assert_receive {^ref, _reply}, 30_000
+      Observations.complete(ref, observations)
       assert_receive {:DOWN, _monitor, :process, {:nobody, ^node}, :noproc}, 30_000
     end
   end

@@ -65,7 +65,7 @@ defmodule Tiebeam.CapabilitiesTest do
     end
 
     test "malformed announcements are tolerated", %{cluster: cluster} do
-      for said <- [
+      for metadata <- [
             %{capabilities: ["a" | :b]},
             %{capabilities: ["c", 1], version: 2},
             "said",
@@ -73,7 +73,7 @@ defmodule Tiebeam.CapabilitiesTest do
             URI.new!("a")
           ] do
         Task.async(fn ->
-          :ok = Group.join(cluster, {:tiebeam, :capabilities}, self(), said)
+          :ok = Group.join(cluster, {:tiebeam, :capabilities}, self(), metadata)
           Process.sleep(:infinity)
         end)
       end

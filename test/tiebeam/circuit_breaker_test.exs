@@ -21,10 +21,10 @@ defmodule Tiebeam.CircuitBreakerTest do
     assert CircuitBreaker.state(breaker) == :closed
     fail(breaker)
     # On a slow machine the breaker may be half open by the next line.
-    answer = CircuitBreaker.call(breaker, fn -> {:error, :noproc} end)
+    result = CircuitBreaker.call(breaker, fn -> {:error, :noproc} end)
 
-    assert match?({:error, {:open, wait}} when wait in 0..50, answer) or
-             answer == {:error, :noproc}
+    assert match?({:error, {:open, wait}} when wait in 0..50, result) or
+             result == {:error, :noproc}
 
     eventually(fn -> CircuitBreaker.state(breaker) == :half_open end)
     assert CircuitBreaker.call(breaker, fn -> {:ok, 1} end) == {:ok, 1}
@@ -80,12 +80,12 @@ defmodule Tiebeam.CircuitBreakerTest do
   test "a killed trial caller releases its permit" do
     breaker = start(failures: 1, cooldown: 0)
     fail(breaker)
-    me = self()
+    parent = self()
 
     caller =
       spawn(fn ->
         CircuitBreaker.call(breaker, fn ->
-          send(me, :tried)
+          send(parent, :tried)
           Process.sleep(:infinity)
         end)
       end)
@@ -99,18 +99,18 @@ defmodule Tiebeam.CircuitBreakerTest do
 
   test "retries stop when the breaker opens" do
     breaker = start(failures: 3)
-    {:ok, asked} = Agent.start_link(fn -> 0 end)
+    {:ok, attempts} = Agent.start_link(fn -> 0 end)
 
-    answer =
+    result =
       Retry.run(Retry.new(attempts: 100, delay: 1, max: 1), fn ->
         CircuitBreaker.call(breaker, fn ->
-          Agent.update(asked, &(&1 + 1))
+          Agent.update(attempts, &(&1 + 1))
           {:error, :noproc}
         end)
       end)
 
-    assert {:error, {:open, _}} = answer
-    assert Agent.get(asked, & &1) == 3
+    assert {:error, {:open, _}} = result
+    assert Agent.get(attempts, & &1) == 3
   end
 
   test "an unknown breaker raises" do

@@ -21,7 +21,7 @@ defmodule Tiebeam.ClusterLogTest do
       voters = [beam_node, rust_node] = [Net.name("b"), Net.name("r")]
       beam = start_beam(beam_node, voters: voters)
       args = ["--voters", Enum.join(voters, ","), "--data-dir", Support.Scratch.path()]
-      options = [join: [beam_node], args: args, through: ["env", "RUST_LOG=info"]]
+      options = [join: [beam_node], args: args, wrapper: ["env", "RUST_LOG=info"]]
       rust = RustMember.start(rust_node, options)
 
       assert %{level: :info, node: ^rust_node, cluster: @cluster, text: text} =
@@ -69,13 +69,13 @@ defmodule Tiebeam.ClusterLogTest do
     relayed = ["-relayed", Net.alive(observer.node), "#{Net.port_of(observer.node)}"]
 
     # Each has its own epmd, as on two hosts.
-    for _twin <- 1..2 do
+    for _duplicate <- 1..2 do
       port = Net.free_port()
       Net.start_epmd(port)
       args = ["-start_epmd", "false", "-epmd_module", "relayed_epmd" | relayed]
-      twin = BeamMember.start_node(nil, args: args, env: %{"ERL_EPMD_PORT" => "#{port}"})
-      {:ok, _} = Beam.on(twin, Node, :start, [name, :longnames])
-      BeamMember.start_cluster(twin, join: [observer.node])
+      duplicate = BeamMember.start_node(nil, args: args, env: %{"ERL_EPMD_PORT" => "#{port}"})
+      {:ok, _} = Beam.on(duplicate, Node, :start, [name, :longnames])
+      BeamMember.start_cluster(duplicate, join: [observer.node])
     end
 
     assert %{level: :warning, node: ^name} = await(observer, :duplicate_name)

@@ -54,7 +54,7 @@ defmodule Tiebeam.ClusterRestartTest do
 
   test "eventual singletons and capabilities survive a cluster restart" do
     Process.flag(:trap_exit, true)
-    me = self()
+    parent = self()
     child = {Agent, fn -> 1 end}
 
     children = [
@@ -66,7 +66,7 @@ defmodule Tiebeam.ClusterRestartTest do
        promise: :eventual,
        settle: 10,
        child: child,
-       on_passive: &send(me, {:passive, &1})}
+       on_passive: &send(parent, {:passive, &1})}
     ]
 
     {:ok, top} = Supervisor.start_link(children, strategy: :one_for_one, max_restarts: 0)

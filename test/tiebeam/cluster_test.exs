@@ -36,8 +36,8 @@ defmodule Tiebeam.ClusterTest do
       assert member.creation == Beam.on(owner, :erlang, :system_info, [:creation])
     end
 
-    assert BeamMember.told(a, b) == [:up]
-    assert BeamMember.told(b, c) == [:up]
+    assert BeamMember.changes(a, b) == [:up]
+    assert BeamMember.changes(b, c) == [:up]
   end
 
   test "connected nodes need no seed" do
@@ -60,8 +60,8 @@ defmodule Tiebeam.ClusterTest do
     all_alive(peers)
 
     for request <- [:leave, {:set_metadata, "zone=b"}, {:broadcast, "I am a"}] do
-      asked = Beam.on(b, GenServer, :call, [{:tiebeam, a.node}, request])
-      assert asked == {:error, :unknown_request}
+      reply = Beam.on(b, GenServer, :call, [{:tiebeam, a.node}, request])
+      assert reply == {:error, :unknown_request}
     end
 
     all_alive(peers)
@@ -88,16 +88,16 @@ defmodule Tiebeam.ClusterTest do
     for survivor <- [a, b] do
       eventually(fn -> BeamMember.status(survivor, c) == :dead end)
       assert BeamMember.alive(survivor) == Enum.sort([a.node, b.node])
-      assert BeamMember.told(survivor, c) == [:up, :down]
+      assert BeamMember.changes(survivor, c) == [:up, :down]
     end
 
     c = BeamMember.start(c.node, join: [a.node])
     all_alive([a, b, c])
 
     for survivor <- [a, b] do
-      assert BeamMember.told(survivor, c) == [:up, :down, :up]
-      again = BeamMember.member(survivor, c)
-      assert again.creation != first.creation
+      assert BeamMember.changes(survivor, c) == [:up, :down, :up]
+      restarted = BeamMember.member(survivor, c)
+      assert restarted.creation != first.creation
     end
   end
 
@@ -114,8 +114,8 @@ defmodule Tiebeam.ClusterTest do
     end)
 
     all_alive([a, b])
-    assert BeamMember.told(a, b) == [:up]
-    assert BeamMember.told(b, a) == [:up]
+    assert BeamMember.changes(a, b) == [:up]
+    assert BeamMember.changes(b, a) == [:up]
   end
 
   test "a departed member stays connected and can rejoin" do
@@ -143,7 +143,7 @@ defmodule Tiebeam.ClusterTest do
     # After leaving, it lists only itself.
     assert [%{node: left, status: :left}] = BeamMember.members(b)
     assert left == b.node
-    assert BeamMember.told(b, a) == [:up, :left]
+    assert BeamMember.changes(b, a) == [:up, :left]
     assert {names.(b, :names, []), names.(b, :count, [])} == {[b.node], 1}
     assert group.(b, :members, ["g"]) == [init_b]
     eventually(fn -> BeamMember.status(a, b) == :left end)
@@ -152,7 +152,7 @@ defmodule Tiebeam.ClusterTest do
     BeamMember.stop_cluster(b)
     {:ok, _} = BeamMember.start_tiebeam(b)
     all_alive(peers)
-    assert BeamMember.told(a, b) == [:up, :left, :up]
+    assert BeamMember.changes(a, b) == [:up, :left, :up]
   end
 
   test "a graceful stop counts as a leave" do
@@ -161,7 +161,7 @@ defmodule Tiebeam.ClusterTest do
     all_alive(peers)
     BeamMember.stop_cluster(b)
     eventually(fn -> BeamMember.status(a, b) == :left end)
-    assert BeamMember.told(a, b) == [:up, :left]
+    assert BeamMember.changes(a, b) == [:up, :left]
   end
 
   test "a killed cluster on a live node counts as left" do
@@ -180,7 +180,7 @@ defmodule Tiebeam.ClusterTest do
 
     Beam.on(b, :sys, :resume, [supervisor])
     all_alive(peers)
-    assert BeamMember.told(a, b) == [:up, :left, :up]
+    assert BeamMember.changes(a, b) == [:up, :left, :up]
   end
 
   test "different clusters reject each other" do
@@ -228,7 +228,7 @@ defmodule Tiebeam.ClusterTest do
       match?(%Member{round_trip: micros} when is_integer(micros), BeamMember.member(a, b))
     end)
 
-    assert BeamMember.told(a, b) == [:up]
+    assert BeamMember.changes(a, b) == [:up]
 
     :ok = Beam.on(b, Tiebeam, :broadcast, [BeamMember.cluster(), "hello"])
     eventually(fn -> {:broadcast, b.node, "hello"} in BeamMember.events(a) end)
@@ -243,17 +243,17 @@ defmodule Tiebeam.ClusterTest do
     Listener.listen(listener, a.node)
     BeamMember.stop_cluster(b)
 
-    told =
+    events =
       eventually(fn ->
         Enum.find(Listener.history(listener), &match?({_, _, {:member, :left, _}}, &1))
       end)
 
-    assert {_, at, {:member, :left, %Member{node: left}}} = told
+    assert {_, at, {:member, :left, %Member{node: left}}} = events
     assert {at, left} == {a.node, b.node}
 
     # A node must not dial because of a pid on a node that is not connected.
-    stranger = Beam.start_peer(Net.name("s"), args: @no_mesh)
-    pid = Beam.on(stranger, :erlang, :whereis, [:init])
+    outsider = Beam.start_peer(Net.name("s"), args: @no_mesh)
+    pid = Beam.on(outsider, :erlang, :whereis, [:init])
     assert Beam.on(a, GenServer, :call, [:tiebeam, {:subscribe, pid}]) == {:error, :noconnection}
 
     # The subscription is removed when the subscriber exits.
@@ -290,18 +290,18 @@ defmodule Tiebeam.ClusterTest do
     OsProcess.send_signal(os_pid, :CONT)
     eventually(fn -> not Beam.on(a, Process, :alive?, [sender]) and send.() == :ok end)
     :ok = set.("free")
-    told = fn -> for {_, _, event} <- Listener.history(listener), do: event end
+    events = fn -> for {_, _, event} <- Listener.history(listener), do: event end
 
     eventually(fn ->
-      Enum.any?(told.(), &match?({:member, :updated, %Member{metadata: "free"}}, &1))
+      Enum.any?(events.(), &match?({:member, :updated, %Member{metadata: "free"}}, &1))
     end)
 
     passed =
-      Enum.count(told.(), &match?({:member, :updated, %Member{metadata: "busy " <> _}}, &1))
+      Enum.count(events.(), &match?({:member, :updated, %Member{metadata: "busy " <> _}}, &1))
 
     assert passed < 20
     # Other events may also have been missed, for example under load.
-    assert Enum.sum(for {:missed, count} <- told.(), do: count) >= 20 - passed
+    assert Enum.sum(for {:missed, count} <- events.(), do: count) >= 20 - passed
   end
 
   test "received traffic is counted over TCP and TLS" do
@@ -356,11 +356,11 @@ defmodule Tiebeam.ClusterTest do
 
     {:ok, _} = Beam.on(b, Node, :start, [name, :longnames])
     all_alive([a, b])
-    assert BeamMember.told(b, %{node: :nonode@nohost}) == [:down]
+    assert BeamMember.changes(b, %{node: :nonode@nohost}) == [:down]
 
     :ok = Beam.on(b, Node, :stop, [])
     eventually(fn -> BeamMember.alive(b) == [:nonode@nohost] end)
     eventually(fn -> BeamMember.status(a, b) == :dead end)
-    assert BeamMember.told(b, a) == [:up, :down]
+    assert BeamMember.changes(b, a) == [:up, :down]
   end
 end

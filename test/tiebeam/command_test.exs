@@ -9,9 +9,9 @@ defmodule Tiebeam.CommandTest do
   alias Tiebeam.Command
 
   # Both this script and its child ignore SIGTERM.
-  @stubborn "trap '' TERM; sleep 1000 & echo $! >child; while :; do sleep 0.05; done"
+  @ignores_term "trap '' TERM; sleep 1000 & echo $! >child; while :; do sleep 0.05; done"
 
-  setup do: %{folder: Support.Scratch.folder()}
+  setup do: %{folder: Support.Scratch.dir()}
 
   # A command that a test stops is not restarted.
   defp start(options, context),
@@ -38,7 +38,7 @@ defmodule Tiebeam.CommandTest do
     end
   end
 
-  defp gone(os_pid), do: eventually(fn -> not running?(os_pid) end)
+  defp await_exit(os_pid), do: eventually(fn -> not running?(os_pid) end)
 
   test "a program gets the token, logging and SIGTERM", context do
     log =
@@ -62,17 +62,17 @@ defmodule Tiebeam.CommandTest do
   end
 
   test "a program ignoring SIGTERM is killed with its children", context do
-    command = start([run: ["sh", "-c", @stubborn], grace: 100], context)
+    command = start([run: ["sh", "-c", @ignores_term], grace: 100], context)
     os_pid = Command.os_pid(command)
     child = written(context, "child")
     GenServer.stop(command)
     refute running?(os_pid)
-    if System.find_executable("setsid"), do: gone(child), else: System.cmd("kill", [child])
+    if System.find_executable("setsid"), do: await_exit(child), else: System.cmd("kill", [child])
   end
 
   test "a killed command kills its program and runs :stop", context do
     options = [
-      run: @stubborn,
+      run: @ignores_term,
       start: "echo 1 >started",
       stop: ["sh", "-c", "echo I && echo stop && echo $TIEBEAM_TOKEN >stopped"],
       token: 3
@@ -82,7 +82,7 @@ defmodule Tiebeam.CommandTest do
     assert read(context, "started") == "1"
     os_pid = Command.os_pid(command)
     Process.exit(command, :kill)
-    gone(os_pid)
+    await_exit(os_pid)
     assert written(context, "stopped") == "3"
   end
 
@@ -91,7 +91,7 @@ defmodule Tiebeam.CommandTest do
 
     spec =
       Supervisor.child_spec(
-        {Command, run: @stubborn, stop: "echo 1 >stopped", cd: context.folder},
+        {Command, run: @ignores_term, stop: "echo 1 >stopped", cd: context.folder},
         id: :command
       )
 
@@ -99,7 +99,7 @@ defmodule Tiebeam.CommandTest do
     os_pid = Support.Beam.on(peer, Command, :os_pid, [command])
     assert running?(os_pid)
     BeamMember.kill(peer)
-    gone(os_pid)
+    await_exit(os_pid)
     assert written(context, "stopped") == "1"
   end
 
@@ -121,11 +121,11 @@ defmodule Tiebeam.CommandTest do
     end
 
     test "the command waits for a slow exit", context do
-      end_slowly = "echo 1 >told; while ! test -e go; do sleep 0.05; done; exit 0"
+      slow_exit = "echo 1 >told; while ! test -e go; do sleep 0.05; done; exit 0"
 
       command =
         start(
-          [run: "trap '#{end_slowly}' TERM; echo 1 >up; while :; do sleep 0.05; done"],
+          [run: "trap '#{slow_exit}' TERM; echo 1 >up; while :; do sleep 0.05; done"],
           context
         )
 
@@ -204,24 +204,27 @@ defmodule Tiebeam.CommandTest do
 
   test "the command exits with its program", context do
     Process.flag(:trap_exit, true)
-    {:ok, well} = Command.start_link(run: ["true"])
-    assert_receive {:EXIT, ^well, {:shutdown, {:exited, 0}}}
-    {:ok, ill} = Command.start_link(run: ["sh", "-c", "exit 3"], log: false)
-    assert_receive {:EXIT, ^ill, {:exited, 3}}
+    {:ok, succeeding} = Command.start_link(run: ["true"])
+    assert_receive {:EXIT, ^succeeding, {:shutdown, {:exited, 0}}}
+    {:ok, failing} = Command.start_link(run: ["sh", "-c", "exit 3"], log: false)
+    assert_receive {:EXIT, ^failing, {:exited, 3}}
     {:ok, missing} = Command.start_link(run: ["no-such-program-here"], cd: context.folder)
     assert_receive {:EXIT, ^missing, {:exited, 127}}
 
-    {:ok, told} = Command.start_link(run: ["sleep", "1000"])
-    Command.signal(told, :kill)
-    assert_receive {:EXIT, ^told, {:exited, 137}}
+    {:ok, signalled} = Command.start_link(run: ["sleep", "1000"])
+    Command.signal(signalled, :kill)
+    assert_receive {:EXIT, ^signalled, {:exited, 137}}
   end
 
   test "an exit is detected despite an open output pipe" do
     Process.flag(:trap_exit, true)
-    me = self()
+    parent = self()
 
     {:ok, command} =
-      Command.start_link(run: "setsid sleep 1000 & echo $!; exit 3", log: &send(me, {:left, &1}))
+      Command.start_link(
+        run: "setsid sleep 1000 & echo $!; exit 3",
+        log: &send(parent, {:left, &1})
+      )
 
     assert_receive {:EXIT, ^command, {:exited, 3}}, 30_000
     assert_received {:left, os_pid}
@@ -230,10 +233,10 @@ defmodule Tiebeam.CommandTest do
 
   test "an orphan of :stop does not delay the exit", context do
     Process.flag(:trap_exit, true)
-    me = self()
+    parent = self()
     stop = "sleep 1000 & echo $! >left; printf last"
 
-    for log <- [&send(me, {:logged, &1}), false] do
+    for log <- [&send(parent, {:logged, &1}), false] do
       {:ok, command} = Command.start_link(run: "exit 3", stop: stop, log: log, cd: context.folder)
       assert_receive {:EXIT, ^command, {:exited, 3}}
       System.cmd("kill", ["-KILL", read(context, "left")])
@@ -376,10 +379,10 @@ defmodule Tiebeam.CommandTest do
     missing = Application.get_env(:my_app, :missing)
     limits = [check_failures: missing, check_timeout: missing, grace: missing, stop: false]
 
-    {:ok, ill} =
+    {:ok, failing} =
       Command.start_link([run: ["sleep", "1000"], check: "false", check_interval: 10] ++ limits)
 
-    assert_receive {:EXIT, ^ill, {:unhealthy, 3}}, 30_000
+    assert_receive {:EXIT, ^failing, {:unhealthy, 3}}, 30_000
 
     {:ok, unchecked} =
       Command.start_link(

@@ -18,8 +18,8 @@ defmodule Tiebeam.CorrelationTest do
     def handle_call(message, _from, next) do
       Correlation.unwrap(message, fn request ->
         Logger.info("asked for #{inspect(request)}")
-        further = if next, do: GenServer.call(next, Correlation.wrap(request)), else: []
-        {:reply, [Correlation.id() | further], next}
+        downstream = if next, do: GenServer.call(next, Correlation.wrap(request)), else: []
+        {:reply, [Correlation.id() | downstream], next}
       end)
     end
   end

@@ -54,10 +54,10 @@ defmodule Tiebeam.DeployClusterTest do
   defp put(%{kind: :beam} = node, key),
     do: Beam.on(node, KV, :put, [@cluster, key, key, [timeout: 1_000]])
 
-  defp put(%{kind: :rust} = node, key), do: RustMember.ask(node, {:kv, :put, key, key})
+  defp put(%{kind: :rust} = node, key), do: RustMember.call(node, {:kv, :put, key, key})
 
   defp get(%{kind: :beam} = node, key), do: Beam.on(node, KV, :get, [@cluster, key])
-  defp get(%{kind: :rust} = node, key), do: RustMember.ask(node, {:kv, :get, key})
+  defp get(%{kind: :rust} = node, key), do: RustMember.call(node, {:kv, :get, key})
 
   # Writes until it is stopped, and then returns the acknowledged keys.
   defp write(node, keys, count) do

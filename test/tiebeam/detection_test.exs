@@ -10,12 +10,12 @@ defmodule Tiebeam.DetectionTest do
   # Detection bound of the `:fast` profile, in milliseconds. The membership tests in
   # `tiebeam_core` check it on a virtual clock. Here it depends on the machine, so the test notes
   # the time and only asserts that it beats OTP's net ticks, which take at least 45 s.
-  @promised 3_000
+  @detection_limit 3_000
   @before_ticks 40_000
 
   # Detection bound for a killed node in any profile, and the minimum suspicion timeout of the
   # `:lan` profile, both in milliseconds.
-  @at_once 100
+  @crash_detection_limit 100
   @suspicion 5_000
 
   for kind <- Enum.uniq(@kinds) do
@@ -33,26 +33,29 @@ defmodule Tiebeam.DetectionTest do
 
       known =
         for member <- Cluster.members(others) do
-          told = fn -> Enum.find(Cluster.told(member, victim, since), &match?({_, :down}, &1)) end
-          assert {within, :down} = eventually(told)
+          down_event = fn ->
+            Enum.find(Cluster.changes(member, victim, since), &match?({_, :down}, &1))
+          end
+
+          assert {within, :down} = eventually(down_event)
           assert within < @before_ticks, "#{member.node} knew after #{within} ms"
           within
         end
 
       Support.FailureLog.note(
-        "A frozen node (#{unquote(kind)}): all knew after #{Enum.max(known)} ms; promised: #{@promised}"
+        "A frozen node (#{unquote(kind)}): all knew after #{Enum.max(known)} ms; promised: #{@detection_limit}"
       )
 
       # Every node closes its connections to the victim, and no others.
-      Cluster.complete(others, @before_ticks)
+      Cluster.await_mesh(others, @before_ticks)
       for node <- others, do: assert(Enum.uniq(Cluster.lost(node, nodes)) -- [victim.node] == [])
 
       Cluster.thaw(victim)
-      Cluster.complete(nodes)
+      Cluster.await_mesh(nodes)
 
       for member <- Cluster.members(others) do
         # Ignore extra suspicions, which occur occasionally under load.
-        changes = for {_, change} <- Cluster.told(member, victim, since), do: change
+        changes = for {_, change} <- Cluster.changes(member, victim, since), do: change
         assert for(change <- changes, change in [:down, :up, :left], do: change) == [:down, :up]
         assert :suspect in changes
         for other <- others, do: refute({member.node, other.node} in downs(member, other, since))
@@ -74,7 +77,7 @@ defmodule Tiebeam.DetectionTest do
       known =
         for member <- Cluster.members(others) do
           eventually(fn -> match?([_ | _], downs(member, victim, since)) end)
-          changes = Cluster.told(member, victim, since)
+          changes = Cluster.changes(member, victim, since)
 
           # Under load, gossip about the death can arrive before the node's own connection closes.
           # It suspects the victim until then.
@@ -84,10 +87,10 @@ defmodule Tiebeam.DetectionTest do
         end
 
       Support.FailureLog.note(
-        "A killed node (#{unquote(kind)}): all knew after #{Enum.max(known)} ms; promised: #{@at_once}"
+        "A killed node (#{unquote(kind)}): all knew after #{Enum.max(known)} ms; promised: #{@crash_detection_limit}"
       )
 
-      Cluster.complete(others)
+      Cluster.await_mesh(others)
 
       for member <- Cluster.members(others),
           other <- others,
@@ -96,7 +99,7 @@ defmodule Tiebeam.DetectionTest do
   end
 
   defp downs(member, other, since) do
-    for {_, :down} <- Cluster.told(member, other, since), do: {member.node, other.node}
+    for {_, :down} <- Cluster.changes(member, other, since), do: {member.node, other.node}
   end
 
   @tag :full
@@ -110,14 +113,14 @@ defmodule Tiebeam.DetectionTest do
       for _ <- 1..(4 * schedulers), do: Beam.on(busy, :erlang, :spawn, [Cluster, :spin, []])
 
     # Several times the detection time for a frozen node.
-    Process.sleep(3 * @promised)
+    Process.sleep(3 * @detection_limit)
     for pid <- spinning, do: Beam.on(busy, :erlang, :exit, [pid, :kill])
 
     for member <- Cluster.members(nodes),
         other <- nodes,
         do: assert(downs(member, other, since) == [])
 
-    assert Cluster.complete?(nodes)
+    assert Cluster.full_mesh?(nodes)
   end
 
   # Megabytes to transfer per pair of nodes.
@@ -157,6 +160,6 @@ defmodule Tiebeam.DetectionTest do
         do: assert(downs(member, other, since) == [])
 
     for node <- nodes, do: assert(Cluster.lost(node, nodes) == [])
-    Cluster.complete(nodes)
+    Cluster.await_mesh(nodes)
   end
 end

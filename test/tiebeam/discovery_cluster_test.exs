@@ -5,14 +5,14 @@ defmodule Tiebeam.DiscoveryClusterTest do
   alias Support.{Beam, BeamMember, DnsServer, Multicast, Net, RustMember, ToldDiscovery}
   alias Tiebeam.Discovery.{DNS, Epmd, Gossip, Static}
 
-  @soon 60_000
+  @timeout 60_000
 
   defp all_alive(members) do
     nodes = members |> Enum.map(& &1.node) |> Enum.sort()
 
     for member <- members do
       view = if member.kind == :rust, do: RustMember, else: BeamMember
-      eventually(fn -> view.alive(member) == nodes end, @soon)
+      eventually(fn -> view.alive(member) == nodes end, @timeout)
     end
   end
 
@@ -67,42 +67,43 @@ defmodule Tiebeam.DiscoveryClusterTest do
   test "DNS discovery finds a late node" do
     dns = start_supervised!(DnsServer)
     DnsServer.set(dns, "app.internal", [])
-    later = Net.name("later")
+    late_node = Net.name("later")
 
     options = [
       query: "app.internal",
-      basename: Net.alive(later),
+      basename: Net.alive(late_node),
       nameservers: [DnsServer.address(dns)],
       interval: 100
     ]
 
     first = BeamMember.start(Net.name("first"), discovery: [{DNS, options}])
-    later = BeamMember.start(later)
+    late_node = BeamMember.start(late_node)
     DnsServer.set(dns, "app.internal", a: {127, 0, 0, 1})
-    all_alive([first, later])
+    all_alive([first, late_node])
   end
 
   test "static discovery reconnects a restarted node" do
-    back = Net.name("back")
-    lost = BeamMember.start(back)
+    returning = Net.name("back")
+    lost = BeamMember.start(returning)
 
-    here = BeamMember.start(Net.name("here"), discovery: [{Static, nodes: [back], interval: 100}])
+    local =
+      BeamMember.start(Net.name("here"), discovery: [{Static, nodes: [returning], interval: 100}])
 
-    all_alive([here, lost])
+    all_alive([local, lost])
     BeamMember.kill(lost)
-    eventually(fn -> Beam.on(here, Node, :list, []) == [] end, @soon)
-    again = Beam.start_peer(back)
-    eventually(fn -> Beam.on(here, Node, :list, []) == [back] end, @soon)
-    assert again.node == back
+    eventually(fn -> Beam.on(local, Node, :list, []) == [] end, @timeout)
+    restarted = Beam.start_peer(returning)
+    eventually(fn -> Beam.on(local, Node, :list, []) == [returning] end, @timeout)
+    assert restarted.node == returning
   end
 
   describe "vanished nodes" do
-    defp search(answers, options) do
+    defp search(script, options) do
       name = Module.concat(__MODULE__, "C#{System.unique_integer([:positive])}")
 
       # Hidden connections keep the test node out of `global`'s mesh.
       options =
-        [answers: answers, interval: 20, connect: {:net_kernel, :hidden_connect_node, []}] ++
+        [script: script, interval: 20, connect: {:net_kernel, :hidden_connect_node, []}] ++
           options
 
       cluster = [
@@ -118,49 +119,49 @@ defmodule Tiebeam.DiscoveryClusterTest do
     test ":disconnect_vanished controls the disconnect" do
       kept = Beam.start_peer(Net.name("kept")).node
       vanished = Beam.start_peer(Net.name("vanished")).node
-      stays = ToldDiscovery.answers([{:ok, [kept, vanished]}])
-      search(stays, [])
-      eventually(fn -> Enum.all?([kept, vanished], &(&1 in Node.list(:hidden))) end, @soon)
-      ToldDiscovery.tell(stays, [{:ok, [kept]}])
+      keep_script = ToldDiscovery.start_script([{:ok, [kept, vanished]}])
+      search(keep_script, [])
+      eventually(fn -> Enum.all?([kept, vanished], &(&1 in Node.list(:hidden))) end, @timeout)
+      ToldDiscovery.set_results(keep_script, [{:ok, [kept]}])
       # Twice the number of lookups after which a node counts as vanished.
-      eventually(fn -> ToldDiscovery.looks(stays) > 6 end, @soon)
+      eventually(fn -> ToldDiscovery.lookup_count(keep_script) > 6 end, @timeout)
       assert vanished in Node.list(:hidden)
 
-      goes =
-        ToldDiscovery.answers([
+      disconnect_script =
+        ToldDiscovery.start_script([
           {:ok, [kept, vanished]},
           {:ok, []},
           {:some, [kept]},
           {:ok, [kept]}
         ])
 
-      search(goes, disconnect_vanished: true)
-      eventually(fn -> vanished not in Node.list(:hidden) end, @soon)
+      search(disconnect_script, disconnect_vanished: true)
+      eventually(fn -> vanished not in Node.list(:hidden) end, @timeout)
       assert kept in Node.list(:hidden)
 
       # The first strategy must not reconnect the node.
-      ToldDiscovery.tell(stays, [{:some, []}])
-      eventually(fn -> ToldDiscovery.looks(stays) > 1 end, @soon)
-      ToldDiscovery.tell(goes, [{:ok, [node()]}])
-      eventually(fn -> kept not in Node.list(:hidden) end, @soon)
+      ToldDiscovery.set_results(keep_script, [{:some, []}])
+      eventually(fn -> ToldDiscovery.lookup_count(keep_script) > 1 end, @timeout)
+      ToldDiscovery.set_results(disconnect_script, [{:ok, [node()]}])
+      eventually(fn -> kept not in Node.list(:hidden) end, @timeout)
     end
 
     test "members stay connected" do
       plain = Beam.start_peer(Net.name("plain")).node
       %{node: member} = peer = BeamMember.start_node(Net.name("member"))
-      answers = ToldDiscovery.answers([{:ok, [plain, member]}])
-      name = search(answers, disconnect_vanished: true)
+      script = ToldDiscovery.start_script([{:ok, [plain, member]}])
+      name = search(script, disconnect_vanished: true)
 
       {:ok, _} =
         BeamMember.start_tiebeam(peer, process: Module.concat(name, Process), join: [node()])
 
-      eventually(fn -> match?(%{status: :alive}, Tiebeam.member(name, member)) end, @soon)
-      eventually(fn -> plain in Node.list(:hidden) end, @soon)
+      eventually(fn -> match?(%{status: :alive}, Tiebeam.member(name, member)) end, @timeout)
+      eventually(fn -> plain in Node.list(:hidden) end, @timeout)
       Node.monitor(member, true)
-      ToldDiscovery.tell(answers, [{:ok, [Net.name("another")]}])
-      eventually(fn -> plain not in Node.list(:hidden) end, @soon)
-      looks = ToldDiscovery.looks(answers)
-      eventually(fn -> ToldDiscovery.looks(answers) > looks + 1 end, @soon)
+      ToldDiscovery.set_results(script, [{:ok, [Net.name("another")]}])
+      eventually(fn -> plain not in Node.list(:hidden) end, @timeout)
+      lookups = ToldDiscovery.lookup_count(script)
+      eventually(fn -> ToldDiscovery.lookup_count(script) > lookups + 1 end, @timeout)
       refute_received {:nodedown, ^member}
     end
   end
@@ -169,21 +170,21 @@ defmodule Tiebeam.DiscoveryClusterTest do
     test "connections and failures emit events" do
       Support.Telemetry.start()
       peer = Beam.start_peer(Net.name("t")).node
-      nobody = Net.name("nobody")
-      search(ToldDiscovery.answers([{:error, :broken}, {:ok, [peer, nobody]}]), [])
+      absent = Net.name("nobody")
+      search(ToldDiscovery.start_script([{:error, :broken}, {:ok, [peer, absent]}]), [])
 
       assert_receive {[:tiebeam, :discovery, :error], %{count: 1},
                       %{discovery: ToldDiscovery, reason: :broken, cluster: _}},
-                     @soon
+                     @timeout
 
       assert_receive {[:tiebeam, :connect_node, :ok], %{duration: duration},
                       %{discovery: ToldDiscovery, node: ^peer}}
                      when is_integer(duration),
-                     @soon
+                     @timeout
 
       assert_receive {[:tiebeam, :connect_node, :error], %{duration: _},
-                      %{node: ^nobody, reason: :unreachable}},
-                     @soon
+                      %{node: ^absent, reason: :unreachable}},
+                     @timeout
     end
   end
 

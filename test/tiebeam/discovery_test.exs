@@ -226,9 +226,9 @@ defmodule Tiebeam.DiscoveryTest do
     @describetag skip: Multicast.skip()
 
     # Collects the names that are found until `name` is among them.
-    defp found(state, name, so_far \\ []) do
+    defp found(state, name, acc \\ []) do
       {:some, names, state} = Gossip.find(state)
-      names = so_far ++ names
+      names = acc ++ names
       if name in names, do: names, else: found(state, name, names)
     end
 
@@ -301,9 +301,9 @@ defmodule Tiebeam.DiscoveryTest do
       assert {:error, {"app.internal", {:a, _reason}}, ^state} = DNS.find(state)
       # The basename defaults to the test node's.
       DnsServer.set(dns, "app.internal", a: {10, 0, 0, 5})
-      own = node() |> Atom.to_string() |> String.split("@") |> hd()
+      local = node() |> Atom.to_string() |> String.split("@") |> hd()
       assert {:ok, [name], _} = DNS.find(%{state | basename: nil})
-      assert name == own <> "@10.0.0.5"
+      assert name == local <> "@10.0.0.5"
     end
 
     test "a truncated TCP response is incomplete", %{dns: dns, servers: servers} do
@@ -367,12 +367,12 @@ defmodule Tiebeam.DiscoveryTest do
   test "an epmd lookup without peers fails on unreachable hosts" do
     [alive, host] = node() |> Atom.to_string() |> String.split("@")
     find = fn hosts -> Epmd.find(Epmd.init(hosts: hosts, matching: alive)) end
-    own = Atom.to_string(node())
-    assert {:ok, [^own], _} = find.([host])
+    local = Atom.to_string(node())
+    assert {:ok, [^local], _} = find.([host])
     assert {:error, {:no_epmd, [{"no host", _}]} = failure, _} = find.([host, "no host"])
-    refute Epmd.nobody?(failure)
+    refute Epmd.no_nodes?(failure)
     # The host does not resolve yet, like a pod that is not running.
-    assert {:some, [^own], _} = find.([host, String.duplicate("a", 64)])
+    assert {:some, [^local], _} = find.([host, String.duplicate("a", 64)])
   end
 
   describe "hosts file" do
@@ -387,7 +387,7 @@ defmodule Tiebeam.DiscoveryTest do
       assert {:ok, [name], ^state} = ErlangHosts.find(state)
       assert name == Atom.to_string(node())
       File.write!(path, "'#{host}'")
-      assert {:error, {^path, {_line, :erl_parse, _why}}, ^state} = ErlangHosts.find(state)
+      assert {:error, {^path, {_line, :erl_parse, _reason}}, ^state} = ErlangHosts.find(state)
     end
   end
 
@@ -397,7 +397,7 @@ defmodule Tiebeam.DiscoveryTest do
       dns = start_supervised!(DnsServer)
       {{127, 0, 0, 1}, port} = DnsServer.address(dns)
 
-      path = Support.Scratch.folder()
+      path = Support.Scratch.dir()
 
       File.write!(
         path <> "/resolv.conf",
@@ -467,7 +467,7 @@ defmodule Tiebeam.DiscoveryTest do
 
       state = DNS.init(query: "app", basename: "app")
 
-      for _look <- 1..3 do
+      for _lookup <- 1..3 do
         assert {:ok, names, ^state} = Beam.on(peer, DNS, :find, [state])
         assert names == Enum.map(addresses, &"app@#{:inet.ntoa(&1)}")
       end
@@ -539,10 +539,10 @@ defmodule Tiebeam.DiscoveryTest do
   end
 
   describe "connector" do
-    defp discover(answers, result) do
+    defp discover(script, result) do
       name = Module.concat(__MODULE__, "C#{System.unique_integer([:positive])}")
       connect = {ToldDiscovery, :connect, [self(), result]}
-      options = [answers: ToldDiscovery.answers(answers), interval: 1, connect: connect]
+      options = [script: ToldDiscovery.start_script(script), interval: 1, connect: connect]
 
       cluster = [
         name: name,
@@ -559,11 +559,11 @@ defmodule Tiebeam.DiscoveryTest do
     end
 
     test "dials skip the local node and invalid names" do
-      made_up = "made_up#{System.unique_integer([:positive])}@192.0.2.1"
-      discover([{:ok, [node(), "no name", :"a@192.0.2.1", made_up, 5]}], true)
+      unknown = "made_up#{System.unique_integer([:positive])}@192.0.2.1"
+      discover([{:ok, [node(), "no name", :"a@192.0.2.1", unknown, 5]}], true)
       assert_receive {:connect, first}, 30_000
       assert_receive {:connect, second}, 30_000
-      assert Enum.sort([first, second]) == [:"a@192.0.2.1", String.to_existing_atom(made_up)]
+      assert Enum.sort([first, second]) == [:"a@192.0.2.1", String.to_existing_atom(unknown)]
     end
 
     @tag :full
@@ -594,12 +594,15 @@ defmodule Tiebeam.DiscoveryTest do
       connector = connector(supervisor)
 
       :sys.replace_state(connector, fn state ->
-        look = Task.async(Function, :identity, ["why"])
-        tasks = %{look.ref => {:look, "a@192.0.2.1", :"a@192.0.2.1", 0}}
-        Map.drop(%{state | tasks: tasks}, [:sight, :found])
+        lookup = Task.async(Function, :identity, ["why"])
+        tasks = %{lookup.ref => {:look, "a@192.0.2.1", :"a@192.0.2.1", 0}}
+        Map.drop(%{state | tasks: tasks}, [:status, :found])
       end)
 
-      ToldDiscovery.tell(:sys.get_state(connector).discovery.state, [{:ok, [:"b@192.0.2.1"]}])
+      ToldDiscovery.set_results(:sys.get_state(connector).discovery.state, [
+        {:ok, [:"b@192.0.2.1"]}
+      ])
+
       assert_receive {:connect, :"b@192.0.2.1"}, 60_000
       assert connector(supervisor) == connector
       refute Enum.any?(:sys.get_state(connector).tasks, &match?({_task, {:look, _, _, _}}, &1))

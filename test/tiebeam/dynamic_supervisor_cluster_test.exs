@@ -16,11 +16,11 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     for node <- nodes, do: start(node)
 
     # Until each node has its whole share, a child may move as soon as it has started.
-    for asked <- nodes do
+    for observer <- nodes do
       eventually(fn ->
         shares =
           for node <- nodes,
-              do: length(Beam.on(asked, Ring, :partitions, [@supervisor, node.node]))
+              do: length(Beam.on(observer, Ring, :partitions, [@supervisor, node.node]))
 
         Enum.sort(shares) == [85, 85, 86]
       end)
@@ -30,7 +30,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     file = Support.Scratch.file()
     on_exit(fn -> assert File.read!(file) == "" end)
 
-    %{nodes: nodes, about: [Net.free_port(), file]}
+    %{nodes: nodes, args: [Net.free_port(), file]}
   end
 
   defp start(node),
@@ -40,9 +40,9 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
 
   defp stop(node), do: Beam.stop_child(node, {DynamicSupervisor, @cluster, "s"})
 
-  defp start_children(node, ids, about) do
-    answers = Beam.on(node, Sole, :start_all, [@supervisor, ids | about], 60_000)
-    assert Enum.all?(answers, &match?({:ok, _pid}, &1))
+  defp start_children(node, ids, args) do
+    replies = Beam.on(node, Sole, :start_all, [@supervisor, ids | args], 60_000)
+    assert Enum.all?(replies, &match?({:ok, _pid}, &1))
   end
 
   # Waits until each of `nodes` finds all children, only on these nodes, with the given scores.
@@ -63,10 +63,12 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
 
   test "a rolling deploy preserves every child and state", %{
     nodes: [one, two, three] = nodes,
-    about: about
+    args: args
   } do
-    assert Enum.uniq(Beam.on(one, Sole, :pass_by, [@supervisor, @ids | about], 60_000)) == [:ok]
-    start_children(one, @ids, about)
+    assert Enum.uniq(Beam.on(one, Sole, :start_and_terminate, [@supervisor, @ids | args], 60_000)) ==
+             [:ok]
+
+    start_children(one, @ids, args)
     Beam.on(two, Sole, :score_all, [@supervisor, @ids])
     running(nodes, @ids, Map.new(@ids, &{&1, 1}))
 
@@ -76,7 +78,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
         later ->
           [other | _] = nodes -- [node]
           new = Enum.to_list((100 + 10 * index)..(109 + 10 * index))
-          starting = Task.async(fn -> start_children(other, new, about) end)
+          starting = Task.async(fn -> start_children(other, new, args) end)
           stop(node)
           Task.await(starting, 60_000)
           start(node)
@@ -94,7 +96,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
       length(Beam.on(three, Ring, :partitions, [@supervisor, three.node])) == 256
     end)
 
-    start_children(one, [200], about)
+    start_children(one, [200], args)
     running([three], @ids ++ later ++ [200], Map.put(scores, 200, 0))
   end
 
@@ -102,9 +104,9 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
   test "children of a lost node fail over without duplicates",
        %{
          nodes: [one, two, three] = nodes,
-         about: about
+         args: args
        } do
-    start_children(one, @ids, about)
+    start_children(one, @ids, args)
     zeros = Map.new(@ids, &{&1, 0})
     running(nodes, @ids, zeros)
 

@@ -14,7 +14,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
   setup do
     names = for _ <- 1..3, do: Net.name("b")
     nodes = for name <- names, do: BeamMember.start(name, join: names)
-    joined(nodes)
+    await_joined(nodes)
     for node <- nodes, do: start(node)
     %{nodes: nodes}
   end
@@ -31,18 +31,18 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
 
   # These tests discard the children's start notifications.
   defp start_children(node, ids, options \\ []) do
-    nobody = Beam.on(node, Process, :whereis, [:init])
+    sink = Beam.on(node, Process, :whereis, [:init])
 
     for id <- ids do
-      child = Supervisor.child_spec({Game, {id, nobody}}, [id: id] ++ options)
+      child = Supervisor.child_spec({Game, {id, sink}}, [id: id] ++ options)
       assert {:ok, _pid} = on(node, :start_child, [child])
     end
   end
 
   # The score of a child is its id, to see whether its state moves with it.
-  defp add_scores(node, ids), do: for(id <- ids, do: assert(ask(node, id, {:add, id}) == id))
+  defp add_scores(node, ids), do: for(id <- ids, do: assert(call(node, id, {:add, id}) == id))
 
-  defp ask(node, id, request),
+  defp call(node, id, request),
     do: Beam.on(node, GenServer, :call, [on(node, :via, [id]), request])
 
   # Waits until these nodes, and no others, run the children, and agree on where each is. Returns
@@ -81,7 +81,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
       running(nodes, @ids)
     end
 
-    for id <- @ids, do: assert(ask(one, id, {:add, 0}) == id)
+    for id <- @ids, do: assert(call(one, id, {:add, 0}) == id)
 
     :ok = Beam.on(three, Tiebeam.Placement, :drain, [{@cluster, {:ring, "s"}}, one.node])
 
@@ -91,7 +91,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
       running(left, @ids)
     end
 
-    for id <- @ids, do: assert(ask(three, id, {:add, 0}) == id)
+    for id <- @ids, do: assert(call(three, id, {:add, 0}) == id)
     assert on(three, :count_children) == %{specs: 40, active: 40, supervisors: 0, workers: 40}
   end
 
@@ -103,9 +103,9 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     start_children(one, @ids)
     children = running(nodes, @ids)
     lost = for {id, pid} <- children, node(pid) == three.node, do: id
-    [ended | lost] = lost
-    assert on(one, :terminate_child, [ended]) == :ok
-    assert on(one, :terminate_child, [ended]) == {:error, :not_found}
+    [terminated | lost] = lost
+    assert on(one, :terminate_child, [terminated]) == :ok
+    assert on(one, :terminate_child, [terminated]) == {:error, :not_found}
 
     since = System.monotonic_time(:millisecond)
     Beam.signal(Beam.os_pid(three), :KILL)
@@ -115,27 +115,30 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
       "The children of a killed node ran elsewhere after #{System.monotonic_time(:millisecond) - since} ms; promised: 2100"
     )
 
-    running([one, two], @ids -- [ended])
+    running([one, two], @ids -- [terminated])
 
     # This child exits on every start, on any node.
-    endless = %{id: "endless", start: {Task, :start_link, [:erlang, :exit, [:at_once]]}}
-    assert {:ok, _pid} = on(one, :start_child, [endless])
+    crashing = %{id: "endless", start: {Task, :start_link, [:erlang, :exit, [:at_once]]}}
+    assert {:ok, _pid} = on(one, :start_child, [crashing])
     eventually(fn -> match?([%{id: "endless"}], on(one, :failing_children)) end)
     assert on(one, :terminate_child, ["endless"]) == :ok
-    left = running([one, two], @ids -- [ended])
+    left = running([one, two], @ids -- [terminated])
 
     # The restarted cluster server recovers the claims and names. No child is affected.
     server = Beam.on(two, Process, :whereis, [:tiebeam])
     Beam.on(two, :erlang, :exit, [server, :kill])
     eventually(fn -> Beam.on(two, Process, :whereis, [:tiebeam]) not in [nil, server] end)
-    joined([one, two])
-    assert running([one, two], @ids -- [ended]) == left
+    await_joined([one, two])
+    assert running([one, two], @ids -- [terminated]) == left
   end
 
   @tag :full
   test "changes during a netsplit survive a graceful stop", %{nodes: [one | others] = nodes} do
     start_children(one, @ids)
-    [started, ended | _] = for {id, pid} <- running(nodes, @ids), node(pid) == one.node, do: id
+
+    [started, terminated | _] =
+      for {id, pid} <- running(nodes, @ids), node(pid) == one.node, do: id
+
     :ok = on(one, :terminate_child, [started])
 
     for other <- others do
@@ -144,10 +147,10 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     end
 
     start_children(one, [started])
-    :ok = on(one, :terminate_child, [ended])
+    :ok = on(one, :terminate_child, [terminated])
     heal([one], others)
     stop(one)
-    running(others, @ids -- [ended])
+    running(others, @ids -- [terminated])
   end
 
   @tag :full
@@ -162,7 +165,7 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
     start_children(late, @ids)
     assert Beam.on(late, Node, :connect, [one.node])
     running([late | nodes], @ids)
-    eventually(fn -> Enum.all?(@ids, &(ask(one, &1, {:add, 0}) == &1)) end)
+    eventually(fn -> Enum.all?(@ids, &(call(one, &1, {:add, 0}) == &1)) end)
   end
 
   test "a leaving node's children move to its peers", %{
@@ -246,6 +249,6 @@ defmodule Tiebeam.DynamicSupervisorEventualTest do
 
     # The processes from before the netsplit survive, with their state.
     for id <- (@ids -- [1, 2]) ++ [100], do: assert({id, kept[id]} == {id, before[id]})
-    for id <- @ids -- [1, 2], do: assert(ask(three, id, {:add, 0}) == id)
+    for id <- @ids -- [1, 2], do: assert(call(three, id, {:add, 0}) == id)
   end
 end

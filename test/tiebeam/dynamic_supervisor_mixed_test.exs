@@ -24,11 +24,14 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
         Beam.on(beam, DynamicSupervisor, function, [@supervisor | arguments])
       end
 
-      lamp = &%{id: &1, start: {:factory, &2, 60}}
-      assert {:ok, pid} = on.(:start_child, [lamp.("kitchen", "worker")])
+      child_spec = &%{id: &1, start: {:factory, &2, 60}}
+      assert {:ok, pid} = on.(:start_child, [child_spec.("kitchen", "worker")])
       assert node(pid) == rust_node
-      assert on.(:start_child, [lamp.("kitchen", "worker")]) == {:error, {:already_started, pid}}
-      assert on.(:start_child, [lamp.("hall", "fan")]) == {:error, {:no_factory, "fan"}}
+
+      assert on.(:start_child, [child_spec.("kitchen", "worker")]) ==
+               {:error, {:already_started, pid}}
+
+      assert on.(:start_child, [child_spec.("hall", "fan")]) == {:error, {:no_factory, "fan"}}
 
       eventually(fn -> on.(:whereis, ["kitchen"]) == pid end)
 
@@ -40,7 +43,7 @@ defmodule Tiebeam.DynamicSupervisorMixedTest do
       assert on.(:cast, ["kitchen", :hello]) == :ok
       assert on.(:call, ["hall", :hello]) == {:error, :not_found}
 
-      assert on.(:call, ["hall", :hello, [start: lamp.(nil, "worker")]]) ==
+      assert on.(:call, ["hall", :hello, [start: child_spec.(nil, "worker")]]) ==
                {:ok, {rust_node, :hello}}
 
       assert on.(:terminate_child, ["hall"]) == :ok

@@ -11,7 +11,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
   @cluster __MODULE__.Cluster
   @moduletag :capture_log
 
-  setup_all do: Support.Alone.lead(@cluster)
+  setup_all do: Support.Alone.start(@cluster)
 
   setup %{test: name} = context do
     on_exit(fn -> Counter.hook(nil) end)
@@ -23,7 +23,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
   # Moves all children to the same node.
   defp move({cluster, name}) do
     Tiebeam.Ring.drain({cluster, name})
-    Process.exit(Placement.Manager.of_this_node(cluster, :ring, name), :kill)
+    Process.exit(Placement.Manager.whereis(cluster, :ring, name), :kill)
   end
 
   defp start(supervisor, id, options \\ []),
@@ -49,7 +49,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     end)
   end
 
-  defp go(pid, function \\ fn -> :ok end), do: send(pid, {:go, function})
+  defp unblock(pid, function \\ fn -> :ok end), do: send(pid, {:go, function})
 
   for promise <- [:strong, :eventual] do
     describe "#{promise}:" do
@@ -66,7 +66,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
         assert {:ok, _pid} = start(supervisor, quick)
         assert DynamicSupervisor.terminate_child(supervisor, quick) == :ok
 
-        go(pid)
+        unblock(pid)
 
         assert Task.await_many([first, second], 30_000) == [
                  {:ok, pid},
@@ -91,7 +91,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
         Counter.hook(nil)
 
         for {_id, pid} <- starting do
-          go(pid, fn ->
+          unblock(pid, fn ->
             {:error, {:already_started, _pid}} = start(supervisor, started)
             {:ok, _count} = call(supervisor, called, :up)
           end)
@@ -111,7 +111,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
         move(supervisor)
 
         assert_receive {:starting, 1, pid}
-        go(pid, fn -> exit(:no_database) end)
+        unblock(pid, fn -> exit(:no_database) end)
         assert_receive {:starting, 1, _hangs}
         Counter.hook(nil)
         move(supervisor)
@@ -126,7 +126,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
 
         assert_receive {:starting, 1, _hangs}
         Counter.hook(nil)
-        Tiebeam.Descendants.kill(Placement.Manager.of_this_node(cluster, :ring, name))
+        Tiebeam.Descendants.kill(Placement.Manager.whereis(cluster, :ring, name))
         assert call(supervisor, 1, :get) == {:ok, 1}
       end
 
@@ -171,11 +171,11 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     {cluster, name} = supervisor
     {:ok, _pid} = start(supervisor, 1)
     Tiebeam.Ring.drain(supervisor)
-    place = {cluster, name, Placement.partition(1, 256)}
+    partition_id = {cluster, name, Placement.partition(1, 256)}
 
     for {count, age} <- [{1, 60_000}, {2, 90_000}, {3, 70_000}] do
       batch = {"", [{Tiebeam.Codec.encode(1), Tiebeam.Codec.encode([1, count]), age}]}
-      :done = DynamicSupervisor.Replica.request(place, {:save, batch})
+      :done = DynamicSupervisor.Replica.request(partition_id, {:save, batch})
     end
 
     move(supervisor)
@@ -191,7 +191,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
       capture_notices(supervisor, fn ->
         move(supervisor)
         assert_receive {:starting, 1, pid}
-        go(pid, fn -> exit(:no_database) end)
+        unblock(pid, fn -> exit(:no_database) end)
         assert start(supervisor, 1) == {:error, :already_present}
       end)
 
@@ -262,7 +262,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
     monitor = Process.monitor(partition)
 
     assert capture_log(fn ->
-             Process.exit(Placement.Manager.of_this_node(cluster, :ring, name), :kill)
+             Process.exit(Placement.Manager.whereis(cluster, :ring, name), :kill)
              assert_receive {:DOWN, ^monitor, :process, _pid, _reason}
            end) =~ "dropped the handoff state of the child 1"
   end

@@ -10,7 +10,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
   @cluster MyApp.Cluster
   @supervisor {@cluster, "s"}
 
-  setup_all do: Support.Alone.lead(@cluster)
+  setup_all do: Support.Alone.start(@cluster)
 
   setup do
     start()
@@ -43,7 +43,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     {:ok, otp} = Elixir.DynamicSupervisor.start_link(strategy: :one_for_one)
 
     # Both get the same requests. Pids are replaced by a placeholder.
-    [theirs, ours] =
+    [expected, actual] =
       for {module, supervisor} <- [
             {Elixir.DynamicSupervisor, otp},
             {DynamicSupervisor, @supervisor}
@@ -53,7 +53,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
         {:ok, two} =
           module.start_child(supervisor, child("two", type: :supervisor, modules: :dynamic))
 
-        answers = [
+        replies = [
           module.start_child(
             supervisor,
             child("ignored", start: {Function, :identity, [:ignore]})
@@ -75,10 +75,10 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
         refute Process.alive?(one)
         assert Process.alive?(two)
-        inspect(answers) |> String.replace(~r/#PID<[0-9.]+>/, "pid")
+        inspect(replies) |> String.replace(~r/#PID<[0-9.]+>/, "pid")
       end
 
-    assert ours == theirs
+    assert actual == expected
   end
 
   test "a crashing child restarts alone, up to its limit" do
@@ -108,8 +108,8 @@ defmodule Tiebeam.DynamicSupervisorTest do
     # A child that exits immediately must not be restarted forever.
     log =
       capture_notices(@supervisor, fn ->
-        endless = child("endless", start: {Task, :start_link, [fn -> exit(:at_once) end]})
-        assert {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, endless)
+        crashing = child("endless", start: {Task, :start_link, [fn -> exit(:at_once) end]})
+        assert {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, crashing)
         eventually(fn -> ids() == [:permanent, "other"] end)
       end)
 
@@ -124,19 +124,22 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
   @tag :full
   test "a short job reruns only after a failure" do
-    me = self()
+    parent = self()
     job = fn id, run -> child(id, restart: :transient, start: {Task, :start_link, [run]}) end
 
     for id <- 1..50,
         do:
           {:ok, _pid} =
-            DynamicSupervisor.start_child(@supervisor, job.(id, fn -> send(me, {:ran, id}) end))
+            DynamicSupervisor.start_child(
+              @supervisor,
+              job.(id, fn -> send(parent, {:ran, id}) end)
+            )
 
     attempts = :counters.new(1, [])
 
     fails_once = fn ->
       :counters.add(attempts, 1, 1)
-      if :counters.get(attempts, 1) == 1, do: exit(:at_once), else: send(me, {:ran, "again"})
+      if :counters.get(attempts, 1) == 1, do: exit(:at_once), else: send(parent, {:ran, "again"})
     end
 
     {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, job.("again", fails_once))
@@ -146,12 +149,12 @@ defmodule Tiebeam.DynamicSupervisorTest do
   end
 
   test "a job finishing during shutdown runs once" do
-    me = self()
+    parent = self()
 
     run = fn ->
       Process.flag(:trap_exit, true)
-      send(me, :started)
-      receive do: ({:EXIT, _supervisor, :shutdown} -> send(me, :done))
+      send(parent, :started)
+      receive do: ({:EXIT, _supervisor, :shutdown} -> send(parent, :done))
     end
 
     job = child("job", restart: :transient, start: {Task, :start_link, [run]})
@@ -220,28 +223,28 @@ defmodule Tiebeam.DynamicSupervisorTest do
 
   test "terminated children leave no handoff state" do
     stop = fn -> stop_supervised!({DynamicSupervisor, @cluster, "s"}) end
-    handed_over = fn -> KV.list(@cluster, "tiebeam/handoff/") end
+    handoffs = fn -> KV.list(@cluster, "tiebeam/handoff/") end
 
     {:ok, _pid} =
       DynamicSupervisor.start_child(@supervisor, temporary_agent())
 
     stop.()
-    assert handed_over.() == {:ok, []}
+    assert handoffs.() == {:ok, []}
 
     # Orphaned state from elsewhere is not handed off again.
     key = "tiebeam/handoff/#{Tiebeam.Codec.encode("s")}/0/orphan"
     {:ok, _revision} = KV.put(@cluster, key, [{"gone", [1]}])
     start()
-    eventually(fn -> handed_over.() == {:ok, []} end)
+    eventually(fn -> handoffs.() == {:ok, []} end)
     stop.()
-    assert handed_over.() == {:ok, []}
+    assert handoffs.() == {:ok, []}
   end
 
   test "a child with missing code keeps its state" do
     {:module, module, binary, _} =
       defmodule NewGame do
         @behaviour Tiebeam.DynamicSupervisor
-        def start_link(about, score \\ 0), do: Support.Game.start_link(about, score)
+        def start_link(args, score \\ 0), do: Support.Game.start_link(args, score)
 
         @impl true
         defdelegate handoff(state), to: Support.Game
@@ -316,10 +319,10 @@ defmodule Tiebeam.DynamicSupervisorTest do
     end
 
     # No node runs this supervisor.
-    nobody = {@cluster, "nobody"}
-    assert DynamicSupervisor.start_child(nobody, child(1), 100) == {:error, :no_owner}
-    assert DynamicSupervisor.terminate_child(nobody, self()) == {:error, :not_found}
-    assert DynamicSupervisor.children(nobody) == []
+    unknown = {@cluster, "nobody"}
+    assert DynamicSupervisor.start_child(unknown, child(1), 100) == {:error, :no_owner}
+    assert DynamicSupervisor.terminate_child(unknown, self()) == {:error, :not_found}
+    assert DynamicSupervisor.children(unknown) == []
   end
 
   defp ids, do: Enum.sort(for {id, _pid} <- DynamicSupervisor.children(@supervisor), do: id)

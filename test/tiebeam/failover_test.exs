@@ -33,9 +33,9 @@ defmodule Tiebeam.FailoverTest do
     nodes
   end
 
-  defp await_shares(asked, nodes) do
+  defp await_shares(observer, nodes) do
     share = div(256, length(nodes))
-    owned = &length(call(asked, Ring, :partitions, [@supervisor, &1.node]))
+    owned = &length(call(observer, Ring, :partitions, [@supervisor, &1.node]))
     eventually(fn -> Enum.all?(nodes, &(owned.(&1) == share)) end)
   end
 
@@ -46,12 +46,12 @@ defmodule Tiebeam.FailoverTest do
             call(node, DynamicSupervisor, :start_child, [@supervisor, Named.spec(@cluster, id)])
   end
 
-  # Waits until `asked` finds all `ids` on exactly these nodes. Returns their processes.
-  defp await_running(asked, ids, nodes) do
+  # Waits until `observer` finds all `ids` on exactly these nodes. Returns their processes.
+  defp await_running(observer, ids, nodes) do
     expected = MapSet.new(nodes, & &1.node)
 
     eventually(fn ->
-      pids = call(asked, Named, :whereis, [@cluster, ids])
+      pids = call(observer, Named, :whereis, [@cluster, ids])
       MapSet.new(pids, fn {_id, pid} -> pid && node(pid) end) == expected and pids
     end)
   end
@@ -98,7 +98,7 @@ defmodule Tiebeam.FailoverTest do
 
     pool = {@cluster, "p"}
     spec = {Pool, cluster: @cluster, name: "p", child: {CounterChild, 1}, replicas: 1, settle: 50}
-    hosts = fn asked -> asked |> call(Pool, :workers, [pool]) |> Enum.map(&node/1) end
+    hosts = fn observer -> observer |> call(Pool, :workers, [pool]) |> Enum.map(&node/1) end
     start_child(frozen, spec)
     eventually(fn -> hosts.(survivor) == [frozen.node] end)
     start_child(survivor, spec)

@@ -9,7 +9,7 @@ defmodule Tiebeam.GateTest do
   @name {@cluster, "n"}
   @moduletag :capture_log
 
-  setup_all do: Support.Alone.lead(@cluster)
+  setup_all do: Support.Alone.start(@cluster)
 
   defp start(:child) do
     start_supervised!(

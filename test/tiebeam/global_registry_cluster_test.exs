@@ -33,7 +33,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
     a = start()
     b = start(join: [a.node])
     rust = RustMember.start(Net.name("r"), join: [a.node])
-    ask_rust = &Beam.on(a, GenServer, :call, [{:tiebeam, rust.node}, &1])
+    call_rust = &Beam.on(a, GenServer, :call, [{:tiebeam, rust.node}, &1])
     keys = Keys.all()
 
     for key <- keys do
@@ -57,13 +57,13 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
     for key <- keys do
       assert on(b, :lookup, [Names, key]) === [{a.pid, key}]
       assert same?(on(b, :lookup, [Topics, key]), [{a.pid, 1}, {a.pid, 2}, {b.pid, 3}])
-      eventually(fn -> ask_rust.({:lookup, Names, key}) === {a.pid, key} end)
-      eventually(fn -> same?(ask_rust.({:members, Topics, key}), [a.pid, b.pid]) end)
+      eventually(fn -> call_rust.({:lookup, Names, key}) === {a.pid, key} end)
+      eventually(fn -> same?(call_rust.({:members, Topics, key}), [a.pid, b.pid]) end)
     end
 
     # A process on the Rust node registers the same names in another scope. The BEAM finds them.
     process = Beam.on(a, :erpc, :call, [rust.node, :erlang, :whereis, [:tiebeam]])
-    for key <- keys, do: assert(ask_rust.({:register, :rust, key, process}) == :ok)
+    for key <- keys, do: assert(call_rust.({:register, :rust, key, process}) == :ok)
     eventually(fn -> same?(Beam.on(b, Registry, :names, [@cluster, [scope: :rust]]), keys) end)
 
     # Metadata outlives the node that put it. Its entries do not.
@@ -90,7 +90,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
   test "the older registration wins after a netsplit" do
     a = start()
     b = start(join: [a.node])
-    joined([a, b])
+    await_joined([a, b])
     cut([a], [b])
     {:ok, _owner} = on(a, :register, [Names, :key, :older])
 
@@ -192,7 +192,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
       peer = Beam.start_peer(Net.name("old"), args: ["-pa", Application.app_dir(:logger, "ebin")])
       true = Beam.on(peer, :code, :add_patha, [~c"#{@old}/_build/dev/lib/tiebeam/ebin"])
       {:ok, _applications} = Beam.on(peer, Application, :ensure_all_started, [:tiebeam])
-      assert {:error, {:invalid_name, _why}} = Beam.on(peer, Registry, :validate_name, [1.5])
+      assert {:error, {:invalid_name, _reason}} = Beam.on(peer, Registry, :validate_name, [1.5])
       BeamMember.start_cluster(peer, options)
     end
 
@@ -216,7 +216,7 @@ defmodule Tiebeam.GlobalRegistryClusterTest do
             Beam.on(old, Group, :members, [@cluster, key, [scope: Topics]]) == [new.pid]
           end)
 
-          eventually(fn -> RustMember.ask(rust, {:whereis, Names, key}) == new.pid end)
+          eventually(fn -> RustMember.call(rust, {:whereis, Names, key}) == new.pid end)
         end
       end
 

@@ -136,7 +136,9 @@ defmodule Tiebeam.GlobalRegistryTest do
 
       log = fn name ->
         ExUnit.CaptureLog.capture_log(fn ->
-          Tiebeam.Table.served(:invalid, fn -> Tiebeam.Registry.register_name(name, self()) end)
+          Tiebeam.Table.if_running(:invalid, fn ->
+            Tiebeam.Registry.register_name(name, self())
+          end)
         end)
       end
 

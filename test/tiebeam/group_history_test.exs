@@ -6,18 +6,18 @@ defmodule Tiebeam.GroupHistoryTest do
 
   @none %{leads: [], writes: [], reads: [], turns: []}
 
-  defp judge(one, other),
-    do: GroupHistory.judge(a: Map.merge(@none, one), b: Map.merge(@none, other))
+  defp verify(one, other),
+    do: GroupHistory.verify(a: Map.merge(@none, one), b: Map.merge(@none, other))
 
   defp refused(message, one, other) do
-    error = assert_raise ExUnit.AssertionError, fn -> judge(one, other) end
+    error = assert_raise ExUnit.AssertionError, fn -> verify(one, other) end
     assert error.message =~ message
   end
 
   test "overlapping leaders are rejected" do
     first = %{leads: [{:leads, 1, 2, 7}, {:leads, 10, 12, 7}]}
     # The second node may have become leader at 11, after the first node's last instant as leader.
-    assert judge(first, %{leads: [{:leads, 9, 11, 8}]}).leaders == [a: 7, b: 8]
+    assert verify(first, %{leads: [{:leads, 9, 11, 8}]}).leaders == [a: 7, b: 8]
     refused("two nodes led at once", first, %{leads: [{:leads, 8, 9, 8}]})
     refused("two nodes led at once", first, %{leads: [{:leads, 11, 12, 6}]})
     refused("a term has two leaders", first, %{leads: [{:leads, 20, 21, 7}]})
@@ -25,7 +25,7 @@ defmodule Tiebeam.GroupHistoryTest do
   end
 
   test "overlapping lock holders are rejected" do
-    assert judge(%{turns: [{1, 10, 20}, {3, 40, :lost}]}, %{turns: [{2, 21, 30}]}).turns == 3
+    assert verify(%{turns: [{1, 10, 20}, {3, 40, :lost}]}, %{turns: [{2, 21, 30}]}).turns == 3
     refused("two processes had a lock at once", %{turns: [{1, 10, 20}]}, %{turns: [{2, 19, 30}]})
     refused("two processes had a lock at once", %{turns: [{2, 10, 20}]}, %{turns: [{1, 21, 30}]})
     refused("a token was granted twice", %{turns: [{1, 10, 20}]}, %{turns: [{1, 21, 30}]})
@@ -39,7 +39,7 @@ defmodule Tiebeam.GroupHistoryTest do
     ]
 
     read = fn reads -> [%{writes: writes}, %{reads: reads}] end
-    passed = fn reads -> apply(&judge/2, read.(reads)) end
+    passed = fn reads -> apply(&verify/2, read.(reads)) end
     refuse = fn message, reads -> apply(&refused/3, [message | read.(reads)]) end
 
     assert %{writes: 2, reads: 3} =

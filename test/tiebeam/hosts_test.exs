@@ -8,24 +8,24 @@ defmodule Tiebeam.HostsTest do
   alias Tiebeam.Hosts
 
   # Probes a node whose port stays open for 100 ms.
-  defp answer_about_slow_end(hosts) do
+  defp probe_slow_exit(prober) do
     {node, port} = {Net.name("slow"), Net.free_port()}
     {:ok, listener} = :gen_tcp.listen(port, ip: {127, 0, 0, 1}, reuseaddr: true)
     Net.epmd_register(node, port)
-    Hosts.connected(hosts, node)
-    eventually(fn -> :sys.get_state(hosts).addresses[node] end)
+    Hosts.connected(prober, node)
+    eventually(fn -> :sys.get_state(prober).addresses[node] end)
 
-    Hosts.ask(hosts, node, 7, 500)
+    Hosts.probe(prober, node, 7, 500)
     Process.sleep(100)
     :gen_tcp.close(listener)
-    assert_receive answer when elem(answer, 1) == node
-    answer
+    assert_receive reply when elem(reply, 1) == node
+    reply
   end
 
   test "a slowly closing port is reported as gone" do
-    {:ok, hosts} = Hosts.start_link()
+    {:ok, prober} = Hosts.start_link()
     # Under load, the 100 ms may outlast the probe.
-    answers = Stream.repeatedly(fn -> answer_about_slow_end(hosts) end)
-    assert answers |> Stream.take(20) |> Enum.any?(&match?({:gone, _node, 7}, &1))
+    replies = Stream.repeatedly(fn -> probe_slow_exit(prober) end)
+    assert replies |> Stream.take(20) |> Enum.any?(&match?({:gone, _node, 7}, &1))
   end
 end

@@ -69,22 +69,22 @@ defmodule Tiebeam.KubernetesExampleTest do
       cluster = Pods.await_ready(cluster)
       assert {0, _} = tiebeam(cluster, "app-0", ~s(kv "$NODE" put colour green))
 
-      followers = ["app-worker-5c9f-x2v7q", "app-worker-5c9f-k8d4n"]
-      cluster = Enum.reduce(followers, cluster, &Pods.create(&2, "Deployment", "app-worker", &1))
+      learners = ["app-worker-5c9f-x2v7q", "app-worker-5c9f-k8d4n"]
+      cluster = Enum.reduce(learners, cluster, &Pods.create(&2, "Deployment", "app-worker", &1))
       cluster = Pods.await_ready(cluster)
       await_members(cluster, 5)
-      Support.Eventually.eventually(fn -> Pods.told(cluster) >= 2 end)
+      Support.Eventually.eventually(fn -> Pods.api_request_count(cluster) >= 2 end)
 
       # Pods are updated in reverse order, each after the previous one is ready. Each gets a new
       # address.
       cluster =
         for pod <- Enum.reverse(voters), reduce: cluster do
           cluster ->
-            {stopped, ended, cluster} = Pods.delete(cluster, pod)
-            assert {0, "tiebeam: " <> said} = stopped
-            assert said =~ "no matching ring or pool"
-            assert {0, _} = ended
-            assert {0, "green\n"} = tiebeam(cluster, hd(followers), ~s(kv "$NODE" get colour))
+            {stopped, exited, cluster} = Pods.delete(cluster, pod)
+            assert {0, "tiebeam: " <> output} = stopped
+            assert output =~ "no matching ring or pool"
+            assert {0, _} = exited
+            assert {0, "green\n"} = tiebeam(cluster, hd(learners), ~s(kv "$NODE" get colour))
             cluster |> Pods.create("StatefulSet", "app", pod) |> Pods.await_ready()
         end
 

@@ -30,7 +30,7 @@ defmodule Tiebeam.LeadershipClusterTest do
   defp start(kinds, voters \\ &Function.identity/1) do
     names = for kind <- kinds, do: Net.name(if kind == :rust, do: "r", else: "b")
     nodes = for {kind, name} <- Enum.zip(kinds, names), do: start_node(kind, name, voters.(names))
-    agreed(nodes)
+    await_leader(nodes)
     nodes
   end
 
@@ -59,18 +59,18 @@ defmodule Tiebeam.LeadershipClusterTest do
     do: Beam.on(node, module, function, [@cluster | arguments], timeout)
 
   defp leader(%{kind: :beam} = node), do: on(node, Leader, :leader, [])
-  defp leader(%{kind: :rust} = node), do: RustMember.ask(node, :leader)
+  defp leader(%{kind: :rust} = node), do: RustMember.call(node, :leader)
 
   # Waits until all nodes agree on a leader among them.
-  defp agreed(nodes) do
+  defp await_leader(nodes) do
     names = for node <- nodes, do: node.node
 
     {:ok, leader, _term} =
       eventually(
         fn ->
-          with [{:ok, leader, _term} = answer] <- nodes |> Enum.map(&leader/1) |> Enum.uniq(),
+          with [{:ok, leader, _term} = reply] <- nodes |> Enum.map(&leader/1) |> Enum.uniq(),
                true <- leader in names,
-               do: answer,
+               do: reply,
                else: (_ -> nil)
         end,
         60_000
@@ -81,47 +81,48 @@ defmodule Tiebeam.LeadershipClusterTest do
 
   # Retries a request until it has a definite result. Under load the leader occasionally changes,
   # and requests then fail or have an unknown outcome.
-  defp settled(ask) do
-    {:answer, answer} =
+  defp retry_until_stable(call) do
+    {:answer, reply} =
       eventually(
         fn ->
-          case ask.() do
+          case call.() do
             {:error, reason} when reason in [:no_quorum, :unknown] -> nil
-            answer -> {:answer, answer}
+            reply -> {:answer, reply}
           end
         end,
         @deadline
       )
 
-    answer
+    reply
   end
 
-  defp put(node, key, value), do: settled(fn -> try_put(node, key, value, 5_000) end)
+  defp put(node, key, value), do: retry_until_stable(fn -> try_put(node, key, value, 5_000) end)
 
   defp try_put(%{kind: :beam} = node, key, value, timeout),
     do: on(node, KV, :put, [key, value, [timeout: timeout]])
 
   defp try_put(%{kind: :rust} = node, key, value, _timeout),
-    do: RustMember.ask(node, {:kv, :put, key, value})
+    do: RustMember.call(node, {:kv, :put, key, value})
 
-  defp get(%{kind: :beam} = node, key), do: settled(fn -> on(node, KV, :get, [key]) end)
+  defp get(%{kind: :beam} = node, key),
+    do: retry_until_stable(fn -> on(node, KV, :get, [key]) end)
 
   defp get(%{kind: :rust} = node, key),
-    do: settled(fn -> RustMember.ask(node, {:kv, :get, key}) end)
+    do: retry_until_stable(fn -> RustMember.call(node, {:kv, :get, key}) end)
 
-  # Notes how many milliseconds after `disturb` another node acknowledges a write.
-  defp failover(what, mix, nodes, victim, disturb) do
-    [through | _] = Enum.sort_by(List.delete(nodes, victim), & &1.kind)
+  # Notes how many milliseconds after `inject_fault` another node acknowledges a write.
+  defp failover(label, mix, nodes, victim, inject_fault) do
+    [client | _] = Enum.sort_by(List.delete(nodes, victim), & &1.kind)
     since = System.monotonic_time(:microsecond)
-    disturb.()
-    {:ok, _} = written(through, since + 1000 * @deadline)
-    took = div(System.monotonic_time(:microsecond) - since, 1000)
+    inject_fault.()
+    {:ok, _} = written(client, since + 1000 * @deadline)
+    elapsed = div(System.monotonic_time(:microsecond) - since, 1000)
 
     Support.FailureLog.note(
-      "#{what} of the leader (#{victim.kind} of #{inspect(mix)}): next acknowledged write after #{took} ms"
+      "#{label} of the leader (#{victim.kind} of #{inspect(mix)}): next acknowledged write after #{elapsed} ms"
     )
 
-    assert took < @deadline
+    assert elapsed < @deadline
   end
 
   defp written(node, deadline) do
@@ -140,7 +141,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     test "three voters elect, transfer and fail over: #{inspect(mix)}" do
       nodes = start(@mix)
       beams = Enum.filter(nodes, &(&1.kind == :beam))
-      first = agreed(nodes)
+      first = await_leader(nodes)
       {:ok, _, term} = leader(first)
 
       # The leader has a token, and no other node has one.
@@ -178,12 +179,13 @@ defmodule Tiebeam.LeadershipClusterTest do
       if one != other,
         do:
           assert(
-            settled(fn -> on(other, Lock, :try_acquire, [{:lock, 1}]) end) == {:error, :held}
+            retry_until_stable(fn -> on(other, Lock, :try_acquire, [{:lock, 1}]) end) ==
+              {:error, :held}
           )
 
       init = Beam.on(one, :erlang, :whereis, [:init])
 
-      assert settled(fn ->
+      assert retry_until_stable(fn ->
                on(one, Registry, :register, ["strong", init, nil, [scope: :strong]])
              end) == :ok
 
@@ -200,7 +202,7 @@ defmodule Tiebeam.LeadershipClusterTest do
       for node <- nodes, do: eventually(fn -> locks(node) == [] end)
 
       # The test node is not in the Raft group, but can subscribe to leader changes on each node.
-      for node <- nodes, do: :ok = RustMember.ask(node, {:subscribe_leader, self()})
+      for node <- nodes, do: :ok = RustMember.call(node, {:subscribe_leader, self()})
 
       followed = fn term ->
         for _ <- nodes do
@@ -212,10 +214,10 @@ defmodule Tiebeam.LeadershipClusterTest do
       followed.(term)
 
       # The leader steps down gracefully.
-      {:ok, next} = settled(fn -> step_down(hd(beams)) end)
+      {:ok, next} = retry_until_stable(fn -> step_down(hd(beams)) end)
       assert next > term
       followed.(next)
-      second = agreed(nodes)
+      second = await_leader(nodes)
 
       # The leader freezes, then resumes.
       failover("SIGSTOP", @mix, nodes, second, fn ->
@@ -223,13 +225,13 @@ defmodule Tiebeam.LeadershipClusterTest do
       end)
 
       stop_supervised!({Tiebeam.Test.Pause, second.os_pid})
-      third = agreed(nodes)
+      third = await_leader(nodes)
 
       # The leader is killed.
       failover("kill -9", @mix, nodes, third, fn -> OsProcess.send_signal(third.os_pid, :KILL) end)
 
       rest = List.delete(nodes, third)
-      agreed(rest)
+      await_leader(rest)
 
       for node <- rest,
           other <- nodes,
@@ -244,34 +246,34 @@ defmodule Tiebeam.LeadershipClusterTest do
 
     with {:ok, term} <- on(node, Leader, :step_down, []),
          {:ok, _} <- try_put(node, "handed", "over", 5_000) do
-      took = System.monotonic_time(:microsecond) - since
-      Support.FailureLog.note("step-down: next acknowledged write after #{div(took, 1000)} ms")
+      elapsed = System.monotonic_time(:microsecond) - since
+      Support.FailureLog.note("step-down: next acknowledged write after #{div(elapsed, 1000)} ms")
       {:ok, term}
     else
       {:error, _reason} -> {:error, :no_quorum}
     end
   end
 
-  defp locks(%{kind: :rust} = node), do: RustMember.ask(node, :locks)
+  defp locks(%{kind: :rust} = node), do: RustMember.call(node, :locks)
   defp locks(%{kind: :beam} = node), do: Beam.on(node, GenServer, :call, [:tiebeam, :locks])
 
   # Mismatched cookies make each side reject the other's connections. Unlike with a pulled cable,
   # the nodes notice the cut immediately.
   defp cut(one, others) do
-    for {from, to} <- both_ways(one, others),
+    for {from, to} <- both_directions(one, others),
         do: Beam.on(from, :erlang, :set_cookie, [to.node, from.node])
 
-    for {from, to} <- both_ways(one, others),
+    for {from, to} <- both_directions(one, others),
         do: Beam.on(from, :erlang, :disconnect_node, [to.node])
   end
 
   defp heal(one, others) do
-    for {from, to} <- both_ways(one, others),
+    for {from, to} <- both_directions(one, others),
         do:
           Beam.on(from, :erlang, :set_cookie, [to.node, Beam.on(from, :erlang, :get_cookie, [])])
   end
 
-  defp both_ways(one, others),
+  defp both_directions(one, others),
     do: for(other <- others, pair <- [{one, other}, {other, one}], do: pair)
 
   @tag :full
@@ -283,24 +285,24 @@ defmodule Tiebeam.LeadershipClusterTest do
       Beam.on(one, Holder, :start, [Lock, :acquire, [@cluster, "l", [timeout: 20_000]]])
 
     waiting =
-      Beam.on(hd(others), Holder, :start_waiting, [
+      Beam.on(hd(others), Holder, :start_async, [
         Lock,
         :acquire,
         [@cluster, "l", [timeout: 60_000]]
       ])
 
     cut(one, others)
-    {granted_at, {:ok, next}} = Beam.on(hd(others), Holder, :answered, [waiting], 60_000)
+    {granted_at, {:ok, next}} = Beam.on(hd(others), Holder, :timed_result, [waiting], 60_000)
     assert next > token
 
     [{lost_at, {:lost, :lock, "l", ^token}}] =
-      eventually(fn -> with [] <- Beam.on(one, Holder, :told_at, [holder]), do: nil end)
+      eventually(fn -> with [] <- Beam.on(one, Holder, :timed_events, [holder]), do: nil end)
 
     Support.FailureLog.note(
       "lock of a node that was cut off: known there #{div(granted_at - lost_at, 1000)} ms before it was granted anew"
     )
 
-    assert lost_at < granted_at or Beam.on(one, Holder, :longest_pause, [holder]) > @stall
+    assert lost_at < granted_at or Beam.on(one, Holder, :longest_stall, [holder]) > @stall
 
     # The isolated node fails quorum requests, but still serves its local data.
     for {function, arguments} <- [put: ["a", 1], get: ["a"]] do
@@ -312,7 +314,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     assert on(one, Leader, :leader?, []) == false
 
     heal(one, others)
-    agreed(nodes)
+    await_leader(nodes)
     {:ok, _} = put(one, "a", 1)
   end
 
@@ -351,7 +353,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     cut(two, others)
     {three, token} = active.(others, token)
     heal(two, others)
-    agreed(nodes)
+    await_leader(nodes)
 
     # The cluster on the active node stops.
     BeamMember.stop_cluster(three)
@@ -375,9 +377,9 @@ defmodule Tiebeam.LeadershipClusterTest do
     assert length(runs) >= 5
 
     for {run, [started | _]} <- Enum.zip(runs, tl(runs)) do
-      pauses = for {time, next} <- Enum.zip(run, tl(run)), do: next - time
+      gaps = for {time, next} <- Enum.zip(run, tl(run)), do: next - time
       stopped = List.last(run)
-      stalled? = Enum.max(pauses, fn -> 0 end) > @stall
+      stalled? = Enum.max(gaps, fn -> 0 end) > @stall
       assert stopped < started or stalled?, "active twice for #{stopped - started} µs"
     end
   end
@@ -470,20 +472,20 @@ defmodule Tiebeam.LeadershipClusterTest do
 
       # The Rust node applies admin requests from the BEAM node, which reads its participant
       # metadata.
-      order = fn function, arguments ->
+      admin = fn function, arguments ->
         Beam.on(beam, Placement, function, [{@cluster, {:ring, "r"}} | arguments], @deadline)
       end
 
-      assert order.(:label, [rust.node, [zone: "b"]]) == :ok
-      assert order.(:weight, [rust.node, 200]) == :ok
-      says = fn -> order.(:participants, [])[rust.node] end
-      eventually(fn -> match?(%{weight: 200, labels: %{"zone" => "b"}}, says.()) end)
+      assert admin.(:label, [rust.node, [zone: "b"]]) == :ok
+      assert admin.(:weight, [rust.node, 200]) == :ok
+      attributes = fn -> admin.(:participants, [])[rust.node] end
+      eventually(fn -> match?(%{weight: 200, labels: %{"zone" => "b"}}, attributes.()) end)
       eventually(fn -> count.(beam) == 4 and count.(rust) == 8 end, 60_000)
       [moved | _] = ring.(:partitions, [rust.node])
-      assert order.(:move, [moved, beam.node]) == :ok
+      assert admin.(:move, [moved, beam.node]) == :ok
       eventually(fn -> moved in ring.(:partitions, [beam.node]) end, 60_000)
-      assert order.(:cordon, [rust.node]) == :ok
-      assert order.(:move, [moved, rust.node]) == {:error, :cordoned}
+      assert admin.(:cordon, [rust.node]) == :ok
+      assert admin.(:move, [moved, rust.node]) == {:error, :cordoned}
 
       # The Rust node loses its partitions when its process exits, and the BEAM node takes over.
       true = Process.exit(pid, :kill)
@@ -495,7 +497,7 @@ defmodule Tiebeam.LeadershipClusterTest do
   defp all_vote(nodes) do
     eventually(
       fn ->
-        with {:ok, members} <- on(agreed(nodes), Leader, :members, []),
+        with {:ok, members} <- on(await_leader(nodes), Leader, :members, []),
              do:
                length(members) == length(nodes) and
                  Enum.all?(members, &(&1.voter and &1.heard == true))
@@ -529,19 +531,24 @@ defmodule Tiebeam.LeadershipClusterTest do
     # A fourth node is a learner: it replicates the data and forwards requests to the leader.
     d = start_node(:beam, Net.name("b"), names)
     nodes = [a, b, c, d]
-    agreed(nodes)
+    await_leader(nodes)
     voters(nodes, [a, b, c], [d])
     assert on(d, KV, :get, ["kept", [min_revision: revision]]) == {:ok, 1, revision}
     assert {:ok, _} = put(d, "by the fourth", 1)
     assert on(d, Leader, :leader?, []) == false
 
-    assert settled(fn -> on(a, Leader, :add_voter, [d.node, [timeout: 30_000]]) end) == :ok
+    assert retry_until_stable(fn -> on(a, Leader, :add_voter, [d.node, [timeout: 30_000]]) end) ==
+             :ok
+
     voters(nodes, nodes, [])
-    assert settled(fn -> on(d, Leader, :remove_voter, [a.node, [timeout: 30_000]]) end) == :ok
+
+    assert retry_until_stable(fn -> on(d, Leader, :remove_voter, [a.node, [timeout: 30_000]]) end) ==
+             :ok
+
     voters(nodes, [b, c, d], [a])
-    assert agreed(nodes).node != a.node
-    add_nobody = fn -> on(a, Leader, :add_voter, [:"nobody@127.0.0.1"]) end
-    assert settled(add_nobody) == {:error, {:no_member, :"nobody@127.0.0.1"}}
+    assert await_leader(nodes).node != a.node
+    add_unknown = fn -> on(a, Leader, :add_voter, [:"nobody@127.0.0.1"]) end
+    assert retry_until_stable(add_unknown) == {:error, {:no_member, :"nobody@127.0.0.1"}}
 
     # Two of three voters are permanently lost.
     {:ok, revision} = put(d, "last", 2)
@@ -550,7 +557,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     eventually(fn -> leader(d) == :none end)
     assert {:error, _} = on(d, KV, :put, ["a", 1, [timeout: 500]])
     assert on(d, Leader, :force_new_cluster, [[i_know: true]]) == :ok
-    assert agreed([d]) == d
+    assert await_leader([d]) == d
     assert get(d, "last") == {:ok, 2, revision}
     assert {:ok, _} = put(d, "last", 3)
   end

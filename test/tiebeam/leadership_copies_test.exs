@@ -25,11 +25,11 @@ defmodule Tiebeam.LeadershipCopiesTest do
   defp kill(member), do: BeamMember.kill(member)
 
   defp put(%{kind: :rust} = member, key, value),
-    do: RustMember.ask(member, {:kv, :put, key, value})
+    do: RustMember.call(member, {:kv, :put, key, value})
 
   defp put(member, key, value), do: Beam.on(member, KV, :put, [@cluster, key, value])
 
-  defp get(%{kind: :rust} = member, key), do: RustMember.ask(member, {:kv, :get, key})
+  defp get(%{kind: :rust} = member, key), do: RustMember.call(member, {:kv, :get, key})
   defp get(member, key), do: Beam.on(member, KV, :get, [@cluster, key])
 
   defp written(member, key, value),
@@ -59,8 +59,8 @@ defmodule Tiebeam.LeadershipCopiesTest do
   end
 
   # Returns whether a node's log contains `text`. Always true if the log cannot be read.
-  defp says(%{kind: :rust, process: process}, text), do: OsProcess.output(process) =~ text
-  defp says(_member, _text), do: true
+  defp logged?(%{kind: :rust, process: process}, text), do: OsProcess.output(process) =~ text
+  defp logged?(_member, _text), do: true
 
   for kind <- @kinds do
     @tag :full
@@ -83,7 +83,7 @@ defmodule Tiebeam.LeadershipCopiesTest do
       reads(b, "k", "after")
       # The leader logs the stale directory.
       text = "#{c.node} has a stale data directory"
-      eventually(fn -> says(a, text) or says(b, text) end)
+      eventually(fn -> logged?(a, text) or logged?(b, text) end)
     end
 
     @tag :full
@@ -98,8 +98,11 @@ defmodule Tiebeam.LeadershipCopiesTest do
       kill(b)
       [original, copy] = for name <- [b.node, "copy"], do: Path.join(directory, "#{name}")
       File.cp_r!(original, copy)
-      why = refused(unquote(kind), Net.name("d"), voters, copy)
-      assert why =~ "belongs to #{b.node}" and why =~ "give this node its own data directory"
+      reason = refused(unquote(kind), Net.name("d"), voters, copy)
+
+      assert reason =~ "belongs to #{b.node}" and
+               reason =~ "give this node its own data directory"
+
       written(a, "k", "meanwhile")
       # The original also works if the copy was started first.
       b = start(unquote(kind), b.node, voters, original)

@@ -15,7 +15,7 @@ defmodule Tiebeam.LeadershipDiskTest do
   # The disk has room for only a few of these values.
   @value String.duplicate("x", 60_000)
 
-  setup do: %{directory: Support.Scratch.folder()}
+  setup do: %{directory: Support.Scratch.dir()}
 
   # Returns the command that runs a program with a small file system in a directory. The file
   # system disappears with the program.
@@ -36,7 +36,7 @@ defmodule Tiebeam.LeadershipDiskTest do
       voters: voters,
       profile: :fast,
       data_dir: directory,
-      through: small(directory)
+      wrapper: small(directory)
     ]
 
     peer = BeamMember.start(name, options)
@@ -45,7 +45,7 @@ defmodule Tiebeam.LeadershipDiskTest do
 
   defp start_node(:rust, name, voters, directory) do
     args = ["--profile", "fast", "--voters", Enum.join(voters, ","), "--data-dir", directory]
-    member = RustMember.start(name, join: voters -- [name], through: small(directory), args: args)
+    member = RustMember.start(name, join: voters -- [name], wrapper: small(directory), args: args)
     Map.put(member, :os_pid, "#{OsProcess.os_pid(member.process)}")
   end
 
@@ -53,26 +53,26 @@ defmodule Tiebeam.LeadershipDiskTest do
   defp fill(node, directory) do
     command = ["-t", node.os_pid, "-m", "dd", "if=/dev/zero", "of=#{directory}/full", "bs=4096"]
 
-    {said, status} =
+    {output, status} =
       System.cmd("nsenter", command, stderr_to_stdout: true, env: [{"LC_ALL", "C"}])
 
-    assert status != 0 and said =~ "No space left on device", said
+    assert status != 0 and output =~ "No space left on device", output
   end
 
   defp on(peer, module, function, arguments),
     do: Beam.on(peer, module, function, [@cluster | arguments], @deadline)
 
   defp health(%{kind: :beam} = node), do: Beam.on(node, GenServer, :call, [:tiebeam, :health])
-  defp health(%{kind: :rust} = node), do: RustMember.ask(node, :health)
+  defp health(%{kind: :rust} = node), do: RustMember.call(node, :health)
 
   defp put(%{kind: :beam} = node, key, value), do: on(node, KV, :put, [key, value])
-  defp put(%{kind: :rust} = node, key, value), do: RustMember.ask(node, {:kv, :put, key, value})
+  defp put(%{kind: :rust} = node, key, value), do: RustMember.call(node, {:kv, :put, key, value})
 
   # Writes until Raft stops on the node, and returns the acknowledged numbers.
   defp write(peer, node, number, acknowledged) do
     case health(node).group do
-      {:stopped, why} ->
-        {why, acknowledged}
+      {:stopped, reason} ->
+        {reason, acknowledged}
 
       _ ->
         key = "n#{number}"
@@ -108,8 +108,8 @@ defmodule Tiebeam.LeadershipDiskTest do
 
       {:ok, _} = put(node, "before", "kept")
       fill(node, directory)
-      {why, acknowledged} = write(peer, node, 1, ["before"])
-      assert why =~ "No space left on device" and why =~ "restart the node"
+      {reason, acknowledged} = write(peer, node, 1, ["before"])
+      assert reason =~ "No space left on device" and reason =~ "restart the node"
       assert put(node, "after", 1) == {:error, :stopped}
 
       # The others elect a leader, accept writes, and have all acknowledged values.

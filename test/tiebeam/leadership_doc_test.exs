@@ -28,7 +28,7 @@ defmodule Tiebeam.LeadershipDocTest do
   use ExUnit.Case
 
   setup_all do
-    Support.Alone.lead(MyApp.Cluster)
+    Support.Alone.start(MyApp.Cluster)
     start_supervised!({MyApp.Bank, cluster: MyApp.Cluster, name: "bank"})
     :ok
   end

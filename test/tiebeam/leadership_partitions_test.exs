@@ -49,12 +49,12 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       for {kind, name, host} <- Enum.zip([@kinds, names, hosts]),
           do: start_node(kind, name, names, host)
 
-    agreed(nodes)
+    await_leader(nodes)
     %{hosts: hosts, nodes: nodes}
   end
 
   # Starts the epmd through which the nodes of a host find each other.
-  defp start_epmd(%{through: [command | arguments]}) do
+  defp start_epmd(%{wrapper: [command | arguments]}) do
     arguments = arguments ++ ["epmd", "-port", "#{Net.epmd_port()}"]
     start_supervised!({OsProcess, {command, arguments, label: "epmd"}})
   end
@@ -66,35 +66,35 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       voters: voters,
       profile: :fast,
       session_ttl: @session_ttl,
-      through: host.through
+      wrapper: host.wrapper
     ]
 
     peer = BeamMember.start(name, options)
-    Map.merge(peer, %{kind: :beam, place: host, recorder: peer, target: {:beam, @cluster}})
+    Map.merge(peer, %{kind: :beam, location: host, recorder: peer, target: {:beam, @cluster}})
   end
 
   defp start_node(:rust, name, voters, host) do
     args = ["--profile", "fast", "--voters", Enum.join(voters, ","), "--fixture"]
-    member = RustMember.start(name, join: voters -- [name], through: host.through, args: args)
-    %{listener: listener} = Cluster.place(host.host, host.through)
-    Map.merge(member, %{place: host, recorder: listener, target: {:rust, name}})
+    member = RustMember.start(name, join: voters -- [name], wrapper: host.wrapper, args: args)
+    %{listener: listener} = Cluster.location(host.host, host.wrapper)
+    Map.merge(member, %{location: host, recorder: listener, target: {:rust, name}})
   end
 
   defp leader(%{kind: :beam} = node), do: Beam.on(node, Leader, :leader, [@cluster])
 
   defp leader(%{kind: :rust} = node),
-    do: Listener.ask(node.recorder, {:tiebeam, node.node}, :leader)
+    do: Listener.call(node.recorder, {:tiebeam, node.node}, :leader)
 
   # Waits until all nodes agree on a leader among them.
-  defp agreed(nodes) do
+  defp await_leader(nodes) do
     names = for node <- nodes, do: node.node
 
     {:ok, leader, _term} =
       eventually(
         fn ->
-          with [{:ok, leader, _term} = answer] <- nodes |> Enum.map(&leader/1) |> Enum.uniq(),
+          with [{:ok, leader, _term} = reply] <- nodes |> Enum.map(&leader/1) |> Enum.uniq(),
                true <- leader in names,
-               do: answer,
+               do: reply,
                else: (_ -> nil)
         end,
         @deadline
@@ -104,10 +104,10 @@ defmodule Tiebeam.LeadershipPartitionsTest do
   end
 
   # Transfers leadership until the leader is of the given kind.
-  defp led_by(nodes, kind) do
+  defp transfer_leadership(nodes, kind) do
     eventually(
       fn ->
-        case agreed(nodes) do
+        case await_leader(nodes) do
           %{kind: ^kind} = leader ->
             leader
 
@@ -126,22 +126,22 @@ defmodule Tiebeam.LeadershipPartitionsTest do
 
   defp list(node), do: Beam.on(node.recorder, GroupHistory, :list, [node.target], 60_000)
 
-  defp places(nodes), do: Enum.map(nodes, & &1.place)
+  defp locations(nodes), do: Enum.map(nodes, & &1.location)
 
   # Returns the switch rules that separate `some` from `others`.
   defp cuts(:both_ways, some, others), do: cuts(:from, some, others) ++ cuts(:to, some, others)
-  defp cuts(:from, some, others), do: [{:cut, places(some), places(others)}]
-  defp cuts(:to, some, others), do: [{:cut, places(others), places(some)}]
+  defp cuts(:from, some, others), do: [{:cut, locations(some), locations(others)}]
+  defp cuts(:to, some, others), do: [{:cut, locations(others), locations(some)}]
 
-  for {what, kind, size, way} <- [
+  for {label, kind, size, direction} <- [
         {"a BEAM leader is isolated", :beam, 1, :both_ways},
         {"a Rust leader is isolated", :rust, 1, :both_ways},
         {"the leader is in a minority", :beam, 2, :both_ways},
         {"the leader cannot send", :beam, 1, :from},
         {"the leader cannot receive", :rust, 1, :to}
       ] do
-    test "Raft stays safe when #{what}", %{hosts: hosts, nodes: nodes} do
-      first = led_by(nodes, unquote(kind))
+    test "Raft stays safe when #{label}", %{hosts: hosts, nodes: nodes} do
+      first = transfer_leadership(nodes, unquote(kind))
       # The smaller side has nodes of both kinds, if it has two.
       some = [first | Enum.take(Enum.filter(nodes, &(&1.kind != first.kind)), unquote(size) - 1)]
       others = nodes -- some
@@ -149,20 +149,20 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       recorders =
         for node <- nodes, do: {node, Beam.on(node.recorder, GroupHistory, :start, [node.target])}
 
-      kept = if first.kind == :beam, do: keep_lock(first, Enum.find(others, &(&1.kind == :beam)))
+      lock = if first.kind == :beam, do: hold_lock(first, Enum.find(others, &(&1.kind == :beam)))
 
       Process.sleep(1_000)
-      Namespaces.drop(hosts, cuts(unquote(way), some, others))
+      Namespaces.drop(hosts, cuts(unquote(direction), some, others))
       cut_at = Beam.on(first.recorder, GroupHistory, :now, [])
       Process.sleep(@cut)
       assert Namespaces.dropped(hosts) > 0
-      next = agreed(others)
+      next = await_leader(others)
       assert next in others
       healed_at = Beam.on(first.recorder, GroupHistory, :now, [])
       Namespaces.drop(hosts, [])
 
       # After healing there is a leader again, and all nodes accept writes.
-      agreed(nodes)
+      await_leader(nodes)
 
       for node <- nodes,
           do: eventually(fn -> match?({:ok, _}, put(node, "healed", 1)) end, @deadline)
@@ -173,14 +173,14 @@ defmodule Tiebeam.LeadershipPartitionsTest do
         for {node, pids} <- recorders,
             do: {node.node, Beam.on(node.recorder, GroupHistory, :stop, [pids], 60_000)}
 
-      had = GroupHistory.judge(histories)
-      Support.FailureLog.note("#{unquote(what)}: #{inspect(had)}")
-      if kept, do: lost_in_time(kept)
+      summary = GroupHistory.verify(histories)
+      Support.FailureLog.note("#{unquote(label)}: #{inspect(summary)}")
+      if lock, do: lost_in_time(lock)
 
       # Each side had a leader at some point, but only the majority could write during the
       # netsplit.
-      for node <- [first, next], do: assert(List.keymember?(had.leaders, node.node, 0))
-      assert had.reads > 0 and had.turns > 0
+      for node <- [first, next], do: assert(List.keymember?(summary.leaders, node.node, 0))
+      assert summary.reads > 0 and summary.turns > 0
 
       for {node, history} <- histories do
         within =
@@ -192,7 +192,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
 
         if larger?, do: assert(within != [], "#{node} wrote nothing")
         # A cut in only one direction need not separate the sides.
-        if unquote(way == :both_ways) and not larger?,
+        if unquote(direction == :both_ways) and not larger?,
           do: assert(within == [], "a side without a majority wrote")
       end
 
@@ -216,42 +216,46 @@ defmodule Tiebeam.LeadershipPartitionsTest do
            hosts: hosts,
            nodes: nodes
          } do
-      first = led_by(nodes, unquote(kind))
+      first = transfer_leadership(nodes, unquote(kind))
       others = nodes -- [first]
 
       recorders =
         for node <- nodes, do: {node, Beam.on(node.recorder, GroupHistory, :start, [node.target])}
 
-      hasty = Beam.on(first.recorder, GroupHistory, :start_hasty, [first.target])
+      pollers = Beam.on(first.recorder, GroupHistory, :start_polling, [first.target])
       Process.sleep(300)
       os_pid = os_pid(first)
       start_supervised!({Pause, os_pid})
       Namespaces.drop(hosts, cuts(:both_ways, [first], others))
-      next = agreed(others)
+      next = await_leader(others)
       # The new leader reports its leadership throughout this delay.
       Process.sleep(300)
       thawed_at = Beam.on(next.recorder, GroupHistory, :now, [])
       stop_supervised!({Pause, os_pid})
       Process.sleep(500)
-      leads = Beam.on(first.recorder, GroupHistory, :stop_hasty, [hasty], 60_000)
+      samples = Beam.on(first.recorder, GroupHistory, :stop_polling, [pollers], 60_000)
       assert Namespaces.dropped(hosts) > 0
       Namespaces.drop(hosts, [])
-      agreed(nodes)
+      await_leader(nodes)
 
       histories =
         for {node, pids} <- recorders do
           history = Beam.on(node.recorder, GroupHistory, :stop, [pids], 60_000)
-          more = if node == first, do: leads, else: []
+          more = if node == first, do: samples, else: []
           {node.node, %{history | leads: history.leads ++ more}}
         end
 
-      had = GroupHistory.judge(histories)
-      Support.FailureLog.note("#{unquote(kind)} stands still: #{inspect(had)}")
+      summary = GroupHistory.verify(histories)
+      Support.FailureLog.note("#{unquote(kind)} stands still: #{inspect(summary)}")
 
       # The first node led before, and another one led while it was frozen.
-      assert Enum.any?(leads, fn {:leads, since, _until, _token} -> since < thawed_at end)
-      {_node, %{leads: said}} = List.keyfind(histories, next.node, 0)
-      assert Enum.any?(said, &match?({:leads, _since, until, _token} when until < thawed_at, &1))
+      assert Enum.any?(samples, fn {:leads, since, _until, _token} -> since < thawed_at end)
+      {_node, %{leads: claims}} = List.keyfind(histories, next.node, 0)
+
+      assert Enum.any?(
+               claims,
+               &match?({:leads, _since, until, _token} when until < thawed_at, &1)
+             )
     end
   end
 
@@ -259,7 +263,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
   defp os_pid(%{kind: :rust} = node), do: "#{OsProcess.os_pid(node.process)}"
 
   # Starts a process with a lock on one node, and a process that waits for it on another.
-  defp keep_lock(one, other) do
+  defp hold_lock(one, other) do
     {holder, {:ok, token}} =
       eventually(fn ->
         with {_pid, {:error, _}} <-
@@ -274,7 +278,7 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       end)
 
     waiting =
-      Beam.on(other, Holder, :start_waiting, [
+      Beam.on(other, Holder, :start_async, [
         Lock,
         :acquire,
         [@cluster, "kept", [timeout: 120_000]]
@@ -284,10 +288,10 @@ defmodule Tiebeam.LeadershipPartitionsTest do
   end
 
   # Asserts that the holder was notified of the loss before the other process acquired the lock.
-  defp lost_in_time(%{one: one, other: other, holder: holder, token: token} = kept) do
-    {granted_at, {:ok, next}} = Beam.on(other, Holder, :answered, [kept.waiting], 150_000)
+  defp lost_in_time(%{one: one, other: other, holder: holder, token: token} = lock) do
+    {granted_at, {:ok, next}} = Beam.on(other, Holder, :timed_result, [lock.waiting], 150_000)
     assert next > token
-    [{lost_at, {:lost, :lock, "kept", ^token}}] = Beam.on(one, Holder, :told_at, [holder])
-    assert lost_at < granted_at or Beam.on(one, Holder, :longest_pause, [holder]) > @stall
+    [{lost_at, {:lost, :lock, "kept", ^token}}] = Beam.on(one, Holder, :timed_events, [holder])
+    assert lost_at < granted_at or Beam.on(one, Holder, :longest_stall, [holder]) > @stall
   end
 end

@@ -17,10 +17,10 @@ defmodule Tiebeam.LeadershipTest do
 
   defp start(options) do
     start_supervised!({Tiebeam, Keyword.merge([name: @cluster, voters: [node()]], options)})
-    leads()
+    await_leadership()
   end
 
-  defp leads, do: eventually(fn -> Leader.leader?(@cluster) end, 30_000)
+  defp await_leadership, do: eventually(fn -> Leader.leader?(@cluster) end, 30_000)
 
   defp server, do: Process.whereis(:tiebeam)
 
@@ -30,9 +30,9 @@ defmodule Tiebeam.LeadershipTest do
     assert_receive {:DOWN, ^monitor, :process, _pid, :killed}, 30_000
   end
 
-  defp started_again(before) do
+  defp await_restart(before) do
     eventually(fn -> server() not in [nil, before] and Process.alive?(server()) end)
-    leads()
+    await_leadership()
   end
 
   # Starts a process that runs until it is told to stop.
@@ -100,10 +100,10 @@ defmodule Tiebeam.LeadershipTest do
                Singleton.start_link(cluster: @cluster, name: "s", child: child)
 
       assert or_else =~ "promise: :eventual"
-      promised = [cluster: @cluster, name: "s", child: child, promise: :eventual, settle: 0]
-      singleton = start_supervised!({Singleton, promised})
+      eventual = [cluster: @cluster, name: "s", child: child, promise: :eventual, settle: 0]
+      singleton = start_supervised!({Singleton, eventual})
       eventually(fn -> Singleton.status(singleton) == {:active, nil} end)
-      assert {:error, {:already_started, ^singleton}} = Singleton.start_link(promised)
+      assert {:error, {:already_started, ^singleton}} = Singleton.start_link(eventual)
     end
 
     test "a killed cluster notifies holders and restarts" do
@@ -113,10 +113,10 @@ defmodule Tiebeam.LeadershipTest do
       log =
         capture_log(fn ->
           crash(Process.whereis(@cluster))
-          started_again(before)
+          await_restart(before)
         end)
 
-      assert Holder.told(holder) == [{:lost, :lock, "l", token}]
+      assert Holder.events(holder) == [{:lost, :lock, "l", token}]
       refute log =~ "ArgumentError"
     end
 
@@ -156,14 +156,14 @@ defmodule Tiebeam.LeadershipTest do
       message =
         "cluster Nobody is not running on this node; start it in a supervision tree: {Tiebeam, name: Nobody}"
 
-      for ask <- [
+      for call <- [
             &Leader.leader?/1,
             &Leader.leader/1,
             &Leader.members/1,
             &Lock.list/1,
             &KV.get(&1, "a")
           ] do
-        assert_raise ArgumentError, message, fn -> ask.(Nobody) end
+        assert_raise ArgumentError, message, fn -> call.(Nobody) end
       end
 
       assert_raise ArgumentError, ~r/^unknown option :consistence/, fn ->
@@ -217,13 +217,13 @@ defmodule Tiebeam.LeadershipTest do
               do: binary_slice(Leadership.encode(term), 1..-1//1)
 
         put = {:put, "map", IO.iodata_to_binary([<<131, ?t, 2::32>>, pairs]), :anything}
-        {:ok, first} = Leadership.change(@cluster, put, 30_000)
+        {:ok, first} = Leadership.submit(@cluster, put, 30_000)
 
         assert KV.cas(@cluster, "map", {:value, %{a: 1.0, b: 2}}, :no) ==
                  {:error, {:differs, first}}
 
         assert {:ok, _} = KV.cas(@cluster, "map", {:value, value}, :next)
-        {:ok, _} = Leadership.change(@cluster, put, 30_000)
+        {:ok, _} = Leadership.submit(@cluster, put, 30_000)
         assert {:ok, _} = KV.delete(@cluster, "map", expect: {:value, value})
       end
     end
@@ -263,17 +263,17 @@ defmodule Tiebeam.LeadershipTest do
     @tag group: false
     test "a paginated listing shares one timeout" do
       Table.new(@cluster, :slow_group)
-      me = self()
+      parent = self()
 
       spawn_link(fn ->
         Process.register(self(), :slow_group)
-        send(me, :ready)
+        send(parent, :ready)
 
         for more <- [true, true, false] do
           assert_receive {:"$gen_call", from, {:leadership, {:list, _, _, _, _}, left, _pid}},
                          30_000
 
-          send(me, {:left, left})
+          send(parent, {:left, left})
           Process.sleep(10)
           GenServer.reply(from, {:values, [{"k", {1, Leadership.encode(1)}}], more})
         end
@@ -301,7 +301,7 @@ defmodule Tiebeam.LeadershipTest do
 
       {watcher, {:ok, _}} = Holder.start(KV, :watch, [@cluster, "x"])
       {:ok, r3} = KV.put(@cluster, "x", 1)
-      eventually(fn -> Holder.told(watcher) == [{:kv, :put, "x", 1, r3}] end)
+      eventually(fn -> Holder.events(watcher) == [{:kv, :put, "x", 1, r3}] end)
       crash(watcher)
       eventually(fn -> :sys.get_state(server()).group.watches.watches == %{} end)
 
@@ -310,7 +310,7 @@ defmodule Tiebeam.LeadershipTest do
       before = server()
       crash(before)
       assert_receive {:tiebeam, @cluster, {:kv, :unwatched, "y"}}, 30_000
-      started_again(before)
+      await_restart(before)
     end
   end
 
@@ -340,7 +340,7 @@ defmodule Tiebeam.LeadershipTest do
             value = Leadership.holder(self(), nil)
             {:ok, name} = Name.encode("l")
             command = {:acquire, :lock, name, value, nil, Codec.encode(self()), false}
-            Leadership.ask_async(:tiebeam, command, 5_000, self())
+            Leadership.request_async(:tiebeam, command, 5_000, self())
           end)
 
         assert_receive {:DOWN, ^monitor, :process, ^holder, :normal}, 30_000
@@ -353,7 +353,7 @@ defmodule Tiebeam.LeadershipTest do
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "short", [ttl: 500]])
       assert {:ok, next} = Lock.acquire(@cluster, "short", ttl: 60_000, timeout: 30_000)
       assert next > token
-      assert Holder.told(holder) == [{:lost, :lock, "short", token}]
+      assert Holder.events(holder) == [{:lost, :lock, "short", token}]
       assert Lock.renew(@cluster, "short", next, 60_000) == :ok
       assert Lock.renew(@cluster, "short", token, 60_000) == {:error, :not_held}
       crash(holder)
@@ -368,11 +368,13 @@ defmodule Tiebeam.LeadershipTest do
 
       assert catch_exit(Lock.with(@cluster, "w", fn _ -> exit(:mistake) end)) == :mistake
 
-      me = self()
+      parent = self()
 
       caller =
         spawn(fn ->
-          Lock.with(@cluster, "w", fn _ -> send(me, {:in, self()}) && Process.sleep(:infinity) end)
+          Lock.with(@cluster, "w", fn _ ->
+            send(parent, {:in, self()}) && Process.sleep(:infinity)
+          end)
         end)
 
       assert_receive {:in, worker}, 30_000
@@ -389,16 +391,16 @@ defmodule Tiebeam.LeadershipTest do
 
   describe "leadership" do
     test "with_leadership/2 kills its function on loss" do
-      {:ok, term} = leads()
+      {:ok, term} = await_leadership()
       assert Leader.with_leadership(@cluster, & &1) == {:ok, term}
       assert catch_exit(Leader.with_leadership(@cluster, fn _ -> exit(:mistake) end)) == :mistake
 
-      me = self()
+      parent = self()
 
       running =
         Task.async(fn ->
           Leader.with_leadership(@cluster, fn _ ->
-            send(me, {:in, self()}) && Process.sleep(:infinity)
+            send(parent, {:in, self()}) && Process.sleep(:infinity)
           end)
         end)
 
@@ -411,48 +413,48 @@ defmodule Tiebeam.LeadershipTest do
 
     test "subscriptions survive a server crash" do
       :ok = Leader.subscribe(@cluster)
-      {:ok, term} = leads()
-      me = node()
-      assert_receive {:tiebeam, @cluster, {:leader, ^me, ^term}}, 30_000
+      {:ok, term} = await_leadership()
+      parent = node()
+      assert_receive {:tiebeam, @cluster, {:leader, ^parent, ^term}}, 30_000
       before = server()
       crash(before)
       assert_receive {:tiebeam, @cluster, {:leader, nil, _}}, 30_000
-      assert_receive {:tiebeam, @cluster, {:leader, ^me, _}}, 30_000
+      assert_receive {:tiebeam, @cluster, {:leader, ^parent, _}}, 30_000
       assert Leader.unsubscribe(@cluster) == :ok
-      assert :sys.get_state(server()).group.followers.processes == %{}
+      assert :sys.get_state(server()).group.subscribers.processes == %{}
     end
 
     test "the only voter cannot step down" do
       assert {:error, _} = Leader.step_down(@cluster, nil, timeout: 2_000)
       assert {:error, _} = Leader.remove_voter(@cluster, node(), timeout: 2_000)
-      leads()
+      await_leadership()
     end
   end
 
   describe "remote requests" do
     test "errors use atoms or strings as reasons" do
-      ask = &GenServer.call(:tiebeam, &1)
-      {:ok, term} = leads()
-      assert ask.(:leader) == {:ok, node(), term}
-      assert {:ok, revision} = ask.({:kv, :put, "a", {1, "two"}})
-      assert ask.({:kv, :get, "a"}) == {:ok, {1, "two"}, revision}
-      assert ask.({:kv, :list, "a"}) == {:ok, [{"a", {1, "two"}, revision}]}
-      assert ask.({:kv, :list, "a", :local}) == {:ok, [{"a", {1, "two"}, revision}]}
-      assert {:ok, later} = ask.({:kv, :delete, "a"})
+      call = &GenServer.call(:tiebeam, &1)
+      {:ok, term} = await_leadership()
+      assert call.(:leader) == {:ok, node(), term}
+      assert {:ok, revision} = call.({:kv, :put, "a", {1, "two"}})
+      assert call.({:kv, :get, "a"}) == {:ok, {1, "two"}, revision}
+      assert call.({:kv, :list, "a"}) == {:ok, [{"a", {1, "two"}, revision}]}
+      assert call.({:kv, :list, "a", :local}) == {:ok, [{"a", {1, "two"}, revision}]}
+      assert {:ok, later} = call.({:kv, :delete, "a"})
       assert later > revision
-      assert ask.({:kv, :get, "a"}) == :not_found
-      assert ask.({:kv, :get, :a}) == {:error, {:invalid, "invalid key: expected a binary"}}
-      assert {:error, {:invalid, text}} = ask.({:kv, :put, String.duplicate("k", 2_000), 1})
+      assert call.({:kv, :get, "a"}) == :not_found
+      assert call.({:kv, :get, :a}) == {:error, {:invalid, "invalid key: expected a binary"}}
+      assert {:error, {:invalid, text}} = call.({:kv, :put, String.duplicate("k", 2_000), 1})
       assert text =~ "the limit is 1024"
-      assert ask.({:kv, :increment, "a"}) == {:error, :unknown_request}
-      assert ask.({:step_down, :nobody@nowhere}) == {:error, {:no_member, :nobody@nowhere}}
-      assert {:error, {:invalid, _}} = ask.({:step_down, :nobody})
-      assert {:ok, [%{node: me, voter: true}]} = ask.(:voters)
-      assert me == node()
-      assert ask.({:add_voter, :nobody@nowhere}) == {:error, {:no_member, :nobody@nowhere}}
+      assert call.({:kv, :increment, "a"}) == {:error, :unknown_request}
+      assert call.({:step_down, :nobody@nowhere}) == {:error, {:no_member, :nobody@nowhere}}
+      assert {:error, {:invalid, _}} = call.({:step_down, :nobody})
+      assert {:ok, [%{node: parent, voter: true}]} = call.(:voters)
+      assert parent == node()
+      assert call.({:add_voter, :nobody@nowhere}) == {:error, {:no_member, :nobody@nowhere}}
       {:ok, token} = Lock.acquire(@cluster, "l", metadata: 1)
-      assert ask.(:locks) == [{"l", token, self(), 1}]
-      assert ask.({:leadership, :members, 0}) == {:error, :unknown_request}
+      assert call.(:locks) == [{"l", token, self(), 1}]
+      assert call.({:leadership, :members, 0}) == {:error, :unknown_request}
     end
   end
 
@@ -461,7 +463,7 @@ defmodule Tiebeam.LeadershipTest do
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "l"])
       :ok = Leader.subscribe(@cluster)
       :ok = Tiebeam.leave(@cluster)
-      assert Holder.told(holder) == [{:lost, :lock, "l", token}]
+      assert Holder.events(holder) == [{:lost, :lock, "l", token}]
       assert_receive {:tiebeam, @cluster, {:stopped, :left}}, 30_000
       assert Leader.leader?(@cluster) == false
       assert KV.put(@cluster, "a", 1) == {:error, :left}
@@ -475,8 +477,8 @@ defmodule Tiebeam.LeadershipTest do
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "l"])
       before = server()
       crash(before)
-      eventually(fn -> Holder.told(holder) == [{:lost, :lock, "l", token}] end)
-      started_again(before)
+      eventually(fn -> Holder.events(holder) == [{:lost, :lock, "l", token}] end)
+      await_restart(before)
       assert KV.get(@cluster, "a") == :not_found
       assert {:ok, _} = Lock.acquire(@cluster, "l", timeout: 30_000)
       crash(holder)
@@ -501,7 +503,7 @@ defmodule Tiebeam.LeadershipTest do
       for process <- [:tiebeam, Tiebeam.Leadership.Store.process(@cluster)] do
         before = server()
         crash(Process.whereis(process))
-        started_again(before)
+        await_restart(before)
         assert KV.get(@cluster, "a") == {:ok, :kept, revision}
       end
 
@@ -515,7 +517,7 @@ defmodule Tiebeam.LeadershipTest do
 
       before = server()
       crash(before)
-      started_again(before)
+      await_restart(before)
       assert {:ok, rows} = KV.list(@cluster, "n")
       assert length(rows) == 200
     end
@@ -525,7 +527,7 @@ defmodule Tiebeam.LeadershipTest do
       {holder, {:ok, _token}} = Holder.start(Lock, :acquire, [@cluster, "l"])
       before = server()
       crash(before)
-      started_again(before)
+      await_restart(before)
       crash(holder)
 
       {:ok, first} = KV.put(@cluster, "a", 1)
@@ -563,11 +565,11 @@ defmodule Tiebeam.LeadershipTest do
       :ok = Leader.subscribe(@cluster)
       {:ok, _revision} = KV.watch(@cluster, "watched")
       {holder, {:ok, token}} = Holder.start(Lock, :acquire, [@cluster, "l"])
-      life = :sys.get_state(server()).group.life
+      instance_id = :sys.get_state(server()).group.instance_id
 
       log =
         capture_log(fn ->
-          send(server(), {:tiebeam_store, life, {:unpersisted, "no space left on device"}})
+          send(server(), {:tiebeam_store, instance_id, {:unpersisted, "no space left on device"}})
           assert_receive {:tiebeam, @cluster, {:stopped, :disk}}, 30_000
           assert_receive {:tiebeam, @cluster, {:kv, :unwatched, "watched"}}
           :sys.get_state(Module.concat(@cluster, Reporter))
@@ -577,7 +579,7 @@ defmodule Tiebeam.LeadershipTest do
       assert Leader.leader?(@cluster) == false
       assert Leader.leader(@cluster) == :none
       assert KV.put(@cluster, "a", 1) == {:error, :stopped}
-      eventually(fn -> Holder.told(holder) == [{:lost, :lock, "l", token}] end)
+      eventually(fn -> Holder.events(holder) == [{:lost, :lock, "l", token}] end)
       crash(holder)
     end
   end
@@ -657,7 +659,7 @@ defmodule Tiebeam.LeadershipTest do
 
     @tag group: false
     test "a holder can re-register after a server crash" do
-      start(data_dir: Support.Scratch.folder(), session_ttl: 1_000)
+      start(data_dir: Support.Scratch.dir(), session_ttl: 1_000)
       pid = idle()
       options = [scope: :strong, timeout: 60_000]
       register = fn -> Registry.register_with_retry(@cluster, "ledger", pid, :same, options) end
@@ -665,7 +667,7 @@ defmodule Tiebeam.LeadershipTest do
       token = Registry.token(@cluster, "ledger")
       before = server()
       crash(before)
-      started_again(before)
+      await_restart(before)
       # The previous server's claim expires soon, so it must not count as a success.
       assert register.() == :ok
       assert Registry.token(@cluster, "ledger") > token
@@ -675,7 +677,7 @@ defmodule Tiebeam.LeadershipTest do
     @tag group: false
     @tag :full
     test "waiting for an orphaned name honours the timeout" do
-      start(data_dir: Support.Scratch.folder(), session_ttl: 15_000)
+      start(data_dir: Support.Scratch.dir(), session_ttl: 15_000)
       pid = idle()
 
       retry =
@@ -684,7 +686,7 @@ defmodule Tiebeam.LeadershipTest do
       assert retry.(30_000) == :ok
       before = server()
       crash(before)
-      started_again(before)
+      await_restart(before)
       # The session has not expired yet.
       assert retry.(1_000) == {:error, {:taken, pid}}
       assert retry.(60_000) == :ok
@@ -709,10 +711,10 @@ defmodule Tiebeam.LeadershipTest do
       claim =
         {:acquire, :name, name, Leadership.holder(dead, nil), nil, Codec.encode(self()), false}
 
-      {:done, token} = Leadership.ask(@cluster, claim, 5_000, self())
+      {:done, token} = Leadership.request(@cluster, claim, 5_000, self())
       reference = Registry.register_async(@cluster, "worker", self(), nil, scope: :strong)
       refute_receive {^reference, _refusal}, 100
-      {:ok, _token} = Leadership.change(@cluster, {:release, :name, name, token}, 5_000)
+      {:ok, _token} = Leadership.submit(@cluster, {:release, :name, name, token}, 5_000)
       assert_receive {^reference, :ok}, 30_000
     end
 
@@ -729,7 +731,7 @@ defmodule Tiebeam.LeadershipTest do
          put_elem(row, 0, {:strong, "weak"})}
 
       assert GenServer.call(:tiebeam, weak) == :ok
-      refute_received _event_or_answer
+      refute_received _message
       assert Registry.whereis(@cluster, "weak", scope: :strong) == nil
     end
 
@@ -747,14 +749,14 @@ defmodule Tiebeam.LeadershipTest do
 
   describe "singletons" do
     defp singleton(options) do
-      me = self()
+      parent = self()
 
       defaults = [
         cluster: @cluster,
         name: "s",
         cooldown: 50,
-        on_active: &send(me, {:active, &1}),
-        on_passive: &send(me, {:passive, &1})
+        on_active: &send(parent, {:active, &1}),
+        on_passive: &send(parent, {:passive, &1})
       ]
 
       start_supervised!({Singleton, Keyword.merge(defaults, options)})
@@ -766,10 +768,10 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     test "step_down stops the child and starts a cooldown" do
-      me = self()
+      parent = self()
 
       child = fn token ->
-        %{id: :c, start: {Agent, :start_link, [fn -> send(me, {:child, self(), token}) end]}}
+        %{id: :c, start: {Agent, :start_link, [fn -> send(parent, {:child, self(), token}) end]}}
       end
 
       singleton = singleton(child: child)
@@ -793,10 +795,10 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     test "a child exit causes a step-down and retry" do
-      me = self()
+      parent = self()
 
       child = fn _token ->
-        {Task, fn -> send(me, {:child, self()}) && receive(do: (:end -> exit(:broken))) end}
+        {Task, fn -> send(parent, {:child, self()}) && receive(do: (:end -> exit(:broken))) end}
       end
 
       singleton(child: child)
@@ -808,12 +810,12 @@ defmodule Tiebeam.LeadershipTest do
     end
 
     test "a lost claim kills all descendants" do
-      me = self()
+      parent = self()
 
       start_below = fn start_below, depth ->
         Process.flag(:trap_exit, true)
         if depth > 0, do: spawn_link(fn -> start_below.(start_below, depth - 1) end)
-        send(me, {:started, depth, self()})
+        send(parent, {:started, depth, self()})
         Process.sleep(:infinity)
       end
 
@@ -840,8 +842,8 @@ defmodule Tiebeam.LeadershipTest do
       assert_receive {:passive, {:exit, {%RuntimeError{message: "no child"}, _stacktrace}}}
       stop_supervised!({Singleton, @cluster, "s"})
 
-      me = self()
-      singleton = singleton(child: {Agent, fn -> send(me, {:child, self()}) end})
+      parent = self()
+      singleton = singleton(child: {Agent, fn -> send(parent, {:child, self()}) end})
       assert_receive {:child, child}
       Process.exit(singleton, :kill)
       assert_receive {:passive, {:exit, :killed}}
@@ -851,11 +853,11 @@ defmodule Tiebeam.LeadershipTest do
     test "a late server :DOWN does not prevent reactivation" do
       singleton = singleton([])
       active()
-      late = LateNews.hold(singleton)
+      delayed_down = LateNews.hold(singleton)
       crash(server())
       assert_receive {:passive, :lost}, 30_000
-      eventually(fn -> :sys.get_state(singleton).asked != %{} end)
-      LateNews.tell(late)
+      eventually(fn -> :sys.get_state(singleton).pending != %{} end)
+      LateNews.deliver(delayed_down)
       active()
     end
 
@@ -866,21 +868,21 @@ defmodule Tiebeam.LeadershipTest do
       crashed = server()
       :sys.suspend(singleton)
       crash(crashed)
-      started_again(crashed)
+      await_restart(crashed)
       :sys.suspend(server())
       :sys.resume(singleton)
-      eventually(fn -> :sys.get_state(singleton).asked != %{} end)
+      eventually(fn -> :sys.get_state(singleton).pending != %{} end)
       send(singleton, {:tiebeam, @cluster, {:lost, :singleton, "s", token}})
       :sys.resume(server())
       active()
     end
 
     test "a lost claim kills the child" do
-      me = self()
+      parent = self()
 
       child = fn ->
         Process.flag(:trap_exit, true)
-        send(me, {:child, self()})
+        send(parent, {:child, self()})
       end
 
       singleton(child: {Agent, child})

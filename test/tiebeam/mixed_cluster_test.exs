@@ -41,13 +41,13 @@ if :rust in Support.Target.kinds() do
           Enum.find(RustMember.members(peer), &(&1.node == beam.node)).metadata == "zone=1"
         end)
 
-        assert %{multiplier: _, stalls: _, minority: false} = RustMember.ask(peer, :health)
-        metrics = RustMember.ask(peer, :metrics)
+        assert %{multiplier: _, stalls: _, minority: false} = RustMember.call(peer, :health)
+        metrics = RustMember.call(peer, :metrics)
 
         assert Map.keys(metrics) ==
                  Map.keys(Beam.on(beam, Tiebeam, :metrics, [BeamMember.cluster()]))
 
-        :ok = RustMember.ask(peer, {:subscribe, self()})
+        :ok = RustMember.call(peer, {:subscribe, self()})
       end
 
       :ok = Beam.on(beam, Tiebeam, :broadcast, [BeamMember.cluster(), "hello"])
@@ -82,8 +82,8 @@ if :rust in Support.Target.kinds() do
 
       eventually(fn -> Enum.sort(for worker <- on.(:workers, []), do: node(worker)) == nodes end)
       eventually(fn -> on.(:members, []) == nodes end)
-      answers = on.(:call, [:all, [route: :all, timeout: 30_000]])
-      assert Enum.sort(for {_worker, {:ok, {node, :all}}} <- answers, do: node) == nodes
+      replies = on.(:call, [:all, [route: :all, timeout: 30_000]])
+      assert Enum.sort(for {_worker, {:ok, {node, :all}}} <- replies, do: node) == nodes
 
       assert on.(:call, [:near, [route: :local_first, timeout: 30_000]]) ==
                {:ok, {beam.node, :near}}
@@ -92,11 +92,11 @@ if :rust in Support.Target.kinds() do
       by_key = for key <- 1..20, do: on.(:call, [:from, [route: {:key, key}, timeout: 30_000]])
       assert Enum.sort(Enum.uniq(by_key)) == for(node <- nodes, do: {:ok, {node, :from}})
 
-      ask = fn key ->
+      call = fn key ->
         {:ok, :erpc.call(rust.node, :fixture, :call_pool, ["p", key, :from], 60_000)}
       end
 
-      eventually(fn -> Enum.map(1..20, ask) == by_key end)
+      eventually(fn -> Enum.map(1..20, call) == by_key end)
 
       # The pool continues with the remaining worker.
       Beam.stop_child(beam, {Pool, BeamMember.cluster(), "p"})
@@ -116,7 +116,7 @@ if :rust in Support.Target.kinds() do
 
       rust = RustMember.start(rust.node, join: [other.node])
       all_alive([beam, rust, other])
-      assert BeamMember.told(beam, rust) == [:up, :down, :up]
+      assert BeamMember.changes(beam, rust) == [:up, :down, :up]
     end
 
     test "a terminated Rust node leaves gracefully" do
@@ -125,7 +125,7 @@ if :rust in Support.Target.kinds() do
       eventually(fn -> BeamMember.status(beam, rust) == :left end)
       eventually(fn -> RustMember.status(other, rust) == :left end)
       assert {0, _output} = OsProcess.await_exit(rust.process)
-      assert BeamMember.told(beam, rust) == [:up, :left]
+      assert BeamMember.changes(beam, rust) == [:up, :left]
     end
 
     test "Rust nodes distinguish BEAM crashes from leaves" do

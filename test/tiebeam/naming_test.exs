@@ -14,7 +14,7 @@ defmodule Tiebeam.NamingTest do
     do: Beam.on(peer, module, function, [@cluster | arguments], 60_000)
 
   defp waits?(peer) do
-    %{calls: %{waiting: calls}} = Beam.on(peer, :sys, :get_state, [:tiebeam])
+    %{calls: %{pending: calls}} = Beam.on(peer, :sys, :get_state, [:tiebeam])
     Enum.any?(calls, &match?({_call, {_from, {:leadership, {:put, _, _, _}, _timeout}}}, &1))
   end
 
@@ -25,7 +25,7 @@ defmodule Tiebeam.NamingTest do
   end
 
   test "the data directory belongs to the named node" do
-    {name, data_dir} = {Net.name("a"), Path.join(Scratch.folder(), "data")}
+    {name, data_dir} = {Net.name("a"), Path.join(Scratch.dir(), "data")}
     a = start(name, data_dir)
     eventually(fn -> match?({:ok, _revision}, on(a, KV, :put, ["key", 1, []])) end)
     BeamMember.kill(a)
@@ -34,7 +34,7 @@ defmodule Tiebeam.NamingTest do
   end
 
   test "named and unnamed nodes use separate stores" do
-    {name, data_dir} = {Net.name("a"), Path.join(Scratch.folder(), "data")}
+    {name, data_dir} = {Net.name("a"), Path.join(Scratch.dir(), "data")}
     a = BeamMember.start(nil, expect: 1, data_dir: data_dir)
     eventually(fn -> match?({:ok, _revision}, on(a, KV, :put, ["key", "unnamed", []])) end)
     {:ok, _pid} = Beam.on(a, Node, :start, [name, :longnames])
@@ -46,7 +46,7 @@ defmodule Tiebeam.NamingTest do
   end
 
   test "a named node warns about its unnamed store" do
-    data_dir = Path.join(Scratch.folder(), "data")
+    data_dir = Path.join(Scratch.dir(), "data")
     File.mkdir_p!(Path.join(data_dir, "nonode@nohost"))
     start = fn -> start_supervised!({Tiebeam, name: @cluster, expect: 1, data_dir: data_dir}) end
     assert capture_log(start) =~ "which only a non-distributed node reads"
@@ -56,7 +56,7 @@ defmodule Tiebeam.NamingTest do
   end
 
   test "an unnamed node opens a legacy store in place" do
-    data_dir = Path.join(Scratch.folder(), "data")
+    data_dir = Path.join(Scratch.dir(), "data")
     {:ok, {store, _loaded}} = Native.store_open(data_dir, "nonode@nohost", "default", 1)
     Native.store_close(store)
     a = BeamMember.start(nil, expect: 1, data_dir: data_dir)
@@ -76,7 +76,7 @@ defmodule Tiebeam.NamingTest do
 
     for child <- [
           Placed.ring(cluster: @cluster, name: "ring", partitions: 4, settle: 10),
-          Beater.singleton(@cluster, "strong", Path.join(Scratch.folder(), "beats")),
+          Beater.singleton(@cluster, "strong", Path.join(Scratch.dir(), "beats")),
           {Singleton, cluster: @cluster, name: "eventual", promise: :eventual, settle: 10}
         ],
         do: {:ok, _pid} = Beam.start_child(a, child)

@@ -11,46 +11,46 @@ defmodule Tiebeam.NativeLibraryTest do
   @task "mix compile.tiebeam_nif"
 
   setup_all do
-    folder = Support.Scratch.folder()
-    served = Path.join(folder, "served")
+    dir = Support.Scratch.dir()
+    served = Path.join(dir, "served")
     File.mkdir_p!(served)
 
     release = FileServer.start(served)
     library = Outside.publish(served, @library)
-    package = Path.join(folder, "package")
-    Outside.lay_out(package, release, [library])
+    package = Path.join(dir, "package")
+    Outside.build_package(package, release, [library])
 
-    rust = Outside.rust(Path.join(folder, "rust"), "1.63.0")
-    %{folder: folder, package: package, release: release, library: library, rust: rust}
+    rust = Outside.rust(Path.join(dir, "rust"), "1.63.0")
+    %{folder: dir, package: package, release: release, library: library, rust: rust}
   end
 
   # Each test compiles into its own directory, with a Rust toolchain that is too old.
-  setup %{folder: folder, rust: rust} do
-    build = Path.join(folder, "build#{System.unique_integer([:positive])}")
+  setup %{folder: dir, rust: rust} do
+    build = Path.join(dir, "build#{System.unique_integer([:positive])}")
 
     compile = fn package, env ->
       Outside.run(@task, package, programs: rust, env: [{"MIX_BUILD_PATH", build} | env])
     end
 
-    %{compile: compile, made: Path.join(build, "lib/tiebeam/priv/native/tiebeam_nif.so")}
+    %{compile: compile, installed: Path.join(build, "lib/tiebeam/priv/native/tiebeam_nif.so")}
   end
 
-  test "the prebuilt NIF is downloaded once", %{made: made} = context do
-    assert {said, 0} = context.compile.(context.package, [])
+  test "the prebuilt NIF is downloaded once", %{installed: installed} = context do
+    assert {output, 0} = context.compile.(context.package, [])
 
-    assert said =~
+    assert output =~
              "fetching the NIF from #{context.release}/#{Path.basename(context.library)}"
 
-    assert File.read!(made) == File.read!(@library)
+    assert File.read!(installed) == File.read!(@library)
     assert {"", 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", "/nowhere"}])
   end
 
   test "the NIF source can be a directory or URL", context do
     for from <- [Path.dirname(context.library), context.release <> "/"] do
-      File.rm(context.made)
-      assert {said, 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
-      assert said =~ from
-      assert File.exists?(context.made)
+      File.rm(context.installed)
+      assert {output, 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
+      assert output =~ from
+      assert File.exists?(context.installed)
     end
   end
 
@@ -90,9 +90,9 @@ defmodule Tiebeam.NativeLibraryTest do
     File.write!(Path.join(package, "native/tiebeam_nif/prebuilt.config"), text)
 
     for {package, env} <- [{package, []}, {context.package, [{"TIEBEAM_BUILD", "1"}]}] do
-      assert {said, 1} = context.compile.(package, env)
+      assert {output, 1} = context.compile.(package, env)
 
-      assert said =~
+      assert output =~
                ~r"\S+/cargo is 1\.63\.0, and building the NIF requires Rust 1\.\d+\. Install Rust from https://rustup\.rs"
     end
 
@@ -103,13 +103,13 @@ defmodule Tiebeam.NativeLibraryTest do
       env: [{"MIX_BUILD_PATH", Path.join(context.folder, "new")}]
     ]
 
-    assert {said, 1} = Outside.run(@task, package, options)
+    assert {output, 1} = Outside.run(@task, package, options)
 
-    assert said =~
+    assert output =~
              ~r"^tiebeam: no prebuilt NIF for .+; building the NIF with cargo, which takes a minute or two$"m
 
     # The output of cargo is shown.
-    assert said =~ "cargo was asked"
+    assert output =~ "cargo was asked"
   end
 
   if Mix.Tasks.Compile.TiebeamNif.Prebuilt.system().glibc do
@@ -117,12 +117,12 @@ defmodule Tiebeam.NativeLibraryTest do
       programs = Outside.rust(folder(context, "old_glibc"), "1.999.0")
       Outside.program(programs, "getconf", "echo 'glibc 2.9'")
       options = [programs: programs, env: [{"MIX_BUILD_PATH", Path.join(programs, "build")}]]
-      assert {said, 1} = Outside.run(@task, context.package, options)
+      assert {output, 1} = Outside.run(@task, context.package, options)
 
-      assert said =~
+      assert output =~
                ~r"the prebuilt NIF needs glibc 2\.\d+ and this system has 2\.9; building the NIF with cargo"
 
-      assert said =~ "cargo was asked"
+      assert output =~ "cargo was asked"
     end
   end
 
@@ -135,9 +135,9 @@ defmodule Tiebeam.NativeLibraryTest do
       env: [{"TIEBEAM_BUILD", "1"}, {"MIX_BUILD_PATH", Path.join(rust, "build")}]
     ]
 
-    assert {said, 1} = Outside.run(@task, context.package, options)
-    assert said =~ "failed to run #{rust}/cargo (building the NIF requires Rust 1."
-    assert said =~ "): No version is set for command cargo"
+    assert {output, 1} = Outside.run(@task, context.package, options)
+    assert output =~ "failed to run #{rust}/cargo (building the NIF requires Rust 1."
+    assert output =~ "): No version is set for command cargo"
   end
 
   test "CRLF line endings are accepted", context do
@@ -145,23 +145,23 @@ defmodule Tiebeam.NativeLibraryTest do
     File.cp_r!(context.package, package)
     manifest = Path.join(package, "native/tiebeam_nif/Cargo.toml")
     File.write!(manifest, manifest |> File.read!() |> String.replace("\n", "\r\n"))
-    assert {said, 1} = context.compile.(package, [{"TIEBEAM_BUILD", "1"}])
-    assert said =~ ~r"\S+/cargo is 1\.63\.0, and building the NIF requires Rust 1\.\d+"
+    assert {output, 1} = context.compile.(package, [{"TIEBEAM_BUILD", "1"}])
+    assert output =~ ~r"\S+/cargo is 1\.63\.0, and building the NIF requires Rust 1\.\d+"
   end
 
   test "a mirror's password is redacted", context do
     from = String.replace(context.release, "http://", "http://user:secret@")
-    assert {said, 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
-    assert said =~ "fetching the NIF from #{context.release}/"
-    File.rm!(context.made)
+    assert {output, 0} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
+    assert output =~ "fetching the NIF from #{context.release}/"
+    File.rm!(context.installed)
     refute refused(context, from <> "/elsewhere") =~ "secret"
   end
 
   test "a custom NIF is used unchanged", context do
     assert {"", 0} = context.compile.(context.package, [{"TIEBEAM_NIF", Path.expand(@library)}])
-    assert File.read!(context.made) == File.read!(@library)
-    assert {said, 1} = context.compile.(context.package, [{"TIEBEAM_NIF", "/nowhere/nif.so"}])
-    assert said =~ "failed to read the NIF /nowhere/nif.so: no such file or directory"
+    assert File.read!(context.installed) == File.read!(@library)
+    assert {output, 1} = context.compile.(context.package, [{"TIEBEAM_NIF", "/nowhere/nif.so"}])
+    assert output =~ "failed to read the NIF /nowhere/nif.so: no such file or directory"
   end
 
   test "relative paths resolve from the root project", context do
@@ -171,29 +171,29 @@ defmodule Tiebeam.NativeLibraryTest do
     Mix.Project.in_project(:tiebeam, "package", fn _module -> Mix.Task.run("compile.tiebeam_nif") end)
     """)
 
-    build = context.made |> Path.split() |> Enum.drop(-5) |> Path.join()
+    build = context.installed |> Path.split() |> Enum.drop(-5) |> Path.join()
 
     compile =
       &Outside.run("elixir dependency.exs", context.folder, env: [{"MIX_BUILD_PATH", build}, &1])
 
-    assert {_said, 0} = compile.({"TIEBEAM_NIF_FROM", "served"})
-    assert File.read!(context.made) == File.read!(@library)
-    assert {said, 1} = compile.({"TIEBEAM_NIF", "nif.so"})
-    assert said =~ "failed to read the NIF #{context.folder}/nif.so: no such file"
+    assert {_output, 0} = compile.({"TIEBEAM_NIF_FROM", "served"})
+    assert File.read!(context.installed) == File.read!(@library)
+    assert {output, 1} = compile.({"TIEBEAM_NIF", "nif.so"})
+    assert output =~ "failed to read the NIF #{context.folder}/nif.so: no such file"
   end
 
   # Asserts a one-line error, and that no loadable NIF is left behind.
   defp refused(context, from) do
-    assert {said, 1} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
-    assert [_taking, error] = String.split(said, "\n", trim: true)
+    assert {output, 1} = context.compile.(context.package, [{"TIEBEAM_NIF_FROM", from}])
+    assert [_progress, error] = String.split(output, "\n", trim: true)
     assert error =~ "TIEBEAM_NIF_FROM" and error =~ "TIEBEAM_BUILD=1"
-    refute File.exists?(context.made)
+    refute File.exists?(context.installed)
     error
   end
 
   defp folder(context, name) do
-    folder = Path.join(context.folder, name)
-    File.mkdir_p!(folder)
-    folder
+    dir = Path.join(context.folder, name)
+    File.mkdir_p!(dir)
+    dir
   end
 end

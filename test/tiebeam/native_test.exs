@@ -21,23 +21,23 @@ defmodule Tiebeam.NativeTest do
   defp connect(a, b, now) do
     {for_b, _} = Native.step(a, now, [{:connected, :b@h, true}])
     {for_a, _} = Native.step(b, now, [{:connected, :a@h, true}])
-    carry({a, for_b}, {b, for_a}, now, {notices(for_b), notices(for_a)})
+    exchange({a, for_b}, {b, for_a}, now, {notices(for_b), notices(for_a)})
   end
 
-  defp carry({a, from_a}, {b, from_b}, now, {told_a, told_b} = told) do
+  defp exchange({a, from_a}, {b, from_b}, now, {notices_a, notices_b} = notices) do
     case {sent(from_a, :b@h), sent(from_b, :a@h)} do
       {[], []} ->
-        told
+        notices
 
       {for_b, for_a} ->
         {from_a, _} = Native.step(a, now, Enum.map(for_a, &{:received, :b@h, &1}))
         {from_b, _} = Native.step(b, now, Enum.map(for_b, &{:received, :a@h, &1}))
 
-        carry(
+        exchange(
           {a, from_a},
           {b, from_b},
           now,
-          {told_a ++ notices(from_a), told_b ++ notices(from_b)}
+          {notices_a ++ notices(from_a), notices_b ++ notices(from_b)}
         )
     end
   end
@@ -59,40 +59,40 @@ defmodule Tiebeam.NativeTest do
   test "two cores discover each other" do
     a = new(%{metadata: "zone=1"})
     b = new(%{node: :b@h, incarnation: 6})
-    {told_a, told_b} = connect(a, b, 1_000)
+    {notices_a, notices_b} = connect(a, b, 1_000)
 
     assert [{:up, %Member{node: :b@h, kind: :beam, status: :alive, creation: 1, incarnation: 6}}] =
-             told_a
+             notices_a
 
     assert [{:up, %Member{node: :a@h, incarnation: 5, metadata: "zone=1", round_trip: nil}}] =
-             told_b
+             notices_b
 
     assert Native.view(a) == Native.view(b)
   end
 
   test "a foreign cluster is rejected by name" do
-    {told_a, told_b} = connect(new(), new(%{node: :b@h, cluster: "blue"}), 1)
-    assert told_a == [{:refused, :b@h, "blue"}]
-    assert told_b == [{:refused, :a@h, "default"}]
+    {notices_a, notices_b} = connect(new(), new(%{node: :b@h, cluster: "blue"}), 1)
+    assert notices_a == [{:refused, :b@h, "blue"}]
+    assert notices_b == [{:refused, :a@h, "default"}]
   end
 
   test "a silent member becomes suspect, then down" do
     [a, b] = [new(), new(%{node: :b@h})]
     connect(a, b, 1_000)
     {actions, deadline} = Native.step(a, 2_000, [{:disconnected, :b@h}])
-    told = notices(actions) ++ wake(a, deadline, 60_000_000)
+    notices = notices(actions) ++ wake(a, deadline, 60_000_000)
 
     assert [{:suspect, %Member{node: :b@h}}, {:down, %Member{node: :b@h, status: :dead}} | _] =
-             told
+             notices
   end
 
   # Wakes the core at every deadline until `until`, and returns the notices.
-  defp wake(cluster, deadline, until, told \\ []) do
+  defp wake(cluster, deadline, until, notices \\ []) do
     if deadline > until do
-      told
+      notices
     else
       {actions, next} = Native.step(cluster, deadline, [:woke])
-      wake(cluster, next, until, told ++ notices(actions))
+      wake(cluster, next, until, notices ++ notices(actions))
     end
   end
 
@@ -247,11 +247,11 @@ defmodule Tiebeam.NativeTest do
 
   test "an invalid node name is skipped" do
     # The formatter of Elixir 1.14 would unquote a literal, which later versions then reject.
-    for odd <- [:odd, String.to_atom("日本@h")] do
+    for invalid <- [:odd, String.to_atom("日本@h")] do
       assert {[{:send, :b@h, _}], _} =
                Native.step(new(), 1, [
-                 {:connected, odd, true},
-                 {:sampled, odd, 5},
+                 {:connected, invalid, true},
+                 {:sampled, invalid, 5},
                  {:connected, :b@h, true}
                ])
     end

@@ -15,7 +15,7 @@ defmodule Tiebeam.OutboxTest do
     %{outbox: start_supervised!({Outbox, cluster: @cluster})}
   end
 
-  defp start_here(name, group \\ nil) do
+  defp start_local(name, group \\ nil) do
     :ok = Till.start(@cluster, name, group)
     on_exit(fn -> Till.stop(name) end)
   end
@@ -23,7 +23,7 @@ defmodule Tiebeam.OutboxTest do
   test "a message survives a missing or crashed receiver" do
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
     assert Outbox.count(@cluster) == 1
-    start_here("till")
+    start_local("till")
     assert_receive {:asked, first, :tea}
     send(first, :crash)
     assert_receive {:asked, second, :tea} when second != first
@@ -36,31 +36,31 @@ defmodule Tiebeam.OutboxTest do
   test "messages survive a reload from an older state", %{outbox: outbox} do
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
     :sys.replace_state(outbox, &Map.delete(&1, :copies))
-    start_here("till")
-    assert_receive {:asked, till, :tea}
-    send(till, :handle)
+    start_local("till")
+    assert_receive {:asked, receiver, :tea}
+    send(receiver, :handle)
     eventually(fn -> Outbox.count(@cluster) == 0 end)
   end
 
   test "queued messages keep their order" do
     for n <- 1..20, do: :ok = Outbox.send(@cluster, "till", {:ask, self(), n})
-    start_here("till")
+    start_local("till")
     for n <- 21..40, do: :ok = Outbox.send(@cluster, "till", {:ask, self(), n})
 
-    asked =
+    received =
       for _ <- 1..40 do
-        assert_receive {:asked, till, n}
-        send(till, :handle)
+        assert_receive {:asked, receiver, n}
+        send(receiver, :handle)
         n
       end
 
-    assert asked == Enum.to_list(1..40)
+    assert received == Enum.to_list(1..40)
   end
 
   test "each receiver handles a message once despite lost replies" do
     peer = BeamMember.start(Net.name("b"), join: [node()], cluster: "outbox")
     :ok = Beam.on(peer, Till, :start, [@cluster, "there", "tills"])
-    start_here("here", "tills")
+    start_local("here", "tills")
     eventually(fn -> Registry.whereis(@cluster, "there") != nil end)
 
     :ok = Outbox.send(@cluster, "there", {:cut, node()})
@@ -77,12 +77,12 @@ defmodule Tiebeam.OutboxTest do
   end
 
   test "forwarder and cluster restarts cause no duplicates", %{outbox: outbox} do
-    start_here("till")
+    start_local("till")
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
-    assert_receive {:asked, till, :tea}
-    [courier] = Map.values(:sys.get_state(outbox).couriers)
-    Process.exit(courier, :kill)
-    send(till, :handle)
+    assert_receive {:asked, receiver, :tea}
+    [forwarder] = Map.values(:sys.get_state(outbox).forwarders)
+    Process.exit(forwarder, :kill)
+    send(receiver, :handle)
     :ok = Outbox.send(@cluster, "till", :news)
     eventually(fn -> Outbox.count(@cluster) == 0 end)
     assert Till.handled() == [:news, :tea]
@@ -95,9 +95,9 @@ defmodule Tiebeam.OutboxTest do
 
   # Sends more messages than a receiver's per-sender deduplication window holds.
   test "a slow receiver blocks no others" do
-    start_here("till")
+    start_local("till")
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
-    assert_receive {:asked, till, :tea}
+    assert_receive {:asked, handler, :tea}
 
     quick = fn quick, handled ->
       receive do
@@ -109,8 +109,8 @@ defmodule Tiebeam.OutboxTest do
             Inbox.handle(@cluster, delivery, handled, fn n, handled -> handled + n end)
           )
 
-        {:handled, asker} ->
-          send(asker, {:handled, handled})
+        {:handled, caller} ->
+          send(caller, {:handled, handled})
       end
     end
 
@@ -121,8 +121,8 @@ defmodule Tiebeam.OutboxTest do
     send(receiver, {:handled, self()})
     assert_receive {:handled, 70_000}
 
-    send(till, :crash)
-    assert_receive {:asked, next, :tea} when next != till, 10_000
+    send(handler, :crash)
+    assert_receive {:asked, next, :tea} when next != handler, 10_000
     send(next, :handle)
     eventually(fn -> Outbox.count(@cluster) == 0 end)
     assert Till.handled() == [:tea]
@@ -132,12 +132,12 @@ defmodule Tiebeam.OutboxTest do
     rust = RustMember.start(Net.name("r"), join: [node()], cluster: "outbox", args: ["--fixture"])
     :ok = Outbox.send(@cluster, "there", {:ask, 7})
     eventually(fn -> Tiebeam.member(@cluster, rust.node) != nil end)
-    till = :erpc.call(rust.node, :fixture, :till, ["there"])
+    receiver = :erpc.call(rust.node, :fixture, :till, ["there"])
     eventually(fn -> Outbox.count(@cluster) == 0 end)
-    assert GenServer.call(till, :handled) == [{:ask, 7}]
+    assert GenServer.call(receiver, :handled) == [{:ask, 7}]
 
     :ok = :erpc.call(rust.node, :fixture, :post, ["here", {:cut, rust.node}])
-    start_here("here")
+    start_local("here")
     eventually(fn -> Till.handled() == [{:cut, rust.node}] end)
     eventually(fn -> rust.node in Node.list() end)
     :ok = :erpc.call(rust.node, :fixture, :posted, [])
@@ -148,8 +148,8 @@ defmodule Tiebeam.OutboxTest do
     large = :binary.copy("x", 40 * 1024 * 1024)
     assert Outbox.publish(@cluster, "nobody", :news) == {:ok, 0}
     # No process can have these names.
-    assert {:error, {:invalid_name, _why}} = Outbox.send(@cluster, %{room: & &1}, :tea)
-    assert {:error, {:invalid_name, _why}} = Outbox.publish(@cluster, & &1, :tea)
+    assert {:error, {:invalid_name, _reason}} = Outbox.send(@cluster, %{room: & &1}, :tea)
+    assert {:error, {:invalid_name, _reason}} = Outbox.publish(@cluster, & &1, :tea)
 
     assert {:error, {:too_long, :name, _, _}} =
              Outbox.send(@cluster, String.duplicate("x", 2_000), :tea)
@@ -161,11 +161,11 @@ defmodule Tiebeam.OutboxTest do
     eventually(fn -> Outbox.count(@cluster) == 0 end)
 
     # A message whose receiver never replies also expires.
-    start_here("till")
+    start_local("till")
     :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea}, retention: 500)
-    assert_receive {:asked, till, :tea}
+    assert_receive {:asked, receiver, :tea}
     eventually(fn -> Outbox.count(@cluster) == 0 end)
-    send(till, :handle)
+    send(receiver, :handle)
     stop_supervised!({Outbox, @cluster})
     assert Outbox.send(@cluster, "later", :tea) == {:error, :not_started}
   end

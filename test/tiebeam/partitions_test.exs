@@ -10,12 +10,12 @@ defmodule Tiebeam.PartitionsTest do
   setup do
     hosts = Namespaces.start(5)
     Enum.each(hosts, &Namespaces.start_epmd/1)
-    places = for host <- hosts, do: Cluster.place(host.host, host.through)
-    nodes = Cluster.start([:beam, :beam, :plain, :rust, :rust], places: places)
-    %{hosts: hosts, nodes: Enum.zip_with(nodes, hosts, &Map.put(&1, :place, &2))}
+    locations = for host <- hosts, do: Cluster.location(host.host, host.wrapper)
+    nodes = Cluster.start([:beam, :beam, :plain, :rust, :rust], locations: locations)
+    %{hosts: hosts, nodes: Enum.zip_with(nodes, hosts, &Map.put(&1, :location, &2))}
   end
 
-  defp places(nodes), do: Enum.map(nodes, & &1.place)
+  defp locations(nodes), do: Enum.map(nodes, & &1.location)
 
   # The time limit in milliseconds. OTP's net ticks take at least 45 s, so they cannot be the
   # cause.
@@ -25,13 +25,13 @@ defmodule Tiebeam.PartitionsTest do
   # frozen node.
   @watched 12_000
 
-  # Returns which of `nodes` the members among `judges` declared dead since then:
-  # `[{judge, judged}]`.
-  defp verdicts(judges, nodes, since) do
-    for judge <- Cluster.members(judges),
+  # Returns which of `nodes` the members among `observers` declared dead since then:
+  # `[{observer, subject}]`.
+  defp verdicts(observers, nodes, since) do
+    for observer <- Cluster.members(observers),
         node <- nodes,
-        {_, :down} <- Cluster.told(judge, node, since),
-        do: {judge.node, node.node}
+        {_, :down} <- Cluster.changes(observer, node, since),
+        do: {observer.node, node.node}
   end
 
   # Heals the network, and checks that all nodes list all others, are connected to them, and stay
@@ -39,16 +39,21 @@ defmodule Tiebeam.PartitionsTest do
   defp heal(hosts, nodes) do
     assert Namespaces.dropped(hosts) > 0
     Namespaces.drop(hosts, [])
-    Cluster.complete(nodes)
+    Cluster.await_mesh(nodes)
     since = Cluster.now()
     Process.sleep(3_000)
     assert verdicts(nodes, nodes, since) == []
-    assert Cluster.complete?(nodes)
+    assert Cluster.full_mesh?(nodes)
   end
 
   test "a broken link causes no deaths", %{hosts: hosts, nodes: [a, _, _, d, _] = nodes} do
     since = Cluster.now()
-    Namespaces.drop(hosts, [{:cut, places([a]), places([d])}, {:cut, places([d]), places([a])}])
+
+    Namespaces.drop(hosts, [
+      {:cut, locations([a]), locations([d])},
+      {:cut, locations([d]), locations([a])}
+    ])
+
     Process.sleep(@watched)
     assert verdicts(nodes, nodes, since) == []
     for node <- nodes, do: assert(Cluster.lost(node, nodes) == [])
@@ -60,7 +65,7 @@ defmodule Tiebeam.PartitionsTest do
     nodes: [a, _, _, d, _] = nodes
   } do
     since = Cluster.now()
-    Namespaces.drop(hosts, [{:cut, places([a]), places([d])}])
+    Namespaces.drop(hosts, [{:cut, locations([a]), locations([d])}])
     Process.sleep(@watched)
     assert verdicts(nodes, nodes, since) == []
     for node <- nodes, do: assert(Cluster.lost(node, nodes) == [])
@@ -83,11 +88,11 @@ defmodule Tiebeam.PartitionsTest do
     since = Cluster.now()
 
     Namespaces.drop(hosts, [
-      {:cut, places(minority), places(majority)},
-      {:cut, places(majority), places(minority)}
+      {:cut, locations(minority), locations(majority)},
+      {:cut, locations(majority), locations(minority)}
     ])
 
-    Cluster.complete(majority, @before_ticks)
+    Cluster.await_mesh(majority, @before_ticks)
     Process.sleep(3_000)
 
     # Each side keeps its own nodes. The minority evicts no node, because it may be the isolated
@@ -111,17 +116,17 @@ defmodule Tiebeam.PartitionsTest do
   end
 
   test "an isolated node evicts no peers and rejoins", %{hosts: hosts, nodes: nodes} do
-    [lonely | others] = [Enum.at(nodes, 1) | List.delete_at(nodes, 1)]
+    [isolated | others] = [Enum.at(nodes, 1) | List.delete_at(nodes, 1)]
     since = Cluster.now()
 
     Namespaces.drop(hosts, [
-      {:cut, places([lonely]), places(others)},
-      {:cut, places(others), places([lonely])}
+      {:cut, locations([isolated]), locations(others)},
+      {:cut, locations(others), locations([isolated])}
     ])
 
-    Cluster.complete(others, @before_ticks)
+    Cluster.await_mesh(others, @before_ticks)
     assert verdicts(others, others, since) == []
-    assert verdicts([lonely], nodes, since) == []
+    assert verdicts([isolated], nodes, since) == []
     heal(hosts, nodes)
     assert verdicts(others, others, since) == []
   end

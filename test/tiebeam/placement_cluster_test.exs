@@ -17,7 +17,7 @@ defmodule Tiebeam.PlacementClusterTest do
   defp ring(node, name, function, arguments \\ []),
     do: Beam.on(node, Ring, function, [{@cluster, name} | arguments], 60_000)
 
-  defp order(node, name, function, arguments),
+  defp admin(node, name, function, arguments),
     do: Beam.on(node, Placement, function, [{@cluster, {:ring, name}} | arguments], 60_000)
 
   # Waits until nothing is left to move, and each node has this many partitions. Returns the
@@ -62,25 +62,28 @@ defmodule Tiebeam.PlacementClusterTest do
     end
 
     # A node with twice the weight gets twice the share, and the others only release partitions.
-    assert order(one, "r", :weight, [third, 200]) == :ok
+    assert admin(one, "r", :weight, [third, 200]) == :ok
     [_, _, more] = second_shares = shares(nodes, "r", [3, 3, 6])
-    for {was, is} <- Enum.zip(Enum.take(first, 2), second_shares), do: assert(is -- was == [])
+
+    for {previous, current} <- Enum.zip(Enum.take(first, 2), second_shares),
+        do: assert(current -- previous == [])
+
     assert List.last(first) -- more == []
 
     # A manually moved partition stays pinned.
     moved = hd(more)
-    assert order(one, "r", :move, [moved, second]) == :ok
+    assert admin(one, "r", :move, [moved, second]) == :ok
     eventually(fn -> match?({^second, _}, ring(one, "r", :owner, [moved])) end)
-    assert order(three, "r", :weight, [third, 100]) == :ok
+    assert admin(three, "r", :weight, [third, 100]) == :ok
     [_, with_moved, _] = shares(nodes, "r", [4, 4, 4])
     assert moved in with_moved
 
     # A cordoned node keeps its partitions when another node drains.
-    assert order(three, "r", :cordon, [second]) == :ok
+    assert admin(three, "r", :cordon, [second]) == :ok
     assert Beam.on(one, Placement, :drain, [@cluster, third], 60_000) == :ok
     [_, kept, _] = shares(nodes, "r", [8, 4, 0])
     assert kept == with_moved
-    assert order(one, "r", :uncordon, [second]) == :ok
+    assert admin(one, "r", :uncordon, [second]) == :ok
     shares(nodes, "r", [6, 6, 0])
     # A draining node follows no partitions.
     eventually(fn -> Beam.on(three, Placed, :followed, ["r"]) == [] end)
@@ -101,9 +104,9 @@ defmodule Tiebeam.PlacementClusterTest do
         do: start_ring(node, [labels: [zone: zone]] ++ label)
 
     shares(nodes, "z", [0, 8, 0])
-    assert order(one, "z", :label, [third, [zone: "b"]]) == :ok
+    assert admin(one, "z", :label, [third, [zone: "b"]]) == :ok
     shares(nodes, "z", [0, 4, 4])
-    assert order(one, "z", :label, [second, [zone: "a"]]) == :ok
+    assert admin(one, "z", :label, [second, [zone: "a"]]) == :ok
     shares(nodes, "z", [0, 0, 8])
 
     # Within the threshold, nothing moves without an admin request.
@@ -122,7 +125,7 @@ defmodule Tiebeam.PlacementClusterTest do
     assert ring(one, "t", :owned) == Enum.to_list(0..7)
     refute ring(one, "t", :rebalancing?)
     eventually(fn -> length(ring(two, "t", :members)) == 2 end)
-    assert order(two, "t", :rebalance, []) == :ok
+    assert admin(two, "t", :rebalance, []) == :ok
     shares(Enum.take(nodes, 2), "t", [4, 4])
   end
 end

@@ -11,7 +11,7 @@ defmodule Tiebeam.PlacementTest do
   @task {@cluster, {:ring, "placed"}}
   @vectors Path.expand("../../native/tiebeam_node/tests/vectors/placement.txt", __DIR__)
 
-  setup_all do: Support.Alone.lead(@cluster)
+  setup_all do: Support.Alone.start(@cluster)
 
   # Waits for the registry to remove the previous test's ring.
   setup do
@@ -46,67 +46,77 @@ defmodule Tiebeam.PlacementTest do
 
     assert length(lines) > 30
 
-    for [hex, meant] <- Enum.chunk_every(lines, 2) do
-      said = hex |> Base.decode16!(case: :lower) |> :erlang.binary_to_term() |> Participant.of()
+    for [hex, expected] <- Enum.chunk_every(lines, 2) do
+      participant =
+        hex
+        |> Base.decode16!(case: :lower)
+        |> :erlang.binary_to_term()
+        |> Participant.from_metadata()
 
       labels =
-        said.labels |> Enum.sort() |> Enum.map_join(",", fn {key, value} -> "#{key}:#{value}" end)
+        participant.labels
+        |> Enum.sort()
+        |> Enum.map_join(",", fn {key, value} -> "#{key}:#{value}" end)
 
-      %{weight: weight, draining: draining, cordoned: cordoned, pinned: pinned} = said
+      %{weight: weight, draining: draining, cordoned: cordoned, pinned: pinned} = participant
 
-      assert meant ==
+      assert expected ==
                "weight=#{weight} labels=#{labels} draining=#{draining} cordoned=#{cordoned} pinned=#{Enum.join(pinned, ",")}"
 
       # A participant round-trips through its metadata.
-      assert Participant.of(Participant.metadata(said)) == said
+      assert Participant.from_metadata(Participant.metadata(participant)) == participant
     end
   end
 
   test "weights and policies reach the core's planner" do
     [a, b, c] = nodes = [:a@h, :b@h, :c@h]
 
-    turns = fn policy, said ->
-      participants = for node <- nodes, into: %{}, do: {node, Participant.of(said[node] || %{})}
-      view = View.new({:ring, "r"}, 8, 8, Policy.of!(policy, []), %{0 => b}, participants)
+    plan = fn policy, participant ->
+      participants =
+        for node <- nodes,
+            into: %{},
+            do: {node, Participant.from_metadata(participant[node] || %{})}
+
+      view = View.new({:ring, "r"}, 8, 8, Policy.new!(policy, []), %{0 => b}, participants)
 
       for node <- nodes do
-        {release, acquire, again, {last, under_way, by_hand}} =
+        {release, acquire, retry_at, {last, in_progress, manual?}} =
           Native.turn(view, node, 1_000, {nil, [], false}, false)
 
-        assert {again, last, by_hand} == {nil, nil, false}
-        assert under_way == release
+        assert {retry_at, last, manual?} == {nil, nil, false}
+        assert in_progress == release
         {length(release), length(acquire)}
       end
     end
 
-    assert turns.([], %{a => %{weight: 300}, b => %{weight: 400}}) == [{0, 3}, {0, 3}, {0, 1}]
-    assert turns.([on: [a, c]], %{}) == [{0, 4}, {1, 0}, {0, 3}]
+    assert plan.([], %{a => %{weight: 300}, b => %{weight: 400}}) == [{0, 3}, {0, 3}, {0, 1}]
+    assert plan.([on: [a, c]], %{}) == [{0, 4}, {1, 0}, {0, 3}]
 
-    assert turns.([label: [zone: "x"]], %{b => %{labels: %{"zone" => "x"}}}) == [
+    assert plan.([label: [zone: "x"]], %{b => %{labels: %{"zone" => "x"}}}) == [
              {0, 0},
              {0, 7},
              {0, 0}
            ]
 
-    assert turns.([label: [zone: "x", zone: "y"]], %{b => %{labels: %{"zone" => "y"}}}) == [
+    assert plan.([label: [zone: "x", zone: "y"]], %{b => %{labels: %{"zone" => "y"}}}) == [
              {0, 0},
              {0, 7},
              {0, 0}
            ]
 
     # The result is the same as with only the other nodes.
-    assert turns.([avoid: %{"zone" => "x"}], %{b => %{labels: %{"zone" => "x"}}}) ==
-             turns.([on: [a, c]], %{})
+    assert plan.([avoid: %{"zone" => "x"}], %{b => %{labels: %{"zone" => "x"}}}) ==
+             plan.([on: [a, c]], %{})
 
-    assert turns.([], %{a => %{cordoned: true}, c => %{draining: true}}) == [
+    assert plan.([], %{a => %{cordoned: true}, c => %{draining: true}}) == [
              {0, 0},
              {0, 7},
              {0, 0}
            ]
 
-    assert [_, {1, _}, _] = turns.([], %{c => %{pinned: [0]}})
+    assert [_, {1, _}, _] = plan.([], %{c => %{pinned: [0]}})
     two = %{a => %{labels: %{"zone" => "x"}}, c => %{labels: %{"zone" => "x"}}}
-    assert turns.([prefer: [zone: "x"]], two) == [{0, 3}, {0, 1}, {0, 3}]
+    assert plan.([prefer: [zone: "x"]], two) == [{0, 3}, {0, 1}, {0, 3}]
   end
 
   test "a concurrent duplicate start returns :already_started" do
@@ -118,21 +128,21 @@ defmodule Tiebeam.PlacementTest do
             Pool.start_link(cluster: @cluster, name: "placed", child: {Agent, fn -> 1 end})
           end
         ] do
-      me = self()
+      parent = self()
 
       pids =
         for _ <- 1..4 do
           spawn(fn ->
             Process.flag(:trap_exit, true)
-            send(me, {self(), start.()})
+            send(parent, {self(), start.()})
             # The ring is linked to this process.
             receive do: (:stop -> exit(:shutdown))
           end)
         end
 
-      answers = for pid <- pids, do: receive(do: ({^pid, answer} -> answer))
-      assert [{:ok, started}] = Enum.filter(answers, &match?({:ok, _}, &1))
-      assert Enum.count(answers, &(&1 == {:error, {:already_started, started}})) == 3
+      replies = for pid <- pids, do: receive(do: ({^pid, reply} -> reply))
+      assert [{:ok, started}] = Enum.filter(replies, &match?({:ok, _}, &1))
+      assert Enum.count(replies, &(&1 == {:error, {:already_started, started}})) == 3
       monitor = Process.monitor(started)
       for pid <- pids, do: send(pid, :stop)
       assert_receive {:DOWN, ^monitor, :process, _, _}, 60_000

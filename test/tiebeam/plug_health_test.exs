@@ -75,9 +75,9 @@ defmodule Tiebeam.Plug.HealthTest do
   end
 
   test "a lone node is ready unless a dial fails" do
-    stranger = Beam.start_peer(Net.name("stranger"), cookie: "another").node
+    outsider = Beam.start_peer(Net.name("stranger"), cookie: "another").node
 
-    for {name, other, status} <- [{First, Net.name("nobody"), 200}, {Lost, stranger, 503}] do
+    for {name, other, status} <- [{First, Net.name("nobody"), 200}, {Lost, outsider, 503}] do
       process = Module.concat(name, Process)
 
       start_supervised!(
@@ -106,24 +106,24 @@ defmodule Tiebeam.Plug.HealthTest do
 
   @tag :full
   test "failed discovery blocks readiness, but empty discovery does not" do
-    told = fn answers ->
-      {ToldDiscovery, answers: ToldDiscovery.answers(answers), interval: 20}
+    scripted = fn script ->
+      {ToldDiscovery, script: ToldDiscovery.start_script(script), interval: 20}
     end
 
     # The discovered node is unresponsive, which takes a while to detect.
-    silence = {ToldDiscovery, :connect, [self(), fn -> Process.sleep(:infinity) end]}
-    {ToldDiscovery, found} = told.([{:ok, [:"a@192.0.2.1"]}])
+    hanging_connect = {ToldDiscovery, :connect, [self(), fn -> Process.sleep(:infinity) end]}
+    {ToldDiscovery, found} = scripted.([{:ok, [:"a@192.0.2.1"]}])
 
     searches = [
-      {Dialling, {ToldDiscovery, [connect: silence] ++ found}, 503},
-      {Forbidden, told.([{:error, :forbidden}]), 503},
-      {Crashing, told.([:raise]), 503},
+      {Dialling, {ToldDiscovery, [connect: hanging_connect] ++ found}, 503},
+      {Forbidden, scripted.([{:error, :forbidden}]), 503},
+      {Crashing, scripted.([:raise]), 503},
       {Unanswered, Waiting, 503},
       # A strategy with `interval: 0` blocks until it finds a node.
       {Patient, {Waiting, interval: 0}, 200},
-      {Hearing, {Waiting, interval: 0, found: [:"b@192.0.2.1"], connect: silence}, 503},
-      {Empty, told.([{:ok, []}]), 200},
-      {Recovered, told.([{:error, :not_yet}, {:ok, []}]), 200}
+      {Hearing, {Waiting, interval: 0, found: [:"b@192.0.2.1"], connect: hanging_connect}, 503},
+      {Empty, scripted.([{:ok, []}]), 200},
+      {Recovered, scripted.([{:error, :not_yet}, {:ok, []}]), 200}
     ]
 
     for {name, discovery, status} <- searches do
@@ -135,7 +135,7 @@ defmodule Tiebeam.Plug.HealthTest do
       )
 
       with {ToldDiscovery, options} <- discovery,
-           do: eventually(fn -> ToldDiscovery.looks(options[:answers]) > 2 end)
+           do: eventually(fn -> ToldDiscovery.lookup_count(options[:script]) > 2 end)
 
       # The server would set this after ten seconds.
       :ets.insert(name, {:readiness, :alone})
@@ -161,7 +161,7 @@ defmodule Tiebeam.Plug.HealthTest do
 
     # The only lookup completes before the node gets its name.
     for {cluster, found} <- [{LateAlone, []}, {LateDialling, [Net.name("silent")]}] do
-      connect = {ToldDiscovery, :dial_silence, []}
+      connect = {ToldDiscovery, :hang, []}
       discovery = [{Static, nodes: found, interval: 600_000, connect: connect}]
 
       options = [
@@ -171,7 +171,7 @@ defmodule Tiebeam.Plug.HealthTest do
       ]
 
       {:ok, _pid} = Beam.start_child(node, {Tiebeam, [discovery: discovery] ++ options})
-      eventually(fn -> state.(cluster).sight != :blind end)
+      eventually(fn -> state.(cluster).status != :pending end)
     end
 
     # The server would set this after ten seconds.
@@ -213,7 +213,7 @@ defmodule Tiebeam.Plug.HealthTest do
       for {{Connector, 0}, pid, _, _} <- on.(Supervisor, :which_children, [ByEpmd]), do: pid
 
     eventually(fn ->
-      match?({:no_epmd, [{"127.0.0.9", _}]}, on.(:sys, :get_state, [connector]).told)
+      match?({:no_epmd, [{"127.0.0.9", _}]}, on.(:sys, :get_state, [connector]).last_error)
     end)
 
     on.(:ets, :insert, [ByEpmd, {:readiness, :alone}])
@@ -231,7 +231,7 @@ defmodule Tiebeam.Plug.HealthTest do
     {:ok, _} = BeamMember.start_tiebeam(first, voters: [first.node, second])
     cluster = Test.Cluster
 
-    assert Beam.on(first, Unreached, :why, [cluster, second]) =~
+    assert Beam.on(first, Unreached, :diagnose, [cluster, second]) =~
              "no node is listening at 127.0.0.3, port"
 
     Beam.on(first, :ets, :insert, [cluster, {:readiness, :alone}])

@@ -9,7 +9,7 @@ defmodule Tiebeam.PoolTest do
   @cluster MyApp.Cluster
   @pool {@cluster, "p"}
 
-  setup_all do: Support.Alone.lead(@cluster)
+  setup_all do: Support.Alone.start(@cluster)
 
   # Waits for the registry to remove the previous test's workers.
   setup do
@@ -191,7 +191,7 @@ defmodule Tiebeam.PoolTest do
   end
 
   test "a worker hanging at startup is killed" do
-    me = self()
+    parent = self()
 
     child = %{
       id: :hangs,
@@ -199,7 +199,7 @@ defmodule Tiebeam.PoolTest do
         {Agent, :start_link,
          [
            fn ->
-             send(me, {:hangs, self()})
+             send(parent, {:hangs, self()})
              Process.sleep(:infinity)
            end
          ]}
@@ -218,12 +218,12 @@ defmodule Tiebeam.PoolTest do
   end
 
   test "the pool's release timeout overrides the worker's shutdown" do
-    me = self()
+    parent = self()
 
     run = fn ->
       Process.flag(:trap_exit, true)
-      send(me, :runs)
-      receive do: ({:EXIT, _supervisor, :shutdown} -> send(me, :ended_well))
+      send(parent, :runs)
+      receive do: ({:EXIT, _supervisor, :shutdown} -> send(parent, :ended_well))
     end
 
     start(child: %{id: :slow, start: {Task, :start_link, [run]}, shutdown: :brutal_kill})

@@ -16,7 +16,7 @@ defmodule Tiebeam.RegistryClaimTest do
 
   defp idle, do: spawn_link(fn -> Process.sleep(:infinity) end)
 
-  defp under_way do
+  defp in_flight do
     {_process, counter, _open} = Registry.Claim.gate(@cluster)
     :atomics.get(counter, 1)
   end
@@ -38,12 +38,12 @@ defmodule Tiebeam.RegistryClaimTest do
         end
 
       for caller <- callers, do: send(caller, :go)
-      answers = for caller <- callers, do: assert_receive({^caller, _answer}, 30_000)
-      assert [{winner, :ok}] = for({_caller, :ok} = answer <- answers, do: answer)
+      replies = for caller <- callers, do: assert_receive({^caller, _reply}, 30_000)
+      assert [{winner, :ok}] = for({_caller, :ok} = reply <- replies, do: reply)
 
-      for {caller, answer} <- answers,
+      for {caller, reply} <- replies,
           caller != winner,
-          do: assert(answer == {:error, {:taken, winner}})
+          do: assert(reply == {:error, {:taken, winner}})
 
       assert Registry.whereis(@cluster, {:race, round}) == winner
     end
@@ -83,7 +83,7 @@ defmodule Tiebeam.RegistryClaimTest do
 
     # Flush any requests from dead callers, which the server handles in order.
     :sys.get_state(Table.process(@cluster))
-    eventually(fn -> under_way() == 0 and claimed() == 0 end)
+    eventually(fn -> in_flight() == 0 and claimed() == 0 end)
     names = Registry.names(@cluster)
     assert Registry.count(@cluster) == length(names)
     # Unregistering each name proves that the core knows it.
@@ -105,7 +105,7 @@ defmodule Tiebeam.RegistryClaimTest do
     assert :ok = Registry.register(@cluster, :wanted, other)
     assert Registry.whereis(@cluster, :wanted) == other
     eventually(fn -> Registry.names(@cluster) == [:wanted] end)
-    eventually(fn -> under_way() == 0 end)
+    eventually(fn -> in_flight() == 0 end)
   end
 
   @tag :capture_log
@@ -116,7 +116,7 @@ defmodule Tiebeam.RegistryClaimTest do
     :erlang.suspend_process(server)
     names = for n <- 1..100, do: {:kept, n}
     for name <- names, do: assert(:ok = Registry.register(@cluster, name, pid))
-    assert under_way() == 100
+    assert in_flight() == 100
     Process.exit(server, :kill)
     eventually(fn -> Process.whereis(Table.process(@cluster)) not in [nil, server] end)
 
@@ -126,14 +126,14 @@ defmodule Tiebeam.RegistryClaimTest do
 
     assert Registry.count(@cluster) == 100
     for name <- names, do: assert(Registry.unregister(@cluster, name) == :ok)
-    eventually(fn -> under_way() == 0 end)
+    eventually(fn -> in_flight() == 0 end)
   end
 
   @tag options: [entries_per_scope: 600]
   test "a nearly full table enforces its exact limit" do
     pid = idle()
 
-    answers =
+    replies =
       1..16
       |> Enum.map(fn caller ->
         Task.async(fn -> for n <- 1..100, do: Registry.register(@cluster, {caller, n}, pid) end)
@@ -142,7 +142,7 @@ defmodule Tiebeam.RegistryClaimTest do
       |> Enum.concat()
       |> Enum.frequencies()
 
-    assert answers == %{:ok => 600, {:error, {:scope_full, 600}} => 1000}
+    assert replies == %{:ok => 600, {:error, {:scope_full, 600}} => 1000}
     assert Registry.count(@cluster) == 600
     assert length(Registry.names(@cluster)) == 600
   end

@@ -14,7 +14,7 @@ defmodule Tiebeam.RegistryClusterTest do
     first = BeamMember.start(Net.name("b"))
     others = for _ <- 2..count//1, do: BeamMember.start(Net.name("b"), join: [first.node])
     members = [first | others]
-    joined(members)
+    await_joined(members)
     members
   end
 
@@ -105,56 +105,60 @@ defmodule Tiebeam.RegistryClusterTest do
     [a, b] = start(2)
     plain = Beam.start_peer(Net.name("p"))
     true = Beam.on(plain, :net_kernel, :connect_node, [a.node])
-    ask = fn request -> Beam.on(plain, :gen_server, :call, [{:tiebeam, a.node}, request]) end
+    call = fn request -> Beam.on(plain, :gen_server, :call, [{:tiebeam, a.node}, request]) end
 
-    guest = Beam.on(plain, :erlang, :spawn, [:timer, :sleep, [:infinity]])
-    assert ask.({:register, :default, "guest", guest, %{from: :plain}}) == :ok
-    assert ask.({:lookup, :default, "guest"}) == {guest, %{from: :plain}}
-    eventually(fn -> on(b, :lookup, ["guest"]) == {guest, %{from: :plain}} end)
+    remote_holder = Beam.on(plain, :erlang, :spawn, [:timer, :sleep, [:infinity]])
+    assert call.({:register, :default, "guest", remote_holder, %{from: :plain}}) == :ok
+    assert call.({:lookup, :default, "guest"}) == {remote_holder, %{from: :plain}}
+    eventually(fn -> on(b, :lookup, ["guest"]) == {remote_holder, %{from: :plain}} end)
 
     [{_, pid, :ok}] = register(b, ["host"])
-    eventually(fn -> ask.({:whereis, :default, "host"}) == pid end)
-    assert ask.({:register, :default, "host", guest}) == {:error, {:taken, pid}}
-    assert {:error, {:invalid, _}} = ask.({:register, :default, fn -> :no_name end, guest})
+    eventually(fn -> call.({:whereis, :default, "host"}) == pid end)
+    assert call.({:register, :default, "host", remote_holder}) == {:error, {:taken, pid}}
+
+    assert {:error, {:invalid, _}} =
+             call.({:register, :default, fn -> :no_name end, remote_holder})
+
     # Other nodes must not remove the names of a node's own processes.
-    [{_, own, :ok}] = register(a, ["own"])
-    assert {:error, {:invalid, text}} = ask.({:unregister, :default, "own"})
+    [{_, local, :ok}] = register(a, ["own"])
+    assert {:error, {:invalid, text}} = call.({:unregister, :default, "own"})
     assert text =~ "only that node"
-    assert on(a, :whereis, ["own"]) == own
-    assert group(a, :join, [:g, own]) == :ok
-    assert {:error, {:invalid, _}} = ask.({:leave, :default, :g, own})
-    assert group(a, :members, [:g]) == [own]
-    assert ask.({:unregister, :default, "host"}) == {:error, {:taken, pid}}
-    assert ask.({:register, :default, "second", guest}) == :ok
-    assert ask.({:unregister, :default, "second"}) == :ok
+    assert on(a, :whereis, ["own"]) == local
+    assert group(a, :join, [:g, local]) == :ok
+    assert {:error, {:invalid, _}} = call.({:leave, :default, :g, local})
+    assert group(a, :members, [:g]) == [local]
+    assert call.({:unregister, :default, "host"}) == {:error, {:taken, pid}}
+    assert call.({:register, :default, "second", remote_holder}) == :ok
+    assert call.({:unregister, :default, "second"}) == :ok
     # Other nodes cannot use the internal requests of local callers.
-    assert ask.(
+    assert call.(
              {:registry, {:unregister, :default, :erlang.term_to_binary("guest"), nil}, nil, nil,
               nil}
            ) ==
              {:error, :unknown_request}
 
     # The member that registered the process monitors it.
-    Beam.on(plain, :erlang, :exit, [guest, :kill])
+    Beam.on(plain, :erlang, :exit, [remote_holder, :kill])
     for peer <- [a, b], do: eventually(fn -> on(peer, :whereis, ["guest"]) == nil end)
-    assert ask.({:unregister, :default, "guest"}) == {:error, :unknown}
+    assert call.({:unregister, :default, "guest"}) == {:error, :unknown}
   end
 
   test "a plain node's membership lasts while any owner does" do
     [a, b] = members = start(2)
     plain = Beam.start_peer(Net.name("p"))
-    guest = Beam.on(plain, :erlang, :spawn, [:timer, :sleep, [:infinity]])
+    remote_holder = Beam.on(plain, :erlang, :spawn, [:timer, :sleep, [:infinity]])
 
     for peer <- members do
       true = Beam.on(plain, :net_kernel, :connect_node, [peer.node])
 
       assert Beam.on(plain, :gen_server, :call, [
                {:tiebeam, peer.node},
-               {:join, :default, "g", guest}
+               {:join, :default, "g", remote_holder}
              ]) == :ok
 
       # The row records the member that handled the last request.
-      for peer <- members, do: eventually(fn -> group(peer, :members, ["g"]) == [guest] end)
+      for peer <- members,
+          do: eventually(fn -> group(peer, :members, ["g"]) == [remote_holder] end)
     end
 
     # This member's restarted server does not find its own entry in the row.
@@ -165,7 +169,7 @@ defmodule Tiebeam.RegistryClusterTest do
     eventually(fn -> on(a, :whereis, ["marker"]) == marker end)
     BeamMember.kill(b)
     eventually(fn -> on(a, :whereis, ["marker"]) == nil end)
-    assert group(a, :members, ["g"]) == [guest]
+    assert group(a, :members, ["g"]) == [remote_holder]
   end
 
   # A Rust CLI node registers names and groups on request.
@@ -179,19 +183,19 @@ defmodule Tiebeam.RegistryClusterTest do
     [{_, pid, :ok}] = register(a, [{"beam", 1}])
 
     eventually(fn ->
-      Support.RustMember.ask(rust, {:lookup, :default, {"beam", 1}}) == {pid, a.node}
+      Support.RustMember.call(rust, {:lookup, :default, {"beam", 1}}) == {pid, a.node}
     end)
 
     assert group(a, :join, [:g, pid, :from_beam]) == :ok
-    eventually(fn -> Support.RustMember.ask(rust, {:members, :default, :g}) == [pid] end)
-    assert Support.RustMember.ask(rust, {:groups, :default}) == [{:g, [{pid, :from_beam}]}]
+    eventually(fn -> Support.RustMember.call(rust, {:members, :default, :g}) == [pid] end)
+    assert Support.RustMember.call(rust, {:groups, :default}) == [{:g, [{pid, :from_beam}]}]
 
     # The Rust node registers and monitors the process, and a BEAM node calls it by name.
     {:ok, agent} = Agent.start(fn -> :answer end)
-    assert Support.RustMember.ask(rust, {:register, :default, :agent, agent, "meta"}) == :ok
+    assert Support.RustMember.call(rust, {:register, :default, :agent, agent, "meta"}) == :ok
 
     assert {:error, {:taken, ^pid}} =
-             Support.RustMember.ask(rust, {:register, :default, {"beam", 1}, agent})
+             Support.RustMember.call(rust, {:register, :default, {"beam", 1}, agent})
 
     for peer <- [a, b], do: eventually(fn -> on(peer, :lookup, [:agent]) == {agent, "meta"} end)
     via = {:via, Registry, {@cluster, :agent}}
@@ -201,15 +205,15 @@ defmodule Tiebeam.RegistryClusterTest do
     for peer <- [a, b], do: eventually(fn -> on(peer, :whereis, [:agent]) == nil end)
 
     Beam.on(a, :erlang, :exit, [pid, :kill])
-    eventually(fn -> Support.RustMember.ask(rust, {:names, :default}) == [] end)
+    eventually(fn -> Support.RustMember.call(rust, {:names, :default}) == [] end)
   end
 
   test "a Rust node's new Unicode scope replicates" do
     [a] = start(1)
     rust = Support.RustMember.start(Net.name("r"), join: [a.node], args: ["--profile", "fast"])
     server = Beam.on(a, Process, :whereis, [:tiebeam])
-    assert Support.RustMember.ask(rust, {:register, "部屋", :first, self(), nil}) == :ok
-    assert Support.RustMember.ask(rust, {:register, :default, :second, self(), nil}) == :ok
+    assert Support.RustMember.call(rust, {:register, "部屋", :first, self(), nil}) == :ok
+    assert Support.RustMember.call(rust, {:register, :default, :second, self(), nil}) == :ok
 
     # Names replicate in order. Polling for the first one would create the atom.
     eventually(fn -> on(a, :whereis, [:second]) == self() end)
@@ -220,24 +224,24 @@ defmodule Tiebeam.RegistryClusterTest do
   test "a healed netsplit resolves conflicts and notifies losers" do
     [a, b, c] = members = start(3)
     cut([a], [b, c])
-    both = for n <- 1..1_000, do: {:both, n}
-    ours = for n <- 1..200, do: {:ours, n}
-    theirs = for n <- 1..200, do: {:theirs, n}
-    on_a = register(a, both)
-    on_b = register(b, both)
-    for {_, _, answer} <- on_a ++ on_b, do: assert(answer == :ok)
+    conflicting = for n <- 1..1_000, do: {:both, n}
+    names_a = for n <- 1..200, do: {:ours, n}
+    names_b = for n <- 1..200, do: {:theirs, n}
+    on_a = register(a, conflicting)
+    on_b = register(b, conflicting)
+    for {_, _, reply} <- on_a ++ on_b, do: assert(reply == :ok)
 
     one_side =
-      for {peer, names} <- [{a, ours}, {c, theirs}], entry <- register(peer, names), do: entry
+      for {peer, names} <- [{a, names_a}, {c, names_b}], entry <- register(peer, names), do: entry
 
     pids_a = for {_, pid, _} <- on_a, do: pid
     pids_b = for {_, pid, _} <- on_b, do: pid
-    eventually(fn -> view(a, both) == pids_a and view(c, both) == pids_b end)
+    eventually(fn -> view(a, conflicting) == pids_a and view(c, conflicting) == pids_b end)
     heal([a], [b, c])
 
     views =
       eventually(fn ->
-        [view | others] = for peer <- members, do: view(peer, both)
+        [view | others] = for peer <- members, do: view(peer, conflicting)
         if Enum.all?(others, &(&1 == view)) and nil not in view, do: view
       end)
 
@@ -251,15 +255,15 @@ defmodule Tiebeam.RegistryClusterTest do
     assert length(losers) == 1_000
 
     # Each loser was notified once, with the current holder, and none was stopped.
-    told = fn ->
-      for peer <- [a, b], {pid, event} <- Beam.on(peer, Names, :told, []), do: {pid, event}
+    events = fn ->
+      for peer <- [a, b], {pid, event} <- Beam.on(peer, Names, :events, []), do: {pid, event}
     end
 
-    eventually(fn -> length(told.()) >= 1_000 end)
+    eventually(fn -> length(events.()) >= 1_000 end)
 
-    assert Enum.sort(told.()) ==
+    assert Enum.sort(events.()) ==
              Enum.sort(
-               for {name, winner, one, other} <- Enum.zip([both, winners, pids_a, pids_b]),
+               for {name, winner, one, other} <- Enum.zip([conflicting, winners, pids_a, pids_b]),
                    loser = if(winner == one, do: other, else: one),
                    do: {loser, {:lost, :default, name, winner}}
              )
@@ -269,7 +273,10 @@ defmodule Tiebeam.RegistryClusterTest do
 
     # Names from only one side are on all nodes.
     for peer <- members do
-      eventually(fn -> view(peer, ours ++ theirs) == for({_, pid, :ok} <- one_side, do: pid) end)
+      eventually(fn ->
+        view(peer, names_a ++ names_b) == for({_, pid, :ok} <- one_side, do: pid)
+      end)
+
       eventually(fn -> on(peer, :count, []) == 1_400 end)
     end
   end
@@ -294,29 +301,32 @@ defmodule Tiebeam.RegistryClusterTest do
 
     pids = [pid.(wait_a), pid.(wait_b)]
 
-    [kept] =
+    [winner] =
       eventually(fn ->
         with [[p], [p]] <- Enum.map(members, &view(&1, [:wait])), do: [p], else: (_ -> nil)
       end)
 
-    [waiting] = pids -- [kept]
+    [waiting] = pids -- [winner]
     at = if node(waiting) == a.node, do: a, else: b
 
     eventually(fn ->
-      {waiting, {:lost, :default, :wait, kept}} in Beam.on(at, Names, :told, [])
+      {waiting, {:lost, :default, :wait, winner}} in Beam.on(at, Names, :events, [])
     end)
 
     holder = if at == a, do: b, else: a
-    Beam.on(holder, :erlang, :exit, [kept, :kill])
+    Beam.on(holder, :erlang, :exit, [winner, :kill])
     for peer <- members, do: eventually(fn -> on(peer, :whereis, [:wait]) == waiting end)
-    eventually(fn -> {waiting, {:promoted, :default, :wait}} in Beam.on(at, Names, :told, []) end)
+
+    eventually(fn ->
+      {waiting, {:promoted, :default, :wait}} in Beam.on(at, Names, :events, [])
+    end)
   end
 
   test "a custom resolver picks the winner" do
     [a, b] = members = start(2)
     cut([a], [b])
 
-    [mine_a, mine_b] =
+    [entries_a, entries_b] =
       for peer <- members, do: register(peer, [:last], resolve: {Names, :last_node})
 
     for peer <- members,
@@ -328,7 +338,7 @@ defmodule Tiebeam.RegistryClusterTest do
     heal([a], [b])
 
     {_, last, _} =
-      [mine_a, mine_b] |> List.flatten() |> Enum.max_by(fn {_, pid, _} -> node(pid) end)
+      [entries_a, entries_b] |> List.flatten() |> Enum.max_by(fn {_, pid, _} -> node(pid) end)
 
     for peer <- members, do: eventually(fn -> view(peer, [:last, :neither]) == [last, nil] end)
 
@@ -342,7 +352,7 @@ defmodule Tiebeam.RegistryClusterTest do
         do:
           eventually(fn ->
             Enum.any?(
-              Beam.on(peer, Names, :told, []),
+              Beam.on(peer, Names, :events, []),
               &match?({_, {:lost, _, :neither, nil}}, &1)
             )
           end)

@@ -12,7 +12,7 @@ defmodule Tiebeam.RegistryConflictsTest do
   defp start(options \\ []) do
     a = BeamMember.start(Net.name("a"), options)
     b = BeamMember.start(Net.name("b"), [join: [a.node]] ++ options)
-    joined([a, b])
+    await_joined([a, b])
     cut([a], [b])
     [a, b]
   end
@@ -47,11 +47,11 @@ defmodule Tiebeam.RegistryConflictsTest do
     heal([a], [b])
 
     for {name, [one, other]} <- Enum.zip(names, Enum.zip_with(started, & &1)) do
-      kept = holder(members, name)
-      [lost] = [one, other] -- [kept]
-      [at_lost, at_kept] = if node(lost) == a.node, do: [a, b], else: [b, a]
-      eventually(fn -> not alive?(at_lost, lost) end)
-      assert alive?(at_kept, kept)
+      winner = holder(members, name)
+      [lost] = [one, other] -- [winner]
+      [loser_node, winner_node] = if node(lost) == a.node, do: [a, b], else: [b, a]
+      eventually(fn -> not alive?(loser_node, lost) end)
+      assert alive?(winner_node, winner)
     end
 
     # The process that asked to be notified continues.
@@ -72,8 +72,8 @@ defmodule Tiebeam.RegistryConflictsTest do
       end
 
     heal([a], [b])
-    kept = holder(members, {:plain, 1})
-    for {peer, pid} <- pids, do: eventually(fn -> alive?(peer, pid) == (pid == kept) end)
+    winner = holder(members, {:plain, 1})
+    for {peer, pid} <- pids, do: eventually(fn -> alive?(peer, pid) == (pid == winner) end)
   end
 
   test "a new node cannot take an existing name" do
@@ -84,11 +84,11 @@ defmodule Tiebeam.RegistryConflictsTest do
     old = BeamMember.start(Net.name("b"))
     pids = register.(old, Enum.to_list(1..10) ++ ["db"])
     new = BeamMember.start(Net.name("a"))
-    [_rival] = register.(new, ["db"])
+    [_contender] = register.(new, ["db"])
     # Names keep their age across a server restart.
     crash_server(old)
     true = Beam.on(new, Node, :connect, [old.node])
-    joined([old, new])
+    await_joined([old, new])
     eventually(fn -> on(new, Registry, :whereis, [1]) == hd(pids) end)
     assert holder([old, new], "db") == List.last(pids)
   end
@@ -102,9 +102,9 @@ defmodule Tiebeam.RegistryConflictsTest do
     new = BeamMember.start(Net.name("b"))
     [first] = register.(new)
     crash_server(old)
-    [_rival] = register.(old)
+    [_contender] = register.(old)
     true = Beam.on(new, Node, :connect, [old.node])
-    joined([old, new])
+    await_joined([old, new])
     assert holder([old, new], "db") == first
   end
 
@@ -136,11 +136,11 @@ defmodule Tiebeam.RegistryConflictsTest do
     [a, b] = members = start(on_conflict: :standby)
     [[one], [other]] = for peer <- members, do: on(peer, Rivals, :start, [[{:plain, 1}]])
     heal([a], [b])
-    kept = holder(members, {:plain, 1})
-    [waiting] = [one, other] -- [kept]
-    [at_waiting, at_kept] = if node(waiting) == a.node, do: [a, b], else: [b, a]
+    winner = holder(members, {:plain, 1})
+    [waiting] = [one, other] -- [winner]
+    [at_waiting, winner_node] = if node(waiting) == a.node, do: [a, b], else: [b, a]
     assert alive?(at_waiting, waiting)
-    Beam.on(at_kept, :erlang, :exit, [kept, :kill])
+    Beam.on(winner_node, :erlang, :exit, [winner, :kill])
     eventually(fn -> on(at_waiting, Registry, :whereis, [{:plain, 1}]) == waiting end)
   end
 end

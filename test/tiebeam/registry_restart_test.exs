@@ -64,7 +64,7 @@ defmodule Tiebeam.RegistryRestartTest do
     child = start_child(:strong)
     server = Process.whereis(:tiebeam)
 
-    %{names: %{holders: %{watcher: watcher}}, membership: %{hosts: hosts}} =
+    %{names: %{holders: %{watcher: watcher}}, membership: %{port_probe: port_probe}} =
       :sys.get_state(server)
 
     start = &elem(Starts.start({:via, Registry, {@cluster, :some, &1}}), 1)
@@ -73,7 +73,7 @@ defmodule Tiebeam.RegistryRestartTest do
     :sys.suspend(watcher)
     unmonitored = start.(3)
     Agent.stop(exits_before)
-    for pid <- [watcher, hosts], do: Process.exit(pid, :kill)
+    for pid <- [watcher, port_probe], do: Process.exit(pid, :kill)
     for pid <- [exits_after, unmonitored], do: Agent.stop(pid)
 
     eventually(fn -> Registry.count(@cluster, scope: :some) == 0 end)

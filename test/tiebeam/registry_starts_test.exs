@@ -11,7 +11,7 @@ defmodule Tiebeam.RegistryStartsTest do
     nodes = BeamMember.start_voters(count)
     registry = {GlobalRegistry, keys: :unique, name: Names, cluster: @cluster}
     for node <- nodes, do: {:ok, _pid} = Beam.start_child(node, registry)
-    Split.joined(nodes)
+    Split.await_joined(nodes)
     nodes
   end
 
@@ -28,8 +28,8 @@ defmodule Tiebeam.RegistryStartsTest do
   test "starts skip exited holders and stay exclusive" do
     [a, b] = nodes = start_nodes(2)
 
-    for round <- 1..10, look_up? <- [true, false], name <- names({round, look_up?}) do
-      assert {:ok, pid} = Beam.on(a, Starts, :replace, [b.node, name, look_up?])
+    for round <- 1..10, lookup? <- [true, false], name <- names({round, lookup?}) do
+      assert {:ok, pid} = Beam.on(a, Starts, :replace, [b.node, name, lookup?])
       eventually(fn -> Beam.on(b, GenServer, :whereis, [name]) == pid end)
       assert Beam.on(b, Starts, :start, [name]) == {:error, {:already_started, pid}}
     end

@@ -27,7 +27,7 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
   end
 
   # Registers and unregisters every name in two scopes, and returns the reported registrations.
-  defp heard do
+  defp received_events do
     for scope <- [:default, :other], name <- @names do
       :ok = Registry.register(@cluster, name, self(), nil, scope: scope)
       :ok = Registry.unregister(@cluster, name, scope: scope)
@@ -55,11 +55,11 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
           {[scope: :other], for(name <- @names, do: {:other, name})}
         ] do
       :ok = Registry.subscribe(@cluster, options)
-      assert heard() === expected
+      assert received_events() === expected
       :ok = Registry.unsubscribe(@cluster, options)
     end
 
-    assert heard() == []
+    assert received_events() == []
     refute_received {:tiebeam, _cluster, _event}
   end
 
@@ -71,12 +71,12 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
     server = Process.whereis(:tiebeam)
     Process.exit(server, :kill)
     eventually(fn -> Process.whereis(:tiebeam) not in [nil, server] end)
-    assert heard() === [default: 1.0, default: "room", default: "room:1"]
+    assert received_events() === [default: 1.0, default: "room", default: "room:1"]
 
     :ok = Group.join(@cluster, "room:2", self())
     assert_received {:tiebeam, @cluster, {:joined, :default, "room:2", _pid, nil}}
     :ok = Registry.unsubscribe(@cluster)
-    assert heard() == []
+    assert received_events() == []
   end
 
   test "subscriptions are removed when their process exits" do
@@ -84,7 +84,7 @@ defmodule Tiebeam.RegistrySubscriptionsTest do
       Task.async(fn -> for name <- @names, do: Registry.subscribe(@cluster, name: name) end)
     )
 
-    eventually(fn -> :sys.get_state(:tiebeam).names.audience.subscriptions.topics == %{} end)
+    eventually(fn -> :sys.get_state(:tiebeam).names.notifier.subscriptions.topics == %{} end)
     assert :ets.match(Tiebeam.Table.index_of(@cluster), {{:watcher, :_, :_}}) == []
   end
 

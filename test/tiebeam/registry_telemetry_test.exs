@@ -8,7 +8,7 @@ defmodule Tiebeam.RegistryTelemetryTest do
   alias Tiebeam.{Group, Registry}
 
   @cluster BeamMember.cluster()
-  @soon 30_000
+  @timeout 30_000
 
   setup do
     Support.Telemetry.start()
@@ -24,7 +24,9 @@ defmodule Tiebeam.RegistryTelemetryTest do
   defp receive_count(_event, 0), do: :ok
 
   defp receive_count(event, left) do
-    assert_receive {[:tiebeam, :registry, ^event], %{count: count}, %{cluster: @cluster}}, @soon
+    assert_receive {[:tiebeam, :registry, ^event], %{count: count}, %{cluster: @cluster}},
+                   @timeout
+
     receive_count(event, left - count)
   end
 
@@ -49,7 +51,7 @@ defmodule Tiebeam.RegistryTelemetryTest do
 
     assert_receive {[:tiebeam, :registry, :purge], %{names: 3, memberships: 0, duration: _},
                     %{node: ^node, reason: :down}},
-                   @soon
+                   @timeout
   end
 
   test "a name conflict emits an event" do
@@ -59,11 +61,11 @@ defmodule Tiebeam.RegistryTelemetryTest do
     # Allow for clock skew, which arises if a node is preempted while reading its clocks.
     Process.sleep(100)
     :ok = Registry.register(@cluster, :disputed, self())
-    me = self()
+    parent = self()
     true = Node.connect(peer.node)
 
     assert_receive {[:tiebeam, :registry, :conflict], %{count: 1},
-                    %{scope: :default, name: :disputed, pid: ^me, kept: ^older}},
-                   @soon
+                    %{scope: :default, name: :disputed, pid: ^parent, kept: ^older}},
+                   @timeout
   end
 end

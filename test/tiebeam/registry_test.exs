@@ -209,16 +209,16 @@ defmodule Tiebeam.RegistryTest do
 
       dead = spawn(fn -> Registry.await(@cluster, {:later, 0}, timeout: :infinity) end)
       # All callers are waiting.
-      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.audience.waiters) == 11 end)
+      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.notifier.waiters) == 11 end)
       Process.exit(dead, :kill)
-      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.audience.waiters) == 10 end)
+      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.notifier.waiters) == 10 end)
       for n <- 0..1, do: :ok = Registry.register(@cluster, {:later, n}, self(), n)
 
       assert Enum.sort(Task.await_many(waiting, 60_000)) ==
                Enum.sort(for n <- 1..10, do: {:ok, self(), rem(n, 2)})
 
       assert {:error, :timeout} = Registry.await(@cluster, :never, timeout: 0)
-      assert %{waiters: w, awaited: a} = :sys.get_state(:tiebeam).names.audience
+      assert %{waiters: w, awaited: a} = :sys.get_state(:tiebeam).names.notifier
       assert {w, a} == {%{}, %{}}
     end
 
@@ -232,7 +232,7 @@ defmodule Tiebeam.RegistryTest do
       eventually(fn -> not Process.alive?(first) end)
 
       waiting = Task.async(fn -> Registry.await(@cluster, "db") end)
-      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.audience.waiters) == 1 end)
+      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.notifier.waiters) == 1 end)
       successor = idle()
       :ok = Registry.register(@cluster, "db", successor)
       assert Task.await(waiting) == {:ok, successor, nil}
@@ -453,10 +453,10 @@ defmodule Tiebeam.RegistryTest do
       test = self()
       silent = spawn(fn -> receive do: ({:"$gen_call", _from, :name} -> send(test, :asked)) end)
       :ok = Group.join(@cluster, "all", silent)
-      answers = Map.new(Group.call(@cluster, "all", :name, timeout: 60_000))
+      replies = Map.new(Group.call(@cluster, "all", :name, timeout: 60_000))
       assert_received :asked
-      assert map_size(answers) == 21 and match?({:error, _}, answers[silent])
-      assert Enum.all?(members, fn {pid, n} -> answers[pid] == {:ok, n} end)
+      assert map_size(replies) == 21 and match?({:error, _}, replies[silent])
+      assert Enum.all?(members, fn {pid, n} -> replies[pid] == {:ok, n} end)
       eventually(fn -> length(Group.members(@cluster, "all")) == 20 end)
       stopped = Group.call(@cluster, "all", :stop, timeout: 60_000)
 
@@ -467,8 +467,8 @@ defmodule Tiebeam.RegistryTest do
     test "members beyond the concurrency limit are reached" do
       members = for n <- 1..2_500, do: n |> Member.start() |> elem(1)
       for pid <- members, do: :ok = Group.join(@cluster, "many", pid)
-      answers = Group.call(@cluster, "many", :name, timeout: 60_000)
-      assert answers |> Enum.map(&elem(&1, 1)) |> Enum.sort() == for(n <- 1..2_500, do: {:ok, n})
+      replies = Group.call(@cluster, "many", :name, timeout: 60_000)
+      assert replies |> Enum.map(&elem(&1, 1)) |> Enum.sort() == for(n <- 1..2_500, do: {:ok, n})
       for pid <- members, do: Process.exit(pid, :kill)
     end
 
@@ -563,11 +563,11 @@ defmodule Tiebeam.RegistryTest do
     end
 
     test "invalid options raise at compile time" do
-      for {options, words} <- [
+      for {options, message} <- [
             {[], ~r/needs the option :cluster/},
             {[cluster: C, on_conflict: :x], ~r/:on_conflict cannot be :x/}
           ] do
-        assert_raise ArgumentError, words, fn ->
+        assert_raise ArgumentError, message, fn ->
           Code.eval_quoted(
             quote do: defmodule(Wrong, do: use(Tiebeam.Registry, unquote(options)))
           )
@@ -643,10 +643,10 @@ defmodule Tiebeam.RegistryTest do
       |> Task.await_many(60_000)
       |> Enum.reduce(&Map.merge(&1, &2, fn _, a, b -> a + b end))
 
-    {answered, failed} = Enum.split_with(seen, &match?({{:answered, _pid}, _}, &1))
+    {replied, failed} = Enum.split_with(seen, &match?({{:answered, _pid}, _}, &1))
     assert Keyword.keys(failed) -- [:noproc, :killed] == []
-    assert for({{:answered, pid}, _} <- answered, do: pid) -- [last | pids] == []
-    assert length(Enum.uniq(pids)) == 1_000 and answered != []
+    assert for({{:answered, pid}, _} <- replied, do: pid) -- [last | pids] == []
+    assert length(Enum.uniq(pids)) == 1_000 and replied != []
     assert Process.alive?(supervisor)
     assert [{_, pid, _, _}] = Supervisor.which_children(supervisor)
     assert Registry.whereis(@cluster, {:child, 1}) == pid
@@ -654,7 +654,7 @@ defmodule Tiebeam.RegistryTest do
   end
 
   defp call_until(name, stop, seen) do
-    saw =
+    observed =
       try do
         {:answered, GenServer.call(name, :who)}
       catch
@@ -663,7 +663,7 @@ defmodule Tiebeam.RegistryTest do
         kind, reason -> {kind, reason}
       end
 
-    seen = Map.update(seen, saw, 1, &(&1 + 1))
+    seen = Map.update(seen, observed, 1, &(&1 + 1))
     if :atomics.get(stop, 1) == 1, do: seen, else: call_until(name, stop, seen)
   end
 end

@@ -24,20 +24,22 @@ defmodule Tiebeam.ReloadTest do
     b = BeamMember.start(Net.name("b"), join: [a.node])
     put(a, 0)
     [name] = on(a, Rivals, :start, [[{:plain, 1}]])
-    works = on(a, Support.LongWorks, :start, [])
-    eventually(fn -> on(a, Support.LongWorks, :running, [works]) end)
-    before = {server(a), on(a, Support.LongWorks, :running, [works])}
+    workloads = on(a, Support.LongWorks, :start, [])
+    eventually(fn -> on(a, Support.LongWorks, :running, [workloads]) end)
+    before = {server(a), on(a, Support.LongWorks, :running, [workloads])}
     Process.monitor({:leader_caller, a.node})
 
     # A process on a plain node, monitored by the member.
-    guest = spawn(fn -> Process.sleep(:infinity) end)
-    assert GenServer.call({:tiebeam, a.node}, {:register, :default, "guest", guest}) == :ok
+    remote_holder = spawn(fn -> Process.sleep(:infinity) end)
+
+    assert GenServer.call({:tiebeam, a.node}, {:register, :default, "guest", remote_holder}) ==
+             :ok
 
     for round <- 1..4 do
       assert Beam.on(a, Reloading, :reload, []) == []
       # Waiting processes need this time to enter the latest code.
       Process.sleep(1_500)
-      assert {server(a), on(a, Support.LongWorks, :running, [works])} == before
+      assert {server(a), on(a, Support.LongWorks, :running, [workloads])} == before
       put(a, round)
       assert on(a, Registry, :whereis, [{:plain, 1}]) == name
       assert on(b, Registry, :whereis, [{:plain, 1}]) == name
@@ -45,13 +47,13 @@ defmodule Tiebeam.ReloadTest do
 
     # It exits if the node's lease expires, but a code purge must not kill it.
     refute_received {:DOWN, _, :process, {:leader_caller, _}, :killed}
-    assert on(b, Registry, :whereis, ["guest"]) == guest
-    Process.exit(guest, :kill)
+    assert on(b, Registry, :whereis, ["guest"]) == remote_holder
+    Process.exit(remote_holder, :kill)
     eventually(fn -> on(b, Registry, :whereis, ["guest"]) == nil end)
   end
 
   test "a NIF reload preserves names, data and discovery" do
-    directory = Support.Scratch.folder()
+    directory = Support.Scratch.dir()
     late = Net.name("late")
     discovery = [{Tiebeam.Discovery.Static, nodes: [late], interval: 50}]
     data = Path.join(directory, "data")
@@ -75,12 +77,12 @@ defmodule Tiebeam.ReloadTest do
   end
 
   test "a reloaded NIF opens the store despite pending writes" do
-    directory = Support.Scratch.folder()
+    directory = Support.Scratch.dir()
     a = BeamMember.start(Net.name("a"), expect: 1, data_dir: Path.join(directory, "data"))
     put(a, :kept)
     store = Beam.on(a, Process, :whereis, [Tiebeam.Leadership.Store.process(@cluster)])
     :ok = Beam.on(a, :sys, :suspend, [store])
-    assert {:error, _why} = on(a, KV, :put, ["other", 1, [timeout: 100]])
+    assert {:error, _reason} = on(a, KV, :put, ["other", 1, [timeout: 100]])
 
     eventually(fn ->
       Beam.on(a, Process, :info, [store, :message_queue_len]) != {:message_queue_len, 0}
@@ -113,22 +115,22 @@ defmodule Tiebeam.ReloadTest do
     {before, server} = {connector.(), server(a)}
 
     for {module, function} <- [
-          {Tiebeam.Table.Readiness, :put_blind},
-          {Tiebeam.Discovery.Epmd, :nobody?}
+          {Tiebeam.Table.Readiness, :put_discovery_pending},
+          {Tiebeam.Discovery.Epmd, :no_nodes?}
         ],
         do: :ok = Beam.on(a, Reloading, :load_without, [module, function])
 
     Beam.on(a, Process, :exit, [before, :kill])
     next = eventually(fn -> with ^before <- connector.(), do: nil end)
-    eventually(fn -> Beam.on(a, :sys, :get_state, [next]).told != nil end)
+    eventually(fn -> Beam.on(a, :sys, :get_state, [next]).last_error != nil end)
     assert Beam.on(a, Reloading, :reload, []) == []
-    eventually(fn -> Beam.on(a, :sys, :get_state, [next]).sight == :clear end)
+    eventually(fn -> Beam.on(a, :sys, :get_state, [next]).status == :complete end)
     assert {connector.(), server(a)} == {next, server}
   end
 
   @tag :full
   test "rings and singletons survive a NIF reload" do
-    directory = Support.Scratch.folder()
+    directory = Support.Scratch.dir()
     a = BeamMember.start(Net.name("a"), expect: 1, data_dir: Path.join(directory, "data"))
     put(a, 0)
     options = [cluster: @cluster, name: "r", partitions: 4, settle: 10]

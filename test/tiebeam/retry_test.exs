@@ -5,16 +5,16 @@ defmodule Tiebeam.RetryTest do
   alias Tiebeam.Retry
 
   # Returns the result of `run`, and how often the function was called.
-  defp counted(policy, answer, retryable) do
+  defp counted(policy, result, retryable) do
     {:ok, count} = Agent.start_link(fn -> 0 end)
 
     call = fn ->
       Agent.update(count, &(&1 + 1))
-      answer
+      result
     end
 
-    answer = if retryable, do: Retry.run(policy, call, retryable), else: Retry.run(policy, call)
-    {Agent.get(count, & &1), answer}
+    result = if retryable, do: Retry.run(policy, call, retryable), else: Retry.run(policy, call)
+    {Agent.get(count, & &1), result}
   end
 
   test "only errors without side effects are retried" do
@@ -32,18 +32,18 @@ defmodule Tiebeam.RetryTest do
   end
 
   test "every jitter stays within its bounds" do
-    for jitter <- [:none, :full, :equal, :decorrelated], chance <- [0.0, 0.3, 1.0] do
+    for jitter <- [:none, :full, :equal, :decorrelated], random <- [0.0, 0.3, 1.0] do
       policy = Retry.new(attempts: 50, delay: 100, max: 2_000, jitter: jitter)
-      pauses = Retry.delays(policy, fn -> chance end)
-      assert length(pauses) == 49
-      plain = Retry.delays(%{policy | jitter: :none})
+      delays = Retry.delays(policy, fn -> random end)
+      assert length(delays) == 49
+      base = Retry.delays(%{policy | jitter: :none})
 
-      for {pause, plain, last} <- Enum.zip([pauses, plain, [0 | pauses]]) do
+      for {delay, base, last} <- Enum.zip([delays, base, [0 | delays]]) do
         case jitter do
-          :none -> assert pause == plain
-          :full -> assert pause in 0..plain
-          :equal -> assert pause in div(plain, 2)..plain
-          :decorrelated -> assert pause in 100..min(2_000, 3 * max(last, 100))
+          :none -> assert delay == base
+          :full -> assert delay in 0..base
+          :equal -> assert delay in div(base, 2)..base
+          :decorrelated -> assert delay in 100..min(2_000, 3 * max(last, 100))
         end
       end
     end

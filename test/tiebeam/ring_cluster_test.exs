@@ -182,7 +182,7 @@ defmodule Tiebeam.RingClusterTest do
     assert Enum.sort(for {_, {:ok, host}} <- pool(one, :call, [:node, [route: :all]]), do: host) ==
              Enum.sort(hosts)
 
-    everywhere = fn nodes ->
+    on_all_nodes = fn nodes ->
       names = Enum.sort(for node <- nodes, do: node.node)
 
       eventually(fn ->
@@ -193,7 +193,7 @@ defmodule Tiebeam.RingClusterTest do
       end)
     end
 
-    everywhere.(nodes)
+    on_all_nodes.(nodes)
     {:ok, leader, _term} = BeamMember.leader(one)
 
     assert Beam.on(one, Pool, :call, [{@cluster, "all"}, :node, [route: :leader]]) ==
@@ -210,7 +210,7 @@ defmodule Tiebeam.RingClusterTest do
     BeamMember.kill(victim)
     rest = List.delete(nodes, victim)
     {:ok, _} = two_workers(rest, [victim.node])
-    everywhere.(rest)
+    on_all_nodes.(rest)
 
     # In a graceful stop, other nodes stop finding the worker before it exits.
     assert pool(hd(rest), :drain) == :ok
@@ -228,11 +228,11 @@ defmodule Tiebeam.RingClusterTest do
     {:ok, _} = Beam.start_child(node, {Pool, options})
   end
 
-  # Waits until all nodes see the same two workers, neither of them on a node in `gone`.
-  defp two_workers(nodes, gone) do
+  # Waits until all nodes see the same two workers, neither of them on a node in `stopped`.
+  defp two_workers(nodes, stopped) do
     eventually(fn ->
       with [[_, _] = workers] <- nodes |> Enum.map(&Enum.sort(pool(&1, :workers))) |> Enum.uniq(),
-           false <- Enum.any?(workers, &(node(&1) in gone)),
+           false <- Enum.any?(workers, &(node(&1) in stopped)),
            do: {:ok, workers},
            else: (_ -> nil)
     end)

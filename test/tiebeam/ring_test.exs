@@ -10,7 +10,7 @@ defmodule Tiebeam.RingTest do
   @cluster MyApp.Cluster
   @ring {@cluster, "r"}
 
-  setup_all do: Support.Alone.lead(@cluster)
+  setup_all do: Support.Alone.start(@cluster)
 
   # Waits for the registry to remove the previous test's ring.
   setup do
@@ -33,7 +33,7 @@ defmodule Tiebeam.RingTest do
   defp settled,
     do: eventually(fn -> Ring.members(@ring) == [node()] and not Ring.rebalancing?(@ring) end)
 
-  defp manager, do: Tiebeam.Placement.Manager.of_this_node(@cluster, :ring, "r")
+  defp manager, do: Tiebeam.Placement.Manager.whereis(@cluster, :ring, "r")
 
   test "a single node owns and releases every partition" do
     start()
@@ -92,11 +92,11 @@ defmodule Tiebeam.RingTest do
   test "calls and casts reach the key's partition" do
     start()
     keys = for i <- 1..50, do: {:user, i}
-    me = node()
+    local = node()
 
     for key <- keys do
       partition = Tiebeam.Placement.partition(key, 8)
-      assert Ring.call(@ring, key, {:put, key}, 30_000) == {:ok, {:put, partition, me}}
+      assert Ring.call(@ring, key, {:put, key}, 30_000) == {:ok, {:put, partition, local}}
     end
 
     for key <- keys, do: assert(Ring.call(@ring, key, :get) == {:ok, key})
@@ -185,11 +185,11 @@ defmodule Tiebeam.RingTest do
     manager = start(lost_timeout: 30_000)
     {:ok, _} = Ring.call(@ring, "a", {:put, 1}, 30_000)
     settled()
-    late = LateNews.hold(manager)
+    delayed_down = LateNews.hold(manager)
     Process.exit(Process.whereis(:tiebeam), :kill)
     for partition <- 0..7, do: assert_receive({:release, ^partition, _, :lost}, 30_000)
-    eventually(fn -> :sys.get_state(manager).asked != %{} end)
-    LateNews.tell(late)
+    eventually(fn -> :sys.get_state(manager).pending != %{} end)
+    LateNews.deliver(delayed_down)
     for key <- 1..50, do: assert(Ring.call(@ring, key, :get, 60_000) == {:ok, nil})
   end
 

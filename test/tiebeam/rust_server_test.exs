@@ -16,26 +16,26 @@ defmodule Tiebeam.RustServerTest do
   end
 
   test "a server detects a caller's timeout", %{u: u} do
-    me = self()
+    parent = self()
 
     for server <- @servers do
-      assert {:timeout, _} = catch_exit(GenServer.call({server, u.node}, {:wait, me}, 50))
-      assert_receive {:given_up, ^me}, 60_000
+      assert {:timeout, _} = catch_exit(GenServer.call({server, u.node}, {:wait, parent}, 50))
+      assert_receive {:given_up, ^parent}, 60_000
     end
   end
 
   test "a server detects a pool caller's timeout", %{u: u} do
-    me = self()
+    parent = self()
     server = {:stream, u.node}
-    assert [{^server, {:error, :timeout}}] = Tiebeam.Courier.call([server], {:wait, me}, 50)
-    assert_receive {:given_up, ^me}, 60_000
+    assert [{^server, {:error, :timeout}}] = Tiebeam.Courier.call([server], {:wait, parent}, 50)
+    assert_receive {:given_up, ^parent}, 60_000
   end
 
   test "a server detects a killed caller", %{u: u} do
-    me = self()
+    parent = self()
 
     for server <- @servers do
-      caller = spawn(fn -> GenServer.call({server, u.node}, {:wait, me}, :infinity) end)
+      caller = spawn(fn -> GenServer.call({server, u.node}, {:wait, parent}, :infinity) end)
       refute_receive {:given_up, ^caller}, 50
       Process.exit(caller, :kill)
       assert_receive {:given_up, ^caller}, 60_000

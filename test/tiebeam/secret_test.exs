@@ -12,7 +12,7 @@ defmodule Tiebeam.SecretTest do
 
   # Whether a term contains the secret, as Elixir or Erlang print it: as text, list or numbers.
   # For gossip the key counts, too.
-  defp shown?(term) do
+  defp leaks?(term) do
     printed = [
       inspect(term, limit: :infinity, printable_limit: :infinity),
       :io_lib.format("~p ~w", [term, term])
@@ -29,7 +29,7 @@ defmodule Tiebeam.SecretTest do
 
   test "the leak check detects a planted secret" do
     for term <- [@secret, {:a, [@secret]}, to_charlist(@secret), "error: #{@secret}"],
-        do: assert(shown?(term))
+        do: assert(leaks?(term))
   end
 
   test "option errors omit secrets" do
@@ -45,11 +45,11 @@ defmodule Tiebeam.SecretTest do
         discovery <- [entry, [entry]] do
       error = catch_error(Tiebeam.start_link(name: __MODULE__.Wrong, discovery: discovery))
       assert %ArgumentError{} = error
-      refute shown?(Exception.message(error))
+      refute leaks?(Exception.message(error))
     end
 
     error = catch_error(Command.start_link(run: ["true"], env: %{"TOKEN" => [@secret]}))
-    refute shown?(Exception.message(error))
+    refute leaks?(Exception.message(error))
   end
 
   @tag skip: Multicast.skip()
@@ -58,13 +58,13 @@ defmodule Tiebeam.SecretTest do
     gossip = {Gossip, secret: @secret, port: Multicast.port!(), multicast_if: "127.0.0.1"}
     options = [name: __MODULE__.Cluster, process: :secret_test, discovery: [gossip]]
     # Supervisors print the child specification.
-    refute shown?(Tiebeam.child_spec(options))
+    refute leaks?(Tiebeam.child_spec(options))
 
     start = fn -> Supervisor.start_link([{Tiebeam, options}], strategy: :one_for_one) end
     {:ok, supervisor} = start.()
 
-    for {pid, _type} <- [{supervisor, :supervisor} | below(supervisor)],
-        do: refute(shown?(:sys.get_status(pid)))
+    for {pid, _type} <- [{supervisor, :supervisor} | descendants(supervisor)],
+        do: refute(leaks?(:sys.get_status(pid)))
 
     count = length(workers(supervisor))
     assert count > 2
@@ -84,21 +84,21 @@ defmodule Tiebeam.SecretTest do
       end)
 
     assert log =~ "State: "
-    refute shown?(log)
+    refute leaks?(log)
   end
 
-  defp workers(supervisor), do: for({pid, :worker} <- below(supervisor), do: pid)
+  defp workers(supervisor), do: for({pid, :worker} <- descendants(supervisor), do: pid)
 
-  defp below(supervisor) do
+  defp descendants(supervisor) do
     for {_id, pid, type, _modules} <- Supervisor.which_children(supervisor),
         is_pid(pid),
-        found <- [{pid, type} | if(type == :supervisor, do: below(pid), else: [])],
+        found <- [{pid, type} | if(type == :supervisor, do: descendants(pid), else: [])],
         do: found
   end
 
   test "command reports omit environment values" do
     options = [run: "echo \"$TOKEN\"; exit 3", env: %{"TOKEN" => @secret}, log: reader(self())]
-    refute shown?(Command.child_spec(options))
+    refute leaks?(Command.child_spec(options))
     Process.flag(:trap_exit, true)
 
     log =
@@ -110,7 +110,7 @@ defmodule Tiebeam.SecretTest do
       end)
 
     assert log =~ "exited, 3"
-    refute shown?(log)
+    refute leaks?(log)
   end
 
   defp reader(pid), do: &send(pid, {:line, &1})
@@ -123,7 +123,7 @@ defmodule Tiebeam.SecretTest do
   end
 
   test "an invalid token is omitted from the error" do
-    account = Support.Scratch.folder()
+    account = Support.Scratch.dir()
     File.write!(Path.join(account, "namespace"), "prod")
     # This mock server closes every connection.
     {:ok, socket} = :gen_tcp.listen(0, ip: {127, 0, 0, 1})
@@ -135,7 +135,7 @@ defmodule Tiebeam.SecretTest do
     for token <- [@secret, @secret <> "\nx", "\uFEFF" <> @secret, @secret <> "é"] do
       File.write!(Path.join(account, "token"), token)
       assert {:error, reason, _state} = KubernetesAPI.find(state)
-      refute shown?(reason)
+      refute leaks?(reason)
     end
   end
 end

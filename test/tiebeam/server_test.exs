@@ -95,13 +95,13 @@ defmodule Tiebeam.ServerTest do
     nodeup()
     hello = hello(peer)
     for _ <- 1..1000, do: received(hello)
-    received(farewell(peer))
+    received(leave_messages(peer))
     :sys.resume(@process)
     assert_receive {:tiebeam, @cluster, {:member, :up, _}}
     assert_receive {:tiebeam, @cluster, {:member, :left, _}}
   end
 
-  defp farewell(core) do
+  defp leave_messages(core) do
     name = node()
     # A member announces its graceful leave to the members that it knows.
     other = PlayedCore.new(name)
@@ -164,9 +164,9 @@ defmodule Tiebeam.ServerTest do
     pid = Process.whereis(@process)
     before = settle()
 
-    strangers = [:hello, {:"$tiebeam", "a@h", ""}, {:"$tiebeam", @peer, :a}, {make_ref(), 1}]
+    unexpected = [:hello, {:"$tiebeam", "a@h", ""}, {:"$tiebeam", @peer, :a}, {make_ref(), 1}]
 
-    for message <- strangers ++ [{:timeout, make_ref(), :wake}, {:EXIT, self(), :normal}] do
+    for message <- unexpected ++ [{:timeout, make_ref(), :wake}, {:EXIT, self(), :normal}] do
       send(pid, message)
     end
 
@@ -197,7 +197,7 @@ defmodule Tiebeam.ServerTest do
     assert_receive {:DOWN, ^reference, _, _, :killed}
 
     assert_receive {:tiebeam, @cluster, {:member, :down, %Member{node: @peer, status: :dead}}}
-    assert_receive {:tiebeam, @cluster, {:member, :up, %Member{node: me}}} when me == node()
+    assert_receive {:tiebeam, @cluster, {:member, :up, %Member{node: local}}} when local == node()
     assert [%Member{status: :alive}] = Tiebeam.members(@cluster)
   end
 
@@ -223,7 +223,7 @@ defmodule Tiebeam.ServerTest do
     # Longer than the stall threshold.
     Process.sleep(2_000)
     :sys.resume(@process)
-    assert_receive {:tiebeam, @cluster, {:stalled, late}} when late >= 500
+    assert_receive {:tiebeam, @cluster, {:stalled, duration}} when duration >= 500
     assert_receive {:tiebeam, @cluster, {:health, multiplier}} when multiplier > 1
     eventually(fn -> Tiebeam.health(@cluster).stalls >= 1 end)
   end
@@ -234,12 +234,12 @@ defmodule Tiebeam.ServerTest do
       stop_supervised!({Tiebeam, @cluster})
       start_supervised!({Tiebeam, name: @cluster, process: @process, voters: [node()]})
 
-      me = node()
+      local = node()
 
       assert_receive {[:tiebeam, :member, :up], %{count: 1},
-                      %{cluster: @cluster, member: %{node: ^me}}}
+                      %{cluster: @cluster, member: %{node: ^local}}}
 
-      assert_receive {[:tiebeam, :leader], %{term: _}, %{cluster: @cluster, node: ^me}}, 30_000
+      assert_receive {[:tiebeam, :leader], %{term: _}, %{cluster: @cluster, node: ^local}}, 30_000
 
       nodeup()
       received(hello(peer))

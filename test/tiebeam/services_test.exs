@@ -101,15 +101,15 @@ defmodule Tiebeam.ServicesTest do
     end
 
     test "invalid filters raise" do
-      for {options, words} <- [
+      for {options, message} <- [
             {[status: :dead], ~r/:status cannot be :dead/},
             {[meta: [a: 1]], ~r/:meta cannot be/},
             {[tag: ["a" | "b"]], ~r/:tag cannot be/},
             {[scope: "x"], ~r/:scope cannot be "x"/},
             {[tags: ["a"]], ~r/unknown option :tags; the options are :name, :tag/}
           ] do
-        assert_raise ArgumentError, words, fn -> Services.list(@cluster, options) end
-        assert_raise ArgumentError, words, fn -> Services.watch(@cluster, options) end
+        assert_raise ArgumentError, message, fn -> Services.list(@cluster, options) end
+        assert_raise ArgumentError, message, fn -> Services.watch(@cluster, options) end
       end
 
       for tags <- ["a", [& &1], ["a" | "b"]] do
@@ -169,8 +169,8 @@ defmodule Tiebeam.ServicesTest do
     test "a watch is removed when its process exits" do
       task = Task.async(fn -> Services.watch(@cluster, scope: :one) end)
       {:ok, watch, []} = Task.await(task)
-      eventually(fn -> :sys.get_state(:tiebeam).names.audience.services.watches == %{} end)
-      assert :sys.get_state(:tiebeam).names.audience.services.known == %{}
+      eventually(fn -> :sys.get_state(:tiebeam).names.notifier.services.watches == %{} end)
+      assert :sys.get_state(:tiebeam).names.notifier.services.known == %{}
       # The watch belongs to another process.
       assert Services.unwatch(@cluster, watch) == :ok
       members = Tiebeam.Table.members_of(@cluster)
@@ -198,9 +198,9 @@ defmodule Tiebeam.ServicesTest do
     end
 
     test "watches beyond the limit are rejected" do
-      answers = for _ <- 1..4_100, do: Services.watch(@cluster, name: "nobody")
-      assert Enum.count(answers, &match?({:ok, _, []}, &1)) == 4_096
-      assert List.last(answers) == {:error, {:busy, 4_096}}
+      replies = for _ <- 1..4_100, do: Services.watch(@cluster, name: "nobody")
+      assert Enum.count(replies, &match?({:ok, _, []}, &1)) == 4_096
+      assert List.last(replies) == {:error, {:busy, 4_096}}
     end
   end
 
@@ -220,14 +220,14 @@ defmodule Tiebeam.ServicesTest do
     # Returns a pid on the peer, and the messages that replicate its group memberships and name.
     defp joins(metadata) do
       {core, hellos} = core(@peer, node())
-      {_twin, hellos_of_this} = core(node(), @peer)
+      {_duplicate, local_hellos} = core(node(), @peer)
 
       pid =
         :erlang.binary_to_term(
           <<131, 88, 119, byte_size("#{@peer}"), "#{@peer}", 7::32, 0::32, 1::32>>
         )
 
-      [name, bytes, nothing] =
+      [name, bytes, no_meta] =
         for term <- ["api", pid, nil], do: :erlang.term_to_binary(term, minor_version: 2)
 
       metadata = :erlang.term_to_binary(metadata, minor_version: 2)
@@ -235,13 +235,13 @@ defmodule Tiebeam.ServicesTest do
       commands = [
         {:join, :services, name, bytes, metadata},
         {:join, :default, name, bytes, metadata},
-        {:register, :default, name, bytes, nothing, :notify, false}
+        {:register, :default, name, bytes, no_meta, :notify, false}
       ]
 
-      asked = for {command, call} <- Enum.with_index(commands), do: {:asked, call, command}
-      heard = for hello <- hellos_of_this, do: {:received, node(), hello}
-      {actions, _deadline} = Native.step(core, 1, heard)
-      {more, _deadline} = Native.step(core, 2, asked ++ [:woke])
+      requests = for {command, call} <- Enum.with_index(commands), do: {:asked, call, command}
+      received = for hello <- local_hellos, do: {:received, node(), hello}
+      {actions, _deadline} = Native.step(core, 1, received)
+      {more, _deadline} = Native.step(core, 2, requests ++ [:woke])
       {pid, hellos ++ sent(actions) ++ sent(more)}
     end
 
@@ -387,11 +387,11 @@ defmodule Tiebeam.ServicesTest do
       long = String.duplicate("x", 4096)
 
       for options <- [[meta: long], [cluster: Nobody]] do
-        assert {:error, {:shutdown, {:failed_to_start_child, Child, {:not_registered, why}}}} =
+        assert {:error, {:shutdown, {:failed_to_start_child, Child, {:not_registered, reason}}}} =
                  Supervisor.start_link([service(options)], strategy: :one_for_one)
 
-        assert match?({:too_long, :metadata, _, 4096}, why) or
-                 match?({:error, %ArgumentError{}}, why)
+        assert match?({:too_long, :metadata, _, 4096}, reason) or
+                 match?({:error, %ArgumentError{}}, reason)
 
         assert_receive {:started, pid}
         refute Process.alive?(pid)
@@ -401,12 +401,12 @@ defmodule Tiebeam.ServicesTest do
     end
 
     test "missing and invalid options raise" do
-      for {options, words} <- [
+      for {options, message} <- [
             {[cluster: @cluster, name: "a"], ~r/:child is required/},
             {[cluster: @cluster, name: "a", child: Child, pid: self()], ~r/:pid is not allowed/},
             {[cluster: @cluster, name: "a", child: Child, tag: "a"], ~r/unknown option :tag/}
           ],
-          do: assert_raise(ArgumentError, words, fn -> Services.child_spec(options) end)
+          do: assert_raise(ArgumentError, message, fn -> Services.child_spec(options) end)
     end
   end
 end

@@ -72,10 +72,11 @@ defmodule Tiebeam.SingletonClusterTest do
 
     for member <- members do
       eventually(fn ->
-        says =
-          for {_pid, says} <- Beam.on(member, Tiebeam.Group, :lookup, [@cluster, group]), do: says
+        attributes =
+          for {_pid, attributes} <- Beam.on(member, Tiebeam.Group, :lookup, [@cluster, group]),
+              do: attributes
 
-        says == List.duplicate(%{}, length(members))
+        attributes == List.duplicate(%{}, length(members))
       end)
     end
   end
@@ -90,8 +91,11 @@ defmodule Tiebeam.SingletonClusterTest do
   # request, this is at most one second.
   defp passive(member) do
     {pid, _policy} = Beam.on(member, Tiebeam.Table.Managers, :get, [@cluster, :singleton, "db"])
-    %{part: part, keeper: %{timer: {timer, _due}}} = Beam.on(member, :sys, :get_state, [pid])
-    if part == nil, do: Beam.on(member, :erlang, :read_timer, [timer]) || 0, else: 0
+
+    %{status: status, reconciler: %{timer: {timer, _due}}} =
+      Beam.on(member, :sys, :get_state, [pid])
+
+    if status == nil, do: Beam.on(member, :erlang, :read_timer, [timer]) || 0, else: 0
   end
 
   @tag :full
@@ -122,7 +126,7 @@ defmodule Tiebeam.SingletonClusterTest do
 
     [known | _] =
       for {time, {:member, :down, %{node: ^lost}}} <-
-            Beam.on(hd(others), Holder, :told_at, [watcher]),
+            Beam.on(hd(others), Holder, :timed_events, [watcher]),
           do: div(time, 1000)
 
     Support.FailureLog.note(

@@ -60,8 +60,8 @@ defmodule Tiebeam.StateMachineClusterTest do
 
     # The restarted server has no data until the node has rejoined.
     Beam.on(one, :erlang, :exit, [Beam.on(one, Process, :whereis, [:tiebeam]), :kill])
-    answers = for _ <- 1..2_000, do: query(one, {:balance, "a"}, timeout: 30_000)
-    assert Enum.uniq(answers) == [{:ok, balance}]
+    replies = for _ <- 1..2_000, do: query(one, {:balance, "a"}, timeout: 30_000)
+    assert Enum.uniq(replies) == [{:ok, balance}]
   end
 
   test "leader failover applies each command exactly once" do

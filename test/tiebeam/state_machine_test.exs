@@ -10,7 +10,7 @@ defmodule Tiebeam.StateMachineTest do
 
   @cluster __MODULE__.Cluster
 
-  setup_all do: Support.Alone.lead(@cluster)
+  setup_all do: Support.Alone.start(@cluster)
 
   setup do
     %{name: "bank#{System.unique_integer([:positive])}"}
@@ -207,7 +207,7 @@ defmodule Tiebeam.StateMachineTest do
     assert_raise ArgumentError, ~r/is not plain data/, fn -> Encoding.encode([fn -> 1 end]) end
   end
 
-  defmodule Told do
+  defmodule InitReporter do
     use Tiebeam.StateMachine
 
     @impl true
@@ -226,7 +226,7 @@ defmodule Tiebeam.StateMachineTest do
   test "init/1 runs once, and never with a snapshot", %{name: name} do
     start = fn ->
       start_supervised!(
-        {Told, cluster: @cluster, name: name, argument: self(), snapshot_every: 1}
+        {InitReporter, cluster: @cluster, name: name, argument: self(), snapshot_every: 1}
       )
     end
 
@@ -237,14 +237,14 @@ defmodule Tiebeam.StateMachineTest do
     server = Process.whereis(Tiebeam.Table.process(@cluster))
     Process.exit(server, :kill)
     eventually(fn -> Process.whereis(Tiebeam.Table.process(@cluster)) not in [nil, server] end)
-    eventually(fn -> Told.query(:count, consistency: :linear) == {:ok, 0} end)
+    eventually(fn -> InitReporter.query(:count, consistency: :linear) == {:ok, 0} end)
     refute_received :began
 
-    {:ok, :ok} = StateMachine.command(Told, :add)
-    eventually(fn -> match?(%{snapshot: 1}, StateMachine.info(Told)) end)
-    stop_supervised!(Told)
+    {:ok, :ok} = StateMachine.command(InitReporter, :add)
+    eventually(fn -> match?(%{snapshot: 1}, StateMachine.info(InitReporter)) end)
+    stop_supervised!(InitReporter)
     start.()
-    assert %{commands: 1} = StateMachine.info(Told)
+    assert %{commands: 1} = StateMachine.info(InitReporter)
     refute_received :began
   end
 

@@ -194,7 +194,7 @@ if :rust in Support.Target.kinds() do
 
       eventually(
         fn ->
-          arguments = flags ++ ["--user-data-dir=#{Support.Scratch.folder()}", url]
+          arguments = flags ++ ["--user-data-dir=#{Support.Scratch.dir()}", url]
           {dom, 0} = System.cmd(browser, arguments, stderr_to_stdout: true)
           if Enum.all?(texts, &(dom =~ &1)), do: dom
         end,

@@ -15,25 +15,25 @@ defmodule Tiebeam.SuspensionTest do
   @moduletag timeout: 60_000 + 60_000 * @rounds
 
   # How long to poll the node after it resumes, in milliseconds: longer than any lease.
-  @asked 500
+  @poll_duration 500
 
   defp start(:beam, name, voters, clock) do
     peer =
-      BeamMember.start(name, join: voters, voters: voters, profile: :fast, through: clock.through)
+      BeamMember.start(name, join: voters, voters: voters, profile: :fast, wrapper: clock.wrapper)
 
-    Map.merge(peer, %{os_pid: Beam.os_pid(peer), asked_by: peer, target: {:beam, @cluster}})
+    Map.merge(peer, %{os_pid: Beam.os_pid(peer), observer: peer, target: {:beam, @cluster}})
   end
 
   # A BEAM node on the same host, which is not suspended, polls the Rust node.
   defp start(:rust, name, voters, clock) do
     args = ["--profile", "fast", "--voters", Enum.join(voters, ","), "--fixture"]
-    member = RustMember.start(name, join: voters -- [name], args: args, through: clock.through)
+    member = RustMember.start(name, join: voters -- [name], args: args, wrapper: clock.wrapper)
 
-    beside =
+    companion =
       Beam.start_peer(Net.name("l"), hidden: true, args: ["-kernel", "connect_all", "false"])
 
     os_pid = "#{OsProcess.os_pid(member.process)}"
-    Map.merge(member, %{os_pid: os_pid, asked_by: beside, target: {:rust, name}})
+    Map.merge(member, %{os_pid: os_pid, observer: companion, target: {:rust, name}})
   end
 
   # Waits for a leader among the nodes, and returns it.
@@ -62,19 +62,19 @@ defmodule Tiebeam.SuspensionTest do
       kinds = [unquote(kind), :beam, :beam]
       voters = for _ <- kinds, do: Net.name("v")
       clock = Suspension.clock()
-      none = %{through: nil}
+      none = %{wrapper: nil}
 
       [one | others] =
         for {kind, name, clock} <- Enum.zip([kinds, voters, [clock, none, none]]),
             do: start(kind, name, voters, clock)
 
-      said = for _ <- 1..@rounds, do: round(one, others, clock)
+      claims = for _ <- 1..@rounds, do: round(one, others, clock)
 
       Support.FailureLog.note(
-        "#{unquote(kind)}, suspended #{@rounds} times: it led for µs beside another one: #{inspect(said)}"
+        "#{unquote(kind)}, suspended #{@rounds} times: it led for µs beside another one: #{inspect(claims)}"
       )
 
-      assert Enum.all?(said, &(&1 == 0))
+      assert Enum.all?(claims, &(&1 == 0))
     end
   end
 
@@ -82,31 +82,31 @@ defmodule Tiebeam.SuspensionTest do
   defp round(one, others, clock) do
     eventually(fn ->
       _ = Beam.on(hd(others), Leader, :step_down, [@cluster, one.node, [timeout: 1_000]])
-      match?({:ok, _token}, leads?(one))
+      match?({:ok, _token}, leader?(one))
     end)
 
-    hasty =
-      Beam.on(one.asked_by, GroupHistory, :start_hasty, [one.target, &Suspension.wall_clock/0])
+    pollers =
+      Beam.on(one.observer, GroupHistory, :start_polling, [one.target, &Suspension.wall_clock/0])
 
     Process.sleep(1_000)
 
-    led_since =
+    leader_since =
       Suspension.suspend(one.os_pid, clock, fn ->
         cut(one, others)
         leader(others)
         Suspension.wall_clock()
       end)
 
-    Process.sleep(@asked)
-    leads = Beam.on(one.asked_by, GroupHistory, :stop_hasty, [hasty], 60_000)
+    Process.sleep(@poll_duration)
+    samples = Beam.on(one.observer, GroupHistory, :stop_polling, [pollers], 60_000)
     # The node must have been the leader, or the test is vacuous.
-    assert leads != []
+    assert samples != []
     heal(one, others)
-    Enum.max([0 | for({:leads, since, _until, _token} <- leads, do: since - led_since)])
+    Enum.max([0 | for({:leads, since, _until, _token} <- samples, do: since - leader_since)])
   end
 
-  defp leads?(%{target: {:beam, cluster}} = node), do: Beam.on(node, Leader, :leader?, [cluster])
+  defp leader?(%{target: {:beam, cluster}} = node), do: Beam.on(node, Leader, :leader?, [cluster])
 
-  defp leads?(%{target: {:rust, name}} = node),
-    do: Beam.on(node.asked_by, :erpc, :call, [name, :fixture, :leads, []])
+  defp leader?(%{target: {:rust, name}} = node),
+    do: Beam.on(node.observer, :erpc, :call, [name, :fixture, :leads, []])
 end

@@ -40,9 +40,9 @@ defmodule Tiebeam.TelemetryTest do
   defp stopped(span, metadata) do
     {start, stop} = {[:tiebeam | span ++ [:start]], [:tiebeam | span ++ [:stop]]}
     assert_receive {^start, %{system_time: _}, ^metadata}
-    assert_receive {^stop, %{duration: duration}, ended}
-    assert duration > 0 and Map.take(ended, Map.keys(metadata)) == metadata
-    Map.drop(ended, Map.keys(metadata))
+    assert_receive {^stop, %{duration: duration}, stop_metadata}
+    assert duration > 0 and Map.take(stop_metadata, Map.keys(metadata)) == metadata
+    Map.drop(stop_metadata, Map.keys(metadata))
   end
 
   test "KV and lock requests emit spans" do

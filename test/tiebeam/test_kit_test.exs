@@ -8,9 +8,9 @@ defmodule Tiebeam.TestKitTest do
   alias Tiebeam.Test.Node
 
   # A generous timeout, for runs under load.
-  @soon [within: 60_000]
+  @timeout [within: 60_000]
 
-  defp seen(nodes), do: [on: nodes] ++ @soon
+  defp seen(nodes), do: [on: nodes] ++ @timeout
 
   test "names converge after partition/2 and heal/1" do
     [a, b, c] = nodes = start_cluster(3, name: Kit, options: [voters: :all])
@@ -56,10 +56,10 @@ defmodule Tiebeam.TestKitTest do
     assert_members(Kit, [a, b, d], seen([a, b, d]))
 
     stop_node(d)
-    eventually(fn -> call(a, Tiebeam, :member, [Kit, d.node]).status == :left end, @soon)
+    eventually(fn -> call(a, Tiebeam, :member, [Kit, d.node]).status == :left end, @timeout)
 
     pause_node(b)
-    eventually(fn -> call(a, Tiebeam, :member, [Kit, b.node]).status != :alive end, @soon)
+    eventually(fn -> call(a, Tiebeam, :member, [Kit, b.node]).status != :alive end, @timeout)
     resume_node(b)
     assert_members(Kit, [a, b], seen([a, b]))
     # Slim images have no `kill` executable.
@@ -76,12 +76,12 @@ defmodule Tiebeam.TestKitTest do
     assert_members(Kit, [a, b], seen([a, b]))
     stop_node(b)
     status = fn -> call(a, Tiebeam, :member, [Kit, b.node]).status end
-    eventually(fn -> status.() in [:left, :dead] end, @soon)
+    eventually(fn -> status.() in [:left, :dead] end, @timeout)
     assert status.() == :left
   end
 
   test "readiness is detected despite verbose output" do
-    program = Path.join(Support.Scratch.folder(), "talkative")
+    program = Path.join(Support.Scratch.dir(), "talkative")
     File.write!(program, "#!/bin/sh\necho ready now\nseq 500\nexec sleep 1000\n")
     File.chmod!(program, 0o755)
     assert %Node{kind: :rust} = start_rust_node(program: program)
@@ -103,7 +103,7 @@ defmodule Tiebeam.TestKitTest do
     assert_members(Kit, [a], seen(a))
 
     # The first release's CLI reads no environment variables.
-    released = Path.join(Support.Scratch.folder(), "tiebeam")
+    released = Path.join(Support.Scratch.dir(), "tiebeam")
 
     File.write!(
       released,
@@ -111,10 +111,14 @@ defmodule Tiebeam.TestKitTest do
     )
 
     File.chmod!(released, 0o755)
-    again = start_rust_node(name: rust.node, program: released, join: [a])
-    assert_members(Kit, [a, again], seen([a, again]))
-    stop_node(again)
-    eventually(fn -> call(a, Tiebeam, :member, [Kit, again.node]).status == :left end, @soon)
+    restarted = start_rust_node(name: rust.node, program: released, join: [a])
+    assert_members(Kit, [a, restarted], seen([a, restarted]))
+    stop_node(restarted)
+
+    eventually(
+      fn -> call(a, Tiebeam, :member, [Kit, restarted.node]).status == :left end,
+      @timeout
+    )
   end
 
   test "a node inherits application config and overrides" do

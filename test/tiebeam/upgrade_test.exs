@@ -25,7 +25,7 @@ defmodule Tiebeam.UpgradeTest do
   defp await_ready(node) do
     address = to_charlist("http://127.0.0.1:#{node.page}/ready")
     eventually(fn -> match?({:ok, {{_, 200, _}, _, _}}, :httpc.request(address)) end, @deadline)
-    eventually(fn -> match?({:ok, _, _}, RustMember.ask(node, :leader)) end, @deadline)
+    eventually(fn -> match?({:ok, _, _}, RustMember.call(node, :leader)) end, @deadline)
   end
 
   defp stop(%{process: process}) do
@@ -36,7 +36,7 @@ defmodule Tiebeam.UpgradeTest do
   defp put(node, key),
     do:
       eventually(
-        fn -> match?({:ok, _}, RustMember.ask(node, {:kv, :put, key, key})) end,
+        fn -> match?({:ok, _}, RustMember.call(node, {:kv, :put, key, key})) end,
         @deadline
       )
 
@@ -56,8 +56,8 @@ defmodule Tiebeam.UpgradeTest do
 
       # The steps cover every mix of versions, with leaders of both. Without disks, one node then
       # rolls back to the old version, which may not read the new on-disk format.
-      back = if @disks, do: [], else: [{hd(names), old}]
-      steps = for(name <- names, do: {name, RustPeer.program()}) ++ back
+      rollback = if @disks, do: [], else: [{hd(names), old}]
+      steps = for(name <- names, do: {name, RustPeer.program()}) ++ rollback
 
       nodes =
         for {name, program} <- steps, reduce: nodes do
@@ -70,7 +70,7 @@ defmodule Tiebeam.UpgradeTest do
 
             for node <- Map.values(nodes), other <- names, other != node.node do
               eventually(fn -> RustMember.status(node, %{node: other}) == :alive end, @deadline)
-              RustMember.ask(node, {:step_down, other})
+              RustMember.call(node, {:step_down, other})
               put(node, "led by #{other}")
             end
 
@@ -78,7 +78,7 @@ defmodule Tiebeam.UpgradeTest do
         end
 
       for node <- Map.values(nodes) do
-        assert {:ok, "first", _} = RustMember.ask(node, {:kv, :get, "first"})
+        assert {:ok, "first", _} = RustMember.call(node, {:kv, :get, "first"})
       end
 
       eventually(
@@ -99,7 +99,7 @@ defmodule Tiebeam.UpgradeTest do
       successor = start.(name, RustPeer.program())
 
       eventually(
-        fn -> match?({:ok, _}, RustMember.ask(successor, {:remove_voter, node.node})) end,
+        fn -> match?({:ok, _}, RustMember.call(successor, {:remove_voter, node.node})) end,
         @deadline
       )
 
@@ -107,7 +107,7 @@ defmodule Tiebeam.UpgradeTest do
     end
 
     last = %{node: List.last(new)}
-    assert {:ok, "first", _} = RustMember.ask(last, {:kv, :get, "first"})
+    assert {:ok, "first", _} = RustMember.call(last, {:kv, :get, "first"})
     assert Enum.sort(voters(last)) == Enum.sort(new)
   end
 
@@ -122,7 +122,7 @@ defmodule Tiebeam.UpgradeTest do
 
     for node <- nodes do
       eventually(
-        fn -> match?({:ok, _}, RustMember.ask(third, {:remove_voter, node.node})) end,
+        fn -> match?({:ok, _}, RustMember.call(third, {:remove_voter, node.node})) end,
         @deadline
       )
 
@@ -130,12 +130,12 @@ defmodule Tiebeam.UpgradeTest do
       await_ready(start(node.node, RustPeer.program(), names, []))
     end
 
-    assert {:ok, "first", _} = RustMember.ask(third, {:kv, :get, "first"})
+    assert {:ok, "first", _} = RustMember.call(third, {:kv, :get, "first"})
     assert Enum.sort(voters(third)) == Enum.sort(names)
   end
 
   defp voters(node) do
-    {:ok, members} = RustMember.ask(node, :voters)
+    {:ok, members} = RustMember.call(node, :voters)
     for %{voter: true, node: name} <- members, do: name
   end
 end

@@ -64,13 +64,13 @@ defmodule Tiebeam.VectorsTest do
 
   defp log_step("apply", [batch, bytes, digest], log) do
     case Log.applied(log, Map.put(batch, :bytes, bytes)) do
-      {true, log} -> {:checkpoint, Log.point(log, <<digest>>)}
+      {true, log} -> {:checkpoint, Log.checkpoint(log, <<digest>>)}
       {false, log} -> {:ok, log}
     end
   end
 
   defp log_step("checkpoint", [digest], log),
-    do: {:ok, log |> Log.end_interval() |> Log.point(<<digest>>)}
+    do: {:ok, log |> Log.end_interval() |> Log.checkpoint(<<digest>>)}
 
   defp log_step("stored", [snapshot], log) do
     case Log.snapshot(log, snapshot) do
@@ -101,9 +101,9 @@ defmodule Tiebeam.VectorsTest do
   end
 
   defp breaker_step([operation, call, time], {machine, permits}) do
-    outcomes = %{"succeed" => :succeeded, "fail" => :failed, "cancel" => :given_up}
+    outcomes = %{"succeed" => :succeeded, "fail" => :failed, "cancel" => :abandoned}
     now = String.to_integer(time)
-    machine = Machine.ended(machine, permits[call], Map.fetch!(outcomes, operation), now)
+    machine = Machine.record_outcome(machine, permits[call], Map.fetch!(outcomes, operation), now)
     {Machine.state(machine, now), {machine, permits}}
   end
 end

@@ -82,7 +82,7 @@ defmodule Cluster.Strategy.Tiebeam do
         Keyword.update!(
           config,
           :discovery,
-          &Enum.map(&1, fn entry -> connected_by(entry, connect) end)
+          &Enum.map(&1, fn entry -> put_connect(entry, connect) end)
         ),
       else: config
   end
@@ -96,9 +96,9 @@ defmodule Cluster.Strategy.Tiebeam do
       )
 
   # `Tiebeam.start_link/1` rejects invalid entries.
-  defp connected_by({module, options}, connect) when is_list(options),
+  defp put_connect({module, options}, connect) when is_list(options),
     do: {module, Keyword.put_new(options, :connect, connect)}
 
-  defp connected_by(module, connect) when is_atom(module), do: {module, connect: connect}
-  defp connected_by(other, _connect), do: other
+  defp put_connect(module, connect) when is_atom(module), do: {module, connect: connect}
+  defp put_connect(other, _connect), do: other
 end

@@ -74,7 +74,7 @@ defmodule Mix.Tiebeam.Cargo do
       )
 
     empty = %{executable: nil, bytes: nil, packages: %{}, link_paths: [], messages: [], error: []}
-    {status, output} = follow(port, "", empty)
+    {status, output} = read_output(port, "", empty)
     diagnostics = Diagnostics.from_rustc(Enum.reverse(output.messages), workspace.root)
 
     cond do
@@ -105,11 +105,16 @@ defmodule Mix.Tiebeam.Cargo do
     |> Enum.concat()
   end
 
-  defp follow(port, partial, output) do
+  defp read_output(port, partial, output) do
     receive do
-      {^port, {:data, {:noeol, part}}} -> follow(port, partial <> part, output)
-      {^port, {:data, {:eol, rest}}} -> follow(port, "", handle_line(partial <> rest, output))
-      {^port, {:exit_status, status}} -> {status, output}
+      {^port, {:data, {:noeol, part}}} ->
+        read_output(port, partial <> part, output)
+
+      {^port, {:data, {:eol, rest}}} ->
+        read_output(port, "", handle_line(partial <> rest, output))
+
+      {^port, {:exit_status, status}} ->
+        {status, output}
     end
   end
 

@@ -12,7 +12,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   @type epoch :: non_neg_integer
   @type phase ::
           {:closed, non_neg_integer}
-          | {:open, until :: integer}
+          | {:open, deadline :: integer}
           | {:half_open, non_neg_integer, non_neg_integer}
   @type t :: %__MODULE__{
           failures: pos_integer,
@@ -26,11 +26,11 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   @spec admit(t, now :: integer) :: {:ok, epoch, t} | {:error, milliseconds :: non_neg_integer, t}
   def admit(%{phase: {:closed, _failures}} = machine, _now), do: {:ok, machine.epoch, machine}
 
-  def admit(%{phase: {:open, until}} = machine, now) when now < until,
-    do: {:error, until - now, machine}
+  def admit(%{phase: {:open, deadline}} = machine, now) when now < deadline,
+    do: {:error, deadline - now, machine}
 
-  def admit(%{phase: {:open, _until}} = machine, now),
-    do: machine |> change({:half_open, 0, 0}) |> admit(now)
+  def admit(%{phase: {:open, _deadline}} = machine, now),
+    do: machine |> transition({:half_open, 0, 0}) |> admit(now)
 
   def admit(%{phase: {:half_open, running, successes}, trials: trials} = machine, _now)
       when running + successes < trials,
@@ -38,10 +38,10 @@ defmodule Tiebeam.CircuitBreaker.Machine do
 
   def admit(machine, _now), do: {:error, 0, machine}
 
-  @doc "Records the result of a call; `:given_up` says nothing about the service."
-  @spec ended(t, epoch, :succeeded | :failed | :given_up, now :: integer) :: t
-  def ended(%{epoch: epoch, phase: phase} = machine, epoch, how, now) do
-    case {phase, how} do
+  @doc "Records the result of a call; `:abandoned` says nothing about the service."
+  @spec record_outcome(t, epoch, :succeeded | :failed | :abandoned, now :: integer) :: t
+  def record_outcome(%{epoch: epoch, phase: phase} = machine, epoch, outcome, now) do
+    case {phase, outcome} do
       {{:closed, _}, :succeeded} ->
         %{machine | phase: {:closed, 0}}
 
@@ -52,7 +52,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
         %{machine | phase: {:closed, n + 1}}
 
       {{:half_open, _, n}, :succeeded} when n + 1 >= machine.trials ->
-        change(machine, {:closed, 0})
+        transition(machine, {:closed, 0})
 
       {{:half_open, running, n}, :succeeded} ->
         %{machine | phase: {:half_open, running - 1, n + 1}}
@@ -60,7 +60,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
       {{:half_open, _, _}, :failed} ->
         open(machine, now)
 
-      {{:half_open, running, n}, :given_up} ->
+      {{:half_open, running, n}, :abandoned} ->
         %{machine | phase: {:half_open, running - 1, n}}
 
       _no_change ->
@@ -68,15 +68,15 @@ defmodule Tiebeam.CircuitBreaker.Machine do
     end
   end
 
-  def ended(machine, _earlier, _how, _now), do: machine
+  def record_outcome(machine, _stale_epoch, _outcome, _now), do: machine
 
   @doc "Returns the state. An open breaker is half-open once the cooldown has elapsed."
   @spec state(t, now :: integer) :: Tiebeam.CircuitBreaker.state()
   def state(%{phase: {:closed, _}}, _now), do: :closed
-  def state(%{phase: {:open, until}}, now) when now < until, do: :open
+  def state(%{phase: {:open, deadline}}, now) when now < deadline, do: :open
   def state(_machine, _now), do: :half_open
 
-  defp open(machine, now), do: change(machine, {:open, now + machine.cooldown})
+  defp open(machine, now), do: transition(machine, {:open, now + machine.cooldown})
 
-  defp change(machine, phase), do: %{machine | phase: phase, epoch: machine.epoch + 1}
+  defp transition(machine, phase), do: %{machine | phase: phase, epoch: machine.epoch + 1}
 end

@@ -31,10 +31,10 @@ defmodule Tiebeam.Command.Shell do
   end
 
   @doc "Returns the words with which the wrapper shell runs a command."
-  @spec words(Command.command(), Env.t()) :: [String.t()]
-  def words(line, _env) when is_binary(line), do: ["/bin/sh", "-c", line]
+  @spec argv(Command.command(), Env.t()) :: [String.t()]
+  def argv(line, _env) when is_binary(line), do: ["/bin/sh", "-c", line]
 
-  def words(command, env) do
+  def argv(command, env) do
     carriers = for {_name, carrier} <- carriers(env), do: carrier
 
     if carriers != [] and restores?(command) do

@@ -19,34 +19,34 @@ defmodule Tiebeam.Discovery.Connector do
   @compile {:no_warn_undefined, :telemetry}
 
   # Maximum number of concurrent tasks. Dialling an unresponsive host occupies a process for
-  # seconds. Remaining nodes are dialled after the next lookup, or after `@redial`.
+  # seconds. Remaining nodes are dialled after the next lookup, or after `@redial_interval`.
   @max_tasks 16
 
   # Redial interval, in milliseconds. Independent of the next lookup, which may be late or fail.
-  @redial 5_000
+  @redial_interval 5_000
 
   # Maximum number of atoms created for new node names. Atoms are never freed, and a VM holds
   # about a million. The budget lasts for years, even if ten deployments a day rename all nodes.
   @max_atoms 65_536
 
   # - `tasks` - `{:dial | :explain | :disconnect, name, node, started}` by reference.
-  # - `told` - the last failure that was logged.
-  # - `refused?` - whether an invalid name has been logged.
+  # - `last_error` - the last failure that was logged.
+  # - `warned_invalid?` - whether an invalid name has been logged.
   # - `crashes` - the number of consecutive poller crashes.
-  # - `sight` - `:blind` while unknown nodes may exist, because the last lookup failed or the
+  # - `status` - `:pending` while unknown nodes may exist, because the last lookup failed or the
   #   first is pending. `:dialling` while newly discovered nodes are dialled, because an
-  #   unresponsive one takes seconds to detect. Otherwise `:clear`.
+  #   unresponsive one takes seconds to detect. Otherwise `:complete`.
   # - `found` - the last lookup result.
   @enforce_keys [:cluster, :discovery, :telemetry?, :discovered]
   defstruct @enforce_keys ++
               [
                 :search,
                 tasks: %{},
-                atoms: @max_atoms,
-                told: nil,
-                refused?: false,
+                atom_budget: @max_atoms,
+                last_error: nil,
+                warned_invalid?: false,
                 crashes: 0,
-                sight: :clear,
+                status: :complete,
                 found: []
               ]
 
@@ -62,7 +62,7 @@ defmodule Tiebeam.Discovery.Connector do
   @impl true
   def init({cluster, discovery}) do
     Process.flag(:trap_exit, true)
-    Process.send_after(self(), :redial, @redial)
+    Process.send_after(self(), :redial, @redial_interval)
 
     state = %__MODULE__{
       cluster: cluster,
@@ -72,24 +72,27 @@ defmodule Tiebeam.Discovery.Connector do
     }
 
     # A strategy with a zero interval may block until a node appears.
-    {:ok, search(see(state, if(discovery.interval > 0, do: :blind, else: :clear)))}
+    {:ok,
+     start_poller(put_status(state, if(discovery.interval > 0, do: :pending, else: :complete)))}
   end
 
-  # Hot upgrade from a version that had neither `sight` nor the timer.
+  # Hot upgrade from a version that had neither `status` nor the timer.
   @impl true
-  def handle_call(message, from, state) when not is_map_key(state, :sight),
+  def handle_call(message, from, state) when not is_map_key(state, :status),
     do: handle_call(message, from, upgraded(state))
 
   def handle_call({:found, names, complete?}, _from, state) do
-    sight = if state.sight == :clear and names -- state.found == [], do: :clear, else: :dialling
-    state = %{state | told: nil, crashes: 0, sight: sight, found: names}
-    {:reply, :ok, dialled(take(renew(state), names, complete?))}
+    status =
+      if state.status == :complete and names -- state.found == [], do: :complete, else: :dialling
+
+    state = %{state | last_error: nil, crashes: 0, status: status, found: names}
+    {:reply, :ok, finish_dialling(apply_results(ensure_current(state), names, complete?))}
   end
 
   def handle_call({:failed, reason}, _from, state) do
     execute(state, [:discovery, :error], %{count: 1}, %{reason: reason})
 
-    if state.told != reason do
+    if state.last_error != reason do
       Logger.warning(
         "#{inspect(state.cluster)}: #{inspect(state.discovery.module)}: node discovery " <>
           "failed, retrying: " <>
@@ -97,124 +100,128 @@ defmodule Tiebeam.Discovery.Connector do
       )
     end
 
-    sight = if loaded(false, fn -> Epmd.nobody?(reason) end), do: :clear, else: :blind
-    {:reply, :ok, see(%{state | told: reason, crashes: 0}, sight)}
+    status = if if_loaded(false, fn -> Epmd.no_nodes?(reason) end), do: :complete, else: :pending
+    {:reply, :ok, put_status(%{state | last_error: reason, crashes: 0}, status)}
   end
 
   @impl true
-  def handle_info(message, state) when not is_map_key(state, :sight),
+  def handle_info(message, state) when not is_map_key(state, :status),
     do: handle_info(message, upgraded(state))
 
   def handle_info({task, result}, %{tasks: tasks} = state) when is_map_key(tasks, task) do
     Process.demonitor(task, [:flush])
-    {:noreply, dialled(ended(renew(state), task, result))}
+    {:noreply, finish_dialling(handle_result(ensure_current(state), task, result))}
   end
 
   def handle_info({:DOWN, task, :process, _pid, reason}, %{tasks: tasks} = state)
       when is_map_key(tasks, task) do
-    {:noreply, dialled(ended(renew(state), task, {:exit, reason}))}
+    {:noreply, finish_dialling(handle_result(ensure_current(state), task, {:exit, reason}))}
   end
 
   # The poller crashed. Its stack trace is already logged.
   def handle_info({:EXIT, pid, reason}, %{search: pid} = state) do
     execute(state, [:discovery, :error], %{count: 1}, %{reason: reason})
     crashes = state.crashes + 1
-    Process.send_after(self(), :search, pause(state.discovery.interval, crashes))
-    {:noreply, see(%{state | search: nil, crashes: crashes}, :blind)}
+    Process.send_after(self(), :search, poll_delay(state.discovery.interval, crashes))
+    {:noreply, put_status(%{state | search: nil, crashes: crashes}, :pending)}
   end
 
-  def handle_info(:search, state), do: {:noreply, search(state)}
+  def handle_info(:search, state), do: {:noreply, start_poller(state)}
 
   def handle_info(:redial, state) do
-    Process.send_after(self(), :redial, @redial)
+    Process.send_after(self(), :redial, @redial_interval)
     # Republish, because the table is recreated if its owner crashes.
-    {:noreply, dialled(dial(renew(see(state, state.sight))))}
+    {:noreply, finish_dialling(dial(ensure_current(put_status(state, state.status))))}
   end
 
   # Exits of tasks, already handled by their results or monitors.
   def handle_info(_message, state), do: {:noreply, state}
 
   defp upgraded(state) do
-    Process.send_after(self(), :redial, @redial)
-    Map.merge(state, %{sight: :clear, found: []})
+    Process.send_after(self(), :redial, @redial_interval)
+    Map.merge(state, %{status: :complete, found: []})
   end
 
   # ---- the poller
 
-  defp search(%{discovery: discovery} = state) do
+  defp start_poller(%{discovery: discovery} = state) do
     connector = self()
-    {:ok, pid} = Task.start_link(__MODULE__, :look, [connector, discovery, discovery.state, 0])
+    {:ok, pid} = Task.start_link(__MODULE__, :poll, [connector, discovery, discovery.state, 0])
     %{state | search: pid}
   end
 
   @doc false
-  def look(connector, %Discovery{module: module, interval: interval} = discovery, state, failures) do
+  def poll(connector, %Discovery{module: module, interval: interval} = discovery, state, failures) do
     # The guards accept only proper lists. Anything else is a bug in the strategy, and must crash
     # this process rather than the connector.
-    {told, state, failures} =
+    {result, state, failures} =
       case module.find(state) do
         {:ok, names, state} when length(names) >= 0 -> {{:found, names, true}, state, 0}
         {:some, names, state} when length(names) >= 0 -> {{:found, names, false}, state, 0}
         {:error, reason, state} -> {{:failed, reason}, state, failures + 1}
       end
 
-    :ok = GenServer.call(connector, told, :infinity)
-    Process.sleep(pause(interval, failures))
+    :ok = GenServer.call(connector, result, :infinity)
+    Process.sleep(poll_delay(interval, failures))
 
     # A fully qualified call switches to new code. The VM kills a process whose code has been
     # replaced twice.
-    __MODULE__.look(connector, discovery, state, failures)
+    __MODULE__.poll(connector, discovery, state, failures)
   end
 
-  defp pause(interval, failures), do: Native.discovery_pause(interval, failures, :rand.uniform())
+  defp poll_delay(interval, failures),
+    do: Native.discovery_pause(interval, failures, :rand.uniform())
 
   # ---- discovered nodes
 
   # Recreates the core state if a hot upgrade loaded a different NIF.
-  defp renew(state) do
+  defp ensure_current(state) do
     if Native.current?(state.discovered),
       do: state,
       else: %{state | discovered: Native.discovery_new()}
   end
 
-  defp take(state, names, complete?) do
-    state = refuse(state, Enum.filter(names, &(Name.parse(&1) == :error)))
+  defp apply_results(state, names, complete?) do
+    state = warn_invalid(state, Enum.filter(names, &(Name.parse(&1) == :error)))
     # Keep the local node: a result with only this node means that all others have vanished.
     names = for name <- names, {:ok, name} <- [Name.parse(name)], uniq: true, do: name
     dial(disconnect(state, Native.discovery_found(state.discovered, names, complete?)))
   end
 
   # Without distribution, nothing has been dialled yet.
-  defp dialled(%{sight: :dialling, tasks: tasks} = state),
-    do: see(state, if(tasks == %{} and Node.alive?(), do: :clear, else: :dialling))
+  defp finish_dialling(%{status: :dialling, tasks: tasks} = state),
+    do: put_status(state, if(tasks == %{} and Node.alive?(), do: :complete, else: :dialling))
 
-  defp dialled(state), do: state
+  defp finish_dialling(state), do: state
 
-  defp see(state, sight) do
-    loaded(false, fn -> Table.Readiness.put_blind(state.cluster, sight != :clear) end)
+  defp put_status(state, status) do
+    if_loaded(false, fn ->
+      Table.Readiness.put_discovery_pending(state.cluster, status != :complete)
+    end)
+
     names = for name <- state.found, {:ok, name} <- [Name.parse(name)], do: name
-    loaded(:ok, fn -> Contacts.searched(state.cluster, sight == :blind, names) end)
-    %{state | sight: sight}
+    if_loaded(:ok, fn -> Contacts.put_results(state.cluster, status == :pending, names) end)
+    %{state | status: status}
   end
 
   # A hot upgrade loads modules one by one, so a new function may appear slightly later than its
   # caller. The next lookup or `:redial` retries.
-  defp loaded(otherwise, ask) do
-    ask.()
+  defp if_loaded(default, fun) do
+    fun.()
   rescue
-    UndefinedFunctionError -> otherwise
+    UndefinedFunctionError -> default
   end
 
   # Every lookup returns the same invalid names, so warn only once.
-  defp refuse(state, names) when names == [] or state.refused?, do: state
+  defp warn_invalid(state, names) when names == [] or state.warned_invalid?, do: state
 
-  defp refuse(state, [name | _others]) do
+  defp warn_invalid(state, [name | _others]) do
     Logger.warning(
       "#{inspect(state.cluster)}: invalid node name #{inspect(name)} from " <>
         "#{inspect(state.discovery.module)}; such names are ignored"
     )
 
-    %{state | refused?: true}
+    %{state | warned_invalid?: true}
   end
 
   defp disconnect(%{discovery: %{disconnect_vanished: false}} = state, _vanished), do: state
@@ -242,9 +249,9 @@ defmodule Tiebeam.Discovery.Connector do
   end
 
   defp dial_found(state) do
-    room = max(@max_tasks - map_size(state.tasks), 0)
+    capacity = max(@max_tasks - map_size(state.tasks), 0)
     connected = [Atom.to_string(node()) | Map.keys(connected())]
-    names = Native.discovery_dials(state.discovered, Native.now(), room, connected)
+    names = Native.discovery_dials(state.discovered, Native.now(), capacity, connected)
 
     for name <- names, reduce: state do
       state ->
@@ -254,7 +261,7 @@ defmodule Tiebeam.Discovery.Connector do
             start_task(state, {:dial, name, node}, {module, function, arguments ++ [node]})
 
           :error ->
-            failed(state, name)
+            record_failure(state, name)
             state
         end
     end
@@ -264,7 +271,7 @@ defmodule Tiebeam.Discovery.Connector do
     {:ok, String.to_existing_atom(name), state}
   rescue
     ArgumentError ->
-      if state.atoms == 1 do
+      if state.atom_budget == 1 do
         Logger.error(
           "#{inspect(state.cluster)}: #{inspect(state.discovery.module)} reached the limit " <>
             "of #{@max_atoms} new node name atoms and ignores further names; if they are " <>
@@ -272,27 +279,27 @@ defmodule Tiebeam.Discovery.Connector do
         )
       end
 
-      if state.atoms > 0,
-        do: {:ok, String.to_atom(name), %{state | atoms: state.atoms - 1}},
+      if state.atom_budget > 0,
+        do: {:ok, String.to_atom(name), %{state | atom_budget: state.atom_budget - 1}},
         else: :error
   end
 
   # Includes hidden nodes.
   defp connected, do: Map.new(Node.list(:connected), &{Atom.to_string(&1), &1})
 
-  defp start_task(state, {verb, name, node}, {module, function, arguments}) do
+  defp start_task(state, {operation, name, node}, {module, function, arguments}) do
     task = Task.async(module, function, arguments)
     started = System.monotonic_time()
-    %{state | tasks: Map.put(state.tasks, task.ref, {verb, name, node, started})}
+    %{state | tasks: Map.put(state.tasks, task.ref, {operation, name, node, started})}
   end
 
-  defp ended(state, task, result) do
-    {{verb, name, node, started}, tasks} = Map.pop!(state.tasks, task)
+  defp handle_result(state, task, result) do
+    {{operation, name, node, started}, tasks} = Map.pop!(state.tasks, task)
     duration = System.monotonic_time() - started
-    ended(%{state | tasks: tasks}, verb, name, node, duration, result)
+    handle_result(%{state | tasks: tasks}, operation, name, node, duration, result)
   end
 
-  defp ended(state, :disconnect, _name, node, _duration, _result) do
+  defp handle_result(state, :disconnect, _name, node, _duration, _result) do
     Logger.info(
       "#{inspect(state.cluster)}: #{node} vanished from #{inspect(state.discovery.module)}, " <>
         "disconnected"
@@ -302,7 +309,7 @@ defmodule Tiebeam.Discovery.Connector do
     state
   end
 
-  defp ended(state, :dial, name, node, duration, true) do
+  defp handle_result(state, :dial, name, node, duration, true) do
     Logger.info(
       "#{inspect(state.cluster)}: connected to #{node}, found by " <>
         "#{inspect(state.discovery.module)}"
@@ -313,38 +320,39 @@ defmodule Tiebeam.Discovery.Connector do
     state
   end
 
-  defp ended(state, :dial, name, node, duration, result) do
+  defp handle_result(state, :dial, name, node, duration, result) do
     reason = reason(result)
     execute(state, [:connect_node, :error], %{duration: duration}, %{node: node, reason: reason})
 
-    failed(state, name)
+    record_failure(state, name)
 
     # The node may be redialled while the failure is being diagnosed.
-    look = {Unreached, :why, [state.cluster, state.discovery.connect, node]}
+    diagnosis = {Unreached, :diagnose, [state.cluster, state.discovery.connect, node]}
 
     if result == false,
-      do: start_task(state, {:explain, name, node}, look),
-      else: ended(state, :explain, name, node, duration, inspect(reason))
+      do: start_task(state, {:explain, name, node}, diagnosis),
+      else: handle_result(state, :explain, name, node, duration, inspect(reason))
   end
 
   # `:look` tasks were started by an older version, before a hot upgrade.
-  defp ended(state, verb, name, node, _duration, why) when verb in [:explain, :look] do
-    why = if is_binary(why), do: why, else: inspect(why)
+  defp handle_result(state, operation, name, node, _duration, reason)
+       when operation in [:explain, :look] do
+    reason = if is_binary(reason), do: reason, else: inspect(reason)
 
-    news? = fn -> Native.discovery_is_news(state.discovered, name, why) end
+    new_reason? = fn -> Native.discovery_is_news(state.discovered, name, reason) end
 
     # The node may have connected meanwhile.
-    if node not in Node.list(:connected) and loaded(true, news?) do
+    if node not in Node.list(:connected) and if_loaded(true, new_reason?) do
       Logger.warning(
         "#{inspect(state.cluster)}: failed to connect to #{node}, found by " <>
-          "#{inspect(state.discovery.module)}; retrying: #{why}"
+          "#{inspect(state.discovery.module)}; retrying: #{reason}"
       )
     end
 
     state
   end
 
-  defp failed(state, name),
+  defp record_failure(state, name),
     do: Native.discovery_failed(state.discovered, name, Native.now(), :rand.uniform())
 
   # Maps the return values of `:net_kernel.connect_node/1`.

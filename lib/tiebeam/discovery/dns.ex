@@ -32,8 +32,11 @@ defmodule Tiebeam.Discovery.DNS do
   @impl true
   def find(state) do
     case Resolver.addresses(state.query, state.nameservers) do
-      {:error, reason} -> {:error, {state.query, reason}, state}
-      {known, addresses} -> {known, names(addresses, state.basename || Name.own()), state}
+      {:error, reason} ->
+        {:error, {state.query, reason}, state}
+
+      {status, addresses} ->
+        {status, names(addresses, state.basename || Name.local_basename()), state}
     end
   end
 

@@ -32,8 +32,8 @@ defmodule Tiebeam.Discovery.Epmd do
   alias Tiebeam.Discovery.Name
 
   # Timeout per host, in milliseconds, and the number of hosts queried concurrently.
-  @answer_time 10_000
-  @at_a_time 16
+  @host_timeout 10_000
+  @max_concurrency 16
 
   @impl true
   def init(options) do
@@ -58,17 +58,17 @@ defmodule Tiebeam.Discovery.Epmd do
 
   @impl true
   def find(%{hosts: hosts, matching: pattern} = state) do
-    answers =
-      Task.async_stream(hosts, &ask/1,
-        timeout: @answer_time,
+    results =
+      Task.async_stream(hosts, &query/1,
+        timeout: @host_timeout,
         on_timeout: :kill_task,
-        max_concurrency: @at_a_time
+        max_concurrency: @max_concurrency
       )
 
-    answers = Enum.zip(hosts, answers)
+    results = Enum.zip(hosts, results)
 
     names =
-      for {host, {:ok, {:ok, entries}}} <- answers,
+      for {host, {:ok, {:ok, entries}}} <- results,
           {alive, _port} <- entries,
           alive = to_string(alive) do
         if Name.matches?(pattern, alive), do: [Name.at_host(alive, host)], else: []
@@ -77,9 +77,9 @@ defmodule Tiebeam.Discovery.Epmd do
     names = Enum.concat(names)
 
     failed =
-      for {host, answer} <- answers,
-          not match?({:ok, {:ok, _}}, answer),
-          do: {host, reason(answer)}
+      for {host, result} <- results,
+          not match?({:ok, {:ok, _}}, result),
+          do: {host, reason(result)}
 
     failure = {:no_epmd, failed}
 
@@ -88,7 +88,7 @@ defmodule Tiebeam.Discovery.Epmd do
       # A host that is down hides its own nodes, but not those of others.
       Enum.any?(names, &(&1 != Atom.to_string(node()))) -> {:some, names, state}
       # With no peers found, an unresponsive host may mean that this node is partitioned.
-      names != [] and nobody?(failure) -> {:some, names, state}
+      names != [] and no_nodes?(failure) -> {:some, names, state}
       true -> {:error, failure, state}
     end
   end
@@ -96,27 +96,27 @@ defmodule Tiebeam.Discovery.Epmd do
   @doc false
   # Whether a lookup failed only because the hosts have no nodes: they refuse the connection or do
   # not resolve yet. This is normal for the first node of a cluster.
-  @spec nobody?(reason :: term) :: boolean
-  def nobody?({:no_epmd, failed}),
+  @spec no_nodes?(reason :: term) :: boolean
+  def no_nodes?({:no_epmd, failed}),
     do: Enum.all?(failed, &match?({_host, reason} when reason in [:econnrefused, :nxdomain], &1))
 
-  def nobody?(_reason), do: false
+  def no_nodes?(_reason), do: false
 
   @doc false
   # OTP returns `:address` both for a refused connection and for an unresponsive host.
-  @spec ask(String.t()) :: {:ok, [{charlist, port :: non_neg_integer}]} | {:error, term}
-  def ask(host) do
-    with {:error, :address} = silence <- names(host),
+  @spec query(String.t()) :: {:ok, [{charlist, port :: non_neg_integer}]} | {:error, term}
+  def query(host) do
+    with {:error, :address} = error <- names(host),
          do:
            if(Enum.any?([:inet, :inet6], &refuses?(host, &1)),
              do: {:error, :econnrefused},
-             else: silence
+             else: error
            )
   end
 
   defp refuses?(host, family) do
     case :inet.getaddr(to_charlist(host), family) do
-      {:ok, ip} -> Hosts.ask_host({ip, port()}) == :refusal
+      {:ok, ip} -> Hosts.probe_address({ip, port()}) == :refusal
       {:error, _no_address} -> false
     end
   end

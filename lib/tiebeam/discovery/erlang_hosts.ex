@@ -49,8 +49,8 @@ defmodule Tiebeam.Discovery.ErlangHosts do
         {:ok, [], state}
 
       {:ok, terms} ->
-        {answer, found, _epmd} = Epmd.find(%{hosts: hosts(terms), matching: state.matching})
-        {answer, found, state}
+        {status, found, _epmd} = Epmd.find(%{hosts: hosts(terms), matching: state.matching})
+        {status, found, state}
 
       {:error, reason} ->
         {:error, {state.path || ".hosts.erlang", reason}, state}

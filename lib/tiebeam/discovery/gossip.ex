@@ -41,15 +41,15 @@ defmodule Tiebeam.Discovery.Gossip do
   alias Tiebeam.Discovery.Gossip.Packet
 
   # Maximum heartbeat interval, as in libcluster.
-  @max_pause 5_000
+  @max_heartbeat_interval 5_000
 
   # Maximum number of packets per batch. The delay between batches limits the cost of a flood.
-  @batch 64
+  @max_batch 64
 
   # How often to check whether distribution has started, in milliseconds.
-  @no_name_pause 1_000
+  @distribution_poll_interval 1_000
 
-  @all {0, 0, 0, 0}
+  @any_address {0, 0, 0, 0}
 
   @impl true
   def init(options) do
@@ -61,7 +61,7 @@ defmodule Tiebeam.Discovery.Gossip do
         {:multicast_if, nil, &(&1 == nil or address?(&1)), "an IPv4 address"},
         {:multicast_ttl, 1, &(&1 in 0..255), "a number up to 255"},
         {:broadcast_only, false, &is_boolean/1, "true or false"},
-        {:if_addr, @all, &address?/1, "an IPv4 address"}
+        {:if_addr, @any_address, &address?/1, "an IPv4 address"}
       ])
 
     key = key(options.secret)
@@ -83,8 +83,8 @@ defmodule Tiebeam.Discovery.Gossip do
 
   # Returns the listen address and the interface address, if given. Linux delivers multicasts and
   # broadcasts only to sockets bound to the wildcard address or to the packet's destination.
-  defp listen_at(address, target) when address in [@all, target], do: {address, nil}
-  defp listen_at(address, _target), do: {@all, address}
+  defp listen_at(address, target) when address in [@any_address, target], do: {address, nil}
+  defp listen_at(address, _target), do: {@any_address, address}
 
   # `find/1` itself waits for packets.
   @impl true
@@ -102,25 +102,25 @@ defmodule Tiebeam.Discovery.Gossip do
     if Node.alive?() do
       listen(state)
     else
-      Process.sleep(@no_name_pause)
+      Process.sleep(@distribution_poll_interval)
       {:some, [], state}
     end
   end
 
   defp listen(state) do
     case :gen_udp.recv(state.socket, 0, max(state.next - now(), 0)) do
-      {:ok, {_address, _port, packet}} -> {:some, names(state, [packet], @batch - 1), state}
-      {:error, :timeout} -> tell(state)
+      {:ok, {_address, _port, packet}} -> {:some, names(state, [packet], @max_batch - 1), state}
+      {:error, :timeout} -> send_heartbeat(state)
       {:error, reason} -> close(state, {:receive, reason})
     end
   end
 
-  defp tell(state) do
+  defp send_heartbeat(state) do
     name = Atom.to_string(node())
     packet = Packet.write(name, state.key.(), :crypto.strong_rand_bytes(16))
 
     case send_packet(state, packet) do
-      :ok -> listen(%{state | next: now() + :rand.uniform(@max_pause)})
+      :ok -> listen(%{state | next: now() + :rand.uniform(@max_heartbeat_interval)})
       {:error, reason} -> close(state, {:send, state.target, reason})
     end
   end
@@ -146,10 +146,10 @@ defmodule Tiebeam.Discovery.Gossip do
   defp names(state, packets, 0),
     do: for(packet <- packets, {:ok, name} <- [Packet.read(packet, state.key.())], do: name)
 
-  defp names(state, packets, left) do
+  defp names(state, packets, remaining) do
     case :gen_udp.recv(state.socket, 0, 0) do
-      {:ok, {_address, _port, packet}} -> names(state, [packet | packets], left - 1)
-      {:error, _nothing_or_next_time} -> names(state, packets, 0)
+      {:ok, {_address, _port, packet}} -> names(state, [packet | packets], remaining - 1)
+      {:error, _reason} -> names(state, packets, 0)
     end
   end
 
@@ -158,20 +158,20 @@ defmodule Tiebeam.Discovery.Gossip do
     common = [:binary, active: false, ip: listen, reuseaddr: true, broadcast: true]
 
     # Oversized packets are truncated to one byte over the limit, so `Packet.read/2` rejects them.
-    common ++ [buffer: Packet.max() + 1] ++ reuse_port() ++ multicast(options, interface)
+    common ++ [buffer: Packet.max_bytes() + 1] ++ reuse_port() ++ multicast(options, interface)
   end
 
   defp multicast(%{broadcast_only: true}, _interface), do: []
 
   defp multicast(options, interface) do
     interface = if options.multicast_if, do: address(options.multicast_if), else: interface
-    through = if interface, do: [multicast_if: interface], else: []
+    interface_options = if interface, do: [multicast_if: interface], else: []
 
-    through ++
+    interface_options ++
       [
         multicast_ttl: options.multicast_ttl,
         multicast_loop: true,
-        add_membership: {address(options.multicast_addr), interface || @all}
+        add_membership: {address(options.multicast_addr), interface || @any_address}
       ]
   end
 

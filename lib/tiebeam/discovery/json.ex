@@ -28,7 +28,7 @@ defmodule Tiebeam.Discovery.JSON do
   """
   @spec decode(binary) :: {:ok, term} | {:error, {:json, non_neg_integer}}
   def decode(text) do
-    case value(space(text), @max_depth) do
+    case value(skip_whitespace(text), @max_depth) do
       {value, ""} -> {:ok, value}
       {_value, rest} -> throw({:none, rest})
     end
@@ -39,31 +39,31 @@ defmodule Tiebeam.Discovery.JSON do
   # Each parser returns its value and the remaining text, without leading whitespace.
   defp value("{" <> _ = rest, 0), do: throw({:none, rest})
   defp value("[" <> _ = rest, 0), do: throw({:none, rest})
-  defp value("{" <> rest, depth), do: object(space(rest), depth - 1)
-  defp value("[" <> rest, depth), do: list(space(rest), depth - 1)
+  defp value("{" <> rest, depth), do: object(skip_whitespace(rest), depth - 1)
+  defp value("[" <> rest, depth), do: list(skip_whitespace(rest), depth - 1)
   defp value("\"" <> rest, _depth), do: string(rest, [])
-  defp value("true" <> rest, _depth), do: {true, space(rest)}
-  defp value("false" <> rest, _depth), do: {false, space(rest)}
-  defp value("null" <> rest, _depth), do: {nil, space(rest)}
+  defp value("true" <> rest, _depth), do: {true, skip_whitespace(rest)}
+  defp value("false" <> rest, _depth), do: {false, skip_whitespace(rest)}
+  defp value("null" <> rest, _depth), do: {nil, skip_whitespace(rest)}
 
   defp value(rest, _depth) do
     case Regex.run(~r/\A-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?/, rest) do
-      [number] -> {number, rest |> drop(byte_size(number)) |> space()}
+      [number] -> {number, rest |> drop(byte_size(number)) |> skip_whitespace()}
       nil -> throw({:none, rest})
     end
   end
 
-  defp object("}" <> rest, _depth), do: {%{}, space(rest)}
+  defp object("}" <> rest, _depth), do: {%{}, skip_whitespace(rest)}
   defp object(rest, depth), do: members(rest, depth, [])
 
   defp members("\"" <> rest, depth, members) do
     with {key, ":" <> rest} <- string(rest, []),
-         {value, rest} <- value(space(rest), depth) do
+         {value, rest} <- value(skip_whitespace(rest), depth) do
       members = [{key, value} | members]
 
       case rest do
-        "," <> rest -> members(space(rest), depth, members)
-        "}" <> rest -> {Map.new(Enum.reverse(members)), space(rest)}
+        "," <> rest -> members(skip_whitespace(rest), depth, members)
+        "}" <> rest -> {Map.new(Enum.reverse(members)), skip_whitespace(rest)}
         rest -> throw({:none, rest})
       end
     else
@@ -73,7 +73,7 @@ defmodule Tiebeam.Discovery.JSON do
 
   defp members(rest, _depth, _members), do: throw({:none, rest})
 
-  defp list("]" <> rest, _depth), do: {[], space(rest)}
+  defp list("]" <> rest, _depth), do: {[], skip_whitespace(rest)}
   defp list(rest, depth), do: elements(rest, depth, [])
 
   defp elements(rest, depth, elements) do
@@ -81,8 +81,8 @@ defmodule Tiebeam.Discovery.JSON do
     elements = [value | elements]
 
     case rest do
-      "," <> rest -> elements(space(rest), depth, elements)
-      "]" <> rest -> {Enum.reverse(elements), space(rest)}
+      "," <> rest -> elements(skip_whitespace(rest), depth, elements)
+      "]" <> rest -> {Enum.reverse(elements), skip_whitespace(rest)}
       rest -> throw({:none, rest})
     end
   end
@@ -95,7 +95,7 @@ defmodule Tiebeam.Discovery.JSON do
         unless String.valid?(plain), do: throw({:none, rest})
 
         if mark == ?" do
-          {IO.iodata_to_binary(Enum.reverse([plain | parts])), space(after_mark)}
+          {IO.iodata_to_binary(Enum.reverse([plain | parts])), skip_whitespace(after_mark)}
         else
           {character, after_mark} = escape(after_mark, drop(rest, at))
           string(after_mark, [character, plain | parts])
@@ -113,17 +113,17 @@ defmodule Tiebeam.Discovery.JSON do
   end
 
   defp escape(<<?u, digits::binary-size(4), rest::binary>>, at) do
-    case {unit(digits, at), rest} do
+    case {code_unit(digits, at), rest} do
       {high, <<"\\u", digits::binary-size(4), rest::binary>>} when high in 0xD800..0xDBFF ->
-        case unit(digits, at) do
+        case code_unit(digits, at) do
           low when low in 0xDC00..0xDFFF ->
             {<<0x10000 + (high - 0xD800) * 0x400 + (low - 0xDC00)::utf8>>, rest}
 
-          _alone ->
+          _surrogate ->
             throw({:none, at})
         end
 
-      {alone, _rest} when alone in 0xD800..0xDFFF ->
+      {surrogate, _rest} when surrogate in 0xD800..0xDFFF ->
         throw({:none, at})
 
       {unit, rest} ->
@@ -133,14 +133,16 @@ defmodule Tiebeam.Discovery.JSON do
 
   defp escape(_other, at), do: throw({:none, at})
 
-  defp unit(digits, at) do
+  defp code_unit(digits, at) do
     if digits =~ ~r/\A[0-9A-Fa-f]{4}\z/,
       do: String.to_integer(digits, 16),
       else: throw({:none, at})
   end
 
-  defp space(<<space, rest::binary>>) when space in [?\s, ?\t, ?\r, ?\n], do: space(rest)
-  defp space(rest), do: rest
+  defp skip_whitespace(<<space, rest::binary>>) when space in [?\s, ?\t, ?\r, ?\n],
+    do: skip_whitespace(rest)
+
+  defp skip_whitespace(rest), do: rest
 
   defp drop(text, bytes), do: binary_part(text, bytes, byte_size(text) - bytes)
 end

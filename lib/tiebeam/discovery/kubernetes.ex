@@ -58,7 +58,7 @@ defmodule Tiebeam.Discovery.Kubernetes do
   def find(%{names: :hostname} = state) do
     case Resolver.targets(query(state), state.nameservers, :first) do
       {:error, reason} -> {:error, {query(state), reason}, state}
-      {known, hosts} -> {known, Enum.map(hosts, &Name.at_host(basename(state), &1)), state}
+      {status, hosts} -> {status, Enum.map(hosts, &Name.at_host(basename(state), &1)), state}
     end
   end
 
@@ -67,10 +67,10 @@ defmodule Tiebeam.Discovery.Kubernetes do
       {:error, reason} ->
         {:error, {query(state), reason}, state}
 
-      {known, addresses} ->
+      {status, addresses} ->
         addresses = for address <- addresses, do: to_string(:inet.ntoa(address))
         naming = {state.names, basename(state), state.domain, Name.pod_hosts()}
-        {known, Native.discovery_at_addresses(addresses, state.namespace, naming), state}
+        {status, Native.discovery_at_addresses(addresses, state.namespace, naming), state}
     end
   end
 
@@ -87,5 +87,5 @@ defmodule Tiebeam.Discovery.Kubernetes do
   def query(%{service: service, namespace: namespace, domain: domain}),
     do: "#{service}.#{namespace}.svc.#{String.trim_trailing(domain, ".")}."
 
-  defp basename(state), do: state.basename || Name.own()
+  defp basename(state), do: state.basename || Name.local_basename()
 end

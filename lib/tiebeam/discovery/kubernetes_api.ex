@@ -80,12 +80,12 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   @impl true
   def find(state) do
     with {:ok, server} <- server(state.server),
-         {:ok, token} <- account(state, "token"),
+         {:ok, token} <- read_account_file(state, "token"),
          {:ok, namespace} <- namespace(state),
-         ask = &ask(server <> path(&1, namespace, state.selector), token, state),
-         {:ok, list} <- chosen(state.resource, ask) do
-      alike = Map.put(state, :like, Name.pod_hosts())
-      {names, complete?} = in_list(list, alike, state.basename || Name.own())
+         request = &request(server <> path(&1, namespace, state.selector), token, state),
+         {:ok, list} <- list_resource(state.resource, request) do
+      with_hosts = Map.put(state, :like, Name.pod_hosts())
+      {names, complete?} = parse_list(list, with_hosts, state.basename || Name.local_basename())
       {if(complete?, do: :ok, else: :some), names, state}
     else
       {:error, reason} -> {:error, reason, state}
@@ -93,14 +93,14 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
   end
 
   # A role may allow only endpoints, and an old server has no slices.
-  defp chosen(nil, ask) do
-    with {:error, {:status, status, _message}} = refused when status in [403, 404] <-
-           ask.(:endpoint_slices),
-         {:error, _reason} <- ask.(:endpoints),
-         do: refused
+  defp list_resource(nil, request) do
+    with {:error, {:status, status, _message}} = error when status in [403, 404] <-
+           request.(:endpoint_slices),
+         {:error, _reason} <- request.(:endpoints),
+         do: error
   end
 
-  defp chosen(resource, ask), do: ask.(resource)
+  defp list_resource(resource, request), do: request.(resource)
 
   defp server(nil) do
     case {System.get_env("KUBERNETES_SERVICE_HOST"),
@@ -115,31 +115,34 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
 
   defp server(server), do: {:ok, String.trim_trailing(server, "/")}
 
-  defp namespace(%{namespace: nil} = state), do: account(state, "namespace")
+  defp namespace(%{namespace: nil} = state), do: read_account_file(state, "namespace")
   defp namespace(%{namespace: namespace}), do: {:ok, namespace}
 
-  defp account(%{service_account: directory}, file) do
+  defp read_account_file(%{service_account: directory}, file) do
     path = Path.join(directory, file)
 
     case File.read(path) do
-      {:ok, text} -> present(path, text |> String.trim_leading("\uFEFF") |> String.trim())
-      {:error, reason} -> {:error, {:service_account, path, reason}}
+      {:ok, text} ->
+        validate_contents(path, text |> String.trim_leading("\uFEFF") |> String.trim())
+
+      {:error, reason} ->
+        {:error, {:service_account, path, reason}}
     end
   end
 
-  defp present(path, ""), do: {:error, {:service_account, path, :empty}}
+  defp validate_contents(path, ""), do: {:error, {:service_account, path, :empty}}
 
   # The text becomes part of a header, so it must not contain control characters.
-  defp present(path, text),
+  defp validate_contents(path, text),
     do:
       if(text =~ ~r/[[:cntrl:]]/,
         do: {:error, {:service_account, path, :several_lines}},
         else: {:ok, text}
       )
 
-  defp ask(url, token, state) do
+  defp request(url, token, state) do
     case Client.get(url, token, Path.join(state.service_account, "ca.crt")) do
-      {:ok, answer} -> JSON.decode(answer)
+      {:ok, response} -> JSON.decode(response)
       {:error, {:status, status, body}} -> {:error, {:status, status, message(body)}}
       {:error, reason} -> {:error, {:request, reason}}
     end
@@ -193,11 +196,11 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
       ]
   """
   @spec nodes(term, map, String.t()) :: [String.t()]
-  def nodes(list, state, basename), do: list |> in_list(state, basename) |> elem(0)
+  def nodes(list, state, basename), do: list |> parse_list(state, basename) |> elem(0)
 
   # `like` lists hosts that indicate the pods' address family. It is absent from the state that
   # `init/1` returns.
-  defp in_list(list, state, basename),
+  defp parse_list(list, state, basename),
     do:
       Native.discovery_in_list(
         list,

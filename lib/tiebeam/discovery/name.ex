@@ -3,7 +3,7 @@ defmodule Tiebeam.Discovery.Name do
   # Pure helpers for node names. Names are strings, so that untrusted input creates no atoms.
 
   # A longer name crashes OTP 25's acceptor.
-  @max 255
+  @max_bytes 255
 
   @doc """
   Returns a node name as a string, if it is an `alive@host` that OTP would accept from a peer.
@@ -19,7 +19,7 @@ defmodule Tiebeam.Discovery.Name do
   @spec parse(term) :: {:ok, String.t()} | :error
   def parse(name) when is_atom(name), do: name |> Atom.to_string() |> parse()
 
-  def parse(name) when is_binary(name) and byte_size(name) <= @max do
+  def parse(name) when is_binary(name) and byte_size(name) <= @max_bytes do
     if name =~ ~r/\A[A-Za-z0-9_-]+@[!-?A-~]+\z/, do: {:ok, name}, else: :error
   end
 
@@ -28,8 +28,8 @@ defmodule Tiebeam.Discovery.Name do
   @doc """
   Returns the part of this node's name before the `@`.
   """
-  @spec own() :: String.t()
-  def own, do: node() |> Atom.to_string() |> String.split("@") |> hd()
+  @spec local_basename() :: String.t()
+  def local_basename, do: node() |> Atom.to_string() |> String.split("@") |> hd()
 
   @doc """
   Returns `basename@address`. The address is formatted by `:inet.ntoa/1`, because node names are

@@ -12,11 +12,11 @@ defmodule Tiebeam.Discovery.Resolver do
 
   # Query timeout, in milliseconds, and number of attempts for the servers in `:nameservers`. The
   # system's name servers use inet's own options.
-  @answer_time 2_000
+  @query_timeout 2_000
   @retries 2
 
   # Overall lookup timeout across all servers and search domains, in milliseconds.
-  @total_time 15_000
+  @lookup_timeout 15_000
 
   @typedoc "Name servers to query, or `nil` for the system's."
   @type servers :: [{:inet.ip_address(), :inet.port_number()}] | nil
@@ -24,7 +24,7 @@ defmodule Tiebeam.Discovery.Resolver do
   @typedoc """
   The records. `:some` marks a partial result, after a failed query or a truncated response.
   """
-  @type answer(record) :: {:ok | :some, [record]} | {:error, {type :: atom, reason :: term}}
+  @type result(record) :: {:ok | :some, [record]} | {:error, {type :: atom, reason :: term}}
 
   @typedoc """
   How to treat an empty result when queries fail for some search list candidates. With `:every`,
@@ -34,17 +34,17 @@ defmodule Tiebeam.Discovery.Resolver do
   @type trust :: :every | :first
 
   @doc "Returns all IPv4 and IPv6 addresses of a name."
-  @spec addresses(String.t(), servers, trust) :: answer(:inet.ip_address())
-  def addresses(name, servers, trust \\ :every), do: look(name, [:a, :aaaa], servers, trust)
+  @spec addresses(String.t(), servers, trust) :: result(:inet.ip_address())
+  def addresses(name, servers, trust \\ :every), do: lookup(name, [:a, :aaaa], servers, trust)
 
   @doc "Returns the targets of all SRV records of a name."
-  @spec targets(String.t(), servers, trust) :: answer(String.t())
+  @spec targets(String.t(), servers, trust) :: result(String.t())
   def targets(name, servers, trust \\ :every) do
-    with {known, records} when is_list(records) <- look(name, [:srv], servers, trust),
-         do: {known, for({_priority, _weight, _port, target} <- records, do: to_string(target))}
+    with {status, records} when is_list(records) <- lookup(name, [:srv], servers, trust),
+         do: {status, for({_priority, _weight, _port, target} <- records, do: to_string(target))}
   end
 
-  defp look(name, types, nil, trust) do
+  defp lookup(name, types, nil, trust) do
     # The system configuration may have changed since the last lookup.
     :inet_db.res_update_conf()
     settings = :inet.get_rc()
@@ -59,10 +59,10 @@ defmodule Tiebeam.Discovery.Resolver do
     end
   end
 
-  defp look(name, types, servers, trust) do
+  defp lookup(name, types, servers, trust) do
     options = [
       nameservers: servers,
-      timeout: @answer_time,
+      timeout: @query_timeout,
       retry: @retries,
       servfail_retry_timeout: 0
     ]
@@ -78,7 +78,7 @@ defmodule Tiebeam.Discovery.Resolver do
            Regex.scan(~r/^options\s.*\bndots:(\d+)/m, text, capture: :all_but_first) do
       options |> List.last() |> hd() |> String.to_integer()
     else
-      _not_said -> 1
+      _unset -> 1
     end
   end
 
@@ -92,14 +92,14 @@ defmodule Tiebeam.Discovery.Resolver do
   defp search([], _types, _options, _deadline, _trust, failure), do: {:error, failure}
 
   defp search([name | names], types, options, deadline, trust, failure) do
-    answers = for type <- types, do: {type, ask(name, type, options, deadline)}
+    results = for type <- types, do: {type, query(name, type, options, deadline)}
 
     failed =
-      for {type, {known, why}} when known != :ok <- answers,
-          do: {type, if(known == :cut, do: :truncated, else: why)}
+      for {type, {status, reason}} when status != :ok <- results,
+          do: {type, if(status == :truncated, do: :truncated, else: reason)}
 
     case for(
-           {_type, {known, records}} when known != :error <- answers,
+           {_type, {status, records}} when status != :error <- results,
            record <- records,
            do: record
          ) do
@@ -117,7 +117,7 @@ defmodule Tiebeam.Discovery.Resolver do
   end
 
   # Returns `{:ok, []}` if the servers reply that there are no records.
-  defp ask(name, type, options, deadline) do
+  defp query(name, type, options, deadline) do
     name = to_charlist(name)
 
     reply =
@@ -138,21 +138,21 @@ defmodule Tiebeam.Discovery.Resolver do
 
         records = Enum.map(records, &:inet_dns.rr(&1, :data))
         # A TCP response can be truncated too, at 64 KiB.
-        cut? = :inet_dns.header(:inet_dns.msg(message, :header), :tc) in [true, 1]
-        {if(cut?, do: :cut, else: :ok), records}
+        truncated? = :inet_dns.header(:inet_dns.msg(message, :header), :tc) in [true, 1]
+        {if(truncated?, do: :truncated, else: :ok), records}
 
       {:error, {reason, _message}} ->
-        answered(reason)
+        error_result(reason)
 
       {:error, reason} ->
-        answered(reason)
+        error_result(reason)
     end
   end
 
-  defp answered(:nxdomain), do: {:ok, []}
-  defp answered(reason), do: {:error, reason}
+  defp error_result(:nxdomain), do: {:ok, []}
+  defp error_result(reason), do: {:error, reason}
 
-  defp deadline, do: now() + @total_time
+  defp deadline, do: now() + @lookup_timeout
   defp remaining(deadline), do: max(deadline - now(), 0)
   defp now, do: System.monotonic_time(:millisecond)
 

@@ -33,8 +33,11 @@ defmodule Tiebeam.Discovery.SRV do
   @impl true
   def find(state) do
     case Resolver.targets(state.query, state.nameservers) do
-      {:error, reason} -> {:error, {state.query, reason}, state}
-      {known, targets} -> {known, names(targets, state.basename || Name.own()), state}
+      {:error, reason} ->
+        {:error, {state.query, reason}, state}
+
+      {status, targets} ->
+        {status, names(targets, state.basename || Name.local_basename()), state}
     end
   end
 

@@ -8,28 +8,29 @@ defmodule Tiebeam.DynamicSupervisor.Capacity do
   alias Tiebeam.Registry.Mutex
   alias Tiebeam.Table
 
-  @spec check(Config.t(), Store.place(), Store.id()) :: :ok | {:error, :max_children}
-  def check(%{max_children: :infinity}, _place, _id), do: :ok
+  @spec check(Config.t(), Store.partition_id(), Store.id()) :: :ok | {:error, :max_children}
+  def check(%{max_children: :infinity}, _partition_id, _id), do: :ok
 
-  def check(%{cluster: cluster, name: name} = config, place, id) do
+  def check(%{cluster: cluster, name: name} = config, partition_id, id) do
     store = if config.promise == :strong, do: Store, else: Replica
 
-    Table.served(:ok, fn ->
-      if store.member?(place, id) or elem(store.count(cluster, name), 0) < config.max_children,
-        do: :ok,
-        else: {:error, :max_children}
+    Table.if_running(:ok, fn ->
+      if store.member?(partition_id, id) or
+           elem(store.count(cluster, name), 0) < config.max_children,
+         do: :ok,
+         else: {:error, :max_children}
     end)
   end
 
   @doc "Runs `write`, which stores a new child, if there is room."
-  @spec create(Config.t(), Store.place(), Store.id(), (-> Store.reply())) :: Store.reply()
-  def create(%{max_children: :infinity}, _place, _id, write), do: write.()
+  @spec create(Config.t(), Store.partition_id(), Store.id(), (-> Store.reply())) :: Store.reply()
+  def create(%{max_children: :infinity}, _partition_id, _id, write), do: write.()
 
-  def create(%{cluster: cluster} = config, place, id, write) do
-    mutex = Table.served(nil, fn -> Mutex.name(Table.process(cluster)) end)
+  def create(%{cluster: cluster} = config, partition_id, id, write) do
+    mutex = Table.if_running(nil, fn -> Mutex.name(Table.process(cluster)) end)
 
     Mutex.with_lock(cluster, mutex, {:children, config.name}, fn ->
-      case check(config, place, id) do
+      case check(config, partition_id, id) do
         :ok -> write.()
         {:error, reason} -> {:rejected, reason}
       end

@@ -76,7 +76,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def parse(%{id: _id, start: start} = spec) do
     child = struct(__MODULE__, spec)
 
-    if start?(start) and rules?(child) and is_list(child.failed_on),
+    if start?(start) and valid_options?(child) and is_list(child.failed_on),
       do: {:ok, child},
       else: :error
   end
@@ -106,7 +106,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
   defp start?(_start), do: false
 
-  defp rules?(%{restart: restart, shutdown: shutdown, type: type, modules: modules}) do
+  defp valid_options?(%{restart: restart, shutdown: shutdown, type: type, modules: modules}) do
     restart in [:permanent, :transient, :temporary] and type in [:worker, :supervisor] and
       (shutdown in [:infinity, :brutal_kill] or (is_integer(shutdown) and shutdown >= 0)) and
       (modules == :dynamic or is_list(modules))
@@ -152,10 +152,10 @@ defmodule Tiebeam.DynamicSupervisor.Child do
 
   @doc "Calls the start function, with handed-off arguments if there are any, like a supervisor."
   @spec start(t, arguments :: [term] | nil) :: DynamicSupervisor.on_start_child()
-  def start(%{start: {:factory, name, _argument}}, _handed), do: {:error, {:no_factory, name}}
+  def start(%{start: {:factory, name, _argument}}, _handoff), do: {:error, {:no_factory, name}}
 
-  def start(%{start: {module, function, arguments}}, handed) do
-    case apply(module, function, handed || arguments) do
+  def start(%{start: {module, function, arguments}}, handoff) do
+    case apply(module, function, handoff || arguments) do
       {:ok, pid} = started when is_pid(pid) -> started
       {:ok, pid, _info} = started when is_pid(pid) -> started
       :ignore -> :ignore
@@ -173,7 +173,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def start_failure(child, reason) do
     cond do
       name_taken?(reason) -> {:name_taken, reason}
-      code?(child) -> {:start_failed, reason}
+      code_available?(child) -> {:start_failed, reason}
       true -> {:missing_code, reason}
     end
   end
@@ -187,7 +187,7 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def classify(:normal), do: :normal
   def classify(:shutdown), do: :shutdown
   def classify({:shutdown, :name_conflict}), do: :displaced
-  def classify({:shutdown, {:name_conflict, _name, _kept}}), do: :displaced
+  def classify({:shutdown, {:name_conflict, _name, _winner}}), do: :displaced
 
   def classify({:shutdown, cause}) when cause in [:registry_stopped, :cluster_stopped],
     do: :interrupted
@@ -196,10 +196,10 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def classify(_reason), do: :crashed
 
   @doc "Returns whether this node has the code to start the child."
-  @spec code?(t) :: boolean
-  def code?(%{start: {:factory, _name, _argument}}), do: false
+  @spec code_available?(t) :: boolean
+  def code_available?(%{start: {:factory, _name, _argument}}), do: false
 
-  def code?(%{start: {module, function, arguments}} = child) do
+  def code_available?(%{start: {module, function, arguments}} = child) do
     Code.ensure_loaded?(module) and function_exported?(module, function, length(arguments)) and
       Enum.all?(anonymous_functions(child), &current?/1)
   end

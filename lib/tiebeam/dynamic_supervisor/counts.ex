@@ -38,13 +38,13 @@ defmodule Tiebeam.DynamicSupervisor.Counts do
 
   @doc "Counts a key that is about to be written to the table of committed data, or deleted."
   @spec put_key(:ets.table(), key :: binary, value :: binary | nil) :: :ok | :error
-  def put_key(agreed, "tiebeam/child/" <> rest = key, value) do
-    old = Enum.find_value(:ets.lookup(agreed, {:key, key}), &elem(&1, 2))
+  def put_key(raft_table, "tiebeam/child/" <> rest = key, value) do
+    old = Enum.find_value(:ets.lookup(raft_table, {:key, key}), &elem(&1, 2))
     # Decoding stops at the end of the supervisor's name.
-    with {:ok, name} <- Codec.decode(rest), do: replace(agreed, name, old, value)
+    with {:ok, name} <- Codec.decode(rest), do: replace(raft_table, name, old, value)
   end
 
-  def put_key(_agreed, _key, _value), do: :ok
+  def put_key(_raft_table, _key, _value), do: :ok
 
   defp total(nil), do: 0
   defp total(_spec), do: 1

@@ -19,7 +19,7 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
     metadata = %{reason: reason |> Exception.format_exit() |> truncate()}
     options = [scope: @scope, on_conflict: :notify, resolve: nil]
 
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       Registry.register_async(cluster, {name, id}, self(), metadata, options)
     end)
   end
@@ -32,15 +32,15 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
 
   @spec delete(Config.t(), Registry.name()) :: term
   def delete(%{cluster: cluster, name: name}, id) do
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       Registry.Eventual.unregister_async(Table.process(cluster), @scope, {name, id}, self())
     end)
   end
 
   @doc "Waits until a local partition's earlier `delete/2` of a child is visible."
-  @spec settle(Tiebeam.DynamicSupervisor.t(), Registry.name()) :: term
-  def settle({cluster, name}, id) do
-    Table.served(:ok, fn ->
+  @spec sync(Tiebeam.DynamicSupervisor.t(), Registry.name()) :: term
+  def sync({cluster, name}, id) do
+    Table.if_running(:ok, fn ->
       if Registry.registered?(cluster, {name, id}, scope: @scope),
         do: Registry.Backpressure.call(cluster, :settle)
     end)

@@ -8,20 +8,25 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
   alias Tiebeam.{Registry, Ring}
 
   # Timeout per attempt, in milliseconds. The owner may be frozen and about to be replaced.
-  @attempt 1_000
+  @attempt_timeout 1_000
 
   @doc "A `t:Tiebeam.Gate.Caller.find/0`. `child` is started if the id is unknown."
   @spec find(Tiebeam.DynamicSupervisor.t(), Registry.name(), Child.t() | nil, non_neg_integer) ::
           Caller.target() | nil | {:error, term}
   def find({cluster, name} = supervisor, id, child, timeout) do
-    named = Registry.lookup(cluster, {name, id}, scope: Names.scope())
+    entry = Registry.lookup(cluster, {name, id}, scope: Names.scope())
 
-    Caller.connected(named) ||
+    Caller.connected(entry) ||
       locate(supervisor, id, child, System.monotonic_time(:millisecond) + timeout)
   end
 
   defp locate(supervisor, id, child, deadline) do
-    case ask(supervisor, id, {:locate, nil}, min(left(deadline), @attempt)) do
+    case call_partition(
+           supervisor,
+           id,
+           {:locate, nil},
+           min(remaining(deadline), @attempt_timeout)
+         ) do
       {:ok, pid, metadata} -> {pid, metadata}
       {:error, {:no_group, _text}} = error -> error
       {:error, :not_found} when child == nil -> {:error, :not_found}
@@ -32,7 +37,12 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
   end
 
   defp start(supervisor, child, deadline) do
-    case ask(supervisor, child.id, {:start_child, Child.describe(child)}, left(deadline)) do
+    case call_partition(
+           supervisor,
+           child.id,
+           {:start_child, Child.describe(child)},
+           remaining(deadline)
+         ) do
       # The child may be stopping, or a previous copy may still have its name.
       {:error, {:already_started, _pid}} -> nil
       {:error, reason} when reason in [:already_present, :no_quorum, :unknown] -> nil
@@ -42,13 +52,13 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
     end
   end
 
-  defp ask(supervisor, id, request, timeout) do
+  defp call_partition(supervisor, id, request, timeout) do
     case Ring.call(supervisor, id, request, timeout, true) do
-      {:ok, {:answer, answer}} -> answer
-      {:error, {kind, _why}} = error when kind in [:bad_request, :no_group] -> error
-      _no_answer -> nil
+      {:ok, {:answer, reply}} -> reply
+      {:error, {kind, _reason}} = error when kind in [:bad_request, :no_group] -> error
+      _no_reply -> nil
     end
   end
 
-  defp left(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
+  defp remaining(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
 end

@@ -7,7 +7,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   alias Tiebeam.DynamicSupervisor.{Config, Counts}
 
   # Backoff between two attempts to register, in milliseconds.
-  @retry 20
+  @retry_delay 20
 
   # How long a child's node has to look up its id, in milliseconds.
   @index_timeout 1_000
@@ -23,19 +23,19 @@ defmodule Tiebeam.DynamicSupervisor.Names do
 
   # Without voters, children outlive the cluster's tables.
   defp lookup(%{cluster: cluster, name: name}, id),
-    do: Table.served(nil, fn -> Registry.lookup(cluster, {name, id}, scope: scope()) end)
+    do: Table.if_running(nil, fn -> Registry.lookup(cluster, {name, id}, scope: scope()) end)
 
   @doc "Returns the number of a supervisor's registered children."
   @spec count(Tiebeam.name(), Registry.name()) :: non_neg_integer
   def count(cluster, name) do
-    Registry.Claim.settle(cluster)
+    Registry.Claim.sync(cluster)
     elem(Counts.get(Table.index_of(cluster), name), 0)
   end
 
   @doc "Returns the ids that a process has in a supervisor, according to its own node."
   @spec ids(Tiebeam.DynamicSupervisor.t(), pid, timeout :: pos_integer) :: [Registry.name()]
   def ids({cluster, name}, pid, timeout) do
-    ask = fn request, timeout ->
+    call = fn request, timeout ->
       case Courier.call([{Table.process(cluster), node(pid)}], request, timeout) do
         [{_server, {:ok, names}}] when is_list(names) -> names
         _failed -> nil
@@ -45,9 +45,9 @@ defmodule Tiebeam.DynamicSupervisor.Names do
     # Rust nodes and earlier releases have no index. The last step finds a name that has not
     # replicated yet.
     names =
-      with nil <- ask.({:child_names, pid}, min(timeout, @index_timeout)),
+      with nil <- call.({:child_names, pid}, min(timeout, @index_timeout)),
            [] <- Registry.names_of(cluster, pid, scope: scope()),
-           do: for({key, ^pid, _metadata} <- ask.({:names, scope()}, timeout) || [], do: key)
+           do: for({key, ^pid, _metadata} <- call.({:names, scope()}, timeout) || [], do: key)
 
     for {^name, id} <- names, do: id
   end
@@ -93,7 +93,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   end
 
   defp retry(attempt) do
-    Process.sleep(@retry)
+    Process.sleep(@retry_delay)
     attempt.() or retry(attempt)
   end
 
@@ -104,7 +104,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
     options = [scope: scope(), on_conflict: :exit, resolve: nil]
 
     node(pid) != node() or not Process.alive?(pid) or
-      Table.served(false, fn ->
+      Table.if_running(false, fn ->
         result = Registry.register(cluster, {name, id}, pid, metadata, options)
         result in [:ok, {:error, :noproc}, {:error, :left}]
       end)

@@ -12,14 +12,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   alias Tiebeam.Table
 
   # Minimum heap size, in words, which saves garbage collections while children start.
-  @heap 2_586
+  @min_heap_size 2_586
 
   @doc "Starts the process, linked to the calling manager, and does not wait for the children."
   @spec start_link(Config.t(), Tiebeam.Ring.partition(), Tiebeam.Leader.token() | nil) :: pid
   def start_link(config, partition, token) do
     {:ok, pid} =
       GenServer.start_link(__MODULE__, {config, self(), partition, token},
-        spawn_opt: [min_heap_size: @heap]
+        spawn_opt: [min_heap_size: @min_heap_size]
       )
 
     pid
@@ -31,7 +31,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
     store = Store.new({config.cluster, config.name, partition}, token)
-    if config.promise == :eventual, do: Replica.subscribe(store.place)
+    if config.promise == :eventual, do: Replica.subscribe(store.partition_id)
     send(manager, {:started, self()})
     send(self(), :timer)
     {:ok, %State{config: config, manager: manager, store: store, core: Core.new(config)}}
@@ -161,7 +161,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   defp put_peers(%{config: %{cluster: cluster, name: name}} = state) do
     event =
-      Table.served({:peers, [], false}, fn ->
+      Table.if_running({:peers, [], false}, fn ->
         participants = Manager.all(cluster, :ring, name)
         reservations? = Enum.all?(participants, &match?({_pid, %{reservations: true}}, &1))
         {:peers, Manager.peers(cluster, :ring, name), reservations?}

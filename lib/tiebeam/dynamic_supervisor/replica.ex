@@ -13,7 +13,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   alias Tiebeam.Placement.Policy
 
   # Retry delay while the cluster is down, in milliseconds.
-  @retry 100
+  @retry_delay 100
 
   # How often the partitions check that their children are registered, in milliseconds.
   @check_interval 5_000
@@ -35,12 +35,13 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   end
 
   @doc "Serves a partition's request. A write blocks until it is replicated."
-  @spec request(Store.place(), Store.request()) :: Store.reply()
-  def request(_place, {:create, _id, {bytes, _, _, _, _}}) when byte_size(bytes) > @max_bytes,
-    do: {:rejected, {:too_long, :value, byte_size(bytes), @max_bytes}}
+  @spec request(Store.partition_id(), Store.request()) :: Store.reply()
+  def request(_partition_id, {:create, _id, {bytes, _, _, _, _}})
+      when byte_size(bytes) > @max_bytes,
+      do: {:rejected, {:too_long, :value, byte_size(bytes), @max_bytes}}
 
   def request({cluster, name, partition}, request) do
-    Table.served(:unavailable, fn ->
+    Table.if_running(:unavailable, fn ->
       replica = cluster |> Mirror.fetch!(name) |> Mirror.replica()
       GenServer.call(replica, {:request, partition, request}, :infinity)
     end)
@@ -50,7 +51,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   Subscribes the caller, in place of the partition's previous owner, to `{:children_changed, ids}`
   for remote changes, and to `:check_names`. Does not block.
   """
-  @spec subscribe(Store.place()) :: :ok
+  @spec subscribe(Store.partition_id()) :: :ok
   def subscribe({cluster, name, partition}) do
     cluster |> Mirror.fetch!(name) |> Mirror.subscribe(partition)
     :ok
@@ -63,7 +64,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   @spec all(Tiebeam.name(), Registry.name()) :: [Child.t()] | nil
   def all(cluster, name) do
     entries =
-      Table.served(nil, fn -> cluster |> Mirror.fetch!(name) |> Wire.children() end) ||
+      Table.if_running(nil, fn -> cluster |> Mirror.fetch!(name) |> Wire.children() end) ||
         cluster |> Group.members(group(name)) |> Enum.find_value(&remote_children/1)
 
     # Skips descriptions in the format of a later release.
@@ -76,12 +77,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   @doc "Counts what `all/2` returns, in constant time if the supervisor runs on this node."
   @spec count(Tiebeam.name(), Registry.name()) :: Counts.t() | nil
   def count(cluster, name) do
-    with nil <- Table.served(nil, fn -> cluster |> Mirror.fetch!(name) |> Mirror.count() end),
+    with nil <- Table.if_running(nil, fn -> cluster |> Mirror.fetch!(name) |> Mirror.count() end),
          children when is_list(children) <- all(cluster, name),
          do: {length(children), Enum.count(children, &(&1.type == :supervisor))}
   end
 
-  @spec member?(Store.place(), Store.id()) :: boolean
+  @spec member?(Store.partition_id(), Store.id()) :: boolean
   def member?({cluster, name, partition}, id),
     do: Mirror.description(Mirror.fetch!(cluster, name), partition, id) != nil
 
@@ -102,7 +103,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
 
-    case Table.served(:ok, fn -> register(config) end) do
+    case Table.if_running(:ok, fn -> register(config) end) do
       :ok ->
         :ok = :net_kernel.monitor_nodes(true, node_type: :all)
         :timer.send_interval(@check_interval, :check_names)
@@ -120,7 +121,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   defp join(%{config: %{cluster: cluster, name: name}} = driver) do
     server =
-      Table.served(nil, fn ->
+      Table.if_running(nil, fn ->
         :ok = register(driver.config)
         server = Table.process(cluster)
         # A node that has left has no peers until its server restarts.
@@ -132,12 +133,12 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
       Mirror.notify(driver.mirror, :_, :check_names)
       handle(:changed, driver)
     else
-      join_later(driver)
+      schedule_join(driver)
     end
   end
 
-  defp join_later(driver) do
-    Process.send_after(self(), :join, @retry)
+  defp schedule_join(driver) do
+    Process.send_after(self(), :join, @retry_delay)
     driver
   end
 
@@ -147,7 +148,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
 
   # Neither a long list nor a busy connection may delay acknowledgements.
   def handle_call(:all, from, %{mirror: mirror} = driver) do
-    spawn(fn -> GenServer.reply(from, Table.served(nil, fn -> Wire.children(mirror) end)) end)
+    spawn(fn -> GenServer.reply(from, Table.if_running(nil, fn -> Wire.children(mirror) end)) end)
     {:noreply, driver}
   end
 
@@ -155,7 +156,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   def handle_info(message, driver), do: {:noreply, handle(message, driver)}
 
   defp handle(:changed, %{config: config} = driver) do
-    case Table.served(nil, fn -> Group.members(config.cluster, group(config.name)) end) do
+    case Table.if_running(nil, fn -> Group.members(config.cluster, group(config.name)) end) do
       nil -> driver
       replicas -> Driver.put_peers(driver, Enum.reject(replicas, &(node(&1) == node())))
     end
@@ -167,7 +168,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   end
 
   defp handle({:server_down, _monitor, :process, _server, _reason}, driver),
-    do: join_later(driver)
+    do: schedule_join(driver)
 
   defp handle(:join, driver), do: join(driver)
   defp handle(message, driver), do: Driver.handle_info(driver, message)

@@ -43,7 +43,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp emit(%{cluster: cluster, name: name}, event, id, reason) do
     metadata = %{cluster: cluster, supervisor: name, id: id, reason: reason}
 
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       Telemetry.report([:dynamic_supervisor, event], %{count: 1}, metadata)
     end)
   end

@@ -21,7 +21,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @hibernate_after 1_000
 
   # Initial heap size, in words: enough to start a typical child without a garbage collection.
-  @heap 987
+  @min_heap_size 987
 
   # `status` is `:serving`, `:draining`, `{:reading, task}` or `:drained`. `interruption` is the
   # exit reason if the runner stops the child without its partition, and `callers` wait for that.
@@ -34,7 +34,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   @spec start_link(Config.t(), Store.t(), Store.id(), start) :: pid
   def start_link(config, store, id, start) do
     arguments = [{self(), config, store, id, start}]
-    :proc_lib.spawn_opt(__MODULE__, :init, arguments, [:link, min_heap_size: @heap])
+    :proc_lib.spawn_opt(__MODULE__, :init, arguments, [:link, min_heap_size: @min_heap_size])
   end
 
   @doc "Admits no more calls, waits up to `timeout` for replies, and then reports `:drained`."
@@ -70,11 +70,11 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     Process.put(:"$initial_call", {:supervisor, __MODULE__, 1})
     Process.put({__MODULE__, :lease}, lease)
     child = spec |> Child.decode() |> Child.prepend_arguments(config.extra_arguments)
-    handed = state && config.extra_arguments ++ :erlang.binary_to_term(state)
+    handoff = state && config.extra_arguments ++ :erlang.binary_to_term(state)
 
-    with :ok <- Capacity.check(config, store.place, id),
-         :ok <- await_turn(config, lease, child.id),
-         result = Child.start(child, handed),
+    with :ok <- Capacity.check(config, store.partition_id, id),
+         :ok <- prepare_start(config, lease, child.id),
+         result = Child.start(child, handoff),
          {:ok, pid} <- link(result),
          observable? = Gate.supported?(pid),
          :ok <- if(await_ready?, do: await_ready(pid), else: :ok) do
@@ -99,7 +99,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     end
   end
 
-  defp await_turn(config, lease, id) do
+  defp prepare_start(config, lease, id) do
     cond do
       # The node may have stalled since the partition decided on this start.
       not Lease.valid?(lease) -> {:interrupted, :no_quorum}
@@ -219,7 +219,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   end
 
   defp drained(runner, handoff) do
-    if not match?({:state, _bytes}, handoff) and Leadership.ended?(runner.pid) do
+    if not match?({:state, _bytes}, handoff) and Leadership.exited?(runner.pid) do
       exited(runner, await_exit(runner.pid, :infinity))
     else
       send(runner.partition, {:drained, self(), handoff})
@@ -248,7 +248,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   end
 
   defp exited(runner, reason) do
-    if Child.classify(reason) == :crashed and not Child.code?(runner.child),
+    if Child.classify(reason) == :crashed and not Child.code_available?(runner.child),
       do: send(runner.partition, {:failed, self(), :missing_code, reason})
 
     {:stop, {:shutdown, {:exited, reason}}, %{runner | pid: nil}}

@@ -21,17 +21,17 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   # How long a batch of states waits for room in the store, in milliseconds.
   @save_timeout 1_000
 
-  @enforce_keys [:place, :owner, :lease]
+  @enforce_keys [:partition_id, :owner, :lease]
   defstruct @enforce_keys ++ [:reservation]
 
   @type t :: %__MODULE__{
-          place: place,
+          partition_id: partition_id,
           owner: pid,
           lease: Lease.t() | nil,
           reservation: Leader.token() | nil
         }
 
-  @type place :: {Tiebeam.name(), Registry.name(), Tiebeam.Ring.partition()}
+  @type partition_id :: {Tiebeam.name(), Registry.name(), Tiebeam.Ring.partition()}
 
   @typedoc "A child's encoded id."
   @type id :: binary
@@ -59,14 +59,18 @@ defmodule Tiebeam.DynamicSupervisor.Store do
           | :unavailable
 
   @doc "Returns the store of the calling partition, whose claim has this token."
-  @spec new(place, Leader.token() | nil) :: t
-  def new({cluster, _name, _partition} = place, token),
-    do: %__MODULE__{place: place, owner: self(), lease: token && Lease.new(cluster, token)}
+  @spec new(partition_id, Leader.token() | nil) :: t
+  def new({cluster, _name, _partition} = partition_id, token),
+    do: %__MODULE__{
+      partition_id: partition_id,
+      owner: self(),
+      lease: token && Lease.new(cluster, token)
+    }
 
   @doc "Performs a request. The first `:reserve` replies with the reservation's token."
   @spec request(t, request) :: reply | {:acquired, Leader.token()}
   def request(store, request) do
-    case Table.served(:unknown, fn -> perform(store, request) end) do
+    case Table.if_running(:unknown, fn -> perform(store, request) end) do
       {:ok, reply} -> reply
       {:done, _revision} -> :done
       reason when elem(reason, 0) in [:full, :too_long, :held] -> {:rejected, reason}
@@ -147,14 +151,18 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   @spec count(Tiebeam.name(), Registry.name()) :: Counts.t()
   def count(cluster, name) do
     # A linearizable read of any key brings the local copy up to date.
-    Table.served(nil, fn -> KV.get(cluster, "tiebeam/child/") end)
-    Counts.get(Table.agreed_of(cluster), name)
+    Table.if_running(nil, fn -> KV.get(cluster, "tiebeam/child/") end)
+    Counts.get(Table.raft_of(cluster), name)
   end
 
   @doc "Returns whether the local copy has a child."
-  @spec member?(place, id) :: boolean
-  def member?({cluster, _name, _partition} = place, id),
-    do: :ets.member(Table.agreed_of(cluster), {:key, prefix(%{place: place}, "child") <> id})
+  @spec member?(partition_id, id) :: boolean
+  def member?({cluster, _name, _partition} = partition_id, id),
+    do:
+      :ets.member(
+        Table.raft_of(cluster),
+        {:key, prefix(%{partition_id: partition_id}, "child") <> id}
+      )
 
   # Skips values in the format of a later release.
   defp parse(rows) do
@@ -199,28 +207,29 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   end
 
   # The token is the revision of the claim, and the previous owner's writes precede it.
-  defp read(%{place: {cluster, _name, _partition}, lease: lease}, command),
-    do: Leadership.ask(cluster, command.({:at_least, Lease.token(lease)}), Leadership.timeout())
+  defp read(%{partition_id: {cluster, _name, _partition}, lease: lease}, command),
+    do:
+      Leadership.request(cluster, command.({:at_least, Lease.token(lease)}), Leadership.timeout())
 
-  defp list(%{place: {cluster, _name, _partition}, lease: lease} = store, what),
-    do: KV.list(cluster, prefix(store, what), min_revision: Lease.token(lease))
+  defp list(%{partition_id: {cluster, _name, _partition}, lease: lease} = store, kind),
+    do: KV.list(cluster, prefix(store, kind), min_revision: Lease.token(lease))
 
   defp write(store, command, options \\ %{}, timeout \\ Leadership.timeout()) do
     options = Map.merge(%{fence: fence(store), retention: nil, bulk_prefix: nil}, options)
     holder = if options.retention, do: store.owner
-    Leadership.ask(elem(store.place, 0), {:with, command, options}, timeout, holder)
+    Leadership.request(elem(store.partition_id, 0), {:with, command, options}, timeout, holder)
   end
 
-  defp fence(%{reservation: nil, place: {_cluster, name, partition}} = store),
+  defp fence(%{reservation: nil, partition_id: {_cluster, name, partition}} = store),
     do: {:singleton, encode!({:ring, name, partition}), Lease.token(store.lease)}
 
   defp fence(store), do: {:lock, reservation(store), store.reservation}
 
-  defp reservation(%{place: {_cluster, name, partition}}),
+  defp reservation(%{partition_id: {_cluster, name, partition}}),
     do: encode!({:tiebeam, :reservation, name, partition})
 
-  defp prefix(%{place: {_cluster, name, partition}}, what),
-    do: "tiebeam/#{what}/#{encode!(name)}/#{partition}/"
+  defp prefix(%{partition_id: {_cluster, name, partition}}, kind),
+    do: "tiebeam/#{kind}/#{encode!(name)}/#{partition}/"
 
   defp encode!(name) do
     {:ok, bytes} = Name.encode(name)

@@ -59,8 +59,8 @@ defmodule Tiebeam.Gate.Caller do
 
   defp attempt(find, message, deadline, number) do
     result =
-      with {pid, metadata} when is_pid(pid) <- find.(left(deadline)),
-           timeout when timeout > 0 <- left(deadline) do
+      with {pid, metadata} when is_pid(pid) <- find.(remaining(deadline)),
+           timeout when timeout > 0 <- remaining(deadline) do
         deliver(pid, metadata, message, timeout)
       else
         {:error, reason} -> {:error, reason}
@@ -68,15 +68,15 @@ defmodule Tiebeam.Gate.Caller do
       end
 
     with {:failed, failure, reason} <- result do
-      case {Native.call_retry(failure, number), left(deadline)} do
-        {nil, _left} ->
+      case {Native.call_retry(failure, number), remaining(deadline)} do
+        {nil, _remaining} ->
           {:error, {:down, reason}}
 
-        {delay, left} when delay >= left ->
-          Process.sleep(left)
+        {delay, remaining} when delay >= remaining ->
+          Process.sleep(remaining)
           {:error, :unavailable}
 
-        {delay, _left} ->
+        {delay, _remaining} ->
           Process.sleep(delay)
           attempt(find, message, deadline, number + 1)
       end
@@ -86,7 +86,7 @@ defmodule Tiebeam.Gate.Caller do
   @dialyzer {:no_improper_lists, deliver: 4}
   defp deliver(pid, %{gate: gate}, {kind, request}, timeout) when is_pid(gate) do
     alias = :erlang.alias()
-    result = Courier.ask(gate, {kind, {self(), [:alias | alias]}, timeout, request}, timeout)
+    result = Courier.call_one(gate, {kind, {self(), [:alias | alias]}, timeout, request}, timeout)
     :erlang.unalias(alias)
 
     receive do
@@ -106,7 +106,7 @@ defmodule Tiebeam.Gate.Caller do
   end
 
   defp deliver(pid, _metadata, {:"$tiebeam_call", request}, timeout),
-    do: pid |> Courier.ask(request, timeout) |> classify(:exited)
+    do: pid |> Courier.call_one(request, timeout) |> classify(:exited)
 
   defp deliver(pid, _metadata, {:"$tiebeam_cast", request}, _timeout),
     do: with(:ok <- Courier.cast(pid, request), do: {:ok, :ok})
@@ -124,6 +124,6 @@ defmodule Tiebeam.Gate.Caller do
   defp classify({:error, {:down, reason}}, exit), do: {:failed, exit, reason}
   defp classify(result, _exit), do: result
 
-  defp left(deadline), do: max(deadline - now(), 0)
+  defp remaining(deadline), do: max(deadline - now(), 0)
   defp now, do: System.monotonic_time(:millisecond)
 end

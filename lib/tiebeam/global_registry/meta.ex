@@ -103,7 +103,7 @@ defmodule Tiebeam.GlobalRegistry.Meta do
   # Updates this node's membership. An owner that lags behind its events must not publish a value
   # that has been deleted since, so `:if_current` requires that another node still shows it.
   defp sync(meta, view, key, condition) do
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       members = Group.lookup(view.cluster, group(view, key), scope: @scope)
       others = for {pid, version} <- members, node(pid) != node(), do: version
       own = List.keyfind(members, self(), 0)
@@ -146,7 +146,7 @@ defmodule Tiebeam.GlobalRegistry.Meta do
 
   # If the cluster has stopped, `attach/2` publishes the version later.
   defp publish(view, key, version) do
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       Group.join(view.cluster, group(view, key), self(), version, scope: @scope)
     end)
   end

@@ -15,7 +15,7 @@ defmodule Tiebeam.GlobalRegistry.Offline do
   @spec detach_all(Tiebeam.name()) :: :ok
   def detach_all(cluster) do
     # A registry may be stopping too.
-    for view <- Views.list(cluster), do: Table.served(:ok, fn -> detach(view) end)
+    for view <- Views.list(cluster), do: Table.if_running(:ok, fn -> detach(view) end)
     :ok
   end
 

@@ -119,7 +119,7 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     do: handle_info(:attach, state)
 
   def handle_info(:attach, state) do
-    case Table.served(:stopped, fn -> attach(state) end) do
+    case Table.if_running(:stopped, fn -> attach(state) end) do
       {:ok, state} ->
         {:noreply, state}
 
@@ -156,7 +156,7 @@ defmodule Tiebeam.GlobalRegistry.Owner do
 
     {:links, links} = Process.info(self(), :links)
 
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       for pid when is_pid(pid) and node(pid) == node() <- links,
           reason == :normal or Process.info(pid, :trap_exit) == {:trap_exit, true},
           key <- Enum.dedup(View.keys(view, pid)),

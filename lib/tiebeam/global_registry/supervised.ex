@@ -46,8 +46,8 @@ defmodule Tiebeam.GlobalRegistry.Supervised do
   # A registry inside a child is that child's own concern.
   defp linked do
     {:links, links} = Process.info(self(), :links)
-    own = runner(self())
-    for pid <- links, runner = runner(pid), runner != own, into: %{}, do: {pid, runner}
+    own_runner = runner(self())
+    for pid <- links, runner = runner(pid), runner != own_runner, into: %{}, do: {pid, runner}
   end
 
   defp runner(pid) when is_pid(pid) and node(pid) == node() do

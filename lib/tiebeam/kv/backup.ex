@@ -15,7 +15,7 @@ defmodule Tiebeam.KV.Backup do
   @spec export(Tiebeam.name(), read :: term, timeout :: non_neg_integer) ::
           {:ok, binary} | {:error, Leader.error()}
   def export(cluster, read, timeout) do
-    case Leadership.ask(cluster, {:get, "", read}, timeout) do
+    case Leadership.request(cluster, {:get, "", read}, timeout) do
       {:value, _value} -> GenServer.call(Table.process(cluster), :export, :infinity)
       other -> Leadership.error(other)
     end
@@ -42,12 +42,12 @@ defmodule Tiebeam.KV.Backup do
 
   defp announce(cluster, timeout) do
     with {:ok, _revision} <-
-           Leadership.change(
+           Leadership.submit(
              cluster,
              {:put, @imported, Leadership.encode(true), :anything},
              timeout
            ),
-         do: Leadership.change(cluster, {:delete, @imported, :anything}, timeout)
+         do: Leadership.submit(cluster, {:delete, @imported, :anything}, timeout)
   end
 
   defp put_all(cluster, puts, concurrency, timeout) do
@@ -60,7 +60,7 @@ defmodule Tiebeam.KV.Backup do
   end
 
   defp put(cluster, {key, value}, timeout) do
-    case Leadership.change(cluster, {:put, key, value, {:revision, 0}}, timeout) do
+    case Leadership.submit(cluster, {:put, key, value, {:revision, 0}}, timeout) do
       {:ok, _revision} -> :ok
       {:error, {:differs, _revision}} -> {:error, {:conflict, key}}
       error -> error

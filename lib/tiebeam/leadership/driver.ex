@@ -12,26 +12,26 @@ defmodule Tiebeam.Leadership.Driver do
   alias Tiebeam.Registry.Key
 
   # - `store` - the store process.
-  # - `life` - the store's reference for the current core instance.
+  # - `instance_id` - the store's reference for the current core instance.
   # - `issued`, `written` - the tokens of the last issued write and the last persisted one.
-  # - `waiting` - counts pending remote requests.
+  # - `in_flight` - counts pending remote requests.
   # - `guards` - the processes that run work under the lease, with their monitors.
-  # - `given_up` - the tokens of lost claims whose holders have already been notified.
+  # - `abandoned` - the tokens of lost claims whose holders have already been notified.
   # - `changed` - name changes not yet sent to subscribers.
   @enforce_keys [
     :cluster,
-    :agreed,
+    :raft_table,
     :members,
     :reporter,
     :store,
-    :waiting,
-    :takes_part?,
-    :followers,
+    :in_flight,
+    :enabled?,
+    :subscribers,
     :watches
   ]
   defstruct @enforce_keys ++
-              [:life, issued: 0, written: 0, origin: 0, stopped?: false] ++
-              [guards: %{}, given_up: MapSet.new(), changed: []]
+              [:instance_id, issued: 0, written: 0, origin: 0, stopped?: false] ++
+              [guards: %{}, abandoned: MapSet.new(), changed: []]
 
   @typedoc "The notices for the log and telemetry."
   @type notice ::
@@ -45,13 +45,13 @@ defmodule Tiebeam.Leadership.Driver do
   def new(options, reporter) do
     %__MODULE__{
       cluster: options.name,
-      agreed: Table.agreed_of(options.name),
+      raft_table: Table.raft_of(options.name),
       members: Table.members_of(options.name),
       reporter: reporter,
       store: if(options.data_dir != :memory, do: Store.process(options.name)),
-      waiting: Question.waiting(),
-      takes_part?: Options.leadership?(options),
-      followers: Followers.new(options),
+      in_flight: Question.new_counter(),
+      enabled?: Options.leadership?(options),
+      subscribers: Followers.new(options),
       watches: %Watches{cluster: options.name}
     }
   end
@@ -64,53 +64,65 @@ defmodule Tiebeam.Leadership.Driver do
   Raises `Tiebeam.Error` if the store cannot be read.
   """
   def restart(state, settings, origin) do
-    state = %{give_up(state) | origin: origin, life: nil, issued: 0, written: 0, stopped?: false}
-    state = %{state | given_up: MapSet.new(), watches: Watches.restart(state.watches)}
-    :ets.delete_all_objects(state.agreed)
+    state = %{
+      abandon_claims(state)
+      | origin: origin,
+        instance_id: nil,
+        issued: 0,
+        written: 0,
+        stopped?: false
+    }
+
+    state = %{state | abandoned: MapSet.new(), watches: Watches.restart(state.watches)}
+    :ets.delete_all_objects(state.raft_table)
     :ets.delete(state.cluster, :raft_members)
     :ets.delete(state.cluster, :disk_stalled)
 
-    state = led(state, nil, 0)
-    if state.takes_part?, do: :ets.insert(state.cluster, {:readiness, :founding})
+    state = put_leader(state, nil, 0)
+    if state.enabled?, do: :ets.insert(state.cluster, {:readiness, :founding})
 
-    if state.takes_part? and settings.leadership.durable,
+    if state.enabled? and settings.leadership.durable,
       do: load(state, settings),
       else: {settings, state}
   end
 
   defp load(state, settings) do
-    case Store.load(state.store, settings.node, settings.cluster, Options.fresh_member()) do
-      {:ok, life, loaded} -> {put_in(settings.leadership.stored, loaded), %{state | life: life}}
-      {:error, why} -> raise Error, reason: {:store, why}
+    case Store.load(state.store, settings.node, settings.cluster, Options.new_member_id()) do
+      {:ok, instance_id, loaded} ->
+        {put_in(settings.leadership.stored, loaded), %{state | instance_id: instance_id}}
+
+      {:error, reason} ->
+        raise Error, reason: {:store, reason}
     end
   end
 
   @doc "Returns whether Raft is unconfigured or stopped on this node."
-  def stopped?(state), do: not state.takes_part? or state.stopped?
+  def stopped?(state), do: not state.enabled? or state.stopped?
 
   @doc """
   Revokes all local claims, because the server is exiting or the node is leaving. Holders are
   notified before the Raft group, which may reassign the claims immediately.
   """
-  def give_up(state) do
+  def abandon_claims(state) do
     :ets.delete(state.cluster, :session_lease)
-    claims = claims_here(state)
+    claims = local_claims(state)
 
-    for {{kind, name}, token, pid, _meta} <- claims, do: lost(state, pid, kind, name, token)
+    for {{kind, name}, token, pid, _meta} <- claims,
+        do: notify_lost(state, pid, kind, name, token)
 
     state =
       for {{kind, name}, token, _pid, _meta} <- claims, reduce: state do
-        state -> freed(state, kind, name, token)
+        state -> remove_claim(state, kind, name, token)
       end
 
-    tokens = for {_key, token, _pid, _meta} <- claims, into: state.given_up, do: token
-    end_lease(%{state | given_up: tokens})
+    tokens = for {_key, token, _pid, _meta} <- claims, into: state.abandoned, do: token
+    revoke_lease(%{state | abandoned: tokens})
   end
 
-  defp claims_here(state) do
+  defp local_claims(state) do
     for kind <- [:lock, :singleton, :name],
         {{_kind, key}, token, pid, meta} <-
-          :ets.select(state.agreed, [{{{kind, :_}, :_, :_, :_}, [], [:"$_"]}]),
+          :ets.select(state.raft_table, [{{{kind, :_}, :_, :_, :_}, [], [:"$_"]}]),
         is_pid(pid) and node(pid) == node(),
         do: {{kind, Key.to_name(key)}, token, pid, meta}
   end
@@ -124,29 +136,30 @@ defmodule Tiebeam.Leadership.Driver do
     {:reply, reply, state}
   end
 
-  def call(%{takes_part?: false} = state, {:subscribe_leader, pid}, _from) when is_pid(pid),
+  def call(%{enabled?: false} = state, {:subscribe_leader, pid}, _from) when is_pid(pid),
     do: {:reply, {:error, :no_group}, state}
 
   def call(state, {:subscribe_leader, pid}, _from) when is_pid(pid) do
-    {reply, followers} = Followers.add(state.followers, pid)
-    {:reply, reply, %{state | followers: followers}}
+    {reply, subscribers} = Followers.add(state.subscribers, pid)
+    {:reply, reply, %{state | subscribers: subscribers}}
   end
 
   def call(state, {:unsubscribe_leader, pid}, _from) when is_pid(pid),
-    do: {:reply, :ok, %{state | followers: Followers.remove(state.followers, pid)}}
+    do: {:reply, :ok, %{state | subscribers: Followers.remove(state.subscribers, pid)}}
 
   def call(_state, _request, _from), do: nil
 
   # The process gets `{:tiebeam_guard, :lost}` when the lease of `term` ends.
   defp guard(state, pid, term) do
-    with {^term, until} <- Table.Raft.lease(state.cluster), true <- Native.now() < until do
+    with {^term, expires_at} <- Table.Raft.lease(state.cluster),
+         true <- Native.now() < expires_at do
       {:ok, %{state | guards: Map.put(state.guards, pid, Process.monitor(pid))}}
     else
       _ -> {:lost, state}
     end
   end
 
-  defp end_lease(state) do
+  defp revoke_lease(state) do
     :ets.delete(state.cluster, :lease)
 
     for {pid, monitor} <- state.guards do
@@ -161,14 +174,14 @@ defmodule Tiebeam.Leadership.Driver do
   Handles a process exit. Returns the command for the core, if any, or `nil` for an unknown
   monitor.
   """
-  @spec ended(struct, monitor :: reference, pid) :: {command :: term, struct} | nil
-  def ended(%{followers: followers, guards: guards} = state, monitor, pid) do
-    case {Watches.ended(state.watches, monitor), followers.processes, guards} do
+  @spec handle_down(struct, monitor :: reference, pid) :: {command :: term, struct} | nil
+  def handle_down(%{subscribers: subscribers, guards: guards} = state, monitor, pid) do
+    case {Watches.handle_down(state.watches, monitor), subscribers.processes, guards} do
       {{command, watches}, _, _} ->
         {command, %{state | watches: watches}}
 
       {nil, %{^pid => {^monitor, _retry?}}, _} ->
-        {nil, %{state | followers: Followers.remove(followers, pid)}}
+        {nil, %{state | subscribers: Followers.remove(subscribers, pid)}}
 
       {nil, _, %{^pid => ^monitor}} ->
         {nil, %{state | guards: Map.delete(guards, pid)}}
@@ -182,110 +195,110 @@ defmodule Tiebeam.Leadership.Driver do
   Returns the events that must precede a claim request: the exit of the current holder, if it is a
   dead local process. A successor's request can overtake the `:DOWN` message.
   """
-  @spec before(struct, command :: term) :: [Native.event()]
-  def before(state, {:acquire, kind, name, _value, _ttl, _pid, _wait}) do
+  @spec preceding_events(struct, command :: term) :: [Native.event()]
+  def preceding_events(state, {:acquire, kind, name, _value, _ttl, _pid, _wait}) do
     with {:ok, name} <- Codec.decode(name),
          [{_key, _token, pid, _meta}] when is_pid(pid) <-
-           :ets.lookup(state.agreed, {kind, Key.from_name(name)}),
-         true <- Tiebeam.Leadership.ended?(pid) do
+           :ets.lookup(state.raft_table, {kind, Key.from_name(name)}),
+         true <- Tiebeam.Leadership.exited?(pid) do
       [{:exited, Codec.encode(pid)}]
     else
       _ -> []
     end
   end
 
-  def before(state, {:with, command, _options}), do: before(state, command)
-  def before(_state, _command), do: []
+  def preceding_events(state, {:with, command, _options}), do: preceding_events(state, command)
+  def preceding_events(_state, _command), do: []
 
   # ---- effects from the core
 
   @doc "Passes a write to the store process. Returns `:done` with in-memory storage."
-  def persist(%{life: nil}, _token, _pending), do: :done
+  def persist(%{instance_id: nil}, _token, _pending), do: :done
 
   def persist(state, token, pending) do
-    Store.write(state.store, state.life, token, pending)
+    Store.write(state.store, state.instance_id, token, pending)
     {:later, %{state | issued: token}}
   end
 
   @doc "Records the store's reply."
   def persisted(state, {:persisted, token}), do: %{state | written: token}
-  def persisted(state, {:unpersisted, _why}), do: state
+  def persisted(state, {:unpersisted, _reason}), do: state
 
   @doc """
   Returns whether a write can be batched into the next step, because two disk writes are already
   in flight.
   """
-  def gathers?(%{issued: issued, written: written}, _command) when issued - written < 2, do: false
-  def gathers?(_state, {:put, _key, _value, _expect}), do: true
-  def gathers?(_state, {:delete, _key, _expect}), do: true
-  def gathers?(state, {:with, command, _options}), do: gathers?(state, command)
-  def gathers?(_state, _command), do: false
+  def batch?(%{issued: issued, written: written}, _command) when issued - written < 2, do: false
+  def batch?(_state, {:put, _key, _value, _expect}), do: true
+  def batch?(_state, {:delete, _key, _expect}), do: true
+  def batch?(state, {:with, command, _options}), do: batch?(state, command)
+  def batch?(_state, _command), do: false
 
   @doc "Applies a Raft report to the tables, subscribers and logs."
-  def act(state, {:row, {:put, key, revision, value}}) do
-    Counts.put_key(state.agreed, key, value)
-    :ets.insert(state.agreed, {{:key, key}, revision, value})
+  def perform(state, {:row, {:put, key, revision, value}}) do
+    Counts.put_key(state.raft_table, key, value)
+    :ets.insert(state.raft_table, {{:key, key}, revision, value})
     state
   end
 
-  def act(state, {:row, {:deleted, key}}) do
-    Counts.put_key(state.agreed, key, nil)
-    :ets.delete(state.agreed, {:key, key})
+  def perform(state, {:row, {:deleted, key}}) do
+    Counts.put_key(state.raft_table, key, nil)
+    :ets.delete(state.raft_table, {:key, key})
     state
   end
 
-  def act(state, {:row, {:claimed, kind, name, token, value}}) do
+  def perform(state, {:row, {:claimed, kind, name, token, value}}) do
     with {:ok, name} <- Codec.decode(name) do
       {pid, meta} = holder(value)
 
-      what =
-        case :ets.lookup(state.agreed, {kind, Key.from_name(name)}) do
+      change =
+        case :ets.lookup(state.raft_table, {kind, Key.from_name(name)}) do
           [{_key, ^token, _pid, _meta}] -> :updated
           _ -> :registered
         end
 
-      :ets.insert(state.agreed, {{kind, Key.from_name(name)}, token, pid, meta})
-      changed(state, kind, name, {what, pid, meta})
+      :ets.insert(state.raft_table, {{kind, Key.from_name(name)}, token, pid, meta})
+      changed(state, kind, name, {change, pid, meta})
     else
       _ -> state
     end
   end
 
-  def act(state, {:row, {:freed, kind, name, token}}) do
+  def perform(state, {:row, {:freed, kind, name, token}}) do
     # Another process may already have the claim, under another token.
     case Codec.decode(name) do
-      {:ok, name} -> freed(state, kind, name, token)
+      {:ok, name} -> remove_claim(state, kind, name, token)
       :error -> state
     end
   end
 
-  def act(state, {:led, term, leader}), do: led(state, leader, term)
-  def act(state, {:lease, _term, nil}), do: end_lease(state)
+  def perform(state, {:led, term, leader}), do: put_leader(state, leader, term)
+  def perform(state, {:lease, _term, nil}), do: revoke_lease(state)
 
-  def act(state, {:lease, term, until}) do
+  def perform(state, {:lease, term, expires_at}) do
     state =
       case Table.Raft.lease(state.cluster) do
-        {other, _until} when other != term -> end_lease(state)
+        {other, _expires_at} when other != term -> revoke_lease(state)
         _ -> state
       end
 
-    :ets.insert(state.cluster, {:lease, term, until + state.origin})
+    :ets.insert(state.cluster, {:lease, term, expires_at + state.origin})
     state
   end
 
-  def act(%{cluster: cluster} = state, {:session_lease, session, until}) do
-    row = {:session_lease, session, until + state.origin, Table.process(cluster), self()}
+  def perform(%{cluster: cluster} = state, {:session_lease, session, expires_at}) do
+    row = {:session_lease, session, expires_at + state.origin, Table.process(cluster), self()}
     :ets.insert(cluster, row)
     state
   end
 
-  def act(state, {:disk_stalled, _stalled?} = row) do
+  def perform(state, {:disk_stalled, _stalled?} = row) do
     :ets.insert(state.cluster, row)
     Table.Managers.notify_all(state.members)
     state
   end
 
-  def act(state, {status, pid, kind, name, token}) when status in [:suspended, :resumed] do
+  def perform(state, {status, pid, kind, name, token}) when status in [:suspended, :resumed] do
     with {:ok, pid} <- Codec.decode(pid),
          {:ok, name} <- Codec.decode(name),
          do: send(pid, {:tiebeam, state.cluster, {status, kind, name, token}})
@@ -293,51 +306,51 @@ defmodule Tiebeam.Leadership.Driver do
     state
   end
 
-  def act(state, {:lost, pid, kind, name, token}) do
+  def perform(state, {:lost, pid, kind, name, token}) do
     with {:ok, pid} <- Codec.decode(pid), {:ok, name} <- Codec.decode(name) do
-      unless token in state.given_up, do: lost(state, pid, kind, name, token)
-      freed(state, kind, name, token)
+      unless token in state.abandoned, do: notify_lost(state, pid, kind, name, token)
+      remove_claim(state, kind, name, token)
     else
       :error -> state
     end
   end
 
-  def act(state, {:watched, id, key, value, revision}) do
-    Watches.tell(state.watches, id, key, value, revision)
+  def perform(state, {:watched, id, key, value, revision}) do
+    Watches.notify(state.watches, id, key, value, revision)
     state
   end
 
-  def act(state, {:members, voters, learners}) do
+  def perform(state, {:members, voters, learners}) do
     :ets.insert(state.cluster, {:raft_members, voters, learners})
     state
   end
 
-  def act(state, {:readiness, readiness}) do
+  def perform(state, {:readiness, readiness}) do
     :ets.insert(state.cluster, {:readiness, readiness})
     state
   end
 
-  def act(state, {:foreign, node}) do
+  def perform(state, {:foreign, node}) do
     Reporter.publish(state.reporter, {:foreign_group, node})
     state
   end
 
-  def act(state, {:old_copy, _node, _missing} = notice) do
+  def perform(state, {:old_copy, _node, _missing} = notice) do
     Reporter.publish(state.reporter, notice)
     state
   end
 
-  def act(state, {:stopped, why, text}) do
-    if why != :left, do: Reporter.publish(state.reporter, {:group_stopped, text})
+  def perform(state, {:stopped, reason, text}) do
+    if reason != :left, do: Reporter.publish(state.reporter, {:group_stopped, text})
     # No more key changes will arrive.
-    state = end_lease(%{state | stopped?: true, watches: Watches.restart(state.watches)})
+    state = revoke_lease(%{state | stopped?: true, watches: Watches.restart(state.watches)})
 
-    for {pid, _} <- state.followers.processes,
+    for {pid, _} <- state.subscribers.processes,
         node(pid) == node(),
-        do: send(pid, {:tiebeam, state.cluster, {:stopped, why}})
+        do: send(pid, {:tiebeam, state.cluster, {:stopped, reason}})
 
     {_leader, term} = Table.Raft.leader(state.cluster)
-    led(state, nil, term)
+    put_leader(state, nil, term)
   end
 
   @doc "Returns the name changes since the last call, oldest first."
@@ -345,10 +358,10 @@ defmodule Tiebeam.Leadership.Driver do
   def changed(%{changed: []} = state), do: {[], state}
   def changed(state), do: {Enum.reverse(state.changed), %{state | changed: []}}
 
-  defp freed(state, kind, name, token) do
-    case :ets.lookup(state.agreed, {kind, Key.from_name(name)}) do
+  defp remove_claim(state, kind, name, token) do
+    case :ets.lookup(state.raft_table, {kind, Key.from_name(name)}) do
       [{key, ^token, pid, meta}] ->
-        :ets.delete(state.agreed, key)
+        :ets.delete(state.raft_table, key)
         changed(state, kind, name, {:unregistered, pid, meta})
 
       _ ->
@@ -356,11 +369,11 @@ defmodule Tiebeam.Leadership.Driver do
     end
   end
 
-  defp changed(state, kind, name, {what, pid, meta}) do
-    tell_manager(state, kind, name)
+  defp changed(state, kind, name, {change, pid, meta}) do
+    notify_manager(state, kind, name)
 
     if kind == :name and is_pid(pid),
-      do: %{state | changed: [{what, name, pid, meta} | state.changed]},
+      do: %{state | changed: [{change, name, pid, meta} | state.changed]},
       else: state
   end
 
@@ -371,19 +384,19 @@ defmodule Tiebeam.Leadership.Driver do
     end
   end
 
-  defp lost(state, pid, kind, name, token),
+  defp notify_lost(state, pid, kind, name, token),
     do: send(pid, {:tiebeam, state.cluster, {:lost, kind, name, token}})
 
   # Such a name is the claim for a ring or pool slot, so notify its manager.
-  defp tell_manager(state, _claim, {kind, task, slot})
+  defp notify_manager(state, _claim, {kind, task, slot})
        when kind in [:ring, :pool] and is_integer(slot),
        do: Table.Managers.notify(state.members, kind, task)
 
   # Any ring or pool may be placed away from this singleton.
-  defp tell_manager(state, :singleton, _name), do: Table.Managers.notify_all(state.members)
-  defp tell_manager(_state, _kind, _name), do: :ok
+  defp notify_manager(state, :singleton, _name), do: Table.Managers.notify_all(state.members)
+  defp notify_manager(_state, _kind, _name), do: :ok
 
-  defp led(state, leader, term) do
+  defp put_leader(state, leader, term) do
     case Table.Raft.leader(state.cluster) do
       {^leader, ^term} ->
         state
@@ -395,7 +408,7 @@ defmodule Tiebeam.Leadership.Driver do
         :ets.insert(state.cluster, {:leader, leader, term})
         Table.Managers.notify_all(state.members)
         Reporter.publish(state.reporter, {:leader, leader, term})
-        %{state | followers: Followers.tell(state.followers)}
+        %{state | subscribers: Followers.notify(state.subscribers)}
     end
   end
 end

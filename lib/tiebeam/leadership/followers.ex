@@ -7,7 +7,7 @@ defmodule Tiebeam.Leadership.Followers do
 
   # Retry delay after a busy connection, in milliseconds. Only the latest leader is sent, so
   # messages do not accumulate.
-  @retry 100
+  @retry_delay 100
 
   # `identity` is the cluster name sent to remote subscribers. `processes` maps each pid to its
   # monitor and whether a retry is pending.
@@ -23,58 +23,62 @@ defmodule Tiebeam.Leadership.Followers do
   end
 
   @spec add(struct, pid) :: {:ok | {:error, term}, struct}
-  def add(%{processes: processes} = followers, pid) when is_map_key(processes, pid),
-    do: {:ok, tell(followers, pid)}
+  def add(%{processes: processes} = subscribers, pid) when is_map_key(processes, pid),
+    do: {:ok, notify(subscribers, pid)}
 
-  def add(%{processes: processes} = followers, pid) do
+  def add(%{processes: processes} = subscribers, pid) do
     with :ok <- Subscribers.admit(processes, pid) do
-      :ets.insert(Table.members_of(followers.cluster), {{:leader_subscriber, pid}})
+      :ets.insert(Table.members_of(subscribers.cluster), {{:leader_subscriber, pid}})
 
       {:ok,
-       tell(%{followers | processes: Map.put(processes, pid, {Monitor.start(pid), false})}, pid)}
+       notify(
+         %{subscribers | processes: Map.put(processes, pid, {Monitor.start(pid), false})},
+         pid
+       )}
     else
-      refusal -> {refusal, followers}
+      error -> {error, subscribers}
     end
   end
 
   @spec remove(struct, pid) :: struct
-  def remove(followers, pid) do
-    {follower, processes} = Map.pop(followers.processes, pid)
-    with {monitor, _retry?} <- follower, do: Monitor.stop(monitor)
-    :ets.delete(Table.members_of(followers.cluster), {:leader_subscriber, pid})
-    %{followers | processes: processes}
+  def remove(subscribers, pid) do
+    {subscriber, processes} = Map.pop(subscribers.processes, pid)
+    with {monitor, _retry?} <- subscriber, do: Monitor.stop(monitor)
+    :ets.delete(Table.members_of(subscribers.cluster), {:leader_subscriber, pid})
+    %{subscribers | processes: processes}
   end
 
   @doc "Notifies all subscribers of the current leader."
-  @spec tell(struct) :: struct
-  def tell(followers), do: Enum.reduce(Map.keys(followers.processes), followers, &tell(&2, &1))
+  @spec notify(struct) :: struct
+  def notify(subscribers),
+    do: Enum.reduce(Map.keys(subscribers.processes), subscribers, &notify(&2, &1))
 
   @doc "Retries a subscriber whose connection was busy."
-  @spec tell_again(struct, pid) :: struct
-  def tell_again(%{processes: processes} = followers, pid) do
+  @spec retry_notify(struct, pid) :: struct
+  def retry_notify(%{processes: processes} = subscribers, pid) do
     case processes do
       %{^pid => {monitor, _retry?}} ->
-        tell(%{followers | processes: %{processes | pid => {monitor, false}}}, pid)
+        notify(%{subscribers | processes: %{processes | pid => {monitor, false}}}, pid)
 
       %{} ->
-        followers
+        subscribers
     end
   end
 
-  defp tell(%{cluster: cluster, processes: processes} = followers, pid) do
+  defp notify(%{cluster: cluster, processes: processes} = subscribers, pid) do
     {leader, term} = Table.Raft.leader(cluster)
     # The local name is meaningless remotely, and several nodes may use the same one.
-    name = if node(pid) == node(), do: cluster, else: followers.identity
+    name = if node(pid) == node(), do: cluster, else: subscribers.identity
     {monitor, retry?} = Map.fetch!(processes, pid)
 
     case :erlang.send(pid, {:tiebeam, name, {:leader, leader, term}}, [:noconnect, :nosuspend]) do
       :nosuspend when not retry? ->
-        Process.send_after(self(), {:tell_leader, pid}, @retry)
-        %{followers | processes: %{processes | pid => {monitor, true}}}
+        Process.send_after(self(), {:notify_leader, pid}, @retry_delay)
+        %{subscribers | processes: %{processes | pid => {monitor, true}}}
 
       # Without a connection, the monitor is about to fire.
       _ ->
-        followers
+        subscribers
     end
   end
 end

@@ -11,66 +11,66 @@ defmodule Tiebeam.Leadership.Guard do
   alias Tiebeam.{Descendants, Table}
 
   # Interval at which a waiting process re-enters the latest code, in milliseconds.
-  @renewal 1_000
+  @code_reload_interval 1_000
 
   @typedoc """
-  The guard's callbacks. `take` acquires the token, `left` returns its remaining validity
+  The guard's callbacks. `acquire` acquires the token, `remaining` returns its remaining validity
   (milliseconds, `:infinity` or `:lost`), and `release` releases it. The token is appended to the
-  arguments of `left` and `release`.
+  arguments of `remaining` and `release`.
   """
   @type t :: %{
-          take: {module, atom, [term]},
-          left: {module, atom, [term]},
+          acquire: {module, atom, [term]},
+          remaining: {module, atom, [term]},
           release: {module, atom, [term]}
         }
 
   @doc """
-  Runs `work` with the token, and returns `{:ok, result}`, the error of `take`, or
-  `{:error, :lost}`. If `work` fails, the caller exits with the same reason.
+  Runs `fun` with the token, and returns `{:ok, result}`, the error of `acquire`, or
+  `{:error, :lost}`. If `fun` fails, the caller exits with the same reason.
   """
   @spec run(Tiebeam.name(), t, (pos_integer -> result)) :: {:ok, result} | {:error, term}
         when result: term
-  def run(cluster, guard, work) do
+  def run(cluster, guard, fun) do
     caller = self()
     server = Table.process(cluster)
-    {pid, monitor} = spawn_monitor(fn -> guard(caller, server, guard, work) end)
+    {pid, monitor} = spawn_monitor(fn -> guard(caller, server, guard, fun) end)
     await(pid, monitor)
   end
 
   @doc false
   def await(pid, monitor) do
     receive do
-      {^pid, answer} ->
+      {^pid, result} ->
         Process.demonitor(monitor, [:flush])
-        answer
+        result
 
       {:DOWN, ^monitor, :process, _pid, reason} ->
         exit(reason)
     after
-      @renewal -> __MODULE__.await(pid, monitor)
+      @code_reload_interval -> __MODULE__.await(pid, monitor)
     end
   end
 
-  defp guard(caller, server, guard, work) do
+  defp guard(caller, server, guard, fun) do
     # The guard must run before the processes that it may have to kill.
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
     monitors = %{caller: Process.monitor(caller), server: Process.monitor(server)}
 
-    case call(guard.take, []) do
+    case call(guard.acquire, []) do
       # The task does not inherit the guard's priority.
-      {:ok, token} -> watch(caller, Task.async(fn -> work.(token) end), token, guard, monitors)
+      {:ok, token} -> watch(caller, Task.async(fn -> fun.(token) end), token, guard, monitors)
       error -> send(caller, {self(), error})
     end
   end
 
   @doc false
-  def watch(caller, %Task{pid: worker, ref: done} = task, token, guard, monitors) do
+  def watch(caller, %Task{pid: worker, ref: ref} = task, token, guard, monitors) do
     %{caller: caller_monitor, server: server_monitor} = monitors
-    left = call(guard.left, [token])
+    remaining = call(guard.remaining, [token])
 
     receive do
-      {^done, result} ->
+      {^ref, result} ->
         call(guard.release, [token])
         send(caller, {self(), {:ok, result}})
 
@@ -84,28 +84,29 @@ defmodule Tiebeam.Leadership.Guard do
 
       # Without the server, a loss would go unreported.
       {:DOWN, ^server_monitor, :process, _pid, _reason} ->
-        lose(caller, worker)
+        abort(caller, worker)
 
       {:tiebeam_guard, :lost} ->
-        lose(caller, worker)
+        abort(caller, worker)
 
       {:tiebeam, _cluster, {:lost, _kind, _name, ^token}} ->
-        lose(caller, worker)
+        abort(caller, worker)
     after
-      if(left == :lost, do: 0, else: min(left, @renewal)) ->
-        if left == :lost,
-          do: lose(caller, worker),
+      if(remaining == :lost, do: 0, else: min(remaining, @code_reload_interval)) ->
+        if remaining == :lost,
+          do: abort(caller, worker),
           else: __MODULE__.watch(caller, task, token, guard, monitors)
     end
   end
 
   @doc """
-  The `left` callback for locks. There is no deadline, because the holder is notified of a loss.
+  The `remaining` callback for locks. There is no deadline, because the holder is notified of a
+  loss.
   """
   @spec unlimited(token :: pos_integer) :: :infinity
   def unlimited(_token), do: :infinity
 
-  defp lose(caller, worker) do
+  defp abort(caller, worker) do
     kill(worker)
     send(caller, {self(), {:error, :lost}})
   end
@@ -118,5 +119,5 @@ defmodule Tiebeam.Leadership.Guard do
     end
   end
 
-  defp call({module, function, arguments}, more), do: apply(module, function, arguments ++ more)
+  defp call({module, function, arguments}, extra), do: apply(module, function, arguments ++ extra)
 end

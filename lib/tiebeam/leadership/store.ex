@@ -14,19 +14,19 @@ defmodule Tiebeam.Leadership.Store do
   alias Tiebeam.Native
 
   # Maximum number of writes per batch. Each has at most one message's entries, or a snapshot.
-  @max_together 256
+  @max_batch 256
 
   # Number of attempts to open a locked store, and the retry delay in milliseconds. The VM closes
   # the store of a killed process shortly after its exit, and that of an older NIF build once it
   # is unreferenced. An in-flight write completes first, which can take seconds on a busy disk.
-  @max_pauses 250
-  @pause 20
+  @max_open_attempts 250
+  @retry_delay 20
 
   # The files of a store. Either one shows that a directory was used.
   @files ["leadership.redb", "leadership.log"]
 
   # The subdirectory for a non-distributed node.
-  @nameless "nonode@nohost"
+  @unnamed_node "nonode@nohost"
 
   @spec start_link({cluster :: atom, directory :: Path.t()}) :: GenServer.on_start()
   def start_link({cluster, directory}),
@@ -37,20 +37,20 @@ defmodule Tiebeam.Leadership.Store do
 
   @doc """
   Opens the store for a new core, after the previous core's pending writes. Any later writes from
-  that core are dropped. `fresh` is the member id to use if the store is empty.
+  that core are dropped. `new_member_id` is the member id to use if the store is empty.
   """
   @spec load(atom, node, String.t(), non_neg_integer) ::
-          {:ok, life :: reference, Native.loaded()} | {:error, String.t()}
-  def load(process, node, cluster, fresh),
-    do: GenServer.call(process, {:load, node, cluster, fresh}, :infinity)
+          {:ok, instance_id :: reference, Native.loaded()} | {:error, String.t()}
+  def load(process, node, cluster, new_member_id),
+    do: GenServer.call(process, {:load, node, cluster, new_member_id}, :infinity)
 
   @doc """
   Writes asynchronously. The caller receives `{:tiebeam_store, life, result}`, where `result` is
-  `{:persisted, token}` or `{:unpersisted, why}`.
+  `{:persisted, token}` or `{:unpersisted, reason}`.
   """
   @spec write(atom, reference, non_neg_integer, Native.pending()) :: :ok
-  def write(process, life, token, pending) do
-    send(process, {:write, self(), life, token, pending})
+  def write(process, instance_id, token, pending) do
+    send(process, {:write, self(), instance_id, token, pending})
     :ok
   end
 
@@ -58,84 +58,88 @@ defmodule Tiebeam.Leadership.Store do
   def init(directory) do
     # Keepalives wait for their writes, so a busy VM must not delay these.
     Process.flag(:priority, :high)
-    {:ok, %{directory: directory, store: nil, life: nil}}
+    {:ok, %{directory: directory, store: nil, instance_id: nil}}
   end
 
   @impl true
-  def handle_call({:load, node, cluster, fresh}, from, state) do
+  def handle_call({:load, node, cluster, new_member_id}, from, state) do
     # The file is opened exclusively, so close the current store first.
     if state.store, do: use_store(state.store, &Native.store_close/1)
-    open = {:open, from, Atom.to_string(node), cluster, fresh, @max_pauses}
-    {:noreply, %{state | store: nil, life: nil}, {:continue, open}}
+    open = {:open, from, Atom.to_string(node), cluster, new_member_id, @max_open_attempts}
+    {:noreply, %{state | store: nil, instance_id: nil}, {:continue, open}}
   end
 
   @impl true
-  def handle_continue({:open, from, node, cluster, fresh, left}, state) do
-    case open(state.directory, node, cluster, fresh) do
+  def handle_continue({:open, from, node, cluster, new_member_id, remaining}, state) do
+    case open(state.directory, node, cluster, new_member_id) do
       {:ok, {store, loaded}} ->
         for warning <- Native.store_warnings(store), do: Logger.warning(warning)
-        life = make_ref()
-        GenServer.reply(from, {:ok, life, loaded})
-        {:noreply, %{state | store: store, life: life}}
+        instance_id = make_ref()
+        GenServer.reply(from, {:ok, instance_id, loaded})
+        {:noreply, %{state | store: store, instance_id: instance_id}}
 
-      {:error, {:in_use, _why}} when left > 0 ->
+      {:error, {:in_use, _reason}} when remaining > 0 ->
         :erlang.garbage_collect()
-        Process.sleep(@pause)
-        {:noreply, state, {:continue, {:open, from, node, cluster, fresh, left - 1}}}
+        Process.sleep(@retry_delay)
+        {:noreply, state, {:continue, {:open, from, node, cluster, new_member_id, remaining - 1}}}
 
-      {:error, {_kind, why}} ->
-        GenServer.reply(from, {:error, why})
+      {:error, {_kind, reason}} ->
+        GenServer.reply(from, {:error, reason})
         {:noreply, state}
     end
   end
 
   # A non-distributed node uses a subdirectory, which leaves the directory free for when it gets a
   # name. Data that older releases wrote to the directory itself stays there.
-  defp open(directory, @nameless = node, cluster, fresh) do
-    own = Path.join(directory, node)
+  defp open(directory, @unnamed_node = node, cluster, new_member_id) do
+    subdirectory = Path.join(directory, node)
 
-    if File.dir?(own) or not used?(directory) do
-      Native.store_open(own, node, cluster, fresh)
+    if File.dir?(subdirectory) or not used?(directory) do
+      Native.store_open(subdirectory, node, cluster, new_member_id)
     else
-      with {:error, {:foreign, _why}} <- Native.store_open(directory, node, cluster, fresh),
-           do: Native.store_open(own, node, cluster, fresh)
+      with {:error, {:foreign, _reason}} <-
+             Native.store_open(directory, node, cluster, new_member_id),
+           do: Native.store_open(subdirectory, node, cluster, new_member_id)
     end
   end
 
-  defp open(directory, node, cluster, fresh) do
-    nameless = Path.join(directory, @nameless)
+  defp open(directory, node, cluster, new_member_id) do
+    unnamed_dir = Path.join(directory, @unnamed_node)
 
-    if File.dir?(nameless) and not used?(directory) do
+    if File.dir?(unnamed_dir) and not used?(directory) do
       Logger.warning(
         "#{node} is starting with an empty store in #{directory}; data written without a " <>
-          "node name is in #{nameless}, which only a non-distributed node reads"
+          "node name is in #{unnamed_dir}, which only a non-distributed node reads"
       )
     end
 
-    Native.store_open(directory, node, cluster, fresh)
+    Native.store_open(directory, node, cluster, new_member_id)
   end
 
   defp used?(directory), do: Enum.any?(@files, &File.exists?(Path.join(directory, &1)))
 
   @impl true
-  def handle_info({:write, server, life, token, pending}, %{life: life} = state) do
-    {token, pending} = together(life, token, [pending], @max_together - 1)
+  def handle_info(
+        {:write, server, instance_id, token, pending},
+        %{instance_id: instance_id} = state
+      ) do
+    {token, pending} = collect_batch(instance_id, token, [pending], @max_batch - 1)
 
     case use_store(state.store, &Native.store_write(&1, Enum.reverse(pending))) do
       {:ok, _count} ->
-        send(server, {:tiebeam_store, life, {:persisted, token}})
+        send(server, {:tiebeam_store, instance_id, {:persisted, token}})
         {:noreply, state}
 
-      {:error, why} ->
+      {:error, reason} ->
         # The core stops and sends no more writes. Those in flight are ignored, because the store
         # would reject them.
-        send(server, {:tiebeam_store, life, {:unpersisted, why}})
-        {:noreply, %{state | life: nil}}
+        send(server, {:tiebeam_store, instance_id, {:unpersisted, reason}})
+        {:noreply, %{state | instance_id: nil}}
 
       # The server is about to create a new core, which reloads from disk. These writes were never
       # acknowledged.
-      :earlier_library ->
-        {:noreply, %{state | life: nil}}
+      :stale_nif ->
+        {:noreply, %{state | instance_id: nil}}
     end
   end
 
@@ -148,14 +152,15 @@ defmodule Tiebeam.Leadership.Store do
     fun.(store)
   rescue
     error in ArgumentError ->
-      if Native.current?(store), do: reraise(error, __STACKTRACE__), else: :earlier_library
+      if Native.current?(store), do: reraise(error, __STACKTRACE__), else: :stale_nif
   end
 
-  defp together(_life, token, pending, 0), do: {token, pending}
+  defp collect_batch(_instance_id, token, pending, 0), do: {token, pending}
 
-  defp together(life, token, pending, left) do
+  defp collect_batch(instance_id, token, pending, remaining) do
     receive do
-      {:write, _server, ^life, token, more} -> together(life, token, [more | pending], left - 1)
+      {:write, _server, ^instance_id, token, more} ->
+        collect_batch(instance_id, token, [more | pending], remaining - 1)
     after
       0 -> {token, pending}
     end

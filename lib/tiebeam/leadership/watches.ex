@@ -10,8 +10,8 @@ defmodule Tiebeam.Leadership.Watches do
   defstruct @enforce_keys ++ [watches: %{}, ids: %{}, monitors: %{}, next: 0]
 
   @doc "Translates a request into a core command, which refers to a watch by id."
-  @spec asked(struct, command :: term, pid) :: {command :: term, struct}
-  def asked(%{ids: ids, next: id} = state, {:watch, prefix}, pid) do
+  @spec handle_request(struct, command :: term, pid) :: {command :: term, struct}
+  def handle_request(%{ids: ids, next: id} = state, {:watch, prefix}, pid) do
     case ids do
       %{{^pid, ^prefix} => known} ->
         {{:watch, known, prefix}, state}
@@ -31,7 +31,7 @@ defmodule Tiebeam.Leadership.Watches do
     end
   end
 
-  def asked(state, {:unwatch, prefix}, pid) do
+  def handle_request(state, {:unwatch, prefix}, pid) do
     case state.ids do
       %{{^pid, ^prefix} => id} -> {{:unwatch, id}, remove(state, id)}
       # This id is unused, so the core simply replies with success.
@@ -39,20 +39,20 @@ defmodule Tiebeam.Leadership.Watches do
     end
   end
 
-  def asked(state, command, _pid), do: {command, state}
+  def handle_request(state, command, _pid), do: {command, state}
 
   @doc "Handles the core's reply, removing the watch if it was rejected."
-  @spec answered(struct, command :: term, answer :: term) :: struct
-  def answered(state, {:watch, _id, _prefix}, {:leadership, {:done, _entry}}), do: state
-  def answered(state, {:watch, id, _prefix}, _refused), do: remove(state, id)
-  def answered(state, _command, _answer), do: state
+  @spec handle_reply(struct, command :: term, reply :: term) :: struct
+  def handle_reply(state, {:watch, _id, _prefix}, {:leadership, {:done, _entry}}), do: state
+  def handle_reply(state, {:watch, id, _prefix}, _refused), do: remove(state, id)
+  def handle_reply(state, _command, _reply), do: state
 
   @doc """
   Removes a watch whose process has exited. Returns the command for the core, or `nil` for an
   unknown monitor.
   """
-  @spec ended(struct, monitor :: reference) :: {command :: term, struct} | nil
-  def ended(state, monitor) do
+  @spec handle_down(struct, monitor :: reference) :: {command :: term, struct} | nil
+  def handle_down(state, monitor) do
     with %{^monitor => id} <- state.monitors,
          do: {{:unwatch, id}, remove(state, id)},
          else: (%{} -> nil)
@@ -88,7 +88,7 @@ defmodule Tiebeam.Leadership.Watches do
   end
 
   @doc "Notifies a watcher of a change. `value` is `nil` for a deletion."
-  @spec tell(
+  @spec notify(
           struct,
           id :: non_neg_integer,
           key :: binary,
@@ -96,7 +96,7 @@ defmodule Tiebeam.Leadership.Watches do
           revision :: pos_integer
         ) ::
           :ok
-  def tell(state, id, key, value, revision) do
+  def notify(state, id, key, value, revision) do
     with {pid, _prefix, _monitor} <- state.watches[id],
          {:ok, event} <- event(key, value, revision) do
       send(pid, {:tiebeam, state.cluster, event})

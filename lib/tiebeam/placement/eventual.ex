@@ -17,18 +17,18 @@ defmodule Tiebeam.Placement.Eventual do
 
   def token, do: @token
 
-  @spec enrol(Tiebeam.name()) :: :ok
-  def enrol(_cluster), do: :ok
+  @spec init(Tiebeam.name()) :: :ok
+  def init(_cluster), do: :ok
 
   @doc """
   Returns whether this node can register names. After leaving, it cannot until its cluster
   restarts.
   """
-  @spec led?(Tiebeam.name()) :: boolean
-  def led?(cluster), do: not match?(%{status: :left}, Table.Members.get(cluster, node()))
+  @spec has_leader?(Tiebeam.name()) :: boolean
+  def has_leader?(cluster), do: not match?(%{status: :left}, Table.Members.get(cluster, node()))
 
-  @spec able?(Tiebeam.name()) :: boolean
-  def able?(_cluster), do: true
+  @spec available?(Tiebeam.name()) :: boolean
+  def available?(_cluster), do: true
 
   @spec holder(Tiebeam.name(), :ring, Registry.name(), non_neg_integer) ::
           {pid, pos_integer} | nil
@@ -49,26 +49,36 @@ defmodule Tiebeam.Placement.Eventual do
 
   defp key(kind, name, slot), do: {:tiebeam, kind, name, slot}
 
-  @spec ask(Native.keeper_action(), Keeper.server(), Tiebeam.Placement.Manager.t()) ::
-          {reference, Keeper.question()}
-  def ask({:claim, slot, _wait, _in_line}, _server, %{cluster: cluster, kind: kind, name: name}) do
+  @spec request(Native.reconciler_action(), Keeper.server(), Tiebeam.Placement.Manager.t()) ::
+          {reference, Keeper.request()}
+  def request({:claim, slot, _timeout, _queue?}, _server, %{
+        cluster: cluster,
+        kind: kind,
+        name: name
+      }) do
     since = System.os_time(:millisecond)
-    {claim(cluster, key(kind, name, slot), since, {__MODULE__, :keep}), {:claim, slot}}
+
+    {claim(cluster, key(kind, name, slot), since, {__MODULE__, :resolve_conflict}),
+     {:claim, slot}}
   end
 
-  def ask({:give_back, slot, token, _wait}, _server, %{cluster: cluster, kind: kind, name: name}),
-    do: {give_back(cluster, key(kind, name, slot)), {:give_back, slot, token}}
+  def request({:give_back, slot, token, _timeout}, _server, %{
+        cluster: cluster,
+        kind: kind,
+        name: name
+      }),
+      do: {release(cluster, key(kind, name, slot)), {:give_back, slot, token}}
 
   @doc false
   # Resolves a slot conflict in favour of the earlier holder, by the nodes' clocks. The registry's
   # default would favour a node of an earlier release, whose registrations have no timestamp.
-  def keep(_scope, _name, {_older, since}, {younger, later})
-      when is_integer(since) and later < since,
+  def resolve_conflict(_scope, _name, {_older, since}, {younger, other_since})
+      when is_integer(since) and other_since < since,
       do: younger
 
-  def keep(_scope, _name, {older, _since}, _younger), do: older
+  def resolve_conflict(_scope, _name, {older, _since}, _younger), do: older
 
-  @doc "Registers a name for the caller, which receives `{reference, answer}`."
+  @doc "Registers a name for the caller, which receives `{reference, reply}`."
   @spec claim(Tiebeam.name(), Registry.name(), Registry.metadata(), Registry.resolve()) ::
           reference
   def claim(cluster, key, metadata, resolve \\ nil) do
@@ -78,17 +88,20 @@ defmodule Tiebeam.Placement.Eventual do
     )
   rescue
     # There is no server.
-    ArgumentError -> answer(:unknown)
+    ArgumentError -> reply_to_self(:unknown)
   end
 
-  @doc "Releases a name if the caller holds it. The caller receives `{reference, answer}`."
-  @spec give_back(Tiebeam.name(), Registry.name()) :: reference
-  def give_back(cluster, key),
-    do: answer(Table.served(:unknown, fn -> Registry.unregister(cluster, key, pid: self()) end))
+  @doc "Releases a name if the caller holds it. The caller receives `{reference, reply}`."
+  @spec release(Tiebeam.name(), Registry.name()) :: reference
+  def release(cluster, key),
+    do:
+      reply_to_self(
+        Table.if_running(:unknown, fn -> Registry.unregister(cluster, key, pid: self()) end)
+      )
 
-  defp answer(answer) do
+  defp reply_to_self(reply) do
     reference = make_ref()
-    send(self(), {reference, answer})
+    send(self(), {reference, reply})
     reference
   end
 
@@ -96,27 +109,27 @@ defmodule Tiebeam.Placement.Eventual do
   Converts a reply to a reconciler event. `{:confirm, slot}` re-registers the name of a slot that
   is already held.
   """
-  @spec answered(
-          Keeper.question() | {:confirm, non_neg_integer},
+  @spec to_event(
+          Keeper.request() | {:confirm, non_neg_integer},
           :ok | :unknown | {:error, Registry.error()}
         ) ::
-          Native.keeper_event()
-  def answered({:claim, slot}, :ok), do: {:granted, slot, @token}
-  def answered({:claim, slot}, {:error, {:taken, _holder}}), do: {:refused, slot, :held}
-  def answered({:claim, slot}, :unknown), do: {:refused, slot, :unanswered}
-  def answered({:claim, slot}, {:error, _reason}), do: {:refused, slot, :denied}
+          Native.reconciler_event()
+  def to_event({:claim, slot}, :ok), do: {:granted, slot, @token}
+  def to_event({:claim, slot}, {:error, {:taken, _holder}}), do: {:refused, slot, :held}
+  def to_event({:claim, slot}, :unknown), do: {:refused, slot, :unanswered}
+  def to_event({:claim, slot}, {:error, _reason}), do: {:refused, slot, :denied}
   # An error means that this node no longer holds the name.
-  def answered({:give_back, slot, token}, answer),
-    do: {:given_back, slot, token, answer != :unknown}
+  def to_event({:give_back, slot, token}, reply),
+    do: {:given_back, slot, token, reply != :unknown}
 
-  def answered({:confirm, slot}, {:error, {:taken, _holder}}), do: {:lost, slot, @token}
-  def answered({:confirm, _slot}, _answer), do: :changed
+  def to_event({:confirm, slot}, {:error, {:taken, _holder}}), do: {:lost, slot, @token}
+  def to_event({:confirm, _slot}, _reply), do: :changed
 
   @doc """
   A restarted server is given this node's names, so the reconciler keeps its slots and only
   republishes its attributes.
   """
-  @spec server_gone(questions :: [Keeper.question()]) :: [Native.keeper_event()]
-  def server_gone(questions),
-    do: [{:published, false} | for(question <- questions, do: answered(question, :unknown))]
+  @spec handle_server_down(requests :: [Keeper.request()]) :: [Native.reconciler_event()]
+  def handle_server_down(requests),
+    do: [{:published, false} | for(request <- requests, do: to_event(request, :unknown))]
 end

@@ -26,13 +26,13 @@ defmodule Tiebeam.Placement.Manager do
                   :kind,
                   :name,
                   :slots,
-                  :most,
+                  :max_per_node,
                   :start,
                   :settle,
                   :start_timeout,
                   :release_timeout
                 ] ++
-                  [:lost_timeout, :max_restarts, :max_seconds, :metadata, :policy, :says]
+                  [:lost_timeout, :max_restarts, :max_seconds, :metadata, :policy, :attributes]
   defstruct @enforce_keys ++
               [claims: Strong, followers: 0, follower: nil, retain: false, report: nil]
 
@@ -43,7 +43,7 @@ defmodule Tiebeam.Placement.Manager do
   - `claims` - the claim backend: `Strong` or `Eventual`.
   - `start` - starts a slot's runner with a token, linked to the caller, without waiting for user
     code. The runner sends `{:started, self()}` when it is ready.
-  - `says` - the node's initial attributes, which are advertised together with `metadata`.
+  - `attributes` - the node's initial attributes, which are advertised together with `metadata`.
   - `follower` - starts a `Tiebeam.Ring.Follower`, if slots have `followers`.
   - `retain` - whether runners are suspended when the lease runs out, and use the extended
     protocol in `Tiebeam.Placement.Manager.Runners`.
@@ -54,7 +54,7 @@ defmodule Tiebeam.Placement.Manager do
           kind: :ring | :pool,
           name: Registry.name(),
           slots: pos_integer | :local,
-          most: pos_integer,
+          max_per_node: pos_integer,
           start: (slot :: non_neg_integer, token :: pos_integer | nil -> pid),
           settle: non_neg_integer,
           start_timeout: timeout,
@@ -64,7 +64,7 @@ defmodule Tiebeam.Placement.Manager do
           max_seconds: pos_integer,
           metadata: map,
           policy: Policy.t(),
-          says: Participant.t(),
+          attributes: Participant.t(),
           claims: module,
           followers: non_neg_integer,
           follower: (-> pid) | nil,
@@ -92,7 +92,7 @@ defmodule Tiebeam.Placement.Manager do
   """
   @spec start_link(t) :: GenServer.on_start()
   def start_link(%__MODULE__{} = manager) do
-    case of_this_node(manager.cluster, manager.kind, manager.name) do
+    case whereis(manager.cluster, manager.kind, manager.name) do
       nil ->
         Server
         |> GenServer.start_link(manager)
@@ -106,7 +106,7 @@ defmodule Tiebeam.Placement.Manager do
   # Whether a ring on a node without peers owns all the partitions that it can get.
   defp ready?(%{cluster: cluster, kind: kind, name: name, slots: slots, policy: policy} = manager) do
     kind == :pool or (manager.claims == Strong and Standalone.check(cluster) != :ok) or
-      not eligible?(cluster, name, policy, %{node() => manager.says}) or
+      not eligible?(cluster, name, policy, %{node() => manager.attributes}) or
       map_size(holders(cluster, kind, name, slots)) == slots
   end
 
@@ -117,7 +117,7 @@ defmodule Tiebeam.Placement.Manager do
   @spec check_quorum(Tiebeam.name(), :ring | :pool, Registry.name()) :: :ok | {:error, term}
   def check_quorum(cluster, kind, name) do
     with {:error, _reason} = error <- Standalone.check(cluster) do
-      manager = of_this_node(cluster, kind, name)
+      manager = whereis(cluster, kind, name)
       if manager != nil and GenServer.call(manager, :needs_quorum?), do: error, else: :ok
     end
   end
@@ -125,8 +125,8 @@ defmodule Tiebeam.Placement.Manager do
   # ---- non-blocking table reads
 
   @doc "Returns the local manager, or `nil`."
-  @spec of_this_node(Tiebeam.name(), :ring | :pool, Registry.name()) :: pid | nil
-  def of_this_node(cluster, kind, name) do
+  @spec whereis(Tiebeam.name(), :ring | :pool, Registry.name()) :: pid | nil
+  def whereis(cluster, kind, name) do
     case Table.Managers.get(cluster, kind, name) do
       {pid, _policy} -> if Process.alive?(pid), do: pid
       nil -> nil
@@ -188,10 +188,10 @@ defmodule Tiebeam.Placement.Manager do
   def workers(name), do: {:tiebeam, :workers, name}
 
   @doc "Returns the nodes that run the `away_from` singleton, or a worker of that pool."
-  @spec avoided(Tiebeam.name(), Policy.t()) :: [node]
-  def avoided(_cluster, %{away_from: nil}), do: []
+  @spec excluded_nodes(Tiebeam.name(), Policy.t()) :: [node]
+  def excluded_nodes(_cluster, %{away_from: nil}), do: []
 
-  def avoided(cluster, %{away_from: name}) do
+  def excluded_nodes(cluster, %{away_from: name}) do
     active = for {node, _token} <- List.wrap(Singleton.whereis(cluster, name)), do: node
     active ++ (cluster |> Group.members(workers(name)) |> Enum.map(&node/1))
   end
@@ -200,25 +200,27 @@ defmodule Tiebeam.Placement.Manager do
   Returns whether another node would claim the free slots of a ring without voters, or the free
   name of such a singleton.
   """
-  @spec elsewhere?(Tiebeam.name(), :ring | :singleton, Registry.name()) :: boolean
-  def elsewhere?(cluster, kind, name) do
+  @spec eligible_peer?(Tiebeam.name(), :ring | :singleton, Registry.name()) :: boolean
+  def eligible_peer?(cluster, kind, name) do
     policy = policy(cluster, kind, name)
 
     others =
-      for {node, says} <- View.participants(all(cluster, kind, name)),
+      for {node, attributes} <- View.participants(all(cluster, kind, name)),
           node != node(),
           # A singleton's standby advertises itself as cordoned only until it has discovered its
           # peers, and then claims the name.
-          kind == :singleton or not says.cordoned,
+          kind == :singleton or not attributes.cordoned,
           into: %{},
-          do: {node, says}
+          do: {node, attributes}
 
     eligible?(cluster, name, policy, others)
   end
 
   # Whether the policy allows any participant to hold a slot, and therefore to follow one.
   defp eligible?(cluster, name, policy, participants) do
-    view = View.new(name, 1, 1, policy, %{}, Map.drop(participants, avoided(cluster, policy)))
+    view =
+      View.new(name, 1, 1, policy, %{}, Map.drop(participants, excluded_nodes(cluster, policy)))
+
     Native.followers(view, 0, 1) != []
   end
 
@@ -231,7 +233,7 @@ defmodule Tiebeam.Placement.Manager do
       cluster
       |> all(kind, name)
       |> View.participants()
-      |> Map.drop([node() | avoided(cluster, policy)])
+      |> Map.drop([node() | excluded_nodes(cluster, policy)])
 
     if others == %{},
       do: [],
@@ -242,7 +244,7 @@ defmodule Tiebeam.Placement.Manager do
   @spec drain(Tiebeam.name(), :ring | :pool, Registry.name(), timeout) ::
           :ok | {:error, :not_started}
   def drain(cluster, kind, name, timeout) do
-    case of_this_node(cluster, kind, name) do
+    case whereis(cluster, kind, name) do
       nil -> {:error, :not_started}
       pid -> GenServer.call(pid, :drain, timeout)
     end
@@ -250,15 +252,16 @@ defmodule Tiebeam.Placement.Manager do
 
   @doc """
   Calls a pool or ring process, returning errors instead of exiting. Waits up to `timeout`
-  milliseconds. `{:bad_request, why}` means that the process, for example on a Rust node, rejected
-  the request type without handling it.
+  milliseconds. `{:bad_request, reason}` means that the process, for example on a Rust node,
+  rejected the request type without handling it.
   """
-  @spec ask(pid, request :: term, timeout :: non_neg_integer) ::
+  @spec call(pid, request :: term, timeout :: non_neg_integer) ::
           {:ok, reply :: term}
-          | {:error, :timeout | :noproc | {:down, reason :: term} | {:bad_request, why :: term}}
-  def ask(pid, request, timeout) do
+          | {:error,
+             :timeout | :noproc | {:down, reason :: term} | {:bad_request, reason :: term}}
+  def call(pid, request, timeout) do
     case GenServer.call(pid, request, timeout) do
-      {:error, {:bad_request, why}} -> {:error, {:bad_request, why}}
+      {:error, {:bad_request, cause}} -> {:error, {:bad_request, cause}}
       reply -> {:ok, reply}
     end
   catch

@@ -32,8 +32,8 @@ defmodule Tiebeam.Placement.Participant do
   def max_pins, do: @max_pins
 
   @doc "Parses the attributes in a manager's metadata."
-  @spec of(term) :: t
-  def of(metadata) when is_map(metadata) and not is_struct(metadata) do
+  @spec from_metadata(term) :: t
+  def from_metadata(metadata) when is_map(metadata) and not is_struct(metadata) do
     weight = metadata[:weight]
     labels = metadata[:labels]
     pinned = metadata[:pinned]
@@ -47,7 +47,7 @@ defmodule Tiebeam.Placement.Participant do
     }
   end
 
-  def of(_metadata), do: %__MODULE__{}
+  def from_metadata(_metadata), do: %__MODULE__{}
 
   @doc "Converts attributes to metadata, omitting default values."
   @spec metadata(t) :: map
@@ -59,8 +59,8 @@ defmodule Tiebeam.Placement.Participant do
   end
 
   @doc "Converts attributes to the core's representation."
-  @spec native(node, t) :: Tiebeam.Native.participant()
-  def native(node, %__MODULE__{} = participant) do
+  @spec to_native(node, t) :: Tiebeam.Native.participant()
+  def to_native(node, %__MODULE__{} = participant) do
     %{weight: weight, labels: labels, draining: draining, cordoned: cordoned, pinned: pinned} =
       participant
 
@@ -68,8 +68,8 @@ defmodule Tiebeam.Placement.Participant do
   end
 
   @doc "Converts the attributes that the core asks this node to publish."
-  @spec of_native(Tiebeam.Native.description()) :: t
-  def of_native({weight, labels, draining, cordoned, pinned}) do
+  @spec from_native(Tiebeam.Native.description()) :: t
+  def from_native({weight, labels, draining, cordoned, pinned}) do
     labels = Map.new(labels)
 
     %__MODULE__{
@@ -102,31 +102,32 @@ defmodule Tiebeam.Placement.Participant do
   Validates user-supplied labels: a map or keyword list of strings or atoms. Raises if they are
   invalid.
   """
-  @spec labels!(term, what :: String.t()) :: %{binary => binary}
-  def labels!(labels, what) do
-    made = Map.new(pairs!(labels, what))
+  @spec labels!(term, subject :: String.t()) :: %{binary => binary}
+  def labels!(labels, subject) do
+    map = Map.new(pairs!(labels, subject))
 
-    if labels?(made),
-      do: made,
+    if labels?(map),
+      do: map,
       else:
         raise(
           ArgumentError,
-          "#{what} must have at most #{@max_labels} entries, " <>
+          "#{subject} must have at most #{@max_labels} entries, " <>
             "with keys and values of at most #{@max_label_bytes} bytes, got: #{inspect(labels)}"
         )
   end
 
   @doc "Validates user-supplied label pairs. Raises if they are invalid."
-  @spec pairs!(term, what :: String.t()) :: [{binary, binary}]
-  def pairs!(pairs, what) do
+  @spec pairs!(term, subject :: String.t()) :: [{binary, binary}]
+  def pairs!(pairs, subject) do
     if (is_list(pairs) or is_map(pairs)) and Enum.all?(pairs, &match?({_key, _value}, &1)) do
-      for {key, value} <- pairs, do: {text!(key, what), text!(value, what)}
+      for {key, value} <- pairs, do: {text!(key, subject), text!(value, subject)}
     else
-      raise ArgumentError, "#{what} must be labels such as [zone: \"a\"], got: #{inspect(pairs)}"
+      raise ArgumentError,
+            "#{subject} must be labels such as [zone: \"a\"], got: #{inspect(pairs)}"
     end
   end
 
-  defp text!(text, what) do
+  defp text!(text, subject) do
     text =
       if is_atom(text) and text not in [nil, true, false], do: Atom.to_string(text), else: text
 
@@ -135,7 +136,7 @@ defmodule Tiebeam.Placement.Participant do
       else:
         raise(
           ArgumentError,
-          "#{what}: label keys and values must be strings or atoms " <>
+          "#{subject}: label keys and values must be strings or atoms " <>
             "of at most #{@max_label_bytes} bytes, got: #{inspect(text)}"
         )
   end

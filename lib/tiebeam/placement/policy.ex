@@ -34,8 +34,8 @@ defmodule Tiebeam.Placement.Policy do
   @doc """
   Builds a policy from the `:placement` and `:rebalance` options. Raises if they are invalid.
   """
-  @spec of!(placement :: term, rebalance :: term) :: t
-  def of!(placement, rebalance) do
+  @spec new!(placement :: term, rebalance :: term) :: t
+  def new!(placement, rebalance) do
     policy = Enum.reduce(keyword!(placement, :placement), %__MODULE__{}, &placement!/2)
     Enum.reduce(keyword!(rebalance, :rebalance), policy, &rebalance!/2)
   end
@@ -53,7 +53,7 @@ defmodule Tiebeam.Placement.Policy do
   defp placement!({:on, [_ | _] = nodes}, policy) do
     if Enum.all?(nodes, &is_atom/1),
       do: %{policy | on: nodes},
-      else: wrong!(:placement, :on, nodes)
+      else: invalid!(:placement, :on, nodes)
   end
 
   defp placement!({key, labels}, policy) when key in [:label, :avoid, :prefer] do
@@ -61,7 +61,7 @@ defmodule Tiebeam.Placement.Policy do
   end
 
   defp placement!({:away_from, pool}, policy), do: %{policy | away_from: pool}
-  defp placement!({key, value}, _policy), do: wrong!(:placement, key, value)
+  defp placement!({key, value}, _policy), do: invalid!(:placement, key, value)
 
   defp rebalance!({:threshold, slots}, policy) when is_integer(slots) and slots in 0..@max_slots,
     do: %{policy | threshold: slots}
@@ -73,9 +73,9 @@ defmodule Tiebeam.Placement.Policy do
   defp rebalance!({:cooldown, time}, policy) when is_integer(time) and time in 0..@max_cooldown,
     do: %{policy | cooldown: time}
 
-  defp rebalance!({key, value}, _policy), do: wrong!(:rebalance, key, value)
+  defp rebalance!({key, value}, _policy), do: invalid!(:rebalance, key, value)
 
-  defp wrong!(option, key, value) do
+  defp invalid!(option, key, value) do
     known = %{
       placement:
         "on: [node], label:, avoid: and prefer: labels, " <>
@@ -89,9 +89,9 @@ defmodule Tiebeam.Placement.Policy do
   end
 
   @doc "Converts the policy to the core's representation."
-  @spec native(t) :: Tiebeam.Native.policy()
-  def native(%__MODULE__{} = policy) do
-    %{threshold: threshold, max_concurrent: most, cooldown: cooldown} = policy
-    {policy.on, policy.label, policy.avoid, policy.prefer, {threshold, most, cooldown}}
+  @spec to_native(t) :: Tiebeam.Native.policy()
+  def to_native(%__MODULE__{} = policy) do
+    %{threshold: threshold, max_concurrent: max_concurrent, cooldown: cooldown} = policy
+    {policy.on, policy.label, policy.avoid, policy.prefer, {threshold, max_concurrent, cooldown}}
   end
 end

@@ -10,23 +10,23 @@ defmodule Tiebeam.Placement.Strong do
   @type slot :: non_neg_integer
 
   @doc "Returns an error if this node cannot hold claims."
-  @spec enrol(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
-  defdelegate enrol(cluster), to: Leadership, as: :group
+  @spec init(Tiebeam.name()) :: :ok | {:error, Leadership.no_group()}
+  defdelegate init(cluster), to: Leadership, as: :check_configured
 
   @doc "Returns whether claims can be granted, as far as this node knows."
-  @spec led?(Tiebeam.name()) :: boolean
-  def led?(cluster), do: elem(Table.Raft.leader(cluster), 0) != nil
+  @spec has_leader?(Tiebeam.name()) :: boolean
+  def has_leader?(cluster), do: elem(Table.Raft.leader(cluster), 0) != nil
 
   @doc """
   Returns whether this node can hold claims. After a disk failure, it is out of the Raft group
   until restarted. A node that has left counts as able: no peer receives its attributes, so a
   change would be republished forever.
   """
-  @spec able?(Tiebeam.name()) :: boolean
-  def able?(cluster) do
+  @spec available?(Tiebeam.name()) :: boolean
+  def available?(cluster) do
     case Table.Members.health(cluster).group do
-      {:stopped, _why} -> match?(%{status: :left}, Table.Members.get(cluster, node()))
-      {condition, _about} -> condition != :no_replica
+      {:stopped, _reason} -> match?(%{status: :left}, Table.Members.get(cluster, node()))
+      {condition, _detail} -> condition != :no_replica
       _condition -> not Table.Raft.disk_stalled?(cluster)
     end
   end
@@ -35,7 +35,7 @@ defmodule Tiebeam.Placement.Strong do
   @spec holder(Tiebeam.name(), :ring | :pool, Registry.name(), slot) ::
           {pid, Leader.token()} | nil
   def holder(cluster, kind, name, slot) do
-    case :ets.lookup(Table.agreed_of(cluster), {:singleton, {kind, Key.from_name(name), slot}}) do
+    case :ets.lookup(Table.raft_of(cluster), {:singleton, {kind, Key.from_name(name), slot}}) do
       [{_key, token, pid, _meta}] when is_pid(pid) -> {pid, token}
       _ -> nil
     end
@@ -48,24 +48,24 @@ defmodule Tiebeam.Placement.Strong do
   def holders(cluster, kind, name, _slots) do
     row = {{:singleton, {kind, Key.from_name(name), :"$1"}}, :_, :"$2", :_}
     spec = [{row, [{:is_integer, :"$1"}, {:is_pid, :"$2"}], [{{:"$1", :"$2"}}]}]
-    cluster |> Table.agreed_of() |> :ets.select(spec) |> Map.new()
+    cluster |> Table.raft_of() |> :ets.select(spec) |> Map.new()
   end
 
   @doc """
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
-  `{reference, answer}`.
+  `{reference, reply}`.
   """
-  @spec ask(Native.keeper_action(), Keeper.server(), Tiebeam.Placement.Manager.t()) ::
-          {reference, Keeper.question()}
-  def ask(action, server, %{kind: kind, name: name, retain: retain?}) do
+  @spec request(Native.reconciler_action(), Keeper.server(), Tiebeam.Placement.Manager.t()) ::
+          {reference, Keeper.request()}
+  def request(action, server, %{kind: kind, name: name, retain: retain?}) do
     {:ok, claim} = Name.encode({kind, name, elem(action, 1)})
-    Keeper.ask(action, server, claim, %{}, retain?)
+    Keeper.request(action, server, claim, %{}, retain?)
   end
 
   @doc "Converts a reply to a reconciler event."
-  defdelegate answered(question, answer), to: Keeper
+  defdelegate to_event(request, reply), to: Keeper
 
-  @doc "Returns the reconciler events for a cluster server that exited with `questions` pending."
-  @spec server_gone(questions :: [Keeper.question()]) :: [Native.keeper_event()]
-  def server_gone(_questions), do: [:server_gone]
+  @doc "Returns the reconciler events for a cluster server that exited with `requests` pending."
+  @spec handle_server_down(requests :: [Keeper.request()]) :: [Native.reconciler_event()]
+  def handle_server_down(_requests), do: [:server_gone]
 end

@@ -10,23 +10,28 @@ defmodule Tiebeam.Placement.View do
   @spec new(
           Tiebeam.Registry.name(),
           slots :: pos_integer,
-          most :: pos_integer,
+          max_per_node :: pos_integer,
           Policy.t(),
           held :: %{non_neg_integer => node},
           %{node => Participant.t()}
         ) :: Native.view()
-  def new(task, slots, most, policy, held, participants) do
+  def new(task, slots, max_per_node, policy, held, participants) do
     {:ok, name} = Name.encode(task)
     holders = for slot <- 0..(slots - 1), do: held[slot]
 
     participants =
-      for {node, participant} <- participants, do: Participant.native(node, participant)
+      for {node, participant} <- participants, do: Participant.to_native(node, participant)
 
-    {name, most, Policy.native(policy), holders, participants}
+    {name, max_per_node, Policy.to_native(policy), holders, participants}
   end
 
   @doc "Returns each node's attributes, given the members of the managers' group."
   @spec participants([{pid, map}]) :: %{node => Participant.t()}
   def participants(members),
-    do: for({pid, metadata} <- members, into: %{}, do: {node(pid), Participant.of(metadata)})
+    do:
+      for(
+        {pid, metadata} <- members,
+        into: %{},
+        do: {node(pid), Participant.from_metadata(metadata)}
+      )
 end

@@ -70,21 +70,21 @@ defmodule Tiebeam.Plug.Health do
   @doc "Responds to a request. With `:at`, requests for other paths pass through."
   @spec call(conn, options) :: conn when conn: struct
   def call(%{path_info: path} = conn, %{at: at} = options) do
-    case answer(options, below(path, at || [])) do
-      nil when at == nil -> send_back(conn, {404, @text, "not found\n"})
+    case answer(options, strip_prefix(path, at || [])) do
+      nil when at == nil -> respond(conn, {404, @text, "not found\n"})
       nil -> conn
-      answer -> send_back(conn, answer)
+      response -> respond(conn, response)
     end
   end
 
-  defp below(path, at) do
+  defp strip_prefix(path, at) do
     case Enum.split(path, length(at)) do
       {^at, rest} -> rest
-      _elsewhere -> nil
+      _other -> nil
     end
   end
 
-  defp send_back(conn, {status, type, body}) do
+  defp respond(conn, {status, type, body}) do
     conn
     |> Plug.Conn.put_resp_header("content-type", type)
     |> Plug.Conn.put_resp_header("cache-control", "no-store")
@@ -104,17 +104,21 @@ defmodule Tiebeam.Plug.Health do
   """
   @spec answer(options, [String.t()] | nil) ::
           {status :: 200 | 503, content_type :: String.t(), body :: String.t()} | nil
-  def answer(options, ["health"]), do: verdict(options, :health)
-  def answer(options, ["ready"]), do: verdict(options, {:ready, options.members, options.leader})
+  def answer(options, ["health"]), do: run_check(options, :health)
+
+  def answer(options, ["ready"]),
+    do: run_check(options, {:ready, options.members, options.leader})
 
   def answer(options, ["metrics"]) do
-    served(options, fn -> {200, Metrics.content_type(), Metrics.prometheus(options.cluster)} end)
+    if_running(options, fn ->
+      {200, Metrics.content_type(), Metrics.prometheus(options.cluster)}
+    end)
   end
 
   def answer(_options, _other), do: nil
 
-  defp verdict(%{cluster: cluster} = options, check) do
-    served(options, fn ->
+  defp run_check(%{cluster: cluster} = options, check) do
+    if_running(options, fn ->
       health = Tiebeam.health(cluster)
 
       case Native.health_check(observe(cluster, health), check) do
@@ -126,13 +130,13 @@ defmodule Tiebeam.Plug.Health do
 
   # The cluster may stop at any time. Its tables are empty during startup, which is slow with a
   # large data directory.
-  defp served(%{cluster: cluster}, answer) do
-    why =
+  defp if_running(%{cluster: cluster}, fun) do
+    reason =
       if :ets.whereis(cluster) == :undefined,
         do: "the cluster #{inspect(cluster)} is not running on this node\n",
         else: "the cluster #{inspect(cluster)} is starting on this node\n"
 
-    Table.served({503, @text, why}, answer)
+    Table.if_running({503, @text, reason}, fun)
   end
 
   defp observe(cluster, health) do

@@ -10,7 +10,7 @@ defmodule Tiebeam.Pool.Runner do
 
   # Retry delay for a worker that failed to start, in milliseconds. A resource that it needs, such
   # as a port or a lock, may still be held on its previous node.
-  @pause 1_000
+  @retry_delay 1_000
 
   @enforce_keys [:cluster, :child, :max_restarts, :max_seconds, :drain_timeout]
   defstruct @enforce_keys
@@ -56,12 +56,12 @@ defmodule Tiebeam.Pool.Runner do
 
   # A supervisor only restarts a worker that has started once, so initial attempts are counted
   # here.
-  defp start(spec, options, manager, left) do
+  defp start(spec, options, manager, attempts) do
     case Supervisor.start_link([spec], options) do
       {:ok, supervisor} ->
         supervisor
 
-      {:error, reason} when left == 0 ->
+      {:error, reason} when attempts == 0 ->
         exit(reason)
 
       {:error, _reason} ->
@@ -69,7 +69,7 @@ defmodule Tiebeam.Pool.Runner do
           {:release, _reason} -> exit(:shutdown)
           {:EXIT, ^manager, _reason} -> exit(:shutdown)
         after
-          @pause -> start(spec, options, manager, left - 1)
+          @retry_delay -> start(spec, options, manager, attempts - 1)
         end
     end
   end
@@ -99,7 +99,7 @@ defmodule Tiebeam.Pool.Runner do
       {:release, _reason} ->
         Gate.Server.drain(metadata[:gate], runner.drain_timeout)
         Process.exit(supervisor, :shutdown)
-        await_end(supervisor, manager)
+        await_exit(supervisor, manager)
 
       {:EXIT, ^supervisor, reason} ->
         exit(reason)
@@ -113,8 +113,8 @@ defmodule Tiebeam.Pool.Runner do
   end
 
   # The manager kills this process if the worker takes too long to stop.
-  @spec await_end(pid, pid) :: no_return
-  defp await_end(supervisor, manager) do
+  @spec await_exit(pid, pid) :: no_return
+  defp await_exit(supervisor, manager) do
     receive do
       {:EXIT, ^supervisor, _reason} -> exit(:shutdown)
       {:release, :lost} -> kill(supervisor)

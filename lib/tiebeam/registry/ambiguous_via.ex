@@ -46,7 +46,7 @@ defmodule Tiebeam.Registry.AmbiguousVia do
   end
 
   defp warn(cluster, name) do
-    if Table.Config.first?(cluster, :ambiguous_via) do
+    if Table.Config.log_once?(cluster, :ambiguous_via) do
       Logger.warning(
         "#{inspect(cluster)}: ambiguous :via name #{inspect(name)}: Tiebeam.Registry expects " <>
           "{cluster, scope, name}. For {registry, key, value}, as in Horde and Registry, use " <>

@@ -4,48 +4,48 @@ defmodule Tiebeam.Registry.Attempts do
   # attempt.
 
   # Initial and maximum backoff, in milliseconds.
-  @retry_first 10
-  @retry_max 500
+  @min_backoff 10
+  @max_backoff 500
 
   @doc "Retries for up to `timeout` milliseconds. `register` receives the remaining time."
-  def within(register, timeout), do: retry(register, now() + timeout, @retry_first)
+  def with_timeout(register, timeout), do: retry(register, now() + timeout, @min_backoff)
 
-  defp retry(register, deadline, pause) do
-    left = deadline - now()
+  defp retry(register, deadline, delay) do
+    remaining = deadline - now()
 
-    case register.(max(left, 0)) do
-      {:error, {:taken, holder}} when left > 0 and is_pid(holder) ->
+    case register.(max(remaining, 0)) do
+      {:error, {:taken, holder}} when remaining > 0 and is_pid(holder) ->
         # Jitter spreads out the attempts of processes that wait for the same name.
-        await_end(holder, min(left, pause + :rand.uniform(pause)))
+        await_exit(holder, min(remaining, delay + :rand.uniform(delay)))
 
         # The local table reflects the exit slightly later, so the next attempt may still fail.
-        retry(register, deadline, min(2 * pause, @retry_max))
+        retry(register, deadline, min(2 * delay, @max_backoff))
 
-      answer ->
-        answer
+      result ->
+        result
     end
   end
 
   @doc "Retries after each of the given delays."
-  def after_pauses(register, pauses) do
-    case {register.(), pauses} do
-      {{:error, {:taken, holder}}, [pause | pauses]} ->
-        await_end(holder, pause)
-        after_pauses(register, pauses)
+  def with_delays(register, delays) do
+    case {register.(), delays} do
+      {{:error, {:taken, holder}}, [delay | delays]} ->
+        await_exit(holder, delay)
+        with_delays(register, delays)
 
-      {answer, _pauses} ->
-        answer
+      {result, _delays} ->
+        result
     end
   end
 
-  # Waits up to `pause` milliseconds for the holder to exit.
-  defp await_end(holder, pause) do
+  # Waits up to `delay` milliseconds for the holder to exit.
+  defp await_exit(holder, delay) do
     monitor = Process.monitor(holder)
 
     receive do
       {:DOWN, ^monitor, :process, _pid, _reason} -> :ok
     after
-      pause -> Process.demonitor(monitor, [:flush])
+      delay -> Process.demonitor(monitor, [:flush])
     end
   end
 

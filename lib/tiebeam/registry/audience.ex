@@ -28,47 +28,47 @@ defmodule Tiebeam.Registry.Audience do
   @doc "Handles a subscription call from a local process. Returns `nil` for any other call."
   @spec call(struct, request :: term, GenServer.from()) ::
           {:reply, term, struct} | {:noreply, struct} | nil
-  def call(audience, {:await, key, timeout}, {caller, _tag} = from) when node(caller) == node(),
-    do: {:noreply, await(audience, from, key, timeout)}
+  def call(notifier, {:await, key, timeout}, {caller, _tag} = from) when node(caller) == node(),
+    do: {:noreply, await(notifier, from, key, timeout)}
 
-  def call(audience, {:subscribe_names, topic}, {caller, _tag}) when node(caller) == node() do
-    {reply, subscriptions} = Subscriptions.subscribe(audience.subscriptions, caller, topic)
-    {:reply, reply, %{audience | subscriptions: subscriptions}}
+  def call(notifier, {:subscribe_names, topic}, {caller, _tag}) when node(caller) == node() do
+    {reply, subscriptions} = Subscriptions.subscribe(notifier.subscriptions, caller, topic)
+    {:reply, reply, %{notifier | subscriptions: subscriptions}}
   end
 
-  def call(audience, {:unsubscribe_names, topic}, {caller, _tag}),
-    do: {:reply, :ok, unsubscribe(audience, caller, topic)}
+  def call(notifier, {:unsubscribe_names, topic}, {caller, _tag}),
+    do: {:reply, :ok, unsubscribe(notifier, caller, topic)}
 
-  def call(audience, {:add_view, view}, {caller, _tag}) when node(caller) == node() do
-    {reply, views} = Views.add(audience.views, view)
-    {:reply, reply, %{audience | views: views}}
+  def call(notifier, {:add_view, view}, {caller, _tag}) when node(caller) == node() do
+    {reply, views} = Views.add(notifier.views, view)
+    {:reply, reply, %{notifier | views: views}}
   end
 
-  def call(audience, {:watch_services, filter}, {caller, _tag}) when node(caller) == node() do
-    {reply, services} = Watches.watch(audience.services, caller, filter)
-    {:reply, reply, %{audience | services: services}}
+  def call(notifier, {:watch_services, filter}, {caller, _tag}) when node(caller) == node() do
+    {reply, services} = Watches.watch(notifier.services, caller, filter)
+    {:reply, reply, %{notifier | services: services}}
   end
 
-  def call(audience, {:unwatch_services, watch}, {caller, _tag}),
-    do: {:reply, :ok, services(audience, &Watches.unwatch(&1, caller, watch))}
+  def call(notifier, {:unwatch_services, watch}, {caller, _tag}),
+    do: {:reply, :ok, services(notifier, &Watches.unwatch(&1, caller, watch))}
 
-  def call(_audience, _request, _from), do: nil
+  def call(_notifier, _request, _from), do: nil
 
   @doc "Removes an exited process. Returns `nil` if this module does not own the monitor."
-  @spec ended(struct, monitor :: reference, pid) :: struct | nil
-  def ended(audience, monitor, pid) do
+  @spec handle_down(struct, monitor :: reference, pid) :: struct | nil
+  def handle_down(notifier, monitor, pid) do
     cond do
-      is_map_key(audience.waiters, monitor) ->
-        give_up(audience, monitor)
+      is_map_key(notifier.waiters, monitor) ->
+        expire_waiter(notifier, monitor)
 
-      is_map_key(audience.services.watches, monitor) ->
-        services(audience, &Watches.ended(&1, monitor))
+      is_map_key(notifier.services.watches, monitor) ->
+        services(notifier, &Watches.handle_down(&1, monitor))
 
-      Subscriptions.monitors?(audience.subscriptions, monitor, pid) ->
-        unsubscribe(audience, pid, :all)
+      Subscriptions.monitors?(notifier.subscriptions, monitor, pid) ->
+        unsubscribe(notifier, pid, :all)
 
-      views = Views.exited(audience.views, monitor) ->
-        %{audience | views: views}
+      views = Views.exited(notifier.views, monitor) ->
+        %{notifier | views: views}
 
       true ->
         nil
@@ -78,17 +78,17 @@ defmodule Tiebeam.Registry.Audience do
   # ---- callers waiting for a name
 
   # Replies once the name is in the table.
-  defp await(audience, {caller, _tag} = from, key, timeout) do
+  defp await(notifier, {caller, _tag} = from, key, timeout) do
     {scope, name} = key = Name.normalize(key)
 
-    case Lookup.entry(audience.cluster, scope, name) do
+    case Lookup.entry(notifier.cluster, scope, name) do
       {pid, meta} ->
         GenServer.reply(from, {:ok, pid, meta})
-        audience
+        notifier
 
-      nil when map_size(audience.waiters) >= @max_waiters ->
+      nil when map_size(notifier.waiters) >= @max_waiters ->
         GenServer.reply(from, {:error, {:too_many_waiters, @max_waiters}})
-        audience
+        notifier
 
       nil ->
         monitor = Process.monitor(caller)
@@ -96,106 +96,108 @@ defmodule Tiebeam.Registry.Audience do
         timer =
           if timeout != :infinity, do: :erlang.start_timer(timeout, self(), {:await, monitor})
 
-        waiting = audience.awaited |> Map.get(key, %{}) |> Map.put(monitor, {from, timer})
+        waiting = notifier.awaited |> Map.get(key, %{}) |> Map.put(monitor, {from, timer})
 
         %{
-          audience
-          | awaited: Map.put(audience.awaited, key, waiting),
-            waiters: Map.put(audience.waiters, monitor, key)
+          notifier
+          | awaited: Map.put(notifier.awaited, key, waiting),
+            waiters: Map.put(notifier.waiters, monitor, key)
         }
     end
   end
 
   @doc "Cancels the wait of a caller that timed out or exited."
-  @spec give_up(struct, monitor :: reference) :: struct
-  def give_up(audience, monitor) do
-    case Map.pop(audience.waiters, monitor) do
+  @spec expire_waiter(struct, monitor :: reference) :: struct
+  def expire_waiter(notifier, monitor) do
+    case Map.pop(notifier.waiters, monitor) do
       {nil, _waiters} ->
-        audience
+        notifier
 
       {key, waiters} ->
-        {waiter, others} = Map.pop!(Map.fetch!(audience.awaited, key), monitor)
-        answer({monitor, waiter}, {:error, :timeout})
+        {waiter, others} = Map.pop!(Map.fetch!(notifier.awaited, key), monitor)
+        reply({monitor, waiter}, {:error, :timeout})
 
         awaited =
           if others == %{},
-            do: Map.delete(audience.awaited, key),
-            else: %{audience.awaited | key => others}
+            do: Map.delete(notifier.awaited, key),
+            else: %{notifier.awaited | key => others}
 
-        %{audience | awaited: awaited, waiters: waiters}
+        %{notifier | awaited: awaited, waiters: waiters}
     end
   end
 
-  defp found(%{awaited: awaited} = audience, key, pid, meta) when is_map_key(awaited, key) do
+  defp wake_waiters(%{awaited: awaited} = notifier, key, pid, meta)
+       when is_map_key(awaited, key) do
     {waiting, awaited} = Map.pop!(awaited, key)
-    Enum.each(waiting, &answer(&1, {:ok, pid, meta}))
-    %{audience | awaited: awaited, waiters: Map.drop(audience.waiters, Map.keys(waiting))}
+    Enum.each(waiting, &reply(&1, {:ok, pid, meta}))
+    %{notifier | awaited: awaited, waiters: Map.drop(notifier.waiters, Map.keys(waiting))}
   end
 
-  defp found(audience, _key, _pid, _meta), do: audience
+  defp wake_waiters(notifier, _key, _pid, _meta), do: notifier
 
-  defp answer({monitor, {from, timer}}, answer) do
+  defp reply({monitor, {from, timer}}, reply) do
     if timer, do: :erlang.cancel_timer(timer, async: true, info: false)
     Process.demonitor(monitor, [:flush])
-    GenServer.reply(from, answer)
+    GenServer.reply(from, reply)
   end
 
-  defp unsubscribe(audience, pid, topic),
-    do: %{audience | subscriptions: Subscriptions.unsubscribe(audience.subscriptions, pid, topic)}
+  defp unsubscribe(notifier, pid, topic),
+    do: %{notifier | subscriptions: Subscriptions.unsubscribe(notifier.subscriptions, pid, topic)}
 
   # ---- changes
 
   @doc "Returns whether writing a name's row requires a notification."
-  @spec awaits?(struct, key :: tuple) :: boolean
-  def awaits?(audience, {scope, name} = key) do
-    is_map_key(audience.awaited, key) or Views.follows_names?(audience.views, scope) or
-      Subscriptions.recipients(audience.subscriptions, scope, name) != []
+  @spec watched?(struct, key :: tuple) :: boolean
+  def watched?(notifier, {scope, name} = key) do
+    is_map_key(notifier.awaited, key) or Views.follows_names?(notifier.views, scope) or
+      Subscriptions.recipients(notifier.subscriptions, scope, name) != []
   end
 
   @doc "Dispatches a `Tiebeam.Registry.subscribe/2` event. Its rows are already written."
-  @spec tell(struct, event :: tuple) :: struct
-  def tell(audience, event) do
-    audience = tell_concerned(audience, event)
-    Views.apply_event(audience.views, event)
+  @spec notify(struct, event :: tuple) :: struct
+  def notify(notifier, event) do
+    notifier = notify_watchers(notifier, event)
+    Views.apply_event(notifier.views, event)
 
-    case Subscriptions.recipients(audience.subscriptions, elem(event, 1), elem(event, 2)) do
+    case Subscriptions.recipients(notifier.subscriptions, elem(event, 1), elem(event, 2)) do
       [] -> :ok
-      pids -> Enum.each(pids, &send(&1, {:tiebeam, audience.cluster, event}))
+      pids -> Enum.each(pids, &send(&1, {:tiebeam, notifier.cluster, event}))
     end
 
-    audience
+    notifier
   end
 
-  defp tell_concerned(audience, {what, scope, name, pid, meta})
-       when what in [:registered, :updated],
-       do: found(audience, {scope, name}, pid, meta)
+  defp notify_watchers(notifier, {change, scope, name, pid, meta})
+       when change in [:registered, :updated],
+       do: wake_waiters(notifier, {scope, name}, pid, meta)
 
-  defp tell_concerned(audience, {:replaced, scope, name, pid, meta, _was}),
-    do: found(audience, {scope, name}, pid, meta)
+  defp notify_watchers(notifier, {:replaced, scope, name, pid, meta, _previous}),
+    do: wake_waiters(notifier, {scope, name}, pid, meta)
 
-  defp tell_concerned(audience, {what, scope, group, pid, _})
-       when what in [:joined, :rejoined, :left],
-       do: services(audience, &Watches.changed(&1, {scope, group, pid}))
+  defp notify_watchers(notifier, {change, scope, group, pid, _})
+       when change in [:joined, :rejoined, :left],
+       do: services(notifier, &Watches.changed(&1, {scope, group, pid}))
 
-  defp tell_concerned(audience, _event), do: audience
+  defp notify_watchers(notifier, _event), do: notifier
 
   @doc "Dispatches committed changes of strong names."
-  @spec agreed(struct, [{:registered | :updated | :unregistered, term, pid, term}]) :: struct
-  def agreed(audience, changes) do
-    Enum.reduce(changes, audience, fn
-      {:unregistered, name, pid, _meta}, audience ->
-        tell(audience, {:unregistered, :strong, name, pid, :freed})
+  @spec notify_strong(struct, [{:registered | :updated | :unregistered, term, pid, term}]) ::
+          struct
+  def notify_strong(notifier, changes) do
+    Enum.reduce(changes, notifier, fn
+      {:unregistered, name, pid, _meta}, notifier ->
+        notify(notifier, {:unregistered, :strong, name, pid, :freed})
 
-      {what, name, pid, meta}, audience ->
-        tell(audience, {what, :strong, name, pid, meta})
+      {change, name, pid, meta}, notifier ->
+        notify(notifier, {change, :strong, name, pid, meta})
     end)
   end
 
   @doc """
   Notifies service watchers after a member's status changed. A service inherits its node's status.
   """
-  @spec look(struct) :: struct
-  def look(audience), do: services(audience, &Watches.look/1)
+  @spec refresh_services(struct) :: struct
+  def refresh_services(notifier), do: services(notifier, &Watches.refresh/1)
 
-  defp services(audience, change), do: %{audience | services: change.(audience.services)}
+  defp services(notifier, change), do: %{notifier | services: change.(notifier.services)}
 end

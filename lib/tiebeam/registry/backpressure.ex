@@ -104,7 +104,7 @@ defmodule Tiebeam.Registry.Backpressure do
 
   @impl true
   def handle_cast({server, message}, forwarded) do
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       send(server, message)
       if forwarded == 0, do: GenServer.call(server, :settle, :infinity)
     end)

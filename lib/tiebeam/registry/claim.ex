@@ -32,28 +32,29 @@ defmodule Tiebeam.Registry.Claim do
 
   # Minimum free capacity, in entries: enough for all in-flight claims and for the other
   # registrations in one server turn.
-  @least_room @max_claims + 64
+  @min_capacity @max_claims + 64
 
   # Delay before the server checks again for a claim whose caller is between the insert and the
   # send, in milliseconds.
-  @pause 1
+  @retry_delay 1
 
-  # `counter` counts in-flight claims. `room` is a lower bound on the free capacity, in entries.
-  # `taken` counts this turn's claims, and `seen` the claims since the last check for orphans.
+  # `counter` counts in-flight claims. `capacity` is a lower bound on the free capacity, in
+  # entries. `taken` counts this turn's claims, and `seen` the claims since the last check for
+  # orphans.
   @enforce_keys [:cluster, :counter]
-  defstruct @enforce_keys ++ [open: false, room: 0, taken: 0, seen: 0]
+  defstruct @enforce_keys ++ [open: false, capacity: 0, taken: 0, seen: 0]
 
   @doc "Claims a free name for a process. Returns `:ask` if the caller must call the server."
-  @spec take(Tiebeam.name(), request :: tuple) :: :ok | :ask
-  def take(
+  @spec try_register(Tiebeam.name(), request :: tuple) :: :ok | :ask
+  def try_register(
         cluster,
-        {:registry, {:register, scope, name, pid, meta_bytes, on_conflict, false}, pid, _choice,
+        {:registry, {:register, scope, name, pid, meta_bytes, on_conflict, false}, pid, _policy,
          row}
       ) do
     with {process, counter, true} <- gate(cluster),
          table when table != nil <- Scopes.table(cluster, scope),
          true <- pid == self() or Process.alive?(pid),
-         true <- enter(counter),
+         true <- reserve(counter),
          true <- insert(table, counter, row, on_conflict),
          server when is_pid(server) <- Process.whereis(process) do
       command = {:claim, scope, name, Codec.encode(pid), meta_bytes, on_conflict}
@@ -65,23 +66,24 @@ defmodule Tiebeam.Registry.Claim do
     end
   end
 
-  def take(_cluster, _request), do: :ask
+  def try_register(_cluster, _request), do: :ask
 
   @doc """
   Waits until the server has counted the caller's claims. Blocks only while claims are in flight.
   """
-  @spec settle(Tiebeam.name()) :: :ok
-  def settle(cluster) do
+  @spec sync(Tiebeam.name()) :: :ok
+  def sync(cluster) do
     {_process, counter, _open} = gate(cluster)
     if :atomics.get(counter, 1) != 0, do: Backpressure.call(cluster, :settle), else: :ok
   end
 
-  defp enter(counter), do: :atomics.add_get(counter, 1, 1) <= @max_claims or leave(counter)
+  defp reserve(counter), do: :atomics.add_get(counter, 1, 1) <= @max_claims or release(counter)
 
   defp insert(table, counter, {key, pid, meta, _node}, on_conflict),
-    do: :ets.insert_new(table, {key, pid, meta, {:claim, self(), on_conflict}}) or leave(counter)
+    do:
+      :ets.insert_new(table, {key, pid, meta, {:claim, self(), on_conflict}}) or release(counter)
 
-  defp leave(counter) do
+  defp release(counter) do
     :atomics.sub(counter, 1, 1)
     false
   end
@@ -89,12 +91,12 @@ defmodule Tiebeam.Registry.Claim do
   # ---- server side
 
   @doc "Returns the conflict policy of a claimed name, in the form used by requests."
-  @spec choice(row :: tuple, command :: tuple) :: Request.choice() | nil
-  def choice(
+  @spec conflict_policy(row :: tuple, command :: tuple) :: Request.conflict_policy() | nil
+  def conflict_policy(
         {{scope, name}, _pid, _meta, _node},
         {:claim, _scope, _name, _pid_bytes, _meta_bytes, on_conflict}
       ),
-      do: Request.choice(scope, name, on_conflict, nil)
+      do: Request.conflict_policy(scope, name, on_conflict, nil)
 
   @spec new(cluster :: atom) :: struct
   def new(cluster) do
@@ -117,7 +119,7 @@ defmodule Tiebeam.Registry.Claim do
   Returns `{:claimed_by, caller}` if the name's row is in the table, but the server has not been
   notified yet.
   """
-  def under_way(%{counter: counter} = claims, key) do
+  def in_flight(%{counter: counter} = claims, key) do
     if :atomics.get(counter, 1) != 0 do
       case Scopes.lookup(claims.cluster, key) do
         [{_key, _pid, _meta, {:claim, caller, _on_conflict}}] -> {:claimed_by, caller}
@@ -131,9 +133,9 @@ defmodule Tiebeam.Registry.Claim do
   message must arrive before the retry. If it does not, the caller was killed before sending it,
   and the row is deleted.
   """
-  def put_off(claims, request, caller) do
-    again = {:put_off, claims.counter, not Process.alive?(caller), request}
-    :erlang.send_after(@pause, self(), again)
+  def defer(claims, request, caller) do
+    deferred = {:deferred, claims.counter, not Process.alive?(caller), request}
+    :erlang.send_after(@retry_delay, self(), deferred)
     :ok
   end
 
@@ -163,32 +165,39 @@ defmodule Tiebeam.Registry.Claim do
   Finishes a turn with `requests` requests for new entries, and opens or closes the table to
   claims.
   """
-  def turn_ended(claims, core, requests) do
+  def finish_turn(claims, core, requests) do
     if claims.taken > 0, do: :atomics.sub(claims.counter, 1, claims.taken)
-    claims = %{claims | taken: 0, seen: claims.seen + claims.taken, room: claims.room - requests}
-    if claims.room < @least_room, do: measure(claims, core), else: claims
+
+    claims = %{
+      claims
+      | taken: 0,
+        seen: claims.seen + claims.taken,
+        capacity: claims.capacity - requests
+    }
+
+    if claims.capacity < @min_capacity, do: update_capacity(claims, core), else: claims
   end
 
   @doc "Called periodically to measure the free capacity and to sweep orphaned claims."
   def refresh(claims, core) do
     if claims.seen == 0, do: sweep(claims)
-    measure(%{claims | seen: 0}, core)
+    update_capacity(%{claims | seen: 0}, core)
   end
 
-  defp measure(claims, core) do
-    claims = %{claims | room: Native.room(core)}
+  defp update_capacity(claims, core) do
+    claims = %{claims | capacity: Native.room(core)}
 
     cond do
-      claims.room < @least_room -> close(claims)
+      claims.capacity < @min_capacity -> close(claims)
       claims.open -> claims
-      true -> set(claims, true)
+      true -> set_open(claims, true)
     end
   end
 
   def close(%{open: false} = claims), do: claims
-  def close(claims), do: set(claims, false)
+  def close(claims), do: set_open(claims, false)
 
-  defp set(claims, open) do
+  defp set_open(claims, open) do
     :ets.update_element(claims.cluster, :process, {4, open})
     %{claims | open: open}
   end
@@ -196,16 +205,16 @@ defmodule Tiebeam.Registry.Claim do
   # Deletes orphaned claims in one table scan. Runs when no claim has arrived recently but the
   # counter is not zero.
   defp sweep(%{cluster: cluster, counter: counter}) do
-    lost = :atomics.get(counter, 1)
+    orphaned = :atomics.get(counter, 1)
 
-    if lost != 0 do
+    if orphaned != 0 do
       for {key, _pid, _meta, {:claim, caller, _on_conflict}} <-
             Scopes.select_all(cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [:"$_"]}]),
           not Process.alive?(caller),
           do: Scopes.delete(cluster, key)
 
       # A concurrent claim makes the counter negative, which the next sweep corrects.
-      :atomics.sub(counter, 1, lost)
+      :atomics.sub(counter, 1, orphaned)
     end
   end
 

@@ -14,17 +14,17 @@ defmodule Tiebeam.Registry.Driver do
   alias Tiebeam.Server.Calls
 
   # Each field after `groups` is the state of the module with that name. `counts` is the number of
-  # names per scope, and `counted` lists the scopes whose count row is stale. `placed?` is whether
-  # ring, pool and singleton managers must be notified of a change. `replaying` holds the
-  # entries that stayed in the tables, but that a new core has not confirmed yet. `purges` are
-  # unfinished, and take turns.
-  @enforce_keys [:cluster, :reporter, :members, :groups, :audience, :holders, :claims]
+  # names per scope, and `dirty_scopes` lists the scopes whose count row is stale.
+  # `placement_changed?` is whether ring, pool and singleton managers must be notified of a
+  # change. `replaying` holds the entries that stayed in the tables, but that a new core has not
+  # confirmed yet. `purges` are unfinished, and take turns.
+  @enforce_keys [:cluster, :reporter, :members, :groups, :notifier, :holders, :claims]
   defstruct @enforce_keys ++
               [
-                verdicts: %{},
+                resolvers: %{},
                 counts: %{},
-                counted: [],
-                placed?: false,
+                dirty_scopes: [],
+                placement_changed?: false,
                 replaying: %{},
                 purges: []
               ]
@@ -33,7 +33,7 @@ defmodule Tiebeam.Registry.Driver do
 
   # Matches the process group of a ring, pool or singleton, and the name of a claim without
   # voters.
-  defguardp is_placed(name)
+  defguardp is_placement_name(name)
             when is_tuple(name) and tuple_size(name) in [3, 4] and elem(name, 0) == :tiebeam
 
   @spec new(cluster :: atom, struct) :: struct
@@ -47,7 +47,7 @@ defmodule Tiebeam.Registry.Driver do
       reporter: reporter,
       members: Table.members_of(cluster),
       groups: Table.groups_of(cluster),
-      audience: Audience.new(cluster),
+      notifier: Audience.new(cluster),
       holders: Holders.new(),
       claims: Claim.new(cluster)
     }
@@ -68,13 +68,17 @@ defmodule Tiebeam.Registry.Driver do
     # Pending claims were neither counted nor announced to subscribers.
     names = for {key, pid, _meta, owner} <- rows, is_atom(owner), do: {key, pid, owner}
     joined = for {{_scope, _group, pid} = key, _meta, owner} <- memberships, do: {key, pid, owner}
-    {own, others} = Enum.split_with(names ++ joined, fn {_, pid, owner} -> own?(pid, owner) end)
 
-    state = recount(%{state | claims: claims, replaying: Map.new(own, &{elem(&1, 0), &1})}, names)
+    {local, others} =
+      Enum.split_with(names ++ joined, fn {_, pid, owner} -> local?(pid, owner) end)
+
+    state =
+      recount(%{state | claims: claims, replaying: Map.new(local, &{elem(&1, 0), &1})}, names)
+
     state = Enum.reduce(others, %{state | purges: []}, &discard/2)
 
     {calls, state} =
-      rows |> requests(memberships, members) |> Enum.flat_map_reduce(state, &ask_again/2)
+      rows |> requests(memberships, members) |> Enum.flat_map_reduce(state, &replay/2)
 
     {calls, write_counts(state)}
   end
@@ -88,14 +92,14 @@ defmodule Tiebeam.Registry.Driver do
     |> write_counts()
   end
 
-  defp own?(pid, owner), do: owner == node() or node(pid) == node()
+  defp local?(pid, owner), do: owner == node() or node(pid) == node()
 
   defp recount(state, names) do
     scopes = Scopes.list(state.cluster)
     Counts.clear(Table.index_of(state.cluster))
 
     for {{scope, name}, _pid, _owner} <- names,
-        reduce: %{state | counts: Map.from_keys(scopes, 0), counted: scopes},
+        reduce: %{state | counts: Map.from_keys(scopes, 0), dirty_scopes: scopes},
         do: (state -> count(state, scope, name, 1))
   end
 
@@ -106,22 +110,22 @@ defmodule Tiebeam.Registry.Driver do
 
   defp discard({{scope, group, pid}, pid, _owner}, state) do
     :ets.delete(state.groups, {scope, Key.from_name(group), pid})
-    tell(state, {:left, scope, group, pid, :restarted})
+    publish(state, {:left, scope, group, pid, :restarted})
   end
 
   # Subscribers already know the entry, but a crash may have interrupted its indexing.
   defp confirm(state, key, event) do
-    Views.apply_event(state.audience.views, event)
-    %{state | replaying: Map.delete(state.replaying, key), placed?: true}
+    Views.apply_event(state.notifier.views, event)
+    %{state | replaying: Map.delete(state.replaying, key), placement_changed?: true}
   end
 
   @doc """
   Called after this node has left. Deletes remote names and memberships, and the local names whose
   work other nodes now take over.
   """
-  @spec left(struct) :: struct
-  def left(state) do
-    state = state |> finish_purges() |> lose_work()
+  @spec handle_leave(struct) :: struct
+  def handle_leave(state) do
+    state = state |> finish_purges() |> revoke_placement_names()
 
     # The owner of a claim is a tuple.
     others = [{:is_atom, :"$3"}, {:"=/=", :"$3", node()}]
@@ -150,15 +154,15 @@ defmodule Tiebeam.Registry.Driver do
   # Without voters, a node runs a singleton or partition for as long as one of its processes holds
   # the name. Other eligible nodes now start it, and nothing else would notify the local processes
   # to stop.
-  defp lose_work(state) do
-    own =
+  defp revoke_placement_names(state) do
+    local =
       for name <- [{:tiebeam, :singleton, :_}, {:tiebeam, :ring, :_, :_}],
           do: {{{:default, name}, :_, :_, node()}, [], [:"$_"]}
 
-    work = Enum.group_by(Scopes.select(state.cluster, :default, own), &task_of/1)
+    work = Enum.group_by(Scopes.select(state.cluster, :default, local), &task_of/1)
 
     for {{kind, task}, rows} <- work,
-        Manager.elsewhere?(state.cluster, kind, task),
+        Manager.eligible_peer?(state.cluster, kind, task),
         {{scope, name} = key, pid, _, _} <- rows,
         reduce: state do
       state ->
@@ -174,11 +178,11 @@ defmodule Tiebeam.Registry.Driver do
   # process loses if it is rejected.
   defp requests(rows, memberships, members) do
     names =
-      for {{scope, name}, pid, meta, owner} <- rows, own?(pid, owner) do
+      for {{scope, name}, pid, meta, owner} <- rows, local?(pid, owner) do
         {on_conflict, resolve} =
           case owner do
             {:claim, _caller, on_conflict} -> {on_conflict, nil}
-            _node -> choice(members, pid, scope, name)
+            _node -> conflict_policy(members, pid, scope, name)
           end
 
         {:ok, request} =
@@ -191,16 +195,16 @@ defmodule Tiebeam.Registry.Driver do
       end
 
     groups =
-      for {{scope, group, pid}, meta, owner} <- memberships, own?(pid, owner) do
+      for {{scope, group, pid}, meta, owner} <- memberships, local?(pid, owner) do
         {:ok, request} = Request.new(:join, scope, group, pid, meta)
         {nil, request}
       end
 
-    guests =
+    remote_holders =
       for {_key, request} <- :ets.match_object(members, {{:guest, :_, :_, :_}, :_}),
           do: {nil, request}
 
-    names ++ groups ++ guests
+    names ++ groups ++ remote_holders
   end
 
   @doc """
@@ -208,19 +212,22 @@ defmodule Tiebeam.Registry.Driver do
   after a crash: the process may have joined through several members, and the group table shows
   only one of them.
   """
-  @spec note_guest(struct, request :: tuple) :: boolean
-  def note_guest(state, {:registry, {:join, scope, group, pid, _meta}, _, _, _} = request)
+  @spec track_remote_holder(struct, request :: tuple) :: boolean
+  def track_remote_holder(
+        state,
+        {:registry, {:join, scope, group, pid, _meta}, _, _, _} = request
+      )
       when node(pid) != node(),
       do: :ets.insert(state.members, {{:guest, pid, scope, group}, request})
 
-  def note_guest(state, {:registry, {:leave, scope, group, pid}, _, _, _}),
+  def track_remote_holder(state, {:registry, {:leave, scope, group, pid}, _, _, _}),
     do: :ets.delete(state.members, {:guest, pid, scope, group})
 
-  def note_guest(_state, _request), do: true
+  def track_remote_holder(_state, _request), do: true
 
-  defp ask_again({lost, {:registry, _command, pid, choice, row} = request}, state) do
-    case prepare(state, pid, choice) do
-      {:ok, state} -> {[{{:again, lost, row}, Request.command(request)}], state}
+  defp replay({lost, {:registry, _command, pid, policy, row} = request}, state) do
+    case prepare(state, pid, policy) do
+      {:ok, state} -> {[{{:replay, lost, row}, Request.command(request)}], state}
       {:error, _reason} -> {[], state}
     end
   end
@@ -229,23 +236,24 @@ defmodule Tiebeam.Registry.Driver do
   Removes an exited process other than a name holder. Returns `nil` if the registry does not own
   the monitor.
   """
-  @spec ended(struct, monitor :: reference, pid) :: struct | nil
-  def ended(%{verdicts: verdicts} = state, monitor, _pid) when is_map_key(verdicts, monitor),
-    do: %{state | verdicts: Verdicts.ended(verdicts, monitor)}
+  @spec handle_down(struct, monitor :: reference, pid) :: struct | nil
+  def handle_down(%{resolvers: resolvers} = state, monitor, _pid)
+      when is_map_key(resolvers, monitor),
+      do: %{state | resolvers: Verdicts.handle_down(resolvers, monitor)}
 
-  def ended(state, monitor, pid) do
-    with %{} = audience <- Audience.ended(state.audience, monitor, pid),
-         do: %{state | audience: audience}
+  def handle_down(state, monitor, pid) do
+    with %{} = notifier <- Audience.handle_down(state.notifier, monitor, pid),
+         do: %{state | notifier: notifier}
   end
 
   # ---- events for the core
 
   @doc """
   Consumes the leading claims of `messages`. Returns their events prepended to this turn's
-  `earlier` events, and the remaining messages.
+  `preceding` events, and the remaining messages.
   """
   @spec claims([term], struct, [Native.event()]) :: {[Native.event()], rest :: [term], struct}
-  def claims(messages, state, earlier), do: claims(messages, state, earlier, [])
+  def claims(messages, state, preceding), do: claims(messages, state, preceding, [])
 
   defp claims(
          [{:claim, counter, row, command} | rest],
@@ -253,7 +261,7 @@ defmodule Tiebeam.Registry.Driver do
          events,
          pids
        ) do
-    choose(state, elem(row, 1), Claim.choice(row, command))
+    put_policy(state, elem(row, 1), Claim.conflict_policy(row, command))
     event = {:claimed, row, Request.defer_exit(command)}
     claims(rest, state, [event | events], [elem(row, 1) | pids])
   end
@@ -265,22 +273,22 @@ defmodule Tiebeam.Registry.Driver do
 
   @doc """
   Converts a message to core events, or to a call for the core. Returns `nil` if it is not a
-  registry message. `earlier` holds this turn's events so far.
+  registry message. `preceding` holds this turn's events so far.
   """
   @spec event(term, struct, [Native.event()]) ::
-          {[Native.event()], struct} | {:ask, Calls.asked(), Native.command(), struct} | nil
+          {[Native.event()], struct} | {:ask, Calls.entry(), Native.command(), struct} | nil
   def event(
-        {:checked, from, {:registry, command, pid, choice, entry} = request} = message,
+        {:checked, from, {:registry, command, pid, policy, entry} = request} = message,
         state,
-        earlier
+        preceding
       ) do
-    with nil <- under_way(state, entry, earlier),
-         :ok <- current(state, command, entry, earlier),
-         {:ok, state} <- prepare(state, pid, choice) do
+    with nil <- in_flight(state, entry, preceding),
+         :ok <- check_expected(state, command, entry, preceding),
+         {:ok, state} <- prepare(state, pid, policy) do
       {:ask, {from, request}, Request.command(request), state}
     else
       {:claimed_by, caller} ->
-        Claim.put_off(state.claims, message, caller)
+        Claim.defer(state.claims, message, caller)
         {[], state}
 
       error ->
@@ -289,45 +297,51 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  def event({:put_off, counter, dead?, request}, %{claims: %{counter: counter}} = state, earlier) do
-    {:checked, _from, {:registry, _command, _pid, _choice, entry}} = request
+  def event(
+        {:deferred, counter, dead?, request},
+        %{claims: %{counter: counter}} = state,
+        preceding
+      ) do
+    {:checked, _from, {:registry, _command, _pid, _policy, entry}} = request
 
-    if dead? and under_way(state, entry, earlier) != nil,
+    if dead? and in_flight(state, entry, preceding) != nil,
       do: Claim.drop(state.claims, elem(entry, 0))
 
-    event(request, state, earlier)
+    event(request, state, preceding)
   end
 
-  def event({:exited, watcher, pids}, %{holders: %{watcher: watcher}} = state, _earlier),
+  def event({:exited, watcher, pids}, %{holders: %{watcher: watcher}} = state, _preceding),
     do: Enum.map_reduce(pids, state, &exited/2)
 
-  def event({:DOWN, _monitor, :process, pid, _reason}, state, _earlier) when is_pid(pid) do
+  def event({:DOWN, _monitor, :process, pid, _reason}, state, _preceding) when is_pid(pid) do
     {event, state} = exited(pid, state)
     {[event], state}
   end
 
-  def event({:resolved, id, keep}, state, _earlier)
-      when is_integer(id) and keep in [:older, :younger, :neither],
-      do: {[{:resolved, id, keep}], state}
+  def event({:resolved, id, winner}, state, _preceding)
+      when is_integer(id) and winner in [:older, :younger, :neither],
+      do: {[{:resolved, id, winner}], state}
 
-  def event(_message, _state, _earlier), do: nil
+  def event(_message, _state, _preceding), do: nil
 
   # Returns the claim on this name that has not reached the core yet, if any.
-  defp under_way(_state, nil, _earlier), do: nil
+  defp in_flight(_state, nil, _preceding), do: nil
 
-  defp under_way(state, entry, earlier) do
+  defp in_flight(state, entry, preceding) do
     key = elem(entry, 0)
 
-    with {:claimed_by, caller} <- Claim.under_way(state.claims, key) do
-      arrived? = Enum.any?(earlier, &match?({:claimed, {^key, _pid, _meta, _node}, _command}, &1))
+    with {:claimed_by, caller} <- Claim.in_flight(state.claims, key) do
+      arrived? =
+        Enum.any?(preceding, &match?({:claimed, {^key, _pid, _meta, _node}, _command}, &1))
+
       if arrived?, do: nil, else: {:claimed_by, caller}
     end
   end
 
   # A conditional update is stale if the metadata has changed, or is about to change in this turn.
-  defp current(state, {:update, scope, name, _meta}, {key, {:ok, expected}}, earlier) do
+  defp check_expected(state, {:update, scope, name, _meta}, {key, {:ok, expected}}, preceding) do
     pending? =
-      Enum.any?(earlier, fn
+      Enum.any?(preceding, fn
         {:asked, _call, command} when tuple_size(command) > 3 ->
           elem(command, 1) == scope and elem(command, 2) == name
 
@@ -339,19 +353,19 @@ defmodule Tiebeam.Registry.Driver do
     if unchanged? and not pending?, do: :ok, else: {:error, :stale}
   end
 
-  defp current(_state, _command, _entry, _earlier), do: :ok
+  defp check_expected(_state, _command, _entry, _preceding), do: :ok
 
   # Stores the conflict policy, and monitors the request's process.
-  defp prepare(state, pid, choice) do
+  defp prepare(state, pid, policy) do
     with {:ok, holders} <- Holders.add(state.holders, pid) do
-      choose(state, pid, choice)
+      put_policy(state, pid, policy)
       {:ok, %{state | holders: holders}}
     end
   end
 
-  defp choose(_state, _pid, nil), do: true
+  defp put_policy(_state, _pid, nil), do: true
 
-  defp choose(state, pid, {scope, name, on_conflict, resolve}),
+  defp put_policy(state, pid, {scope, name, on_conflict, resolve}),
     do:
       :ets.insert(
         state.members,
@@ -361,7 +375,7 @@ defmodule Tiebeam.Registry.Driver do
   defp exited(pid, state) do
     :ets.match_delete(state.members, {{:choice, pid, :_, :_}, :_, :_})
     :ets.match_delete(state.members, {{:guest, pid, :_, :_}, :_})
-    {{:exited, Codec.encode(pid)}, %{state | holders: Holders.ended(state.holders, pid)}}
+    {{:exited, Codec.encode(pid)}, %{state | holders: Holders.handle_down(state.holders, pid)}}
   end
 
   # ---- table changes
@@ -370,14 +384,14 @@ defmodule Tiebeam.Registry.Driver do
   @spec change(struct, [Native.change()]) :: struct
   def change(state, changes) do
     changes = Enum.reject(changes, &reserved?/1)
-    state = changes |> keep_rows() |> apply_changes(state) |> tell_managers()
-    measure(state.reporter, changes)
+    state = changes |> keep_rows() |> apply_changes(state) |> notify_managers()
+    emit_telemetry(state.reporter, changes)
     state
   end
 
   # `:strong` is reserved for names granted through Raft, and `:global` for OTP's. Rust nodes of
   # earlier releases may have ordinary scopes with these names.
-  defp reserved?({:purged, _node, _creation, _why, _names, _memberships}), do: false
+  defp reserved?({:purged, _node, _creation, _reason, _names, _memberships}), do: false
 
   defp reserved?(change) do
     scope = with {scope, _name} <- elem(elem(change, 1), 0), do: scope
@@ -385,10 +399,10 @@ defmodule Tiebeam.Registry.Driver do
   end
 
   # Callers claim any name without a row, so a name that is freed and re-registered within one
-  # batch must keep a row throughout. The change that frees it becomes `:passed_on`, which writes
-  # the next row immediately.
+  # batch must keep a row throughout. The change that frees it becomes `:transferred`, which
+  # writes the next row immediately.
   defp keep_rows(changes) do
-    if Enum.any?(changes, &match?({:unregistered, _key, _pid, _why}, &1)),
+    if Enum.any?(changes, &match?({:unregistered, _key, _pid, _reason}, &1)),
       do: changes |> List.foldr({[], %{}}, &keep_row/2) |> elem(0),
       else: changes
   end
@@ -399,12 +413,12 @@ defmodule Tiebeam.Registry.Driver do
        ),
        do: {[change | changes], Map.put(next, key, row)}
 
-  defp keep_row({:unregistered, {scope, name}, pid, why} = change, {changes, next})
+  defp keep_row({:unregistered, {scope, name}, pid, reason} = change, {changes, next})
        when next != %{} do
     with {:ok, name} <- Codec.decode(name),
          {:ok, pid} <- Codec.decode(pid),
          {row, next} when row != nil <- Map.pop(next, {scope, name}) do
-      {[{:passed_on, row, pid, why} | changes], next}
+      {[{:transferred, row, pid, reason} | changes], next}
     else
       _ -> {[change | changes], next}
     end
@@ -439,8 +453,8 @@ defmodule Tiebeam.Registry.Driver do
          state,
          written
        )
-       when not is_placed(name) do
-    if Audience.awaits?(state.audience, key) do
+       when not is_placement_name(name) do
+    if Audience.watched?(state.notifier, key) do
       {changes, written}
     else
       :ets.insert(table, row)
@@ -450,16 +464,16 @@ defmodule Tiebeam.Registry.Driver do
 
   defp write_unwatched(changes, _scope, _table, _state, written), do: {changes, written}
 
-  defp apply_change({what, entry}, state) when what in [:registered, :updated] do
+  defp apply_change({kind, entry}, state) when kind in [:registered, :updated] do
     case row(entry) do
       {{scope, name} = key, pid, meta, _node} = row ->
         Scopes.insert(state.cluster, row)
-        event = {what, scope, name, pid, meta}
+        event = {kind, scope, name, pid, meta}
 
         cond do
           is_map_key(state.replaying, key) -> confirm(state, key, event)
-          what == :updated -> tell(state, event)
-          true -> state |> count(scope, name, 1) |> placed(name) |> tell(event)
+          kind == :updated -> publish(state, event)
+          true -> state |> count(scope, name, 1) |> mark_placement(name) |> publish(event)
         end
 
       :error ->
@@ -467,64 +481,65 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  defp apply_change({:replaced, entry, was}, state) do
-    with {{scope, name}, pid, meta, _node} = row <- row(entry), {:ok, was} <- Codec.decode(was) do
+  defp apply_change({:replaced, entry, previous}, state) do
+    with {{scope, name}, pid, meta, _node} = row <- row(entry),
+         {:ok, previous} <- Codec.decode(previous) do
       Scopes.insert(state.cluster, row)
-      state |> placed(name) |> tell({:replaced, scope, name, pid, meta, was})
+      state |> mark_placement(name) |> publish({:replaced, scope, name, pid, meta, previous})
     else
       :error -> state
     end
   end
 
-  defp apply_change({what, entry}, state) when what in [:joined, :rejoined] do
+  defp apply_change({kind, entry}, state) when kind in [:joined, :rejoined] do
     case row(entry) do
       {{scope, group}, pid, meta, node} ->
         :ets.insert(state.groups, {{scope, Key.from_name(group), pid}, meta, node})
-        event = {what, scope, group, pid, meta}
+        event = {kind, scope, group, pid, meta}
 
         if is_map_key(state.replaying, {scope, group, pid}),
           do: confirm(state, {scope, group, pid}, event),
-          else: state |> placed(group) |> tell(event)
+          else: state |> mark_placement(group) |> publish(event)
 
       :error ->
         state
     end
   end
 
-  defp apply_change({:unregistered, {scope, name}, pid, why}, state) do
+  defp apply_change({:unregistered, {scope, name}, pid, reason}, state) do
     with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
       Scopes.delete(state.cluster, {scope, name})
-      unregistered(state, scope, name, pid, why)
+      unregistered(state, scope, name, pid, reason)
     else
       :error -> state
     end
   end
 
-  defp apply_change({:passed_on, {{scope, name}, _pid, _meta, _node} = row, pid, why}, state) do
+  defp apply_change({:transferred, {{scope, name}, _pid, _meta, _node} = row, pid, reason}, state) do
     Scopes.insert(state.cluster, row)
-    unregistered(state, scope, name, pid, why)
+    unregistered(state, scope, name, pid, reason)
   end
 
-  defp apply_change({:left, {scope, group}, pid, why}, state) do
+  defp apply_change({:left, {scope, group}, pid, reason}, state) do
     with {:ok, group} <- Codec.decode(group), {:ok, pid} <- Codec.decode(pid) do
       :ets.delete(state.groups, {scope, Key.from_name(group), pid})
-      state |> placed(group) |> tell({:left, scope, group, pid, why})
+      state |> mark_placement(group) |> publish({:left, scope, group, pid, reason})
     else
       :error -> state
     end
   end
 
-  defp apply_change({:purged, node, _creation, why, keys, memberships}, state),
-    do: purge(state, Purge.new(state.cluster, node, why, keys ++ memberships))
+  defp apply_change({:purged, node, _creation, reason, keys, memberships}, state),
+    do: purge(state, Purge.new(state.cluster, node, reason, keys ++ memberships))
 
-  defp unregistered(state, scope, name, pid, why) do
+  defp unregistered(state, scope, name, pid, reason) do
     # A process that lost its name may be on standby for it, so its conflict policy is kept.
-    if why != :lost, do: :ets.delete(state.members, {:choice, pid, scope, Key.from_name(name)})
+    if reason != :lost, do: :ets.delete(state.members, {:choice, pid, scope, Key.from_name(name)})
 
     state
     |> count(scope, name, -1)
-    |> placed(name)
-    |> tell({:unregistered, scope, name, pid, why})
+    |> mark_placement(name)
+    |> publish({:unregistered, scope, name, pid, reason})
   end
 
   # Returns the row that the NIF has decoded, or decodes the entry here.
@@ -545,7 +560,7 @@ defmodule Tiebeam.Registry.Driver do
   def continue_purge(%{purges: []} = state), do: state
 
   def continue_purge(%{purges: [next | rest]} = state),
-    do: %{state | purges: rest} |> purge(next) |> write_counts() |> tell_managers()
+    do: %{state | purges: rest} |> purge(next) |> write_counts() |> notify_managers()
 
   defp finish_purges(%{purges: []} = state), do: state
   defp finish_purges(state), do: state |> continue_purge() |> finish_purges()
@@ -556,7 +571,7 @@ defmodule Tiebeam.Registry.Driver do
 
     if purge.keys == [] do
       metadata = %{node: purge.node, reason: purge.reason}
-      Reporter.measure(state.reporter, [:registry, :purge], Purge.measurements(purge), metadata)
+      Reporter.emit(state.reporter, [:registry, :purge], Purge.measurements(purge), metadata)
       state
     else
       send(self(), :purge)
@@ -566,19 +581,19 @@ defmodule Tiebeam.Registry.Driver do
 
   defp purged({change, scope, name, _pid, _reason} = event, state) do
     state = if change == :unregistered, do: count(state, scope, name, -1), else: state
-    state |> placed(name) |> tell(event)
+    state |> mark_placement(name) |> publish(event)
   end
 
   # To the core, purged rows are already gone, so a new entry may take the place of one.
   defp overtake_purges(%{purges: []} = state, _change), do: state
 
-  defp overtake_purges(state, {:passed_on, row, _pid, _why}),
+  defp overtake_purges(state, {:transferred, row, _pid, _reason}),
     do: %{state | purges: Enum.map(state.purges, &Purge.exempt(&1, elem(row, 0)))}
 
-  defp overtake_purges(state, {what, entry}) when what in [:registered, :joined] do
+  defp overtake_purges(state, {kind, entry}) when kind in [:registered, :joined] do
     case row(entry) do
       {{scope, name}, pid, _meta, _node} ->
-        key = if what == :joined, do: {scope, name, pid}, else: {scope, name}
+        key = if kind == :joined, do: {scope, name, pid}, else: {scope, name}
         {events, purges} = state.purges |> Enum.map(&Purge.overwrite(&1, key)) |> Enum.unzip()
         # Several purges of one node report the same row.
         events
@@ -593,17 +608,19 @@ defmodule Tiebeam.Registry.Driver do
 
   defp overtake_purges(state, _change), do: state
 
-  defp tell(state, event), do: %{state | audience: Audience.tell(state.audience, event)}
+  defp publish(state, event), do: %{state | notifier: Audience.notify(state.notifier, event)}
 
   # Records that the managers must be notified once the rows are written.
-  defp placed(state, name) when is_placed(name), do: %{state | placed?: true}
-  defp placed(state, _name), do: state
+  defp mark_placement(state, name) when is_placement_name(name),
+    do: %{state | placement_changed?: true}
 
-  defp tell_managers(%{placed?: false} = state), do: state
+  defp mark_placement(state, _name), do: state
 
-  defp tell_managers(state) do
+  defp notify_managers(%{placement_changed?: false} = state), do: state
+
+  defp notify_managers(state) do
     Table.Managers.notify_all(state.members)
-    %{state | placed?: false}
+    %{state | placement_changed?: false}
   end
 
   defp count(state, @children, {supervisor, _id}, by) do
@@ -615,25 +632,28 @@ defmodule Tiebeam.Registry.Driver do
 
   defp count(state, scope, by) do
     counts = Map.put(state.counts, scope, Map.get(state.counts, scope, 0) + by)
-    counted = if scope in state.counted, do: state.counted, else: [scope | state.counted]
-    %{state | counts: counts, counted: counted}
+
+    dirty_scopes =
+      if scope in state.dirty_scopes, do: state.dirty_scopes, else: [scope | state.dirty_scopes]
+
+    %{state | counts: counts, dirty_scopes: dirty_scopes}
   end
 
-  defp write_counts(%{counted: []} = state), do: state
+  defp write_counts(%{dirty_scopes: []} = state), do: state
 
   defp write_counts(state) do
-    for scope <- state.counted,
+    for scope <- state.dirty_scopes,
         do: Scopes.put_count(state.cluster, scope, Map.fetch!(state.counts, scope))
 
-    %{state | counted: []}
+    %{state | dirty_scopes: []}
   end
 
-  defp measure(%{telemetry?: false}, _changes), do: :ok
+  defp emit_telemetry(%{telemetry?: false}, _changes), do: :ok
 
-  defp measure(reporter, changes) do
+  defp emit_telemetry(reporter, changes) do
     for {change, count} <- Enum.frequencies_by(changes, &elem(&1, 0)),
         change in [:registered, :updated, :unregistered, :joined, :left],
-        do: Reporter.measure(reporter, [:registry, change], %{count: count}, %{})
+        do: Reporter.emit(reporter, [:registry, change], %{count: count}, %{})
 
     :ok
   end
@@ -641,18 +661,18 @@ defmodule Tiebeam.Registry.Driver do
   # ---- conflicts
 
   @doc "Performs an effect of a name conflict."
-  @spec act(tuple, struct) :: struct
-  def act({:lost, {scope, name}, pid, kept, on_conflict}, state) do
+  @spec perform(tuple, struct) :: struct
+  def perform({:lost, {scope, name}, pid, winner, on_conflict}, state) do
     with {:ok, name} <- Codec.decode(name),
          {:ok, pid} <- Codec.decode(pid),
-         {:ok, kept} <- if(kept, do: Codec.decode(kept), else: {:ok, nil}),
-         do: lost(state, {scope, name, pid, on_conflict}, kept)
+         {:ok, winner} <- if(winner, do: Codec.decode(winner), else: {:ok, nil}),
+         do: handle_lost(state, {scope, name, pid, on_conflict}, winner)
 
     state
   end
 
   # A standby process has regained its name.
-  def act({:promoted, {scope, name}, pid}, state) do
+  def perform({:promoted, {scope, name}, pid}, state) do
     with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
       unless exits?(state, pid, scope, name), do: notify(state, pid, {:promoted, scope, name})
     end
@@ -660,7 +680,7 @@ defmodule Tiebeam.Registry.Driver do
     state
   end
 
-  def act(
+  def perform(
         {:resolve, id, {scope, name, older, older_meta, _}, {_, _, younger, younger_meta, _}},
         state
       ) do
@@ -669,57 +689,57 @@ defmodule Tiebeam.Registry.Driver do
          {:ok, younger} <- Codec.decode(younger),
          {:ok, older_meta} <- Codec.decode(older_meta),
          {:ok, younger_meta} <- Codec.decode(younger_meta),
-         {_on_conflict, {module, function}} <- choice(state.members, older, scope, name) do
+         {_on_conflict, {module, function}} <- conflict_policy(state.members, older, scope, name) do
       resolve = fn ->
         apply(module, function, [scope, name, {older, older_meta}, {younger, younger_meta}])
       end
 
-      %{state | verdicts: Verdicts.ask(state.verdicts, id, resolve, older, younger)}
+      %{state | resolvers: Verdicts.start(state.resolvers, id, resolve, older, younger)}
     else
       _ -> state
     end
   end
 
   @doc "Rolls back a claim that the core rejected, and notifies its process."
-  @spec unclaimed(struct, Native.row(), Native.answer()) :: struct
+  @spec reject_claim(struct, Native.row(), Native.reply()) :: struct
   # The claim raced with a graceful leave. It stays local, like the node's earlier names.
-  def unclaimed(state, row, :left), do: change(state, [{:registered, row}])
+  def reject_claim(state, row, :left), do: change(state, [{:registered, row}])
 
-  def unclaimed(state, {{scope, name}, pid, _meta, _node} = row, answer) do
+  def reject_claim(state, {{scope, name}, pid, _meta, _node} = row, reply) do
     Claim.refuse(state.claims, row)
-    {on_conflict, _resolve} = choice(state.members, pid, scope, name)
-    lost(state, {scope, name, pid, on_conflict}, Calls.holder(answer))
+    {on_conflict, _resolve} = conflict_policy(state.members, pid, scope, name)
+    handle_lost(state, {scope, name, pid, on_conflict}, Calls.holder(reply))
     state
   end
 
   @doc "Handles the core's reply to a registration replayed by `restart/1`."
-  @spec answered(struct, Calls.asked(), Native.answer()) :: :ok
-  def answered(state, {:again, lost, row}, answer) when lost != nil and answer != :done do
+  @spec handle_reply(struct, Calls.entry(), Native.reply()) :: :ok
+  def handle_reply(state, {:replay, lost, row}, reply) when lost != nil and reply != :done do
     Claim.refuse(state.claims, row)
-    lost(state, lost, Calls.holder(answer))
+    handle_lost(state, lost, Calls.holder(reply))
   end
 
-  def answered(_state, {:again, _lost, _row}, _answer), do: :ok
+  def handle_reply(_state, {:replay, _lost, _row}, _reply), do: :ok
 
-  # A process has lost its name. `kept` is the current holder.
-  defp lost(state, {scope, name, pid, on_conflict}, kept) do
+  # A process has lost its name. `winner` is the current holder.
+  defp handle_lost(state, {scope, name, pid, on_conflict}, winner) do
     cond do
       on_conflict == :exit ->
-        Loser.stop(state.cluster, pid, name, kept)
+        Loser.stop(state.cluster, pid, name, winner)
 
       on_conflict == :standby and exits?(state, pid, scope, name) ->
-        Loser.stop_unless_promoted(state.cluster, pid, {scope, name}, kept)
+        Loser.stop_unless_promoted(state.cluster, pid, {scope, name}, winner)
 
       true ->
-        notify(state, pid, {:lost, scope, name, kept})
+        notify(state, pid, {:lost, scope, name, winner})
     end
 
-    metadata = %{scope: scope, name: name, pid: pid, kept: kept}
-    Reporter.measure(state.reporter, [:registry, :conflict], %{count: 1}, metadata)
+    metadata = %{scope: scope, name: name, pid: pid, kept: winner}
+    Reporter.emit(state.reporter, [:registry, :conflict], %{count: 1}, metadata)
   end
 
   defp exits?(state, pid, scope, name),
-    do: match?({:exit, _resolve}, choice(state.members, pid, scope, name))
+    do: match?({:exit, _resolve}, conflict_policy(state.members, pid, scope, name))
 
   defp notify(state, pid, event) do
     :erlang.send(pid, {:tiebeam, state.cluster, event}, [:noconnect, :nosuspend])
@@ -736,7 +756,7 @@ defmodule Tiebeam.Registry.Driver do
     for [key] <- :ets.match(Table.members_of(cluster), pattern), do: Key.to_name(key)
   end
 
-  defp choice(members, pid, scope, name) do
+  defp conflict_policy(members, pid, scope, name) do
     case :ets.lookup(members, {:choice, pid, scope, Key.from_name(name)}) do
       [{_key, on_conflict, resolve}] -> {on_conflict, resolve}
       [] -> {:notify, nil}

@@ -8,16 +8,16 @@ defmodule Tiebeam.Registry.Eventual do
   def register(cluster, name, pid, metadata, options) do
     with {:ok, request} <-
            Request.new(:register, options[:scope] || :default, name, pid, metadata, options),
-         :ask <- Claim.take(cluster, request),
+         :ask <- Claim.try_register(cluster, request),
          # The claim is also skipped if the process has exited.
-         :ok <- Request.running(pid),
+         :ok <- Request.check_alive(pid),
          do: Request.call(cluster, name, request)
   end
 
   def register_async(process, name, pid, metadata, options) do
     reference = make_ref()
 
-    with :ok <- Request.running(pid),
+    with :ok <- Request.check_alive(pid),
          {:ok, request} <-
            Request.new(:register, options[:scope] || :default, name, pid, metadata, options) do
       send(process, {:"$gen_call", {self(), reference}, request})

@@ -8,12 +8,12 @@ defmodule Tiebeam.Registry.Holders do
 
   # Maximum number of remote processes, each with a monitor. These are typically a few services on
   # nodes without a registry.
-  @max_guests 4096
+  @max_remote_holders 4096
 
   # `watcher` monitors the local processes that have or had entries, and `unwatched` lists those
-  # not yet sent to it. `guests` maps remote processes to their monitors.
+  # not yet sent to it. `remote_holders` maps remote processes to their monitors.
   @enforce_keys [:watcher, :tables]
-  defstruct @enforce_keys ++ [unwatched: [], guests: %{}]
+  defstruct @enforce_keys ++ [unwatched: [], remote_holders: %{}]
 
   @spec new() :: struct
   def new, do: start_watcher(%__MODULE__{watcher: nil, tables: Watcher.new_tables()})
@@ -28,15 +28,21 @@ defmodule Tiebeam.Registry.Holders do
 
   def add(holders, pid) when node(pid) == node(), do: {:ok, add_local(holders, [pid])}
 
-  def add(%{guests: guests} = holders, pid) when is_map_key(guests, pid), do: {:ok, holders}
+  def add(%{remote_holders: remote_holders} = holders, pid) when is_map_key(remote_holders, pid),
+    do: {:ok, holders}
 
-  def add(%{guests: guests} = holders, pid) do
+  def add(%{remote_holders: remote_holders} = holders, pid) do
     cond do
       # A monitor would dial the pid's node, and a remote caller must not be able to make this
       # node dial others.
-      node(pid) not in Node.list(:connected) -> {:error, {:noconnection, node(pid)}}
-      map_size(guests) >= @max_guests -> {:error, {:too_many_guests, @max_guests}}
-      true -> {:ok, %{holders | guests: Map.put(guests, pid, Monitor.start(pid))}}
+      node(pid) not in Node.list(:connected) ->
+        {:error, {:noconnection, node(pid)}}
+
+      map_size(remote_holders) >= @max_remote_holders ->
+        {:error, {:too_many_guests, @max_remote_holders}}
+
+      true ->
+        {:ok, %{holders | remote_holders: Map.put(remote_holders, pid, Monitor.start(pid))}}
     end
   end
 
@@ -56,9 +62,10 @@ defmodule Tiebeam.Registry.Holders do
   @doc "Returns whether a process is alive."
   @spec alive?(struct, pid) :: boolean
   def alive?(_holders, pid) when node(pid) == node(), do: Process.alive?(pid)
-  def alive?(holders, pid), do: is_map_key(holders.guests, pid)
+  def alive?(holders, pid), do: is_map_key(holders.remote_holders, pid)
 
   @doc "Removes an exited process."
-  @spec ended(struct, pid) :: struct
-  def ended(holders, pid), do: %{holders | guests: Map.delete(holders.guests, pid)}
+  @spec handle_down(struct, pid) :: struct
+  def handle_down(holders, pid),
+    do: %{holders | remote_holders: Map.delete(holders.remote_holders, pid)}
 end

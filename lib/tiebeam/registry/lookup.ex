@@ -47,10 +47,10 @@ defmodule Tiebeam.Registry.Lookup do
   @doc "Returns the number of names in a scope, according to the local tables."
   def count(_cluster, :global), do: length(:global.registered_names())
   def count(cluster, :strong), do: Strong.count(cluster)
-  def count(cluster, scope), do: Table.read(cluster, fn -> settled(cluster, scope) end)
+  def count(cluster, scope), do: Table.read(cluster, fn -> synced_count(cluster, scope) end)
 
-  defp settled(cluster, scope) do
-    Claim.settle(cluster)
+  defp synced_count(cluster, scope) do
+    Claim.sync(cluster)
     Scopes.count(cluster, scope)
   end
 end

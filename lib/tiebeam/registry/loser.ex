@@ -25,12 +25,12 @@ defmodule Tiebeam.Registry.Loser do
 
   # Shutdown timeout for a process that traps exits, in milliseconds: OTP's default for workers.
   # Supervisors have no timeout.
-  @shutdown 5_000
+  @shutdown_timeout 5_000
 
   @doc "Asynchronously stops a process whose name now has another holder, or none."
-  @spec stop(Tiebeam.name(), pid, Tiebeam.Registry.name(), kept :: pid | nil) :: :ok
-  def stop(cluster, pid, name, kept) do
-    spawn(__MODULE__, :run, [cluster, pid, name, kept])
+  @spec stop(Tiebeam.name(), pid, Tiebeam.Registry.name(), winner :: pid | nil) :: :ok
+  def stop(cluster, pid, name, winner) do
+    spawn(__MODULE__, :run, [cluster, pid, name, winner])
     :ok
   end
 
@@ -38,11 +38,11 @@ defmodule Tiebeam.Registry.Loser do
   Like `stop/4` for a process on standby, but spares it if the winner has exited and it regains
   the name. The registration of a short-lived process can arrive after its successor has started.
   """
-  @spec stop_unless_promoted(Tiebeam.name(), pid, {atom, term}, kept :: pid | nil) :: :ok
+  @spec stop_unless_promoted(Tiebeam.name(), pid, {atom, term}, winner :: pid | nil) :: :ok
   def stop_unless_promoted(cluster, pid, {_scope, name}, nil), do: stop(cluster, pid, name, nil)
 
-  def stop_unless_promoted(cluster, pid, key, kept) do
-    spawn(fn -> await_promotion(cluster, pid, key, kept, @max_polls) end)
+  def stop_unless_promoted(cluster, pid, key, winner) do
+    spawn(fn -> await_promotion(cluster, pid, key, winner, @max_polls) end)
     :ok
   end
 
@@ -56,24 +56,24 @@ defmodule Tiebeam.Registry.Loser do
 
       true ->
         Process.sleep(@backoff)
-        holder = Table.served(nil, fn -> Lookup.find(cluster, scope, name) end)
+        holder = Table.if_running(nil, fn -> Lookup.find(cluster, scope, name) end)
         await_promotion(cluster, pid, key, holder, polls - 1)
     end
   end
 
   @doc false
-  def run(cluster, pid, name, kept) do
+  def run(cluster, pid, name, winner) do
     Logger.info(
       "#{inspect(cluster)}: #{inspect(pid)} lost the name #{inspect(name)} in a conflict " <>
-        "and is being stopped; #{whose(kept)}"
+        "and is being stopped; #{describe_winner(winner)}"
     )
 
     # Supervisors treat this reason as a normal exit.
-    stop(pid, {:shutdown, {:name_conflict, name, kept}})
+    stop(pid, {:shutdown, {:name_conflict, name, winner}})
   end
 
-  defp whose(nil), do: "the name has no holder"
-  defp whose(kept), do: "the holder is #{inspect(kept)}"
+  defp describe_winner(nil), do: "the name has no holder"
+  defp describe_winner(winner), do: "the holder is #{inspect(winner)}"
 
   defp stop(pid, reason) when node(pid) != node(), do: signal(pid, reason)
 
@@ -81,14 +81,14 @@ defmodule Tiebeam.Registry.Loser do
     unless stopped_by_supervisor?(pid) do
       case {Process.info(pid, :trap_exit), :proc_lib.translate_initial_call(pid)} do
         {{:trap_exit, true}, {:supervisor, _module, _arity}} ->
-          stop_in_order(pid, reason, :infinity)
+          stop_gracefully(pid, reason, :infinity)
 
         # This process handles no system messages, so it gets an exit signal.
         {{:trap_exit, true}, {:proc_lib, :init_p, _arity}} ->
           signal(pid, reason)
 
         {{:trap_exit, true}, _behaviour} ->
-          stop_in_order(pid, reason, @shutdown)
+          stop_gracefully(pid, reason, @shutdown_timeout)
 
         _other ->
           Process.exit(pid, reason)
@@ -96,7 +96,7 @@ defmodule Tiebeam.Registry.Loser do
     end
   end
 
-  defp stop_in_order(pid, reason, timeout) do
+  defp stop_gracefully(pid, reason, timeout) do
     GenServer.stop(pid, reason, timeout)
   catch
     :exit, _reason -> Process.exit(pid, :kill)
@@ -109,7 +109,7 @@ defmodule Tiebeam.Registry.Loser do
     receive do
       {:DOWN, ^monitor, :process, _pid, _reason} -> :ok
     after
-      @shutdown -> Process.exit(pid, :kill)
+      @shutdown_timeout -> Process.exit(pid, :kill)
     end
   end
 
@@ -141,11 +141,11 @@ defmodule Tiebeam.Registry.Loser do
   defp stop_named_child(supervisor, id) do
     spec = :supervisor.get_childspec(supervisor, id)
     :ok = :supervisor.terminate_child(supervisor, id)
-    with {:ok, %{restart: :permanent}} <- spec, do: start_again(supervisor, id)
+    with {:ok, %{restart: :permanent}} <- spec, do: restart_child(supervisor, id)
     true
   end
 
-  defp start_again(supervisor, id) do
+  defp restart_child(supervisor, id) do
     case :supervisor.restart_child(supervisor, id) do
       {:error, {:already_started, _holder}} ->
         :ok

@@ -68,7 +68,7 @@ defmodule Tiebeam.Registry.Mutex do
     connected = Node.list(:connected)
 
     for %{kind: :beam, status: :alive, node: node} <-
-          Table.served([], fn -> Table.Members.list(cluster) end),
+          Table.if_running([], fn -> Table.Members.list(cluster) end),
         node in connected,
         do: node
   end

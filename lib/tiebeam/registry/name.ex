@@ -24,9 +24,9 @@ defmodule Tiebeam.Registry.Name do
         do: Codec.encode(name),
         else: IO.iodata_to_binary([131 | write(name, 0)])
 
-    within(bytes, :name, @max_name_bytes)
+    check_size(bytes, :name, @max_name_bytes)
   catch
-    {:invalid_name, _why} = invalid -> {:error, invalid}
+    {:invalid_name, _reason} = invalid -> {:error, invalid}
   end
 
   @doc """
@@ -57,7 +57,7 @@ defmodule Tiebeam.Registry.Name do
   def legacy?(name), do: name == []
 
   @spec encode_meta(term) :: {:ok, binary} | {:error, invalid}
-  def encode_meta(meta), do: meta |> Codec.encode() |> within(:metadata, @max_meta_bytes)
+  def encode_meta(meta), do: meta |> Codec.encode() |> check_size(:metadata, @max_meta_bytes)
 
   @spec check_scope(term) :: :ok | {:error, invalid}
   def check_scope(:default), do: :ok
@@ -83,8 +83,8 @@ defmodule Tiebeam.Registry.Name do
   def check_scope(scope),
     do: {:error, {:invalid_scope, "invalid scope: expected an atom, got: #{inspect(scope)}"}}
 
-  defp within(bytes, _part, limit) when byte_size(bytes) <= limit, do: {:ok, bytes}
-  defp within(bytes, part, limit), do: {:error, {:too_long, part, byte_size(bytes), limit}}
+  defp check_size(bytes, _part, limit) when byte_size(bytes) <= limit, do: {:ok, bytes}
+  defp check_size(bytes, part, limit), do: {:error, {:too_long, part, byte_size(bytes), limit}}
 
   # Whether `term_to_binary/2` writes the canonical encoding on every OTP release.
   defp simple?(name, _depth) when is_atom(name) or is_bitstring(name) or is_integer(name),

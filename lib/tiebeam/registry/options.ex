@@ -10,7 +10,7 @@ defmodule Tiebeam.Registry.Options do
   # `nil` stands for the default, except where it is a value: a name, a tag, or no resolver.
   def options!(options, known) do
     options
-    |> Arguments.known!(known, &(&2 == nil or option?(&1, &2)))
+    |> Arguments.check_known!(known, &(&2 == nil or option?(&1, &2)))
     |> Enum.reject(fn {key, value} -> value == nil and key not in [:name, :resolve, :tag] end)
   end
 

@@ -72,9 +72,9 @@ defmodule Tiebeam.Registry.Own do
 
     # An application may have voters only in production, and must also start without them.
     with :strong <- options[:scope],
-         {:error, {:no_group, what_to_do}} <- Leadership.group(cluster) do
+         {:error, {:no_group, hint}} <- Leadership.check_configured(cluster) do
       Logger.warning(
-        "#{inspect(cluster)}: the :strong scope is unavailable on this node: #{what_to_do}"
+        "#{inspect(cluster)}: the :strong scope is unavailable on this node: #{hint}"
       )
     end
 

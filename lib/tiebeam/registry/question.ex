@@ -31,14 +31,15 @@ defmodule Tiebeam.Registry.Question do
   def parse({:lookup, name}), do: parse({:lookup, :default, name})
   def parse({:lookup, scope, name}), do: read(:read, scope, &Registry.lookup(&1, name, scope: &2))
 
-  def parse({verb, name, pid}) when verb in [:register, :join] and is_pid(pid),
-    do: change(verb, :default, name, pid, nil)
+  def parse({operation, name, pid}) when operation in [:register, :join] and is_pid(pid),
+    do: change(operation, :default, name, pid, nil)
 
-  def parse({verb, scope, name, pid}) when verb in [:register, :join] and is_pid(pid),
-    do: change(verb, scope, name, pid, nil)
+  def parse({operation, scope, name, pid}) when operation in [:register, :join] and is_pid(pid),
+    do: change(operation, scope, name, pid, nil)
 
-  def parse({verb, scope, name, pid, meta}) when verb in [:register, :join] and is_pid(pid),
-    do: change(verb, scope, name, pid, meta)
+  def parse({operation, scope, name, pid, meta})
+      when operation in [:register, :join] and is_pid(pid),
+      do: change(operation, scope, name, pid, meta)
 
   def parse({:unregister, name}), do: change(:unregister, :default, name, nil, nil)
   def parse({:unregister, scope, name}), do: change(:unregister, scope, name, nil, nil)
@@ -56,8 +57,9 @@ defmodule Tiebeam.Registry.Question do
     with scope when is_atom(scope) <- scope(scope), do: {kind, &read.(&1, scope)}
   end
 
-  defp change(verb, scope, name, pid, meta) do
-    with scope when is_atom(scope) <- scope(scope), do: {:change, verb, scope, name, pid, meta}
+  defp change(operation, scope, name, pid, meta) do
+    with scope when is_atom(scope) <- scope(scope),
+         do: {:change, operation, scope, name, pid, meta}
   end
 
   # Accepts a scope as an atom or a string.

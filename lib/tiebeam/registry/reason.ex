@@ -5,8 +5,8 @@ defmodule Tiebeam.Registry.Reason do
   alias Tiebeam.{Error, Leadership, Registry}
 
   @spec describe(Registry.error() | {:not_theirs, pid, node}) :: String.t()
-  def describe({:invalid_name, why}), do: why
-  def describe({:invalid_scope, why}), do: why
+  def describe({:invalid_name, reason}), do: reason
+  def describe({:invalid_scope, reason}), do: reason
 
   def describe({:too_long, part, bytes, limit}),
     do: "#{part} too long: #{bytes} bytes, the limit is #{limit}"
@@ -50,8 +50,8 @@ defmodule Tiebeam.Registry.Reason do
     do: "failed to reach a quorum in time, or the Raft group does not exist yet"
 
   def describe(:no_group) do
-    {:no_group, what_to_do} = Leadership.no_group()
-    "this node is not in a Raft group: " <> what_to_do
+    {:no_group, hint} = Leadership.no_group()
+    "this node is not in a Raft group: " <> hint
   end
 
   def describe({:no_group, text}), do: text

@@ -6,7 +6,8 @@ defmodule Tiebeam.Registry.Request do
   alias Tiebeam.{Codec, Native, Registry, Table}
   alias Tiebeam.Registry.{Backpressure, Name}
 
-  @type choice :: {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()}
+  @type conflict_policy ::
+          {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()}
 
   # Builds a validated request, with everything encoded except the pid: see `command/1`. In a
   # request about a name, the last element is the resulting table row, or its key.
@@ -21,8 +22,8 @@ defmodule Tiebeam.Registry.Request do
          {:ok, meta_bytes} <- Name.encode_meta(meta) do
       command = {:register, scope, bytes, pid, meta_bytes, on_conflict, resolve != nil}
       name = Name.normalize(name)
-      choice = choice(scope, name, on_conflict, resolve)
-      {:ok, {:registry, command, pid, choice, {{scope, name}, pid, meta, node()}}}
+      policy = conflict_policy(scope, name, on_conflict, resolve)
+      {:ok, {:registry, command, pid, policy, {{scope, name}, pid, meta, node()}}}
     end
   end
 
@@ -53,10 +54,10 @@ defmodule Tiebeam.Registry.Request do
   have started since the request was built.
   """
   @spec command(request :: tuple) :: Native.registry_command()
-  def command({:registry, command, _pid, _choice, _entry}) when is_pid(elem(command, 3)),
+  def command({:registry, command, _pid, _policy, _entry}) when is_pid(elem(command, 3)),
     do: command |> put_elem(3, Codec.encode(elem(command, 3))) |> defer_exit()
 
-  def command({:registry, command, _pid, _choice, _entry}), do: command
+  def command({:registry, command, _pid, _policy, _entry}), do: command
 
   @doc """
   Makes the core keep a loser with `on_conflict: :exit` on standby: see
@@ -70,10 +71,15 @@ defmodule Tiebeam.Registry.Request do
   def defer_exit(command), do: command
 
   # Returns the conflict policy that the server stores for a name, or `nil` for the default.
-  @spec choice(Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve()) ::
-          choice | nil
-  def choice(_scope, _name, :notify, nil), do: nil
-  def choice(scope, name, on_conflict, resolve), do: {scope, name, on_conflict, resolve}
+  @spec conflict_policy(
+          Registry.scope(),
+          Registry.name(),
+          Registry.on_conflict(),
+          Registry.resolve()
+        ) ::
+          conflict_policy | nil
+  def conflict_policy(_scope, _name, :notify, nil), do: nil
+  def conflict_policy(scope, name, on_conflict, resolve), do: {scope, name, on_conflict, resolve}
 
   @doc """
   Submits a request about a name or group. Those of rings, pools and singletons are neither queued
@@ -85,13 +91,13 @@ defmodule Tiebeam.Registry.Request do
 
   def call(cluster, _name, request), do: Backpressure.call(cluster, request)
 
-  def local(pid) when node(pid) == node(), do: :ok
-  def local(pid), do: {:error, {:not_local, pid, node(pid)}}
+  def check_local(pid) when node(pid) == node(), do: :ok
+  def check_local(pid), do: {:error, {:not_local, pid, node(pid)}}
 
   # Returns `:ok` if the process is local and alive, and can therefore be registered.
-  def running(pid) when pid == self(), do: :ok
+  def check_alive(pid) when pid == self(), do: :ok
 
-  def running(pid) do
-    with :ok <- local(pid), do: if(Process.alive?(pid), do: :ok, else: {:error, :noproc})
+  def check_alive(pid) do
+    with :ok <- check_local(pid), do: if(Process.alive?(pid), do: :ok, else: {:error, :noproc})
   end
 end

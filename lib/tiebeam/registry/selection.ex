@@ -52,7 +52,7 @@ defmodule Tiebeam.Registry.Selection do
       results = cluster |> candidates(scope, spec) |> :ets.match_spec_run(compiled)
       if limit == :infinity, do: results, else: Enum.take(results, limit)
     else
-      rows = Enum.map(spec, &of_rows(&1, scope))
+      rows = Enum.map(spec, &to_row_clause(&1, scope))
       read(cluster, fn -> select_rows(Scopes.table(cluster, scope), rows, limit) end)
     end
   end
@@ -105,7 +105,7 @@ defmodule Tiebeam.Registry.Selection do
   @triple {{{:element, 2, {:element, 1, :"$_"}}, {:element, 2, :"$_"}, {:element, 3, :"$_"}}}
 
   # Rewrites a match specification clause for the table's row format.
-  defp of_rows({{name, pid, meta}, guards, body}, scope),
+  defp to_row_clause({{name, pid, meta}, guards, body}, scope),
     do:
       {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple),
        replace_whole(body, @triple)}
@@ -130,12 +130,16 @@ defmodule Tiebeam.Registry.Selection do
 
   defp select_rows(table, _rows, limit) when table == nil or limit == 0, do: []
   defp select_rows(table, rows, :infinity), do: :ets.select(table, rows)
-  defp select_rows(table, rows, limit), do: table |> :ets.select(rows, limit) |> more(limit, [])
+
+  defp select_rows(table, rows, limit),
+    do: table |> :ets.select(rows, limit) |> collect(limit, [])
 
   # `:ets.select/1` may return fewer results than the limit although there are more.
-  defp more({found, continuation}, left, results) when length(found) < left,
-    do: continuation |> :ets.select() |> more(left - length(found), found ++ results)
+  defp collect({found, continuation}, remaining, results) when length(found) < remaining,
+    do: continuation |> :ets.select() |> collect(remaining - length(found), found ++ results)
 
-  defp more({found, _continuation}, left, results), do: Enum.take(found, left) ++ results
-  defp more(:"$end_of_table", _left, results), do: results
+  defp collect({found, _continuation}, remaining, results),
+    do: Enum.take(found, remaining) ++ results
+
+  defp collect(:"$end_of_table", _remaining, results), do: results
 end

@@ -10,55 +10,65 @@ defmodule Tiebeam.Registry.Strong do
   @max_attempts 10
 
   # Polling interval while waiting for a claim to be released, in milliseconds.
-  @pause 5
+  @poll_interval 5
 
   # Maximum number of concurrent registrations per node, well below what the core queues. Further
   # callers wait, and their timeout starts with their turn.
   @max_concurrent 512
 
   @doc """
-  Registers a name. `patience` is how long to wait, within the timeout, for an orphaned claim to
-  be released. A claim that predates a crash of the local server lasts until its session expires.
+  Registers a name. `release_timeout` is how long to wait, within the timeout, for an orphaned
+  claim to be released. A claim that predates a crash of the local server lasts until its session
+  expires.
   """
-  @spec register(atom, term, pid, term, timeout :: pos_integer, patience :: timeout) ::
+  @spec register(atom, term, pid, term, timeout :: pos_integer, release_timeout :: timeout) ::
           :ok | {:error, term}
-  def register(cluster, name, pid, metadata, timeout, patience \\ :infinity) do
+  def register(cluster, name, pid, metadata, timeout, release_timeout \\ :infinity) do
     slot = {:strong, Integer.mod(System.unique_integer([:monotonic]), @max_concurrent)}
 
     Mutex.with_local_lock(Mutex.name(Table.process(cluster)), slot, fn ->
-      register_now(cluster, name, pid, metadata, timeout, patience)
+      register_now(cluster, name, pid, metadata, timeout, release_timeout)
     end)
   end
 
-  defp register_now(cluster, name, pid, metadata, timeout, patience) do
+  defp register_now(cluster, name, pid, metadata, timeout, release_timeout) do
     with {:ok, bytes} <- Name.encode(name), {:ok, _bytes} <- Name.encode_meta(metadata) do
-      wanted = %{
+      request = %{
         cluster: cluster,
         name: name,
         bytes: bytes,
         pid: pid,
         value: Leadership.holder(pid, metadata),
-        until: now() + timeout,
-        patient_until: now() + min(patience, timeout)
+        deadline: now() + timeout,
+        release_deadline: now() + min(release_timeout, timeout)
       }
 
-      acquire(wanted, @max_attempts)
+      acquire(request, @max_attempts)
     end
   end
 
-  defp acquire(%{cluster: cluster, bytes: bytes, pid: pid} = wanted, attempts) do
-    command = {:acquire, :name, bytes, wanted.value, nil, Codec.encode(pid), false}
+  defp acquire(%{cluster: cluster, bytes: bytes, pid: pid} = request, attempts) do
+    command = {:acquire, :name, bytes, request.value, nil, Codec.encode(pid), false}
 
-    case Leadership.ask(cluster, command, left(wanted), pid) do
+    case Leadership.request(cluster, command, remaining(request), pid) do
       {:done, token} ->
         # Waits until the local table shows the name.
-        Leadership.ask(cluster, {:holder, :name, bytes, {:at_least, token}}, left(wanted))
+        Leadership.request(
+          cluster,
+          {:holder, :name, bytes, {:at_least, token}},
+          remaining(request)
+        )
+
         :ok
 
       {:held, _value, token} ->
-        case Leadership.ask(cluster, {:holder, :name, bytes, {:at_least, token}}, left(wanted)) do
-          {:holder, {token, held}} -> taken(wanted, token, held, attempts)
-          {:holder, nil} when attempts > 1 -> acquire(wanted, attempts - 1)
+        case Leadership.request(
+               cluster,
+               {:holder, :name, bytes, {:at_least, token}},
+               remaining(request)
+             ) do
+          {:holder, {token, held}} -> handle_taken(request, token, held, attempts)
+          {:holder, nil} when attempts > 1 -> acquire(request, attempts - 1)
           {:holder, nil} -> {:error, {:busy, @max_attempts}}
           other -> Leadership.error(other)
         end
@@ -70,15 +80,16 @@ defmodule Tiebeam.Registry.Strong do
 
   # The process may already hold the name. Its metadata is then updated, and the reply shows
   # whether it is still the holder.
-  defp taken(%{pid: pid} = wanted, token, held, attempts) do
+  defp handle_taken(%{pid: pid} = request, token, held, attempts) do
     case Codec.decode(held) do
       {:ok, {^pid, _meta}} ->
-        with :not_held <- update(wanted.cluster, wanted.bytes, token, wanted.value, left(wanted)),
-             do: outlast(wanted, token, pid, attempts)
+        with :not_held <-
+               update(request.cluster, request.bytes, token, request.value, remaining(request)),
+             do: await_release(request, token, pid, attempts)
 
       {:ok, {holder, _meta}} when is_pid(holder) ->
         if Liveness.check(holder) == :exited,
-          do: outlast(wanted, token, holder, attempts),
+          do: await_release(request, token, holder, attempts),
           else: {:error, {:taken, holder}}
 
       _ ->
@@ -88,27 +99,27 @@ defmodule Tiebeam.Registry.Strong do
 
   # Waits for an orphaned claim to be released: one that a previous local server acquired, or
   # whose process has exited.
-  defp outlast(%{cluster: cluster, name: name} = wanted, token, holder, attempts) do
-    Process.sleep(@pause)
+  defp await_release(%{cluster: cluster, name: name} = request, token, holder, attempts) do
+    Process.sleep(@poll_interval)
 
     cond do
-      now() >= wanted.patient_until ->
+      now() >= request.release_deadline ->
         {:error, {:taken, holder}}
 
       match?([{_key, ^token, _pid, _meta}], claim(cluster, name)) ->
-        outlast(wanted, token, holder, attempts)
+        await_release(request, token, holder, attempts)
 
       true ->
-        acquire(wanted, attempts)
+        acquire(request, attempts)
     end
   end
 
   defp now, do: System.monotonic_time(:millisecond)
 
-  defp left(wanted), do: max(wanted.until - now(), 1)
+  defp remaining(request), do: max(request.deadline - now(), 1)
 
   defp claim(cluster, name),
-    do: :ets.lookup(Table.agreed_of(cluster), {:name, Key.from_name(name)})
+    do: :ets.lookup(Table.raft_of(cluster), {:name, Key.from_name(name)})
 
   @doc """
   Registers a name from a separate process, which sends `{reference, result}` to the caller.
@@ -125,7 +136,7 @@ defmodule Tiebeam.Registry.Strong do
   def put_meta(cluster, name, metadata, timeout) do
     with {:ok, bytes} <- Name.encode(name),
          {:ok, _bytes} <- Name.encode_meta(metadata),
-         {:ok, token, pid} <- own(cluster, name, nil),
+         {:ok, token, pid} <- local_claim(cluster, name, nil),
          :not_held <- update(cluster, bytes, token, Leadership.holder(pid, metadata), timeout),
          do: {:error, :unknown}
   end
@@ -148,7 +159,7 @@ defmodule Tiebeam.Registry.Strong do
 
   defp update(cluster, bytes, token, value, timeout) do
     # The core replies once the local table shows the change.
-    case Leadership.ask(cluster, {:update, :name, bytes, token, value}, timeout) do
+    case Leadership.request(cluster, {:update, :name, bytes, token, value}, timeout) do
       {:done, _token} -> :ok
       :not_held -> :not_held
       other -> Leadership.error(other)
@@ -158,12 +169,12 @@ defmodule Tiebeam.Registry.Strong do
   @spec unregister(atom, term, pid | nil, timeout :: pos_integer) :: :ok | {:error, term}
   def unregister(cluster, name, pid, timeout) do
     with {:ok, bytes} <- Name.encode(name),
-         {:ok, token, _holder} <- own(cluster, name, pid),
+         {:ok, token, _holder} <- local_claim(cluster, name, pid),
          do: release(cluster, bytes, token, timeout)
   end
 
   # Returns a name's token and holder, if the holder is local and matches `pid` (unless `nil`).
-  defp own(cluster, name, pid) do
+  defp local_claim(cluster, name, pid) do
     case claim(cluster, name) do
       [{_key, token, holder, _meta}]
       when (pid == nil or pid == holder) and node(holder) == node() ->
@@ -178,9 +189,9 @@ defmodule Tiebeam.Registry.Strong do
   end
 
   defp release(cluster, bytes, token, timeout) do
-    case Leadership.ask(cluster, {:release, :name, bytes, token}, timeout) do
+    case Leadership.request(cluster, {:release, :name, bytes, token}, timeout) do
       {:done, entry} ->
-        Leadership.ask(cluster, {:holder, :name, bytes, {:at_least, entry}}, timeout)
+        Leadership.request(cluster, {:holder, :name, bytes, {:at_least, entry}}, timeout)
         :ok
 
       :not_held ->
@@ -206,7 +217,7 @@ defmodule Tiebeam.Registry.Strong do
   @spec count(atom) :: non_neg_integer
   def count(cluster) do
     spec = [{{{:name, :_}, :_, :"$1", :_}, [], [{:is_pid, :"$1"}]}]
-    :ets.select_count(Table.agreed_of(cluster), spec)
+    :ets.select_count(Table.raft_of(cluster), spec)
   end
 
   @doc "Returns all names, as `{name, pid, metadata}`."
@@ -214,7 +225,7 @@ defmodule Tiebeam.Registry.Strong do
   def names(cluster) do
     spec = [{{{:name, :"$1"}, :_, :"$2", :"$3"}, [{:is_pid, :"$2"}], [{{:"$1", :"$2", :"$3"}}]}]
 
-    for {key, pid, meta} <- :ets.select(Table.agreed_of(cluster), spec),
+    for {key, pid, meta} <- :ets.select(Table.raft_of(cluster), spec),
         do: {Key.to_name(key), pid, meta}
   end
 end

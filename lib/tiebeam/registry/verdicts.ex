@@ -4,7 +4,7 @@ defmodule Tiebeam.Registry.Verdicts do
 
   # Maximum number of concurrent callbacks, one process each. In further conflicts, the older
   # registration wins.
-  @max_verdicts 10_000
+  @max_resolvers 10_000
 
   # Callback timeout, in milliseconds. The core does not wait longer either.
   @timeout 5_000
@@ -15,40 +15,41 @@ defmodule Tiebeam.Registry.Verdicts do
   Calls a function in a separate process, which sends
   `{:resolved, id, :older | :younger | :neither}` to the caller.
   """
-  @spec ask(t, id :: non_neg_integer, (-> pid | nil), older :: pid, younger :: pid) :: t
-  def ask(verdicts, _id, _function, _older, _younger) when map_size(verdicts) >= @max_verdicts,
-    do: verdicts
+  @spec start(t, id :: non_neg_integer, (-> pid | nil), older :: pid, younger :: pid) :: t
+  def start(resolvers, _id, _function, _older, _younger)
+      when map_size(resolvers) >= @max_resolvers,
+      do: resolvers
 
-  def ask(verdicts, id, function, older, younger) do
+  def start(resolvers, id, function, older, younger) do
     server = self()
 
     {process, monitor} =
       spawn_monitor(fn ->
-        keep =
+        winner =
           Map.get(%{older => :older, younger => :younger, nil => :neither}, function.(), :older)
 
-        send(server, {:resolved, id, keep})
+        send(server, {:resolved, id, winner})
       end)
 
     Map.put(
-      verdicts,
+      resolvers,
       monitor,
-      {process, :erlang.start_timer(@timeout, self(), {:verdict, monitor})}
+      {process, :erlang.start_timer(@timeout, self(), {:resolver, monitor})}
     )
   end
 
   @doc "Kills a callback that timed out."
   @spec expire(t, reference) :: t
-  def expire(verdicts, monitor) do
-    with {process, _timer} <- verdicts[monitor], do: Process.exit(process, :kill)
-    verdicts
+  def expire(resolvers, monitor) do
+    with {process, _timer} <- resolvers[monitor], do: Process.exit(process, :kill)
+    resolvers
   end
 
   @doc "Removes a callback whose process has exited."
-  @spec ended(t, reference) :: t
-  def ended(verdicts, monitor) do
-    {{_process, timer}, verdicts} = Map.pop!(verdicts, monitor)
+  @spec handle_down(t, reference) :: t
+  def handle_down(resolvers, monitor) do
+    {{_process, timer}, resolvers} = Map.pop!(resolvers, monitor)
     :erlang.cancel_timer(timer, async: true, info: false)
-    verdicts
+    resolvers
   end
 end

@@ -75,12 +75,12 @@ defmodule Tiebeam.Registry.View do
   def count(view), do: Index.count(index(view), view)
 
   @doc "Waits until the server has indexed the caller's keys, and notified the listeners."
-  @spec settle(t) :: :ok
-  def settle(%{kind: :unique, offline: nil} = view), do: Claim.settle(view.cluster)
-  def settle(_view), do: :ok
+  @spec sync(t) :: :ok
+  def sync(%{kind: :unique, offline: nil} = view), do: Claim.sync(view.cluster)
+  def sync(_view), do: :ok
 
   defp index(view) do
-    settle(view)
+    sync(view)
     view.offline || Table.index_of(view.cluster)
   end
 

@@ -67,7 +67,7 @@ defmodule Tiebeam.Registry.Views do
   end
 
   # The table is gone if the owner has just exited.
-  defp offline_entries(view), do: Table.served([], fn -> View.entries(view) end)
+  defp offline_entries(view), do: Table.if_running([], fn -> View.entries(view) end)
 
   # Pending claims have a tuple as their owner. Their events are still to come.
   defp entries(%{kind: :unique} = view) do

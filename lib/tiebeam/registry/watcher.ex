@@ -59,34 +59,34 @@ defmodule Tiebeam.Registry.Watcher do
   defp handle(:recover, state) do
     for {pid} <- :ets.tab2list(state.watched), do: Process.monitor(pid)
     for batch <- :ets.tab2list(state.pending), do: send(self(), {:watch, batch})
-    gather(state)
+    maybe_flush(state)
   end
 
   defp handle({:watch, {id, pids}}, state) do
     for pid <- pids, :ets.insert_new(state.watched, {pid}), do: Process.monitor(pid)
     :ets.delete(state.pending, id)
-    gather(state)
+    maybe_flush(state)
   end
 
   defp handle({:DOWN, _monitor, :process, server, _reason}, %{server: server} = state),
     do: {:stop, :normal, state}
 
   defp handle({:DOWN, _monitor, :process, pid, _reason}, state) do
-    gather(%{state | exited: [pid | state.exited], count: state.count + 1})
+    maybe_flush(%{state | exited: [pid | state.exited], count: state.count + 1})
   end
 
-  defp handle(:timeout, state), do: {:noreply, tell(state)}
+  defp handle(:timeout, state), do: {:noreply, flush(state)}
 
   # Drains the mailbox before reporting, unless the batch is full.
-  defp gather(%{count: 0} = state), do: {:noreply, state}
-  defp gather(%{count: @max_exited} = state), do: {:noreply, tell(state)}
-  defp gather(state), do: {:noreply, state, 0}
+  defp maybe_flush(%{count: 0} = state), do: {:noreply, state}
+  defp maybe_flush(%{count: @max_exited} = state), do: {:noreply, flush(state)}
+  defp maybe_flush(state), do: {:noreply, state, 0}
 
-  defp tell(state) do
+  defp flush(state) do
     send(state.server, {:exited, self(), state.exited})
     for pid <- state.exited, do: :ets.delete(state.watched, pid)
     # One batch at a time, or a mass exit would queue ahead of probes and Raft messages.
-    Tiebeam.Table.served(:ok, fn -> GenServer.call(state.server, :settle, :infinity) end)
+    Tiebeam.Table.if_running(:ok, fn -> GenServer.call(state.server, :settle, :infinity) end)
     %{state | exited: [], count: 0}
   end
 end

@@ -27,7 +27,8 @@ defmodule Tiebeam.Ring.Follower do
   end
 
   @impl true
-  def handle_cast({:follow, partitions}, follower), do: {:noreply, tell(follower, partitions)}
+  def handle_cast({:follow, partitions}, follower),
+    do: {:noreply, run_callbacks(follower, partitions)}
 
   # Processes linked by the callbacks, such as tasks, may exit normally.
   @impl true
@@ -39,12 +40,15 @@ defmodule Tiebeam.Ring.Follower do
   @impl true
   def terminate(reason, follower) do
     if reason in [:normal, :shutdown] or match?({:shutdown, _reason}, reason),
-      do: tell(follower, [])
+      do: run_callbacks(follower, [])
 
     :ok
   end
 
-  defp tell(%{module: module, argument: argument, followed: followed} = follower, partitions) do
+  defp run_callbacks(
+         %{module: module, argument: argument, followed: followed} = follower,
+         partitions
+       ) do
     for partition <- followed -- partitions, do: module.on_unfollow(partition, argument)
     for partition <- partitions -- followed, do: module.on_follow(partition, argument)
     %{follower | followed: partitions}

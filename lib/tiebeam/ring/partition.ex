@@ -9,7 +9,7 @@ defmodule Tiebeam.Ring.Partition do
 
   # Timeout for the manager's acknowledgement, in milliseconds. The manager never blocks on user
   # code.
-  @noted 1_000
+  @ack_timeout 1_000
 
   @enforce_keys [:manager, :module, :partition, :lease, :state]
   defstruct @enforce_keys
@@ -18,7 +18,7 @@ defmodule Tiebeam.Ring.Partition do
   @spec start_link(module, argument :: term, Tiebeam.Ring.partition(), Lease.t()) ::
           pid
   def start_link(module, argument, partition, lease) do
-    own = %__MODULE__{
+    runner = %__MODULE__{
       manager: self(),
       module: module,
       partition: partition,
@@ -26,50 +26,50 @@ defmodule Tiebeam.Ring.Partition do
       state: argument
     }
 
-    {:ok, pid} = GenServer.start_link(__MODULE__, own)
+    {:ok, pid} = GenServer.start_link(__MODULE__, runner)
     pid
   end
 
   @impl true
-  def init(own), do: {:ok, own, {:continue, :own}}
+  def init(runner), do: {:ok, runner, {:continue, :own}}
 
   @impl true
-  def handle_continue(:own, own) do
-    case own.module.on_own(own.partition, Lease.token(own.lease), own.state) do
+  def handle_continue(:own, runner) do
+    case runner.module.on_own(runner.partition, Lease.token(runner.lease), runner.state) do
       {:ok, state} ->
-        send(own.manager, {:started, self()})
-        {:noreply, %{own | state: state}}
+        send(runner.manager, {:started, self()})
+        {:noreply, %{runner | state: state}}
 
       other ->
-        {:stop, {:bad_return_value, other}, own}
+        {:stop, {:bad_return_value, other}, runner}
     end
   end
 
   @impl true
-  def handle_call({:ring_call, _partition, _key, _request} = call, from, own) do
-    if await_lease(own) do
-      serve(call, from, own)
+  def handle_call({:ring_call, _partition, _key, _request} = call, from, runner) do
+    if await_lease(runner) do
+      serve(call, from, runner)
     else
       GenServer.reply(from, {:error, {:not_owner, nil}})
-      release(own, :lost)
+      release(runner, :lost)
     end
   end
 
-  defp serve(call, from, own) do
-    {reply, own} = run_handler(call, from, own)
+  defp serve(call, from, runner) do
+    {reply, runner} = run_handler(call, from, runner)
 
-    if await_lease(own) do
-      {:reply, reply, own}
+    if await_lease(runner) do
+      {:reply, reply, runner}
     else
       GenServer.reply(from, {:error, {:failed, "the partition was lost during the call"}})
-      release(own, :lost)
+      release(runner, :lost)
     end
   end
 
-  defp run_handler({:ring_call, partition, key, request}, from, own) do
-    case own.module.handle_call(partition, key, request, own.state) do
+  defp run_handler({:ring_call, partition, key, request}, from, runner) do
+    case runner.module.handle_call(partition, key, request, runner.state) do
       {:reply, reply, state} ->
-        {reply, %{own | state: state}}
+        {reply, %{runner | state: state}}
 
       other ->
         fail(:error, {:bad_return_value, other}, [], from)
@@ -84,37 +84,37 @@ defmodule Tiebeam.Ring.Partition do
   end
 
   @impl true
-  def handle_cast({:ring_cast, partition, key, request}, own) do
-    if await_lease(own) do
-      {:noreply, state} = own.module.handle_cast(partition, key, request, own.state)
-      {:noreply, %{own | state: state}}
+  def handle_cast({:ring_cast, partition, key, request}, runner) do
+    if await_lease(runner) do
+      {:noreply, state} = runner.module.handle_cast(partition, key, request, runner.state)
+      {:noreply, %{runner | state: state}}
     else
-      release(own, :lost)
+      release(runner, :lost)
     end
   end
 
   @impl true
-  def handle_info({:release, reason}, own), do: release(own, reason)
+  def handle_info({:release, reason}, runner), do: release(runner, reason)
 
-  def handle_info(message, own) do
-    {:noreply, state} = own.module.handle_info(own.partition, message, own.state)
-    {:noreply, %{own | state: state}}
+  def handle_info(message, runner) do
+    {:noreply, state} = runner.module.handle_info(runner.partition, message, runner.state)
+    {:noreply, %{runner | state: state}}
   end
 
-  defp release(own, reason) do
-    own.module.on_release(own.partition, reason, own.state)
+  defp release(runner, reason) do
+    runner.module.on_release(runner.partition, reason, runner.state)
     # The exit also stops the processes that the handler linked to this one.
-    {:stop, :shutdown, own}
+    {:stop, :shutdown, runner}
   end
 
   # Waits until the lease is valid. Returns `false` if the claim is lost instead.
-  defp await_lease(%{manager: manager} = own) do
-    with false <- Lease.valid?(own.lease) do
+  defp await_lease(%{manager: manager} = runner) do
+    with false <- Lease.valid?(runner.lease) do
       receive do
         {:release, :lost} -> false
         {:EXIT, ^manager, _reason} -> false
       after
-        Lease.poll_interval() -> await_lease(own)
+        Lease.poll_interval() -> await_lease(runner)
       end
     end
   end
@@ -122,15 +122,15 @@ defmodule Tiebeam.Ring.Partition do
   # Rejects the queued calls, none of which has started. The manager forwards no more, and the
   # callers look up the owner again.
   @impl true
-  def terminate(:shutdown, _own), do: refuse_all()
+  def terminate(:shutdown, _runner), do: refuse_all()
 
-  def terminate(_reason, own) do
-    send(own.manager, {:failing, self()})
+  def terminate(_reason, runner) do
+    send(runner.manager, {:failing, self()})
 
     receive do
-      {:failing, :noted} -> :ok
+      {:failing, :ack} -> :ok
     after
-      @noted -> :ok
+      @ack_timeout -> :ok
     end
 
     refuse_all()

@@ -16,10 +16,10 @@ defmodule Tiebeam.RustService.Instance do
   @compile {:no_warn_undefined, :telemetry}
 
   # The time that a service gets after draining to leave its cluster and exit, in milliseconds.
-  @exit_time 5_000
+  @exit_timeout 5_000
 
   # Maximum time between the close of the channel and the exit of the process, in milliseconds.
-  @close_time 1_000
+  @close_timeout 1_000
 
   # Callers are monitored after at most this many milliseconds, so short calls need no monitor.
   @sweep_delay 100
@@ -43,7 +43,7 @@ defmodule Tiebeam.RustService.Instance do
 
   @doc "Returns the maximum duration of a stop, in milliseconds."
   @spec stop_time(map) :: pos_integer
-  def stop_time(options), do: options.drain_timeout + 2 * @exit_time
+  def stop_time(options), do: options.drain_timeout + 2 * @exit_timeout
 
   @impl true
   def init({server, definition, options}) do
@@ -85,15 +85,15 @@ defmodule Tiebeam.RustService.Instance do
              env: Map.put(env, "TIEBEAM_CHANNEL", listener.path),
              log: &Log.line(log, &1),
              max_line: @max_line,
-             grace: @close_time
+             grace: @close_timeout
            ) do
       {:noreply, %{state | listener: listener, command: command, os_pid: os_pid}}
     else
       {:error, {:start_failed, status}} when is_integer(status) ->
-        finish(blame(state, {:exited, status}))
+        finish(put_cause(state, {:exited, status}))
 
       {:error, reason} ->
-        finish(blame(state, reason))
+        finish(put_cause(state, reason))
     end
   end
 
@@ -154,7 +154,7 @@ defmodule Tiebeam.RustService.Instance do
     do: {:noreply, kill(state, :unresponsive)}
 
   def handle_info(:ping, %{phase: :ready} = state),
-    do: {:noreply, %{state | pings: state.pings + 1} |> control(:ping) |> ping_later()}
+    do: {:noreply, %{state | pings: state.pings + 1} |> control(:ping) |> schedule_ping()}
 
   def handle_info({:stop, reason}, state), do: {:noreply, drain(state, reason)}
 
@@ -167,7 +167,7 @@ defmodule Tiebeam.RustService.Instance do
   def handle_info({:tcp_closed, _socket}, %{command: nil} = state), do: finish(state)
 
   def handle_info({:tcp_closed, _socket}, state) do
-    Process.send_after(self(), {:kill, nil}, @close_time)
+    Process.send_after(self(), {:kill, nil}, @close_timeout)
     {:noreply, %{withdraw(state) | channel: Channel.close(state.channel)}}
   end
 
@@ -176,8 +176,8 @@ defmodule Tiebeam.RustService.Instance do
 
     # A process that failed quickly may have left its error in a socket that is not yet accepted.
     wait? = state.channel.socket != nil or state.phase == :starting
-    Process.send_after(self(), {:tcp_closed, nil}, if(wait?, do: @close_time, else: 0))
-    {:noreply, %{state | command: nil} |> blame(reason) |> withdraw()}
+    Process.send_after(self(), {:tcp_closed, nil}, if(wait?, do: @close_timeout, else: 0))
+    {:noreply, %{state | command: nil} |> put_cause(reason) |> withdraw()}
   end
 
   # An executable of version 1 has no channel. It reports on stdout, and is called as a node.
@@ -211,12 +211,12 @@ defmodule Tiebeam.RustService.Instance do
   defp handle_control({:ready, dispatcher}, %{phase: :starting} = state) do
     state
     |> announce()
-    |> ping_later()
+    |> schedule_ping()
     |> publish(%Route{channel: self(), dispatcher: dispatcher, local?: true})
   end
 
   defp handle_control({:failed, message}, state), do: %{state | cause: {:start_failed, message}}
-  defp handle_control({:fault, cause}, state), do: state |> blame(cause) |> drain(:restart)
+  defp handle_control({:fault, cause}, state), do: state |> put_cause(cause) |> drain(:restart)
   defp handle_control(:pong, state), do: %{state | pings: 0}
   defp handle_control({:handles, count}, state), do: count_handles(state, count)
 
@@ -247,7 +247,7 @@ defmodule Tiebeam.RustService.Instance do
 
   defp control(state, message), do: %{state | channel: Channel.control(state.channel, message)}
 
-  defp ping_later(%{options: %{stuck_timeout: timeout}} = state) do
+  defp schedule_ping(%{options: %{stuck_timeout: timeout}} = state) do
     if timeout != :infinity, do: Process.send_after(self(), :ping, div(timeout, @pings) + 1)
     state
   end
@@ -264,7 +264,12 @@ defmodule Tiebeam.RustService.Instance do
   end
 
   defp drain(%{phase: :ready} = state, reason) do
-    Process.send_after(self(), {:kill, :unresponsive}, state.options.drain_timeout + @exit_time)
+    Process.send_after(
+      self(),
+      {:kill, :unresponsive},
+      state.options.drain_timeout + @exit_timeout
+    )
+
     if state.channel.socket == nil, do: signal(state, :term)
     {_result, channel} = Channel.flush(state.channel)
     control(%{withdraw(state) | channel: Channel.refuse_queued(channel)}, reason)
@@ -275,7 +280,7 @@ defmodule Tiebeam.RustService.Instance do
 
   defp kill(state, cause) do
     signal(state, :kill)
-    %{(state |> blame(cause) |> withdraw()) | channel: Channel.refuse_queued(state.channel)}
+    %{(state |> put_cause(cause) |> withdraw()) | channel: Channel.refuse_queued(state.channel)}
   end
 
   defp signal(state, signal) do
@@ -285,7 +290,7 @@ defmodule Tiebeam.RustService.Instance do
     :exit, _reason -> :ok
   end
 
-  defp blame(state, cause), do: %{state | cause: state.cause || cause}
+  defp put_cause(state, cause), do: %{state | cause: state.cause || cause}
 
   defp finish(state) do
     channel = Channel.close(state.channel)

@@ -37,7 +37,7 @@ defmodule Tiebeam.RustService.Log do
   @shares [errors: 20, others: 45]
 
   # How long an exiting instance waits for the logger, in milliseconds.
-  @flush_time 1_000
+  @flush_timeout 1_000
 
   # Keys that have a meaning in `:logger` or `Logger`. Other values under them crash handlers.
   @reserved ~w(application ansi_color crash_reason domain erl_level error_logger file function gl
@@ -63,7 +63,7 @@ defmodule Tiebeam.RustService.Log do
     for part <- Output.split(line) do
       case Output.parse(part) do
         {:text, text} ->
-          remember(log, text)
+          append_tail(log, text)
           enqueue(log, if(Level.error?(text), do: @errors, else: @text), :text, text)
 
         {:log, event} ->
@@ -82,12 +82,12 @@ defmodule Tiebeam.RustService.Log do
 
   @spec flush(t) :: :ok
   def flush(log) do
-    GenServer.call(log.pid, :flush, @flush_time)
+    GenServer.call(log.pid, :flush, @flush_timeout)
   catch
     :exit, _reason -> :ok
   end
 
-  defp remember(log, text) do
+  defp append_tail(log, text) do
     number = :atomics.add_get(log.counters, @lines, 1)
     line = binary_part(text, 0, min(byte_size(text), @tail_line_bytes))
     :ets.insert(log.tail, {rem(number, @tail_lines), number, line})

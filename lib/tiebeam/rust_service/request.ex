@@ -28,7 +28,7 @@ defmodule Tiebeam.RustService.Request do
     %{cluster: cluster, timeout: timeout, init_arg?: init_arg?} =
       Server.call_defaults(definition.module) || Definition.options!(definition, [])
 
-    Arguments.known!(options, [:timeout, :traceparent, :max_demand], &valid?/2)
+    Arguments.check_known!(options, [:timeout, :traceparent, :max_demand], &valid?/2)
 
     %__MODULE__{
       definition: definition,

@@ -11,7 +11,7 @@ defmodule Tiebeam.RustService.Router do
 
   # How long to keep looking without a local server, in milliseconds: its supervisor may be about
   # to restart it.
-  @restart_time 100
+  @restart_grace 100
 
   # The refusals of an instance that stays, in the order in which they are reported.
   @final [:overloaded, :undefined_function]
@@ -28,7 +28,7 @@ defmodule Tiebeam.RustService.Router do
 
     case Handle.locate(request.arguments, request.definition.name) do
       nil ->
-        run(request, attempt, deadline, [], @restart_time)
+        run(request, attempt, deadline, [], @restart_grace)
 
       instance ->
         if request.definition.module == Handle or with_same_settings([instance], request) != [],
@@ -46,11 +46,11 @@ defmodule Tiebeam.RustService.Router do
   def remaining(:infinity), do: :infinity
   def remaining(deadline), do: max(deadline - now(), 0)
 
-  defp run(request, attempt, deadline, refused, patience) do
+  defp run(request, attempt, deadline, refused, grace) do
     if route = find(request, refused) do
       case attempt.(route, deadline) do
         {:failed, reason} when reason in @refusals ->
-          run(request, attempt, deadline, [{route, reason} | refused], patience)
+          run(request, attempt, deadline, [{route, reason} | refused], grace)
 
         result ->
           {route, result}
@@ -62,13 +62,13 @@ defmodule Tiebeam.RustService.Router do
         Server.call_defaults(request.definition.module) != nil and
           not Enum.any?(final, fn {route, _failure} -> route.local? end)
 
-      patience = if starting?, do: @restart_time, else: patience - @poll_interval
+      grace = if starting?, do: @restart_grace, else: grace - @poll_interval
 
-      if patience < 0 or remaining(deadline) == 0 or (final != [] and not starting?) do
+      if grace < 0 or remaining(deadline) == 0 or (final != [] and not starting?) do
         List.first(final, {nil, {:failed, :unavailable}})
       else
         Process.sleep(min(@poll_interval, remaining(deadline)))
-        run(request, attempt, deadline, refused, patience)
+        run(request, attempt, deadline, refused, grace)
       end
     end
   end

@@ -8,10 +8,10 @@ defmodule Tiebeam.RustService.Streaming do
   @compile {:no_warn_undefined, :telemetry}
 
   # Without `:max_demand`, the demand grows between these bounds while the consumer takes less
-  # than `@quick` microseconds per item, so that round trips would dominate.
+  # than `@fast_consumer_threshold` microseconds per item, so that round trips would dominate.
   @initial_demand 32
   @max_demand 8_192
-  @quick 20
+  @fast_consumer_threshold 20
 
   @spec call(Definition.t(), atom, [term], keyword) :: Enumerable.t()
   def call(definition, function, arguments, options) do
@@ -83,7 +83,8 @@ defmodule Tiebeam.RustService.Streaming do
   defp renew_demand(%{consumed: consumed} = state) do
     grow? =
       state.request.max_demand == nil and state.route.batches? and
-        consumed * 2 >= @initial_demand and now() - state.since < consumed * @quick
+        consumed * 2 >= @initial_demand and
+        now() - state.since < consumed * @fast_consumer_threshold
 
     growth = if grow?, do: min(consumed, @max_demand - state.window), else: 0
     Call.demand(state.call, consumed + growth)

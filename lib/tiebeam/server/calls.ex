@@ -9,24 +9,24 @@ defmodule Tiebeam.Server.Calls do
   # - `{from, command}`: a caller, or `nil` if no reply is expected
   # - `{from, request}`: a caller that changes a name or group, with its
   #   `Tiebeam.Registry.Request`
-  # - `{:again, lost, row}`: a registration replayed from a previous core; `lost` is the name that
-  #   the process loses if the core rejects it
-  @type asked ::
+  # - `{:replay, lost, row}`: a registration replayed from a previous core; `lost` is the name
+  #   that the process loses if the core rejects it
+  @type entry ::
           {GenServer.from() | nil, Native.command()}
           | {GenServer.from(), request :: tuple}
-          | {:again, lost :: tuple | nil, row :: tuple | nil}
+          | {:replay, lost :: tuple | nil, row :: tuple | nil}
 
-  defstruct waiting: %{}, next: 0
+  defstruct pending: %{}, next: 0
 
   @doc "Adds a call. Returns its id, which the core echoes in the reply."
-  @spec add(struct, asked) :: {non_neg_integer, struct}
-  def add(%{next: call} = calls, asked),
-    do: {call, %{calls | waiting: Map.put(calls.waiting, call, asked), next: call + 1}}
+  @spec add(struct, entry) :: {non_neg_integer, struct}
+  def add(%{next: call} = calls, entry),
+    do: {call, %{calls | pending: Map.put(calls.pending, call, entry), next: call + 1}}
 
-  @spec pop(struct, non_neg_integer) :: {asked | nil, struct}
+  @spec pop(struct, non_neg_integer) :: {entry | nil, struct}
   def pop(calls, call) do
-    {asked, waiting} = Map.pop(calls.waiting, call)
-    {asked, %{calls | waiting: waiting}}
+    {entry, pending} = Map.pop(calls.pending, call)
+    {entry, %{calls | pending: pending}}
   end
 
   @doc """
@@ -34,9 +34,9 @@ defmodule Tiebeam.Server.Calls do
   others are recovered from the tables.
   """
   @spec take(struct) :: {[{GenServer.from() | nil, term}], struct}
-  def take(%{waiting: waiting} = calls) do
-    asked = for {_call, {_from, _command} = asked} <- Enum.sort(waiting), do: asked
-    {asked, %{calls | waiting: %{}}}
+  def take(%{pending: pending} = calls) do
+    entry = for {_call, {_from, _command} = entry} <- Enum.sort(pending), do: entry
+    {entry, %{calls | pending: %{}}}
   end
 
   @doc """
@@ -44,12 +44,12 @@ defmodule Tiebeam.Server.Calls do
   """
   @spec with_row(struct, Native.change()) :: Native.change()
   def with_row(calls, {:requested, call}) do
-    case Map.fetch!(calls.waiting, call) do
-      {:again, _lost, row} ->
+    case Map.fetch!(calls.pending, call) do
+      {:replay, _lost, row} ->
         {:registered, row}
 
       # Distribution may have started since the request, changing the node name.
-      {_from, {:registry, _command, _pid, _choice, row}} ->
+      {_from, {:registry, _command, _pid, _policy, row}} ->
         {:registered, put_elem(row, 3, node())}
     end
   end
@@ -57,27 +57,33 @@ defmodule Tiebeam.Server.Calls do
   def with_row(_calls, change), do: change
 
   @doc "Converts the core's result for a command or registry request to the caller's reply."
-  @spec reply(Native.command() | (request :: tuple), Native.answer()) :: term
+  @spec reply(Native.command() | (request :: tuple), Native.reply()) :: term
   def reply(:leave, :left), do: :ok
 
-  def reply({:leadership, {:with, command, _options}, timeout}, answer),
-    do: reply({:leadership, command, timeout}, answer)
+  def reply({:leadership, {:with, command, _options}, timeout}, reply),
+    do: reply({:leadership, command, timeout}, reply)
 
   # A singleton's standby waits for bootstrap in the same way as for a quorum.
   def reply({:leadership, command, _timeout}, {:leadership, {:not_founded, _missing}})
       when elem(command, 0) == :acquire and elem(command, 1) == :singleton,
       do: :no_leader
 
-  def reply({:leadership, _command, _timeout}, {:leadership, answer}), do: answer
+  def reply({:leadership, _command, _timeout}, {:leadership, reply}), do: reply
   def reply(_command, :done), do: :ok
-  def reply({:registry, _command, _pid, _choice, _entry}, answer), do: {:error, refusal(answer)}
-  def reply(_command, answer), do: {:error, answer}
 
-  defp refusal({:taken, _pid, _node} = answer), do: {:taken, holder(answer)}
-  defp refusal(:exited), do: :noproc
-  defp refusal({:refused, {:length, part, bytes, limit}}), do: {:too_long, part, bytes, limit}
-  defp refusal({:refused, refusal}), do: refusal
-  defp refusal(answer), do: answer
+  def reply({:registry, _command, _pid, _policy, _entry}, reply),
+    do: {:error, error_reason(reply)}
+
+  def reply(_command, reply), do: {:error, reply}
+
+  defp error_reason({:taken, _pid, _node} = reply), do: {:taken, holder(reply)}
+  defp error_reason(:exited), do: :noproc
+
+  defp error_reason({:refused, {:length, part, bytes, limit}}),
+    do: {:too_long, part, bytes, limit}
+
+  defp error_reason({:refused, reason}), do: reason
+  defp error_reason(reply), do: reply
 
   @doc """
   Sends a reply. Remote replies are sent from a separate process, because a busy connection must
@@ -93,12 +99,12 @@ defmodule Tiebeam.Server.Calls do
   end
 
   @doc "Extracts the name's holder from a result, or returns `nil`."
-  @spec holder(Native.answer()) :: pid | nil
+  @spec holder(Native.reply()) :: pid | nil
   def holder({:taken, pid, _node}) do
     # The pid is in the local table, so it always decodes.
     {:ok, pid} = Codec.decode(pid)
     pid
   end
 
-  def holder(_answer), do: nil
+  def holder(_reply), do: nil
 end

@@ -16,13 +16,13 @@ defmodule Tiebeam.Server.Connections do
   # How long a `join:` node may be unreachable before that is logged, because nodes that start
   # together need some time; and the minimum interval between identical messages. Both in
   # microseconds.
-  @patience 5_000_000
-  @silence 600_000_000
+  @log_grace_period 5_000_000
+  @log_interval 600_000_000
 
-  # `tasks` are `{:dial | :explain | :evict, node}`. `unreached` maps `join` nodes to the time
+  # `tasks` are `{:dial | :explain | :evict, node}`. `unreachable` maps `join` nodes to the time
   # they became unreachable, the last logged reason, and when it was logged.
   @enforce_keys [:join, :reporter]
-  defstruct @enforce_keys ++ [tasks: %{}, unreached: %{}]
+  defstruct @enforce_keys ++ [tasks: %{}, unreachable: %{}]
 
   @spec new(Options.t(), struct) :: struct
   def new(options, reporter), do: %__MODULE__{join: options.join, reporter: reporter}
@@ -33,7 +33,7 @@ defmodule Tiebeam.Server.Connections do
     dials = for {_task, {:dial, dialled}} <- connections.tasks, do: dialled
 
     cond do
-      not Node.alive?() -> missed(connections, node)
+      not Node.alive?() -> dial_failed(connections, node)
       length(dials) >= @max_dials or node in dials -> connections
       true -> start(connections, {:dial, node}, {Node, :connect, [node]})
     end
@@ -43,14 +43,14 @@ defmodule Tiebeam.Server.Connections do
   @spec evict(struct, node) :: struct
   def evict(connections, node), do: evict(connections, node, {:erlang, :disconnect_node, [node]})
 
-  @doc "Makes `at` close its connection to a dead node."
+  @doc "Makes `observer` close its connection to a dead node."
   @spec evict_at(struct, node, node) :: struct
-  def evict_at(connections, at, node),
-    do: evict(connections, node, {Connection, :disconnect_at, [at, node]})
+  def evict_at(connections, observer, node),
+    do: evict(connections, node, {Connection, :disconnect_at, [observer, node]})
 
-  defp evict(connections, node, what) do
+  defp evict(connections, node, mfa) do
     evictions = Enum.count(connections.tasks, &match?({_task, {:evict, _node}}, &1))
-    if evictions < @max_evictions, do: start(connections, {:evict, node}, what), else: connections
+    if evictions < @max_evictions, do: start(connections, {:evict, node}, mfa), else: connections
   end
 
   defp start(connections, purpose, {module, function, arguments}) do
@@ -59,16 +59,16 @@ defmodule Tiebeam.Server.Connections do
   end
 
   @doc "Handles a task's result. A successful dial is also reported by `:nodeup`."
-  @spec ended(struct, reference, term) :: struct
-  def ended(connections, task, result) do
+  @spec handle_result(struct, reference, term) :: struct
+  def handle_result(connections, task, result) do
     Process.demonitor(task, [:flush])
     {purpose, tasks} = Map.pop!(connections.tasks, task)
     connections = %{connections | tasks: tasks}
 
     case purpose do
-      {:dial, node} when result == false -> missed(connections, node)
-      {:dial, node} -> reached(connections, node)
-      {:explain, node} -> explained(connections, node, result)
+      {:dial, node} when result == false -> dial_failed(connections, node)
+      {:dial, node} -> dial_succeeded(connections, node)
+      {:explain, node} -> log_diagnosis(connections, node, result)
       {:evict, _node} -> connections
     end
   end
@@ -79,16 +79,16 @@ defmodule Tiebeam.Server.Connections do
 
   # Diagnoses an unreachable `join:` node in a separate task, so that the next dial is not
   # delayed. Other nodes are not diagnosed, or every node exit would flood the log.
-  defp missed(connections, node) do
+  defp dial_failed(connections, node) do
     now = Native.now()
-    {since, said, at} = Map.get(connections.unreached, node, {now, nil, 0})
+    {since, logged_reason, logged_at} = Map.get(connections.unreachable, node, {now, nil, 0})
     since = since || now
 
     if node in connections.join do
-      connections = put_unreached(connections, node, {since, said, at})
-      explains? = {:explain, node} in Map.values(connections.tasks)
-      look = {Unreached, :why, [connections.reporter.cluster, node]}
-      if explains?, do: connections, else: start(connections, {:explain, node}, look)
+      connections = put_unreachable(connections, node, {since, logged_reason, logged_at})
+      diagnosing? = {:explain, node} in Map.values(connections.tasks)
+      diagnosis = {Unreached, :diagnose, [connections.reporter.cluster, node]}
+      if diagnosing?, do: connections, else: start(connections, {:explain, node}, diagnosis)
     else
       connections
     end
@@ -96,27 +96,29 @@ defmodule Tiebeam.Server.Connections do
 
   # Logs the reason after a grace period and then at long intervals, unless the node has connected
   # in the meantime.
-  defp explained(connections, node, why) do
+  defp log_diagnosis(connections, node, reason) do
     now = Native.now()
-    {since, said, at} = connections.unreached[node]
+    {since, logged_reason, logged_at} = connections.unreachable[node]
 
-    lasts? = since != nil and now - since >= @patience
+    persistent? = since != nil and now - since >= @log_grace_period
 
-    if lasts? and node not in Node.list(:connected) and (why != said or now - at >= @silence) do
-      Reporter.publish(connections.reporter, {:unreached, node, why})
-      put_unreached(connections, node, {since, why, now})
+    if persistent? and node not in Node.list(:connected) and
+         (reason != logged_reason or now - logged_at >= @log_interval) do
+      Reporter.publish(connections.reporter, {:unreached, node, reason})
+      put_unreachable(connections, node, {since, reason, now})
     else
       connections
     end
   end
 
-  defp reached(%{unreached: unreached} = connections, node) when is_map_key(unreached, node) do
-    {_since, said, at} = unreached[node]
-    put_unreached(connections, node, {nil, said, at})
+  defp dial_succeeded(%{unreachable: unreachable} = connections, node)
+       when is_map_key(unreachable, node) do
+    {_since, logged_reason, logged_at} = unreachable[node]
+    put_unreachable(connections, node, {nil, logged_reason, logged_at})
   end
 
-  defp reached(connections, _node), do: connections
+  defp dial_succeeded(connections, _node), do: connections
 
-  defp put_unreached(connections, node, state),
-    do: %{connections | unreached: Map.put(connections.unreached, node, state)}
+  defp put_unreachable(connections, node, state),
+    do: %{connections | unreachable: Map.put(connections.unreachable, node, state)}
 end

@@ -3,18 +3,18 @@ defmodule Tiebeam.Server.Contacts do
   # Tells the core which nodes may already be in a Raft group, so that it does not bootstrap a
   # second one. Each discovery keeps its latest result in the table, where a new core finds it.
 
-  import Tiebeam.Table, only: [members_of: 1, served: 2]
+  import Tiebeam.Table, only: [members_of: 1, if_running: 2]
 
   alias Tiebeam.{Native, Options, Table}
 
   # How long a discovery that only listens, such as gossip, counts as searching, in milliseconds.
   # Running nodes connect as soon as they hear this one. A Rust node uses the same value.
-  @listen 1_000
+  @listen_period 1_000
 
   @doc "Records the result of the calling discovery: whether it is missing, and the names found."
-  @spec searched(Tiebeam.name(), searching? :: boolean, [String.t()]) :: :ok
-  def searched(cluster, searching?, names) do
-    served(:ok, fn ->
+  @spec put_results(Tiebeam.name(), searching? :: boolean, [String.t()]) :: :ok
+  def put_results(cluster, searching?, names) do
+    if_running(:ok, fn ->
       :ets.insert(members_of(cluster), {{:search, self()}, searching?, names})
       notify(cluster, [])
     end)
@@ -23,12 +23,12 @@ defmodule Tiebeam.Server.Contacts do
   @doc "Reports that a node is known not to be running."
   @spec not_running(Tiebeam.name(), node) :: :ok
   def not_running(cluster, node),
-    do: served(:ok, fn -> notify(cluster, not_running: Atom.to_string(node)) end)
+    do: if_running(:ok, fn -> notify(cluster, not_running: Atom.to_string(node)) end)
 
   defp notify(cluster, contacts) do
     server = Process.whereis(Table.process(cluster))
-    founding? = Table.Readiness.get(cluster) in [:founding, :alone]
-    if server && founding?, do: send(server, {:tiebeam_contacts, contacts})
+    bootstrapping? = Table.Readiness.get(cluster) in [:founding, :alone]
+    if server && bootstrapping?, do: send(server, {:tiebeam_contacts, contacts})
     :ok
   end
 
@@ -40,7 +40,9 @@ defmodule Tiebeam.Server.Contacts do
   def start(core, options) do
     # A non-distributed node cannot reach any Raft group.
     if Node.alive?() and Options.leadership?(options) do
-      if listens?(options), do: Process.send_after(self(), {:tiebeam_contacts, []}, @listen)
+      if listens?(options),
+        do: Process.send_after(self(), {:tiebeam_contacts, []}, @listen_period)
+
       report(core, options, [])
     end
 
@@ -61,7 +63,7 @@ defmodule Tiebeam.Server.Contacts do
 
     searching? =
       length(results) < length(options.discovery) or List.keymember?(results, true, 0) or
-        (listens?(options) and now < @listen * 1000)
+        (listens?(options) and now < @listen_period * 1000)
 
     found = for {_searching?, names} <- results, name <- names, do: {:found, name}
     Native.contacts(core.cluster, now, [{:searching, searching?} | found] ++ contacts)

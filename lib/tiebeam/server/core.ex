@@ -11,21 +11,21 @@ defmodule Tiebeam.Server.Core do
   # Minimum interval between registry messages, in microseconds. The first registration is sent
   # immediately and later ones are batched, because a message costs this node and its peers as
   # much as several registrations.
-  @gather 1_000
+  @batch_interval 1_000
 
-  # The interval after a turn with at least `@many` requests. More are then queued, and fewer
-  # messages serve the callers better.
-  @gather_many 5_000
-  @many 32
+  # The interval after a turn with at least `@busy_threshold` requests. More are then queued, and
+  # fewer messages serve the callers better.
+  @busy_batch_interval 5_000
+  @busy_threshold 32
 
   # Maximum number of events per NIF call, whose cost grows with the events that it leaves over.
   @max_events 512
 
   # `cluster` is the NIF resource, and `node` the node name that it was created for. Its time is
-  # in microseconds since `origin`. `flushed` is when registrations were last sent. `timer` is
+  # in microseconds since `origin`. `flushed_at` is when registrations were last sent. `timer` is
   # `{deadline, timer}`. `heir` is the process that frees the core if the server is killed.
   @enforce_keys [:cluster, :node, :origin, :heir]
-  defstruct @enforce_keys ++ [:timer, flushed: -@gather]
+  defstruct @enforce_keys ++ [:timer, flushed_at: -@batch_interval]
 
   @spec new(Native.settings(), origin :: non_neg_integer) :: struct
   def new(settings, origin) do
@@ -60,7 +60,7 @@ defmodule Tiebeam.Server.Core do
   defp close(cluster), do: if(Native.current?(cluster), do: Native.close(cluster))
 
   @doc "Records that the timer has fired."
-  def woken(core), do: %{core | timer: nil}
+  def clear_timer(core), do: %{core | timer: nil}
 
   @doc """
   Cancels the timer of a retired core and frees its memory. A core created by a previous NIF is
@@ -74,96 +74,102 @@ defmodule Tiebeam.Server.Core do
   end
 
   @doc """
-  Feeds events to the core and passes its effects to `carry_out`, which returns any follow-up
+  Feeds events to the core and passes its effects to `perform`, which returns any follow-up
   events.
   """
   @spec turn(struct, [Native.event()], host, (Native.ready(), host -> {[Native.event()], host})) ::
           {struct, host}
         when host: term
-  def turn(core, events, host, carry_out) do
+  def turn(core, events, host, perform) do
     now = Native.now() - core.origin
     # Under load, registry messages are batched.
-    own = Enum.count(events, &own?/1)
-    gather? = own > 0 and now - core.flushed < if(own < @many, do: @gather, else: @gather_many)
+    local = Enum.count(events, &local?/1)
+
+    batch? =
+      local > 0 and
+        now - core.flushed_at <
+          if(local < @busy_threshold, do: @batch_interval, else: @busy_batch_interval)
 
     # A turn that only handles peer messages, such as acknowledgements, must not delay the next
     # registration.
-    core = if not gather? and (own > 0 or events == []), do: %{core | flushed: now}, else: core
-    events = if gather?, do: events, else: events ++ [:woke]
+    core =
+      if not batch? and (local > 0 or events == []), do: %{core | flushed_at: now}, else: core
 
-    {deadline, host} = step_all(core.cluster, now, events, host, carry_out)
+    events = if batch?, do: events, else: events ++ [:woke]
+
+    {deadline, host} = step_all(core.cluster, now, events, host, perform)
 
     core =
       cond do
-        deadline == nil or deadline > now -> wake_at(core, deadline)
-        gather? -> wake_at(core, core.flushed + @gather)
+        deadline == nil or deadline > now -> set_timer(core, deadline)
+        batch? -> set_timer(core, core.flushed_at + @batch_interval)
         # The core has more work, but yields to other messages first.
-        true -> wake_at(core, now)
+        true -> set_timer(core, now)
       end
 
     {core, host}
   end
 
-  defp step_all(cluster, now, events, host, carry_out) when length(events) <= @max_events,
-    do: step(cluster, now, events, host, carry_out)
+  defp step_all(cluster, now, events, host, perform) when length(events) <= @max_events,
+    do: step(cluster, now, events, host, perform)
 
-  defp step_all(cluster, now, events, host, carry_out) do
+  defp step_all(cluster, now, events, host, perform) do
     for chunk <- Enum.chunk_every(events, @max_events), reduce: {nil, host} do
-      {_deadline, host} -> step(cluster, now, chunk, host, carry_out)
+      {_deadline, host} -> step(cluster, now, chunk, host, perform)
     end
   end
 
-  defp step(cluster, now, events, host, carry_out) do
+  defp step(cluster, now, events, host, perform) do
     {ready, deadline, rest} = Native.step_briefly(cluster, now, events)
-    {caused, host} = carry_out.(ready, host)
+    {follow_ups, host} = perform.(ready, host)
 
-    case {caused, rest} do
+    case {follow_ups, rest} do
       {[], []} ->
         {deadline, host}
 
-      {caused, []} ->
-        step(cluster, now, caused, host, carry_out)
+      {follow_ups, []} ->
+        step(cluster, now, follow_ups, host, perform)
 
       # The time slice ran out. Another brief step is cheaper than a round trip to a dirty
       # scheduler.
-      {caused, rest} when length(rest) < length(events) ->
-        step(cluster, now, caused ++ rest, host, carry_out)
+      {follow_ups, rest} when length(rest) < length(events) ->
+        step(cluster, now, follow_ups ++ rest, host, perform)
 
-      {caused, rest} ->
-        step_long(cluster, now, caused ++ rest, host, carry_out)
+      {follow_ups, rest} ->
+        step_long(cluster, now, follow_ups ++ rest, host, perform)
     end
   end
 
-  defp step_long(cluster, now, events, host, carry_out) do
+  defp step_long(cluster, now, events, host, perform) do
     {ready, deadline} = Native.step(cluster, now, events)
 
-    case carry_out.(ready, host) do
+    case perform.(ready, host) do
       {[], host} -> {deadline, host}
-      {caused, host} -> step(cluster, now, caused, host, carry_out)
+      {follow_ups, host} -> step(cluster, now, follow_ups, host, perform)
     end
   end
 
   # Whether an event concerns a local entry or request.
-  defp own?({:asked, _call, command}) when is_tuple(command),
+  defp local?({:asked, _call, command}) when is_tuple(command),
     do: elem(command, 0) not in [:set_metadata, :broadcast]
 
-  defp own?({:claimed, _row, _claim}), do: true
-  defp own?({:exited, _pid}), do: true
-  defp own?(_event), do: false
+  defp local?({:claimed, _row, _claim}), do: true
+  defp local?({:exited, _pid}), do: true
+  defp local?(_event), do: false
 
   # Timers have millisecond resolution, so the deadline is rounded up. An earlier timer is kept,
   # because deadlines are often postponed.
-  defp wake_at(%{timer: {early, _timer}} = core, deadline)
-       when is_integer(deadline) and early <= deadline,
+  defp set_timer(%{timer: {current, _timer}} = core, deadline)
+       when is_integer(deadline) and current <= deadline,
        do: core
 
-  defp wake_at(core, nil), do: cancel_timer(core)
+  defp set_timer(core, nil), do: cancel_timer(core)
 
-  defp wake_at(core, deadline) do
+  defp set_timer(core, deadline) do
     # Timers stop while the machine is suspended. The core detects missed deadlines on the first
     # message after it resumes.
-    left = core.origin + deadline - Native.now()
-    at = -Integer.floor_div(-(System.monotonic_time(:microsecond) + left), 1000)
+    remaining = core.origin + deadline - Native.now()
+    at = -Integer.floor_div(-(System.monotonic_time(:microsecond) + remaining), 1000)
     %{cancel_timer(core) | timer: {deadline, :erlang.start_timer(at, self(), :wake, abs: true)}}
   end
 

@@ -13,35 +13,37 @@ defmodule Tiebeam.Server.Mailbox do
   # `map_get` must not fail in a `receive` guard. OTP 25 keeps the missing key as the exception
   # value, although the key points into a message that may be freed. With a remote pid, the next
   # garbage collection can then crash the VM.
-  defguardp is_watched(guests, pid, monitor)
-            when is_map_key(guests, pid) and :erlang.map_get(pid, guests) == monitor
+  defguardp is_watched(remote_holders, pid, monitor)
+            when is_map_key(remote_holders, pid) and
+                   :erlang.map_get(pid, remote_holders) == monitor
 
   @doc "Returns `messages` (given newest first) and those queued behind them, oldest first."
   @spec take([term], Tiebeam.Server.Observations.t(), names :: struct) :: [term]
-  def take(messages, observations, names) do
-    messages |> drain(@max_batch - length(messages), observations, names) |> Enum.reverse()
+  def take(messages, probes, names) do
+    messages |> drain(@max_batch - length(messages), probes, names) |> Enum.reverse()
   end
 
-  defp drain(messages, left, _observations, _names) when left <= 0, do: messages
+  defp drain(messages, remaining, _probes, _names) when remaining <= 0, do: messages
 
-  defp drain(messages, left, observations, names) do
-    %{holders: %{guests: guests, watcher: watcher}, claims: %{counter: counter}} = names
+  defp drain(messages, remaining, probes, names) do
+    %{holders: %{remote_holders: remote_holders, watcher: watcher}, claims: %{counter: counter}} =
+      names
 
     message =
       receive do
         {:claim, ^counter, _row, _command} = message ->
           message
 
-        {:put_off, ^counter, _dead?, _request} = message ->
+        {:deferred, ^counter, _dead?, _request} = message ->
           message
 
-        {:"$gen_call", _from, {:registry, _command, _pid, _choice, _entry}} = message ->
+        {:"$gen_call", _from, {:registry, _command, _pid, _policy, _entry}} = message ->
           message
 
         {:"$gen_call", _from, {:leadership, _command, _timeout, _pid}} = message ->
           message
 
-        {:tiebeam_store, _life, _what} = message ->
+        {:tiebeam_store, _instance_id, _result} = message ->
           message
 
         {:"$tiebeam", _node, bytes} = message when is_binary(bytes) ->
@@ -56,16 +58,17 @@ defmodule Tiebeam.Server.Mailbox do
         {:gone, _node, _creation} = message ->
           message
 
-        {answer, _node} = message when answer in [:reachable, :silent] ->
+        {result, _node} = message when result in [:reachable, :silent] ->
           message
 
-        {asked, _} = message when is_map_key(observations, asked) ->
+        {ref, _} = message when is_map_key(probes, ref) ->
           message
 
         {:exited, ^watcher, _pids} = message ->
           message
 
-        {:DOWN, monitor, :process, pid, _} = message when is_watched(guests, pid, monitor) ->
+        {:DOWN, monitor, :process, pid, _} = message
+        when is_watched(remote_holders, pid, monitor) ->
           message
       after
         0 -> nil
@@ -73,7 +76,7 @@ defmodule Tiebeam.Server.Mailbox do
 
     if message == nil,
       do: messages,
-      else: drain([message | messages], left - weight(message), observations, names)
+      else: drain([message | messages], remaining - weight(message), probes, names)
   end
 
   defp weight({:"$tiebeam", _node, bytes}), do: 1 + div(byte_size(bytes), @batch_bytes)

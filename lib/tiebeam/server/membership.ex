@@ -8,21 +8,21 @@ defmodule Tiebeam.Server.Membership do
 
   # `process` is the server's registered name on all nodes. Each field after `reporter` is the
   # state of the module with that name.
-  @enforce_keys [:cluster, :process, :reporter, :hosts, :connections, :subscribers]
-  defstruct @enforce_keys ++ [observations: %{}]
+  @enforce_keys [:cluster, :process, :reporter, :port_probe, :connections, :subscribers]
+  defstruct @enforce_keys ++ [kernel_probes: %{}]
 
   @spec new(Options.t(), struct) :: struct
   def new(options, reporter) do
     # Includes hidden nodes, because a Rust node may be hidden. Monitoring starts before the nodes
     # are first listed, so none is missed.
     :ok = :net_kernel.monitor_nodes(true, node_type: :all)
-    {:ok, hosts} = Hosts.start_link()
+    {:ok, port_probe} = Hosts.start_link()
 
     %__MODULE__{
       cluster: options.name,
       process: options.process,
       reporter: reporter,
-      hosts: hosts,
+      port_probe: port_probe,
       connections: Connections.new(options, reporter),
       subscribers: Subscribers.new(options)
     }
@@ -34,14 +34,14 @@ defmodule Tiebeam.Server.Membership do
   """
   @spec restart(struct) :: struct
   def restart(%{cluster: cluster} = state),
-    do: forget(%{state | observations: %{}}, Table.Members.list(cluster), :down, :dead)
+    do: forget(%{state | kernel_probes: %{}}, Table.Members.list(cluster), :down, :dead)
 
   @doc """
   Clears the table after this node has left, except for its own row. Reports the other members as
   left.
   """
-  @spec left(struct) :: struct
-  def left(%{cluster: cluster} = state),
+  @spec handle_leave(struct) :: struct
+  def handle_leave(%{cluster: cluster} = state),
     do:
       forget(state, Enum.reject(Table.Members.list(cluster), &(&1.node == node())), :left, :left)
 
@@ -49,8 +49,8 @@ defmodule Tiebeam.Server.Membership do
     for member <- members, reduce: state do
       state ->
         Table.Members.delete(state.cluster, member)
-        gone? = member.status in [:alive, :suspect]
-        if gone?, do: publish(state, {change, %{member | status: status}}), else: state
+        was_up? = member.status in [:alive, :suspect]
+        if was_up?, do: publish(state, {change, %{member | status: status}}), else: state
     end
   end
 
@@ -67,20 +67,20 @@ defmodule Tiebeam.Server.Membership do
   def call(_state, _request, _from), do: nil
 
   @doc "Replaces a `Tiebeam.Hosts` that has exited. The core's timeouts cover its lost probes."
-  @spec restart_hosts(struct) :: struct
-  def restart_hosts(state) do
-    {:ok, hosts} = Hosts.start_link()
-    for node <- Node.list(:connected), do: Hosts.connected(hosts, node)
-    %{state | hosts: hosts}
+  @spec restart_port_probe(struct) :: struct
+  def restart_port_probe(state) do
+    {:ok, port_probe} = Hosts.start_link()
+    for node <- Node.list(:connected), do: Hosts.connected(port_probe, node)
+    %{state | port_probe: port_probe}
   end
 
   @doc "Removes an exited subscriber or a crashed task."
-  @spec ended(struct, monitor :: reference, pid) :: struct
-  def ended(%{connections: %{tasks: tasks}} = state, monitor, _pid)
+  @spec handle_down(struct, monitor :: reference, pid) :: struct
+  def handle_down(%{connections: %{tasks: tasks}} = state, monitor, _pid)
       when is_map_key(tasks, monitor),
       do: %{state | connections: Connections.crashed(state.connections, monitor)}
 
-  def ended(state, _monitor, pid),
+  def handle_down(state, _monitor, pid),
     do: %{state | subscribers: Subscribers.remove(state.subscribers, pid)}
 
   # ---- events for the core
@@ -94,12 +94,12 @@ defmodule Tiebeam.Server.Membership do
   end
 
   defp connected(state, node, visible?) do
-    Hosts.connected(state.hosts, node)
+    Hosts.connected(state.port_probe, node)
 
     # A hidden member must send the first hello, because peers assume that it is a tool. It cannot
     # distinguish tools from members itself.
-    speaks_first? = not visible? and Connection.hidden?()
-    [{:connected, node, visible?} | if(speaks_first?, do: [hidden: node], else: [])]
+    initiates? = not visible? and Connection.hidden?()
+    [{:connected, node, visible?} | if(initiates?, do: [hidden: node], else: [])]
   end
 
   @doc "Converts a message to core events. Returns no events if it is not for the core."
@@ -113,16 +113,16 @@ defmodule Tiebeam.Server.Membership do
   def event({:nodedown, node, _info}, state),
     do:
       {[disconnected: node],
-       %{state | observations: Observations.forget(state.observations, node)}}
+       %{state | kernel_probes: Observations.forget(state.kernel_probes, node)}}
 
-  def event({:gone, _node, _creation} = answer, state), do: {[answer], state}
+  def event({:gone, _node, _creation} = result, state), do: {[result], state}
 
-  def event({answer, _node} = event, state) when answer in [:reachable, :silent],
+  def event({result, _node} = event, state) when result in [:reachable, :silent],
     do: {[event], state}
 
-  def event({asked, _reply}, state) when is_map_key(state.observations, asked) do
-    {{node, probe}, observations} = Observations.answered(asked, state.observations)
-    {[{:observed, node, probe}], %{state | observations: observations}}
+  def event({ref, _reply}, state) when is_map_key(state.kernel_probes, ref) do
+    {{node, probe}, probes} = Observations.complete(ref, state.kernel_probes)
+    {[{:observed, node, probe}], %{state | kernel_probes: probes}}
   end
 
   # A node whose kernel was probed has no cluster server.
@@ -134,7 +134,7 @@ defmodule Tiebeam.Server.Membership do
   # ---- effects
 
   @doc "Performs an effect that involves connections or other nodes."
-  def act({:send, node, bytes}, state) do
+  def perform({:send, node, bytes}, state) do
     case :erlang.send({state.process, node}, {:"$tiebeam", node(), bytes}, [
            :noconnect,
            :nosuspend
@@ -146,18 +146,21 @@ defmodule Tiebeam.Server.Membership do
     end
   end
 
-  def act({:observe, node, probe}, state),
-    do: %{state | observations: Observations.ask(state.observations, state.process, node, probe)}
+  def perform({:observe, node, probe}, state),
+    do: %{
+      state
+      | kernel_probes: Observations.start(state.kernel_probes, state.process, node, probe)
+    }
 
-  def act({:ask_host, node, creation, linger}, state) do
-    Hosts.ask(state.hosts, node, creation, linger)
+  def perform({:ask_host, node, creation, linger}, state) do
+    Hosts.probe(state.port_probe, node, creation, linger)
     state
   end
 
-  def act({:evict, node}, state),
+  def perform({:evict, node}, state),
     do: %{state | connections: Connections.evict(state.connections, node)}
 
-  def act({:evict_at, at, node}, state),
+  def perform({:evict_at, at, node}, state),
     do: %{state | connections: Connections.evict_at(state.connections, at, node)}
 
   # ---- notifications
@@ -179,7 +182,7 @@ defmodule Tiebeam.Server.Membership do
 
     case Event.from_notice(notice) do
       nil -> state
-      event -> %{state | subscribers: Subscribers.tell(state.subscribers, event)}
+      event -> %{state | subscribers: Subscribers.notify(state.subscribers, event)}
     end
   end
 end

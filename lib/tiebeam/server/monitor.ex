@@ -22,23 +22,23 @@ defmodule Tiebeam.Server.Monitor do
   # The VM kills a process that waits in code that was replaced twice. A hibernating process wakes
   # in the current code.
   @spec wait(pid, reference, reference) :: no_return
-  defp wait(server, ended, monitor),
-    do: :erlang.hibernate(__MODULE__, :serve, [server, ended, monitor])
+  defp wait(server, server_monitor, monitor),
+    do: :erlang.hibernate(__MODULE__, :serve, [server, server_monitor, monitor])
 
   @doc false
-  def serve(server, ended, monitor) do
+  def serve(server, server_monitor, monitor) do
     receive do
       {:DOWN, ^monitor, :process, object, reason} ->
         send(server, {:DOWN, self(), :process, object, reason})
 
-      {:DOWN, ^ended, :process, _server, _reason} ->
+      {:DOWN, ^server_monitor, :process, _server, _reason} ->
         :ok
 
       :stop ->
         :ok
 
       _other ->
-        wait(server, ended, monitor)
+        wait(server, server_monitor, monitor)
     end
   end
 

@@ -28,13 +28,13 @@ defmodule Tiebeam.Server.Question do
   @doc """
   Returns the reply, `:later` if another process will reply, or a request to submit to the core.
   """
-  @spec answer(term, GenServer.from(), Tiebeam.name(), Leadership.Question.waiting()) ::
+  @spec handle(term, GenServer.from(), Tiebeam.name(), Leadership.Question.counter()) ::
           {:reply, term} | :later | {:ask, tuple}
-  def answer(request, from, cluster, waiting) do
-    with {:change, verb, scope, name, pid, meta} <- Registry.Question.parse(request),
-         {:ok, pid} <- answerable(cluster, verb, {scope, name}, pid, from),
+  def handle(request, from, cluster, in_flight) do
+    with {:change, operation, scope, name, pid, meta} <- Registry.Question.parse(request),
+         {:ok, pid} <- authorize(cluster, operation, {scope, name}, pid, from),
          {:ok, request} <-
-           Registry.request(verb, scope, name, pid, meta, Registry.conflict(cluster)) do
+           Registry.request(operation, scope, name, pid, meta, Registry.conflict(cluster)) do
       {:ask, request}
     else
       {:read, read} ->
@@ -48,12 +48,12 @@ defmodule Tiebeam.Server.Question do
         {:reply, {:error, {:invalid, Registry.describe(reason)}}}
 
       nil ->
-        Leadership.Question.answer(request, from, cluster, waiting)
+        Leadership.Question.handle(request, from, cluster, in_flight)
     end
   end
 
   # Only the current holder's node, or this node, may unregister a name.
-  defp answerable(cluster, :unregister, key, nil, {caller, _tag}) do
+  defp authorize(cluster, :unregister, key, nil, {caller, _tag}) do
     case Registry.Scopes.lookup(cluster, Registry.Name.normalize(key)) do
       [{_key, pid, _meta, owner}]
       when node(caller) != node() and node(pid) != node(caller) and
@@ -68,15 +68,15 @@ defmodule Tiebeam.Server.Question do
     end
   end
 
-  defp answerable(_cluster, :leave, _key, pid, {caller, _tag})
+  defp authorize(_cluster, :leave, _key, pid, {caller, _tag})
        when node(caller) != node() and node(pid) != node(caller),
        do: {:error, {:not_theirs, pid, node(pid)}}
 
   # A remote node may register its processes here only if it has no registry of its own. Local
   # processes can always be registered.
-  defp answerable(_cluster, _verb, _key, pid, _from) when node(pid) == node(), do: {:ok, pid}
+  defp authorize(_cluster, _operation, _key, pid, _from) when node(pid) == node(), do: {:ok, pid}
 
-  defp answerable(cluster, _verb, _key, pid, {caller, _tag}) when node(pid) == node(caller) do
+  defp authorize(cluster, _operation, _key, pid, {caller, _tag}) when node(pid) == node(caller) do
     case Table.Members.get(cluster, node(pid)) do
       %Member{kind: kind, status: status} when kind != :plain and status in [:alive, :suspect] ->
         {:error, {:not_local, pid, node(pid)}}
@@ -86,5 +86,6 @@ defmodule Tiebeam.Server.Question do
     end
   end
 
-  defp answerable(_cluster, _verb, _key, pid, _from), do: {:error, {:not_local, pid, node(pid)}}
+  defp authorize(_cluster, _operation, _key, pid, _from),
+    do: {:error, {:not_local, pid, node(pid)}}
 end

@@ -35,7 +35,7 @@ defmodule Tiebeam.Server.Subscribers do
       :ets.insert(Table.members_of(subscribers.name), {{:subscriber, pid}})
       {:ok, %{subscribers | processes: Map.put(processes, pid, {Monitor.start(pid), 0})}}
     else
-      refusal -> {refusal, subscribers}
+      error -> {error, subscribers}
     end
   end
 
@@ -60,11 +60,14 @@ defmodule Tiebeam.Server.Subscribers do
     %{subscribers | processes: processes}
   end
 
-  @spec tell(struct, Event.t()) :: struct
-  def tell(subscribers, event),
-    do: %{subscribers | processes: Map.new(subscribers.processes, &tell(&1, event, subscribers))}
+  @spec notify(struct, Event.t()) :: struct
+  def notify(subscribers, event),
+    do: %{
+      subscribers
+      | processes: Map.new(subscribers.processes, &notify(&1, event, subscribers))
+    }
 
-  defp tell({pid, {monitor, missed}}, event, %{name: name, identity: identity}) do
+  defp notify({pid, {monitor, missed}}, event, %{name: name, identity: identity}) do
     if local?(pid) do
       send(pid, {:tiebeam, name, event})
       {pid, {monitor, 0}}
@@ -73,8 +76,8 @@ defmodule Tiebeam.Server.Subscribers do
       missed =
         if missed > 0 and sent?(pid, {:tiebeam, identity, {:missed, missed}}), do: 0, else: missed
 
-      told? = missed == 0 and sent?(pid, {:tiebeam, identity, event})
-      {pid, {monitor, if(told?, do: 0, else: missed + 1)}}
+      sent? = missed == 0 and sent?(pid, {:tiebeam, identity, event})
+      {pid, {monitor, if(sent?, do: 0, else: missed + 1)}}
     end
   end
 

@@ -22,10 +22,10 @@ defmodule Tiebeam.Services.Filter do
   def new!(options) do
     %{tag: tag, meta: meta, status: status, scope: scope} = Arguments.options!(options, @defaults)
     tags = List.wrap(tag)
-    if List.improper?(tags), do: refuse(:tag, tag)
-    unless is_map(meta), do: refuse(:meta, meta)
-    unless status in [:alive, :suspect, :any], do: refuse(:status, status)
-    unless is_atom(scope), do: refuse(:scope, scope)
+    if List.improper?(tags), do: invalid!(:tag, tag)
+    unless is_map(meta), do: invalid!(:meta, meta)
+    unless status in [:alive, :suspect, :any], do: invalid!(:status, status)
+    unless is_atom(scope), do: invalid!(:scope, scope)
 
     name =
       with {:ok, name} <- Keyword.fetch(options, :name), do: {:name, name}, else: (:error -> :any)
@@ -34,29 +34,29 @@ defmodule Tiebeam.Services.Filter do
   end
 
   @doc "Returns whether a service matches the filter. Ignores the scope."
-  @spec passes?(t, Service.t() | nil) :: boolean
-  def passes?(_filter, nil), do: false
+  @spec matches?(t, Service.t() | nil) :: boolean
+  def matches?(_filter, nil), do: false
 
-  def passes?(filter, service) do
+  def matches?(filter, service) do
     filter.name in [:any, {:name, service.name}] and
       filter.status in [:any, service.status] and
       Enum.all?(filter.tags, &Selection.tag?(service.tags, &1)) and
-      has?(service.meta, filter.meta)
+      contains?(service.meta, filter.meta)
   end
 
-  defp has?(_meta, wanted) when wanted == %{}, do: true
+  defp contains?(_meta, expected) when expected == %{}, do: true
 
-  defp has?(%{} = meta, wanted) do
+  defp contains?(%{} = meta, expected) do
     # The filter's metadata may be a struct, which is not enumerable.
-    wanted
+    expected
     |> Map.to_list()
     |> Enum.all?(fn {key, value} ->
       is_map_key(meta, key) and :erlang.map_get(key, meta) === value
     end)
   end
 
-  defp has?(_meta, _wanted), do: false
+  defp contains?(_meta, _expected), do: false
 
-  defp refuse(key, value),
+  defp invalid!(key, value),
     do: raise(ArgumentError, "the option #{inspect(key)} cannot be #{inspect(value)}")
 end

@@ -43,7 +43,7 @@ defmodule Tiebeam.Services.Watches do
 
     services =
       for {_key, service} <- state.known[filter.scope],
-          Filter.passes?(filter, service),
+          Filter.matches?(filter, service),
           do: service
 
     {{:ok, reference, services}, state}
@@ -60,7 +60,7 @@ defmodule Tiebeam.Services.Watches do
     case Enum.find(state.watches, &match?({_monitor, {^reference, ^pid, _filter}}, &1)) do
       {monitor, _watch} ->
         Process.demonitor(monitor, [:flush])
-        ended(state, monitor)
+        handle_down(state, monitor)
 
       nil ->
         state
@@ -68,7 +68,7 @@ defmodule Tiebeam.Services.Watches do
   end
 
   @doc "Removes a watch whose process has exited, or that `unwatch/3` cancelled."
-  def ended(state, monitor) do
+  def handle_down(state, monitor) do
     {{reference, _pid, filter}, watches} = Map.pop!(state.watches, monitor)
     :ets.delete(Table.members_of(state.cluster), {:service_watch, reference})
     watched? = Enum.any?(watches, fn {_monitor, {_, _, other}} -> other.scope == filter.scope end)
@@ -81,40 +81,40 @@ defmodule Tiebeam.Services.Watches do
     service =
       with [{_key, meta, owner}] <-
              :ets.lookup(Table.groups_of(state.cluster), {scope, Key.from_name(name), pid}),
-           do: Service.of_row(state.cluster, {name, pid, meta, owner}),
+           do: Service.from_row(state.cluster, {name, pid, meta, owner}),
            else: ([] -> nil)
 
-    tell(state, scope, {name, pid}, service)
+    notify(state, scope, {name, pid}, service)
   end
 
   def changed(state, _key), do: state
 
   @doc "Rechecks all services, because a member's status, or any row, may have changed."
-  def look(%{known: known} = state) when known == %{}, do: state
+  def refresh(%{known: known} = state) when known == %{}, do: state
 
-  def look(state) do
+  def refresh(state) do
     for {scope, known} <- state.known, services = services(state.cluster, scope), reduce: state do
       state ->
         known
         |> Map.merge(services)
-        |> Enum.reduce(state, fn {key, _}, state -> tell(state, scope, key, services[key]) end)
+        |> Enum.reduce(state, fn {key, _}, state -> notify(state, scope, key, services[key]) end)
     end
   end
 
   defp services(cluster, scope) do
     for row <- Group.rows(cluster, scope, :any),
-        service = Service.of_row(cluster, row),
+        service = Service.from_row(cluster, row),
         into: %{} do
       {{service.name, service.pid}, service}
     end
   end
 
-  defp tell(state, scope, key, service) do
-    {was, known} = Map.pop(state.known[scope], key)
+  defp notify(state, scope, key, service) do
+    {previous, known} = Map.pop(state.known[scope], key)
 
     for {_monitor, {reference, pid, %Filter{scope: ^scope} = filter}} <- state.watches,
-        {change, told} <- difference(filter, was, service) do
-      send(pid, {:tiebeam, state.cluster, {:service, reference, change, told}})
+        {change, reported} <- difference(filter, previous, service) do
+      send(pid, {:tiebeam, state.cluster, {:service, reference, change, reported}})
     end
 
     known = if service, do: Map.put(known, key, service), else: known
@@ -123,11 +123,11 @@ defmodule Tiebeam.Services.Watches do
 
   defp difference(_filter, same, same), do: []
 
-  defp difference(filter, was, service) do
-    case {Filter.passes?(filter, was), Filter.passes?(filter, service)} do
+  defp difference(filter, previous, service) do
+    case {Filter.matches?(filter, previous), Filter.matches?(filter, service)} do
       {false, true} -> [up: service]
       {true, true} -> [changed: service]
-      {true, false} -> [down: was]
+      {true, false} -> [down: previous]
       {false, false} -> []
     end
   end

@@ -20,8 +20,8 @@ defmodule Tiebeam.Singleton.Eventual do
   Records the caller as the local singleton process, which is notified of table changes. A node
   has one per name.
   """
-  @spec enrol(Tiebeam.name(), Registry.name()) :: :ok | {:error, {:already_started, pid}}
-  def enrol(cluster, name) do
+  @spec init(Tiebeam.name(), Registry.name()) :: :ok | {:error, {:already_started, pid}}
+  def init(cluster, name) do
     with {:error, pid} <- Table.Managers.put_new(cluster, :singleton, name, {self(), %Policy{}}),
          do: {:error, {:already_started, pid}}
   end
@@ -34,26 +34,26 @@ defmodule Tiebeam.Singleton.Eventual do
 
   @doc """
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
-  `{reference, answer}`.
+  `{reference, reply}`.
   """
-  @spec ask(Native.keeper_action(), Keeper.server(), options :: map) ::
-          {reference, Keeper.question()}
-  def ask({:claim, 0, _wait, _in_line}, _server, options),
+  @spec request(Native.reconciler_action(), Keeper.server(), options :: map) ::
+          {reference, Keeper.request()}
+  def request({:claim, 0, _timeout, _queue?}, _server, options),
     do: {claim(options.cluster, options.name, options.metadata), {:claim, 0}}
 
-  def ask({:give_back, 0, token, _wait}, _server, options),
-    do: {give_back(options.cluster, options.name), {:give_back, 0, token}}
+  def request({:give_back, 0, token, _timeout}, _server, options),
+    do: {release(options.cluster, options.name), {:give_back, 0, token}}
 
   @doc "Converts a reply to a reconciler event."
-  defdelegate answered(question, answer), to: Placement.Eventual
+  defdelegate to_event(request, reply), to: Placement.Eventual
 
-  @doc "Registers the name for the caller, which receives `{reference, answer}`."
+  @doc "Registers the name for the caller, which receives `{reference, reply}`."
   @spec claim(Tiebeam.name(), Registry.name(), Registry.metadata()) :: reference
   def claim(cluster, name, metadata), do: Placement.Eventual.claim(cluster, key(name), metadata)
 
-  @doc "Releases the name if the caller holds it. The caller receives `{reference, answer}`."
-  @spec give_back(Tiebeam.name(), Registry.name()) :: reference
-  def give_back(cluster, name), do: Placement.Eventual.give_back(cluster, key(name))
+  @doc "Releases the name if the caller holds it. The caller receives `{reference, reply}`."
+  @spec release(Tiebeam.name(), Registry.name()) :: reference
+  def release(cluster, name), do: Placement.Eventual.release(cluster, key(name))
 
   # ---- standbys
 
@@ -62,11 +62,11 @@ defmodule Tiebeam.Singleton.Eventual do
   the node has left.
   """
   @spec publish(Tiebeam.name(), Registry.name(), Native.description()) :: boolean
-  def publish(cluster, name, says) do
-    Table.served(false, fn ->
+  def publish(cluster, name, attributes) do
+    Table.if_running(false, fn ->
       # The tables may belong to a new server.
-      :ok = enrol(cluster, name)
-      metadata = says |> Participant.of_native() |> Participant.metadata()
+      :ok = init(cluster, name)
+      metadata = attributes |> Participant.from_native() |> Participant.metadata()
       Group.join(cluster, key(name), self(), metadata) in [:ok, {:error, :left}]
     end)
   end
@@ -74,7 +74,7 @@ defmodule Tiebeam.Singleton.Eventual do
   @doc "Undoes `publish/3`."
   @spec withdraw(Tiebeam.name(), Registry.name()) :: :ok
   def withdraw(cluster, name) do
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       Table.Managers.delete(cluster, :singleton, name, self())
       Group.leave(cluster, key(name), self())
       :ok
@@ -82,17 +82,20 @@ defmodule Tiebeam.Singleton.Eventual do
   end
 
   @doc "Reads the tables as reconciler events. Returns `[]` if the tables are missing."
-  @spec seen(Tiebeam.name(), Registry.name()) :: [Native.keeper_event()]
-  def seen(cluster, name) do
-    Table.served([], fn ->
+  @spec snapshot(Tiebeam.name(), Registry.name()) :: [Native.reconciler_event()]
+  def snapshot(cluster, name) do
+    Table.if_running([], fn ->
       standbys =
-        for {pid, says} <- Group.lookup(cluster, key(name)), is_map(says), do: {pid, says}
+        for {pid, attributes} <- Group.lookup(cluster, key(name)),
+            is_map(attributes),
+            do: {pid, attributes}
 
       participants =
-        for {node, says} <- View.participants(standbys), do: Participant.native(node, says)
+        for {node, attributes} <- View.participants(standbys),
+            do: Participant.to_native(node, attributes)
 
       held = for {pid, nil} <- List.wrap(holder(cluster, name)), do: {0, node(pid)}
-      [{:seen, participants, held, Placement.Eventual.led?(cluster), true, true}]
+      [{:seen, participants, held, Placement.Eventual.has_leader?(cluster), true, true}]
     end)
   end
 end

@@ -2,7 +2,7 @@ defmodule Tiebeam.Singleton.Runner do
   @moduledoc false
   # Starts and stops the child of an active `Tiebeam.Singleton` and runs the user callbacks, so
   # that the singleton never blocks on them. Exits with the child: with `:normal` if it was asked
-  # to stop, otherwise with `{:shutdown, why}`.
+  # to stop, otherwise with `{:shutdown, reason}`.
 
   use GenServer
 
@@ -13,7 +13,7 @@ defmodule Tiebeam.Singleton.Runner do
 
   # How long a child may take to reply to pending calls before it is stopped, in milliseconds,
   # unless its `:shutdown` is a shorter timeout.
-  @drain 5_000
+  @drain_timeout 5_000
 
   # The names of a hung predecessor are hidden shortly after it loses its claim. Until then, a
   # start is retried this many times, at this interval in milliseconds.
@@ -41,9 +41,9 @@ defmodule Tiebeam.Singleton.Runner do
   end
 
   @doc "Publishes the child to callers on all nodes. Also used after the cluster lost its tables."
-  @spec name_child(pid) :: :ok
-  def name_child(runner) do
-    send(runner, :name_child)
+  @spec register_child(pid) :: :ok
+  def register_child(runner) do
+    send(runner, :register_child)
     :ok
   end
 
@@ -66,7 +66,7 @@ defmodule Tiebeam.Singleton.Runner do
   def handle_continue(:start, %{options: options, lease: lease} = runner) do
     case start_child(options.child, Lease.token(lease)) do
       {:ok, child, spec} ->
-        handle_info(:name_child, %{
+        handle_info(:register_child, %{
           runner
           | child: child,
             gate: child && Gate.Server.start(child, lease),
@@ -91,7 +91,7 @@ defmodule Tiebeam.Singleton.Runner do
 
   def handle_info({:stop, reason}, %{reason: nil} = runner) do
     shutdown = shutdown(runner.spec)
-    Gate.Server.drain(runner.gate, min(shutdown, @drain))
+    Gate.Server.drain(runner.gate, min(shutdown, @drain_timeout))
     shut_down(runner.child, shutdown)
     {:noreply, %{runner | reason: reason}}
   end
@@ -114,20 +114,21 @@ defmodule Tiebeam.Singleton.Runner do
 
   def handle_info({{:gate_down, child}, _monitor, :process, _gate, reason}, runner) do
     if runner.reason == nil and Gate.Server.crashed?(reason),
-      do: handle_info(:name_child, %{runner | gate: Gate.Server.start(child, runner.lease)}),
+      do: handle_info(:register_child, %{runner | gate: Gate.Server.start(child, runner.lease)}),
       else: {:noreply, runner}
   end
 
   # The child joins a group, because a name could be lost in a separate conflict. If the cluster
   # is stopped, the singleton repeats this request once it restarts.
-  def handle_info(:name_child, %{options: options, child: child} = runner) when is_pid(child) do
+  def handle_info(:register_child, %{options: options, child: child} = runner)
+      when is_pid(child) do
     metadata = runner.gate && %{gate: runner.gate}
 
     join = fn ->
       Group.join(options.cluster, Singleton.children(options.name), child, metadata)
     end
 
-    with {:error, reason} <- Table.served(:ok, join) do
+    with {:error, reason} <- Table.if_running(:ok, join) do
       name = inspect(options.name)
 
       Logger.warning(

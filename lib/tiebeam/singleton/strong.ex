@@ -12,18 +12,17 @@ defmodule Tiebeam.Singleton.Strong do
   def key(name), do: name
 
   @doc "Returns an error if this node cannot be a standby."
-  @spec enrol(Tiebeam.name(), Registry.name()) :: :ok | {:error, Leadership.no_group()}
-  def enrol(cluster, _name) do
-    with {:error, {:no_group, what_to_do}} <- Leadership.group(cluster),
+  @spec init(Tiebeam.name(), Registry.name()) :: :ok | {:error, Leadership.no_group()}
+  def init(cluster, _name) do
+    with {:error, {:no_group, hint}} <- Leadership.check_configured(cluster),
          do:
-           {:error,
-            {:no_group, what_to_do <> "; a singleton with promise: :eventual needs no voters"}}
+           {:error, {:no_group, hint <> "; a singleton with promise: :eventual needs no voters"}}
   end
 
   @doc "Returns the active node's process and its token, or `nil`."
   @spec holder(Tiebeam.name(), Registry.name()) :: {pid, Leader.token()} | nil
   def holder(cluster, name) do
-    case :ets.lookup(Table.agreed_of(cluster), {:singleton, Key.from_name(name)}) do
+    case :ets.lookup(Table.raft_of(cluster), {:singleton, Key.from_name(name)}) do
       [{_key, token, pid, _meta}] when is_pid(pid) -> {pid, token}
       _ -> nil
     end
@@ -31,17 +30,17 @@ defmodule Tiebeam.Singleton.Strong do
 
   @doc """
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
-  `{reference, answer}`.
+  `{reference, reply}`.
   """
-  @spec ask(Native.keeper_action(), Keeper.server(), options :: map) ::
-          {reference, Keeper.question()}
-  def ask(action, server, options) do
+  @spec request(Native.reconciler_action(), Keeper.server(), options :: map) ::
+          {reference, Keeper.request()}
+  def request(action, server, options) do
     {:ok, bytes} = Name.encode(options.name)
     # `on_passive` must be called before another node can be active, and after the child stopped.
     retain? = options.child != nil and options.on_passive == nil
-    Keeper.ask(action, server, bytes, options.metadata, retain?)
+    Keeper.request(action, server, bytes, options.metadata, retain?)
   end
 
   @doc "Converts a reply to a reconciler event."
-  defdelegate answered(question, answer), to: Keeper
+  defdelegate to_event(request, reply), to: Keeper
 end

@@ -33,7 +33,7 @@ defmodule Tiebeam.StateMachine.Log do
 
   # A checkpoint also follows this many bytes of commands, because a starting replica must replay
   # them all.
-  @point_bytes 4 * 1024 * 1024
+  @checkpoint_bytes 4 * 1024 * 1024
 
   # Maximum storage overhead per batch, in bytes.
   @overhead 512
@@ -43,7 +43,16 @@ defmodule Tiebeam.StateMachine.Log do
   @max_bytes 16 * 1024 * 1024
 
   @enforce_keys [:every]
-  defstruct [:every, :snapshot, revision: 0, count: 0, since: 0, bytes: 0, reached: 0, points: []]
+  defstruct [
+    :every,
+    :snapshot,
+    revision: 0,
+    count: 0,
+    since: 0,
+    bytes: 0,
+    reached: 0,
+    checkpoints: []
+  ]
 
   @typedoc "A reported batch with its decoded commands; `bytes` is their encoded size."
   @type batch :: %{
@@ -74,7 +83,7 @@ defmodule Tiebeam.StateMachine.Log do
           since: non_neg_integer,
           bytes: non_neg_integer,
           reached: non_neg_integer,
-          points: [
+          checkpoints: [
             {count :: pos_integer, revision :: pos_integer, digest :: binary,
              bytes :: pos_integer}
           ]
@@ -142,30 +151,30 @@ defmodule Tiebeam.StateMachine.Log do
       |> Enum.sort_by(& &1.revision)
       |> Enum.dedup_by(& &1.revision)
 
-    if snapshot == nil or whole?(log, batches, snapshot), do: {:ok, batches}, else: :behind
+    if snapshot == nil or complete?(log, batches, snapshot), do: {:ok, batches}, else: :behind
   end
 
   # Whether this replica has applied, or is about to apply, all commands in the snapshot.
-  defp whole?(%{snapshot: %{at: known}}, _batches, %{at: at}) when at <= known, do: true
+  defp complete?(%{snapshot: %{at: known}}, _batches, %{at: at}) when at <= known, do: true
 
-  defp whole?(%{revision: reached} = log, batches, %{revision: revision} = snapshot)
+  defp complete?(%{revision: reached} = log, batches, %{revision: revision} = snapshot)
        when revision > reached,
        do: log.count + count(batches, revision) == snapshot.count
 
-  defp whole?(log, _batches, %{revision: revision, count: count}),
-    do: Enum.any?(log.points, &match?({^count, ^revision, _digest, _bytes}, &1))
+  defp complete?(log, _batches, %{revision: revision, count: count}),
+    do: Enum.any?(log.checkpoints, &match?({^count, ^revision, _digest, _bytes}, &1))
 
   defp count(batches, revision),
     do: Enum.sum(for batch <- batches, batch.revision <= revision, do: length(batch.commands))
 
   @doc "Records that a batch was applied. Returns whether a checkpoint follows it."
-  @spec applied(t, batch) :: {point? :: boolean, t}
+  @spec applied(t, batch) :: {checkpoint? :: boolean, t}
   def applied(log, batch) do
     count = length(batch.commands)
     {since, bytes} = {log.since + count, log.bytes + batch.bytes + @overhead}
-    point? = since >= log.every or bytes >= @point_bytes
+    checkpoint? = since >= log.every or bytes >= @checkpoint_bytes
     log = %{log | revision: batch.revision, count: log.count + count, since: since, bytes: bytes}
-    {point?, if(point?, do: end_interval(log), else: log)}
+    {checkpoint?, if(checkpoint?, do: end_interval(log), else: log)}
   end
 
   @doc "Places a checkpoint after the last batch."
@@ -173,9 +182,9 @@ defmodule Tiebeam.StateMachine.Log do
   def end_interval(log), do: %{log | since: 0, bytes: 0, reached: log.bytes}
 
   @doc "Records the state digest at the checkpoint just reached."
-  @spec point(t, digest :: binary) :: t
-  def point(log, digest),
-    do: %{log | points: [{log.count, log.revision, digest, log.reached} | log.points]}
+  @spec checkpoint(t, digest :: binary) :: t
+  def checkpoint(log, digest),
+    do: %{log | checkpoints: [{log.count, log.revision, digest, log.reached} | log.checkpoints]}
 
   @doc """
   Records a new snapshot. Returns `:diverged` if this replica's state differed at that checkpoint.
@@ -186,13 +195,17 @@ defmodule Tiebeam.StateMachine.Log do
   def snapshot(%{snapshot: %{at: known}} = log, %{at: at}) when at <= known, do: {:ok, log}
 
   def snapshot(log, snapshot) do
-    case List.keyfind(log.points, snapshot.count, 0) do
+    case List.keyfind(log.checkpoints, snapshot.count, 0) do
       {_count, _revision, digest, _bytes} when digest != snapshot.digest ->
         :diverged
 
       _ ->
-        points = for {count, _, _, _} = point <- log.points, count > snapshot.count, do: point
-        {:ok, %{log | snapshot: snapshot, points: points}}
+        checkpoints =
+          for {count, _, _, _} = checkpoint <- log.checkpoints,
+              count > snapshot.count,
+              do: checkpoint
+
+        {:ok, %{log | snapshot: snapshot, checkpoints: checkpoints}}
     end
   end
 
@@ -214,7 +227,8 @@ defmodule Tiebeam.StateMachine.Log do
   # The state fits again, and its snapshot is being written.
   def accepts?(log, _from, to, max), do: to <= max and uncovered(log) < 2 * @max_bytes
 
-  defp uncovered(log), do: log.bytes + Enum.sum(for {_, _, _, bytes} <- log.points, do: bytes)
+  defp uncovered(log),
+    do: log.bytes + Enum.sum(for {_, _, _, bytes} <- log.checkpoints, do: bytes)
 
   @doc "Returns the number of commands in the latest snapshot."
   @spec covered(t) :: non_neg_integer

@@ -13,15 +13,15 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # Maximum number of in-flight batches from this node. Commands that arrive in the meantime form
   # the next batch.
-  @in_flight 4
+  @max_in_flight 4
 
   # Batch limits. The size is below the maximum value size, to leave room for the list encoding.
   @max_batch_bytes 110 * 1024
   @max_batch 1024
 
   # Maximum number and total size of the commands queued for a batch.
-  @max_waiting 4096
-  @max_waiting_bytes 16 * 1024 * 1024
+  @max_queued 4096
+  @max_queued_bytes 16 * 1024 * 1024
 
   # A replica with a longer mailbox cannot keep up. It reloads from the keys, which are fewer.
   @max_messages 20_000
@@ -32,40 +32,42 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # The node that sent the last command before a checkpoint writes the snapshot. If none appears
   # within this many milliseconds, plus up to 100% jitter, any other node writes it.
-  @takeover 5_000
+  @takeover_delay 5_000
 
   # Timeout of requests that do not depend on other nodes, in milliseconds.
   @timeout 5_000
 
   # Polling interval while the cluster is not running, in milliseconds.
-  @retry 100
+  @retry_delay 100
 
   # Polling interval while this node is out of the Raft group, in milliseconds.
-  @stopped 1_000
+  @rejoin_poll_interval 1_000
 
   # - `batches`: this node's unapplied batches by key, with their callers and, once known, their
   #   revision.
-  # - `asked`: pending requests to the cluster server, by reference.
-  # - `waiting`: commands not yet batched, newest first.
-  # - `readers`: queries waiting for the in-flight linearizable read. `later` wait for the next.
+  # - `pending`: pending requests to the cluster server, by reference.
+  # - `queue`: commands not yet batched, newest first.
+  # - `readers`: queries waiting for the in-flight linearizable read. `next_readers` wait for the
+  #   next.
   # - `monitor`: the cluster's monitor, or `nil` while the cluster is not running on this node.
-  # - `fresh?`: the server has just started, so it may lack commands already acknowledged here.
-  # - `first`: the result of `init/1`.
+  # - `catching_up?`: the server has just started, so it may lack commands already acknowledged
+  #   here.
+  # - `initial`: the result of `init/1`.
   # - `oversized`: the last measured size of a state that has outgrown its snapshots, until the
   #   log has room again. A replica that predates a hot upgrade may lack the field.
   @enforce_keys [:cluster, :module, :argument, :name, :prefix, :client, :every]
   defstruct @enforce_keys ++
-              [:state, :log, :monitor, :point, :writer, :timer, takeover: @takeover] ++
+              [:state, :log, :monitor, :checkpoint, :writer, :timer, takeover: @takeover_delay] ++
               [
-                told: [],
-                asked: %{},
+                changes: [],
+                pending: %{},
                 batches: %{},
                 next: 0,
-                waiting: [],
-                waiting_count: 0,
-                waiting_bytes: 0
+                queue: [],
+                queue_length: 0,
+                queue_bytes: 0
               ] ++
-              [readers: [], later: [], fresh?: true, first: nil, oversized: nil]
+              [readers: [], next_readers: [], catching_up?: true, initial: nil, oversized: nil]
 
   @spec start_link(map) :: GenServer.on_start()
   def start_link(options), do: GenServer.start_link(__MODULE__, options, name: options.process)
@@ -86,7 +88,7 @@ defmodule Tiebeam.StateMachine.Replica do
 
     case KV.watch(cluster, prefix) do
       {:ok, _revision} ->
-        {:ok, replica |> load() |> check()}
+        {:ok, replica |> load() |> check_caught_up()}
 
       {:error, :no_group} ->
         {:stop, Leadership.no_group()}
@@ -99,11 +101,11 @@ defmodule Tiebeam.StateMachine.Replica do
   # Loads the latest snapshot and the batches after it. Without a server, the replica keeps its
   # state and retries.
   defp load(replica) do
-    case Table.served(:unserved, fn -> read_keys(replica) end) do
+    case Table.if_running(:unavailable, fn -> read_keys(replica) end) do
       {:ok, since, rows, parts} ->
-        begin(%{replica | monitor: monitor(replica)}, since, rows, parts)
+        restore(%{replica | monitor: monitor(replica)}, since, rows, parts)
 
-      _unserved ->
+      _unavailable ->
         await_server(replica)
     end
   end
@@ -125,7 +127,7 @@ defmodule Tiebeam.StateMachine.Replica do
          do: {:ok, since, rows, parts}
   end
 
-  defp begin(replica, since, rows, parts) do
+  defp restore(replica, since, rows, parts) do
     rows = for {key, value, at} <- rows, at <= since, do: Log.read(replica.prefix, key, value, at)
 
     snapshot =
@@ -133,14 +135,14 @@ defmodule Tiebeam.StateMachine.Replica do
 
     found = if snapshot, do: Snapshot.read(parts, replica.name, snapshot), else: {:ok, nil}
 
-    told =
+    changes =
       for {key, value, at} <- flush(replica.cluster, []),
           at > since,
           do: Log.read(replica.prefix, key, value, at)
 
     cond do
       # A snapshot's chunks are deleted only after a newer one exists, which is then reported.
-      Enum.any?(told, &match?({:snapshot, _}, &1)) ->
+      Enum.any?(changes, &match?({:snapshot, _}, &1)) ->
         load(replica)
 
       found == :gone ->
@@ -152,46 +154,49 @@ defmodule Tiebeam.StateMachine.Replica do
         replica =
           if snapshot,
             do: %{replica | state: replica.module.restore(state)},
-            else: initial(replica)
+            else: reset_state(replica)
 
         log = Log.new(replica.every, snapshot)
         batches = for {:batch, _key, _bytes, _at} = batch <- rows, do: batch
-        {:ok, batches} = Log.next(log, decoded(told ++ batches, log), nil)
+        {:ok, batches} = Log.next(log, decode_batches(changes ++ batches, log), nil)
 
         replica =
-          Map.merge(replica, %{log: log, told: [], point: nil, timer: nil, oversized: nil})
+          Map.merge(replica, %{log: log, changes: [], checkpoint: nil, timer: nil, oversized: nil})
 
-        batches |> Enum.reduce(replica, &apply_batch/2) |> check_size(false) |> settle()
+        batches
+        |> Enum.reduce(replica, &apply_batch/2)
+        |> check_size(false)
+        |> drop_covered_checkpoint()
     end
   end
 
   defp await_server(replica) do
     if replica.monitor, do: Process.demonitor(replica.monitor, [:flush])
-    Process.send_after(self(), :look, @retry)
-    replica = void(%{replica | monitor: nil})
-    if replica.log, do: replica, else: %{initial(replica) | log: Log.new(replica.every, nil)}
+    Process.send_after(self(), :retry, @retry_delay)
+    replica = drop_pending(%{replica | monitor: nil})
+    if replica.log, do: replica, else: %{reset_state(replica) | log: Log.new(replica.every, nil)}
   end
 
   # Drops the requests to an exited server. They will get no reply, and its successor may even be
   # in another Raft group.
-  defp void(replica) do
+  defp drop_pending(replica) do
     for {_key, %{callers: callers}} <- replica.batches,
         from <- callers,
         do: reply(from, {:error, :unknown})
 
-    later = replica.readers ++ replica.later
-    %{replica | asked: %{}, batches: %{}, told: [], readers: [], later: later}
+    next_readers = replica.readers ++ replica.next_readers
+    %{replica | pending: %{}, batches: %{}, changes: [], readers: [], next_readers: next_readers}
   end
 
   # Resets to the initial state. `init/1` is called only once, because it may register a name or
   # read something that later disappears.
-  defp initial(%{first: {:ok, state}} = replica), do: %{replica | state: state}
+  defp reset_state(%{initial: {:ok, state}} = replica), do: %{replica | state: state}
 
-  defp initial(replica) do
+  defp reset_state(replica) do
     case replica.module.init(replica.argument) do
-      {:ok, state} = first ->
+      {:ok, state} = initial ->
         # A replica that predates a hot upgrade may lack the field.
-        Map.merge(replica, %{first: first, state: state})
+        Map.merge(replica, %{initial: initial, state: state})
 
       other ->
         raise ArgumentError,
@@ -221,24 +226,26 @@ defmodule Tiebeam.StateMachine.Replica do
       limit = log_limit(replica, bytes) ->
         {:reply, {:error, {:busy, limit}}, replica}
 
-      replica.waiting_count >= @max_waiting or replica.waiting_bytes > @max_waiting_bytes ->
-        {:reply, {:error, {:busy, @max_waiting}}, replica}
+      replica.queue_length >= @max_queued or replica.queue_bytes > @max_queued_bytes ->
+        {:reply, {:error, {:busy, @max_queued}}, replica}
 
       true ->
-        until = System.monotonic_time(:millisecond) + timeout
-        {:noreply, send_batches(wait(replica, {from, bytes, until}))}
+        deadline = System.monotonic_time(:millisecond) + timeout
+        {:noreply, send_batches(enqueue(replica, {from, bytes, deadline}))}
     end
   end
 
-  def handle_call({:query, query, :local, _timeout}, _from, %{fresh?: false} = replica),
+  def handle_call({:query, query, :local, _timeout}, _from, %{catching_up?: false} = replica),
     do: {:reply, query(replica, query), replica}
 
   def handle_call({:query, query, consistency, timeout}, from, replica) do
     if error = consistency == :linear && no_quorum(replica) do
       {:reply, error, replica}
     else
-      until = System.monotonic_time(:millisecond) + timeout
-      {:noreply, read_next(%{replica | later: [{from, query, until} | replica.later]})}
+      deadline = System.monotonic_time(:millisecond) + timeout
+
+      {:noreply,
+       read_next(%{replica | next_readers: [{from, query, deadline} | replica.next_readers]})}
     end
   end
 
@@ -266,7 +273,7 @@ defmodule Tiebeam.StateMachine.Replica do
   defp shrinks?(_replica, _command), do: false
 
   defp no_quorum(%{cluster: cluster}),
-    do: with(:ok <- Table.served(:ok, fn -> Standalone.check(cluster) end), do: nil)
+    do: with(:ok <- Table.if_running(:ok, fn -> Standalone.check(cluster) end), do: nil)
 
   @impl true
   def handle_info({:tiebeam, cluster, {:kv, :put, key, value, at}}, %{cluster: cluster} = replica) do
@@ -275,9 +282,11 @@ defmodule Tiebeam.StateMachine.Replica do
         {:noreply, replica}
 
       change ->
-        replica = %{replica | told: [change | replica.told]}
+        replica = %{replica | changes: [change | replica.changes]}
         # The reply for this node's own batch follows immediately, so no extra request is needed.
-        if under_way?(replica, key), do: {:noreply, replica}, else: {:noreply, ask_watch(replica)}
+        if in_flight?(replica, key),
+          do: {:noreply, replica},
+          else: {:noreply, request_watch(replica)}
     end
   end
 
@@ -287,34 +296,34 @@ defmodule Tiebeam.StateMachine.Replica do
   # The cluster server crashed, or this node dropped out of the Raft group. In the latter case the
   # server rejects commands, and the replica keeps its state and polls until the node rejoins.
   def handle_info({:tiebeam, cluster, {:kv, :unwatched, _prefix}}, %{cluster: cluster} = replica) do
-    case Table.served(:unserved, fn -> KV.watch(cluster, replica.prefix) end) do
+    case Table.if_running(:unavailable, fn -> KV.watch(cluster, replica.prefix) end) do
       {:error, :stopped} ->
         Process.send_after(
           self(),
           {:tiebeam, cluster, {:kv, :unwatched, replica.prefix}},
-          @stopped
+          @rejoin_poll_interval
         )
 
         {:noreply, replica}
 
       _other ->
-        {:noreply, begin_again(replica)}
+        {:noreply, reload(replica)}
     end
   end
 
   # The cluster was stopped on this node, or is about to restart.
   def handle_info({:DOWN, monitor, :process, _cluster, _reason}, %{monitor: monitor} = replica),
-    do: {:noreply, begin_again(%{replica | monitor: nil})}
+    do: {:noreply, reload(%{replica | monitor: nil})}
 
-  def handle_info(:look, %{monitor: nil} = replica), do: {:noreply, begin_again(replica)}
+  def handle_info(:retry, %{monitor: nil} = replica), do: {:noreply, reload(replica)}
 
   # All changes that the server reported before this reply have already arrived.
-  def handle_info({reference, answer}, %{asked: asked} = replica)
-      when is_map_key(asked, reference) do
-    {what, asked} = Map.pop!(asked, reference)
-    replica = catch_up(%{replica | asked: asked})
+  def handle_info({reference, reply}, %{pending: pending} = replica)
+      when is_map_key(pending, reference) do
+    {kind, pending} = Map.pop!(pending, reference)
+    replica = catch_up(%{replica | pending: pending})
     # Without a server, this reply is discarded like all others.
-    {:noreply, if(replica.monitor, do: answered(replica, what, answer), else: replica)}
+    {:noreply, if(replica.monitor, do: handle_reply(replica, kind, reply), else: replica)}
   end
 
   def handle_info({:DOWN, _monitor, :process, pid, reason}, %{writer: pid} = replica) do
@@ -330,61 +339,61 @@ defmodule Tiebeam.StateMachine.Replica do
 
   def handle_info({:take_over, timer}, %{timer: timer} = replica) do
     replica = %{replica | timer: nil}
-    {:noreply, replica |> write() |> arm()}
+    {:noreply, replica |> write() |> schedule_takeover()}
   end
 
   # Late replies and unexpected messages.
   def handle_info(_message, replica), do: {:noreply, replica}
 
-  defp begin_again(replica),
-    do: replica |> void() |> load() |> check() |> send_batches() |> read_next()
+  defp reload(replica),
+    do: replica |> drop_pending() |> load() |> check_caught_up() |> send_batches() |> read_next()
 
   # The retained state includes all commands acknowledged here.
-  defp check(%{monitor: nil} = replica), do: replica
+  defp check_caught_up(%{monitor: nil} = replica), do: replica
 
   # Detects when the new server has caught up, so that the next query need not wait for that. If
   # this fails, queries issue their own read.
-  defp check(replica) do
+  defp check_caught_up(replica) do
     {_reference, replica} =
-      ask(replica, :check, {:get, replica.prefix <> "snapshot", :linear}, @timeout)
+      request(replica, :check, {:get, replica.prefix <> "snapshot", :linear}, @timeout)
 
-    %{replica | fresh?: true}
+    %{replica | catching_up?: true}
   end
 
-  defp under_way?(replica, key) do
+  defp in_flight?(replica, key) do
     case replica.batches do
-      %{^key => %{reference: reference}} -> is_map_key(replica.asked, reference)
+      %{^key => %{reference: reference}} -> is_map_key(replica.pending, reference)
       _ -> false
     end
   end
 
   # Sends a request to the cluster's server. If the server is down, `:unwatched` will follow.
-  defp ask(%{monitor: nil} = replica, _what, _command, _timeout), do: {nil, replica}
+  defp request(%{monitor: nil} = replica, _kind, _command, _timeout), do: {nil, replica}
 
-  defp ask(replica, what, command, timeout) do
-    reference = Leadership.ask_async(Table.process(replica.cluster), command, timeout)
-    {reference, %{replica | asked: Map.put(replica.asked, reference, what)}}
+  defp request(replica, kind, command, timeout) do
+    reference = Leadership.request_async(Table.process(replica.cluster), command, timeout)
+    {reference, %{replica | pending: Map.put(replica.pending, reference, kind)}}
   rescue
     ArgumentError -> {nil, replica}
   end
 
-  defp ask_watch(replica) do
-    if Enum.any?(replica.asked, &match?({_reference, :watch}, &1)) do
+  defp request_watch(replica) do
+    if Enum.any?(replica.pending, &match?({_reference, :watch}, &1)) do
       replica
     else
-      {_reference, replica} = ask(replica, :watch, {:watch, replica.prefix}, @timeout)
+      {_reference, replica} = request(replica, :watch, {:watch, replica.prefix}, @timeout)
       replica
     end
   end
 
-  defp answered(replica, :watch, _answer), do: replica
-  defp answered(replica, :check, {:value, _}), do: %{replica | fresh?: false}
-  defp answered(replica, :check, _answer), do: replica
+  defp handle_reply(replica, :watch, _reply), do: replica
+  defp handle_reply(replica, :check, {:value, _}), do: %{replica | catching_up?: false}
+  defp handle_reply(replica, :check, _reply), do: replica
 
-  defp answered(replica, {:batch, key}, answer) do
-    case {replica.batches, answer} do
+  defp handle_reply(replica, {:batch, key}, reply) do
+    case {replica.batches, reply} do
       # The batch has already been applied.
-      {batches, _answer} when not is_map_key(batches, key) ->
+      {batches, _reply} when not is_map_key(batches, key) ->
         replica
 
       {%{^key => batch}, {:done, revision}} ->
@@ -393,43 +402,53 @@ defmodule Tiebeam.StateMachine.Replica do
           do: fail(replica, key, {:error, :unknown}),
           else: put_in(replica.batches[key], %{batch | revision: revision})
 
-      {_batches, refused} ->
-        fail(replica, key, Leadership.error(refused))
+      {_batches, error} ->
+        fail(replica, key, Leadership.error(error))
     end
     |> send_batches()
   end
 
-  defp answered(replica, :read, answer) do
+  defp handle_reply(replica, :read, reply) do
     result =
-      case answer do
+      case reply do
         {:value, _} -> :ok
         other -> Leadership.error(other)
       end
 
-    for {from, query, _until} <- replica.readers,
+    for {from, query, _deadline} <- replica.readers,
         do: reply(from, if(result == :ok, do: query(replica, query), else: result))
 
-    read_next(%{replica | readers: [], fresh?: replica.fresh? and result != :ok})
+    read_next(%{replica | readers: [], catching_up?: replica.catching_up? and result != :ok})
   end
 
   # Starts a linearizable read. Only one is in flight at a time, and it serves all queries that
   # arrived before it started.
-  defp read_next(%{readers: [], later: [_ | _]} = replica) do
+  defp read_next(%{readers: [], next_readers: [_ | _]} = replica) do
     now = System.monotonic_time(:millisecond)
-    {later, late} = Enum.split_with(replica.later, fn {_from, _query, until} -> until > now end)
-    for {from, _query, _until} <- late, do: reply(from, {:error, :no_quorum})
 
-    if later == [], do: %{replica | later: []}, else: read(%{replica | later: []}, later, now)
+    {next_readers, expired} =
+      Enum.split_with(replica.next_readers, fn {_from, _query, deadline} -> deadline > now end)
+
+    for {from, _query, _deadline} <- expired, do: reply(from, {:error, :no_quorum})
+
+    if next_readers == [],
+      do: %{replica | next_readers: []},
+      else: read(%{replica | next_readers: []}, next_readers, now)
   end
 
   defp read_next(replica), do: replica
 
   defp read(replica, readers, now) do
-    longest = readers |> Enum.map(&elem(&1, 2)) |> Enum.max()
+    max_deadline = readers |> Enum.map(&elem(&1, 2)) |> Enum.max()
 
-    case ask(replica, :read, {:get, replica.prefix <> "snapshot", :linear}, longest - now) do
+    case request(
+           replica,
+           :read,
+           {:get, replica.prefix <> "snapshot", :linear},
+           max_deadline - now
+         ) do
       {nil, replica} ->
-        for {from, _query, _until} <- readers, do: reply(from, {:error, :no_quorum})
+        for {from, _query, _deadline} <- readers, do: reply(from, {:error, :no_quorum})
         replica
 
       {_reference, replica} ->
@@ -446,33 +465,36 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # ---- submitting commands
 
-  defp wait(replica, {_from, bytes, _until} = command) do
+  defp enqueue(replica, {_from, bytes, _deadline} = command) do
     %{
       replica
-      | waiting: [command | replica.waiting],
-        waiting_count: replica.waiting_count + 1,
-        waiting_bytes: replica.waiting_bytes + byte_size(bytes)
+      | queue: [command | replica.queue],
+        queue_length: replica.queue_length + 1,
+        queue_bytes: replica.queue_bytes + byte_size(bytes)
     }
   end
 
-  defp send_batches(%{waiting: []} = replica), do: replica
+  defp send_batches(%{queue: []} = replica), do: replica
 
   defp send_batches(replica) do
-    if Enum.count(replica.asked, &match?({_reference, {:batch, _key}}, &1)) >= @in_flight do
+    if Enum.count(replica.pending, &match?({_reference, {:batch, _key}}, &1)) >= @max_in_flight do
       replica
     else
       now = System.monotonic_time(:millisecond)
-      commands = Enum.reverse(replica.waiting)
-      {late, commands} = Enum.split_while(commands, fn {_from, _bytes, until} -> until <= now end)
-      for {from, _bytes, _until} <- late, do: reply(from, {:error, :no_quorum})
+      commands = Enum.reverse(replica.queue)
+
+      {expired, commands} =
+        Enum.split_while(commands, fn {_from, _bytes, deadline} -> deadline <= now end)
+
+      for {from, _bytes, _deadline} <- expired, do: reply(from, {:error, :no_quorum})
       {batch, rest} = take(commands, @max_batch_bytes, @max_batch, [])
 
       replica = %{
         replica
-        | waiting: Enum.reverse(rest),
-          waiting_count: length(rest),
-          waiting_bytes:
-            rest |> Enum.map(fn {_from, bytes, _until} -> byte_size(bytes) end) |> Enum.sum()
+        | queue: Enum.reverse(rest),
+          queue_length: length(rest),
+          queue_bytes:
+            rest |> Enum.map(fn {_from, bytes, _deadline} -> byte_size(bytes) end) |> Enum.sum()
       }
 
       if batch == [], do: replica, else: replica |> send_batch(batch, now) |> send_batches()
@@ -480,23 +502,23 @@ defmodule Tiebeam.StateMachine.Replica do
   end
 
   # Takes at least one command, since none exceeds the batch size limit.
-  defp take([{_from, bytes, _until} = command | rest], room, count, taken)
-       when taken == [] or (byte_size(bytes) <= room and count > 0),
-       do: take(rest, room - byte_size(bytes), count - 1, [command | taken])
+  defp take([{_from, bytes, _deadline} = command | rest], capacity, count, taken)
+       when taken == [] or (byte_size(bytes) <= capacity and count > 0),
+       do: take(rest, capacity - byte_size(bytes), count - 1, [command | taken])
 
-  defp take(rest, _room, _count, taken), do: {Enum.reverse(taken), rest}
+  defp take(rest, _capacity, _count, taken), do: {Enum.reverse(taken), rest}
 
   defp send_batch(replica, batch, now) do
     number =
       replica.next |> Integer.to_string(16) |> String.downcase() |> String.pad_leading(16, "0")
 
     key = "#{replica.prefix}c/#{replica.client}/#{number}"
-    longest = batch |> Enum.map(&elem(&1, 2)) |> Enum.max()
-    callers = for {from, _bytes, _until} <- batch, do: from
-    value = Leadership.encode(batch(for {_from, bytes, _until} <- batch, do: bytes))
+    max_deadline = batch |> Enum.map(&elem(&1, 2)) |> Enum.max()
+    callers = for {from, _bytes, _deadline} <- batch, do: from
+    value = Leadership.encode(batch(for {_from, bytes, _deadline} <- batch, do: bytes))
     replica = %{replica | next: replica.next + 1}
 
-    case ask(replica, {:batch, key}, {:put, key, value, :anything}, longest - now) do
+    case request(replica, {:batch, key}, {:put, key, value, :anything}, max_deadline - now) do
       {nil, replica} ->
         for from <- callers, do: reply(from, {:error, :no_quorum})
         replica
@@ -518,50 +540,51 @@ defmodule Tiebeam.StateMachine.Replica do
     %{replica | batches: batches}
   end
 
-  defp reply(from, answer), do: GenServer.reply(from, answer)
+  defp reply(from, reply), do: GenServer.reply(from, reply)
 
   # ---- applying commands
 
-  defp catch_up(%{told: []} = replica), do: replica
+  defp catch_up(%{changes: []} = replica), do: replica
 
   defp catch_up(replica) do
     {:message_queue_len, messages} = Process.info(self(), :message_queue_len)
-    snapshot = latest(for {:snapshot, snapshot} <- replica.told, do: snapshot)
+    snapshot = latest(for {:snapshot, snapshot} <- replica.changes, do: snapshot)
 
     with true <- messages < @max_messages,
-         {:ok, batches} <- Log.next(replica.log, decoded(replica.told, replica.log), snapshot) do
-      own? = Enum.any?(batches, &is_map_key(replica.batches, &1.key))
-      replica = Enum.reduce(batches, %{replica | told: []}, &apply_batch/2)
+         {:ok, batches} <-
+           Log.next(replica.log, decode_batches(replica.changes, replica.log), snapshot) do
+      local? = Enum.any?(batches, &is_map_key(replica.batches, &1.key))
+      replica = Enum.reduce(batches, %{replica | changes: []}, &apply_batch/2)
 
       case Log.snapshot(replica.log, snapshot) do
-        {:ok, log} -> %{replica | log: log} |> check_size(own?) |> settle()
+        {:ok, log} -> %{replica | log: log} |> check_size(local?) |> drop_covered_checkpoint()
         :diverged -> diverged(replica, snapshot)
       end
     else
-      _ -> %{replica | told: []} |> load() |> forget_lost()
+      _ -> %{replica | changes: []} |> load() |> fail_compacted()
     end
   end
 
   defp latest([]), do: nil
   defp latest(snapshots), do: Enum.max_by(snapshots, & &1.at)
 
-  defp decoded(told, log) do
-    for {:batch, key, bytes, at} <- told, at > log.revision do
+  defp decode_batches(changes, log) do
+    for {:batch, key, bytes, at} <- changes, at > log.revision do
       [_ | _] = commands = Leadership.decode!(bytes)
       %{key: key, revision: at, commands: commands, bytes: byte_size(bytes)}
     end
   end
 
   defp apply_batch(batch, replica) do
-    {own, batches} = Map.pop(replica.batches, batch.key)
+    {local, batches} = Map.pop(replica.batches, batch.key)
 
     {replies, state} =
       Enum.map_reduce(batch.commands, replica.state, &perform(replica, batch.revision, &1, &2))
 
-    if own, do: Enum.zip_with(own.callers, replies, &reply(&1, {:ok, &2}))
-    {point?, log} = Log.applied(replica.log, batch)
+    if local, do: Enum.zip_with(local.callers, replies, &reply(&1, {:ok, &2}))
+    {checkpoint?, log} = Log.applied(replica.log, batch)
     replica = %{replica | state: state, log: log, batches: batches}
-    if point?, do: point(replica, own != nil), else: replica
+    if checkpoint?, do: checkpoint(replica, local != nil), else: replica
   end
 
   defp perform(replica, revision, command, state) do
@@ -586,7 +609,7 @@ defmodule Tiebeam.StateMachine.Replica do
   end
 
   # Fails the batches that are in the loaded snapshot, because their replies are unknown.
-  defp forget_lost(replica) do
+  defp fail_compacted(replica) do
     lost =
       for {key, %{revision: at}} when at != nil and at <= replica.log.revision <- replica.batches,
           do: key
@@ -596,12 +619,12 @@ defmodule Tiebeam.StateMachine.Replica do
 
   # ---- snapshots
 
-  defp point(replica, own?) do
+  defp checkpoint(replica, local?) do
     bytes = replica.state |> replica.module.snapshot() |> Encoding.encode()
     digest = :erlang.md5(bytes)
-    log = Log.point(replica.log, digest)
-    point = %{revision: log.revision, count: log.count, bytes: bytes, digest: digest}
-    replica = %{replica | log: log, point: point}
+    log = Log.checkpoint(replica.log, digest)
+    checkpoint = %{revision: log.revision, count: log.count, bytes: bytes, digest: digest}
+    replica = %{replica | log: log, checkpoint: checkpoint}
 
     if byte_size(bytes) > Snapshot.max_bytes() do
       Logger.error(
@@ -610,23 +633,23 @@ defmodule Tiebeam.StateMachine.Replica do
           "commands that do not shrink it will soon be rejected"
       )
 
-      Map.merge(replica, %{point: nil, oversized: byte_size(bytes)})
+      Map.merge(replica, %{checkpoint: nil, oversized: byte_size(bytes)})
     else
-      if own?, do: write(replica), else: replica
+      if local?, do: write(replica), else: replica
     end
   end
 
   # A full log may never reach its next checkpoint, so one is added when the state fits again.
-  defp check_size(%{oversized: previous, log: log} = replica, own?) when previous != nil do
+  defp check_size(%{oversized: previous, log: log} = replica, local?) when previous != nil do
     cond do
       Log.full(log) ->
         replica = %{replica | oversized: Size.of(replica.module, replica.state)}
 
-        if replica.point == nil and replica.oversized <= Snapshot.max_bytes(),
-          do: point(%{replica | log: Log.end_interval(log)}, own?),
+        if replica.checkpoint == nil and replica.oversized <= Snapshot.max_bytes(),
+          do: checkpoint(%{replica | log: Log.end_interval(log)}, local?),
           else: replica
 
-      log.points == [] ->
+      log.checkpoints == [] ->
         %{replica | oversized: nil}
 
       true ->
@@ -634,15 +657,15 @@ defmodule Tiebeam.StateMachine.Replica do
     end
   end
 
-  defp check_size(replica, _own?), do: replica
+  defp check_size(replica, _local?), do: replica
 
-  defp write(%{writer: nil, point: %{} = point, monitor: monitor} = replica)
+  defp write(%{writer: nil, checkpoint: %{} = checkpoint, monitor: monitor} = replica)
        when monitor != nil do
     %{cluster: cluster, name: name, log: %{snapshot: latest}} = replica
 
     {pid, _monitor} =
       spawn_monitor(fn ->
-        case Snapshot.write(cluster, name, point, latest) do
+        case Snapshot.write(cluster, name, checkpoint, latest) do
           :ok -> :ok
           # Another node has written the snapshot first.
           {:error, {:differs, _revision}} -> :ok
@@ -656,15 +679,15 @@ defmodule Tiebeam.StateMachine.Replica do
   defp write(replica), do: replica
 
   # Drops the checkpoint if a snapshot covers it. Otherwise waits for another node's snapshot.
-  defp settle(%{point: %{count: count}} = replica) do
+  defp drop_covered_checkpoint(%{checkpoint: %{count: count}} = replica) do
     if Log.covered(replica.log) >= count,
-      do: %{replica | point: nil, timer: nil},
-      else: arm(replica)
+      do: %{replica | checkpoint: nil, timer: nil},
+      else: schedule_takeover(replica)
   end
 
-  defp settle(replica), do: replica
+  defp drop_covered_checkpoint(replica), do: replica
 
-  defp arm(%{point: %{}, timer: nil} = replica) do
+  defp schedule_takeover(%{checkpoint: %{}, timer: nil} = replica) do
     timer = make_ref()
 
     Process.send_after(
@@ -676,7 +699,7 @@ defmodule Tiebeam.StateMachine.Replica do
     %{replica | timer: timer}
   end
 
-  defp arm(replica), do: replica
+  defp schedule_takeover(replica), do: replica
 
   @spec diverged(struct, Log.snapshot()) :: no_return
   defp diverged(replica, snapshot) do

@@ -12,10 +12,10 @@ defmodule Tiebeam.StateMachine.Snapshot do
   @max_bytes 8 * 1024 * 1024
 
   # Chunk size, which must fit into a value.
-  @part 100 * 1024
+  @chunk_bytes 100 * 1024
 
   # Maximum number of concurrent writes.
-  @in_flight 16
+  @max_in_flight 16
 
   # Long enough to outlast a leader change.
   @timeout [timeout: 15_000]
@@ -24,27 +24,28 @@ defmodule Tiebeam.StateMachine.Snapshot do
   A checkpoint that can be written as a snapshot: the state after `count` commands, ending with
   the batch at `revision`.
   """
-  @type point :: %{revision: pos_integer, count: pos_integer, bytes: binary, digest: binary}
+  @type checkpoint :: %{revision: pos_integer, count: pos_integer, bytes: binary, digest: binary}
 
   @doc "Returns the maximum state size, in bytes."
   @spec max_bytes() :: pos_integer
   def max_bytes, do: @max_bytes
 
   @doc "Writes a checkpoint as the new snapshot, if `latest` (`nil` for none) is still current."
-  @spec write(Tiebeam.name(), binary, point, Log.snapshot() | nil) :: :ok | {:error, term}
-  def write(cluster, name, point, latest) do
+  @spec write(Tiebeam.name(), binary, checkpoint, Log.snapshot() | nil) :: :ok | {:error, term}
+  def write(cluster, name, checkpoint, latest) do
     {prefix, parts} = Log.prefixes(name)
     id = Base.encode16(:crypto.strong_rand_bytes(8), case: :lower)
-    chunks = chunks(point.bytes)
+    chunks = chunks(checkpoint.bytes)
 
     value =
-      {1, point.revision, point.count, id, length(chunks), byte_size(point.bytes), point.digest}
+      {1, checkpoint.revision, checkpoint.count, id, length(chunks), byte_size(checkpoint.bytes),
+       checkpoint.digest}
 
     expected = if latest == nil, do: :absent, else: latest.at
 
     with :ok <- all(Enum.with_index(chunks), &put(cluster, parts, id, &1)),
          {:ok, revision} <- KV.cas(cluster, prefix <> "snapshot", expected, value, @timeout) do
-      tidy(cluster, {prefix, parts}, revision, id, point.revision)
+      prune(cluster, {prefix, parts}, revision, id, checkpoint.revision)
     else
       {:error, reason} ->
         # After `:unknown` the snapshot may have been written; the next writer finds out.
@@ -56,9 +57,9 @@ defmodule Tiebeam.StateMachine.Snapshot do
   end
 
   defp put(cluster, parts, id, {chunk, index}),
-    do: KV.put(cluster, part(parts, id, index), chunk, @timeout)
+    do: KV.put(cluster, chunk_key(parts, id, index), chunk, @timeout)
 
-  defp tidy(cluster, {prefix, parts}, at, id, revision) do
+  defp prune(cluster, {prefix, parts}, at, id, revision) do
     with :ok <- delete(cluster, keys(cluster, prefix <> "c/", at, &(&1 <= revision))) do
       # Chunks newer than this snapshot may belong to the next one, which is being written.
       others =
@@ -70,25 +71,25 @@ defmodule Tiebeam.StateMachine.Snapshot do
     end
   end
 
-  defp keys(cluster, prefix, at, wanted) do
+  defp keys(cluster, prefix, at, filter) do
     case KV.list(cluster, prefix, [min_revision: at] ++ @timeout) do
-      {:ok, rows} -> for {key, _value, revision} <- rows, wanted.(revision), do: key
+      {:ok, rows} -> for {key, _value, revision} <- rows, filter.(revision), do: key
       {:error, _} -> []
     end
   end
 
   defp delete(cluster, keys), do: all(keys, &KV.delete(cluster, &1, @timeout))
 
-  defp all(items, work) do
+  defp all(items, fun) do
     items
-    |> Task.async_stream(work, max_concurrency: @in_flight, timeout: :infinity)
+    |> Task.async_stream(fun, max_concurrency: @max_in_flight, timeout: :infinity)
     |> Enum.reduce(:ok, fn
       {:ok, {:error, reason}}, :ok -> {:error, reason}
       {:ok, _}, result -> result
     end)
   end
 
-  defp chunks(<<chunk::binary-size(@part), rest::binary>>) when rest != "",
+  defp chunks(<<chunk::binary-size(@chunk_bytes), rest::binary>>) when rest != "",
     do: [chunk | chunks(rest)]
 
   defp chunks(chunk), do: [chunk]
@@ -98,8 +99,8 @@ defmodule Tiebeam.StateMachine.Snapshot do
           {:ok, term} | :gone
   def read(rows, name, snapshot) do
     {_prefix, parts} = Log.prefixes(name)
-    own = parts <> snapshot.id <> "/"
-    chunks = for {key, chunk, _revision} <- rows, String.starts_with?(key, own), do: chunk
+    own_prefix = parts <> snapshot.id <> "/"
+    chunks = for {key, chunk, _revision} <- rows, String.starts_with?(key, own_prefix), do: chunk
     bytes = IO.iodata_to_binary(chunks)
 
     if length(chunks) == snapshot.parts and :erlang.md5(bytes) == snapshot.digest,
@@ -107,6 +108,6 @@ defmodule Tiebeam.StateMachine.Snapshot do
       else: :gone
   end
 
-  defp part(parts, id, index),
+  defp chunk_key(parts, id, index),
     do: "#{parts}#{id}/#{String.pad_leading(Integer.to_string(index), 4, "0")}"
 end

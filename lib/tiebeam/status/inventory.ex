@@ -8,7 +8,7 @@ defmodule Tiebeam.Status.Inventory do
   # Maximum number of rows per list. The rest are only counted.
   @max_rows 200
 
-  @placed [:ring, :pool]
+  @placement_kinds [:ring, :pool]
 
   # A node is absent until it is found among the participants.
   @share %{state: :absent, slots: 0, processes: 0}
@@ -16,18 +16,18 @@ defmodule Tiebeam.Status.Inventory do
   @doc "Reads the local tables, in time linear in their size."
   @spec read(Tiebeam.name()) :: %{atom => JSON.t()}
   def read(cluster) do
-    found = %{singletons: [], shares: %{}}
-    found = Enum.reduce(Scan.names(cluster, :internal), found, &name/2)
-    found = Enum.reduce(Scan.internal_members(cluster), found, &member/2)
-    found = Enum.reduce(Scan.claims(cluster, :singleton), found, &claim/2)
+    inventory = %{singletons: [], shares: %{}}
+    inventory = Enum.reduce(Scan.names(cluster, :internal), inventory, &name/2)
+    inventory = Enum.reduce(Scan.internal_members(cluster), inventory, &member/2)
+    inventory = Enum.reduce(Scan.claims(cluster, :singleton), inventory, &claim/2)
 
     %{
       names: names(cluster),
       groups: Scan.count_groups(cluster),
-      singletons: holders(found.singletons),
+      singletons: holders(inventory.singletons),
       locks: cluster |> Scan.claims(:lock) |> Enum.reject(&reservation?/1) |> holders(),
       failing: failing(cluster),
-      placement: placement(found.shares)
+      placement: placement(inventory.shares)
     }
   end
 
@@ -51,37 +51,46 @@ defmodule Tiebeam.Status.Inventory do
     }
   end
 
-  defp name({:tiebeam_children, {name, _id}, node}, found),
-    do: count(found, {:ring, name}, node, :processes)
+  defp name({:tiebeam_children, {name, _id}, node}, inventory),
+    do: count(inventory, {:ring, name}, node, :processes)
 
-  defp name({:default, {:tiebeam, :ring, name, _slot}, node}, found),
-    do: count(found, {:ring, name}, node, :slots)
+  defp name({:default, {:tiebeam, :ring, name, _slot}, node}, inventory),
+    do: count(inventory, {:ring, name}, node, :slots)
 
-  defp name({:default, {:tiebeam, :singleton, name}, node}, found),
-    do: singleton(found, {name, node, nil})
+  defp name({:default, {:tiebeam, :singleton, name}, node}, inventory),
+    do: singleton(inventory, {name, node, nil})
 
-  defp name(_other, found), do: found
+  defp name(_other, inventory), do: inventory
 
-  defp member({:default, {:tiebeam, :workers, name}, node, _metadata}, found),
-    do: count(found, {:pool, name}, node, :processes)
+  defp member({:default, {:tiebeam, :workers, name}, node, _metadata}, inventory),
+    do: count(inventory, {:pool, name}, node, :processes)
 
-  defp member({:default, {:tiebeam, kind, name}, node, metadata}, found) when kind in @placed,
-    do: update(found, {kind, name}, node, &%{&1 | state: state(Participant.of(metadata))})
+  defp member({:default, {:tiebeam, kind, name}, node, metadata}, inventory)
+       when kind in @placement_kinds,
+       do:
+         update(
+           inventory,
+           {kind, name},
+           node,
+           &%{&1 | state: state(Participant.from_metadata(metadata))}
+         )
 
-  defp member(_other, found), do: found
+  defp member(_other, inventory), do: inventory
 
-  defp claim({{kind, name, slot}, node, _token}, found) when kind in @placed and is_integer(slot),
-    do: count(found, {kind, name}, node, :slots)
+  defp claim({{kind, name, slot}, node, _token}, inventory)
+       when kind in @placement_kinds and is_integer(slot),
+       do: count(inventory, {kind, name}, node, :slots)
 
-  defp claim(singleton, found), do: singleton(found, singleton)
+  defp claim(singleton, inventory), do: singleton(inventory, singleton)
 
-  defp singleton(found, singleton), do: %{found | singletons: [singleton | found.singletons]}
+  defp singleton(inventory, singleton),
+    do: %{inventory | singletons: [singleton | inventory.singletons]}
 
-  defp count(found, task, node, field),
-    do: update(found, task, node, &Map.update!(&1, field, fn n -> n + 1 end))
+  defp count(inventory, task, node, field),
+    do: update(inventory, task, node, &Map.update!(&1, field, fn n -> n + 1 end))
 
-  defp update(found, task, node, fun),
-    do: update_in(found, [:shares, Access.key(task, %{}), Access.key(node, @share)], fun)
+  defp update(inventory, task, node, fun),
+    do: update_in(inventory, [:shares, Access.key(task, %{}), Access.key(node, @share)], fun)
 
   defp state(%{draining: true}), do: :draining
   defp state(%{cordoned: true}), do: :cordoned
@@ -98,11 +107,11 @@ defmodule Tiebeam.Status.Inventory do
     shares
     |> Enum.map(fn {{kind, name}, nodes} -> {kind, Names.text(name), nodes} end)
     |> Enum.sort()
-    |> Enum.map(&placed/1)
+    |> Enum.map(&placement_row/1)
     |> rows()
   end
 
-  defp placed({kind, name, shares}) do
+  defp placement_row({kind, name, shares}) do
     nodes = for {node, share} <- Enum.sort(shares), do: Map.put(share, :node, node)
     # Only its children distinguish a supervisor from the ring that it is built on.
     supervisor? = kind == :ring and Enum.any?(nodes, &(&1.processes > 0))

@@ -63,7 +63,7 @@ defmodule Tiebeam.Status.Scan do
       {{{kind, :"$1"}, :"$2", :"$3", :_}, [{:is_pid, :"$3"}], [{{:"$1", {:node, :"$3"}, :"$2"}}]}
     ]
 
-    for {key, node, token} <- :ets.select(Table.agreed_of(cluster), spec),
+    for {key, node, token} <- :ets.select(Table.raft_of(cluster), spec),
         do: {Key.to_name(key), node, token}
   end
 

@@ -66,7 +66,7 @@ defmodule Tiebeam.Table.Config do
   def put_server(cluster), do: :ets.insert(members_of(cluster), {{:option, :server}, self()})
 
   @doc "Returns whether this is the first call for `topic`, for messages that are logged once."
-  @spec first?(atom, topic :: atom) :: boolean
-  def first?(cluster, topic),
-    do: :ets.insert_new(members_of(cluster), {{:option, {:said, topic}}, true})
+  @spec log_once?(atom, topic :: atom) :: boolean
+  def log_once?(cluster, topic),
+    do: :ets.insert_new(members_of(cluster), {{:option, {:logged, topic}}, true})
 end

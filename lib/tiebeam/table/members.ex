@@ -25,12 +25,12 @@ defmodule Tiebeam.Table.Members do
   def suspect?(cluster, node), do: match?(%Member{status: :suspect}, get(cluster, node))
 
   @spec health(atom) :: Tiebeam.health()
-  def health(cluster), do: vital(cluster, :health)
+  def health(cluster), do: status(cluster, :health)
 
   @spec metrics(atom) :: Tiebeam.metrics()
-  def metrics(cluster), do: vital(cluster, :metrics)
+  def metrics(cluster), do: status(cluster, :metrics)
 
-  defp vital(cluster, key),
+  defp status(cluster, key),
     do: read(cluster, fn -> :ets.lookup_element(members_of(cluster), {:vital, key}, 2) end)
 
   @spec put(atom, Member.t()) :: true
@@ -42,7 +42,7 @@ defmodule Tiebeam.Table.Members do
   @doc "Writes the values that change without an event: round-trip times, health and metrics."
   @spec refresh(atom, [Member.t()], Tiebeam.health(), Tiebeam.metrics()) :: true
   def refresh(cluster, members, health, metrics) do
-    vitals = [{{:vital, :health}, health}, {{:vital, :metrics}, metrics}]
-    :ets.insert(members_of(cluster), vitals ++ for(member <- members, do: {member.node, member}))
+    status = [{{:vital, :health}, health}, {{:vital, :metrics}, metrics}]
+    :ets.insert(members_of(cluster), status ++ for(member <- members, do: {member.node, member}))
   end
 end

@@ -12,7 +12,7 @@ defmodule Tiebeam.Table.Owner do
   alias Tiebeam.{Options, Reporter, Table}
 
   # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.
-  @farewell 25_000
+  @shutdown_timeout 25_000
 
   @spec start_link({Options.t(), Reporter.t()}) :: GenServer.on_start()
   def start_link(argument), do: GenServer.start_link(__MODULE__, argument)
@@ -21,7 +21,7 @@ defmodule Tiebeam.Table.Owner do
   def init({options, reporter}) do
     # `terminate/2` must run, to wait for the server.
     Process.flag(:trap_exit, true)
-    await_end_of_last(options.name)
+    await_previous_owner(options.name)
     Table.new(options.name, options.process)
     Table.Config.put_metadata(options.name, options.metadata)
 
@@ -42,27 +42,27 @@ defmodule Tiebeam.Table.Owner do
 
   @impl true
   def terminate(_reason, name) do
-    with server when is_pid(server) <- Table.Config.server(name), do: await_end(server)
+    with server when is_pid(server) <- Table.Config.server(name), do: await_exit(server)
     Offline.detach_all(name)
     # The store exits after the server, which may still have data to persist.
-    await_end(Store.process(name))
+    await_exit(Store.process(name))
   end
 
   # Waits for the table owner of a previous cluster with this name, whose supervisor was killed
   # and whose server is about to exit.
-  defp await_end_of_last(name) do
+  defp await_previous_owner(name) do
     with owner when is_pid(owner) <- :ets.info(name, :owner),
          {__MODULE__, :init, 1} <- :proc_lib.translate_initial_call(owner),
-         do: await_end(owner)
+         do: await_exit(owner)
   end
 
-  defp await_end(process) do
+  defp await_exit(process) do
     monitor = Process.monitor(process)
 
     receive do
       {:DOWN, ^monitor, :process, _process, _reason} -> :ok
     after
-      @farewell -> :ok
+      @shutdown_timeout -> :ok
     end
   end
 end

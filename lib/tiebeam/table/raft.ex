@@ -20,8 +20,8 @@ defmodule Tiebeam.Table.Raft do
   @spec covers?(atom, token :: non_neg_integer) :: boolean
   def covers?(cluster, token) do
     case :ets.lookup(cluster, :session_lease) do
-      [{:session_lease, session, until, name, server}] ->
-        token > session and Tiebeam.Native.now() < until and Process.whereis(name) == server
+      [{:session_lease, session, expires_at, name, server}] ->
+        token > session and Tiebeam.Native.now() < expires_at and Process.whereis(name) == server
 
       [] ->
         false
@@ -48,10 +48,10 @@ defmodule Tiebeam.Table.Raft do
   Returns the term in which this node leads and when its lease expires, by `Tiebeam.Native.now/0`.
   Returns `nil` if it does not lead.
   """
-  @spec lease(atom) :: {term :: pos_integer, until :: integer} | nil
+  @spec lease(atom) :: {term :: pos_integer, expires_at :: integer} | nil
   def lease(cluster) do
     case read(cluster, fn -> :ets.lookup(cluster, :lease) end) do
-      [{:lease, term, until}] -> {term, until}
+      [{:lease, term, expires_at}] -> {term, expires_at}
       [] -> nil
     end
   end

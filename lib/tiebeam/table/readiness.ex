@@ -3,13 +3,13 @@ defmodule Tiebeam.Table.Readiness do
   # This node's progress in joining the Raft group, which determines whether a rolling deploy may
   # proceed to the next node. Combines the core's state with what discovery has observed.
 
-  import Tiebeam.Table, only: [members_of: 1, read: 2, served: 2]
+  import Tiebeam.Table, only: [members_of: 1, read: 2, if_running: 2]
 
   alias Tiebeam.Native
 
   # How long a failed dial counts, in microseconds. Longer than the maximum backoff between dials,
   # which is a minute. A Rust node uses the same value.
-  @missing 120_000_000
+  @dial_failure_ttl 120_000_000
 
   @doc "Returns the readiness, or `nil` without a Raft group."
   @spec get(Tiebeam.name()) :: :founding | :alone | :joining | :ready | nil
@@ -19,7 +19,7 @@ defmodule Tiebeam.Table.Readiness do
       # cookie, certificate or network may be misconfigured. A non-distributed node cannot be
       # discovered.
       [{:readiness, :alone}] ->
-        if misses_others?(cluster) or blind?(cluster) or not Node.alive?(),
+        if recent_dial_failure?(cluster) or discovery_pending?(cluster) or not Node.alive?(),
           do: :founding,
           else: :alone
 
@@ -32,28 +32,28 @@ defmodule Tiebeam.Table.Readiness do
   end
 
   @doc "Records that this node failed to reach a node that appears to be running."
-  @spec put_missed(Tiebeam.name()) :: boolean
-  def put_missed(cluster),
-    do: served(false, fn -> :ets.insert(cluster, {:missed, Native.now()}) end)
+  @spec put_dial_failure(Tiebeam.name()) :: boolean
+  def put_dial_failure(cluster),
+    do: if_running(false, fn -> :ets.insert(cluster, {:missed, Native.now()}) end)
 
   @doc "Records whether the calling discovery has no result, so that unknown peers may exist."
-  @spec put_blind(Tiebeam.name(), boolean) :: boolean
-  def put_blind(cluster, blind?) do
+  @spec put_discovery_pending(Tiebeam.name(), boolean) :: boolean
+  def put_discovery_pending(cluster, pending?) do
     row = {{:blind, self()}}
-    change = if blind?, do: &:ets.insert(&1, row), else: &:ets.delete_object(&1, row)
-    served(false, fn -> change.(members_of(cluster)) end)
+    change = if pending?, do: &:ets.insert(&1, row), else: &:ets.delete_object(&1, row)
+    if_running(false, fn -> change.(members_of(cluster)) end)
   end
 
-  defp misses_others?(cluster) do
+  defp recent_dial_failure?(cluster) do
     case :ets.lookup(cluster, :missed) do
-      [{:missed, at}] -> Native.now() - at < @missing
+      [{:missed, at}] -> Native.now() - at < @dial_failure_ttl
       [] -> false
     end
   end
 
   # A discovery that crashed leaves its row behind.
-  defp blind?(cluster) do
-    blind = :ets.select(members_of(cluster), [{{{:blind, :"$1"}}, [], [:"$1"]}])
-    Enum.any?(blind, &Process.alive?/1)
+  defp discovery_pending?(cluster) do
+    pending = :ets.select(members_of(cluster), [{{{:blind, :"$1"}}, [], [:"$1"]}])
+    Enum.any?(pending, &Process.alive?/1)
   end
 end

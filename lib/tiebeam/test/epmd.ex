@@ -9,7 +9,7 @@ defmodule Tiebeam.Test.Epmd do
 
   # Reply timeout, allowing for load, and retry delay, in milliseconds.
   @timeout 60_000
-  @pause 20
+  @poll_interval 20
 
   # Below the ephemeral range, so that no other socket is assigned the port before epmd listens.
   @ports 10_000..29_999
@@ -50,7 +50,7 @@ defmodule Tiebeam.Test.Epmd do
 
       {:error, reason} ->
         if System.monotonic_time(:millisecond) > deadline, do: exit({:no_epmd, port, reason})
-        Process.sleep(@pause)
+        Process.sleep(@poll_interval)
         await(port, deadline)
     end
   end

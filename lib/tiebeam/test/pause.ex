@@ -7,7 +7,7 @@ defmodule Tiebeam.Test.Pause do
 
   # Timeout for all threads to stop, in milliseconds. A thread must first return from the kernel.
   @timeout 30_000
-  @pause 10
+  @poll_interval 10
 
   @spec child_spec(pos_integer) :: Supervisor.child_spec()
   def child_spec(os_pid) do
@@ -44,7 +44,7 @@ defmodule Tiebeam.Test.Pause do
         raise "failed to pause OS process #{os_pid}: still running #{@timeout} ms after SIGSTOP"
 
       true ->
-        Process.sleep(@pause)
+        Process.sleep(@poll_interval)
         await_stop(os_pid, deadline)
     end
   end
@@ -54,7 +54,7 @@ defmodule Tiebeam.Test.Pause do
   defp stopped?(stat) do
     case File.read(stat) do
       {:ok, text} -> text |> String.split(") ") |> List.last() |> String.starts_with?("T")
-      {:error, _gone} -> true
+      {:error, _reason} -> true
     end
   end
 

@@ -6,12 +6,12 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
   alias Support.{Outside, Scratch}
 
   setup do
-    folder = Scratch.folder()
+    dir = Scratch.dir()
     # The space must survive Cargo's list of sources.
-    project = Path.join(folder, "my shop")
-    package(Path.join(folder, "one"))
+    project = Path.join(dir, "my shop")
+    package(Path.join(dir, "one"))
     create(project, "../one")
-    %{folder: folder, project: project}
+    %{folder: dir, project: project}
   end
 
   describe "recompilation" do
@@ -20,17 +20,17 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     end
 
     @tag :full
-    test "an edit applies from an umbrella root", %{folder: folder} do
-      create(Path.join(folder, "apps/shop"), "../../one", ~s(build_path: "../../_build"))
+    test "an edit applies from an umbrella root", %{folder: dir} do
+      create(Path.join(dir, "apps/shop"), "../../one", ~s(build_path: "../../_build"))
 
-      write(folder, "mix.exs", """
+      write(dir, "mix.exs", """
       defmodule Umbrella.MixProject do
         use Mix.Project
         def project, do: [apps_path: "apps", consolidate_protocols: false]
       end
       """)
 
-      script!(folder, edit_loop("apps/shop"))
+      script!(dir, edit_loop("apps/shop"))
     end
 
     @tag :full
@@ -74,8 +74,8 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     for layout <- [:path, :link] do
       @tag full: true, layout: layout
       test "a dependency downgrade triggers a rebuild (#{layout})", context do
-        %{folder: folder, project: project} = context
-        package(Path.join(folder, "two"))
+        %{folder: dir, project: project} = context
+        package(Path.join(dir, "two"))
         set_version(project, "tiebeam_node::NAME")
 
         if context.layout == :link do
@@ -151,12 +151,12 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
   end
 
   @tag :full
-  test "a current build needs no Cargo, even in a copy", %{folder: folder, project: project} do
+  test "a current build needs no Cargo, even in a copy", %{folder: dir, project: project} do
     run!(project, "mix compile")
     File.rm_rf!(Path.join(project, "native/lab/target"))
-    copy = Path.join(folder, "copy")
+    copy = Path.join(dir, "copy")
     File.cp_r!(project, copy)
-    Outside.program(Path.join(folder, "bin"), "cargo", "echo no toolchain; exit 1")
+    Outside.program(Path.join(dir, "bin"), "cargo", "echo no toolchain; exit 1")
 
     script!(
       copy,
@@ -174,7 +174,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
         File.write!(file, source)
       end
       """,
-      programs: Path.join(folder, "bin")
+      programs: Path.join(dir, "bin")
     )
   end
 

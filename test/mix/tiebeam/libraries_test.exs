@@ -5,7 +5,7 @@ defmodule Mix.Tiebeam.LibrariesTest do
   alias Tiebeam.RustService.Executable
 
   test "select/3 keeps only needed libraries and plugins" do
-    [beside, linked] = [Support.Scratch.folder(), Support.Scratch.folder()]
+    [beside, linked] = [Support.Scratch.dir(), Support.Scratch.dir()]
     for name <- ~w(liba.so libplugin.so libnif.so libnif.d), do: File.touch!("#{beside}/#{name}")
     for name <- ~w(libb.so libunused.so), do: File.touch!("#{linked}/#{name}")
     File.write!("#{beside}/liba.so.1", "\0libb.so\0")

@@ -19,7 +19,7 @@ defmodule Mix.Tiebeam.WorkspaceTest do
   end
 
   test "root/1 skips a workspace that excludes the crate" do
-    root = Support.Scratch.folder()
+    root = Support.Scratch.dir()
     File.write!(Path.join(root, "Cargo.toml"), ~s([workspace]\nexclude = ["apps"]))
     assert Workspace.root(Path.join(root, "native/b")) == root
     assert Workspace.root(Path.join(root, "apps/a/native/b")) == nil

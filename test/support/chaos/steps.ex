@@ -10,7 +10,7 @@ defmodule Support.Chaos.Steps do
   alias Support.Chaos
 
   @doc "Returns the steps that must lose no state and fail no call."
-  def graceful, do: [:deploy, :blue_green, :scale_down, :sick_node, :slow_starts]
+  def graceful, do: [:deploy, :blue_green, :scale_down, :failing_node, :slow_starts]
 
   @doc "Returns the steps that need a quorum without one server."
   def faults, do: [:kill, :freeze, :split]
@@ -40,7 +40,7 @@ defmodule Support.Chaos.Steps do
   end
 
   @doc "Adds a server that cannot start children, then removes it."
-  def sick_node(chaos) do
+  def failing_node(chaos) do
     chaos = add(chaos, :failing)
     jitter(1_000..4_000)
     {:graceful, remove(chaos, List.last(chaos.servers))}

@@ -41,7 +41,7 @@ defmodule Tiebeam.Command.EnvTest do
       assert log =~ "discovery.type"
     end
 
-    refute Enum.join(Command.Shell.words(["env"], env)) =~ @secret
+    refute Enum.join(Command.Shell.argv(["env"], env)) =~ @secret
     log = capture_log(fn -> start_supervised!({Command, start: "true", env: env}) end)
     assert log =~ "discovery.type"
     refute log =~ @secret
@@ -84,7 +84,7 @@ defmodule Tiebeam.Command.EnvTest do
   end
 
   test "a failed spawn returns only its reason" do
-    peer = Beam.start_peer(nil, through: ["sh", "-c", ~s(ulimit -n 128 && exec "$@"), "sh"])
+    peer = Beam.start_peer(nil, wrapper: ["sh", "-c", ~s(ulimit -n 128 && exec "$@"), "sh"])
     {:ok, _started} = Beam.on(peer, :application, :ensure_all_started, [:elixir])
 
     code = """

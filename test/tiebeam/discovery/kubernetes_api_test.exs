@@ -231,7 +231,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     response = "HTTP/1.1 503 x\r\nRetry-After: 1\r\nContent-Length: 4\r\n\r\nbusy"
     KubernetesServer.set(server, @paths.endpoint_slices, {:raw, response})
     assert {:error, {:status, 503, "busy"}, _state} = find(options)
-    assert KubernetesServer.answered(server, @paths.endpoint_slices) == 1
+    assert KubernetesServer.request_count(server, @paths.endpoint_slices) == 1
   end
 
   test "chunked and close-delimited bodies are read", %{server: server, options: options} do
@@ -299,8 +299,8 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
 
   @tag :capture_log
   test "an untrusted server never receives the token", %{account: account, options: options} do
-    stranger = Certificates.authority("another authority")
-    File.cp!(stranger.ca, Path.join(account, "ca.crt"))
+    outsider = Certificates.authority("another authority")
+    File.cp!(outsider.ca, Path.join(account, "ca.crt"))
     assert {:error, {:request, {:failed_connect, reason}}, _state} = find(options)
     assert inspect(reason) =~ "tls_alert"
   end

@@ -22,14 +22,14 @@ defmodule Tiebeam.Discovery.LibclusterTest do
         port = Multicast.port!()
         secret = unquote(secret)
         spec = "gossip:#{port}?interface=127.0.0.1" <> secret_file(secret)
-        stranger = libcluster(port, "another")
+        outsider = libcluster(port, "another")
         one = libcluster(port, secret)
         rust = RustMember.start(Net.name("r"), args: ["--discover", spec])
         eventually(fn -> rust.node in Beam.on(one, Node, :list, []) end, 60_000)
         # This node starts after the Rust node.
         two = libcluster(port, secret)
         eventually(fn -> rust.node in Beam.on(two, Node, :list, []) end, 60_000)
-        assert Beam.on(stranger, Node, :list, []) == []
+        assert Beam.on(outsider, Node, :list, []) == []
       end
 
       # Each side receives the other's gossip. If one cannot dial, the other does.

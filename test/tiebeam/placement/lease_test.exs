@@ -18,7 +18,7 @@ defmodule Tiebeam.Placement.LeaseTest do
   end
 
   setup do
-    Support.Alone.lead(@cluster)
+    Support.Alone.start(@cluster)
     {:ok, token} = Lock.acquire(@cluster, "lease")
     %{lease: Lease.new(@cluster, token), token: token}
   end
@@ -40,31 +40,31 @@ defmodule Tiebeam.Placement.LeaseTest do
     setup %{lease: lease} do
       server = start_supervised!(Counter.spec(1, restart: :temporary))
       gate = Gate.Server.start(server, lease)
-      answered = send_call(gate, expiring_request(lease))
+      handled = send_call(gate, expiring_request(lease))
       eventually(fn -> :sys.get_state(gate).held end)
-      %{server: server, gate: gate, answered: answered}
+      %{server: server, gate: gate, handled: handled}
     end
 
-    test "a gate holds traffic until renewal", %{answered: answered} = context do
+    test "a gate holds traffic until renewal", %{handled: handled} = context do
       [_expired, first, second] =
         for ms <- [0, 60_000, 60_000], do: send_call(context.gate, :up, ms)
 
       :sys.get_state(context.gate)
       assert GenServer.call(context.server, :get) == 0
-      refute_received {^answered, _reply}
+      refute_received {^handled, _reply}
       Lease.put_token(context.lease, context.token)
-      assert_receive {^answered, :late}
+      assert_receive {^handled, :late}
       assert_receive {^first, 1}
       assert_receive {^second, 2}
     end
 
     test "a closing gate retries only held requests",
-         %{answered: answered} = context do
+         %{handled: handled} = context do
       held = send_call(context.gate, :up)
       Process.exit(context.server, :kill)
       assert_receive {{:gate_down, _server}, _monitor, :process, _gate, _reason}
-      assert_received {{:receipt, ^answered}, :received}
-      refute_received {^answered, _reply}
+      assert_received {{:receipt, ^handled}, :received}
+      refute_received {^handled, _reply}
       refute_received {{:receipt, ^held}, _receipt}
     end
   end

@@ -128,24 +128,24 @@ defmodule Tiebeam.RustService.HandleTest do
     await_count(received)
   end
 
-  for ending <- [:reply, :exit] do
-    test "a closed value lives until its caller's #{ending}" do
+  for outcome <- [:reply, :exit] do
+    test "a closed value lives until its caller's #{outcome}" do
       [dropped, started, gate] = for _ <- 1..3, do: Scratch.path()
       resource = Service.resource("/", dropped)
       call = Task.async(fn -> Service.hold(resource, started, gate) end)
       await_file(started)
       assert Handle.close(resource) == :ok
       refute File.exists?(dropped)
-      finish(unquote(ending), call, gate)
+      finish(unquote(outcome), call, gate)
       await_file(dropped)
       await_count(0)
     end
   end
 
-  defp finish(ending, call, gate) do
-    if ending == :exit, do: Task.shutdown(call, :brutal_kill)
+  defp finish(outcome, call, gate) do
+    if outcome == :exit, do: Task.shutdown(call, :brutal_kill)
     File.touch!(gate)
-    if ending == :reply, do: assert(%Handle{} = Task.await(call, 30_000))
+    if outcome == :reply, do: assert(%Handle{} = Task.await(call, 30_000))
   end
 
   test "a slow or panicking Drop affects no other call" do

@@ -33,8 +33,13 @@ defmodule Tiebeam.RustService.TelemetryTest do
     catch_error(Service.panic())
     catch_error(Enum.to_list(Service.lines("")))
 
-    for {function, ending} <- [parse: :stop, lines: :stop, panic: :exception, lines: :exception],
-        event <- [:start, ending] do
+    for {function, final_event} <- [
+          parse: :stop,
+          lines: :stop,
+          panic: :exception,
+          lines: :exception
+        ],
+        event <- [:start, final_event] do
       assert_received {[:tiebeam, :rust_service, :call, ^event], _,
                        %{service: Service, function: ^function}}
     end

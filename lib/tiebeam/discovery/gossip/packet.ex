@@ -16,12 +16,12 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
 
   # Maximum packet size, in bytes. A heartbeat has an 11-byte prefix, 12 bytes of map encoding and
   # a name of up to 255 characters.
-  @max 1024
-  @spec max() :: pos_integer
-  def max, do: @max
+  @max_bytes 1024
+  @spec max_bytes() :: pos_integer
+  def max_bytes, do: @max_bytes
 
-  @prelude "heartbeat::"
-  @block 16
+  @prefix "heartbeat::"
+  @block_size 16
 
   @spec key(binary) :: key
   def key(secret), do: :crypto.hash(:sha256, secret)
@@ -42,15 +42,15 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
   @spec write(String.t()) :: binary
   def write(name) do
     # The format of OTP 26 and later. Earlier releases write atoms in Latin-1, and read both.
-    @prelude <> <<131, 116, 1::32, 119, 4, "node", 119, byte_size(name), name::binary>>
+    @prefix <> <<131, 116, 1::32, 119, 4, "node", 119, byte_size(name), name::binary>>
   end
 
   @spec write(String.t(), key | nil, binary) :: binary
   def write(name, nil, _iv), do: write(name)
 
-  def write(name, key, iv) when byte_size(iv) == @block do
+  def write(name, key, iv) when byte_size(iv) == @block_size do
     plain = write(name)
-    padding = @block - rem(byte_size(plain), @block)
+    padding = @block_size - rem(byte_size(plain), @block_size)
     padded = plain <> :binary.copy(<<padding>>, padding)
     iv <> :crypto.crypto_one_time(:aes_256_cbc, key, iv, padded, true)
   end
@@ -58,15 +58,15 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
   @doc "Decodes the node name from a packet."
   @spec read(binary, key | nil) :: {:ok, String.t()} | :error
   def read(packet, key \\ nil)
-  def read(packet, _key) when byte_size(packet) > @max, do: :error
+  def read(packet, _key) when byte_size(packet) > @max_bytes, do: :error
   def read(packet, nil), do: heartbeat(packet)
 
-  def read(<<iv::binary-size(@block), encrypted::binary>>, key)
-      when encrypted != "" and rem(byte_size(encrypted), @block) == 0 do
+  def read(<<iv::binary-size(@block_size), encrypted::binary>>, key)
+      when encrypted != "" and rem(byte_size(encrypted), @block_size) == 0 do
     padded = :crypto.crypto_one_time(:aes_256_cbc, key, iv, encrypted, false)
     padding = :binary.last(padded)
 
-    with true <- padding in 1..@block,
+    with true <- padding in 1..@block_size,
          {plain, rest} = :erlang.split_binary(padded, byte_size(padded) - padding),
          true <- rest == :binary.copy(<<padding>>, padding) do
       heartbeat(plain)
@@ -79,7 +79,7 @@ defmodule Tiebeam.Discovery.Gossip.Packet do
 
   # Avoids `:erlang.binary_to_term/2`, which either creates or rejects new atoms, and inflates
   # compressed terms.
-  defp heartbeat(<<@prelude, 131, 116, 1::32, rest::binary>>) do
+  defp heartbeat(<<@prefix, 131, 116, 1::32, rest::binary>>) do
     with {"node", rest} <- atom(rest),
          {name, ""} <- atom(rest),
          do: Name.parse(name),

@@ -29,7 +29,7 @@ defmodule Tiebeam.Discovery.KubernetesAPI.Client do
       case Task.yield(task, @connect_timeout + @response_timeout) ||
              Task.shutdown(task, :brutal_kill) do
         {:ok, result} -> result
-        _late -> {:error, :timeout}
+        _timeout -> {:error, :timeout}
       end
     end
   end

@@ -20,10 +20,10 @@ defmodule Tiebeam.Discovery.Resolver.TCP do
     question = :inet_dns.make_dns_query(domain: name, type: type, class: :in)
     query = :inet_dns.encode(:inet_dns.make_msg(header: header, qdlist: [question]))
     # Each server may use its share twice: to connect and to reply.
-    share = div(timeout, 2 * max(length(servers), 1))
+    server_timeout = div(timeout, 2 * max(length(servers), 1))
 
     Enum.reduce_while(servers, {:error, :no_name_server}, fn server, _failure ->
-      case with({:ok, reply} <- exchange(server, query, share), do: decode(reply, id)) do
+      case with({:ok, reply} <- exchange(server, query, server_timeout), do: decode(reply, id)) do
         {:error, reason} when reason != :nxdomain -> {:cont, {:error, reason}}
         result -> {:halt, result}
       end

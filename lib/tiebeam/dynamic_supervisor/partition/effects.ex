@@ -85,7 +85,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   end
 
   defp admit(config, store, {:create, id, _spec} = request),
-    do: Capacity.create(config, store.place, id, fn -> request(config, store, request) end)
+    do: Capacity.create(config, store.partition_id, id, fn -> request(config, store, request) end)
 
   defp admit(config, store, request), do: request(config, store, request)
 
@@ -94,11 +94,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   defp request(config, _store, {:read_reservation, ids}), do: {:reserved, reserved(config, ids)}
 
   defp request(config, store, {:load, _ids} = request) do
-    with {:loaded, [], children, batches} <- Replica.request(store.place, request),
+    with {:loaded, [], children, batches} <- Replica.request(store.partition_id, request),
          do: {:loaded, reserved(config, for({id, _spec} <- children, do: id)), children, batches}
   end
 
-  defp request(_config, store, request), do: Replica.request(store.place, request)
+  defp request(_config, store, request), do: Replica.request(store.partition_id, request)
 
   defp reserved(config, ids), do: Enum.filter(ids, &Names.taken?(config, Child.decode_id(&1)))
 end

@@ -2,7 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   @moduledoc false
   # Translates between a partition's callers and its core.
   #
-  # | ring request for an id, in both languages | reply, in `{:answer, answer}` |
+  # | ring request for an id, in both languages | reply, in `{:answer, reply}` |
   # |---|---|
   # | `{:start_child, description}` | the result of `start_child/3` |
   # | `{:terminate_child, pid or nil}` | the result of `terminate_child/3` |
@@ -94,7 +94,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   # The caller may have seen the child's exit before its runner has reported it.
   defp already_started(pid),
-    do: if(Tiebeam.Leadership.ended?(pid), do: :retry, else: {:error, {:already_started, pid}})
+    do: if(Tiebeam.Leadership.exited?(pid), do: :retry, else: {:error, {:already_started, pid}})
 
   @doc "Replies to the remaining callers of a partition that exits."
   @spec reject_all(State.t()) :: :ok

@@ -118,10 +118,10 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
       when is_pid(replica),
       do: step(driver, {:message, node(replica), message}, replica)
 
-  def handle_info(driver, {:digests, replica, %{} = theirs}) when is_pid(replica) do
-    ours = Wire.legacy_digests(driver.mirror)
-    if ours != theirs, do: deliver(driver, replica, {:digests, self(), ours})
-    differing = Enum.filter(Mirror.partitions(driver.mirror), &(ours[&1] != Map.get(theirs, &1)))
+  def handle_info(driver, {:digests, replica, %{} = remote}) when is_pid(replica) do
+    local = Wire.legacy_digests(driver.mirror)
+    if local != remote, do: deliver(driver, replica, {:digests, self(), local})
+    differing = Enum.filter(Mirror.partitions(driver.mirror), &(local[&1] != Map.get(remote, &1)))
 
     step(
       %{driver | legacy: remember(driver.legacy, replica)},
@@ -212,7 +212,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   @doc "Returns the manager of the supervisor's ring on this node."
   @spec manager(Config.t()) :: pid | nil
   def manager(config),
-    do: Table.served(nil, fn -> Manager.of_this_node(config.cluster, :ring, config.name) end)
+    do: Table.if_running(nil, fn -> Manager.whereis(config.cluster, :ring, config.name) end)
 
   defp warn(%{config: config}, text),
     do: Logger.warning("#{inspect(config.cluster)}: supervisor #{inspect(config.name)}: #{text}")

@@ -10,34 +10,35 @@ defmodule Tiebeam.Placement.Manager.Admin do
   @max_drains 1_024
 
   @doc "Converts a request to the reconciler's form, or returns `nil`."
-  @spec parse(request :: term) :: Native.order() | nil
-  def parse(order) when order in [:rebalance, :cordon, :uncordon, :drain], do: order
+  @spec parse(request :: term) :: Native.admin_request() | nil
+  def parse(request) when request in [:rebalance, :cordon, :uncordon, :drain], do: request
 
-  def parse({what, slot} = order) when what in [:pin, :unpin] and slot in 0..0xFFFFFFFF,
-    do: order
+  def parse({operation, slot} = request)
+      when operation in [:pin, :unpin] and slot in 0..0xFFFFFFFF,
+      do: request
 
-  def parse({:weight, weight} = order), do: if(Participant.weight?(weight), do: order)
+  def parse({:weight, weight} = request), do: if(Participant.weight?(weight), do: request)
 
   def parse({:labels, labels}),
     do: if(Participant.labels?(labels), do: {:labels, Map.to_list(labels)})
 
   def parse(_request), do: nil
 
-  @spec add(State.t(), Native.order(), GenServer.from() | nil) ::
-          {Native.keeper_event(), State.t()}
-  def add(%{call: call} = state, order, from) do
-    calls = Map.put(state.calls, call, {order, from})
-    {{:ordered, order, call}, %{state | call: call + 1, calls: calls}}
+  @spec add(State.t(), Native.admin_request(), GenServer.from() | nil) ::
+          {Native.reconciler_event(), State.t()}
+  def add(%{next_call_id: call} = state, request, from) do
+    calls = Map.put(state.calls, call, {request, from})
+    {{:ordered, request, call}, %{state | next_call_id: call + 1, calls: calls}}
   end
 
   @spec complete(State.t(), call :: non_neg_integer, result :: atom) :: State.t()
   def complete(state, call, result) do
-    {{order, from}, calls} = Map.pop!(state.calls, call)
+    {{request, from}, calls} = Map.pop!(state.calls, call)
     state = %{state | calls: calls}
 
     cond do
       result != :ok -> reply(state, from, {:error, result})
-      order != :drain -> state |> record(order) |> reply(from, :ok)
+      request != :drain -> state |> record(request) |> reply(from, :ok)
       length(state.drains) >= @max_drains -> reply(state, from, {:error, :busy})
       true -> finish_drain(%{state | drains: [from | state.drains]})
     end
@@ -56,7 +57,7 @@ defmodule Tiebeam.Placement.Manager.Admin do
   defp record(state, :uncordon), do: %{state | cordoned?: false}
   defp record(state, {:pin, slot}), do: %{state | pinned: Enum.uniq([slot | state.pinned])}
   defp record(state, {:unpin, slot}), do: %{state | pinned: List.delete(state.pinned, slot)}
-  defp record(state, _order), do: state
+  defp record(state, _request), do: state
 
   defp reply(state, nil, _reply), do: state
   defp reply(state, from, reply), do: update_in(state.requests, &Requests.reply(&1, from, reply))

@@ -12,15 +12,15 @@ defmodule Tiebeam.Placement.Manager.Groups do
   because the node has left.
   """
   @spec join(State.t()) :: boolean
-  def join(%{manager: manager, says: says}) do
-    metadata = Map.merge(manager.metadata, Participant.metadata(says))
+  def join(%{manager: manager, attributes: attributes}) do
+    metadata = Map.merge(manager.metadata, Participant.metadata(attributes))
     group = Manager.group(manager.kind, manager.name)
 
     join = fn ->
       Group.join(manager.cluster, group, self(), metadata) in [:ok, {:error, :left}]
     end
 
-    Table.served(false, join)
+    Table.if_running(false, join)
   end
 
   # Callers must not find a worker that is about to stop. A node has at most one.
@@ -28,7 +28,7 @@ defmodule Tiebeam.Placement.Manager.Groups do
   def withdraw_workers(%{workers: workers} = state) when workers == %{}, do: state
 
   def withdraw_workers(state) do
-    Table.served(state, fn ->
+    Table.if_running(state, fn ->
       for {worker, {:joined, _metadata}} <- state.workers,
           do: Group.leave(state.manager.cluster, Manager.workers(state.manager.name), worker)
 
@@ -43,7 +43,7 @@ defmodule Tiebeam.Placement.Manager.Groups do
     workers =
       for {worker, {:to_join, metadata}} <- state.workers, into: state.workers do
         joined =
-          Table.served(:later, fn ->
+          Table.if_running(:later, fn ->
             Group.join(cluster, Manager.workers(name), worker, metadata)
           end)
 
@@ -63,20 +63,27 @@ defmodule Tiebeam.Placement.Manager.Groups do
     %{cluster: cluster, kind: kind, name: name} = state.manager
 
     # If the server is gone, the membership is gone with it.
-    Table.served(:ok, fn ->
+    Table.if_running(:ok, fn ->
       Table.Managers.delete(cluster, kind, name, self())
       Group.leave(cluster, Manager.group(kind, name), self())
     end)
   end
 
   # Reads the tables, which may be missing while there is no server.
-  @spec snapshot(State.t()) :: [Native.keeper_event()]
+  @spec snapshot(State.t()) :: [Native.reconciler_event()]
   def snapshot(%{manager: %{cluster: cluster, kind: kind, name: name, policy: policy}} = state) do
     members = Manager.all(cluster, kind, name)
-    participants = members |> View.participants() |> Map.drop(Manager.avoided(cluster, policy))
-    participants = for {node, says} <- participants, do: Participant.native(node, says)
-    {led?, able?} = {state.manager.claims.led?(cluster), state.manager.claims.able?(cluster)}
-    [{:seen, participants, held(state), led?, able?, alike?(members, state)}]
+
+    participants =
+      members |> View.participants() |> Map.drop(Manager.excluded_nodes(cluster, policy))
+
+    participants =
+      for {node, attributes} <- participants, do: Participant.to_native(node, attributes)
+
+    {has_leader?, available?} =
+      {state.manager.claims.has_leader?(cluster), state.manager.claims.available?(cluster)}
+
+    [{:seen, participants, held(state), has_leader?, available?, consistent?(members, state)}]
   rescue
     ArgumentError -> []
   end
@@ -93,11 +100,11 @@ defmodule Tiebeam.Placement.Manager.Groups do
   end
 
   # Nodes with different partition counts would map a key to different owners.
-  defp alike?(participants, %{manager: %{metadata: %{partitions: partitions}}}),
+  defp consistent?(participants, %{manager: %{metadata: %{partitions: partitions}}}),
     do:
       Enum.all?(participants, fn {_pid, meta} ->
         Map.get(meta, :partitions, partitions) == partitions
       end)
 
-  defp alike?(_participants, _state), do: true
+  defp consistent?(_participants, _state), do: true
 end

@@ -10,13 +10,13 @@ defmodule Tiebeam.Placement.Manager.ImportWatch do
   @key "tiebeam/imported"
 
   # Retry delay after the watch was refused or cancelled, in milliseconds.
-  @retry 1_000
+  @retry_delay 1_000
 
   @spec start(State.t()) :: State.t()
   def start(%{manager: %{retain: true, claims: Strong}, server: {server, _monitor}} = state),
     do: %{
       state
-      | import_watch: Leadership.ask_async(server, {:watch, @key}, Leadership.timeout())
+      | import_watch: Leadership.request_async(server, {:watch, @key}, Leadership.timeout())
     }
 
   def start(state), do: state
@@ -37,7 +37,7 @@ defmodule Tiebeam.Placement.Manager.ImportWatch do
   end
 
   defp retry(state) do
-    Process.send_after(self(), :watch_imports, @retry)
+    Process.send_after(self(), :watch_imports, @retry_delay)
     state
   end
 end

@@ -27,8 +27,8 @@ defmodule Tiebeam.Placement.Manager.Runners do
     token = if state.manager.claims == Strong, do: token
     runner = state.manager.start.(slot, token)
     slots = Map.put(state.slots, slot, {runner, :open})
-    tenures = Map.put(state.tenures, slot, begin_tenure(state.manager, slot, token))
-    %{state | slots: slots, runners: Map.put(state.runners, runner, slot), tenures: tenures}
+    spans = Map.put(state.spans, slot, start_span(state.manager, slot, token))
+    %{state | slots: slots, runners: Map.put(state.runners, runner, slot), spans: spans}
   end
 
   @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
@@ -36,28 +36,31 @@ defmodule Tiebeam.Placement.Manager.Runners do
     do: release(state, slot, :rebalance)
 
   def release(state, slot, reason),
-    do: state |> notify(slot, {:release, reason}) |> put_part(slot, {:released, reason})
+    do: state |> notify(slot, {:release, reason}) |> put_status(slot, {:released, reason})
 
   @doc "Forwards calls again to a runner that declined its release."
   @spec reopen(State.t(), Native.slot()) :: State.t()
   def reopen(state, slot) do
     case state.slots do
-      %{^slot => {_runner, {:released, :balance}}} -> put_part(state, slot, :open)
+      %{^slot => {_runner, {:released, :balance}}} -> put_status(state, slot, :open)
       _required -> state
     end
   end
 
-  @spec put_part(State.t(), Native.slot() | nil, part :: term) :: State.t()
-  def put_part(state, slot, part) do
+  @spec put_status(State.t(), Native.slot() | nil, status :: term) :: State.t()
+  def put_status(state, slot, status) do
     case state.slots do
-      %{^slot => {runner, _part}} -> %{state | slots: Map.put(state.slots, slot, {runner, part})}
-      _ -> state
+      %{^slot => {runner, _status}} ->
+        %{state | slots: Map.put(state.slots, slot, {runner, status})}
+
+      _ ->
+        state
     end
   end
 
   @spec notify(State.t(), Native.slot(), message :: term) :: State.t()
   def notify(state, slot, message) do
-    with %{^slot => {runner, _part}} <- state.slots, do: send(runner, message)
+    with %{^slot => {runner, _status}} <- state.slots, do: send(runner, message)
     state
   end
 
@@ -93,11 +96,11 @@ defmodule Tiebeam.Placement.Manager.Runners do
   end
 
   @doc "Kills a runner that timed out."
-  @spec kill(State.t(), Native.slot(), ending? :: boolean) :: State.t()
-  def kill(state, slot, ending?) do
-    doing = if ending?, do: "stopping", else: "starting"
-    log(state, "#{describe(state, slot)} was killed: timed out while #{doing}")
-    with %{^slot => {runner, _part}} <- state.slots, do: Descendants.kill(runner)
+  @spec kill(State.t(), Native.slot(), stopping? :: boolean) :: State.t()
+  def kill(state, slot, stopping?) do
+    phase = if stopping?, do: "stopping", else: "starting"
+    log(state, "#{describe(state, slot)} was killed: timed out while #{phase}")
+    with %{^slot => {runner, _status}} <- state.slots, do: Descendants.kill(runner)
     state
   end
 
@@ -122,10 +125,10 @@ defmodule Tiebeam.Placement.Manager.Runners do
   end
 
   defp remove(state, slot, reason) do
-    {{runner, _part}, slots} = Map.pop!(state.slots, slot)
-    {tenure, tenures} = Map.pop!(state.tenures, slot)
-    Telemetry.finish(tenure, reason)
-    %{state | slots: slots, runners: Map.delete(state.runners, runner), tenures: tenures}
+    {{runner, _status}, slots} = Map.pop!(state.slots, slot)
+    {span, spans} = Map.pop!(state.spans, slot)
+    Telemetry.stop_span(span, reason)
+    %{state | slots: slots, runners: Map.delete(state.runners, runner), spans: spans}
   end
 
   defp fail_requests(state, runner, slot, reason) do
@@ -137,13 +140,13 @@ defmodule Tiebeam.Placement.Manager.Runners do
   defp exit_text(state, slot, reason),
     do: "#{describe(state, slot)} exited: #{Exception.format_exit(reason)}"
 
-  defp begin_tenure(%{kind: :ring} = manager, slot, token) do
+  defp start_span(%{kind: :ring} = manager, slot, token) do
     metadata = %{cluster: manager.cluster, ring: manager.name, partition: slot, token: token}
-    Telemetry.begin([:ring, :partition], metadata)
+    Telemetry.start_span([:ring, :partition], metadata)
   end
 
-  defp begin_tenure(%{kind: :pool} = manager, slot, token) do
+  defp start_span(%{kind: :pool} = manager, slot, token) do
     metadata = %{cluster: manager.cluster, pool: manager.name, slot: slot, token: token}
-    Telemetry.begin([:pool, :worker], metadata)
+    Telemetry.start_span([:pool, :worker], metadata)
   end
 end

@@ -13,10 +13,10 @@ defmodule Tiebeam.Placement.Manager.Server do
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
-  # A stopping ring exits once no call has arrived for `@quiet` milliseconds, which exceeds the
-  # callers' retry delay, or after `@linger` milliseconds.
-  @quiet 50
-  @linger 1_000
+  # A stopping ring exits once no call has arrived for `@idle_timeout` milliseconds, which exceeds
+  # the callers' retry delay, or after `@max_linger` milliseconds.
+  @idle_timeout 50
+  @max_linger 1_000
 
   @impl true
   def init(manager) do
@@ -34,8 +34,8 @@ defmodule Tiebeam.Placement.Manager.Server do
              manager.name,
              {self(), manager.policy}
            ),
-         :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.enrol(manager.cluster)) do
-      {:ok, begin(%State{manager: manager, says: manager.says})}
+         :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
+      {:ok, start_reconciler(%State{manager: manager, attributes: manager.attributes})}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
       {:error, reason} -> {:stop, reason}
@@ -47,7 +47,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     requests =
       case state.slots do
         %{^slot => {runner, :open}} -> Requests.forward(state.requests, runner, request, from)
-        _ -> Requests.refuse(state.requests, from, other(state, slot))
+        _ -> Requests.refuse(state.requests, from, remote_owner(state, slot))
       end
 
     {:noreply, %{state | requests: requests}}
@@ -59,17 +59,17 @@ defmodule Tiebeam.Placement.Manager.Server do
   def handle_call(request, from, state) do
     case Admin.parse(request) do
       nil -> reply(state, from, {:error, {:bad_request, request}})
-      _order when state.ended? -> reply(state, from, {:error, :not_started})
-      order -> state |> ordered(order, from) |> continue()
+      _request when state.stopped? -> reply(state, from, {:error, :not_started})
+      admin_request -> state |> admin_request(admin_request, from) |> continue()
     end
   end
 
   defp reply(state, from, reply),
     do: {:noreply, %{state | requests: Requests.reply(state.requests, from, reply)}}
 
-  defp ordered(state, order, from) do
-    {event, state} = Admin.add(state, order, from)
-    tell(state, event)
+  defp admin_request(state, request, from) do
+    {event, state} = Admin.add(state, request, from)
+    dispatch(state, event)
   end
 
   @impl true
@@ -78,19 +78,19 @@ defmodule Tiebeam.Placement.Manager.Server do
     {:noreply, state}
   end
 
-  def handle_cast(:rebalance, state), do: state |> ordered(:rebalance, nil) |> continue()
+  def handle_cast(:rebalance, state), do: state |> admin_request(:rebalance, nil) |> continue()
   def handle_cast(_request, state), do: {:noreply, state}
 
   @impl true
-  def handle_info({:timeout, _timer, :wake}, state), do: state |> tell(:woke) |> continue()
+  def handle_info({:timeout, _timer, :wake}, state), do: state |> dispatch(:woke) |> continue()
 
-  def handle_info(:changed, state), do: state |> tell(:changed) |> continue()
+  def handle_info(:changed, state), do: state |> dispatch(:changed) |> continue()
 
-  def handle_info({asked, answer}, %{asked: questions} = state)
-      when is_map_key(questions, asked) do
-    {question, questions} = Map.pop!(questions, asked)
-    event = state.manager.claims.answered(question, answer)
-    %{state | asked: questions} |> tell(event, answer) |> continue()
+  def handle_info({ref, reply}, %{pending: pending} = state)
+      when is_map_key(pending, ref) do
+    {request, pending} = Map.pop!(pending, ref)
+    event = state.manager.claims.to_event(request, reply)
+    %{state | pending: pending} |> dispatch(event, reply) |> continue()
   end
 
   def handle_info({{:reply, runner, number}, reply}, state),
@@ -98,15 +98,15 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   def handle_info({event, runner}, %{runners: runners} = state)
       when event in [:started, :hand_on, :movable] and is_map_key(runners, runner),
-      do: state |> tell({event, runners[runner]}) |> continue()
+      do: state |> dispatch({event, runners[runner]}) |> continue()
 
   def handle_info({:decline, runner}, state) when is_map_key(state.runners, runner) do
     slot = state.runners[runner]
-    state |> Runners.reopen(slot) |> tell({:decline, slot}) |> continue()
+    state |> Runners.reopen(slot) |> dispatch({:decline, slot}) |> continue()
   end
 
   def handle_info({:detach, runner}, state) when is_map_key(state.runners, runner),
-    do: state |> Runners.detach(runner) |> tell({:ended, state.runners[runner]}) |> continue()
+    do: state |> Runners.detach(runner) |> dispatch({:ended, state.runners[runner]}) |> continue()
 
   def handle_info({:notice, key, item}, state) when state.manager.report != nil,
     do: {:noreply, %{state | notices: Notices.add(state.notices, key, item)}}
@@ -116,8 +116,8 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # The runner is about to exit on its own, and accepts no more calls.
   def handle_info({:failing, runner}, state) do
-    send(runner, {:failing, :noted})
-    {:noreply, Runners.put_part(state, state.runners[runner], :failing)}
+    send(runner, {:failing, :ack})
+    {:noreply, Runners.put_status(state, state.runners[runner], :failing)}
   end
 
   def handle_info({:worker, worker, metadata}, state) do
@@ -128,24 +128,27 @@ defmodule Tiebeam.Placement.Manager.Server do
 
     if Groups.workers_joined?(state),
       do: {:noreply, state},
-      else: state |> tell({:published, false}) |> continue()
+      else: state |> dispatch({:published, false}) |> continue()
   end
 
   def handle_info({:tiebeam, _cluster, {:suspended, :singleton, {_, _, slot}, token}}, state),
-    do: state |> Runners.notify(slot, :suspend) |> tell({:suspend, slot, token}) |> continue()
+    do: state |> Runners.notify(slot, :suspend) |> dispatch({:suspend, slot, token}) |> continue()
 
   def handle_info({:tiebeam, _cluster, {:resumed, :singleton, {_, _, slot}, token}}, state) do
-    state |> Runners.notify(slot, {:resume, token}) |> tell({:resume, slot, token}) |> continue()
+    state
+    |> Runners.notify(slot, {:resume, token})
+    |> dispatch({:resume, slot, token})
+    |> continue()
   end
 
   def handle_info({:tiebeam, _cluster, {:lost, :singleton, {_kind, _name, slot}, token}}, state),
-    do: state |> tell({:lost, slot, token}) |> continue()
+    do: state |> dispatch({:lost, slot, token}) |> continue()
 
   def handle_info(
-        {:tiebeam, _cluster, {:lost, :default, {:tiebeam, _kind, _name, slot}, _kept}},
+        {:tiebeam, _cluster, {:lost, :default, {:tiebeam, _kind, _name, slot}, _winner}},
         state
       ),
-      do: state |> tell({:lost, slot, Eventual.token()}) |> continue()
+      do: state |> dispatch({:lost, slot, Eventual.token()}) |> continue()
 
   # The restarted server may also have lost the group memberships.
   def handle_info({:DOWN, monitor, :process, pid, _reason}, %{server: {pid, monitor}} = state) do
@@ -155,15 +158,15 @@ defmodule Tiebeam.Placement.Manager.Server do
       end)
 
     if state.manager.claims == Strong, do: Runners.release_detached(state, :lost)
-    events = state.manager.claims.server_gone(Map.values(state.asked))
-    state = %{state | server: nil, asked: %{}, workers: workers}
-    events |> Enum.reduce(state, &tell(&2, &1)) |> continue()
+    events = state.manager.claims.handle_server_down(Map.values(state.pending))
+    state = %{state | server: nil, pending: %{}, workers: workers}
+    events |> Enum.reduce(state, &dispatch(&2, &1)) |> continue()
   end
 
   def handle_info({:EXIT, follower, reason}, %{follower: follower} = state) do
     name = inspect(state.manager.name)
     log(state, "the follower of the ring #{name} exited: #{Exception.format_exit(reason)}")
-    %{state | follower: nil} |> tell(:follower_ended, {:follower_ended, reason}) |> continue()
+    %{state | follower: nil} |> dispatch(:follower_ended, {:follower_ended, reason}) |> continue()
   end
 
   def handle_info({:EXIT, runner, reason}, %{runners: runners} = state)
@@ -172,7 +175,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
     state
     |> Runners.exited(runner, reason)
-    |> tell({:ended, slot}, {:runner_ended, slot, reason})
+    |> dispatch({:ended, slot}, {:runner_ended, slot, reason})
     |> continue()
   end
 
@@ -184,22 +187,25 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   def handle_info(message, state), do: {:noreply, ImportWatch.handle_info(state, message)}
 
-  defp continue(%{ended?: true} = state), do: {:stop, state.failed, state}
+  defp continue(%{stopped?: true} = state), do: {:stop, state.exit_reason, state}
   defp continue(state), do: {:noreply, state}
 
   @impl true
   def terminate(_reason, state) do
     state = Runners.release_detached(%{state | stopping?: true}, :shutdown)
-    state = state |> tell(:stop) |> await_runners()
+    state = state |> dispatch(:stop) |> await_runners()
     Notices.flush(state.notices, state.manager.report)
     Groups.leave(state)
-    quiet = if state.manager.kind == :ring and Node.list(:connected) != [], do: @quiet, else: 0
-    linger(state, quiet, System.monotonic_time(:millisecond) + @linger)
+
+    idle_timeout =
+      if state.manager.kind == :ring and Node.list(:connected) != [], do: @idle_timeout, else: 0
+
+    linger(state, idle_timeout, System.monotonic_time(:millisecond) + @max_linger)
   end
 
   # Waits until all runners have exited and all claims are released. The reconciler and the
   # detached runners enforce the timeouts.
-  defp await_runners(state) when state.ended? and state.detached == %{}, do: state
+  defp await_runners(state) when state.stopped? and state.detached == %{}, do: state
 
   defp await_runners(state) do
     receive do
@@ -212,18 +218,18 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # Calls arrive until all nodes have seen the released claims. A refusal makes the caller retry
   # with the next owner, whereas an exit leaves the outcome unknown.
-  defp linger(state, quiet, deadline) do
-    left = deadline - System.monotonic_time(:millisecond)
+  defp linger(state, idle_timeout, deadline) do
+    remaining = deadline - System.monotonic_time(:millisecond)
 
-    if left > 0 do
+    if remaining > 0 do
       receive do
         {:"$gen_call", from, request} ->
-          request |> handle_call(from, state) |> next() |> linger(quiet, deadline)
+          request |> handle_call(from, state) |> next() |> linger(idle_timeout, deadline)
 
         {:DOWN, _monitor, :process, _pid, _reason} = down ->
-          down |> handle_info(state) |> next() |> linger(quiet, deadline)
+          down |> handle_info(state) |> next() |> linger(idle_timeout, deadline)
       after
-        if(Requests.sending?(state.requests), do: left, else: quiet) -> :ok
+        if(Requests.sending?(state.requests), do: remaining, else: idle_timeout) -> :ok
       end
     end
   end
@@ -233,20 +239,24 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # ---- the reconciler
 
-  defp begin(%{manager: manager} = state) do
+  defp start_reconciler(%{manager: manager} = state) do
     {:ok, name} = Name.encode({manager.kind, manager.name})
 
     settings = %{
       name: name,
       slots: if(manager.slots == :local, do: 1, else: manager.slots),
-      most: manager.most,
+      most: manager.max_per_node,
       sharing: sharing(manager),
       supervising: manager.retain,
-      policy: Policy.native(manager.policy),
+      policy: Policy.to_native(manager.policy),
       participant:
-        Participant.native(node(), %{state.says | cordoned: state.cordoned?, pinned: state.pinned}),
+        Participant.to_native(node(), %{
+          state.attributes
+          | cordoned: state.cordoned?,
+            pinned: state.pinned
+        }),
       followers: manager.followers,
-      settle: Standalone.settle(manager.settle),
+      settle: Standalone.settle_time(manager.settle),
       start_timeout: if(manager.start_timeout != :infinity, do: manager.start_timeout),
       release_timeout: manager.release_timeout,
       lost_timeout: manager.lost_timeout,
@@ -254,7 +264,7 @@ defmodule Tiebeam.Placement.Manager.Server do
       max_seconds: manager.max_seconds
     }
 
-    tell(%{state | keeper: Keeper.new(settings)}, :woke)
+    dispatch(%{state | reconciler: Keeper.new(settings)}, :woke)
   end
 
   defp sharing(%{slots: :local}), do: :local
@@ -264,47 +274,50 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp sharing(%{kind: :ring, claims: Strong}), do: :eager
   defp sharing(_manager), do: :spread
 
-  defp tell(state, event, why \\ nil), do: Keeper.tell(state, event, why, &renew/1, &carry_out/2)
+  defp dispatch(state, event, cause \\ nil),
+    do: Keeper.dispatch(state, event, cause, &reset/1, &perform/2)
 
   # A new NIF starts without slots.
-  defp renew(state) do
+  defp reset(state) do
     state = state |> Runners.release_detached(:lost) |> Runners.kill_all(:lost)
-    begin(%{state | asked: %{}})
+    start_reconciler(%{state | pending: %{}})
   end
 
   # Performs an action, and returns the resulting events.
-  defp carry_out(:look, state), do: {Groups.snapshot(state), state}
+  defp perform(:look, state), do: {Groups.snapshot(state), state}
 
-  defp carry_out({:publish, says}, state) do
+  defp perform({:publish, attributes}, state) do
     state =
-      %{state | says: Participant.of_native(says)} |> watch_server() |> Groups.join_workers()
+      %{state | attributes: Participant.from_native(attributes)}
+      |> monitor_server()
+      |> Groups.join_workers()
 
     joined? = state.server != nil and Groups.join(state)
     {[{:published, joined? and Groups.workers_joined?(state)}], state}
   end
 
-  defp carry_out({what, _slot, _, _} = action, state) when what in [:claim, :give_back] do
-    {asked, question} = ask(state, action)
-    {[], %{state | asked: Map.put(state.asked, asked, question)}}
+  defp perform({operation, _slot, _, _} = action, state) when operation in [:claim, :give_back] do
+    {ref, request} = request_claim(state, action)
+    {[], %{state | pending: Map.put(state.pending, ref, request)}}
   end
 
-  defp carry_out({:start, slot, token}, state), do: {[], Runners.start(state, slot, token)}
-  defp carry_out({:kill, slot, ending?}, state), do: {[], Runners.kill(state, slot, ending?)}
+  defp perform({:start, slot, token}, state), do: {[], Runners.start(state, slot, token)}
+  defp perform({:kill, slot, stopping?}, state), do: {[], Runners.kill(state, slot, stopping?)}
 
-  defp carry_out({:release, slot, reason}, state),
+  defp perform({:release, slot, reason}, state),
     do: {[], state |> Groups.withdraw_workers() |> Runners.release(slot, reason)}
 
-  defp carry_out({:follow, []}, %{follower: nil} = state), do: {[], state}
+  defp perform({:follow, []}, %{follower: nil} = state), do: {[], state}
 
-  defp carry_out({:follow, slots}, state) do
+  defp perform({:follow, slots}, state) do
     follower = state.follower || state.manager.follower.()
     Follower.follow(follower, slots)
     {[], %{state | follower: follower}}
   end
 
-  defp carry_out({:answer, call, result}, state), do: {[], Admin.complete(state, call, result)}
+  defp perform({:answer, call, result}, state), do: {[], Admin.complete(state, call, result)}
 
-  defp carry_out(:warn_unlike, state) do
+  defp perform(:warn_unlike, state) do
     log(
       state,
       "partition count mismatch: no partitions move until all nodes use the same count"
@@ -313,55 +326,57 @@ defmodule Tiebeam.Placement.Manager.Server do
     {[], state}
   end
 
-  defp carry_out({:warn_denied, slot}, state) do
-    log(state, "failed to claim #{describe(state, slot)}: #{inspect(state.why)}")
+  defp perform({:warn_denied, slot}, state) do
+    log(state, "failed to claim #{describe(state, slot)}: #{inspect(state.cause)}")
     {[], state}
   end
 
-  defp carry_out(:give_up, state), do: {[], %{state | failed: {:shutdown, state.why}}}
+  defp perform(:give_up, state), do: {[], %{state | exit_reason: {:shutdown, state.cause}}}
 
-  defp carry_out(:withdraw, state) do
+  defp perform(:withdraw, state) do
     stop_follower(state)
     {[], %{state | follower: nil}}
   end
 
   # The runners must not outlive the claims.
-  defp carry_out(:end, state), do: {[], Runners.kill_all(%{state | ended?: true}, :shutdown)}
+  defp perform(:end, state), do: {[], Runners.kill_all(%{state | stopped?: true}, :shutdown)}
 
   # ---- the cluster server
 
-  defp watch_server(%{server: nil, manager: %{cluster: cluster} = manager} = state) do
-    case Keeper.watch_server(cluster) do
+  defp monitor_server(%{server: nil, manager: %{cluster: cluster} = manager} = state) do
+    case Keeper.monitor_server(cluster) do
       nil ->
         state
 
       server ->
         # The cluster may have been restarted, with a new table.
         Table.Managers.put_new(cluster, manager.kind, manager.name, {self(), manager.policy})
-        %{state | server: server} |> confirm() |> ImportWatch.start()
+        %{state | server: server} |> confirm_claims() |> ImportWatch.start()
     end
   rescue
     # The cluster has stopped too.
     ArgumentError -> state
   end
 
-  defp watch_server(state), do: state
+  defp monitor_server(state), do: state
 
   # A restarted cluster has lost this process's names. A lost slot's would never be released.
-  defp confirm(%{manager: %{claims: Eventual}} = state) do
-    asked =
-      for {slot, {_runner, part}} <- state.slots, part != {:released, :lost}, into: state.asked do
-        {asked, {:claim, slot}} = ask(state, {:claim, slot, 0, false})
-        {asked, {:confirm, slot}}
+  defp confirm_claims(%{manager: %{claims: Eventual}} = state) do
+    pending =
+      for {slot, {_runner, status}} <- state.slots,
+          status != {:released, :lost},
+          into: state.pending do
+        {ref, {:claim, slot}} = request_claim(state, {:claim, slot, 0, false})
+        {ref, {:confirm, slot}}
       end
 
-    %{state | asked: asked}
+    %{state | pending: pending}
   end
 
-  defp confirm(state), do: state
+  defp confirm_claims(state), do: state
 
-  defp ask(%{manager: manager, server: server}, action),
-    do: manager.claims.ask(action, server, manager)
+  defp request_claim(%{manager: manager, server: server}, action),
+    do: manager.claims.request(action, server, manager)
 
   defp stop_follower(%{follower: nil}), do: :ok
 
@@ -371,7 +386,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     :exit, _reason -> Process.exit(follower, :kill)
   end
 
-  defp other(state, slot) do
+  defp remote_owner(state, slot) do
     case Manager.holder(state.manager.cluster, state.manager.kind, state.manager.name, slot) do
       {pid, _token} when node(pid) != node() -> node(pid)
       _ -> nil

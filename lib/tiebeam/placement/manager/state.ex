@@ -2,17 +2,17 @@ defmodule Tiebeam.Placement.Manager.State do
   @moduledoc false
   # The state of a `Tiebeam.Placement.Manager.Server`.
   #
-  # - `slots`: `{runner, part}` by slot number. `part` is `:open` while the runner accepts calls,
-  #   then `:failing` or `{:released, reason}`. `runners` is the reverse map.
+  # - `slots`: `{runner, status}` by slot number. `status` is `:open` while the runner accepts
+  #   calls, then `:failing` or `{:released, reason}`. `runners` is the reverse map.
   # - `detached`: the former slot of each runner that outlives its claim.
-  # - `tenures`: each slot's telemetry span.
-  # - `asked`: pending claim requests, by reference. `calls`: admin requests with their callers,
+  # - `spans`: each slot's telemetry span.
+  # - `pending`: pending claim requests, by reference. `calls`: admin requests with their callers,
   #   by id. `drains`: callers that wait for the detached runners.
-  # - `says`: this node's advertised attributes.
+  # - `attributes`: this node's advertised attributes.
   # - `server`: the cluster server and its monitor.
   # - `import_watch`: the pending request to watch for imports.
   # - `workers`: workers reported by runners, which must be in a process group.
-  # - `why`: the cause of the current reconciler event. `failed`: the exit reason.
+  # - `cause`: the cause of the current reconciler event. `exit_reason`: the exit reason.
   # - `cordoned?`, `pinned`: what an operator requested. The node also advertises a cordon and
   #   pins for other reasons.
 
@@ -20,30 +20,30 @@ defmodule Tiebeam.Placement.Manager.State do
 
   alias Tiebeam.Placement.Manager.Requests
 
-  @enforce_keys [:manager, :says]
+  @enforce_keys [:manager, :attributes]
   defstruct [
     :manager,
-    :says,
-    :keeper,
+    :attributes,
+    :reconciler,
     :server,
     :follower,
-    :why,
+    :cause,
     :import_watch,
-    asked: %{},
+    pending: %{},
     slots: %{},
     runners: %{},
     detached: %{},
     workers: %{},
-    tenures: %{},
+    spans: %{},
     requests: %Requests{},
     notices: %{},
     calls: %{},
-    call: 0,
+    next_call_id: 0,
     drains: [],
     pinned: [],
-    failed: :normal,
+    exit_reason: :normal,
     stopping?: false,
-    ended?: false,
+    stopped?: false,
     cordoned?: false
   ]
 
