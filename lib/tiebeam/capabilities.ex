@@ -58,7 +58,6 @@ defmodule Tiebeam.Capabilities do
   @max_count 32
   @max_bytes 64
 
-  # Retry delay after a failed announcement, in milliseconds.
   @retry_delay 500
 
   @tiebeam_version Mix.Project.config()[:version]

@@ -110,7 +110,7 @@ defmodule Tiebeam.Command do
   # The shell's status lines must not be split, and the port allocates a buffer of this size.
   @max_line 256..1_048_576
 
-  # Maximum number of lines queued while the logger is slow. Ports have no backpressure.
+  # Ports have no backpressure.
   @max_queued_lines 1_000
 
   # A port whose executable cannot be run exits with the error number.
@@ -551,7 +551,6 @@ defmodule Tiebeam.Command do
   defp write(false, _text, _label), do: :ok
   defp write(level, text, label), do: Logger.log(level, fn -> [label, ": ", printable(text)] end)
 
-  # Whether the next text continues this line.
   defp continuation(:eol), do: ""
   defp continuation(:noeol), do: :more
 

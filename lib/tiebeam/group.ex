@@ -238,7 +238,7 @@ defmodule Tiebeam.Group do
   defp remaining(:infinity), do: :infinity
   defp remaining(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
 
-  # Applies `:hide_suspect`. `pid` extracts the process from an element.
+  # `pid` extracts the process from an element.
   defp filter_suspects(members, cluster, options, pid \\ & &1) do
     if options[:hide_suspect],
       do: Enum.reject(members, &Table.Members.suspect?(cluster, node(pid.(&1)))),

@@ -16,7 +16,6 @@ defmodule Tiebeam.Hosts do
   # Maximum number of tracked nodes. Matches the core's limit.
   @max_nodes 4096
 
-  # Timeouts for an epmd lookup and a host probe, in milliseconds.
   @lookup_timeout 5_000
   @connect_timeout 1_000
 
@@ -26,8 +25,8 @@ defmodule Tiebeam.Hosts do
   @linger 20
   @attempts 3
 
-  # `tasks` holds the running lookups and probes by monitor. `probes` (probes) and `lookups`
-  # are queued. Each is valid while its reference is the node's `latest`.
+  # `tasks` holds the running lookups and probes by monitor. `probes` and `lookups` are queued.
+  # Each is valid while its reference is the node's `latest`.
   @enforce_keys [:server]
   defstruct @enforce_keys ++
               [addresses: %{}, latest: %{}, tasks: %{}, probes: [], lookups: []]
@@ -164,7 +163,6 @@ defmodule Tiebeam.Hosts do
     }
   end
 
-  # Starts queued probes and lookups, up to the limit.
   defp start_queued(state) when map_size(state.tasks) >= @max_tasks, do: state
 
   defp start_queued(%{probes: [{probe, creation, address, linger} | probes]} = state) do

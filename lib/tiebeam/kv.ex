@@ -54,7 +54,7 @@ defmodule Tiebeam.KV do
   @type import_error ::
           :invalid_backup | {:unsupported_format, pos_integer} | {:conflict, key} | Leader.error()
 
-  # Page size in keys, as in the core.
+  # As in the core.
   @page_size 1000
 
   @doc """

@@ -47,7 +47,6 @@ defmodule Tiebeam.Lock do
   # lasts until its session expires.
   @holder_exit_timeout 500
 
-  # Polling interval, in milliseconds.
   @poll_interval 5
 
   @doc """

@@ -271,7 +271,6 @@ defmodule Tiebeam.Options do
         do: {key, value}
       )
 
-  # Fills in missing values from the profile.
   defp apply_profile(options) do
     overrides = Map.reject(options.timing, fn {_key, value} -> value == nil end)
 

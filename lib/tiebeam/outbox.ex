@@ -61,7 +61,7 @@ defmodule Tiebeam.Outbox do
   # An hour, in milliseconds.
   @default_retention 3_600_000
 
-  # Drain timeout at shutdown, in milliseconds. The supervisor waits slightly longer.
+  # In milliseconds. The supervisor waits slightly longer.
   @drain_timeout 5_000
 
   # `messages` holds each message's target, payload, copy count and retention time. `forwarders`

@@ -132,7 +132,6 @@ defmodule Tiebeam.Placement do
           | {:down, term}
           | [{{:ring | :pool, Registry.name()}, error}]
 
-  # Timeout of an admin request, in milliseconds.
   @admin_timeout 5_000
 
   # How long to wait for a member's manager to appear, since it may have just started, and the
@@ -331,7 +330,6 @@ defmodule Tiebeam.Placement do
         do: manager
   end
 
-  # Calls all managers concurrently.
   defp call_all(managers, request, timeout) do
     calls =
       for {task, pid} <- managers,

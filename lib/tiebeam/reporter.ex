@@ -32,7 +32,7 @@ defmodule Tiebeam.Reporter do
   @doc "Returns a cluster's reporter handle, which its process shares with the publishers."
   @spec new(cluster :: atom) :: t
   def new(cluster) do
-    # `counters` has two counters: queued notices, and notices dropped since the last report.
+    # The counters: queued notices, and notices dropped since the last report.
     %__MODULE__{
       cluster: cluster,
       process: Module.concat(cluster, Reporter),

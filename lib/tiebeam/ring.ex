@@ -213,7 +213,6 @@ defmodule Tiebeam.Ring do
 
   @internal [retain: false, metadata: %{}, report: nil]
 
-  # Polling interval while waiting for an owner, in milliseconds.
   @poll_interval 20
 
   @doc """

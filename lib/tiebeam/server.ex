@@ -28,12 +28,12 @@ defmodule Tiebeam.Server do
   # All other values are written when they change.
   @refresh_interval 1_000_000
 
-  # Maximum batching delay for key writes, in milliseconds, as in the core.
+  # For key writes, in milliseconds, as in the core.
   @batch_delay 5
 
-  # `membership`, `names` and `group` are the states of the three driver modules. `refreshed_at`
-  # is the time of the last table refresh. `follow_ups` holds follow-up events produced by the
-  # core's effects, and `batched` the key writes batched for the next turn, newest first.
+  # `membership`, `names` and `group` are the states of the three driver modules. `follow_ups`
+  # holds the events produced by the core's effects, and `batched` the key writes batched for the
+  # next turn, newest first.
   @enforce_keys [:options, :membership, :names, :group]
   defstruct @enforce_keys ++
               [:core, calls: %Calls{}, refreshed_at: 0, follow_ups: [], batched: []]
@@ -549,7 +549,6 @@ defmodule Tiebeam.Server do
 
   # ---- notifications
 
-  # Forwards changes of strong names to registry subscribers.
   defp notify_strong_names(state) do
     {changed, group} = Leadership.Driver.changed(state.group)
     update_in(%{state | group: group}.names.notifier, &Audience.notify_strong(&1, changed))

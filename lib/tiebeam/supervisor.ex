@@ -48,7 +48,6 @@ defmodule Tiebeam.Supervisor do
     Supervisor.init(children, strategy: :one_for_one)
   end
 
-  # Warns about options that have no effect without a Raft group.
   defp warn_unused_options(options) do
     {:no_group, hint} = Leadership.no_group()
 

@@ -76,7 +76,6 @@ defmodule Tiebeam.Test do
   @start_timeout 120_000
   @call_timeout 60_000
 
-  # Default assertion timeout and polling interval, in milliseconds.
   @default_timeout 5_000
   @poll_interval 10
 
@@ -679,7 +678,6 @@ defmodule Tiebeam.Test do
     {options, scope}
   end
 
-  # Waits until all nodes return the same result, and `accept` accepts it.
   defp await_agreement(options, query, description, accept) do
     options = Arguments.options!(options, within: @default_timeout, on: nil)
     nodes = options.on && List.wrap(options.on)

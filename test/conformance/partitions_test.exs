@@ -78,7 +78,6 @@ for {group, faults} <- faults do
       assert registers?, "some lock cannot be had; #{label}"
     end
 
-    # Returns the possible partitions, by roles.
     defp expected_partitions({mode, role}) when mode in [:stops, :ends, :dies],
       do: [[@roles -- [role]]]
 

@@ -13,7 +13,7 @@ defmodule Support.FailureLog do
   # Enough to see a crash report and what led to it.
   @max_lines 60
 
-  # Maximum length of a failure summary, in characters. Fits the test, error and location.
+  # Fits the test, error and location.
   @max_summary_length 900
 
   @doc "Creates the table. Call it once, before the tests."

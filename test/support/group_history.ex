@@ -11,7 +11,7 @@ defmodule Support.GroupHistory do
 
   alias Tiebeam.{KV, Leader, Lock}
 
-  # Intervals, lock hold time and timeout, in milliseconds.
+  # In milliseconds.
   @sample_interval 2
   @write_interval 10
   @read_interval 20

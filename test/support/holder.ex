@@ -4,7 +4,6 @@ defmodule Support.Holder do
   test.
   """
 
-  # Maximum interval between wakeups, in milliseconds.
   @tick_interval 5
 
   @doc """

@@ -61,7 +61,6 @@ defmodule Tiebeam.LeadershipClusterTest do
   defp leader(%{kind: :beam} = node), do: on(node, Leader, :leader, [])
   defp leader(%{kind: :rust} = node), do: RustMember.call(node, :leader)
 
-  # Waits until all nodes agree on a leader among them.
   defp await_leader(nodes) do
     names = for node <- nodes, do: node.node
 

@@ -85,7 +85,6 @@ defmodule Tiebeam.LeadershipPartitionsTest do
   defp leader(%{kind: :rust} = node),
     do: Listener.call(node.recorder, {:tiebeam, node.node}, :leader)
 
-  # Waits until all nodes agree on a leader among them.
   defp await_leader(nodes) do
     names = for node <- nodes, do: node.node
 
@@ -103,7 +102,6 @@ defmodule Tiebeam.LeadershipPartitionsTest do
     Enum.find(nodes, &(&1.node == leader))
   end
 
-  # Transfers leadership until the leader is of the given kind.
   defp transfer_leadership(nodes, kind) do
     eventually(
       fn ->

@@ -22,7 +22,7 @@ defmodule Tiebeam.Discovery.Connector do
   # seconds. Remaining nodes are dialled after the next lookup, or after `@redial_interval`.
   @max_tasks 16
 
-  # Redial interval, in milliseconds. Independent of the next lookup, which may be late or fail.
+  # In milliseconds. Independent of the next lookup, which may be late or fail.
   @redial_interval 5_000
 
   # Maximum number of atoms created for new node names. Atoms are never freed, and a VM holds

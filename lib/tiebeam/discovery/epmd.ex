@@ -31,7 +31,7 @@ defmodule Tiebeam.Discovery.Epmd do
   alias Tiebeam.{Discovery, Hosts}
   alias Tiebeam.Discovery.Name
 
-  # Timeout per host, in milliseconds, and the number of hosts queried concurrently.
+  # In milliseconds.
   @host_timeout 10_000
   @max_concurrency 16
 

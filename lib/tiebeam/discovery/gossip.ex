@@ -40,13 +40,12 @@ defmodule Tiebeam.Discovery.Gossip do
   alias Tiebeam.{Discovery, Secret}
   alias Tiebeam.Discovery.Gossip.Packet
 
-  # Maximum heartbeat interval, as in libcluster.
+  # As in libcluster.
   @max_heartbeat_interval 5_000
 
-  # Maximum number of packets per batch. The delay between batches limits the cost of a flood.
+  # The delay between batches limits the cost of a flood.
   @max_batch 64
 
-  # How often to check whether distribution has started, in milliseconds.
   @distribution_poll_interval 1_000
 
   @any_address {0, 0, 0, 0}

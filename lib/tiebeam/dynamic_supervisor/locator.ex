@@ -7,7 +7,7 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
   alias Tiebeam.Gate.Caller
   alias Tiebeam.{Registry, Ring}
 
-  # Timeout per attempt, in milliseconds. The owner may be frozen and about to be replaced.
+  # In milliseconds. The owner may be frozen and about to be replaced.
   @attempt_timeout 1_000
 
   @doc "A `t:Tiebeam.Gate.Caller.find/0`. `child` is started if the id is unknown."

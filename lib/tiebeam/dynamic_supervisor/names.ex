@@ -6,7 +6,6 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   alias Tiebeam.{Courier, Descendants, Registry, Table}
   alias Tiebeam.DynamicSupervisor.{Config, Counts}
 
-  # Backoff between two attempts to register, in milliseconds.
   @retry_delay 20
 
   # How long a child's node has to look up its id, in milliseconds.

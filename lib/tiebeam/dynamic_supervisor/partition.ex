@@ -11,7 +11,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   alias Tiebeam.Placement.{Lease, Manager}
   alias Tiebeam.Table
 
-  # Minimum heap size, in words, which saves garbage collections while children start.
+  # In words. Saves garbage collections while children start.
   @min_heap_size 2_586
 
   @doc "Starts the process, linked to the calling manager, and does not wait for the children."

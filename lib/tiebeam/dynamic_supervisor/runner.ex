@@ -20,7 +20,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
 
-  # Initial heap size, in words: enough to start a typical child without a garbage collection.
+  # In words: enough to start a typical child without a garbage collection.
   @min_heap_size 987
 
   # `status` is `:serving`, `:draining`, `{:reading, task}` or `:drained`. `interruption` is the

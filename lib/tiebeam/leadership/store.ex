@@ -13,7 +13,7 @@ defmodule Tiebeam.Leadership.Store do
 
   alias Tiebeam.Native
 
-  # Maximum number of writes per batch. Each has at most one message's entries, or a snapshot.
+  # Each write has at most one message's entries, or a snapshot.
   @max_batch 256
 
   # Number of attempts to open a locked store, and the retry delay in milliseconds. The VM closes

@@ -3,7 +3,6 @@ defmodule Tiebeam.Registry.Attempts do
   # Retries a registration while another process holds the name. The `register` function makes one
   # attempt.
 
-  # Initial and maximum backoff, in milliseconds.
   @min_backoff 10
   @max_backoff 500
 
@@ -38,7 +37,6 @@ defmodule Tiebeam.Registry.Attempts do
     end
   end
 
-  # Waits up to `delay` milliseconds for the holder to exit.
   defp await_exit(holder, delay) do
     monitor = Process.monitor(holder)
 

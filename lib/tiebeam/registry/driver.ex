@@ -721,7 +721,6 @@ defmodule Tiebeam.Registry.Driver do
 
   def handle_reply(_state, {:replay, _lost, _row}, _reply), do: :ok
 
-  # A process has lost its name. `winner` is the current holder.
   defp handle_lost(state, {scope, name, pid, on_conflict}, winner) do
     cond do
       on_conflict == :exit ->

@@ -94,7 +94,6 @@ defmodule Tiebeam.Registry.Request do
   def check_local(pid) when node(pid) == node(), do: :ok
   def check_local(pid), do: {:error, {:not_local, pid, node(pid)}}
 
-  # Returns `:ok` if the process is local and alive, and can therefore be registered.
   def check_alive(pid) when pid == self(), do: :ok
 
   def check_alive(pid) do

@@ -104,7 +104,6 @@ defmodule Tiebeam.Registry.Selection do
   # `:"$_"` must be the triple, not the whole row.
   @triple {{{:element, 2, {:element, 1, :"$_"}}, {:element, 2, :"$_"}, {:element, 3, :"$_"}}}
 
-  # Rewrites a match specification clause for the table's row format.
   defp to_row_clause({{name, pid, meta}, guards, body}, scope),
     do:
       {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple),

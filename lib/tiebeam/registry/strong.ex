@@ -9,7 +9,6 @@ defmodule Tiebeam.Registry.Strong do
   # saw a different holder.
   @max_attempts 10
 
-  # Polling interval while waiting for a claim to be released, in milliseconds.
   @poll_interval 5
 
   # Maximum number of concurrent registrations per node, well below what the core queues. Further

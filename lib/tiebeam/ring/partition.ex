@@ -7,8 +7,7 @@ defmodule Tiebeam.Ring.Partition do
 
   alias Tiebeam.Placement.Lease
 
-  # Timeout for the manager's acknowledgement, in milliseconds. The manager never blocks on user
-  # code.
+  # In milliseconds. The manager never blocks on user code.
   @ack_timeout 1_000
 
   @enforce_keys [:manager, :module, :partition, :lease, :state]

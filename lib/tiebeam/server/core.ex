@@ -149,7 +149,6 @@ defmodule Tiebeam.Server.Core do
     end
   end
 
-  # Whether an event concerns a local entry or request.
   defp local?({:asked, _call, command}) when is_tuple(command),
     do: elem(command, 0) not in [:set_metadata, :broadcast]
 

@@ -17,10 +17,9 @@ defmodule Tiebeam.Singleton.Standby do
   # - `runner`: the process that starts and stops the child.
   # - `status`: `:active`, `{:stopping, reason}`, or `:lost` if the child was killed. While the
   #   lease is unconfirmed: `{:suspended, pids}`, or `:interrupted` if the child had to be killed.
-  # - `pending`: pending claim requests, by reference.
+  # - `pending`: claim requests, by reference.
   # - `calls`: callers waiting for the reconciler's reply, by id.
   # - `server`: the cluster server and its monitor.
-  # - `cause`: the cause of the current reconciler event.
   # - `span`: the telemetry span of the active period.
   @enforce_keys [:options, :claims]
   defstruct @enforce_keys ++

@@ -23,9 +23,8 @@ defmodule Tiebeam.StateMachine.Log do
   # earlier one is missing. A replica that starts at that moment can still miss some. It detects
   # that at the snapshot, which matches none of its checkpoints.
   #
-  # A checkpoint (*point*) follows each `every` commands. All replicas record their state digest
-  # there, and one writes its state as the next snapshot, which exposes any replica that has
-  # diverged.
+  # A checkpoint follows each `every` commands. All replicas record their state digest there, and
+  # one writes its state as the next snapshot, which exposes any replica that has diverged.
   #
   # A state that is too large for a snapshot fills the log. Only commands that shrink it are then
   # accepted, and an extra checkpoint follows as soon as it fits. A replica that lacks this

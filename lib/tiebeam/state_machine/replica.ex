@@ -19,7 +19,6 @@ defmodule Tiebeam.StateMachine.Replica do
   @max_batch_bytes 110 * 1024
   @max_batch 1024
 
-  # Maximum number and total size of the commands queued for a batch.
   @max_queued 4096
   @max_queued_bytes 16 * 1024 * 1024
 
@@ -40,12 +39,11 @@ defmodule Tiebeam.StateMachine.Replica do
   # Polling interval while the cluster is not running, in milliseconds.
   @retry_delay 100
 
-  # Polling interval while this node is out of the Raft group, in milliseconds.
   @rejoin_poll_interval 1_000
 
   # - `batches`: this node's unapplied batches by key, with their callers and, once known, their
   #   revision.
-  # - `pending`: pending requests to the cluster server, by reference.
+  # - `pending`: requests to the cluster server, by reference.
   # - `queue`: commands not yet batched, newest first.
   # - `readers`: queries waiting for the in-flight linearizable read. `next_readers` wait for the
   #   next.

@@ -11,10 +11,9 @@ defmodule Tiebeam.StateMachine.Snapshot do
   # of the store.
   @max_bytes 8 * 1024 * 1024
 
-  # Chunk size, which must fit into a value.
+  # A chunk must fit into a value.
   @chunk_bytes 100 * 1024
 
-  # Maximum number of concurrent writes.
   @max_in_flight 16
 
   # Long enough to outlast a leader change.

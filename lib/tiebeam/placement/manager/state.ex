@@ -6,13 +6,11 @@ defmodule Tiebeam.Placement.Manager.State do
   #   calls, then `:failing` or `{:released, reason}`. `runners` is the reverse map.
   # - `detached`: the former slot of each runner that outlives its claim.
   # - `spans`: each slot's telemetry span.
-  # - `pending`: pending claim requests, by reference. `calls`: admin requests with their callers,
-  #   by id. `drains`: callers that wait for the detached runners.
-  # - `attributes`: this node's advertised attributes.
+  # - `pending`: claim requests, by reference. `calls`: admin requests with their callers, by id.
+  #   `drains`: callers that wait for the detached runners.
   # - `server`: the cluster server and its monitor.
   # - `import_watch`: the pending request to watch for imports.
   # - `workers`: workers reported by runners, which must be in a process group.
-  # - `cause`: the cause of the current reconciler event. `exit_reason`: the exit reason.
   # - `cordoned?`, `pinned`: what an operator requested. The node also advertises a cordon and
   #   pins for other reasons.
 
