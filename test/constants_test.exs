@@ -9,7 +9,7 @@ defmodule ConstantsTest do
     {"registry/name.ex", :max_name_depth, "core/src/registry", "MAX_NAME_DEPTH"},
     {"registry/name.ex", :max_meta_bytes, "core/src/registry", "MAX_META_BYTES"},
     {"registry/name.ex", :max_scope_bytes, "core/src/registry", "MAX_SCOPE_BYTES"},
-    {"registry/verdicts.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
+    {"registry/resolvers.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
     {"kv.ex", :page_size, "core/src/leadership", "MAX_LIST"},
     {"server.ex", :batch_delay, "core/src/leadership", "GATHER"},
     {"options.ex", :session_ttl, "core/src/leadership", {"MIN_TTL", "MAX_TTL"}},
@@ -26,8 +26,8 @@ defmodule ConstantsTest do
     {"state_machine/snapshot.ex", :chunk_bytes, "node/src/placement/machine/snapshot",
      "PART_BYTES"},
     {"outbox.ex", :default_retention, "node/src/cluster/delivery", "KEEP"},
-    {"courier.ex", :max_bytes, "node/src/setup/config", "send_queue"},
-    {"unreached.ex", :epmd_unregister_delay, "node/src/transport", "FORGETTING"},
+    {"net/forwarder.ex", :max_bytes, "node/src/setup/config", "send_queue"},
+    {"net/diagnosis.ex", :epmd_unregister_delay, "node/src/transport", "FORGETTING"},
     {"table/readiness.ex", :dial_failure_ttl, "node/src/transport", {:microseconds, "MISSING"}}
   ]
 

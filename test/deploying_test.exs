@@ -2,7 +2,7 @@
 defmodule DeployingTest do
   use Support.NodeCase
 
-  alias Support.{Net, OsProcess, Outside, Scratch}
+  alias Support.{Net, OsProcess, Scratch, UserShell}
 
   @moduletag :full
 
@@ -27,10 +27,10 @@ defmodule DeployingTest do
     project = project()
     nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
 
-    assert Outside.run!("mix test", project, env: [nif, {"MIX_ENV", "test"}]) =~
+    assert UserShell.run!("mix test", project, env: [nif, {"MIX_ENV", "test"}]) =~
              "1 test, 0 failures"
 
-    Outside.run!("mix release", project, env: [nif, {"MIX_ENV", "prod"}])
+    UserShell.run!("mix release", project, env: [nif, {"MIX_ENV", "prod"}])
 
     nodes = for _ <- 1..3, do: "#{Net.name("app")}"
 
@@ -56,7 +56,7 @@ defmodule DeployingTest do
   # Each Elixir block in the guide starts with its file name.
   defp project do
     dir = Scratch.dir()
-    Outside.run!("mix new my_app --sup", dir, [])
+    UserShell.run!("mix new my_app --sup", dir, [])
     project = Path.join(dir, "my_app")
     manifest = File.read!(Path.join(project, "mix.exs"))
     dependency = "{:tiebeam, path: #{inspect(File.cwd!())}}"

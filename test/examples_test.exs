@@ -107,7 +107,7 @@ defmodule ExamplesTest.Service do
   use ExUnit.Case, async: false
 
   alias ExamplesTest.Readme
-  alias Support.{Outside, Scratch}
+  alias Support.{Scratch, UserShell}
 
   @moduletag full: true, example: "service"
   @moduletag timeout: 900_000
@@ -115,12 +115,12 @@ defmodule ExamplesTest.Service do
   test "examples/service passes its tests and matches its README" do
     env = [
       {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")},
-      {"CARGO_TARGET_DIR", Outside.target_dir()},
+      {"CARGO_TARGET_DIR", UserShell.target_dir()},
       {"MIX_ENV", "test"},
       {"MIX_BUILD_PATH", Scratch.path()}
     ]
 
-    run = &Outside.run!(&1, "examples/service", env: env)
+    run = &UserShell.run!(&1, "examples/service", env: env)
     # The checkout has compiled these versions already.
     File.cp!("Cargo.lock", "examples/service/native/engine/Cargo.lock")
     run.("cargo fmt --check --manifest-path native/engine/Cargo.toml")

@@ -3,7 +3,7 @@
 defmodule GuideTreesTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, GuideApplication, GuideTrees, Outside, Scratch}
+  alias Support.{Beam, GuideApplication, GuideTrees, Scratch, UserShell}
 
   @pages ["README.md" | Path.wildcard("docs/*.md")]
 
@@ -67,7 +67,7 @@ defmodule GuideTreesTest do
     script = ~s[case "$1" in run | replicate | --serve) #{serve} ;; esac]
 
     for name <- ~w(arping docker grep ip litestream mv reports rm systemctl touch),
-        do: Outside.program(dir, name, script)
+        do: UserShell.program(dir, name, script)
 
     File.ln_s!(System.find_executable("cat"), Path.join(dir, "cat"))
     dir

@@ -5,7 +5,7 @@ defmodule InstallationTest do
 
   @moduletag :full
 
-  alias Support.{FailureLog, FileServer, Net, OsProcess, Outside}
+  alias Support.{FailureLog, FileServer, Net, OsProcess, UserShell}
 
   @guide "docs/getting_started.md"
   # Where the guide expects the checkout, relative to its projects.
@@ -15,7 +15,7 @@ defmodule InstallationTest do
 
   setup_all do
     dir = Support.Scratch.dir()
-    repository = Outside.repository()
+    repository = UserShell.repository()
 
     FailureLog.enter(__MODULE__, :setup_all)
 
@@ -41,12 +41,12 @@ defmodule InstallationTest do
 
     start_supervised!({OsProcess, {context.push, [], env: Map.new(context.env), label: "push"}})
     command = "elixir --name app@127.0.0.1 --cookie secret page.exs"
-    assert Outside.run!(command, context.folder, env: context.env) =~ ~r/^%{pence: \d+}$/m
+    assert UserShell.run!(command, context.folder, env: context.env) =~ ~r/^%{pence: \d+}$/m
   end
 
   test "a path dependency builds from source", context do
     project = project(context, "path", path: File.cwd!())
-    Outside.run!("mix compile", project)
+    UserShell.run!("mix compile", project)
     assert_calls(context, fn -> run(project, context.env) end)
   end
 
@@ -55,8 +55,8 @@ defmodule InstallationTest do
 
     # Reuse the compiled NIF: compiling the test suite already covers the source build.
     env = [{"TIEBEAM_NIF", Path.expand(@library)}, {"MIX_ENV", "test"} | context.env]
-    Outside.run!("mix deps.get", project, env: env)
-    assert Outside.run!("mix test", project, env: env) =~ " 0 failures"
+    UserShell.run!("mix deps.get", project, env: env)
+    assert UserShell.run!("mix test", project, env: env) =~ " 0 failures"
     assert_calls(context, fn -> run(project, env) end)
   end
 
@@ -64,7 +64,10 @@ defmodule InstallationTest do
     served = Path.join(context.folder, "served")
     File.mkdir_p!(served)
     package = Path.join(context.folder, "package")
-    Outside.build_package(package, FileServer.start(served), [Outside.publish(served, @library)])
+
+    UserShell.build_package(package, FileServer.start(served), [
+      UserShell.publish(served, @library)
+    ])
 
     # The package must include the pages and the image that the README links to.
     links = Regex.scan(~r/\]\(([^):#]+)[)#]/, File.read!(Path.join(package, "README.md")))
@@ -72,9 +75,9 @@ defmodule InstallationTest do
     for [_, link] <- links, do: assert(File.exists?(Path.join(package, link)), link)
 
     project = project(context, "hex", path: package)
-    options = [programs: Outside.rust(Path.join(context.folder, "rust"), "1.63.0")]
+    options = [programs: UserShell.rust(Path.join(context.folder, "rust"), "1.63.0")]
 
-    assert Outside.run!("mix release", project, [env: [{"MIX_ENV", "prod"}]] ++ options) =~
+    assert UserShell.run!("mix release", project, [env: [{"MIX_ENV", "prod"}]] ++ options) =~
              "fetching the NIF"
 
     env = [
@@ -87,7 +90,7 @@ defmodule InstallationTest do
     release = Path.join(project, "_build/prod/rel/my_app/bin/my_app")
 
     assert_calls(context, fn ->
-      Outside.run!("#{release} start", project, [env: env] ++ options)
+      UserShell.run!("#{release} start", project, [env: env] ++ options)
     end)
   end
 
@@ -103,7 +106,7 @@ defmodule InstallationTest do
 
   defp run(project, env) do
     command = "elixir --name app@127.0.0.1 --cookie secret -S mix run -e MyApp.Calls.run"
-    Outside.run!(command, project, env: env)
+    UserShell.run!(command, project, env: env)
   end
 
   # Creates the guide's application, depending on the package from `source`. `MyApp.Calls` replays
@@ -111,7 +114,7 @@ defmodule InstallationTest do
   defp project(context, name, source) do
     dir = Path.join(context.folder, name)
     File.mkdir_p!(dir)
-    Outside.run!("mix new my_app --sup", dir)
+    UserShell.run!("mix new my_app --sup", dir)
     project = Path.join(dir, "my_app")
 
     for {"lib/" <> _ = path, text} <- files() do
@@ -159,7 +162,7 @@ defmodule InstallationTest do
 
   # Builds and tests the Rust programs of the Phoenix guide and this one. Returns their paths.
   defp rust_programs(dir) do
-    Outside.run!("cargo new prices", dir)
+    UserShell.run!("cargo new prices", dir)
     project = Path.join(dir, "prices")
     for part <- ["tests", "src/bin"], do: File.mkdir_p!(Path.join(project, part))
 
@@ -194,7 +197,7 @@ defmodule InstallationTest do
     # The workspace was tested with these versions.
     File.cp!("Cargo.lock", Path.join(project, "Cargo.lock"))
     target = Path.expand(System.get_env("CARGO_TARGET_DIR", "target"))
-    Outside.run!("cargo test", project, env: [{"CARGO_TARGET_DIR", target}])
+    UserShell.run!("cargo test", project, env: [{"CARGO_TARGET_DIR", target}])
     for name <- ["push", "prices"], do: Path.join([target, "debug", name])
   end
 

@@ -9,7 +9,7 @@ for {name, programs} <- [{"default", nil} | pairs] do
   defmodule Module.concat(NewProjectTest, name) do
     use Support.NodeCase, async: true
 
-    alias Support.{Net, OsProcess, Outside, Scratch}
+    alias Support.{Net, OsProcess, Scratch, UserShell}
 
     @moduletag :releases
     @programs programs
@@ -21,17 +21,17 @@ for {name, programs} <- [{"default", nil} | pairs] do
       options = [programs: @programs, env: [epmd, nif]]
 
       dir = Scratch.dir()
-      Outside.build_package(Path.join(dir, "package"), "http://127.0.0.1", [])
-      project = Outside.new_project(dir, "../package", options)
-      refute Outside.run!("mix compile --warnings-as-errors", project, options) =~ ~r/warning/i
+      UserShell.build_package(Path.join(dir, "package"), "http://127.0.0.1", [])
+      project = UserShell.new_project(dir, "../package", options)
+      refute UserShell.run!("mix compile --warnings-as-errors", project, options) =~ ~r/warning/i
 
-      example = Path.join(Outside.target_dir(), "debug/examples/names")
+      example = Path.join(UserShell.target_dir(), "debug/examples/names")
       rust = start_supervised!({OsProcess, {example, [], env: Map.new([epmd]), label: "names"}})
       assert {:ok, _} = OsProcess.await_line(rust, ~r/is up/)
 
       File.cp!("examples/names/run.exs", Path.join(project, "run.exs"))
       command = "elixir --name app@127.0.0.1 --cookie example -S mix run run.exs"
-      output = Outside.run!(command, project, options)
+      output = UserShell.run!(command, project, options)
       assert output =~ "pricing: on names@127.0.0.1"
       assert output =~ "3 times apple: 60"
     end

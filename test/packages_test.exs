@@ -2,14 +2,14 @@
 defmodule PackagesTest do
   use Support.NodeCase
 
-  alias Support.{Net, OsProcess, Outside, Scratch}
+  alias Support.{Net, OsProcess, Scratch, UserShell}
 
   @moduletag timeout: 1_800_000
 
   setup do
     dir = Scratch.dir()
     package = Path.join(dir, "tiebeam")
-    Outside.build_package(package, "http://127.0.0.1", [])
+    UserShell.build_package(package, "http://127.0.0.1", [])
     %{folder: dir, package: package}
   end
 
@@ -19,16 +19,16 @@ defmodule PackagesTest do
     # The NIF is built from the package's sources, and its speed does not matter here.
     env = [
       epmd,
-      {"CARGO_TARGET_DIR", Outside.target_dir()},
+      {"CARGO_TARGET_DIR", UserShell.target_dir()},
       {"CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"}
     ]
 
     executable = build_rust_node(env)
 
-    project = Outside.new_project(context.folder, context.package)
-    Outside.run!("mix tiebeam.gen.service billing", project, env: env)
+    project = UserShell.new_project(context.folder, context.package)
+    UserShell.run!("mix tiebeam.gen.service billing", project, env: env)
     File.cp!("Cargo.lock", Path.join(project, "native/billing/Cargo.lock"))
-    Outside.run!("mix compile --warnings-as-errors", project, env: env)
+    UserShell.run!("mix compile --warnings-as-errors", project, env: env)
 
     rust = start_supervised!({OsProcess, {executable, [], env: Map.new([epmd]), label: "names"}})
     assert {:ok, _} = OsProcess.await_line(rust, ~r/is up/)
@@ -36,7 +36,7 @@ defmodule PackagesTest do
     call = ~S[IO.puts("sum: #{MyApp.Billing.add(2, 3)}")]
     File.write!(Path.join(project, "run.exs"), [call, "\n", File.read!("examples/names/run.exs")])
     command = "elixir --name app@127.0.0.1 --cookie example -S mix run run.exs"
-    output = Outside.run!(command, project, env: env)
+    output = UserShell.run!(command, project, env: env)
 
     assert output =~ "sum: 5"
     assert output =~ "pricing: on names@127.0.0.1"
@@ -46,12 +46,12 @@ defmodule PackagesTest do
   @tag :full
   test "the NIF loads after a rebar_mix build", %{folder: dir, package: package} do
     nif = {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")}
-    Outside.run!("mix compile", package, env: [nif, {"MIX_ENV", "prod"}])
+    UserShell.run!("mix compile", package, env: [nif, {"MIX_ENV", "prod"}])
     File.cp_r!(Path.join(package, "_build/prod/lib/tiebeam/ebin"), Path.join(package, "ebin"))
     File.rm_rf!(Path.join(package, "_build"))
 
     File.write!(Path.join(dir, "run.exs"), "IO.inspect(Tiebeam.start_link(name: Cluster))")
-    assert Outside.run!("elixir -pa tiebeam/ebin run.exs", dir) =~ "{:ok, #PID"
+    assert UserShell.run!("elixir -pa tiebeam/ebin run.exs", dir) =~ "{:ok, #PID"
   end
 
   test "the Hex package contains the rustdoc pages", %{package: package} do
@@ -83,7 +83,7 @@ defmodule PackagesTest do
     tokio = { version = "1", features = ["macros", "rt-multi-thread", "signal"] }
     """)
 
-    Outside.run!("cargo build", crate, env: env)
-    Path.join(Outside.target_dir(), "debug/pricing")
+    UserShell.run!("cargo build", crate, env: env)
+    Path.join(UserShell.target_dir(), "debug/pricing")
   end
 end

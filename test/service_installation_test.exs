@@ -3,7 +3,7 @@
 defmodule ServiceInstallationTest do
   use ExUnit.Case, async: false
 
-  alias Support.{Net, Outside, Scratch}
+  alias Support.{Net, Scratch, UserShell}
 
   @moduletag :full
   @moduletag timeout: 900_000
@@ -16,19 +16,19 @@ defmodule ServiceInstallationTest do
     env = [
       {"ERL_EPMD_PORT", "#{Net.free_port()}"},
       {"TIEBEAM_NIF", Application.app_dir(:tiebeam, "priv/native/tiebeam_nif.so")},
-      {"CARGO_TARGET_DIR", Outside.target_dir()},
+      {"CARGO_TARGET_DIR", UserShell.target_dir()},
       # One environment for all steps compiles the package once, and without optimization.
       {"MIX_ENV", "test"}
     ]
 
     project = new_project(dir)
-    run = &Outside.run!(&1, project, env: env)
+    run = &UserShell.run!(&1, project, env: env)
 
     assert run.("mix tiebeam.gen.service billing") =~ "* updating lib/my_app/application.ex"
-    assert {output, 1} = Outside.run("mix tiebeam.gen.service billing", project, env: env)
+    assert {output, 1} = UserShell.run("mix tiebeam.gen.service billing", project, env: env)
     assert output =~ "already exists"
     run.("mix format --check-formatted")
-    Outside.run!("cargo fmt --check", Path.join(project, "native/billing"))
+    UserShell.run!("cargo fmt --check", Path.join(project, "native/billing"))
 
     # The checkout has compiled these versions already.
     File.cp!("Cargo.lock", Path.join(project, "native/billing/Cargo.lock"))
@@ -47,15 +47,15 @@ defmodule ServiceInstallationTest do
     File.rename!(Path.join(project, "_build/test/rel/my_app"), release)
     File.rm_rf!(project)
     script = "Application.ensure_all_started(:my_app);IO.inspect(MyApp.Billing.add(20,22))"
-    options = [env: env, programs: Outside.rust(Path.join(dir, "no_rust"), "0.0.0")]
-    assert Outside.run!("#{release}/bin/my_app eval #{script}", dir, options) =~ ~r/^42$/m
+    options = [env: env, programs: UserShell.rust(Path.join(dir, "no_rust"), "0.0.0")]
+    assert UserShell.run!("#{release}/bin/my_app eval #{script}", dir, options) =~ ~r/^42$/m
   end
 
   defp new_project(dir) do
     package = Path.join(dir, "package")
-    Outside.build_package(package, "http://127.0.0.1", [])
-    project = Outside.new_project(dir, "../package")
-    Outside.run!("mix format", project)
+    UserShell.build_package(package, "http://127.0.0.1", [])
+    project = UserShell.new_project(dir, "../package")
+    UserShell.run!("mix format", project)
     project
   end
 

@@ -2,7 +2,7 @@
 defmodule SetupTest do
   use ExUnit.Case, async: true
 
-  alias Support.{Outside, Scratch}
+  alias Support.{Scratch, UserShell}
 
   for {subject, tools} <- [
         {"Rust 1.63.0", cargo: "echo cargo 1.63.0"},
@@ -27,7 +27,7 @@ defmodule SetupTest do
   defp run(tools) do
     {path, calls} = {Scratch.dir(), Scratch.file()}
     defaults = [cargo: "echo cargo 1.100.0", id: "echo 0", "apt-get": ~s(echo "$@" >> #{calls})]
-    for {name, script} <- defaults ++ tools, do: Outside.program(path, "#{name}", script)
+    for {name, script} <- defaults ++ tools, do: UserShell.program(path, "#{name}", script)
 
     for name <- ~w(cut head mktemp rm sed sort),
         do: File.ln_s!(System.find_executable(name), Path.join(path, name))

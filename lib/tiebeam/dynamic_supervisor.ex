@@ -232,10 +232,22 @@ defmodule Tiebeam.DynamicSupervisor do
     it, unless its code is missing or its name is taken. Default: `:retry`.
   """
 
-  alias Tiebeam.{Arguments, Gate, Leader, Placement, Registry, Ring, Table}
-  alias Tiebeam.DynamicSupervisor.{Child, Config, Failing, Locator, Names, Partition}
-  alias Tiebeam.DynamicSupervisor.{Replica, Report, Runner, Store}
-  alias Tiebeam.Placement.{Lease, Manager}
+  alias Tiebeam.{Arguments, Leader, Placement, Registry, Ring, Table}
+
+  alias Tiebeam.DynamicSupervisor.{
+    Child,
+    Config,
+    Failing,
+    Locator,
+    Names,
+    Partition,
+    Replica,
+    Report,
+    Runner,
+    Store
+  }
+
+  alias Tiebeam.Placement.{Gate, Lease, Manager}
   alias Tiebeam.Registry.Name
 
   @typedoc "A supervisor: the local name of its cluster, and the supervisor's own name."

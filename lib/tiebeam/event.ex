@@ -80,7 +80,7 @@ defmodule Tiebeam.Event do
   @spec from_notice(
           Tiebeam.Native.notice()
           | Tiebeam.Leadership.Driver.notice()
-          | Tiebeam.Reporter.unreached()
+          | Tiebeam.Server.Reporter.unreached()
         ) ::
           t | {:leader, node | nil, term :: non_neg_integer} | nil
   def from_notice({change, %Member{} = member})

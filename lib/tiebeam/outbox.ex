@@ -47,7 +47,7 @@ defmodule Tiebeam.Outbox do
   require Logger
 
   alias Tiebeam.{Arguments, Group, Native, Registry}
-  alias Tiebeam.Outbox.Courier
+  alias Tiebeam.Outbox.Forwarder
 
   @typedoc """
   Why a message was rejected: the outbox is full, it is not running on this node, or the name is
@@ -285,14 +285,14 @@ defmodule Tiebeam.Outbox do
     {_target, message, _copies, _retention} = state.messages[number]
     pid = :erlang.binary_to_term(receiver)
     # A process that lost the name may still have this copy.
-    with %{^copy => previous} <- copies(state), do: Courier.cancel(previous, [copy])
+    with %{^copy => previous} <- copies(state), do: Forwarder.cancel(previous, [copy])
     {forwarder, state} = forwarder(state, node(pid))
 
     # Receivers identify a sender by 16 bytes, and must treat each number series as a separate
     # sender. The last four bytes are therefore the series.
     <<series::binary-4, _rest::binary>> = <<copy::64>>
     request = {:"$tiebeam_delivery", {state.sender <> series, copy, oldest}, message}
-    Courier.call(forwarder, copy, pid, request)
+    Forwarder.call(forwarder, copy, pid, request)
     sent = Map.update(sent(state), number, [copy], &[copy | &1])
     Map.merge(state, %{copies: Map.put(copies(state), copy, forwarder), sent: sent})
   end
@@ -310,7 +310,7 @@ defmodule Tiebeam.Outbox do
           "retention time expired"
       )
 
-      for {_node, forwarder} <- state.forwarders, do: Courier.cancel(forwarder, copies)
+      for {_node, forwarder} <- state.forwarders, do: Forwarder.cancel(forwarder, copies)
     end
 
     state
@@ -322,8 +322,8 @@ defmodule Tiebeam.Outbox do
 
   defp forwarder(state, node) do
     {forwarders, disconnected} = Map.split(state.forwarders, [node() | Node.list(:connected)])
-    for {_node, forwarder} <- disconnected, do: Courier.stop(forwarder)
-    forwarder = Courier.start_link(state.sender)
+    for {_node, forwarder} <- disconnected, do: Forwarder.stop(forwarder)
+    forwarder = Forwarder.start_link(state.sender)
     {forwarder, %{state | forwarders: Map.put(forwarders, node, forwarder)}}
   end
 

@@ -71,8 +71,9 @@ defmodule Tiebeam.Pool do
       :ok
   """
 
-  alias Tiebeam.{Arguments, Courier, Gate, Group, Native, Placement, Registry, Table, Telemetry}
-  alias Tiebeam.Placement.Manager
+  alias Tiebeam.{Arguments, Group, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.Net.Forwarder
+  alias Tiebeam.Placement.{Gate, Manager}
   alias Tiebeam.Pool.Runner
 
   @typedoc "A pool: the cluster's local name and the pool name."
@@ -263,7 +264,7 @@ defmodule Tiebeam.Pool do
 
   defp find({cluster, name} = pool, route, timeout) do
     with worker when is_pid(worker) <- choose(pool, route),
-         true <- Courier.connect(node(worker), timeout) do
+         true <- Forwarder.connect(node(worker), timeout) do
       cluster |> Group.lookup(Manager.workers(name)) |> List.keyfind(worker, 0)
     else
       _none -> with :ok <- Manager.check_quorum(cluster, :pool, name), do: nil
@@ -296,14 +297,14 @@ defmodule Tiebeam.Pool do
   def cast(pool, request, options \\ []) do
     case options!(options, route: :any).route do
       :all ->
-        results = for worker <- workers(pool), do: Courier.cast(worker, request)
+        results = for worker <- workers(pool), do: Forwarder.cast(worker, request)
         # A caller may retry after an error, and some workers would then receive duplicates.
         if :ok in results, do: :ok, else: List.first(results, :ok)
 
       route ->
         case choose(pool, route) do
           nil -> {:error, :no_worker}
-          worker -> Courier.cast(worker, request)
+          worker -> Forwarder.cast(worker, request)
         end
     end
   end

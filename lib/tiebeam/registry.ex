@@ -177,8 +177,22 @@ defmodule Tiebeam.Registry do
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Retry, Table}
-  alias Tiebeam.Registry.{Attempts, Backpressure, Eventual, Lookup, Name, Options, Own}
-  alias Tiebeam.Registry.{Reason, Request, Selection, Strong, Subscriptions, Via}
+
+  alias Tiebeam.Registry.{
+    Backoff,
+    Backpressure,
+    Eventual,
+    Lookup,
+    Name,
+    Options,
+    Reason,
+    Request,
+    Selection,
+    Strong,
+    Subscriptions,
+    Using,
+    Via
+  }
 
   # How long a strong registration waits for a quorum, in milliseconds: the default call timeout.
   @strong_timeout 5_000
@@ -339,9 +353,9 @@ defmodule Tiebeam.Registry do
 
     if policy do
       register = fn -> register(cluster, name, pid, metadata, options) end
-      Attempts.with_delays(register, Retry.delays(policy))
+      Backoff.with_delays(register, Retry.delays(policy))
     else
-      Attempts.with_timeout(
+      Backoff.with_timeout(
         &register(cluster, name, pid, metadata, options, &1),
         timeout || 5_000
       )
@@ -622,11 +636,11 @@ defmodule Tiebeam.Registry do
     do: options |> options!([:scope, :name, :prefix]) |> Subscriptions.topic!()
 
   @doc false
-  defmacro __using__(options), do: Own.define(options)
+  defmacro __using__(options), do: Using.define(options)
 
   @doc false
   # Starts no process. Supervisors store this function's name from `child_spec/1`.
-  defdelegate start_own(cluster, options \\ []), to: Own, as: :start
+  defdelegate start_own(cluster, options \\ []), to: Using, as: :start
 
   # ---- OTP's callbacks for `:via`
 

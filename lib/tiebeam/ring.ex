@@ -91,7 +91,8 @@ defmodule Tiebeam.Ring do
     supervisor handles the failure. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Courier, Leader, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Lease, Manager, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.{Follower, Partition}
@@ -333,7 +334,7 @@ defmodule Tiebeam.Ring do
          true <- node(pid) in [node() | Node.list(:connected)],
          abandon? = if(resend?, do: fn -> failed_over?(ring, partition, pid) end),
          {:ok, reply} <-
-           Courier.call_one(pid, {:ring_call, partition, key, request}, remaining, abandon?) do
+           Forwarder.call_one(pid, {:ring_call, partition, key, request}, remaining, abandon?) do
       case reply do
         {:error, {:not_owner, _hint}} -> retry_call(ring, key, request, deadline, resend?)
         {:error, {:failed, text}} when is_binary(text) -> {:error, {:failed, text}}
@@ -389,7 +390,7 @@ defmodule Tiebeam.Ring do
 
     with partition when partition != nil <- find_partition(ring, key),
          {pid, _token} <- holder(ring, partition) do
-      Courier.cast(pid, {:ring_cast, partition, key, request})
+      Forwarder.cast(pid, {:ring_cast, partition, key, request})
     else
       nil -> {:error, :no_owner}
     end

@@ -8,17 +8,18 @@ defmodule Tiebeam.Server do
   #
   # Failure detection depends on how quickly this process replies, so it never blocks on another
   # process: sends neither connect nor suspend, blocking calls run in tasks, and log and telemetry
-  # handlers run in `Tiebeam.Reporter`.
+  # handlers run in `Tiebeam.Server.Reporter`.
   #
-  # It also serves requests from any node: see `Tiebeam.Server.Question`. Only local processes may
-  # change the node's metadata or make it leave.
+  # It also serves requests from any node: see `Tiebeam.Server.RemoteRequest`. Only local
+  # processes may change the node's metadata or make it leave.
 
   use GenServer, shutdown: 23_000
 
-  alias Tiebeam.{Codec, Connection, Error, Leadership, Member, Native, Options, Table}
-  alias Tiebeam.Leadership.{Followers, Watches}
-  alias Tiebeam.Registry.{Audience, Backpressure, Claim, Driver, Holders, Verdicts}
-  alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Question}
+  alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Table}
+  alias Tiebeam.Leadership.{Subscribers, Watches}
+  alias Tiebeam.Net.Connection
+  alias Tiebeam.Registry.{Backpressure, Claim, Driver, Holders, Notifier, Resolvers}
+  alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, RemoteRequest}
 
   # Maximum time that a stopping server waits for the Raft group, in microseconds. The core needs
   # up to 20 s, and the supervisor waits longer.
@@ -136,7 +137,7 @@ defmodule Tiebeam.Server do
       handled = Leadership.Driver.call(state.group, request, from) ->
         reply(handled, &%{state | group: &1})
 
-      handled = Audience.call(state.names.notifier, request, from) ->
+      handled = Notifier.call(state.names.notifier, request, from) ->
         reply(handled, &put_in(state.names.notifier, &1))
 
       true ->
@@ -149,7 +150,7 @@ defmodule Tiebeam.Server do
 
   # Requests from any node. An unknown request from a newer release must not crash the server.
   defp handle_remote(request, from, state) do
-    case Question.handle(request, from, state.options.name, state.group.in_flight) do
+    case RemoteRequest.handle(request, from, state.options.name, state.group.in_flight) do
       {:reply, reply} -> {:reply, reply, state}
       {:ask, request} -> batch(state, [{:checked, from, request}])
       :later -> {:noreply, state}
@@ -205,13 +206,13 @@ defmodule Tiebeam.Server do
   def handle_info(:purge, state), do: {:noreply, update_in(state.names, &Driver.continue_purge/1)}
 
   def handle_info({:notify_leader, pid}, state),
-    do: {:noreply, update_in(state.group.subscribers, &Followers.retry_notify(&1, pid))}
+    do: {:noreply, update_in(state.group.subscribers, &Subscribers.retry_notify(&1, pid))}
 
   def handle_info({:timeout, _timer, {:await, monitor}}, state),
-    do: {:noreply, update_in(state.names.notifier, &Audience.expire_waiter(&1, monitor))}
+    do: {:noreply, update_in(state.names.notifier, &Notifier.expire_waiter(&1, monitor))}
 
   def handle_info({:timeout, _timer, {:resolver, monitor}}, state),
-    do: {:noreply, update_in(state.names.resolvers, &Verdicts.expire(&1, monitor))}
+    do: {:noreply, update_in(state.names.resolvers, &Resolvers.expire(&1, monitor))}
 
   def handle_info(message, state), do: batch(state, [message])
 
@@ -551,12 +552,12 @@ defmodule Tiebeam.Server do
 
   defp notify_strong_names(state) do
     {changed, group} = Leadership.Driver.changed(state.group)
-    update_in(%{state | group: group}.names.notifier, &Audience.notify_strong(&1, changed))
+    update_in(%{state | group: group}.names.notifier, &Notifier.notify_strong(&1, changed))
   end
 
   # A service inherits its node's status, so service watchers may need a notification.
   defp refresh_services(state, {change, %Member{}}) when change != :updated,
-    do: update_in(state.names.notifier, &Audience.refresh_services/1)
+    do: update_in(state.names.notifier, &Notifier.refresh_services/1)
 
   defp refresh_services(state, _notice), do: state
 

@@ -112,7 +112,8 @@ defmodule Tiebeam.Singleton do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.{Arguments, Gate, Group, Leader, Registry, Standalone, Table}
+  alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone, Table}
+  alias Tiebeam.Placement.Gate
   alias Tiebeam.Singleton.{Eventual, Standby, Strong}
 
   @defaults [

@@ -8,10 +8,11 @@ defmodule Tiebeam.Supervisor do
 
   require Logger
 
+  alias Tiebeam.{Leadership, Options, Server, Table}
   alias Tiebeam.Discovery.Connector
-  alias Tiebeam.{Leadership, Options, Reporter, Server, Table}
   alias Tiebeam.Leadership.Store
   alias Tiebeam.Registry.{Backpressure, Liveness, Mutex}
+  alias Tiebeam.Server.Reporter
 
   @spec start_link(Options.t()) :: Supervisor.on_start()
   def start_link(options) do

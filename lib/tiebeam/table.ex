@@ -30,7 +30,7 @@ defmodule Tiebeam.Table do
   # | | `{:view, _, _}` | `Registry.Views` |
   # | | `{:choice, _, _, _}`, `{:guest, _, _, _}` | `Registry.Driver` |
   # | | `{:service_watch, _}` | `Services.Watches` |
-  # | | `{:leader_subscriber, _}` | `Leadership.Followers` |
+  # | | `{:leader_subscriber, _}` | `Leadership.Subscribers` |
   # | | `{:key_watcher, _, _}` | `Leadership.Watches` |
 
   @spec new(cluster :: atom, process :: atom) :: :ok

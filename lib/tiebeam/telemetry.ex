@@ -201,7 +201,8 @@ defmodule Tiebeam.Telemetry do
   # `:telemetry` is not a dependency. A starting cluster loads it if it is installed.
   @compile {:no_warn_undefined, :telemetry}
 
-  alias Tiebeam.{Reporter, Table}
+  alias Tiebeam.Table
+  alias Tiebeam.Server.Reporter
 
   @doc """
   Returns the names of all events, for `:telemetry.attach_many/4`.

@@ -1,11 +1,15 @@
 # Requests that common tools send to any node. U must reply like a BEAM node, or at least not
 # leave them hanging.
-erl_call = Support.Foreign.erl_call()
-no_erl_call = Support.Foreign.skip_reason(erl_call, "erl_call", "Debian: erlang-base")
-jinterface = Support.Foreign.jinterface()
+erl_call = Support.ExternalClients.erl_call()
+no_erl_call = Support.ExternalClients.skip_reason(erl_call, "erl_call", "Debian: erlang-base")
+jinterface = Support.ExternalClients.jinterface()
 
 no_jinterface =
-  Support.Foreign.skip_reason(jinterface, "JInterface", "Debian: erlang-jinterface and a JDK")
+  Support.ExternalClients.skip_reason(
+    jinterface,
+    "JInterface",
+    "Debian: erlang-jinterface and a JDK"
+  )
 
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.EcosystemTest, kind) do

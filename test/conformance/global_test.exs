@@ -2,7 +2,7 @@
 for kind <- Support.Target.kinds() do
   defmodule Support.Target.module(Conformance.GlobalTest, kind) do
     use Support.Case, async: true, kind: kind, start: false
-    alias Support.{Aftermath, Mesh}
+    alias Support.{FinalState, Mesh}
 
     defp start_beams(prefixes, opts \\ []),
       do: Enum.map(prefixes, &Target.start(:beam, [prefix: &1] ++ opts))
@@ -449,7 +449,7 @@ for kind <- Support.Target.kinds() do
         roles = %{u.node => :u, p.node => :p, q.node => :q}
 
         outcome =
-          Aftermath.await_topology([p: p, q: q], roles, [:meanwhile], [
+          FinalState.await_topology([p: p, q: q], roles, [:meanwhile], [
             connected,
             disconnected,
             halfway
@@ -461,7 +461,7 @@ for kind <- Support.Target.kinds() do
           assert seen.locks == []
         end
 
-        assert Aftermath.can_register?(p: p, q: q)
+        assert FinalState.can_register?(p: p, q: q)
       end
     end
 

@@ -82,7 +82,7 @@ defmodule Conformance.KillMatrixTest.Outcome do
     do: [:apart, {:apart, :lost} | known(:p_joins, :smaller, :del_lock)]
 
   @doc """
-  Returns the name of an outcome of `Support.Aftermath.await_stable/5`, or the outcome itself if
+  Returns the name of an outcome of `Support.FinalState.await_stable/5`, or the outcome itself if
   it has no name.
   """
   def name(outcome) do
@@ -119,7 +119,7 @@ for {scenario, kill_points} <- [u_joins: u_joins, p_joins: p_joins],
 
     @moduletag :full
     alias Conformance.KillMatrixTest.Outcome
-    alias Support.{Aftermath, Beam, Net, OsProcess, PhaseKiller, Target}
+    alias Support.{Beam, FinalState, Net, OsProcess, PhaseKiller, Target}
 
     @scenario scenario
     @order order
@@ -130,13 +130,13 @@ for {scenario, kill_points} <- [u_joins: u_joins, p_joins: p_joins],
                      do: {at, direction, message}
     @names [:of_p, :of_q, :of_u, :same]
 
-    @tag timeout: 60_000 + Aftermath.rounds() * 900_000
+    @tag timeout: 60_000 + FinalState.rounds() * 900_000
     test "check 63: killing U mid-join leaves no lock (#{scenario}, #{order})" do
       clusters =
-        for kind <- Aftermath.kinds(),
+        for kind <- FinalState.kinds(),
             do: {kind, for(role <- [p: "p", q: "q"], do: survivor(role))}
 
-      for _ <- 1..Aftermath.rounds(), kill_point <- @kill_points do
+      for _ <- 1..FinalState.rounds(), kill_point <- @kill_points do
         # Only the test process can start nodes. The rounds then run in parallel.
         started =
           for {kind, survivors} <- clusters,
@@ -157,7 +157,7 @@ for {scenario, kill_points} <- [u_joins: u_joins, p_joins: p_joins],
       label =
         "U is a #{kind} node, killed when #{at} has #{direction} #{message}: #{inspect(outcome, pretty: true)}"
 
-      Aftermath.print_outcome({@scenario, @order, kill_point}, kind, Outcome.name(outcome))
+      FinalState.print_outcome({@scenario, @order, kill_point}, kind, Outcome.name(outcome))
       assert Outcome.name(outcome) in Outcome.known(@scenario, @order, message), label
       assert registers?, "some lock cannot be had; #{label}"
     end
@@ -182,15 +182,15 @@ for {scenario, kill_points} <- [u_joins: u_joins, p_joins: p_joins],
       assert {137, _} = OsProcess.await_exit(u.process)
       assert Beam.on(survivors[at], PhaseKiller, :killed?, [killer]) == true
       roles = %{u.node => :u, p.node => :p, q.node => :q}
-      outcome = Aftermath.await_stable(survivors, roles, @names)
-      registers? = Aftermath.can_register?(survivors)
+      outcome = FinalState.await_stable(survivors, roles, @names)
+      registers? = FinalState.can_register?(survivors)
       clear(survivors, same)
       {outcome, registers?}
     end
 
     defp connect(peer, other) do
       true = Beam.on(peer, :net_kernel, :connect_node, [other.node])
-      eventually(fn -> other.node in Aftermath.known(peer) end)
+      eventually(fn -> other.node in FinalState.known(peer) end)
     end
 
     # Removes the names, so that the next U finds a clean state.
@@ -203,7 +203,7 @@ for {scenario, kill_points} <- [u_joins: u_joins, p_joins: p_joins],
 
       if @scenario == :p_joins do
         Beam.on(p, :erlang, :disconnect_node, [q.node])
-        for {_, peer} <- survivors, do: eventually(fn -> Aftermath.known(peer) == [] end)
+        for {_, peer} <- survivors, do: eventually(fn -> FinalState.known(peer) == [] end)
       end
     end
   end

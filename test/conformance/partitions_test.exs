@@ -35,20 +35,20 @@ for {group, faults} <- faults do
     use Support.NodeCase, async: true
 
     @moduletag :full
-    alias Support.{Aftermath, Link, Mesh, Net, OsProcess, Target}
+    alias Support.{FinalState, Mesh, Net, OsProcess, Target, TcpProxy}
 
     @roles [:p, :q, :r, :u]
     @names for role <- @roles, do: {:of, role}
 
     for {fault, label} <- faults do
       @tag fault: fault
-      @tag timeout: 60_000 + Aftermath.rounds() * 400_000
+      @tag timeout: 60_000 + FinalState.rounds() * 400_000
       test "check 64: the mesh converges after #{label |> String.replace("_", " ")}", %{
         fault: fault
       } do
-        for _ <- 1..Aftermath.rounds() do
+        for _ <- 1..FinalState.rounds() do
           # Only the test process can start nodes. The faults then run in parallel.
-          clusters = for kind <- Aftermath.kinds(), do: {kind, start(kind, fault)}
+          clusters = for kind <- FinalState.kinds(), do: {kind, start(kind, fault)}
 
           tasks =
             for {kind, c} <- clusters, do: Task.async(fn -> {kind, final_state(c, fault)} end)
@@ -65,8 +65,8 @@ for {group, faults} <- faults do
 
     defp verify(kind, fault, {outcome, registers?}) do
       label = "U is a #{kind} node: #{inspect(outcome, pretty: true)}"
-      partitions = Aftermath.partitions(outcome)
-      Aftermath.print_outcome(fault, kind, partitions)
+      partitions = FinalState.partitions(outcome)
+      FinalState.print_outcome(fault, kind, partitions)
       assert partitions in expected_partitions(fault), label
 
       for {role, seen} <- outcome do
@@ -90,8 +90,10 @@ for {group, faults} <- faults do
       [both | for(removed <- [one, other], do: Enum.sort([[removed], @roles -- [removed]]))]
     end
 
-    defp inject(c, {:is_cut, one, other}), do: lose(c, one, other, fn -> Link.cut(c.link) end)
-    defp inject(c, {:breaks, one, other}), do: lose(c, one, other, fn -> Link.break(c.link) end)
+    defp inject(c, {:is_cut, one, other}), do: lose(c, one, other, fn -> TcpProxy.cut(c.link) end)
+
+    defp inject(c, {:breaks, one, other}),
+      do: lose(c, one, other, fn -> TcpProxy.break(c.link) end)
 
     defp inject(c, {:disconnects, one, other}),
       do:
@@ -142,8 +144,8 @@ for {group, faults} <- faults do
     defp start(kind, {mode, one, other}) when mode in [:is_cut, :breaks] do
       # The node that is dialled over the link must start first.
       dialled = Target.start(:beam, prefix: "#{other}", net_ticktime: 4)
-      link = Link.start(Net.port_of(dialled.node))
-      args = link_args(if(one == :u, do: kind, else: :beam), dialled, Link.port(link))
+      link = TcpProxy.start(Net.port_of(dialled.node))
+      args = link_args(if(one == :u, do: kind, else: :beam), dialled, TcpProxy.port(link))
 
       c =
         for role <- @roles -- [other], into: %{other => dialled} do
@@ -160,7 +162,7 @@ for {group, faults} <- faults do
       for {_, target} <- c, do: Target.await_ready(target)
       # Connect over the link before a third node triggers a direct connection in reverse.
       true = Mesh.dial(c[one], c[other])
-      assert Link.up?(link)
+      assert TcpProxy.up?(link)
       Map.put(c, :link, link)
     end
 
@@ -197,8 +199,8 @@ for {group, faults} <- faults do
       Mesh.join(for role <- @roles, do: c[role])
       survivors = for role <- inject(c, fault), do: {role, c[role]}
       roles = for role <- @roles, into: %{}, do: {c[role].node, role}
-      outcome = Aftermath.await_stable(survivors, roles, @names, 1_000, 40_000)
-      {outcome, Aftermath.can_register?(survivors)}
+      outcome = FinalState.await_stable(survivors, roles, @names, 1_000, 40_000)
+      {outcome, FinalState.can_register?(survivors)}
     end
   end
 end

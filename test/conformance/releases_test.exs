@@ -2,7 +2,7 @@
 # `bin/test releases` also runs for these kinds, covers pairwise links and calls.
 defmodule Conformance.ReleasesTest do
   use Support.NodeCase, async: true
-  alias Support.{Joining, Mesh, Net, OsProcess, Releases, Target}
+  alias Support.{ConcurrentJoin, Mesh, Net, OsProcess, Releases, Target}
 
   @others Releases.kinds()
   @kinds [:beam] ++ @others ++ [:rust]
@@ -295,18 +295,18 @@ defmodule Conformance.ReleasesTest do
   test "check 73: simultaneous joins converge in each of #{@rounds} rounds" do
     # Names are shuffled, so the order of the kinds does not matter.
     kinds = [:rust | @kinds -- [:rust]] |> Stream.cycle() |> Enum.take(4)
-    Joining.rounds(@rounds, fn random -> Joining.shuffle(kinds, random) end)
+    ConcurrentJoin.rounds(@rounds, fn random -> ConcurrentJoin.shuffle(kinds, random) end)
   end
 
   @tag timeout: 60_000 + @rounds * 60_000
   test "check 73: #{@rounds} kills during joins leave no locks or names" do
-    {seed, random} = Joining.seed()
+    {seed, random} = ConcurrentJoin.seed()
     beams = for kind <- @kinds, kind != :rust, do: Target.start(kind, prefix: "p")
     Mesh.join(beams)
     for beam <- beams, do: named(beam, {:of, beam.kind})
 
     Enum.reduce(1..@rounds, random, fn round, random ->
-      {prefix, random} = Joining.one_of(["a", "z"], random)
+      {prefix, random} = ConcurrentJoin.one_of(["a", "z"], random)
       # OTP's locker waits for up to 3 s before it begins.
       {delay, random} = :rand.uniform_s(1_500, random)
       label = "round #{round}, replay with TIEBEAM_SEED=#{seed}: #{inspect({prefix, delay})}"

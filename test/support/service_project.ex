@@ -4,7 +4,7 @@ defmodule Support.ServiceProject do
   one-line `tiebeam_node`. Their services record a version, and then execute `test_service`.
   """
 
-  alias Support.{Outside, RustService}
+  alias Support.{RustService, UserShell}
 
   @doc "Creates a Tiebeam package whose constant `tiebeam_node::NAME` is its directory's name."
   def package(directory) do
@@ -109,8 +109,10 @@ defmodule Support.ServiceProject do
     run!(project, "mix run script.exs", options)
   end
 
-  def run(project, command, options \\ []), do: Outside.run(command, project, isolate(options))
-  def run!(project, command, options \\ []), do: Outside.run!(command, project, isolate(options))
+  def run(project, command, options \\ []), do: UserShell.run(command, project, isolate(options))
+
+  def run!(project, command, options \\ []),
+    do: UserShell.run!(command, project, isolate(options))
 
   def write(project, path, content) do
     path = Path.join(project, path)

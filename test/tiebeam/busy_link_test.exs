@@ -3,11 +3,12 @@
 defmodule Tiebeam.BusyLinkTest do
   use Support.NodeCase
 
-  alias Support.{Beam, BeamMember, Net, Till}
-  alias Tiebeam.{Courier, DynamicSupervisor, Group, Outbox, Pool, Ring, Singleton}
+  alias Support.{Beam, BeamMember, InboxReceiver, Net}
+  alias Tiebeam.{DynamicSupervisor, Group, Outbox, Pool, Ring, Singleton}
   alias Tiebeam.DynamicSupervisor.Replica
+  alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Server.Observations
+  alias Tiebeam.Server.KernelProbes
   alias Tiebeam.Test.Pause
 
   @cluster BeamMember.cluster()
@@ -32,7 +33,7 @@ defmodule Tiebeam.BusyLinkTest do
     start_supervised!({Tiebeam, name: @cluster})
     start_supervised!({Outbox, cluster: @cluster})
     peer = BeamMember.start(Net.name("b"), join: [node()])
-    :ok = Beam.on(peer, Till, :start, [@cluster, "there", "all"])
+    :ok = Beam.on(peer, InboxReceiver, :start, [@cluster, "there", "all"])
     local = start_supervised!({Agent, fn -> 1 end})
     :ok = Group.join(@cluster, "all", local)
     eventually(fn -> length(Group.members(@cluster, "all")) == 2 end)
@@ -58,7 +59,7 @@ defmodule Tiebeam.BusyLinkTest do
 
     stop_supervised!({Pause, os_pid})
     eventually(fn -> Outbox.count(@cluster) == 0 end)
-    assert Beam.on(peer, Till, :handled, []) == [:first, :second]
+    assert Beam.on(peer, InboxReceiver, :handled, []) == [:first, :second]
   end
 
   @tag :full
@@ -139,12 +140,12 @@ defmodule Tiebeam.BusyLinkTest do
     large = {:cast, {List, :delete, [String.duplicate("x", 1024 * 1024)]}}
 
     fill_up = fn ->
-      Enum.find(Stream.repeatedly(fn -> Courier.cast(frozen, large) end), &(&1 != :ok))
+      Enum.find(Stream.repeatedly(fn -> Forwarder.cast(frozen, large) end), &(&1 != :ok))
     end
 
     assert {:ok, {:error, {:busy, _bytes}} = busy} = yield_call(fill_up)
     none = {:cast, {List, :delete, [:none]}}
-    assert yield_call(fn -> Courier.cast(frozen, none) end) == {:ok, busy}
+    assert yield_call(fn -> Forwarder.cast(frozen, none) end) == {:ok, busy}
     assert yield_call(fn -> Pool.cast(pool, none, route: :all) end) == {:ok, :ok}
 
     # The casts arrive in order when the node resumes.
@@ -181,10 +182,10 @@ defmodule Tiebeam.BusyLinkTest do
     remote = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
     start_supervised!({Pause, Beam.os_pid(peer)})
     fill(node)
-    assert yield_call(fn -> Observations.start(%{}, :tiebeam, node, 1) end) == {:ok, %{}}
+    assert yield_call(fn -> KernelProbes.start(%{}, :tiebeam, node, 1) end) == {:ok, %{}}
 
     # Casts are queued while the connection is busy, up to a limit.
-    casts = Stream.repeatedly(fn -> Courier.cast(remote, :unheard) end)
+    casts = Stream.repeatedly(fn -> Forwarder.cast(remote, :unheard) end)
 
     assert yield_call(fn -> Enum.find(casts, &(&1 != :ok)) end) ==
              {:ok, {:error, {:busy, 100_000}}}
@@ -200,14 +201,14 @@ defmodule Tiebeam.BusyLinkTest do
 
     # The binary is shared, but each message counts in full.
     request = String.duplicate("x", 1024 * 1024)
-    casts = for _ <- 1..300, do: Task.await(Task.async(fn -> Courier.cast(remote, request) end))
+    casts = for _ <- 1..300, do: Task.await(Task.async(fn -> Forwarder.cast(remote, request) end))
     {sent, refused} = Enum.split_while(casts, &(&1 == :ok))
     assert length(sent) in 100..200
     assert Enum.uniq(refused) == [{:error, {:busy, 128 * 1024 * 1024}}]
 
     # The queue drains when the node resumes.
     stop_supervised!({Pause, os_pid})
-    eventually(fn -> Courier.cast(remote, request) == :ok end)
+    eventually(fn -> Forwarder.cast(remote, request) == :ok end)
   end
 
   test "a kernel probe detects a missing cluster server" do
@@ -215,9 +216,9 @@ defmodule Tiebeam.BusyLinkTest do
     true = Node.connect(node)
 
     for probe <- 1..100 do
-      [ref] = Map.keys(observations = Observations.start(%{}, :nobody, node, probe))
+      [ref] = Map.keys(observations = KernelProbes.start(%{}, :nobody, node, probe))
       assert_receive {^ref, _reply}, 30_000
-      Observations.complete(ref, observations)
+      KernelProbes.complete(ref, observations)
       assert_receive {:DOWN, _monitor, :process, {:nobody, ^node}, :noproc}, 30_000
     end
   end

@@ -315,7 +315,7 @@ defmodule Tiebeam.ClusterTest do
         for prefix <- ~w(a b),
             do: Beam.start_peer(Net.name(prefix, "localhost"), args: @no_mesh ++ args)
 
-      received = fn -> Beam.on(a, Tiebeam.Connection, :received, [b.node]) end
+      received = fn -> Beam.on(a, Tiebeam.Net.Connection, :received, [b.node]) end
       assert received.() == nil
       connect(a, b)
       before = received.()

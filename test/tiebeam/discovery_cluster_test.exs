@@ -2,7 +2,7 @@
 defmodule Tiebeam.DiscoveryClusterTest do
   use Support.NodeCase
 
-  alias Support.{Beam, BeamMember, DnsServer, Multicast, Net, RustMember, ToldDiscovery}
+  alias Support.{Beam, BeamMember, DnsServer, Multicast, Net, RustMember, ScriptedDiscovery}
   alias Tiebeam.Discovery.{DNS, Epmd, Gossip, Static}
 
   @timeout 60_000
@@ -109,7 +109,7 @@ defmodule Tiebeam.DiscoveryClusterTest do
       cluster = [
         name: name,
         process: Module.concat(name, Process),
-        discovery: [{ToldDiscovery, options}]
+        discovery: [{ScriptedDiscovery, options}]
       ]
 
       start_supervised!({Tiebeam, cluster}, id: name)
@@ -119,16 +119,16 @@ defmodule Tiebeam.DiscoveryClusterTest do
     test ":disconnect_vanished controls the disconnect" do
       kept = Beam.start_peer(Net.name("kept")).node
       vanished = Beam.start_peer(Net.name("vanished")).node
-      keep_script = ToldDiscovery.start_script([{:ok, [kept, vanished]}])
+      keep_script = ScriptedDiscovery.start_script([{:ok, [kept, vanished]}])
       search(keep_script, [])
       eventually(fn -> Enum.all?([kept, vanished], &(&1 in Node.list(:hidden))) end, @timeout)
-      ToldDiscovery.set_results(keep_script, [{:ok, [kept]}])
+      ScriptedDiscovery.set_results(keep_script, [{:ok, [kept]}])
       # Twice the number of lookups after which a node counts as vanished.
-      eventually(fn -> ToldDiscovery.lookup_count(keep_script) > 6 end, @timeout)
+      eventually(fn -> ScriptedDiscovery.lookup_count(keep_script) > 6 end, @timeout)
       assert vanished in Node.list(:hidden)
 
       disconnect_script =
-        ToldDiscovery.start_script([
+        ScriptedDiscovery.start_script([
           {:ok, [kept, vanished]},
           {:ok, []},
           {:some, [kept]},
@@ -140,16 +140,16 @@ defmodule Tiebeam.DiscoveryClusterTest do
       assert kept in Node.list(:hidden)
 
       # The first strategy must not reconnect the node.
-      ToldDiscovery.set_results(keep_script, [{:some, []}])
-      eventually(fn -> ToldDiscovery.lookup_count(keep_script) > 1 end, @timeout)
-      ToldDiscovery.set_results(disconnect_script, [{:ok, [node()]}])
+      ScriptedDiscovery.set_results(keep_script, [{:some, []}])
+      eventually(fn -> ScriptedDiscovery.lookup_count(keep_script) > 1 end, @timeout)
+      ScriptedDiscovery.set_results(disconnect_script, [{:ok, [node()]}])
       eventually(fn -> kept not in Node.list(:hidden) end, @timeout)
     end
 
     test "members stay connected" do
       plain = Beam.start_peer(Net.name("plain")).node
       %{node: member} = peer = BeamMember.start_node(Net.name("member"))
-      script = ToldDiscovery.start_script([{:ok, [plain, member]}])
+      script = ScriptedDiscovery.start_script([{:ok, [plain, member]}])
       name = search(script, disconnect_vanished: true)
 
       {:ok, _} =
@@ -158,10 +158,10 @@ defmodule Tiebeam.DiscoveryClusterTest do
       eventually(fn -> match?(%{status: :alive}, Tiebeam.member(name, member)) end, @timeout)
       eventually(fn -> plain in Node.list(:hidden) end, @timeout)
       Node.monitor(member, true)
-      ToldDiscovery.set_results(script, [{:ok, [Net.name("another")]}])
+      ScriptedDiscovery.set_results(script, [{:ok, [Net.name("another")]}])
       eventually(fn -> plain not in Node.list(:hidden) end, @timeout)
-      lookups = ToldDiscovery.lookup_count(script)
-      eventually(fn -> ToldDiscovery.lookup_count(script) > lookups + 1 end, @timeout)
+      lookups = ScriptedDiscovery.lookup_count(script)
+      eventually(fn -> ScriptedDiscovery.lookup_count(script) > lookups + 1 end, @timeout)
       refute_received {:nodedown, ^member}
     end
   end
@@ -171,14 +171,14 @@ defmodule Tiebeam.DiscoveryClusterTest do
       Support.Telemetry.start()
       peer = Beam.start_peer(Net.name("t")).node
       absent = Net.name("nobody")
-      search(ToldDiscovery.start_script([{:error, :broken}, {:ok, [peer, absent]}]), [])
+      search(ScriptedDiscovery.start_script([{:error, :broken}, {:ok, [peer, absent]}]), [])
 
       assert_receive {[:tiebeam, :discovery, :error], %{count: 1},
-                      %{discovery: ToldDiscovery, reason: :broken, cluster: _}},
+                      %{discovery: ScriptedDiscovery, reason: :broken, cluster: _}},
                      @timeout
 
       assert_receive {[:tiebeam, :connect_node, :ok], %{duration: duration},
-                      %{discovery: ToldDiscovery, node: ^peer}}
+                      %{discovery: ScriptedDiscovery, node: ^peer}}
                      when is_integer(duration),
                      @timeout
 

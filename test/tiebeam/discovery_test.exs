@@ -5,7 +5,7 @@ defmodule Tiebeam.DiscoveryTest do
   import ExUnit.CaptureLog
   import Support.Eventually
 
-  alias Support.{Beam, DnsServer, Multicast, Net, ToldDiscovery}
+  alias Support.{Beam, DnsServer, Multicast, Net, ScriptedDiscovery}
   alias Tiebeam.{Discovery, Options}
 
   alias Tiebeam.Discovery.{
@@ -541,13 +541,13 @@ defmodule Tiebeam.DiscoveryTest do
   describe "connector" do
     defp discover(script, result) do
       name = Module.concat(__MODULE__, "C#{System.unique_integer([:positive])}")
-      connect = {ToldDiscovery, :connect, [self(), result]}
-      options = [script: ToldDiscovery.start_script(script), interval: 1, connect: connect]
+      connect = {ScriptedDiscovery, :connect, [self(), result]}
+      options = [script: ScriptedDiscovery.start_script(script), interval: 1, connect: connect]
 
       cluster = [
         name: name,
         process: Module.concat(name, Process),
-        discovery: [{ToldDiscovery, options}]
+        discovery: [{ScriptedDiscovery, options}]
       ]
 
       {start_supervised!({Tiebeam, cluster}), name}
@@ -599,7 +599,7 @@ defmodule Tiebeam.DiscoveryTest do
         Map.drop(%{state | tasks: tasks}, [:status, :found])
       end)
 
-      ToldDiscovery.set_results(:sys.get_state(connector).discovery.state, [
+      ScriptedDiscovery.set_results(:sys.get_state(connector).discovery.state, [
         {:ok, [:"b@192.0.2.1"]}
       ])
 

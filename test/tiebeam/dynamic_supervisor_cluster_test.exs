@@ -2,7 +2,7 @@
 defmodule Tiebeam.DynamicSupervisorClusterTest do
   use Support.NodeCase
 
-  alias Support.{Beam, BeamMember, Net, Sole}
+  alias Support.{Beam, BeamMember, ExclusiveChild, Net}
   alias Tiebeam.{DynamicSupervisor, Placement, Ring}
 
   @moduletag skip: Net.skip_without_loopback_range()
@@ -41,7 +41,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
   defp stop(node), do: Beam.stop_child(node, {DynamicSupervisor, @cluster, "s"})
 
   defp start_children(node, ids, args) do
-    replies = Beam.on(node, Sole, :start_all, [@supervisor, ids | args], 60_000)
+    replies = Beam.on(node, ExclusiveChild, :start_all, [@supervisor, ids | args], 60_000)
     assert Enum.all?(replies, &match?({:ok, _pid}, &1))
   end
 
@@ -56,7 +56,7 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
 
         length(hosts) == length(ids) and
           Enum.sort(Enum.uniq(hosts)) == Enum.sort(for node <- nodes, do: node.node) and
-          Beam.on(node, Sole, :scores, [@supervisor, ids]) == scores
+          Beam.on(node, ExclusiveChild, :scores, [@supervisor, ids]) == scores
       end)
     end)
   end
@@ -65,11 +65,19 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     nodes: [one, two, three] = nodes,
     args: args
   } do
-    assert Enum.uniq(Beam.on(one, Sole, :start_and_terminate, [@supervisor, @ids | args], 60_000)) ==
+    assert Enum.uniq(
+             Beam.on(
+               one,
+               ExclusiveChild,
+               :start_and_terminate,
+               [@supervisor, @ids | args],
+               60_000
+             )
+           ) ==
              [:ok]
 
     start_children(one, @ids, args)
-    Beam.on(two, Sole, :score_all, [@supervisor, @ids])
+    Beam.on(two, ExclusiveChild, :score_all, [@supervisor, @ids])
     running(nodes, @ids, Map.new(@ids, &{&1, 1}))
 
     # Children are also started while the others move.
@@ -110,9 +118,9 @@ defmodule Tiebeam.DynamicSupervisorClusterTest do
     zeros = Map.new(@ids, &{&1, 0})
     running(nodes, @ids, zeros)
 
-    Support.Split.cut([one], [two, three])
+    Support.Netsplit.cut([one], [two, three])
     running([two, three], @ids, zeros)
-    Support.Split.heal([one], [two, three])
+    Support.Netsplit.heal([one], [two, three])
     running(nodes, @ids, zeros)
 
     BeamMember.kill(three)

@@ -2,7 +2,7 @@
 defmodule Tiebeam.DynamicSupervisorEventualTest do
   use Support.NodeCase
 
-  import Support.Split
+  import Support.Netsplit
 
   alias Support.{Beam, BeamMember, Game, Net}
   alias Tiebeam.{DynamicSupervisor, Placement}

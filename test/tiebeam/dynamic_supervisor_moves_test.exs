@@ -2,7 +2,7 @@
 defmodule Tiebeam.DynamicSupervisorMovesTest do
   use Support.NodeCase
 
-  alias Support.{Beam, BeamMember, Split}
+  alias Support.{Beam, BeamMember, Netsplit}
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{DynamicSupervisor, Ring}
 
@@ -83,7 +83,7 @@ defmodule Tiebeam.DynamicSupervisorMovesTest do
     for node <- nodes, do: await_share(node, 128..128)
     for id <- ids, do: {:ok, 1} = call(one, id, :up)
 
-    Split.cut([one], [two])
+    Netsplit.cut([one], [two])
     for node <- nodes, do: await_share(node, 256..256)
     counts = for id <- ids, into: %{}, do: {id, Enum.map(nodes, &call(&1, id, :get))}
     assert Enum.all?(counts, fn {_id, both} -> Enum.sort(both) == [ok: 0, ok: 1] end)
@@ -95,7 +95,7 @@ defmodule Tiebeam.DynamicSupervisorMovesTest do
     Beam.on(one, Process, :exit, [on(one, :whereis, [flipped]), :kill])
     {:ok, 0} = call(one, flipped, :get)
 
-    Split.heal([one], [two])
+    Netsplit.heal([one], [two])
     for node <- nodes, do: await_share(node, 128..128)
     expected = for id <- ids, do: {:ok, if(id == flipped, do: 2, else: 1)}
     for node <- nodes, do: eventually(fn -> Enum.map(ids, &call(node, &1, :get)) == expected end)

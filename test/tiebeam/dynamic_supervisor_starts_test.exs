@@ -11,7 +11,7 @@ defmodule Tiebeam.DynamicSupervisorStartsTest do
   @cluster __MODULE__.Cluster
   @moduletag :capture_log
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   setup %{test: name} = context do
     on_exit(fn -> Counter.hook(nil) end)

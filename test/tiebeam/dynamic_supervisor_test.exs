@@ -10,7 +10,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
   @cluster MyApp.Cluster
   @supervisor {@cluster, "s"}
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   setup do
     start()

@@ -5,7 +5,7 @@ defmodule Tiebeam.FailoverTest do
   import Tiebeam.Test,
     only: [start_cluster: 2, call: 4, start_child: 2, pause_node: 1, resume_node: 1]
 
-  alias Support.{CounterChild, Named, RustPeer}
+  alias Support.{CounterChild, NamedChild, RustPeer}
   alias Tiebeam.{DynamicSupervisor, Outbox, Pool, Ring, Singleton}
 
   @cluster Test.Cluster
@@ -43,7 +43,10 @@ defmodule Tiebeam.FailoverTest do
     for id <- @ids,
         do:
           {:ok, _pid} =
-            call(node, DynamicSupervisor, :start_child, [@supervisor, Named.spec(@cluster, id)])
+            call(node, DynamicSupervisor, :start_child, [
+              @supervisor,
+              NamedChild.spec(@cluster, id)
+            ])
   end
 
   # Waits until `observer` finds all `ids` on exactly these nodes. Returns their processes.
@@ -51,7 +54,7 @@ defmodule Tiebeam.FailoverTest do
     expected = MapSet.new(nodes, & &1.node)
 
     eventually(fn ->
-      pids = call(observer, Named, :whereis, [@cluster, ids])
+      pids = call(observer, NamedChild, :whereis, [@cluster, ids])
       MapSet.new(pids, fn {_id, pid} -> pid && node(pid) end) == expected and pids
     end)
   end
@@ -66,7 +69,7 @@ defmodule Tiebeam.FailoverTest do
       raft = if promise == :strong, do: [voters: :all, session_ttl: 1_500], else: []
       [survivor, frozen, _rust] = start([:beam, :beam, :rust], promise, raft)
       start_children(survivor)
-      child = Named.spec(@cluster, :single)
+      child = NamedChild.spec(@cluster, :single)
 
       singleton =
         {Singleton, cluster: @cluster, name: "one", child: child, promise: promise, settle: 50}
@@ -163,6 +166,6 @@ defmodule Tiebeam.FailoverTest do
     eventually(fn -> call(sender, Outbox, :count, [@cluster]) == 0 end)
 
     for id <- @ids,
-        do: assert(call(sender, Named, :received, [@cluster, id]) == Enum.to_list(1..60))
+        do: assert(call(sender, NamedChild, :received, [@cluster, id]) == Enum.to_list(1..60))
   end
 end

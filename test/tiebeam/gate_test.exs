@@ -9,7 +9,7 @@ defmodule Tiebeam.GateTest do
   @name {@cluster, "n"}
   @moduletag :capture_log
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   defp start(:child) do
     start_supervised!(
@@ -158,7 +158,7 @@ defmodule Tiebeam.GateTest do
     assert DynamicSupervisor.call(@name, 1, :stop, machine) == {:error, {:down, :normal}}
 
     {:ok, agent} = Agent.start_link(Map, :new, [])
-    assert Tiebeam.Gate.supported?(agent)
-    refute Tiebeam.Gate.supported?(spawn_link(Process, :sleep, [:infinity]))
+    assert Tiebeam.Placement.Gate.supported?(agent)
+    refute Tiebeam.Placement.Gate.supported?(spawn_link(Process, :sleep, [:infinity]))
   end
 end

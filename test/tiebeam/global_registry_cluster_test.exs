@@ -2,7 +2,7 @@
 defmodule Tiebeam.GlobalRegistryClusterTest do
   use Support.NodeCase, async: true
 
-  import Support.Split
+  import Support.Netsplit
 
   alias Support.{Beam, BeamMember, Caller, Keys, Net, RustMember}
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry, Ring}

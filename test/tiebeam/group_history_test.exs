@@ -2,12 +2,12 @@
 defmodule Tiebeam.GroupHistoryTest do
   use ExUnit.Case, async: true
 
-  alias Support.GroupHistory
+  alias Support.RaftHistory
 
   @none %{leads: [], writes: [], reads: [], turns: []}
 
   defp verify(one, other),
-    do: GroupHistory.verify(a: Map.merge(@none, one), b: Map.merge(@none, other))
+    do: RaftHistory.verify(a: Map.merge(@none, one), b: Map.merge(@none, other))
 
   defp refused(message, one, other) do
     error = assert_raise ExUnit.AssertionError, fn -> verify(one, other) end

@@ -5,17 +5,17 @@ defmodule Tiebeam.HostsTest do
   import Support.Eventually
 
   alias Support.Net
-  alias Tiebeam.Hosts
+  alias Tiebeam.Net.PortProbe
 
   # Probes a node whose port stays open for 100 ms.
   defp probe_slow_exit(prober) do
     {node, port} = {Net.name("slow"), Net.free_port()}
     {:ok, listener} = :gen_tcp.listen(port, ip: {127, 0, 0, 1}, reuseaddr: true)
     Net.epmd_register(node, port)
-    Hosts.connected(prober, node)
+    PortProbe.connected(prober, node)
     eventually(fn -> :sys.get_state(prober).addresses[node] end)
 
-    Hosts.probe(prober, node, 7, 500)
+    PortProbe.probe(prober, node, 7, 500)
     Process.sleep(100)
     :gen_tcp.close(listener)
     assert_receive reply when elem(reply, 1) == node
@@ -23,7 +23,7 @@ defmodule Tiebeam.HostsTest do
   end
 
   test "a slowly closing port is reported as gone" do
-    {:ok, prober} = Hosts.start_link()
+    {:ok, prober} = PortProbe.start_link()
     # Under load, the 100 ms may outlast the probe.
     replies = Stream.repeatedly(fn -> probe_slow_exit(prober) end)
     assert replies |> Stream.take(20) |> Enum.any?(&match?({:gone, _node, 7}, &1))

@@ -2,7 +2,18 @@
 defmodule Tiebeam.LeadershipClusterTest do
   use Support.NodeCase
 
-  alias Support.{Beam, BeamMember, Beater, Holder, Net, OsProcess, RingDiary, RustMember, Target}
+  alias Support.{
+    Beam,
+    BeamMember,
+    Heartbeat,
+    Holder,
+    Net,
+    OsProcess,
+    RingRecorder,
+    RustMember,
+    Target
+  }
+
   alias Tiebeam.{KV, Leader, Lock, Placement, Registry, Ring, Singleton}
 
   @cluster BeamMember.cluster()
@@ -324,13 +335,13 @@ defmodule Tiebeam.LeadershipClusterTest do
     file = Support.Scratch.file()
 
     for node <- nodes,
-        do: {:ok, _} = Beam.start_child(node, Beater.singleton(@cluster, "s", file))
+        do: {:ok, _} = Beam.start_child(node, Heartbeat.singleton(@cluster, "s", file))
 
     # Returns the node that is active with a higher token than `before`.
     active = fn nodes, before ->
       {_time, token, name} =
         eventually(
-          fn -> Enum.find(Beater.beats(file), fn {_, token, _} -> token > before end) end,
+          fn -> Enum.find(Heartbeat.beats(file), fn {_, token, _} -> token > before end) end,
           60_000
         )
 
@@ -369,7 +380,7 @@ defmodule Tiebeam.LeadershipClusterTest do
     # Each run ended before any run with a higher token began.
     runs =
       file
-      |> Beater.beats()
+      |> Heartbeat.beats()
       |> Enum.group_by(fn {_, token, _} -> token end, fn {time, _, _} -> time end)
 
     runs = for {_token, times} <- Enum.sort(runs), do: Enum.sort(times)
@@ -389,8 +400,8 @@ defmodule Tiebeam.LeadershipClusterTest do
       [beam, rust, _] = start([:beam, :rust, :rust])
 
       file = Support.Scratch.file()
-      {:ok, _} = Beam.start_child(beam, Beater.singleton(@cluster, "s", file))
-      {_, first, _} = eventually(fn -> List.first(Beater.beats(file)) end, 60_000)
+      {:ok, _} = Beam.start_child(beam, Heartbeat.singleton(@cluster, "s", file))
+      {_, first, _} = eventually(fn -> List.first(Heartbeat.beats(file)) end, 60_000)
 
       true = :net_kernel.hidden_connect_node(rust.node)
       pid = :erpc.call(rust.node, :fixture, :stand_by, ["s", self()], @deadline)
@@ -409,10 +420,10 @@ defmodule Tiebeam.LeadershipClusterTest do
 
       {_, third, _} =
         eventually(fn ->
-          Enum.find(Beater.beats(file), fn {_, token, _} -> token > second end)
+          Enum.find(Heartbeat.beats(file), fn {_, token, _} -> token > second end)
         end)
 
-      for {time, token, _} <- Beater.beats(file), token < third, do: assert(time < over)
+      for {time, token, _} <- Heartbeat.beats(file), token < third, do: assert(time < over)
 
       OsProcess.send_signal(beam.os_pid, :KILL)
       assert_receive {:active, ^rust_node, fourth}, 60_000
@@ -425,7 +436,7 @@ defmodule Tiebeam.LeadershipClusterTest do
       [beam, rust, _] = start([:beam, :rust, :rust])
 
       file = Support.Scratch.file()
-      options = [cluster: @cluster, name: "r", partitions: 12, handler: {RingDiary, file}]
+      options = [cluster: @cluster, name: "r", partitions: 12, handler: {RingRecorder, file}]
       {:ok, _} = Beam.start_child(beam, {Ring, options})
 
       ring = fn function, arguments ->
@@ -433,7 +444,7 @@ defmodule Tiebeam.LeadershipClusterTest do
       end
 
       count = fn node -> length(ring.(:partitions, [node.node])) end
-      eventually(fn -> count.(beam) == 12 and length(RingDiary.read(file)) == 12 end, 60_000)
+      eventually(fn -> count.(beam) == 12 and length(RingRecorder.read(file)) == 12 end, 60_000)
 
       # The Rust node gets its share after the BEAM node has released it.
       true = :net_kernel.hidden_connect_node(rust.node)
@@ -443,7 +454,12 @@ defmodule Tiebeam.LeadershipClusterTest do
       owned =
         for _ <- 1..6 do
           assert_receive {:owned, ^rust_node, partition, token}, @deadline
-          assert Enum.any?(RingDiary.read(file), &match?({_, :release, ^partition, _, _, _}, &1))
+
+          assert Enum.any?(
+                   RingRecorder.read(file),
+                   &match?({_, :release, ^partition, _, _, _}, &1)
+                 )
+
           {partition, token}
         end
 

@@ -28,7 +28,7 @@ defmodule Tiebeam.LeadershipDocTest do
   use ExUnit.Case
 
   setup_all do
-    Support.Alone.start(MyApp.Cluster)
+    Support.SingleVoter.start(MyApp.Cluster)
     start_supervised!({MyApp.Bank, cluster: MyApp.Cluster, name: "bank"})
     :ok
   end

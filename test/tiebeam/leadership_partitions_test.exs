@@ -9,12 +9,12 @@ defmodule Tiebeam.LeadershipPartitionsTest do
     Beam,
     BeamMember,
     Cluster,
-    GroupHistory,
     Holder,
     Listener,
     Namespaces,
     Net,
     OsProcess,
+    RaftHistory,
     RustMember
   }
 
@@ -120,9 +120,9 @@ defmodule Tiebeam.LeadershipPartitionsTest do
   end
 
   defp put(node, key, value),
-    do: Beam.on(node.recorder, GroupHistory, :put, [node.target, key, value], 60_000)
+    do: Beam.on(node.recorder, RaftHistory, :put, [node.target, key, value], 60_000)
 
-  defp list(node), do: Beam.on(node.recorder, GroupHistory, :list, [node.target], 60_000)
+  defp list(node), do: Beam.on(node.recorder, RaftHistory, :list, [node.target], 60_000)
 
   defp locations(nodes), do: Enum.map(nodes, & &1.location)
 
@@ -145,18 +145,18 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       others = nodes -- some
 
       recorders =
-        for node <- nodes, do: {node, Beam.on(node.recorder, GroupHistory, :start, [node.target])}
+        for node <- nodes, do: {node, Beam.on(node.recorder, RaftHistory, :start, [node.target])}
 
       lock = if first.kind == :beam, do: hold_lock(first, Enum.find(others, &(&1.kind == :beam)))
 
       Process.sleep(1_000)
       Namespaces.drop(hosts, cuts(unquote(direction), some, others))
-      cut_at = Beam.on(first.recorder, GroupHistory, :now, [])
+      cut_at = Beam.on(first.recorder, RaftHistory, :now, [])
       Process.sleep(@cut)
       assert Namespaces.dropped(hosts) > 0
       next = await_leader(others)
       assert next in others
-      healed_at = Beam.on(first.recorder, GroupHistory, :now, [])
+      healed_at = Beam.on(first.recorder, RaftHistory, :now, [])
       Namespaces.drop(hosts, [])
 
       # After healing there is a leader again, and all nodes accept writes.
@@ -169,9 +169,9 @@ defmodule Tiebeam.LeadershipPartitionsTest do
 
       histories =
         for {node, pids} <- recorders,
-            do: {node.node, Beam.on(node.recorder, GroupHistory, :stop, [pids], 60_000)}
+            do: {node.node, Beam.on(node.recorder, RaftHistory, :stop, [pids], 60_000)}
 
-      summary = GroupHistory.verify(histories)
+      summary = RaftHistory.verify(histories)
       Support.FailureLog.note("#{unquote(label)}: #{inspect(summary)}")
       if lock, do: lost_in_time(lock)
 
@@ -218,9 +218,9 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       others = nodes -- [first]
 
       recorders =
-        for node <- nodes, do: {node, Beam.on(node.recorder, GroupHistory, :start, [node.target])}
+        for node <- nodes, do: {node, Beam.on(node.recorder, RaftHistory, :start, [node.target])}
 
-      pollers = Beam.on(first.recorder, GroupHistory, :start_polling, [first.target])
+      pollers = Beam.on(first.recorder, RaftHistory, :start_polling, [first.target])
       Process.sleep(300)
       os_pid = os_pid(first)
       start_supervised!({Pause, os_pid})
@@ -228,22 +228,22 @@ defmodule Tiebeam.LeadershipPartitionsTest do
       next = await_leader(others)
       # The new leader reports its leadership throughout this delay.
       Process.sleep(300)
-      thawed_at = Beam.on(next.recorder, GroupHistory, :now, [])
+      thawed_at = Beam.on(next.recorder, RaftHistory, :now, [])
       stop_supervised!({Pause, os_pid})
       Process.sleep(500)
-      samples = Beam.on(first.recorder, GroupHistory, :stop_polling, [pollers], 60_000)
+      samples = Beam.on(first.recorder, RaftHistory, :stop_polling, [pollers], 60_000)
       assert Namespaces.dropped(hosts) > 0
       Namespaces.drop(hosts, [])
       await_leader(nodes)
 
       histories =
         for {node, pids} <- recorders do
-          history = Beam.on(node.recorder, GroupHistory, :stop, [pids], 60_000)
+          history = Beam.on(node.recorder, RaftHistory, :stop, [pids], 60_000)
           more = if node == first, do: samples, else: []
           {node.node, %{history | leads: history.leads ++ more}}
         end
 
-      summary = GroupHistory.verify(histories)
+      summary = RaftHistory.verify(histories)
       Support.FailureLog.note("#{unquote(kind)} stands still: #{inspect(summary)}")
 
       # The first node led before, and another one led while it was frozen.

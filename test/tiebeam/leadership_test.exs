@@ -4,7 +4,7 @@ defmodule Tiebeam.LeadershipTest do
 
   import ExUnit.CaptureLog
 
-  alias Support.{Holder, LateNews}
+  alias Support.{DelayedDown, Holder}
   alias Tiebeam.{Codec, KV, Leader, Leadership, Lock, Registry, Singleton, Table}
   alias Tiebeam.Registry.{Name, Request}
 
@@ -853,11 +853,11 @@ defmodule Tiebeam.LeadershipTest do
     test "a late server :DOWN does not prevent reactivation" do
       singleton = singleton([])
       active()
-      delayed_down = LateNews.hold(singleton)
+      delayed_down = DelayedDown.hold(singleton)
       crash(server())
       assert_receive {:passive, :lost}, 30_000
       eventually(fn -> :sys.get_state(singleton).pending != %{} end)
-      LateNews.deliver(delayed_down)
+      DelayedDown.deliver(delayed_down)
       active()
     end
 

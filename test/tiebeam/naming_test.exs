@@ -5,7 +5,7 @@ defmodule Tiebeam.NamingTest do
 
   import ExUnit.CaptureLog
 
-  alias Support.{Beam, Beater, BeamMember, Net, Placed, Scratch}
+  alias Support.{Beam, BeamMember, FollowerHandler, Heartbeat, Net, Scratch}
   alias Tiebeam.{Group, KV, Native, Registry, Ring, Singleton}
 
   @cluster BeamMember.cluster()
@@ -75,8 +75,8 @@ defmodule Tiebeam.NamingTest do
     :ok = on(a, Group, :join, ["left", holder])
 
     for child <- [
-          Placed.ring(cluster: @cluster, name: "ring", partitions: 4, settle: 10),
-          Beater.singleton(@cluster, "strong", Path.join(Scratch.dir(), "beats")),
+          FollowerHandler.ring(cluster: @cluster, name: "ring", partitions: 4, settle: 10),
+          Heartbeat.singleton(@cluster, "strong", Path.join(Scratch.dir(), "beats")),
           {Singleton, cluster: @cluster, name: "eventual", promise: :eventual, settle: 10}
         ],
         do: {:ok, _pid} = Beam.start_child(a, child)

@@ -4,7 +4,7 @@ defmodule Tiebeam.NativeLibraryTest do
 
   @moduletag :full
 
-  alias Support.{FileServer, Net, Outside}
+  alias Support.{FileServer, Net, UserShell}
 
   # The tests were compiled with this library, so this VM can load it.
   @library "_build/test/lib/tiebeam/priv/native/tiebeam_nif.so"
@@ -16,11 +16,11 @@ defmodule Tiebeam.NativeLibraryTest do
     File.mkdir_p!(served)
 
     release = FileServer.start(served)
-    library = Outside.publish(served, @library)
+    library = UserShell.publish(served, @library)
     package = Path.join(dir, "package")
-    Outside.build_package(package, release, [library])
+    UserShell.build_package(package, release, [library])
 
-    rust = Outside.rust(Path.join(dir, "rust"), "1.63.0")
+    rust = UserShell.rust(Path.join(dir, "rust"), "1.63.0")
     %{folder: dir, package: package, release: release, library: library, rust: rust}
   end
 
@@ -29,7 +29,7 @@ defmodule Tiebeam.NativeLibraryTest do
     build = Path.join(dir, "build#{System.unique_integer([:positive])}")
 
     compile = fn package, env ->
-      Outside.run(@task, package, programs: rust, env: [{"MIX_BUILD_PATH", build} | env])
+      UserShell.run(@task, package, programs: rust, env: [{"MIX_BUILD_PATH", build} | env])
     end
 
     %{compile: compile, installed: Path.join(build, "lib/tiebeam/priv/native/tiebeam_nif.so")}
@@ -96,14 +96,14 @@ defmodule Tiebeam.NativeLibraryTest do
                ~r"\S+/cargo is 1\.63\.0, and building the NIF requires Rust 1\.\d+\. Install Rust from https://rustup\.rs"
     end
 
-    Outside.rust(context.rust <> "_new", "1.999.0")
+    UserShell.rust(context.rust <> "_new", "1.999.0")
 
     options = [
       programs: context.rust <> "_new",
       env: [{"MIX_BUILD_PATH", Path.join(context.folder, "new")}]
     ]
 
-    assert {output, 1} = Outside.run(@task, package, options)
+    assert {output, 1} = UserShell.run(@task, package, options)
 
     assert output =~
              ~r"^tiebeam: no prebuilt NIF for .+; building the NIF with cargo, which takes a minute or two$"m
@@ -114,10 +114,10 @@ defmodule Tiebeam.NativeLibraryTest do
 
   if Mix.Tasks.Compile.TiebeamNif.Prebuilt.system().glibc do
     test "an old glibc triggers a source build", context do
-      programs = Outside.rust(folder(context, "old_glibc"), "1.999.0")
-      Outside.program(programs, "getconf", "echo 'glibc 2.9'")
+      programs = UserShell.rust(folder(context, "old_glibc"), "1.999.0")
+      UserShell.program(programs, "getconf", "echo 'glibc 2.9'")
       options = [programs: programs, env: [{"MIX_BUILD_PATH", Path.join(programs, "build")}]]
-      assert {output, 1} = Outside.run(@task, context.package, options)
+      assert {output, 1} = UserShell.run(@task, context.package, options)
 
       assert output =~
                ~r"the prebuilt NIF needs glibc 2\.\d+ and this system has 2\.9; building the NIF with cargo"
@@ -127,15 +127,15 @@ defmodule Tiebeam.NativeLibraryTest do
   end
 
   test "a cargo failure includes its output", context do
-    rust = Outside.rust(folder(context, "unchosen"), "1.999.0")
-    Outside.program(rust, "cargo", "echo 'No version is set for command cargo'; exit 126")
+    rust = UserShell.rust(folder(context, "unchosen"), "1.999.0")
+    UserShell.program(rust, "cargo", "echo 'No version is set for command cargo'; exit 126")
 
     options = [
       programs: rust,
       env: [{"TIEBEAM_BUILD", "1"}, {"MIX_BUILD_PATH", Path.join(rust, "build")}]
     ]
 
-    assert {output, 1} = Outside.run(@task, context.package, options)
+    assert {output, 1} = UserShell.run(@task, context.package, options)
     assert output =~ "failed to run #{rust}/cargo (building the NIF requires Rust 1."
     assert output =~ "): No version is set for command cargo"
   end
@@ -174,7 +174,9 @@ defmodule Tiebeam.NativeLibraryTest do
     build = context.installed |> Path.split() |> Enum.drop(-5) |> Path.join()
 
     compile =
-      &Outside.run("elixir dependency.exs", context.folder, env: [{"MIX_BUILD_PATH", build}, &1])
+      &UserShell.run("elixir dependency.exs", context.folder,
+        env: [{"MIX_BUILD_PATH", build}, &1]
+      )
 
     assert {_output, 0} = compile.({"TIEBEAM_NIF_FROM", "served"})
     assert File.read!(context.installed) == File.read!(@library)

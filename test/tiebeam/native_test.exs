@@ -2,11 +2,11 @@ defmodule Tiebeam.NativeTest do
   # The sans-I/O core behind the NIFs, on a virtual clock: events in, actions out.
   use ExUnit.Case, async: true
 
-  alias Support.PlayedCore
+  alias Support.SimulatedCore
   alias Tiebeam.{Member, Native}
 
   defp new(settings \\ %{}) do
-    cluster = PlayedCore.new(:a@h, Map.merge(%{incarnation: 5, seed: 7}, settings))
+    cluster = SimulatedCore.new(:a@h, Map.merge(%{incarnation: 5, seed: 7}, settings))
     {[notify: {:up, %Member{}}], _deadline} = Native.step(cluster, 0, [:woke])
     cluster
   end
@@ -258,10 +258,10 @@ defmodule Tiebeam.NativeTest do
   end
 
   test "invalid settings return an error message" do
-    assert Native.new(%{PlayedCore.settings(:a@h) | cluster: ""}) ==
+    assert Native.new(%{SimulatedCore.settings(:a@h) | cluster: ""}) ==
              {:error, "cluster must have 1 to 255 bytes, got 0"}
 
-    assert {:error, "node name \"a\" is not" <> _} = Native.new(PlayedCore.settings(:a))
+    assert {:error, "node name \"a\" is not" <> _} = Native.new(SimulatedCore.settings(:a))
   end
 
   test "misuse raises and leaves the cluster usable" do

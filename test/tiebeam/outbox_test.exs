@@ -4,20 +4,20 @@ defmodule Tiebeam.OutboxTest do
 
   import Support.Eventually
 
-  alias Support.{Beam, BeamMember, Net, RustMember, Till}
+  alias Support.{Beam, BeamMember, InboxReceiver, Net, RustMember}
   alias Tiebeam.{Group, Inbox, Outbox, Registry}
 
   @cluster BeamMember.cluster()
 
   setup do
     start_supervised!({Tiebeam, name: @cluster, cluster: "outbox", timing: [reconnect_min: 100]})
-    :persistent_term.erase(Till)
+    :persistent_term.erase(InboxReceiver)
     %{outbox: start_supervised!({Outbox, cluster: @cluster})}
   end
 
   defp start_local(name, group \\ nil) do
-    :ok = Till.start(@cluster, name, group)
-    on_exit(fn -> Till.stop(name) end)
+    :ok = InboxReceiver.start(@cluster, name, group)
+    on_exit(fn -> InboxReceiver.stop(name) end)
   end
 
   test "a message survives a missing or crashed receiver" do
@@ -29,7 +29,7 @@ defmodule Tiebeam.OutboxTest do
     assert_receive {:asked, second, :tea} when second != first
     send(second, :handle)
     eventually(fn -> Outbox.count(@cluster) == 0 end)
-    assert Till.handled() == [:tea]
+    assert InboxReceiver.handled() == [:tea]
   end
 
   # A hot code upgrade keeps the previous release's state.
@@ -59,21 +59,21 @@ defmodule Tiebeam.OutboxTest do
 
   test "each receiver handles a message once despite lost replies" do
     peer = BeamMember.start(Net.name("b"), join: [node()], cluster: "outbox")
-    :ok = Beam.on(peer, Till, :start, [@cluster, "there", "tills"])
+    :ok = Beam.on(peer, InboxReceiver, :start, [@cluster, "there", "tills"])
     start_local("here", "tills")
     eventually(fn -> Registry.whereis(@cluster, "there") != nil end)
 
     :ok = Outbox.send(@cluster, "there", {:cut, node()})
-    eventually(fn -> Beam.on(peer, Till, :handled, []) == [{:cut, node()}] end)
+    eventually(fn -> Beam.on(peer, InboxReceiver, :handled, []) == [{:cut, node()}] end)
     # The peer receives a duplicate before the outbox is empty.
     eventually(fn -> Outbox.count(@cluster) == 0 end)
-    assert Beam.on(peer, Till, :handled, []) == [{:cut, node()}]
+    assert Beam.on(peer, InboxReceiver, :handled, []) == [{:cut, node()}]
 
     eventually(fn -> length(Group.members(@cluster, "tills")) == 2 end)
     assert Outbox.publish(@cluster, "tills", :news) == {:ok, 2}
     eventually(fn -> Outbox.count(@cluster) == 0 end)
-    assert Till.handled() == [:news]
-    assert :news in Beam.on(peer, Till, :handled, [])
+    assert InboxReceiver.handled() == [:news]
+    assert :news in Beam.on(peer, InboxReceiver, :handled, [])
   end
 
   test "forwarder and cluster restarts cause no duplicates", %{outbox: outbox} do
@@ -85,7 +85,7 @@ defmodule Tiebeam.OutboxTest do
     send(receiver, :handle)
     :ok = Outbox.send(@cluster, "till", :news)
     eventually(fn -> Outbox.count(@cluster) == 0 end)
-    assert Till.handled() == [:news, :tea]
+    assert InboxReceiver.handled() == [:news, :tea]
 
     stop_supervised!({Tiebeam, @cluster})
     delivery = {:"$tiebeam_delivery", {<<0::128>>, 1, 0}, :late}
@@ -125,7 +125,7 @@ defmodule Tiebeam.OutboxTest do
     assert_receive {:asked, next, :tea} when next != handler, 10_000
     send(next, :handle)
     eventually(fn -> Outbox.count(@cluster) == 0 end)
-    assert Till.handled() == [:tea]
+    assert InboxReceiver.handled() == [:tea]
   end
 
   test "a Rust outbox and inbox interoperate with BEAM" do
@@ -138,10 +138,10 @@ defmodule Tiebeam.OutboxTest do
 
     :ok = :erpc.call(rust.node, :fixture, :post, ["here", {:cut, rust.node}])
     start_local("here")
-    eventually(fn -> Till.handled() == [{:cut, rust.node}] end)
+    eventually(fn -> InboxReceiver.handled() == [{:cut, rust.node}] end)
     eventually(fn -> rust.node in Node.list() end)
     :ok = :erpc.call(rust.node, :fixture, :posted, [])
-    assert Till.handled() == [{:cut, rust.node}]
+    assert InboxReceiver.handled() == [{:cut, rust.node}]
   end
 
   test "invalid, excess and expired messages are reported" do

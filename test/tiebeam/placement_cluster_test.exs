@@ -2,7 +2,7 @@
 defmodule Tiebeam.PlacementClusterTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, Placed}
+  alias Support.{Beam, BeamMember, FollowerHandler}
   alias Tiebeam.{Placement, Ring}
 
   @cluster BeamMember.cluster()
@@ -12,7 +12,8 @@ defmodule Tiebeam.PlacementClusterTest do
     %{nodes: nodes, names: for(node <- nodes, do: node.node)}
   end
 
-  defp start_ring(node, options), do: {:ok, _} = Beam.start_child(node, Placed.ring(options))
+  defp start_ring(node, options),
+    do: {:ok, _} = Beam.start_child(node, FollowerHandler.ring(options))
 
   defp ring(node, name, function, arguments \\ []),
     do: Beam.on(node, Ring, function, [{@cluster, name} | arguments], 60_000)
@@ -58,7 +59,7 @@ defmodule Tiebeam.PlacementClusterTest do
             do: partition
 
       assert followed -- owned == followed
-      eventually(fn -> Beam.on(node, Placed, :followed, ["r"]) == followed end)
+      eventually(fn -> Beam.on(node, FollowerHandler, :followed, ["r"]) == followed end)
     end
 
     # A node with twice the weight gets twice the share, and the others only release partitions.
@@ -86,7 +87,7 @@ defmodule Tiebeam.PlacementClusterTest do
     assert admin(one, "r", :uncordon, [second]) == :ok
     shares(nodes, "r", [6, 6, 0])
     # A draining node follows no partitions.
-    eventually(fn -> Beam.on(three, Placed, :followed, ["r"]) == [] end)
+    eventually(fn -> Beam.on(three, FollowerHandler, :followed, ["r"]) == [] end)
   end
 
   @tag :full

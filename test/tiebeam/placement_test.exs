@@ -2,7 +2,7 @@
 defmodule Tiebeam.PlacementTest do
   use Support.NodeCase
 
-  alias Support.Placed
+  alias Support.FollowerHandler
   alias Tiebeam.{Native, Placement, Pool, Ring}
   alias Tiebeam.Placement.{Participant, Policy, View}
 
@@ -11,7 +11,7 @@ defmodule Tiebeam.PlacementTest do
   @task {@cluster, {:ring, "placed"}}
   @vectors Path.expand("../../native/tiebeam_node/tests/vectors/placement.txt", __DIR__)
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   # Waits for the registry to remove the previous test's ring.
   setup do
@@ -23,14 +23,14 @@ defmodule Tiebeam.PlacementTest do
     do: Keyword.merge([cluster: @cluster, name: "placed", partitions: 4, settle: 50], options)
 
   defp start(options \\ []),
-    do: start_supervised!({Ring, options([{:handler, {Placed, "placed"}} | options])})
+    do: start_supervised!({Ring, options([{:handler, {FollowerHandler, "placed"}} | options])})
 
   defp owned?(partitions),
     do: eventually(fn -> not Ring.rebalancing?(@ring) and Ring.owned(@ring) == partitions end)
 
   test "admin requests reach newly started rings and pools" do
     for n <- 1..20 do
-      {:ok, _} = Ring.start_link(options(name: {"new", n}, handler: {Placed, "placed"}))
+      {:ok, _} = Ring.start_link(options(name: {"new", n}, handler: {FollowerHandler, "placed"}))
       assert Placement.cordon({@cluster, {:ring, {"new", n}}}, node()) == :ok
       {:ok, _} = Pool.start_link(cluster: @cluster, name: {"new", n}, child: {Agent, fn -> 1 end})
       assert Placement.weight({@cluster, {:pool, {"new", n}}}, node(), 200) == :ok
@@ -120,7 +120,7 @@ defmodule Tiebeam.PlacementTest do
   end
 
   test "a concurrent duplicate start returns :already_started" do
-    options = options(handler: {Placed, "placed"})
+    options = options(handler: {FollowerHandler, "placed"})
 
     for start <- [
           fn -> Ring.start_link(options) end,
@@ -219,7 +219,7 @@ defmodule Tiebeam.PlacementTest do
           {[followers: -1], ~r/:followers/}
         ] do
       assert_raise ArgumentError, pattern, fn ->
-        Ring.start_link(options([{:handler, Placed} | options]))
+        Ring.start_link(options([{:handler, FollowerHandler} | options]))
       end
     end
 

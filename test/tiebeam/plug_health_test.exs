@@ -3,10 +3,12 @@ defmodule Tiebeam.Plug.HealthTest do
 
   import Support.Eventually
 
-  alias Support.{Beam, BeamMember, Net, RustMember, ToldDiscovery}
+  alias Support.{Beam, BeamMember, Net, RustMember, ScriptedDiscovery}
+  alias Tiebeam.{Metrics, Options, Table}
   alias Tiebeam.Discovery.{Connector, Epmd, Static}
-  alias Tiebeam.{Metrics, Options, Reporter, Table, Unreached}
+  alias Tiebeam.Net.Diagnosis
   alias Tiebeam.Plug.Health
+  alias Tiebeam.Server.Reporter
 
   setup_all do
     start_supervised!({Tiebeam, name: Plugged, process: :plugged, voters: [node()]})
@@ -107,15 +109,15 @@ defmodule Tiebeam.Plug.HealthTest do
   @tag :full
   test "failed discovery blocks readiness, but empty discovery does not" do
     scripted = fn script ->
-      {ToldDiscovery, script: ToldDiscovery.start_script(script), interval: 20}
+      {ScriptedDiscovery, script: ScriptedDiscovery.start_script(script), interval: 20}
     end
 
     # The discovered node is unresponsive, which takes a while to detect.
-    hanging_connect = {ToldDiscovery, :connect, [self(), fn -> Process.sleep(:infinity) end]}
-    {ToldDiscovery, found} = scripted.([{:ok, [:"a@192.0.2.1"]}])
+    hanging_connect = {ScriptedDiscovery, :connect, [self(), fn -> Process.sleep(:infinity) end]}
+    {ScriptedDiscovery, found} = scripted.([{:ok, [:"a@192.0.2.1"]}])
 
     searches = [
-      {Dialling, {ToldDiscovery, [connect: hanging_connect] ++ found}, 503},
+      {Dialling, {ScriptedDiscovery, [connect: hanging_connect] ++ found}, 503},
       {Forbidden, scripted.([{:error, :forbidden}]), 503},
       {Crashing, scripted.([:raise]), 503},
       {Unanswered, Waiting, 503},
@@ -134,8 +136,8 @@ defmodule Tiebeam.Plug.HealthTest do
         {Tiebeam, name: name, process: process, discovery: [discovery], voters: voters}
       )
 
-      with {ToldDiscovery, options} <- discovery,
-           do: eventually(fn -> ToldDiscovery.lookup_count(options[:script]) > 2 end)
+      with {ScriptedDiscovery, options} <- discovery,
+           do: eventually(fn -> ScriptedDiscovery.lookup_count(options[:script]) > 2 end)
 
       # The server would set this after ten seconds.
       :ets.insert(name, {:readiness, :alone})
@@ -161,7 +163,7 @@ defmodule Tiebeam.Plug.HealthTest do
 
     # The only lookup completes before the node gets its name.
     for {cluster, found} <- [{LateAlone, []}, {LateDialling, [Net.name("silent")]}] do
-      connect = {ToldDiscovery, :hang, []}
+      connect = {ScriptedDiscovery, :hang, []}
       discovery = [{Static, nodes: found, interval: 600_000, connect: connect}]
 
       options = [
@@ -231,7 +233,7 @@ defmodule Tiebeam.Plug.HealthTest do
     {:ok, _} = BeamMember.start_tiebeam(first, voters: [first.node, second])
     cluster = Test.Cluster
 
-    assert Beam.on(first, Unreached, :diagnose, [cluster, second]) =~
+    assert Beam.on(first, Diagnosis, :diagnose, [cluster, second]) =~
              "no node is listening at 127.0.0.3, port"
 
     Beam.on(first, :ets, :insert, [cluster, {:readiness, :alone}])

@@ -9,7 +9,7 @@ defmodule Tiebeam.PoolTest do
   @cluster MyApp.Cluster
   @pool {@cluster, "p"}
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   # Waits for the registry to remove the previous test's workers.
   setup do

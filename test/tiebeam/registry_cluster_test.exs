@@ -2,7 +2,7 @@
 defmodule Tiebeam.RegistryClusterTest do
   use Support.NodeCase, async: true
 
-  import Support.Split
+  import Support.Netsplit
 
   alias Support.{Beam, BeamMember, Names, Net}
   alias Tiebeam.{Group, Registry}

@@ -2,9 +2,9 @@
 defmodule Tiebeam.RegistryConflictsTest do
   use Support.NodeCase, async: true
 
-  import Support.Split
+  import Support.Netsplit
 
-  alias Support.{Beam, BeamMember, Names, Net, Rivals}
+  alias Support.{Beam, BeamMember, Contenders, Names, Net}
   alias Tiebeam.Registry
 
   @cluster BeamMember.cluster()
@@ -41,7 +41,7 @@ defmodule Tiebeam.RegistryConflictsTest do
   test "a :via conflict leaves exactly one process" do
     [a, b] = members = start()
     names = for kind <- [:plain, :traps_exits, :supervisor], n <- 1..5, do: {kind, n}
-    started = for peer <- members, do: on(peer, Rivals, :start, [names ++ [{:notify, 1}]])
+    started = for peer <- members, do: on(peer, Contenders, :start, [names ++ [{:notify, 1}]])
     # Registration options survive a server restart.
     for peer <- members, do: crash_server(peer)
     heal([a], [b])
@@ -66,7 +66,7 @@ defmodule Tiebeam.RegistryConflictsTest do
       for peer <- members do
         eventually(fn -> elem(on(peer, Tiebeam.Registry.Claim, :gate, []), 2) end)
         :ok = Beam.on(peer, :sys, :suspend, [:tiebeam])
-        [pid] = on(peer, Rivals, :start, [[{:plain, 1}]])
+        [pid] = on(peer, Contenders, :start, [[{:plain, 1}]])
         crash_server(peer)
         {peer, pid}
       end
@@ -116,7 +116,7 @@ defmodule Tiebeam.RegistryConflictsTest do
     supervisors =
       for peer <- members,
           kind <- kinds,
-          do: {peer, on(peer, Rivals, :supervise, [kind, names.(kind)])}
+          do: {peer, on(peer, Contenders, :supervise, [kind, names.(kind)])}
 
     heal([a], [b])
     for kind <- kinds, name <- names.(kind), do: holder(members, name)
@@ -134,7 +134,7 @@ defmodule Tiebeam.RegistryConflictsTest do
 
   test "the cluster's :on_conflict is the default policy" do
     [a, b] = members = start(on_conflict: :standby)
-    [[one], [other]] = for peer <- members, do: on(peer, Rivals, :start, [[{:plain, 1}]])
+    [[one], [other]] = for peer <- members, do: on(peer, Contenders, :start, [[{:plain, 1}]])
     heal([a], [b])
     winner = holder(members, {:plain, 1})
     [waiting] = [one, other] -- [winner]

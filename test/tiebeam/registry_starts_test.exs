@@ -2,7 +2,7 @@
 defmodule Tiebeam.RegistryStartsTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, Net, RustMember, Split, Starts}
+  alias Support.{Beam, BeamMember, Net, Netsplit, RustMember, Starts}
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Registry}
 
   @cluster BeamMember.cluster()
@@ -11,7 +11,7 @@ defmodule Tiebeam.RegistryStartsTest do
     nodes = BeamMember.start_voters(count)
     registry = {GlobalRegistry, keys: :unique, name: Names, cluster: @cluster}
     for node <- nodes, do: {:ok, _pid} = Beam.start_child(node, registry)
-    Split.await_joined(nodes)
+    Netsplit.await_joined(nodes)
     nodes
   end
 

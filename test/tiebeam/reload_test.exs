@@ -2,7 +2,7 @@
 defmodule Tiebeam.ReloadTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, Net, Reloading, Rivals}
+  alias Support.{Beam, BeamMember, Contenders, Net, Reloading}
   alias Tiebeam.{KV, Placement, Registry, Ring, Singleton}
 
   @cluster BeamMember.cluster()
@@ -23,10 +23,10 @@ defmodule Tiebeam.ReloadTest do
     a = BeamMember.start(Net.name("a"), expect: 1, session_ttl: 60_000)
     b = BeamMember.start(Net.name("b"), join: [a.node])
     put(a, 0)
-    [name] = on(a, Rivals, :start, [[{:plain, 1}]])
-    workloads = on(a, Support.LongWorks, :start, [])
-    eventually(fn -> on(a, Support.LongWorks, :running, [workloads]) end)
-    before = {server(a), on(a, Support.LongWorks, :running, [workloads])}
+    [name] = on(a, Contenders, :start, [[{:plain, 1}]])
+    workloads = on(a, Support.Workloads, :start, [])
+    eventually(fn -> on(a, Support.Workloads, :running, [workloads]) end)
+    before = {server(a), on(a, Support.Workloads, :running, [workloads])}
     Process.monitor({:leader_caller, a.node})
 
     # A process on a plain node, monitored by the member.
@@ -39,7 +39,7 @@ defmodule Tiebeam.ReloadTest do
       assert Beam.on(a, Reloading, :reload, []) == []
       # Waiting processes need this time to enter the latest code.
       Process.sleep(1_500)
-      assert {server(a), on(a, Support.LongWorks, :running, [workloads])} == before
+      assert {server(a), on(a, Support.Workloads, :running, [workloads])} == before
       put(a, round)
       assert on(a, Registry, :whereis, [{:plain, 1}]) == name
       assert on(b, Registry, :whereis, [{:plain, 1}]) == name
@@ -59,7 +59,7 @@ defmodule Tiebeam.ReloadTest do
     data = Path.join(directory, "data")
     a = BeamMember.start(Net.name("a"), expect: 1, data_dir: data, discovery: discovery)
     put(a, :kept)
-    [name] = on(a, Rivals, :start, [[{:plain, 1}]])
+    [name] = on(a, Contenders, :start, [[{:plain, 1}]])
 
     for round <- 1..2 do
       Beam.on(a, Reloading, :install_copy, [Path.join(directory, "#{round}")])
@@ -134,10 +134,13 @@ defmodule Tiebeam.ReloadTest do
     a = BeamMember.start(Net.name("a"), expect: 1, data_dir: Path.join(directory, "data"))
     put(a, 0)
     options = [cluster: @cluster, name: "r", partitions: 4, settle: 10]
-    {:ok, _} = Beam.start_child(a, Support.Placed.ring(options))
+    {:ok, _} = Beam.start_child(a, Support.FollowerHandler.ring(options))
 
     {:ok, _} =
-      Beam.start_child(a, Support.Beater.singleton(@cluster, "s", Path.join(directory, "beats")))
+      Beam.start_child(
+        a,
+        Support.Heartbeat.singleton(@cluster, "s", Path.join(directory, "beats"))
+      )
 
     ring = fn -> Beam.on(a, Ring, :owner, [{@cluster, "r"}, 3]) end
     singleton = fn -> on(a, Singleton, :whereis, ["s"]) end

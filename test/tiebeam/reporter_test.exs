@@ -1,7 +1,7 @@
 defmodule Tiebeam.ReporterTest do
   use ExUnit.Case, async: true
 
-  alias Tiebeam.Reporter
+  alias Tiebeam.Server.Reporter
 
   test "the reporter survives a handler's task crash" do
     reporter = Reporter.new(__MODULE__.Running)

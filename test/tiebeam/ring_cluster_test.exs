@@ -2,7 +2,7 @@
 defmodule Tiebeam.RingClusterTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, RingDiary}
+  alias Support.{Beam, BeamMember, RingRecorder}
   alias Tiebeam.{Pool, Ring}
 
   @cluster BeamMember.cluster()
@@ -95,14 +95,14 @@ defmodule Tiebeam.RingClusterTest do
     start_ring(nodes, file)
     first = settled(nodes)
 
-    Support.Split.cut([one], others)
+    Support.Netsplit.cut([one], others)
     assert counts(settled(others)) == [6, 6]
     eventually(fn -> ring(one, :owned) == [] end)
     # The file records each release, unless it timed out and the process was killed.
-    lost = for {_, :release, partition, _, "lost", _} <- RingDiary.read(file), do: partition
+    lost = for {_, :release, partition, _, "lost", _} <- RingRecorder.read(file), do: partition
     assert lost -- first[one.node] == []
 
-    Support.Split.heal([one], others)
+    Support.Netsplit.heal([one], others)
     assert counts(settled(nodes)) == [4, 4, 4]
     never_two_owners(file, [one])
   end
@@ -130,7 +130,7 @@ defmodule Tiebeam.RingClusterTest do
       cluster: @cluster,
       name: "r",
       partitions: 12,
-      handler: {RingDiary, file},
+      handler: {RingRecorder, file},
       settle: 100
     ]
 
@@ -139,7 +139,7 @@ defmodule Tiebeam.RingClusterTest do
 
   # Checks that each partition was released before it was owned under the next token.
   defp never_two_owners(file, killed) do
-    lines = RingDiary.read(file)
+    lines = RingRecorder.read(file)
 
     for partition <- 0..11 do
       owned = for {time, :own, ^partition, token, _, node} <- lines, do: {token, time, node}
@@ -224,7 +224,7 @@ defmodule Tiebeam.RingClusterTest do
   end
 
   defp start_pool(node, options) do
-    options = [cluster: @cluster, child: {Support.WhichNode, []}] ++ options
+    options = [cluster: @cluster, child: {Support.NodeWorker, []}] ++ options
     {:ok, _} = Beam.start_child(node, {Pool, options})
   end
 

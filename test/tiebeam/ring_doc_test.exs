@@ -2,7 +2,7 @@
 defmodule Tiebeam.RingDocTest do
   use ExUnit.Case
 
-  setup_all do: Support.Alone.start(MyApp.Cluster)
+  setup_all do: Support.SingleVoter.start(MyApp.Cluster)
 
   doctest Tiebeam.DynamicSupervisor
   doctest Tiebeam.Placement

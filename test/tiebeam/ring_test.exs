@@ -4,13 +4,13 @@ defmodule Tiebeam.RingTest do
 
   import ExUnit.CaptureLog
 
-  alias Support.{LateNews, RingDiary}
-  alias Tiebeam.{Ring}
+  alias Support.{DelayedDown, RingRecorder}
+  alias Tiebeam.Ring
 
   @cluster MyApp.Cluster
   @ring {@cluster, "r"}
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   # Waits for the registry to remove the previous test's ring.
   setup do
@@ -23,7 +23,7 @@ defmodule Tiebeam.RingTest do
       cluster: @cluster,
       name: "r",
       partitions: 8,
-      handler: {RingDiary, self()},
+      handler: {RingRecorder, self()},
       settle: 100
     ]
 
@@ -185,11 +185,11 @@ defmodule Tiebeam.RingTest do
     manager = start(lost_timeout: 30_000)
     {:ok, _} = Ring.call(@ring, "a", {:put, 1}, 30_000)
     settled()
-    delayed_down = LateNews.hold(manager)
+    delayed_down = DelayedDown.hold(manager)
     Process.exit(Process.whereis(:tiebeam), :kill)
     for partition <- 0..7, do: assert_receive({:release, ^partition, _, :lost}, 30_000)
     eventually(fn -> :sys.get_state(manager).pending != %{} end)
-    LateNews.deliver(delayed_down)
+    DelayedDown.deliver(delayed_down)
     for key <- 1..50, do: assert(Ring.call(@ring, key, :get, 60_000) == {:ok, nil})
   end
 
@@ -218,14 +218,14 @@ defmodule Tiebeam.RingTest do
   test "a duplicate ring fails to start" do
     pid = start()
     settled()
-    options = [cluster: @cluster, name: "r", partitions: 8, handler: RingDiary]
+    options = [cluster: @cluster, name: "r", partitions: 8, handler: RingRecorder]
     assert Ring.start_link(options) == {:error, {:already_started, pid}}
   end
 
   test "invalid arguments raise descriptive errors" do
     start_supervised!({Tiebeam, name: MyApp.Lone, process: :tiebeam_lone})
     Process.flag(:trap_exit, true)
-    options = [cluster: @cluster, name: "r", partitions: 8, handler: RingDiary]
+    options = [cluster: @cluster, name: "r", partitions: 8, handler: RingRecorder]
 
     assert {:error, {:no_group, text}} =
              Ring.start_link(Keyword.put(options, :cluster, MyApp.Lone))

@@ -27,7 +27,10 @@ defmodule Tiebeam.RustServerTest do
   test "a server detects a pool caller's timeout", %{u: u} do
     parent = self()
     server = {:stream, u.node}
-    assert [{^server, {:error, :timeout}}] = Tiebeam.Courier.call([server], {:wait, parent}, 50)
+
+    assert [{^server, {:error, :timeout}}] =
+             Tiebeam.Net.Forwarder.call([server], {:wait, parent}, 50)
+
     assert_receive {:given_up, ^parent}, 60_000
   end
 

@@ -4,7 +4,7 @@ defmodule Tiebeam.ServerTest do
   import ExUnit.CaptureLog
   import Support.Eventually
 
-  alias Support.PlayedCore
+  alias Support.SimulatedCore
   alias Tiebeam.{Member, Native}
 
   @cluster MyApp.Cluster
@@ -15,7 +15,7 @@ defmodule Tiebeam.ServerTest do
   setup do
     start_supervised!({Tiebeam, name: @cluster, process: @process})
     :ok = Tiebeam.subscribe(@cluster)
-    %{peer: PlayedCore.new(@peer)}
+    %{peer: SimulatedCore.new(@peer)}
   end
 
   defp nodeup(info \\ [node_type: :visible]), do: send(@process, {:nodeup, @peer, info})
@@ -56,7 +56,7 @@ defmodule Tiebeam.ServerTest do
 
     # The node restarts with a new creation, which supersedes the old one.
     nodeup()
-    received(hello(PlayedCore.new(@peer, %{creation: 2, incarnation: 2})))
+    received(hello(SimulatedCore.new(@peer, %{creation: 2, incarnation: 2})))
 
     assert_receive {:tiebeam, @cluster,
                     {:member, :down, %Member{node: @peer, creation: 1, status: :dead}}}
@@ -77,7 +77,7 @@ defmodule Tiebeam.ServerTest do
     received(hello(peer))
     nodedown()
     nodeup()
-    received(hello(PlayedCore.new(@peer, %{creation: 2})))
+    received(hello(SimulatedCore.new(@peer, %{creation: 2})))
     :sys.resume(@process)
     settle()
 
@@ -104,7 +104,7 @@ defmodule Tiebeam.ServerTest do
   defp leave_messages(core) do
     name = node()
     # A member announces its graceful leave to the members that it knows.
-    other = PlayedCore.new(name)
+    other = SimulatedCore.new(name)
     {hellos, _} = Native.step(other, 0, [{:connected, @peer, true}])
     events = for {:send, @peer, bytes} <- hellos, do: {:received, name, bytes}
     {ready, _} = Native.step(core, 0, events ++ [{:asked, 1, :leave}])
@@ -115,7 +115,7 @@ defmodule Tiebeam.ServerTest do
     log =
       capture_log(fn ->
         nodeup()
-        received(hello(PlayedCore.new(@peer, %{cluster: "blue"})))
+        received(hello(SimulatedCore.new(@peer, %{cluster: "blue"})))
         assert_receive {:tiebeam, @cluster, {:refused, @peer, "blue"}}
         reported()
       end)
@@ -150,7 +150,7 @@ defmodule Tiebeam.ServerTest do
 
     log =
       capture_log(fn ->
-        received(hello(PlayedCore.new(@peer, %{creation: 2, incarnation: 0})))
+        received(hello(SimulatedCore.new(@peer, %{creation: 2, incarnation: 0})))
         reported()
       end)
 

@@ -210,7 +210,7 @@ defmodule Tiebeam.ServicesTest do
 
     # Returns the core of a node that has seen another one, and its messages.
     defp core(node, other, creation \\ 1, incarnation \\ 1) do
-      core = Support.PlayedCore.new(node, %{creation: creation, incarnation: incarnation})
+      core = Support.SimulatedCore.new(node, %{creation: creation, incarnation: incarnation})
       {actions, _deadline} = Native.step(core, 0, [{:connected, other, true}])
       {core, sent(actions)}
     end

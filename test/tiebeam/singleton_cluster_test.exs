@@ -2,7 +2,7 @@
 defmodule Tiebeam.SingletonClusterTest do
   use Support.NodeCase, async: true
 
-  import Support.Split
+  import Support.Netsplit
 
   alias Support.{Beam, BeamMember, Holder, Net, Target}
   alias Tiebeam.Singleton

@@ -10,7 +10,7 @@ defmodule Tiebeam.StateMachineTest do
 
   @cluster __MODULE__.Cluster
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   setup do
     %{name: "bank#{System.unique_integer([:positive])}"}

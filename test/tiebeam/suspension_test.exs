@@ -7,7 +7,7 @@ defmodule Tiebeam.SuspensionTest do
 
   @moduletag :full
 
-  alias Support.{Beam, BeamMember, GroupHistory, Net, OsProcess, RustMember, Suspension, Target}
+  alias Support.{Beam, BeamMember, Net, OsProcess, RaftHistory, RustMember, Suspension, Target}
   alias Tiebeam.Leader
 
   @cluster BeamMember.cluster()
@@ -86,7 +86,7 @@ defmodule Tiebeam.SuspensionTest do
     end)
 
     pollers =
-      Beam.on(one.observer, GroupHistory, :start_polling, [one.target, &Suspension.wall_clock/0])
+      Beam.on(one.observer, RaftHistory, :start_polling, [one.target, &Suspension.wall_clock/0])
 
     Process.sleep(1_000)
 
@@ -98,7 +98,7 @@ defmodule Tiebeam.SuspensionTest do
       end)
 
     Process.sleep(@poll_duration)
-    samples = Beam.on(one.observer, GroupHistory, :stop_polling, [pollers], 60_000)
+    samples = Beam.on(one.observer, RaftHistory, :stop_polling, [pollers], 60_000)
     # The node must have been the leader, or the test is vacuous.
     assert samples != []
     heal(one, others)

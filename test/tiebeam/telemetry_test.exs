@@ -10,12 +10,13 @@ defmodule Tiebeam.TelemetryTest do
     Leader,
     Lock,
     Pool,
-    Reporter,
     Ring,
     Singleton,
     StateMachine,
     Telemetry
   }
+
+  alias Tiebeam.Server.Reporter
 
   @cluster __MODULE__.Cluster
 

@@ -4,32 +4,32 @@ defmodule Tiebeam.UnreachedTest do
 
   import ExUnit.CaptureLog
 
-  alias Tiebeam.Unreached
+  alias Tiebeam.Net.Diagnosis
 
   describe "diagnose" do
     test "an unregistered node is reported" do
-      assert Unreached.diagnose(NoCluster, Net.name("nobody")) =~
+      assert Diagnosis.diagnose(NoCluster, Net.name("nobody")) =~
                "the node is not registered with epmd on 127.0.0.1"
     end
 
     test "mixed short and long names are reported" do
-      assert Unreached.diagnose(NoCluster, :a@short) =~ "short is a short host name"
+      assert Diagnosis.diagnose(NoCluster, :a@short) =~ "short is a short host name"
     end
 
     test "an unresolvable host is reported" do
-      assert Unreached.diagnose(NoCluster, :"a@::1") =~ "failed to resolve ::1"
+      assert Diagnosis.diagnose(NoCluster, :"a@::1") =~ "failed to resolve ::1"
     end
 
     test "a rejected handshake suggests a cookie mismatch" do
       peer = Beam.start_peer(Net.name("other"), cookie: "another")
       refute Node.connect(peer.node)
 
-      assert Unreached.diagnose(NoCluster, {Node, :connect, []}, peer.node) =~
+      assert Diagnosis.diagnose(NoCluster, {Node, :connect, []}, peer.node) =~
                "check for a cookie mismatch"
     end
 
     test "a custom connect function skips diagnosis" do
-      assert Unreached.diagnose(NoCluster, {Kernel, :==, [nil]}, :"a@127.0.0.1") =~ "Kernel.=="
+      assert Diagnosis.diagnose(NoCluster, {Kernel, :==, [nil]}, :"a@127.0.0.1") =~ "Kernel.=="
     end
 
     # Simulates a host that publishes epmd's port but not the node's.
@@ -38,7 +38,7 @@ defmodule Tiebeam.UnreachedTest do
       firewalled = Net.name("behind")
       registration = Net.epmd_register(firewalled, Net.free_port())
 
-      assert Unreached.diagnose(Shut, firewalled) =~
+      assert Diagnosis.diagnose(Shut, firewalled) =~
                ~r/connection refused at 127\.0\.0\.1, port \d+, although epmd lists the node/
 
       assert :ets.take(Shut, :missed) != []
@@ -46,7 +46,7 @@ defmodule Tiebeam.UnreachedTest do
       :gen_tcp.close(registration)
       eventually(fn -> Net.epmd_lookup(firewalled) == :unknown end)
 
-      assert Unreached.diagnose(Shut, firewalled) =~
+      assert Diagnosis.diagnose(Shut, firewalled) =~
                "the node is not registered with epmd on 127.0.0.1"
 
       refute :ets.member(Shut, :missed)
@@ -61,7 +61,7 @@ defmodule Tiebeam.UnreachedTest do
       eventually(fn -> :gen_tcp.connect({127, 0, 0, 2}, port, [], 200) == {:error, :timeout} end)
 
       reason =
-        Tiebeam.Test.call(a, Unreached, :diagnose, [NoCluster, :"silent@127.0.0.2"], 20_000)
+        Tiebeam.Test.call(a, Diagnosis, :diagnose, [NoCluster, :"silent@127.0.0.2"], 20_000)
 
       assert reason =~ "127.0.0.2 did not respond"
     end

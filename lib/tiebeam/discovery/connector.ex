@@ -11,8 +11,9 @@ defmodule Tiebeam.Discovery.Connector do
 
   require Logger
 
-  alias Tiebeam.{Discovery, Native, Table, Unreached}
+  alias Tiebeam.{Discovery, Native, Table}
   alias Tiebeam.Discovery.{Epmd, Name}
+  alias Tiebeam.Net.Diagnosis
   alias Tiebeam.Server.Contacts
 
   # `:telemetry` is not a dependency. Events are emitted if it is installed.
@@ -327,7 +328,7 @@ defmodule Tiebeam.Discovery.Connector do
     record_failure(state, name)
 
     # The node may be redialled while the failure is being diagnosed.
-    diagnosis = {Unreached, :diagnose, [state.cluster, state.discovery.connect, node]}
+    diagnosis = {Diagnosis, :diagnose, [state.cluster, state.discovery.connect, node]}
 
     if result == false,
       do: start_task(state, {:explain, name, node}, diagnosis),

@@ -28,8 +28,9 @@ defmodule Tiebeam.Discovery.Epmd do
 
   @behaviour Tiebeam.Discovery
 
-  alias Tiebeam.{Discovery, Hosts}
+  alias Tiebeam.Discovery
   alias Tiebeam.Discovery.Name
+  alias Tiebeam.Net.PortProbe
 
   # In milliseconds.
   @host_timeout 10_000
@@ -116,7 +117,7 @@ defmodule Tiebeam.Discovery.Epmd do
 
   defp refuses?(host, family) do
     case :inet.getaddr(to_charlist(host), family) do
-      {:ok, ip} -> Hosts.probe_address({ip, port()}) == :refusal
+      {:ok, ip} -> PortProbe.probe_address({ip, port()}) == :refusal
       {:error, _no_address} -> false
     end
   end

@@ -3,14 +3,14 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
   # Finds a child's process for a caller, starting the child on demand. All its requests are safe
   # to retry.
 
-  alias Tiebeam.DynamicSupervisor.{Child, Names}
-  alias Tiebeam.Gate.Caller
   alias Tiebeam.{Registry, Ring}
+  alias Tiebeam.DynamicSupervisor.{Child, Names}
+  alias Tiebeam.Placement.Gate.Caller
 
   # In milliseconds. The owner may be frozen and about to be replaced.
   @attempt_timeout 1_000
 
-  @doc "A `t:Tiebeam.Gate.Caller.find/0`. `child` is started if the id is unknown."
+  @doc "A `t:Tiebeam.Placement.Gate.Caller.find/0`. `child` is started if the id is unknown."
   @spec find(Tiebeam.DynamicSupervisor.t(), Registry.name(), Child.t() | nil, non_neg_integer) ::
           Caller.target() | nil | {:error, term}
   def find({cluster, name} = supervisor, id, child, timeout) do

@@ -1,10 +1,11 @@
 defmodule Tiebeam.DynamicSupervisor.Names do
   @moduledoc false
   # Registers children as `{supervisor name, id}` in a dedicated scope. The metadata is
-  # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Gate`.
+  # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Placement.Gate`.
 
-  alias Tiebeam.{Courier, Descendants, Registry, Table}
+  alias Tiebeam.{Descendants, Registry, Table}
   alias Tiebeam.DynamicSupervisor.{Config, Counts}
+  alias Tiebeam.Net.Forwarder
 
   @retry_delay 20
 
@@ -35,7 +36,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @spec ids(Tiebeam.DynamicSupervisor.t(), pid, timeout :: pos_integer) :: [Registry.name()]
   def ids({cluster, name}, pid, timeout) do
     call = fn request, timeout ->
-      case Courier.call([{Table.process(cluster), node(pid)}], request, timeout) do
+      case Forwarder.call([{Table.process(cluster), node(pid)}], request, timeout) do
         [{_server, {:ok, names}}] when is_list(names) -> names
         _failed -> nil
       end

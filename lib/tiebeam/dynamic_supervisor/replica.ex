@@ -7,9 +7,10 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   # Longer than the core's limit for the final sync.
   use GenServer, shutdown: 15_000
 
-  alias Tiebeam.{Courier, Group, Registry, Table}
+  alias Tiebeam.{Group, Registry, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Config, Counts, Store}
   alias Tiebeam.DynamicSupervisor.Replica.{Driver, Mirror, Wire}
+  alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.Policy
 
   # Retry delay while the cluster is down, in milliseconds.
@@ -87,7 +88,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     do: Mirror.description(Mirror.fetch!(cluster, name), partition, id) != nil
 
   defp remote_children(replica) do
-    case Courier.call([replica], :all, @timeout) do
+    case Forwarder.call([replica], :all, @timeout) do
       [{^replica, {:ok, entries}}] -> entries
       _failed -> nil
     end

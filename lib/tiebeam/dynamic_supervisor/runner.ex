@@ -1,8 +1,8 @@
 defmodule Tiebeam.DynamicSupervisor.Runner do
   @moduledoc false
-  # The parent and `Tiebeam.Gate` of one child process. Runs everything that may block: the start,
-  # the handoff and the shutdown. It responds like a supervisor with one child, which lets the
-  # registry stop a child that has lost a name conflict.
+  # The parent and `Tiebeam.Placement.Gate` of one child process. Runs everything that may block:
+  # the start, the handoff and the shutdown. It responds like a supervisor with one child, which
+  # lets the registry stop a child that has lost a name conflict.
   #
   # | to the partition | meaning |
   # |---|---|
@@ -13,9 +13,9 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
 
   use GenServer
 
-  alias Tiebeam.{Descendants, Gate, Leadership, Native}
+  alias Tiebeam.{Descendants, Leadership, Native}
   alias Tiebeam.DynamicSupervisor.{Capacity, Child, Config, Handoff, Names, Store}
-  alias Tiebeam.Placement.Lease
+  alias Tiebeam.Placement.{Gate, Lease}
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000

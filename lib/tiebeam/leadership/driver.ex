@@ -6,10 +6,11 @@ defmodule Tiebeam.Leadership.Driver do
   # Keys and values stay encoded, and readers decode them. Claim names and holders are decoded
   # once, here.
 
-  alias Tiebeam.{Codec, Error, Native, Options, Reporter, Table}
+  alias Tiebeam.{Codec, Error, Native, Options, Table}
   alias Tiebeam.DynamicSupervisor.Counts
-  alias Tiebeam.Leadership.{Followers, Question, Store, Watches}
+  alias Tiebeam.Leadership.{RemoteRequest, Store, Subscribers, Watches}
   alias Tiebeam.Registry.Key
+  alias Tiebeam.Server.Reporter
 
   # - `store` - the store process.
   # - `instance_id` - the store's reference for the current core instance.
@@ -49,9 +50,9 @@ defmodule Tiebeam.Leadership.Driver do
       members: Table.members_of(options.name),
       reporter: reporter,
       store: if(options.data_dir != :memory, do: Store.process(options.name)),
-      in_flight: Question.new_counter(),
+      in_flight: RemoteRequest.new_counter(),
       enabled?: Options.leadership?(options),
-      subscribers: Followers.new(options),
+      subscribers: Subscribers.new(options),
       watches: %Watches{cluster: options.name}
     }
   end
@@ -140,12 +141,12 @@ defmodule Tiebeam.Leadership.Driver do
     do: {:reply, {:error, :no_group}, state}
 
   def call(state, {:subscribe_leader, pid}, _from) when is_pid(pid) do
-    {reply, subscribers} = Followers.add(state.subscribers, pid)
+    {reply, subscribers} = Subscribers.add(state.subscribers, pid)
     {:reply, reply, %{state | subscribers: subscribers}}
   end
 
   def call(state, {:unsubscribe_leader, pid}, _from) when is_pid(pid),
-    do: {:reply, :ok, %{state | subscribers: Followers.remove(state.subscribers, pid)}}
+    do: {:reply, :ok, %{state | subscribers: Subscribers.remove(state.subscribers, pid)}}
 
   def call(_state, _request, _from), do: nil
 
@@ -181,7 +182,7 @@ defmodule Tiebeam.Leadership.Driver do
         {command, %{state | watches: watches}}
 
       {nil, %{^pid => {^monitor, _retry?}}, _} ->
-        {nil, %{state | subscribers: Followers.remove(subscribers, pid)}}
+        {nil, %{state | subscribers: Subscribers.remove(subscribers, pid)}}
 
       {nil, _, %{^pid => ^monitor}} ->
         {nil, %{state | guards: Map.delete(guards, pid)}}
@@ -408,7 +409,7 @@ defmodule Tiebeam.Leadership.Driver do
         :ets.insert(state.cluster, {:leader, leader, term})
         Table.Managers.notify_all(state.members)
         Reporter.publish(state.reporter, {:leader, leader, term})
-        %{state | subscribers: Followers.notify(state.subscribers)}
+        %{state | subscribers: Subscribers.notify(state.subscribers)}
     end
   end
 end

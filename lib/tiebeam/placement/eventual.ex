@@ -9,7 +9,7 @@ defmodule Tiebeam.Placement.Eventual do
   # | `{:tiebeam, kind, name, slot}` | the manager that holds the slot | when it claimed the slot, in milliseconds |
 
   alias Tiebeam.{Native, Registry, Table}
-  alias Tiebeam.Placement.Keeper
+  alias Tiebeam.Placement.Reconciler
 
   # The reconciler identifies claims by token. The registry needs no tokens, because the server
   # sends replies and loss notifications in order.
@@ -49,8 +49,8 @@ defmodule Tiebeam.Placement.Eventual do
 
   defp key(kind, name, slot), do: {:tiebeam, kind, name, slot}
 
-  @spec request(Native.reconciler_action(), Keeper.server(), Tiebeam.Placement.Manager.t()) ::
-          {reference, Keeper.request()}
+  @spec request(Native.reconciler_action(), Reconciler.server(), Tiebeam.Placement.Manager.t()) ::
+          {reference, Reconciler.request()}
   def request({:claim, slot, _timeout, _queue?}, _server, %{
         cluster: cluster,
         kind: kind,
@@ -110,7 +110,7 @@ defmodule Tiebeam.Placement.Eventual do
   is already held.
   """
   @spec to_event(
-          Keeper.request() | {:confirm, non_neg_integer},
+          Reconciler.request() | {:confirm, non_neg_integer},
           :ok | :unknown | {:error, Registry.error()}
         ) ::
           Native.reconciler_event()
@@ -129,7 +129,7 @@ defmodule Tiebeam.Placement.Eventual do
   A restarted server is given this node's names, so the reconciler keeps its slots and only
   republishes its attributes.
   """
-  @spec handle_server_down(requests :: [Keeper.request()]) :: [Native.reconciler_event()]
+  @spec handle_server_down(requests :: [Reconciler.request()]) :: [Native.reconciler_event()]
   def handle_server_down(requests),
     do: [{:published, false} | for(request <- requests, do: to_event(request, :unknown))]
 end

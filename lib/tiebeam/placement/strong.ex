@@ -4,7 +4,7 @@ defmodule Tiebeam.Placement.Strong do
   # same functions.
 
   alias Tiebeam.{Leader, Leadership, Native, Registry, Table}
-  alias Tiebeam.Placement.Keeper
+  alias Tiebeam.Placement.Reconciler
   alias Tiebeam.Registry.{Key, Name}
 
   @type slot :: non_neg_integer
@@ -55,17 +55,17 @@ defmodule Tiebeam.Placement.Strong do
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
   `{reference, reply}`.
   """
-  @spec request(Native.reconciler_action(), Keeper.server(), Tiebeam.Placement.Manager.t()) ::
-          {reference, Keeper.request()}
+  @spec request(Native.reconciler_action(), Reconciler.server(), Tiebeam.Placement.Manager.t()) ::
+          {reference, Reconciler.request()}
   def request(action, server, %{kind: kind, name: name, retain: retain?}) do
     {:ok, claim} = Name.encode({kind, name, elem(action, 1)})
-    Keeper.request(action, server, claim, %{}, retain?)
+    Reconciler.request(action, server, claim, %{}, retain?)
   end
 
   @doc "Converts a reply to a reconciler event."
-  defdelegate to_event(request, reply), to: Keeper
+  defdelegate to_event(request, reply), to: Reconciler
 
   @doc "Returns the reconciler events for a cluster server that exited with `requests` pending."
-  @spec handle_server_down(requests :: [Keeper.request()]) :: [Native.reconciler_event()]
+  @spec handle_server_down(requests :: [Reconciler.request()]) :: [Native.reconciler_event()]
   def handle_server_down(_requests), do: [:server_gone]
 end

@@ -5,8 +5,8 @@ defmodule Tiebeam.Pool.Runner do
   # slow to start. It hibernates while idle, because the VM kills a process that waits in code
   # that was replaced twice.
 
-  alias Tiebeam.{Descendants, Gate}
-  alias Tiebeam.Placement.Lease
+  alias Tiebeam.Descendants
+  alias Tiebeam.Placement.{Gate, Lease}
 
   # Retry delay for a worker that failed to start, in milliseconds. A resource that it needs, such
   # as a port or a lock, may still be held on its previous node.

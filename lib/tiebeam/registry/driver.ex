@@ -6,12 +6,27 @@ defmodule Tiebeam.Registry.Driver do
   # Names are bytes to the core and terms to callers. The caller encodes a local name, and the NIF
   # decodes a remote one, once.
 
-  alias Tiebeam.{Codec, Native, Reporter, Table}
+  alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.DynamicSupervisor.Counts
   alias Tiebeam.Placement.Manager
-  alias Tiebeam.Registry.{Audience, Claim, Holders, Index, Key, Loser, Name, Request, Scopes}
-  alias Tiebeam.Registry.{Purge, Verdicts, View, Views}
-  alias Tiebeam.Server.Calls
+
+  alias Tiebeam.Registry.{
+    Claim,
+    Holders,
+    Index,
+    Key,
+    Loser,
+    Name,
+    Notifier,
+    Purge,
+    Request,
+    Resolvers,
+    Scopes,
+    View,
+    Views
+  }
+
+  alias Tiebeam.Server.{Calls, Reporter}
 
   # Each field after `groups` is the state of the module with that name. `counts` is the number of
   # names per scope, and `dirty_scopes` lists the scopes whose count row is stale.
@@ -47,7 +62,7 @@ defmodule Tiebeam.Registry.Driver do
       reporter: reporter,
       members: Table.members_of(cluster),
       groups: Table.groups_of(cluster),
-      notifier: Audience.new(cluster),
+      notifier: Notifier.new(cluster),
       holders: Holders.new(),
       claims: Claim.new(cluster)
     }
@@ -239,10 +254,10 @@ defmodule Tiebeam.Registry.Driver do
   @spec handle_down(struct, monitor :: reference, pid) :: struct | nil
   def handle_down(%{resolvers: resolvers} = state, monitor, _pid)
       when is_map_key(resolvers, monitor),
-      do: %{state | resolvers: Verdicts.handle_down(resolvers, monitor)}
+      do: %{state | resolvers: Resolvers.handle_down(resolvers, monitor)}
 
   def handle_down(state, monitor, pid) do
-    with %{} = notifier <- Audience.handle_down(state.notifier, monitor, pid),
+    with %{} = notifier <- Notifier.handle_down(state.notifier, monitor, pid),
          do: %{state | notifier: notifier}
   end
 
@@ -454,7 +469,7 @@ defmodule Tiebeam.Registry.Driver do
          written
        )
        when not is_placement_name(name) do
-    if Audience.watched?(state.notifier, key) do
+    if Notifier.watched?(state.notifier, key) do
       {changes, written}
     else
       :ets.insert(table, row)
@@ -608,7 +623,7 @@ defmodule Tiebeam.Registry.Driver do
 
   defp overtake_purges(state, _change), do: state
 
-  defp publish(state, event), do: %{state | notifier: Audience.notify(state.notifier, event)}
+  defp publish(state, event), do: %{state | notifier: Notifier.notify(state.notifier, event)}
 
   # Records that the managers must be notified once the rows are written.
   defp mark_placement(state, name) when is_placement_name(name),
@@ -694,7 +709,7 @@ defmodule Tiebeam.Registry.Driver do
         apply(module, function, [scope, name, {older, older_meta}, {younger, younger_meta}])
       end
 
-      %{state | resolvers: Verdicts.start(state.resolvers, id, resolve, older, younger)}
+      %{state | resolvers: Resolvers.start(state.resolvers, id, resolve, older, younger)}
     else
       _ -> state
     end

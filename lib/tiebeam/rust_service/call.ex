@@ -3,8 +3,7 @@ defmodule Tiebeam.RustService.Call do
   # One attempt at a call, over either transport. Runs in the calling process, which is never
   # suspended. The protocol is described in `tiebeam_node/src/service/dispatcher.rs`.
 
-  alias Tiebeam.RustService.{Exit, Frame, Relay, Request, Route, Router}
-  alias Tiebeam.Structs
+  alias Tiebeam.RustService.{Exit, Frame, Relay, Request, Route, Router, Structs}
 
   # Signals go through `:via`: the owner of the channel, or a relay.
   @type t :: %{alias: reference, id: pos_integer | reference, via: pid | nil}

@@ -3,7 +3,9 @@ defmodule Tiebeam.Server.Connections do
   # Connects to nodes, and disconnects dead ones. Both can block for seconds, so they run in
   # tasks.
 
-  alias Tiebeam.{Connection, Native, Options, Reporter, Unreached}
+  alias Tiebeam.{Native, Options}
+  alias Tiebeam.Net.{Connection, Diagnosis}
+  alias Tiebeam.Server.Reporter
 
   # Maximum number of concurrent dials. Dialling an unresponsive host occupies a process for
   # seconds. Nodes beyond the limit are dialled at their next hello.
@@ -87,7 +89,7 @@ defmodule Tiebeam.Server.Connections do
     if node in connections.join do
       connections = put_unreachable(connections, node, {since, logged_reason, logged_at})
       diagnosing? = {:explain, node} in Map.values(connections.tasks)
-      diagnosis = {Unreached, :diagnose, [connections.reporter.cluster, node]}
+      diagnosis = {Diagnosis, :diagnose, [connections.reporter.cluster, node]}
       if diagnosing?, do: connections, else: start(connections, {:explain, node}, diagnosis)
     else
       connections

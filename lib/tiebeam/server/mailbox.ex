@@ -18,7 +18,7 @@ defmodule Tiebeam.Server.Mailbox do
                    :erlang.map_get(pid, remote_holders) == monitor
 
   @doc "Returns `messages` (given newest first) and those queued behind them, oldest first."
-  @spec take([term], Tiebeam.Server.Observations.t(), names :: struct) :: [term]
+  @spec take([term], Tiebeam.Server.KernelProbes.t(), names :: struct) :: [term]
   def take(messages, probes, names) do
     messages |> drain(@max_batch - length(messages), probes, names) |> Enum.reverse()
   end

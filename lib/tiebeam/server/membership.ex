@@ -3,8 +3,9 @@ defmodule Tiebeam.Server.Membership do
   # The membership part of `Tiebeam.Server`: connects to peers, sends them the core's messages,
   # and publishes membership changes. Runs in the server process.
 
-  alias Tiebeam.{Connection, Event, Hosts, Member, Options, Reporter, Table}
-  alias Tiebeam.Server.{Connections, Observations, Subscribers}
+  alias Tiebeam.{Event, Member, Options, Table}
+  alias Tiebeam.Net.{Connection, PortProbe}
+  alias Tiebeam.Server.{Connections, KernelProbes, Reporter, Subscribers}
 
   # `process` is the server's registered name on all nodes. Each field after `reporter` is the
   # state of the module with that name.
@@ -16,7 +17,7 @@ defmodule Tiebeam.Server.Membership do
     # Includes hidden nodes, because a Rust node may be hidden. Monitoring starts before the nodes
     # are first listed, so none is missed.
     :ok = :net_kernel.monitor_nodes(true, node_type: :all)
-    {:ok, port_probe} = Hosts.start_link()
+    {:ok, port_probe} = PortProbe.start_link()
 
     %__MODULE__{
       cluster: options.name,
@@ -66,11 +67,13 @@ defmodule Tiebeam.Server.Membership do
 
   def call(_state, _request, _from), do: nil
 
-  @doc "Replaces a `Tiebeam.Hosts` that has exited. The core's timeouts cover its lost probes."
+  @doc """
+  Replaces a `Tiebeam.Net.PortProbe` that has exited. The core's timeouts cover its lost probes.
+  """
   @spec restart_port_probe(struct) :: struct
   def restart_port_probe(state) do
-    {:ok, port_probe} = Hosts.start_link()
-    for node <- Node.list(:connected), do: Hosts.connected(port_probe, node)
+    {:ok, port_probe} = PortProbe.start_link()
+    for node <- Node.list(:connected), do: PortProbe.connected(port_probe, node)
     %{state | port_probe: port_probe}
   end
 
@@ -94,7 +97,7 @@ defmodule Tiebeam.Server.Membership do
   end
 
   defp connected(state, node, visible?) do
-    Hosts.connected(state.port_probe, node)
+    PortProbe.connected(state.port_probe, node)
 
     # A hidden member must send the first hello, because peers assume that it is a tool. It cannot
     # distinguish tools from members itself.
@@ -113,7 +116,7 @@ defmodule Tiebeam.Server.Membership do
   def event({:nodedown, node, _info}, state),
     do:
       {[disconnected: node],
-       %{state | kernel_probes: Observations.forget(state.kernel_probes, node)}}
+       %{state | kernel_probes: KernelProbes.forget(state.kernel_probes, node)}}
 
   def event({:gone, _node, _creation} = result, state), do: {[result], state}
 
@@ -121,7 +124,7 @@ defmodule Tiebeam.Server.Membership do
     do: {[event], state}
 
   def event({ref, _reply}, state) when is_map_key(state.kernel_probes, ref) do
-    {{node, probe}, probes} = Observations.complete(ref, state.kernel_probes)
+    {{node, probe}, probes} = KernelProbes.complete(ref, state.kernel_probes)
     {[{:observed, node, probe}], %{state | kernel_probes: probes}}
   end
 
@@ -149,11 +152,11 @@ defmodule Tiebeam.Server.Membership do
   def perform({:observe, node, probe}, state),
     do: %{
       state
-      | kernel_probes: Observations.start(state.kernel_probes, state.process, node, probe)
+      | kernel_probes: KernelProbes.start(state.kernel_probes, state.process, node, probe)
     }
 
   def perform({:ask_host, node, creation, linger}, state) do
-    Hosts.probe(state.port_probe, node, creation, linger)
+    PortProbe.probe(state.port_probe, node, creation, linger)
     state
   end
 

@@ -10,7 +10,7 @@ defmodule Tiebeam.Singleton.Eventual do
   # | the group with the same name | contains every node's singleton process; metadata: see `Tiebeam.Placement.Participant` |
 
   alias Tiebeam.{Group, Native, Placement, Registry, Table}
-  alias Tiebeam.Placement.{Keeper, Participant, Policy, View}
+  alias Tiebeam.Placement.{Participant, Policy, Reconciler, View}
 
   @doc "Returns the name of the claim, and of the group."
   @spec key(Registry.name()) :: Registry.name()
@@ -36,8 +36,8 @@ defmodule Tiebeam.Singleton.Eventual do
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
   `{reference, reply}`.
   """
-  @spec request(Native.reconciler_action(), Keeper.server(), options :: map) ::
-          {reference, Keeper.request()}
+  @spec request(Native.reconciler_action(), Reconciler.server(), options :: map) ::
+          {reference, Reconciler.request()}
   def request({:claim, 0, _timeout, _queue?}, _server, options),
     do: {claim(options.cluster, options.name, options.metadata), {:claim, 0}}
 

@@ -8,8 +8,8 @@ defmodule Tiebeam.Singleton.Runner do
 
   require Logger
 
-  alias Tiebeam.{Descendants, Gate, Group, Singleton, Table}
-  alias Tiebeam.Placement.Lease
+  alias Tiebeam.{Descendants, Group, Singleton, Table}
+  alias Tiebeam.Placement.{Gate, Lease}
 
   # How long a child may take to reply to pending calls before it is stopped, in milliseconds,
   # unless its `:shutdown` is a shorter timeout.

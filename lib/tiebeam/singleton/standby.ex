@@ -9,7 +9,7 @@ defmodule Tiebeam.Singleton.Standby do
   require Logger
 
   alias Tiebeam.{Descendants, Standalone, Telemetry}
-  alias Tiebeam.Placement.{Keeper, Lease}
+  alias Tiebeam.Placement.{Lease, Reconciler}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Server.Calls
   alias Tiebeam.Singleton.{Eventual, Runner}
@@ -58,7 +58,7 @@ defmodule Tiebeam.Singleton.Standby do
     sharing = if options.promise == :eventual, do: :eventual, else: :standby
     # No release timeout: the runner honours the child's `:shutdown`, which may be unbounded.
     reconciler =
-      Keeper.new(%{
+      Reconciler.new(%{
         name: name,
         sharing: {sharing, options.cooldown},
         settle: Standalone.settle_time(options.settle)
@@ -194,7 +194,7 @@ defmodule Tiebeam.Singleton.Standby do
   # ---- the reconciler
 
   defp dispatch(state, event, cause \\ nil),
-    do: Keeper.dispatch(state, event, cause, &reset/1, &handle_action/2)
+    do: Reconciler.dispatch(state, event, cause, &reset/1, &handle_action/2)
 
   # A new NIF starts without the claim.
   defp reset(state), do: start_reconciler(%{remove_runner(state) | pending: %{}})
@@ -308,7 +308,7 @@ defmodule Tiebeam.Singleton.Standby do
   defp fencing_token(state), do: state.token
 
   defp monitor_server(state),
-    do: %{state | server: state.server || Keeper.monitor_server(state.options.cluster)}
+    do: %{state | server: state.server || Reconciler.monitor_server(state.options.cluster)}
 
   # ---- callbacks and logging
 

@@ -4,7 +4,7 @@ defmodule Tiebeam.Singleton.Strong do
   # `Tiebeam.Singleton.Eventual` has the same functions.
 
   alias Tiebeam.{Leader, Leadership, Native, Registry, Table}
-  alias Tiebeam.Placement.Keeper
+  alias Tiebeam.Placement.Reconciler
   alias Tiebeam.Registry.{Key, Name}
 
   @doc "Returns the name of the claim."
@@ -32,15 +32,15 @@ defmodule Tiebeam.Singleton.Strong do
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
   `{reference, reply}`.
   """
-  @spec request(Native.reconciler_action(), Keeper.server(), options :: map) ::
-          {reference, Keeper.request()}
+  @spec request(Native.reconciler_action(), Reconciler.server(), options :: map) ::
+          {reference, Reconciler.request()}
   def request(action, server, options) do
     {:ok, bytes} = Name.encode(options.name)
     # `on_passive` must be called before another node can be active, and after the child stopped.
     retain? = options.child != nil and options.on_passive == nil
-    Keeper.request(action, server, bytes, options.metadata, retain?)
+    Reconciler.request(action, server, bytes, options.metadata, retain?)
   end
 
   @doc "Converts a reply to a reconciler event."
-  defdelegate to_event(request, reply), to: Keeper
+  defdelegate to_event(request, reply), to: Reconciler
 end

@@ -34,14 +34,14 @@ defmodule Tiebeam.Table.Config do
   def put_needs_peers(cluster), do: :ets.insert(cluster, {:needs_peers})
 
   @doc "Returns the cluster's reporter, or `nil` if the cluster is not running."
-  @spec reporter(atom) :: Tiebeam.Reporter.t() | nil
+  @spec reporter(atom) :: Tiebeam.Server.Reporter.t() | nil
   def reporter(cluster) do
     :ets.lookup_element(cluster, :reporter, 2)
   rescue
     ArgumentError -> nil
   end
 
-  @spec put_reporter(atom, Tiebeam.Reporter.t()) :: true
+  @spec put_reporter(atom, Tiebeam.Server.Reporter.t()) :: true
   def put_reporter(cluster, reporter), do: :ets.insert(cluster, {:reporter, reporter})
 
   @doc "Returns this node's metadata: the option, or the value that replaced it."

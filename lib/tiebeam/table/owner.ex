@@ -7,9 +7,10 @@ defmodule Tiebeam.Table.Owner do
   # Copying a million registry entries takes longer than the default shutdown timeout.
   use GenServer, shutdown: 30_000
 
+  alias Tiebeam.{Options, Table}
   alias Tiebeam.GlobalRegistry.Offline
   alias Tiebeam.Leadership.Store
-  alias Tiebeam.{Options, Reporter, Table}
+  alias Tiebeam.Server.Reporter
 
   # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.
   @shutdown_timeout 25_000

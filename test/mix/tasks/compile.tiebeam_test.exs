@@ -3,7 +3,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
 
   import Support.ServiceProject
 
-  alias Support.{Outside, Scratch}
+  alias Support.{Scratch, UserShell}
 
   setup do
     dir = Scratch.dir()
@@ -156,7 +156,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     File.rm_rf!(Path.join(project, "native/lab/target"))
     copy = Path.join(dir, "copy")
     File.cp_r!(project, copy)
-    Outside.program(Path.join(dir, "bin"), "cargo", "echo no toolchain; exit 1")
+    UserShell.program(Path.join(dir, "bin"), "cargo", "echo no toolchain; exit 1")
 
     script!(
       copy,

@@ -2,7 +2,7 @@
 defmodule Tiebeam.Placement.FaultsTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, Cluster, CounterChild, RingDiary, Scratch}
+  alias Support.{Beam, BeamMember, Cluster, CounterChild, RingRecorder, Scratch}
   alias Tiebeam.{Ring, Singleton}
 
   @cluster BeamMember.cluster()
@@ -63,7 +63,7 @@ defmodule Tiebeam.Placement.FaultsTest do
   end
 
   test "graceful stops of a ring fail no call", %{members: [a, b, _c]} do
-    handler = {RingDiary, Path.join(Scratch.dir(), "events")}
+    handler = {RingRecorder, Path.join(Scratch.dir(), "events")}
     spec = {Ring, cluster: @cluster, name: "r", partitions: 8, handler: handler, settle: 50}
     {:ok, _manager} = Beam.start_child(a, spec)
     callers = for key <- 1..32, do: Task.async(fn -> call_until_stopped(a, key) end)

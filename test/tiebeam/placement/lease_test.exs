@@ -3,8 +3,8 @@ defmodule Tiebeam.Placement.LeaseTest do
   use Support.NodeCase
 
   alias Support.CounterChild, as: Counter
-  alias Tiebeam.{Gate, Group, Lock, Pool, Ring, Singleton, Table}
-  alias Tiebeam.Placement.{Lease, Manager}
+  alias Tiebeam.{Group, Lock, Pool, Ring, Singleton, Table}
+  alias Tiebeam.Placement.{Gate, Lease, Manager}
 
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
@@ -18,7 +18,7 @@ defmodule Tiebeam.Placement.LeaseTest do
   end
 
   setup do
-    Support.Alone.start(@cluster)
+    Support.SingleVoter.start(@cluster)
     {:ok, token} = Lock.acquire(@cluster, "lease")
     %{lease: Lease.new(@cluster, token), token: token}
   end

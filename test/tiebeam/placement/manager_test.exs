@@ -7,7 +7,7 @@ defmodule Tiebeam.Placement.ManagerTest do
   @cluster __MODULE__.Cluster
   @moduletag :capture_log
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   setup context do
     {test, name} = {self(), "ring #{context.line}"}

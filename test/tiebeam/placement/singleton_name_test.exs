@@ -3,7 +3,7 @@ defmodule Tiebeam.Placement.SingletonNameTest do
 
   @cluster __MODULE__.Cluster
 
-  setup_all do: Support.Alone.start(@cluster)
+  setup_all do: Support.SingleVoter.start(@cluster)
 
   def start_link(test) do
     send(test, {:starting, self()})

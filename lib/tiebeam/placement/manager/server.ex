@@ -8,7 +8,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
   alias Tiebeam.{Standalone, Table}
-  alias Tiebeam.Placement.{Eventual, Keeper, Manager, Participant, Policy, Strong}
+  alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
@@ -264,7 +264,7 @@ defmodule Tiebeam.Placement.Manager.Server do
       max_seconds: manager.max_seconds
     }
 
-    dispatch(%{state | reconciler: Keeper.new(settings)}, :woke)
+    dispatch(%{state | reconciler: Reconciler.new(settings)}, :woke)
   end
 
   defp sharing(%{slots: :local}), do: :local
@@ -275,7 +275,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp sharing(_manager), do: :spread
 
   defp dispatch(state, event, cause \\ nil),
-    do: Keeper.dispatch(state, event, cause, &reset/1, &perform/2)
+    do: Reconciler.dispatch(state, event, cause, &reset/1, &perform/2)
 
   # A new NIF starts without slots.
   defp reset(state) do
@@ -344,7 +344,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   # ---- the cluster server
 
   defp monitor_server(%{server: nil, manager: %{cluster: cluster} = manager} = state) do
-    case Keeper.monitor_server(cluster) do
+    case Reconciler.monitor_server(cluster) do
       nil ->
         state
 

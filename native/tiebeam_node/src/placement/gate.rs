@@ -1,8 +1,9 @@
 //! Calls to servers that move between nodes, retried only if they were certainly not handled.
 //!
-//! `lib/tiebeam/gate.ex` describes the messages, and [`tiebeam_core::placement::supervision`] has
-//! the rule. A Rust server is its own gate: [`Gated`] sends the receipt before it handles a call.
-//! It admits calls and replies to them only under its slot's lease.
+//! `lib/tiebeam/placement/gate.ex` describes the messages, and
+//! [`tiebeam_core::placement::supervision`] has the rule. A Rust server is its own gate: [`Gated`]
+//! sends the receipt before it handles a call. It admits calls and replies to them only under its
+//! slot's lease.
 
 mod caller;
 mod server;

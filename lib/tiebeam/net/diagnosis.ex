@@ -1,0 +1,159 @@
+defmodule Tiebeam.Net.Diagnosis do
+  @moduledoc false
+  # Diagnoses a failed connection. `net_kernel` gives no reason, so this module repeats its
+  # checks: the node names, the host and epmd. That can block on DNS or epmd, so it runs in its
+  # own tasks, where it does not delay the next dial.
+
+  alias Tiebeam.Table
+  alias Tiebeam.Discovery.Epmd
+  alias Tiebeam.Net.PortProbe
+  alias Tiebeam.Server.Contacts
+
+  # Diagnosis timeout, in milliseconds. OTP has no timeout for an epmd request to an unresponsive
+  # host, and Linux gives up after two minutes.
+  @timeout 2_000
+
+  # How long epmd may take to notice that a node has exited, in milliseconds. A Rust node uses the
+  # same value.
+  @epmd_unregister_delay 500
+
+  @doc """
+  Explains why a connect function, which takes the node as its last argument, failed. For a
+  user-supplied function, the reason is unknown and nothing is checked.
+  """
+  @spec diagnose(Tiebeam.name(), {module, atom, [term]}, node) :: String.t()
+  def diagnose(cluster, {module, _function, _arguments}, node) when module in [Node, :net_kernel],
+    do: diagnose(cluster, node)
+
+  def diagnose(_cluster, {module, function, _arguments}, _node),
+    do: "#{inspect(module)}.#{function} gave no reason"
+
+  @doc """
+  Returns the cause and the remedy, within two seconds. Also reports to the cluster whether the
+  node is known not to be running, or may be running but is unreachable.
+  """
+  @spec diagnose(Tiebeam.name(), node) :: String.t()
+  def diagnose(cluster, node) do
+    [_name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
+
+    {running?, reason} =
+      with :compatible <- check_name_type(host),
+           do: probe(host, node),
+           else: (hint -> {true, hint})
+
+    if running?,
+      do: Table.Readiness.put_dial_failure(cluster),
+      else: Contacts.not_running(cluster, node)
+
+    reason
+  end
+
+  defp probe(host, node) do
+    task =
+      Task.async(fn ->
+        found = locate(node)
+        {running?(host, found), describe(host, found)}
+      end)
+
+    case Task.yield(task, @timeout) || Task.shutdown(task, :brutal_kill) do
+      {:ok, found} -> found
+      nil -> {true, "#{host} did not respond: it is down or firewalled, or DNS is slow"}
+    end
+  end
+
+  # Only a reply proves that a node is not running. OTP also returns `:not_registered` if there is
+  # no route to the host.
+  defp running?(host, {:error, :not_registered}),
+    do: :net_kernel.epmd_module() == :erl_epmd and Epmd.query(host) == {:error, :address}
+
+  defp running?(_host, {:error, {:host, reason}}), do: reason == :timeout
+  defp running?(_host, {:error, {:epmd, reason}}), do: reason != :econnrefused
+  defp running?(_host, {:error, {:refused, _ip, _port}}), do: false
+  defp running?(_host, _found), do: true
+
+  defp locate(node) do
+    with {:ok, ip, port} = found <- PortProbe.locate(node) do
+      cond do
+        PortProbe.probe_address({ip, port}) != :refusal ->
+          found
+
+        # epmd lists only running nodes, so either the port is blocked, or the node has just
+        # exited and epmd is about to unregister it.
+        uses_epmd?(node) ->
+          Process.sleep(@epmd_unregister_delay)
+          with ^found <- PortProbe.locate(node), do: {:error, {:closed, ip, port}}
+
+        # Without epmd, every name resolves to an address, even if its node is not running.
+        true ->
+          {:error, {:refused, ip, port}}
+      end
+    end
+  end
+
+  defp uses_epmd?(node) do
+    [name, host] =
+      node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
+
+    # Zero means that no common port is configured.
+    :net_kernel.epmd_module() == :erl_epmd and
+      :erl_epmd.listen_port_please(name, host) == {:ok, 0}
+  end
+
+  defp check_name_type(_host) when node() == :nonode@nohost,
+    do: "this node is not distributed; start it with --name or --sname"
+
+  # Compares name types like `inet_tcp_dist`: an IP address counts as a long name.
+  defp check_name_type(host) do
+    long? = String.contains?(host, [".", ":"])
+
+    case :net_kernel.longnames() do
+      true when not long? ->
+        "short and long node names cannot connect: #{host} is a short host name, " <>
+          "but #{node()} uses long names. " <>
+          "Start both with --name, or both with --sname"
+
+      false when long? ->
+        "short and long node names cannot connect: #{host} is a long host name, " <>
+          "but #{node()} uses short names. " <>
+          "Start both with --name, or both with --sname"
+
+      _compatible ->
+        :compatible
+    end
+  end
+
+  defp describe(host, {:error, {:host, reason}}),
+    do: "failed to resolve #{host} (#{inspect(reason)}); check the name, and DNS or /etc/hosts"
+
+  # OTP's lookup returns the same error for an unregistered node and for a missing epmd.
+  defp describe(host, {:error, :not_registered}) do
+    case Epmd.names(host) do
+      {:ok, _names} ->
+        "the node is not registered with epmd on #{host}; start it with --name or --sname"
+
+      {:error, reason} ->
+        describe(host, {:error, {:epmd, reason}})
+    end
+  end
+
+  defp describe(host, {:error, {:epmd, reason}}),
+    do:
+      "failed to reach epmd on #{host} (#{inspect(reason)}): no node is running there, " <>
+        "it uses another ERL_EPMD_PORT, or a firewall blocks it"
+
+  defp describe(_host, {:error, {:refused, ip, port}}),
+    do: "no node is listening at #{:inet.ntoa(ip)}, port #{port}; start it, or correct its port"
+
+  defp describe(_host, {:error, {:closed, ip, port}}),
+    do:
+      "connection refused at #{:inet.ntoa(ip)}, port #{port}, although epmd lists the node; " <>
+        "publish the port, or open the firewall"
+
+  defp describe(_host, {:error, :not_tcp}), do: "the node did not respond"
+
+  defp describe(_host, {:ok, ip, port}),
+    do:
+      "connection not accepted at #{:inet.ntoa(ip)}, port #{port}; " <>
+        "check for a cookie mismatch (the most common cause, shown in that node's log), " <>
+        "TLS on one side only, or a firewall"
+end

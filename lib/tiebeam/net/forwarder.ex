@@ -1,0 +1,267 @@
+defmodule Tiebeam.Net.Forwarder do
+  @moduledoc false
+  # Forwards calls and casts without blocking the sender on a busy connection. `GenServer`
+  # suspends the sender regardless of the timeout: if the peer is frozen, until the net tick
+  # closes the connection. Here a separate forwarder process is suspended instead. The receiver
+  # still sees the original caller.
+
+  alias Tiebeam.Placement.Manager
+
+  # Maximum number of queued casts per process and connection. A tight loop outpaces any
+  # connection.
+  @max_queued_casts 100_000
+
+  # Maximum total size of the casts queued for one node, in bytes, as on a Rust node. Keeps a
+  # frozen node from exhausting its peers' memory.
+  @max_bytes 128 * 1024 * 1024
+
+  # Memory used by a forwarder, in bytes. Charged to the cast that spawns it, because many
+  # processes may each cast only once.
+  @forwarder_bytes 3_000
+
+  # Number of counters for queued bytes. Nodes are hashed to a counter, and share it on collision.
+  @counters 4_096
+
+  # Retry delay for a call that finds the cast queue full, in milliseconds.
+  @retry_delay 50
+
+  # How long a forwarder keeps draining requests after its caller exits, in milliseconds.
+  @drain_timeout 1_000
+
+  # How often a caller checks whether to abandon its request, in milliseconds.
+  @check_interval 250
+
+  @on_load :create_counters
+
+  @doc false
+  # Module loading is serialized, so all processes see the same counters. They survive code
+  # reloads.
+  def create_counters do
+    if :persistent_term.get(__MODULE__, nil) == nil,
+      do: :persistent_term.put(__MODULE__, :atomics.new(@counters, []))
+
+    :ok
+  end
+
+  # A Rust server replies `{:error, {:bad_request, reason}}` if the request has the wrong type.
+  @type error :: :timeout | :noproc | {:down, reason :: term} | {:bad_request, reason :: term}
+
+  @doc """
+  Calls a process of a pool or a ring, like `Tiebeam.Placement.Manager.call/3`. A remote call
+  times out early once `abandon?` returns `true`.
+  """
+  @spec call_one(pid, request :: term, timeout :: non_neg_integer, (-> boolean) | nil) ::
+          {:ok, reply :: term} | {:error, error}
+  def call_one(pid, request, timeout, abandon? \\ nil)
+
+  def call_one(pid, request, timeout, _abandon?) when node(pid) == node(),
+    do: Manager.call(pid, request, timeout)
+
+  def call_one(pid, request, timeout, abandon?) do
+    with {:error, {:down, :noconnection}} <-
+           poll(send_request(pid, request), now() + timeout, abandon?),
+         do: {:error, {:down, {:nodedown, node(pid)}}}
+  end
+
+  defp poll(pending, deadline, nil), do: await_reply(pending, deadline)
+
+  defp poll({reply_to, _forwarder} = pending, deadline, abandon?) do
+    with :timeout <- receive_reply(reply_to, min(max(deadline - now(), 0), @check_interval)) do
+      if now() >= deadline or abandon?.(),
+        do: await_reply(pending, now()),
+        else: poll(pending, deadline, abandon?)
+    end
+  end
+
+  @doc """
+  Calls the processes concurrently, like `GenServer.call/3`. Returns a reply or an error for each.
+  """
+  @spec call([process], request :: term, timeout :: non_neg_integer) ::
+          [{process, {:ok, reply :: term} | {:error, error}}]
+        when process: pid | {name :: atom, node}
+  def call(processes, request, timeout),
+    do: processes |> Enum.map(&{&1, request}) |> call_each(timeout)
+
+  @doc "Like `call/3`, with a separate request for each process."
+  @spec call_each([{process, request :: term}], timeout :: non_neg_integer) ::
+          [{process, {:ok, reply :: term} | {:error, error}}]
+        when process: pid | {name :: atom, node}
+  def call_each(calls, timeout) do
+    deadline = now() + timeout
+    pending = for {process, request} <- calls, do: {process, send_request(process, request)}
+    for {process, call} <- pending, do: {process, await_reply(call, deadline)}
+  end
+
+  # The forwarder replies to a one-shot alias of the caller.
+  defp send_request(process, request) do
+    {caller, reply_to} = {self(), :erlang.alias([:reply])}
+    casts = Process.get({__MODULE__, node_of(process)})
+    {reply_to, spawn(fn -> forward_call(process, request, {caller, reply_to}, casts) end)}
+  end
+
+  # The request is ordered after the caller's queued casts.
+  #
+  # As in OTP's calls, the tag contains the monitor reference. The demonitor tells a Rust server
+  # that the call was abandoned.
+  @dialyzer {:no_improper_lists, forward_call: 4}
+  defp forward_call(process, request, {caller, reply_to}, casts) do
+    caller_monitor = Process.monitor(caller)
+    monitor = :erlang.monitor(:process, process, alias: :reply_demonitor)
+    tag = [:alias | monitor]
+    message = {:"$gen_call", {caller, tag}, request}
+
+    if casts,
+      do: enqueue_with_retry(casts, process, message, caller_monitor),
+      else: send(process, message)
+
+    receive do
+      {^tag, reply} -> send(reply_to, {reply_to, :reply, reply})
+      {:DOWN, ^monitor, :process, _process, reason} -> send(reply_to, {reply_to, :down, reason})
+      {:DOWN, ^caller_monitor, :process, _caller, _reason} -> :ok
+    end
+  end
+
+  # Waits for queue capacity. The caller kills this process on timeout. If the caller exits, so
+  # does its cast forwarder: a request enqueued after that would never be sent, and its bytes
+  # would never be released.
+  defp enqueue_with_retry(casts, process, message, caller_monitor) do
+    with {:error, _busy} <- enqueue(casts, process, message) do
+      receive do
+        {:DOWN, ^caller_monitor, :process, _caller, _reason} -> exit(:normal)
+      after
+        @retry_delay -> enqueue_with_retry(casts, process, message, caller_monitor)
+      end
+    end
+  end
+
+  defp await_reply({reply_to, forwarder}, deadline) do
+    reply =
+      with :timeout <- receive_reply(reply_to, max(deadline - now(), 0)) do
+        :erlang.unalias(reply_to)
+        # The reply may have arrived just before the unalias.
+        with :timeout <- receive_reply(reply_to, 0), do: {:error, :timeout}
+      end
+
+    Process.exit(forwarder, :kill)
+    reply
+  end
+
+  defp receive_reply(reply_to, timeout) do
+    receive do
+      {^reply_to, :reply, {:error, {:bad_request, _reason}} = error} -> error
+      {^reply_to, :reply, reply} -> {:ok, reply}
+      {^reply_to, :down, :noproc} -> {:error, :noproc}
+      {^reply_to, :down, reason} -> {:error, {:down, reason}}
+    after
+      timeout -> :timeout
+    end
+  end
+
+  @doc """
+  Returns whether `node` is connected, after trying to connect for up to `timeout` milliseconds if
+  needed.
+  """
+  @spec connect(node, timeout :: non_neg_integer) :: boolean
+  def connect(node, timeout) do
+    if node in [node() | Node.list(:connected)] do
+      true
+    else
+      {_dialler, monitor} = spawn_monitor(fn -> exit({:connected, Node.connect(node)}) end)
+
+      receive do
+        {:DOWN, ^monitor, :process, _dialler, reason} -> reason == {:connected, true}
+      after
+        timeout ->
+          Process.demonitor(monitor, [:flush])
+          false
+      end
+    end
+  end
+
+  @doc """
+  Casts like `GenServer.cast/2`. Once a connection has been busy, all of the caller's later casts
+  to that node go through a forwarder, to preserve their order. The forwarder exits with the
+  caller.
+  """
+  @spec cast(pid, request :: term) :: :ok | {:error, {:busy, limit :: pos_integer}}
+  def cast(pid, request) do
+    message = {:"$gen_cast", request}
+    key = {__MODULE__, node(pid)}
+
+    with forwarder when forwarder != nil <- Process.get(key),
+         {:message_queue_len, queued} <- Process.info(forwarder, :message_queue_len) do
+      if queued < @max_queued_casts,
+        do: enqueue(forwarder, pid, message),
+        else: {:error, {:busy, @max_queued_casts}}
+    else
+      nil ->
+        with :nosuspend <- :erlang.send(pid, message, [:nosuspend]),
+             bytes = @forwarder_bytes + :erlang.external_size(message),
+             :ok <- reserve(node(pid), bytes) do
+          caller = self()
+          Process.put(key, spawn(fn -> serve(caller, pid, message, bytes) end))
+          :ok
+        end
+    end
+  end
+
+  defp enqueue(forwarder, process, message) do
+    with :ok <- reserve(node_of(process), :erlang.external_size(message)) do
+      send(forwarder, {process, message})
+      :ok
+    end
+  end
+
+  defp reserve(node, bytes) do
+    if :atomics.add_get(counters(), counter(node), bytes) - bytes < @max_bytes do
+      :ok
+    else
+      release(node, bytes)
+      {:error, {:busy, @max_bytes}}
+    end
+  end
+
+  defp release(node, bytes), do: :atomics.sub(counters(), counter(node), bytes)
+  defp counters, do: :persistent_term.get(__MODULE__)
+  defp counter(node), do: :erlang.phash2(node, @counters) + 1
+
+  defp node_of({_name, node}), do: node
+  defp node_of(pid), do: node(pid)
+
+  defp serve(caller, pid, message, bytes) do
+    Process.monitor(caller)
+    send(pid, message)
+    release(node(pid), bytes)
+    serve()
+  end
+
+  @doc false
+  # Hibernates between casts: the VM kills a process that waits in code which has been replaced
+  # twice.
+  def serve do
+    receive do
+      {:DOWN, _monitor, :process, _caller, _reason} ->
+        discard_remaining()
+
+      {process, message} ->
+        send(process, message)
+        release(node_of(process), :erlang.external_size(message))
+        serve()
+    after
+      0 -> :erlang.hibernate(__MODULE__, :serve, [])
+    end
+  end
+
+  # A call forwarder may enqueue its request before it sees the caller's exit.
+  defp discard_remaining do
+    receive do
+      {process, message} ->
+        release(node_of(process), :erlang.external_size(message))
+        discard_remaining()
+    after
+      @drain_timeout -> :ok
+    end
+  end
+
+  defp now, do: System.monotonic_time(:millisecond)
+end

@@ -1,0 +1,133 @@
+defmodule Tiebeam.Placement.Gate.Caller do
+  @moduledoc false
+  # Calls a process that may be moving between nodes. Retries only requests that were certainly
+  # not handled.
+
+  alias Tiebeam.Native
+  alias Tiebeam.Net.Forwarder
+
+  @typedoc "A process with the metadata of its name or group membership, which may name a gate."
+  @type target :: {pid, metadata :: term}
+
+  @typedoc """
+  Locates the process within a timeout in milliseconds. Returns `nil` to request a retry.
+  """
+  @type find :: (non_neg_integer -> target | nil | {:error, term})
+
+  @doc "Returns the reply, or `{:error, :unavailable}` if no process took the request in time."
+  @spec call(find, request :: term, timeout :: pos_integer) :: {:ok, term} | {:error, term}
+  def call(find, request, timeout),
+    do: attempt(find, {:"$tiebeam_call", request}, now() + timeout, 0)
+
+  @doc "Like `call/3`, but returns as soon as the cast is delivered."
+  @spec cast(find, request :: term, timeout :: pos_integer) :: :ok | {:error, term}
+  def cast(find, request, timeout) do
+    with {:ok, _ack} <- attempt(find, {:"$tiebeam_cast", request}, now() + timeout, 0), do: :ok
+  end
+
+  @doc "Calls all targets concurrently, without retries."
+  @spec call_all([target], request :: term, timeout :: non_neg_integer) :: [
+          {pid, {:ok | :error, term}}
+        ]
+  @dialyzer {:no_improper_lists, call_all: 3}
+  def call_all(targets, request, timeout) do
+    # Receipts go to an inactive alias, which discards them.
+    alias = :erlang.alias()
+    :erlang.unalias(alias)
+    gated = {:"$tiebeam_call", {self(), [:alias | alias]}, timeout, request}
+
+    calls =
+      Enum.map(targets, fn
+        {_pid, %{gate: gate}} when is_pid(gate) -> {gate, gated}
+        {pid, _metadata} -> {pid, request}
+      end)
+
+    for {{pid, _metadata}, {_process, result}} <-
+          Enum.zip(targets, Forwarder.call_each(calls, timeout)) do
+      case classify(result, :exited) do
+        {:failed, _failure, reason} -> {pid, {:error, {:down, reason}}}
+        result -> {pid, result}
+      end
+    end
+  end
+
+  @doc "Returns the target if its node is connected. Otherwise the process is about to move."
+  @spec connected(target | nil) :: target | nil
+  def connected(nil), do: nil
+
+  def connected({pid, _metadata} = target),
+    do: if(node(pid) in [node() | Node.list(:connected)], do: target)
+
+  defp attempt(find, message, deadline, number) do
+    result =
+      with {pid, metadata} when is_pid(pid) <- find.(remaining(deadline)),
+           timeout when timeout > 0 <- remaining(deadline) do
+        deliver(pid, metadata, message, timeout)
+      else
+        {:error, reason} -> {:error, reason}
+        _not_found -> {:failed, :not_delivered, :noproc}
+      end
+
+    with {:failed, failure, reason} <- result do
+      case {Native.call_retry(failure, number), remaining(deadline)} do
+        {nil, _remaining} ->
+          {:error, {:down, reason}}
+
+        {delay, remaining} when delay >= remaining ->
+          Process.sleep(remaining)
+          {:error, :unavailable}
+
+        {delay, _remaining} ->
+          Process.sleep(delay)
+          attempt(find, message, deadline, number + 1)
+      end
+    end
+  end
+
+  @dialyzer {:no_improper_lists, deliver: 4}
+  defp deliver(pid, %{gate: gate}, {kind, request}, timeout) when is_pid(gate) do
+    alias = :erlang.alias()
+
+    result =
+      Forwarder.call_one(gate, {kind, {self(), [:alias | alias]}, timeout, request}, timeout)
+
+    :erlang.unalias(alias)
+
+    receive do
+      # A server may itself exit with `:noproc`.
+      {[:alias | ^alias], :received} when result == {:error, :noproc} ->
+        {:failed, :exited, :noproc}
+
+      {[:alias | ^alias], :received} ->
+        classify(result, :exited)
+    after
+      0 ->
+        # A Rust server sends a receipt for everything that it handles, so its node refused this.
+        if gate == pid and match?({:ok, {:error, {:draining, _text}}}, result),
+          do: {:failed, :not_delivered, :draining},
+          else: classify(result, :no_receipt)
+    end
+  end
+
+  defp deliver(pid, _metadata, {:"$tiebeam_call", request}, timeout),
+    do: pid |> Forwarder.call_one(request, timeout) |> classify(:exited)
+
+  defp deliver(pid, _metadata, {:"$tiebeam_cast", request}, _timeout),
+    do: with(:ok <- Forwarder.cast(pid, request), do: {:ok, :ok})
+
+  defp classify({:error, :noproc}, _exit), do: {:failed, :not_delivered, :noproc}
+
+  defp classify({:error, {:down, {:nodedown, _node} = reason}}, _exit),
+    do: {:failed, :disconnected, reason}
+
+  defp classify({:error, {:down, :killed}}, _exit), do: {:failed, :killed, :killed}
+
+  defp classify({:error, {:down, {:shutdown, {:exited, reason}}}}, exit),
+    do: {:failed, exit, reason}
+
+  defp classify({:error, {:down, reason}}, exit), do: {:failed, exit, reason}
+  defp classify(result, _exit), do: result
+
+  defp remaining(deadline), do: max(deadline - now(), 0)
+  defp now, do: System.monotonic_time(:millisecond)
+end

@@ -1,0 +1,182 @@
+defmodule Tiebeam.Placement.Reconciler do
+  @moduledoc false
+  # Wraps the NIF's slot reconciler with its clock and timer. The reconciler decides when to
+  # claim, start, release and kill. `Tiebeam.Placement.Manager` and `Tiebeam.Singleton` feed it
+  # events and perform its actions. See `tiebeam_core::placement::keeper` for the contract.
+
+  alias Tiebeam.{Codec, Leadership, Native, Table}
+  alias Tiebeam.Placement.{Participant, Policy}
+
+  # `node` is the node name that the reconciler was created with. `long?` is whether the next step
+  # may be slow, and `timer` includes its deadline.
+  @enforce_keys [:resource, :node, :origin]
+  defstruct @enforce_keys ++ [:timer, long?: false]
+
+  @type t :: %__MODULE__{
+          resource: Native.reconciler(),
+          node: node,
+          origin: integer,
+          timer: {reference, deadline :: non_neg_integer} | nil,
+          long?: boolean
+        }
+
+  @doc """
+  Creates a reconciler from `t:Tiebeam.Native.reconciler_settings/0`. The defaults suit a single
+  slot.
+  """
+  @spec new(map) :: t
+  def new(settings) do
+    defaults = %{
+      slots: 1,
+      most: 1,
+      supervising: false,
+      policy: Policy.to_native(%Policy{}),
+      participant: Participant.to_native(node(), %Participant{}),
+      followers: 0,
+      settle: 0,
+      start_timeout: nil,
+      release_timeout: nil,
+      lost_timeout: 50,
+      max_restarts: 0,
+      max_seconds: 1
+    }
+
+    resource = Native.keeper_new(Map.merge(defaults, settings))
+    %__MODULE__{resource: resource, node: node(), origin: System.monotonic_time(:microsecond)}
+  end
+
+  @doc """
+  Feeds an event to the reconciler in `host`, the process state, and performs its actions.
+
+  `perform` performs an action and returns its immediate events. `cause` is the event's cause, for
+  actions that need it. `reset` resets the state after a release upgrade loads a different NIF, or
+  after the node name changes. When the process receives `{:timeout, timer, :wake}`, it must feed
+  in `:woke`.
+  """
+  @spec dispatch(host, Native.reconciler_event(), reason :: term, (host -> host), carry_out) ::
+          host
+        when host: struct,
+             carry_out: (Native.reconciler_action(), host -> {[Native.reconciler_event()], host})
+  def dispatch(%{stopped?: true} = host, _event, _cause, _reset, _perform), do: host
+
+  def dispatch(host, event, cause, reset, perform) do
+    cond do
+      current?(host.reconciler) ->
+        {actions, reconciler} = step(host.reconciler, event)
+
+        {events, host} =
+          Enum.flat_map_reduce(actions, %{host | reconciler: reconciler, cause: cause}, perform)
+
+        Enum.reduce(events, host, &dispatch(&2, &1, nil, reset, perform))
+
+      # All other events concern the previous reconciler's slots and claims.
+      event == :stop or match?({:ordered, _request, _call}, event) ->
+        host |> reset.() |> dispatch(event, cause, reset, perform)
+
+      true ->
+        reset.(host)
+    end
+  end
+
+  defp current?(reconciler),
+    do: reconciler.node == node() and Native.current?(reconciler.resource)
+
+  defp step(reconciler, event) do
+    now = System.monotonic_time(:microsecond) - reconciler.origin
+
+    {actions, deadline, long?} =
+      if reconciler.long? or
+           match?({:seen, _participants, _held, _has_leader?, _available?, _consistent?}, event),
+         do: Native.keeper_step_long(reconciler.resource, now, event),
+         else: Native.keeper_step(reconciler.resource, now, event)
+
+    {actions, set_timer(%{reconciler | long?: long?}, deadline, event)}
+  end
+
+  defp set_timer(%{timer: {_timer, deadline}} = reconciler, deadline, event) when event != :woke,
+    do: reconciler
+
+  defp set_timer(reconciler, deadline, _event) do
+    with {timer, _deadline} <- reconciler.timer,
+         do: :erlang.cancel_timer(timer, async: true, info: false)
+
+    %{reconciler | timer: deadline && {start_timer(reconciler.origin + deadline), deadline}}
+  end
+
+  # Timers have millisecond resolution, and must not fire early.
+  defp start_timer(deadline),
+    do: :erlang.start_timer(div(deadline + 999, 1000), self(), :wake, abs: true)
+
+  @typedoc "The local cluster server and its monitor, or `nil` if it is not running."
+  @type server :: {pid, monitor :: reference} | nil
+
+  @doc """
+  Monitors the cluster server. Raft requests must go through this exact pid: a restarted server
+  could grant a claim before this one's `:DOWN` is handled, and the reconciler would then forget
+  that claim.
+  """
+  @spec monitor_server(Tiebeam.name()) :: server
+  def monitor_server(cluster) do
+    with pid when is_pid(pid) <- Process.whereis(Table.process(cluster)),
+         do: {pid, Process.monitor(pid)}
+  rescue
+    # The whole cluster has stopped on this node.
+    ArgumentError -> nil
+  end
+
+  @typedoc "A Raft request issued by the reconciler."
+  @type request :: {:claim, Native.slot()} | {:give_back, Native.slot(), token :: pos_integer}
+
+  @doc """
+  Performs a `:claim` or `:give_back` action for an encoded claim name. `server` is the result of
+  `monitor_server/1`. The caller receives `{reference, reply}`. Other nodes see the metadata while
+  the caller holds the claim. A retained claim is suspended, not lost, when the lease runs out.
+  """
+  @spec request(
+          Native.reconciler_action(),
+          server,
+          name :: binary,
+          metadata :: term,
+          retain? :: boolean
+        ) ::
+          {reference, request}
+  def request({:claim, slot, timeout, queue?}, server, name, metadata, retain?) do
+    value = Leadership.holder(self(), metadata)
+    command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), queue?}
+    command = if retain?, do: {:with, command, %{retention: :reacquire}}, else: command
+    {raft_request(server, command, timeout, self()), {:claim, slot}}
+  end
+
+  def request({:give_back, slot, token, timeout}, server, name, _metadata, _retain?),
+    do:
+      {raft_request(server, {:release, :singleton, name, token}, timeout, nil),
+       {:give_back, slot, token}}
+
+  # Without a server, synthesizes the reply.
+  defp raft_request(nil, _command, _timeout, _pid) do
+    reference = make_ref()
+    send(self(), {reference, :unknown})
+    reference
+  end
+
+  defp raft_request({server, _monitor}, command, timeout, pid),
+    do: Leadership.request_async(server, command, timeout, pid)
+
+  @doc """
+  Converts a Raft reply to a reconciler event. Some replies only mean that the request may succeed
+  if retried.
+  """
+  @spec to_event(request, Native.group_reply() | {:error, term}) :: Native.reconciler_event()
+  def to_event({:claim, slot}, {:done, token}), do: {:granted, slot, token}
+  def to_event({:claim, slot}, {:held, _resource, _token}), do: {:refused, slot, :held}
+
+  def to_event({:claim, slot}, reply),
+    do: {:refused, slot, if(retryable?(reply), do: :unanswered, else: :denied)}
+
+  def to_event({:give_back, slot, token}, reply),
+    do: {:given_back, slot, token, not retryable?(reply)}
+
+  defp retryable?(reply) when reply in [:no_leader, :unknown], do: true
+  defp retryable?({reason, _detail}), do: reason in [:busy, :full, :not_founded]
+  defp retryable?(_reply), do: false
+end
