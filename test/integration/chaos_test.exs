@@ -1,0 +1,74 @@
+# Deploys and faults on real nodes, under calls. After each step:
+#
+# - every child whose start was acknowledged still runs;
+# - no two copies of a `:strong` child have run at the same time: a copy on an isolated node has a
+#   lower fencing token than its successor, and replies to no call after a thaw;
+# - a graceful step has lost no state, and has failed or repeated no call;
+# - there is one Raft group, and it has its keys.
+#
+# A seed determines the steps and their pauses, but not the scheduling. To run one seed:
+#
+#     TIEBEAM_SEED=7 mix test test/integration/chaos_test.exs --only seeded
+#
+# `TIEBEAM_CHAOS_EBIN` names the `ebin` of another build of the package, for the servers.
+defmodule Integration.ChaosTest do
+  use Support.NodeCase
+
+  alias Support.Chaos
+  alias Support.Chaos.Steps
+
+  @released "_build/upgrade/82f0277/_build/dev/lib/tiebeam/ebin"
+  @seeds if seed = System.get_env("TIEBEAM_SEED"), do: [String.to_integer(seed)], else: 1..4
+
+  test "invariants hold through a deploy, slow starts and a crash" do
+    run(0, fn -> [:deploy, :slow_starts, :kill] end, expect: 3)
+  end
+
+  for seed <- @seeds do
+    @tag :full
+    @tag :seeded
+    test "invariants hold through all steps (seed #{seed})" do
+      # Two voters tolerate no fault.
+      {expect, faults} = if rem(unquote(seed), 4) == 0, do: {2, []}, else: {3, Steps.faults()}
+      run(unquote(seed), fn -> Enum.shuffle(Steps.graceful() ++ faults) end, expect: expect)
+    end
+  end
+
+  for seed <- Enum.take(@seeds, 2), :rust in Support.Target.kinds() do
+    @tag :full
+    @tag :seeded
+    @tag host: :rust
+    test "invariants hold on Rust servers (seed #{seed})" do
+      run(unquote(seed), fn -> Enum.shuffle(Steps.rust()) end, expect: 3, host: :rust)
+    end
+  end
+
+  @tag :upgrade
+  test "a rolling upgrade from 82f0277 preserves child state" do
+    assert File.dir?(@released)
+    # Those servers stop a child without answering the calls in its mailbox.
+    options = [expect: 3, ebin: Path.expand(@released), tolerated: [{:down, :shutdown}]]
+    run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, options)
+  end
+
+  @tag :upgrade
+  test "a rolling upgrade from 77c38e8 preserves child state" do
+    ebin = Path.expand("_build/upgrade/77c38e8/_build/dev/lib/tiebeam/ebin")
+    assert File.dir?(ebin)
+    run(0, fn -> [:deploy, :deploy, :deploy, :kill] end, expect: 3, ebin: ebin)
+  end
+
+  defp run(seed, plan, options) do
+    :rand.seed(:exsss, seed)
+    ebin = System.get_env("TIEBEAM_CHAOS_EBIN")
+
+    Enum.reduce(plan.(), Chaos.start(options ++ [ebin: ebin, later_ebin: ebin]), fn step, chaos ->
+      Support.FailureLog.add(
+        {Support.FailureLog.scope(), "chaos"},
+        "TIEBEAM_SEED=#{seed}: #{step}\n"
+      )
+
+      Chaos.run(chaos, &apply(Steps, step, [&1]))
+    end)
+  end
+end

@@ -1,0 +1,62 @@
+# A Rust server, as seen by callers on a BEAM node.
+defmodule Integration.RustServerTest do
+  use Support.Case, async: true, kind: :rust
+
+  setup_all %{u: u} do
+    :ok = Target.on(u, :start_stream, [])
+  end
+
+  @servers [:stream, :streams]
+
+  test "a task's messages arrive before its reply", %{u: u} do
+    for _ <- 1..20 do
+      assert GenServer.call({:stream, u.node}, {:parts, 200}, 60_000) == 200
+      assert parts() == Enum.to_list(1..200)
+    end
+  end
+
+  test "a server detects a caller's timeout", %{u: u} do
+    parent = self()
+
+    for server <- @servers do
+      assert {:timeout, _} = catch_exit(GenServer.call({server, u.node}, {:wait, parent}, 50))
+      assert_receive {:given_up, ^parent}, 60_000
+    end
+  end
+
+  test "a server detects a pool caller's timeout", %{u: u} do
+    parent = self()
+    server = {:stream, u.node}
+
+    assert [{^server, {:error, :timeout}}] =
+             Tiebeam.Net.Forwarder.call([server], {:wait, parent}, 50)
+
+    assert_receive {:given_up, ^parent}, 60_000
+  end
+
+  test "a server detects a killed caller", %{u: u} do
+    parent = self()
+
+    for server <- @servers do
+      caller = spawn(fn -> GenServer.call({server, u.node}, {:wait, parent}, :infinity) end)
+      refute_receive {:given_up, ^caller}, 50
+      Process.exit(caller, :kill)
+      assert_receive {:given_up, ^caller}, 60_000
+    end
+  end
+
+  test "a mistyped request returns a descriptive error", %{u: u} do
+    assert {:error, {:bad_request, text}} =
+             GenServer.call({:stream, u.node}, {:parts, "many"}, 60_000)
+
+    assert text =~ "expected u32"
+  end
+
+  defp parts do
+    receive do
+      {:part, part} -> [part | parts()]
+    after
+      0 -> []
+    end
+  end
+end

@@ -1,0 +1,141 @@
+# Rolling upgrades from the released versions, which `bin/test upgrade` builds.
+defmodule Integration.UpgradeTest do
+  use ExUnit.Case
+
+  import Support.Eventually
+
+  alias Support.{Net, OsProcess, RustMember, RustPeer}
+
+  @moduletag :upgrade
+  @moduletag :tmp_dir
+  @deadline 60_000
+
+  defp start(name, program, names, args),
+    do: start_with(name, program, names, ["--voters", Enum.join(names, ",") | args])
+
+  defp start_with(name, program, names, args) do
+    page = Net.free_port()
+    arguments = ["--profile", "fast", "--http", "127.0.0.1:#{page}"] ++ args
+    node = RustMember.start(name, program: program, join: names -- [name], args: arguments)
+    Map.put(node, :page, page)
+  end
+
+  # As in the guide, the next node is stopped once this one is ready. Nodes on the first release
+  # report ready before they become voters.
+  defp await_ready(node) do
+    address = to_charlist("http://127.0.0.1:#{node.page}/ready")
+    eventually(fn -> match?({:ok, {{_, 200, _}, _, _}}, :httpc.request(address)) end, @deadline)
+    eventually(fn -> match?({:ok, _, _}, RustMember.call(node, :leader)) end, @deadline)
+  end
+
+  defp stop(%{process: process}) do
+    OsProcess.signal(process, :TERM)
+    {0, _output} = OsProcess.await_exit(process)
+  end
+
+  defp put(node, key),
+    do:
+      eventually(
+        fn -> match?({:ok, _}, RustMember.call(node, {:kv, :put, key, key})) end,
+        @deadline
+      )
+
+  for commit <- ~w(44e6c1f 77c38e8),
+      {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
+    @disks disks?
+    test "three #{commit} voters #{kind} survive a rolling upgrade", %{tmp_dir: directory} do
+      old = Path.expand("_build/upgrade/#{unquote(commit)}/tiebeam")
+      names = for _ <- 1..3, do: Net.name("r")
+
+      args = fn name ->
+        if @disks, do: ["--data-dir", Path.join(directory, "#{name}")], else: []
+      end
+
+      nodes = for name <- names, into: %{}, do: {name, start(name, old, names, args.(name))}
+      put(nodes[hd(names)], "first")
+
+      # The steps cover every mix of versions, with leaders of both. Without disks, one node then
+      # rolls back to the old version, which may not read the new on-disk format.
+      rollback = if @disks, do: [], else: [{hd(names), old}]
+      steps = for(name <- names, do: {name, RustPeer.program()}) ++ rollback
+
+      nodes =
+        for {name, program} <- steps, reduce: nodes do
+          nodes ->
+            stop(nodes[name])
+            put(nodes[Enum.find(names, &(&1 != name))], "without #{name}")
+            nodes = Map.put(nodes, name, start(name, program, names, args.(name)))
+            await_ready(nodes[name])
+            put(nodes[name], "with #{name}")
+
+            for node <- Map.values(nodes), other <- names, other != node.node do
+              eventually(fn -> RustMember.status(node, %{node: other}) == :alive end, @deadline)
+              RustMember.call(node, {:step_down, other})
+              put(node, "led by #{other}")
+            end
+
+            nodes
+        end
+
+      for node <- Map.values(nodes) do
+        assert {:ok, "first", _} = RustMember.call(node, {:kv, :get, "first"})
+      end
+
+      eventually(
+        fn -> Enum.sort(voters(nodes[List.last(names)])) == Enum.sort(names) end,
+        @deadline
+      )
+    end
+  end
+
+  test "new nodes fill the slots of removed voters" do
+    {old, new} = {for(_ <- 1..3, do: Net.name("r")), for(_ <- 1..3, do: Net.name("n"))}
+    start = fn name, program -> start_with(name, program, old ++ new, ["--expect", "3"]) end
+    nodes = for name <- old, do: start.(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"))
+    put(hd(nodes), "first")
+
+    for {node, name} <- Enum.zip(nodes, new) do
+      stop(node)
+      successor = start.(name, RustPeer.program())
+
+      eventually(
+        fn -> match?({:ok, _}, RustMember.call(successor, {:remove_voter, node.node})) end,
+        @deadline
+      )
+
+      await_ready(successor)
+    end
+
+    last = %{node: List.last(new)}
+    assert {:ok, "first", _} = RustMember.call(last, {:kv, :get, "first"})
+    assert Enum.sort(voters(last)) == Enum.sort(new)
+  end
+
+  test "two in-memory voters survive a rolling upgrade" do
+    names = for _ <- 1..2, do: Net.name("r")
+
+    nodes =
+      for name <- names, do: start(name, Path.expand("_build/upgrade/44e6c1f/tiebeam"), names, [])
+
+    put(hd(nodes), "first")
+    third = start(Net.name("n"), RustPeer.program(), names, [])
+
+    for node <- nodes do
+      eventually(
+        fn -> match?({:ok, _}, RustMember.call(third, {:remove_voter, node.node})) end,
+        @deadline
+      )
+
+      stop(node)
+      await_ready(start(node.node, RustPeer.program(), names, []))
+    end
+
+    assert {:ok, "first", _} = RustMember.call(third, {:kv, :get, "first"})
+    assert Enum.sort(voters(third)) == Enum.sort(names)
+  end
+
+  defp voters(node) do
+    {:ok, members} = RustMember.call(node, :voters)
+    for %{voter: true, node: name} <- members, do: name
+  end
+end

@@ -1,0 +1,165 @@
+# Supervised children on real nodes, through pauses, busy neighbours and large handoffs.
+defmodule Tiebeam.DynamicSupervisor.FaultsTest do
+  use Support.NodeCase
+
+  alias Support.{Beam, BeamMember}
+  alias Support.CounterChild, as: Counter
+  alias Tiebeam.{DynamicSupervisor, KV, Placement, Ring}
+
+  @cluster BeamMember.cluster()
+  @supervisor {@cluster, "s"}
+  @ids Enum.to_list(1..40)
+
+  setup context, do: %{nodes: BeamMember.start_voters(context[:nodes] || 2)}
+
+  defp start(node, options \\ []) do
+    options = [cluster: @cluster, name: "s", settle: 50] ++ options
+    {:ok, _pid} = Beam.start_child(node, {DynamicSupervisor, options})
+  end
+
+  defp stop(node), do: Beam.stop_child(node, {DynamicSupervisor, @cluster, "s"})
+
+  defp on(node, function, arguments),
+    do: Beam.on(node, DynamicSupervisor, function, [@supervisor | arguments])
+
+  defp call(node, id, request), do: on(node, :call, [id, request, [timeout: 30_000]])
+
+  defp start_counters(node, ids, options \\ []) do
+    for id <- ids do
+      {:ok, pid} = on(node, :start_child, [Counter.spec(id, options)])
+      {:ok, 1} = call(node, id, :up)
+      pid
+    end
+  end
+
+  defp await_settled(nodes) do
+    for node <- nodes do
+      eventually(fn ->
+        length(Beam.on(node, Ring, :members, [@supervisor])) == length(nodes) and
+          not Beam.on(node, Ring, :rebalancing?, [@supervisor])
+      end)
+    end
+  end
+
+  defp while_paused(node, function) do
+    os_pid = Beam.os_pid(node)
+    Beam.signal(os_pid, :STOP)
+
+    try do
+      function.()
+    after
+      Beam.signal(os_pid, :CONT)
+    end
+  end
+
+  test "quorum loss suspends children and preserves their state", %{nodes: [one, two]} do
+    start(one)
+    pids = start_counters(one, @ids)
+    suspended? = &(Beam.on(one, Process, :info, [&1, :status]) == {:status, :suspended})
+
+    requests =
+      while_paused(two, fn ->
+        early = Task.async(fn -> on(one, :start_child, [Counter.spec(:early)]) end)
+        eventually(fn -> Enum.all?(pids, suspended?) end)
+        late = Task.async(fn -> on(one, :start_child, [Counter.spec(:late)]) end)
+        [early, late, Task.async(fn -> call(one, 1, :get) end)]
+      end)
+
+    assert [{:ok, _early}, {:ok, _late}, {:ok, 1}] = Task.await_many(requests, 30_000)
+    assert Enum.map(@ids, &on(one, :whereis, [&1])) == pids
+    for id <- @ids, do: assert(call(one, id, :get) == {:ok, 1})
+  end
+
+  @tag :full
+  test "quorum loss stops a listening child, keeping its state", %{nodes: [one, two]} do
+    start(one)
+    [pid] = start_counters(one, [1])
+    {:ok, {:ok, _socket}} = call(one, 1, {:apply, :gen_tcp, :listen, [0, [ip: :loopback]]})
+    while_paused(two, fn -> eventually(fn -> not Beam.on(one, Process, :alive?, [pid]) end) end)
+    assert call(one, 1, :get) == {:ok, 1}
+  end
+
+  @tag :full
+  @tag nodes: 3
+  test "a resumed former owner serves no queued calls", %{nodes: [one, _two, three] = nodes} do
+    Enum.each(nodes, &start/1)
+    await_settled(nodes)
+    pids = start_counters(one, @ids)
+    ids = for {id, pid} <- Enum.zip(@ids, pids), node(pid) == three.node, do: id
+    token = &call(one, &1, {:apply, DynamicSupervisor, :token, []})
+    old_tokens = Enum.map(ids, token)
+
+    calls =
+      while_paused(three, fn ->
+        calls = for id <- ids, do: Task.async(fn -> token.(id) end)
+        eventually(fn -> Enum.all?(ids, &(on(one, :whereis, [&1]) not in [nil | pids])) end)
+        calls
+      end)
+
+    for {{:ok, old}, reply} <- Enum.zip(old_tokens, Task.await_many(calls, 60_000)) do
+      assert {:ok, new} = reply
+      assert new > old
+    end
+  end
+
+  for promise <- [:strong, :eventual] do
+    @tag full: promise == :eventual
+    test "#{promise}: a busy child calls a neighbour that has moved", %{nodes: nodes} do
+      for node <- nodes, do: start(node, promise: unquote(promise), release_timeout: 60_000)
+      await_settled(nodes)
+
+      [busy, idle] =
+        1..10_000 |> Stream.filter(&(Placement.partition(&1, 256) == 0)) |> Enum.take(2)
+
+      [pid, _idle] = start_counters(hd(nodes), [busy, idle])
+      {[old], [new]} = Enum.split_with(nodes, &(&1.node == node(pid)))
+
+      request = {:apply, Counter, :call_on_signal, [@supervisor, idle]}
+      nested = Task.async(fn -> call(new, busy, request) end)
+      waiting = {:current_function, {Counter, :call_on_signal, 2}}
+      eventually(fn -> Beam.on(old, Process, :info, [pid, :current_function]) == waiting end)
+      stopping = Task.async(fn -> stop(old) end)
+
+      eventually(fn -> call(new, idle, {:apply, :erlang, :node, []}) == {:ok, new.node} end)
+      assert on(new, :whereis, [busy]) == pid
+      Beam.on(old, :erlang, :send, [pid, :signal])
+      assert Task.await(nested, 30_000) == {:ok, {:ok, 1}}
+      Task.await(stopping, 30_000)
+      assert call(new, busy, :get) == {:ok, 1}
+    end
+
+    @tag full: promise == :strong
+    test "#{promise}: a joining node stops no temporary child", %{nodes: [one, two] = nodes} do
+      start(one, promise: unquote(promise))
+      start_counters(one, @ids, restart: :temporary)
+
+      agents =
+        for id <- 101..140 do
+          agent = %{id: id, restart: :temporary, start: {Agent, :start_link, [Map, :new, []]}}
+          {:ok, pid} = on(one, :start_child, [agent])
+          pid
+        end
+
+      start(two, promise: unquote(promise))
+      await_settled(nodes)
+      for id <- @ids, do: assert(call(one, id, :get) == {:ok, 1})
+      assert {:ok, two.node} in Enum.map(@ids, &call(one, &1, {:apply, :erlang, :node, []}))
+      assert Enum.map(101..140, &on(one, :whereis, [&1])) == agents
+    end
+  end
+
+  @tag :full
+  test "a handoff exceeding free store space keeps all states", %{
+    nodes: [one, two] = nodes
+  } do
+    Enum.each(nodes, &start/1)
+    await_settled(nodes)
+    state = :binary.copy("x", 100_000)
+    for key <- 1..620, do: {:ok, _revision} = Beam.on(one, KV, :put, [@cluster, "#{key}", state])
+    start_counters(one, 1..300)
+    for id <- 1..300, do: {:ok, :ok} = call(one, id, {:put, state})
+
+    stop(two)
+    assert Enum.reject(1..300, &(call(one, &1, :get) == {:ok, state})) == []
+  end
+end

@@ -1,0 +1,85 @@
+# The replica of a supervisor with `promise: :eventual`: restarts, and the format of its messages.
+defmodule Tiebeam.DynamicSupervisor.ReplicaTest do
+  use Support.NodeCase
+
+  alias Tiebeam.{DynamicSupervisor, Placement, Table}
+  alias Tiebeam.DynamicSupervisor.Replica.Wire
+
+  @moduletag :capture_log
+
+  @cluster __MODULE__.Cluster
+  @supervisor {@cluster, "s"}
+  @options [cluster: @cluster, name: "s", promise: :eventual, settle: 50]
+
+  setup do
+    start_supervised!({Tiebeam, name: @cluster})
+    children = [{DynamicSupervisor, @options}]
+    start = {Supervisor, :start_link, [children, [strategy: :one_for_one, max_restarts: 1]]}
+    %{application: start_supervised!(%{id: :application, start: start, type: :supervisor})}
+  end
+
+  defp child(id), do: %{id: id, start: {Agent, :start_link, [Map, :new, []]}}
+  defp start(id), do: DynamicSupervisor.start_child(@supervisor, child(id))
+  defp whereis(id), do: DynamicSupervisor.whereis(@supervisor, id)
+  defp process(kind), do: with({pid, _} <- Table.Managers.get(@cluster, kind, "s"), do: pid)
+
+  defp merge(id, entries) do
+    tag = make_ref()
+    send(process(:replica), {:merge, Placement.partition(id, 256), entries, {self(), tag}})
+    assert_receive {^tag, :merged}
+  end
+
+  test "a killed replica keeps its children and its subscribers" do
+    {:ok, pid} = start(1)
+    Process.exit(process(:replica), :kill)
+    assert {:ok, _pid} = start(2)
+    assert DynamicSupervisor.count_children(@supervisor).specs == 2
+    assert whereis(1) == pid
+    merge(1, [{1, {System.os_time(:millisecond) + 1, :ended, :old@host}, nil}])
+    eventually(fn -> not Process.alive?(pid) end)
+  end
+
+  test "the children of a killed ring restart" do
+    {:ok, pid} = start(1)
+    Process.exit(process(:ring), :kill)
+    eventually(fn -> whereis(1) not in [nil, pid] end)
+  end
+
+  test "a killed supervisor restarts at the first attempt", %{application: application} do
+    for id <- 1..20, do: {:ok, _pid} = start(id)
+    assert {:error, {:already_started, ring}} = DynamicSupervisor.start_link(@options)
+    [{_id, supervisor, _type, _modules}] = Supervisor.which_children(application)
+    Process.exit(supervisor, :kill)
+    eventually(fn -> process(:ring) not in [nil, ring] end)
+    assert Supervisor.count_children(application).active == 1
+    assert {:ok, _pid} = start(21)
+  end
+
+  test "version 0.1 messages decode, and malformed ones are skipped" do
+    {replica, version} = {process(:replica), {5, 0, :old@host}}
+    send(replica, {:digests, 2, self(), {:check, :malformed}})
+    send(replica, {{:no_node, -1}, :merged})
+    malformed = [:unknown, {1, {-1, 0, :old@host}, nil}, {1, version, {%{}, nil}}]
+    merge(1, malformed ++ [{1, version, {child(1), [List, :wrap, [:state]]}}])
+    assert Agent.get(eventually(fn -> whereis(1) end), & &1) == [:state]
+
+    merge(2, [{2, version, {child(2), nil}}])
+    send(replica, {:digests, self(), %{}})
+    assert_receive {:digests, ^replica, digests}
+    assert digests[Placement.partition(2, 256)] == :erlang.phash2(%{2 => version})
+  end
+
+  test "the history of children and tombstones survives encoding" do
+    description = Map.merge(child(1), %{history: {3, 70}, age: 60, failed_on: [:a@host]})
+
+    entries = [
+      {1, {9, 61, :a@host}, {description, [:state]}},
+      {:history, {4, 0}},
+      {2, {9, 1, :a@host}, nil},
+      {3, {9, :ended, :a@host}, nil}
+    ]
+
+    message = {:merge, 1, 0, Wire.decode_entries(entries)}
+    assert {:merge, 0, ^entries, _from} = Wire.encode(message, self(), :b@host)
+  end
+end

@@ -1,0 +1,87 @@
+# A new node joins the running Raft group, however late it replies, and never bootstraps another.
+defmodule Tiebeam.Leadership.BootstrapTest do
+  use ExUnit.Case
+
+  import Tiebeam.Test,
+    only: [start_node: 1, start_rust_node: 1, call: 4, pause_node: 1, resume_node: 1]
+
+  alias Support.RustPeer
+  alias Tiebeam.{Discovery, KV}
+  alias Tiebeam.Plug.Health
+
+  @cluster Test.Cluster
+
+  # Shorter than the 30 seconds that a node waits for an unresponsive peer.
+  defp eventually(fun), do: Tiebeam.Test.eventually(fun, within: 20_000)
+
+  defp start(:beam, source, nodes) do
+    contacts =
+      if source == :join, do: [join: nodes], else: [discovery: [{Discovery.Static, nodes: nodes}]]
+
+    start_node(children: [{Tiebeam, [name: @cluster, expect: 1] ++ contacts}])
+  end
+
+  defp start(:rust, :join, nodes),
+    do: start_rust_node(program: RustPeer.program(), join: nodes, args: ["--expect", "1"])
+
+  defp start(:rust, :discovery, nodes) do
+    args = ["--expect", "1", "--discover", "static:" <> Enum.join(nodes, ",")]
+    start_rust_node(program: RustPeer.program(), args: args)
+  end
+
+  defp call(via, node, request),
+    do: call(via, GenServer, :call, [{:tiebeam, node.node}, request, 10_000])
+
+  defp ready(node), do: call(node, Health, :answer, [Health.init(cluster: @cluster), ["ready"]])
+
+  defp bootstrapped?(%{kind: :beam} = node), do: match?({200, _, _}, ready(node))
+
+  defp bootstrapped?(%{kind: :rust} = node) do
+    env = [{"ERL_EPMD_PORT", "#{Tiebeam.Test.Epmd.port()}"}, {"TIEBEAM_COOKIE", "#{node.cookie}"}]
+
+    match?(
+      {_, 0},
+      System.cmd(RustPeer.program(), ["leader", "#{node.node}"], env: env, stderr_to_stdout: true)
+    )
+  end
+
+  for {old, new} <- [rust: :beam, beam: :rust],
+      {source, state} <- [join: :running, join: :starting, discovery: :running] do
+    if source == :discovery, do: @tag(:full)
+
+    @tag old: old, new: new, state: state
+    test "a #{new} node waits for a frozen #{old} node (#{state}, #{source})", context do
+      # Bootstrap does not wait for a node that is not running.
+      old = start(context.old, unquote(source), [:"absent@127.0.0.1"])
+      if context.state == :running, do: eventually(fn -> bootstrapped?(old) end)
+
+      pause_node(old)
+      new = start(context.new, unquote(source), [old.node])
+      if context.new == :beam, do: assert({503, _, _} = ready(new))
+      # Longer than a bootstrap takes.
+      Process.sleep(300)
+      resume_node(old)
+
+      beam = Enum.find([old, new], &(&1.kind == :beam))
+      eventually(fn -> old.node in call(beam, Node, :list, [[:this, :connected]]) end)
+      eventually(fn -> match?({:ok, _}, call(beam, old, {:kv, :put, "key", "kept"})) end)
+      eventually(fn -> match?({:ok, "kept", _}, call(beam, new, {:kv, :get, "key"})) end)
+    end
+  end
+
+  @tag :full
+  test "a foreign Raft group blocks readiness" do
+    [first, second] = for _ <- 1..2, do: start(:beam, :join, [])
+    {:ok, _revision} = call(first, KV, :put, [@cluster, "key", "kept"])
+    true = call(first, Node, :connect, [second.node])
+
+    for node <- [first, second] do
+      eventually(fn ->
+        match?({503, _, "these nodes are in a different Raft group" <> _}, ready(node))
+      end)
+    end
+
+    Tiebeam.Test.stop_node(second)
+    eventually(fn -> match?({200, _, _}, ready(first)) end)
+  end
+end

@@ -1,0 +1,156 @@
+# Callers claim names in the local table before the server sees them. Covers concurrent callers
+# and callers that die.
+defmodule Tiebeam.Registry.ClaimTest do
+  use ExUnit.Case
+
+  import Support.Eventually
+
+  alias Tiebeam.{Registry, Table}
+
+  @cluster Tiebeam.Registry.ClaimTest.Cluster
+
+  setup context do
+    start_supervised!({Tiebeam, Keyword.merge([name: @cluster], context[:options] || [])})
+    :ok
+  end
+
+  defp idle, do: spawn_link(fn -> Process.sleep(:infinity) end)
+
+  defp in_flight do
+    {_process, counter, _open} = Registry.Claim.gate(@cluster)
+    :atomics.get(counter, 1)
+  end
+
+  defp claimed,
+    do: :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [true]}])
+
+  test "concurrent registrations have exactly one winner" do
+    for round <- 1..100 do
+      parent = self()
+
+      callers =
+        for _ <- 1..8 do
+          spawn_link(fn ->
+            receive do: (:go -> :ok)
+            send(parent, {self(), Registry.register(@cluster, {:race, round}, self())})
+            Process.sleep(:infinity)
+          end)
+        end
+
+      for caller <- callers, do: send(caller, :go)
+      replies = for caller <- callers, do: assert_receive({^caller, _reply}, 30_000)
+      assert [{winner, :ok}] = for({_caller, :ok} = reply <- replies, do: reply)
+
+      for {caller, reply} <- replies,
+          caller != winner,
+          do: assert(reply == {:error, {:taken, winner}})
+
+      assert Registry.whereis(@cluster, {:race, round}) == winner
+    end
+  end
+
+  test "a caller reads its own registration" do
+    pid = idle()
+
+    for n <- 1..200 do
+      assert :ok = Registry.register(@cluster, n, pid)
+      assert {^pid, nil} = Registry.lookup(@cluster, n)
+      assert Registry.count(@cluster) == 1
+      assert n in Registry.local_names(@cluster)
+      assert :ok = Registry.update_meta(@cluster, n, :new)
+      assert {^pid, :new} = Registry.lookup(@cluster, n)
+      assert :ok = Registry.unregister(@cluster, n)
+      assert Registry.whereis(@cluster, n) == nil
+      assert Registry.count(@cluster) == 0
+    end
+  end
+
+  test "killed callers leave no orphaned rows" do
+    holder = idle()
+
+    callers =
+      for round <- 1..300 do
+        caller =
+          spawn(fn -> for n <- 1..10_000, do: Registry.register(@cluster, {round, n}, holder) end)
+
+        for _ <- 1..:rand.uniform(2_000), do: :erlang.bump_reductions(1)
+        Process.exit(caller, :kill)
+        caller
+      end
+
+    # A killed process may continue for a moment.
+    eventually(fn -> not Enum.any?(callers, &Process.alive?/1) end)
+
+    # Flush any requests from dead callers, which the server handles in order.
+    :sys.get_state(Table.process(@cluster))
+    eventually(fn -> in_flight() == 0 and claimed() == 0 end)
+    names = Registry.names(@cluster)
+    assert Registry.count(@cluster) == length(names)
+    # Unregistering each name proves that the core knows it.
+    for name <- names, do: assert(Registry.unregister(@cluster, name) == :ok)
+    assert Registry.names(@cluster) == []
+  end
+
+  test "an orphaned claim is swept or replaced on demand" do
+    {_process, counter, _open} = Registry.Claim.gate(@cluster)
+    {dead, monitor} = spawn_monitor(fn -> :ok end)
+    assert_receive {:DOWN, ^monitor, :process, ^dead, _reason}, 5_000
+
+    for name <- [:wanted, :forgotten] do
+      :atomics.add(counter, 1, 1)
+      assert :ets.insert_new(@cluster, {{:default, name}, self(), nil, {:claim, dead, :notify}})
+    end
+
+    other = idle()
+    assert :ok = Registry.register(@cluster, :wanted, other)
+    assert Registry.whereis(@cluster, :wanted) == other
+    eventually(fn -> Registry.names(@cluster) == [:wanted] end)
+    eventually(fn -> in_flight() == 0 end)
+  end
+
+  @tag :capture_log
+  test "pending claims survive a server crash" do
+    pid = idle()
+    server = Process.whereis(Table.process(@cluster))
+    eventually(fn -> elem(Registry.Claim.gate(@cluster), 2) end)
+    :erlang.suspend_process(server)
+    names = for n <- 1..100, do: {:kept, n}
+    for name <- names, do: assert(:ok = Registry.register(@cluster, name, pid))
+    assert in_flight() == 100
+    Process.exit(server, :kill)
+    eventually(fn -> Process.whereis(Table.process(@cluster)) not in [nil, server] end)
+
+    eventually(fn ->
+      claimed() == 0 and Enum.sort(Registry.names(@cluster)) == Enum.sort(names)
+    end)
+
+    assert Registry.count(@cluster) == 100
+    for name <- names, do: assert(Registry.unregister(@cluster, name) == :ok)
+    eventually(fn -> in_flight() == 0 end)
+  end
+
+  @tag options: [entries_per_scope: 600]
+  test "a nearly full table enforces its exact limit" do
+    pid = idle()
+
+    replies =
+      1..16
+      |> Enum.map(fn caller ->
+        Task.async(fn -> for n <- 1..100, do: Registry.register(@cluster, {caller, n}, pid) end)
+      end)
+      |> Task.await_many(60_000)
+      |> Enum.concat()
+      |> Enum.frequencies()
+
+    assert replies == %{:ok => 600, {:error, {:scope_full, 600}} => 1000}
+    assert Registry.count(@cluster) == 600
+    assert length(Registry.names(@cluster)) == 600
+  end
+
+  test "claims are rejected after a leave" do
+    assert :ok = Registry.register(@cluster, :before, self())
+    :ok = Tiebeam.leave(@cluster)
+    assert {:error, :left} = Registry.register(@cluster, :after, self())
+    assert Registry.whereis(@cluster, :after) == nil
+  end
+end

@@ -1,0 +1,144 @@
+# What survives a restart of the cluster, or of one of its processes.
+defmodule Tiebeam.Registry.RestartTest do
+  use Support.NodeCase
+
+  alias Support.Starts
+  alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry}
+
+  @moduletag :capture_log
+
+  @cluster __MODULE__.Cluster
+  @name {:via, GlobalRegistry, {Names, :worker}}
+
+  setup do
+    Process.register(self(), Listener)
+
+    children = [
+      {Tiebeam, name: @cluster, expect: 1},
+      {GlobalRegistry, keys: :unique, name: Names, cluster: @cluster, listeners: [Listener]},
+      {GlobalRegistry, keys: :duplicate, name: Topics, cluster: @cluster},
+      {Starts, @name}
+    ]
+
+    start = {Supervisor, :start_link, [children, [strategy: :one_for_one, max_restarts: 0]]}
+    top = start_supervised!(%{id: :top, start: start, type: :supervisor, restart: :temporary})
+    assert_receive {:register, Names, :worker, worker, nil}
+    %{top: top, worker: worker}
+  end
+
+  defp start_child(promise) do
+    start_supervised!(
+      {DynamicSupervisor, cluster: @cluster, name: "s", promise: promise, settle: 10}
+    )
+
+    child = %{id: 1, start: {Agent, :start_link, [Map, :new, []]}}
+    {:ok, pid} = DynamicSupervisor.start_child({@cluster, "s"}, child)
+    pid
+  end
+
+  test "local entries and registrations survive a server crash", %{worker: worker} do
+    child = start_child(:eventual)
+    :ok = Registry.register(@cluster, :strong, self(), nil, scope: :strong)
+    for n <- 1..2_000, do: :ok = Registry.register(@cluster, n, worker)
+    {:ok, _owner} = GlobalRegistry.register(Topics, :topic, 1)
+    server = Process.whereis(:tiebeam)
+    :erlang.suspend_process(server)
+    pending = Task.async(fn -> Group.join(@cluster, :group, worker) end)
+    eventually(fn -> Process.info(pending.pid, :status) == {:status, :waiting} end)
+    Process.exit(server, :kill)
+
+    Enum.find(Stream.cycle(1..2_000), fn n ->
+      assert {Registry.whereis(@cluster, n), GenServer.whereis(@name)} == {worker, worker}
+      assert GlobalRegistry.lookup(Topics, :topic) == [{self(), 1}]
+      not Process.alive?(pending.pid)
+    end)
+
+    assert Task.await(pending) == :ok
+    assert_received {:tiebeam, @cluster, {:lost, :name, :strong, _token}}
+    assert DynamicSupervisor.call({@cluster, "s"}, 1, {:get, fn _ -> self() end}) == {:ok, child}
+    assert %{specs: 1, active: 1} = DynamicSupervisor.count_children({@cluster, "s"})
+    refute_received {:unregister, Names, _key, _pid}
+  end
+
+  test "a helper crash loses no children or exits" do
+    child = start_child(:strong)
+    server = Process.whereis(:tiebeam)
+
+    %{names: %{holders: %{watcher: watcher}}, membership: %{port_probe: port_probe}} =
+      :sys.get_state(server)
+
+    start = &elem(Starts.start({:via, Registry, {@cluster, :some, &1}}), 1)
+    [exits_before, exits_after] = [start.(1), start.(2)]
+    assert Registry.count(@cluster, scope: :some) == 2
+    :sys.suspend(watcher)
+    unmonitored = start.(3)
+    Agent.stop(exits_before)
+    for pid <- [watcher, port_probe], do: Process.exit(pid, :kill)
+    for pid <- [exits_after, unmonitored], do: Agent.stop(pid)
+
+    eventually(fn -> Registry.count(@cluster, scope: :some) == 0 end)
+    assert Process.whereis(:tiebeam) == server
+    assert DynamicSupervisor.children({@cluster, "s"}) == [{1, child}]
+  end
+
+  test "offline registrations are published after a restart", %{top: top, worker: worker} do
+    subscribe = &({:ok, _owner} = GlobalRegistry.register(Topics, :topic, &1))
+    subscribe.(1)
+    Agent.get(worker, fn _state -> subscribe.(2) end)
+    topic = [{self(), 1}, {worker, 2}, {self(), 3}]
+
+    for leave? <- [false, true] do
+      :ok = Registry.register(@cluster, :plain, self())
+      if leave?, do: :ok = Tiebeam.leave(@cluster)
+      :ok = Supervisor.terminate_child(top, {Tiebeam, @cluster})
+      assert GenServer.whereis(@name) == worker
+      assert GlobalRegistry.register(Names, :worker, 1) == {:error, {:already_registered, worker}}
+      {:ok, _owner} = GlobalRegistry.register(Names, :offline, 1)
+      assert GlobalRegistry.update_value(Names, :offline, &(&1 + 1)) == {2, 1}
+      assert GlobalRegistry.select(Names, [{{:"$1", :_, 2}, [], [:"$1"]}]) == [:offline]
+      GlobalRegistry.unregister_match(Topics, :topic, 3)
+      subscribe.(3)
+      assert GlobalRegistry.lookup(Topics, :topic) == topic
+
+      {:ok, _pid} = Supervisor.restart_child(top, {Tiebeam, @cluster})
+      eventually(fn -> Registry.lookup(@cluster, :offline, scope: Names) == {self(), 2} end)
+      eventually(fn -> length(Group.members(@cluster, :topic, scope: Topics)) == 2 end)
+      for registry <- [Names, Topics], do: :sys.get_state(registry)
+      assert GlobalRegistry.lookup(Topics, :topic) == topic
+      assert Registry.whereis(@cluster, :plain) == nil
+      :ok = GlobalRegistry.unregister(Names, :offline)
+      assert {GlobalRegistry.count(Names), GenServer.whereis(@name)} == {1, worker}
+    end
+
+    refute_received {:register, Names, :worker, _pid, _value}
+  end
+
+  test "callers do not notice that the cluster stops and starts", %{top: top} do
+    {:ok, _pid} = Supervisor.start_child(top, {DynamicSupervisor, cluster: @cluster, name: "s"})
+    caller = Task.async(fn -> churn(0) end)
+
+    for round <- 1..3 do
+      :ok = Supervisor.terminate_child(top, {Tiebeam, @cluster})
+      {:ok, _owner} = GlobalRegistry.register(Topics, round, nil)
+      {:ok, _pid} = Supervisor.restart_child(top, {Tiebeam, @cluster})
+      eventually(fn -> Group.members(@cluster, round, scope: Topics) == [self()] end)
+    end
+
+    send(caller.pid, :stop)
+    Task.await(caller)
+  end
+
+  defp churn(n) do
+    for registry <- [Names, Topics] do
+      {:ok, _owner} = GlobalRegistry.register(registry, :churn, n)
+      assert GlobalRegistry.lookup(registry, :churn) == [{self(), n}]
+      :ok = GlobalRegistry.unregister(registry, :churn)
+    end
+
+    receive do
+      :stop -> :ok
+    after
+      0 -> churn(n + 1)
+    end
+  end
+end

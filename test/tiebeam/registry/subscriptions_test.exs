@@ -1,0 +1,95 @@
+# Subscriptions to one scope, one name or a prefix.
+defmodule Tiebeam.Registry.SubscriptionsTest do
+  use ExUnit.Case
+
+  import Support.Eventually
+
+  alias Tiebeam.{Group, Registry}
+
+  @cluster MyApp.Cluster
+  @names [
+    nil,
+    1,
+    1.0,
+    "room",
+    "room:1",
+    "roo",
+    {:room},
+    {:room, 1},
+    {:room, 1, :a},
+    {:rooms, 1},
+    [:room]
+  ]
+
+  setup do
+    start_supervised!({Tiebeam, name: @cluster})
+    :ok
+  end
+
+  # Registers and unregisters every name in two scopes, and returns the reported registrations.
+  defp received_events do
+    for scope <- [:default, :other], name <- @names do
+      :ok = Registry.register(@cluster, name, self(), nil, scope: scope)
+      :ok = Registry.unregister(@cluster, name, scope: scope)
+    end
+
+    flush()
+  end
+
+  defp flush do
+    receive do
+      {:tiebeam, @cluster, {:registered, scope, name, _pid, nil}} ->
+        assert_received {:tiebeam, @cluster, {:unregistered, ^scope, ^name, _pid, :unregistered}}
+        [{scope, name} | flush()]
+    after
+      0 -> []
+    end
+  end
+
+  test "subscription options filter events" do
+    for {options, expected} <- [
+          {[name: 1.0], [default: 1.0]},
+          {[name: nil, scope: :other], [other: nil]},
+          {[prefix: "room"], [default: "room", default: "room:1"]},
+          {[prefix: {:room, 1}], [default: {:room, 1}, default: {:room, 1, :a}]},
+          {[scope: :other], for(name <- @names, do: {:other, name})}
+        ] do
+      :ok = Registry.subscribe(@cluster, options)
+      assert received_events() === expected
+      :ok = Registry.unsubscribe(@cluster, options)
+    end
+
+    assert received_events() == []
+    refute_received {:tiebeam, _cluster, _event}
+  end
+
+  test "overlapping subscriptions deliver once and survive server crashes" do
+    for options <- [[name: "room"], [name: "room"], [prefix: "room"], [name: 1], [name: 1.0]],
+        do: :ok = Registry.subscribe(@cluster, options)
+
+    :ok = Registry.unsubscribe(@cluster, name: 1)
+    server = Process.whereis(:tiebeam)
+    Process.exit(server, :kill)
+    eventually(fn -> Process.whereis(:tiebeam) not in [nil, server] end)
+    assert received_events() === [default: 1.0, default: "room", default: "room:1"]
+
+    :ok = Group.join(@cluster, "room:2", self())
+    assert_received {:tiebeam, @cluster, {:joined, :default, "room:2", _pid, nil}}
+    :ok = Registry.unsubscribe(@cluster)
+    assert received_events() == []
+  end
+
+  test "subscriptions are removed when their process exits" do
+    Task.await(
+      Task.async(fn -> for name <- @names, do: Registry.subscribe(@cluster, name: name) end)
+    )
+
+    eventually(fn -> :sys.get_state(:tiebeam).names.notifier.subscriptions.topics == %{} end)
+    assert :ets.match(Tiebeam.Table.index_of(@cluster), {{:watcher, :_, :_}}) == []
+  end
+
+  test "invalid options raise" do
+    for options <- [[prefix: :room], [name: 1, prefix: "a"], [name: & &1], [key: 1]],
+        do: assert_raise(ArgumentError, fn -> Registry.subscribe(@cluster, options) end)
+  end
+end

@@ -1,0 +1,205 @@
+# The status page of one cluster, from `Tiebeam.Plug` and from the CLI.
+if :rust in Support.Target.kinds() do
+  defmodule Tiebeam.Status.PageTest do
+    use Support.NodeCase, async: true
+
+    alias Support.{
+      Beam,
+      BeamMember,
+      CounterChild,
+      Holder,
+      Net,
+      OsProcess,
+      PlugServer,
+      PoolWorker,
+      RustMember
+    }
+
+    alias Tiebeam.{DynamicSupervisor, Group, KV, Lock, Pool, Registry, Singleton}
+
+    @cluster BeamMember.cluster()
+    @markup "<img src=x onerror=alert(1)>"
+    @inventory ~w(names groups singletons locks failing placement quorum leader)
+
+    setup do
+      {:ok, _} = Application.ensure_all_started(:inets)
+      voters = [beam_node | rust_nodes] = [Net.name("b"), Net.name("r"), Net.name("s")]
+      beam = BeamMember.start(beam_node, voters: voters)
+      args = ["--voters", Enum.join(voters, ","), "--http", "127.0.0.1:0"]
+
+      [rust, spare] =
+        for node <- rust_nodes, do: RustMember.start(node, join: [beam_node], args: args)
+
+      {:ok, [cli]} = OsProcess.await_line(rust.process, ~r"^http://\S+$")
+
+      plug =
+        "http://127.0.0.1:#{Beam.on(beam, PlugServer, :start, [[cluster: @cluster, at: "/ops"]])}/ops/"
+
+      populate(beam)
+      %{beam: beam, rust: rust, spare: spare, pages: [plug, cli]}
+    end
+
+    defp populate(beam) do
+      on = &Beam.on(beam, &1, &2, [@cluster | &3])
+      eventually(fn -> match?({:ok, _}, on.(KV, :put, ["key", "secret"])) end)
+      worker = [cluster: @cluster, child: {PoolWorker, nil}, settle: 0]
+
+      for child <- [
+            {Singleton, [name: "mailer"] ++ worker},
+            {Singleton, [name: :cron, promise: :eventual] ++ worker},
+            {Pool, cluster: @cluster, name: "api", child: {PoolWorker, nil}},
+            {DynamicSupervisor, cluster: @cluster, name: "games", promise: :eventual, settle: 0}
+          ],
+          do: {:ok, _} = Beam.start_child(beam, child)
+
+      {:ok, _} =
+        Beam.on(beam, DynamicSupervisor, :start_child, [{@cluster, "games"}, CounterChild.spec(1)])
+
+      {pid, {:ok, _token}} =
+        Beam.on(beam, Holder, :start, [Lock, :acquire, [@cluster, {:lock, @markup}]])
+
+      for id <- 10..39,
+          do: :ok = on.(Registry, :register, [{:cart, id}, pid, "secret", [scope: My.Carts]])
+
+      reservation = {:tiebeam, :reservation, "games", 0}
+      {_pid, {:ok, _}} = Beam.on(beam, Holder, :start, [Lock, :acquire, [@cluster, reservation]])
+      failing = [{"games", 2}, pid, %{reason: @markup}, [scope: :tiebeam_failing]]
+      :ok = on.(Registry, :register, failing)
+      :ok = on.(Registry, :register, [@markup, pid])
+      :ok = on.(Registry, :register, ["primary", pid, "secret", [scope: :strong]])
+      :ok = on.(Group, :join, ["lobby", pid, "secret", [scope: :rooms]])
+    end
+
+    defp get(url) do
+      {:ok, {{_, 200, _}, _headers, body}} =
+        :httpc.request(:get, {url, []}, [], body_format: :binary)
+
+      body
+    end
+
+    # This decoder returns numbers as text.
+    defp json(url) do
+      body = get(url)
+      refute body =~ "secret"
+      {:ok, json} = Tiebeam.Discovery.JSON.decode(body)
+      json
+    end
+
+    defp shape(map) when is_map(map), do: Map.new(map, fn {key, value} -> {key, shape(value)} end)
+    defp shape([first | _]), do: [shape(first)]
+    defp shape(_value), do: :value
+
+    test "the plug and the CLI serve identical pages", %{beam: beam, rust: rust, pages: pages} do
+      node = to_string(beam.node)
+      share = &[%{"node" => node, "state" => "open", "slots" => &1, "processes" => "1"}]
+
+      placement = [
+        %{"kind" => "pool", "name" => ~s("api"), "nodes" => share.("0")},
+        %{"kind" => "supervisor", "name" => ~s("games"), "nodes" => share.("256")}
+      ]
+
+      [from_plug, from_cli] =
+        eventually(fn ->
+          statuses = for page <- pages, do: json(page <> "status")
+          [first, second] = for status <- statuses, do: Map.take(status["cluster"], @inventory)
+
+          settled? =
+            first["placement"]["list"] == placement and first["singletons"]["count"] == "2"
+
+          if settled? and first["quorum"]["alive"] == "3" and first == second, do: statuses
+        end)
+
+      assert shape(from_plug) == shape(from_cli)
+      cluster = from_plug["cluster"]
+
+      assert %{"names" => %{"count" => "32"}, "groups" => "1", "quorum" => %{"tolerates" => "1"}} =
+               cluster
+
+      assert [%{"name" => ~s("mailer")}, %{"name" => ":cron", "token" => nil}] =
+               cluster["singletons"]["list"]
+
+      assert [%{"name" => name, "node" => ^node}] = cluster["locks"]["list"]
+      assert name == inspect({:lock, @markup})
+
+      assert cluster["failing"]["list"] == [
+               %{"supervisor" => ~s("games"), "id" => "2", "node" => node, "reason" => @markup}
+             ]
+
+      for page <- pages, do: assert(get(page <> "metrics") =~ "\ntiebeam_failing_children 1")
+
+      for status <- [from_plug, from_cli],
+          do:
+            assert(
+              Enum.sort(for m <- status["cluster"]["members"], do: m["role"]) ==
+                ~w(leader voter voter)
+            )
+
+      for path <- ["", "page.js", "page.css"],
+          do: assert([_] = Enum.uniq(for p <- pages, do: get(p <> path)))
+
+      for page <- pages do
+        assert %{"count" => "30", "page" => "2", "pages" => "2", "list" => [first | rest]} =
+                 json(page <> "names?search=%7B%3ACART%2C+&page=7")
+
+        assert {first, length(rest)} ==
+                 {%{"name" => "{:cart, 35}", "scope" => "My.Carts", "node" => node}, 4}
+
+        assert %{"list" => [%{"name" => ~s("primary")}]} = json(page <> "names?search=:strong")
+      end
+
+      assert Beam.on(beam, Tiebeam, :nodes, [@cluster, [kind: :beam]]) == [beam.node]
+      assert [first, _spare] = Beam.on(beam, Tiebeam, :nodes, [@cluster, [kind: :rust]])
+      assert first == rust.node
+    end
+
+    @tag :full
+    test "a browser shows the cluster, and a dead voter", %{
+      beam: beam,
+      spare: spare,
+      pages: pages
+    } do
+      escaped = "&lt;img src=x onerror=alert(1)&gt;"
+
+      for page <- pages do
+        # Without its trailing slash, the plug's URL redirects.
+        dom =
+          render(String.trim_trailing(page, "/"), [
+            ">Healthy<",
+            ">3 of 3<",
+            "32 found, page 1 of 2"
+          ])
+
+        for text <- [~s("#{escaped}"), "{:cart, 10}", ~s("mailer"), ">supervisor<"],
+            do: assert(dom =~ text)
+
+        refute dom =~ "<img"
+        refute render(page <> "#search=cart%2C+17", ["1 found", "{:cart, 17}"]) =~ "{:cart, 10}"
+      end
+
+      OsProcess.kill(spare.process)
+      for page <- pages, do: render(page, ["Degraded: 1 voter down", ">2 of 3<", "status dead"])
+      refute spare.node in Beam.on(beam, Tiebeam, :nodes, [@cluster])
+    end
+
+    # Loads the page until it contains all of `texts`, and returns its DOM.
+    defp render(url, texts) do
+      browser =
+        Enum.find_value(~w(chromium chromium-browser google-chrome), &System.find_executable/1) ||
+          flunk("Chromium is not in PATH")
+
+      flags =
+        ~w(--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking) ++
+          ~w(--disable-component-update --disable-sync --virtual-time-budget=1000 --dump-dom) ++
+          if(System.cmd("id", ["-u"]) == {"0\n", 0}, do: ["--no-sandbox"], else: [])
+
+      eventually(
+        fn ->
+          arguments = flags ++ ["--user-data-dir=#{Support.Scratch.dir()}", url]
+          {dom, 0} = System.cmd(browser, arguments, stderr_to_stdout: true)
+          if Enum.all?(texts, &(dom =~ &1)), do: dom
+        end,
+        180_000
+      )
+    end
+  end
+end

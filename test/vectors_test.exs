@@ -1,0 +1,109 @@
+# Rules that both hosts implement. The unit tests of `tiebeam_node` replay the same files.
+defmodule VectorsTest do
+  use ExUnit.Case, async: true
+
+  alias Tiebeam.CircuitBreaker.Machine
+  alias Tiebeam.Retry
+  alias Tiebeam.StateMachine.Log
+
+  test "the state machine log matches the shared vectors" do
+    replay("machine_log.txt", fn [operation | arguments], log ->
+      log_step(operation, Enum.map(arguments, &log_argument/1), log)
+    end)
+  end
+
+  test "the circuit breaker matches the shared vectors" do
+    replay("circuit_breaker.txt", &breaker_step/2)
+  end
+
+  test "retry delays match the shared vectors" do
+    replay("backoff.txt", fn words, nil ->
+      [delay, max, retry] = integers(words)
+      policy = Retry.new(delay: delay, max: max, attempts: retry + 2, jitter: :none)
+      {List.last(Retry.delays(policy)), nil}
+    end)
+  end
+
+  defp replay(file, step) do
+    lines = String.split(File.read!("native/tiebeam_node/tests/vectors/" <> file), "\n")
+
+    for {line, number} <- Enum.with_index(lines, 1), line =~ ~r/^[^#]/, reduce: nil do
+      state ->
+        [operation, expected] = String.split(line, " = ")
+        {result, state} = step.(String.split(operation), state)
+        assert to_string(result) == expected, "#{file}:#{number}: #{line}, got #{result}"
+        state
+    end
+  end
+
+  defp integers(words), do: Enum.map(words, &String.to_integer/1)
+
+  defp log_argument(word) do
+    case integers(String.split(word, ":")) do
+      [number] ->
+        number
+
+      [revision, count] ->
+        %{revision: revision, commands: List.duplicate(:command, count)}
+
+      [at, revision, count, digest] ->
+        %{at: at, revision: revision, count: count, digest: <<digest>>}
+    end
+  end
+
+  defp log_step("new", [every | snapshot], _log), do: {:ok, Log.new(every, List.first(snapshot))}
+
+  defp log_step("next", arguments, log) do
+    {snapshot, batches} = Enum.split_with(arguments, &is_map_key(&1, :at))
+
+    case Log.next(log, batches, List.first(snapshot)) do
+      {:ok, batches} -> {"[#{Enum.map_join(batches, ", ", & &1.revision)}]", log}
+      :behind -> {:behind, log}
+    end
+  end
+
+  defp log_step("apply", [batch, bytes, digest], log) do
+    case Log.applied(log, Map.put(batch, :bytes, bytes)) do
+      {true, log} -> {:checkpoint, Log.checkpoint(log, <<digest>>)}
+      {false, log} -> {:ok, log}
+    end
+  end
+
+  defp log_step("checkpoint", [digest], log),
+    do: {:ok, log |> Log.end_interval() |> Log.checkpoint(<<digest>>)}
+
+  defp log_step("stored", [snapshot], log) do
+    case Log.snapshot(log, snapshot) do
+      {:ok, log} -> {Log.covered(log), log}
+      :diverged -> {:diverged, log}
+    end
+  end
+
+  defp log_step("full", [], log), do: {Log.full(log) != nil, log}
+  defp log_step("accepts", [from, to, max], log), do: {Log.accepts?(log, from, to, max), log}
+
+  defp breaker_step(["new" | settings], _state) do
+    [failures, cooldown, trials] = integers(settings)
+    machine = %Machine{failures: failures, cooldown: cooldown, trials: trials}
+    {Machine.state(machine, 0), {machine, %{}}}
+  end
+
+  defp breaker_step(["admit", call, time], {machine, permits}) do
+    now = String.to_integer(time)
+
+    case Machine.admit(machine, now) do
+      {:ok, permit, machine} ->
+        {Machine.state(machine, now), {machine, Map.put(permits, call, permit)}}
+
+      {:error, cooldown, machine} ->
+        {"wait #{cooldown}", {machine, permits}}
+    end
+  end
+
+  defp breaker_step([operation, call, time], {machine, permits}) do
+    outcomes = %{"succeed" => :succeeded, "fail" => :failed, "cancel" => :abandoned}
+    now = String.to_integer(time)
+    machine = Machine.record_outcome(machine, permits[call], Map.fetch!(outcomes, operation), now)
+    {Machine.state(machine, now), {machine, permits}}
+  end
+end
