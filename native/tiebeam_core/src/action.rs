@@ -29,7 +29,7 @@ impl Cluster {
         let ready = self.ready();
         actions.extend(ready.questions.into_iter().map(Action::from));
         actions.extend(ready.names.into_iter().map(Action::Table));
-        let reports = ready.reports.into_iter().filter_map(Output::of);
+        let reports = ready.reports.into_iter().filter_map(Output::from_report);
         actions.extend(reports.map(Action::Leadership));
         actions.extend(
             ready
@@ -43,13 +43,16 @@ impl Cluster {
                 .into_iter()
                 .map(|(to, bytes)| Action::Send { to, bytes }),
         );
-        actions.extend(ready.tasks.into_iter().filter_map(Action::of));
+        actions.extend(ready.tasks.into_iter().filter_map(Action::from_task));
         actions.extend(ready.notices.into_iter().map(Action::Notify));
         actions.extend(
             ready
                 .answers
                 .into_iter()
-                .map(|(call, answer)| Action::Answer { call, answer }),
+                .map(|(call, reply)| Action::Answer {
+                    call,
+                    answer: reply,
+                }),
         );
     }
 }
@@ -59,26 +62,29 @@ impl Group {
     #[deprecated(note = "use `ready`")]
     pub fn outputs(&mut self) -> impl Iterator<Item = Output> + use<> {
         let ready = self.ready();
-        let reports = ready.reports.into_iter().filter_map(Output::of);
+        let reports = ready.reports.into_iter().filter_map(Output::from_report);
         let writes = ready.writes.into_iter().map(Box::new).map(Output::Persist);
         let messages = ready.messages.into_iter();
         let messages = messages.map(|(to, bytes)| Output::Send { to, bytes });
         let ignored = ready.notices.into_iter().filter_map(|notice| match notice {
             Notice::Ignored {
                 from,
-                why: Why::MalformedPacket(why),
-            } => Some(Output::Ignored { from, why }),
+                why: Why::MalformedPacket(reason),
+            } => Some(Output::Ignored { from, why: reason }),
             _ => None,
         });
-        let answers = ready.answers.into_iter().filter_map(|answer| match answer {
-            (call, Answer::Leadership(answer)) => Some(Output::Answer { call, answer }),
+        let replies = ready.answers.into_iter().filter_map(|reply| match reply {
+            (call, Answer::Leadership(reply)) => Some(Output::Answer {
+                call,
+                answer: reply,
+            }),
             _ => None,
         });
         reports
             .chain(writes)
             .chain(messages)
             .chain(ignored)
-            .chain(answers)
+            .chain(replies)
     }
 }
 
@@ -122,8 +128,8 @@ pub enum Action {
 }
 
 impl From<Question> for Action {
-    fn from(question: Question) -> Self {
-        match question {
+    fn from(query: Question) -> Self {
+        match query {
             Question::Sample { node } => Self::Sample { node },
             Question::Check { id, pid } => Self::Check { id, pid },
         }
@@ -131,7 +137,7 @@ impl From<Question> for Action {
 }
 
 impl Action {
-    fn of(task: Task) -> Option<Self> {
+    fn from_task(task: Task) -> Option<Self> {
         Some(match task {
             Task::Observe { node, probe } => Self::Observe { node, probe },
             // The core also probes a disconnected member, so the host check is optional.
@@ -188,10 +194,10 @@ pub enum Output {
 }
 
 impl Output {
-    fn of(report: Report) -> Option<Self> {
+    fn from_report(report: Report) -> Option<Self> {
         Some(match report {
             Report::Row(row) => Self::Row(row),
-            Report::Led(led) => Self::Led(led),
+            Report::Led(leadership) => Self::Led(leadership),
             Report::Lease { term, until } => Self::Lease { term, until },
             Report::Lost(lost) => Self::Lost(lost),
             Report::Watched {
@@ -207,7 +213,7 @@ impl Output {
             },
             Report::Members { voters, learners } => Self::Members { voters, learners },
             Report::Foreign { node } => Self::Foreign { node },
-            Report::Stopped(why) => Self::Stopped(why),
+            Report::Stopped(reason) => Self::Stopped(reason),
             Report::Condition(condition) => Self::Condition(condition),
             Report::OldCopy { .. } | Report::Readiness(_) => return None,
         })
@@ -252,35 +258,36 @@ mod tests {
         let [a, b] = ["a@h", "b@h"].map(|name| NodeName::parse(name).unwrap());
         let cluster =
             |name: &NodeName| Cluster::new(Config::new(name.clone(), 1, Kind::Rust)).unwrap();
-        let (mut of_a, mut of_b) = (cluster(&a), cluster(&b));
+        let (mut cluster_a, mut cluster_b) = (cluster(&a), cluster(&b));
         let connected = |to: &NodeName| Event::Connected {
             to: to.clone(),
             visible: true,
         };
-        let mut from_a = step(&mut of_a, Instant::ZERO, connected(&b));
-        step(&mut of_b, Instant::ZERO, connected(&a));
+        let mut from_a = step(&mut cluster_a, Instant::ZERO, connected(&b));
+        step(&mut cluster_b, Instant::ZERO, connected(&a));
         while !from_a.is_empty() {
             let received = |from: &NodeName, bytes| Event::Received {
                 from: from.clone(),
                 bytes,
             };
             let to_b = from_a.drain(..).filter_map(sent);
-            let from_b = to_b.flat_map(|bytes| step(&mut of_b, Instant::ZERO, received(&a, bytes)));
+            let from_b =
+                to_b.flat_map(|bytes| step(&mut cluster_b, Instant::ZERO, received(&a, bytes)));
             let to_a: Vec<_> = from_b.filter_map(sent).collect();
             for bytes in to_a {
-                from_a.extend(step(&mut of_a, Instant::ZERO, received(&b, bytes)));
+                from_a.extend(step(&mut cluster_a, Instant::ZERO, received(&b, bytes)));
             }
         }
         step(
-            &mut of_a,
+            &mut cluster_a,
             Instant::ZERO,
             Event::Disconnected { from: b.clone() },
         );
         let is_death = |action: &Action| matches!(action, Action::Notify(Notice::Down(member)) if member.node == b);
         loop {
-            let now = of_a.deadline().unwrap();
+            let now = cluster_a.deadline().unwrap();
             assert!(now < Instant::from_millis(60_000), "it is still a member");
-            if step(&mut of_a, now, Event::Woke).iter().any(is_death) {
+            if step(&mut cluster_a, now, Event::Woke).iter().any(is_death) {
                 break;
             }
         }
@@ -303,8 +310,14 @@ mod tests {
         let call = CallId(7);
         let command = crate::Command::Registry(command);
         cluster.step(Instant::ZERO, Event::Asked { call, command }, &mut actions);
-        let answer = Answer::Registry(registry::Answer::Done);
+        let reply = Answer::Registry(registry::Answer::Done);
         assert!(matches!(actions[known], Action::Table(Change::Joined(_))));
-        assert_eq!(actions[known + 1..], [Action::Answer { call, answer }]);
+        assert_eq!(
+            actions[known + 1..],
+            [Action::Answer {
+                call,
+                answer: reply
+            }]
+        );
     }
 }

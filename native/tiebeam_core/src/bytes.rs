@@ -17,12 +17,12 @@ use crate::identity::{MAX_NODE_NAME_BYTES, NodeName};
 /// A decoding error and its byte offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DecodeError {
-    pub(crate) what: What,
+    pub(crate) kind: ErrorKind,
     pub(crate) at: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum ErrorKind {
     Short,
     Trailing,
     Version {
@@ -39,7 +39,7 @@ pub(crate) enum What {
         limit: usize,
     },
     /// Any other error, with a description.
-    Wrong(&'static str),
+    Invalid(&'static str),
 }
 
 impl DecodeError {
@@ -50,17 +50,17 @@ impl DecodeError {
 
     /// A tag that this version does not know.
     pub(crate) const fn unknown_tag(value: u8, at: usize) -> Self {
-        let what = What::Unknown {
+        let kind = ErrorKind::Unknown {
             field: "tag",
             value,
         };
-        Self { what, at }
+        Self { kind, at }
     }
 
     /// Wraps an error from another engine's codec.
     pub const fn foreign(reason: &'static str) -> Self {
         Self {
-            what: What::Wrong(reason),
+            kind: ErrorKind::Invalid(reason),
             at: 0,
         }
     }
@@ -68,23 +68,23 @@ impl DecodeError {
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.what {
-            What::Short => f.write_str("unexpected end of input"),
-            What::Trailing => f.write_str("trailing bytes"),
-            What::Version { found, known } => write!(
+        match self.kind {
+            ErrorKind::Short => f.write_str("unexpected end of input"),
+            ErrorKind::Trailing => f.write_str("trailing bytes"),
+            ErrorKind::Version { found, known } => write!(
                 f,
                 "unsupported version {found}, expected {known}; run the same release on both \
                  nodes"
             ),
-            What::Unknown { field, value } => {
+            ErrorKind::Unknown { field, value } => {
                 write!(f, "unknown {field} {value}; the sender may be newer")
             }
-            What::Limit {
+            ErrorKind::Limit {
                 field,
                 count,
                 limit,
             } => write!(f, "{count} {field}, more than the limit of {limit}"),
-            What::Wrong(reason) => f.write_str(reason),
+            ErrorKind::Invalid(reason) => f.write_str(reason),
         }?;
         write!(f, " (at byte {})", self.at)
     }
@@ -162,13 +162,13 @@ impl<'a> Reader<'a> {
     }
 
     /// An error at the next byte.
-    pub(crate) const fn error(&self, what: What) -> DecodeError {
-        DecodeError { what, at: self.at }
+    pub(crate) const fn error(&self, kind: ErrorKind) -> DecodeError {
+        DecodeError { kind, at: self.at }
     }
 
     /// An error at the next byte, with a description.
-    pub(crate) const fn wrong(&self, reason: &'static str) -> DecodeError {
-        self.error(What::Wrong(reason))
+    pub(crate) const fn invalid(&self, reason: &'static str) -> DecodeError {
+        self.error(ErrorKind::Invalid(reason))
     }
 
     /// The offset of the next byte.
@@ -181,20 +181,20 @@ impl<'a> Reader<'a> {
     }
 
     /// Checks that there are no trailing bytes.
-    pub(crate) const fn end(&self) -> Result<(), DecodeError> {
+    pub(crate) const fn finish(&self) -> Result<(), DecodeError> {
         if self.is_empty() {
             Ok(())
         } else {
-            Err(self.error(What::Trailing))
+            Err(self.error(ErrorKind::Trailing))
         }
     }
 
     #[inline]
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
-        let taken = self.bytes[self.at..].get(..count);
-        let taken = taken.ok_or(self.error(What::Short))?;
+        let slice = self.bytes[self.at..].get(..count);
+        let slice = slice.ok_or(self.error(ErrorKind::Short))?;
         self.at += count;
-        Ok(taken)
+        Ok(slice)
     }
 
     /// Consumes the remaining bytes.
@@ -231,7 +231,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn version(&mut self, known: u8) -> Result<(), DecodeError> {
         self.choice(
             |found| (found == known).then_some(()),
-            |found| What::Version { found, known },
+            |found| ErrorKind::Version { found, known },
         )
     }
 
@@ -239,12 +239,12 @@ impl<'a> Reader<'a> {
     fn choice<T>(
         &mut self,
         known: impl FnOnce(u8) -> Option<T>,
-        what: impl FnOnce(u8) -> What,
+        kind: impl FnOnce(u8) -> ErrorKind,
     ) -> Result<T, DecodeError> {
         let at = self.at;
         let value = self.u8()?;
         known(value).ok_or_else(|| DecodeError {
-            what: what(value),
+            kind: kind(value),
             at,
         })
     }
@@ -256,7 +256,7 @@ impl<'a> Reader<'a> {
         all: &[T],
     ) -> Result<T, DecodeError> {
         let known = |value| all.get(usize::from(value)).copied();
-        self.choice(known, |value| What::Unknown { field, value })
+        self.choice(known, |value| ErrorKind::Unknown { field, value })
     }
 
     pub(crate) fn flag(&mut self, field: &'static str) -> Result<bool, DecodeError> {
@@ -273,23 +273,23 @@ impl<'a> Reader<'a> {
     }
 
     /// Checks that `count` is within `limit`, and that the remaining input can hold that many
-    /// elements of `each` bytes.
+    /// elements of `item_size` bytes.
     pub(crate) fn count(
         &self,
         field: &'static str,
         count: usize,
         limit: usize,
-        each: usize,
+        item_size: usize,
     ) -> Result<usize, DecodeError> {
         if count > limit {
-            return Err(self.error(What::Limit {
+            return Err(self.error(ErrorKind::Limit {
                 field,
                 count,
                 limit,
             }));
         }
-        if count * each > self.bytes.len() - self.at {
-            return Err(self.error(What::Short));
+        if count * item_size > self.bytes.len() - self.at {
+            return Err(self.error(ErrorKind::Short));
         }
         Ok(count)
     }
@@ -317,9 +317,9 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn node(&mut self) -> Result<NodeName, DecodeError> {
-        let wrong = self.wrong("invalid node name");
+        let invalid = self.invalid("invalid node name");
         let name = self.short("bytes in a node name", MAX_NODE_NAME_BYTES)?;
-        let name = core::str::from_utf8(name).map_err(|_| wrong)?;
-        NodeName::parse(name).map_err(|_| wrong)
+        let name = core::str::from_utf8(name).map_err(|_| invalid)?;
+        NodeName::parse(name).map_err(|_| invalid)
     }
 }

@@ -151,8 +151,8 @@ impl Cluster {
     fn dispatch(&mut self, now: Instant, event: Event, options: RequestOptions) {
         let now = self.now.max(now);
         self.now = now;
-        let heard = self.ready.notices.len();
-        let mark = Mark::of(&self.ready);
+        let first_notice = self.ready.notices.len();
+        let mark = Mark::from_ready(&self.ready);
         let woke = event == Event::Woke;
         if self.phase == Phase::New {
             self.phase = Phase::Running;
@@ -169,11 +169,11 @@ impl Cluster {
         let deferred = self.defer_bootstrap_check(&event);
         let local = matches!(event, Event::Asked { .. } | Event::Exited { .. });
         self.membership.guard(now, &mut self.ready);
-        self.bury(now);
+        self.purge_departed(now);
         match (self.phase, event) {
             (_, Event::Asked { call, command }) => {
-                if let Some(answer) = self.asked(now, call, command, options) {
-                    self.ready.answers.push((call, answer));
+                if let Some(reply) = self.handle_command(now, call, command, options) {
+                    self.ready.answers.push((call, reply));
                 }
             }
             (_, Event::Received { from, bytes }) => {
@@ -230,7 +230,8 @@ impl Cluster {
             }
             (_, Event::Gone { node, creation }) => {
                 self.broken_link.forget(&node);
-                self.membership.gone(now, &node, creation, &mut self.ready);
+                self.membership
+                    .on_host_refused(now, &node, creation, &mut self.ready);
             }
             (_, Event::Reachable { node }) => self.membership.reachable(now, &node),
             (_, Event::Silent { node }) => self.membership.silent(now, node),
@@ -238,7 +239,9 @@ impl Cluster {
             (_, Event::Observed { node, probe }) => {
                 self.membership.observed(now, &node, probe, &mut self.ready);
             }
-            (_, Event::NoProcess { node }) => self.membership.ended(now, &node, &mut self.ready),
+            (_, Event::NoProcess { node }) => {
+                self.membership.on_core_stopped(now, &node, &mut self.ready)
+            }
             (_, Event::Sampled { node, received }) => {
                 self.membership
                     .sampled(now, &node, received, &mut self.ready);
@@ -270,7 +273,7 @@ impl Cluster {
         // Check deadlines in every step, because a driver under load may wake up late.
         self.membership.wake(now, &mut self.ready);
         if self.phase != Phase::Left {
-            self.pass_on(now, heard);
+            self.forward_notices(now, first_notice);
             if !local && !deferred {
                 self.check_bootstrap(now);
             }
@@ -282,7 +285,7 @@ impl Cluster {
             if group.deadline().is_some_and(|at| at <= now) {
                 group.wake(now);
             }
-            group.pass_on(&mut self.ready);
+            group.drain_effects(&mut self.ready);
         }
         if self.phase != Phase::Left {
             self.check_unresponsive(now);
@@ -304,7 +307,7 @@ impl Cluster {
         // A message to an unconnected node only triggers a dial, so drop it while that node is in
         // backoff.
         ready.messages.retain(|(to, _)| {
-            !self.membership.rests(self.now, to) || self.broken_link.skips_backoff(to)
+            !self.membership.in_backoff(self.now, to) || self.broken_link.skips_backoff(to)
         });
         ready
     }
@@ -332,7 +335,7 @@ impl Cluster {
     }
 
     /// Removes the entries of departed nodes from the registry.
-    fn bury(&mut self, now: Instant) {
+    fn purge_departed(&mut self, now: Instant) {
         for (node, departure) in core::mem::take(&mut self.departed) {
             self.registry.down(now, &node, departure, &mut self.ready);
         }
@@ -348,11 +351,11 @@ impl Cluster {
         }
     }
 
-    /// Forwards membership notices, from index `heard` onwards, to the registry and the Raft group.
-    /// Neither feeds back into membership.
-    fn pass_on(&mut self, now: Instant, heard: usize) {
-        let upto = self.ready.notices.len();
-        for number in heard..upto {
+    /// Forwards membership notices, from index `first_notice` onwards, to the registry and the Raft
+    /// group. Neither feeds back into membership.
+    fn forward_notices(&mut self, now: Instant, first_notice: usize) {
+        let up_to = self.ready.notices.len();
+        for number in first_notice..up_to {
             match &self.ready.notices[number] {
                 // Every member that runs Tiebeam has a registry. These calls are idempotent.
                 Notice::Up(member)
@@ -363,8 +366,8 @@ impl Cluster {
                 {
                     let (node, creation) = (member.node.clone(), member.creation);
                     self.responded(now, &node);
-                    if !self.unresponsive.hides(&node, creation) {
-                        self.bury(now);
+                    if !self.unresponsive.is_hidden(&node, creation) {
+                        self.purge_departed(now);
                         self.registry.up(now, &node, creation, &mut self.ready);
                     }
                     if let Some(group) = &mut self.group {
@@ -432,7 +435,7 @@ impl Cluster {
     }
 
     /// Returns the reply, or `None` if the registry or the Raft group will supply it.
-    fn asked(
+    fn handle_command(
         &mut self,
         now: Instant,
         call: CallId,
@@ -511,7 +514,7 @@ impl Cluster {
     /// Returns this member's current view of the cluster.
     pub fn view(&self) -> View<'_> {
         View {
-            left: self.phase == Phase::Left,
+            has_left: self.phase == Phase::Left,
             membership: &self.membership,
             registry: &self.registry,
             group: self.group.as_ref(),
@@ -522,7 +525,7 @@ impl Cluster {
 /// One member's view of the cluster at a point in time.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    left: bool,
+    has_left: bool,
     membership: &'a Membership,
     registry: &'a Registry,
     group: Option<&'a Group>,
@@ -584,7 +587,11 @@ impl<'a> View<'a> {
     /// Guaranteed remaining registry capacity, in entries of any scope, or 0 after leaving. Used by
     /// drivers that let callers claim free names directly in their table, ahead of the core.
     pub fn room(&self) -> usize {
-        if self.left { 0 } else { self.registry.room() }
+        if self.has_left {
+            0
+        } else {
+            self.registry.capacity()
+        }
     }
 
     /// All names and group memberships, names first, for a driver that rebuilds its table. Callers

@@ -73,8 +73,8 @@ impl fmt::Display for Answer {
                 f,
                 "too many broadcasts in flight, the limit is {limit}; try again in a second"
             ),
-            Self::Registry(answer) => answer.fmt(f),
-            Self::Leadership(answer) => answer.fmt(f),
+            Self::Registry(reply) => reply.fmt(f),
+            Self::Leadership(reply) => reply.fmt(f),
             Self::NoGroup => f.write_str(
                 "no Raft group: this node was started without voters; configure the voters",
             ),

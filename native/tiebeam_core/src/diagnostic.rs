@@ -157,16 +157,16 @@ struct Awaited<'a>(&'a [NodeName], bool);
 impl fmt::Display for Awaited<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(nodes, discovery) = *self;
-        let named = nodes.iter().take(MAX_NAMED).map(NodeName::as_str);
+        let listed = nodes.iter().take(MAX_NAMED).map(NodeName::as_str);
         let all: Vec<&str> = discovery
             .then_some("node discovery")
             .into_iter()
-            .chain(named)
+            .chain(listed)
             .collect();
         f.write_str(&all.join(", "))?;
         match nodes.len().saturating_sub(MAX_NAMED) {
             0 => Ok(()),
-            more => write!(f, " and {more} more"),
+            omitted => write!(f, " and {omitted} more"),
         }
     }
 }

@@ -3,14 +3,14 @@
 use alloc::collections::VecDeque;
 
 /// Number of elements that can be copied in a tenth of a millisecond.
-const FEW: usize = 2_048;
+const SMALL_LEN: usize = 2_048;
 
 /// Maximum number of elements that a short step appends.
 const STEP: usize = 256;
 
 /// Whether the next step may copy many elements of `queue`.
 pub(crate) fn is_due<T>(queue: &VecDeque<T>) -> bool {
-    queue.len() > FEW && queue.capacity() - queue.len() < STEP
+    queue.len() > SMALL_LEN && queue.capacity() - queue.len() < STEP
 }
 
 #[cfg(test)]
@@ -23,7 +23,7 @@ mod tests {
         for element in 0..100_000 {
             let (due, before) = (is_due(&queue), queue.capacity());
             queue.push_back(element);
-            assert!(due || queue.capacity() == before || before <= FEW);
+            assert!(due || queue.capacity() == before || before <= SMALL_LEN);
             long += usize::from(due);
         }
         assert!(long < 2_000, "{long}");

@@ -142,10 +142,10 @@ mod tests {
     #[test]
     fn unhealthy_node_is_not_ready() {
         for (node, error) in [
-            (voter(|it| it.multiplier = 4), Overloaded),
-            (voter(|it| it.is_raft_stopped = true), RaftStopped),
+            (voter(|node| node.multiplier = 4), Overloaded),
+            (voter(|node| node.is_raft_stopped = true), RaftStopped),
             (
-                voter(|it| (it.minority, it.is_leader_alive) = (true, false)),
+                voter(|node| (node.minority, node.is_leader_alive) = (true, false)),
                 Minority,
             ),
         ] {
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn minority_is_healthy_with_a_leader_or_without_voters() {
-        let mut node = voter(|it| it.minority = true);
+        let mut node = voter(|node| node.minority = true);
         assert_eq!(node.check_health(), Ok(()));
         (node.readiness, node.is_leader_alive) = (None, false);
         assert_eq!(node.check_health(), Ok(()));
@@ -165,11 +165,14 @@ mod tests {
     #[test]
     fn healthy_node_is_not_ready_until_it_has_joined() {
         for (node, error) in [
-            (voter(|it| it.is_member = false), NotMember),
-            (voter(|it| it.sees_foreign_group = true), ForeignGroup),
-            (voter(|it| it.readiness = Some(Readiness::Joining)), Joining),
+            (voter(|node| node.is_member = false), NotMember),
+            (voter(|node| node.sees_foreign_group = true), ForeignGroup),
             (
-                voter(|it| (it.readiness, it.alive) = (Some(Readiness::Founding), 1)),
+                voter(|node| node.readiness = Some(Readiness::Joining)),
+                Joining,
+            ),
+            (
+                voter(|node| (node.readiness, node.alive) = (Some(Readiness::Founding), 1)),
                 NoPeers,
             ),
         ] {
@@ -180,7 +183,7 @@ mod tests {
 
     #[test]
     fn readiness_applies_the_requirements() {
-        let mut node = voter(|it| it.has_leader = false);
+        let mut node = voter(|node| node.has_leader = false);
         assert_eq!(node.check_ready(3, false), Ok(()));
         assert!(matches!(
             node.check_ready(4, false),

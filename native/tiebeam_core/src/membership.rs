@@ -126,9 +126,9 @@ enum Timer {
     /// Send the next table chunks.
     Tables,
     /// Send a hello to a node that has not replied.
-    Greet(NodeName),
+    Hello(NodeName),
     /// Retry a host check that timed out.
-    AskHost(NodeName),
+    CheckHost(NodeName),
     /// Drop a member that is dead or has left.
     Forget(NodeName),
 }
@@ -176,7 +176,7 @@ impl Membership {
     pub(crate) fn start(&mut self, now: Instant, ready: &mut Ready) {
         ready.notices.push(Notice::Up(self.me.member.clone()));
         for (name, _) in self.peers.iter() {
-            self.timers.set(Timer::Greet(name.clone()), now);
+            self.timers.set(Timer::Hello(name.clone()), now);
         }
         // A random offset desynchronizes nodes that start together.
         let stagger = self.random.below(self.timing.probe_interval.as_micros());
@@ -190,7 +190,7 @@ impl Membership {
         for _ in 0..MAX_DUE_PER_STEP {
             match self.timers.take_due(now) {
                 None => break,
-                Some(Timer::ProbeEnd(number)) => self.probe_ended(now, number, ready),
+                Some(Timer::ProbeEnd(number)) => self.on_probe_timeout(now, number, ready),
                 Some(Timer::Probe) => self.probe_next(now, ready),
                 Some(Timer::Indirect(number)) => self.probe_indirectly(now, number, ready),
                 Some(Timer::Nack(number)) => self.nack(now, number, ready),
@@ -201,8 +201,8 @@ impl Membership {
                 Some(Timer::Gossip) => self.gossip(now, ready),
                 Some(Timer::Sync) => self.sync(now, ready),
                 Some(Timer::Tables) => self.send_tables(now, ready),
-                Some(Timer::Greet(name)) => self.greet(now, name, ready),
-                Some(Timer::AskHost(name)) => self.ask_host_again(name, ready),
+                Some(Timer::Hello(name)) => self.on_hello_timer(now, name, ready),
+                Some(Timer::CheckHost(name)) => self.retry_host_check(name, ready),
                 Some(Timer::Forget(name)) => self.forget(&name, ready),
             }
         }
@@ -265,21 +265,21 @@ impl Membership {
     pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
         let me = &self.me.member.node;
         let before = self.peers.before(me);
-        let behind = self.peers.behind(me);
+        let successors = self.peers.after(me);
         before
             .filter_map(|(_, peer)| peer.member.as_ref())
             .chain(core::iter::once(&self.me.member))
-            .chain(behind.filter_map(|(_, peer)| peer.member.as_ref()))
+            .chain(successors.filter_map(|(_, peer)| peer.member.as_ref()))
     }
 
     /// Whether this mutation is active in a test.
-    fn is(&self, mutation: Mutation) -> bool {
+    fn has_mutation(&self, mutation: Mutation) -> bool {
         self.mutation == Some(mutation)
     }
 
-    /// Changes this node's health multiplier by `by`.
-    fn feel(&mut self, by: i32, ready: &mut Ready) {
-        if !self.is(Mutation::NoLocalHealth) && self.health.change(by) {
+    /// Changes this node's health multiplier by `delta`.
+    fn adjust_health(&mut self, delta: i32, ready: &mut Ready) {
+        if !self.has_mutation(Mutation::NoLocalHealth) && self.health.change(delta) {
             ready.notices.push(Notice::Health {
                 multiplier: self.health.multiplier(),
             });
@@ -294,29 +294,29 @@ impl Membership {
     }
 
     fn forget(&mut self, name: &NodeName, ready: &mut Ready) {
-        let Some((member, gone)) = self.peers.forget(name) else {
+        let Some((member, removed)) = self.peers.forget(name) else {
             return;
         };
         ready.notices.extend(member.map(Notice::Forgotten));
         self.probes.drop_member(name);
         self.timers.cancel(&Timer::Observe(name.clone()));
-        self.timers.cancel(&Timer::AskHost(name.clone()));
-        if gone {
-            self.timers.cancel(&Timer::Greet(name.clone()));
+        self.timers.cancel(&Timer::CheckHost(name.clone()));
+        if removed {
+            self.timers.cancel(&Timer::Hello(name.clone()));
         }
     }
 
     /// Drops one absent node if the table is full. Returns `false` if all are connected, members or
     /// seeds.
-    fn make_room(&mut self, ready: &mut Ready) -> bool {
+    fn ensure_capacity(&mut self, ready: &mut Ready) -> bool {
         if !self.peers.is_full() {
             return true;
         }
-        let away = self
+        let disconnected = self
             .peers
             .iter()
-            .find(|(_, peer)| peer.link.is_none() && !peer.seed && peer.here().is_none());
-        let Some(name) = away.map(|(name, _)| name.clone()) else {
+            .find(|(_, peer)| peer.link.is_none() && !peer.seed && peer.live_member().is_none());
+        let Some(name) = disconnected.map(|(name, _)| name.clone()) else {
             return false;
         };
         self.timers.cancel(&Timer::Forget(name.clone()));

@@ -74,7 +74,7 @@ pub(crate) enum Body {
     /// A chunk of the sender's table, carried in the message's updates and broadcasts.
     Table {
         /// Bitmask of the buckets to send in return.
-        wanted: u32,
+        requested: u32,
         /// Whether the receiver should send its broadcasts in return.
         broadcasts: bool,
     },
@@ -105,7 +105,7 @@ pub(crate) struct Held {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Metadata {
     /// Incarnation at which the member set the metadata. The highest wins.
-    pub(crate) told: u64,
+    pub(crate) version: u64,
     pub(crate) bytes: Arc<[u8]>,
 }
 
@@ -125,9 +125,9 @@ pub(crate) struct Update {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Claim {
     Alive,
-    /// The member failed a probe from `by`.
+    /// The member failed a probe from `reporter`.
     Suspect {
-        by: NodeName,
+        reporter: NodeName,
     },
     Dead,
     Left,

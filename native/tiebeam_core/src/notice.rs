@@ -135,7 +135,7 @@ impl fmt::Display for Why {
         match self {
             Self::Malformed(error) => write!(f, "malformed: {error}"),
             Self::MalformedEntry(error) => write!(f, "malformed: {error}"),
-            Self::MalformedPacket(why) => f.write_str(why),
+            Self::MalformedPacket(reason) => f.write_str(reason),
             Self::NotTheSender { claimed } => write!(f, "the message claims to be from {claimed}"),
             Self::NotConnected => {
                 write!(

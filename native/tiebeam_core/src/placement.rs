@@ -141,8 +141,8 @@ pub fn plan(
     nodes: &BTreeSet<NodeName>,
     me: &NodeName,
 ) -> Plan {
-    let alike = |node: &NodeName| (node.clone(), Participant::default());
-    let participants: BTreeMap<NodeName, Participant> = nodes.iter().map(alike).collect();
+    let with_defaults = |node: &NodeName| (node.clone(), Participant::default());
+    let participants: BTreeMap<NodeName, Participant> = nodes.iter().map(with_defaults).collect();
     let view = View {
         task,
         policy: &Policy::default(),

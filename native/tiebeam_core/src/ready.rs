@@ -63,15 +63,15 @@ impl Ready {
     }
 
     /// Appends the effects of later events in the same turn.
-    pub fn append(&mut self, mut later: Self) {
-        self.questions.append(&mut later.questions);
-        self.names.append(&mut later.names);
-        self.reports.append(&mut later.reports);
-        self.writes.append(&mut later.writes);
-        self.messages.append(&mut later.messages);
-        self.tasks.append(&mut later.tasks);
-        self.notices.append(&mut later.notices);
-        self.answers.append(&mut later.answers);
+    pub fn append(&mut self, mut other: Self) {
+        self.questions.append(&mut other.questions);
+        self.names.append(&mut other.names);
+        self.reports.append(&mut other.reports);
+        self.writes.append(&mut other.writes);
+        self.messages.append(&mut other.messages);
+        self.tasks.append(&mut other.tasks);
+        self.notices.append(&mut other.notices);
+        self.answers.append(&mut other.answers);
     }
 }
 

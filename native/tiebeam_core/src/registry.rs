@@ -84,13 +84,13 @@ use crate::time::{Duration, Instant};
 use crate::timers::Timers;
 
 use dispute::Dispute;
-use entry::Life;
+use entry::InstanceId;
 use exchange::Peer;
 use items::Items;
 use log::Log;
 use question::{CheckOrigin, LivenessQuery};
 use registrations::Registrations;
-use replica::{OWN, Replica, Shown, Slot};
+use replica::{LOCAL, Replica, Slot, Visibility};
 use standby::Waiting;
 
 pub use change::{Change, Departure, Gone, Loss};
@@ -110,18 +110,18 @@ pub(crate) use message::PREFIX;
 const ACKNOWLEDGE_AFTER: Duration = Duration::from_millis(100);
 
 /// How long an owner waits for an acknowledgement before it announces its head again. Doubles up to
-/// [`PATIENCE`].
-const REMIND_AFTER: Duration = Duration::from_millis(500);
+/// [`MAX_BACKOFF`].
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(500);
 
-/// Retry delay for requests for missing operations or ranges. Doubles up to [`PATIENCE`].
-const ASK_AFTER: Duration = Duration::from_millis(250);
+/// Retry delay for requests for missing operations or ranges. Doubles up to [`MAX_BACKOFF`].
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Base of the random backoff before a standby process reclaims its name. The upper bound doubles
-/// with each attempt, up to [`PATIENCE`].
+/// with each attempt, up to [`MAX_BACKOFF`].
 const PROMOTE_AFTER: Duration = Duration::from_millis(20);
 
 /// Maximum backoff between retries to a peer that is up but unresponsive.
-const PATIENCE: Duration = Duration::from_secs(8);
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
 
 /// The settings of a [`Registry`].
 #[derive(Debug, Clone)]
@@ -141,14 +141,14 @@ pub struct Config {
 #[derive(Debug)]
 pub struct Registry {
     me: NodeName,
-    life: Life,
+    instance_id: InstanceId,
     limits: Limits,
     /// Latest time seen.
     now: Instant,
     /// Hybrid logical clock: the highest timestamp of any local or received registration.
     clock: u64,
     /// Wall-clock time at [`Instant::ZERO`], in microseconds since the Unix epoch.
-    began: u64,
+    wall_clock_origin: u64,
     timers: Timers<Timer>,
     last_id: u64,
     random: Random,
@@ -160,10 +160,10 @@ pub struct Registry {
     flushed: u64,
     /// Approximate size of the unflushed operations.
     unflushed_bytes: usize,
-    /// Names and memberships that each process holds or awaits, by [index key](own::place_of).
+    /// Names and memberships that each process holds or awaits, by [index key](own::index_key).
     processes: BTreeSet<(u64, Key)>,
     /// Exited processes that still have entries.
-    ended: BTreeSet<Arc<[u8]>>,
+    exited: BTreeSet<Arc<[u8]>>,
     /// The number of entries in each scope.
     scopes: BTreeMap<Box<[u8]>, usize>,
     waiting: BTreeMap<Key, Waiting>,
@@ -173,10 +173,10 @@ pub struct Registry {
     deferred: BTreeSet<(Slot, Key)>,
     disputes: BTreeMap<u64, Dispute>,
     dispute_of: BTreeMap<Key, u64>,
-    questions: BTreeMap<u64, LivenessQuery>,
-    question_of: BTreeMap<Key, u64>,
+    queries: BTreeMap<u64, LivenessQuery>,
+    query_by_key: BTreeMap<Key, u64>,
     /// Total number of commands waiting on liveness queries.
-    asking: usize,
+    waiting_commands: usize,
     checks: BTreeMap<u64, CheckOrigin>,
 
     // Remote entries.
@@ -186,7 +186,7 @@ pub struct Registry {
     /// Replicas whose items are being shown or hidden.
     moving: BTreeSet<Slot>,
     /// Remaining items of retired replicas, which `names` still references.
-    remains: Vec<(Slot, Items)>,
+    retired: Vec<(Slot, Items)>,
 
     // Local and remote registrations, by name.
     names: Registrations,
@@ -195,10 +195,10 @@ pub struct Registry {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Acknowledge(NodeName),
-    Remind(NodeName),
-    Ask(NodeName),
+    Announce(NodeName),
+    Retry(NodeName),
     Forget(NodeName),
-    Question(u64),
+    Query(u64),
     Verdict(u64),
     Promote(Key),
 }
@@ -210,7 +210,7 @@ impl Registry {
         let seed = crate::hash::siphash(config.node.as_str().as_bytes()) ^ config.epoch;
         Self {
             me: config.node,
-            life: Life {
+            instance_id: InstanceId {
                 creation: config.creation,
                 epoch: config.epoch,
             },
@@ -221,7 +221,7 @@ impl Registry {
             },
             now: Instant::ZERO,
             clock: 0,
-            began: 0,
+            wall_clock_origin: 0,
             timers: Timers::new(),
             last_id: 0,
             random: Random::from_seed(seed),
@@ -230,22 +230,22 @@ impl Registry {
             flushed: 0,
             unflushed_bytes: 0,
             processes: BTreeSet::new(),
-            ended: BTreeSet::new(),
+            exited: BTreeSet::new(),
             scopes: BTreeMap::new(),
             waiting: BTreeMap::new(),
             contested: BTreeSet::new(),
             deferred: BTreeSet::new(),
             disputes: BTreeMap::new(),
             dispute_of: BTreeMap::new(),
-            questions: BTreeMap::new(),
-            question_of: BTreeMap::new(),
-            asking: 0,
+            queries: BTreeMap::new(),
+            query_by_key: BTreeMap::new(),
+            waiting_commands: 0,
             checks: BTreeMap::new(),
             peers: BTreeMap::new(),
             replicas: BTreeMap::new(),
-            last_slot: OWN.0,
+            last_slot: LOCAL.0,
             moving: BTreeSet::new(),
-            remains: Vec::new(),
+            retired: Vec::new(),
             names: Registrations::default(),
         }
     }
@@ -256,7 +256,7 @@ impl Registry {
     /// has seen no remote registrations stamps its own as the oldest. Drivers call this
     /// periodically to follow clock corrections. Existing registrations keep their timestamps.
     pub fn set_wall_clock(&mut self, now: Instant, micros: u64) {
-        self.began = micros
+        self.wall_clock_origin = micros
             .saturating_sub(now.as_micros())
             .min(message::MAX_NUMBER / 2);
     }
@@ -264,7 +264,7 @@ impl Registry {
     /// Returns the timestamp for a new registration: local time, but later than any timestamp seen.
     /// Clamping keeps it below [`message::MAX_NUMBER`], above which peers reject it.
     fn tick(&mut self) -> u64 {
-        let time = self.began + self.now.as_micros().min(message::MAX_NUMBER / 4);
+        let time = self.wall_clock_origin + self.now.as_micros().min(message::MAX_NUMBER / 4);
         self.clock = time.max(self.clock + 1);
         self.clock
     }
@@ -314,10 +314,10 @@ impl Registry {
     ) {
         self.now = self.now.max(now);
         ready.with(|ready| match message::decode(bytes) {
-            Ok(message) => self.hear(from, message, ready),
-            Err(why) => ready.notices.push(Notice::Ignored {
+            Ok(message) => self.handle_message(from, message, ready),
+            Err(reason) => ready.notices.push(Notice::Ignored {
                 from: from.clone(),
-                why: Why::MalformedEntry(why),
+                why: Why::MalformedEntry(reason),
             }),
         });
     }
@@ -337,7 +337,7 @@ impl Registry {
     /// Reports that a local process exited. Has no effect if the process has no entries.
     pub fn exited(&mut self, now: Instant, pid: &Arc<[u8]>, ready: &mut impl Outputs) {
         self.now = self.now.max(now);
-        ready.with(|ready| self.process_ended(pid, ready));
+        ready.with(|ready| self.on_process_exit(pid, ready));
     }
 
     /// Handles the reply to [`Question::Check`](crate::Question::Check).
@@ -359,7 +359,7 @@ impl Registry {
             while let Some(timer) = self.timers.take_due(self.now) {
                 self.due(timer, ready);
             }
-            self.bury(ready);
+            self.purge_exited(ready);
             self.sweep(ready);
             self.flush(ready);
         });
@@ -368,10 +368,10 @@ impl Registry {
     fn due(&mut self, timer: Timer, ready: &mut Ready) {
         match timer {
             Timer::Acknowledge(node) => self.acknowledge(&node, ready),
-            Timer::Remind(node) => self.remind(&node, ready),
-            Timer::Ask(node) => self.ask_again(&node, ready),
+            Timer::Announce(node) => self.announce_head(&node, ready),
+            Timer::Retry(node) => self.retry_request(&node, ready),
             Timer::Forget(node) => self.forget(&node),
-            Timer::Question(id) => self.answer_question(id, ready),
+            Timer::Query(id) => self.complete_query(id, ready),
             Timer::Verdict(id) => self.verdict(id, Keep::Older, ready),
             Timer::Promote(key) => self.promote_now(&key, ready),
         }
@@ -381,9 +381,9 @@ impl Registry {
     /// sweep is pending.
     pub fn deadline(&self) -> Option<Instant> {
         let busy = self.flushed < self.log.head()
-            || !self.ended.is_empty()
+            || !self.exited.is_empty()
             || !self.moving.is_empty()
-            || !self.remains.is_empty();
+            || !self.retired.is_empty();
         if busy {
             return Some(self.now);
         }
@@ -392,24 +392,24 @@ impl Registry {
 
     /// Whether the next step may take much longer than others.
     pub(crate) fn is_long(&self) -> bool {
-        self.log.grows()
+        self.log.may_reallocate()
     }
 
     /// Whether the replicas of all live peers have caught up, and no flush or table update is
     /// pending.
     pub fn is_quiet(&self) -> bool {
-        let behind = self.peers.values().filter(|peer| peer.up).any(|peer| {
+        let lagging = self.peers.values().filter(|peer| peer.up).any(|peer| {
             peer.slot
                 .and_then(|slot| self.replicas.get(&slot))
-                .is_none_or(|replica| !replica.caught_up() || replica.shown != Shown::Yes)
+                .is_none_or(|replica| !replica.caught_up() || replica.visibility != Visibility::Yes)
         });
         let busy =
-            self.flushed < self.log.head() || !self.ended.is_empty() || !self.moving.is_empty();
-        !behind
+            self.flushed < self.log.head() || !self.exited.is_empty() || !self.moving.is_empty();
+        !lagging
             && !busy
             && self.deferred.is_empty()
-            && self.remains.is_empty()
-            && self.questions.is_empty()
+            && self.retired.is_empty()
+            && self.queries.is_empty()
     }
 
     /// Panics if an invariant is violated. The cost grows with the table size.
@@ -428,7 +428,7 @@ impl Registry {
             let known = self.items.get(key).is_some() || self.waiting.contains_key(key);
             assert!(known, "{key:?} of a process is nowhere");
         }
-        assert_eq!(self.questions.len(), self.question_of.len());
+        assert_eq!(self.queries.len(), self.query_by_key.len());
         assert_eq!(self.disputes.len(), self.dispute_of.len());
         self.timers.check();
     }

@@ -8,14 +8,14 @@ use crate::time::Instant;
 #[derive(Debug)]
 pub(crate) struct Timers<K> {
     at: BTreeMap<K, Instant>,
-    order: BTreeSet<(Instant, K)>,
+    by_deadline: BTreeSet<(Instant, K)>,
 }
 
 impl<K: Ord + Clone> Timers<K> {
     pub(crate) const fn new() -> Self {
         Self {
             at: BTreeMap::new(),
-            order: BTreeSet::new(),
+            by_deadline: BTreeSet::new(),
         }
     }
 
@@ -23,11 +23,11 @@ impl<K: Ord + Clone> Timers<K> {
     pub(crate) fn set(&mut self, key: K, at: Instant) {
         self.cancel(&key);
         self.at.insert(key.clone(), at);
-        self.order.insert((at, key));
+        self.by_deadline.insert((at, key));
     }
 
     /// Sets the deadline of `key`, unless it already has an earlier one.
-    pub(crate) fn hasten(&mut self, key: K, at: Instant) {
+    pub(crate) fn set_if_earlier(&mut self, key: K, at: Instant) {
         if self.at.get(&key).is_none_or(|&due| at < due) {
             self.set(key, at);
         }
@@ -35,7 +35,7 @@ impl<K: Ord + Clone> Timers<K> {
 
     pub(crate) fn cancel(&mut self, key: &K) {
         if let Some(at) = self.at.remove(key) {
-            self.order.remove(&(at, key.clone()));
+            self.by_deadline.remove(&(at, key.clone()));
         }
     }
 
@@ -51,7 +51,7 @@ impl<K: Ord + Clone> Timers<K> {
 
     pub(crate) fn clear(&mut self) {
         self.at.clear();
-        self.order.clear();
+        self.by_deadline.clear();
     }
 
     /// Pops the earliest key that is due at `now`.
@@ -59,19 +59,23 @@ impl<K: Ord + Clone> Timers<K> {
         if self.next()? > now {
             return None;
         }
-        let (_, key) = self.order.pop_first()?;
+        let (_, key) = self.by_deadline.pop_first()?;
         self.at.remove(&key);
         Some(key)
     }
 
     /// The earliest deadline.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.order.first().map(|&(at, _)| at)
+        self.by_deadline.first().map(|&(at, _)| at)
     }
 
     #[cfg(any(test, debug_assertions))]
     pub(crate) fn check(&self) {
-        assert_eq!(self.at.len(), self.order.len(), "a key has two deadlines");
+        assert_eq!(
+            self.at.len(),
+            self.by_deadline.len(),
+            "a key has two deadlines"
+        );
     }
 }
 
@@ -97,10 +101,10 @@ mod tests {
     #[test]
     fn hasten_never_delays() {
         let mut timers = Timers::new();
-        timers.hasten('a', at(5));
-        timers.hasten('a', at(9));
+        timers.set_if_earlier('a', at(5));
+        timers.set_if_earlier('a', at(9));
         assert_eq!(timers.next(), Some(at(5)));
-        timers.hasten('a', at(2));
+        timers.set_if_earlier('a', at(2));
         assert_eq!(timers.next(), Some(at(2)));
     }
 
@@ -111,7 +115,8 @@ mod tests {
             timers.set(key, at(millis));
         }
         timers.cancel(&'x');
-        let order: std::vec::Vec<char> = core::iter::from_fn(|| timers.take_due(at(2))).collect();
-        assert_eq!(order, ['c', 'a', 'b']);
+        let by_deadline: std::vec::Vec<char> =
+            core::iter::from_fn(|| timers.take_due(at(2))).collect();
+        assert_eq!(by_deadline, ['c', 'a', 'b']);
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    pub(super) fn of(ready: &Ready) -> Self {
+    pub(super) fn from_ready(ready: &Ready) -> Self {
         Self {
             notices: ready.notices.len(),
             reports: ready.reports.len(),
@@ -189,8 +189,8 @@ impl ActivityLog {
         }
         let since = *quorum.degraded.get_or_insert(now);
         // A node that starts from its disk has neither, until it has connected.
-        let certain = quorum.had_leader && !quorum.has_leader && !has_majority;
-        if !quorum.lost && (certain || now.since(since) >= QUORUM_DELAY) {
+        let confirmed = quorum.had_leader && !quorum.has_leader && !has_majority;
+        if !quorum.lost && (confirmed || now.since(since) >= QUORUM_DELAY) {
             quorum.lost = true;
             let lost = Activity::QuorumLost { alive, voters };
             self.output.push(now, lost);

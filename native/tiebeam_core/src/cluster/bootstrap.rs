@@ -71,7 +71,7 @@ pub(super) struct Bootstrap {
     /// The wait for discovery.
     search: Option<Wait>,
     /// At most [`MAX_PEERS`] discovered nodes.
-    found: BTreeSet<NodeName>,
+    discovered: BTreeSet<NodeName>,
     /// At most [`MAX_PEERS`] nodes that do not run Tiebeam, until their next connection.
     not_running: BTreeSet<NodeName>,
     waits: BTreeMap<NodeName, Wait>,
@@ -92,9 +92,9 @@ struct Wait {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
-    Brief,
+    Recent,
     Delayed,
-    Over,
+    TimedOut,
 }
 
 impl Wait {
@@ -102,12 +102,12 @@ impl Wait {
         Self {
             since,
             introduced: None,
-            logged: Progress::Brief,
+            logged: Progress::Recent,
         }
     }
 
     /// When the wait ends, unless a reply ends it sooner.
-    fn end(&self) -> Instant {
+    fn expires_at(&self) -> Instant {
         match self.introduced {
             Some(at) => at + ANNOUNCE_TIMEOUT,
             None => self.since + TIMEOUT,
@@ -115,17 +115,17 @@ impl Wait {
     }
 
     fn deadline(&self, now: Instant) -> Option<Instant> {
-        let times = [self.since + LOG_AFTER, self.end()];
+        let times = [self.since + LOG_AFTER, self.expires_at()];
         times.into_iter().filter(|at| *at > now).min()
     }
 
     /// Returns the progress of the wait if it has to be logged.
-    fn news(&mut self, now: Instant) -> Option<Progress> {
+    fn poll_progress(&mut self, now: Instant) -> Option<Progress> {
         let progress = match now.since(self.since) {
             _ if self.introduced.is_some() => return None,
-            waited if waited >= TIMEOUT => Progress::Over,
+            waited if waited >= TIMEOUT => Progress::TimedOut,
             waited if waited >= LOG_AFTER => Progress::Delayed,
-            _ => Progress::Brief,
+            _ => Progress::Recent,
         };
         (core::mem::replace(&mut self.logged, progress) != progress).then_some(progress)
     }
@@ -148,7 +148,7 @@ impl Bootstrap {
 
     /// Whether `node` is a seed or was discovered.
     fn is_configured(&self, node: &NodeName, membership: &Membership) -> bool {
-        self.found.contains(node) || membership.is_seed(node)
+        self.discovered.contains(node) || membership.is_seed(node)
     }
 
     /// Schedules a check at `at`, unless one is due sooner.
@@ -157,14 +157,17 @@ impl Bootstrap {
     }
 
     /// Returns the log messages for the waits that have become long or timed out.
-    fn news(&mut self, now: Instant) -> impl Iterator<Item = Diagnostic> + use<> {
-        let search = self.search.as_mut().and_then(|wait| wait.news(now));
-        let (mut delayed, mut over) = (Vec::new(), Vec::new());
+    fn poll_progress(&mut self, now: Instant) -> impl Iterator<Item = Diagnostic> + use<> {
+        let search = self
+            .search
+            .as_mut()
+            .and_then(|wait| wait.poll_progress(now));
+        let (mut delayed, mut timed_out) = (Vec::new(), Vec::new());
         for (node, wait) in &mut self.waits {
-            match wait.news(now) {
+            match wait.poll_progress(now) {
                 Some(Progress::Delayed) => delayed.push(node.clone()),
-                Some(Progress::Over) => over.push(node.clone()),
-                Some(Progress::Brief) | None => {}
+                Some(Progress::TimedOut) => timed_out.push(node.clone()),
+                Some(Progress::Recent) | None => {}
             }
         }
         let discovery = search == Some(Progress::Delayed);
@@ -173,12 +176,13 @@ impl Bootstrap {
             discovery,
             timeout: TIMEOUT,
         });
-        let discovery = search == Some(Progress::Over);
-        let over = (discovery || !over.is_empty()).then_some(Diagnostic::BootstrapTimedOut {
-            nodes: over,
-            discovery,
-        });
-        delayed.into_iter().chain(over)
+        let discovery = search == Some(Progress::TimedOut);
+        let timed_out =
+            (discovery || !timed_out.is_empty()).then_some(Diagnostic::BootstrapTimedOut {
+                nodes: timed_out,
+                discovery,
+            });
+        delayed.into_iter().chain(timed_out)
     }
 }
 
@@ -208,7 +212,7 @@ impl Cluster {
             Contact::Searching(true) => drop(bootstrap.search.get_or_insert(Wait::new(now))),
             Contact::Searching(false) => bootstrap.search = None,
             Contact::Found(node) if node == self.membership.me().node => {}
-            Contact::Found(node) => insert(&mut bootstrap.found, node),
+            Contact::Found(node) => insert(&mut bootstrap.discovered, node),
             // The failed attempt may be older than a connection.
             Contact::NotRunning(node) if self.membership.is_connected(&node) => {}
             Contact::NotRunning(node) => insert(&mut bootstrap.not_running, node),
@@ -255,11 +259,11 @@ impl Cluster {
             return;
         }
         let mut nodes: BTreeMap<&NodeName, Reach> = self.membership.reach().collect();
-        for node in &bootstrap.found {
+        for node in &bootstrap.discovered {
             nodes.entry(node).or_insert(Reach::Unconnected);
         }
         let many = nodes.len() > FEW_PEERS;
-        let searching = bootstrap.search.is_some_and(|wait| now < wait.end());
+        let searching = bootstrap.search.is_some_and(|wait| now < wait.expires_at());
         let mut hold = match (searching, bootstrap.started) {
             (true, _) => Hold::All,
             (false, false) => Hold::Local,
@@ -276,7 +280,7 @@ impl Cluster {
             let mut wait = bootstrap.waits.remove(node).unwrap_or(Wait::new(now));
             wait.introduced =
                 (missing == Missing::Announcement).then(|| wait.introduced.unwrap_or(now));
-            if now < wait.end() {
+            if now < wait.expires_at() {
                 let shared = configured && missing != Missing::Contacts;
                 hold = hold.max(if shared { Hold::All } else { Hold::Local });
                 if many && now < wait.since + PROBE_DELAY {
@@ -315,7 +319,7 @@ impl Cluster {
             self.membership.ping(now, node, &mut self.ready);
         }
         group.hold_bootstrap(now, hold);
-        for diagnostic in bootstrap.news(now) {
+        for diagnostic in bootstrap.poll_progress(now) {
             self.log(diagnostic);
         }
     }
@@ -340,13 +344,13 @@ fn missing(
     not_running: bool,
 ) -> Option<Missing> {
     match (group.announced(node), reach) {
-        (Announced::Yes, _) | (_, Reach::Gone) => None,
+        (Announced::Yes, _) | (_, Reach::Absent) => None,
         (Announced::Waiting, _) => Some(Missing::Contacts),
         // It may have stalled between its hello and its announcement.
         (Announced::No, Reach::Introduced) => Some(Missing::Reply),
         (Announced::No, Reach::Acked) => Some(Missing::Announcement),
         // A hidden node that runs Tiebeam sends the first hello.
-        (Announced::No, Reach::Visitor) => configured.then_some(Missing::Announcement),
+        (Announced::No, Reach::Client) => configured.then_some(Missing::Announcement),
         (Announced::No, Reach::Unconnected | Reach::Silent) => {
             (!not_running).then_some(Missing::Reply)
         }

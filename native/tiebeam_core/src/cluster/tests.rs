@@ -47,15 +47,15 @@ fn register(name: &str, pid: &str) -> Event {
 
 /// Relays messages between `a` and `b`, waking both, until they are idle. Returns their remaining
 /// effects.
-fn talk(a: &mut Cluster, b: &mut Cluster, millis: u64, first: Ready) -> [Ready; 2] {
+fn exchange(a: &mut Cluster, b: &mut Cluster, millis: u64, first: Ready) -> [Ready; 2] {
     let (node_a, node_b) = (a.view().me().node.clone(), b.view().me().node.clone());
     let mut all = [first, Ready::default()];
     for _ in 0..20 {
-        for (here, there, from) in [(0, 1, &node_a), (1, 0, &node_b)] {
-            for (_, bytes) in core::mem::take(&mut all[here].messages) {
+        for (local, remote, from) in [(0, 1, &node_a), (1, 0, &node_b)] {
+            for (_, bytes) in core::mem::take(&mut all[local].messages) {
                 let from = from.clone();
-                let receiver = if there == 1 { &mut *b } else { &mut *a };
-                all[there].append(step(receiver, millis, Event::Received { from, bytes }));
+                let receiver = if remote == 1 { &mut *b } else { &mut *a };
+                all[remote].append(step(receiver, millis, Event::Received { from, bytes }));
             }
         }
         all[0].append(step(a, millis, Event::Woke));
@@ -64,7 +64,7 @@ fn talk(a: &mut Cluster, b: &mut Cluster, millis: u64, first: Ready) -> [Ready; 
     all
 }
 
-fn meet(a: &mut Cluster, b: &mut Cluster) -> [Ready; 2] {
+fn connect(a: &mut Cluster, b: &mut Cluster) -> [Ready; 2] {
     let (to_a, to_b) = (a.view().me().node.clone(), b.view().me().node.clone());
     let first = step(
         a,
@@ -74,7 +74,7 @@ fn meet(a: &mut Cluster, b: &mut Cluster) -> [Ready; 2] {
             visible: true,
         },
     );
-    let mut more = step(
+    let mut output = step(
         b,
         5,
         Event::Connected {
@@ -82,8 +82,8 @@ fn meet(a: &mut Cluster, b: &mut Cluster) -> [Ready; 2] {
             visible: true,
         },
     );
-    let [rest_b, rest_a] = talk(b, a, 5, core::mem::take(&mut more));
-    let [mut all_a, mut all_b] = talk(a, b, 5, first);
+    let [rest_b, rest_a] = exchange(b, a, 5, core::mem::take(&mut output));
+    let [mut all_a, mut all_b] = exchange(a, b, 5, first);
     all_a.append(rest_a);
     all_b.append(rest_b);
     [all_a, all_b]
@@ -96,7 +96,7 @@ fn many_names_of_a_departed_node_go_in_a_step_of_their_own() {
     for number in 0..=super::FEW_ENTRIES {
         step(&mut a, 1, register(&format!("{number}"), "p1"));
     }
-    meet(&mut a, &mut b);
+    connect(&mut a, &mut b);
     let names = b.view().entries().count();
     assert!(names > super::FEW_ENTRIES && !b.is_long());
 
@@ -106,15 +106,15 @@ fn many_names_of_a_departed_node_go_in_a_step_of_their_own() {
     };
     for (_, bytes) in step(&mut a, 7, leave).messages {
         let from = name("a@h");
-        let told = step(&mut b, 7, Event::Received { from, bytes });
-        assert!(told.names.is_empty());
+        let notified = step(&mut b, 7, Event::Received { from, bytes });
+        assert!(notified.names.is_empty());
     }
     assert!(b.is_long());
     assert_eq!(b.deadline(), Some(Instant::from_millis(7)));
-    let told = step(&mut b, 7, Event::Woke);
+    let notified = step(&mut b, 7, Event::Woke);
     assert!(
-        matches!(&told.names[..], [Change::Purged { keys, .. }] if keys.len() == names),
-        "{told:?}"
+        matches!(&notified.names[..], [Change::Purged { keys, .. }] if keys.len() == names),
+        "{notified:?}"
     );
     assert!(!b.is_long());
 }
@@ -122,18 +122,18 @@ fn many_names_of_a_departed_node_go_in_a_step_of_their_own() {
 #[test]
 fn a_name_reaches_the_other_members_and_goes_with_its_node() {
     let (mut a, mut b) = (cluster("a@h", Kind::Rust), cluster("b@h", Kind::Beam));
-    let mine = step(&mut a, 1, register("before", "p1"));
-    assert!(matches!(&mine.names[..], [Change::Registered(_)]));
-    let answer = Answer::Registry(registry::Answer::Done);
-    assert_eq!(mine.answers, [(CallId(1), answer)]);
+    let local = step(&mut a, 1, register("before", "p1"));
+    assert!(matches!(&local.names[..], [Change::Registered(_)]));
+    let reply = Answer::Registry(registry::Answer::Done);
+    assert_eq!(local.answers, [(CallId(1), reply)]);
 
-    let [_, seen] = meet(&mut a, &mut b);
+    let [_, seen] = connect(&mut a, &mut b);
     assert!(
         matches!(&seen.names[..], [Change::Registered(entry)] if entry.key.name() == b"before" && entry.node == name("a@h")),
         "{seen:?}"
     );
     let first = step(&mut a, 6, register("after", "p2"));
-    let [_, seen] = talk(&mut a, &mut b, 6, first);
+    let [_, seen] = exchange(&mut a, &mut b, 6, first);
     assert!(matches!(&seen.names[..], [Change::Registered(entry)] if entry.key.name() == b"after"));
     assert_eq!(b.view().entries().count(), 2);
 
@@ -144,7 +144,7 @@ fn a_name_reaches_the_other_members_and_goes_with_its_node() {
             pid: b"p2"[..].into(),
         },
     );
-    let [_, seen] = talk(&mut a, &mut b, 7, first);
+    let [_, seen] = exchange(&mut a, &mut b, 7, first);
     assert!(matches!(&seen.names[..], [Change::Unregistered { .. }]));
 
     let leave = Event::Asked {
@@ -152,7 +152,7 @@ fn a_name_reaches_the_other_members_and_goes_with_its_node() {
         command: Command::Leave,
     };
     let first = step(&mut a, 8, leave);
-    let [_, seen] = talk(&mut a, &mut b, 8, first);
+    let [_, seen] = exchange(&mut a, &mut b, 8, first);
     assert!(matches!(
         &seen.names[..],
         [Change::Purged { node, creation: 1, departure: Departure::Left, .. }] if *node == name("a@h")
@@ -185,7 +185,7 @@ fn bytes_that_are_no_message_of_the_registry_are_ignored_with_the_reason() {
 /// Members on a virtual clock. They connect on demand unless partitioned.
 struct Net {
     now: u64,
-    order: u64,
+    sequence: u64,
     clusters: BTreeMap<NodeName, Cluster>,
     links: BTreeMap<(NodeName, NodeName), u64>,
     cut: BTreeSet<(NodeName, NodeName)>,
@@ -195,7 +195,7 @@ struct Net {
     /// The Raft voters. They persist nothing.
     voters: Vec<NodeName>,
     /// Raft reports from all nodes, in order.
-    said: Vec<(NodeName, group::Report)>,
+    reports: Vec<(NodeName, group::Report)>,
 }
 
 fn pair(a: &NodeName, b: &NodeName) -> (NodeName, NodeName) {
@@ -210,7 +210,7 @@ impl Net {
     fn with_voters(voters: Vec<NodeName>) -> Self {
         let mut net = Self {
             now: 0,
-            order: 0,
+            sequence: 0,
             clusters: BTreeMap::new(),
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -218,7 +218,7 @@ impl Net {
             tables: BTreeMap::new(),
             losses: Vec::new(),
             voters,
-            said: Vec::new(),
+            reports: Vec::new(),
         };
         (0..3).for_each(|number| net.start(number, 1));
         net.run(10_000);
@@ -242,19 +242,21 @@ impl Net {
         self.tables.insert(node.clone(), BTreeMap::new());
         self.clusters
             .insert(node.clone(), Cluster::new(config).unwrap());
-        self.later(0, &node, None, Event::Woke);
+        self.schedule(0, &node, None, Event::Woke);
     }
 
-    fn later(&mut self, micros: u64, node: &NodeName, link: Option<u64>, event: Event) {
-        self.order += 1;
-        self.queue
-            .insert((self.now + micros, self.order), (node.clone(), link, event));
+    fn schedule(&mut self, micros: u64, node: &NodeName, link: Option<u64>, event: Event) {
+        self.sequence += 1;
+        self.queue.insert(
+            (self.now + micros, self.sequence),
+            (node.clone(), link, event),
+        );
     }
 
     fn disconnect(&mut self, a: &NodeName, b: &NodeName) {
         if self.links.remove(&pair(a, b)).is_some() {
-            self.later(0, a, None, Event::Disconnected { from: b.clone() });
-            self.later(0, b, None, Event::Disconnected { from: a.clone() });
+            self.schedule(0, a, None, Event::Disconnected { from: b.clone() });
+            self.schedule(0, b, None, Event::Disconnected { from: a.clone() });
         }
     }
 
@@ -288,11 +290,11 @@ impl Net {
             }
         }
         let reports = ready.reports.into_iter();
-        self.said
+        self.reports
             .extend(reports.map(|report| (node.clone(), report)));
         for disk in ready.writes {
             let token = disk.write.token;
-            self.later(0, node, None, Event::Persisted { token });
+            self.schedule(0, node, None, Event::Persisted { token });
         }
         for (to, bytes) in ready.messages {
             self.send(node, &to, bytes);
@@ -311,13 +313,13 @@ impl Net {
         }
         if let Some(&link) = self.links.get(&key) {
             let from = from.clone();
-            return self.later(500, to, Some(link), Event::Received { from, bytes });
+            return self.schedule(500, to, Some(link), Event::Received { from, bytes });
         }
-        self.order += 1;
-        self.links.insert(key, self.order);
-        for (here, there) in [(from, to), (to, from)] {
-            let to = there.clone();
-            self.later(500, here, None, Event::Connected { to, visible: true });
+        self.sequence += 1;
+        self.links.insert(key, self.sequence);
+        for (local, remote) in [(from, to), (to, from)] {
+            let to = remote.clone();
+            self.schedule(500, local, None, Event::Connected { to, visible: true });
         }
     }
 
@@ -355,8 +357,11 @@ impl Net {
         self.now = end;
     }
 
-    fn register(&mut self, node: &str, what: &str) {
-        self.step(&name(node), register(what, &format!("{node}/{what}")));
+    fn register(&mut self, node: &str, description: &str) {
+        self.step(
+            &name(node),
+            register(description, &format!("{node}/{description}")),
+        );
     }
 }
 
@@ -389,9 +394,9 @@ fn after_a_split_every_name_has_one_process_and_none_is_missing() {
     let expected = &net.tables[&nodes[0]];
     assert_eq!(expected.len() as u64, 3 * NAMES + 1);
     assert!(net.tables.values().all(|table| table == expected));
-    let told: BTreeSet<_> = net.losses.iter().map(|(_, key)| key.clone()).collect();
+    let notified: BTreeSet<_> = net.losses.iter().map(|(_, key)| key.clone()).collect();
     assert_eq!(
-        (told.len(), net.losses.len()),
+        (notified.len(), net.losses.len()),
         (NAMES as usize, NAMES as usize),
         "every loser is told once"
     );
@@ -406,11 +411,11 @@ fn after_a_split_every_name_has_one_process_and_none_is_missing() {
     net.register("n2@h", "again");
     net.run(60_000);
     let expected = &net.tables[&nodes[0]];
-    let of_the_crashed: Vec<_> = expected
+    let crashed_entries: Vec<_> = expected
         .iter()
         .filter(|(_, pid)| pid.starts_with(b"n2@h"))
         .collect();
-    assert_eq!(of_the_crashed.len(), 1, "{of_the_crashed:?}");
+    assert_eq!(crashed_entries.len(), 1, "{crashed_entries:?}");
     assert!(net.tables.values().all(|table| table == expected));
 }
 
@@ -420,9 +425,9 @@ fn after_a_split_every_name_has_one_process_and_none_is_missing() {
 fn a_leader_that_leaves_the_cluster_hands_over() {
     let voters: Vec<NodeName> = (0..3).map(|number| name(&format!("n{number}@h"))).collect();
     let mut net = Net::with_voters(voters);
-    let leads = |net: &Net| {
+    let leader_of = |net: &Net| {
         let lease = net
-            .said
+            .reports
             .iter()
             .rev()
             .find_map(|(node, output)| match output {
@@ -433,7 +438,7 @@ fn a_leader_that_leaves_the_cluster_hands_over() {
             });
         lease.expect("there is a leader")
     };
-    let before = leads(&net);
+    let before = leader_of(&net);
     let leave = Event::Asked {
         call: CallId(1),
         command: Command::Leave,
@@ -441,7 +446,7 @@ fn a_leader_that_leaves_the_cluster_hands_over() {
     net.step(&before, leave);
     net.run(150);
     let left = group::Report::Stopped(group::Stopped::Left);
-    assert!(net.said.contains(&(before.clone(), left)));
+    assert!(net.reports.contains(&(before.clone(), left)));
     net.run(50);
-    assert_ne!(leads(&net), before);
+    assert_ne!(leader_of(&net), before);
 }

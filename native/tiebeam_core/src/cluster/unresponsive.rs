@@ -57,7 +57,7 @@ impl Unresponsive {
     }
 
     /// Whether the entries of this instance of a node must stay out of the registry.
-    pub(super) fn hides(&self, node: &NodeName, creation: u32) -> bool {
+    pub(super) fn is_hidden(&self, node: &NodeName, creation: u32) -> bool {
         let entry = self.nodes.get(node);
         entry.is_some_and(|entry| entry.hidden && entry.creation == creation)
     }
@@ -118,7 +118,7 @@ impl Cluster {
             self.unresponsive.forget(node);
         } else if entry.session_expired {
             let at = now + RETURN_DELAY;
-            self.unresponsive.timers.hasten(node.clone(), at);
+            self.unresponsive.timers.set_if_earlier(node.clone(), at);
         } else {
             self.show(now, node);
         }
@@ -145,7 +145,7 @@ impl Cluster {
         } else if !entry.hidden {
             self.membership.ping(now, node, &mut self.ready);
             let at = now + PROBE_TIMEOUT;
-            self.unresponsive.timers.hasten(node.clone(), at);
+            self.unresponsive.timers.set_if_earlier(node.clone(), at);
         }
     }
 
@@ -166,7 +166,7 @@ impl Cluster {
     fn show(&mut self, now: Instant, node: &NodeName) {
         self.unresponsive.forget(node);
         if let Some(creation) = self.membership.peer_member(node).map(|peer| peer.creation) {
-            self.bury(now);
+            self.purge_departed(now);
             self.registry.up(now, node, creation, &mut self.ready);
             self.log(Diagnostic::Responsive(node.clone()));
         }

@@ -54,9 +54,9 @@ impl<S: Clone + Ord> Inbox<S> {
         let oldest = oldest.max(copy.saturating_sub(MAX_KEPT));
         if oldest > known.oldest {
             known.oldest = oldest;
-            let later = known.handled.split_off(&oldest);
+            let newer = known.handled.split_off(&oldest);
             self.handled -= known.handled.len();
-            known.handled = later;
+            known.handled = newer;
         }
         let new = copy >= known.oldest && !known.handled.contains(&copy);
         self.shrink();

@@ -14,23 +14,23 @@ const MAX_BLOCKING_FAILURES: u32 = 3;
 
 /// The copies to one name that later copies must not overtake.
 #[derive(Debug)]
-pub(super) struct Order<R> {
+pub(super) struct Sequencer<R> {
     /// The process that has all copies in `in_flight`.
     receiver: R,
     in_flight: BTreeSet<u64>,
     /// Copies that wait for a retry.
     retrying: BTreeSet<u64>,
     /// When the name was first seen with another process.
-    moved: Option<Instant>,
+    moved_at: Option<Instant>,
 }
 
-impl<R: Clone + Eq> Order<R> {
+impl<R: Clone + Eq> Sequencer<R> {
     pub(super) const fn new(receiver: R) -> Self {
         Self {
             receiver,
             in_flight: BTreeSet::new(),
             retrying: BTreeSet::new(),
-            moved: None,
+            moved_at: None,
         }
     }
 
@@ -48,15 +48,15 @@ impl<R: Clone + Eq> Order<R> {
     }
 
     /// Notes the current holder of the name. Returns when to stop waiting for the previous one.
-    pub(super) fn found(&mut self, now: Instant, holder: &R) -> Option<Instant> {
-        let moved = self.awaits_other_than(holder);
-        self.moved = moved.then(|| self.moved.unwrap_or(now));
-        self.moved.map(|since| since + REPLY_TIMEOUT)
+    pub(super) fn set_holder(&mut self, now: Instant, holder: &R) -> Option<Instant> {
+        let moved_at = self.awaits_other_than(holder);
+        self.moved_at = moved_at.then(|| self.moved_at.unwrap_or(now));
+        self.moved_at.map(|since| since + REPLY_TIMEOUT)
     }
 
     /// Stops waiting for the previous holder. Returns its unacknowledged copies.
     pub(super) fn recall(&mut self) -> BTreeSet<u64> {
-        self.moved = None;
+        self.moved_at = None;
         core::mem::take(&mut self.in_flight)
     }
 
@@ -66,9 +66,9 @@ impl<R: Clone + Eq> Order<R> {
     }
 
     /// Whether an earlier copy is unacknowledged. If so, a failure is not attributed to `copy`.
-    pub(super) fn has_earlier(&self, copy: u64) -> bool {
-        let earlier = |copies: &BTreeSet<u64>| copies.range(..copy).next().is_some();
-        earlier(&self.in_flight) || earlier(&self.retrying)
+    pub(super) fn has_predecessor(&self, copy: u64) -> bool {
+        let has_predecessor = |copies: &BTreeSet<u64>| copies.range(..copy).next().is_some();
+        has_predecessor(&self.in_flight) || has_predecessor(&self.retrying)
     }
 
     /// Notes that `copy` has now failed `failures` times.

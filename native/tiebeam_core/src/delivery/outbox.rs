@@ -3,7 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::order::Order;
+use super::order::Sequencer;
 use crate::time::{Duration, Instant};
 
 /// Maximum number of retained copies, and maximum span of their sequence numbers within a series.
@@ -15,12 +15,12 @@ pub const MAX_KEPT_BYTES: usize = 64 * 1024 * 1024;
 
 /// Initial and maximum backoff between receiver lookups. A restarting process regains its name
 /// quickly.
-const SEARCH: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const LOOKUP_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 /// Initial and maximum backoff after a failed call. If the message crashes its receiver, retries
 /// must stay within the supervisor's restart intensity: it gives up after four exits in five
 /// seconds.
-const REPEAT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// Maximum number of copies processed per step, which keeps it well under a millisecond. The rest
 /// are due immediately.
@@ -89,17 +89,17 @@ pub struct Outbox<T, R> {
     numbers: Numbers,
     bytes: usize,
     messages: BTreeMap<u64, Message<T, R>>,
-    copies: BTreeMap<u64, Copy<R>>,
+    copies: BTreeMap<u64, Delivery<R>>,
     /// Copies that need a receiver, queued per target.
-    lines: BTreeMap<T, TargetQueue<R>>,
+    queues: BTreeMap<T, TargetQueue<R>>,
     /// Unacknowledged copies of each target with ordered messages.
-    orders: BTreeMap<T, Order<R>>,
+    sequencers: BTreeMap<T, Sequencer<R>>,
     /// Time of each queue's next receiver lookup.
     searches: BTreeSet<(Instant, T)>,
     /// When each failed copy is requeued.
-    pauses: BTreeSet<(Instant, u64)>,
+    retries: BTreeSet<(Instant, u64)>,
     /// When each message expires.
-    ends: BTreeSet<(Instant, u64)>,
+    expiries: BTreeSet<(Instant, u64)>,
 }
 
 /// The sequence numbers that identify copies to receivers.
@@ -119,8 +119,7 @@ impl Numbers {
         oldest.map_or(number, |(oldest, _)| *oldest)
     }
 
-    /// Assigns a sequence number to a copy.
-    fn give(&mut self, copy: u64) -> u64 {
+    fn assign_sequence(&mut self, copy: u64) -> u64 {
         // Receivers treat a copy as handled if it is more than `MAX_KEPT` behind a later one. Start
         // a new series while such an old copy is retained.
         if self.next - self.oldest(self.next) >= MAX_KEPT {
@@ -138,30 +137,29 @@ struct Message<T, R> {
     target: T,
     ordered: bool,
     bytes: usize,
-    end: Instant,
-    /// The unacknowledged copies.
-    left: BTreeSet<u64>,
+    expires_at: Instant,
+    unacked: BTreeSet<u64>,
     /// Processes with an in-flight or acknowledged copy.
     served: BTreeSet<R>,
 }
 
 #[derive(Debug)]
-struct Copy<R> {
+struct Delivery<R> {
     message: u64,
     /// The sequence number. Unsent copies have none, so they do not hold back the window.
     number: Option<u64>,
-    place: Place<R>,
+    state: DeliveryState<R>,
     failures: u32,
 }
 
 #[derive(Debug)]
-enum Place<R> {
+enum DeliveryState<R> {
     /// The copy is in its target's queue.
-    Line,
+    Queued,
     /// The copy was sent to this receiver.
     Sent(R),
     /// The call failed, and the copy is requeued at this time.
-    Pause(Instant),
+    Backoff(Instant),
 }
 
 /// One target's copies that need a receiver. They are dequeued in order, so no message overtakes a
@@ -174,11 +172,11 @@ struct TargetQueue<R> {
     new: BTreeSet<u64>,
     /// Copies waiting for new receivers, because each current one already has a copy of the
     /// message.
-    left: BTreeSet<u64>,
+    deferred: BTreeSet<u64>,
     /// The time in `searches`.
     due: Option<Instant>,
     /// Number of consecutive lookups that sent nothing.
-    vain: u32,
+    empty_lookups: u32,
 }
 
 impl<T, R> Default for Outbox<T, R> {
@@ -189,11 +187,11 @@ impl<T, R> Default for Outbox<T, R> {
             bytes: 0,
             messages: BTreeMap::new(),
             copies: BTreeMap::new(),
-            lines: BTreeMap::new(),
-            orders: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            sequencers: BTreeMap::new(),
             searches: BTreeSet::new(),
-            pauses: BTreeSet::new(),
-            ends: BTreeSet::new(),
+            retries: BTreeSet::new(),
+            expiries: BTreeSet::new(),
         }
     }
 }
@@ -203,9 +201,9 @@ impl<R> Default for TargetQueue<R> {
         Self {
             receivers: Vec::new(),
             new: BTreeSet::new(),
-            left: BTreeSet::new(),
+            deferred: BTreeSet::new(),
             due: None,
-            vain: 0,
+            empty_lookups: 0,
         }
     }
 }
@@ -232,26 +230,26 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         self.next = next;
         self.bytes += bytes;
         for copy in message..next {
-            let fresh = Copy {
+            let fresh = Delivery {
                 message,
                 number: None,
-                place: Place::Line,
+                state: DeliveryState::Queued,
                 failures: 0,
             };
             self.copies.insert(copy, fresh);
         }
-        self.line_up(now, &target, message..next);
-        let end = now + time;
-        self.ends.insert((end, message));
-        let kept = Message {
+        self.enqueue(now, &target, message..next);
+        let expires_at = now + time;
+        self.expiries.insert((expires_at, message));
+        let stored = Message {
             target,
             ordered: false,
             bytes,
-            end,
-            left: (message..next).collect(),
+            expires_at,
+            unacked: (message..next).collect(),
             served: BTreeSet::new(),
         };
-        self.messages.insert(message, kept);
+        self.messages.insert(message, stored);
         Ok(message)
     }
 
@@ -287,7 +285,7 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
     /// Returns when [`Event::Woke`] is due.
     pub fn deadline(&self) -> Option<Instant> {
         let search = self.searches.first().map(|(at, _)| *at);
-        let times = [self.pauses.first(), self.ends.first()];
+        let times = [self.retries.first(), self.expiries.first()];
         let times = times.into_iter().flatten().map(|(at, _)| *at);
         times.chain(search).min()
     }
@@ -297,34 +295,34 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         match event {
             Event::Woke => {
                 for _ in 0..MAX_STEP {
-                    let Some(message) = pop_due(&mut self.ends, now) else {
+                    let Some(message) = pop_due(&mut self.expiries, now) else {
                         break;
                     };
                     self.forget(now, message, actions);
                 }
                 self.search(now, actions);
             }
-            Event::Found { target, receivers } => self.found(now, &target, receivers, actions),
-            Event::Answered(copy) => self.answered(now, copy, actions),
+            Event::Found { target, receivers } => self.on_lookup(now, &target, receivers, actions),
+            Event::Answered(copy) => self.on_ack(now, copy, actions),
             Event::Failed(copy) => self.failed(now, copy),
         }
     }
 
     /// Queues copies for their target, and schedules an immediate lookup.
-    fn line_up(&mut self, now: Instant, target: &T, copies: impl IntoIterator<Item = u64>) {
-        let line = self.lines.entry(target.clone()).or_default();
-        line.new.extend(copies);
-        line.vain = 0;
+    fn enqueue(&mut self, now: Instant, target: &T, copies: impl IntoIterator<Item = u64>) {
+        let queue = self.queues.entry(target.clone()).or_default();
+        queue.new.extend(copies);
+        queue.empty_lookups = 0;
         self.search_at(now, target);
     }
 
     /// Schedules a receiver lookup for a target, unless an earlier one is pending.
     fn search_at(&mut self, at: Instant, target: &T) {
-        let Some(line) = self.lines.get_mut(target) else {
+        let Some(queue) = self.queues.get_mut(target) else {
             return;
         };
-        if line.due.is_none_or(|due| at < due) {
-            if let Some(due) = line.due.replace(at) {
+        if queue.due.is_none_or(|due| at < due) {
+            if let Some(due) = queue.due.replace(at) {
                 self.searches.remove(&(due, target.clone()));
             }
             self.searches.insert((at, target.clone()));
@@ -333,32 +331,32 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
 
     fn search(&mut self, now: Instant, actions: &mut Vec<Action<T, R>>) {
         for _ in 0..MAX_STEP {
-            let Some(copy) = pop_due(&mut self.pauses, now) else {
+            let Some(copy) = pop_due(&mut self.retries, now) else {
                 break;
             };
             let Some(paused) = self.copies.get_mut(&copy) else {
                 continue;
             };
-            paused.place = Place::Line;
+            paused.state = DeliveryState::Queued;
             if let Some(message) = self.messages.get(&paused.message) {
                 let target = message.target.clone();
-                self.line_up(now, &target, [copy]);
+                self.enqueue(now, &target, [copy]);
                 self.unblock(now, &target, copy);
             }
         }
-        let mut room = MAX_STEP;
-        while room > 0
+        let mut budget = MAX_STEP;
+        while budget > 0
             && let Some(target) = pop_due(&mut self.searches, now)
         {
-            if let Some(line) = self.lines.get_mut(&target) {
-                line.due = None;
-                room = room.saturating_sub(line.new.len() + line.left.len());
+            if let Some(queue) = self.queues.get_mut(&target) {
+                queue.due = None;
+                budget = budget.saturating_sub(queue.new.len() + queue.deferred.len());
                 actions.push(Action::Look(target));
             }
         }
     }
 
-    fn found(
+    fn on_lookup(
         &mut self,
         now: Instant,
         target: &T,
@@ -366,16 +364,16 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         actions: &mut Vec<Action<T, R>>,
     ) {
         let recall_at = self.check_move(now, target, receivers.first());
-        let Some(line) = self.lines.get_mut(target) else {
+        let Some(queue) = self.queues.get_mut(target) else {
             return;
         };
-        if line.receivers != receivers {
-            line.receivers = receivers;
-            line.new.append(&mut line.left);
+        if queue.receivers != receivers {
+            queue.receivers = receivers;
+            queue.new.append(&mut queue.deferred);
         }
-        let mut free = (None, line.receivers.iter());
+        let mut free = (None, queue.receivers.iter());
         for _ in 0..MAX_STEP {
-            let Some(copy) = line.new.pop_first() else {
+            let Some(copy) = queue.new.pop_first() else {
                 break;
             };
             let Some(found) = self.copies.get_mut(&copy) else {
@@ -385,25 +383,27 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
                 continue;
             };
             if free.0 != Some(found.message) {
-                free = (Some(found.message), line.receivers.iter());
+                free = (Some(found.message), queue.receivers.iter());
             }
-            if let Some(receiver) = free.1.find(|one| !message.served.contains(one)) {
+            if let Some(receiver) = free.1.find(|candidate| !message.served.contains(candidate)) {
                 if message.ordered {
-                    let order = self.orders.entry(target.clone());
-                    let order = order.or_insert_with(|| Order::new(receiver.clone()));
-                    if order.blocks(copy, receiver) {
-                        line.new.insert(copy);
+                    let sequencer = self.sequencers.entry(target.clone());
+                    let sequencer = sequencer.or_insert_with(|| Sequencer::new(receiver.clone()));
+                    if sequencer.blocks(copy, receiver) {
+                        queue.new.insert(copy);
                         if let Some(at) = recall_at {
                             self.search_at(at, target);
                         }
                         return;
                     }
-                    order.sent(copy, receiver);
+                    sequencer.sent(copy, receiver);
                 }
                 message.served.insert(receiver.clone());
-                found.place = Place::Sent(receiver.clone());
-                line.vain = 0;
-                let number = *found.number.get_or_insert_with(|| self.numbers.give(copy));
+                found.state = DeliveryState::Sent(receiver.clone());
+                queue.empty_lookups = 0;
+                let number = *found
+                    .number
+                    .get_or_insert_with(|| self.numbers.assign_sequence(copy));
                 actions.push(Action::Send {
                     copy: number,
                     message: found.message,
@@ -411,55 +411,57 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
                     oldest: self.numbers.oldest(number),
                 });
             } else {
-                line.left.insert(copy);
+                queue.deferred.insert(copy);
             }
         }
-        if !line.new.is_empty() {
+        if !queue.new.is_empty() {
             self.search_at(now, target);
-        } else if !line.left.is_empty() {
-            let pause = SEARCH.0.doubled(line.vain, SEARCH.1);
-            line.vain = line.vain.saturating_add(1);
-            self.search_at(now + pause, target);
+        } else if !queue.deferred.is_empty() {
+            let delay = LOOKUP_BACKOFF
+                .0
+                .doubled(queue.empty_lookups, LOOKUP_BACKOFF.1);
+            queue.empty_lookups = queue.empty_lookups.saturating_add(1);
+            self.search_at(now + delay, target);
         } else {
-            self.lines.remove(target);
+            self.queues.remove(target);
         }
     }
 
     /// Requeues the copies that a previous holder of the name has left unanswered for too long.
     /// Until then, returns the time at which that happens.
     fn check_move(&mut self, now: Instant, target: &T, holder: Option<&R>) -> Option<Instant> {
-        let order = self.orders.get_mut(target)?;
-        let deadline = order.found(now, holder?)?;
+        let sequencer = self.sequencers.get_mut(target)?;
+        let deadline = sequencer.set_holder(now, holder?)?;
         if now < deadline {
             return Some(deadline);
         }
-        let recalled = order.recall();
+        let recalled = sequencer.recall();
         for copy in &recalled {
             if let Some(copy) = self.copies.get_mut(copy)
                 && let Some(message) = self.messages.get_mut(&copy.message)
             {
-                copy.place = Place::Line;
+                copy.state = DeliveryState::Queued;
                 message.served.clear();
             }
         }
-        let line = self.lines.entry(target.clone()).or_default();
-        line.new.extend(recalled);
+        let queue = self.queues.entry(target.clone()).or_default();
+        queue.new.extend(recalled);
         None
     }
 
     /// Notes that `copy` no longer holds back later copies to `target`.
     fn unblock(&mut self, now: Instant, target: &T, copy: u64) {
-        let Some(order) = self.orders.get_mut(target) else {
+        let Some(sequencer) = self.sequencers.get_mut(target) else {
             return;
         };
-        order.remove(copy);
-        if order.is_empty() {
-            self.orders.remove(target);
+        sequencer.remove(copy);
+        if sequencer.is_empty() {
+            self.sequencers.remove(target);
         }
         self.search_at(now, target);
     }
 
-    fn answered(&mut self, now: Instant, number: u64, actions: &mut Vec<Action<T, R>>) {
+    fn on_ack(&mut self, now: Instant, number: u64, actions: &mut Vec<Action<T, R>>) {
         // The message may have expired.
         let Some(&copy) = self.numbers.copies.get(&number) else {
             return;
@@ -470,11 +472,15 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         let Some(message) = self.messages.get_mut(&key) else {
             return;
         };
-        message.left.remove(&copy);
-        let (target, end, done) = (message.target.clone(), message.end, message.left.is_empty());
+        message.unacked.remove(&copy);
+        let (target, end, done) = (
+            message.target.clone(),
+            message.expires_at,
+            message.unacked.is_empty(),
+        );
         self.drop_copy(now, &target, copy);
         if done {
-            self.ends.remove(&(end, key));
+            self.expiries.remove(&(end, key));
             self.forget(now, key, actions);
         }
     }
@@ -487,20 +493,23 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             return;
         };
         // The receiver may still be alive behind a broken connection.
-        if let (Place::Sent(receiver), Some(message)) =
-            (&failed.place, self.messages.get_mut(&failed.message))
+        if let (DeliveryState::Sent(receiver), Some(message)) =
+            (&failed.state, self.messages.get_mut(&failed.message))
         {
             message.served.remove(receiver);
-            let again = now + REPEAT.0.doubled(failed.failures, REPEAT.1);
-            let order = self.orders.get_mut(&message.target);
-            let order = order.filter(|_| message.ordered);
-            if order.as_ref().is_none_or(|order| !order.has_earlier(copy)) {
+            let retry_at = now + RETRY_BACKOFF.0.doubled(failed.failures, RETRY_BACKOFF.1);
+            let sequencer = self.sequencers.get_mut(&message.target);
+            let sequencer = sequencer.filter(|_| message.ordered);
+            if sequencer
+                .as_ref()
+                .is_none_or(|sequencer| !sequencer.has_predecessor(copy))
+            {
                 failed.failures = failed.failures.saturating_add(1);
             }
-            failed.place = Place::Pause(again);
-            self.pauses.insert((again, copy));
-            if let Some(order) = order {
-                order.failed(copy, failed.failures);
+            failed.state = DeliveryState::Backoff(retry_at);
+            self.retries.insert((retry_at, copy));
+            if let Some(sequencer) = sequencer {
+                sequencer.failed(copy, failed.failures);
                 let target = message.target.clone();
                 self.search_at(now, &target);
             }
@@ -512,12 +521,12 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
             return;
         };
         self.bytes -= forgotten.bytes;
-        for copy in &forgotten.left {
+        for copy in &forgotten.unacked {
             self.drop_copy(now, &forgotten.target, *copy);
         }
         actions.push(Action::Forget {
             message,
-            undelivered: forgotten.left.len(),
+            undelivered: forgotten.unacked.len(),
         });
     }
 
@@ -528,22 +537,22 @@ impl<T: Clone + Ord, R: Clone + Ord> Outbox<T, R> {
         if let Some(number) = dropped.number {
             self.numbers.copies.remove(&number);
         }
-        match dropped.place {
-            Place::Pause(until) => drop(self.pauses.remove(&(until, copy))),
-            Place::Line => self.leave_line(target, &copy),
-            Place::Sent(_) => {}
+        match dropped.state {
+            DeliveryState::Backoff(until) => drop(self.retries.remove(&(until, copy))),
+            DeliveryState::Queued => self.dequeue(target, &copy),
+            DeliveryState::Sent(_) => {}
         }
         self.unblock(now, target, copy);
     }
 
-    fn leave_line(&mut self, target: &T, copy: &u64) {
-        let Some(line) = self.lines.get_mut(target) else {
+    fn dequeue(&mut self, target: &T, copy: &u64) {
+        let Some(queue) = self.queues.get_mut(target) else {
             return;
         };
-        line.new.remove(copy);
-        line.left.remove(copy);
-        if line.new.is_empty() && line.left.is_empty() {
-            let due = self.lines.remove(target).and_then(|line| line.due);
+        queue.new.remove(copy);
+        queue.deferred.remove(copy);
+        if queue.new.is_empty() && queue.deferred.is_empty() {
+            let due = self.queues.remove(target).and_then(|queue| queue.due);
             due.map(|due| self.searches.remove(&(due, target.clone())));
         }
     }

@@ -123,7 +123,7 @@ fn a_full_outbox_refuses_until_a_message_is_delivered() {
 /// Sends a responsive receiver more messages than fit in its deduplication window. Returns the
 /// messages dropped meanwhile.
 fn send_many(outbox: &mut Outbox<&'static str, u32>, now: Instant) -> Vec<u64> {
-    let mut given_up = Vec::new();
+    let mut abandoned = Vec::new();
     for _ in 0..=MAX_KEPT {
         outbox.keep(now, "name", 1, 1, LONG).unwrap();
         let mut events = Vec::from([Event::Woke]);
@@ -140,13 +140,13 @@ fn send_many(outbox: &mut Outbox<&'static str, u32>, now: Instant) -> Vec<u64> {
                     message,
                     undelivered,
                 } => {
-                    given_up.extend((undelivered > 0).then_some(message));
+                    abandoned.extend((undelivered > 0).then_some(message));
                     None
                 }
             }));
         }
     }
-    given_up
+    abandoned
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn a_message_without_a_receiver_stops_no_others_and_waits() {
 /// this message's next receiver.
 #[test]
 fn a_message_whose_receiver_is_slow_or_gone_stops_no_others_and_is_handled_once() {
-    for (gone, handled) in [(true, true), (true, false), (false, true), (false, false)] {
+    for (exited, handled) in [(true, true), (true, false), (false, true), (false, false)] {
         let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
         let mut inbox = Inbox::default();
         outbox.keep(now, "slow", 1, 1, LONG).unwrap();
@@ -173,7 +173,7 @@ fn a_message_whose_receiver_is_slow_or_gone_stops_no_others_and_is_handled_once(
             assert!(inbox.is_new(0, 0, 0));
             inbox.handled(&0, 0);
         }
-        if gone {
+        if exited {
             step(&mut outbox, now, Event::Failed(0), &[]);
         }
         assert_eq!(send_many(&mut outbox, now), []);
@@ -188,7 +188,7 @@ fn a_message_whose_receiver_is_slow_or_gone_stops_no_others_and_is_handled_once(
         assert!(inbox.is_new(copy >> 32, copy, oldest));
         step(&mut outbox, now, Event::Answered(copy), &[]);
 
-        if !gone {
+        if !exited {
             step(&mut outbox, now, Event::Failed(0), &[]);
         }
         let later = outbox.deadline().unwrap();
@@ -220,26 +220,26 @@ fn each_copy_is_handled_once_whatever_fails() {
         let mut random = Random::from_seed(seed);
         let mut outbox = Outbox::default();
         let mut inbox = Inbox::default();
-        let (mut now, mut sent, mut kept) = (Instant::ZERO, 0, 0_u64);
+        let (mut now, mut sent, mut retained) = (Instant::ZERO, 0, 0_u64);
         let mut handled = BTreeMap::<u64, u32>::new();
-        let mut under_way = BTreeSet::new();
+        let mut in_flight = BTreeSet::new();
         let mut members: Vec<u32> = (0..3).collect();
         while sent < 40 || !outbox.is_empty() {
             if sent < 40 && random.below(2) == 0 {
                 let copies = 1 + random.below(3) as u32;
                 outbox.keep(now, "group", copies, 1, LONG).unwrap();
-                (sent, kept) = (sent + 1, kept + u64::from(copies));
+                (sent, retained) = (sent + 1, retained + u64::from(copies));
             }
             if random.below(4) == 0 {
                 // A member restarts under another pid.
-                let place = random.below(3) as usize;
-                members[place] += 3;
+                let position = random.below(3) as usize;
+                members[position] += 3;
             }
             if let Some(due) = outbox.deadline() {
                 now = now.max(due);
-                under_way.extend(step(&mut outbox, now, Event::Woke, &members));
+                in_flight.extend(step(&mut outbox, now, Event::Woke, &members));
             }
-            while let Some((copy, _)) = under_way.pop_first() {
+            while let Some((copy, _)) = in_flight.pop_first() {
                 let fails = random.below(3);
                 let arrives = fails != 1;
                 if arrives && inbox.is_new("sender", copy, 0) {
@@ -254,8 +254,8 @@ fn each_copy_is_handled_once_whatever_fails() {
                 step(&mut outbox, now, event, &members);
             }
         }
-        let once = handled.len() as u64 == kept && handled.values().all(|times| *times == 1);
-        assert!(once, "seed {seed}: {kept} copies, {handled:?}");
+        let once = handled.len() as u64 == retained && handled.values().all(|times| *times == 1);
+        assert!(once, "seed {seed}: {retained} copies, {handled:?}");
     }
 }
 

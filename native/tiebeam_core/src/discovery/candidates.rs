@@ -21,8 +21,7 @@ pub const MISSED_ANSWERS: u32 = 3;
 #[derive(Debug)]
 pub struct Candidates<N> {
     nodes: BTreeMap<N, Candidate>,
-    /// Number of polls so far.
-    looks: u64,
+    polls: u64,
 }
 
 #[derive(Debug)]
@@ -37,7 +36,7 @@ struct Candidate {
     not_before: Instant,
     dialling: bool,
     /// The last logged dial error, or empty after a success.
-    told: String,
+    last_error: String,
 }
 
 impl Candidate {
@@ -45,7 +44,7 @@ impl Candidate {
     fn clear_failures(&mut self) {
         self.failures = 0;
         self.not_before = Instant::ZERO;
-        self.told.clear();
+        self.last_error.clear();
     }
 }
 
@@ -53,7 +52,7 @@ impl<N> Default for Candidates<N> {
     fn default() -> Self {
         Self {
             nodes: BTreeMap::new(),
-            looks: 0,
+            polls: 0,
         }
     }
 }
@@ -62,33 +61,33 @@ impl<N: Ord + Clone> Candidates<N> {
     /// Records a poll result; `complete` means that it lists all nodes. Removes the vanished nodes,
     /// and returns them in order.
     pub fn found(&mut self, nodes: Vec<N>, complete: bool) -> Vec<N> {
-        self.looks += 1;
-        let looks = self.looks;
-        let nothing = nodes.is_empty();
-        self.make_room(&nodes);
+        self.polls += 1;
+        let polls = self.polls;
+        let is_empty = nodes.is_empty();
+        self.ensure_capacity(&nodes);
         for node in nodes.into_iter().take(MAX_CANDIDATES) {
             // The table is full of nodes that are being dialled, which are never forgotten.
             if !self.nodes.contains_key(&node) && self.nodes.len() >= MAX_CANDIDATES {
                 continue;
             }
             let candidate = self.nodes.entry(node).or_insert(Candidate {
-                seen: looks,
+                seen: polls,
                 missed: 0,
                 failures: 0,
                 not_before: Instant::ZERO,
                 dialling: false,
-                told: String::new(),
+                last_error: String::new(),
             });
-            candidate.seen = looks;
+            candidate.seen = polls;
             candidate.missed = 0;
         }
         // An empty result more likely indicates a fault than the loss of all nodes.
-        if !complete || nothing {
+        if !complete || is_empty {
             return Vec::new();
         }
         let mut vanished = Vec::new();
         self.nodes.retain(|node, candidate| {
-            if candidate.seen < looks {
+            if candidate.seen < polls {
                 candidate.missed += 1;
             }
             if candidate.missed >= MISSED_ANSWERS && !candidate.dialling {
@@ -100,7 +99,7 @@ impl<N: Ord + Clone> Candidates<N> {
     }
 
     /// Makes room for the new names in `nodes`, evicting only other candidates.
-    fn make_room(&mut self, nodes: &[N]) {
+    fn ensure_capacity(&mut self, nodes: &[N]) {
         let found: BTreeSet<&N> = nodes.iter().take(MAX_CANDIDATES).collect();
         let new = found.iter().filter(|node| !self.nodes.contains_key(**node));
         let excess = (self.nodes.len() + new.count()).saturating_sub(MAX_CANDIDATES);
@@ -120,28 +119,28 @@ impl<N: Ord + Clone> Candidates<N> {
         }
     }
 
-    /// Returns up to `room` nodes to dial now, fewest failures first, and marks them as being
+    /// Returns up to `capacity` nodes to dial now, fewest failures first, and marks them as being
     /// dialled. Selects nodes from the last poll that are not `connected`, being dialled, or in
     /// backoff.
     pub fn next_dials(
         &mut self,
         now: Instant,
-        room: usize,
+        capacity: usize,
         connected: impl Fn(&N) -> bool,
     ) -> Vec<N> {
-        let looks = self.looks;
+        let polls = self.polls;
         let mut due = Vec::new();
         for (node, candidate) in &mut self.nodes {
             if connected(node) {
                 // The peer may have dialled this node.
                 candidate.clear_failures();
-            } else if candidate.seen == looks && !candidate.dialling && candidate.not_before <= now
+            } else if candidate.seen == polls && !candidate.dialling && candidate.not_before <= now
             {
                 due.push((candidate.failures, node.clone()));
             }
         }
         due.sort();
-        due.truncate(room);
+        due.truncate(capacity);
         let due: Vec<_> = due.into_iter().map(|(_, node)| node).collect();
         for node in &due {
             if let Some(candidate) = self.nodes.get_mut(node) {
@@ -174,10 +173,10 @@ impl<N: Ord + Clone> Candidates<N> {
     /// Whether to log a dial error: it is the node's first, or its reason has changed.
     pub fn is_news(&mut self, node: &N, reason: &str) -> bool {
         let candidate = self.nodes.get_mut(node);
-        let Some(candidate) = candidate.filter(|candidate| candidate.told != reason) else {
+        let Some(candidate) = candidate.filter(|candidate| candidate.last_error != reason) else {
             return false;
         };
-        candidate.told = reason.to_owned();
+        candidate.last_error = reason.to_owned();
         true
     }
 }
@@ -203,7 +202,7 @@ mod tests {
         texts.iter().map(|text| name(text)).collect()
     }
 
-    fn nobody(_: &NodeName) -> bool {
+    fn never_connected(_: &NodeName) -> bool {
         false
     }
 
@@ -217,7 +216,7 @@ mod tests {
         );
         candidates.found(names(&["a@h", "b@h"]), true);
         assert_eq!(
-            candidates.next_dials(at(1), 8, nobody),
+            candidates.next_dials(at(1), 8, never_connected),
             names(&["a@h"]),
             "b is being dialled"
         );
@@ -225,7 +224,7 @@ mod tests {
         candidates.reached(&name("a@h"));
         // Both connections are gone again.
         assert_eq!(
-            candidates.next_dials(at(1), 8, nobody),
+            candidates.next_dials(at(1), 8, never_connected),
             names(&["a@h", "b@h"])
         );
     }
@@ -234,14 +233,26 @@ mod tests {
     fn a_node_that_was_not_reached_rests_and_those_that_failed_less_come_first() {
         let mut candidates = Candidates::default();
         candidates.found(names(&["a@h", "b@h"]), true);
-        assert_eq!(candidates.next_dials(at(1), 1, nobody), [name("a@h")]);
+        assert_eq!(
+            candidates.next_dials(at(1), 1, never_connected),
+            [name("a@h")]
+        );
         assert_eq!(candidates.failed(&name("a@h"), at(1), 0.5), 1);
-        assert_eq!(candidates.next_dials(at(1), 8, nobody), [name("b@h")]);
+        assert_eq!(
+            candidates.next_dials(at(1), 8, never_connected),
+            [name("b@h")]
+        );
         candidates.reached(&name("b@h"));
-        assert_eq!(candidates.next_dials(at(2), 1, nobody), [name("b@h")]);
-        assert_eq!(candidates.next_dials(at(2), 1, nobody), [name("a@h")]);
+        assert_eq!(
+            candidates.next_dials(at(2), 1, never_connected),
+            [name("b@h")]
+        );
+        assert_eq!(
+            candidates.next_dials(at(2), 1, never_connected),
+            [name("a@h")]
+        );
         assert_eq!(candidates.failed(&name("a@h"), at(2), 0.5), 2);
-        assert_eq!(candidates.next_dials(at(3), 8, nobody), []);
+        assert_eq!(candidates.next_dials(at(3), 8, never_connected), []);
     }
 
     #[test]
@@ -250,14 +261,19 @@ mod tests {
         candidates.found(names(&["a@h"]), true);
         for failures in 1..=9 {
             assert_eq!(
-                candidates.next_dials(at(100 * failures), 1, nobody).len(),
+                candidates
+                    .next_dials(at(100 * failures), 1, never_connected)
+                    .len(),
                 1
             );
             candidates.failed(&name("a@h"), at(100 * failures), 0.5);
         }
         assert_eq!(candidates.next_dials(at(901), 1, |_| true), []);
         // The connection is lost a moment later.
-        assert_eq!(candidates.next_dials(at(902), 1, nobody), [name("a@h")]);
+        assert_eq!(
+            candidates.next_dials(at(902), 1, never_connected),
+            [name("a@h")]
+        );
         assert_eq!(candidates.failed(&name("a@h"), at(902), 0.5), 1);
     }
 
@@ -281,7 +297,10 @@ mod tests {
         let mut candidates = Candidates::default();
         candidates.found(names(&["a@h"]), true);
         candidates.found(names(&["b@h"]), false);
-        assert_eq!(candidates.next_dials(at(1), 8, nobody), [name("b@h")]);
+        assert_eq!(
+            candidates.next_dials(at(1), 8, never_connected),
+            [name("b@h")]
+        );
     }
 
     /// A transient empty DNS response made libcluster disconnect the whole cluster.
@@ -315,29 +334,29 @@ mod tests {
 
     #[test]
     fn names_are_remembered_up_to_a_limit_the_freshest_ones() {
-        let made_up =
+        let fake_names =
             |range: Range<usize>| range.map(|n| name(&format!("n{n}@h"))).collect::<Vec<_>>();
         let mut candidates = Candidates::default();
-        let knows = |candidates: &Candidates<NodeName>, range| {
-            made_up(range)
+        let contains = |candidates: &Candidates<NodeName>, range| {
+            fake_names(range)
                 .iter()
                 .all(|node| candidates.nodes.contains_key(node))
         };
-        candidates.found(made_up(0..10), false);
-        candidates.next_dials(at(1), 1, nobody);
-        candidates.found(made_up(10..MAX_CANDIDATES + 5), false);
-        assert!(knows(&candidates, 10..MAX_CANDIDATES + 5));
-        assert!(knows(&candidates, 0..1), "it is being dialled");
-        assert!(!knows(&candidates, 1..2));
+        candidates.found(fake_names(0..10), false);
+        candidates.next_dials(at(1), 1, never_connected);
+        candidates.found(fake_names(10..MAX_CANDIDATES + 5), false);
+        assert!(contains(&candidates, 10..MAX_CANDIDATES + 5));
+        assert!(contains(&candidates, 0..1), "it is being dialled");
+        assert!(!contains(&candidates, 1..2));
         // One result that exceeds the capacity.
-        candidates.found(made_up(5000..15_000), false);
+        candidates.found(fake_names(5000..15_000), false);
         assert_eq!(candidates.nodes.len(), MAX_CANDIDATES);
-        assert!(knows(&candidates, 5000..5000 + MAX_CANDIDATES - 1));
+        assert!(contains(&candidates, 5000..5000 + MAX_CANDIDATES - 1));
         // Many results with one new name each.
         for n in 20_000..30_000 {
-            candidates.found(made_up(n..n + 1), false);
+            candidates.found(fake_names(n..n + 1), false);
         }
         assert!(candidates.nodes.len() <= MAX_CANDIDATES);
-        assert!(knows(&candidates, 29_000..30_000));
+        assert!(contains(&candidates, 29_000..30_000));
     }
 }

@@ -7,40 +7,40 @@ use crate::time::Duration;
 const FLOOR: Duration = Duration::from_millis(10);
 
 /// Minimum initial backoff after a failed poll. Faults rarely clear sooner.
-const FAILED_FIRST: Duration = Duration::from_secs(1);
+const MIN_POLL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Maximum backoff after failed polls, which bounds the time to notice a recovered resolver.
-const FAILED_MAX: Duration = Duration::from_secs(60);
+const MAX_POLL_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Initial and maximum dial backoff. A slow-starting node waits at most 30 seconds, and a stale DNS
 /// name costs two dials a minute.
-const DIAL_FIRST: Duration = Duration::from_secs(1);
-const DIAL_MAX: Duration = Duration::from_secs(30);
+const MIN_DIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_DIAL_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Returns the delay before the next poll, after `failures` consecutive failures. `chance`, a
 /// random number from 0 to 1, adds ±25% jitter to desynchronize nodes that started together.
 #[doc(alias = "backoff")]
 pub fn pause(interval: Duration, failures: u32, chance: f64) -> Duration {
-    let pause = match failures {
+    let delay = match failures {
         0 => interval,
         _ => {
-            let first = interval.max(FAILED_FIRST);
-            first.doubled(failures - 1, FAILED_MAX.max(interval))
+            let first = interval.max(MIN_POLL_BACKOFF);
+            first.doubled(failures - 1, MAX_POLL_BACKOFF.max(interval))
         }
     };
-    spread(pause, chance).max(FLOOR)
+    spread(delay, chance).max(FLOOR)
 }
 
 /// Returns the backoff after `failures` failed dials (at least one), with the same jitter as
-/// [`pause`].
+/// [`delay`].
 pub(super) fn redial(failures: u32, chance: f64) -> Duration {
-    let pause = DIAL_FIRST.doubled(failures.saturating_sub(1), DIAL_MAX);
-    spread(pause, chance)
+    let delay = MIN_DIAL_BACKOFF.doubled(failures.saturating_sub(1), MAX_DIAL_BACKOFF);
+    spread(delay, chance)
 }
 
-fn spread(pause: Duration, chance: f64) -> Duration {
+fn spread(delay: Duration, chance: f64) -> Duration {
     let factor = 0.75 + chance.clamp(0.0, 1.0) / 2.0;
-    Duration::from_micros((pause.as_micros() as f64 * factor) as u64)
+    Duration::from_micros((delay.as_micros() as f64 * factor) as u64)
 }
 
 #[cfg(test)]
@@ -53,22 +53,22 @@ mod tests {
 
     #[test]
     fn looks_keep_their_interval_and_slow_down_while_they_fail() {
-        let pauses = |interval, failures| pause(interval, failures, 0.5);
-        assert_eq!(pauses(seconds(5), 0), seconds(5));
-        assert_eq!(pauses(seconds(5), 1), seconds(5));
-        assert_eq!(pauses(seconds(5), 3), seconds(20));
-        assert_eq!(pauses(seconds(5), u32::MAX), FAILED_MAX);
+        let delays = |interval, failures| pause(interval, failures, 0.5);
+        assert_eq!(delays(seconds(5), 0), seconds(5));
+        assert_eq!(delays(seconds(5), 1), seconds(5));
+        assert_eq!(delays(seconds(5), 3), seconds(20));
+        assert_eq!(delays(seconds(5), u32::MAX), MAX_POLL_BACKOFF);
         // The configured interval exceeds the maximum backoff.
-        assert_eq!(pauses(seconds(300), 7), seconds(300));
+        assert_eq!(delays(seconds(300), 7), seconds(300));
         // A source that blocks until it has results.
-        assert_eq!(pauses(Duration::ZERO, 0), FLOOR);
-        assert_eq!(pauses(Duration::ZERO, 1), seconds(1));
+        assert_eq!(delays(Duration::ZERO, 0), FLOOR);
+        assert_eq!(delays(Duration::ZERO, 1), seconds(1));
     }
 
     #[test]
     fn a_node_that_is_not_reached_is_dialled_ever_less() {
-        let pauses = [1, 2, 3, 4, 5, 6, 7].map(|failures| redial(failures, 0.5));
-        assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30].map(seconds));
+        let delays = [1, 2, 3, 4, 5, 6, 7].map(|failures| redial(failures, 0.5));
+        assert_eq!(delays, [1, 2, 4, 8, 16, 30, 30].map(seconds));
     }
 
     #[test]

@@ -68,8 +68,11 @@ impl PodNaming<'_> {
     /// Returns the node names for a service's pod IPs from DNS. Uses only one address family for
     /// dual-stack pods.
     pub fn at_addresses(&self, mut addresses: Vec<IpAddr>, namespace: Option<&str>) -> Vec<String> {
-        if addresses.iter().any(|address| self.is_alike(*address)) {
-            addresses.retain(|address| self.is_alike(*address));
+        if addresses
+            .iter()
+            .any(|address| self.is_same_family(*address))
+        {
+            addresses.retain(|address| self.is_same_family(*address));
         }
         let pod = |address| Pod {
             address,
@@ -111,14 +114,17 @@ impl PodNaming<'_> {
         (names, complete)
     }
 
-    fn is_alike(&self, address: IpAddr) -> bool {
-        address.is_ipv6() == self.like.is_some_and(|like| like.is_ipv6())
+    fn is_same_family(&self, address: IpAddr) -> bool {
+        address.is_ipv6()
+            == self
+                .like
+                .is_some_and(|local_address| local_address.is_ipv6())
     }
 
     /// Ranks the entries for one pod. Kubernetes sets the host name only in the headless service's
     /// entry.
     fn rank(&self, pod: &Pod) -> (bool, bool) {
-        (self.name(pod).is_some(), self.is_alike(pod.address))
+        (self.name(pod).is_some(), self.is_same_family(pod.address))
     }
 
     /// Returns the name of a pod's node, or `None` if the pod has no host name and needs one.
@@ -161,8 +167,8 @@ fn pods_of<J: Json>(item: &J) -> (Vec<(Option<String>, Pod)>, bool) {
     let [metadata, subsets, endpoints, spec, status] =
         item.get(["metadata", "subsets", "endpoints", "spec", "status"]);
     let [namespace, name, labels, annotations] =
-        within(metadata, ["namespace", "name", "labels", "annotations"]);
-    let [over_capacity] = within(annotations, [OVER_CAPACITY.0]);
+        get_path(metadata, ["namespace", "name", "labels", "annotations"]);
+    let [over_capacity] = get_path(annotations, [OVER_CAPACITY.0]);
     let complete = text(over_capacity).as_deref() != Some(OVER_CAPACITY.1);
     let (namespace, name) = (text(namespace), text(name));
 
@@ -181,10 +187,10 @@ fn pods_of<J: Json>(item: &J) -> (Vec<(Option<String>, Pod)>, bool) {
     let mut add_endpoint = |endpoint: J, service: &Option<String>| {
         let [ip, addresses, hostname, target, conditions] =
             endpoint.get(["ip", "addresses", "hostname", "targetRef", "conditions"]);
-        let [ready] = within(conditions, ["ready"]);
+        let [ready] = get_path(conditions, ["ready"]);
         // An endpoint without this condition counts as ready.
         if !ready.is_some_and(|ready| ready.is_false()) {
-            let [name] = within(target, ["name"]);
+            let [name] = get_path(target, ["name"]);
             // Further addresses would belong to the same pod.
             let address = ip.or_else(|| elements(addresses).into_iter().next());
             add(text(name), address, text(hostname), service);
@@ -197,15 +203,15 @@ fn pods_of<J: Json>(item: &J) -> (Vec<(Option<String>, Pod)>, bool) {
             add_endpoint(endpoint, &name);
         }
     }
-    let [service] = within(labels, [SERVICE]);
+    let [service] = get_path(labels, [SERVICE]);
     let service = text(service);
     for endpoint in elements(endpoints) {
         add_endpoint(endpoint, &service);
     }
-    let [phase, address, addresses] = within(status, ["phase", "podIP", "podIPs"]);
+    let [phase, address, addresses] = get_path(status, ["phase", "podIP", "podIPs"]);
     // A terminated pod's IP may have been reassigned.
     if !matches!(text(phase).as_deref(), Some("Succeeded" | "Failed")) {
-        let [hostname, subdomain] = within(spec, ["hostname", "subdomain"]);
+        let [hostname, subdomain] = get_path(spec, ["hostname", "subdomain"]);
         let (hostname, service) = (text(hostname), text(subdomain));
         let addresses = elements(addresses).into_iter().map(|address| {
             let [ip] = address.get(["ip"]);
@@ -218,7 +224,7 @@ fn pods_of<J: Json>(item: &J) -> (Vec<(Option<String>, Pod)>, bool) {
     (pods, complete)
 }
 
-fn within<J: Json, const N: usize>(value: Option<J>, keys: [&str; N]) -> [Option<J>; N] {
+fn get_path<J: Json, const N: usize>(value: Option<J>, keys: [&str; N]) -> [Option<J>; N] {
     value.map_or_else(|| [const { None }; N], |value| value.get(keys))
 }
 
@@ -237,12 +243,17 @@ mod tests {
     const V4: &str = "10.0.0.5";
     const V6: &str = "fd00::5";
 
-    fn named(names: PodNames, domain: &str, like: Option<&str>, addresses: &[&str]) -> Vec<String> {
+    fn node_names(
+        names: PodNames,
+        domain: &str,
+        local_address: Option<&str>,
+        addresses: &[&str],
+    ) -> Vec<String> {
         let naming = PodNaming {
             names,
             basename: "app",
             domain,
-            like: like.map(|like| like.parse().unwrap()),
+            like: local_address.map(|local_address| local_address.parse().unwrap()),
         };
         let addresses = addresses.iter().map(|address| address.parse().unwrap());
         naming.at_addresses(addresses.collect(), Some("prod"))
@@ -250,7 +261,7 @@ mod tests {
 
     #[test]
     fn pods_are_named_by_their_address() {
-        let pod = |domain, address| named(PodNames::Pod, domain, None, &[address]);
+        let pod = |domain, address| node_names(PodNames::Pod, domain, None, &[address]);
         assert_eq!(
             pod("cluster.local", V4),
             ["app@10-0-0-5.prod.pod.cluster.local"]
@@ -264,11 +275,12 @@ mod tests {
 
     #[test]
     fn pods_with_two_addresses_are_named_by_one() {
-        let named = |like, addresses| named(PodNames::Address, "", like, addresses);
-        assert_eq!(named(Some(V4), &[V4, V6]), ["app@10.0.0.5"]);
-        assert_eq!(named(Some(V6), &[V4, V6]), ["app@fd00::5"]);
-        assert_eq!(named(None, &[V4, V6]), ["app@10.0.0.5"]);
-        assert_eq!(named(Some(V4), &[V6]), ["app@fd00::5"]);
+        let names_for =
+            |local_address, addresses| node_names(PodNames::Address, "", local_address, addresses);
+        assert_eq!(names_for(Some(V4), &[V4, V6]), ["app@10.0.0.5"]);
+        assert_eq!(names_for(Some(V6), &[V4, V6]), ["app@fd00::5"]);
+        assert_eq!(names_for(None, &[V4, V6]), ["app@10.0.0.5"]);
+        assert_eq!(names_for(Some(V4), &[V6]), ["app@fd00::5"]);
     }
 
     #[test]

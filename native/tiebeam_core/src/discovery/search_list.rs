@@ -18,11 +18,11 @@ pub fn full_names<'a>(
     let domains: Vec<_> = domains.filter(|domain| !domain.is_empty()).collect();
     // A name within a search domain is probably fully qualified, so try it first regardless of
     // `ndots`.
-    let is_in = |domain: &&str| {
+    let has_suffix = |domain: &&str| {
         let before = name.strip_suffix(*domain);
         before.is_some_and(|before| before.ends_with('.'))
     };
-    let first = name.matches('.').count() >= ndots || domains.iter().any(is_in);
+    let first = name.matches('.').count() >= ndots || domains.iter().any(has_suffix);
     let names = domains.iter().map(|domain| format!("{name}.{domain}"));
     let mut names: Vec<_> = names.collect();
     names.insert(if first { 0 } else { names.len() }, name.to_string());

@@ -100,7 +100,7 @@ fn decode(backup: &[u8]) -> Result<Keys<'_>, ImportError> {
     match input.u8()? {
         FORMAT if siphash(body) == u64::from_be_bytes(*checksum) => {}
         0..=FORMAT => return Err(ImportError::Invalid),
-        later => return Err(ImportError::Format(later)),
+        unsupported => return Err(ImportError::Format(unsupported)),
     }
     let mut keys = Keys::new();
     for _ in 0..input.u32()? {
@@ -114,7 +114,7 @@ fn decode(backup: &[u8]) -> Result<Keys<'_>, ImportError> {
             return Err(ImportError::Invalid);
         }
     }
-    input.end()?;
+    input.finish()?;
     Ok(keys)
 }
 

@@ -28,11 +28,11 @@ pub const MAX_SNAPSHOT_BYTES: usize = 256 * 1024 * 1024;
 pub(super) struct Sending {
     snapshot: Snapshot,
     /// Number of acknowledged chunks.
-    arrived: usize,
+    acked: usize,
     /// Next chunk to send.
     next: usize,
     /// Whether the transfer made progress since the last heartbeat.
-    moved: bool,
+    progressed: bool,
     /// Current limit on chunks in flight.
     window: usize,
 }
@@ -56,9 +56,9 @@ impl Sending {
     pub(super) fn new(snapshot: Snapshot) -> Self {
         Self {
             snapshot,
-            arrived: 0,
+            acked: 0,
             next: 0,
-            moved: true,
+            progressed: true,
             window: 1,
         }
     }
@@ -75,7 +75,7 @@ impl Sending {
 
     /// Returns the next chunk to send, if the window allows one.
     pub(super) fn next_chunk(&mut self) -> Option<Chunk> {
-        if self.next == self.parts() || self.next >= self.arrived + self.window {
+        if self.next == self.parts() || self.next >= self.acked + self.window {
             return None;
         }
         let (state, offset) = (&self.snapshot.state, self.next * CHUNK_BYTES);
@@ -91,39 +91,39 @@ impl Sending {
         })
     }
 
-    /// Records that the member has `bytes` bytes of the snapshot at `index`. If `late`, a later
+    /// Records that the member has `bytes` bytes of the snapshot at `index`. If `is_stale`, a later
     /// message was already acknowledged, so a smaller count is stale. Otherwise a smaller count
     /// means that the member started over, and the transfer rewinds.
-    pub(super) fn received(&mut self, index: Index, bytes: u32, late: bool) {
-        let arrived = (bytes as usize).div_ceil(CHUNK_BYTES).min(self.parts());
-        if index != self.snapshot.index || (late && arrived <= self.arrived) {
+    pub(super) fn received(&mut self, index: Index, bytes: u32, is_stale: bool) {
+        let acked = (bytes as usize).div_ceil(CHUNK_BYTES).min(self.parts());
+        if index != self.snapshot.index || (is_stale && acked <= self.acked) {
             return;
         }
-        if arrived < self.arrived {
-            (self.next, self.window) = (arrived, 1);
-        } else if arrived > self.arrived {
-            self.moved = true;
+        if acked < self.acked {
+            (self.next, self.window) = (acked, 1);
+        } else if acked > self.acked {
+            self.progressed = true;
             self.window = WINDOW;
         }
-        self.arrived = arrived;
-        self.next = self.next.max(arrived);
+        self.acked = acked;
+        self.next = self.next.max(acked);
     }
 
     /// Retransmits lost chunks. Called on each heartbeat. A stalled transfer switches to `latest`,
     /// the leader's newest snapshot, so that the member gets that one when it returns.
-    pub(super) fn beat(&mut self, latest: Option<&Snapshot>) {
-        if core::mem::take(&mut self.moved) {
+    pub(super) fn on_heartbeat(&mut self, latest: Option<&Snapshot>) {
+        if core::mem::take(&mut self.progressed) {
             return;
         }
         match latest {
             Some(latest) if latest.index > self.snapshot.index => {
                 *self = Self {
-                    moved: false,
+                    progressed: false,
                     ..Self::new(latest.clone())
                 };
             }
             // Resend even the last chunk: its reply may have been lost.
-            _ => (self.next, self.window) = (self.arrived.min(self.parts() - 1), 1),
+            _ => (self.next, self.window) = (self.acked.min(self.parts() - 1), 1),
         }
     }
 }
@@ -170,12 +170,13 @@ impl Incoming {
 
     /// Takes the snapshot once it is complete.
     pub(super) fn complete(incoming: &mut Option<Self>) -> Option<Snapshot> {
-        let whole = incoming.take_if(|incoming| incoming.state.len() == incoming.total as usize)?;
+        let complete =
+            incoming.take_if(|incoming| incoming.state.len() == incoming.total as usize)?;
         Some(Snapshot {
-            index: whole.index,
-            term: whole.term,
-            configuration: whole.configuration,
-            state: Arc::from(whole.state),
+            index: complete.index,
+            term: complete.term,
+            configuration: complete.configuration,
+            state: Arc::from(complete.state),
         })
     }
 }

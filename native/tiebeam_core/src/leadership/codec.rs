@@ -4,7 +4,8 @@
 //! Integers are unsigned and big-endian.
 //!
 //! packet    = version:8 (1)  tag:8  group:64  from:64  to:64  term:64  body
-//! body      tag 1 Poll       pre:8 (0 | 1)  cause:8 (0 silence | 1 transfer | 2 released)
+//! body      tag 1 RequestVote
+//!                            pre:8 (0 | 1)  cause:8 (0 silence | 1 transfer | 2 released)
 //!                            last:64  last_term:64
 //!           tag 2 Vote       pre:8  granted:8  early:8
 //!           tag 3 Append     round:64  previous:64  previous_term:64  commit:64
@@ -35,12 +36,12 @@ use super::entry::{Entry, MAX_COMMAND_BYTES, MemberId, Payload};
 use super::log::{MAX_BATCH, MAX_BATCH_BYTES};
 use super::message::{Cause, Message, Packet};
 pub use crate::bytes::DecodeError;
-use crate::bytes::{Reader, What, Writer};
+use crate::bytes::{ErrorKind, Reader, Writer};
 use crate::identity::NodeName;
 
 const VERSION: u8 = 1;
 
-const POLL: u8 = 1;
+const REQUEST_VOTE: u8 = 1;
 const VOTE: u8 = 2;
 const APPEND: u8 = 3;
 const ACCEPTED: u8 = 4;
@@ -64,12 +65,12 @@ const MIN_ENTRY_BYTES: usize = 9;
 
 /// Error for a well-formed message addressed to another Raft group, another member, or a former
 /// member ID of this node.
-pub(super) const ELSEWHERE: DecodeError = DecodeError {
-    what: What::Wrong("addressed to another Raft group or member"),
+pub(super) const MISDIRECTED: DecodeError = DecodeError {
+    kind: ErrorKind::Invalid("addressed to another Raft group or member"),
     at: 2,
 };
 
-const ORDER: &str = "members, terms or offsets out of order";
+const OUT_OF_ORDER: &str = "members, terms or offsets out of order";
 
 pub(super) fn encode(packet: &Packet) -> Vec<u8> {
     let mut out = Vec::with_capacity(96);
@@ -78,7 +79,7 @@ pub(super) fn encode(packet: &Packet) -> Vec<u8> {
         out.put_u64(number);
     }
     match &packet.message {
-        Message::Poll {
+        Message::RequestVote {
             pre,
             last,
             last_term,
@@ -156,7 +157,7 @@ pub(super) fn encode(packet: &Packet) -> Vec<u8> {
 
 const fn tag(message: &Message) -> u8 {
     match message {
-        Message::Poll { .. } => POLL,
+        Message::RequestVote { .. } => REQUEST_VOTE,
         Message::Vote { .. } => VOTE,
         Message::Append { .. } => APPEND,
         Message::Accepted { .. } => ACCEPTED,
@@ -224,7 +225,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Packet, DecodeError> {
         term: input.u64()?,
         message: read_message(&mut input, tag)?,
     };
-    input.end()?;
+    input.finish()?;
     Ok(packet)
 }
 
@@ -234,7 +235,7 @@ fn read_member(input: &mut Reader<'_>) -> Result<MemberId, DecodeError> {
 
 fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError> {
     Ok(match tag {
-        POLL => Message::Poll {
+        REQUEST_VOTE => Message::RequestVote {
             pre: input.flag("pre")?,
             cause: input.one_of("cause", &CAUSES)?,
             last: input.u64()?,
@@ -251,13 +252,13 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
             let count = usize::from(input.u16()?);
             let count = input.count("entries", count, MAX_BATCH, MIN_ENTRY_BYTES)?;
             if previous > u64::MAX - MAX_BATCH as u64 - 1 {
-                return Err(input.wrong(ORDER));
+                return Err(input.invalid(OUT_OF_ORDER));
             }
             let (mut entries, mut term) = (Vec::with_capacity(count), previous_term);
             for index in previous + 1..=previous + count as u64 {
                 let entry = read_entry(input, index)?;
                 if entry.term < term {
-                    return Err(input.wrong(ORDER));
+                    return Err(input.invalid(OUT_OF_ORDER));
                 }
                 term = entry.term;
                 entries.push(entry);
@@ -313,25 +314,25 @@ fn read_entry(input: &mut Reader<'_>, index: u64) -> Result<Entry, DecodeError> 
 }
 
 fn read_configuration(input: &mut Reader<'_>) -> Result<Configuration, DecodeError> {
-    let refused = input.wrong("invalid configuration");
+    let refused = input.invalid("invalid configuration");
     let (voters, outgoing) = (read_members(input)?, read_members(input)?);
     let learners = read_members(input)?;
-    let made = Configuration::joint(voters, outgoing, learners).map_err(|_| refused)?;
+    let configuration = Configuration::joint(voters, outgoing, learners).map_err(|_| refused)?;
     let count = usize::from(input.u8()?);
     let count = input.count("nodes", count, MAX_MEMBERS, MIN_NODE_BYTES)?;
     let mut nodes: Vec<(MemberId, NodeName)> = Vec::with_capacity(count);
     for _ in 0..count {
         let member = read_member(input)?;
         if nodes.last().is_some_and(|&(before, _)| before >= member) {
-            return Err(input.wrong(ORDER));
+            return Err(input.invalid(OUT_OF_ORDER));
         }
         let node = input.node()?;
-        if !made.contains(member) {
+        if !configuration.contains(member) {
             return Err(refused);
         }
         nodes.push((member, node));
     }
-    Ok(made.on_nodes(nodes))
+    Ok(configuration.on_nodes(nodes))
 }
 
 fn read_chunk(input: &mut Reader<'_>) -> Result<Chunk, DecodeError> {
@@ -341,7 +342,7 @@ fn read_chunk(input: &mut Reader<'_>) -> Result<Chunk, DecodeError> {
     let bytes = input.long("bytes in a chunk", CHUNK_BYTES)?;
     let end = offset.checked_add(bytes.len() as u32);
     if end.is_none_or(|end| end > total) || index == u64::MAX {
-        return Err(input.wrong(ORDER));
+        return Err(input.invalid(OUT_OF_ORDER));
     }
     let configuration = match offset {
         0 => Some(read_configuration(input)?),
@@ -364,7 +365,7 @@ fn read_members(input: &mut Reader<'_>) -> Result<Vec<MemberId>, DecodeError> {
     for _ in 0..count {
         let member = read_member(input)?;
         if members.last().is_some_and(|&before| before >= member) {
-            return Err(input.wrong(ORDER));
+            return Err(input.invalid(OUT_OF_ORDER));
         }
         members.push(member);
     }
@@ -416,13 +417,13 @@ mod tests {
             })
             .collect();
         [
-            Message::Poll {
+            Message::RequestVote {
                 pre: true,
                 last: 5,
                 last_term: 2,
                 cause: Cause::Silence,
             },
-            Message::Poll {
+            Message::RequestVote {
                 pre: false,
                 last: 5,
                 last_term: 2,
@@ -498,7 +499,7 @@ mod tests {
                 assert!(decode(&bytes[..end]).is_err(), "{packet:?} cut at {end}");
             }
             bytes.push(0);
-            assert_eq!(decode(&bytes).unwrap_err().what, What::Trailing);
+            assert_eq!(decode(&bytes).unwrap_err().kind, ErrorKind::Trailing);
         }
     }
 
@@ -520,19 +521,19 @@ mod tests {
         let mut bytes = encode(&packet(heartbeat));
         let count = bytes.len() - 2;
         bytes[count..].copy_from_slice(&256_u16.to_be_bytes());
-        assert_eq!(decode(&bytes).unwrap_err().what, What::Short);
+        assert_eq!(decode(&bytes).unwrap_err().kind, ErrorKind::Short);
         bytes[count..].copy_from_slice(&257_u16.to_be_bytes());
         assert!(matches!(
-            decode(&bytes).unwrap_err().what,
-            What::Limit {
+            decode(&bytes).unwrap_err().kind,
+            ErrorKind::Limit {
                 limit: MAX_BATCH,
                 ..
             }
         ));
         let long = vec![1; MAX_MESSAGE_BYTES + 1];
         assert_eq!(
-            decode(&long).unwrap_err().what,
-            What::Limit {
+            decode(&long).unwrap_err().kind,
+            ErrorKind::Limit {
                 field: "bytes",
                 count: MAX_MESSAGE_BYTES + 1,
                 limit: MAX_MESSAGE_BYTES,
@@ -577,10 +578,10 @@ mod tests {
             configuration: Some(wide),
             bytes: vec![7; CHUNK_BYTES],
         };
-        let longest = packet(Message::Chunk { round: 1, chunk });
-        let bytes = encode(&longest);
+        let largest = packet(Message::Chunk { round: 1, chunk });
+        let bytes = encode(&largest);
         assert!(bytes.len() <= MAX_MESSAGE_BYTES);
-        assert_eq!(decode(&bytes), Ok(longest));
+        assert_eq!(decode(&bytes), Ok(largest));
     }
 
     #[test]
@@ -600,9 +601,12 @@ mod tests {
             decode(&encode(&packet(Message::Chunk { round: 1, chunk })))
         };
         assert!(chunk(6, 3).is_ok());
-        assert_eq!(chunk(6, 4).unwrap_err().what, What::Wrong(ORDER));
-        assert_eq!(chunk(u32::MAX, u32::MAX).unwrap_err().what, {
-            What::Limit {
+        assert_eq!(
+            chunk(6, 4).unwrap_err().kind,
+            ErrorKind::Invalid(OUT_OF_ORDER)
+        );
+        assert_eq!(chunk(u32::MAX, u32::MAX).unwrap_err().kind, {
+            ErrorKind::Limit {
                 field: "bytes in a snapshot",
                 count: u32::MAX as usize,
                 limit: MAX_SNAPSHOT_BYTES,

@@ -8,8 +8,8 @@ use super::configuration::Configuration;
 use super::entry::{Index, MemberId, RaftTerm};
 use super::message::Message;
 use super::mutation::Mutation;
-use super::progress::Pace;
-use super::replica::{Part, Replica};
+use super::progress::ProgressState;
+use super::replica::{Replica, RoleState};
 use super::snapshot::Snapshot;
 use super::{Effect, Write};
 
@@ -17,7 +17,7 @@ use super::{Effect, Write};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unwritten {
     /// Taken from the local state machine.
-    Taken,
+    Local,
     /// Received from the leader. Replaces the log.
     Installed,
 }
@@ -25,13 +25,13 @@ pub(super) enum Unwritten {
 impl Replica {
     /// Creates a snapshot from `state`, which reflects all entries delivered to the driver.
     pub(super) fn take_snapshot(&mut self, state: Arc<[u8]>) {
-        let index = if self.switched.off(Mutation::SnapshotOfCommitted) {
+        let index = if self.mutations.contains(Mutation::SnapshotOfCommitted) {
             self.commit
         } else {
-            self.handed
+            self.delivered
         };
         let before = self.snapshot.as_ref().map_or(0, |before| before.index);
-        let stopped = matches!(self.part, Part::Stopped);
+        let stopped = matches!(self.role, RoleState::Stopped);
         if stopped || index <= before || state.len() > MAX_SNAPSHOT_BYTES {
             return;
         }
@@ -46,7 +46,7 @@ impl Replica {
             state,
         });
         // Keep `Installed` if it is pending: the write must still record that the log was replaced.
-        self.unwritten.get_or_insert(Unwritten::Taken);
+        self.unwritten.get_or_insert(Unwritten::Local);
     }
 
     /// Adds the snapshot to a write once all entries that it covers are in this write or earlier
@@ -71,14 +71,14 @@ impl Replica {
 
     /// Starts a snapshot transfer to members whose next entry was compacted.
     pub(super) fn fall_back(&mut self) {
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
         let Some(snapshot) = &self.snapshot else {
             return;
         };
-        for progress in lead.others.values_mut() {
-            let sending = matches!(progress.pace, Pace::Snapshot(_));
+        for progress in leader.others.values_mut() {
+            let sending = matches!(progress.state, ProgressState::Snapshot(_));
             if progress.next <= self.log.base() && !sending {
                 progress.fall_back(snapshot);
             }
@@ -87,13 +87,13 @@ impl Replica {
 
     pub(super) fn on_chunk(&mut self, from: MemberId, term: RaftTerm, round: u64, chunk: Chunk) {
         let (index, last_term) = (chunk.index, chunk.term);
-        if last_term > term || !self.hear_leader(from, term, index) {
+        if last_term > term || !self.accept_leader(from, term, index) {
             return;
         }
         // A snapshot covers only committed entries, so a member with its last entry has all of
         // them.
-        let agrees = self.log.term_at(index) == Some(last_term);
-        if index <= self.commit || agrees {
+        let terms_match = self.log.term_at(index) == Some(last_term);
+        if index <= self.commit || terms_match {
             self.incoming = None;
             self.verified = self.verified.max(index);
             self.commit = self.commit.max(index);
@@ -124,21 +124,21 @@ impl Replica {
     /// the snapshot is persisted.
     fn install(&mut self, from: MemberId, round: u64, mut snapshot: Snapshot) {
         let index = snapshot.index;
-        if self.switched.off(Mutation::SnapshotForgetsMembers) {
+        if self.mutations.contains(Mutation::SnapshotForgetsMembers) {
             snapshot.configuration = Configuration::clone(self.log.configuration());
         }
-        let keeps = self.switched.off(Mutation::SnapshotKeepsConflicts);
-        self.log.install(&snapshot, self.commit, keeps);
+        let keep_suffix = self.mutations.contains(Mutation::SnapshotKeepsConflicts);
+        self.log.install(&snapshot, self.commit, keep_suffix);
         // This member's proposals from earlier terms are either in the snapshot or were never
         // committed.
-        self.give_up_proposals(0);
+        self.abandon_proposals(0);
         self.verified = self.verified.max(index);
         (self.commit, self.applied) = (index, index);
         self.unwritten = Some(Unwritten::Installed);
         self.snapshot = Some(snapshot.clone());
         self.effects.push_back(Effect::Restore(snapshot));
         self.acknowledge(from, round, index, false);
-        if self.switched.off(Mutation::SnapshotBeforePersist) {
+        if self.mutations.contains(Mutation::SnapshotBeforePersist) {
             let matched = index;
             self.send(from, Message::Accepted { round, matched });
         }
@@ -152,11 +152,11 @@ impl Replica {
         index: Index,
         bytes: u32,
     ) {
-        let Some((progress, late)) = self.answered(from, term, round) else {
+        let Some((progress, is_stale)) = self.record_reply(from, term, round) else {
             return;
         };
-        if let Pace::Snapshot(sending) = &mut progress.pace {
-            sending.received(index, bytes, late);
+        if let ProgressState::Snapshot(sending) = &mut progress.state {
+            sending.received(index, bytes, is_stale);
         }
         self.confirm_reads();
     }

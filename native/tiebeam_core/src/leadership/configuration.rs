@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::entry::{Index, MemberId};
-use super::mutation::{Mutation, Switched};
+use super::mutation::{Mutation, Mutations};
 use crate::identity::NodeName;
 
 /// Maximum number of voters. Each adds a message to every commit, and nine already tolerate four
@@ -72,27 +72,31 @@ impl Configuration {
         outgoing: impl IntoIterator<Item = MemberId>,
         learners: impl IntoIterator<Item = MemberId>,
     ) -> Result<Self, ConfigurationError> {
-        let made = Self {
+        let configuration = Self {
             voters: voters.into_iter().collect(),
             outgoing: outgoing.into_iter().collect(),
             learners: learners.into_iter().collect(),
             nodes: BTreeMap::new(),
         };
-        if made.voters.is_empty() {
+        if configuration.voters.is_empty() {
             return Err(ConfigurationError::NoVoters);
         }
-        let count = made.voters.len().max(made.outgoing.len());
+        let count = configuration.voters.len().max(configuration.outgoing.len());
         if count > MAX_VOTERS {
             return Err(ConfigurationError::TooManyVoters { count });
         }
-        let count = made.members().count();
+        let count = configuration.members().count();
         if count > MAX_MEMBERS {
             return Err(ConfigurationError::TooManyMembers { count });
         }
-        if let Some(&both) = made.learners.iter().find(|&&member| made.votes(member)) {
+        if let Some(&both) = configuration
+            .learners
+            .iter()
+            .find(|&&member| configuration.votes(member))
+        {
             return Err(ConfigurationError::VoterLearns(both));
         }
-        Ok(made)
+        Ok(configuration)
     }
 
     /// Attaches node names to the members. They do not affect consensus, but are replicated with
@@ -165,12 +169,12 @@ impl Configuration {
 
     /// The same configuration without the outgoing voters (4.3).
     pub(super) fn without_outgoing(&self) -> Self {
-        let left = Self {
+        let incoming = Self {
             outgoing: BTreeSet::new(),
             ..self.clone()
         };
         let nodes = self.nodes.clone();
-        left.on_nodes(nodes)
+        incoming.on_nodes(nodes)
     }
 
     /// The number of listed members; a member in both halves counts twice.
@@ -193,16 +197,16 @@ impl Configuration {
     /// two-voter group available after one voter loses its state. If more than half are lost,
     /// entries that only they acknowledged may be lost too, so the Raft group waits for an operator
     /// to force recovery.
-    pub(super) fn agreed<T: Ord + Copy>(
+    pub(super) fn quorum_value<T: Ord + Copy>(
         &self,
-        switched: Switched,
+        mutations: Mutations,
         lost: &BTreeSet<MemberId>,
         reached: impl Fn(MemberId) -> T,
     ) -> Option<T> {
         let half = |members: &BTreeSet<MemberId>| {
-            let gone = members.intersection(lost).count();
-            let half_lost =
-                gone > 0 && (2 * gone == members.len() || switched.off(Mutation::AnyNumberLost));
+            let lost_count = members.intersection(lost).count();
+            let half_lost = lost_count > 0
+                && (2 * lost_count == members.len() || mutations.contains(Mutation::AnyNumberLost));
             if half_lost {
                 return members
                     .difference(lost)
@@ -210,46 +214,46 @@ impl Configuration {
                     .min();
             }
             let mut all: Vec<T> = members.iter().map(|&member| reached(member)).collect();
-            if switched.off(Mutation::LearnersCount) {
+            if mutations.contains(Mutation::LearnersCount) {
                 all.extend(self.learners.iter().map(|&member| reached(member)));
             }
             all.sort_unstable_by(|a, b| b.cmp(a));
             // A majority of n members is n / 2 + 1, so the value at index n / 2 is the one that all
             // of them have reached.
             let mut last = all.len() / 2;
-            if switched.off(Mutation::HalfIsMajority) && all.len().is_multiple_of(2) {
+            if mutations.contains(Mutation::HalfIsMajority) && all.len().is_multiple_of(2) {
                 last = last.saturating_sub(1);
             }
-            if switched.off(Mutation::MinorityCommits) {
+            if mutations.contains(Mutation::MinorityCommits) {
                 last = last.saturating_sub(1);
             }
             all.get(last).copied()
         };
         let now = half(&self.voters)?;
-        if self.outgoing.is_empty() || switched.off(Mutation::JointNeedsOneMajority) {
+        if self.outgoing.is_empty() || mutations.contains(Mutation::JointNeedsOneMajority) {
             return Some(now);
         }
         Some(now.min(half(&self.outgoing)?))
     }
 
-    /// Whether `has` holds for a quorum.
+    /// Whether `predicate` holds for a quorum.
     pub(super) fn majority(
         &self,
-        switched: Switched,
+        mutations: Mutations,
         lost: &BTreeSet<MemberId>,
-        has: impl Fn(MemberId) -> bool,
+        predicate: impl Fn(MemberId) -> bool,
     ) -> bool {
-        self.agreed(switched, lost, has) == Some(true)
+        self.quorum_value(mutations, lost, predicate) == Some(true)
     }
 
     /// Highest log index replicated on a quorum.
     pub(super) fn committed(
         &self,
-        switched: Switched,
+        mutations: Mutations,
         lost: &BTreeSet<MemberId>,
         matched: impl Fn(MemberId) -> Index,
     ) -> Index {
-        self.agreed(switched, lost, matched).unwrap_or(0)
+        self.quorum_value(mutations, lost, matched).unwrap_or(0)
     }
 }
 
@@ -276,31 +280,31 @@ mod tests {
 
     #[test]
     fn an_index_is_committed_when_more_than_half_have_it() {
-        let on = Switched::NONE;
+        let mutations = Mutations::NONE;
         let three = Configuration::new(ids(&[1, 2, 3]), []).unwrap();
         assert_eq!(
-            three.committed(on, &NONE, matched(&[(1, 9), (2, 7), (3, 4)])),
+            three.committed(mutations, &NONE, matched(&[(1, 9), (2, 7), (3, 4)])),
             7
         );
         let four = Configuration::new(ids(&[1, 2, 3, 4]), []).unwrap();
         assert_eq!(
-            four.committed(on, &NONE, matched(&[(1, 9), (2, 7), (3, 4), (4, 1)])),
+            four.committed(mutations, &NONE, matched(&[(1, 9), (2, 7), (3, 4), (4, 1)])),
             4
         );
         let one = Configuration::new(ids(&[1]), []).unwrap();
-        assert_eq!(one.committed(on, &NONE, matched(&[(1, 5)])), 5);
+        assert_eq!(one.committed(mutations, &NONE, matched(&[(1, 5)])), 5);
     }
 
     #[test]
     fn a_joint_configuration_needs_both_majorities() {
         let joint = Configuration::joint(ids(&[3, 4, 5]), ids(&[1, 2, 3]), []).unwrap();
-        let on = Switched::NONE;
-        assert!(!joint.majority(on, &NONE, |member| member.0 >= 3));
-        assert!(!joint.majority(on, &NONE, |member| member.0 <= 3));
-        assert!(joint.majority(on, &NONE, |member| [2, 3, 4].contains(&member.0)));
+        let mutations = Mutations::NONE;
+        assert!(!joint.majority(mutations, &NONE, |member| member.0 >= 3));
+        assert!(!joint.majority(mutations, &NONE, |member| member.0 <= 3));
+        assert!(joint.majority(mutations, &NONE, |member| [2, 3, 4].contains(&member.0)));
         assert_eq!(
             joint.committed(
-                on,
+                mutations,
                 &NONE,
                 matched(&[(1, 9), (2, 9), (3, 9), (4, 2), (5, 1)])
             ),
@@ -311,23 +315,23 @@ mod tests {
     #[test]
     fn when_half_of_an_even_number_is_lost_for_good_all_others_agree() {
         let lost = |numbers: &[u64]| ids(numbers).into_iter().collect::<BTreeSet<_>>();
-        let on = Switched::NONE;
+        let mutations = Mutations::NONE;
         let two = Configuration::new(ids(&[1, 2]), []).unwrap();
         // An entry that only the lost member had is not committed.
         let reached = matched(&[(1, 5), (2, 9)]);
-        assert_eq!(two.committed(on, &lost(&[2]), reached), 5);
+        assert_eq!(two.committed(mutations, &lost(&[2]), reached), 5);
         let four = Configuration::new(ids(&[1, 2, 3, 4]), []).unwrap();
         let reached = || matched(&[(1, 5), (2, 7), (3, 9), (4, 9)]);
-        assert_eq!(four.committed(on, &lost(&[3, 4]), reached()), 5);
-        assert_eq!(four.committed(on, &lost(&[4]), reached()), 7);
+        assert_eq!(four.committed(mutations, &lost(&[3, 4]), reached()), 5);
+        assert_eq!(four.committed(mutations, &lost(&[4]), reached()), 7);
         let three = Configuration::new(ids(&[1, 2, 3]), []).unwrap();
-        assert!(!three.majority(on, &lost(&[2, 3]), |member| member.0 == 1));
+        assert!(!three.majority(mutations, &lost(&[2, 3]), |member| member.0 == 1));
     }
 
     #[test]
     fn learners_do_not_count() {
         let with = Configuration::new(ids(&[1, 2, 3]), ids(&[4, 5])).unwrap();
-        assert!(!with.majority(Switched::NONE, &NONE, |member| {
+        assert!(!with.majority(Mutations::NONE, &NONE, |member| {
             [1, 4, 5].contains(&member.0)
         }));
         assert_eq!(with.members().collect::<Vec<_>>(), ids(&[1, 2, 3, 4, 5]));

@@ -89,12 +89,12 @@ pub trait Consensus {
     fn compact(&mut self, now: Instant, state: Arc<[u8]>);
 
     /// Returns another member's replication progress. `None` if this member is not the leader, or
-    /// `who` is unknown.
-    fn progress(&self, who: MemberId) -> Option<Standing>;
+    /// `member` is unknown.
+    fn progress(&self, member: MemberId) -> Option<Standing>;
 
-    /// Hints that `who` is down. If it was the leader, this member votes and campaigns without
+    /// Hints that `member` is down. If it was the leader, this member votes and campaigns without
     /// waiting for its election timeout. A wrong hint costs at most one election.
-    fn forget_leader(&mut self, now: Instant, who: MemberId);
+    fn forget_leader(&mut self, now: Instant, member: MemberId);
 
     /// Sets the permanently lost members, replacing the previous set. Their nodes returned with new
     /// member IDs, so their persisted state is gone. If they are half of the voters, the other half
@@ -289,7 +289,7 @@ impl fmt::Display for Refusal {
             Self::NoSuccessor => f.write_str("no other voter is known to be alive"),
             Self::NotAVoter(member) => write!(f, "member {member} is not a voter"),
             Self::Changing => f.write_str("another membership change is in progress; retry later"),
-            Self::Change(why) => f.write_str(why),
+            Self::Change(reason) => f.write_str(reason),
             Self::Stopped => f.write_str("this member has stopped; check the reported fault"),
         }
     }

@@ -7,55 +7,55 @@ use alloc::vec::Vec;
 use super::entry::{HardState, Index, MemberId, PersistToken, RaftTerm};
 use super::message::{Cause, Message};
 use super::mutation::Mutation;
-use super::replica::{Part, Replica};
+use super::replica::{Replica, RoleState};
 
 /// The votes that a candidate has received.
 #[derive(Debug, Clone)]
-pub(super) struct Poll {
+pub(super) struct Votes {
     cause: Cause,
     votes: BTreeMap<MemberId, bool>,
     /// Whether a voter acknowledged a lease that may still be valid.
     early: bool,
     /// The write that must be persisted before this member's own vote counts.
-    own: Option<PersistToken>,
+    own_vote: Option<PersistToken>,
 }
 
 impl Replica {
     /// Whether a lease may depend on this member's acknowledgement: it heard from a leader within
     /// the last election timeout (6.4.1).
     fn is_early(&self) -> bool {
-        self.heard
-            .is_some_and(|heard| self.now.since(heard) < self.settings.election)
+        self.last_leader_contact
+            .is_some_and(|last_contact| self.now.since(last_contact) < self.settings.election)
     }
 
-    /// Handles the hint that `who` is down. Leases that this member acknowledged stay valid; see
+    /// Handles the hint that `member` is down. Leases that this member acknowledged stay valid; see
     /// [`Message::Vote`].
-    pub(super) fn forget(&mut self, who: MemberId) {
-        if self.leader == Some(who) && matches!(self.part, Part::Follower) {
+    pub(super) fn forget(&mut self, member: MemberId) {
+        if self.leader == Some(member) && matches!(self.role, RoleState::Follower) {
             self.leader = None;
             self.forgotten = true;
-            self.hasten_election();
+            self.expedite_election();
         }
     }
 
     /// Requests pre-votes (9.6). No member's term changes.
-    pub(super) fn ask(&mut self) {
+    pub(super) fn request_pre_votes(&mut self) {
         self.leader = None;
-        self.part = Part::PreCandidate(Poll {
+        self.role = RoleState::PreCandidate(Votes {
             cause: Cause::Silence,
             votes: BTreeMap::from([(self.me(), true)]),
             early: false,
-            own: None,
+            own_vote: None,
         });
-        self.ask_again_soon();
-        self.send_polls(true, self.hard.term.saturating_add(1), Cause::Silence);
+        self.schedule_pre_vote_retry();
+        self.send_vote_requests(true, self.hard_state.term.saturating_add(1), Cause::Silence);
         self.tally();
     }
 
     /// Starts an election for the next term (3.4).
     pub(super) fn campaign(&mut self, cause: Cause) {
         let early = self.is_early() && cause != Cause::Released;
-        let Some(term) = self.hard.term.checked_add(1) else {
+        let Some(term) = self.hard_state.term.checked_add(1) else {
             return;
         };
         self.follow(term, None);
@@ -64,16 +64,16 @@ impl Replica {
             vote: Some(self.me()),
         });
         let own = Some(self.writes.gate());
-        self.part = Part::Candidate(Poll {
+        self.role = RoleState::Candidate(Votes {
             cause,
             votes: BTreeMap::new(),
             early,
-            own,
+            own_vote: own,
         });
-        self.send_polls(false, term, cause);
+        self.send_vote_requests(false, term, cause);
     }
 
-    fn send_polls(&mut self, pre: bool, term: RaftTerm, cause: Cause) {
+    fn send_vote_requests(&mut self, pre: bool, term: RaftTerm, cause: Cause) {
         let (last, last_term) = (self.log.last(), self.log.last_term());
         let configuration = self.log.configuration();
         let me = self.me();
@@ -85,7 +85,7 @@ impl Replica {
             self.send_in(
                 term,
                 to,
-                Message::Poll {
+                Message::RequestVote {
                     pre,
                     last,
                     last_term,
@@ -98,20 +98,23 @@ impl Replica {
     /// Counts this member's own vote once it is persisted, like any other vote.
     pub(super) fn count_own_vote(&mut self) {
         let me = self.me();
-        let Part::Candidate(poll) = &self.part else {
+        let RoleState::Candidate(votes) = &self.role else {
             return;
         };
-        if poll.own.is_none_or(|token| !self.writes.is_done(token)) {
+        if votes
+            .own_vote
+            .is_none_or(|token| !self.writes.is_done(token))
+        {
             return;
         }
-        if let Part::Candidate(poll) = &mut self.part {
-            poll.own = None;
-            poll.votes.insert(me, true);
+        if let RoleState::Candidate(votes) = &mut self.role {
+            votes.own_vote = None;
+            votes.votes.insert(me, true);
         }
         self.tally();
     }
 
-    pub(super) fn on_poll(
+    pub(super) fn on_request_vote(
         &mut self,
         from: MemberId,
         term: RaftTerm,
@@ -122,7 +125,7 @@ impl Replica {
         let early = self.is_early();
         // A leader, or a member in contact with one, rejects vote requests (4.2.3), unless that
         // leader requested the election or is down.
-        let content = matches!(self.part, Part::Leader(_)) || (early && !self.forgotten);
+        let content = matches!(self.role, RoleState::Leader(_)) || (early && !self.forgotten);
         if content && cause == Cause::Silence {
             self.send(
                 from,
@@ -134,21 +137,21 @@ impl Replica {
             );
             return;
         }
-        if term > self.hard.term && !pre {
+        if term > self.hard_state.term && !pre {
             self.follow(term, None);
         }
-        let free = match self.hard.vote {
-            Some(voted) => voted == from || self.switched.off(Mutation::VotesTwice),
+        let free = match self.hard_state.vote {
+            Some(voted) => voted == from || self.mutations.contains(Mutation::VotesTwice),
             None => self.leader.is_none(),
         };
-        let timely = if pre {
-            term > self.hard.term
+        let is_term_valid = if pre {
+            term > self.hard_state.term
         } else {
-            term == self.hard.term && free
+            term == self.hard_state.term && free
         };
-        let covered =
-            self.log.is_covered_by(end.0, end.1) || self.switched.off(Mutation::VoteIgnoresLog);
-        let granted = timely && covered;
+        let is_up_to_date = self.log.is_covered_by(end.0, end.1)
+            || self.mutations.contains(Mutation::VoteIgnoresLog);
+        let granted = is_term_valid && is_up_to_date;
         if granted && !pre {
             self.set_hard(HardState {
                 term,
@@ -159,9 +162,9 @@ impl Replica {
         let early = early && cause != Cause::Released;
         // A granted pre-vote carries the candidate's future term, so that it is not mistaken for a
         // reply to a later request.
-        let said = if granted { term } else { self.hard.term };
+        let reply_term = if granted { term } else { self.hard_state.term };
         self.send_in(
-            said,
+            reply_term,
             from,
             Message::Vote {
                 pre,
@@ -179,46 +182,46 @@ impl Replica {
         granted: bool,
         early: bool,
     ) {
-        if term > self.hard.term && !(pre && granted) {
+        if term > self.hard_state.term && !(pre && granted) {
             self.follow(term, None);
             return;
         }
-        let poll = match &mut self.part {
-            Part::PreCandidate(poll) if pre => {
-                if granted && term != self.hard.term + 1 {
+        let votes = match &mut self.role {
+            RoleState::PreCandidate(votes) if pre => {
+                if granted && term != self.hard_state.term + 1 {
                     return;
                 }
-                poll
+                votes
             }
-            Part::Candidate(poll) if !pre && term == self.hard.term => poll,
+            RoleState::Candidate(votes) if !pre && term == self.hard_state.term => votes,
             _ => return,
         };
-        poll.votes.insert(from, granted);
-        poll.early |= granted && early;
+        votes.votes.insert(from, granted);
+        votes.early |= granted && early;
         self.tally();
     }
 
     /// Counts the votes.
     fn tally(&mut self) {
-        let (Part::PreCandidate(poll) | Part::Candidate(poll)) = &self.part else {
+        let (RoleState::PreCandidate(votes) | RoleState::Candidate(votes)) = &self.role else {
             return;
         };
         let configuration = self.log.configuration();
-        let won = configuration.majority(self.switched, &self.lost, |member| {
-            poll.votes.get(&member) == Some(&true)
+        let won = configuration.majority(self.mutations, &self.lost, |member| {
+            votes.votes.get(&member) == Some(&true)
         });
-        let lost = !configuration.majority(self.switched, &self.lost, |member| {
-            poll.votes.get(&member) != Some(&false)
+        let lost = !configuration.majority(self.mutations, &self.lost, |member| {
+            votes.votes.get(&member) != Some(&false)
         });
-        let (early, cause) = (poll.early, poll.cause);
-        match &self.part {
-            Part::PreCandidate(_) if won => self.campaign(cause),
-            Part::Candidate(_) if won => self.take_office(early),
-            Part::PreCandidate(_) if lost => {
-                self.follow(self.hard.term, None);
-                self.ask_again_soon();
+        let (early, cause) = (votes.early, votes.cause);
+        match &self.role {
+            RoleState::PreCandidate(_) if won => self.campaign(cause),
+            RoleState::Candidate(_) if won => self.become_leader(early),
+            RoleState::PreCandidate(_) if lost => {
+                self.follow(self.hard_state.term, None);
+                self.schedule_pre_vote_retry();
             }
-            _ if lost => self.follow(self.hard.term, None),
+            _ if lost => self.follow(self.hard_state.term, None),
             _ => {}
         }
     }

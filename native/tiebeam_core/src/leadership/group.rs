@@ -56,7 +56,7 @@ use alloc::vec::Vec;
 
 use super::consensus::Consensus;
 use super::entry::{MemberId, PersistToken, RaftTerm};
-use super::mutation::{Mutation, Switched};
+use super::mutation::{Mutation, Mutations};
 use super::replica::Replica;
 use super::settings::Settings;
 use crate::command::CallId;
@@ -74,7 +74,7 @@ use disk_monitor::DiskMonitor;
 use graceful_leave::GracefulLeave;
 use last_reported::LastReported;
 use leading::LeaderClock;
-use message::{Message, Order};
+use message::{AdminRequest, Message};
 use peers::Peers;
 use readiness::Progress;
 use snapshots::Logged;
@@ -158,13 +158,13 @@ impl Group {
         } = config;
         let voters = bootstrap::check(voters).map_err(|count| ConfigError::Voters { count })?;
         let mut random = Random::from_seed(seed ^ member.0.rotate_left(32));
-        let founding = match &stored.founding {
-            Some(founding) => founding.configuration.clone(),
+        let record = match &stored.founding {
+            Some(record) => record.configuration.clone(),
             None => super::Configuration::new([member], []).unwrap_or_default(),
         };
         // The engine starts once the time is known. This trial run detects corrupt state early.
         let settings = settings(member, 0, random.bits(), timing);
-        Replica::new(Instant::ZERO, settings, founding, stored.restored.clone())
+        Replica::new(Instant::ZERO, settings, record, stored.restored.clone())
             .map_err(ConfigError::Restore)?;
         let cx = Context {
             cluster: number_of(cluster),
@@ -172,13 +172,13 @@ impl Group {
             member,
             voters,
             timing,
-            upkeep: Upkeep::default(),
+            maintenance: Upkeep::default(),
             random,
             now: Instant::ZERO,
             group: None,
             leaving: false,
             stopped: None,
-            room: super::MAX_MEMBERS,
+            max_members: super::MAX_MEMBERS,
             full: None,
             leader_since: Instant::ZERO,
             last_job: JobId(0),
@@ -192,7 +192,7 @@ impl Group {
             last_reported: LastReported::default(),
             ready: Ready::default(),
             diagnostics: Vec::new(),
-            switched: Switched::NONE,
+            mutations: Mutations::NONE,
         };
         Ok(Self {
             cx,
@@ -208,9 +208,9 @@ impl Group {
 
     /// Sets the voter replacement policy.
     #[must_use]
-    pub fn with_upkeep(mut self, upkeep: Upkeep) -> Self {
+    pub fn with_upkeep(mut self, maintenance: Upkeep) -> Self {
         self.voters.configure(&self.cx, self.bootstrap.stored());
-        self.cx.upkeep = upkeep;
+        self.cx.maintenance = maintenance;
         self
     }
 
@@ -218,8 +218,8 @@ impl Group {
     #[cfg(feature = "mutants")]
     #[doc(hidden)]
     pub fn switch_off(&mut self, mutation: super::Mutation) {
-        self.cx.switched = Switched(Some(mutation));
-        self.cx.copy.machine.switch(self.cx.switched);
+        self.cx.mutations = Mutations(Some(mutation));
+        self.cx.copy.machine.switch(self.cx.mutations);
     }
 
     /// Handles a Raft group message from another node.
@@ -229,10 +229,10 @@ impl Group {
         }
         match codec::decode(bytes) {
             Ok(envelope) if envelope.cluster == self.cx.cluster => {
-                if self.cx.meet(from) {
+                if self.cx.add_peer(from) {
                     // A message may arrive before the connection event.
-                    self.bootstrap.greet(&mut self.cx, from);
-                    self.hear(from, envelope.message);
+                    self.bootstrap.on_connected(&mut self.cx, from);
+                    self.handle_message(from, envelope.message);
                 }
             }
             Ok(_) => {}
@@ -246,8 +246,8 @@ impl Group {
         if !self.begin(now) || *node == self.cx.node {
             return;
         }
-        if self.cx.meet(node) {
-            self.bootstrap.greet(&mut self.cx, node);
+        if self.cx.add_peer(node) {
+            self.bootstrap.on_connected(&mut self.cx, node);
         }
         self.settle();
     }
@@ -265,7 +265,7 @@ impl Group {
         if !self.begin(now) {
             return;
         }
-        self.cx.peers.left(node, self.cx.now);
+        self.cx.peers.mark_down(node, self.cx.now);
         let leader = self.cx.leader().filter(|(_, leader)| leader == node);
         if let (Some((member, _)), Some(engine)) = (leader, &mut self.cx.engine) {
             engine.forget_leader(now, member);
@@ -277,7 +277,7 @@ impl Group {
     /// that a leader can transfer leadership first.
     pub fn left(&mut self, now: Instant, node: &NodeName) {
         if self.begin(now) {
-            self.cx.peers.left(node, self.cx.now);
+            self.cx.peers.mark_down(node, self.cx.now);
             self.settle();
         }
     }
@@ -296,47 +296,53 @@ impl Group {
         options: RequestOptions,
     ) {
         if !self.begin(now) || self.cx.leaving {
-            return self.cx.answer(call, Answer::Stopped);
+            return self.cx.reply(call, Answer::Stopped);
         }
         if let Some(limit) = self.cx.full {
-            return self.cx.answer(call, Answer::NoReplica { limit });
+            return self.cx.reply(call, Answer::NoReplica { limit });
         }
         let until = self.cx.now + request.timeout;
         match request.command {
             Command::Get { .. } | Command::List { .. } | Command::Holder { .. } => {
                 self.client
-                    .ask_read(&mut self.cx, call, until, request.command);
+                    .submit_read(&mut self.cx, call, until, request.command);
             }
             Command::Watch { watch, prefix } => {
-                let answer = if self.cx.copy.watches.insert(watch, prefix) {
+                let reply = if self.cx.copy.watches.insert(watch, prefix) {
                     Answer::Done(self.cx.copy.applied)
                 } else {
                     Answer::Busy {
                         limit: super::machine::MAX_WATCHES,
                     }
                 };
-                self.cx.answer(call, answer);
+                self.cx.reply(call, reply);
             }
             Command::Unwatch { watch } => {
                 self.cx.copy.watches.remove(watch);
-                self.cx.answer(call, Answer::Done(self.cx.copy.applied));
+                self.cx.reply(call, Answer::Done(self.cx.copy.applied));
             }
             Command::Members => {
-                let answer = Answer::Members(self.cx.standings());
-                self.cx.answer(call, answer);
+                let reply = Answer::Members(self.cx.member_statuses());
+                self.cx.reply(call, reply);
             }
-            Command::StepDown { to } => {
-                self.voters
-                    .ask_order(&mut self.cx, call, until, Order::StepDown { to })
-            }
-            Command::AddVoter(node) => {
-                self.voters
-                    .ask_order(&mut self.cx, call, until, Order::AddVoter(node))
-            }
-            Command::RemoveVoter(node) => {
-                self.voters
-                    .ask_order(&mut self.cx, call, until, Order::RemoveVoter(node))
-            }
+            Command::StepDown { to } => self.voters.on_local_request(
+                &mut self.cx,
+                call,
+                until,
+                AdminRequest::StepDown { to },
+            ),
+            Command::AddVoter(node) => self.voters.on_local_request(
+                &mut self.cx,
+                call,
+                until,
+                AdminRequest::AddVoter(node),
+            ),
+            Command::RemoveVoter(node) => self.voters.on_local_request(
+                &mut self.cx,
+                call,
+                until,
+                AdminRequest::RemoveVoter(node),
+            ),
             Command::ForceNewGroup => {
                 // If this is the node's first call, its persisted state has not been applied yet.
                 self.drive();
@@ -344,7 +350,7 @@ impl Group {
             }
             command => self
                 .client
-                .ask_write(&mut self.cx, call, until, command, options),
+                .submit_write(&mut self.cx, call, until, command, options),
         }
         self.settle();
     }
@@ -352,7 +358,7 @@ impl Group {
     /// Handles the exit of a local process: releases its claims and cancels its requests.
     pub fn exited(&mut self, now: Instant, pid: &Arc<[u8]>) {
         if self.begin(now) {
-            self.client.give_back_all(&mut self.cx, pid);
+            self.client.release_all(&mut self.cx, pid);
             self.settle();
         }
     }
@@ -364,7 +370,7 @@ impl Group {
         }
         while let Some(purpose) = self.cx.writes.written(token) {
             match (purpose, &mut self.cx.engine) {
-                (Purpose::Founding(group, agreed), _) => {
+                (Purpose::Bootstrap(group, agreed), _) => {
                     if let Some(bootstrapped) = self.bootstrap.saved(&mut self.cx, group, agreed) {
                         self.open(bootstrapped);
                         self.bootstrap.announce_to_all(&mut self.cx);
@@ -382,9 +388,9 @@ impl Group {
 
     /// Stops this member after a failed write. It never acknowledged unpersisted data to another
     /// node.
-    pub fn failed(&mut self, now: Instant, why: &str) {
+    pub fn failed(&mut self, now: Instant, reason: &str) {
         if self.begin(now) {
-            self.stop(Stopped::Disk(why.into()));
+            self.stop(Stopped::Disk(reason.into()));
         }
     }
 
@@ -402,15 +408,15 @@ impl Group {
         while let Some(timer) = self.cx.timers.take_due(self.cx.now) {
             match timer {
                 Timer::Announce => {
-                    self.bootstrap.seek(&mut self.cx);
+                    self.bootstrap.advance(&mut self.cx);
                     self.bootstrap.announce_to_all(&mut self.cx);
-                    self.voters.claim_seat(&mut self.cx);
+                    self.voters.request_promotion(&mut self.cx);
                 }
                 Timer::Job(job) => {
                     let no_leader = self.no_leader();
                     // The ID belongs to either a write or an admin request.
                     self.client.time_out(&mut self.cx, job, no_leader.clone());
-                    self.voters.give_order_up(&mut self.cx, job, no_leader);
+                    self.voters.abandon(&mut self.cx, job, no_leader);
                 }
                 Timer::Read(read) => {
                     let no_leader = self.no_leader();
@@ -470,7 +476,7 @@ impl Group {
     }
 
     /// Appends the pending effects to `ready`. Most events produce none.
-    pub(crate) fn pass_on(&mut self, ready: &mut Ready) {
+    pub(crate) fn drain_effects(&mut self, ready: &mut Ready) {
         if !self.cx.ready.is_empty() {
             ready.append(self.ready());
         }
@@ -509,8 +515,8 @@ impl Group {
         if before == hold || self.fresh || !self.begin(now) {
             return;
         }
-        self.bootstrap.seek(&mut self.cx);
-        // The announcement also makes a founder repeat a request that was ignored meanwhile.
+        self.bootstrap.advance(&mut self.cx);
+        // The announcement also makes an initiator repeat a request that was ignored meanwhile.
         if hold != Hold::Local || before == Hold::All {
             self.bootstrap.announce_to_all(&mut self.cx);
         }
@@ -524,15 +530,15 @@ impl Group {
 
     /// Returns this node's current Raft group health.
     pub fn condition(&self) -> Condition {
-        if let Some(why) = &self.cx.stopped {
-            Condition::Stopped(why.clone())
+        if let Some(reason) = &self.cx.stopped {
+            Condition::Stopped(reason.clone())
         } else if let Some(missing) = self.bootstrap.missing(&self.cx) {
             Condition::Unfounded(missing)
         } else if let Some(limit) = self.cx.full {
             Condition::NoReplica { limit }
         } else if self.cx.peers.any_foreign() {
             Condition::Foreign(self.cx.peers.foreign())
-        } else if self.cx.last_reported.is_led() {
+        } else if self.cx.last_reported.has_leader() {
             Condition::Led
         } else {
             Condition::Leaderless
@@ -550,7 +556,7 @@ impl Group {
             if let Some(stored) = self.bootstrap.start(&self.cx) {
                 self.open(stored);
             }
-            self.bootstrap.seek(&mut self.cx);
+            self.bootstrap.advance(&mut self.cx);
             self.bootstrap.announce_to_all(&mut self.cx);
         }
         true
@@ -559,43 +565,43 @@ impl Group {
     /// Starts the engine, once the bootstrap record is persisted.
     fn open(&mut self, bootstrapped: Bootstrapped) {
         let Bootstrapped {
-            founding,
+            record,
             restored,
             call,
         } = bootstrapped;
         let settings = settings(
             self.cx.member,
-            founding.group,
+            record.group,
             self.cx.random.bits(),
             self.cx.timing,
         );
         #[cfg(feature = "mutants")]
         let settings = Settings {
-            mutation: self.cx.switched.0,
+            mutation: self.cx.mutations.0,
             ..settings
         };
-        let configuration = founding.configuration.clone();
+        let configuration = record.configuration.clone();
         match Replica::new(self.cx.now, settings, configuration, restored) {
             Ok(engine) => {
-                self.bootstrap.complete(&mut self.cx, founding);
+                self.bootstrap.complete(&mut self.cx, record);
                 self.cx.engine = Some(engine);
-                self.cx.tell_members();
-                self.voters.note_seated(&self.cx);
-                self.cx.tell_lost();
+                self.cx.report_members();
+                self.voters.record_voters(&self.cx);
+                self.cx.report_lost_members();
                 self.begin_joining();
             }
             Err(error) => self.stop(Stopped::Disk(error.to_string())),
         }
         if let Some(call) = call {
-            let term = self.cx.led().map_or(0, |led| led.term);
-            self.cx.answer(call, Answer::Done(term));
+            let term = self.cx.leadership().map_or(0, |leadership| leadership.term);
+            self.cx.reply(call, Answer::Done(term));
         }
     }
 
-    fn hear(&mut self, from: &NodeName, message: Message) {
+    fn handle_message(&mut self, from: &NodeName, message: Message) {
         match message {
             Message::Announce(announce) => self.bootstrap.on_announce(&mut self.cx, from, announce),
-            Message::Ask(founding) => self.bootstrap.on_ask(&mut self.cx, from, founding),
+            Message::Prepare(record) => self.bootstrap.on_prepare(&mut self.cx, from, record),
             Message::Promise { group } => self.bootstrap.on_promise(&mut self.cx, from, group),
             Message::Withdraw { group } => self.bootstrap.on_withdraw(&mut self.cx, from, group),
             // Addressed to a former member ID of this node, or to another Raft group.
@@ -628,15 +634,17 @@ impl Group {
                 self.client.on_read_at(id, index);
                 self.serve_reads();
             }
-            Message::Order {
+            Message::AdminRequest {
                 group,
                 id,
                 term,
-                order,
+                request,
             } => self
                 .voters
-                .on_order(&mut self.cx, from, group, id, term, order),
-            Message::Ordered { id, outcome } => self.voters.on_ordered(&mut self.cx, id, outcome),
+                .on_admin_request(&mut self.cx, from, group, id, term, request),
+            Message::AdminReply { id, outcome } => {
+                self.voters.on_admin_reply(&mut self.cx, id, outcome)
+            }
             Message::Full { group, limit } => self.cx.on_full(group, limit),
         }
     }
@@ -659,33 +667,33 @@ impl Group {
         self.cx.ready.reports.extend(lease);
         let leader = self
             .cx
-            .led()
-            .and_then(|led| self.cx.last_reported.leader(led));
+            .leadership()
+            .and_then(|leadership| self.cx.last_reported.leader(leadership));
         self.cx.ready.reports.extend(leader);
         self.leave_if_done();
-        self.tell_readiness();
-        self.tell_condition();
+        self.report_readiness();
+        self.report_condition();
     }
 
     /// This node's leader lease, unless it has expired or was given up.
     fn lease(&self) -> Option<(RaftTerm, Instant)> {
         let lease = self.cx.engine.as_ref()?.lease(self.cx.now);
         let (term, until) = lease.filter(|&(_, until)| until > self.cx.now && !self.cx.leaving)?;
-        Some((term, self.told_until(until)))
+        Some((term, self.reported_expiry(until)))
     }
 
     /// The lease expiry to report. Only mutants alter it.
-    fn told_until(&self, until: Instant) -> Instant {
-        if self.cx.switched.off(Mutation::LeaseToldTooLong) {
+    fn reported_expiry(&self, until: Instant) -> Instant {
+        if self.cx.mutations.contains(Mutation::LeaseToldTooLong) {
             until + Duration::from_millis(400)
-        } else if self.cx.switched.off(Mutation::LeaseWithoutEnd) {
+        } else if self.cx.mutations.contains(Mutation::LeaseWithoutEnd) {
             Instant::from_micros(u64::MAX)
         } else {
             until
         }
     }
 
-    fn tell_condition(&mut self) {
+    fn report_condition(&mut self) {
         let condition = self.condition();
         let report =
             self.cx
@@ -695,18 +703,18 @@ impl Group {
     }
 
     /// Stops participating in the Raft group.
-    fn stop(&mut self, why: Stopped) {
+    fn stop(&mut self, reason: Stopped) {
         if self.cx.stopped.is_some() {
             return;
         }
-        self.cx.stopped = Some(why.clone());
+        self.cx.stopped = Some(reason.clone());
         self.abandon_all();
         let lease = self.cx.last_reported.lease(None, self.cx.timing.heartbeat);
         self.cx.ready.reports.extend(lease);
         self.cx.engine = None;
         self.cx.timers.clear();
-        self.cx.ready.reports.push(Report::Stopped(why));
-        self.tell_condition();
+        self.cx.ready.reports.push(Report::Stopped(reason));
+        self.report_condition();
     }
 
     /// The reply to a request that timed out waiting for a leader.
@@ -720,19 +728,19 @@ impl Group {
 
     /// Fails all pending calls, and reports all claims as lost.
     fn abandon_all(&mut self) {
-        self.client.answer_all(&mut self.cx);
-        self.voters.answer_all_orders(&mut self.cx);
+        self.client.fail_all(&mut self.cx);
+        self.voters.fail_all(&mut self.cx);
         self.bootstrap.abandon_forced(&mut self.cx);
         self.client.lose_all(&mut self.cx);
     }
 
     fn retransmit(&mut self) {
         self.client.repeat(&mut self.cx);
-        self.voters.repeat_orders(&mut self.cx);
-        if self.client.has_pending() || self.voters.orders_wait() {
+        self.voters.resend_all(&mut self.cx);
+        if self.client.has_pending() || self.voters.has_pending_requests() {
             self.cx
                 .timers
-                .set(Timer::Repeat, self.cx.now + self.cx.patience());
+                .set(Timer::Repeat, self.cx.now + self.cx.retry_delay());
         }
     }
 }

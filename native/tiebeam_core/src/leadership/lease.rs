@@ -11,31 +11,31 @@
 
 use super::entry::RaftTerm;
 use super::mutation::Mutation;
-use super::replica::{Part, Replica};
+use super::replica::{Replica, RoleState};
 use crate::time::Instant;
 
 impl Replica {
     /// Send time of the latest message that a quorum acknowledged.
     pub(super) fn contact(&self) -> Option<Instant> {
-        let Part::Leader(lead) = &self.part else {
+        let RoleState::Leader(leader) = &self.role else {
             return None;
         };
         let (me, now) = (self.me(), self.now);
-        let arrival = self.switched.off(Mutation::LeaseFromArrival);
-        let heard = |member| {
+        let arrival = self.mutations.contains(Mutation::LeaseFromArrival);
+        let acked_at = |member| {
             if member == me {
                 return Some(now);
             }
-            let progress = lead.others.get(&member)?;
+            let progress = leader.others.get(&member)?;
             if arrival {
-                progress.arrived
+                progress.last_reply_at
             } else {
-                progress.answered_sent
+                progress.acked_round_sent_at
             }
         };
         self.log
             .configuration()
-            .agreed(self.switched, &self.lost, heard)
+            .quorum_value(self.mutations, &self.lost, acked_at)
             .flatten()
     }
 
@@ -48,14 +48,14 @@ impl Replica {
     /// past, this member must not claim leadership. `None` if it is not the leader, or if another
     /// member may still hold a lease.
     pub fn lease(&self, now: Instant) -> Option<(RaftTerm, Instant)> {
-        let Part::Leader(lead) = &self.part else {
+        let RoleState::Leader(leader) = &self.role else {
             return None;
         };
-        if self.switched.off(Mutation::RoleIsLease) {
-            return Some((self.hard.term, Instant::from_micros(u64::MAX)));
+        if self.mutations.contains(Mutation::RoleIsLease) {
+            return Some((self.hard_state.term, Instant::from_micros(u64::MAX)));
         }
         let until = self.contact()? + self.settings.lease();
-        let alone = now >= lead.exclusive_from && !lead.released;
-        (alone && self.commit >= lead.first).then_some((self.hard.term, until))
+        let is_exclusive = now >= leader.exclusive_from && !leader.released;
+        (is_exclusive && self.commit >= leader.first).then_some((self.hard_state.term, until))
     }
 }

@@ -46,7 +46,7 @@ impl Log {
     /// Restores the log from disk. `entries` must be contiguous, and start no later than the entry
     /// after the snapshot, or at 1 without a snapshot.
     pub(super) fn restored(
-        founding: Configuration,
+        bootstrap: Configuration,
         snapshot: Option<&Snapshot>,
         entries: Vec<Entry>,
     ) -> Self {
@@ -55,7 +55,7 @@ impl Log {
             base: snapshot.map_or((0, 0), |snapshot| (snapshot.index, snapshot.term)),
             settled: match snapshot {
                 Some(snapshot) => (snapshot.index, Arc::new(snapshot.configuration.clone())),
-                None => (0, Arc::new(founding)),
+                None => (0, Arc::new(bootstrap)),
             },
             configurations: Vec::new(),
             unsaved: 1,
@@ -92,13 +92,13 @@ impl Log {
     }
 
     /// The position of the entry at `index`, unless `index` is before the first entry.
-    fn place(&self, index: Index) -> Option<usize> {
+    fn position(&self, index: Index) -> Option<usize> {
         usize::try_from(index.checked_sub(self.base.0 + 1)?).ok()
     }
 
     /// The entry at `index`.
     pub(super) fn get(&self, index: Index) -> Option<&Entry> {
-        self.entries.get(self.place(index)?)
+        self.entries.get(self.position(index)?)
     }
 
     /// The term at `index`; `None` after the end, and before the entry that precedes the first one.
@@ -140,11 +140,13 @@ impl Log {
     pub(super) fn may_vote(&self, member: MemberId, commit: Index) -> bool {
         let open = self.configurations.iter().filter(|(at, _)| *at > commit);
         self.configuration_at(commit).votes(member)
-            || open.into_iter().any(|(_, made)| made.votes(member))
+            || open
+                .into_iter()
+                .any(|(_, configuration)| configuration.votes(member))
     }
 
     /// Whether further appends may reallocate a large log.
-    pub(super) fn grows(&self) -> bool {
+    pub(super) fn may_reallocate(&self) -> bool {
         crate::growth::is_due(&self.entries)
     }
 
@@ -175,21 +177,21 @@ impl Log {
         self.unsaved = self.unsaved.min(keep + 1);
         self.persisted = self.persisted.min(keep);
         // A pending write counts only for the remaining entries.
-        for (_, upto) in &mut self.writes {
-            *upto = (*upto).min(keep);
+        for (_, up_to) in &mut self.writes {
+            *up_to = (*up_to).min(keep);
         }
     }
 
-    /// Discards the entries up to `index`, which a snapshot covers, except for the last `most`.
+    /// Discards the entries up to `index`, which a snapshot covers, except for the last `max`.
     /// Writes must have been issued for all of them. Returns the last discarded index.
-    pub(super) fn compact(&mut self, index: Index, most: usize) -> Index {
+    pub(super) fn compact(&mut self, index: Index, max: usize) -> Index {
         self.settled = (index, self.configuration_at(index).clone());
         self.configurations.retain(|&(at, _)| at > index);
-        let covered = self.place(index).map_or(0, |place| place + 1);
+        let covered = self.position(index).map_or(0, |position| position + 1);
         let (mut tail, mut bytes) = (0, 0);
         for entry in self.entries.iter().take(covered).rev() {
             bytes += entry.payload.weight();
-            if tail == most.min(MAX_TAIL) || bytes > MAX_TAIL_BYTES {
+            if tail == max.min(MAX_TAIL) || bytes > MAX_TAIL_BYTES {
                 break;
             }
             tail += 1;
@@ -201,11 +203,15 @@ impl Log {
     }
 
     /// Replaces the whole log with a snapshot, since no entry after `commit` is known to match the
-    /// leader's. Only a mutant `keeps` the entries after the snapshot.
-    pub(super) fn install(&mut self, snapshot: &Snapshot, commit: Index, keeps: bool) {
-        let covered = self.place(snapshot.index).map_or(0, |place| place + 1);
+    /// leader's. Only a mutant `keep_suffix` the entries after the snapshot.
+    pub(super) fn install(&mut self, snapshot: &Snapshot, commit: Index, keep_suffix: bool) {
+        let covered = self
+            .position(snapshot.index)
+            .map_or(0, |position| position + 1);
         let rest = match covered {
-            covered if keeps && covered < self.entries.len() => self.entries.split_off(covered),
+            covered if keep_suffix && covered < self.entries.len() => {
+                self.entries.split_off(covered)
+            }
             _ => VecDeque::new(),
         };
         self.truncate(commit + 1);
@@ -219,7 +225,7 @@ impl Log {
     /// Returns one batch of entries, starting at `from`.
     pub(super) fn batch(&self, from: Index) -> Vec<Entry> {
         let mut bytes = 0;
-        let start = self.place(from).unwrap_or(usize::MAX);
+        let start = self.position(from).unwrap_or(usize::MAX);
         let mut batch = Vec::new();
         for entry in self.entries.iter().skip(start).take(MAX_BATCH) {
             bytes += entry.payload.weight();
@@ -268,8 +274,8 @@ impl Log {
             .front()
             .is_some_and(|&(write, _)| write <= token)
         {
-            if let Some((_, upto)) = self.writes.pop_front() {
-                self.persisted = self.persisted.max(upto);
+            if let Some((_, up_to)) = self.writes.pop_front() {
+                self.persisted = self.persisted.max(up_to);
             }
         }
     }
@@ -309,13 +315,13 @@ mod tests {
     }
 
     fn log(terms: &[RaftTerm]) -> Log {
-        let founding = Configuration::new([MemberId(1)], []).unwrap();
+        let bootstrap = Configuration::new([MemberId(1)], []).unwrap();
         let entries = terms
             .iter()
             .zip(1..)
             .map(|(&term, index)| entry(index, term))
             .collect();
-        Log::restored(founding, None, entries)
+        Log::restored(bootstrap, None, entries)
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub use store::{MAX_STORE_BYTES, Store, Stored};
 pub use watch::{MAX_WATCHES, WatchId, Watches};
 
 use super::entry::Index;
-use super::mutation::{Mutation, Switched};
+use super::mutation::{Mutation, Mutations};
 use crate::time::{Duration, Instant};
 
 /// The reply to a command. Identical on all members, and for duplicates of the command.
@@ -143,7 +143,7 @@ pub struct Machine {
     store: Store,
     sessions: Sessions,
     claims: Claims,
-    switched: Switched,
+    mutations: Mutations,
 }
 
 impl Machine {
@@ -153,8 +153,8 @@ impl Machine {
     }
 
     /// Sets the disabled rule. Must be called again on a replacement machine.
-    pub(super) fn switch(&mut self, switched: Switched) {
-        self.switched = switched;
+    pub(super) fn switch(&mut self, mutations: Mutations) {
+        self.mutations = mutations;
     }
 
     /// Lowers the capacity of the store. Must be called again on a replacement machine.
@@ -197,14 +197,14 @@ impl Machine {
     ) -> Reply {
         match self.sessions.begin(session, number, known, self.time) {
             Ok(None) => {}
-            Ok(Some(_)) if self.switched.off(Mutation::RepliesForgotten) => {}
-            Ok(Some(earlier)) => return earlier,
+            Ok(Some(_)) if self.mutations.contains(Mutation::RepliesForgotten) => {}
+            Ok(Some(cached)) => return cached,
             Err(refusal) => return refusal,
         }
         let reply = match operation {
             Operation::Tick | Operation::Open { .. } | Operation::KeepAlive => Reply::Done(index),
             Operation::Close => {
-                self.end(session, changes);
+                self.close_session(session, changes);
                 return Reply::Done(index);
             }
             Operation::Put { key, value, expect } => {
@@ -237,7 +237,9 @@ impl Machine {
             }
             Operation::Release { kind, name, token } => {
                 let token = match self.claims.get(kind, &name) {
-                    Some(held) if self.switched.off(Mutation::ReleaseWithoutToken) => held.token,
+                    Some(held) if self.mutations.contains(Mutation::ReleaseWithoutToken) => {
+                        held.token
+                    }
                     _ => token,
                 };
                 self.claims.release(kind, name, session, token, changes)
@@ -259,11 +261,11 @@ impl Machine {
     fn expire(&mut self, changes: &mut Vec<Change>) {
         self.claims.expire(self.time, changes);
         while let Some(session) = self.sessions.expired(self.time) {
-            self.end(session, changes);
+            self.close_session(session, changes);
         }
     }
 
-    fn end(&mut self, session: SessionId, changes: &mut Vec<Change>) {
+    fn close_session(&mut self, session: SessionId, changes: &mut Vec<Change>) {
         if self.sessions.close(session) {
             self.claims.free_all(session, changes);
             changes.push(Change::Ended { session });

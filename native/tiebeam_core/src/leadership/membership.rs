@@ -21,7 +21,7 @@ use super::entry::{Index, MemberId, Payload};
 use super::log::MAX_BATCH;
 use super::mutation::Mutation;
 use super::progress::{Leaving, Progress};
-use super::replica::{MAX_WAITING, Part, Replica};
+use super::replica::{MAX_WAITING, Replica, RoleState};
 
 /// Maximum lag of a learner's persisted log at promotion, excluding entries in flight. One message
 /// covers it, so the Raft group waits at most one round trip.
@@ -33,10 +33,10 @@ impl Replica {
         request: RequestId,
         to: Configuration,
     ) -> Result<(), Refusal> {
-        let Part::Leader(lead) = &self.part else {
+        let RoleState::Leader(leader) = &self.role else {
             return Err(self.not_leader());
         };
-        if lead.transfer.is_some() {
+        if leader.transfer.is_some() {
             return Err(Refusal::Transferring);
         }
         let waiting = self.proposals.len();
@@ -44,13 +44,14 @@ impl Replica {
             return Err(Refusal::Busy { waiting });
         }
         let (since, current) = self.log.configured();
-        let applied = since <= self.applied || self.switched.off(Mutation::TwoChangesAtOnce);
-        let began = self.commit >= lead.first || self.switched.off(Mutation::ChangeWithoutNoop);
-        if !applied || !began || current.is_joint() {
+        let applied = since <= self.applied || self.mutations.contains(Mutation::TwoChangesAtOnce);
+        let committed_in_term =
+            self.commit >= leader.first || self.mutations.contains(Mutation::ChangeWithoutNoop);
+        if !applied || !committed_in_term || current.is_joint() {
             return Err(Refusal::Changing);
         }
         self.may_vote(current, &to).map_err(Refusal::Change)?;
-        let next = if self.switched.off(Mutation::ChangeWithoutJoint) {
+        let next = if self.mutations.contains(Mutation::ChangeWithoutJoint) {
             to
         } else {
             next_step(current, to).map_err(Refusal::Change)?
@@ -58,9 +59,10 @@ impl Replica {
         let joint = next.is_joint();
         let index = self.append_configuration(next);
         if !joint {
-            self.proposals.insert(index, (self.hard.term, request));
-        } else if let Part::Leader(lead) = &mut self.part {
-            lead.changing = Some(request);
+            self.proposals
+                .insert(index, (self.hard_state.term, request));
+        } else if let RoleState::Leader(leader) = &mut self.role {
+            leader.changing = Some(request);
         }
         Ok(())
     }
@@ -80,8 +82,8 @@ impl Replica {
             }
         }
         let me = self.me();
-        if !to.majority(self.switched, &self.lost, |voter| {
-            voter == me || self.answering(voter).is_some()
+        if !to.majority(self.mutations, &self.lost, |voter| {
+            voter == me || self.active_progress(voter).is_some()
         }) {
             return Err("no quorum of the requested voters is responding");
         }
@@ -89,18 +91,18 @@ impl Replica {
     }
 
     /// Returns a member's progress, if it is responding to this leader.
-    fn answering(&self, member: MemberId) -> Option<&Progress> {
-        let Part::Leader(lead) = &self.part else {
+    fn active_progress(&self, member: MemberId) -> Option<&Progress> {
+        let RoleState::Leader(leader) = &self.role else {
             return None;
         };
-        let progress = lead.others.get(&member)?;
-        let sent = progress.answered_sent?;
+        let progress = leader.others.get(&member)?;
+        let sent = progress.acked_round_sent_at?;
         (self.now.since(sent) < self.settings.election).then_some(progress)
     }
 
     /// Whether a member could vote immediately: it is responsive and nearly caught up.
     pub(super) fn has_log(&self, member: MemberId) -> bool {
-        self.answering(member)
+        self.active_progress(member)
             .is_some_and(|progress| progress.matched + MAX_LAG >= progress.expected)
     }
 
@@ -114,16 +116,16 @@ impl Replica {
     /// receiving entries until they learn of their removal.
     fn enroll(&mut self, index: Index) {
         let me = self.me();
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
         let configuration = self.log.configuration();
         for member in configuration.members().filter(|&member| member != me) {
             let fresh = || Progress::new(index - 1);
-            let progress = lead.others.entry(member).or_insert_with(fresh);
+            let progress = leader.others.entry(member).or_insert_with(fresh);
             progress.leaving = None;
         }
-        for (&member, progress) in &mut lead.others {
+        for (&member, progress) in &mut leader.others {
             if !configuration.contains(member) {
                 let leaving = Leaving { index, until: None };
                 progress.leaving.get_or_insert(leaving);
@@ -133,22 +135,22 @@ impl Replica {
 
     /// Stops sending to removed members, once they know of their removal or after two election
     /// timeouts. Called with each heartbeat.
-    pub(super) fn dismiss(&mut self) {
+    pub(super) fn drop_removed_peers(&mut self) {
         let (now, commit) = (self.now, self.commit);
-        let patience = self.settings.election.times(2);
-        let Part::Leader(lead) = &mut self.part else {
+        let timeout = self.settings.election.times(2);
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        lead.others.retain(|_, progress| {
+        leader.others.retain(|_, progress| {
             let Some(leaving) = &mut progress.leaving else {
                 return true;
             };
             if commit < leaving.index {
                 return true;
             }
-            let until = *leaving.until.get_or_insert(now + patience);
-            let knows = progress.matched.min(progress.told) >= leaving.index;
-            !knows && now < until
+            let until = *leaving.until.get_or_insert(now + timeout);
+            let is_notified = progress.matched.min(progress.sent_commit) >= leaving.index;
+            !is_notified && now < until
         });
     }
 
@@ -156,23 +158,24 @@ impl Replica {
     /// member no longer votes. A leader that inherited the change first waits for an entry of its
     /// own term to commit.
     pub(super) fn conclude_change(&mut self) {
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
         let (since, configuration) = self.log.configured();
-        if since > self.commit || self.commit < lead.first || lead.transfer.is_some() {
+        if since > self.commit || self.commit < leader.first || leader.transfer.is_some() {
             return;
         }
-        let stays = configuration.votes(self.settings.me)
-            || self.switched.off(Mutation::RemovedLeaderStays);
+        let is_voter = configuration.votes(self.settings.me)
+            || self.mutations.contains(Mutation::RemovedLeaderStays);
         if configuration.is_joint() {
-            let request = lead.changing.take();
+            let request = leader.changing.take();
             let index = self.append_configuration(configuration.without_outgoing());
             if let Some(request) = request {
-                self.proposals.insert(index, (self.hard.term, request));
+                self.proposals
+                    .insert(index, (self.hard_state.term, request));
             }
-        } else if !stays && self.start_transfer(None).is_err() {
-            self.follow(self.hard.term, None);
+        } else if !is_voter && self.start_transfer(None).is_err() {
+            self.follow(self.hard_state.term, None);
         }
     }
 }
@@ -186,9 +189,9 @@ fn next_step(current: &Configuration, to: Configuration) -> Result<Configuration
             .collect::<Vec<_>>()
     };
     let joined = to.voters().filter(|&voter| !current.votes(voter)).count();
-    let left = current.voters().filter(|&voter| !to.votes(voter)).count();
+    let removed = current.voters().filter(|&voter| !to.votes(voter)).count();
     let known = nodes(current).into_iter().chain(nodes(&to));
-    let step = if joined + left <= 1 {
+    let step = if joined + removed <= 1 {
         to.clone()
     } else {
         let joint = Configuration::joint(to.voters(), current.voters(), to.learners());

@@ -22,7 +22,7 @@ pub(super) struct Packet {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Message {
     /// Requests a vote or a pre-vote (`RequestVote`; 3.4, 9.6).
-    Poll {
+    RequestVote {
         /// Whether this is a non-binding pre-vote (9.6).
         pre: bool,
         /// The candidate's last log index (3.6.1).
@@ -30,7 +30,7 @@ pub(super) enum Message {
         last_term: RaftTerm,
         cause: Cause,
     },
-    /// Reply to [`Message::Poll`].
+    /// Reply to [`Message::RequestVote`].
     Vote {
         pre: bool,
         granted: bool,

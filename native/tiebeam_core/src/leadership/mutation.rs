@@ -167,14 +167,14 @@ impl Mutation {
 
 /// The disabled rule, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Switched(pub(super) Option<Mutation>);
+pub(super) struct Mutations(pub(super) Option<Mutation>);
 
-impl Switched {
+impl Mutations {
     /// All rules are enabled.
     pub(super) const NONE: Self = Self(None);
 
     /// Whether the rule is disabled.
-    pub(super) fn off(self, mutation: Mutation) -> bool {
+    pub(super) fn contains(self, mutation: Mutation) -> bool {
         self.0 == Some(mutation)
     }
 }

@@ -21,19 +21,19 @@ pub(super) struct Progress {
     /// The next entry to send.
     pub(super) next: Index,
     /// The replication mode.
-    pub(super) pace: Pace,
+    pub(super) state: ProgressState,
     /// The latest commit index that was sent to the member.
-    pub(super) told: Index,
+    pub(super) sent_commit: Index,
     /// Set once the member is removed from the configuration.
     pub(super) leaving: Option<Leaving>,
     /// The latest round that it replied to, and that round's send time.
-    pub(super) answered: u64,
-    pub(super) answered_sent: Option<Instant>,
+    pub(super) acked_round: u64,
+    pub(super) acked_round_sent_at: Option<Instant>,
     /// The commit index at that time. A member that keeps up has reached it, regardless of latency.
     pub(super) expected: Index,
     /// Arrival time of its latest reply. The reply may be to an old message, so leases never use
     /// this.
-    pub(super) arrived: Option<Instant>,
+    pub(super) last_reply_at: Option<Instant>,
 }
 
 /// A removed member, which keeps receiving entries until it learns of its removal.
@@ -47,7 +47,7 @@ pub(super) struct Leaving {
 
 /// Replication mode for one member.
 #[derive(Debug, Clone)]
-pub(super) enum Pace {
+pub(super) enum ProgressState {
     /// The leader is searching for the last matching entry. It sends one batch, then waits for the
     /// reply or the next heartbeat.
     Probe {
@@ -66,39 +66,39 @@ impl Progress {
             matched: 0,
             matched_at: 0,
             next: last + 1,
-            pace: Pace::Probe { waiting: false },
-            told: 0,
+            state: ProgressState::Probe { waiting: false },
+            sent_commit: 0,
             leaving: None,
-            answered: 0,
-            answered_sent: None,
+            acked_round: 0,
+            acked_round_sent_at: None,
             expected: last,
-            arrived: None,
+            last_reply_at: None,
         }
     }
 
     /// Switches to sending `snapshot`, because the member's next entry was compacted.
     pub(super) fn fall_back(&mut self, snapshot: &Snapshot) {
-        self.pace = Pace::Snapshot(Sending::new(snapshot.clone()));
+        self.state = ProgressState::Snapshot(Sending::new(snapshot.clone()));
     }
 
     /// Whether another batch may be sent now.
     pub(super) fn may_send(&self) -> bool {
-        match &self.pace {
-            Pace::Probe { waiting } => !waiting,
-            Pace::Pipeline(batches) => batches.len() < MAX_IN_FLIGHT,
-            Pace::Snapshot(_) => false,
+        match &self.state {
+            ProgressState::Probe { waiting } => !waiting,
+            ProgressState::Pipeline(batches) => batches.len() < MAX_IN_FLIGHT,
+            ProgressState::Snapshot(_) => false,
         }
     }
 
     /// Records that a batch up to `last` was sent.
     pub(super) fn sent(&mut self, last: Index) {
-        match &mut self.pace {
-            Pace::Probe { waiting } => *waiting = true,
-            Pace::Pipeline(batches) => {
+        match &mut self.state {
+            ProgressState::Probe { waiting } => *waiting = true,
+            ProgressState::Pipeline(batches) => {
                 batches.push_back(last);
                 self.next = last + 1;
             }
-            Pace::Snapshot(_) => debug_assert!(false, "entries follow the snapshot"),
+            ProgressState::Snapshot(_) => debug_assert!(false, "entries follow the snapshot"),
         }
     }
 
@@ -108,56 +108,56 @@ impl Progress {
             (self.matched, self.matched_at) = (matched, latest);
         }
         self.next = self.next.max(self.matched + 1);
-        match &mut self.pace {
-            Pace::Probe { .. } => self.pace = Pace::Pipeline(VecDeque::new()),
-            Pace::Pipeline(batches) => {
+        match &mut self.state {
+            ProgressState::Probe { .. } => self.state = ProgressState::Pipeline(VecDeque::new()),
+            ProgressState::Pipeline(batches) => {
                 while batches.front().is_some_and(|&last| last <= matched) {
                     batches.pop_front();
                 }
             }
-            Pace::Snapshot(sending) if sending.index() > self.matched => {}
-            Pace::Snapshot(_) => self.pace = Pace::Pipeline(VecDeque::new()),
+            ProgressState::Snapshot(sending) if sending.index() > self.matched => {}
+            ProgressState::Snapshot(_) => self.state = ProgressState::Pipeline(VecDeque::new()),
         }
     }
 
     /// Records that the member lacks the entry at `previous` and may match at `hint`. Returns false
     /// for a stale rejection.
     pub(super) fn rejected(&mut self, previous: Index, hint: Index) -> bool {
-        let stale = match self.pace {
-            Pace::Pipeline(_) => previous <= self.matched,
-            Pace::Probe { .. } => previous + 1 != self.next,
-            Pace::Snapshot(_) => true,
+        let stale = match self.state {
+            ProgressState::Pipeline(_) => previous <= self.matched,
+            ProgressState::Probe { .. } => previous + 1 != self.next,
+            ProgressState::Snapshot(_) => true,
         };
         if stale {
             return false;
         }
-        self.next = match self.pace {
-            Pace::Pipeline(_) | Pace::Snapshot(_) => self.matched + 1,
-            Pace::Probe { .. } => previous.min(hint + 1).max(self.matched + 1),
+        self.next = match self.state {
+            ProgressState::Pipeline(_) | ProgressState::Snapshot(_) => self.matched + 1,
+            ProgressState::Probe { .. } => previous.min(hint + 1).max(self.matched + 1),
         };
-        self.pace = Pace::Probe { waiting: false };
+        self.state = ProgressState::Probe { waiting: false };
         true
     }
 
     /// Detects a disk restored from a stale copy: the member rejects `previous` in `round`,
     /// although it acknowledged that entry before the round was sent. If so, returns its former
     /// match index.
-    pub(super) fn forgot(&mut self, round: u64, previous: Index) -> Option<Index> {
+    pub(super) fn has_lost_entries(&mut self, round: u64, previous: Index) -> Option<Index> {
         if previous > self.matched || round <= self.matched_at {
             return None;
         }
-        self.pace = Pace::Probe { waiting: false };
+        self.state = ProgressState::Probe { waiting: false };
         self.next = previous + 1;
         Some(core::mem::take(&mut self.matched))
     }
 
     /// Retries a probe or snapshot chunk whose reply was lost. Called on each heartbeat. `latest`
     /// is the leader's newest snapshot.
-    pub(super) fn beat(&mut self, latest: Option<&Snapshot>) {
-        match &mut self.pace {
-            Pace::Probe { waiting } => *waiting = false,
-            Pace::Pipeline(_) => {}
-            Pace::Snapshot(sending) => sending.beat(latest),
+    pub(super) fn on_heartbeat(&mut self, latest: Option<&Snapshot>) {
+        match &mut self.state {
+            ProgressState::Probe { waiting } => *waiting = false,
+            ProgressState::Pipeline(_) => {}
+            ProgressState::Snapshot(sending) => sending.on_heartbeat(latest),
         }
     }
 }
@@ -208,9 +208,17 @@ mod tests {
     fn what_was_confirmed_is_doubted_only_by_what_was_asked_later() {
         let mut progress = Progress::new(10);
         progress.accepted(10, 7);
-        assert_eq!(progress.forgot(7, 10), None, "asked before it was heard");
-        assert_eq!(progress.forgot(8, 11), None, "it never said that it has 11");
-        assert_eq!(progress.forgot(8, 10), Some(10));
+        assert_eq!(
+            progress.has_lost_entries(7, 10),
+            None,
+            "asked before it was heard"
+        );
+        assert_eq!(
+            progress.has_lost_entries(8, 11),
+            None,
+            "it never said that it has 11"
+        );
+        assert_eq!(progress.has_lost_entries(8, 10), Some(10));
         assert_eq!(progress.matched, 0);
         assert!(progress.rejected(10, 2), "the search begins");
         assert_eq!((progress.next, progress.may_send()), (3, true));

@@ -10,7 +10,7 @@
 use super::consensus::{Refusal, RequestId};
 use super::entry::Index;
 use super::mutation::Mutation;
-use super::replica::{MAX_WAITING, Part, Replica};
+use super::replica::{MAX_WAITING, Replica, RoleState};
 
 /// A read that no quorum has confirmed yet.
 #[derive(Debug, Clone)]
@@ -24,31 +24,31 @@ pub(super) struct PendingRead {
 
 impl Replica {
     pub(super) fn start_read(&mut self, request: RequestId) -> Result<(), Refusal> {
-        let (commit, switched) = (self.commit, self.switched);
+        let (commit, mutations) = (self.commit, self.mutations);
         let refusal = self.not_leader();
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return Err(refusal);
         };
-        let waiting = lead.reads.len() + self.confirmed_reads.len();
+        let waiting = leader.reads.len() + self.confirmed_reads.len();
         if waiting >= MAX_WAITING {
             return Err(Refusal::Busy { waiting });
         }
-        if switched.off(Mutation::LocalReads) {
+        if mutations.contains(Mutation::LocalReads) {
             self.confirmed_reads.push_back((request, 0));
             return Ok(());
         }
-        let round = if switched.off(Mutation::ReadReusesRound) {
-            lead.round
+        let round = if mutations.contains(Mutation::ReadReusesRound) {
+            leader.round
         } else {
-            lead.round + 1
+            leader.round + 1
         };
         // Entries committed by earlier leaders precede this leader's first entry.
-        lead.reads.push_back(PendingRead {
+        leader.reads.push_back(PendingRead {
             request,
-            index: commit.max(lead.first),
+            index: commit.max(leader.first),
             round,
         });
-        lead.beat = true;
+        leader.heartbeat_due = true;
         self.confirm_reads();
         Ok(())
     }
@@ -56,24 +56,26 @@ impl Replica {
     /// Confirms the reads whose round a quorum has acknowledged.
     pub(super) fn confirm_reads(&mut self) {
         let me = self.me();
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        let others = &lead.others;
+        let others = &leader.others;
         let configuration = self.log.configuration();
-        let confirmed = configuration.agreed(self.switched, &self.lost, |member| {
+        let confirmed = configuration.quorum_value(self.mutations, &self.lost, |member| {
             if member == me {
                 u64::MAX
             } else {
-                others.get(&member).map_or(0, |progress| progress.answered)
+                others
+                    .get(&member)
+                    .map_or(0, |progress| progress.acked_round)
             }
         });
-        while let Some(read) = lead.reads.front() {
+        while let Some(read) = leader.reads.front() {
             if confirmed < Some(read.round) {
                 break;
             }
             self.confirmed_reads.push_back((read.request, read.index));
-            lead.reads.pop_front();
+            leader.reads.pop_front();
         }
     }
 }

@@ -11,15 +11,15 @@ use super::codec::{self, DecodeError};
 use super::compaction::Unwritten;
 use super::configuration::Configuration;
 use super::consensus::{Consensus, Effect, Refusal, RequestId, Role, Standing, Status};
-use super::election::Poll;
+use super::election::Votes;
 use super::entry::{
     Entry, HardState, Index, MAX_COMMAND_BYTES, MemberId, Payload, PersistToken, RaftTerm,
 };
 use super::log::{Log, MAX_BATCH};
 use super::message::{Message, Packet};
-use super::mutation::{Mutation, Switched};
+use super::mutation::{Mutation, Mutations};
 use super::progress::Progress;
-use super::replication::Lead;
+use super::replication::LeaderState;
 use super::restored::{RestoreError, Restored};
 use super::settings::Settings;
 use super::snapshot::{Snapshot, Write};
@@ -59,13 +59,12 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The member's current role, with role-specific state.
 #[derive(Debug, Clone)]
-pub(super) enum Part {
+pub(super) enum RoleState {
     Follower,
-    PreCandidate(Poll),
-    Candidate(Poll),
-    Leader(Box<Lead>),
+    PreCandidate(Votes),
+    Candidate(Votes),
+    Leader(Box<LeaderState>),
     Stopped,
 }
 
@@ -74,20 +73,20 @@ pub(super) enum Part {
 #[doc(alias = "raft")]
 pub struct Replica {
     pub(super) settings: Settings,
-    pub(super) switched: Switched,
+    pub(super) mutations: Mutations,
     random: Random,
     pub(super) now: Instant,
-    pub(super) hard: HardState,
+    pub(super) hard_state: HardState,
     pub(super) writes: Writes,
-    pub(super) part: Part,
+    pub(super) role: RoleState,
     /// The leader of the term, if it is known.
     pub(super) leader: Option<MemberId>,
-    told_leader: (RaftTerm, Option<MemberId>),
+    reported_leader: (RaftTerm, Option<MemberId>),
     /// Shared with the log, so that comparing an unchanged configuration is cheap.
-    told_configuration: Arc<Configuration>,
+    reported_configuration: Arc<Configuration>,
     /// When this member last heard from a leader, whose lease may depend on it for one election
     /// timeout. After a restart, the startup time is used instead.
-    pub(super) heard: Option<Instant>,
+    pub(super) last_leader_contact: Option<Instant>,
     /// Whether a hint reported the leader as down.
     pub(super) forgotten: bool,
     /// Permanently lost members; see [`Consensus::lost_for_good`].
@@ -95,7 +94,7 @@ pub struct Replica {
     /// Highest log index known to match the log of this term's leader.
     pub(super) verified: Index,
     /// Round of an acknowledgement that is waiting for a disk write.
-    pub(super) owed: Option<u64>,
+    pub(super) pending_ack: Option<u64>,
     pub(super) log: Log,
     /// The latest snapshot, kept for members that need the compacted log prefix.
     pub(super) snapshot: Option<Snapshot>,
@@ -108,7 +107,7 @@ pub struct Replica {
     pub(super) leader_commit: Index,
     pub(super) applied: Index,
     /// Last log index delivered to the driver.
-    pub(super) handed: Index,
+    pub(super) delivered: Index,
     pub(super) election_at: Instant,
     /// Local proposals not yet applied, and the deadline for abandoning them after losing
     /// leadership.
@@ -120,7 +119,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Starts a member at `now` from its persisted state. `founding` is the Raft group's initial
+    /// Starts a member at `now` from its persisted state. `bootstrap` is the Raft group's initial
     /// configuration, which must be the same on all members, including those that joined later.
     ///
     /// # Errors
@@ -129,43 +128,44 @@ impl Replica {
     pub fn new(
         now: Instant,
         settings: Settings,
-        founding: Configuration,
+        bootstrap: Configuration,
         restored: Restored,
     ) -> Result<Self, RestoreError> {
         settings.check().map_err(RestoreError::Settings)?;
         restored.check()?;
-        let switched = settings.switched();
-        let lived = restored.hard != HardState::default();
+        let mutations = settings.mutations();
+        let is_restart = restored.hard != HardState::default();
         let snapshot = restored.snapshot;
-        let log = Log::restored(founding, snapshot.as_ref(), restored.entries);
+        let log = Log::restored(bootstrap, snapshot.as_ref(), restored.entries);
         let applied = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
-        let known = match switched.off(Mutation::RestartForgetsCommit) {
+        let known = match mutations.contains(Mutation::RestartForgetsCommit) {
             true => 0,
             false => restored.committed.min(log.last()),
         };
         let commit = known.max(applied);
         let mut replica = Self {
             random: Random::from_seed(settings.seed),
-            switched,
+            mutations,
             now,
-            hard: restored.hard,
+            hard_state: restored.hard,
             writes: Writes::new(commit, now),
-            part: Part::Follower,
+            role: RoleState::Follower,
             leader: None,
-            told_leader: (restored.hard.term, None),
-            told_configuration: Arc::clone(log.configuration()),
-            heard: (lived && !switched.off(Mutation::RestartForgetsLease)).then_some(now),
+            reported_leader: (restored.hard.term, None),
+            reported_configuration: Arc::clone(log.configuration()),
+            last_leader_contact: (is_restart && !mutations.contains(Mutation::RestartForgetsLease))
+                .then_some(now),
             forgotten: false,
             lost: BTreeSet::new(),
             verified: 0,
-            owed: None,
+            pending_ack: None,
             log,
             unwritten: None,
             incoming: None,
             commit,
             leader_commit: 0,
             applied,
-            handed: 0,
+            delivered: 0,
             election_at: now,
             proposals: BTreeMap::new(),
             proposals_until: None,
@@ -189,8 +189,8 @@ impl Replica {
     }
 
     /// The entries not yet delivered to the driver, because they are not known to be committed.
-    pub(super) fn rest(&self) -> impl Iterator<Item = &Entry> {
-        (self.handed + 1..=self.log.last()).filter_map(|index| self.log.get(index))
+    pub(super) fn undelivered(&self) -> impl Iterator<Item = &Entry> {
+        (self.delivered + 1..=self.log.last()).filter_map(|index| self.log.get(index))
     }
 
     /// Whether the next step may handle many entries: a snapshot is arriving, the log is about to
@@ -198,17 +198,21 @@ impl Replica {
     pub(super) fn is_long(&self) -> bool {
         let catches_up = |progress: &Progress| {
             let recent = |at| self.now.since(at) < self.settings.election;
-            progress.next + FEW_ENTRIES < self.log.last() && progress.arrived.is_some_and(recent)
+            progress.next + FEW_ENTRIES < self.log.last()
+                && progress.last_reply_at.is_some_and(recent)
         };
         self.incoming.is_some()
             || self.unwritten.is_some()
-            || self.log.grows()
-            || matches!(&self.part, Part::Leader(lead) if lead.others.values().any(catches_up))
+            || self.log.may_reallocate()
+            || matches!(
+                &self.role,
+                RoleState::Leader(leader) if leader.others.values().any(catches_up)
+            )
     }
 
     /// Number of unapplied entries. A single acknowledgement may commit them all.
     pub(super) fn unapplied(&self) -> Index {
-        self.log.last().saturating_sub(self.handed)
+        self.log.last().saturating_sub(self.delivered)
     }
 
     /// This member's ID.
@@ -229,68 +233,68 @@ impl Replica {
 
     /// Schedules an early election, with a little jitter because other members received the same
     /// hint.
-    pub(super) fn hasten_election(&mut self) {
+    pub(super) fn expedite_election(&mut self) {
         let spread = self.random.below(self.settings.election.as_micros() / 8);
         self.election_at = self.now + crate::time::Duration::from_micros(spread);
     }
 
     /// Schedules a quick pre-vote retry (9.6): a member that rejected it may just have heard from
     /// the leader slightly later.
-    pub(super) fn ask_again_soon(&mut self) {
+    pub(super) fn schedule_pre_vote_retry(&mut self) {
         let quarter = self.settings.election.as_micros() / 4;
         let spread = quarter + self.random.below(quarter);
         self.election_at = self.now + crate::time::Duration::from_micros(spread);
     }
 
-    pub(super) fn set_hard(&mut self, hard: HardState) {
-        if self.hard != hard {
-            self.hard = hard;
+    pub(super) fn set_hard(&mut self, hard_state: HardState) {
+        if self.hard_state != hard_state {
+            self.hard_state = hard_state;
             self.writes.hard_changed();
         }
     }
 
     /// Follows `leader` in `term`, or waits for a leader if it is unknown.
     pub(super) fn follow(&mut self, term: RaftTerm, leader: Option<MemberId>) {
-        if term > self.hard.term {
+        if term > self.hard_state.term {
             self.set_hard(HardState { term, vote: None });
             self.verified = 0;
-            self.owed = None;
+            self.pending_ack = None;
             // Another leader's snapshot at the same index may be encoded differently.
             self.incoming = None;
         }
         self.leader = leader;
-        if let Part::Leader(lead) = core::mem::replace(&mut self.part, Part::Follower) {
-            self.lose(*lead);
+        if let RoleState::Leader(leader) = core::mem::replace(&mut self.role, RoleState::Follower) {
+            self.lose(*leader);
         }
         self.postpone_election();
     }
 
     /// On losing leadership, fails the pending reads and membership change, and sets a deadline for
     /// the proposals.
-    pub(super) fn lose(&mut self, lead: Lead) {
-        let unread = lead.reads.into_iter().map(|read| Effect::Unread {
+    pub(super) fn lose(&mut self, leader: LeaderState) {
+        let unread = leader.reads.into_iter().map(|read| Effect::Unread {
             request: read.request,
         });
         self.effects.extend(unread);
-        if let Some(request) = lead.changing {
+        if let Some(request) = leader.changing {
             self.effects.push_back(Effect::Unknown { request });
         }
         self.proposals_until = Some(self.now + self.settings.election.times(2));
     }
 
     pub(super) fn stop(&mut self, fault: Fault) {
-        if let Part::Leader(lead) = core::mem::replace(&mut self.part, Part::Stopped) {
-            self.lose(*lead);
+        if let RoleState::Leader(leader) = core::mem::replace(&mut self.role, RoleState::Stopped) {
+            self.lose(*leader);
         }
         self.leader = None;
-        self.give_up_proposals(0);
+        self.abandon_proposals(0);
         self.writes.hold_nothing();
         self.incoming = None;
         self.effects.push_back(Effect::Stopped(fault));
     }
 
     /// Reports an unknown outcome for the proposals from `index` on.
-    pub(super) fn give_up_proposals(&mut self, index: Index) {
+    pub(super) fn abandon_proposals(&mut self, index: Index) {
         for (_, (_, request)) in self.proposals.split_off(&index) {
             self.effects.push_back(Effect::Unknown { request });
         }
@@ -298,13 +302,13 @@ impl Replica {
 
     /// Sends a message in the current term, once the term and vote are persisted.
     pub(super) fn send(&mut self, to: MemberId, message: Message) {
-        self.send_in(self.hard.term, to, message);
+        self.send_in(self.hard_state.term, to, message);
     }
 
     /// Sends a message in the given term, once the term and vote are persisted.
     pub(super) fn send_in(&mut self, term: RaftTerm, to: MemberId, message: Message) {
         let gate = match message {
-            Message::Vote { .. } if self.switched.off(Mutation::VoteBeforePersist) => {
+            Message::Vote { .. } if self.mutations.contains(Mutation::VoteBeforePersist) => {
                 PersistToken(0)
             }
             _ => self.writes.gate(),
@@ -326,31 +330,34 @@ impl Replica {
 
     /// Converts state changes to effects, a bounded number at a time.
     fn flush(&mut self) {
-        if matches!(self.part, Part::Stopped) {
+        if matches!(self.role, RoleState::Stopped) {
             return;
         }
         self.conclude_change();
         self.replicate();
         self.save();
         self.apply();
-        self.tell();
+        self.report_changes();
     }
 
     fn save(&mut self) {
         // The commit index piggybacks on other writes. No caller waits for it, so it gets its own
         // write only when idle.
         let (commit, since) = self.writes.committed;
-        let pauses = self.now.since(since) >= self.settings.heartbeat;
-        let due = pauses && self.commit > commit;
-        let entries = self.log.is_unsaved() && self.gathers_until().is_none();
-        if !(due || self.writes.lack_hard() || entries || self.unwritten.is_some()) {
+        let is_idle = self.now.since(since) >= self.settings.heartbeat;
+        let due = is_idle && self.commit > commit;
+        let entries = self.log.is_unsaved() && self.batch_deadline().is_none();
+        if !(due || self.writes.needs_hard_state() || entries || self.unwritten.is_some()) {
             return;
         }
         let (token, has_hard) = self.writes.begin(self.now);
         let hard = has_hard.then(|| {
-            let saves_vote = !self.switched.off(Mutation::VoteNotPersisted);
-            let vote = self.hard.vote.filter(|_| saves_vote);
-            HardState { vote, ..self.hard }
+            let saves_vote = !self.mutations.contains(Mutation::VoteNotPersisted);
+            let vote = self.hard_state.vote.filter(|_| saves_vote);
+            HardState {
+                vote,
+                ..self.hard_state
+            }
         });
         if self.unwritten == Some(Unwritten::Installed) {
             self.log.save_installed(token);
@@ -382,7 +389,7 @@ impl Replica {
                 break;
             };
             self.applied += 1;
-            if self.switched.off(Mutation::ChangeAppliedTwice) {
+            if self.mutations.contains(Mutation::ChangeAppliedTwice) {
                 self.log.configure(&entry);
             }
             let request = match self.proposals.remove(&self.applied) {
@@ -404,29 +411,29 @@ impl Replica {
         }
     }
 
-    fn tell(&mut self) {
-        let led = (self.hard.term, self.leader);
-        if self.told_leader != led {
-            self.told_leader = led;
+    fn report_changes(&mut self) {
+        let leadership = (self.hard_state.term, self.leader);
+        if self.reported_leader != leadership {
+            self.reported_leader = leadership;
             self.effects.push_back(Effect::Leader {
-                term: led.0,
-                leader: led.1,
+                term: leadership.0,
+                leader: leadership.1,
             });
         }
-        if self.told_configuration != *self.log.configuration() {
-            self.told_configuration = Arc::clone(self.log.configuration());
-            let configuration = Configuration::clone(&self.told_configuration);
+        if self.reported_configuration != *self.log.configuration() {
+            self.reported_configuration = Arc::clone(self.log.configuration());
+            let configuration = Configuration::clone(&self.reported_configuration);
             self.effects.push_back(Effect::Configured(configuration));
         }
     }
 
     /// The error for a request that only a leader can serve.
     pub(super) fn not_leader(&self) -> Refusal {
-        match self.part {
-            Part::Stopped => Refusal::Stopped,
+        match self.role {
+            RoleState::Stopped => Refusal::Stopped,
             _ => Refusal::NotLeader {
                 leader: self.leader,
-                term: self.hard.term,
+                term: self.hard_state.term,
             },
         }
     }
@@ -437,28 +444,28 @@ impl Consensus for Replica {
         self.advance(now);
         if self.proposals_until.is_some_and(|until| until <= self.now) {
             self.proposals_until = None;
-            if !matches!(self.part, Part::Leader(_)) {
-                self.give_up_proposals(0);
+            if !matches!(self.role, RoleState::Leader(_)) {
+                self.abandon_proposals(0);
             }
         }
-        match self.part {
-            Part::Stopped => {}
-            Part::Leader(_) => self.beat(),
+        match self.role {
+            RoleState::Stopped => {}
+            RoleState::Leader(_) => self.heartbeat(),
             _ if self.election_at > self.now => {}
             // A member with an uncommitted removal still campaigns: if it alone has that entry, no
             // other member can be elected (4.2.2).
-            _ if self.log.may_vote(self.me(), self.commit) => self.ask(),
+            _ if self.log.may_vote(self.me(), self.commit) => self.request_pre_votes(),
             _ => self.postpone_election(),
         }
     }
 
     fn deadline(&self) -> Instant {
-        let own = match &self.part {
-            Part::Stopped => return Instant::from_micros(u64::MAX),
-            Part::Leader(lead) => self
-                .gathers_until()
-                .unwrap_or(lead.beat_at)
-                .min(lead.beat_at),
+        let own = match &self.role {
+            RoleState::Stopped => return Instant::from_micros(u64::MAX),
+            RoleState::Leader(leader) => self
+                .batch_deadline()
+                .unwrap_or(leader.next_heartbeat)
+                .min(leader.next_heartbeat),
             _ => self.election_at,
         };
         self.proposals_until.map_or(own, |until| own.min(until))
@@ -468,21 +475,21 @@ impl Consensus for Replica {
         let packet = codec::decode(bytes)?;
         if packet.group != self.settings.group || packet.to != self.me() || packet.from == self.me()
         {
-            return Err(codec::ELSEWHERE);
+            return Err(codec::MISDIRECTED);
         }
         self.advance(now);
-        if matches!(self.part, Part::Stopped) {
+        if matches!(self.role, RoleState::Stopped) {
             return Ok(());
         }
         let (from, term) = (packet.from, packet.term);
         match packet.message {
-            Message::Poll {
+            Message::RequestVote {
                 pre,
                 last,
                 last_term,
                 cause,
             } => {
-                self.on_poll(from, term, pre, (last, last_term), cause);
+                self.on_request_vote(from, term, pre, (last, last_term), cause);
             }
             Message::Vote {
                 pre,
@@ -532,10 +539,10 @@ impl Consensus for Replica {
         command: Vec<u8>,
     ) -> Result<(), Refusal> {
         self.advance(now);
-        let Part::Leader(lead) = &self.part else {
+        let RoleState::Leader(leader) = &self.role else {
             return Err(self.not_leader());
         };
-        if lead.transfer.is_some() {
+        if leader.transfer.is_some() {
             return Err(Refusal::Transferring);
         }
         if command.len() > MAX_COMMAND_BYTES {
@@ -549,7 +556,8 @@ impl Consensus for Replica {
             });
         }
         let index = self.append(Payload::Command(command.into()));
-        self.proposals.insert(index, (self.hard.term, request));
+        self.proposals
+            .insert(index, (self.hard_state.term, request));
         Ok(())
     }
 
@@ -578,20 +586,20 @@ impl Consensus for Replica {
         self.take_snapshot(state);
     }
 
-    fn progress(&self, who: MemberId) -> Option<Standing> {
-        let Part::Leader(lead) = &self.part else {
+    fn progress(&self, member: MemberId) -> Option<Standing> {
+        let RoleState::Leader(leader) = &self.role else {
             return None;
         };
-        let progress = lead.others.get(&who)?;
+        let progress = leader.others.get(&member)?;
         Some(Standing {
             matched: progress.matched,
-            heard: progress.arrived,
+            heard: progress.last_reply_at,
         })
     }
 
-    fn forget_leader(&mut self, now: Instant, who: MemberId) {
+    fn forget_leader(&mut self, now: Instant, member: MemberId) {
         self.advance(now);
-        self.forget(who);
+        self.forget(member);
     }
 
     fn lost_for_good(&mut self, now: Instant, members: BTreeSet<MemberId>) {
@@ -601,7 +609,7 @@ impl Consensus for Replica {
 
     fn persisted(&mut self, now: Instant, token: PersistToken) {
         self.advance(now);
-        if matches!(self.part, Part::Stopped) {
+        if matches!(self.role, RoleState::Stopped) {
             return;
         }
         let Some(released) = self.writes.finish(self.now, token) else {
@@ -611,7 +619,7 @@ impl Consensus for Replica {
         self.effects.extend(sends);
         self.log.saved(token);
         self.count_own_vote();
-        self.pay_owed();
+        self.send_pending_ack();
         self.try_commit();
     }
 
@@ -621,8 +629,8 @@ impl Consensus for Replica {
         }
         let effect = self.effects.pop_front();
         match &effect {
-            Some(Effect::Apply { entry, .. }) => self.handed = entry.index,
-            Some(Effect::Restore(snapshot)) => self.handed = snapshot.index,
+            Some(Effect::Apply { entry, .. }) => self.delivered = entry.index,
+            Some(Effect::Restore(snapshot)) => self.delivered = snapshot.index,
             _ => {}
         }
         effect
@@ -630,14 +638,14 @@ impl Consensus for Replica {
 
     fn status(&self) -> Status {
         Status {
-            role: match self.part {
-                Part::Follower => Role::Follower,
-                Part::PreCandidate(_) => Role::PreCandidate,
-                Part::Candidate(_) => Role::Candidate,
-                Part::Leader(_) => Role::Leader,
-                Part::Stopped => Role::Stopped,
+            role: match self.role {
+                RoleState::Follower => Role::Follower,
+                RoleState::PreCandidate(_) => Role::PreCandidate,
+                RoleState::Candidate(_) => Role::Candidate,
+                RoleState::Leader(_) => Role::Leader,
+                RoleState::Stopped => Role::Stopped,
             },
-            term: self.hard.term,
+            term: self.hard_state.term,
             leader: self.leader,
             commit: self.commit,
             last: self.log.last(),

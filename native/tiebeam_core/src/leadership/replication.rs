@@ -10,9 +10,9 @@ use super::consensus::{Effect, RequestId};
 use super::entry::{Entry, Index, MemberId, Payload, RaftTerm};
 use super::message::Message;
 use super::mutation::Mutation;
-use super::progress::{Pace, Progress};
+use super::progress::{Progress, ProgressState};
 use super::reading::PendingRead;
-use super::replica::{Fault, Part, Replica};
+use super::replica::{Fault, Replica, RoleState};
 use super::transfer::Transfer;
 use crate::time::{Duration, Instant};
 
@@ -22,15 +22,14 @@ use crate::time::{Duration, Instant};
 const MAX_ROUNDS: usize = 1024;
 
 /// Maximum delay for batching entries on the leader.
-const GATHER: Duration = Duration::from_millis(5);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(5);
 
 /// Number of election timeouts without a completed write after which a leader transfers leadership.
 /// Longer than a loaded disk needs, even for a large snapshot.
-pub(super) const STILL: u64 = 25;
+pub(super) const MAX_STALLED_TIMEOUTS: u64 = 25;
 
-/// Leader-only state.
 #[derive(Debug, Clone)]
-pub(super) struct Lead {
+pub(super) struct LeaderState {
     /// When it was elected.
     pub(super) since: Instant,
     /// When all leases of earlier leaders have expired.
@@ -40,15 +39,15 @@ pub(super) struct Lead {
     /// The first entry of its term.
     pub(super) first: Index,
     /// When the commit index last advanced.
-    grown: Instant,
+    last_commit_at: Instant,
     pub(super) others: BTreeMap<MemberId, Progress>,
     /// The current round number.
     pub(super) round: u64,
     /// Recent rounds, each with its send time and commit index.
     rounds: VecDeque<(u64, Instant, Index)>,
     /// Whether every member must get a message, if only a heartbeat.
-    pub(super) beat: bool,
-    pub(super) beat_at: Instant,
+    pub(super) heartbeat_due: bool,
+    pub(super) next_heartbeat: Instant,
     pub(super) reads: VecDeque<PendingRead>,
     pub(super) transfer: Option<Transfer>,
     /// The request behind the active joint configuration. Completes when that configuration is
@@ -63,7 +62,7 @@ enum AppendPayload {
     Chunk(Chunk),
 }
 
-impl Lead {
+impl LeaderState {
     /// Starts the next round. A reply with its number proves that the member replied no earlier
     /// than `now`.
     fn next_round(&mut self, now: Instant, commit: Index) -> u64 {
@@ -86,9 +85,8 @@ impl Lead {
 }
 
 impl Replica {
-    /// Becomes leader after winning an election.
-    pub(super) fn take_office(&mut self, early: bool) {
-        let wait = early && !self.switched.off(Mutation::NoLeaseWait);
+    pub(super) fn become_leader(&mut self, early: bool) {
+        let wait = early && !self.mutations.contains(Mutation::NoLeaseWait);
         let me = self.me();
         let last = self.log.last();
         let others = self
@@ -96,7 +94,7 @@ impl Replica {
             .configuration()
             .members()
             .filter(|&member| member != me);
-        let lead = Lead {
+        let leader = LeaderState {
             since: self.now,
             // After voting, a member no longer acknowledges the old leader, so any lease that it
             // supported has expired by then.
@@ -107,17 +105,17 @@ impl Replica {
             },
             released: false,
             first: last + 1,
-            grown: self.now,
+            last_commit_at: self.now,
             others: others.map(|member| (member, Progress::new(last))).collect(),
             round: 0,
             rounds: VecDeque::new(),
-            beat: true,
-            beat_at: self.now + self.settings.heartbeat,
+            heartbeat_due: true,
+            next_heartbeat: self.now + self.settings.heartbeat,
             reads: VecDeque::new(),
             transfer: None,
             changing: None,
         };
-        self.part = Part::Leader(Box::new(lead));
+        self.role = RoleState::Leader(Box::new(leader));
         self.leader = Some(me);
         self.append(Payload::Noop);
     }
@@ -127,38 +125,38 @@ impl Replica {
         let index = self.log.last() + 1;
         self.log.push(Entry {
             index,
-            term: self.hard.term,
+            term: self.hard_state.term,
             payload,
         });
         index
     }
 
     /// Sends a heartbeat. A leader without quorum contact for an election timeout steps down (6.2).
-    pub(super) fn beat(&mut self) {
+    pub(super) fn heartbeat(&mut self) {
         let contact = self.contact();
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        if self.now < lead.beat_at {
+        if self.now < leader.next_heartbeat {
             return;
         }
-        let contact = contact.map_or(lead.since, |contact| contact.max(lead.since));
+        let contact = contact.map_or(leader.since, |contact| contact.max(leader.since));
         if self.now.since(contact) >= self.settings.election {
-            self.follow(self.hard.term, None);
+            self.follow(self.hard_state.term, None);
             return;
         }
-        lead.beat = true;
-        lead.beat_at = self.now + self.settings.heartbeat;
-        let grown = lead.grown;
-        self.dismiss();
-        self.beat_transfer();
+        leader.heartbeat_due = true;
+        leader.next_heartbeat = self.now + self.settings.heartbeat;
+        let last_commit_at = leader.last_commit_at;
+        self.drop_removed_peers();
+        self.tick_transfer();
         // While the others commit without this disk, its write queue grows without bound. If they
         // cannot commit, they may need this member's vote to elect another leader.
-        let commits = self.now.since(grown) < self.settings.election;
-        let patience = self.settings.election.times(STILL);
-        if commits
+        let is_committing = self.now.since(last_commit_at) < self.settings.election;
+        let timeout = self.settings.election.times(MAX_STALLED_TIMEOUTS);
+        if is_committing
             && self.commit > self.log.persisted()
-            && self.writes.stalled_for(self.now) >= patience
+            && self.writes.stalled_for(self.now) >= timeout
         {
             // Without a successor, remain leader and retry on the next heartbeat.
             let _ = self.start_transfer(None);
@@ -171,39 +169,39 @@ impl Replica {
     /// A batch is flushed once it has as many entries as are awaiting a quorum, or after a short
     /// delay, because a distant quorum is slow. A configuration entry is never delayed, because the
     /// leader already uses it for quorums (4.1).
-    pub(super) fn gathers_until(&self) -> Option<Instant> {
-        let (issued, until) = (self.log.issued(), self.writes.committed.1 + GATHER);
-        let gathered = self.log.last() - issued;
-        let few = gathered > 0 && gathered < issued.saturating_sub(self.commit);
-        let configures = self.log.configured().0 > issued;
-        let leads = matches!(self.part, Part::Leader(_));
-        (leads && few && !configures && self.now < until).then_some(until)
+    pub(super) fn batch_deadline(&self) -> Option<Instant> {
+        let (issued, until) = (self.log.issued(), self.writes.committed.1 + MAX_BATCH_DELAY);
+        let batched = self.log.last() - issued;
+        let is_small_batch = batched > 0 && batched < issued.saturating_sub(self.commit);
+        let has_config_change = self.log.configured().0 > issued;
+        let is_leader = matches!(self.role, RoleState::Leader(_));
+        (is_leader && is_small_batch && !has_config_change && self.now < until).then_some(until)
     }
 
     /// Sends every member the messages that are due.
     pub(super) fn replicate(&mut self) {
         self.fall_back();
-        let gathers = self.gathers_until().is_some();
-        let Part::Leader(lead) = &mut self.part else {
+        let is_batching = self.batch_deadline().is_some();
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        let last = match gathers {
+        let last = match is_batching {
             true => self.log.issued(),
             false => self.log.last(),
         };
-        let beat = core::mem::take(&mut lead.beat);
+        let heartbeat_due = core::mem::take(&mut leader.heartbeat_due);
         let mut out: Vec<(MemberId, AppendPayload)> = Vec::new();
-        for (&to, progress) in &mut lead.others {
-            if beat {
-                progress.beat(self.snapshot.as_ref());
+        for (&to, progress) in &mut leader.others {
+            if heartbeat_due {
+                progress.on_heartbeat(self.snapshot.as_ref());
             }
             let before = out.len();
-            if let Pace::Snapshot(sending) = &mut progress.pace {
+            if let ProgressState::Snapshot(sending) = &mut progress.state {
                 while let Some(chunk) = sending.next_chunk() {
                     out.push((to, AppendPayload::Chunk(chunk)));
                 }
                 // A heartbeat at index 0 matches every log.
-                if out.len() == before && beat {
+                if out.len() == before && heartbeat_due {
                     out.push((to, AppendPayload::Entries(0, Vec::new())));
                 }
                 continue;
@@ -215,9 +213,10 @@ impl Replica {
                 out.push((to, AppendPayload::Entries(previous, batch)));
             }
             // The pending batch will carry the commit index.
-            let tells = !gathers && progress.told < self.commit.min(progress.matched);
-            if out.len() > before || beat || tells {
-                progress.told = self.commit;
+            let send_commit =
+                !is_batching && progress.sent_commit < self.commit.min(progress.matched);
+            if out.len() > before || heartbeat_due || send_commit {
+                progress.sent_commit = self.commit;
                 if out.len() == before {
                     out.push((to, AppendPayload::Entries(progress.next - 1, Vec::new())));
                 }
@@ -226,9 +225,9 @@ impl Replica {
         if out.is_empty() {
             return;
         }
-        let (round, commit) = (lead.next_round(self.now, self.commit), self.commit);
-        for (to, parcel) in out {
-            let message = match parcel {
+        let (round, commit) = (leader.next_round(self.now, self.commit), self.commit);
+        for (to, payload) in out {
+            let message = match payload {
                 AppendPayload::Chunk(chunk) => Message::Chunk { round, chunk },
                 AppendPayload::Entries(previous, entries) => {
                     let before_all = (previous == 0).then_some(0);
@@ -251,8 +250,13 @@ impl Replica {
 
     /// Follows `from` if it is a valid leader for `term`, and returns whether it is. A stale leader
     /// is sent the current term.
-    pub(super) fn hear_leader(&mut self, from: MemberId, term: RaftTerm, previous: Index) -> bool {
-        if term < self.hard.term {
+    pub(super) fn accept_leader(
+        &mut self,
+        from: MemberId,
+        term: RaftTerm,
+        previous: Index,
+    ) -> bool {
+        if term < self.hard_state.term {
             // Use round 0, because rounds are per term: the sender may also lead this term, and
             // must not mistake this for a reply to a later round.
             let reject = Message::Rejected {
@@ -264,12 +268,14 @@ impl Replica {
             self.send(from, reject);
             return false;
         }
-        let usurper = self.leader.is_some_and(|leader| leader != from);
-        if term == self.hard.term && (matches!(self.part, Part::Leader(_)) || usurper) {
+        let is_other_leader = self.leader.is_some_and(|leader| leader != from);
+        if term == self.hard_state.term
+            && (matches!(self.role, RoleState::Leader(_)) || is_other_leader)
+        {
             return false; // Protocol violation: a term has only one leader.
         }
         self.follow(term, Some(from));
-        self.heard = Some(self.now);
+        self.last_leader_contact = Some(self.now);
         self.forgotten = false;
         true
     }
@@ -284,20 +290,20 @@ impl Replica {
         entries: Vec<Entry>,
     ) {
         if entries.last().is_some_and(|entry| entry.term > term)
-            || !self.hear_leader(from, term, previous.0)
+            || !self.accept_leader(from, term, previous.0)
         {
             return;
         }
         self.leader_commit = self.leader_commit.max(commit);
         // Compacted entries are committed, so every later leader has them too (3.6.3).
         let purged = previous.0 < self.log.base();
-        let agrees = match self.log.term_at(previous.0) {
+        let log_matches = match self.log.term_at(previous.0) {
             Some(found) => {
-                found == previous.1 || self.switched.off(Mutation::AppendIgnoresPrevious)
+                found == previous.1 || self.mutations.contains(Mutation::AppendIgnoresPrevious)
             }
             None => purged,
         };
-        if !agrees {
+        if !log_matches {
             let (hint, hint_term) = self.log.possible_agreement(previous.0, previous.1);
             let previous = previous.0;
             self.send(
@@ -311,14 +317,14 @@ impl Replica {
             );
             return;
         }
-        let upto = previous.0 + entries.len() as Index;
+        let up_to = previous.0 + entries.len() as Index;
         for entry in entries {
             if entry.index < self.log.base() {
                 continue;
             }
             match self.log.term_at(entry.index) {
                 Some(found) if found == entry.term => continue,
-                Some(_) if self.switched.off(Mutation::KeepsConflicts) => continue,
+                Some(_) if self.mutations.contains(Mutation::KeepsConflicts) => continue,
                 Some(_) if entry.index <= self.commit => {
                     self.stop(Fault::Diverged {
                         index: entry.index,
@@ -328,37 +334,43 @@ impl Replica {
                 }
                 Some(_) => {
                     self.log.truncate(entry.index);
-                    self.give_up_proposals(entry.index);
+                    self.abandon_proposals(entry.index);
                 }
                 None => {}
             }
             self.log.push(entry);
         }
-        self.verified = self.verified.max(upto);
-        let bound = if self.switched.off(Mutation::CommitBeyondVerified) {
+        self.verified = self.verified.max(up_to);
+        let bound = if self.mutations.contains(Mutation::CommitBeyondVerified) {
             self.log.last()
         } else {
             self.verified
         };
         self.commit = self.commit.max(commit.min(bound));
-        let heartbeat = upto == previous.0;
-        self.acknowledge(from, round, upto, heartbeat);
+        let heartbeat = up_to == previous.0;
+        self.acknowledge(from, round, up_to, heartbeat);
     }
 
-    /// Acknowledges that the logs match up to `upto`, once that index is persisted. With `at_once`,
-    /// also acknowledges the persisted prefix immediately.
-    pub(super) fn acknowledge(&mut self, leader: MemberId, round: u64, upto: Index, at_once: bool) {
-        let stored = if self.switched.off(Mutation::AckBeforePersist) {
+    /// Acknowledges that the logs match up to `up_to`, once that index is persisted. With
+    /// `immediate`, also acknowledges the persisted prefix immediately.
+    pub(super) fn acknowledge(
+        &mut self,
+        leader: MemberId,
+        round: u64,
+        up_to: Index,
+        immediate: bool,
+    ) {
+        let stored = if self.mutations.contains(Mutation::AckBeforePersist) {
             self.log.last()
         } else {
             self.log.persisted()
         };
-        if upto > stored {
-            self.owed = Some(self.owed.map_or(round, |owed| owed.max(round)));
+        if up_to > stored {
+            self.pending_ack = Some(self.pending_ack.map_or(round, |pending| pending.max(round)));
         }
         // Reply to heartbeats even while the disk is slow, so that the leader sees this member as
         // alive.
-        if upto <= stored || at_once {
+        if up_to <= stored || immediate {
             self.send(
                 leader,
                 Message::Accepted {
@@ -370,14 +382,14 @@ impl Replica {
     }
 
     /// Sends the acknowledgement that was waiting for the disk.
-    pub(super) fn pay_owed(&mut self) {
+    pub(super) fn send_pending_ack(&mut self) {
         let matched = self.verified.min(self.log.persisted());
-        let (Some(leader), Some(round)) = (self.leader, self.owed) else {
+        let (Some(leader), Some(round)) = (self.leader, self.pending_ack) else {
             return;
         };
-        if matches!(self.part, Part::Follower) {
+        if matches!(self.role, RoleState::Follower) {
             if matched == self.verified {
-                self.owed = None;
+                self.pending_ack = None;
             }
             self.send(leader, Message::Accepted { round, matched });
         }
@@ -385,41 +397,41 @@ impl Replica {
 
     /// The number of this leader's latest round.
     fn latest_round(&self) -> u64 {
-        match &self.part {
-            Part::Leader(lead) => lead.round,
+        match &self.role {
+            RoleState::Leader(leader) => leader.round,
             _ => 0,
         }
     }
 
     /// Records a reply in this term, which proves that the member was alive when `round` was sent.
     /// Returns its progress, and whether it had already replied to this or a later round.
-    pub(super) fn answered(
+    pub(super) fn record_reply(
         &mut self,
         from: MemberId,
         term: RaftTerm,
         round: u64,
     ) -> Option<(&mut Progress, bool)> {
-        if term > self.hard.term {
+        if term > self.hard_state.term {
             self.follow(term, None);
             return None;
         }
         let now = self.now;
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return None;
         };
-        if term < self.hard.term || round > lead.round {
+        if term < self.hard_state.term || round > leader.round {
             return None;
         }
-        let sent = lead.sent(round);
-        let progress = lead.others.get_mut(&from)?;
-        let late = round <= progress.answered;
-        progress.answered = progress.answered.max(round);
+        let sent = leader.sent(round);
+        let progress = leader.others.get_mut(&from)?;
+        let is_stale = round <= progress.acked_round;
+        progress.acked_round = progress.acked_round.max(round);
         if let Some((sent, commit)) = sent {
-            progress.answered_sent = progress.answered_sent.max(Some(sent));
+            progress.acked_round_sent_at = progress.acked_round_sent_at.max(Some(sent));
             progress.expected = progress.expected.max(commit);
         }
-        progress.arrived = Some(now);
-        Some((progress, late))
+        progress.last_reply_at = Some(now);
+        Some((progress, is_stale))
     }
 
     pub(super) fn on_accepted(
@@ -431,7 +443,7 @@ impl Replica {
     ) {
         let last = self.log.last();
         let latest = self.latest_round();
-        let Some((progress, _)) = self.answered(from, term, round) else {
+        let Some((progress, _)) = self.record_reply(from, term, round) else {
             return;
         };
         if matched > last {
@@ -451,21 +463,21 @@ impl Replica {
         previous: Index,
         hint: (Index, RaftTerm),
     ) {
-        let (agreed, _) = self.log.possible_agreement(hint.0, hint.1);
-        let believes = self.switched.off(Mutation::FirstWordCounts);
-        let Some((progress, _)) = self.answered(from, term, round) else {
+        let (match_hint, _) = self.log.possible_agreement(hint.0, hint.1);
+        let trust_first_reply = self.mutations.contains(Mutation::FirstWordCounts);
+        let Some((progress, _)) = self.record_reply(from, term, round) else {
             return;
         };
-        let forgotten = match believes {
+        let forgotten = match trust_first_reply {
             true => None,
-            false => progress.forgot(round, previous),
+            false => progress.has_lost_entries(round, previous),
         };
-        progress.rejected(previous, agreed);
+        progress.rejected(previous, match_hint);
         if let Some(confirmed) = forgotten {
             self.effects.push_back(Effect::OldCopy {
                 member: from,
                 confirmed,
-                found: agreed,
+                found: match_hint,
             });
         }
         self.confirm_reads();
@@ -474,34 +486,35 @@ impl Replica {
     /// Commits the entries that a quorum has persisted, if the last one is from this term (3.6.2).
     pub(super) fn try_commit(&mut self) {
         let (me, persisted) = (self.me(), self.log.persisted());
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
         let configuration = self.log.configuration();
-        let index = configuration.committed(self.switched, &self.lost, |member| {
+        let index = configuration.committed(self.mutations, &self.lost, |member| {
             if member == me {
                 persisted
             } else {
-                lead.others
+                leader
+                    .others
                     .get(&member)
                     .map_or(0, |progress| progress.matched)
             }
         });
-        let own = self.log.term_at(index) == Some(self.hard.term)
-            || self.switched.off(Mutation::CommitsOldTerms);
+        let own = self.log.term_at(index) == Some(self.hard_state.term)
+            || self.mutations.contains(Mutation::CommitsOldTerms);
         if index > self.commit && own {
             self.commit = index;
-            lead.grown = self.now;
+            leader.last_commit_at = self.now;
         }
     }
 
     /// Number of members in probe mode, for tests.
     #[cfg(test)]
     pub(super) fn probing(&self) -> usize {
-        let Part::Leader(lead) = &self.part else {
+        let RoleState::Leader(leader) = &self.role else {
             return 0;
         };
-        let probes = |progress: &&Progress| matches!(progress.pace, Pace::Probe { .. });
-        lead.others.values().filter(probes).count()
+        let probes = |progress: &&Progress| matches!(progress.state, ProgressState::Probe { .. });
+        leader.others.values().filter(probes).count()
     }
 }

@@ -2,7 +2,7 @@
 
 use super::entry::MemberId;
 use super::log::MAX_TAIL;
-use super::mutation::Switched;
+use super::mutation::Mutations;
 use crate::time::Duration;
 
 /// Settings of one member. The heartbeat interval and election timeout must be the same on all
@@ -92,10 +92,10 @@ impl Settings {
         Ok(())
     }
 
-    pub(super) fn switched(&self) -> Switched {
+    pub(super) fn mutations(&self) -> Mutations {
         #[cfg(feature = "mutants")]
-        return Switched(self.mutation);
+        return Mutations(self.mutation);
         #[cfg(not(feature = "mutants"))]
-        Switched::NONE
+        Mutations::NONE
     }
 }

@@ -18,20 +18,20 @@ pub fn describe(bytes: &[u8]) -> String {
         Ok(packet) => packet,
         Err(error) => return error.to_string(),
     };
-    let what = match packet.message {
-        Message::Poll {
+    let description = match packet.message {
+        Message::RequestVote {
             pre,
             last,
             last_term,
             cause,
         } => {
-            let why = match cause {
+            let reason = match cause {
                 Cause::Silence => "",
                 Cause::Transfer => ", as its leader asked",
                 Cause::Released => ", as its leader asked that gave up its lease",
             };
             let poll = if pre { "PreVote?" } else { "Vote?" };
-            format!("{poll} log ends {last}/{last_term}{why}")
+            format!("{poll} log ends {last}/{last_term}{reason}")
         }
         Message::Vote {
             pre,
@@ -39,9 +39,9 @@ pub fn describe(bytes: &[u8]) -> String {
             early,
         } => {
             let vote = if pre { "PreVote" } else { "Vote" };
-            let answer = if granted { "yes" } else { "no" };
+            let reply = if granted { "yes" } else { "no" };
             let early = if early { ", a lease may hold" } else { "" };
-            format!("{vote} {answer}{early}")
+            format!("{vote} {reply}{early}")
         }
         Message::Append {
             round,
@@ -76,17 +76,20 @@ pub fn describe(bytes: &[u8]) -> String {
             bytes,
         } => format!("Received #{round} {bytes} bytes of snapshot {index}"),
     };
-    format!("{}->{} term {} {what}", packet.from, packet.to, packet.term)
+    format!(
+        "{}->{} term {} {description}",
+        packet.from, packet.to, packet.term
+    )
 }
 
 /// Describes an entry: its index, its term and its content.
 pub fn describe_entry(entry: &Entry) -> String {
-    let what = match &entry.payload {
+    let description = match &entry.payload {
         Payload::Noop => "noop".to_string(),
         Payload::Command(bytes) => format!("{:?}", String::from_utf8_lossy(bytes)),
         Payload::Configuration(configuration) => describe_members(configuration),
     };
-    format!("{}/{} {what}", entry.index, entry.term)
+    format!("{}/{} {description}", entry.index, entry.term)
 }
 
 /// Lists the voters, the outgoing voters and the learners.

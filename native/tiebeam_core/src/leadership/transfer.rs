@@ -8,7 +8,7 @@
 use super::consensus::Refusal;
 use super::entry::{MemberId, RaftTerm};
 use super::message::{Cause, Message};
-use super::replica::{Part, Replica};
+use super::replica::{Replica, RoleState};
 use crate::time::Instant;
 
 /// A transfer in progress.
@@ -17,17 +17,17 @@ pub(super) struct Transfer {
     to: MemberId,
     until: Instant,
     /// Set once `TimeoutNow` is sent: whether the leader had its own lease to release by then.
-    ordered: Option<bool>,
+    timeout_now_sent: Option<bool>,
 }
 
 impl Replica {
     pub(super) fn start_transfer(&mut self, to: Option<MemberId>) -> Result<(), Refusal> {
         let me = self.me();
         let refusal = self.not_leader();
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return Err(refusal);
         };
-        if lead.transfer.is_some() {
+        if leader.transfer.is_some() {
             return Err(Refusal::Transferring);
         }
         let configuration = self.log.configuration();
@@ -38,13 +38,13 @@ impl Replica {
             None => {
                 let now = self.now;
                 let recent = self.settings.election;
-                let best = lead
+                let best = leader
                     .others
                     .iter()
                     .filter(|&(&member, _)| configuration.votes(member))
                     .filter(|(_, progress)| {
                         progress
-                            .answered_sent
+                            .acked_round_sent_at
                             .is_some_and(|sent| now.since(sent) < recent)
                     })
                     .max_by_key(|(_, progress)| progress.matched);
@@ -53,12 +53,12 @@ impl Replica {
             }
         };
         let until = self.now + self.settings.election;
-        lead.transfer = Some(Transfer {
+        leader.transfer = Some(Transfer {
             to,
             until,
-            ordered: None,
+            timeout_now_sent: None,
         });
-        lead.beat = true;
+        leader.heartbeat_due = true;
         self.try_transfer();
         Ok(())
     }
@@ -66,43 +66,43 @@ impl Replica {
     /// Sends `TimeoutNow` to the successor once it has the whole log.
     pub(super) fn try_transfer(&mut self) {
         let (now, last) = (self.now, self.log.last());
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        let Some(transfer) = &mut lead.transfer else {
+        let Some(transfer) = &mut leader.transfer else {
             return;
         };
-        let whole = lead
+        let caught_up = leader
             .others
             .get(&transfer.to)
             .is_some_and(|other| other.matched == last);
-        if !whole || transfer.ordered.is_some() {
+        if !caught_up || transfer.timeout_now_sent.is_some() {
             return;
         }
-        let released = now >= lead.exclusive_from;
-        transfer.ordered = Some(released);
-        lead.released = true;
+        let released = now >= leader.exclusive_from;
+        transfer.timeout_now_sent = Some(released);
+        leader.released = true;
         let to = transfer.to;
         self.send(to, Message::TimeoutNow { released });
     }
 
     /// Resends `TimeoutNow` in case it was lost, or aborts a transfer that timed out. Called on
     /// each heartbeat.
-    pub(super) fn beat_transfer(&mut self) {
+    pub(super) fn tick_transfer(&mut self) {
         let now = self.now;
-        let Part::Leader(lead) = &mut self.part else {
+        let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
-        let Some(transfer) = &lead.transfer else {
+        let Some(transfer) = &leader.transfer else {
             return;
         };
-        let (to, ordered) = (transfer.to, transfer.ordered);
+        let (to, timeout_now_sent) = (transfer.to, transfer.timeout_now_sent);
         let (since, configuration) = self.log.configured();
         let removed = since <= self.commit && !configuration.votes(self.settings.me);
-        match ordered {
+        match timeout_now_sent {
             // A removed leader steps down even if no successor took over (4.2.2).
-            _ if now >= transfer.until && removed => self.follow(self.hard.term, None),
-            None if now >= transfer.until => lead.transfer = None,
+            _ if now >= transfer.until && removed => self.follow(self.hard_state.term, None),
+            None if now >= transfer.until => leader.transfer = None,
             None => {}
             Some(true) if now >= transfer.until => self.campaign(Cause::Released),
             Some(false) if now >= transfer.until => self.campaign(Cause::Transfer),
@@ -111,8 +111,10 @@ impl Replica {
     }
 
     pub(super) fn on_timeout_now(&mut self, from: MemberId, term: RaftTerm, released: bool) {
-        let asked = term == self.hard.term && self.leader == Some(from);
-        if asked && matches!(self.part, Part::Follower) && self.log.configuration().votes(self.me())
+        let from_leader = term == self.hard_state.term && self.leader == Some(from);
+        if from_leader
+            && matches!(self.role, RoleState::Follower)
+            && self.log.configuration().votes(self.me())
         {
             self.campaign(if released {
                 Cause::Released

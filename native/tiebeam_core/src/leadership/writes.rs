@@ -20,11 +20,11 @@ pub(super) struct Writes {
     /// Highest token up to which all writes are persisted.
     done: PersistToken,
     /// The last write that carries term and vote.
-    hard: PersistToken,
+    hard_state: PersistToken,
     /// Whether term or vote changed since then.
     hard_unsaved: bool,
     /// When the disk last completed a write, or received one while idle.
-    moved: Instant,
+    last_progress: Instant,
     /// The commit index of the last write, and when that was issued.
     pub(super) committed: (Index, Instant),
     held: VecDeque<Held>,
@@ -35,9 +35,9 @@ impl Writes {
         Self {
             next: PersistToken(1),
             done: PersistToken(0),
-            hard: PersistToken(0),
+            hard_state: PersistToken(0),
             hard_unsaved: false,
-            moved: now,
+            last_progress: now,
             committed: (committed, now),
             held: VecDeque::new(),
         }
@@ -49,7 +49,7 @@ impl Writes {
     }
 
     /// Whether the current term and vote still need a write.
-    pub(super) fn lack_hard(&self) -> bool {
+    pub(super) fn needs_hard_state(&self) -> bool {
         self.hard_unsaved
     }
 
@@ -58,7 +58,7 @@ impl Writes {
         if self.hard_unsaved {
             self.next
         } else {
-            self.hard
+            self.hard_state
         }
     }
 
@@ -69,7 +69,7 @@ impl Writes {
     /// How long the disk has made no progress while a write is pending.
     pub(super) fn stalled_for(&self, now: Instant) -> Duration {
         match self.done.0 + 1 < self.next.0 {
-            true => now.since(self.moved),
+            true => now.since(self.last_progress),
             false => Duration::ZERO,
         }
     }
@@ -78,12 +78,12 @@ impl Writes {
     pub(super) fn begin(&mut self, now: Instant) -> (PersistToken, bool) {
         let token = self.next;
         if self.done.0 + 1 == token.0 {
-            self.moved = now;
+            self.last_progress = now;
         }
         self.next.0 += 1;
         let has_hard = core::mem::take(&mut self.hard_unsaved);
         if has_hard {
-            self.hard = token;
+            self.hard_state = token;
         }
         (token, has_hard)
     }
@@ -98,7 +98,7 @@ impl Writes {
         if token < self.done || token >= self.next {
             return None;
         }
-        (self.done, self.moved) = (token, now);
+        (self.done, self.last_progress) = (token, now);
         let released = self.held.partition_point(|(gate, ..)| *gate <= token);
         Some(self.held.drain(..released))
     }

@@ -21,14 +21,14 @@ pub(super) const MAX_BROADCASTS: usize = 64;
 
 /// Maximum number of retained broadcasts from all nodes: 140 KB at full size. Beyond it, those
 /// closest to expiry are dropped.
-const MAX_KEPT: usize = 256;
+const MAX_RETAINED: usize = 256;
 
 /// A broadcast's TTL, from when it was sent. Members that missed it, or join within this time,
 /// still receive it.
-const LIFE: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_secs(60);
 
 /// Deduplication window: twice the TTL, to allow for clock differences.
-const REMEMBERED: Duration = Duration::from_secs(120);
+const DEDUP_WINDOW: Duration = Duration::from_secs(120);
 
 /// Maximum size of the deduplication set. Beyond 4096 broadcasts in two minutes, one may be
 /// delivered twice.
@@ -39,8 +39,8 @@ pub(super) struct Broadcasts {
     /// Sequence number of the next local broadcast.
     next: u64,
     queue: Queue<BroadcastId, Broadcast>,
-    kept: BTreeMap<BroadcastId, (Instant, Arc<[u8]>)>,
-    ends: BTreeSet<(Instant, BroadcastId)>,
+    retained: BTreeMap<BroadcastId, (Instant, Arc<[u8]>)>,
+    expiries: BTreeSet<(Instant, BroadcastId)>,
     seen: BTreeMap<BroadcastId, Instant>,
     forget: BTreeSet<(Instant, BroadcastId)>,
 }
@@ -52,8 +52,8 @@ impl Broadcasts {
         Self {
             next: first,
             queue: Queue::new(),
-            kept: BTreeMap::new(),
-            ends: BTreeSet::new(),
+            retained: BTreeMap::new(),
+            expiries: BTreeSet::new(),
             seen: BTreeMap::new(),
             forget: BTreeSet::new(),
         }
@@ -64,22 +64,22 @@ impl Broadcasts {
     }
 
     /// Number of local broadcasts still being gossiped.
-    fn under_way(&self, me: &NodeName) -> usize {
+    fn in_flight(&self, me: &NodeName) -> usize {
         let first = BroadcastId {
             origin: me.clone(),
             creation: 0,
             number: 0,
         };
         let own = self
-            .kept
+            .retained
             .range(first..)
             .take_while(|(id, _)| id.origin == *me);
         own.filter(|(id, _)| self.queue.contains(id)).count()
     }
 
     /// Accepts a new broadcast. Returns `false` if it is a duplicate or has expired.
-    fn take_in(&mut self, now: Instant, broadcast: &Broadcast) -> bool {
-        let remaining = Duration::from_millis(u64::from(broadcast.remaining)).min(LIFE);
+    fn accept(&mut self, now: Instant, broadcast: &Broadcast) -> bool {
+        let remaining = Duration::from_millis(u64::from(broadcast.remaining)).min(TTL);
         if self.seen.contains_key(&broadcast.id) || remaining == Duration::ZERO {
             return false;
         }
@@ -97,27 +97,31 @@ impl Broadcasts {
         {
             self.seen.remove(&oldest);
         }
-        let until = now + REMEMBERED;
+        let until = now + DEDUP_WINDOW;
         self.seen.insert(id.clone(), until);
         self.forget.insert((until, id));
     }
 
     fn keep(&mut self, until: Instant, id: BroadcastId, bytes: Arc<[u8]>) {
-        if self.kept.len() >= MAX_KEPT
-            && let Some((_, first)) = self.ends.pop_first()
+        if self.retained.len() >= MAX_RETAINED
+            && let Some((_, first)) = self.expiries.pop_first()
         {
-            self.kept.remove(&first);
+            self.retained.remove(&first);
             self.queue.remove(&first);
         }
-        self.kept.insert(id.clone(), (until, bytes));
-        self.ends.insert((until, id));
+        self.retained.insert(id.clone(), (until, bytes));
+        self.expiries.insert((until, id));
     }
 
     /// Drops expired broadcasts and deduplication entries.
     pub(super) fn sweep(&mut self, now: Instant) {
-        while self.ends.first().is_some_and(|&(until, _)| until <= now) {
-            if let Some((_, id)) = self.ends.pop_first() {
-                self.kept.remove(&id);
+        while self
+            .expiries
+            .first()
+            .is_some_and(|&(until, _)| until <= now)
+        {
+            if let Some((_, id)) = self.expiries.pop_first() {
+                self.retained.remove(&id);
                 self.queue.remove(&id);
             }
         }
@@ -132,12 +136,12 @@ impl Broadcasts {
     pub(super) fn take(
         &mut self,
         now: Instant,
-        room: &mut usize,
+        budget: &mut usize,
         limit: u32,
         to: &NodeName,
     ) -> Vec<Broadcast> {
-        let taken = self.queue.take(room, limit, |id| id.origin != *to);
-        let aged = taken
+        let selected = self.queue.take(budget, limit, |id| id.origin != *to);
+        let aged = selected
             .into_iter()
             .filter_map(|broadcast| self.aged(now, broadcast.id));
         aged.collect()
@@ -150,7 +154,7 @@ impl Broadcasts {
 
     /// Copies a broadcast with its remaining TTL.
     fn aged(&self, now: Instant, id: BroadcastId) -> Option<Broadcast> {
-        let (until, bytes) = self.kept.get(&id)?;
+        let (until, bytes) = self.retained.get(&id)?;
         let remaining = u32::try_from(until.since(now).as_micros() / 1000).unwrap_or(u32::MAX);
         (remaining > 0).then(|| Broadcast {
             id,
@@ -161,13 +165,13 @@ impl Broadcasts {
 
     /// All retained broadcasts, for a push-pull sync.
     pub(super) fn all(&self, now: Instant) -> Vec<Broadcast> {
-        let ids = self.kept.keys().cloned();
+        let ids = self.retained.keys().cloned();
         ids.filter_map(|id| self.aged(now, id)).collect()
     }
 
     /// Digest of the retained broadcasts.
     pub(super) fn digest(&self) -> u32 {
-        self.kept.keys().fold(0, |digest, id| {
+        self.retained.keys().fold(0, |digest, id| {
             let mut hash = super::sync::Hash::new();
             hash.bytes(id.origin.as_str().as_bytes());
             hash.number(u64::from(id.creation));
@@ -179,7 +183,7 @@ impl Broadcasts {
     #[cfg(any(test, debug_assertions))]
     pub(super) fn check(&self) {
         self.queue.check();
-        assert!(self.kept.len() <= MAX_KEPT && self.kept.len() == self.ends.len());
+        assert!(self.retained.len() <= MAX_RETAINED && self.retained.len() == self.expiries.len());
         assert!(self.seen.len() <= MAX_REMEMBERED && self.seen.len() == self.forget.len());
     }
 }
@@ -196,12 +200,12 @@ impl Membership {
         self.gossip.broadcasts.sweep(now);
         // If no other member runs Tiebeam, nothing is in flight. A node that joins gets the
         // retained broadcasts by push-pull sync.
-        let speaks = |peer: &Peer| peer.here().is_some() && !peer.is_plain();
-        let alone = !self.peers.iter().any(|(_, peer)| speaks(peer));
-        if alone {
+        let runs_core = |peer: &Peer| peer.live_member().is_some() && !peer.is_plain();
+        let isolated = !self.peers.iter().any(|(_, peer)| runs_core(peer));
+        if isolated {
             self.gossip.broadcasts.drop_known(&self.me.member.node);
         }
-        if self.gossip.broadcasts.under_way(&self.me.member.node) >= MAX_BROADCASTS {
+        if self.gossip.broadcasts.in_flight(&self.me.member.node) >= MAX_BROADCASTS {
             return Answer::Busy {
                 limit: MAX_BROADCASTS,
             };
@@ -212,25 +216,30 @@ impl Membership {
             number: self.gossip.broadcasts.next,
         };
         self.gossip.broadcasts.next = self.gossip.broadcasts.next.wrapping_add(1);
-        self.gossip.broadcasts.take_in(
+        self.gossip.broadcasts.accept(
             now,
             &Broadcast {
                 id,
-                remaining: (LIFE.as_micros() / 1000) as u32,
+                remaining: (TTL.as_micros() / 1000) as u32,
                 bytes: Arc::from(bytes),
             },
         );
-        self.hasten_gossip(now);
+        self.expedite_gossip(now);
         Answer::Done
     }
 
     /// Delivers a piggybacked broadcast and queues it for gossip.
-    pub(super) fn hear_broadcast(&mut self, now: Instant, broadcast: Broadcast, ready: &mut Ready) {
+    pub(super) fn handle_broadcast(
+        &mut self,
+        now: Instant,
+        broadcast: Broadcast,
+        ready: &mut Ready,
+    ) {
         let own = broadcast.id.origin == self.me.member.node;
-        if own || !self.gossip.broadcasts.take_in(now, &broadcast) {
+        if own || !self.gossip.broadcasts.accept(now, &broadcast) {
             return;
         }
-        self.hasten_gossip(now);
+        self.expedite_gossip(now);
         ready.notices.push(Notice::Broadcast {
             from: broadcast.id.origin,
             bytes: broadcast.bytes.to_vec(),

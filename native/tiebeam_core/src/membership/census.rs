@@ -8,16 +8,15 @@ use super::member::Status;
 /// partitioned node therefore keeps comparing itself with the full cluster, even after declaring
 /// the others dead.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Census {
+pub(super) struct MemberCounts {
     alive: u32,
     suspect: u32,
     /// The number of members in the last stable view, this node included.
     stable: u32,
 }
 
-impl Census {
-    /// A census of this node alone.
-    pub(super) const ALONE: Self = Self {
+impl MemberCounts {
+    pub(super) const SINGLE_NODE: Self = Self {
         alive: 0,
         suspect: 0,
         stable: 1,

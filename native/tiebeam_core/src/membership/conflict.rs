@@ -18,8 +18,8 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(&update.node) else {
             return;
         };
-        let asked = peer.challenge.replace(update.clone()).is_some();
-        if !asked {
+        let already_challenged = peer.challenge.replace(update.clone()).is_some();
+        if !already_challenged {
             let number = self.probes.next_number();
             self.send(now, &update.node, Body::Ping { number }, ready);
             let at = now + self.timing.probe_timeout;
@@ -28,7 +28,7 @@ impl Membership {
     }
 
     /// Keeps the known instance, which replied to its challenge: the node name is a duplicate.
-    pub(super) fn answered(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
+    pub(super) fn on_challenge_reply(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(name) else {
             return;
         };
@@ -55,7 +55,7 @@ impl Membership {
             if let Some(link) = &mut peer.link {
                 link.creation = None;
             }
-            self.hear(now, update, ready);
+            self.handle_update(now, update, ready);
         }
     }
 }

@@ -17,7 +17,7 @@ const MAX_TRIED: usize = 64;
 
 /// How long a dead member still receives gossip while it is connected, so that it can refute its
 /// death (memberlist: `GossipToTheDeadTime`).
-const DEAD_HEAR_FOR: Duration = Duration::from_secs(30);
+const GOSSIP_TO_DEAD_PERIOD: Duration = Duration::from_secs(30);
 
 /// A gossip queue with one value per key, each transmitted a bounded number of times.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct Queue<K, V> {
 #[derive(Debug)]
 struct Entry<V> {
     value: V,
-    told: u32,
+    transmits: u32,
     serial: u64,
 }
 
@@ -64,7 +64,7 @@ impl<K: Ord + Clone, V: Size + Clone> Queue<K, V> {
         self.order.insert((0, serial, key.clone()));
         let entry = Entry {
             value,
-            told: 0,
+            transmits: 0,
             serial,
         };
         self.entries.insert(key, entry);
@@ -72,52 +72,53 @@ impl<K: Ord + Clone, V: Size + Clone> Queue<K, V> {
 
     pub(super) fn remove(&mut self, key: &K) {
         if let Some(entry) = self.entries.remove(key) {
-            self.order.remove(&(entry.told, entry.serial, key.clone()));
+            self.order
+                .remove(&(entry.transmits, entry.serial, key.clone()));
         }
     }
 
-    /// Drops the values whose keys are not `of_use`.
-    pub(super) fn retain(&mut self, of_use: impl Fn(&K) -> bool) {
-        self.order.retain(|(_, _, key)| of_use(key));
-        self.entries.retain(|key, _| of_use(key));
+    /// Drops the values whose keys are not `is_relevant`.
+    pub(super) fn retain(&mut self, is_relevant: impl Fn(&K) -> bool) {
+        self.order.retain(|(_, _, key)| is_relevant(key));
+        self.entries.retain(|key, _| is_relevant(key));
     }
 
-    /// Takes the values that fit into `room` bytes and whose keys are `of_use`; each value is taken
-    /// at most `limit` times.
+    /// Takes the values that fit into `budget` bytes and whose keys are `is_relevant`; each value
+    /// is taken at most `limit` times.
     pub(super) fn take(
         &mut self,
-        room: &mut usize,
+        budget: &mut usize,
         limit: u32,
-        of_use: impl Fn(&K) -> bool,
+        is_relevant: impl Fn(&K) -> bool,
     ) -> Vec<V> {
-        let mut taken = Vec::new();
-        let mut told = Vec::new();
-        let useful = self.order.iter().filter(|(_, _, name)| of_use(name));
+        let mut selected = Vec::new();
+        let mut sent = Vec::new();
+        let useful = self.order.iter().filter(|(_, _, name)| is_relevant(name));
         for key in useful.take(MAX_TRIED) {
             let (_, _, name) = key;
             let Some(entry) = self.entries.get(name) else {
                 continue;
             };
             let size = entry.value.size();
-            if size <= *room {
-                *room -= size;
-                taken.push(entry.value.clone());
-                told.push(key.clone());
+            if size <= *budget {
+                *budget -= size;
+                selected.push(entry.value.clone());
+                sent.push(key.clone());
             }
         }
-        for key in told {
+        for key in sent {
             self.order.remove(&key);
             let (_, serial, name) = key;
             if let Some(entry) = self.entries.get_mut(&name) {
-                entry.told += 1;
-                if entry.told < limit {
-                    self.order.insert((entry.told, serial, name));
+                entry.transmits += 1;
+                if entry.transmits < limit {
+                    self.order.insert((entry.transmits, serial, name));
                 } else {
                     self.entries.remove(&name);
                 }
             }
         }
-        taken
+        selected
     }
 
     #[cfg(any(test, debug_assertions))]
@@ -156,16 +157,16 @@ impl Gossip {
     /// Piggybacks as many updates and broadcasts as fit on a message to `to`. Each is transmitted
     /// at most `limit` times.
     fn fill(&mut self, now: Instant, to: &NodeName, limit: u32, message: &mut Message) {
-        let mut room = MAX_DATAGRAM_BYTES - message.size();
+        let mut budget = MAX_DATAGRAM_BYTES - message.size();
         // Alternate priority, so that neither kind starves the other.
         self.turn = !self.turn;
         if self.turn {
-            message.broadcasts = self.broadcasts.take(now, &mut room, limit, to);
+            message.broadcasts = self.broadcasts.take(now, &mut budget, limit, to);
         }
-        let updates = self.updates.take(&mut room, limit, |name| name != to);
+        let updates = self.updates.take(&mut budget, limit, |name| name != to);
         message.updates.extend(updates);
         if !self.turn {
-            message.broadcasts = self.broadcasts.take(now, &mut room, limit, to);
+            message.broadcasts = self.broadcasts.take(now, &mut budget, limit, to);
         }
     }
 
@@ -180,22 +181,22 @@ impl Membership {
     /// Queues an update for gossip.
     pub(super) fn spread(&mut self, now: Instant, update: Update) {
         self.gossip.updates.put(update.node.clone(), update);
-        self.hasten_gossip(now);
+        self.expedite_gossip(now);
     }
 
-    pub(super) fn hasten_gossip(&mut self, now: Instant) {
+    pub(super) fn expedite_gossip(&mut self, now: Instant) {
         let at = now + self.random.jitter(self.timing.gossip_interval);
-        self.timers.hasten(Timer::Gossip, at);
+        self.timers.set_if_earlier(Timer::Gossip, at);
     }
 
     /// The current retransmit limit per update.
     fn retransmits(&self) -> u32 {
         let multiplier = self.timing.retransmit_multiplier;
-        let grown = match self.health.lossy() && !self.is(Mutation::NoRetransmitGrowth) {
+        let scaled = match self.health.lossy() && !self.has_mutation(Mutation::NoRetransmitGrowth) {
             true => multiplier * 2,
             false => multiplier,
         };
-        scale::retransmits(grown, self.peers.count())
+        scale::retransmits(scaled, self.peers.count())
     }
 
     /// Sends a round of gossip.
@@ -212,12 +213,12 @@ impl Membership {
                     .as_ref()
                     .is_some_and(|member| match member.status {
                         super::Status::Alive | super::Status::Suspect => true,
-                        super::Status::Dead => now.since(peer.changed) < DEAD_HEAR_FOR,
+                        super::Status::Dead => now.since(peer.changed) < GOSSIP_TO_DEAD_PERIOD,
                         super::Status::Left => false,
                     })
         });
         // Without targets, gossip stops. The next member to connect catches up by push-pull sync.
-        let alone = targets.is_empty();
+        let isolated = targets.is_empty();
         if let [only] = &targets[..] {
             // Drop what the only peer already knows, but keep any accusation against it: each round
             // is another chance to refute that.
@@ -233,7 +234,7 @@ impl Membership {
             }
             self.send(now, &target, Body::Gossip, ready);
         }
-        if !alone && !self.gossip.is_empty() {
+        if !isolated && !self.gossip.is_empty() {
             self.timers
                 .set(Timer::Gossip, now + self.timing.gossip_interval);
         }

@@ -25,7 +25,7 @@ impl Membership {
         {
             return;
         }
-        if self.peers.get(&to).is_none() && !self.make_room(ready) {
+        if self.peers.get(&to).is_none() && !self.ensure_capacity(ready) {
             tracing::warn!(
                 node = %to,
                 limit = MAX_PEERS,
@@ -33,25 +33,25 @@ impl Membership {
             );
             return;
         }
-        let peer = self.peers.meet(&to);
+        let peer = self.peers.get_or_insert(&to);
         peer.link = Some(Link {
             since: now,
             visible,
-            applies: false,
+            sends_first_hello: false,
             introduced: false,
             acked: false,
             creation: None,
             refused: false,
         });
-        peer.greetings = 0;
+        peer.hello_attempts = 0;
         if let Some(suspicion) = &mut peer.suspicion {
             // Only new traffic on this connection is evidence for a suspect, so discard the
             // previous connection's counter.
             suspicion.baseline = None;
             ready.questions.push(Question::Sample { node: to.clone() });
         }
-        self.greet(now, to.clone(), ready);
-        self.knock_again(now, &to, ready);
+        self.on_hello_timer(now, to.clone(), ready);
+        self.resend_probes(now, &to, ready);
     }
 
     /// This node is the hidden side of its connection to `from`, and wants to join the cluster.
@@ -61,10 +61,10 @@ impl Membership {
         };
         let visitor = peer.is_visitor();
         if let Some(link) = &mut peer.link {
-            link.applies = true;
+            link.sends_first_hello = true;
         }
         if visitor {
-            self.greet(now, from, ready);
+            self.on_hello_timer(now, from, ready);
         }
     }
 
@@ -79,7 +79,7 @@ impl Membership {
         let Some(link) = self.peers.get(&from).and_then(|peer| peer.link.as_ref()) else {
             return self.ignore(from, Why::NotConnected, ready);
         };
-        let told_off = link.refused;
+        let was_refused = link.refused;
         match &message.body {
             Body::Hello(hello) | Body::Welcome(hello) if hello.node != from => {
                 let claimed = hello.node.clone();
@@ -98,11 +98,11 @@ impl Membership {
             Body::Refused { cluster } => {
                 return self.refused(now, &from, cluster.clone(), ready);
             }
-            _ if !self.me.is_with(&message) => {
+            _ if !self.me.is_same_cluster(&message) => {
                 // The sender assumes that this node is in its cluster. A hello makes both sides
                 // exchange cluster identifiers.
                 self.metrics.ignored += 1;
-                if !told_off {
+                if !was_refused {
                     self.send_hello(Body::Hello, &from, ready);
                 }
                 return;
@@ -111,7 +111,7 @@ impl Membership {
             Body::Ping { .. } | Body::Ack { .. } | Body::PingReq { .. } | Body::Nack { .. } => {}
             Body::Digest { .. } | Body::Table { .. } => {}
         }
-        if !self.hear_sender(now, &from, &message, ready) {
+        if !self.update_sender(now, &from, &message, ready) {
             if matches!(message.body, Body::Hello(_)) {
                 // The welcome informs the sender that its name is a duplicate.
                 self.send_hello(Body::Welcome, &from, ready);
@@ -122,15 +122,15 @@ impl Membership {
         let incarnation = self.me.member.incarnation;
         for update in message.updates {
             match table {
-                true => self.hear_entry(now, &from, update, ready),
-                false => self.hear(now, update, ready),
+                true => self.handle_entry(now, &from, update, ready),
+                false => self.handle_update(now, update, ready),
             }
         }
         for broadcast in message.broadcasts {
-            self.hear_broadcast(now, broadcast, ready);
+            self.handle_broadcast(now, broadcast, ready);
         }
-        let answered = matches!(message.body, Body::Hello(_) | Body::Ping { .. });
-        if self.me.member.incarnation != incarnation && !answered {
+        let expects_reply = matches!(message.body, Body::Hello(_) | Body::Ping { .. });
+        if self.me.member.incarnation != incarnation && !expects_reply {
             // This node just refuted the sender's view of it, so send the refutation immediately.
             self.send(now, &from, Body::Gossip, ready);
         }
@@ -151,16 +151,19 @@ impl Membership {
             Body::Digest {
                 members,
                 broadcasts,
-            } => self.hear_digest(now, from, &members, broadcasts, ready),
-            Body::Table { wanted, broadcasts } => {
-                self.hear_table(now, from, wanted, broadcasts, ready);
+            } => self.handle_digest(now, from, &members, broadcasts, ready),
+            Body::Table {
+                requested,
+                broadcasts,
+            } => {
+                self.handle_table(now, from, requested, broadcasts, ready);
             }
         }
     }
 
     /// Merges a message's creation and incarnation into the sender's state. Returns `false` if the
     /// connection is bound to another creation of that name.
-    fn hear_sender(
+    fn update_sender(
         &mut self,
         now: Instant,
         from: &NodeName,
@@ -174,7 +177,7 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(from) else {
             return false;
         };
-        peer.heard = now;
+        peer.last_seen = now;
         let before = peer.held();
         let Some(link) = &mut peer.link else {
             return false;
@@ -185,19 +188,19 @@ impl Membership {
         if hello.is_some() {
             link.introduced |= same;
             link.refused = false;
-            peer.greetings = 0;
-            self.timers.cancel(&Timer::Greet(from.clone()));
+            peer.hello_attempts = 0;
+            self.timers.cancel(&Timer::Hello(from.clone()));
         } else if before.is_none() && message.body == Body::Leave {
             // The sender is leaving before it became a member here, so it needs no hello.
             link.introduced = true;
-            self.timers.cancel(&Timer::Greet(from.clone()));
+            self.timers.cancel(&Timer::Hello(from.clone()));
         } else if before.is_none() {
             // The sender is unknown or was forgotten. A hello exchange supplies its details.
             link.introduced = false;
-            self.timers.hasten(Timer::Greet(from.clone()), now);
+            self.timers.set_if_earlier(Timer::Hello(from.clone()), now);
         }
         if same {
-            self.answered(now, from, ready);
+            self.on_challenge_reply(now, from, ready);
         }
         let kind = hello.map(|hello| hello.kind);
         let known = self.member(from).map(|member| member.kind);
@@ -215,23 +218,23 @@ impl Membership {
                 },
                 metadata: hello.map(|hello| hello.metadata.clone()),
             };
-            let leaves = update.claim == Claim::Left;
-            if heads || leaves || !self.is(Mutation::NoSenderIncarnation) {
+            let is_leaving = update.claim == Claim::Left;
+            if heads || is_leaving || !self.has_mutation(Mutation::NoSenderIncarnation) {
                 self.compare_sender(now, from, update, &message.body, ready);
             }
         }
         if let Some(held) = hello.and_then(|hello| hello.held) {
             let incarnation = self.me.member.incarnation;
-            self.hear_held(now, from, held, ready);
-            let asked = matches!(message.body, Body::Hello(_));
-            if self.me.member.incarnation != incarnation && !asked {
+            self.handle_peer_view(now, from, held, ready);
+            let is_hello = matches!(message.body, Body::Hello(_));
+            if self.me.member.incarnation != incarnation && !is_hello {
                 // This node just refuted the sender's view of it, so notify it immediately. The
                 // sender of a hello gets a welcome anyway.
                 self.send_hello(Body::Hello, from, ready);
             }
         }
         if hello.is_some() && before.is_none_or(|held| held.status == Status::Dead) {
-            self.met(now, from, before.is_some(), ready);
+            self.sync_new_member(now, from, before.is_some(), ready);
         }
         same
     }
@@ -249,7 +252,7 @@ impl Membership {
             .member(from)
             .filter(|held| merge::compare(&update, held, self.mutation).is_lt())
         else {
-            return self.hear(now, update, ready);
+            return self.handle_update(now, update, ready);
         };
         let (status, same) = (held.status, held.creation == update.creation);
         match body {
@@ -259,34 +262,35 @@ impl Membership {
             Body::Ping { .. } if status != Status::Alive => {}
             // A member that left needs no reminder.
             _ if status == Status::Left && same => {}
-            _ => self.remind(now, from, ready),
+            _ => self.send_correction(now, from, ready),
         }
     }
 
     /// Replies to a message received after leaving, whose sender missed the leave message.
     pub(crate) fn received_late(&mut self, from: &NodeName, message: &Message, ready: &mut Ready) {
-        let asks = matches!(message.body, Body::Hello(_) | Body::Ping { .. });
-        if asks && self.me.is_with(message) {
-            self.outdo_late(message);
-            let farewell = self.me.message(Body::Leave);
-            self.transmit(from, &farewell, ready);
+        let expects_reply = matches!(message.body, Body::Hello(_) | Body::Ping { .. });
+        if expects_reply && self.me.is_same_cluster(message) {
+            self.refute_after_leave(message);
+            let leave = self.me.message(Body::Leave);
+            self.transmit(from, &leave, ready);
         }
     }
 
     /// Announces a graceful leave to every member, and cancels all timers.
     pub(crate) fn leave(&mut self, ready: &mut Ready) {
-        let farewell = self.me.message(Body::Leave);
-        let linked =
-            |peer: &super::Peer| peer.link.is_some() && peer.here().is_some() && !peer.is_plain();
+        let leave = self.me.message(Body::Leave);
+        let linked = |peer: &super::Peer| {
+            peer.link.is_some() && peer.live_member().is_some() && !peer.is_plain()
+        };
         let names: Vec<NodeName> = self
             .peers
             .iter()
             .filter(|(_, peer)| linked(peer))
             .map(|(name, _)| name.clone())
             .collect();
-        if !self.is(Mutation::SilentLeave) {
+        if !self.has_mutation(Mutation::SilentLeave) {
             for name in names {
-                self.transmit(&name, &farewell, ready);
+                self.transmit(&name, &leave, ready);
             }
         }
         self.me.leave();
@@ -297,13 +301,13 @@ impl Membership {
 
     /// Rejects `from` as a member, because it belongs to another cluster.
     fn refused(&mut self, now: Instant, from: &NodeName, cluster: String, ready: &mut Ready) {
-        self.timers.cancel(&Timer::Greet(from.clone()));
+        self.timers.cancel(&Timer::Hello(from.clone()));
         if self
             .peers
             .get(from)
-            .is_some_and(|peer| peer.here().is_some())
+            .is_some_and(|peer| peer.live_member().is_some())
         {
-            self.die(now, from, ready);
+            self.declare_dead(now, from, ready);
         }
         let Some(link) = self.peers.get_mut(from).and_then(|peer| peer.link.as_mut()) else {
             return;
@@ -319,14 +323,15 @@ impl Membership {
 
     /// Sends a hello to a node that has not replied, and schedules a retry. Skips hidden nodes that
     /// may be tools.
-    pub(super) fn greet(&mut self, now: Instant, name: NodeName, ready: &mut Ready) {
+    pub(super) fn on_hello_timer(&mut self, now: Instant, name: NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get(&name) else {
             return;
         };
         if peer.is_visitor() {
             return;
         }
-        if peer.is(Status::Dead) && peer.link.is_none() && self.is(Mutation::NoReconnect) {
+        if peer.is(Status::Dead) && peer.link.is_none() && self.has_mutation(Mutation::NoReconnect)
+        {
             return;
         }
         if peer
@@ -337,21 +342,21 @@ impl Membership {
             return;
         }
         self.send_hello(Body::Hello, &name, ready);
-        self.sound(&name, ready);
-        self.schedule_greeting(now, name);
+        self.probe_silent_node(&name, ready);
+        self.schedule_hello(now, name);
     }
 
-    pub(super) fn schedule_greeting(&mut self, now: Instant, name: NodeName) {
+    pub(super) fn schedule_hello(&mut self, now: Instant, name: NodeName) {
         let Some(peer) = self.peers.get_mut(&name) else {
             return;
         };
-        let pause = self
+        let delay = self
             .timing
             .greet_first
-            .doubled(peer.greetings, self.timing.greet_max);
-        peer.greetings = peer.greetings.saturating_add(1);
-        let at = (now + self.random.jitter(pause)).max(peer.rests);
-        self.timers.set(Timer::Greet(name), at);
+            .doubled(peer.hello_attempts, self.timing.greet_max);
+        peer.hello_attempts = peer.hello_attempts.saturating_add(1);
+        let at = (now + self.random.jitter(delay)).max(peer.backoff_until);
+        self.timers.set(Timer::Hello(name), at);
     }
 
     fn send_hello(&mut self, body: fn(Hello) -> Body, to: &NodeName, ready: &mut Ready) {
@@ -360,8 +365,8 @@ impl Membership {
         self.transmit(to, &message, ready);
     }
 
-    pub(crate) fn ignore(&mut self, from: NodeName, why: Why, ready: &mut Ready) {
+    pub(crate) fn ignore(&mut self, from: NodeName, reason: Why, ready: &mut Ready) {
         self.metrics.ignored += 1;
-        ready.notices.push(Notice::Ignored { from, why });
+        ready.notices.push(Notice::Ignored { from, why: reason });
     }
 }

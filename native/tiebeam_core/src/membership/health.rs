@@ -40,18 +40,18 @@ impl LocalHealth {
         self.multiplier
     }
 
-    /// Changes the multiplier by `by`, within its bounds. Returns whether it changed.
-    pub(super) fn change(&mut self, by: i32) -> bool {
+    /// Changes the multiplier by `delta`, within its bounds. Returns whether it changed.
+    pub(super) fn change(&mut self, delta: i32) -> bool {
         let before = self.multiplier;
         self.multiplier = before
-            .saturating_add_signed(by)
+            .saturating_add_signed(delta)
             .clamp(1, MAX_HEALTH_MULTIPLIER);
         self.multiplier != before
     }
 
     /// Counts the outcome of a direct probe.
-    pub(super) const fn probed(&mut self, answered: bool) {
-        let sample = if answered { 0 } else { 1000 };
+    pub(super) const fn probed(&mut self, acked: bool) {
+        let sample = if acked { 0 } else { 1000 };
         self.misses = (self.misses * 15 + sample) / 16;
     }
 

@@ -17,7 +17,7 @@ const NACK_AT: u64 = 80;
 /// A probe on behalf of another member.
 #[derive(Debug)]
 pub(super) struct Relay {
-    pub(super) asker: NodeName,
+    pub(super) requester: NodeName,
     pub(super) number: u64,
     pub(super) target: NodeName,
     pub(super) nacked: bool,
@@ -28,13 +28,13 @@ impl Membership {
     pub(super) fn probe_for(
         &mut self,
         now: Instant,
-        asker: NodeName,
+        requester: NodeName,
         number: u64,
         node: NodeName,
         ready: &mut Ready,
     ) {
         if node == self.me.member.node {
-            return self.send(now, &asker, self.me.ack(number), ready);
+            return self.send(now, &requester, self.me.ack(number), ready);
         }
         // Untrusted input must not make this node dial a non-member.
         if self.peers.member(&node).is_none() || self.probes.relays.len() >= MAX_RELAYS {
@@ -42,13 +42,13 @@ impl Membership {
         }
         let own = self.probes.next_number();
         let relay = Relay {
-            asker,
+            requester,
             number,
             target: node.clone(),
             nacked: false,
         };
         self.probes.relays.insert(own, relay);
-        self.knock(now, &node, own, ready);
+        self.send_probe(now, &node, own, ready);
         let micros = self
             .timing
             .probe_timeout
@@ -69,8 +69,8 @@ impl Membership {
             return;
         }
         relay.nacked = true;
-        let (asker, body) = (
-            relay.asker.clone(),
+        let (requester, body) = (
+            relay.requester.clone(),
             Body::Nack {
                 number: relay.number,
             },
@@ -79,8 +79,8 @@ impl Membership {
             Timer::Nack(number),
             now + self.timing.probe_interval.times(8),
         );
-        if !self.is(Mutation::NoNack) {
-            self.send(now, &asker, body, ready);
+        if !self.has_mutation(Mutation::NoNack) {
+            self.send(now, &requester, body, ready);
         }
     }
 }

@@ -17,10 +17,10 @@ use crate::time::{Duration, Instant};
 
 /// Minimum lifetime of a stable connection, as a multiple of the dial backoff. The peer's backoff
 /// may be as long as this node's, or twice as long.
-const STEADY: u64 = 4;
+const STABLE_FACTOR: u64 = 4;
 
 /// Time within which a reachable host responds. A later response indicates a healed partition.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the first host check watches an accepted connection. A process with thousands of
 /// sockets, or under load, closes its listener long after its connections.
@@ -31,9 +31,9 @@ const LINGER: Duration = Duration::from_millis(20);
 
 /// Minimum retry delay for a host check. The delay grows to a thirtieth of the outage so far, so it
 /// adds little to a long partition, and a permanently dead host costs almost nothing.
-const PAUSE: Duration = Duration::from_millis(500);
-const SHARE: u64 = 30;
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DIVISOR: u64 = 30;
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 impl Membership {
     /// Handles a closed connection.
@@ -45,49 +45,52 @@ impl Membership {
             return;
         };
         let timing = &self.timing;
-        let pause = timing.greet_first.doubled(peer.short, timing.greet_max);
-        peer.short = match now.since(link.since) < pause.times(STEADY) {
-            true => peer.short.saturating_add(1),
+        let delay = timing
+            .greet_first
+            .doubled(peer.short_connections, timing.greet_max);
+        peer.short_connections = match now.since(link.since) < delay.times(STABLE_FACTOR) {
+            true => peer.short_connections.saturating_add(1),
             false => 0,
         };
         // A single short connection may be an accident.
-        let rests = peer.short > 1;
-        peer.greetings = peer.short.saturating_sub(1);
+        let in_backoff = peer.short_connections > 1;
+        peer.hello_attempts = peer.short_connections.saturating_sub(1);
         peer.conflict = None;
         self.tables.stop(&from);
-        self.timers.cancel(&Timer::Greet(from.clone()));
-        self.timers.cancel(&Timer::AskHost(from.clone()));
+        self.timers.cancel(&Timer::Hello(from.clone()));
+        self.timers.cancel(&Timer::CheckHost(from.clone()));
         let suspicion = peer.suspicion.as_ref();
         let contested = suspicion.is_some_and(|suspicion| suspicion.contested.is_some());
-        let decides = contested
-            || suspicion.is_some_and(|suspicion| suspicion.condemned || suspicion.on_trial);
+        let is_decisive = contested
+            || suspicion
+                .is_some_and(|suspicion| suspicion.declared_dead || suspicion.awaiting_sample);
         if let Some(update) = peer.challenge.take() {
             // The known instance disconnected, so it can no longer reply to the challenge.
             self.timers.cancel(&Timer::Challenge(from.clone()));
-            self.hear(now, update, ready);
+            self.handle_update(now, update, ready);
         }
         if let Some(member) = self.member(&from) {
-            let here = matches!(member.status, Status::Alive | Status::Suspect);
+            let is_live = matches!(member.status, Status::Alive | Status::Suspect);
             // This disconnect is no evidence about a newer instance that peers reported meanwhile.
             let same = member.kind == Kind::Plain || link.creation == Some(member.creation);
-            let question = (same && member.status != Status::Left).then_some(HostCheck {
+            let query = (same && member.status != Status::Left).then_some(HostCheck {
                 creation: member.creation,
                 since: now,
             });
             if let Some(peer) = self.peers.get_mut(&from) {
-                peer.asked = question;
+                peer.host_check = query;
             }
-            self.ask_host(from.clone(), FIRST_LINGER, ready);
-            if here && (decides || self.is(Mutation::NodedownIsDeath)) {
-                self.die(now, &from, ready);
+            self.check_host(from.clone(), FIRST_LINGER, ready);
+            if is_live && (is_decisive || self.has_mutation(Mutation::NodedownIsDeath)) {
+                self.declare_dead(now, &from, ready);
                 // Do not gossip a contested verdict, because this node may be at fault. The
                 // isolated side loses its connections when the partition heals. OTP's `global` then
                 // briefly closes connections within the other side, whose members would accept
                 // reports of each other's deaths.
-                if contested && !self.is(Mutation::ContestedDeathSpreads) {
+                if contested && !self.has_mutation(Mutation::ContestedDeathSpreads) {
                     self.gossip.updates.remove(&from);
                 }
-            } else if here {
+            } else if is_live {
                 self.probe(now, from.clone(), ready);
             }
         }
@@ -97,37 +100,43 @@ impl Membership {
         match &peer.member {
             None if !peer.seed => self.peers.remove(&from),
             Some(member) if !peer.seed && member.status == Status::Left => {}
-            Some(_) | None => self.schedule_greeting(now, from.clone()),
+            Some(_) | None => self.schedule_hello(now, from.clone()),
         }
-        if rests {
-            let greeted = self.timers.at(&Timer::Greet(from.clone()));
-            self.peers.rest(&from, greeted.unwrap_or(now));
+        if in_backoff {
+            let hello_at = self.timers.at(&Timer::Hello(from.clone()));
+            self.peers.back_off(&from, hello_at.unwrap_or(now));
         }
     }
 
     /// Whether a node is in dial backoff because its connection is flapping. Without the backoff,
     /// two nodes with the same name would replace each other's connections forever.
-    pub(crate) fn rests(&self, now: Instant, name: &NodeName) -> bool {
-        self.peers.rests(now, name)
+    pub(crate) fn in_backoff(&self, now: Instant, name: &NodeName) -> bool {
+        self.peers.in_backoff(now, name)
     }
 
     /// Declares a member dead, because its host refuses connections. Newer instances are
     /// unaffected.
-    pub(crate) fn gone(&mut self, now: Instant, name: &NodeName, creation: u32, ready: &mut Ready) {
+    pub(crate) fn on_host_refused(
+        &mut self,
+        now: Instant,
+        name: &NodeName,
+        creation: u32,
+        ready: &mut Ready,
+    ) {
         let Some(peer) = self.peers.get(name) else {
             return;
         };
-        let meant = peer
-            .here()
+        let same_instance = peer
+            .live_member()
             .is_some_and(|member| member.creation == creation);
-        if meant && peer.link.is_none() && !self.is(Mutation::NoHostAsked) {
-            self.die(now, name, ready);
+        if same_instance && peer.link.is_none() && !self.has_mutation(Mutation::NoHostAsked) {
+            self.declare_dead(now, name, ready);
         }
     }
 
     /// Starts a host check for the node instance that disconnected.
-    fn ask_host(&self, node: NodeName, linger: Duration, ready: &mut Ready) {
-        if let Some(HostCheck { creation, .. }) = self.question(&node) {
+    fn check_host(&self, node: NodeName, linger: Duration, ready: &mut Ready) {
+        if let Some(HostCheck { creation, .. }) = self.host_check(&node) {
             ready.tasks.push(Task::AskHost {
                 node,
                 creation,
@@ -137,34 +146,34 @@ impl Membership {
     }
 
     /// Retries a host check that timed out.
-    pub(super) fn ask_host_again(&self, node: NodeName, ready: &mut Ready) {
-        self.ask_host(node, LINGER, ready);
+    pub(super) fn retry_host_check(&self, node: NodeName, ready: &mut Ready) {
+        self.check_host(node, LINGER, ready);
     }
 
     /// Schedules a retry of a host check that timed out.
     pub(crate) fn silent(&mut self, now: Instant, name: NodeName) {
-        if let Some(HostCheck { since, .. }) = self.question(&name) {
-            let share = Duration::from_micros(now.since(since).as_micros() / SHARE);
-            let pause = share.clamp(PAUSE, LONGEST_PAUSE);
-            self.timers.set(Timer::AskHost(name), now + pause);
+        if let Some(HostCheck { since, .. }) = self.host_check(&name) {
+            let share = Duration::from_micros(now.since(since).as_micros() / RETRY_DIVISOR);
+            let delay = share.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+            self.timers.set(Timer::CheckHost(name), now + delay);
         }
     }
 
     /// The pending host check for a node, or `None` once it has reconnected.
-    fn question(&self, name: &NodeName) -> Option<HostCheck> {
+    fn host_check(&self, name: &NodeName) -> Option<HostCheck> {
         let peer = self.peers.get(name).filter(|peer| peer.link.is_none())?;
-        peer.asked
+        peer.host_check
     }
 
     /// Sends a hello immediately, regardless of backoff, when an unreachable host responds again.
     pub(crate) fn reachable(&mut self, now: Instant, name: &NodeName) {
-        let late = |question: HostCheck| now.since(question.since) >= ANSWER_TIME;
+        let is_overdue = |query: HostCheck| now.since(query.since) >= REPLY_TIMEOUT;
         let lost = self
             .peers
             .get(name)
             .is_some_and(|peer| !peer.is(Status::Left));
-        if lost && self.question(name).is_some_and(late) {
-            self.timers.hasten(Timer::Greet(name.clone()), now);
+        if lost && self.host_check(name).is_some_and(is_overdue) {
+            self.timers.set_if_earlier(Timer::Hello(name.clone()), now);
         }
     }
 }

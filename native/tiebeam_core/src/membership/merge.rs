@@ -18,15 +18,15 @@ use crate::mutation::Mutation;
 
 /// An update's precedence, compared lexicographically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Weight {
-    speaks: bool,
+pub(super) struct Precedence {
+    runs_core: bool,
     incarnation: u64,
-    gravity: u8,
+    severity: u8,
     /// Deterministic tie-breaker.
     creation: u32,
 }
 
-const fn gravity(status: Status) -> u8 {
+const fn severity(status: Status) -> u8 {
     match status {
         Status::Alive => 0,
         Status::Suspect => 1,
@@ -35,21 +35,21 @@ const fn gravity(status: Status) -> u8 {
     }
 }
 
-impl Weight {
-    pub(super) fn of_member(member: &Member) -> Self {
+impl Precedence {
+    pub(super) fn from_member(member: &Member) -> Self {
         Self {
-            speaks: member.kind != Kind::Plain,
+            runs_core: member.kind != Kind::Plain,
             incarnation: member.incarnation,
-            gravity: gravity(member.status),
+            severity: severity(member.status),
             creation: member.creation,
         }
     }
 
-    pub(super) fn of_update(update: &Update) -> Self {
+    pub(super) fn from_update(update: &Update) -> Self {
         Self {
-            speaks: update.kind != Kind::Plain,
+            runs_core: update.kind != Kind::Plain,
             incarnation: update.incarnation,
-            gravity: gravity(update.claim.status()),
+            severity: severity(update.claim.status()),
             creation: update.creation,
         }
     }
@@ -57,15 +57,18 @@ impl Weight {
 
 /// Compares `update` with the current state. A greater update wins, and an equal one is a repeat.
 pub(super) fn compare(update: &Update, held: &Member, mutation: Option<Mutation>) -> Ordering {
-    let dies = update.claim.status() == Status::Dead;
-    if mutation == Some(Mutation::StaleDeadWins) && dies && held.status < Status::Dead {
+    let is_death = update.claim.status() == Status::Dead;
+    if mutation == Some(Mutation::StaleDeadWins) && is_death && held.status < Status::Dead {
         return Ordering::Greater;
     }
-    let back = held.status == Status::Dead && update.claim.status() < Status::Dead;
-    if mutation == Some(Mutation::DeadCannotRefute) && back && update.creation == held.creation {
+    let is_revival = held.status == Status::Dead && update.claim.status() < Status::Dead;
+    if mutation == Some(Mutation::DeadCannotRefute)
+        && is_revival
+        && update.creation == held.creation
+    {
         return Ordering::Less;
     }
-    Weight::of_update(update).cmp(&Weight::of_member(held))
+    Precedence::from_update(update).cmp(&Precedence::from_member(held))
 }
 
 #[cfg(test)]
@@ -102,7 +105,7 @@ mod tests {
 
     fn suspect() -> Claim {
         Claim::Suspect {
-            by: NodeName::parse("a@h").unwrap(),
+            reporter: NodeName::parse("a@h").unwrap(),
         }
     }
 
@@ -159,7 +162,7 @@ mod tests {
                             Ordering::Less | Ordering::Equal => held,
                         }
                     });
-                Weight::of_member(&held)
+                Precedence::from_member(&held)
             };
             let expected = outcome(&updates);
             for _ in 0..10 {

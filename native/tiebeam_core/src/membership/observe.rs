@@ -26,7 +26,7 @@ pub(super) const GUARDIANS: usize = 3;
 
 /// Number of unanswered hellos after which a node is assumed to be plain. A starting Tiebeam node
 /// replies sooner.
-const GREETINGS: u32 = 3;
+const MAX_HELLO_ATTEMPTS: u32 = 3;
 
 impl Membership {
     /// The guardians of `node` in rendezvous order. Empty for a member that runs Tiebeam.
@@ -34,11 +34,11 @@ impl Membership {
         self.guardians_among(node, |_| true)
     }
 
-    /// The guardians of `node`, chosen among this node and the peers that satisfy `there`.
+    /// The guardians of `node`, chosen among this node and the peers that satisfy `is_reachable`.
     pub(super) fn guardians_among(
         &self,
         node: &NodeName,
-        there: impl Fn(&Peer) -> bool,
+        is_reachable: impl Fn(&Peer) -> bool,
     ) -> Vec<NodeName> {
         if self
             .member(node)
@@ -54,8 +54,8 @@ impl Membership {
         };
         let others = self.peers.iter().filter_map(|(name, peer)| {
             let member = peer.member.as_ref()?;
-            let speaks = member.kind != Kind::Plain && member.status == Status::Alive;
-            (speaks && there(peer)).then_some(name)
+            let runs_core = member.kind != Kind::Plain && member.status == Status::Alive;
+            (runs_core && is_reachable(peer)).then_some(name)
         });
         let mut ranked: Vec<(u64, &NodeName)> = others
             .chain(core::iter::once(&self.me.member.node))
@@ -74,7 +74,7 @@ impl Membership {
     pub(super) fn watch(&mut self, now: Instant, node: NodeName) {
         let stagger = self.random.below(self.timing.probe_interval.as_micros());
         self.timers
-            .hasten(Timer::Observe(node), now + Duration::from_micros(stagger));
+            .set_if_earlier(Timer::Observe(node), now + Duration::from_micros(stagger));
     }
 
     /// Starts a protocol period for a plain node, and probes it if this node is a guardian.
@@ -82,7 +82,10 @@ impl Membership {
         let Some(peer) = self.peers.get(&node) else {
             return;
         };
-        if peer.here().is_none_or(|member| member.kind != Kind::Plain) {
+        if peer
+            .live_member()
+            .is_none_or(|member| member.kind != Kind::Plain)
+        {
             return;
         }
         self.timers
@@ -95,7 +98,7 @@ impl Membership {
     }
 
     /// Probes the `net_kernel` of a connected but silent node, which may be plain.
-    pub(super) fn sound(&mut self, node: &NodeName, ready: &mut Ready) {
+    pub(super) fn probe_silent_node(&mut self, node: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get(node) else {
             return;
         };
@@ -108,7 +111,7 @@ impl Membership {
             .as_ref()
             .is_some_and(|link| link.visible && !link.refused);
         let known = peer.member.is_some();
-        if plain && visible && (known || peer.greetings >= GREETINGS) {
+        if plain && visible && (known || peer.hello_attempts >= MAX_HELLO_ATTEMPTS) {
             let probe = self.probes.next_number();
             ready.tasks.push(Task::Observe {
                 node: node.clone(),
@@ -128,7 +131,7 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(node) else {
             return;
         };
-        peer.heard = now;
+        peer.last_seen = now;
         let visible = peer
             .link
             .as_ref()
@@ -156,7 +159,7 @@ impl Membership {
             claim: Claim::Alive,
             metadata: None,
         };
-        self.hear(now, update, ready);
+        self.handle_update(now, update, ready);
         self.acked(now, node, probe, 0, incarnation, ready);
         // Hellos continue, because only a reply to one can show that the node runs Tiebeam after
         // all.

@@ -17,29 +17,28 @@ pub(super) struct Peer {
     pub(super) link: Option<Link>,
     /// Number of unanswered hellos: the backoff exponent. Starts above 0 after several consecutive
     /// short-lived connections.
-    pub(super) greetings: u32,
+    pub(super) hello_attempts: u32,
     /// Number of consecutive short-lived connections.
-    pub(super) short: u32,
+    pub(super) short_connections: u32,
     /// End of the dial backoff caused by short-lived connections.
-    pub(super) rests: Instant,
+    pub(super) backoff_until: Instant,
     /// The host check started when the last connection closed.
-    pub(super) asked: Option<HostCheck>,
+    pub(super) host_check: Option<HostCheck>,
     /// The member; `None` before the first update about it.
     pub(super) member: Option<Member>,
     /// Incarnation at which the member set its metadata, or `None` if the metadata is unknown.
-    pub(super) told: Option<u64>,
+    pub(super) metadata_version: Option<u64>,
     /// The suspicion; `None` unless the member is suspect.
     pub(super) suspicion: Option<Suspicion>,
     /// When the member's status last changed.
     pub(super) changed: Instant,
     /// When the last message or `net_kernel` reply arrived.
-    pub(super) heard: Instant,
+    pub(super) last_seen: Instant,
     /// When this node last sent the member an unsolicited update about itself.
-    pub(super) reminded: Option<Instant>,
+    pub(super) corrected_at: Option<Instant>,
     /// An update with another creation, deferred while the known instance is challenged.
     pub(super) challenge: Option<Update>,
-    /// Creation of the previous node instance.
-    pub(super) past: Option<u32>,
+    pub(super) previous_creation: Option<u32>,
     /// Creation of an ignored node with a duplicate name.
     pub(super) conflict: Option<u32>,
 }
@@ -59,7 +58,7 @@ pub(super) struct Link {
     /// Whether the node is part of the mesh.
     pub(super) visible: bool,
     /// Whether this node is the hidden side, and must send the first hello.
-    pub(super) applies: bool,
+    pub(super) sends_first_hello: bool,
     /// Whether the node has introduced itself on this connection, so hellos can stop.
     pub(super) introduced: bool,
     /// Whether the node has acknowledged a ping since it introduced itself.
@@ -74,11 +73,12 @@ impl Peer {
     /// Whether the node may be a tool: a connected hidden node that has sent nothing and is neither
     /// a member nor a seed. Such clients would mistake any message for the reply to their request.
     pub(super) fn is_visitor(&self) -> bool {
-        let silent = |link: &Link| !link.visible && !link.applies && link.creation.is_none();
-        let speaks = |member: &Member| member.kind != Kind::Plain;
+        let silent =
+            |link: &Link| !link.visible && !link.sends_first_hello && link.creation.is_none();
+        let runs_core = |member: &Member| member.kind != Kind::Plain;
         self.link.as_ref().is_some_and(silent)
             && !self.seed
-            && !self.member.as_ref().is_some_and(speaks)
+            && !self.member.as_ref().is_some_and(runs_core)
     }
 
     /// Whether the node is a member with this status.
@@ -89,7 +89,7 @@ impl Peer {
     }
 
     /// The member, if it is alive or suspect.
-    pub(super) fn here(&self) -> Option<&Member> {
+    pub(super) fn live_member(&self) -> Option<&Member> {
         self.member
             .as_ref()
             .filter(|member| matches!(member.status, Status::Alive | Status::Suspect))
@@ -115,13 +115,13 @@ impl Peer {
     pub(super) fn metadata(&self) -> Option<Metadata> {
         let member = self.member.as_ref()?;
         Some(Metadata {
-            told: self.told?,
+            version: self.metadata_version?,
             bytes: Arc::clone(&member.metadata),
         })
     }
 
     /// Updates the smoothed round-trip time, weighting the new sample by 1/8 (RFC 6298, section 2).
-    pub(super) fn measured(&mut self, sample: Duration) {
+    pub(super) fn record_round_trip(&mut self, sample: Duration) {
         if let Some(member) = &mut self.member {
             let smoothed = member.round_trip.map_or(sample.as_micros(), |before| {
                 (before.as_micros().saturating_mul(7)).saturating_add(sample.as_micros()) / 8

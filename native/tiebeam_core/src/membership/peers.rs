@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
 
-use super::census::Census;
+use super::census::MemberCounts;
 use super::member::{Member, Status};
 use super::peer::Peer;
 use super::suspicion::Suspicion;
@@ -18,9 +18,9 @@ pub const MAX_PEERS: usize = 4096;
 #[derive(Debug)]
 pub(super) struct Peers {
     known: BTreeMap<NodeName, Peer>,
-    census: Census,
+    counts: MemberCounts,
     /// Latest end of any peer's dial backoff.
-    rests: Instant,
+    backoff_until: Instant,
 }
 
 impl Peers {
@@ -32,8 +32,8 @@ impl Peers {
         };
         Self {
             known: seeds.map(|name| (name, seed())).collect(),
-            census: Census::ALONE,
-            rests: Instant::ZERO,
+            counts: MemberCounts::SINGLE_NODE,
+            backoff_until: Instant::ZERO,
         }
     }
 
@@ -73,7 +73,7 @@ impl Peers {
     }
 
     /// The nodes that sort after `name`.
-    pub(super) fn behind(&self, name: &NodeName) -> impl Iterator<Item = (&NodeName, &Peer)> {
+    pub(super) fn after(&self, name: &NodeName) -> impl Iterator<Item = (&NodeName, &Peer)> {
         let range = (Bound::Excluded(name), Bound::Unbounded);
         self.known.range::<NodeName, _>(range)
     }
@@ -83,7 +83,7 @@ impl Peers {
     }
 
     /// Returns the peer, inserting it if unknown. The caller must ensure capacity.
-    pub(super) fn meet(&mut self, name: &NodeName) -> &mut Peer {
+    pub(super) fn get_or_insert(&mut self, name: &NodeName) -> &mut Peer {
         self.known.entry(name.clone()).or_default()
     }
 
@@ -94,7 +94,7 @@ impl Peers {
     /// Forgets all nodes when this one leaves.
     pub(super) fn clear(&mut self) {
         self.known.clear();
-        self.census = Census::ALONE;
+        self.counts = MemberCounts::SINGLE_NODE;
     }
 
     /// Sets a member's status and clears its suspicion. Returns the previous status, or `None` for
@@ -111,7 +111,7 @@ impl Peers {
         peer.suspicion = None;
         peer.changed = now;
         if before != status {
-            self.census.change(before, status);
+            self.counts.change(before, status);
         }
         Some(before)
     }
@@ -120,49 +120,48 @@ impl Peers {
     /// member and whether the entry was removed, or `None` for an unknown node.
     pub(super) fn forget(&mut self, name: &NodeName) -> Option<(Option<Member>, bool)> {
         let peer = self.known.get_mut(name)?;
-        peer.told = None;
-        peer.asked = None;
+        peer.metadata_version = None;
+        peer.host_check = None;
         let member = peer.member.take();
-        let gone = peer.link.is_none() && !peer.seed;
-        if gone {
+        let is_unused = peer.link.is_none() && !peer.seed;
+        if is_unused {
             self.known.remove(name);
         }
-        let died = |member: &Member| member.status == Status::Dead;
-        if member.as_ref().is_some_and(died) {
-            self.census.forget_dead();
+        let is_dead = |member: &Member| member.status == Status::Dead;
+        if member.as_ref().is_some_and(is_dead) {
+            self.counts.forget_dead();
         }
-        Some((member, gone))
+        Some((member, is_unused))
     }
 
     /// The number of members that are alive or suspect, this node included.
     pub(super) fn count(&self) -> u32 {
-        self.census.count()
+        self.counts.count()
     }
 
     /// Whether this node sees no majority of the last stable view.
     pub(super) fn minority(&self) -> bool {
-        self.census.minority()
+        self.counts.minority()
     }
 
     /// Whether a majority of the last stable view has been heard from since a suspicion began.
-    pub(super) fn hears_majority(&self, since: Instant) -> bool {
-        let heard = |peer: &&Peer| peer.is(Status::Alive) && peer.heard >= since;
-        let count = self.known.values().filter(heard).count();
-        self.census.is_majority(1 + count as u32)
+    pub(super) fn has_majority_contact(&self, since: Instant) -> bool {
+        let is_recent = |peer: &&Peer| peer.is(Status::Alive) && peer.last_seen >= since;
+        let count = self.known.values().filter(is_recent).count();
+        self.counts.is_majority(1 + count as u32)
     }
 
     /// Suspends dialling a node until `until`.
-    pub(super) fn rest(&mut self, name: &NodeName, until: Instant) {
+    pub(super) fn back_off(&mut self, name: &NodeName, until: Instant) {
         if let Some(peer) = self.known.get_mut(name) {
-            peer.rests = until;
-            self.rests = self.rests.max(until);
+            peer.backoff_until = until;
+            self.backoff_until = self.backoff_until.max(until);
         }
     }
 
-    /// Whether a node is in dial backoff.
-    pub(super) fn rests(&self, now: Instant, name: &NodeName) -> bool {
-        let rests = |peer: &Peer| peer.link.is_none() && now < peer.rests;
-        now < self.rests && self.get(name).is_some_and(rests)
+    pub(super) fn in_backoff(&self, now: Instant, name: &NodeName) -> bool {
+        let in_backoff = |peer: &Peer| peer.link.is_none() && now < peer.backoff_until;
+        now < self.backoff_until && self.get(name).is_some_and(in_backoff)
     }
 
     /// Panics if an invariant is violated.
@@ -190,6 +189,6 @@ impl Peers {
                 member.status
             );
         }
-        self.census.check(alive, suspect);
+        self.counts.check(alive, suspect);
     }
 }

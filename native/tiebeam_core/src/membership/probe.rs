@@ -38,7 +38,7 @@ struct Probe {
 #[derive(Debug)]
 pub(super) struct Probes {
     number: u64,
-    flying: BTreeMap<u64, Probe>,
+    in_flight: BTreeMap<u64, Probe>,
     pub(super) relays: BTreeMap<u64, Relay>,
     /// The members that run Tiebeam, shuffled once per round.
     order: Vec<NodeName>,
@@ -49,7 +49,7 @@ impl Probes {
     pub(super) const fn new(first: u64) -> Self {
         Self {
             number: first,
-            flying: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             relays: BTreeMap::new(),
             order: Vec::new(),
             position: 0,
@@ -136,14 +136,14 @@ impl Probes {
     }
 
     /// Discards all probes in flight, because their results would be meaningless.
-    pub(super) fn void(&mut self) -> Vec<u64> {
-        core::mem::take(&mut self.flying).into_keys().collect()
+    pub(super) fn discard_all(&mut self) -> Vec<u64> {
+        core::mem::take(&mut self.in_flight).into_keys().collect()
     }
 
     #[cfg(any(test, debug_assertions))]
     pub(super) fn check(&self) {
         assert!(
-            self.flying.len() <= MAX_IN_FLIGHT && self.relays.len() <= super::helper::MAX_RELAYS
+            self.in_flight.len() <= MAX_IN_FLIGHT && self.relays.len() <= super::helper::MAX_RELAYS
         );
         assert!(self.position <= self.order.len());
     }
@@ -164,16 +164,16 @@ impl Membership {
         let target = self.probes.next_target(&mut self.random, |name| {
             peers
                 .get(name)
-                .and_then(Peer::here)
+                .and_then(Peer::live_member)
                 .is_some_and(|member| member.kind != Kind::Plain)
         });
         match target {
             Some(target) => self.probe(now, target, ready),
             // With no peers to probe, each period without a stall improves local health.
             None if self.peers.count() == 1
-                && !self.stalls.lately(now, self.timing.probe_interval) =>
+                && !self.stalls.stalled_within(now, self.timing.probe_interval) =>
             {
-                self.feel(-1, ready);
+                self.adjust_health(-1, ready);
             }
             None => {}
         }
@@ -184,13 +184,13 @@ impl Membership {
         let Some(peer) = self.peers.get(&target) else {
             return;
         };
-        let Some(member) = peer.here() else {
+        let Some(member) = peer.live_member() else {
             return;
         };
-        if self.probes.flying.len() >= MAX_IN_FLIGHT
+        if self.probes.in_flight.len() >= MAX_IN_FLIGHT
             || self
                 .probes
-                .flying
+                .in_flight
                 .values()
                 .any(|probe| probe.target == target)
         {
@@ -206,9 +206,9 @@ impl Membership {
             helpers: BTreeMap::new(),
         };
         let number = self.probes.next_number();
-        self.probes.flying.insert(number, probe);
+        self.probes.in_flight.insert(number, probe);
         self.metrics.probes += 1;
-        self.knock(now, &target, number, ready);
+        self.send_probe(now, &target, number, ready);
         self.timers
             .set(Timer::ProbeEnd(number), now + self.period());
         if direct {
@@ -225,7 +225,13 @@ impl Membership {
     }
 
     /// Sends a ping to a Tiebeam node, or a `net_kernel` probe to a plain one.
-    pub(super) fn knock(&mut self, now: Instant, to: &NodeName, number: u64, ready: &mut Ready) {
+    pub(super) fn send_probe(
+        &mut self,
+        now: Instant,
+        to: &NodeName,
+        number: u64,
+        ready: &mut Ready,
+    ) {
         let Some(peer) = self.peers.get(to) else {
             return;
         };
@@ -241,10 +247,10 @@ impl Membership {
 
     /// Resends in-flight probes to a member that just connected, because the originals were
     /// dropped.
-    pub(super) fn knock_again(&mut self, now: Instant, to: &NodeName, ready: &mut Ready) {
+    pub(super) fn resend_probes(&mut self, now: Instant, to: &NodeName, ready: &mut Ready) {
         let waiting = self
             .probes
-            .flying
+            .in_flight
             .iter()
             .filter(|(_, probe)| probe.target == *to);
         let relayed = self
@@ -257,24 +263,24 @@ impl Membership {
             .chain(relayed.map(|(number, _)| *number))
             .collect();
         for number in numbers {
-            self.knock(now, to, number, ready);
+            self.send_probe(now, to, number, ready);
         }
     }
 
     /// Sends indirect probes for a member that did not ack within the timeout.
     pub(super) fn probe_indirectly(&mut self, now: Instant, number: u64, ready: &mut Ready) {
-        let Some(probe) = self.probes.flying.get(&number) else {
+        let Some(probe) = self.probes.in_flight.get(&number) else {
             return;
         };
         let target = probe.target.clone();
         if probe.direct {
             self.health.probed(false);
         }
-        if self.is(Mutation::NoIndirectProbe) {
+        if self.has_mutation(Mutation::NoIndirectProbe) {
             return;
         }
         let helpers = self.helpers(&target);
-        if let Some(probe) = self.probes.flying.get_mut(&number) {
+        if let Some(probe) = self.probes.in_flight.get_mut(&number) {
             probe.helpers = helpers.iter().map(|name| (name.clone(), false)).collect();
         }
         for helper in helpers {
@@ -287,29 +293,29 @@ impl Membership {
     /// Selects helpers for an indirect probe: a plain node's guardians first, then random members.
     fn helpers(&mut self, target: &NodeName) -> Vec<NodeName> {
         let count = self.timing.indirect_probes as usize;
-        let able = |name: &NodeName| {
+        let eligible = |name: &NodeName| {
             let peer = self.peers.get(name);
             name != target && peer.is_some_and(|peer| peer.partner().is_some())
         };
         let mut helpers = self.guardians(target);
-        helpers.retain(able);
+        helpers.retain(eligible);
         helpers.truncate(count);
         let rest = self
             .probes
             .pick(&mut self.random, count - helpers.len(), |name| {
-                able(name) && !helpers.contains(name)
+                eligible(name) && !helpers.contains(name)
             });
         helpers.extend(rest);
         helpers
     }
 
     /// Suspects the target of a probe that got no ack within its period.
-    pub(super) fn probe_ended(&mut self, now: Instant, number: u64, ready: &mut Ready) {
-        let Some(probe) = self.probes.flying.remove(&number) else {
+    pub(super) fn on_probe_timeout(&mut self, now: Instant, number: u64, ready: &mut Ready) {
+        let Some(probe) = self.probes.in_flight.remove(&number) else {
             return;
         };
         self.timers.cancel(&Timer::Indirect(number));
-        let Some(member) = self.peers.get(&probe.target).and_then(Peer::here) else {
+        let Some(member) = self.peers.get(&probe.target).and_then(Peer::live_member) else {
             return;
         };
         self.metrics.probes_failed += 1;
@@ -330,12 +336,12 @@ impl Membership {
             incarnation: probe.incarnation,
             kind: member.kind,
             claim: Claim::Suspect {
-                by: self.me.member.node.clone(),
+                reporter: self.me.member.node.clone(),
             },
             metadata: None,
         };
-        self.feel(cost, ready);
-        self.hear(now, update, ready);
+        self.adjust_health(cost, ready);
+        self.handle_update(now, update, ready);
     }
 
     /// Handles a direct or forwarded ack.
@@ -350,33 +356,33 @@ impl Membership {
     ) {
         if let Some(relay) = self.probes.relays.get(&number) {
             if relay.target == *from {
-                let answer = Body::Ack {
+                let reply = Body::Ack {
                     number: relay.number,
                     creation,
                     incarnation,
                 };
-                let asker = relay.asker.clone();
+                let caller = relay.requester.clone();
                 self.probes.relays.remove(&number);
                 self.timers.cancel(&Timer::Nack(number));
-                self.send(now, &asker, answer, ready);
+                self.send(now, &caller, reply, ready);
             }
             return;
         }
-        let Some(probe) = self.probes.flying.get(&number) else {
+        let Some(probe) = self.probes.in_flight.get(&number) else {
             return;
         };
-        let itself = probe.target == *from;
+        let is_direct = probe.target == *from;
         // An ack from another creation does not count. That instance will announce itself.
-        if !(itself || probe.helpers.contains_key(from)) || creation != probe.creation {
+        if !(is_direct || probe.helpers.contains_key(from)) || creation != probe.creation {
             return;
         }
         let (target, sent, first) = (probe.target.clone(), probe.sent, probe.helpers.is_empty());
-        if itself {
+        if is_direct {
             if first {
                 self.health.probed(true);
             }
             if let Some(peer) = self.peers.get_mut(&target) {
-                peer.measured(now.since(sent));
+                peer.record_round_trip(now.since(sent));
             }
         } else if let Some(member) = self.peers.member(&target)
             && member.creation == creation
@@ -390,17 +396,17 @@ impl Membership {
                 claim: Claim::Alive,
                 metadata: None,
             };
-            self.hear(now, update, ready);
+            self.handle_update(now, update, ready);
         }
-        self.probes.flying.remove(&number);
+        self.probes.in_flight.remove(&number);
         self.timers.cancel(&Timer::Indirect(number));
         self.timers.cancel(&Timer::ProbeEnd(number));
-        self.feel(-1, ready);
+        self.adjust_health(-1, ready);
     }
 
     /// Records a helper's nack.
     pub(super) fn nacked(&mut self, from: &NodeName, number: u64) {
-        if let Some(probe) = self.probes.flying.get_mut(&number)
+        if let Some(probe) = self.probes.in_flight.get_mut(&number)
             && let Some(nacked) = probe.helpers.get_mut(from)
         {
             *nacked = true;

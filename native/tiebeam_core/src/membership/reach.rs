@@ -14,33 +14,34 @@ pub(crate) enum Reach {
     /// Connected, but it has not replied to the hello.
     Silent,
     /// A connected hidden node that has sent nothing, and may be a tool.
-    Visitor,
+    Client,
     /// Connected, and it has introduced itself.
     Introduced,
     /// It has also acknowledged a ping, so all its replies to this node's hello have arrived.
     Acked,
     /// It has left, is dead, runs no Tiebeam, or belongs to another cluster.
-    Gone,
+    Absent,
 }
 
 impl Peer {
     fn reach(&self) -> Reach {
         let Some(link) = &self.link else {
-            let gone = self.member.is_some() && (self.here().is_none() || self.is_plain());
-            return if gone {
-                Reach::Gone
+            let is_absent =
+                self.member.is_some() && (self.live_member().is_none() || self.is_plain());
+            return if is_absent {
+                Reach::Absent
             } else {
                 Reach::Unconnected
             };
         };
         if link.refused || self.is(Status::Left) {
-            Reach::Gone
+            Reach::Absent
         } else if link.introduced && link.acked {
             Reach::Acked
         } else if link.introduced {
             Reach::Introduced
         } else if self.is_visitor() {
-            Reach::Visitor
+            Reach::Client
         } else {
             Reach::Silent
         }
@@ -79,6 +80,6 @@ impl Membership {
 
     /// Whether this node stalled within the last `span`.
     pub(crate) fn stalled_within(&self, now: Instant, span: Duration) -> bool {
-        self.stalls.lately(now, span)
+        self.stalls.stalled_within(now, span)
     }
 }

@@ -6,11 +6,11 @@ use crate::time::Duration;
 /// Base-2 logarithm of `n`, in units of 2^-20. Treats 0 as 1.
 fn log2(n: u32) -> u64 {
     let n = n.max(1);
-    let whole = u64::from(n.ilog2());
+    let integer_part = u64::from(n.ilog2());
     // `rest` is from 1 to 2, in units of 2^-31. Squaring it doubles the logarithm, whose next
     // binary digit shows in the result.
-    let mut rest = (u64::from(n) << 31) >> whole;
-    let mut log = whole;
+    let mut rest = (u64::from(n) << 31) >> integer_part;
+    let mut log = integer_part;
     for _ in 0..20 {
         rest = (rest * rest) >> 31;
         log <<= 1;

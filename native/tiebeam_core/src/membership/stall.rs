@@ -19,7 +19,7 @@ use crate::time::{Duration, Instant};
 const SLACK: Duration = Duration::from_millis(100);
 
 /// Local health penalty for a stall. An extension to Lifeguard.
-const COST: i32 = 2;
+const HEALTH_PENALTY: i32 = 2;
 
 /// This node's stall history.
 #[derive(Debug, Default)]
@@ -35,8 +35,7 @@ impl Stalls {
         self.count
     }
 
-    /// Whether the last stall was within `span`.
-    pub(super) fn lately(&self, now: Instant, span: Duration) -> bool {
+    pub(super) fn stalled_within(&self, now: Instant, span: Duration) -> bool {
         self.last.is_some_and(|last| now.since(last) < span)
     }
 }
@@ -49,14 +48,14 @@ impl Membership {
         let due = self.timers.next().unwrap_or(now).max(before);
         let late = now.since(due);
         let tolerated = self.timing.gossip_interval.times(2).as_micros() + SLACK.as_micros();
-        if late.as_micros() <= tolerated || self.is(Mutation::NoStallGuard) {
+        if late.as_micros() <= tolerated || self.has_mutation(Mutation::NoStallGuard) {
             return;
         }
         self.stalls.count += 1;
         self.stalls.last = Some(now);
         ready.notices.push(Notice::Stalled { late });
-        self.feel(COST, ready);
-        for number in self.probes.void() {
+        self.adjust_health(HEALTH_PENALTY, ready);
+        for number in self.probes.discard_all() {
             self.timers.cancel(&Timer::Indirect(number));
             self.timers.cancel(&Timer::ProbeEnd(number));
         }

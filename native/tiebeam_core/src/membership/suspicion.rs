@@ -1,4 +1,4 @@
-//! A suspicion: its accusers and its deadline (Lifeguard, section 3.2).
+//! A suspicion: its reporters and its deadline (Lifeguard, section 3.2).
 
 use alloc::collections::BTreeSet;
 
@@ -19,27 +19,27 @@ pub(super) struct Suspicion {
     /// The number of confirmations that shorten it to `min`.
     needed: u32,
     /// The members whose probes of the suspect failed.
-    accusers: BTreeSet<NodeName>,
+    reporters: BTreeSet<NodeName>,
     /// The connection's receive counter when the suspicion began, or `None` until the driver
     /// replies.
     pub(super) baseline: Option<Option<u64>>,
     /// Whether another member declared the suspect dead.
-    pub(super) condemned: bool,
+    pub(super) declared_dead: bool,
     /// Whether the final pings were sent, to the suspect and to the other members.
-    pub(super) called: bool,
+    pub(super) final_pings_sent: bool,
     /// Whether the suspicion has timed out and the final receive counter was requested.
-    pub(super) on_trial: bool,
+    pub(super) awaiting_sample: bool,
     /// Why the last verdict was contested.
     pub(super) contested: Option<Contest>,
 }
 
-/// Maximum number of tracked accusers. More would change neither the deadline nor the verdict.
-const MAX_ACCUSERS: usize = 16;
+/// Maximum number of tracked reporters. More would change neither the deadline nor the verdict.
+const MAX_REPORTERS: usize = 16;
 
 impl Suspicion {
     pub(super) fn new(
         now: Instant,
-        by: NodeName,
+        reporter: NodeName,
         min: Duration,
         max: Duration,
         needed: u32,
@@ -49,11 +49,11 @@ impl Suspicion {
             min,
             max,
             needed,
-            accusers: BTreeSet::from([by]),
+            reporters: BTreeSet::from([reporter]),
             baseline: None,
-            condemned: false,
-            called: false,
-            on_trial: false,
+            declared_dead: false,
+            final_pings_sent: false,
+            awaiting_sample: false,
             contested: None,
         }
     }
@@ -63,8 +63,8 @@ impl Suspicion {
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        let confirmed = self.accusers.len() as u32 - 1;
-        let confirmed = if self.condemned {
+        let confirmed = self.reporters.len() as u32 - 1;
+        let confirmed = if self.declared_dead {
             self.needed
         } else {
             confirmed
@@ -73,18 +73,18 @@ impl Suspicion {
     }
 
     /// Records an independent confirmation. Returns whether it is new.
-    pub(super) fn confirm(&mut self, by: NodeName) -> bool {
-        self.accusers.len() < MAX_ACCUSERS && self.accusers.insert(by)
+    pub(super) fn confirm(&mut self, reporter: NodeName) -> bool {
+        self.reporters.len() < MAX_REPORTERS && self.reporters.insert(reporter)
     }
 
-    /// One of the accusers.
-    pub(super) fn accuser(&self) -> Option<&NodeName> {
-        self.accusers.first()
+    /// One of the reporters.
+    pub(super) fn reporter(&self) -> Option<&NodeName> {
+        self.reporters.first()
     }
 
-    /// The number of accusers.
-    pub(super) fn accusers(&self) -> usize {
-        self.accusers.len()
+    /// The number of reporters.
+    pub(super) fn reporters(&self) -> usize {
+        self.reporters.len()
     }
 
     /// Extends the suspicion after this node stalled for `pause`, leaving at least `grace` to read
@@ -98,12 +98,12 @@ impl Suspicion {
     }
 
     /// Restarts the suspicion with the minimum timeout after a contested verdict.
-    pub(super) fn again(&mut self, now: Instant, received: Option<u64>, reason: Contest) {
+    pub(super) fn restart(&mut self, now: Instant, received: Option<u64>, reason: Contest) {
         self.since = now;
         self.max = self.min;
         self.baseline = Some(received);
-        self.on_trial = false;
-        self.called = false;
+        self.awaiting_sample = false;
+        self.final_pings_sent = false;
         self.contested = Some(reason);
     }
 }
@@ -125,22 +125,22 @@ impl Membership {
         now: Instant,
         name: &NodeName,
         incarnation: u64,
-        by: NodeName,
+        reporter: NodeName,
     ) {
         let plain = self
             .member(name)
             .is_some_and(|member| member.kind == Kind::Plain);
         let min = self.suspicion_min();
         let others = self.peers.count().saturating_sub(2);
-        let wanted = match plain {
-            // One guardian is the accuser, and all others can confirm.
+        let required = match plain {
+            // One guardian is the reporter, and all others can confirm.
             true => self.guardians(name).len().saturating_sub(1) as u32,
             false => self.timing.suspicion_multiplier.saturating_sub(2),
         };
         // A suspicion does not wait for more confirmations than there are other members
         // (memberlist's rule for small clusters).
-        let needed = if wanted > others { 0 } else { wanted };
-        let max = match self.is(Mutation::NoDynamicSuspicion) {
+        let needed = if required > others { 0 } else { required };
+        let max = match self.has_mutation(Mutation::NoDynamicSuspicion) {
             true => min,
             false => min.times(u64::from(self.timing.suspicion_max_multiplier)),
         };
@@ -150,18 +150,18 @@ impl Membership {
         };
         if let Some(member) = &mut peer.member {
             member.incarnation = incarnation;
-            peer.suspicion = Some(Suspicion::new(now, by, min, max, needed));
+            peer.suspicion = Some(Suspicion::new(now, reporter, min, max, needed));
         }
         self.schedule_verdict(now, name);
     }
 
     /// Counts another member's suspicion of the same node instance as a confirmation.
-    pub(super) fn confirmed(&mut self, now: Instant, update: &Update, by: &NodeName) {
-        let fresh = !self.is(Mutation::NoConfirmation)
+    pub(super) fn confirmed(&mut self, now: Instant, update: &Update, reporter: &NodeName) {
+        let fresh = !self.has_mutation(Mutation::NoConfirmation)
             && self
                 .peers
                 .suspicion_mut(&update.node)
-                .is_some_and(|suspicion| suspicion.confirm(by.clone()));
+                .is_some_and(|suspicion| suspicion.confirm(reporter.clone()));
         if fresh {
             self.schedule_verdict(now, &update.node);
             self.spread(now, update.clone());
@@ -182,12 +182,12 @@ impl Membership {
             return;
         };
         let interval = self.timing.probe_interval.as_micros();
-        let left = due.since(now).as_micros();
+        let remaining = due.since(now).as_micros();
         let call = [interval / 2 * 3, interval / 5 * 4]
             .into_iter()
-            .find(|before| left > *before);
+            .find(|before| remaining > *before);
         if let Some(before) = call {
-            let at = now + Duration::from_micros(left - before);
+            let at = now + Duration::from_micros(remaining - before);
             self.timers.set(Timer::LastCall(name), at);
         }
     }
@@ -255,6 +255,6 @@ mod tests {
         for number in 0..100 {
             suspicion.confirm(name(&alloc::format!("n{number}@h")));
         }
-        assert_eq!(suspicion.accusers(), MAX_ACCUSERS);
+        assert_eq!(suspicion.reporters(), MAX_REPORTERS);
     }
 }

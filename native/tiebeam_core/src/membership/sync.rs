@@ -49,13 +49,13 @@ impl Budget {
     /// Refills the bucket for the elapsed time.
     fn refill(&mut self, now: Instant) {
         let micros = now.since(self.at).as_micros().min(1_000_000);
-        let more = micros * TABLE_BYTES_PER_SECOND / 1_000_000;
-        self.bytes = (self.bytes + more).min(TABLE_BURST_BYTES);
+        let refill = micros * TABLE_BYTES_PER_SECOND / 1_000_000;
+        self.bytes = (self.bytes + refill).min(TABLE_BURST_BYTES);
         self.at = now;
     }
 
     /// Whether there is room for one more message of any size.
-    const fn has_room(&self) -> bool {
+    const fn has_capacity(&self) -> bool {
         self.bytes >= MAX_TABLE_BYTES as u64
     }
 
@@ -124,7 +124,7 @@ pub(super) struct Tables {
 struct Sending {
     parts: u32,
     /// Buckets to request in return, with the first message.
-    wanted: u32,
+    requested: u32,
     want_broadcasts: bool,
     /// The last member whose update was sent.
     after: Option<NodeName>,
@@ -147,8 +147,8 @@ impl Tables {
     fn next_receiver(&mut self) -> Option<(NodeName, Sending)> {
         let next = match &self.served {
             Some(served) => {
-                let later = (Bound::Excluded(served), Bound::Unbounded);
-                self.sending.range::<NodeName, _>(later).next()
+                let following = (Bound::Excluded(served), Bound::Unbounded);
+                self.sending.range::<NodeName, _>(following).next()
             }
             None => None,
         };
@@ -171,15 +171,15 @@ impl Membership {
     }
 
     /// Schedules an early sync after a membership change.
-    pub(super) fn hasten_sync(&mut self, now: Instant) {
-        let soon = now + self.random.jitter(self.timing.greet_first);
-        self.timers.hasten(Timer::Sync, soon);
+    pub(super) fn expedite_sync(&mut self, now: Instant) {
+        let sync_at = now + self.random.jitter(self.timing.greet_first);
+        self.timers.set_if_earlier(Timer::Sync, sync_at);
     }
 
     /// Compares tables with the next member.
     pub(super) fn sync(&mut self, now: Instant, ready: &mut Ready) {
         self.schedule_sync(now);
-        if self.is(Mutation::NoPushPull) {
+        if self.has_mutation(Mutation::NoPushPull) {
             return;
         }
         if let Some(partner) = self.next_partner() {
@@ -190,8 +190,14 @@ impl Membership {
 
     /// Syncs immediately with a new or returning member, so that a joining node or a healed
     /// partition need not wait for the next round.
-    pub(super) fn met(&mut self, now: Instant, name: &NodeName, was_dead: bool, ready: &mut Ready) {
-        if self.tables.fresh || (was_dead && !self.is(Mutation::NoPushPull)) {
+    pub(super) fn sync_new_member(
+        &mut self,
+        now: Instant,
+        name: &NodeName,
+        was_dead: bool,
+        ready: &mut Ready,
+    ) {
+        if self.tables.fresh || (was_dead && !self.has_mutation(Mutation::NoPushPull)) {
             self.compare_with(now, name, ready);
         }
     }
@@ -209,12 +215,12 @@ impl Membership {
     /// The next sync partner in name order, so that each is reached within a bounded time. The
     /// first is random, so that nodes that start together spread their load.
     fn next_partner(&mut self) -> Option<NodeName> {
-        let able = |(_, peer): &(&NodeName, &super::Peer)| peer.partner().is_some();
-        let mut partners = self.peers.iter().filter(able);
+        let eligible = |(_, peer): &(&NodeName, &super::Peer)| peer.partner().is_some();
+        let mut partners = self.peers.iter().filter(eligible);
         let next = match &self.tables.partner {
             Some(last) => {
-                let later = self.peers.behind(last).find(able);
-                later.or_else(|| partners.next())
+                let following = self.peers.after(last).find(eligible);
+                following.or_else(|| partners.next())
             }
             None => {
                 let count = partners.clone().count() as u64;
@@ -228,23 +234,23 @@ impl Membership {
     /// left out, because later members never knew them.
     fn digests(&self) -> [u32; BUCKETS] {
         let mut digests = [0; BUCKETS];
-        let here = self.peers.iter();
-        let here = here.filter_map(|(_, peer)| Some((peer.here()?, peer.told)));
-        let me = (&self.me.member, Some(self.me.metadata().told));
-        for (member, told) in here.chain(core::iter::once(me)) {
+        let live = self.peers.iter();
+        let live = live.filter_map(|(_, peer)| Some((peer.live_member()?, peer.metadata_version)));
+        let me = (&self.me.member, Some(self.me.metadata().version));
+        for (member, version) in live.chain(core::iter::once(me)) {
             let mut hash = Hash::new();
             hash.bytes(member.node.as_str().as_bytes());
             hash.number(u64::from(member.creation));
             hash.number(member.incarnation);
             hash.number(u64::from(member.status == Status::Suspect));
-            hash.number(told.map_or(0, |told| told.wrapping_add(1)));
+            hash.number(version.map_or(0, |version| version.wrapping_add(1)));
             digests[bucket(&member.node)] ^= hash.folded();
         }
         digests
     }
 
     /// Compares a member's digests with the local ones, and sends the buckets that differ.
-    pub(super) fn hear_digest(
+    pub(super) fn handle_digest(
         &mut self,
         now: Instant,
         from: NodeName,
@@ -254,13 +260,13 @@ impl Membership {
     ) {
         self.gossip.broadcasts.sweep(now);
         let own = self.digests();
-        let differs = |at: &usize| own[*at] != members[*at];
+        let is_different = |at: &usize| own[*at] != members[*at];
         let parts = (0..BUCKETS)
-            .filter(differs)
+            .filter(is_different)
             .fold(0, |parts, at| parts | 1 << at);
         // Under load, request nothing in return. Periodic syncs will fetch any missing entries.
         self.tables.budget.refill(now);
-        let wanted = match self.tables.budget.is_low() {
+        let requested = match self.tables.budget.is_low() {
             true => 0,
             false => parts,
         };
@@ -274,7 +280,7 @@ impl Membership {
             now,
             from,
             parts,
-            wanted,
+            requested,
             want_broadcasts,
             want_broadcasts,
             ready,
@@ -282,17 +288,17 @@ impl Membership {
     }
 
     /// Replies to a table chunk whose updates were already applied.
-    pub(super) fn hear_table(
+    pub(super) fn handle_table(
         &mut self,
         now: Instant,
         from: NodeName,
-        wanted: u32,
+        requested: u32,
         broadcasts: bool,
         ready: &mut Ready,
     ) {
         self.tables.fresh = false;
-        if wanted != 0 || broadcasts {
-            self.send_table(now, from, wanted, 0, broadcasts, false, ready);
+        if requested != 0 || broadcasts {
+            self.send_table(now, from, requested, 0, broadcasts, false, ready);
         }
     }
 
@@ -305,7 +311,7 @@ impl Membership {
         now: Instant,
         to: NodeName,
         parts: u32,
-        wanted: u32,
+        requested: u32,
         broadcasts: bool,
         want_broadcasts: bool,
         ready: &mut Ready,
@@ -320,7 +326,7 @@ impl Membership {
         };
         let sending = Sending {
             parts,
-            wanted,
+            requested,
             want_broadcasts,
             after: None,
             members_done: parts == 0,
@@ -334,7 +340,7 @@ impl Membership {
     pub(super) fn send_tables(&mut self, now: Instant, ready: &mut Ready) {
         self.tables.budget.refill(now);
         for _ in 0..PARTS_PER_STEP {
-            if !self.tables.budget.has_room() {
+            if !self.tables.budget.has_capacity() {
                 break;
             }
             let Some((to, mut sending)) = self.tables.next_receiver() else {
@@ -355,10 +361,10 @@ impl Membership {
 
     fn next_part(&self, sending: &mut Sending) -> Message {
         let mut message = self.me.message(Body::Table {
-            wanted: core::mem::take(&mut sending.wanted),
+            requested: core::mem::take(&mut sending.requested),
             broadcasts: core::mem::take(&mut sending.want_broadcasts),
         });
-        let mut room = MAX_TABLE_BYTES - message.size();
+        let mut budget = MAX_TABLE_BYTES - message.size();
         if !sending.members_done {
             sending.members_done = true;
             let me = core::iter::once((&self.me.member.node, None));
@@ -380,11 +386,11 @@ impl Membership {
                     continue;
                 };
                 let size = update.size();
-                if size > room {
+                if size > budget {
                     sending.members_done = false;
                     break;
                 }
-                room -= size;
+                budget -= size;
                 message.updates.push(update);
                 if peer.is_some() {
                     sending.after = Some(name.clone());
@@ -393,10 +399,10 @@ impl Membership {
         }
         while let Some(broadcast) = sending.broadcasts.last() {
             let size = broadcast.size();
-            if size > room || message.broadcasts.len() >= usize::from(u8::MAX) {
+            if size > budget || message.broadcasts.len() >= usize::from(u8::MAX) {
                 break;
             }
-            room -= size;
+            budget -= size;
             message.broadcasts.extend(sending.broadcasts.pop());
         }
         message
@@ -411,24 +417,26 @@ impl Membership {
 
     /// Handles an entry of `from`'s table. A death is downgraded to a suspicion (memberlist's
     /// rule), because the table may be stale, and a live member can still refute it.
-    pub(super) fn hear_entry(
+    pub(super) fn handle_entry(
         &mut self,
         now: Instant,
         from: &NodeName,
         mut update: Update,
         ready: &mut Ready,
     ) {
-        let here = self
+        let live = self
             .peers
             .get(&update.node)
-            .is_some_and(|peer| peer.here().is_some());
+            .is_some_and(|peer| peer.live_member().is_some());
         if update.claim == Claim::Dead && update.node != self.me.member.node {
-            if !here {
+            if !live {
                 return;
             }
-            update.claim = Claim::Suspect { by: from.clone() };
+            update.claim = Claim::Suspect {
+                reporter: from.clone(),
+            };
         }
-        self.hear(now, update, ready);
+        self.handle_update(now, update, ready);
     }
 }
 
@@ -442,7 +450,7 @@ mod tests {
         let mut sent = 0;
         for millis in (from..until).step_by(10) {
             budget.refill(Instant::from_millis(millis));
-            while budget.has_room() {
+            while budget.has_capacity() {
                 budget.spend(MAX_TABLE_BYTES);
                 sent += 1;
             }
@@ -476,7 +484,7 @@ mod tests {
     fn all_who_wait_are_served_in_turn() {
         let sending = || Sending {
             parts: 0,
-            wanted: 0,
+            requested: 0,
             want_broadcasts: false,
             after: None,
             members_done: true,

@@ -18,7 +18,7 @@ fn name(text: &str) -> NodeName {
 }
 
 /// A notice about a member as a short text, for example `up b@h#1`.
-fn news_of(notice: &Notice) -> Option<String> {
+fn format_notice(notice: &Notice) -> Option<String> {
     let (change, member) = match notice {
         Notice::Up(member) => ("up", member),
         Notice::Down(member) => ("down", member),

@@ -12,12 +12,12 @@ use crate::message::{Body, Claim, Held, Hello, Message, Metadata, Update, cluste
 pub(super) struct ThisNode {
     pub(super) member: Member,
     /// The incarnation in which this node set its metadata.
-    told: u64,
+    metadata_version: u64,
     /// Whether a peer has reported this creation as alive.
     pub(super) acknowledged: bool,
     /// Creation of another reportedly live instance with this name, and the number of attempts to
     /// supersede it.
-    rival: Option<(u32, u32)>,
+    duplicate: Option<(u32, u32)>,
     pub(super) cluster: String,
     cluster_digest: u32,
 }
@@ -25,17 +25,17 @@ pub(super) struct ThisNode {
 impl ThisNode {
     pub(super) fn new(member: Member, cluster: String) -> Self {
         Self {
-            told: member.incarnation,
+            metadata_version: member.incarnation,
             member,
             acknowledged: false,
-            rival: None,
+            duplicate: None,
             cluster_digest: cluster_digest(&cluster),
             cluster,
         }
     }
 
     /// Whether a message's sender is in this node's cluster.
-    pub(super) fn is_with(&self, message: &Message) -> bool {
+    pub(super) fn is_same_cluster(&self, message: &Message) -> bool {
         message.cluster == self.cluster_digest
     }
 
@@ -44,25 +44,25 @@ impl ThisNode {
         let changed = *self.member.metadata != *metadata;
         if changed {
             self.member.metadata = Arc::from(metadata);
-            self.outdo(self.member.incarnation);
+            self.bump_incarnation(self.member.incarnation);
         }
         changed
     }
 
     /// Raises the local incarnation above `incarnation`.
-    pub(super) fn outdo(&mut self, incarnation: u64) {
+    pub(super) fn bump_incarnation(&mut self, incarnation: u64) {
         self.member.incarnation = incarnation.saturating_add(1);
-        self.told = self.member.incarnation;
+        self.metadata_version = self.member.incarnation;
     }
 
     /// Counts a report that another instance with this name is alive. Returns the previous count.
-    pub(super) fn outdid(&mut self, creation: u32) -> u32 {
-        let outdone = match self.rival {
-            Some((rival, outdone)) if rival == creation => outdone,
+    pub(super) fn count_duplicate(&mut self, creation: u32) -> u32 {
+        let attempts = match self.duplicate {
+            Some((duplicate, attempts)) if duplicate == creation => attempts,
             Some(_) | None => 0,
         };
-        self.rival = Some((creation, outdone.saturating_add(1)));
-        outdone
+        self.duplicate = Some((creation, attempts.saturating_add(1)));
+        attempts
     }
 
     /// Marks this node as having left.
@@ -72,7 +72,7 @@ impl ThisNode {
 
     pub(super) fn metadata(&self) -> Metadata {
         Metadata {
-            told: self.told,
+            version: self.metadata_version,
             bytes: Arc::clone(&self.member.metadata),
         }
     }

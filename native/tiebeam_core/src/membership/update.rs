@@ -15,9 +15,9 @@ use crate::time::{Duration, Instant};
 
 impl Membership {
     /// Handles an update about any node.
-    pub(super) fn hear(&mut self, now: Instant, update: Update, ready: &mut Ready) {
+    pub(super) fn handle_update(&mut self, now: Instant, update: Update, ready: &mut Ready) {
         if update.node == self.me.member.node {
-            return self.hear_of_me(now, &update, ready);
+            return self.handle_self_update(now, &update, ready);
         }
         let Some(peer) = self.peers.get(&update.node) else {
             return self.introduce(now, update, ready);
@@ -34,23 +34,23 @@ impl Membership {
             Ordering::Less => {}
             Ordering::Equal => {
                 self.learn(now, &update, ready);
-                if let Claim::Suspect { by } = &update.claim {
-                    self.confirmed(now, &update, by);
+                if let Claim::Suspect { reporter } = &update.claim {
+                    self.confirmed(now, &update, reporter);
                 }
             }
             Ordering::Greater => {
-                let speaks = held.kind == Kind::Plain && update.kind != Kind::Plain;
-                if held.creation != update.creation && !self.begin_life(now, &update, ready) {
+                let runs_core = held.kind == Kind::Plain && update.kind != Kind::Plain;
+                if held.creation != update.creation && !self.start_instance(now, &update, ready) {
                     return;
                 }
                 match &update.claim {
-                    Claim::Alive => self.hear_alive(now, &update, speaks, ready),
-                    Claim::Suspect { by } => {
-                        let by = by.clone();
-                        self.hear_suspect(now, &update, by, ready);
+                    Claim::Alive => self.handle_alive(now, &update, runs_core, ready),
+                    Claim::Suspect { reporter } => {
+                        let reporter = reporter.clone();
+                        self.handle_suspect(now, &update, reporter, ready);
                     }
-                    Claim::Dead => self.condemned(now, &update, ready),
-                    Claim::Left => self.hear_left(now, &update, ready),
+                    Claim::Dead => self.handle_dead(now, &update, ready),
+                    Claim::Left => self.handle_left(now, &update, ready),
                 }
             }
         }
@@ -62,7 +62,7 @@ impl Membership {
         if matches!(update.claim, Claim::Dead | Claim::Left) {
             return;
         }
-        if self.peers.get(&update.node).is_none() && !self.make_room(ready) {
+        if self.peers.get(&update.node).is_none() && !self.ensure_capacity(ready) {
             tracing::warn!(
                 node = %update.node,
                 limit = MAX_PEERS,
@@ -70,32 +70,32 @@ impl Membership {
             );
             return;
         }
-        let peer = self.peers.meet(&update.node);
+        let peer = self.peers.get_or_insert(&update.node);
         peer.member = Some(Member {
             node: update.node.clone(),
             creation: update.creation,
             incarnation: update.incarnation,
             kind: update.kind,
-            // The member is not counted before `hear_alive` makes it alive.
+            // The member is not counted before `handle_alive` makes it alive.
             status: Status::Dead,
             metadata: Arc::from(&[][..]),
             round_trip: None,
         });
-        peer.told = None;
+        peer.metadata_version = None;
         if update.kind != Kind::Plain {
             self.probes
                 .add_member(&mut self.random, update.node.clone());
         }
-        self.hear_alive(now, &update, false, ready);
-        if let Claim::Suspect { by } = &update.claim {
-            self.hear_suspect(now, &update, by.clone(), ready);
+        self.handle_alive(now, &update, false, ready);
+        if let Claim::Suspect { reporter } = &update.claim {
+            self.handle_suspect(now, &update, reporter.clone(), ready);
         }
     }
 
     /// Switches to a new node instance, because an update with another creation won. Returns
     /// `false` if the update is deferred or rejected.
-    fn begin_life(&mut self, now: Instant, update: &Update, ready: &mut Ready) -> bool {
-        if self.is(Mutation::CreationIgnored) {
+    fn start_instance(&mut self, now: Instant, update: &Update, ready: &mut Ready) -> bool {
+        if self.has_mutation(Mutation::CreationIgnored) {
             return true;
         }
         let Some(peer) = self.peers.get_mut(&update.node) else {
@@ -117,13 +117,15 @@ impl Membership {
             self.timers.cancel(&Timer::Observe(update.node.clone()));
             return true;
         }
-        let speaks_with = peer.link.as_ref().and_then(|link| link.creation);
-        if peer.past == Some(update.creation) && speaks_with != peer.past {
+        let link_creation = peer.link.as_ref().and_then(|link| link.creation);
+        if peer.previous_creation == Some(update.creation)
+            && link_creation != peer.previous_creation
+        {
             // That instance is gone. The sender has not yet seen its successor, which will
             // supersede it.
             return false;
         }
-        if peer.here().is_some() {
+        if peer.live_member().is_some() {
             let known = Some(held.creation);
             if peer.conflict == Some(update.creation) {
                 return false;
@@ -137,22 +139,22 @@ impl Membership {
                 return false;
             }
         }
-        self.end_life(now, &update.node, ready);
+        self.retire_instance(now, &update.node, ready);
         if let Some(peer) = self.peers.get_mut(&update.node)
             && let Some(member) = &mut peer.member
         {
-            peer.past = Some(member.creation);
+            peer.previous_creation = Some(member.creation);
             member.creation = update.creation;
             member.kind = update.kind;
             member.metadata = Arc::from(&[][..]);
             member.round_trip = None;
-            peer.told = None;
+            peer.metadata_version = None;
         }
         true
     }
 
     /// Marks the known instance dead, because a new one replaces it.
-    fn end_life(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
+    fn retire_instance(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         if self.change(now, name, Status::Dead) == Some(true)
             && let Some(member) = self.member(name)
         {
@@ -182,9 +184,9 @@ impl Membership {
         self.peers.member(name)
     }
 
-    /// Marks a member alive. `speaks` is set if it was considered plain and turned out to run
+    /// Marks a member alive. `runs_core` is set if it was considered plain and turned out to run
     /// Tiebeam.
-    fn hear_alive(&mut self, now: Instant, update: &Update, speaks: bool, ready: &mut Ready) {
+    fn handle_alive(&mut self, now: Instant, update: &Update, runs_core: bool, ready: &mut Ready) {
         let name = &update.node;
         let Some(before) = self.member(name).map(|member| member.status) else {
             return;
@@ -193,9 +195,9 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(name) else {
             return;
         };
-        peer.reminded = None;
+        peer.corrected_at = None;
         // A hidden node got no hello when it connected, because it might have been a tool.
-        let greeted = (peer.link.as_ref()).is_some_and(|link| link.visible || link.introduced);
+        let is_linked = (peer.link.as_ref()).is_some_and(|link| link.visible || link.introduced);
         let Some(member) = &mut peer.member else {
             return;
         };
@@ -212,16 +214,16 @@ impl Membership {
                 self.metrics.recovered += 1;
                 Notice::Recovered(member)
             }
-            Status::Alive if changed || speaks => Notice::Updated(member),
+            Status::Alive if changed || runs_core => Notice::Updated(member),
             Status::Alive => Notice::Refreshed(member),
         };
         ready.notices.push(notice);
         if matches!(before, Status::Dead | Status::Left) {
-            if !greeted {
-                self.greet_soon(now, name);
+            if !is_linked {
+                self.schedule_jittered_hello(now, name);
             }
             // An early sync propagates the new member.
-            self.hasten_sync(now);
+            self.expedite_sync(now);
         }
         if plain {
             self.watch(now, name.clone());
@@ -229,28 +231,34 @@ impl Membership {
         self.spread_held(now, name);
     }
 
-    fn hear_suspect(&mut self, now: Instant, update: &Update, by: NodeName, ready: &mut Ready) {
+    fn handle_suspect(
+        &mut self,
+        now: Instant,
+        update: &Update,
+        reporter: NodeName,
+        ready: &mut Ready,
+    ) {
         let name = &update.node;
         let Some(before) = self.member(name).map(|member| member.status) else {
             return;
         };
         if matches!(before, Status::Dead | Status::Left) {
             // The member must have been alive again in between.
-            self.hear_alive(now, update, false, ready);
+            self.handle_alive(now, update, false, ready);
         }
-        self.suspect(now, name, update.incarnation, by);
+        self.suspect(now, name, update.incarnation, reporter);
         self.spread(now, update.clone());
         if before != Status::Suspect
             && let Some(member) = self.member(name)
         {
             ready.notices.push(Notice::Suspect(member.clone()));
         }
-        self.begin_trial(now, name, ready);
+        self.sample_baseline(now, name, ready);
     }
 
-    fn hear_left(&mut self, now: Instant, update: &Update, ready: &mut Ready) {
+    fn handle_left(&mut self, now: Instant, update: &Update, ready: &mut Ready) {
         let name = &update.node;
-        let was_here = self.change(now, name, Status::Left) == Some(true);
+        let was_live = self.change(now, name, Status::Left) == Some(true);
         let Some(peer) = self.peers.get_mut(name) else {
             return;
         };
@@ -258,11 +266,11 @@ impl Membership {
             return;
         };
         member.incarnation = update.incarnation;
-        if was_here {
+        if was_live {
             ready.notices.push(Notice::Left(member.clone()));
         }
         if !peer.seed {
-            self.timers.cancel(&Timer::Greet(name.clone()));
+            self.timers.cancel(&Timer::Hello(name.clone()));
         }
         self.spread(now, update.clone());
     }
@@ -272,8 +280,8 @@ impl Membership {
         let Some(changed) = self.adopt(update) else {
             return;
         };
-        let here = self.peers.get(&update.node).and_then(Peer::here);
-        if let Some(member) = here.filter(|_| changed) {
+        let live = self.peers.get(&update.node).and_then(Peer::live_member);
+        if let Some(member) = live.filter(|_| changed) {
             ready.notices.push(Notice::Updated(member.clone()));
         }
         self.spread_held(now, &update.node);
@@ -282,14 +290,14 @@ impl Membership {
     /// Adopts newer metadata. Returns whether the content changed, or `None` if it is not newer.
     fn adopt(&mut self, update: &Update) -> Option<bool> {
         let peer = self.peers.get_mut(&update.node)?;
-        let heard = update.metadata.as_ref()?;
-        if peer.metadata().is_some_and(|held| *heard <= held) {
+        let received = update.metadata.as_ref()?;
+        if peer.metadata().is_some_and(|held| *received <= held) {
             return None;
         }
         let member = peer.member.as_mut()?;
-        let changed = member.metadata != heard.bytes;
-        member.metadata = Arc::clone(&heard.bytes);
-        peer.told = Some(heard.told);
+        let changed = member.metadata != received.bytes;
+        member.metadata = Arc::clone(&received.bytes);
+        peer.metadata_version = Some(received.version);
         Some(changed)
     }
 
@@ -306,12 +314,12 @@ impl Membership {
         let claim = match member.status {
             Status::Alive => Claim::Alive,
             Status::Suspect => {
-                let accuser = peer
+                let reporter = peer
                     .suspicion
                     .as_ref()
-                    .and_then(|suspicion| suspicion.accuser());
-                let by = accuser.unwrap_or(&self.me.member.node).clone();
-                Claim::Suspect { by }
+                    .and_then(|suspicion| suspicion.reporter());
+                let reporter = reporter.unwrap_or(&self.me.member.node).clone();
+                Claim::Suspect { reporter }
             }
             Status::Dead => Claim::Dead,
             Status::Left => Claim::Left,
@@ -332,11 +340,11 @@ impl Membership {
 
     /// Schedules a hello to `name` after a random delay, because many other nodes have just learned
     /// of it too.
-    pub(super) fn greet_soon(&mut self, now: Instant, name: &NodeName) {
-        let pause = self.random.below(self.timing.greet_first.as_micros());
-        self.timers.hasten(
-            Timer::Greet(name.clone()),
-            now + Duration::from_micros(pause),
+    pub(super) fn schedule_jittered_hello(&mut self, now: Instant, name: &NodeName) {
+        let delay = self.random.below(self.timing.greet_first.as_micros());
+        self.timers.set_if_earlier(
+            Timer::Hello(name.clone()),
+            now + Duration::from_micros(delay),
         );
     }
 }

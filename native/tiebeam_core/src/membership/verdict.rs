@@ -29,10 +29,10 @@ use crate::ready::{Question, Ready, Task};
 use crate::time::Instant;
 
 /// Maximum local health multiplier at which a node may evict others.
-const WELL: u32 = 2;
+const MAX_HEALTHY_MULTIPLIER: u32 = 2;
 
-/// Number of accusers required to declare a plain node dead.
-const ACCUSERS: usize = 2;
+/// Number of reporters required to declare a plain node dead.
+const MIN_REPORTERS: usize = 2;
 
 /// The evidence for a verdict.
 #[derive(Debug, Clone, Copy)]
@@ -40,20 +40,20 @@ struct Evidence {
     allowed: bool,
     majority: bool,
     silent: bool,
-    well: bool,
+    is_healthy: bool,
     reachable: bool,
 }
 
 impl Evidence {
     /// The strongest reason against an eviction.
-    const fn contest(self) -> Option<Contest> {
+    const fn objection(self) -> Option<Contest> {
         if !self.allowed {
             Some(Contest::Off)
         } else if !self.majority {
             Some(Contest::Minority)
         } else if !self.silent {
             Some(Contest::Heard)
-        } else if !self.well {
+        } else if !self.is_healthy {
             Some(Contest::Unhealthy)
         } else if !self.reachable {
             Some(Contest::Unreachable)
@@ -66,7 +66,7 @@ impl Evidence {
 impl Membership {
     /// Samples the connection's receive counter as the baseline for the verdict, and probes the
     /// suspect.
-    pub(super) fn begin_trial(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
+    pub(super) fn sample_baseline(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get(name) else {
             return;
         };
@@ -80,16 +80,16 @@ impl Membership {
             // Every connected member probes immediately. A reply to any of them refutes the
             // suspicion.
             let number = self.probes.next_number();
-            self.knock(now, name, number, ready);
+            self.send_probe(now, name, number, ready);
         } else if linked {
-            self.ask_kernel(name, ready);
+            self.probe_kernel(name, ready);
         }
     }
 
     /// Probes the `net_kernel` of a connected member that no longer acks pings. Its cluster process
-    /// may have [exited](Self::ended) or hung while the node is alive. The reply then shows up as
-    /// traffic, which prevents an eviction.
-    fn ask_kernel(&mut self, name: &NodeName, ready: &mut Ready) {
+    /// may have [exited](Self::on_core_stopped) or hung while the node is alive. The reply then
+    /// shows up as traffic, which prevents an eviction.
+    fn probe_kernel(&mut self, name: &NodeName, ready: &mut Ready) {
         let probe = self.probes.next_number();
         ready.tasks.push(Task::Observe {
             node: name.clone(),
@@ -99,14 +99,14 @@ impl Membership {
 
     /// Handles a suspect whose node is alive but no longer runs Tiebeam. Treats it as having left:
     /// its connection would never close to resolve the suspicion, and its names would remain.
-    pub(crate) fn ended(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
+    pub(crate) fn on_core_stopped(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         let suspect = self
             .peers
             .get(name)
             .filter(|peer| peer.suspicion.is_some() && !peer.is_plain());
         if let Some(mut update) = suspect.and_then(|peer| self.update_of(peer)) {
             update.claim = Claim::Left;
-            self.hear(now, update, ready);
+            self.handle_update(now, update, ready);
         }
     }
 
@@ -118,23 +118,29 @@ impl Membership {
         let Some(suspicion) = &mut peer.suspicion else {
             return;
         };
-        let (first, since) = (!suspicion.called, suspicion.since());
-        suspicion.called = true;
+        let (first, since) = (!suspicion.final_pings_sent, suspicion.since());
+        suspicion.final_pings_sent = true;
         if first && self.evict && peer.link.is_some() {
-            self.call_the_roll(now, &name, since, ready);
+            self.ping_silent_members(now, &name, since, ready);
         }
-        if !self.is(Mutation::NoLastCall) {
+        if !self.has_mutation(Mutation::NoLastCall) {
             let number = self.probes.next_number();
-            self.knock(now, &name, number, ready);
+            self.send_probe(now, &name, number, ready);
         }
         self.schedule_last_call(now, name);
     }
 
     /// Pings the members not heard from since a suspicion began. Eviction requires fresh contact
     /// with a majority: right after a partition, the other side is still listed as alive.
-    fn call_the_roll(&mut self, now: Instant, name: &NodeName, since: Instant, ready: &mut Ready) {
+    fn ping_silent_members(
+        &mut self,
+        now: Instant,
+        name: &NodeName,
+        since: Instant,
+        ready: &mut Ready,
+    ) {
         let quiet = |peer: &super::Peer| {
-            peer.is(Status::Alive) && peer.link.is_some() && peer.heard < since
+            peer.is(Status::Alive) && peer.link.is_some() && peer.last_seen < since
         };
         let all = self
             .peers
@@ -143,7 +149,7 @@ impl Membership {
         let all: Vec<NodeName> = all.map(|(other, _)| other.clone()).collect();
         for other in all {
             let number = self.probes.next_number();
-            self.knock(now, &other, number, ready);
+            self.send_probe(now, &other, number, ready);
         }
     }
 
@@ -156,22 +162,22 @@ impl Membership {
         let Some(suspicion) = &mut peer.suspicion else {
             return;
         };
-        if !suspicion.called && (linked || !suspicion.condemned) {
+        if !suspicion.final_pings_sent && (linked || !suspicion.declared_dead) {
             // Confirmations shortened the timeout so much that the final ping was skipped.
             let at = now + self.timing.probe_timeout;
             self.last_call(now, name.clone(), ready);
             return self.timers.set(Timer::Verdict(name), at);
         }
         if linked {
-            suspicion.on_trial = true;
+            suspicion.awaiting_sample = true;
             ready.questions.push(Question::Sample { node: name });
         } else {
-            self.judge(now, &name, None, ready);
+            self.decide_verdict(now, &name, None, ready);
         }
     }
 
     /// Handles a peer's report that a member is dead.
-    pub(super) fn condemned(&mut self, now: Instant, update: &Update, ready: &mut Ready) {
+    pub(super) fn handle_dead(&mut self, now: Instant, update: &Update, ready: &mut Ready) {
         let name = &update.node;
         let Some(status) = self.member(name).map(|member| member.status) else {
             return;
@@ -184,26 +190,26 @@ impl Membership {
             }
             Status::Alive | Status::Suspect if !linked => {
                 self.set_incarnation(update);
-                self.die(now, name, ready);
+                self.declare_dead(now, name, ready);
             }
             Status::Alive => {
-                let by = self.me.member.node.clone();
-                self.suspect(now, name, update.incarnation, by);
+                let reporter = self.me.member.node.clone();
+                self.suspect(now, name, update.incarnation, reporter);
                 if let Some(member) = self.member(name) {
                     ready.notices.push(Notice::Suspect(member.clone()));
                 }
-                self.begin_trial(now, name, ready);
-                self.condemn(now, update);
+                self.sample_baseline(now, name, ready);
+                self.record_death_report(now, update);
             }
             Status::Suspect => {
                 let suspicion = self.peers.suspicion(name);
-                let condemned = suspicion.is_some_and(|suspicion| suspicion.condemned);
+                let declared_dead = suspicion.is_some_and(|suspicion| suspicion.declared_dead);
                 // A contested suspect was heard recently, so it gets its full timeout regardless of
                 // peer reports.
                 let contested = suspicion.is_some_and(|suspicion| suspicion.contested.is_some());
-                if !condemned {
+                if !declared_dead {
                     self.set_incarnation(update);
-                    self.condemn(now, update);
+                    self.record_death_report(now, update);
                     if !contested {
                         self.verdict(now, name.clone(), ready);
                     }
@@ -212,9 +218,9 @@ impl Membership {
         }
     }
 
-    fn condemn(&mut self, now: Instant, update: &Update) {
+    fn record_death_report(&mut self, now: Instant, update: &Update) {
         if let Some(suspicion) = self.peers.suspicion_mut(&update.node) {
-            suspicion.condemned = true;
+            suspicion.declared_dead = true;
         }
         self.schedule_verdict(now, &update.node);
         self.spread(now, update.clone());
@@ -238,15 +244,21 @@ impl Membership {
         let Some(suspicion) = self.peers.suspicion_mut(name) else {
             return;
         };
-        if suspicion.on_trial {
-            self.judge(now, name, received, ready);
+        if suspicion.awaiting_sample {
+            self.decide_verdict(now, name, received, ready);
         } else if suspicion.baseline.is_none() {
             suspicion.baseline = Some(received);
         }
     }
 
     /// Declares a suspect dead, or contests the verdict.
-    fn judge(&mut self, now: Instant, name: &NodeName, received: Option<u64>, ready: &mut Ready) {
+    fn decide_verdict(
+        &mut self,
+        now: Instant,
+        name: &NodeName,
+        received: Option<u64>,
+        ready: &mut Ready,
+    ) {
         let Some(peer) = self.peers.get(name) else {
             return;
         };
@@ -260,28 +272,29 @@ impl Membership {
             || self
                 .peers
                 .iter()
-                .any(|(_, peer)| peer.here().is_some() && !peer.is_plain());
-        let alone = member.kind == Kind::Plain
+                .any(|(_, peer)| peer.live_member().is_some() && !peer.is_plain());
+        let unconfirmed = member.kind == Kind::Plain
             && others
-            && suspicion.accusers() < ACCUSERS
-            && !suspicion.condemned
-            && !self.is(Mutation::OneGuardian);
+            && suspicion.reporters() < MIN_REPORTERS
+            && !suspicion.declared_dead
+            && !self.has_mutation(Mutation::OneGuardian);
         let silent = suspicion.baseline == Some(received) || received.is_none();
         let evidence = Evidence {
             allowed: self.evict,
-            majority: self.peers.hears_majority(since) || self.is(Mutation::EvictWithoutMajority),
-            silent: silent || self.is(Mutation::EvictHeard),
-            well: (self.health.multiplier() <= WELL
-                && !self.stalls.lately(now, self.suspicion_min()))
-                || self.is(Mutation::EvictUnhealthy),
+            majority: self.peers.has_majority_contact(since)
+                || self.has_mutation(Mutation::EvictWithoutMajority),
+            silent: silent || self.has_mutation(Mutation::EvictHeard),
+            is_healthy: (self.health.multiplier() <= MAX_HEALTHY_MULTIPLIER
+                && !self.stalls.stalled_within(now, self.suspicion_min()))
+                || self.has_mutation(Mutation::EvictUnhealthy),
             reachable: self.plain_reachable(name),
         };
-        let contest = match alone {
+        let objection = match unconfirmed {
             true => Some(Contest::Alone),
-            false if linked => evidence.contest(),
+            false if linked => evidence.objection(),
             false => None,
         };
-        match contest {
+        match objection {
             Some(reason) => {
                 if silent {
                     self.timed_out.push(name.clone());
@@ -289,7 +302,7 @@ impl Membership {
                 self.contest(now, name, received, reason, ready);
             }
             None => {
-                self.die(now, name, ready);
+                self.declare_dead(now, name, ready);
                 if linked {
                     self.evict(name, since, ready);
                 }
@@ -318,16 +331,15 @@ impl Membership {
                 reason,
             });
         }
-        let speaks = peer.link.is_some() && member.kind != Kind::Plain;
-        suspicion.again(now, received, reason);
+        let runs_core = peer.link.is_some() && member.kind != Kind::Plain;
+        suspicion.restart(now, received, reason);
         self.schedule_verdict(now, name);
-        if speaks {
-            self.ask_kernel(name, ready);
+        if runs_core {
+            self.probe_kernel(name, ready);
         }
     }
 
-    /// Declares a member dead.
-    pub(super) fn die(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
+    pub(super) fn declare_dead(&mut self, now: Instant, name: &NodeName, ready: &mut Ready) {
         self.change(now, name, Status::Dead);
         let Some(peer) = self.peers.get_mut(name) else {
             return;
@@ -348,7 +360,7 @@ impl Membership {
         self.metrics.deaths += 1;
         self.spread(now, update);
         if !linked {
-            self.schedule_greeting(now, name.clone());
+            self.schedule_hello(now, name.clone());
         }
     }
 
@@ -362,7 +374,7 @@ impl Membership {
     fn evict(&mut self, name: &NodeName, since: Instant, ready: &mut Ready) {
         self.metrics.evictions += 1;
         for (at, peer) in self.plain(name) {
-            let guardians = self.guardians_among(at, |peer| peer.heard >= since);
+            let guardians = self.guardians_among(at, |peer| peer.last_seen >= since);
             if peer.link.is_some() && guardians.contains(&self.me.member.node) {
                 ready.tasks.push(Task::EvictAt {
                     at: at.clone(),
@@ -388,6 +400,6 @@ impl Membership {
         name: &'a NodeName,
     ) -> impl Iterator<Item = (&'a NodeName, &'a super::Peer)> {
         let others = self.peers.iter().filter(move |(other, _)| *other != name);
-        others.filter(|(_, peer)| peer.is_plain() && peer.here().is_some())
+        others.filter(|(_, peer)| peer.is_plain() && peer.live_member().is_some())
     }
 }

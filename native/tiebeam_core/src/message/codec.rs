@@ -13,16 +13,16 @@
 //!           tag 8  Nack      number:64
 //!           tag 9  Gossip
 //!           tag 10 Digest    32 × members:32  broadcasts:32
-//!           tag 11 Table     wanted:32  broadcasts:8 (0 | 1)
+//!           tag 11 Table     requested:32  broadcasts:8 (0 | 1)
 //!           tag 16           registry message; see `registry/message/codec.rs`
 //!
 //! updates   = count:16  count × update
 //! update    = text (node name)  status:8  kind:8  creation:32  incarnation:64
-//!             status = 1: text (by)               known:8 (0 | 1)  known = 1: metadata
+//!             status = 1: text (reporter)         known:8 (0 | 1)  known = 1: metadata
 //! broadcasts = count:8  count × broadcast
 //! broadcast = text (node name)  creation:32  number:64  remaining:32  blob
 //! hello     = text (cluster)  text (node name)  kind:8  metadata  held
-//! metadata  = told:64  blob
+//! metadata  = version:64  blob
 //! kind      = 0 beam | 1 rust | 2 plain
 //! held      = 0:8 | 1:8  creation:32  incarnation:64  status:8
 //! status    = 0 alive | 1 suspect | 2 dead | 3 left
@@ -152,8 +152,11 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
             }
             out.put_u32(*broadcasts);
         }
-        Body::Table { wanted, broadcasts } => {
-            out.put_u32(*wanted);
+        Body::Table {
+            requested,
+            broadcasts,
+        } => {
+            out.put_u32(*requested);
             out.put_flag(*broadcasts);
         }
     }
@@ -177,14 +180,14 @@ fn put_update(out: &mut Vec<u8>, update: &Update) {
     out.put_u8(update.kind as u8);
     out.put_u32(update.creation);
     out.put_u64(update.incarnation);
-    if let Claim::Suspect { by } = &update.claim {
-        out.put_node(by);
+    if let Claim::Suspect { reporter } = &update.claim {
+        out.put_node(reporter);
     }
     out.put_option(update.metadata.as_ref(), put_metadata);
 }
 
 fn put_metadata(out: &mut Vec<u8>, metadata: &Metadata) {
-    out.put_u64(metadata.told);
+    out.put_u64(metadata.version);
     out.put_short(&metadata.bytes);
 }
 
@@ -202,7 +205,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
     let broadcasts = (0..input.u8()?)
         .map(|_| read_broadcast(&mut input))
         .collect::<Result<_, _>>()?;
-    input.end()?;
+    input.finish()?;
     Ok(Message {
         cluster,
         creation,
@@ -214,15 +217,17 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
 }
 
 fn read_cluster(input: &mut Reader<'_>) -> Result<String, DecodeError> {
-    let wrong = input.wrong("invalid cluster identifier: empty or not UTF-8");
+    let invalid = input.invalid("invalid cluster identifier: empty or not UTF-8");
     let bytes = input.short("bytes in the cluster identifier", MAX_CLUSTER_BYTES)?;
-    let text = core::str::from_utf8(bytes).map_err(|_| wrong)?;
-    (!text.is_empty()).then(|| String::from(text)).ok_or(wrong)
+    let text = core::str::from_utf8(bytes).map_err(|_| invalid)?;
+    (!text.is_empty())
+        .then(|| String::from(text))
+        .ok_or(invalid)
 }
 
 fn read_metadata(input: &mut Reader<'_>) -> Result<Metadata, DecodeError> {
     Ok(Metadata {
-        told: input.u64()?,
+        version: input.u64()?,
         bytes: Arc::from(input.short("bytes in metadata", MAX_METADATA_BYTES)?),
     })
 }
@@ -280,7 +285,7 @@ fn read_body(input: &mut Reader<'_>, tag: u8) -> Result<Body, DecodeError> {
             }
         }
         TABLE => Body::Table {
-            wanted: input.u32()?,
+            requested: input.u32()?,
             broadcasts: input.flag("broadcasts")?,
         },
         value => {
@@ -296,7 +301,9 @@ fn read_update(input: &mut Reader<'_>) -> Result<Update, DecodeError> {
     let (creation, incarnation) = (input.u32()?, input.u64()?);
     let claim = match status {
         Status::Alive => Claim::Alive,
-        Status::Suspect => Claim::Suspect { by: input.node()? },
+        Status::Suspect => Claim::Suspect {
+            reporter: input.node()?,
+        },
         Status::Dead => Claim::Dead,
         Status::Left => Claim::Left,
     };

@@ -35,15 +35,15 @@ impl Size for Message {
 
 impl Size for Update {
     fn size(&self) -> usize {
-        let by = match &self.claim {
-            Claim::Suspect { by } => text_size(by),
+        let reporter = match &self.claim {
+            Claim::Suspect { reporter } => text_size(reporter),
             Claim::Alive | Claim::Dead | Claim::Left => 0,
         };
         let metadata = self
             .metadata
             .as_ref()
             .map_or(0, |metadata| 10 + metadata.bytes.len());
-        text_size(&self.node) + 14 + by + 1 + metadata
+        text_size(&self.node) + 14 + reporter + 1 + metadata
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use std::vec;
 
 use super::*;
-use crate::bytes::What;
+use crate::bytes::ErrorKind;
 use crate::bytes::tests::{assert_sound, assert_unchanged};
 use crate::membership::{MAX_BROADCAST_BYTES, MAX_METADATA_BYTES};
 
@@ -31,7 +31,7 @@ fn hello() -> Hello {
         node: name("a@h"),
         kind: Kind::Rust,
         metadata: Metadata {
-            told: 4,
+            version: 4,
             bytes: Arc::from(*b"meta"),
         },
         held: Some(Held {
@@ -51,10 +51,10 @@ fn updates() -> Vec<Update> {
         claim,
         metadata,
     };
-    let by = name("c@h");
+    let reporter = name("c@h");
     vec![
         update(Claim::Alive, Some(hello().metadata)),
-        update(Claim::Suspect { by }, None),
+        update(Claim::Suspect { reporter }, None),
         update(Claim::Dead, None),
         update(Claim::Left, None),
     ]
@@ -101,7 +101,7 @@ fn samples() -> Vec<Message> {
             broadcasts: 13,
         },
         Body::Table {
-            wanted: 14,
+            requested: 14,
             broadcasts: true,
         },
     ]
@@ -127,7 +127,7 @@ fn gossip_byte_by_byte() {
         &[0, 2, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3],
         &[1, 0, 0, 0, 0, 0, 0, 0, 4, 0, 4],
         b"meta",
-        // Suspect, with its accuser.
+        // Suspect, with its reporter.
         &[0, 3],
         b"b@h",
         &[1, 2, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 3],
@@ -198,11 +198,14 @@ fn messages_know_their_size() {
 fn the_longest_names_and_metadata_fit_a_datagram() {
     let long = name(&("ÿ".repeat(250) + "@host"));
     let metadata = Some(Metadata {
-        told: 0,
+        version: 0,
         bytes: Arc::from([0; MAX_METADATA_BYTES]),
     });
-    let by = long.clone();
-    for (claim, metadata) in [(Claim::Alive, metadata), (Claim::Suspect { by }, None)] {
+    let reporter = long.clone();
+    for (claim, metadata) in [
+        (Claim::Alive, metadata),
+        (Claim::Suspect { reporter }, None),
+    ] {
         let update = Update {
             node: long.clone(),
             claim,
@@ -254,7 +257,10 @@ fn bytes_behind_the_end_are_refused() {
         let mut bytes = encode(&message);
         bytes.push(0);
         let error = decode(&bytes).unwrap_err();
-        assert_eq!((error.what, error.at), (What::Trailing, bytes.len() - 1));
+        assert_eq!(
+            (error.kind, error.at),
+            (ErrorKind::Trailing, bytes.len() - 1)
+        );
     }
 }
 

@@ -52,34 +52,33 @@ use slot::{ClaimRequest, Slot};
 
 /// Debounce delay between a change and reading the tables. A leaving node causes one change per
 /// slot.
-const SOON: Duration = Duration::from_millis(10);
+const DEBOUNCE: Duration = Duration::from_millis(10);
 
 /// Minimum interval between change-triggered table reads. One read may cover thousands of claims.
-const LOOK: Duration = Duration::from_millis(100);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum interval between table reads: a fallback for missed change notifications.
-const SELDOM: Duration = Duration::from_secs(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Retry delay after a failed publish.
 const PUBLISH: Duration = Duration::from_millis(100);
 
 /// Retry delay after the Raft group failed to grant or release a claim that no other node holds.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Timeout of a claim request.
 const CLAIM: Duration = Duration::from_secs(5);
 
 /// How long a standby waits in the claim queue before retrying.
-const STAND: Duration = Duration::from_secs(60);
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum number of claim requests in flight.
-const MAX_ASKED: usize = 256;
+const MAX_PENDING_CLAIMS: usize = 256;
 
 /// Number of slots that one step can release within a millisecond.
-const MANY: usize = 1000;
+const MAX_SLOTS_PER_STEP: usize = 1000;
 
 /// Timeout of a release request. Shutdown also waits this long after the last runner.
-const GIVE_BACK: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A partition that has not exited after this many release timeouts is killed.
 const PARTITION_TIMEOUTS: u64 = 4;
@@ -107,24 +106,23 @@ pub struct Keeper {
     is_eager: bool,
     /// See [`Keeper::supervising`].
     is_supervising: bool,
-    looked: Instant,
-    next_look: Instant,
+    last_poll: Instant,
+    next_poll: Instant,
     /// Whether a turn has run for the current snapshot. `moves` and `again` are the state and time
     /// of the next turn.
     planned: bool,
     /// For an eventual singleton, whether the initial view has settled.
     settled: bool,
     moves: Moves,
-    again: Option<Instant>,
+    replan_at: Option<Instant>,
     /// No claims are requested before this time.
-    pause: Option<Instant>,
+    backoff_until: Option<Instant>,
     slots: BTreeMap<usize, Slot>,
     /// Per-slot deadlines for runners and claims.
     timers: BTreeSet<(Instant, usize)>,
     /// The slots that are still to be claimed.
     queue: VecDeque<usize>,
-    /// Claim requests in flight.
-    asked: BTreeMap<usize, ClaimRequest>,
+    pending_claims: BTreeMap<usize, ClaimRequest>,
     declined: Declined,
     /// The time of the previous step, which bounds the length of a stall.
     last_step: Instant,
@@ -136,10 +134,10 @@ pub struct Keeper {
     callers: Vec<u64>,
     /// The shutdown deadline.
     stop: Option<Instant>,
-    ended: bool,
+    stopped: bool,
     /// Conditions that were already reported and still persist.
-    told_unlike: bool,
-    told_denied: bool,
+    warned_mismatch: bool,
+    warned_denied: bool,
 }
 
 impl Keeper {
@@ -161,26 +159,26 @@ impl Keeper {
             members_since: Instant::ZERO,
             is_eager: false,
             is_supervising: false,
-            looked: Instant::ZERO,
-            next_look: Instant::ZERO,
+            last_poll: Instant::ZERO,
+            next_poll: Instant::ZERO,
             planned: false,
             settled: false,
             moves: Moves::default(),
-            again: None,
-            pause: None,
+            replan_at: None,
+            backoff_until: None,
             slots: BTreeMap::new(),
             timers: BTreeSet::new(),
             queue: VecDeque::new(),
-            asked: BTreeMap::new(),
+            pending_claims: BTreeMap::new(),
             declined: Declined::default(),
             last_step: Instant::ZERO,
             failures: VecDeque::new(),
             followed: false,
             callers: Vec::new(),
             stop: None,
-            ended: false,
-            told_unlike: false,
-            told_denied: false,
+            stopped: false,
+            warned_mismatch: false,
+            warned_denied: false,
         }
     }
 
@@ -214,20 +212,20 @@ impl Keeper {
 
     /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
-        if self.ended {
+        if self.stopped {
             return;
         }
         match event {
             Event::Woke => {}
-            Event::Changed => self.look_soon(now),
-            Event::Seen(seen) => self.see(now, seen, actions),
+            Event::Changed => self.schedule_poll(now),
+            Event::Seen(seen) => self.on_view(now, seen, actions),
             Event::Published(true) => {
                 self.published = Some(self.participant.clone());
-                self.next_look = now;
+                self.next_poll = now;
                 if self.settings.is_eventual() {
                     // Nodes that become ready together must see each other first, or each would
                     // select itself.
-                    self.next_look = now + SOON;
+                    self.next_poll = now + DEBOUNCE;
                 }
             }
             Event::Published(false) => {
@@ -236,32 +234,32 @@ impl Keeper {
             }
             Event::Granted { slot, token } => self.granted(now, slot, token, actions),
             Event::Refused { slot, why } => self.refused(now, slot, why, actions),
-            Event::GivenBack { slot, token, done } => self.given_back(now, slot, token, done),
+            Event::GivenBack { slot, token, done } => self.on_released(now, slot, token, done),
             Event::Lost { slot, token } => self.lost(now, slot, token, actions),
-            Event::ServerGone => self.server_gone(now, actions),
+            Event::ServerGone => self.on_server_down(now, actions),
             Event::Started(slot) => self.started(slot),
-            Event::Ended(slot) => self.runner_ended(now, slot, actions),
-            Event::FollowerEnded => self.follower_ended(now, actions),
-            Event::Ordered { order, call } => self.ordered(now, order, call, actions),
+            Event::Ended(slot) => self.on_runner_exit(now, slot, actions),
+            Event::FollowerEnded => self.on_follower_exit(now, actions),
+            Event::Ordered { order, call } => self.on_admin_request(now, order, call, actions),
             Event::Stop => self.stop(now, actions),
         }
-        self.carry_on(now, actions);
+        self.advance(now, actions);
     }
 
     /// When [`Event::Woke`] is due; `None` if only other events can change anything.
     pub fn deadline(&self) -> Option<Instant> {
-        if self.ended {
+        if self.stopped {
             return None;
         }
         let timer = self.timers.first().map(|(at, _)| *at);
         let publish = (!self.is_published()).then_some(self.next_publish);
-        let look = self.looks().then_some(self.next_look);
-        let stand = self.pause.filter(|_| self.stands());
+        let poll_at = self.should_poll().then_some(self.next_poll);
+        let queue_at = self.backoff_until.filter(|_| self.should_queue());
         [
             timer,
             publish,
-            look,
-            stand,
+            poll_at,
+            queue_at,
             self.declined.retry_at,
             self.stop,
         ]
@@ -275,7 +273,7 @@ impl Keeper {
     /// Whether the next step may block for over a millisecond because of the number of slots.
     /// Always assume so for [`Event::Seen`].
     pub fn is_long(&self) -> bool {
-        self.slots.len() > MANY
+        self.slots.len() > MAX_SLOTS_PER_STEP
     }
 
     /// Whether this node's slots are moving, or may need to.
@@ -285,29 +283,29 @@ impl Keeper {
 
     /// Whether all work from earlier turns has completed.
     fn is_idle(&self) -> bool {
-        self.asked.is_empty()
+        self.pending_claims.is_empty()
             && self.queue.is_empty()
             && !self.slots.values().any(Slot::is_released)
     }
 
     fn is_published(&self) -> bool {
-        self.settings.has_line() || self.published.as_ref() == Some(&self.participant)
+        self.settings.has_claim_queue() || self.published.as_ref() == Some(&self.participant)
     }
 
     /// Whether this node reads the tables, to take its share of the slots.
-    fn looks(&self) -> bool {
+    fn should_poll(&self) -> bool {
         let shares = self.settings.sharing == Sharing::Spread || self.settings.is_eventual();
         shares && self.published.is_some() && !self.participant.draining
     }
 
     /// Whether this node needs to queue for the singleton's slot.
-    fn stands(&self) -> bool {
+    fn should_queue(&self) -> bool {
         let free = self.slots.is_empty() && self.is_idle();
-        self.settings.has_line() && free && !self.participant.draining
+        self.settings.has_claim_queue() && free && !self.participant.draining
     }
 
     /// Runs due work after every event.
-    fn carry_on(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         while let Some(&(at, slot)) = self.timers.first()
             && at <= now
         {
@@ -319,43 +317,46 @@ impl Keeper {
         self.retry_declined(now);
         self.pin_declined();
         self.review_backoff(now);
-        self.participant.cordoned = self.takes_none(now);
+        self.participant.cordoned = self.refuses_slots(now);
         if now >= self.next_publish {
             self.publish(now, actions);
         }
-        let takes = !(self.participant.draining || self.participant.cordoned);
+        let accepts_slots = !(self.participant.draining || self.participant.cordoned);
         if self.settings.sharing == Sharing::Local
-            && takes
+            && accepts_slots
             && self.published.is_some()
             && self.slots.is_empty()
         {
             self.hold(now, 0, None, actions);
         }
-        if self.stands() && !self.pauses(now) {
-            self.pause = None;
+        if self.should_queue() && !self.in_backoff(now) {
+            self.backoff_until = None;
             self.queue.push_back(0);
         }
-        if self.looks() && now >= self.next_look {
-            self.looked = now;
-            self.next_look = now + SELDOM;
+        if self.should_poll() && now >= self.next_poll {
+            self.last_poll = now;
+            self.next_poll = now + MAX_POLL_INTERVAL;
             actions.push(Action::Look);
         }
         self.claim_next(actions);
-        self.end(now, actions);
+        self.finish_pending(now, actions);
     }
 
     // ---- published properties
 
     /// Whether this node accepts no new slots. Peers must know, or they would reserve slots for a
     /// node that cannot claim them, such as one that left the Raft group after a disk failure.
-    fn takes_none(&self, now: Instant) -> bool {
+    fn refuses_slots(&self, now: Instant) -> bool {
         if self.settings.is_eventual() {
-            return self.slots.is_empty() && (!self.settled || self.pauses(now));
+            return self.slots.is_empty() && (!self.settled || self.in_backoff(now));
         }
-        let unable = self.seen.as_ref().is_some_and(|seen| !seen.able);
+        let ineligible = self.seen.as_ref().is_some_and(|seen| !seen.able);
         self.cordoned
             || self.backs_off(now)
-            || (unable && !self.settings.off(mutation::Mutation::UnableKeepsShare))
+            || (ineligible
+                && !self
+                    .settings
+                    .has_mutation(mutation::Mutation::UnableKeepsShare))
     }
 
     /// Publishes this node's properties if they have changed.
@@ -368,35 +369,35 @@ impl Keeper {
 
     // ---- reading and planning
 
-    fn look_soon(&mut self, now: Instant) {
+    fn schedule_poll(&mut self, now: Instant) {
         // Reading one slot is cheap, and callers may be waiting for its work.
         let shortest = match self.settings.is_eventual() {
-            true => SOON,
-            false => LOOK,
+            true => DEBOUNCE,
+            false => MIN_POLL_INTERVAL,
         };
-        let soon = (now + SOON).max(self.looked + shortest);
-        self.next_look = self.next_look.min(soon);
+        let poll_at = (now + DEBOUNCE).max(self.last_poll + shortest);
+        self.next_poll = self.next_poll.min(poll_at);
     }
 
     /// Schedules another turn, because an operation from the last one has completed.
     fn replan(&mut self, now: Instant) {
         self.planned = false;
-        self.look_soon(now);
+        self.schedule_poll(now);
     }
 
-    fn see(&mut self, now: Instant, mut seen: Seen, actions: &mut Vec<Action>) {
+    fn on_view(&mut self, now: Instant, mut seen: Seen, actions: &mut Vec<Action>) {
         // The tables may lag behind this node's own properties and claims.
-        if let Some(said) = seen.participants.get_mut(&self.settings.me) {
-            said.clone_from(&self.participant);
+        if let Some(published) = seen.participants.get_mut(&self.settings.me) {
+            published.clone_from(&self.participant);
         }
         seen.holders.resize(self.settings.slots, None);
         for slot in self.slots.keys() {
             seen.holders[*slot] = Some(self.settings.me.clone());
         }
-        if !seen.alike && !self.told_unlike {
+        if !seen.alike && !self.warned_mismatch {
             actions.push(Action::Warn(Warning::Unlike));
         }
-        self.told_unlike = !seen.alike;
+        self.warned_mismatch = !seen.alike;
         let has_same_members = |last: &Seen| {
             last.participants == seen.participants
                 && (last.led, last.able, last.alike) == (seen.led, seen.able, seen.alike)
@@ -410,18 +411,25 @@ impl Keeper {
             self.planned = false;
             self.followed = false;
         }
-        if self.looks() {
+        if self.should_poll() {
             self.release_if_unable(now, actions);
             self.plan(now, actions);
             self.follow(now, actions);
         }
         let settled = self.since + self.settings.settle;
-        let due = [Some(settled), self.early(), self.pause, self.again]
-            .into_iter()
-            .flatten();
+        let due = [
+            Some(settled),
+            self.eager_claim_at(),
+            self.backoff_until,
+            self.replan_at,
+        ]
+        .into_iter()
+        .flatten();
         // Past deadlines were either handled or are waiting for a change.
         let due = due.filter(|at| *at > now).min();
-        self.next_look = due.map_or(now + SELDOM, |at| at.min(now + SELDOM));
+        self.next_poll = due.map_or(now + MAX_POLL_INTERVAL, |at| {
+            at.min(now + MAX_POLL_INTERVAL)
+        });
     }
 
     fn is_quiet(&self, now: Instant) -> bool {
@@ -429,24 +437,31 @@ impl Keeper {
     }
 
     /// When an eager node may claim free slots.
-    fn early(&self) -> Option<Instant> {
+    fn eager_claim_at(&self) -> Option<Instant> {
         let settled = self.members_since + self.settings.settle;
         self.is_eager.then_some(settled)
     }
 
     /// Whether claim requests are in backoff.
-    fn pauses(&self, now: Instant) -> bool {
-        self.pause.is_some_and(|pause| now < pause)
+    fn in_backoff(&self, now: Instant) -> bool {
+        self.backoff_until
+            .is_some_and(|backoff_until| now < backoff_until)
     }
 
     fn plan(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let Some(seen) = self.seen.as_ref().filter(|seen| seen.led && seen.alike) else {
             return;
         };
-        let due = !self.planned || self.again.is_some_and(|again| now >= again);
+        let due = !self.planned || self.replan_at.is_some_and(|replan_at| now >= replan_at);
         let quiet = self.settled || self.moves.by_hand || self.is_quiet(now);
-        let early = self.early().is_some_and(|early| now >= early);
-        if !due || !(quiet || early) || self.pauses(now) || !self.is_idle() || self.has_suspended()
+        let eager = self
+            .eager_claim_at()
+            .is_some_and(|eager_at| now >= eager_at);
+        if !due
+            || !(quiet || eager)
+            || self.in_backoff(now)
+            || !self.is_idle()
+            || self.has_suspended()
         {
             return;
         }
@@ -457,13 +472,13 @@ impl Keeper {
         }
         let view = self.settings.view(seen);
         let (me, declined) = (&self.settings.me, &self.declined.slots);
-        let (turn, optional) = view.turn_keeping(me, now, &self.moves, false, declined);
+        let (turn, optional) = view.turn_excluding(me, now, &self.moves, false, declined);
         if !quiet {
             // Releases wait for a view in which nothing moves.
             return self.queue.extend(turn.acquire);
         }
-        (self.moves, self.again) = (turn.moves, turn.again);
-        (self.planned, self.pause) = (true, None);
+        (self.moves, self.replan_at) = (turn.moves, turn.again);
+        (self.planned, self.backoff_until) = (true, None);
         // Release first, because other nodes are waiting. The slots to claim have no holder.
         for slot in turn.release {
             self.release(now, slot, Reason::Rebalance, actions);
@@ -493,10 +508,10 @@ impl Keeper {
         actions.push(Action::Follow(followed));
     }
 
-    fn follower_ended(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn on_follower_exit(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.may_fail(now) {
             self.followed = false;
-            self.look_soon(now);
+            self.schedule_poll(now);
         } else {
             self.give_up(now, actions);
         }
@@ -520,7 +535,7 @@ impl Keeper {
 
     fn stop(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.stop.is_none() {
-            self.stop = Some(now + self.settings.limits.release + GIVE_BACK);
+            self.stop = Some(now + self.settings.limits.release + RELEASE_TIMEOUT);
             self.restart_suspended_timers(now);
             self.leave(now, Reason::Shutdown, actions);
         }
@@ -535,21 +550,21 @@ impl Keeper {
 
     /// Whether the driver's process exits after releasing its slots, which also frees any remaining
     /// claims.
-    fn is_ending(&self) -> bool {
+    fn is_exiting(&self) -> bool {
         self.stop.is_some() || (self.settings.ends_drained && self.participant.draining)
     }
 
     /// Completes operations that wait for the last slot to be released.
-    fn end(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let (draining, ending) = (self.participant.draining, self.is_ending());
-        let late = self.stop.is_some_and(|stop| now >= stop);
+    fn finish_pending(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let (draining, exiting) = (self.participant.draining, self.is_exiting());
+        let overdue = self.stop.is_some_and(|stop| now >= stop);
         // On shutdown, the process exit releases any claim that is granted late.
-        let waits = draining && !ending && !self.asked.is_empty();
-        if !late && (waits || !self.slots.is_empty()) {
+        let awaits_claims = draining && !exiting && !self.pending_claims.is_empty();
+        if !overdue && (awaits_claims || !self.slots.is_empty()) {
             return;
         }
-        self.ended = ending;
-        if ending && !self.settings.has_line() {
+        self.stopped = exiting;
+        if exiting && !self.settings.has_claim_queue() {
             actions.push(Action::Withdraw);
         }
         let callers = self.callers.drain(..);
@@ -557,7 +572,7 @@ impl Keeper {
             call,
             result: Ok(()),
         }));
-        if self.ended {
+        if self.stopped {
             actions.push(Action::End);
         }
     }

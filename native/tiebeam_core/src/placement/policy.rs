@@ -54,18 +54,21 @@ impl Default for Rebalance {
 impl Policy {
     /// Whether the task may run on a node with these labels.
     pub fn admits(&self, node: &NodeName, labels: &Labels) -> bool {
-        let has = |(key, value): &Label| labels.get(key) == Some(value);
-        let on = self.on.as_ref().is_none_or(|on| on.contains(node));
+        let has_label = |(key, value): &Label| labels.get(key) == Some(value);
+        let allowed = self
+            .on
+            .as_ref()
+            .is_none_or(|allowed| allowed.contains(node));
         let labelled = self.label.iter().all(|(key, _)| {
             let mut same_key = self.label.iter().filter(|(other, _)| other == key);
-            same_key.any(has)
+            same_key.any(has_label)
         });
-        on && labelled && !self.avoid.iter().any(has)
+        allowed && labelled && !self.avoid.iter().any(has_label)
     }
 
     /// The number of preferred labels that a participant has.
     pub(super) fn preference(&self, participant: &Participant) -> usize {
-        let has = |(key, value): &&Label| participant.labels.get(key) == Some(value);
-        self.prefer.iter().filter(has).count()
+        let has_label = |(key, value): &&Label| participant.labels.get(key) == Some(value);
+        self.prefer.iter().filter(has_label).count()
     }
 }

@@ -32,7 +32,7 @@ fn label(key: &str, value: u64) -> (Vec<u8>, Vec<u8>) {
 /// A task on nodes that follow their turns.
 #[derive(Debug, Clone)]
 struct World {
-    most: usize,
+    max_per_node: usize,
     policy: Policy,
     holders: Vec<Option<NodeName>>,
     participants: BTreeMap<NodeName, Participant>,
@@ -41,9 +41,9 @@ struct World {
 }
 
 impl World {
-    fn new(slots: usize, most: usize) -> Self {
+    fn new(slots: usize, max_per_node: usize) -> Self {
         Self {
-            most,
+            max_per_node,
             policy: Policy::default(),
             holders: vec![None; slots],
             participants: BTreeMap::new(),
@@ -55,23 +55,23 @@ impl World {
     /// Creates a random ring or pool.
     fn any(random: &mut Random) -> Self {
         let slots = 1 + random.below(120) as usize;
-        let most = if random.below(3) == 0 { 1 } else { slots };
-        let mut world = Self::new(slots, most);
+        let max_per_node = if random.below(3) == 0 { 1 } else { slots };
+        let mut world = Self::new(slots, max_per_node);
         for number in 0..1 + random.below(9) {
-            world.come(number, Participant::default());
+            world.join(number, Participant::default());
         }
         world
     }
 
-    fn come(&mut self, number: u64, participant: Participant) {
+    fn join(&mut self, number: u64, participant: Participant) {
         self.participants.insert(node(number), participant);
     }
 
-    fn go(&mut self, gone: &NodeName) {
-        self.participants.remove(gone);
-        self.moves.remove(gone);
+    fn leave(&mut self, leaver: &NodeName) {
+        self.participants.remove(leaver);
+        self.moves.remove(leaver);
         for holder in &mut self.holders {
-            holder.take_if(|at| at == gone);
+            holder.take_if(|at| at == leaver);
         }
     }
 
@@ -79,7 +79,7 @@ impl World {
         View {
             task: Task {
                 name: b"task",
-                most: self.most,
+                most: self.max_per_node,
             },
             policy: &self.policy,
             holders,
@@ -88,18 +88,24 @@ impl World {
     }
 
     /// Runs one turn on a node whose view is `seen`, corrected for its own slots.
-    fn act(&mut self, me: &NodeName, seen: &[Option<NodeName>], by_hand: bool) -> Turn {
-        let mine = |at: &Option<NodeName>| at.as_ref() == Some(me);
+    fn act(&mut self, me: &NodeName, seen: &[Option<NodeName>], manual: bool) -> Turn {
+        let is_local = |at: &Option<NodeName>| at.as_ref() == Some(me);
         let holders: Vec<Option<NodeName>> = seen
             .iter()
             .zip(&self.holders)
-            .map(|(seen, is)| if mine(seen) || mine(is) { is } else { seen })
+            .map(|(seen, is)| {
+                if is_local(seen) || is_local(is) {
+                    is
+                } else {
+                    seen
+                }
+            })
             .cloned()
             .collect();
         let moves = self.moves.remove(me).unwrap_or_default();
-        let turn = self.view(&holders).turn(me, self.now, &moves, by_hand);
+        let turn = self.view(&holders).turn(me, self.now, &moves, manual);
         for &slot in &turn.release {
-            assert!(mine(&self.holders[slot]), "slot {slot} is not of {me}");
+            assert!(is_local(&self.holders[slot]), "slot {slot} is not of {me}");
             self.holders[slot] = None;
         }
         for &slot in &turn.acquire {
@@ -110,7 +116,7 @@ impl World {
         turn
     }
 
-    fn order(&self, random: &mut Random) -> Vec<NodeName> {
+    fn shuffled_nodes(&self, random: &mut Random) -> Vec<NodeName> {
         let mut nodes: Vec<(u64, NodeName)> = self
             .participants
             .keys()
@@ -125,7 +131,7 @@ impl World {
         for _ in 0..2_000 {
             let before = self.holders.clone();
             let mut idle = true;
-            for me in self.order(random) {
+            for me in self.shuffled_nodes(random) {
                 let seen = self.holders.clone();
                 let turn = self.act(&me, &seen, false);
                 idle &= turn.release.is_empty() && turn.acquire.is_empty() && turn.again.is_none();
@@ -143,10 +149,10 @@ impl World {
     }
 
     /// Runs some turns on all nodes with a stale view.
-    fn stumble(&mut self, random: &mut Random) {
+    fn run_stale_turns(&mut self, random: &mut Random) {
         let mut seen = self.holders.clone();
         for _ in 0..random.below(6) {
-            for me in self.order(random) {
+            for me in self.shuffled_nodes(random) {
                 if random.below(3) == 0 {
                     seen = self.holders.clone();
                 }
@@ -169,8 +175,8 @@ impl World {
         self.view(&self.holders).eligible().cloned().collect()
     }
 
-    /// Changes the cluster at random. Pins and cordons change only if `orders` is set.
-    fn change(&mut self, random: &mut Random, orders: bool) {
+    /// Changes the cluster at random. Pins and cordons change only if `with_admin_requests` is set.
+    fn change(&mut self, random: &mut Random, with_admin_requests: bool) {
         let number = random.below(10);
         let slot = random.below(self.holders.len() as u64) as usize;
         let (weight, zone) = (1 + random.below(300) as u32, random.below(3));
@@ -180,10 +186,10 @@ impl World {
                 labels: [label("zone", zone)].into(),
                 ..Participant::default()
             };
-            return self.come(number, participant);
+            return self.join(number, participant);
         };
-        match random.below(if orders { 7 } else { 4 }) {
-            0 => self.go(&node(number)),
+        match random.below(if with_admin_requests { 7 } else { 4 }) {
+            0 => self.leave(&node(number)),
             1 => participant.weight = weight,
             2 => participant.labels = [label("zone", zone)].into(),
             3 => participant.draining = !participant.draining,
@@ -197,17 +203,17 @@ impl World {
 }
 
 fn any_policy(random: &mut Random) -> Policy {
-    let some = |random: &mut Random| random.below(3) == 0;
+    let chance = |random: &mut Random| random.below(3) == 0;
     let mut policy = Policy::default();
-    if some(random) {
+    if chance(random) {
         policy.on = Some((0..3 + random.below(8)).map(node).collect());
     }
     for list in [&mut policy.label, &mut policy.avoid, &mut policy.prefer] {
-        if some(random) {
+        if chance(random) {
             list.push(label("zone", random.below(3)));
         }
     }
-    if some(random) {
+    if chance(random) {
         policy.rebalance = Rebalance {
             threshold: random.below(8) as usize,
             max_concurrent: 1 + random.below(4) as usize,
@@ -224,27 +230,31 @@ fn all_nodes_come_to_rest_and_nothing_is_where_it_may_not_be() {
         world.policy = any_policy(random);
         for _ in 0..12 {
             world.change(random, true);
-            world.stumble(random);
+            world.run_stale_turns(random);
         }
         world.settle(random);
         let eligible = world.eligible();
         for holder in world.holders.iter().flatten() {
             assert!(eligible.contains(holder), "{holder} may hold nothing");
         }
-        let takes = |node: &&NodeName| !world.participants[*node].cordoned;
-        if eligible.iter().any(|node| takes(&node)) {
-            let room = eligible.len() * world.most;
+        let accepts_slots = |node: &&NodeName| !world.participants[*node].cordoned;
+        if eligible.iter().any(|node| accepts_slots(&node)) {
+            let capacity = eligible.len() * world.max_per_node;
             let held = world.holders.iter().flatten().count();
-            let cordoned = eligible.iter().filter(|node| !takes(node));
-            let kept: usize = cordoned.map(|node| world.held(node).len()).sum();
-            let open = eligible.iter().filter(takes).count();
-            let most = (kept + open * world.most).min(room);
-            assert_eq!(held, world.holders.len().min(most), "free slots are taken");
+            let cordoned = eligible.iter().filter(|node| !accepts_slots(node));
+            let retained: usize = cordoned.map(|node| world.held(node).len()).sum();
+            let open = eligible.iter().filter(accepts_slots).count();
+            let max_per_node = (retained + open * world.max_per_node).min(capacity);
+            assert_eq!(
+                held,
+                world.holders.len().min(max_per_node),
+                "free slots are taken"
+            );
         }
         assert!(
             eligible
                 .iter()
-                .all(|node| world.held(node).len() <= world.most),
+                .all(|node| world.held(node).len() <= world.max_per_node),
             "no node has more than it may"
         );
     });
@@ -303,8 +313,8 @@ fn pinned_slots_come_to_their_node_and_stay() {
         let mut pinned: BTreeMap<usize, NodeName> = BTreeMap::new();
         for slot in 0..world.holders.len().min(20) {
             let number = random.below(world.participants.len() as u64);
-            let room = world.participants[&node(number)].pinned.len() < world.most;
-            if random.below(2) == 0 && room {
+            let capacity = world.participants[&node(number)].pinned.len() < world.max_per_node;
+            if random.below(2) == 0 && capacity {
                 let pins = &mut world.participants.get_mut(&node(number)).unwrap().pinned;
                 pins.insert(slot);
                 pinned.insert(slot, node(number));
@@ -318,14 +328,14 @@ fn pinned_slots_come_to_their_node_and_stay() {
             // Other nodes join and leave, with varying weights.
             let number = 20 + random.below(5);
             if world.participants.contains_key(&node(number)) {
-                world.go(&node(number));
+                world.leave(&node(number));
             } else {
                 let weight = 1 + random.below(300) as u32;
                 let other = Participant {
                     weight,
                     ..Participant::default()
                 };
-                world.come(number, other);
+                world.join(number, other);
             }
         }
         // The holder keeps a slot that another node pins as well.
@@ -333,7 +343,7 @@ fn pinned_slots_come_to_their_node_and_stay() {
         for slot in pinned.keys() {
             let other = &others[random.below(others.len() as u64) as usize];
             let pins = &mut world.participants.get_mut(other).unwrap().pinned;
-            if pins.len() < world.most {
+            if pins.len() < world.max_per_node {
                 pins.insert(*slot);
             }
         }
@@ -352,22 +362,22 @@ fn a_cordoned_node_keeps_what_it_has_and_gets_nothing_new() {
         let number = random.below(world.participants.len() as u64);
         let cordoned = node(number);
         world.participants.get_mut(&cordoned).unwrap().cordoned = true;
-        let had = world.held(&cordoned);
+        let held_before = world.held(&cordoned);
         for _ in 0..8 {
             let other = 20 + random.below(5);
             if world.participants.contains_key(&node(other)) {
-                world.go(&node(other));
+                world.leave(&node(other));
             } else {
-                world.come(other, Participant::default());
+                world.join(other, Participant::default());
             }
-            world.stumble(random);
-            assert_eq!(world.held(&cordoned), had);
+            world.run_stale_turns(random);
+            assert_eq!(world.held(&cordoned), held_before);
         }
         // Slots that are pinned to a cordoned node do not move to it either.
         let pins = &mut world.participants.get_mut(&cordoned).unwrap().pinned;
         pins.insert(0);
         world.settle(random);
-        assert_eq!(world.held(&cordoned), had);
+        assert_eq!(world.held(&cordoned), held_before);
     });
 }
 
@@ -378,7 +388,7 @@ fn nothing_moves_within_the_threshold_but_by_hand() {
         let mut world = World::new(20 + random.below(100) as usize, usize::MAX);
         world.policy.rebalance.threshold = threshold;
         for number in 0..2 + random.below(5) {
-            world.come(number, Participant::default());
+            world.join(number, Participant::default());
         }
         world.settle(random);
         // The first node gets as many more slots than the second as the threshold allows.
@@ -403,7 +413,7 @@ fn nothing_moves_within_the_threshold_but_by_hand() {
         world.settle(random);
         assert_eq!(world.holders, before);
 
-        for me in world.order(random) {
+        for me in world.shuffled_nodes(random) {
             let seen = world.holders.clone();
             world.act(&me, &seen, true);
         }
@@ -415,18 +425,18 @@ fn nothing_moves_within_the_threshold_but_by_hand() {
 #[test]
 fn no_more_move_at_a_time_than_may_and_moves_are_apart() {
     always(|random| {
-        let most = 1 + random.below(5) as usize;
+        let max_per_node = 1 + random.below(5) as usize;
         let cooldown = Duration::from_millis(1 + random.below(1_000));
         let slots = 50 + random.below(50) as usize;
         let mut world = World::new(slots, slots);
         world.policy.rebalance = Rebalance {
             threshold: 1,
-            max_concurrent: most,
+            max_concurrent: max_per_node,
             cooldown,
         };
-        world.come(0, Participant::default());
+        world.join(0, Participant::default());
         world.settle(random);
-        world.come(1, Participant::default());
+        world.join(1, Participant::default());
         let (old, new) = (node(0), node(1));
         let (mut last, mut turns): (Option<Instant>, usize) = (None, 0);
         while world.held(&new).len() < slots / 2 {
@@ -439,13 +449,13 @@ fn no_more_move_at_a_time_than_may_and_moves_are_apart() {
                 .iter()
                 .filter(|holder| holder.is_none())
                 .count();
-            assert!(free <= most, "{free} slots are on their way");
+            assert!(free <= max_per_node, "{free} slots are on their way");
             if !turn.release.is_empty() {
                 assert!(last.is_none_or(|last| world.now >= last + cooldown));
                 last = Some(world.now);
             }
-            if let Some(again) = turn.again {
-                assert!(again > world.now, "it is said when to look again");
+            if let Some(replan_at) = turn.again {
+                assert!(replan_at > world.now, "it is said when to look again");
             }
             if random.below(3) == 0 {
                 let seen = world.holders.clone();
@@ -467,9 +477,9 @@ fn an_order_to_rebalance_goes_on_until_it_is_done() {
             max_concurrent: 2,
             cooldown: Duration::ZERO,
         };
-        world.come(0, Participant::default());
+        world.join(0, Participant::default());
         world.settle(random);
-        world.come(1, Participant::default());
+        world.join(1, Participant::default());
         world.settle(random);
         assert_eq!(world.held(&node(0)).len(), 60, "within the threshold");
         let seen = world.holders.clone();

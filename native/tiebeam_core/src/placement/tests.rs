@@ -103,9 +103,9 @@ fn replicas_are_on_different_nodes_and_wait_for_more_of_them() {
 fn who_may_not_have_slots_lets_go_of_them() {
     let mut holders = vec![None; 8];
     settle(RING, &mut holders, &nodes(1..=2));
-    let mine = counts(&holders, &nodes([1]))[0];
+    let local = counts(&holders, &nodes([1]))[0];
     let plan = plan(RING, &holders, &nodes([2]), &node(1));
-    assert_eq!((plan.release.len(), plan.acquire.len()), (mine, 0));
+    assert_eq!((plan.release.len(), plan.acquire.len()), (local, 0));
 }
 
 #[test]
@@ -117,16 +117,16 @@ fn nodes_that_come_and_go_always_come_to_an_even_spread() {
         let slots = 1 + random.below(300) as usize;
         let mut holders = vec![None; slots];
         for _ in 0..10 {
-            let here: Vec<u64> = (0..12).filter(|_| random.below(2) == 0).collect();
-            let here = nodes(here);
-            if here.is_empty() {
+            let present: Vec<u64> = (0..12).filter(|_| random.below(2) == 0).collect();
+            let present = nodes(present);
+            if present.is_empty() {
                 continue;
             }
             for slot in &mut holders {
-                slot.take_if(|at| !here.contains(at));
+                slot.take_if(|at| !present.contains(at));
             }
-            settle(RING, &mut holders, &here);
-            let counts = counts(&holders, &here);
+            settle(RING, &mut holders, &present);
+            let counts = counts(&holders, &present);
             assert_eq!(counts.iter().sum::<usize>(), slots);
             assert!(counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1);
         }
@@ -145,9 +145,9 @@ fn keys_spread_evenly_and_move_only_with_their_node() {
     assert_eq!(partition(b"key", 0), 0);
     let (three, two) = (nodes(1..=3), nodes(1..=2));
     for key in keys().take(1000) {
-        let place = rank(&key, three.clone())[0].clone();
-        let then = rank(&key, two.clone())[0].clone();
-        assert!(place == node(3) || place == then);
+        let owner = rank(&key, three.clone())[0].clone();
+        let next_owner = rank(&key, two.clone())[0].clone();
+        assert!(owner == node(3) || owner == next_owner);
     }
 }
 

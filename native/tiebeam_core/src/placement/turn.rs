@@ -64,15 +64,15 @@ impl<'a> View<'a> {
         self.eligible_participants().map(|(node, _)| node)
     }
 
-    fn most(self) -> usize {
+    fn max_per_node(self) -> usize {
         self.task.most.min(self.holders.len())
     }
 
     fn eligible_participants(self) -> impl Iterator<Item = (&'a NodeName, &'a Participant)> {
-        let may = move |(node, participant): &(&NodeName, &Participant)| {
+        let is_eligible = move |(node, participant): &(&NodeName, &Participant)| {
             !participant.draining && self.policy.admits(node, &participant.labels)
         };
-        self.participants.iter().filter(may)
+        self.participants.iter().filter(is_eligible)
     }
 
     /// Returns the plan for `me` at local time `now`. Pass `moves` from the previous turn, or the
@@ -85,81 +85,81 @@ impl<'a> View<'a> {
     ///   has any.
     /// - A cordoned node keeps its slots and claims no others, even if they are pinned to it.
     /// - Free slots are claimed immediately. Held slots move according to
-    ///   [`Rebalance`](super::Rebalance). A manual rebalance (`by_hand`) ignores the threshold and
+    ///   [`Rebalance`](super::Rebalance). A manual rebalance (`manual`) ignores the threshold and
     ///   cooldown, and also moves slots to preferred nodes.
     ///
     /// If all nodes follow their plans, they converge quickly with minimal movement.
-    pub fn turn(self, me: &NodeName, now: Instant, moves: &Moves, by_hand: bool) -> Turn {
-        self.turn_keeping(me, now, moves, by_hand, &BTreeSet::new())
+    pub fn turn(self, me: &NodeName, now: Instant, moves: &Moves, manual: bool) -> Turn {
+        self.turn_excluding(me, now, moves, manual, &BTreeSet::new())
             .0
     }
 
     /// Like [`turn`](Self::turn), but releases none of `declined` for balance. Also returns the
     /// slots that are released only for balance.
-    pub(super) fn turn_keeping(
+    pub(super) fn turn_excluding(
         self,
         me: &NodeName,
         now: Instant,
         moves: &Moves,
-        by_hand: bool,
+        manual: bool,
         declined: &BTreeSet<usize>,
     ) -> (Turn, Vec<usize>) {
-        let by_hand = by_hand || moves.by_hand;
+        let manual = manual || moves.by_hand;
         let rebalance = self.policy.rebalance;
-        let mut moves = self.still_under_way(me, moves);
-        let mine: Vec<usize> = (0..self.holders.len())
+        let mut moves = self.pending_moves(me, moves);
+        let owned: Vec<usize> = (0..self.holders.len())
             .filter(|&slot| self.holders[slot].as_ref() == Some(me))
             .collect();
         if !self.eligible().any(|node| node == me) {
-            moves.under_way.extend(&mine);
+            moves.under_way.extend(&owned);
             moves.by_hand = false;
             let turn = Turn {
-                release: mine,
+                release: owned,
                 moves,
                 ..Turn::default()
             };
             return (turn, Vec::new());
         }
-        let spread = self.spread(by_hand);
+        let spread = self.spread(manual);
         let mut acquire = self.acquire(&spread, me);
         // A slot assigned to this node is not an outgoing move, although it may have to wait until
         // another is released.
         for slot in &acquire {
             moves.under_way.remove(slot);
         }
-        acquire.truncate(self.most().saturating_sub(mine.len()));
+        acquire.truncate(self.max_per_node().saturating_sub(owned.len()));
         let budget = rebalance
             .max_concurrent
             .max(1)
             .saturating_sub(moves.under_way.len());
 
         let share = spread.shares.iter().find(|share| share.node == me);
-        let (quota, kept) = share.map_or((0, 0), |share| (share.quota, share.kept));
-        let elsewhere = |slot: &usize| spread.pins[*slot].is_some_and(|node| node != me);
+        let (quota, retained) = share.map_or((0, 0), |share| (share.quota, share.retained));
+        let pinned_elsewhere = |slot: &usize| spread.pins[*slot].is_some_and(|node| node != me);
         let (mut release, mut rest): (Vec<usize>, Vec<usize>) =
-            mine.into_iter().partition(elsewhere);
+            owned.into_iter().partition(pinned_elsewhere);
         rest.retain(|&slot| spread.pins[slot].is_none());
         // Release the lowest-scoring slots first.
         rest.sort_by_key(|&slot| (self.task.score(slot, me), slot));
-        let too_many = kept.saturating_sub(self.most()).min(rest.len());
+        let too_many = retained.saturating_sub(self.max_per_node()).min(rest.len());
         release.extend(rest.drain(..too_many));
         rest.retain(|slot| !declined.contains(slot));
 
-        let surplus = kept.saturating_sub(quota).saturating_sub(too_many);
+        let surplus = retained.saturating_sub(quota).saturating_sub(too_many);
         let mut again = None;
-        let mut wanted = if spread.uneven || by_hand {
+        let mut desired = if spread.uneven || manual {
             surplus.min(rest.len())
         } else {
             0
         };
-        let rested = moves.last.map(|last| last + rebalance.cooldown);
-        if wanted > 0 && !by_hand && rested.is_some_and(|rested| now < rested) {
-            again = rested;
-            wanted = 0;
+        let cooldown_end = moves.last.map(|last| last + rebalance.cooldown);
+        if desired > 0 && !manual && cooldown_end.is_some_and(|cooldown_end| now < cooldown_end) {
+            again = cooldown_end;
+            desired = 0;
         }
         let forced = release.len();
-        release.extend(rest.drain(..wanted));
-        moves.by_hand = by_hand && release.len() > budget;
+        release.extend(rest.drain(..desired));
+        moves.by_hand = manual && release.len() > budget;
         release.truncate(budget);
         if release.len() > forced {
             moves.last = Some(now);
@@ -180,25 +180,26 @@ impl<'a> View<'a> {
     /// should be.
     pub fn unsettled(self) -> usize {
         let spread = self.spread(false);
-        let astray = (0..self.holders.len()).filter(|&slot| {
+        let misplaced = (0..self.holders.len()).filter(|&slot| {
             let holder = self.holders[slot].as_ref();
-            let at_home = holder.is_some_and(|at| spread.shares.iter().any(|s| s.node == at));
-            !at_home || spread.pins[slot].is_some_and(|node| holder != Some(node))
+            let on_eligible_node =
+                holder.is_some_and(|at| spread.shares.iter().any(|s| s.node == at));
+            !on_eligible_node || spread.pins[slot].is_some_and(|node| holder != Some(node))
         });
         let surplus = |share: &Share<'_>| {
-            let most = if spread.uneven {
+            let max = if spread.uneven {
                 share.quota
             } else {
-                self.most()
+                self.max_per_node()
             };
-            share.kept.saturating_sub(most)
+            share.retained.saturating_sub(max)
         };
-        astray.count() + spread.shares.iter().map(surplus).sum::<usize>()
+        misplaced.count() + spread.shares.iter().map(surplus).sum::<usize>()
     }
 
-    /// A slot's followers: the `most` highest-scoring eligible nodes, excluding its holder. Needs
+    /// A slot's followers: the `max` highest-scoring eligible nodes, excluding its holder. Needs
     /// no consensus, because nodes with the same view get the same result.
-    pub fn followers(self, slot: usize, most: usize) -> Vec<NodeName> {
+    pub fn followers(self, slot: usize, max: usize) -> Vec<NodeName> {
         let holder = self.holders.get(slot).and_then(Option::as_ref);
         let mut ranked: Vec<(u64, &NodeName)> = self
             .eligible()
@@ -206,11 +207,11 @@ impl<'a> View<'a> {
             .map(|node| (self.task.score(slot, node), node))
             .collect();
         ranked.sort_by(|a, b| b.cmp(a));
-        let first = ranked.into_iter().take(most);
+        let first = ranked.into_iter().take(max);
         first.map(|(_, node)| node.clone()).collect()
     }
 
-    fn still_under_way(self, me: &NodeName, moves: &Moves) -> Moves {
+    fn pending_moves(self, me: &NodeName, moves: &Moves) -> Moves {
         let mut moves = moves.clone();
         // The node's own table may still show it as the holder for a moment.
         moves.under_way.retain(|&slot| {
@@ -220,7 +221,7 @@ impl<'a> View<'a> {
         moves
     }
 
-    fn spread(self, by_hand: bool) -> Spread<'a> {
+    fn spread(self, manual: bool) -> Spread<'a> {
         let pins = self.pins();
         let mut shares: Vec<Share<'a>> = self
             .eligible_participants()
@@ -231,31 +232,31 @@ impl<'a> View<'a> {
                 let unpinned = holders
                     .filter(|(holder, pin)| pin.is_none() && holder.as_ref() == Some(node))
                     .count();
-                let kept = pinned + unpinned;
-                let (least, most) = if participant.cordoned {
-                    (kept, kept)
+                let retained = pinned + unpinned;
+                let (min, max) = if participant.cordoned {
+                    (retained, retained)
                 } else {
-                    (pinned, self.most())
+                    (pinned, self.max_per_node())
                 };
                 Share {
                     node,
                     weight: i64::from(participant.weight.max(1)),
                     preference: self.policy.preference(participant),
                     rank: score(self.task.name, node),
-                    kept,
-                    least,
-                    most,
+                    retained,
+                    min,
+                    max,
                     quota: 0,
                     fair: 0,
                 }
             })
             .collect();
-        let unit = divide(&mut shares, self.holders.len(), by_hand);
-        let surplus = |share: &Share<'_>| share.kept as i64 * unit - share.fair;
+        let unit = divide(&mut shares, self.holders.len(), manual);
+        let surplus = |share: &Share<'_>| share.retained as i64 * unit - share.fair;
         // A cordoned node neither releases nor claims, so exclude its share.
         let open = || shares.iter().filter(|share| !self.cordoned(share.node));
         let difference = match (open().map(surplus).max(), open().map(surplus).min()) {
-            (Some(greatest), Some(least)) => greatest - least,
+            (Some(max), Some(min)) => max - min,
             _ => 0,
         };
         let threshold = self.policy.rebalance.threshold.max(1);
@@ -275,20 +276,22 @@ impl<'a> View<'a> {
     fn pins(self) -> Vec<Option<&'a NodeName>> {
         let mut pins: Vec<Option<&'a NodeName>> = vec![None; self.holders.len()];
         for (node, participant) in self.eligible_participants() {
-            let mut room = self.most();
+            let mut capacity = self.max_per_node();
             for &slot in &participant.pinned {
                 let Some(holder) = self.holders.get(slot).map(Option::as_ref) else {
                     break;
                 };
-                let has = holder == Some(node);
-                if room == 0 || (participant.cordoned && !has) {
+                let is_holder = holder == Some(node);
+                if capacity == 0 || (participant.cordoned && !is_holder) {
                     continue;
                 }
-                let meant = |at: &NodeName| (holder == Some(at), self.task.score(slot, at));
-                if pins[slot].is_none_or(|other| (meant(other), other) < (meant(node), node)) {
+                let preference = |at: &NodeName| (holder == Some(at), self.task.score(slot, at));
+                if pins[slot]
+                    .is_none_or(|other| (preference(other), other) < (preference(node), node))
+                {
                     pins[slot] = Some(node);
                 }
-                room -= 1;
+                capacity -= 1;
             }
         }
         pins
@@ -298,25 +301,25 @@ impl<'a> View<'a> {
     /// is below its quota.
     fn acquire(self, spread: &Spread<'a>, me: &NodeName) -> Vec<usize> {
         let mut acquire = Vec::new();
-        let mut rooms: Vec<(usize, &NodeName)> = spread
+        let mut capacities: Vec<(usize, &NodeName)> = spread
             .shares
             .iter()
-            .map(|share| (share.quota.saturating_sub(share.kept), share.node))
+            .map(|share| (share.quota.saturating_sub(share.retained), share.node))
             .collect();
         for slot in (0..self.holders.len()).filter(|&slot| self.holders[slot].is_none()) {
-            let taker = match spread.pins[slot] {
+            let assignee = match spread.pins[slot] {
                 Some(node) => Some(node),
                 None => {
-                    let wanting = rooms.iter_mut().filter(|(room, _)| *room > 0);
+                    let below_quota = capacities.iter_mut().filter(|(capacity, _)| *capacity > 0);
                     let first =
-                        wanting.max_by_key(|(_, node)| (self.task.score(slot, node), *node));
-                    first.map(|(room, node)| {
-                        *room -= 1;
+                        below_quota.max_by_key(|(_, node)| (self.task.score(slot, node), *node));
+                    first.map(|(capacity, node)| {
+                        *capacity -= 1;
                         *node
                     })
                 }
             };
-            if taker == Some(me) {
+            if assignee == Some(me) {
                 acquire.push(slot);
             }
         }

@@ -226,17 +226,17 @@ impl Command {
             Self::Update { scope, name, meta } => (scope, name, None, Some(meta)),
             Self::Unregister { scope, name, .. } => (scope, name, None, None),
         };
-        let within = |part, bytes, least, limit| match (least..=limit).contains(&bytes) {
+        let check_size = |part, bytes, min, limit| match (min..=limit).contains(&bytes) {
             true => Ok(()),
             false => Err(Refusal::Length { part, bytes, limit }),
         };
-        within("scope", scope.len(), 1, MAX_SCOPE_BYTES)?;
-        within("name", name.len(), 1, MAX_NAME_BYTES)?;
+        check_size("scope", scope.len(), 1, MAX_SCOPE_BYTES)?;
+        check_size("name", name.len(), 1, MAX_NAME_BYTES)?;
         if let Some(pid) = pid {
-            within("pid", pid.len(), 1, MAX_PID_BYTES)?;
+            check_size("pid", pid.len(), 1, MAX_PID_BYTES)?;
         }
         if let Some(meta) = meta {
-            within("metadata", meta.len(), 0, MAX_META_BYTES)?;
+            check_size("metadata", meta.len(), 0, MAX_META_BYTES)?;
         }
         Ok(())
     }

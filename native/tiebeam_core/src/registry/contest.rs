@@ -3,7 +3,7 @@
 //!
 //! The oldest registration wins, ordered by (stamp, node, creation, pid). If it uses a resolver,
 //! the newer ones wait for its owner's verdict. The verdict is replicated in its item: it lists the
-//! losing registrations, and records whether the item itself is void.
+//! losing registrations, and records whether the item itself is a tombstone.
 
 use alloc::sync::Arc;
 use alloc::vec;
@@ -13,9 +13,9 @@ use super::Registry;
 use super::change::{Change, Gone, Loss};
 use super::entry::{Claimant, Item, OnConflict};
 use super::key::Key;
-use super::own::place_of;
+use super::own::index_key;
 use super::registrations::{ContestedName, Row};
-use super::replica::{OWN, Replica, Slot};
+use super::replica::{LOCAL, Replica, Slot};
 use super::standby::Waiting;
 use crate::identity::NodeName;
 use crate::ready::{Ready, Task};
@@ -23,12 +23,12 @@ use crate::ready::{Ready, Task};
 /// The outcome of a conflict for the local registration.
 enum ConflictOutcome {
     Withdraw {
-        kept: Option<Arc<[u8]>>,
+        winner: Option<Arc<[u8]>>,
     },
-    /// Drop the void item, because all the registrations that it suppressed are gone.
+    /// Drop the tombstone, because all the registrations that it suppressed are gone.
     Discard,
     Resolve {
-        rival: Claimant,
+        competitor: Claimant,
     },
 }
 
@@ -58,11 +58,11 @@ impl Registry {
         old: Option<&Item>,
         ready: &mut Ready,
     ) {
-        if item.is_void() || !self.names.insert_sole(key, slot) {
-            self.crowd(slot, key, item, old);
+        if item.is_tombstone() || !self.names.insert_single(key, slot) {
+            self.add_claimant(slot, key, item, old);
             return self.settle(key, Gone::Lost, ready);
         }
-        if old.is_some_and(|old| old.looks_like(item)) {
+        if old.is_some_and(|old| old.has_same_row(item)) {
             return;
         }
         let Some(entry) = self.entry_of(slot, key, item) else {
@@ -79,31 +79,31 @@ impl Registry {
     }
 
     /// Adds a replica to a contested name. `old` is that replica's previously visible item.
-    fn crowd(&mut self, slot: Slot, key: &Key, item: &Item, old: Option<&Item>) {
+    fn add_claimant(&mut self, slot: Slot, key: &Key, item: &Item, old: Option<&Item>) {
         if let Some(name) = self.names.contested_mut(key) {
             if !name.slots.contains(&slot) {
                 name.slots.push(slot);
             }
-            if let Some(row) = name.shown.as_mut().filter(|row| row.slot == slot)
-                && old.is_some_and(|old| old.looks_like(item))
+            if let Some(row) = name.visible.as_mut().filter(|row| row.slot == slot)
+                && old.is_some_and(|old| old.has_same_row(item))
             {
                 row.seq = item.seq;
             }
             return;
         }
-        let (slots, shown) = match self.names.sole(key) {
-            Some(sole) if sole == slot => (vec![slot], old.map(|old| Row::new(slot, old))),
-            Some(sole) => {
-                let claim = self.claim_of(sole, key);
+        let (slots, visible) = match self.names.single(key) {
+            Some(single) if single == slot => (vec![slot], old.map(|old| Row::new(slot, old))),
+            Some(single) => {
+                let claim = self.claim_of(single, key);
                 (
-                    vec![sole, slot],
-                    claim.map(|claim| Row::new(sole, &claim.item)),
+                    vec![single, slot],
+                    claim.map(|claim| Row::new(single, &claim.item)),
                 )
             }
             None => (vec![slot], None),
         };
         self.names
-            .set_contested(key, ContestedName { slots, shown });
+            .set_contested(key, ContestedName { slots, visible });
     }
 
     /// Updates a name after `item` was dropped from a replica.
@@ -115,7 +115,7 @@ impl Registry {
         gone: Gone,
         ready: &mut Ready,
     ) {
-        if self.names.sole(key) == Some(slot) {
+        if self.names.single(key) == Some(slot) {
             self.names.remove(key);
             if self.is_shown(slot) {
                 ready.names.push(Change::Unregistered {
@@ -133,13 +133,13 @@ impl Registry {
 
     /// Resolves deferred conflicts once their replica has caught up.
     pub(crate) fn settle_deferred(&mut self, slot: Slot, ready: &mut Ready) {
-        let caught_up = |replica: &Replica| replica.caught_up() || !replica.counts();
+        let caught_up = |replica: &Replica| replica.caught_up() || !replica.is_eligible();
         if self.deferred.is_empty() || !self.replicas.get(&slot).is_none_or(caught_up) {
             return;
         }
         let from = (slot, Key::floor(0));
-        let upto = (Slot(slot.0 + 1), Key::floor(0));
-        let keys: Vec<_> = self.deferred.range(from..upto).cloned().collect();
+        let up_to = (Slot(slot.0 + 1), Key::floor(0));
+        let keys: Vec<_> = self.deferred.range(from..up_to).cloned().collect();
         for deferred in keys {
             self.deferred.remove(&deferred);
             self.settle(&deferred.1, Gone::Lost, ready);
@@ -147,23 +147,23 @@ impl Registry {
     }
 
     /// Removes a hidden replica from a name. Its rows are already purged from the table.
-    pub(crate) fn disclaim(&mut self, slot: Slot, key: &Key, ready: &mut Ready) {
-        if self.names.sole(key) == Some(slot) {
+    pub(crate) fn remove_claimant(&mut self, slot: Slot, key: &Key, ready: &mut Ready) {
+        if self.names.single(key) == Some(slot) {
             self.names.remove(key);
             self.promote(key);
         } else if let Some(name) = self.names.contested_mut(key) {
             name.slots.retain(|&other| other != slot);
-            name.shown.take_if(|row| row.slot == slot);
+            name.visible.take_if(|row| row.slot == slot);
             self.settle(key, Gone::Missed, ready);
         }
     }
 
     /// Returns the visible holder of a name, and its replica.
     pub(crate) fn row(&self, key: &Key) -> Option<(Slot, Arc<[u8]>)> {
-        if let Some(slot) = self.names.sole(key) {
+        if let Some(slot) = self.names.single(key) {
             return Some((slot, self.claim_of(slot, key)?.item.pid));
         }
-        let row = self.names.contested(key)?.shown.as_ref()?;
+        let row = self.names.contested(key)?.visible.as_ref()?;
         self.is_shown(row.slot).then(|| (row.slot, row.pid.clone()))
     }
 
@@ -180,13 +180,13 @@ impl Registry {
                     "{key:?} knows a replica that does not hold it"
                 );
             }
-            let shown = self.row(key).map(|(slot, _)| slot);
+            let visible = self.row(key).map(|(slot, _)| slot);
             assert_eq!(
-                shown,
+                visible,
                 self.winner(key, &slots),
                 "{key:?} shows another than it should"
             );
-            assert!(!self.waiting.contains_key(key) || shown.is_some());
+            assert!(!self.waiting.contains_key(key) || visible.is_some());
         }
         let held: usize = core::iter::once(&self.items)
             .chain(self.replicas.values().map(|replica| &replica.items))
@@ -199,22 +199,22 @@ impl Registry {
     }
 
     fn is_shown(&self, slot: Slot) -> bool {
-        slot == OWN
+        slot == LOCAL
             || self
                 .replicas
                 .get(&slot)
-                .is_some_and(|replica| replica.counts())
+                .is_some_and(|replica| replica.is_eligible())
     }
 
     pub(super) fn claim_of(&self, slot: Slot, key: &Key) -> Option<Claim<'_>> {
-        let (node, creation, items) = if slot == OWN {
-            (&self.me, self.life.creation, &self.items)
+        let (node, creation, items) = if slot == LOCAL {
+            (&self.me, self.instance_id.creation, &self.items)
         } else {
             let replica = self
                 .replicas
                 .get(&slot)
-                .filter(|replica| replica.counts())?;
-            (&replica.node, replica.life.creation, &replica.items)
+                .filter(|replica| replica.is_eligible())?;
+            (&replica.node, replica.instance_id.creation, &replica.items)
         };
         Some(Claim {
             slot,
@@ -228,7 +228,7 @@ impl Registry {
     /// excluded, because a missing operation may remove their registration. The conflict is
     /// evaluated again when they catch up.
     fn claims(&self, key: &Key, slots: &[Slot]) -> Vec<Claim<'_>> {
-        let contested = slots.contains(&OWN);
+        let contested = slots.contains(&LOCAL);
         slots
             .iter()
             .filter(|&slot| {
@@ -239,19 +239,20 @@ impl Registry {
             .collect()
     }
 
-    /// Returns the registrations that are neither void nor defeated by a verdict, oldest first.
+    /// Returns the registrations that are neither tombstones nor defeated by a verdict, oldest
+    /// first.
     fn candidates(&self, key: &Key, slots: &[Slot]) -> Vec<Claim<'_>> {
         let claims = self.claims(key, slots);
-        let beaten = |claim: &Claim<'_>| {
+        let has_lost = |claim: &Claim<'_>| {
             claims.iter().any(|other| {
                 other
                     .item
-                    .beats(claim.node, claim.creation, claim.item.stamp)
+                    .supersedes(claim.node, claim.creation, claim.item.stamp)
             })
         };
         let mut candidates: Vec<_> = claims
             .iter()
-            .filter(|claim| !claim.item.is_void() && !beaten(claim))
+            .filter(|claim| !claim.item.is_tombstone() && !has_lost(claim))
             .cloned()
             .collect();
         candidates.sort_unstable_by(|a, b| a.rank().cmp(&b.rank()));
@@ -261,34 +262,34 @@ impl Registry {
     fn winner(&self, key: &Key, slots: &[Slot]) -> Option<Slot> {
         if let [slot] = *slots {
             let claim = self.claim_of(slot, key)?;
-            return (!claim.item.is_void()).then_some(slot);
+            return (!claim.item.is_tombstone()).then_some(slot);
         }
         self.candidates(key, slots).first().map(|claim| claim.slot)
     }
 
     /// Reconciles the table and the local registration with all known registrations of a name.
-    pub(crate) fn settle(&mut self, key: &Key, gone: Gone, ready: &mut Ready) {
+    pub(crate) fn settle(&mut self, key: &Key, reason: Gone, ready: &mut Ready) {
         let mut losses = Vec::new();
-        while let Some(fate) = self.judge(key) {
-            match fate {
-                ConflictOutcome::Withdraw { kept } => losses.extend(self.withdraw(key, kept)),
+        while let Some(outcome) = self.resolve_conflict(key) {
+            match outcome {
+                ConflictOutcome::Withdraw { winner } => losses.extend(self.withdraw(key, winner)),
                 ConflictOutcome::Discard => {
                     self.remove_own(key, Gone::Unregistered);
-                    self.names.withdraw(key, OWN);
+                    self.names.withdraw(key, LOCAL);
                 }
-                ConflictOutcome::Resolve { rival } => {
-                    self.ask_verdict(key, rival, ready);
+                ConflictOutcome::Resolve { competitor } => {
+                    self.request_verdict(key, competitor, ready);
                     break;
                 }
             }
         }
-        self.show(key, gone, ready);
+        self.show(key, reason, ready);
         let slots = self.names.contested(key).map(|name| &name.slots);
-        if let Some(slots) = slots.filter(|slots| slots.len() > 1 && slots.contains(&OWN)) {
+        if let Some(slots) = slots.filter(|slots| slots.len() > 1 && slots.contains(&LOCAL)) {
             self.contested.insert(key.clone());
             for &slot in slots {
                 let replica = self.replicas.get(&slot);
-                if replica.is_some_and(|replica| replica.counts() && !replica.caught_up()) {
+                if replica.is_some_and(|replica| replica.is_eligible() && !replica.caught_up()) {
                     self.deferred.insert((slot, key.clone()));
                 }
             }
@@ -299,42 +300,47 @@ impl Registry {
         self.promote(key);
     }
 
-    fn judge(&self, key: &Key) -> Option<ConflictOutcome> {
+    fn resolve_conflict(&self, key: &Key) -> Option<ConflictOutcome> {
         let name = self.names.contested(key);
-        let slots = &name.filter(|name| name.slots.contains(&OWN))?.slots;
+        let slots = &name.filter(|name| name.slots.contains(&LOCAL))?.slots;
         let own = self.items.get(key)?;
         let claims = self.claims(key, slots);
-        if own.is_void() {
+        if own.is_tombstone() {
             // The owner of a losing registration may not have received the verdict yet, so lagging
             // replicas count too.
             let mut all = slots.iter().filter_map(|&slot| self.claim_of(slot, key));
-            let kept_away =
-                all.any(|claim| own.beats(claim.node, claim.creation, claim.item.stamp));
-            return (!kept_away).then_some(ConflictOutcome::Discard);
+            let suppresses_others =
+                all.any(|claim| own.supersedes(claim.node, claim.creation, claim.item.stamp));
+            return (!suppresses_others).then_some(ConflictOutcome::Discard);
         }
         let candidates = self.candidates(key, slots);
         let oldest = candidates.first();
-        if let Some(judge) = claims
-            .iter()
-            .find(|claim| claim.item.beats(&self.me, self.life.creation, own.stamp))
-        {
-            let kept = if judge.item.is_void() { None } else { oldest };
+        if let Some(decider) = claims.iter().find(|claim| {
+            claim
+                .item
+                .supersedes(&self.me, self.instance_id.creation, own.stamp)
+        }) {
+            let winner = if decider.item.is_tombstone() {
+                None
+            } else {
+                oldest
+            };
             return Some(ConflictOutcome::Withdraw {
-                kept: kept.map(|claim| claim.item.pid.clone()),
+                winner: winner.map(|claim| claim.item.pid.clone()),
             });
         }
         let oldest = oldest?;
-        if oldest.slot != OWN {
+        if oldest.slot != LOCAL {
             return (!oldest.item.resolve).then(|| ConflictOutcome::Withdraw {
-                kept: Some(oldest.item.pid.clone()),
+                winner: Some(oldest.item.pid.clone()),
             });
         }
-        let rival = candidates.get(1)?;
+        let competitor = candidates.get(1)?;
         own.resolve.then(|| ConflictOutcome::Resolve {
-            rival: Claimant {
-                node: rival.node.clone(),
-                creation: rival.creation,
-                stamp: rival.item.stamp,
+            competitor: Claimant {
+                node: competitor.node.clone(),
+                creation: competitor.creation,
+                stamp: competitor.item.stamp,
             },
         })
     }
@@ -342,13 +348,13 @@ impl Registry {
     /// Withdraws the local registration. The caller reports the loss after updating the table.
     pub(super) fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>) -> Option<Loss> {
         let item = self.remove_own(key, Gone::Lost)?;
-        self.names.withdraw(key, OWN);
+        self.names.withdraw(key, LOCAL);
         // Two nodes registered the same process, so it keeps the name.
         if kept.as_ref() == Some(&item.pid) {
             return None;
         }
         if item.on_conflict == OnConflict::Standby && kept.is_some() {
-            self.processes.insert((place_of(&item.pid), key.clone()));
+            self.processes.insert((index_key(&item.pid), key.clone()));
             self.waiting.insert(
                 key.clone(),
                 Waiting {
@@ -374,9 +380,9 @@ impl Registry {
         };
         let winner = self.winner(key, &name.slots);
         let claim = winner.and_then(|slot| self.claim_of(slot, key));
-        let shown = name.shown.as_ref().filter(|row| self.is_shown(row.slot));
+        let visible = name.visible.as_ref().filter(|row| self.is_shown(row.slot));
         let entry = |claim: &Claim<'_>| self.entry_of(claim.slot, key, &claim.item);
-        let change = match (shown, &claim) {
+        let change = match (visible, &claim) {
             (None, None) => None,
             (Some(row), None) => Some(Change::Unregistered {
                 key: key.clone(),
@@ -397,13 +403,13 @@ impl Registry {
         let row = claim.map(|claim| Row::new(claim.slot, &claim.item));
         match (&name.slots[..], row) {
             ([], _) => self.names.remove(key),
-            (&[sole], Some(_)) => {
+            (&[single], Some(_)) => {
                 self.names.remove(key);
-                self.names.insert_sole(key, sole);
+                self.names.insert_single(key, single);
             }
             (_, row) => {
                 if let Some(name) = self.names.contested_mut(key) {
-                    name.shown = row;
+                    name.visible = row;
                 }
             }
         }

@@ -4,10 +4,10 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::change::{Gone, Loss};
-use super::entry::{Claimant, Item, MAX_BEATEN, Verdict};
+use super::entry::{Claimant, Item, MAX_LOSERS, Verdict};
 use super::key::Key;
-use super::own::place_of;
-use super::replica::{OWN, Slot};
+use super::own::index_key;
+use super::replica::{LOCAL, Slot};
 use super::{Registry, Timer};
 use crate::ready::{Ready, Task};
 
@@ -16,7 +16,7 @@ use crate::ready::{Ready, Task};
 pub(crate) struct Dispute {
     key: Key,
     stamp: u64,
-    rival: Claimant,
+    competitor: Claimant,
 }
 
 /// Which registration keeps the name: the result of [`Task::Resolve`].
@@ -31,21 +31,23 @@ pub enum Keep {
 }
 
 impl Registry {
-    pub(super) fn ask_verdict(&mut self, key: &Key, rival: Claimant, ready: &mut Ready) {
+    pub(super) fn request_verdict(&mut self, key: &Key, competitor: Claimant, ready: &mut Ready) {
         let Some(own) = self.items.get(key) else {
             return;
         };
         let stamp = own.stamp;
         if let Some(id) = self.dispute_of.get(key) {
-            let asked = self.disputes.get(id);
-            if asked.is_some_and(|dispute| dispute.rival == rival && dispute.stamp == stamp) {
+            let pending = self.disputes.get(id);
+            if pending
+                .is_some_and(|dispute| dispute.competitor == competitor && dispute.stamp == stamp)
+            {
                 return;
             }
         }
         let mut slots = self.names.slots(key).into_iter();
-        let slot = slots.find(|&slot| self.is_claimant(slot, key, &rival));
+        let slot = slots.find(|&slot| self.is_claimant(slot, key, &competitor));
         let younger = slot.and_then(|slot| self.entry(slot, key));
-        let (Some(older), Some(younger)) = (self.entry(OWN, key), younger) else {
+        let (Some(older), Some(younger)) = (self.entry(LOCAL, key), younger) else {
             return;
         };
         self.forget_dispute(key);
@@ -56,7 +58,7 @@ impl Registry {
             Dispute {
                 key: key.clone(),
                 stamp,
-                rival,
+                competitor,
             },
         );
         self.timers
@@ -84,49 +86,53 @@ impl Registry {
         let Some(dispute) = self.disputes.get(&id) else {
             return;
         };
-        let (key, stamp, rival) = (dispute.key.clone(), dispute.stamp, dispute.rival.clone());
+        let (key, stamp, competitor) = (
+            dispute.key.clone(),
+            dispute.stamp,
+            dispute.competitor.clone(),
+        );
         self.forget_dispute(&key);
         let Some(own) = self
             .items
             .get(&key)
-            .filter(|own| own.stamp == stamp && !own.is_void())
+            .filter(|own| own.stamp == stamp && !own.is_tombstone())
         else {
             return;
         };
         let slots = self.names.slots(&key);
         let Some(&slot) = slots
             .iter()
-            .find(|&&slot| self.is_claimant(slot, &key, &rival))
+            .find(|&&slot| self.is_claimant(slot, &key, &competitor))
         else {
             // The younger registration was removed meanwhile, but there may be another.
             self.settle(&key, Gone::Lost, ready);
             return;
         };
         if keep == Keep::Younger {
-            let kept = self.claim_of(slot, &key).map(|claim| claim.item.pid);
-            let loss = self.withdraw(&key, kept);
+            let winner = self.claim_of(slot, &key).map(|claim| claim.item.pid);
+            let loss = self.withdraw(&key, winner);
             self.settle(&key, Gone::Lost, ready);
             ready.tasks.extend(loss.map(Task::Lost));
             return;
         }
-        let mut beaten: Vec<_> = own
+        let mut losers: Vec<_> = own
             .verdict
             .iter()
-            .flat_map(|verdict| &verdict.beaten)
+            .flat_map(|verdict| &verdict.losers)
             .filter(|&old| slots.iter().any(|&slot| self.is_claimant(slot, &key, old)))
             .cloned()
             .collect();
-        beaten.truncate(MAX_BEATEN - 1);
-        beaten.push(rival);
-        let void = keep == Keep::Neither;
+        losers.truncate(MAX_LOSERS - 1);
+        losers.push(competitor);
+        let tombstone = keep == Keep::Neither;
         let (pid, on_conflict) = (own.pid.clone(), own.on_conflict);
         let item = Item {
-            verdict: Some(Box::new(Verdict { void, beaten })),
+            verdict: Some(Box::new(Verdict { tombstone, losers })),
             ..own
         };
         self.put_own(key.clone(), item, ready);
-        if void {
-            self.processes.remove(&(place_of(&pid), key.clone()));
+        if tombstone {
+            self.processes.remove(&(index_key(&pid), key.clone()));
             ready.tasks.push(Task::Lost(Loss {
                 key,
                 pid,

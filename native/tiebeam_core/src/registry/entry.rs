@@ -10,7 +10,7 @@ use crate::identity::NodeName;
 /// Identifies a registry instance by node creation and core epoch. Sequence numbers restart with
 /// each instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Life {
+pub(crate) struct InstanceId {
     pub(crate) creation: u32,
     /// Increases when the core restarts within one creation.
     pub(crate) epoch: u64,
@@ -67,14 +67,13 @@ pub(crate) struct Item {
 pub(crate) struct Verdict {
     /// Whether neither process keeps the name. The item then has no process, and stays until the
     /// other owners have withdrawn theirs.
-    pub(crate) void: bool,
-    /// The registrations that lost.
-    pub(crate) beaten: Vec<Claimant>,
+    pub(crate) tombstone: bool,
+    pub(crate) losers: Vec<Claimant>,
 }
 
 /// Maximum number of losing registrations listed per item. If more compete for a name, some are
 /// resolved again.
-pub(crate) const MAX_BEATEN: usize = 8;
+pub(crate) const MAX_LOSERS: usize = 8;
 
 /// The identity of one registration of a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,18 +99,22 @@ impl Item {
     }
 
     /// Whether both items produce the same table row.
-    pub(crate) fn looks_like(&self, other: &Self) -> bool {
-        self.pid == other.pid && self.meta == other.meta && self.is_void() == other.is_void()
+    pub(crate) fn has_same_row(&self, other: &Self) -> bool {
+        self.pid == other.pid
+            && self.meta == other.meta
+            && self.is_tombstone() == other.is_tombstone()
     }
 
-    pub(crate) fn is_void(&self) -> bool {
-        self.verdict.as_ref().is_some_and(|verdict| verdict.void)
+    pub(crate) fn is_tombstone(&self) -> bool {
+        self.verdict
+            .as_ref()
+            .is_some_and(|verdict| verdict.tombstone)
     }
 
-    pub(crate) fn beats(&self, node: &NodeName, creation: u32, stamp: u64) -> bool {
+    pub(crate) fn supersedes(&self, node: &NodeName, creation: u32, stamp: u64) -> bool {
         self.verdict.as_ref().is_some_and(|verdict| {
-            verdict.beaten.iter().any(|beaten| {
-                beaten.stamp == stamp && beaten.creation == creation && beaten.node == *node
+            verdict.losers.iter().any(|loser| {
+                loser.stamp == stamp && loser.creation == creation && loser.node == *node
             })
         })
     }

@@ -22,11 +22,11 @@ mod reader;
 use alloc::vec::Vec;
 
 use super::change::{Change, Departure, Gone};
-use super::entry::Life;
+use super::entry::InstanceId;
 use super::key::What;
 use super::message::Message;
-use super::replica::{Shown, Slot};
-use super::{ASK_AFTER, REMIND_AFTER, Registry, Timer};
+use super::replica::{Slot, Visibility};
+use super::{ANNOUNCE_DELAY, RETRY_DELAY, Registry, Timer};
 use crate::identity::NodeName;
 use crate::ready::Ready;
 use crate::time::Duration;
@@ -39,15 +39,15 @@ pub(crate) struct Peer {
     /// The replica of that node's items.
     pub(crate) slot: Option<Slot>,
     /// A registry instance that exceeded a limit. Its further updates are rejected.
-    refused: Option<Life>,
+    refused: Option<InstanceId>,
     /// Last local operation that the peer acknowledged.
     acknowledged: u64,
     /// Last local operation sent to the peer.
     sent: u64,
     /// Whether the peer will request the next window after processing the current one.
     pulls: bool,
-    remind_after: Duration,
-    ask_after: Duration,
+    announce_delay: Duration,
+    retry_delay: Duration,
 }
 
 impl Registry {
@@ -68,18 +68,18 @@ impl Registry {
             acknowledged: 0,
             sent: self.flushed,
             pulls: false,
-            remind_after: REMIND_AFTER,
-            ask_after: ASK_AFTER,
+            announce_delay: ANNOUNCE_DELAY,
+            retry_delay: RETRY_DELAY,
         };
         self.peers.insert(node.clone(), peer);
         self.timers.cancel(&Timer::Forget(node.clone()));
         self.announce(node, ready);
         self.timers
-            .set(Timer::Remind(node.clone()), self.now + REMIND_AFTER);
+            .set(Timer::Announce(node.clone()), self.now + ANNOUNCE_DELAY);
         if self.resume(node) {
             self.pump(node, ready);
         } else {
-            self.want(node, ready);
+            self.request_missing(node, ready);
         }
     }
 
@@ -87,12 +87,12 @@ impl Registry {
         let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.up) else {
             return;
         };
-        (peer.remind_after, peer.ask_after) = (REMIND_AFTER, ASK_AFTER);
+        (peer.announce_delay, peer.retry_delay) = (ANNOUNCE_DELAY, RETRY_DELAY);
         self.announce(node, ready);
         if self.resume(node) {
             self.pump(node, ready);
         } else {
-            self.want(node, ready);
+            self.request_missing(node, ready);
         }
     }
 
@@ -102,7 +102,7 @@ impl Registry {
         };
         peer.up = false;
         let slot = peer.slot;
-        for timer in [Timer::Acknowledge, Timer::Remind, Timer::Ask] {
+        for timer in [Timer::Acknowledge, Timer::Announce, Timer::Retry] {
             self.timers.cancel(&timer(node.clone()));
         }
         if departure == Departure::Down {
@@ -111,7 +111,7 @@ impl Registry {
                 self.now + self.limits.keep_down,
             );
             if let Some(slot) = slot {
-                self.sink(slot, departure, ready);
+                self.hide_replica(slot, departure, ready);
             }
         } else {
             if let Some(slot) = slot {
@@ -120,14 +120,14 @@ impl Registry {
             self.peers.remove(node);
             self.timers.cancel(&Timer::Forget(node.clone()));
         }
-        let asked: Vec<u64> = self
-            .questions
+        let pending: Vec<u64> = self
+            .queries
             .iter()
-            .filter(|(_, question)| question.node == *node)
+            .filter(|(_, query)| query.node == *node)
             .map(|(&id, _)| id)
             .collect();
-        for id in asked {
-            self.answer_question(id, ready);
+        for id in pending {
+            self.complete_query(id, ready);
         }
     }
 
@@ -143,34 +143,34 @@ impl Registry {
 
     /// Reassigns memberships that another owner also has, so that they are not purged with this
     /// replica.
-    fn hand_on(&self, slot: Slot, ready: &mut Ready) {
+    fn reassign_memberships(&self, slot: Slot, ready: &mut Ready) {
         let Some(replica) = self.replicas.get(&slot) else {
             return;
         };
-        let shown = replica.items.memberships().map(|(key, _)| key);
-        let shown = shown.filter(|key| replica.shows(key));
-        let kept = shown.filter_map(|key| self.other_membership(slot, &key));
-        ready.names.extend(kept.map(Change::Rejoined));
+        let visible = replica.items.memberships().map(|(key, _)| key);
+        let visible = visible.filter(|key| replica.is_visible(key));
+        let shared = visible.filter_map(|key| self.other_membership(slot, &key));
+        ready.names.extend(shared.map(Change::Rejoined));
     }
 
     /// Hides a replica from the table, but keeps it.
-    fn sink(&mut self, slot: Slot, departure: Departure, ready: &mut Ready) {
-        self.hand_on(slot, ready);
+    fn hide_replica(&mut self, slot: Slot, departure: Departure, ready: &mut Ready) {
+        self.reassign_memberships(slot, ready);
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
         };
         replica.comparison = None;
         replica.unacknowledged = 0;
-        if replica.counts() {
+        if replica.is_eligible() {
             if replica.items.len() > 0 {
                 ready.names.push(Change::Purged {
                     node: replica.node.clone(),
-                    creation: replica.life.creation,
+                    creation: replica.instance_id.creation,
                     departure,
                     keys: replica.items.keys().collect(),
                 });
             }
-            replica.shown = Shown::Sinking { upto: None };
+            replica.visibility = Visibility::Hiding { up_to: None };
             self.moving.insert(slot);
             // Resolve conflicts with local names immediately, and the rest over the next steps.
             for key in self.contested.clone() {
@@ -182,7 +182,7 @@ impl Registry {
 
     /// Removes a replica permanently.
     pub(super) fn retire(&mut self, slot: Slot, departure: Departure, ready: &mut Ready) {
-        self.sink(slot, departure, ready);
+        self.hide_replica(slot, departure, ready);
         self.moving.remove(&slot);
         if let Some(replica) = self.replicas.remove(&slot) {
             if let Some(peer) = self.peers.get_mut(&replica.node)
@@ -191,81 +191,85 @@ impl Registry {
                 peer.slot = None;
             }
             if replica.items.len() > 0 {
-                self.remains.push((slot, replica.items));
+                self.retired.push((slot, replica.items));
             }
         }
     }
 
     /// Unhides a replica once its owner is back and it has caught up.
-    pub(crate) fn rise_if_back(&mut self, slot: Slot) {
+    pub(crate) fn unhide_if_synced(&mut self, slot: Slot) {
         if let Some(replica) = self.replicas.get_mut(&slot)
-            && replica.shown == Shown::No
+            && replica.visibility == Visibility::No
             && replica.caught_up()
             && let Some(peer) = self.peers.get(&replica.node)
             && peer.up
-            && !self.timers.is_set(&Timer::Ask(replica.node.clone()))
+            && !self.timers.is_set(&Timer::Retry(replica.node.clone()))
         {
-            replica.shown = Shown::Rising { upto: None };
+            replica.visibility = Visibility::Revealing { up_to: None };
             self.moving.insert(slot);
         }
     }
 
-    pub(crate) fn life_of(&self, node: &NodeName) -> Option<Life> {
+    pub(crate) fn instance_of(&self, node: &NodeName) -> Option<InstanceId> {
         let slot = self.peers.get(node).filter(|peer| peer.up)?.slot?;
-        Some(self.replicas.get(&slot)?.life)
+        Some(self.replicas.get(&slot)?.instance_id)
     }
 
-    pub(crate) fn hear(&mut self, from: &NodeName, message: Message, ready: &mut Ready) {
+    pub(crate) fn handle_message(&mut self, from: &NodeName, message: Message, ready: &mut Ready) {
         if !self.peers.get(from).is_some_and(|peer| peer.up) {
             return;
         }
         match message {
             Message::Operations {
-                life,
+                instance_id,
                 from: number,
                 head,
-                more,
+                has_more,
                 operations,
             } => {
-                if let Some(slot) = self.replica_of(from, life, ready) {
-                    self.heard_operations(slot, number, head, more, operations, ready);
+                if let Some(slot) = self.replica_of(from, instance_id, ready) {
+                    self.handle_operations(slot, number, head, has_more, operations, ready);
                 }
             }
-            Message::Behind { life, head } => {
-                if let Some(slot) = self.replica_of(from, life, ready) {
-                    self.heard_behind(slot, head, ready);
+            Message::Truncated { instance_id, head } => {
+                if let Some(slot) = self.replica_of(from, instance_id, ready) {
+                    self.handle_truncated(slot, head, ready);
                 }
             }
-            Message::Have {
-                of,
+            Message::Ack {
+                instance_id,
                 seq,
                 digest,
-                want,
-            } => self.heard_have(from, of, seq, digest, want, ready),
-            Message::Compare { of, ask, ranges } => self.compare(from, of, ask, &ranges, ready),
+                wants_more,
+            } => self.handle_ack(from, instance_id, seq, digest, wants_more, ready),
+            Message::Compare {
+                instance_id,
+                request_id,
+                ranges,
+            } => self.compare(from, instance_id, request_id, &ranges, ready),
             Message::Compared {
-                life,
-                ask,
+                instance_id,
+                request_id,
                 at,
                 parts,
             } => {
-                if self.life_of(from) == Some(life)
+                if self.instance_of(from) == Some(instance_id)
                     && let Some(slot) = self.peers.get(from).and_then(|peer| peer.slot)
                 {
-                    self.compared(slot, ask, at, parts, ready);
+                    self.compared(slot, request_id, at, parts, ready);
                 }
             }
-            Message::Question {
-                of,
-                ask,
+            Message::Query {
+                instance_id,
+                request_id,
                 key,
                 stamp,
             } => {
-                if of == self.life && key.what() == What::Name {
-                    self.questioned(from, ask, key, stamp, ready);
+                if instance_id == self.instance_id && key.what() == What::Name {
+                    self.handle_query(from, request_id, key, stamp, ready);
                 }
             }
-            Message::Reply { ask, held } => self.replied(from, ask, held, ready),
+            Message::Reply { request_id, held } => self.replied(from, request_id, held, ready),
         }
     }
 }

@@ -74,10 +74,10 @@ impl Key {
         bytes.extend_from_slice(scope.as_bytes());
         bytes.put_short(group);
         bytes.extend_from_slice(pid);
-        Self::of(&bytes)
+        Self::from_slice(&bytes)
     }
 
-    fn of(bytes: &[u8]) -> Self {
+    fn from_slice(bytes: &[u8]) -> Self {
         Self::with_hash(siphash(bytes), bytes.into())
     }
 
@@ -107,7 +107,7 @@ impl Key {
             }
             _ => return None,
         };
-        (!name.is_empty() && name.len() <= MAX_NAME_BYTES).then(|| Self::of(bytes))
+        (!name.is_empty() && name.len() <= MAX_NAME_BYTES).then(|| Self::from_slice(bytes))
     }
 
     /// The kind of the entry.

@@ -37,7 +37,7 @@ impl Log {
     }
 
     /// Whether the next appends may reallocate a large log.
-    pub(crate) fn grows(&self) -> bool {
+    pub(crate) fn may_reallocate(&self) -> bool {
         crate::growth::is_due(&self.operations)
     }
 

@@ -5,7 +5,7 @@ mod codec;
 use alloc::vec::Vec;
 
 use super::change::Gone;
-use super::entry::{Item, Life};
+use super::entry::{InstanceId, Item};
 use super::key::Key;
 
 pub use crate::bytes::DecodeError as Malformed;
@@ -32,47 +32,47 @@ pub(crate) enum Message {
     /// The sender's own operations after number `from`, in order. An empty list only announces the
     /// sender's `head`.
     Operations {
-        life: Life,
+        instance_id: InstanceId,
         from: u64,
         head: u64,
         /// Whether the receiver must request the remaining operations.
-        more: bool,
+        has_more: bool,
         operations: Vec<Operation>,
     },
     /// The requested operations were truncated from the sender's log, so the receiver must compare
     /// tables as of `head`.
-    Behind { life: Life, head: u64 },
+    Truncated { instance_id: InstanceId, head: u64 },
     /// Acknowledges the receiver's operations up to `seq`.
-    Have {
-        of: Option<Life>,
+    Ack {
+        instance_id: Option<InstanceId>,
         seq: u64,
         digest: u64,
         /// Whether the sender also requests the operations after `seq`.
-        want: bool,
+        wants_more: bool,
     },
     /// The digests of the sender's copy of the receiver's table.
     Compare {
-        of: Life,
-        ask: u64,
+        instance_id: InstanceId,
+        request_id: u64,
         ranges: Vec<Range>,
     },
     /// Reply to a comparison, covering as many ranges as fit.
     Compared {
-        life: Life,
-        ask: u64,
+        instance_id: InstanceId,
+        request_id: u64,
         /// The owner's head when it replied.
         at: u64,
-        parts: Vec<Part>,
+        parts: Vec<RangeReply>,
     },
     /// Liveness query: whether the process registered at `stamp` still holds the name.
-    Question {
-        of: Life,
-        ask: u64,
+    Query {
+        instance_id: InstanceId,
+        request_id: u64,
         key: Key,
         stamp: u64,
     },
     /// Reply to a liveness query. If the registration was removed, that operation is sent first.
-    Reply { ask: u64, held: bool },
+    Reply { request_id: u64, held: bool },
 }
 
 /// A change to one of an owner's items.
@@ -95,12 +95,12 @@ pub(crate) struct Range {
 
 /// An owner's reply for one range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum RangeReply {
     /// Both sides have the same items.
     Same,
     /// The digests differ and the range is too large to send: compare its subranges.
     Split,
-    /// All items from the start of the range to `upto`, which falls short of its end if the message
-    /// was full.
-    Fill { upto: u64, items: Vec<(Key, Item)> },
+    /// All items from the start of the range to `up_to`, which falls short of its end if the
+    /// message was full.
+    Fill { up_to: u64, items: Vec<(Key, Item)> },
 }

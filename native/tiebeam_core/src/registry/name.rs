@@ -62,18 +62,18 @@ const V4_PORT: u8 = 120;
 ///
 /// The bytes are another term, or another encoding: [`NameError`] gives the reason and the offset.
 pub fn check(bytes: &[u8]) -> Result<(), NameError> {
-    let error = |why, at| NameError { why, at };
+    let error = |reason, at| NameError { reason, at };
     if bytes.len() > MAX_NAME_BYTES {
-        return Err(error(Why::Long { bytes: bytes.len() }, MAX_NAME_BYTES));
+        return Err(error(Reason::Long { bytes: bytes.len() }, MAX_NAME_BYTES));
     }
     let mut input = Reader::new(bytes);
     if input.u8()? != VERSION {
-        return Err(error(Why::Version, 0));
+        return Err(error(Reason::Version, 0));
     }
     let mut checker = Checker { bytes, input };
     checker.term(0)?;
-    let end = checker.input.end();
-    end.map_err(|end| error(Why::Trailing, end.at()))
+    let end = checker.input.finish();
+    end.map_err(|end| error(Reason::Trailing, end.at()))
 }
 
 struct Checker<'a> {
@@ -86,7 +86,10 @@ impl Checker<'_> {
     fn term(&mut self, depth: usize) -> Result<u8, NameError> {
         let at = self.input.at();
         if depth > MAX_NAME_DEPTH {
-            return Err(NameError { why: Why::Deep, at });
+            return Err(NameError {
+                reason: Reason::Deep,
+                at,
+            });
         }
         let input = &mut self.input;
         let tag = input.u8()?;
@@ -105,8 +108,8 @@ impl Checker<'_> {
             FLOAT => {
                 let float = f64::from_bits(input.u64()?);
                 if !float.is_finite() {
-                    let why = Why::NotFinite;
-                    return Err(NameError { why, at });
+                    let reason = Reason::NotFinite;
+                    return Err(NameError { reason, at });
                 }
                 float != 0.0 || float.is_sign_positive()
             }
@@ -137,12 +140,12 @@ impl Checker<'_> {
             PID | PORT | V4_PORT | REFERENCE => self.identifier(tag)?,
             EXPORT => self.atom()? && self.atom()? && self.input.array::<2>()?[0] == SMALL_INTEGER,
             tag => {
-                let why = Why::Kind { tag };
-                return Err(NameError { why, at });
+                let reason = Reason::Kind { tag };
+                return Err(NameError { reason, at });
             }
         };
-        let why = Why::NotCanonical;
-        canonical.then_some(tag).ok_or(NameError { why, at })
+        let reason = Reason::NotCanonical;
+        canonical.then_some(tag).ok_or(NameError { reason, at })
     }
 
     /// Checks `count` elements of a container, and returns whether all of them are bytes.
@@ -230,9 +233,15 @@ impl Checker<'_> {
             _ => self.input.u8()?.into(),
         };
         let text = core::str::from_utf8(self.input.take(length)?);
-        let text = text.map_err(|_| NameError { why: Why::Utf8, at })?;
+        let text = text.map_err(|_| NameError {
+            reason: Reason::Utf8,
+            at,
+        })?;
         if text.chars().count() > 255 {
-            return Err(NameError { why: Why::Atom, at });
+            return Err(NameError {
+                reason: Reason::Atom,
+                at,
+            });
         }
         Ok((tag == ATOM_UTF8) == (length > 255))
     }
@@ -241,12 +250,12 @@ impl Checker<'_> {
 /// An invalid name, with the reason and the byte offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NameError {
-    why: Why,
+    reason: Reason,
     at: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Why {
+enum Reason {
     Long { bytes: usize },
     Version,
     Short,
@@ -270,7 +279,7 @@ impl NameError {
 impl From<DecodeError> for NameError {
     fn from(error: DecodeError) -> Self {
         Self {
-            why: Why::Short,
+            reason: Reason::Short,
             at: error.at(),
         }
     }
@@ -278,25 +287,27 @@ impl From<DecodeError> for NameError {
 
 impl fmt::Display for NameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.why {
-            Why::Long { bytes } => write!(
+        match self.reason {
+            Reason::Long { bytes } => write!(
                 f,
                 "name too long: {bytes} bytes when encoded, the limit is {MAX_NAME_BYTES}"
             ),
-            Why::Version => {
+            Reason::Version => {
                 f.write_str("the name is not in the external term format (version 131)")
             }
-            Why::Short => f.write_str("the name is truncated"),
-            Why::Trailing => f.write_str("the name has trailing bytes"),
-            Why::Deep => write!(f, "the name is nested deeper than {MAX_NAME_DEPTH}"),
-            Why::Kind { tag: 112 | 117 } => {
+            Reason::Short => f.write_str("the name is truncated"),
+            Reason::Trailing => f.write_str("the name has trailing bytes"),
+            Reason::Deep => write!(f, "the name is nested deeper than {MAX_NAME_DEPTH}"),
+            Reason::Kind { tag: 112 | 117 } => {
                 f.write_str("a name cannot contain an anonymous function")
             }
-            Why::Kind { tag } => write!(f, "a name cannot contain a term with the tag {tag}"),
-            Why::Utf8 => f.write_str("an atom in the name is not UTF-8"),
-            Why::Atom => f.write_str("an atom in the name has more than 255 characters"),
-            Why::NotFinite => f.write_str("a float in the name is not finite"),
-            Why::NotCanonical => f.write_str("a term in the name is not in its canonical encoding"),
+            Reason::Kind { tag } => write!(f, "a name cannot contain a term with the tag {tag}"),
+            Reason::Utf8 => f.write_str("an atom in the name is not UTF-8"),
+            Reason::Atom => f.write_str("an atom in the name has more than 255 characters"),
+            Reason::NotFinite => f.write_str("a float in the name is not finite"),
+            Reason::NotCanonical => {
+                f.write_str("a term in the name is not in its canonical encoding")
+            }
         }?;
         write!(f, " (at byte {})", self.at)
     }
@@ -311,7 +322,7 @@ mod tests {
     use alloc::string::ToString;
 
     /// Names as encoded by OTP 25: `[term_to_binary(N, [{minor_version, 2}]) || N <- Names]`.
-    const MADE_BY_OTP: &[(&str, &[u8])] = &[
+    const OTP_VECTORS: &[(&str, &[u8])] = &[
         ("foo", &[131, 119, 3, 102, 111, 111]),
         (
             "'Elixir.Foo'",
@@ -405,7 +416,7 @@ mod tests {
 
     #[test]
     fn names_of_otp_are_names() {
-        for (term, bytes) in MADE_BY_OTP.iter().chain(OTHER_KINDS) {
+        for (term, bytes) in OTP_VECTORS.iter().chain(OTHER_KINDS) {
             assert_eq!(check(bytes), Ok(()), "{term}");
             for cut in 0..bytes.len() {
                 assert!(check(&bytes[..cut]).is_err(), "{term} cut at {cut}");
@@ -523,7 +534,7 @@ mod tests {
         let nested = |depth: usize| [&[131][..], &[104, 1].repeat(depth), &[106]].concat();
         assert_eq!(check(&nested(MAX_NAME_DEPTH)), Ok(()));
         let error = check(&nested(MAX_NAME_DEPTH + 1)).unwrap_err();
-        assert_eq!(error.why, Why::Deep);
+        assert_eq!(error.reason, Reason::Deep);
         assert!(
             check(&[131; MAX_NAME_BYTES + 1])
                 .unwrap_err()
@@ -537,7 +548,7 @@ mod tests {
         let seed = 0x7133;
         let mut random = Random::from_seed(seed);
         let mut good = 0;
-        let names = [MADE_BY_OTP, OTHER_KINDS].concat();
+        let names = [OTP_VECTORS, OTHER_KINDS].concat();
         for round in 0..50_000 {
             let (_, bytes) = names[round % names.len()];
             let mut bytes = bytes.to_vec();

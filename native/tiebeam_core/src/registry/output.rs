@@ -26,8 +26,8 @@ impl Outputs for Vec<Output> {
     fn with(&mut self, write: impl FnOnce(&mut Ready)) {
         let mut ready = Ready::default();
         write(&mut ready);
-        let questions = ready.questions.into_iter();
-        self.extend(questions.filter_map(|question| match question {
+        let queries = ready.questions.into_iter();
+        self.extend(queries.filter_map(|query| match query {
             Question::Check { id, pid } => Some(Output::Check { id, pid }),
             Question::Sample { .. } => None,
         }));
@@ -43,12 +43,15 @@ impl Outputs for Vec<Output> {
         self.extend(ready.notices.into_iter().filter_map(|notice| match notice {
             Notice::Ignored {
                 from,
-                why: Why::MalformedEntry(why),
-            } => Some(Output::Ignored { from, why }),
+                why: Why::MalformedEntry(reason),
+            } => Some(Output::Ignored { from, why: reason }),
             _ => None,
         }));
-        self.extend(ready.answers.into_iter().filter_map(|answer| match answer {
-            (call, command::Answer::Registry(answer)) => Some(Output::Answer { call, answer }),
+        self.extend(ready.answers.into_iter().filter_map(|reply| match reply {
+            (call, command::Answer::Registry(reply)) => Some(Output::Answer {
+                call,
+                answer: reply,
+            }),
             _ => None,
         }));
     }
@@ -104,9 +107,15 @@ mod tests {
         };
         let mut outputs = Vec::new();
         registry.asked(Instant::ZERO, CallId(7), join, &mut outputs);
-        let answer = Answer::Done;
+        let reply = Answer::Done;
         let call = CallId(7);
         assert!(matches!(outputs[0], Output::Table(Change::Joined(_))));
-        assert_eq!(outputs[1..], [Output::Answer { call, answer }]);
+        assert_eq!(
+            outputs[1..],
+            [Output::Answer {
+                call,
+                answer: reply
+            }]
+        );
     }
 }

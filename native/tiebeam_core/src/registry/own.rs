@@ -10,7 +10,7 @@ use super::items::MAX_ENTRIES;
 use super::key::Key;
 use super::log;
 use super::message::{CHUNK_BYTES, Operation};
-use super::replica::OWN;
+use super::replica::LOCAL;
 use super::{Registry, question};
 use crate::command::CallId;
 use crate::hash::siphash;
@@ -31,7 +31,7 @@ pub(crate) struct Registration {
 ///
 /// A pid in the external term format ends with its number, serial and creation. New processes have
 /// nearby numbers, which gives inserts good cache locality. Other encodings work, but are slower.
-pub(super) fn place_of(pid: &[u8]) -> u64 {
+pub(super) fn index_key(pid: &[u8]) -> u64 {
     let number = match pid.last_chunk::<12>() {
         Some(&[a, b, c, d, ..]) => u32::from_be_bytes([a, b, c, d]),
         None => 0,
@@ -42,9 +42,9 @@ pub(super) fn place_of(pid: &[u8]) -> u64 {
 impl Registry {
     pub(crate) fn command(&mut self, call: CallId, command: Command, ready: &mut Ready) {
         if let Err(refusal) = command.check() {
-            return question::answer(ready, call, Answer::Refused(refusal));
+            return question::reply(ready, call, Answer::Refused(refusal));
         }
-        let answer = match command {
+        let reply = match command {
             Command::Register {
                 scope,
                 name,
@@ -86,8 +86,8 @@ impl Registry {
                 Some(self.leave(&key, ready))
             }
         };
-        if let Some(answer) = answer {
-            question::answer(ready, call, answer);
+        if let Some(reply) = reply {
+            question::reply(ready, call, reply);
         }
     }
 
@@ -96,19 +96,19 @@ impl Registry {
         &mut self,
         call: CallId,
         registration: Registration,
-        may_ask: bool,
+        may_query: bool,
         ready: &mut Ready,
     ) -> Option<Answer> {
         let key = registration.key.clone();
         // Fast path: an unused name needs no further checks.
         if !self.names.contains(&key) && self.waiting.is_empty() {
-            if let Err(refusal) = self.make_room(&key) {
+            if let Err(refusal) = self.check_capacity(&key) {
                 return Some(Answer::Refused(refusal));
             }
             self.put_new(registration, None, ready);
             return Some(Answer::Done);
         }
-        if let Some(own) = self.items.get(&key).filter(|own| !own.is_void()) {
+        if let Some(own) = self.items.get(&key).filter(|own| !own.is_tombstone()) {
             if own.pid == registration.pid {
                 let mut item = Item {
                     on_conflict: registration.on_conflict,
@@ -124,10 +124,10 @@ impl Registry {
                 }
                 return Some(Answer::Done);
             }
-            if self.ended.contains(&own.pid) {
+            if self.exited.contains(&own.pid) {
                 self.drop_own(&key, Gone::Exited, ready);
-            } else if may_ask {
-                return self.ask(
+            } else if may_query {
+                return self.query_holder(
                     call,
                     registration,
                     &self.me.clone(),
@@ -151,24 +151,24 @@ impl Registry {
                 && !registration.claimed
             {
                 self.promote_now(&key, ready);
-                if self.items.get(&key).is_some_and(|own| !own.is_void()) {
-                    return self.register(call, registration, may_ask, ready);
+                if self.items.get(&key).is_some_and(|own| !own.is_tombstone()) {
+                    return self.register(call, registration, may_query, ready);
                 }
             }
         }
         if let Some((slot, pid)) = self.row(&key).filter(|_| !registration.claimed) {
             let replica = self.replicas.get(&slot)?;
             let (node, item) = (replica.node.clone(), replica.items.get(&key)?);
-            return if may_ask {
-                self.ask(call, registration, &node, item.stamp, pid, ready)
+            return if may_query {
+                self.query_holder(call, registration, &node, item.stamp, pid, ready)
             } else {
                 Some(Answer::Taken { pid, node })
             };
         }
-        let void = self.items.get(&key);
-        let verdict = void.as_ref().and_then(|own| own.verdict.clone());
-        if void.is_none()
-            && let Err(refusal) = self.make_room(&key)
+        let tombstone = self.items.get(&key);
+        let verdict = tombstone.as_ref().and_then(|own| own.verdict.clone());
+        if tombstone.is_none()
+            && let Err(refusal) = self.check_capacity(&key)
         {
             return Some(Answer::Refused(refusal));
         }
@@ -189,7 +189,7 @@ impl Registry {
             resolve: registration.resolve,
             on_conflict: registration.on_conflict,
             verdict: verdict.map(|mut verdict| {
-                verdict.void = false;
+                verdict.tombstone = false;
                 verdict
             }),
             ..Item::new(registration.pid, registration.meta, stamp)
@@ -198,16 +198,16 @@ impl Registry {
     }
 
     /// Guaranteed remaining capacity, in entries of any scope.
-    pub(crate) fn room(&self) -> usize {
-        let fullest = self.scopes.values().copied().max().unwrap_or(0);
-        let in_scope = self.limits.entries_per_scope.saturating_sub(fullest);
+    pub(crate) fn capacity(&self) -> usize {
+        let max_scope_len = self.scopes.values().copied().max().unwrap_or(0);
+        let in_scope = self.limits.entries_per_scope.saturating_sub(max_scope_len);
         in_scope
             .min(MAX_ENTRIES.saturating_sub(self.items.len()))
             .min(MAX_SCOPES - self.scopes.len())
     }
 
     /// Checks that there is room for one more entry.
-    fn make_room(&self, key: &Key) -> Result<(), Refusal> {
+    fn check_capacity(&self, key: &Key) -> Result<(), Refusal> {
         if self.items.len() >= MAX_ENTRIES {
             return Err(Refusal::Full { limit: MAX_ENTRIES });
         }
@@ -224,7 +224,7 @@ impl Registry {
     }
 
     fn unregister(&mut self, key: &Key, pid: Option<&Arc<[u8]>>, ready: &mut Ready) -> Answer {
-        match self.items.get(key).filter(|own| !own.is_void()) {
+        match self.items.get(key).filter(|own| !own.is_tombstone()) {
             Some(own) if pid.is_none_or(|pid| *pid == own.pid) => {
                 self.drop_own(key, Gone::Unregistered, ready);
                 Answer::Done
@@ -237,14 +237,14 @@ impl Registry {
                 if self.stop_waiting(key, pid) {
                     Answer::Done
                 } else {
-                    self.elsewhere(key)
+                    self.not_local_reply(key)
                 }
             }
         }
     }
 
     fn update(&mut self, key: Key, meta: Arc<[u8]>, ready: &mut Ready) -> Answer {
-        match self.items.get(&key).filter(|own| !own.is_void()) {
+        match self.items.get(&key).filter(|own| !own.is_tombstone()) {
             Some(own) => {
                 if own.meta != meta {
                     let item = Item { meta, ..own };
@@ -252,12 +252,12 @@ impl Registry {
                 }
                 Answer::Done
             }
-            None => self.elsewhere(&key),
+            None => self.not_local_reply(&key),
         }
     }
 
     /// Returns the reply for a name that no local process holds.
-    fn elsewhere(&self, key: &Key) -> Answer {
+    fn not_local_reply(&self, key: &Key) -> Answer {
         let row = self.row(key);
         let owner = row.and_then(|(slot, pid)| Some((pid, self.replicas.get(&slot)?)));
         match owner {
@@ -274,7 +274,7 @@ impl Registry {
             Some(own) if own.meta == meta => return Answer::Done,
             Some(own) => own.stamp,
             None => {
-                if let Err(refusal) = self.make_room(&key) {
+                if let Err(refusal) = self.check_capacity(&key) {
                     return Answer::Refused(refusal);
                 }
                 self.tick()
@@ -292,31 +292,31 @@ impl Registry {
         Answer::Done
     }
 
-    pub(crate) fn process_ended(&mut self, pid: &Arc<[u8]>, ready: &mut Ready) {
-        if self.asking > 0 {
-            self.give_up_for(pid, ready);
+    pub(crate) fn on_process_exit(&mut self, pid: &Arc<[u8]>, ready: &mut Ready) {
+        if self.waiting_commands > 0 {
+            self.fail_pending(pid, ready);
         }
         if self.next_of(pid).is_some() {
-            self.ended.insert(pid.clone());
-            self.bury(ready);
+            self.exited.insert(pid.clone());
+            self.purge_exited(ready);
         }
     }
 
     /// Drops a bounded number of entries of exited processes.
-    pub(crate) fn bury(&mut self, ready: &mut Ready) {
-        let mut left = self.limits.work_per_step;
-        while left > 0
-            && let Some(pid) = self.ended.first().cloned()
+    pub(crate) fn purge_exited(&mut self, ready: &mut Ready) {
+        let mut budget = self.limits.work_per_step;
+        while budget > 0
+            && let Some(pid) = self.exited.first().cloned()
         {
             match self.next_of(&pid) {
                 Some(key) => {
-                    left -= 1;
+                    budget -= 1;
                     if !self.stop_waiting(&key, Some(&pid)) {
                         self.drop_own(&key, Gone::Exited, ready);
                     }
                 }
                 None => {
-                    self.ended.remove(&pid);
+                    self.exited.remove(&pid);
                 }
             }
         }
@@ -324,11 +324,11 @@ impl Registry {
 
     /// Returns one entry of a process.
     fn next_of(&self, pid: &Arc<[u8]>) -> Option<Key> {
-        let place = place_of(pid);
+        let position = index_key(pid);
         let mut entries = self
             .processes
-            .range((place, Key::floor(0))..)
-            .take_while(|(other, _)| *other == place);
+            .range((position, Key::floor(0))..)
+            .take_while(|(other, _)| *other == position);
         // Index keys can collide.
         let (_, key) = entries.find(|(_, key)| {
             self.items.get(key).is_some_and(|own| own.pid == *pid)
@@ -347,9 +347,9 @@ impl Registry {
         let old = self.items.put(&key, &item).flatten();
         let known = old
             .as_ref()
-            .is_some_and(|old| old.pid == item.pid && !old.is_void());
-        if !known && !item.is_void() {
-            self.processes.insert((place_of(&item.pid), key.clone()));
+            .is_some_and(|old| old.pid == item.pid && !old.is_tombstone());
+        if !known && !item.is_tombstone() {
+            self.processes.insert((index_key(&item.pid), key.clone()));
         }
         if old.is_none() {
             match self.scopes.get_mut(key.scope_bytes()) {
@@ -359,25 +359,25 @@ impl Registry {
                 }
             }
         }
-        self.show_item(OWN, &key, &item, old.as_ref(), ready);
+        self.show_item(LOCAL, &key, &item, old.as_ref(), ready);
     }
 
     /// Drops a local item and its table row.
-    pub(crate) fn drop_own(&mut self, key: &Key, gone: Gone, ready: &mut Ready) {
-        let Some(item) = self.remove_own(key, gone) else {
+    pub(crate) fn drop_own(&mut self, key: &Key, reason: Gone, ready: &mut Ready) {
+        let Some(item) = self.remove_own(key, reason) else {
             return;
         };
-        self.hide_item(OWN, key, item, gone, ready);
+        self.hide_item(LOCAL, key, item, reason, ready);
         self.flush_if_full(ready);
     }
 
     /// Drops a local item. The caller must update its table row.
-    pub(crate) fn remove_own(&mut self, key: &Key, gone: Gone) -> Option<Item> {
+    pub(crate) fn remove_own(&mut self, key: &Key, reason: Gone) -> Option<Item> {
         let item = self.items.remove(key)?;
-        let operation = Operation::Drop(key.clone(), gone);
+        let operation = Operation::Drop(key.clone(), reason);
         self.unflushed_bytes += log::size(&operation);
         self.log.push(operation);
-        self.processes.remove(&(place_of(&item.pid), key.clone()));
+        self.processes.remove(&(index_key(&item.pid), key.clone()));
         self.forget_dispute(key);
         if let Some(count) = self.scopes.get_mut(key.scope_bytes()) {
             *count -= 1;

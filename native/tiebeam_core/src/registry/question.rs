@@ -28,15 +28,19 @@ pub(crate) struct LivenessQuery {
 #[derive(Debug)]
 pub(crate) enum CheckOrigin {
     /// A local registration's query.
-    Question(u64),
+    Query(u64),
     /// A peer's query about this name.
-    Peer { node: NodeName, ask: u64, key: Key },
+    Peer {
+        node: NodeName,
+        request_id: u64,
+        key: Key,
+    },
 }
 
 impl Registry {
     /// Queries the holder's node before replying that a name is taken. A process that just exited
     /// must not block its successor.
-    pub(super) fn ask(
+    pub(super) fn query_holder(
         &mut self,
         call: CallId,
         registration: Registration,
@@ -46,22 +50,22 @@ impl Registry {
         ready: &mut Ready,
     ) -> Option<Answer> {
         let key = registration.key.clone();
-        if self.asking >= MAX_QUESTIONS {
+        if self.waiting_commands >= MAX_QUESTIONS {
             return Some(Answer::Taken {
                 pid,
                 node: node.clone(),
             });
         }
-        self.asking += 1;
-        if let Some(id) = self.question_of.get(&key)
-            && let Some(question) = self.questions.get_mut(id)
+        self.waiting_commands += 1;
+        if let Some(id) = self.query_by_key.get(&key)
+            && let Some(query) = self.queries.get_mut(id)
         {
-            question.callers.push((call, registration));
+            query.callers.push((call, registration));
             return None;
         }
         let id = self.next_id();
-        self.question_of.insert(key.clone(), id);
-        self.questions.insert(
+        self.query_by_key.insert(key.clone(), id);
+        self.queries.insert(
             id,
             LivenessQuery {
                 node: node.clone(),
@@ -71,60 +75,56 @@ impl Registry {
             },
         );
         self.timers
-            .set(Timer::Question(id), self.now + self.limits.ask_timeout);
+            .set(Timer::Query(id), self.now + self.limits.ask_timeout);
         if *node == self.me {
             let check = self.next_id();
-            self.checks.insert(check, CheckOrigin::Question(id));
+            self.checks.insert(check, CheckOrigin::Query(id));
             ready.questions.push(Check { id: check, pid });
-        } else if let Some(of) = self.life_of(node) {
-            let question = Message::Question {
-                of,
-                ask: id,
+        } else if let Some(instance_id) = self.instance_of(node) {
+            let query = Message::Query {
+                instance_id,
+                request_id: id,
                 key,
                 stamp,
             };
-            ready.messages.push((node.clone(), encode(&question)));
+            ready.messages.push((node.clone(), encode(&query)));
         }
         None
     }
 
     /// Completes a query after its reply or timeout. Retries each waiting registration once, and
     /// replies to its caller.
-    pub(crate) fn answer_question(&mut self, id: u64, ready: &mut Ready) {
-        let Some(question) = self.questions.remove(&id) else {
+    pub(crate) fn complete_query(&mut self, id: u64, ready: &mut Ready) {
+        let Some(query) = self.queries.remove(&id) else {
             return;
         };
-        self.question_of.remove(&question.key);
-        self.timers.cancel(&Timer::Question(id));
-        self.asking -= question.callers.len();
-        for (call, registration) in question.callers {
+        self.query_by_key.remove(&query.key);
+        self.timers.cancel(&Timer::Query(id));
+        self.waiting_commands -= query.callers.len();
+        for (call, registration) in query.callers {
             if let Some(result) = self.register(call, registration, false, ready) {
-                answer(ready, call, result);
+                reply(ready, call, result);
             }
         }
     }
 
     /// Handles a peer's reply to a liveness query.
     pub(crate) fn replied(&mut self, from: &NodeName, id: u64, held: bool, ready: &mut Ready) {
-        let Some(question) = self
-            .questions
-            .get(&id)
-            .filter(|question| question.node == *from)
-        else {
+        let Some(query) = self.queries.get(&id).filter(|query| query.node == *from) else {
             return;
         };
         if !held {
-            let (key, stamp) = (question.key.clone(), question.stamp);
-            self.strike(from, &key, stamp, ready);
+            let (key, stamp) = (query.key.clone(), query.stamp);
+            self.drop_released(from, &key, stamp, ready);
         }
-        self.answer_question(id, ready);
+        self.complete_query(id, ready);
     }
 
     /// Handles a peer's liveness query about a local registration.
-    pub(crate) fn questioned(
+    pub(crate) fn handle_query(
         &mut self,
         from: &NodeName,
-        ask: u64,
+        request_id: u64,
         key: Key,
         stamp: u64,
         ready: &mut Ready,
@@ -132,9 +132,9 @@ impl Registry {
         let own = self
             .items
             .get(&key)
-            .filter(|own| own.stamp == stamp && !own.is_void());
+            .filter(|own| own.stamp == stamp && !own.is_tombstone());
         let held = match own {
-            Some(own) if self.ended.contains(&own.pid) => {
+            Some(own) if self.exited.contains(&own.pid) => {
                 self.drop_own(&key, Gone::Exited, ready);
                 false
             }
@@ -142,72 +142,80 @@ impl Registry {
                 let pid = own.pid.clone();
                 let id = self.next_id();
                 let node = from.clone();
-                self.checks.insert(id, CheckOrigin::Peer { node, ask, key });
+                self.checks.insert(
+                    id,
+                    CheckOrigin::Peer {
+                        node,
+                        request_id,
+                        key,
+                    },
+                );
                 ready.questions.push(Check { id, pid });
                 return;
             }
             Some(_) => true,
             None => false,
         };
-        self.reply(from, ask, held, ready);
+        self.reply(from, request_id, held, ready);
     }
 
-    fn reply(&mut self, to: &NodeName, ask: u64, held: bool, ready: &mut Ready) {
+    fn reply(&mut self, to: &NodeName, request_id: u64, held: bool, ready: &mut Ready) {
         // Flush the removal first, so that the peer no longer sees the name when the reply arrives.
         self.flush(ready);
         ready
             .messages
-            .push((to.clone(), encode(&Message::Reply { ask, held })));
+            .push((to.clone(), encode(&Message::Reply { request_id, held })));
     }
 
     pub(crate) fn process_checked(&mut self, id: u64, alive: bool, ready: &mut Ready) {
         match self.checks.remove(&id) {
             None => {}
-            Some(CheckOrigin::Question(question)) => {
-                let key = self
-                    .questions
-                    .get(&question)
-                    .map(|question| question.key.clone());
+            Some(CheckOrigin::Query(query)) => {
+                let key = self.queries.get(&query).map(|query| query.key.clone());
                 if let (false, Some(key)) = (alive, key) {
-                    self.end(&key, ready);
+                    self.purge_holder(&key, ready);
                 }
-                self.answer_question(question, ready);
+                self.complete_query(query, ready);
             }
-            Some(CheckOrigin::Peer { node, ask, key }) => {
+            Some(CheckOrigin::Peer {
+                node,
+                request_id,
+                key,
+            }) => {
                 if !alive {
-                    self.end(&key, ready);
+                    self.purge_holder(&key, ready);
                 }
-                self.reply(&node, ask, alive, ready);
+                self.reply(&node, request_id, alive, ready);
             }
         }
     }
 
     /// Drops all entries of the exited process that holds `key`.
-    fn end(&mut self, key: &Key, ready: &mut Ready) {
-        if let Some(own) = self.items.get(key).filter(|own| !own.is_void()) {
+    fn purge_holder(&mut self, key: &Key, ready: &mut Ready) {
+        if let Some(own) = self.items.get(key).filter(|own| !own.is_tombstone()) {
             let pid = own.pid.clone();
             self.drop_own(key, Gone::Exited, ready);
-            self.process_ended(&pid, ready);
+            self.on_process_exit(&pid, ready);
         }
     }
 
     /// Fails the pending registrations of an exited process.
-    pub(super) fn give_up_for(&mut self, pid: &Arc<[u8]>, ready: &mut Ready) {
-        for question in self.questions.values_mut() {
-            question.callers.retain(|(call, registration)| {
-                let ended = registration.pid == *pid;
-                if ended {
-                    self.asking -= 1;
-                    answer(ready, *call, Answer::Exited);
+    pub(super) fn fail_pending(&mut self, pid: &Arc<[u8]>, ready: &mut Ready) {
+        for query in self.queries.values_mut() {
+            query.callers.retain(|(call, registration)| {
+                let exited = registration.pid == *pid;
+                if exited {
+                    self.waiting_commands -= 1;
+                    reply(ready, *call, Answer::Exited);
                 }
-                !ended
+                !exited
             });
         }
     }
 }
 
 /// Replies to a local caller.
-pub(super) fn answer(ready: &mut Ready, call: CallId, answer: Answer) {
-    let answer = crate::command::Answer::Registry(answer);
-    ready.answers.push((call, answer));
+pub(super) fn reply(ready: &mut Ready, call: CallId, reply: Answer) {
+    let reply = crate::command::Answer::Registry(reply);
+    ready.answers.push((call, reply));
 }

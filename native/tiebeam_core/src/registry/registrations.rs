@@ -14,7 +14,7 @@ use super::replica::Slot;
 pub(crate) struct Registrations {
     /// The slots of the names that only one replica has. The table shows that replica's item,
     /// unless the replica is hidden.
-    sole: PackedMap,
+    single: PackedMap,
     contested: BTreeMap<Key, ContestedName>,
 }
 
@@ -22,8 +22,7 @@ pub(crate) struct Registrations {
 #[derive(Debug)]
 pub(crate) struct ContestedName {
     pub(super) slots: Vec<Slot>,
-    /// The visible row.
-    pub(super) shown: Option<Row>,
+    pub(super) visible: Option<Row>,
 }
 
 /// The visible row of a name.
@@ -46,12 +45,12 @@ impl Row {
 
 impl Registrations {
     pub(super) fn contains(&self, key: &Key) -> bool {
-        self.sole(key).is_some() || self.contested.contains_key(key)
+        self.single(key).is_some() || self.contested.contains_key(key)
     }
 
     /// The replica of an uncontested name.
-    pub(super) fn sole(&self, key: &Key) -> Option<Slot> {
-        self.sole.get(key).map(slot_of)
+    pub(super) fn single(&self, key: &Key) -> Option<Slot> {
+        self.single.get(key).map(slot_of)
     }
 
     pub(super) fn contested(&self, key: &Key) -> Option<&ContestedName> {
@@ -66,24 +65,25 @@ impl Registrations {
     pub(super) fn slots(&self, key: &Key) -> Vec<Slot> {
         match self.contested(key) {
             Some(name) => name.slots.clone(),
-            None => self.sole(key).into_iter().collect(),
+            None => self.single(key).into_iter().collect(),
         }
     }
 
     /// Adds a name unless it is present. Returns whether `slot` is now its only replica.
-    pub(super) fn insert_sole(&mut self, key: &Key, slot: Slot) -> bool {
+    pub(super) fn insert_single(&mut self, key: &Key, slot: Slot) -> bool {
         !self.contested.contains_key(key)
-            && (self.sole.insert_new(key, &slot.0.to_le_bytes()) || self.sole(key) == Some(slot))
+            && (self.single.insert_new(key, &slot.0.to_le_bytes())
+                || self.single(key) == Some(slot))
     }
 
     pub(super) fn set_contested(&mut self, key: &Key, name: ContestedName) {
-        self.sole.remove(key);
+        self.single.remove(key);
         self.contested.insert(key.clone(), name);
     }
 
     pub(super) fn remove(&mut self, key: &Key) {
         if self.contested.remove(key).is_none() {
-            self.sole.remove(key);
+            self.single.remove(key);
         }
     }
 
@@ -96,12 +96,12 @@ impl Registrations {
 
     /// All names, each with the replica of its row, if it has one.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Key, Option<Slot>)> {
-        let sole = self.sole.iter_from(0);
-        let sole = sole.map(|record| (record.key(), Some(slot_of(record))));
-        sole.chain(
+        let single = self.single.iter_from(0);
+        let single = single.map(|record| (record.key(), Some(slot_of(record))));
+        single.chain(
             self.contested
                 .iter()
-                .map(|(key, name)| (key.clone(), name.shown.as_ref().map(|row| row.slot))),
+                .map(|(key, name)| (key.clone(), name.visible.as_ref().map(|row| row.slot))),
         )
     }
 }

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::entry::Life;
+use super::entry::InstanceId;
 use super::items::{BUCKET_SPAN, BUCKETS, Items};
 use super::key::Key;
 use crate::identity::NodeName;
@@ -25,12 +25,12 @@ pub(crate) const MAX_TODO: usize = 65_536;
 pub(crate) struct Slot(pub(crate) u32);
 
 /// The slot of this node's own items.
-pub(crate) const OWN: Slot = Slot(0);
+pub(crate) const LOCAL: Slot = Slot(0);
 
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) node: NodeName,
-    pub(crate) life: Life,
+    pub(crate) instance_id: InstanceId,
     pub(crate) items: Items,
     /// Last operation applied to `items`. Only valid if the replica is `complete`.
     pub(crate) seq: u64,
@@ -39,22 +39,22 @@ pub(crate) struct Replica {
     /// Whether no comparison is left unfinished.
     pub(crate) complete: bool,
     pub(crate) comparison: Option<Comparison>,
-    pub(crate) shown: Shown,
+    pub(crate) visibility: Visibility,
     /// The number of operations that this node has applied but not acknowledged.
     pub(crate) unacknowledged: usize,
 }
 
 /// Visibility of a replica's items in the table. Names reference only visible replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub(crate) enum Visibility {
     Yes,
-    /// The owner is back and the replica has caught up. Items up to `upto` are visible so far.
-    Rising {
-        upto: Option<Key>,
+    /// The owner is back and the replica has caught up. Items up to `up_to` are visible so far.
+    Revealing {
+        up_to: Option<Key>,
     },
-    /// The owner is down and all items are hidden. Names after `upto` still reference the replica.
-    Sinking {
-        upto: Option<Key>,
+    /// The owner is down and all items are hidden. Names after `up_to` still reference the replica.
+    Hiding {
+        up_to: Option<Key>,
     },
     No,
 }
@@ -66,39 +66,42 @@ pub(crate) struct Comparison {
     pub(crate) head: u64,
     /// Whether the first reply has arrived. The replica then adopts the owner's sequence number,
     /// and all ranges are compared as of that point or later.
-    pub(crate) based: bool,
+    pub(crate) has_baseline: bool,
     /// Whether the replica started empty, in which case each requested range fills a message.
     pub(crate) fresh: bool,
-    pub(crate) asked: BTreeMap<u64, Vec<(u64, u64)>>,
+    pub(crate) in_flight: BTreeMap<u64, Vec<(u64, u64)>>,
     pub(crate) todo: Vec<(u64, u64)>,
 }
 
 impl Replica {
-    pub(crate) fn new(node: NodeName, life: Life) -> Self {
+    pub(crate) fn new(node: NodeName, instance_id: InstanceId) -> Self {
         Self {
             node,
-            life,
+            instance_id,
             items: Items::default(),
             seq: 0,
             head: 0,
             complete: true,
             comparison: None,
-            shown: Shown::Yes,
+            visibility: Visibility::Yes,
             unacknowledged: 0,
         }
     }
 
     /// Whether its items are eligible for the table.
-    pub(crate) fn counts(&self) -> bool {
-        matches!(self.shown, Shown::Yes | Shown::Rising { .. })
+    pub(crate) fn is_eligible(&self) -> bool {
+        matches!(
+            self.visibility,
+            Visibility::Yes | Visibility::Revealing { .. }
+        )
     }
 
     /// Whether the item with this key is in the table, or is about to be.
-    pub(crate) fn shows(&self, key: &Key) -> bool {
-        match &self.shown {
-            Shown::Yes => true,
-            Shown::Rising { upto } => upto.as_ref().is_some_and(|upto| key <= upto),
-            Shown::Sinking { .. } | Shown::No => false,
+    pub(crate) fn is_visible(&self, key: &Key) -> bool {
+        match &self.visibility {
+            Visibility::Yes => true,
+            Visibility::Revealing { up_to } => up_to.as_ref().is_some_and(|up_to| key <= up_to),
+            Visibility::Hiding { .. } | Visibility::No => false,
         }
     }
 
@@ -118,20 +121,20 @@ impl Comparison {
             .map(|part| (part * span, part * span + (span - 1)));
         Self {
             head,
-            based: false,
+            has_baseline: false,
             fresh,
-            asked: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             todo: todo.collect(),
         }
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.asked.is_empty() && self.todo.is_empty()
+        self.in_flight.is_empty() && self.todo.is_empty()
     }
 
     /// Requeues the ranges that got no reply.
-    pub(crate) fn ask_again(&mut self) {
-        for ranges in core::mem::take(&mut self.asked).into_values() {
+    pub(crate) fn requeue(&mut self) {
+        for ranges in core::mem::take(&mut self.in_flight).into_values() {
             self.todo.extend(ranges.into_iter().rev());
         }
     }

@@ -37,13 +37,13 @@ use host::Host;
 struct Counts {
     steps: u64,
     done: u64,
-    taken: u64,
+    name_taken: u64,
     lost: u64,
     promoted: u64,
-    asked_to_resolve: u64,
-    neither: u64,
-    questions: u64,
-    freed_by_question: u64,
+    resolver_calls: u64,
+    kept_neither: u64,
+    queries: u64,
+    freed_by_query: u64,
     comparisons: u64,
     wants: u64,
     purged: u64,
@@ -60,8 +60,8 @@ struct World {
     random: Random,
     now: Instant,
     hosts: Vec<Host>,
-    queue: BTreeMap<(Instant, u64), Happening>,
-    order: u64,
+    queue: BTreeMap<(Instant, u64), SimEvent>,
+    sequence: u64,
     /// The link of each connected pair, with the smaller number first.
     links: BTreeMap<(usize, usize), u64>,
     last_link: u64,
@@ -70,7 +70,7 @@ struct World {
     cuts: Vec<(usize, usize)>,
     /// Message loss rate, in thousandths.
     loss: u64,
-    calm: bool,
+    faults_stopped: bool,
     counts: Counts,
     sent: u64,
     verbose: bool,
@@ -82,7 +82,7 @@ struct World {
 }
 
 #[derive(Debug)]
-enum Happening {
+enum SimEvent {
     Deliver {
         link: u64,
         from: usize,
@@ -94,35 +94,35 @@ enum Happening {
     /// A node notices a new connection, if it is still there.
     Up {
         at: usize,
-        of: usize,
+        peer: usize,
         link: u64,
     },
     /// A node notices the loss of a connection, if it has no newer one.
     Down {
         at: usize,
-        of: usize,
+        peer: usize,
         link: u64,
     },
     /// Runs a driver turn, unless the registry has restarted.
     Wake {
         at: usize,
-        life: u64,
+        instance_id: u64,
     },
     Exited {
         at: usize,
-        life: u64,
+        instance_id: u64,
         pid: Arc<[u8]>,
     },
     Resolved {
         at: usize,
-        life: u64,
+        instance_id: u64,
         id: u64,
         keep: Keep,
     },
     /// The driver reports a name that a caller claimed directly in the table.
     Claimed {
         at: usize,
-        life: u64,
+        instance_id: u64,
         key: Key,
     },
     Client,
@@ -151,12 +151,12 @@ impl World {
                 .map(|number| Host::new(number, limits.clone()))
                 .collect(),
             queue: BTreeMap::new(),
-            order: 0,
+            sequence: 0,
             links: BTreeMap::new(),
             last_link: 0,
             arrivals: BTreeMap::new(),
             cuts: Vec::new(),
-            calm: false,
+            faults_stopped: false,
             counts: Counts::default(),
             sent: 0,
             verbose,
@@ -166,26 +166,26 @@ impl World {
         for a in 0..count {
             world.start(a);
         }
-        world.later(50, Happening::Client);
-        world.later(500, Happening::Fault);
+        world.schedule(50, SimEvent::Client);
+        world.schedule(500, SimEvent::Fault);
         world
     }
 
-    fn say(&self, what: impl FnOnce() -> String) {
+    fn log(&self, message: impl FnOnce() -> String) {
         if self.verbose {
-            println!("{} {}", self.now, what());
+            println!("{} {}", self.now, message());
         }
     }
 
     /// Schedules an event within `millis` milliseconds.
-    fn later(&mut self, millis: u64, happening: Happening) {
+    fn schedule(&mut self, millis: u64, event: SimEvent) {
         let at = self.now + Duration::from_micros(self.random.below(millis * 1000) + 1);
-        self.at(at, happening);
+        self.at(at, event);
     }
 
-    fn at(&mut self, at: Instant, happening: Happening) {
-        self.order += 1;
-        self.queue.insert((at, self.order), happening);
+    fn at(&mut self, at: Instant, event: SimEvent) {
+        self.sequence += 1;
+        self.queue.insert((at, self.sequence), event);
     }
 
     fn start(&mut self, node: usize) {
@@ -204,15 +204,43 @@ impl World {
         self.last_link += 1;
         let link = self.last_link;
         self.links.insert(pair, link);
-        self.later(300, Happening::Up { at: a, of: b, link });
-        self.later(300, Happening::Up { at: b, of: a, link });
+        self.schedule(
+            300,
+            SimEvent::Up {
+                at: a,
+                peer: b,
+                link,
+            },
+        );
+        self.schedule(
+            300,
+            SimEvent::Up {
+                at: b,
+                peer: a,
+                link,
+            },
+        );
     }
 
     fn disconnect(&mut self, a: usize, b: usize) {
         let pair = (a.min(b), a.max(b));
         if let Some(link) = self.links.remove(&pair) {
-            self.later(2000, Happening::Down { at: a, of: b, link });
-            self.later(2000, Happening::Down { at: b, of: a, link });
+            self.schedule(
+                2000,
+                SimEvent::Down {
+                    at: a,
+                    peer: b,
+                    link,
+                },
+            );
+            self.schedule(
+                2000,
+                SimEvent::Down {
+                    at: b,
+                    peer: a,
+                    link,
+                },
+            );
         }
     }
 
@@ -226,8 +254,8 @@ impl World {
 
     fn run(&mut self) {
         self.until(Instant::from_millis(20_000));
-        self.say(|| "calm".into());
-        self.calm = true;
+        self.log(|| "calm".into());
+        self.faults_stopped = true;
         self.loss = 0;
         self.cuts.clear();
         for node in 0..self.hosts.len() {
@@ -249,18 +277,18 @@ impl World {
             if entry.key().0 > end {
                 break;
             }
-            let ((at, _), happening) = entry.remove_entry();
+            let ((at, _), event) = entry.remove_entry();
             self.now = at;
-            self.happen(happening);
+            self.handle_event(event);
         }
         self.now = end;
     }
 
-    fn happen(&mut self, happening: Happening) {
+    fn handle_event(&mut self, event: SimEvent) {
         let mut out = Ready::default();
         let now = self.now;
-        let node = match happening {
-            Happening::Deliver {
+        let node = match event {
+            SimEvent::Deliver {
                 link,
                 from,
                 to,
@@ -281,36 +309,37 @@ impl World {
                 registry.received(now, &name, &bytes, &mut out);
                 to
             }
-            Happening::Up { at, of, link } => {
-                if self.links.get(&(at.min(of), at.max(of))) != Some(&link) {
+            SimEvent::Up { at, peer, link } => {
+                if self.links.get(&(at.min(peer), at.max(peer))) != Some(&link) {
                     return;
                 }
-                let (name, creation) = (self.hosts[of].name.clone(), self.hosts[of].creation);
-                self.hosts[at].view.insert(of, (creation, link));
+                let (name, creation) = (self.hosts[peer].name.clone(), self.hosts[peer].creation);
+                self.hosts[at].view.insert(peer, (creation, link));
                 let Some(registry) = &mut self.hosts[at].registry else {
                     return;
                 };
                 registry.up(now, &name, creation, &mut out);
                 at
             }
-            Happening::Down { at, of, link } => {
+            SimEvent::Down { at, peer, link } => {
                 if self.hosts[at]
                     .view
-                    .get(&of)
+                    .get(&peer)
                     .is_none_or(|view| view.1 != link)
                 {
                     return;
                 }
-                self.hosts[at].view.remove(&of);
-                let name = self.hosts[of].name.clone();
+                self.hosts[at].view.remove(&peer);
+                let name = self.hosts[peer].name.clone();
                 let Some(registry) = &mut self.hosts[at].registry else {
                     return;
                 };
                 registry.down(now, &name, Departure::Down, &mut out);
                 at
             }
-            Happening::Wake { at, life } => {
-                if self.hosts[at].life != life || self.hosts[at].wakes_at != Some(now) {
+            SimEvent::Wake { at, instance_id } => {
+                if self.hosts[at].instance_id != instance_id || self.hosts[at].wakes_at != Some(now)
+                {
                     return;
                 }
                 self.hosts[at].wakes_at = None;
@@ -320,8 +349,12 @@ impl World {
                 registry.wake(now, &mut out);
                 at
             }
-            Happening::Exited { at, life, pid } => {
-                if self.hosts[at].life != life {
+            SimEvent::Exited {
+                at,
+                instance_id,
+                pid,
+            } => {
+                if self.hosts[at].instance_id != instance_id {
                     return;
                 }
                 let Some(registry) = &mut self.hosts[at].registry else {
@@ -330,8 +363,13 @@ impl World {
                 registry.exited(now, &pid, &mut out);
                 at
             }
-            Happening::Resolved { at, life, id, keep } => {
-                if self.hosts[at].life != life {
+            SimEvent::Resolved {
+                at,
+                instance_id,
+                id,
+                keep,
+            } => {
+                if self.hosts[at].instance_id != instance_id {
                     return;
                 }
                 let Some(registry) = &mut self.hosts[at].registry else {
@@ -340,18 +378,22 @@ impl World {
                 registry.resolved(now, id, keep, &mut out);
                 at
             }
-            Happening::Claimed { at, life, key } => {
-                if self.hosts[at].life != life {
+            SimEvent::Claimed {
+                at,
+                instance_id,
+                key,
+            } => {
+                if self.hosts[at].instance_id != instance_id {
                     return;
                 }
-                self.tell_claim(at, &key);
+                self.notify_claim(at, &key);
                 at
             }
-            Happening::Client => {
-                if self.calm {
+            SimEvent::Client => {
+                if self.faults_stopped {
                     return;
                 }
-                self.later(40, Happening::Client);
+                self.schedule(40, SimEvent::Client);
                 let node = self.random.below(self.hosts.len() as u64) as usize;
                 if !self.hosts[node].runs() {
                     return;
@@ -359,15 +401,15 @@ impl World {
                 self.client(node, &mut out);
                 node
             }
-            Happening::Fault => {
-                if !self.calm {
-                    self.later(800, Happening::Fault);
+            SimEvent::Fault => {
+                if !self.faults_stopped {
+                    self.schedule(800, SimEvent::Fault);
                     self.fault();
                 }
                 return;
             }
         };
-        self.carry_out(node, out);
+        self.execute(node, out);
         self.end_turn(node);
     }
 
@@ -375,15 +417,21 @@ impl World {
     fn end_turn(&mut self, node: usize) {
         let host = &mut self.hosts[node];
         if let Some(deadline) = host.registry.as_ref().and_then(Registry::deadline) {
-            let life = host.life;
-            let soon = self.now + Duration::from_micros(self.random.below(500));
-            let at = deadline.max(soon);
+            let instance_id = host.instance_id;
+            let wake_at = self.now + Duration::from_micros(self.random.below(500));
+            let at = deadline.max(wake_at);
             if host
                 .wakes_at
                 .is_none_or(|wakes_at| at < wakes_at || wakes_at <= self.now)
             {
                 host.wakes_at = Some(at);
-                self.at(at, Happening::Wake { at: node, life });
+                self.at(
+                    at,
+                    SimEvent::Wake {
+                        at: node,
+                        instance_id,
+                    },
+                );
             }
         }
     }
@@ -394,34 +442,34 @@ impl World {
         let b = (a + 1 + self.random.below(count - 1) as usize) % count as usize;
         match self.random.below(14) {
             0..=4 => {
-                self.say(|| format!("cut {a} {b}"));
+                self.log(|| format!("cut {a} {b}"));
                 self.cuts.push((a.min(b), a.max(b)));
                 self.disconnect(a, b);
             }
             5..=8 => {
-                self.say(|| format!("heal {a} {b}"));
+                self.log(|| format!("heal {a} {b}"));
                 self.cuts.retain(|&pair| pair != (a.min(b), a.max(b)));
                 self.connect(a, b);
             }
             9 => {
                 // This partition may be too short for any node to notice.
-                self.say(|| format!("blink {a} {b}"));
+                self.log(|| format!("blink {a} {b}"));
                 self.disconnect(a, b);
                 self.connect(a, b);
             }
             10 => {
-                self.say(|| format!("crash {a}"));
+                self.log(|| format!("crash {a}"));
                 self.crash(a);
             }
             11..=12 => {
                 if !self.hosts[a].runs() {
-                    self.say(|| format!("restart {a}"));
+                    self.log(|| format!("restart {a}"));
                     self.start(a);
                 }
             }
             _ => {
                 if self.hosts[a].runs() {
-                    self.say(|| format!("renew {a}"));
+                    self.log(|| format!("renew {a}"));
                     self.renew(a);
                 }
             }
@@ -436,16 +484,16 @@ impl World {
         let view: Vec<_> = self.hosts[node]
             .view
             .iter()
-            .map(|(&of, &(creation, _))| (of, creation))
+            .map(|(&peer, &(creation, _))| (peer, creation))
             .collect();
         let mut out = Ready::default();
-        for (of, creation) in view {
-            let name = self.hosts[of].name.clone();
+        for (peer, creation) in view {
+            let name = self.hosts[peer].name.clone();
             if let Some(registry) = &mut self.hosts[node].registry {
                 registry.up(now, &name, creation, &mut out);
             }
         }
-        self.carry_out(node, out);
+        self.execute(node, out);
         for (key, pid, on_conflict) in names {
             self.register(
                 node,
@@ -462,7 +510,7 @@ impl World {
                 pid,
                 meta: b"again"[..].into(),
             };
-            self.ask(node, command);
+            self.submit(node, command);
         }
         self.end_turn(node);
     }
@@ -485,7 +533,7 @@ impl World {
             resolve,
             claimed: false,
         };
-        self.ask(node, command);
+        self.submit(node, command);
     }
 
     /// Lets a caller claim a free name in the table. The registry is notified after a delay.
@@ -500,11 +548,18 @@ impl World {
             resolve: false,
             claimed: true,
         });
-        let (at, life) = (node, self.hosts[node].life);
-        self.later(20, Happening::Claimed { at, life, key });
+        let (at, instance_id) = (node, self.hosts[node].instance_id);
+        self.schedule(
+            20,
+            SimEvent::Claimed {
+                at,
+                instance_id,
+                key,
+            },
+        );
     }
 
-    fn tell_claim(&mut self, node: usize, key: &Key) {
+    fn notify_claim(&mut self, node: usize, key: &Key) {
         let Some(command) = self.hosts[node].claims.remove(key) else {
             return;
         };
@@ -513,17 +568,17 @@ impl World {
         };
         let pid = pid.clone();
         self.counts.crossed_claims += u64::from(self.hosts[node].table.contains_key(key));
-        self.ask(node, command);
+        self.submit(node, command);
         // The driver only starts monitoring now, so the process may already have exited.
         if !self.hosts[node].is_alive(&pid) {
-            self.end(node, pid);
+            self.exit_process(node, pid);
         }
     }
 
-    fn ask(&mut self, node: usize, command: Command) {
+    fn submit(&mut self, node: usize, command: Command) {
         let mut out = Ready::default();
-        self.hosts[node].ask(self.now, command, &mut out);
-        self.carry_out(node, out);
+        self.hosts[node].submit(self.now, command, &mut out);
+        self.execute(node, out);
     }
 
     /// Runs one random user command.
@@ -540,20 +595,23 @@ impl World {
         let pid = if self.random.below(3) == 0 { old } else { None };
         let key = Key::name_in(scope, &name);
         // The driver reports a claim before any other command for that name.
-        self.tell_claim(node, &key);
+        self.notify_claim(node, &key);
         match choice {
             0..=6 => {
                 let pid = pid.unwrap_or_else(|| self.hosts[node].spawn());
                 let host = &self.hosts[node];
-                let waits = host.standby.get(&key) == Some(&pid);
-                if scope == "plain" && host.shows_free(&key) && !waits && self.random.below(2) == 0
+                let is_standby = host.standby.get(&key) == Some(&pid);
+                if scope == "plain"
+                    && host.shows_free(&key)
+                    && !is_standby
+                    && self.random.below(2) == 0
                 {
-                    self.say(|| format!("{node}: claim {key:?} {}", pid.escape_ascii()));
+                    self.log(|| format!("{node}: claim {key:?} {}", pid.escape_ascii()));
                     return self.claim(node, name, pid);
                 }
                 let on_conflict = [OnConflict::Exit, OnConflict::Notify, OnConflict::Standby]
                     [self.random.below(3) as usize];
-                self.say(|| {
+                self.log(|| {
                     format!(
                         "{node}: register {scope}/{} {}",
                         name.escape_ascii(),
@@ -569,12 +627,12 @@ impl World {
                     name,
                     pid: None,
                 };
-                self.hosts[node].ask(now, command, out);
+                self.hosts[node].submit(now, command, out);
             }
             8 => {
                 let meta = format!("u{}", self.random.below(100)).as_bytes().into();
                 let scope = scope.into();
-                self.hosts[node].ask(now, Command::Update { scope, name, meta }, out);
+                self.hosts[node].submit(now, Command::Update { scope, name, meta }, out);
             }
             9..=11 => {
                 let pid = pid.unwrap_or_else(|| self.hosts[node].spawn());
@@ -585,7 +643,7 @@ impl World {
                     pid,
                     meta,
                 };
-                self.hosts[node].ask(now, command, out);
+                self.hosts[node].submit(now, command, out);
             }
             12 => {
                 let member = self.hosts[node].some_member(&mut self.random);
@@ -595,36 +653,36 @@ impl World {
                         group: key.name().into(),
                         pid,
                     };
-                    self.hosts[node].ask(now, command, out);
+                    self.hosts[node].submit(now, command, out);
                 }
             }
             _ => {
                 if let Some(pid) = self.hosts[node].some_process(&mut self.random) {
-                    self.end(node, pid);
+                    self.exit_process(node, pid);
                 }
             }
         }
     }
 
     /// Exits a process. The registry is notified after a delay.
-    fn end(&mut self, node: usize, pid: Arc<[u8]>) {
-        self.say(|| format!("{node}: {} ends", pid.escape_ascii()));
-        self.hosts[node].end(&pid);
-        let life = self.hosts[node].life;
-        self.later(
+    fn exit_process(&mut self, node: usize, pid: Arc<[u8]>) {
+        self.log(|| format!("{node}: {} ends", pid.escape_ascii()));
+        self.hosts[node].exit_process(&pid);
+        let instance_id = self.hosts[node].instance_id;
+        self.schedule(
             30,
-            Happening::Exited {
+            SimEvent::Exited {
                 at: node,
-                life,
+                instance_id,
                 pid,
             },
         );
     }
 
-    fn carry_out(&mut self, node: usize, mut ready: Ready) {
+    fn execute(&mut self, node: usize, mut ready: Ready) {
         self.counts.steps += 1;
-        while let Some(question) = ready.questions.pop() {
-            if let Question::Check { id, pid } = question
+        while let Some(query) = ready.questions.pop() {
+            if let Question::Check { id, pid } = query
                 && let alive = self.hosts[node].is_alive(&pid)
                 && let Some(registry) = &mut self.hosts[node].registry
             {
@@ -632,8 +690,8 @@ impl World {
             }
         }
         if self.verbose {
-            let (names, tasks, answers) = (&ready.names, &ready.tasks, &ready.answers);
-            println!("{} {node}: {names:?} {tasks:?} {answers:?}", self.now);
+            let (names, tasks, replies) = (&ready.names, &ready.tasks, &ready.answers);
+            println!("{} {node}: {names:?} {tasks:?} {replies:?}", self.now);
         }
         for change in ready.names {
             self.changed = self.now;
@@ -646,20 +704,19 @@ impl World {
             self.send(node, &to, bytes);
         }
         for task in ready.tasks {
-            self.carry_out_task(node, task);
+            self.execute_task(node, task);
         }
         assert_eq!(ready.notices, [], "{node} ignores a message");
-        for (call, answer) in ready.answers {
-            match answer {
+        for (call, reply) in ready.answers {
+            match reply {
                 crate::Answer::Registry(Answer::Done) => {
                     self.counts.done += 1;
-                    self.counts.freed_by_question +=
-                        u64::from(self.hosts[node].answered_late(call));
+                    self.counts.freed_by_query += u64::from(self.hosts[node].replied_late(call));
                     self.hosts[node].done(call);
                 }
-                answer => {
-                    let taken = matches!(answer, crate::Answer::Registry(Answer::Taken { .. }));
-                    self.counts.taken += u64::from(taken);
+                reply => {
+                    let is_taken = matches!(reply, crate::Answer::Registry(Answer::Taken { .. }));
+                    self.counts.name_taken += u64::from(is_taken);
                     self.hosts[node].refused(call);
                 }
             }
@@ -669,16 +726,16 @@ impl World {
         }
     }
 
-    fn carry_out_task(&mut self, node: usize, task: Task) {
+    fn execute_task(&mut self, node: usize, task: Task) {
         match task {
             Task::Lost(loss) => {
                 self.counts.lost += 1;
-                self.counts.neither += u64::from(loss.kept.is_none());
+                self.counts.kept_neither += u64::from(loss.kept.is_none());
                 let exit = loss.on_conflict == OnConflict::Exit;
                 let pid = loss.pid.clone();
                 self.hosts[node].lost(loss);
                 if exit {
-                    self.end(node, pid);
+                    self.exit_process(node, pid);
                 }
             }
             Task::Promoted { key, pid } => {
@@ -687,16 +744,24 @@ impl World {
             }
             Task::Resolve { id, older, younger } => {
                 assert!((older.pid.len(), younger.pid.len()) > (0, 0));
-                self.counts.asked_to_resolve += 1;
+                self.counts.resolver_calls += 1;
                 let keep = match self.random.below(4) {
                     0 => Keep::Older,
                     1 => Keep::Younger,
                     2 => Keep::Neither,
                     _ => return,
                 };
-                let life = self.hosts[node].life;
+                let instance_id = self.hosts[node].instance_id;
                 let at = node;
-                self.later(7000, Happening::Resolved { at, life, id, keep });
+                self.schedule(
+                    7000,
+                    SimEvent::Resolved {
+                        at,
+                        instance_id,
+                        id,
+                        keep,
+                    },
+                );
             }
             other => panic!("{other:?} is no task of a registry"),
         }
@@ -704,9 +769,11 @@ impl World {
 
     fn send(&mut self, from: usize, to: &NodeName, bytes: Vec<u8>) {
         match message::decode(&bytes).expect("what is sent is a message") {
-            message::Message::Behind { .. } => self.counts.comparisons += 1,
-            message::Message::Have { want: true, .. } => self.counts.wants += 1,
-            message::Message::Question { .. } => self.counts.questions += 1,
+            message::Message::Truncated { .. } => self.counts.comparisons += 1,
+            message::Message::Ack {
+                wants_more: true, ..
+            } => self.counts.wants += 1,
+            message::Message::Query { .. } => self.counts.queries += 1,
             _ => {}
         }
         self.sent += bytes.len() as u64;
@@ -725,7 +792,7 @@ impl World {
         let arrival = self.arrivals.entry((link, to)).or_insert(Instant::ZERO);
         *arrival = (self.now + delay).max(*arrival);
         let (at, late) = (*arrival, self.random.below(2) == 0);
-        let deliver = Happening::Deliver {
+        let deliver = SimEvent::Deliver {
             link,
             from,
             to,
@@ -761,16 +828,16 @@ impl World {
 
 impl Counts {
     fn add(&mut self, other: &Self) {
-        for (sum, more) in [
+        for (sum, count) in [
             (&mut self.steps, other.steps),
             (&mut self.done, other.done),
-            (&mut self.taken, other.taken),
+            (&mut self.name_taken, other.name_taken),
             (&mut self.lost, other.lost),
             (&mut self.promoted, other.promoted),
-            (&mut self.asked_to_resolve, other.asked_to_resolve),
-            (&mut self.neither, other.neither),
-            (&mut self.questions, other.questions),
-            (&mut self.freed_by_question, other.freed_by_question),
+            (&mut self.resolver_calls, other.resolver_calls),
+            (&mut self.kept_neither, other.kept_neither),
+            (&mut self.queries, other.queries),
+            (&mut self.freed_by_query, other.freed_by_query),
             (&mut self.comparisons, other.comparisons),
             (&mut self.wants, other.wants),
             (&mut self.purged, other.purged),
@@ -782,7 +849,7 @@ impl Counts {
             (&mut self.claimed, other.claimed),
             (&mut self.crossed_claims, other.crossed_claims),
         ] {
-            *sum += more;
+            *sum += count;
         }
     }
 }
@@ -828,15 +895,15 @@ fn many_seeds_keep_every_property() {
     });
     println!("{counts:#?}");
     // Make sure that the runs exercised each kind of event.
-    for (what, count, least) in [
+    for (description, count, min) in [
         ("registrations and joins", counts.done, 50_000),
-        ("names that were taken", counts.taken, 10_000),
+        ("names that were taken", counts.name_taken, 10_000),
         ("losers", counts.lost, 2000),
         ("promotions", counts.promoted, 200),
-        ("conflicts to resolve", counts.asked_to_resolve, 500),
-        ("verdicts for neither", counts.neither, 50),
-        ("questions", counts.questions, 5000),
-        ("names freed by a question", counts.freed_by_question, 100),
+        ("conflicts to resolve", counts.resolver_calls, 500),
+        ("verdicts for neither", counts.kept_neither, 50),
+        ("questions", counts.queries, 5000),
+        ("names freed by a question", counts.freed_by_query, 100),
         ("comparisons", counts.comparisons, 2000),
         ("gaps", counts.wants, 5000),
         ("purges", counts.purged, 1000),
@@ -852,7 +919,7 @@ fn many_seeds_keep_every_property() {
         ("names in the end", counts.names, 3000),
         ("members in the end", counts.members, 3000),
     ] {
-        assert!(count >= least, "only {count} {what} in {SEEDS} runs");
+        assert!(count >= min, "only {count} {description} in {SEEDS} runs");
     }
 }
 

@@ -4,8 +4,8 @@ use alloc::sync::Arc;
 
 use super::entry::{Item, OnConflict};
 use super::key::Key;
-use super::own::place_of;
-use super::{PATIENCE, PROMOTE_AFTER, Registry, Timer};
+use super::own::index_key;
+use super::{MAX_BACKOFF, PROMOTE_AFTER, Registry, Timer};
 use crate::ready::{Ready, Task};
 use crate::time::Duration;
 
@@ -27,15 +27,15 @@ impl Registry {
         let Some(waiting) = self.waiting.get(key) else {
             return;
         };
-        let pause = match waiting.attempts {
+        let delay = match waiting.attempts {
             0 => Duration::ZERO,
             attempts => {
-                let longest = PROMOTE_AFTER.doubled(u32::from(attempts), PATIENCE);
-                Duration::from_micros(self.random.below(longest.as_micros()))
+                let max_delay = PROMOTE_AFTER.doubled(u32::from(attempts), MAX_BACKOFF);
+                Duration::from_micros(self.random.below(max_delay.as_micros()))
             }
         };
         self.timers
-            .hasten(Timer::Promote(key.clone()), self.now + pause);
+            .set_if_earlier(Timer::Promote(key.clone()), self.now + delay);
     }
 
     /// Registers the local standby under its name, if the name is free.
@@ -72,7 +72,7 @@ impl Registry {
             .is_some_and(|waiting| pid.is_none_or(|pid| *pid == waiting.pid));
         if matches && let Some(waiting) = self.waiting.remove(key) {
             self.processes
-                .remove(&(place_of(&waiting.pid), key.clone()));
+                .remove(&(index_key(&waiting.pid), key.clone()));
         }
         matches
     }

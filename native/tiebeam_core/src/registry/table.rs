@@ -6,7 +6,7 @@ use super::Registry;
 use super::change::{Change, Gone};
 use super::entry::{Entry, Item};
 use super::key::{Key, What};
-use super::replica::{OWN, Shown, Slot};
+use super::replica::{LOCAL, Slot, Visibility};
 use crate::ready::Ready;
 
 impl Registry {
@@ -20,13 +20,13 @@ impl Registry {
             .replicas
             .iter()
             .map(|(&slot, replica)| (slot, &replica.items));
-        core::iter::once((OWN, &self.items))
+        core::iter::once((LOCAL, &self.items))
             .chain(others)
             .flat_map(move |(slot, items)| {
                 let replica = self.replicas.get(&slot);
                 items
                     .memberships()
-                    .filter(move |(key, _)| replica.is_none_or(|replica| replica.shows(key)))
+                    .filter(move |(key, _)| replica.is_none_or(|replica| replica.is_visible(key)))
                     .filter_map(move |(key, item)| self.entry_of(slot, &key, &item))
             })
     }
@@ -43,11 +43,11 @@ impl Registry {
 
     /// The table row for an item of a replica.
     pub(crate) fn entry_of(&self, slot: Slot, key: &Key, item: &Item) -> Option<Entry> {
-        let (node, creation) = if slot == OWN {
-            (&self.me, self.life.creation)
+        let (node, creation) = if slot == LOCAL {
+            (&self.me, self.instance_id.creation)
         } else {
             let replica = self.replicas.get(&slot)?;
-            (&replica.node, replica.life.creation)
+            (&replica.node, replica.instance_id.creation)
         };
         Some(Entry {
             key: key.clone(),
@@ -69,7 +69,7 @@ impl Registry {
     ) {
         match key.what() {
             What::Name => self.claim(slot, key, item, old, ready),
-            What::Member if old.is_some_and(|old| old.looks_like(item)) => {}
+            What::Member if old.is_some_and(|old| old.has_same_row(item)) => {}
             What::Member => {
                 let change = match old {
                     None => Change::Joined,
@@ -123,9 +123,9 @@ impl Registry {
             return None;
         }
         let others = self.replicas.iter();
-        let others = others.filter(|(_, replica)| replica.shows(key));
+        let others = others.filter(|(_, replica)| replica.is_visible(key));
         let others = others.filter_map(|(&slot, replica)| Some((slot, replica.items.get(key)?)));
-        let own = self.items.get(key).map(|item| (OWN, item));
+        let own = self.items.get(key).map(|item| (LOCAL, item));
         let (slot, item) = own
             .into_iter()
             .chain(others)
@@ -135,70 +135,73 @@ impl Registry {
 
     /// Hides, shows and drops a bounded number of entries.
     pub(super) fn sweep(&mut self, ready: &mut Ready) {
-        let mut left = self.limits.work_per_step;
-        while left > 0
-            && let Some((slot, items)) = self.remains.last_mut()
+        let mut budget = self.limits.work_per_step;
+        while budget > 0
+            && let Some((slot, items)) = self.retired.last_mut()
         {
             let slot = *slot;
             match items.pop_first() {
                 Some(key) => {
-                    left -= 1;
+                    budget -= 1;
                     if key.what() == What::Name {
-                        self.disclaim(slot, &key, ready);
+                        self.remove_claimant(slot, &key, ready);
                     }
                 }
                 None => {
-                    self.remains.pop();
+                    self.retired.pop();
                 }
             }
         }
-        while left > 0
+        while budget > 0
             && let Some(&slot) = self.moving.first()
         {
-            left = self.shift(slot, left, ready);
+            budget = self.advance_visibility(slot, budget, ready);
         }
     }
 
-    /// Hides or shows up to `left` items of a replica in transition. Returns the remaining budget.
-    fn shift(&mut self, slot: Slot, left: usize, ready: &mut Ready) -> usize {
+    /// Hides or shows up to `budget` items of a replica in transition. Returns the remaining
+    /// budget.
+    fn advance_visibility(&mut self, slot: Slot, budget: usize, ready: &mut Ready) -> usize {
         let Some(replica) = self.replicas.get_mut(&slot) else {
             self.moving.remove(&slot);
-            return left;
+            return budget;
         };
-        let (Shown::Rising { upto } | Shown::Sinking { upto }) = &mut replica.shown else {
+        let (Visibility::Revealing { up_to } | Visibility::Hiding { up_to }) =
+            &mut replica.visibility
+        else {
             self.moving.remove(&slot);
-            return left;
+            return budget;
         };
-        let part: Vec<_> = replica.items.after(upto.as_ref()).take(left).collect();
-        let rising = match (&mut replica.shown, part.last()) {
-            (Shown::Rising { upto }, Some((last, _))) => {
-                *upto = Some(last.clone());
+        let part: Vec<_> = replica.items.after(up_to.as_ref()).take(budget).collect();
+        let revealing = match (&mut replica.visibility, part.last()) {
+            (Visibility::Revealing { up_to }, Some((last, _))) => {
+                *up_to = Some(last.clone());
                 true
             }
-            (Shown::Sinking { upto }, Some((last, _))) => {
-                *upto = Some(last.clone());
+            (Visibility::Hiding { up_to }, Some((last, _))) => {
+                *up_to = Some(last.clone());
                 false
             }
-            (Shown::Rising { .. }, None) => {
-                replica.shown = Shown::Yes;
+            (Visibility::Revealing { .. }, None) => {
+                replica.visibility = Visibility::Yes;
                 true
             }
             _ => {
-                replica.shown = Shown::No;
+                replica.visibility = Visibility::No;
                 false
             }
         };
         for (key, item) in &part {
-            if rising {
+            if revealing {
                 self.show_item(slot, key, item, None, ready);
             } else if key.what() == What::Name {
-                self.disclaim(slot, key, ready);
+                self.remove_claimant(slot, key, ready);
             }
         }
         if part.is_empty() {
             self.moving.remove(&slot);
-            self.rise_if_back(slot);
+            self.unhide_if_synced(slot);
         }
-        left - part.len()
+        budget - part.len()
     }
 }

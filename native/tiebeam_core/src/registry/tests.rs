@@ -34,7 +34,7 @@ impl Node {
         }
     }
 
-    fn ask(&mut self, command: Command) -> Ready {
+    fn submit(&mut self, command: Command) -> Ready {
         self.calls += 1;
         let mut ready = Ready::default();
         self.registry
@@ -43,7 +43,7 @@ impl Node {
     }
 
     fn register(&mut self, name: &str, pid: &str) -> Ready {
-        self.ask(registration(name, pid))
+        self.submit(registration(name, pid))
     }
 
     fn wake(&mut self) -> Ready {
@@ -58,7 +58,7 @@ impl Node {
         ready
     }
 
-    fn hear(&mut self, from: &str, message: &Message) -> Ready {
+    fn deliver(&mut self, from: &str, message: &Message) -> Ready {
         self.receive(from, &encode(message))
     }
 
@@ -87,12 +87,12 @@ fn registration(name: &str, pid: &str) -> Command {
     }
 }
 
-fn answers(ready: &Ready) -> Vec<&Answer> {
-    let answers = ready.answers.iter().map(|(_, answer)| match answer {
-        crate::Answer::Registry(answer) => answer,
+fn replies(ready: &Ready) -> Vec<&Answer> {
+    let replies = ready.answers.iter().map(|(_, reply)| match reply {
+        crate::Answer::Registry(reply) => reply,
         other => panic!("{other}"),
     });
-    answers.collect()
+    replies.collect()
 }
 
 fn sent(ready: &Ready) -> Vec<Message> {
@@ -106,13 +106,13 @@ fn item(pid: &str, stamp: u64) -> entry::Item {
 
 fn operations(from: u64, head: u64, operations: Vec<Operation>) -> Message {
     Message::Operations {
-        life: Life {
+        instance_id: InstanceId {
             creation: 1,
             epoch: 1,
         },
         from,
         head,
-        more: false,
+        has_more: false,
         operations,
     }
 }
@@ -123,7 +123,7 @@ fn what_is_asked_in_one_turn_is_sent_in_one_message() {
     a.up("b@h");
     for number in 0..100 {
         let out = a.register(&format!("n{number}"), "p");
-        assert_eq!(answers(&out), [&Answer::Done], "answers do not wait");
+        assert_eq!(replies(&out), [&Answer::Done], "answers do not wait");
         assert_eq!(sent(&out), []);
     }
     assert_eq!(a.registry.deadline(), Some(a.now));
@@ -145,7 +145,7 @@ fn a_process_that_ended_is_not_in_the_way_of_its_successor() {
     assert!(sent(&out).is_empty());
     let mut out = Ready::default();
     a.registry.checked(a.now, id, false, &mut out);
-    assert_eq!(answers(&out), [&Answer::Done]);
+    assert_eq!(replies(&out), [&Answer::Done]);
     assert_eq!(a.pid("n"), Some(b"new".to_vec()));
     // The old process's late exit notification changes nothing.
     let mut out = Ready::default();
@@ -158,25 +158,31 @@ fn the_owner_of_a_taken_name_is_asked_for_a_time() {
     let mut a = Node::new("a@h", Limits::default());
     a.up("b@h");
     let key = Key::name_in("s", b"n");
-    a.hear(
+    a.deliver(
         "b@h",
         &operations(0, 1, vec![Operation::Put(key, item("p", 1))]),
     );
     let out = a.register("n", "q");
-    assert_eq!(answers(&out), [] as [&Answer; 0]);
-    assert!(matches!(sent(&out)[..], [Message::Question { .. }]));
+    assert_eq!(replies(&out), [] as [&Answer; 0]);
+    assert!(matches!(sent(&out)[..], [Message::Query { .. }]));
     a.now = a.now + Duration::from_secs(1);
-    let taken = Answer::Taken {
+    let conflict = Answer::Taken {
         pid: b"p"[..].into(),
         node: name("b@h"),
     };
-    assert_eq!(answers(&a.wake()), [&taken]);
+    assert_eq!(replies(&a.wake()), [&conflict]);
     // The owner's reply that the name is free suffices, even before the removal arrives.
-    let Message::Question { ask, .. } = sent(&a.register("n", "q")).remove(0) else {
+    let Message::Query { request_id, .. } = sent(&a.register("n", "q")).remove(0) else {
         panic!();
     };
-    let out = a.hear("b@h", &Message::Reply { ask, held: false });
-    assert_eq!(answers(&out), [&Answer::Done]);
+    let out = a.deliver(
+        "b@h",
+        &Message::Reply {
+            request_id,
+            held: false,
+        },
+    );
+    assert_eq!(replies(&out), [&Answer::Done]);
 }
 
 /// A remote registration may race with a caller that claims the same name in the driver's table.
@@ -191,13 +197,13 @@ fn a_claim_that_crossed_a_registration_is_a_conflict() {
     };
     let mut a = Node::new("a@h", Limits::default());
     a.up("b@h");
-    assert_eq!(answers(&a.ask(claim("free", "p"))), [&Answer::Done]);
+    assert_eq!(replies(&a.submit(claim("free", "p"))), [&Answer::Done]);
     assert_eq!(a.pid("free"), Some(b"p".to_vec()));
 
     // A claim queries no peer, and the older registration wins.
     let put = Operation::Put(Key::name_in("s", b"n"), item("other", 1));
-    a.hear("b@h", &operations(0, 1, vec![put]));
-    let out = a.ask(claim("n", "p"));
+    a.deliver("b@h", &operations(0, 1, vec![put]));
+    let out = a.submit(claim("n", "p"));
     let [Task::Lost(loss)] = &out.tasks[..] else {
         panic!("{out:?}");
     };
@@ -205,13 +211,13 @@ fn a_claim_that_crossed_a_registration_is_a_conflict() {
         (&*loss.pid, loss.kept.as_deref()),
         (&b"p"[..], Some(&b"other"[..]))
     );
-    assert_eq!(answers(&out), [&Answer::Done]);
+    assert_eq!(replies(&out), [&Answer::Done]);
     assert_eq!(a.pid("n"), Some(b"other".to_vec()));
 
     // Another local process holds the name, so nothing changes.
-    let out = a.ask(claim("free", "q"));
+    let out = a.submit(claim("free", "q"));
     assert!(out.names.is_empty() && out.tasks.is_empty());
-    assert!(matches!(&answers(&out)[..], [Answer::Taken { pid, .. }] if **pid == b"p"[..]));
+    assert!(matches!(&replies(&out)[..], [Answer::Taken { pid, .. }] if **pid == b"p"[..]));
     a.registry.check();
 }
 
@@ -222,15 +228,15 @@ fn there_is_room_for_what_is_said() {
         ..Limits::default()
     };
     let mut a = Node::new("a@h", limits);
-    assert_eq!(a.registry.room(), 10);
+    assert_eq!(a.registry.capacity(), 10);
     for number in 0..4 {
         a.register(&format!("n{number}"), "p");
     }
-    assert_eq!(a.registry.room(), 6);
+    assert_eq!(a.registry.capacity(), 6);
     for number in 4..11 {
         a.register(&format!("n{number}"), "p");
     }
-    assert_eq!(a.registry.room(), 0);
+    assert_eq!(a.registry.capacity(), 0);
 }
 
 #[test]
@@ -246,10 +252,10 @@ fn a_registration_that_ended_in_an_owners_history_costs_nobody_a_name() {
         Operation::Put(key, item) => Operation::Put(key, entry::Item { stamp: 0, ..item }),
         other => other,
     };
-    let gone = Operation::Drop(Key::name_in("s", b"n"), Gone::Unregistered);
-    let out = a.hear("b@h", &operations(0, 3, vec![older(b"n"), older(b"m")]));
+    let removal = Operation::Drop(Key::name_in("s", b"n"), Gone::Unregistered);
+    let out = a.deliver("b@h", &operations(0, 3, vec![older(b"n"), older(b"m")]));
     assert_eq!(out.tasks, []);
-    let out = a.hear("b@h", &operations(2, 3, vec![gone]));
+    let out = a.deliver("b@h", &operations(2, 3, vec![removal]));
     assert_eq!(a.pid("n"), Some(b"mine".to_vec()));
     assert_eq!(a.pid("m"), Some(b"other".to_vec()));
     assert!(matches!(&out.tasks[..], [Task::Lost(loss)] if loss.key.name() == b"m"));
@@ -278,16 +284,16 @@ fn a_node_that_started_a_moment_ago_takes_no_name() {
     let [mut to_new, mut to_old] = messages;
     let mut lost = Vec::new();
     while !(to_new.is_empty() && to_old.is_empty()) {
-        let hear = |node: &mut Node, from: &str, messages: &mut Vec<Message>| {
+        let deliver = |node: &mut Node, from: &str, messages: &mut Vec<Message>| {
             let mut out = Ready::default();
             for message in messages.drain(..) {
-                out.append(node.hear(from, &message));
+                out.append(node.deliver(from, &message));
             }
             out.append(node.wake());
             out
         };
-        let at_new = hear(&mut new, "b@h", &mut to_new);
-        let at_old = hear(&mut old, "a@h", &mut to_old);
+        let at_new = deliver(&mut new, "b@h", &mut to_new);
+        let at_old = deliver(&mut old, "a@h", &mut to_old);
         (to_old, to_new) = (sent(&at_new), sent(&at_old));
         lost.extend([at_old.tasks, at_new.tasks].concat());
     }
@@ -322,10 +328,10 @@ fn a_membership_lasts_while_one_node_answers_for_it() {
     let put = |node: &str| vec![Operation::Put(key.clone(), item(node, 1))];
     for node in ["b@h", "c@h", "d@h"] {
         a.up(node);
-        a.hear(node, &operations(0, 1, put("p")));
+        a.deliver(node, &operations(0, 1, put("p")));
     }
-    let gone = Operation::Drop(key.clone(), Gone::Unregistered);
-    let out = a.hear("b@h", &operations(1, 2, vec![gone.clone()]));
+    let removal = Operation::Drop(key.clone(), Gone::Unregistered);
+    let out = a.deliver("b@h", &operations(1, 2, vec![removal.clone()]));
     assert!(matches!(&out.names[..], [Change::Rejoined(entry)] if entry.node == name("c@h")));
 
     let mut out = Ready::default();
@@ -335,7 +341,7 @@ fn a_membership_lasts_while_one_node_answers_for_it() {
     assert!(
         matches!(&out.names[..], [Change::Rejoined(entry), Change::Purged { .. }] if entry.node == name("d@h"))
     );
-    let out = a.hear("d@h", &operations(1, 2, vec![gone]));
+    let out = a.deliver("d@h", &operations(1, 2, vec![removal]));
     assert!(matches!(&out.names[..], [Change::Left { .. }]));
 }
 
@@ -348,10 +354,10 @@ fn a_membership_lasts_though_the_node_of_its_process_has_a_similar_name() {
     for node in ["b@h", "c@h"] {
         a.up(node);
         let put = Operation::Put(key.clone(), item("p", 1));
-        a.hear(node, &operations(0, 1, vec![put]));
+        a.deliver(node, &operations(0, 1, vec![put]));
     }
-    let gone = Operation::Drop(key, Gone::Unregistered);
-    let out = a.hear("b@h", &operations(1, 2, vec![gone]));
+    let removal = Operation::Drop(key, Gone::Unregistered);
+    let out = a.deliver("b@h", &operations(1, 2, vec![removal]));
     assert!(matches!(&out.names[..], [Change::Rejoined(entry)] if entry.node == name("c@h")));
 }
 
@@ -403,10 +409,10 @@ fn limits_are_named_and_nothing_is_half_registered() {
         ),
     ] {
         let refusal = Refusal::Length { part, bytes, limit };
-        assert_eq!(answers(&a.ask(command)), [&Answer::Refused(refusal)]);
+        assert_eq!(replies(&a.submit(command)), [&Answer::Refused(refusal)]);
     }
     a.register("n1", "p");
-    a.ask(Command::Join {
+    a.submit(Command::Join {
         scope: "s".into(),
         group: b"g"[..].into(),
         pid: b"p"[..].into(),
@@ -414,10 +420,10 @@ fn limits_are_named_and_nothing_is_half_registered() {
     });
     let full = Answer::Refused(Refusal::ScopeFull { limit: 2 });
     let out = a.register("n2", "p");
-    assert_eq!(answers(&out), [&full]);
+    assert_eq!(replies(&out), [&full]);
     assert!(out.names.is_empty(), "nothing but the answer: {out:?}");
     assert_eq!(
-        answers(&a.register("n1", "p")),
+        replies(&a.register("n1", "p")),
         [&Answer::Done],
         "what is there can be changed"
     );
@@ -440,14 +446,14 @@ fn a_process_takes_all_it_has_with_it_a_bounded_number_at_a_time() {
     assert_eq!(out.names.len(), 10);
     assert_eq!(a.registry.deadline(), Some(a.now));
     // An exited process's name is free even before its entry is dropped.
-    let (left, ..) = (0..25)
+    let (remaining, ..) = (0..25)
         .map(|number| format!("n{number}"))
         .filter(|name| a.pid(name).is_some())
         .collect::<Vec<_>>()
         .split_first()
         .map(|(first, _)| (first.clone(),))
         .unwrap();
-    assert_eq!(answers(&a.register(&left, "next")), [&Answer::Done]);
+    assert_eq!(replies(&a.register(&remaining, "next")), [&Answer::Done]);
     a.wake();
     a.wake();
     let rows: Vec<_> = a.registry.rows().map(|row| row.pid.to_vec()).collect();
@@ -461,23 +467,23 @@ fn an_earlier_registry_of_a_node_does_not_come_back() {
     a.up("b@h");
     let key = |name: &str| Key::name_in("s", name.as_bytes());
     let at = |epoch, creation, name: &str| Message::Operations {
-        life: Life { creation, epoch },
+        instance_id: InstanceId { creation, epoch },
         from: 0,
         head: 1,
-        more: false,
+        has_more: false,
         operations: vec![Operation::Put(key(name), item("p", 1))],
     };
-    a.hear("b@h", &at(2, 1, "two"));
-    let earlier = a.hear("b@h", &at(1, 1, "one"));
-    let another = a.hear("b@h", &at(9, 7, "other"));
-    assert!(earlier.is_empty(), "an earlier registry");
-    assert!(another.is_empty(), "another life of the node");
+    a.deliver("b@h", &at(2, 1, "two"));
+    let previous = a.deliver("b@h", &at(1, 1, "one"));
+    let other = a.deliver("b@h", &at(9, 7, "other"));
+    assert!(previous.is_empty(), "an earlier registry");
+    assert!(other.is_empty(), "another life of the node");
     assert!(a.pid("two").is_some() && a.pid("one").is_none());
-    let out = a.hear("b@h", &at(3, 1, "three"));
+    let out = a.deliver("b@h", &at(3, 1, "three"));
     let restarted = Departure::Restarted;
     assert!(matches!(out.names[0], Change::Purged { departure, .. } if departure == restarted));
     assert!(a.pid("two").is_none() && a.pid("three").is_some());
-    a.hear("c@h", &at(1, 1, "stranger"));
+    a.deliver("c@h", &at(1, 1, "stranger"));
     assert!(a.pid("stranger").is_none(), "c is not up");
 }
 
@@ -486,7 +492,7 @@ fn no_peer_can_bring_the_clock_to_its_end() {
     let mut a = Node::new("a@h", Limits::default());
     a.up("b@h");
     let put = Operation::Put(Key::name_in("s", b"n"), item("p", MAX_NUMBER));
-    a.hear("b@h", &operations(0, 1, vec![put]));
+    a.deliver("b@h", &operations(0, 1, vec![put]));
     a.register("m", "q");
     let messages = sent(&a.wake());
     assert!(
@@ -510,7 +516,7 @@ fn a_large_table_comes_in_chunks_and_live_operations_pass_it() {
     a.wake();
     let mut to_a = b.up("a@h").messages;
     let mut to_b = a.up("b@h").messages;
-    let (mut rounds, mut seen, mut most) = (0, None, 0);
+    let (mut rounds, mut seen, mut max) = (0, None, 0);
     while !(to_a.is_empty() && to_b.is_empty()) {
         rounds += 1;
         let mut in_flight = 0;
@@ -519,7 +525,7 @@ fn a_large_table_comes_in_chunks_and_live_operations_pass_it() {
             in_flight += bytes.len();
             to_a.extend(b.receive("a@h", &bytes).messages);
         }
-        most = most.max(in_flight);
+        max = max.max(in_flight);
         for (_, bytes) in core::mem::take(&mut to_a) {
             to_b.extend(a.receive("b@h", &bytes).messages);
         }
@@ -538,7 +544,7 @@ fn a_large_table_comes_in_chunks_and_live_operations_pass_it() {
         "seen in round {round}, after {rows} rows"
     );
     assert!(rounds < 40, "{rounds} round trips");
-    assert!(most <= 200 * 1024, "{most} bytes at a time");
+    assert!(max <= 200 * 1024, "{max} bytes at a time");
     assert_eq!(b.registry.rows().count(), 20_001);
     assert!(b.registry.is_quiet());
 }
@@ -555,7 +561,7 @@ fn a_peer_that_says_anything_breaks_nothing() {
             ..Limits::default()
         };
         let mut a = Node::new("a@h", limits);
-        let mut asks = vec![0];
+        let mut request_ids = vec![0];
         for _ in 0..600 {
             a.now = a.now + Duration::from_micros(random.below(400_000));
             let out = match random.below(12) {
@@ -569,21 +575,23 @@ fn a_peer_that_says_anything_breaks_nothing() {
                 2 => a.register(&format!("n{}", random.below(6)), "mine"),
                 3 => a.wake(),
                 _ => {
-                    let message = anything(&mut random, &asks);
-                    a.hear("b@h", &message)
+                    let message = anything(&mut random, &request_ids);
+                    a.deliver("b@h", &message)
                 }
             };
             for message in sent(&out) {
                 match message {
-                    Message::Compare { ask, .. } | Message::Question { ask, .. } => asks.push(ask),
+                    Message::Compare { request_id, .. } | Message::Query { request_id, .. } => {
+                        request_ids.push(request_id)
+                    }
                     _ => {}
                 }
             }
-            if asks.len() > 8 {
-                asks.remove(0);
+            if request_ids.len() > 8 {
+                request_ids.remove(0);
             }
-            for question in out.questions {
-                if let Check { id, .. } = question {
+            for query in out.questions {
+                if let Check { id, .. } = query {
                     let alive = random.below(2) == 0;
                     a.registry.checked(a.now, id, alive, &mut Ready::default());
                 }
@@ -607,7 +615,7 @@ fn a_peer_that_says_anything_breaks_nothing() {
     }
 }
 
-fn anything(random: &mut Random, asks: &[u64]) -> Message {
+fn anything(random: &mut Random, request_ids: &[u64]) -> Message {
     let number = |random: &mut Random| match random.below(5) {
         0 => MAX_NUMBER,
         1 => random.below(MAX_NUMBER),
@@ -627,8 +635,8 @@ fn anything(random: &mut Random, asks: &[u64]) -> Message {
             stamp: random.below(20),
         };
         let verdict = entry::Verdict {
-            void: random.below(2) == 0,
-            beaten: vec![claimant],
+            tombstone: random.below(2) == 0,
+            losers: vec![claimant],
         };
         entry::Item {
             pid: key.member().unwrap_or(b"q").into(),
@@ -638,15 +646,15 @@ fn anything(random: &mut Random, asks: &[u64]) -> Message {
             ..item("q", number(random))
         }
     };
-    let life = Life {
+    let instance_id = InstanceId {
         creation: 1 + (random.below(20) / 19) as u32,
         epoch: 1 + random.below(40) / 39,
     };
-    let mine = Life {
+    let local = InstanceId {
         creation: 1,
         epoch: 1,
     };
-    let ask = asks[random.below(asks.len() as u64) as usize];
+    let request_id = request_ids[random.below(request_ids.len() as u64) as usize];
     match random.below(8) {
         0..=2 => {
             let from = number(random).min(MAX_NUMBER - 10);
@@ -660,27 +668,27 @@ fn anything(random: &mut Random, asks: &[u64]) -> Message {
                 .max(from + operations.len() as u64)
                 .min(MAX_NUMBER);
             Message::Operations {
-                life,
+                instance_id,
                 from,
                 head,
-                more: random.below(2) == 0,
+                has_more: random.below(2) == 0,
                 operations,
             }
         }
-        3 => Message::Behind {
-            life,
+        3 => Message::Truncated {
+            instance_id,
             head: number(random),
         },
-        4 => Message::Have {
-            of: Some(mine).filter(|_| random.below(4) > 0),
+        4 => Message::Ack {
+            instance_id: Some(local).filter(|_| random.below(4) > 0),
             seq: number(random),
             digest: random.below(2),
-            want: random.below(2) == 0,
+            wants_more: random.below(2) == 0,
         },
         5 => {
             let (low, high) = (random.bits(), random.bits());
-            let whole = random.below(2) == 0;
-            let span = if whole {
+            let complete = random.below(2) == 0;
+            let span = if complete {
                 (0, u64::MAX)
             } else {
                 (low.min(high), low.max(high))
@@ -691,40 +699,40 @@ fn anything(random: &mut Random, asks: &[u64]) -> Message {
                 empty: random.below(2) == 0,
             };
             Message::Compare {
-                of: mine,
-                ask,
+                instance_id: local,
+                request_id,
                 ranges: vec![range; random.below(5) as usize],
             }
         }
         6 => {
             let parts = (0..random.below(6)).map(|_| match random.below(4) {
-                0 => message::Part::Same,
-                1 => message::Part::Split,
+                0 => message::RangeReply::Same,
+                1 => message::RangeReply::Split,
                 _ => {
                     let key = key(random);
                     let seq = number(random);
-                    message::Part::Fill {
-                        upto: [0, random.bits(), u64::MAX][random.below(3) as usize],
+                    message::RangeReply::Fill {
+                        up_to: [0, random.bits(), u64::MAX][random.below(3) as usize],
                         items: vec![(key.clone(), any_item(random, &key, seq))],
                     }
                 }
             });
             let parts = parts.collect();
             Message::Compared {
-                life,
-                ask,
+                instance_id,
+                request_id,
                 at: number(random),
                 parts,
             }
         }
         _ => match random.below(2) {
             0 => Message::Reply {
-                ask,
+                request_id,
                 held: random.below(2) == 0,
             },
-            _ => Message::Question {
-                of: mine,
-                ask,
+            _ => Message::Query {
+                instance_id: local,
+                request_id,
                 key: key(random),
                 stamp: random.below(20),
             },

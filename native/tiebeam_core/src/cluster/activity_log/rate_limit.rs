@@ -17,7 +17,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 pub(super) struct RateLimit {
     /// Start of the current window and number of messages in it, by topic.
     windows: BTreeMap<&'static str, (Instant, u64)>,
-    passed: Vec<Activity>,
+    admitted: Vec<Activity>,
 }
 
 impl RateLimit {
@@ -26,7 +26,7 @@ impl RateLimit {
         let (_, count) = self.windows.entry(topic(&activity)).or_insert((now, 0));
         *count += 1;
         if *count <= MAX_MESSAGES {
-            pass(&mut self.passed, activity);
+            pass(&mut self.admitted, activity);
         }
     }
 
@@ -36,20 +36,20 @@ impl RateLimit {
             let open = now.since(*start) < WINDOW;
             if !open && *count > MAX_MESSAGES {
                 let count = *count - MAX_MESSAGES;
-                pass(&mut self.passed, Activity::Suppressed { topic, count });
+                pass(&mut self.admitted, Activity::Suppressed { topic, count });
             }
             open
         });
     }
 
     pub(super) fn take(&mut self) -> Vec<Activity> {
-        core::mem::take(&mut self.passed)
+        core::mem::take(&mut self.admitted)
     }
 }
 
-fn pass(passed: &mut Vec<Activity>, activity: Activity) {
-    if passed.len() < MAX_DIAGNOSTICS {
-        passed.push(activity);
+fn pass(admitted: &mut Vec<Activity>, activity: Activity) {
+    if admitted.len() < MAX_DIAGNOSTICS {
+        admitted.push(activity);
     }
 }
 
@@ -78,9 +78,9 @@ mod tests {
             limit.push(Instant::ZERO, up.clone());
         }
         limit.push(Instant::ZERO, Activity::QuorumRestored);
-        let passed = limit.take();
-        assert_eq!(passed.len(), 31);
-        assert_eq!(passed.last(), Some(&Activity::QuorumRestored));
+        let admitted = limit.take();
+        assert_eq!(admitted.len(), 31);
+        assert_eq!(admitted.last(), Some(&Activity::QuorumRestored));
 
         limit.push(Instant::ZERO + WINDOW, up.clone());
         let (topic, count) = (topic(&up), 70);

@@ -35,7 +35,8 @@ fn a_start_and_a_graceful_leave_cause_no_warning() {
     let (call, command) = (CallId(1), Command::Leave);
     world.send("c@h", Event::Asked { call, command });
     world.run(20_000);
-    let expected = ["b@h joined", "c@h joined", "c@h left"].map(|it| format!("{it} the cluster"));
+    let expected =
+        ["b@h joined", "c@h joined", "c@h left"].map(|text| format!("{text} the cluster"));
     assert_eq!(lines(&mut world, "a@h", "member"), expected);
     for node in NODES {
         assert!(!world.node(node).activity.iter().any(Activity::is_warning));
@@ -47,11 +48,13 @@ fn a_lost_quorum_is_logged_once_by_leader_and_followers() {
     for survivor in NODES {
         let mut world = three_voters();
         let others = NODES.into_iter().filter(|node| *node != survivor);
-        others.clone().for_each(|it| world.node(it).frozen = true);
+        others
+            .clone()
+            .for_each(|node| world.node(node).frozen = true);
         world.run(20_000);
         assert_eq!(lines(&mut world, survivor, "quorum").len(), 1);
         assert_eq!(lines(&mut world, survivor, "quorum_lost").len(), 1);
-        others.for_each(|it| world.node(it).frozen = false);
+        others.for_each(|node| world.node(node).frozen = false);
         world.run(20_000);
         assert_eq!(
             lines(&mut world, survivor, "quorum")[1..],

@@ -101,8 +101,8 @@ fn many_nodes_bootstrap_one_group_promptly() {
         for node in nodes {
             world.start_with(node, Some(voters.clone()), &seeds);
         }
-        let took = world.await_ready(nodes);
-        assert!(took < 2000, "{took} ms with {voters:?}");
+        let elapsed = world.await_ready(nodes);
+        assert!(elapsed < 2000, "{elapsed} ms with {voters:?}");
         assert_eq!(world.node(nodes[0]).diagnostics, []);
         assert!(converge(world, nodes), "{voters:?}");
     });
@@ -208,8 +208,8 @@ fn a_first_start_is_brief_beside_a_member_without_raft() {
     let mut world = World::default();
     world.start("client@h", 0, &[]);
     world.start("new@h", 1, &["client@h"]);
-    let took = world.await_ready(&["new@h"]);
-    assert!(took < 1000, "{took} ms");
+    let elapsed = world.await_ready(&["new@h"]);
+    assert!(elapsed < 1000, "{elapsed} ms");
 }
 
 #[test]
@@ -220,8 +220,8 @@ fn a_first_start_does_not_wait_for_nodes_that_run_no_tiebeam_or_not_at_all() {
     for node in nodes {
         world.start(node, 3, &["a@h", "b@h", "c@h", "absent@h", "plain@h"]);
     }
-    let took = world.await_ready(&nodes);
-    assert!(took < 1000, "{took} ms");
+    let elapsed = world.await_ready(&nodes);
+    assert!(elapsed < 1000, "{elapsed} ms");
     assert_eq!(world.node("a@h").diagnostics, []);
 }
 
@@ -229,17 +229,17 @@ fn a_first_start_does_not_wait_for_nodes_that_run_no_tiebeam_or_not_at_all() {
 fn the_wait_is_bounded_and_logged_and_a_foreign_group_makes_nodes_unready() {
     let mut world = frozen_cluster();
     world.start("new@h", 1, &["old@h"]);
-    let took = world.await_ready(&["new@h"]);
-    assert!((30_000..31_000).contains(&took), "{took} ms");
+    let elapsed = world.await_ready(&["new@h"]);
+    assert!((30_000..31_000).contains(&elapsed), "{elapsed} ms");
     let logged = &world.node("new@h").diagnostics;
     let [
         delayed @ Diagnostic::BootstrapDelayed { .. },
-        over @ Diagnostic::BootstrapTimedOut { .. },
+        timed_out @ Diagnostic::BootstrapTimedOut { .. },
     ] = &logged[..]
     else {
         panic!("{logged:?}");
     };
-    assert!(delayed.to_string().contains("old@h") && over.to_string().contains("old@h"));
+    assert!(delayed.to_string().contains("old@h") && timed_out.to_string().contains("old@h"));
 
     world.node("old@h").frozen = false;
     world.dial("new@h", "old@h");

@@ -66,8 +66,11 @@ fn names_are_hidden_when_the_session_expires() {
             claim(&mut world, hung);
             world.run(phase);
             world.node(hung).frozen = true;
-            let took = await_hidden(&mut world, hung, 4000);
-            assert!(took >= 2000, "hidden after {took} ms, within the session");
+            let elapsed = await_hidden(&mut world, hung, 4000);
+            assert!(
+                elapsed >= 2000,
+                "hidden after {elapsed} ms, within the session"
+            );
         }
     }
 }
@@ -107,8 +110,11 @@ fn without_claims_names_are_hidden_when_the_suspicion_times_out() {
     for expect in [0, 3] {
         let mut world = cluster(expect, "c@h");
         world.node("c@h").frozen = true;
-        let took = await_hidden(&mut world, "c@h", 10_000);
-        assert!(took >= 4000, "hidden after {took} ms, within the suspicion");
+        let elapsed = await_hidden(&mut world, "c@h", 10_000);
+        assert!(
+            elapsed >= 4000,
+            "hidden after {elapsed} ms, within the suspicion"
+        );
         world.node("c@h").frozen = false;
         world.run_until(1000, |world| holder(world, "a@h").is_some());
     }

@@ -99,10 +99,10 @@ impl World {
             None => self.contact(from, Contact::NotRunning(name(to))),
             Some(node) if node.frozen => {}
             Some(_) => {
-                for (here, there) in [(from, to), (to, from)] {
-                    if self.links.insert((name(here), name(there))) {
-                        let (to, visible) = (name(there), true);
-                        self.send(here, Event::Connected { to, visible });
+                for (local, remote) in [(from, to), (to, from)] {
+                    if self.links.insert((name(local), name(remote))) {
+                        let (to, visible) = (name(remote), true);
+                        self.send(local, Event::Connected { to, visible });
                     }
                 }
             }
@@ -134,7 +134,7 @@ impl World {
             self.now += TICK;
             for node in self.nodes.keys().cloned().collect::<Vec<_>>() {
                 let ready = self.turn(node.as_str());
-                self.carry_out(node.as_str(), ready);
+                self.execute(node.as_str(), ready);
             }
         }
         self.now - start
@@ -163,38 +163,41 @@ impl World {
         cluster.ready()
     }
 
-    fn carry_out(&mut self, here: &str, ready: Ready) {
-        for question in ready.questions {
-            let answer = match question {
+    fn execute(&mut self, local: &str, ready: Ready) {
+        for query in ready.questions {
+            let reply = match query {
                 Question::Check { id, .. } => Event::Checked { id, alive: true },
                 Question::Sample { node } => {
                     let received = Some(0);
                     Event::Sampled { node, received }
                 }
             };
-            self.send(here, answer);
+            self.send(local, reply);
         }
         for disk in ready.writes {
             let token = disk.write.token;
             let write = (self.now + self.disk_latency, Event::Persisted { token });
-            self.node(here).writes.push_back(write);
+            self.node(local).writes.push_back(write);
         }
         for (to, bytes) in ready.messages {
-            if self.links.contains(&(name(here), to.clone())) {
-                let from = name(here);
+            if self.links.contains(&(name(local), to.clone())) {
+                let from = name(local);
                 self.send(to.as_str(), Event::Received { from, bytes });
             } else {
-                self.dial(here, to.as_str());
+                self.dial(local, to.as_str());
             }
         }
         for task in ready.tasks {
             match task {
                 Task::Observe { node, .. }
-                    if self.nodes.get(&node).is_some_and(|it| it.cluster.is_none()) =>
+                    if self
+                        .nodes
+                        .get(&node)
+                        .is_some_and(|member| member.cluster.is_none()) =>
                 {
-                    self.send(here, Event::NoProcess { node });
+                    self.send(local, Event::NoProcess { node });
                 }
-                task => self.node(here).tasks.push(task),
+                task => self.node(local).tasks.push(task),
             }
         }
     }

@@ -84,7 +84,7 @@ fn a_truncated_damaged_or_later_backup_is_refused() {
             "{at}"
         );
     }
-    let mut later = saved;
-    later[10] = 2;
-    assert_eq!(plan(&later, &empty), Err(ImportError::Format(2)));
+    let mut newer = saved;
+    newer[10] = 2;
+    assert_eq!(plan(&newer, &empty), Err(ImportError::Format(2)));
 }

@@ -26,12 +26,12 @@ pub(super) struct Bootstrap {
     /// A forced bootstrap that is being persisted: the pending call and the initial state.
     forced: Option<(CallId, Restored)>,
     /// When this node started waiting for a Raft group.
-    waits: Instant,
+    waiting_since: Instant,
 }
 
 /// A persisted Raft group whose engine can start.
 pub(super) struct Bootstrapped {
-    pub(super) founding: Founding,
+    pub(super) record: Founding,
     pub(super) restored: Restored,
     /// The call that forced the bootstrap, if any.
     pub(super) call: Option<CallId>,
@@ -41,10 +41,10 @@ impl Bootstrap {
     pub(super) fn new(stored: Stored) -> Self {
         Self {
             stored,
-            stage: Stage::Seeking,
+            stage: Stage::Searching,
             hold: Hold::None,
             forced: None,
-            waits: Instant::ZERO,
+            waiting_since: Instant::ZERO,
         }
     }
 
@@ -54,23 +54,23 @@ impl Bootstrap {
     }
 
     pub(super) fn started_at(&self) -> Instant {
-        self.waits
+        self.waiting_since
     }
 
     /// Resumes from the persisted state. Returns the Raft group, if this node already has one.
     pub(super) fn start(&mut self, cx: &Context) -> Option<Bootstrapped> {
-        self.waits = cx.now;
+        self.waiting_since = cx.now;
         let Stored { founding, restored } = core::mem::take(&mut self.stored);
-        let founding = founding?;
-        if founding.agreed {
+        let record = founding?;
+        if record.agreed {
             return Some(Bootstrapped {
-                founding,
+                record,
                 restored,
                 call: None,
             });
         }
         self.stage = Stage::Promised {
-            founding,
+            record,
             saved: true,
             promises: Default::default(),
         };
@@ -78,8 +78,8 @@ impl Bootstrap {
     }
 
     /// Records that the engine has started.
-    pub(super) fn complete(&mut self, cx: &mut Context, founding: Founding) {
-        cx.group = Some(founding.group);
-        self.stage = Stage::Founded(founding);
+    pub(super) fn complete(&mut self, cx: &mut Context, record: Founding) {
+        cx.group = Some(record.group);
+        self.stage = Stage::Running(record);
     }
 }

@@ -65,17 +65,17 @@ impl Client {
     /// How long local holders get to stop their work before a leaving node releases their claims.
     pub(super) fn release_delay(&self) -> Duration {
         match self.claims.holds_any() {
-            true => self.session.pause(),
+            true => self.session.grace_period(),
             false => Duration::ZERO,
         }
     }
 
     /// Resends all requests after a leader change.
     pub(super) fn resend_all(&mut self, cx: &mut Context) {
-        self.jobs.again = true;
+        self.jobs.needs_resend = true;
         if self.claims.holds_any() {
-            cx.timers.hasten(Timer::KeepAlive, cx.now);
+            cx.timers.set_if_earlier(Timer::KeepAlive, cx.now);
         }
-        self.reads_again(cx);
+        self.resend_reads(cx);
     }
 }

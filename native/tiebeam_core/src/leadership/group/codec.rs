@@ -4,8 +4,8 @@
 //! Integers are unsigned and big-endian.
 //!
 //! message   = 1:8 32:8  version:8 (1)  tag:8  cluster:64  body
-//! body      tag 1  Announce   member:64  expects:8  heard:8 (0 | 1)  0:8 | 1:8 founding
-//!           tag 2  Ask        founding
+//! body      tag 1  Announce   member:64  expects:8  acknowledged:8 (0 | 1)  0:8 | 1:8 bootstrap
+//!           tag 2  Prepare    bootstrap
 //!           tag 3  Promise    group:64
 //!           tag 4  Withdraw   group:64
 //!           tag 5  Packet     group:64  from:64  to:64  the rest: a message of the engine
@@ -15,15 +15,16 @@
 //!                             no command has the number 0, so older nodes ignore it
 //!           tag 8  ReadIndex  group:64  id:64
 //!           tag 9  ReadAt     id:64  0:8 | 1:8 index:64
-//!           tag 10 Order      group:64  id:64  term:64  1:8 (step down) (0:8 | 1:8 node)
+//!           tag 10 AdminRequest
+//!                             group:64  id:64  term:64  1:8 (step down) (0:8 | 1:8 node)
 //!                             | 2:8 (add) node | 3:8 (remove) node
-//!           tag 11 Ordered    id:64  1:8 (begun) | 2:8 (done) at:64 | 3:8 (no member)
-//!                             | 4:8 (refused) why:8 | 5:8 (not leader)
+//!           tag 11 AdminReply id:64  1:8 (in progress) | 2:8 (done) at:64 | 3:8 (no member)
+//!                             | 4:8 (refused) reason:8 | 5:8 (not leader)
 //!           tag 12 Full       group:64  limit:64
 //! expects   = the voter count, or: 254 (0 from older nodes) if the voters are named,
 //!             255 if the sender is about to leave the Raft group,
 //!             253 if it is still waiting for nodes that may be in a Raft group
-//! founding  = group:64  agreed:8 (0 | 1)  count:8  count × (member:64  node)
+//! bootstrap = group:64  agreed:8 (0 | 1)  count:8  count × (member:64  node)
 //!             members are in ascending order, and all are voters
 //! node      = length:16  bytes
 //! ```
@@ -34,7 +35,7 @@ use alloc::vec::Vec;
 
 use super::PREFIX;
 use super::config::Founding;
-use super::message::{Announce, Envelope, Message, Order, Outcome, Why};
+use super::message::{AdminRequest, Announce, Envelope, Message, Outcome, RejectReason};
 use crate::bytes::{DecodeError, Reader, Writer};
 use crate::identity::NodeName;
 use crate::leadership::codec::MAX_MESSAGE_BYTES;
@@ -56,10 +57,10 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
         Message::Announce(announce) => {
             out.put_u64(announce.member.0);
             out.put_u8(announce.expects);
-            out.put_flag(announce.heard);
-            out.put_option(announce.founding.as_ref(), put_founding);
+            out.put_flag(announce.acknowledged);
+            out.put_option(announce.record.as_ref(), put_bootstrap);
         }
-        Message::Ask(founding) => put_founding(&mut out, founding),
+        Message::Prepare(record) => put_bootstrap(&mut out, record),
         Message::Promise { group } | Message::Withdraw { group } => out.put_u64(*group),
         Message::Packet {
             group,
@@ -103,27 +104,27 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
             out.put_u64(*id);
             out.put_option(*index, Vec::put_u64);
         }
-        Message::Order {
+        Message::AdminRequest {
             group,
             id,
             term,
-            order,
+            request,
         } => {
             for number in [*group, *id, *term] {
                 out.put_u64(number);
             }
-            put_order(&mut out, order);
+            put_admin_request(&mut out, request);
         }
-        Message::Ordered { id, outcome } => {
+        Message::AdminReply { id, outcome } => {
             out.put_u64(*id);
             match outcome {
-                Outcome::Begun => out.put_u8(1),
+                Outcome::InProgress => out.put_u8(1),
                 Outcome::Done(at) => {
                     out.put_u8(2);
                     out.put_u64(*at);
                 }
                 Outcome::NoMember => out.put_u8(3),
-                Outcome::Refused(why) => out.put(&[4, *why as u8]),
+                Outcome::Refused(reason) => out.put(&[4, *reason as u8]),
                 Outcome::NotLeader => out.put_u8(5),
             }
         }
@@ -142,7 +143,7 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
 const fn tag(message: &Message) -> u8 {
     match message {
         Message::Announce(_) => 1,
-        Message::Ask(_) => 2,
+        Message::Prepare(_) => 2,
         Message::Promise { .. } => 3,
         Message::Withdraw { .. } => 4,
         Message::Packet { .. } => 5,
@@ -150,20 +151,20 @@ const fn tag(message: &Message) -> u8 {
         Message::Declined { .. } | Message::Superseded { .. } => 7,
         Message::ReadIndex { .. } => 8,
         Message::ReadAt { .. } => 9,
-        Message::Order { .. } => 10,
-        Message::Ordered { .. } => 11,
+        Message::AdminRequest { .. } => 10,
+        Message::AdminReply { .. } => 11,
         Message::Full { .. } => 12,
     }
 }
 
-fn put_founding(out: &mut Vec<u8>, founding: &Founding) {
-    out.put_u64(founding.group);
-    out.put_flag(founding.agreed);
+fn put_bootstrap(out: &mut Vec<u8>, record: &Founding) {
+    out.put_u64(record.group);
+    out.put_flag(record.agreed);
     let count = out.len();
     out.put_u8(0);
-    for member in founding.configuration.voters() {
+    for member in record.configuration.voters() {
         // A bootstrap record has a node name for every member.
-        if let Some(node) = founding.configuration.node(member) {
+        if let Some(node) = record.configuration.node(member) {
             out[count] += 1;
             out.put_u64(member.0);
             out.put_node(node);
@@ -171,17 +172,17 @@ fn put_founding(out: &mut Vec<u8>, founding: &Founding) {
     }
 }
 
-fn put_order(out: &mut Vec<u8>, order: &Order) {
-    match order {
-        Order::StepDown { to } => {
+fn put_admin_request(out: &mut Vec<u8>, request: &AdminRequest) {
+    match request {
+        AdminRequest::StepDown { to } => {
             out.put_u8(1);
             out.put_option(to.as_ref(), Vec::put_node);
         }
-        Order::AddVoter(node) => {
+        AdminRequest::AddVoter(node) => {
             out.put_u8(2);
             out.put_node(node);
         }
-        Order::RemoveVoter(node) => {
+        AdminRequest::RemoveVoter(node) => {
             out.put_u8(3);
             out.put_node(node);
         }
@@ -194,7 +195,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Envelope, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_BYTES, 1)?;
     if input.array()? != PREFIX {
-        return Err(input.wrong("not a Raft group message"));
+        return Err(input.invalid("not a Raft group message"));
     }
     input.version(VERSION)?;
     let tag = input.u8()?;
@@ -202,29 +203,29 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Envelope, DecodeError> {
         cluster: input.u64()?,
         message: read_message(&mut input, tag)?,
     };
-    input.end()?;
+    input.finish()?;
     Ok(envelope)
 }
 
-fn read_founding(input: &mut Reader<'_>) -> Result<Founding, DecodeError> {
+fn read_bootstrap(input: &mut Reader<'_>) -> Result<Founding, DecodeError> {
     let group = input.u64()?;
     let agreed = input.flag("agreed")?;
     let count = usize::from(input.u8()?);
     if count > MAX_VOTERS {
-        return Err(input.wrong("too many members in bootstrap record"));
+        return Err(input.invalid("too many members in bootstrap record"));
     }
     let mut members: Vec<(MemberId, NodeName)> = Vec::with_capacity(count);
     for _ in 0..count {
         let member = (MemberId(input.u64()?), input.node()?);
         let ascending = members.last().is_none_or(|last| last.0 < member.0);
         if !ascending || members.iter().any(|(_, node)| *node == member.1) {
-            return Err(input.wrong("bootstrap record members out of order"));
+            return Err(input.invalid("bootstrap record members out of order"));
         }
         members.push(member);
     }
     let ids = members.iter().map(|&(member, _)| member);
     let configuration = Configuration::new(ids, [])
-        .map_err(|_| input.wrong("bootstrap record has no members"))?
+        .map_err(|_| input.invalid("bootstrap record has no members"))?
         .on_nodes(members);
     Ok(Founding {
         group,
@@ -236,17 +237,17 @@ fn read_founding(input: &mut Reader<'_>) -> Result<Founding, DecodeError> {
 fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError> {
     Ok(match tag {
         1 => {
-            let (member, expects, heard) =
+            let (member, expects, acknowledged) =
                 (MemberId(input.u64()?), input.u8()?, input.flag("heard")?);
-            let founding = input.option("founding", read_founding)?;
+            let record = input.option("founding", read_bootstrap)?;
             Message::Announce(Announce {
                 member,
-                founding,
+                record,
                 expects,
-                heard,
+                acknowledged,
             })
         }
-        2 => Message::Ask(read_founding(input)?),
+        2 => Message::Prepare(read_bootstrap(input)?),
         3 => Message::Promise {
             group: input.u64()?,
         },
@@ -280,13 +281,13 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
             id: input.u64()?,
             index: input.option("index", Reader::u64)?,
         },
-        10 => Message::Order {
+        10 => Message::AdminRequest {
             group: input.u64()?,
             id: input.u64()?,
             term: input.u64()?,
-            order: read_order(input)?,
+            request: read_admin_request(input)?,
         },
-        11 => Message::Ordered {
+        11 => Message::AdminReply {
             id: input.u64()?,
             outcome: read_outcome(input)?,
         },
@@ -298,30 +299,32 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
     })
 }
 
-fn read_order(input: &mut Reader<'_>) -> Result<Order, DecodeError> {
+fn read_admin_request(input: &mut Reader<'_>) -> Result<AdminRequest, DecodeError> {
     Ok(match input.u8()? {
-        1 => Order::StepDown {
+        1 => AdminRequest::StepDown {
             to: input.option("successor", Reader::node)?,
         },
-        2 => Order::AddVoter(input.node()?),
-        3 => Order::RemoveVoter(input.node()?),
-        _ => return Err(input.wrong("unknown admin request")),
+        2 => AdminRequest::AddVoter(input.node()?),
+        3 => AdminRequest::RemoveVoter(input.node()?),
+        _ => return Err(input.invalid("unknown admin request")),
     })
 }
 
 fn read_outcome(input: &mut Reader<'_>) -> Result<Outcome, DecodeError> {
     Ok(match input.u8()? {
-        1 => Outcome::Begun,
+        1 => Outcome::InProgress,
         2 => Outcome::Done(input.u64()?),
         3 => Outcome::NoMember,
         4 => {
             let number = input.u8()?;
-            let known = Why::ALL.into_iter().find(|why| *why as u8 == number);
+            let known = RejectReason::ALL
+                .into_iter()
+                .find(|reason| *reason as u8 == number);
             // An unknown reason, perhaps from a newer version, is still a rejection.
-            Outcome::Refused(known.unwrap_or(Why::Impossible))
+            Outcome::Refused(known.unwrap_or(RejectReason::Impossible))
         }
         5 => Outcome::NotLeader,
-        _ => return Err(input.wrong("unknown outcome")),
+        _ => return Err(input.invalid("unknown outcome")),
     })
 }
 
@@ -337,7 +340,7 @@ mod tests {
         NodeName::parse(name).unwrap()
     }
 
-    fn founding() -> Founding {
+    fn record() -> Founding {
         let members = [(MemberId(3), node("b@h")), (MemberId(9), node("a@h"))];
         Founding {
             group: 7,
@@ -350,23 +353,23 @@ mod tests {
 
     /// One message of each kind.
     fn messages() -> Vec<Message> {
-        let announce = |founding, heard| Announce {
+        let announce = |record, acknowledged| Announce {
             member: MemberId(1),
-            founding,
+            record,
             expects: 3,
-            heard,
+            acknowledged,
         };
-        let order = |order| Message::Order {
+        let request = |request| Message::AdminRequest {
             group: 1,
             id: 2,
             term: 3,
-            order,
+            request,
         };
-        let ordered = |outcome| Message::Ordered { id: 1, outcome };
+        let admin_reply = |outcome| Message::AdminReply { id: 1, outcome };
         let mut all = vec![
             Message::Announce(announce(None, false)),
-            Message::Announce(announce(Some(founding()), true)),
-            Message::Ask(founding()),
+            Message::Announce(announce(Some(record()), true)),
+            Message::Prepare(record()),
             Message::Promise { group: 1 },
             Message::Withdraw { group: 1 },
             Message::Packet {
@@ -391,19 +394,19 @@ mod tests {
                 id: 1,
                 index: Some(2),
             },
-            order(Order::StepDown { to: None }),
-            order(Order::StepDown {
+            request(AdminRequest::StepDown { to: None }),
+            request(AdminRequest::StepDown {
                 to: Some(node("a@h")),
             }),
-            order(Order::AddVoter(node("a@h"))),
-            order(Order::RemoveVoter(node("a@h"))),
-            ordered(Outcome::Begun),
-            ordered(Outcome::Done(9)),
-            ordered(Outcome::NoMember),
-            ordered(Outcome::NotLeader),
+            request(AdminRequest::AddVoter(node("a@h"))),
+            request(AdminRequest::RemoveVoter(node("a@h"))),
+            admin_reply(Outcome::InProgress),
+            admin_reply(Outcome::Done(9)),
+            admin_reply(Outcome::NoMember),
+            admin_reply(Outcome::NotLeader),
             Message::Full { group: 1, limit: 2 },
         ];
-        all.extend(Why::ALL.map(|why| ordered(Outcome::Refused(why))));
+        all.extend(RejectReason::ALL.map(|reason| admin_reply(Outcome::Refused(reason))));
         all
     }
 
@@ -435,14 +438,14 @@ mod tests {
     fn bytes_that_end_too_early_are_refused() {
         for message in messages() {
             let open = matches!(message, Message::Packet { .. } | Message::Propose { .. });
-            let what = format!("{message:?}");
+            let description = format!("{message:?}");
             let bytes = bytes_of(message);
             for end in 0..bytes.len() - if open { 2 } else { 0 } {
-                assert!(decode(&bytes[..end]).is_err(), "{what} at {end}");
+                assert!(decode(&bytes[..end]).is_err(), "{description} at {end}");
             }
             assert!(
                 open || decode(&[&bytes[..], &[0]].concat()).is_err(),
-                "{what}"
+                "{description}"
             );
         }
     }
@@ -451,8 +454,8 @@ mod tests {
     fn bytes_of_any_kind_break_nothing() {
         let (mut random, all) = (Random::from_seed(1), messages());
         for _ in 0..20_000 {
-            let one = &all[random.below(all.len() as u64) as usize];
-            let mut bytes = bytes_of(one.clone());
+            let sample = &all[random.below(all.len() as u64) as usize];
+            let mut bytes = bytes_of(sample.clone());
             for _ in 0..=random.below(3) {
                 let at = random.below(bytes.len() as u64) as usize;
                 bytes[at] = random.bits() as u8;
@@ -466,7 +469,7 @@ mod tests {
 
     #[test]
     fn a_founding_that_names_a_node_twice_is_refused() {
-        let mut bytes = bytes_of(Message::Ask(founding()));
+        let mut bytes = bytes_of(Message::Prepare(record()));
         let at = bytes.windows(3).position(|part| part == b"a@h").unwrap();
         bytes[at] = b'b';
         assert!(decode(&bytes).is_err());

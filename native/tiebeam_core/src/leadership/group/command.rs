@@ -305,7 +305,7 @@ impl fmt::Display for Answer {
             }
             Self::Full(limit) => write!(f, "Raft group capacity exceeded: the limit is {limit}"),
             Self::NoMember(node) => write!(f, "{node} is not a member of the Raft group"),
-            Self::Refused(why) => f.write_str(why),
+            Self::Refused(reason) => f.write_str(reason),
             Self::Stopped => f.write_str("this node no longer participates in the Raft group"),
         }
     }

@@ -112,20 +112,20 @@ impl Stored {
     /// log reaches.
     pub(super) fn had_vote(&self, member: MemberId) -> bool {
         let restored = &self.restored;
-        let founding = self.founding.iter().filter(|founding| founding.agreed);
-        let first = founding.map(|founding| &founding.configuration);
+        let record = self.founding.iter().filter(|record| record.agreed);
+        let first = record.map(|record| &record.configuration);
         let settled = restored
             .snapshot
             .iter()
             .map(|snapshot| &snapshot.configuration);
-        let later = restored
+        let appended = restored
             .entries
             .iter()
             .filter_map(|entry| match &entry.payload {
                 Payload::Configuration(configuration) => Some(configuration),
                 Payload::Command(_) | Payload::Noop => None,
             });
-        let all: Vec<&Configuration> = first.chain(settled).chain(later).collect();
+        let all: Vec<&Configuration> = first.chain(settled).chain(appended).collect();
         all.last().is_some_and(|latest| latest.contains(member))
             && all.iter().any(|configuration| configuration.votes(member))
     }

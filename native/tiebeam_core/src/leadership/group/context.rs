@@ -21,7 +21,7 @@ use crate::identity::NodeName;
 use crate::leadership::consensus::{Consensus, Refusal};
 use crate::leadership::entry::{MemberId, RaftTerm};
 use crate::leadership::machine::Command as Instruction;
-use crate::leadership::mutation::{Mutation, Switched};
+use crate::leadership::mutation::{Mutation, Mutations};
 use crate::leadership::replica::Replica;
 use crate::notice::{Notice, Why};
 use crate::random::Random;
@@ -40,7 +40,7 @@ pub(super) struct Context {
     pub(super) cluster: u64,
     pub(super) voters: Voters,
     pub(super) timing: Timing,
-    pub(super) upkeep: Upkeep,
+    pub(super) maintenance: Upkeep,
     pub(super) random: Random,
     /// The latest time seen.
     pub(super) now: Instant,
@@ -50,8 +50,7 @@ pub(super) struct Context {
     pub(super) leaving: bool,
     /// Why the node stopped participating.
     pub(super) stopped: Option<Stopped>,
-    /// Maximum number of members.
-    pub(super) room: usize,
+    pub(super) max_members: usize,
     /// The member limit, if the Raft group is too full to admit this node.
     pub(super) full: Option<usize>,
     /// When this node last became leader. Downtime before that is unknown.
@@ -68,7 +67,7 @@ pub(super) struct Context {
     /// Pending effects for the driver.
     pub(super) ready: Ready,
     pub(super) diagnostics: Vec<Diagnostic>,
-    pub(super) switched: Switched,
+    pub(super) mutations: Mutations,
 }
 
 impl Context {
@@ -78,10 +77,10 @@ impl Context {
         self.now = before.max(now);
         let elapsed = self.now.since(before);
         // A leader runs at least once per heartbeat. While it stalls, no session can be renewed.
-        if elapsed > self.timing.election && !self.switched.off(Mutation::StallCounted) {
+        if elapsed > self.timing.election && !self.mutations.contains(Mutation::StallCounted) {
             self.clock.skip(before + self.timing.heartbeat, now);
         }
-        if self.writes.is_pending() && !self.switched.off(Mutation::StalledDiskIgnored) {
+        if self.writes.is_pending() && !self.mutations.contains(Mutation::StalledDiskIgnored) {
             let commit = self
                 .engine
                 .as_ref()
@@ -100,9 +99,9 @@ impl Context {
 
     /// Adds a node to the peer table. Returns false if the table is full. Members that are down are
     /// never evicted, because the leader tracks their downtime.
-    pub(super) fn meet(&mut self, node: &NodeName) -> bool {
+    pub(super) fn add_peer(&mut self, node: &NodeName) -> bool {
         let configuration = self.engine.as_ref().map(Replica::configuration);
-        self.peers.meet(node, |node| {
+        self.peers.ensure(node, |node| {
             configuration.is_some_and(|configuration| configuration.member_on(node).is_some())
         })
     }
@@ -115,21 +114,23 @@ impl Context {
         self.ready.messages.push((to.clone(), bytes));
     }
 
-    pub(super) fn answer(&mut self, call: CallId, answer: Answer) {
+    pub(super) fn reply(&mut self, call: CallId, reply: Answer) {
         self.ready
             .answers
-            .push((call, crate::Answer::Leadership(answer)));
+            .push((call, crate::Answer::Leadership(reply)));
     }
 
     /// Reports an ignored message. The sender may retry forever, so a repeated reason is reported
     /// only once.
-    pub(super) fn ignore(&mut self, from: &NodeName, why: String) {
-        if !(self.meet(from) && self.peers.ignores(from, &why)) {
+    pub(super) fn ignore(&mut self, from: &NodeName, reason: String) {
+        if !(self.add_peer(from) && self.peers.ignores(from, &reason)) {
             return;
         }
         let from = from.clone();
-        let why = Why::MalformedPacket(why);
-        self.ready.notices.push(Notice::Ignored { from, why });
+        let reason = Why::MalformedPacket(reason);
+        self.ready
+            .notices
+            .push(Notice::Ignored { from, why: reason });
     }
 
     /// Assigns a token to a write and enqueues it for the driver.
@@ -139,7 +140,7 @@ impl Context {
     }
 
     /// Retry delay for a message to the same leader.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn retry_delay(&self) -> Duration {
         self.timing.election.times(2)
     }
 

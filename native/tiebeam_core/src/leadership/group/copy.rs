@@ -52,8 +52,8 @@ impl MachineCopy {
             .filter(|(key, stored)| before.store().get(key) != Some(stored))
             .map(|(key, stored)| (stored.revision, key))
             .collect();
-        let taken: BTreeSet<Index> = keys.iter().map(|&(revision, _)| revision).collect();
-        let mut unused = skipped.rev().filter(|index| !taken.contains(index));
+        let used: BTreeSet<Index> = keys.iter().map(|&(revision, _)| revision).collect();
+        let mut unused = skipped.rev().filter(|index| !used.contains(index));
         let exists = |key: &[u8]| self.machine.store().get(key).is_some();
         for (key, _) in before.store().list(&[]).filter(|(key, _)| !exists(key)) {
             // Only the snapshot of another Raft group can skip too few entries.
@@ -126,8 +126,7 @@ impl MachineCopy {
         reports.extend(watched);
     }
 
-    /// Serves a read.
-    pub(super) fn look_up(&self, command: &Command) -> Answer {
+    pub(super) fn lookup(&self, command: &Command) -> Answer {
         match command {
             Command::Get { key, .. } => Answer::Value(self.machine.store().get(key).cloned()),
             Command::List {

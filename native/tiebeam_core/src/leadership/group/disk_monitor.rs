@@ -5,7 +5,7 @@
 
 use crate::diagnostic::Diagnostic;
 use crate::leadership::entry::Index;
-use crate::leadership::replication::STILL;
+use crate::leadership::replication::MAX_STALLED_TIMEOUTS;
 use crate::time::Duration;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl DiskMonitor {
     }
 
     fn timeout(&self) -> u64 {
-        self.election.times(STILL).as_micros()
+        self.election.times(MAX_STALLED_TIMEOUTS).as_micros()
     }
 
     /// Counts the time between two steps, during which a write was pending.
@@ -69,13 +69,13 @@ impl DiskMonitor {
         } else {
             State::Stalled
         };
-        was_healthy.then(|| Diagnostic::DiskStalled(self.election.times(STILL)))
+        was_healthy.then(|| Diagnostic::DiskStalled(self.election.times(MAX_STALLED_TIMEOUTS)))
     }
 
     /// Records a completed write. The disk has recovered if that was timely, or the last one.
     pub(super) fn written(&mut self, pending: bool) -> Option<Diagnostic> {
-        let timely = core::mem::take(&mut self.waited) < self.timeout();
-        if !self.is_stalled() || pending && !timely {
+        let is_timely = core::mem::take(&mut self.waited) < self.timeout();
+        if !self.is_stalled() || pending && !is_timely {
             return None;
         }
         self.state = State::Healthy;

@@ -10,11 +10,11 @@ use crate::leadership::machine::Command as Instruction;
 impl Group {
     pub(super) fn drive(&mut self) {
         while let Some(effect) = self.cx.engine.as_mut().and_then(Consensus::poll) {
-            self.carry_out(effect);
+            self.execute(effect);
         }
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(write) => {
                 let disk = Disk {
@@ -26,7 +26,7 @@ impl Group {
             }
             Effect::Restore(snapshot) => {
                 self.restore(&snapshot);
-                self.voters.note_seated(&self.cx);
+                self.voters.record_voters(&self.cx);
             }
             Effect::Send { to, bytes } => {
                 if let (Some(node), Some(group)) = (self.cx.node_of(to), self.cx.group)
@@ -49,7 +49,7 @@ impl Group {
                 match &entry.payload {
                     Payload::Command(command) => self.apply(entry.index, command),
                     Payload::Configuration(configuration) => {
-                        self.voters.note_excused(&self.cx, configuration)
+                        self.voters.record_demotions(&self.cx, configuration)
                     }
                     Payload::Noop => {}
                 }
@@ -65,9 +65,9 @@ impl Group {
             Effect::Unknown { request } => self.voters.on_unknown(request),
             Effect::Leader { .. } => self.on_leader(),
             Effect::Configured(_) => {
-                self.cx.tell_members();
-                self.cx.tell_lost();
-                self.voters.look_after_seats(&mut self.cx);
+                self.cx.report_members();
+                self.cx.report_lost_members();
+                self.voters.maintain_voters(&mut self.cx);
             }
             Effect::OldCopy {
                 member,

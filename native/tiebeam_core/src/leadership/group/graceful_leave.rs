@@ -13,7 +13,7 @@
 use alloc::sync::Arc;
 
 use super::config::Voters;
-use super::message::Order;
+use super::message::AdminRequest;
 use super::peers::Peer;
 use super::report::Stopped;
 use super::{Group, Timer};
@@ -24,7 +24,7 @@ use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
 /// Maximum wait for a learner to catch up and take over the vote.
-const PATIENCE: Duration = Duration::from_millis(2_500);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Maximum wait while the quorum depends on this node. The hosts' shutdown timeouts are longer.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,13 +34,12 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct GracefulLeave {
     /// Deadline at which the node leaves, even if steps remain.
     until: Instant,
-    /// When a leader was last reachable.
-    reached: Instant,
+    last_leader_contact: Instant,
     /// When to release the claims. `None` once the release has started.
-    giving_back: Option<Instant>,
+    release_at: Option<Instant>,
     /// Set once this node has attempted a leadership transfer: whether another member could take
     /// over.
-    handing: Option<bool>,
+    transfer: Option<bool>,
     /// The configuration at the start of the leave. Peers may not have any later one yet.
     configuration: Option<Arc<Configuration>>,
 }
@@ -54,13 +53,13 @@ impl Group {
             return;
         }
         // Holders must stop their work before another process can acquire their claims.
-        let pause = self.client.release_delay();
+        let delay = self.client.release_delay();
         self.cx.leaving = true;
         self.graceful_leave = Some(GracefulLeave {
-            until: self.cx.now + PATIENCE.max(self.cx.timing.election.times(2)),
-            reached: self.cx.now,
-            giving_back: Some(self.cx.now + pause),
-            handing: None,
+            until: self.cx.now + SUCCESSOR_TIMEOUT.max(self.cx.timing.election.times(2)),
+            last_leader_contact: self.cx.now,
+            release_at: Some(self.cx.now + delay),
+            transfer: None,
             configuration: self
                 .cx
                 .engine
@@ -68,13 +67,13 @@ impl Group {
                 .map(|engine| Arc::clone(engine.log.configuration())),
         });
         self.abandon_all();
-        self.give_back_if_due();
-        if self.gives_vote_up() {
+        self.release_if_due();
+        if self.should_resign() {
             // Peers must not consider this node for promotion.
             self.bootstrap.announce_to_all(&mut self.cx);
             let until = self.cx.now + QUORUM_TIMEOUT;
-            let order = Order::RemoveVoter(self.cx.node.clone());
-            self.voters.order(&mut self.cx, None, until, order);
+            let order = AdminRequest::RemoveVoter(self.cx.node.clone());
+            self.voters.submit(&mut self.cx, None, until, order);
         }
         self.cx
             .timers
@@ -84,17 +83,19 @@ impl Group {
 
     /// Whether this node gives up its vote: it is a voter that will not return with the same ID, or
     /// that others may replace.
-    fn gives_vote_up(&self) -> bool {
+    fn should_resign(&self) -> bool {
         let votes = self
             .cx
             .engine
             .as_ref()
             .is_some_and(|engine| engine.configuration().votes(self.cx.member));
         // This node may restart on an older version, which would not request the vote back.
-        let asked = |(node, _): (&NodeName, &Peer)| !self.cx.peers.may_never_ask(node);
-        let named = matches!(self.cx.voters, Voters::Named(_));
-        let returns = named && (self.cx.upkeep.durable || !self.cx.peers.present().all(asked));
-        votes && !returns && !self.cx.switched.off(Mutation::VoteTakenAlong)
+        let can_request =
+            |(node, _): (&NodeName, &Peer)| !self.cx.peers.may_never_request_vote(node);
+        let has_named_voters = matches!(self.cx.voters, Voters::Named(_));
+        let will_return = has_named_voters
+            && (self.cx.maintenance.durable || !self.cx.peers.present().all(can_request));
+        votes && !will_return && !self.cx.mutations.contains(Mutation::VoteTakenAlong)
     }
 
     /// Whether the nodes that stay have a quorum only together with those that are leaving.
@@ -108,7 +109,7 @@ impl Group {
             return false;
         }
         let present = cx.present();
-        let stays = |member| present.values().any(|&other| other == member);
+        let is_staying = |member| present.values().any(|&other| other == member);
         let is_up = |member| {
             member == cx.member
                 || cx
@@ -116,53 +117,53 @@ impl Group {
                     .node_of(member)
                     .is_some_and(|node| cx.peers.is_up(node))
         };
-        let depends = |voters: &Configuration| {
-            voters.majority(cx.switched, &engine.lost, is_up)
-                && !voters.majority(cx.switched, &engine.lost, stays)
+        let needs_own_vote = |voters: &Configuration| {
+            voters.majority(cx.mutations, &engine.lost, is_up)
+                && !voters.majority(cx.mutations, &engine.lost, is_staying)
         };
-        !present.is_empty() && (depends(initial) || depends(latest))
+        !present.is_empty() && (needs_own_vote(initial) || needs_own_vote(latest))
     }
 
     /// Releases the claims once their holders' grace period has elapsed.
-    fn give_back_if_due(&mut self) {
+    fn release_if_due(&mut self) {
         if let Some(graceful_leave) = &mut self.graceful_leave
             && graceful_leave
-                .giving_back
+                .release_at
                 .is_some_and(|due| due <= self.cx.now)
         {
-            graceful_leave.giving_back = None;
+            graceful_leave.release_at = None;
             self.client.close_session(&mut self.cx);
         }
     }
 
     /// Completes the leave once the claims, the vote and leadership are given up, or on timeout.
     pub(super) fn leave_if_done(&mut self) {
-        self.give_back_if_due();
+        self.release_if_due();
         let Some(mut graceful_leave) = self.graceful_leave.clone() else {
             return;
         };
         let reachable = self.cx.reachable_leader().is_some();
         if reachable {
-            graceful_leave.reached = self.cx.now;
+            graceful_leave.last_leader_contact = self.cx.now;
         }
-        let giving = self.voters.is_changing_own_vote(&self.cx);
-        if !giving
-            && graceful_leave.handing.is_none()
+        let is_resigning = self.voters.is_changing_own_vote(&self.cx);
+        if !is_resigning
+            && graceful_leave.transfer.is_none()
             && self.cx.is_leader()
             && let Some(engine) = &mut self.cx.engine
         {
             // A leader that gave up its vote transfers leadership automatically.
-            let handed = engine.transfer(self.cx.now, None);
-            graceful_leave.handing = Some(matches!(handed, Ok(()) | Err(Refusal::Transferring)));
+            let transfer = engine.transfer(self.cx.now, None);
+            graceful_leave.transfer = Some(matches!(transfer, Ok(()) | Err(Refusal::Transferring)));
             self.drive();
         }
 
-        let patience = self.cx.timing.election.times(2);
-        let lost = !reachable && self.cx.now.since(graceful_leave.reached) >= patience;
-        let hands_over = graceful_leave.handing == Some(true) && self.cx.is_leader();
-        let owes = self.client.has_session() && reachable;
-        let done = !(giving || hands_over || owes);
-        let needed = giving && self.is_vote_needed(&graceful_leave);
+        let timeout = self.cx.timing.election.times(2);
+        let lost = !reachable && self.cx.now.since(graceful_leave.last_leader_contact) >= timeout;
+        let is_transferring = graceful_leave.transfer == Some(true) && self.cx.is_leader();
+        let must_close_session = self.client.has_session() && reachable;
+        let done = !(is_resigning || is_transferring || must_close_session);
+        let needed = is_resigning && self.is_vote_needed(&graceful_leave);
         let timed_out = lost || self.cx.now >= graceful_leave.until;
         self.graceful_leave = Some(graceful_leave);
         if done || timed_out && !needed {

@@ -6,7 +6,7 @@ use crate::time::{Duration, Instant};
 
 /// How long bootstrap may take before missing nodes are reported. Nodes that start together need
 /// less.
-const PATIENCE: Duration = Duration::from_secs(5);
+const BOOTSTRAP_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// How often the missing nodes are reported again.
 const REPEAT: Duration = Duration::from_secs(60);
@@ -14,9 +14,9 @@ const REPEAT: Duration = Duration::from_secs(60);
 /// The latest reports.
 #[derive(Debug)]
 pub(super) struct LastReported {
-    led: Led,
+    leadership: Led,
     /// Whether this node instance has ever known a leader of its current Raft group.
-    was_led: bool,
+    had_leader: bool,
     lease: Option<(RaftTerm, Instant)>,
     /// The condition, and when it was reported.
     condition: (Condition, Instant),
@@ -25,11 +25,11 @@ pub(super) struct LastReported {
 impl Default for LastReported {
     fn default() -> Self {
         Self {
-            led: Led {
+            leadership: Led {
                 term: 0,
                 leader: None,
             },
-            was_led: false,
+            had_leader: false,
             lease: None,
             condition: (Condition::Leaderless, Instant::ZERO),
         }
@@ -37,28 +37,27 @@ impl Default for LastReported {
 }
 
 impl LastReported {
-    /// Whether a leader is known.
-    pub(super) fn is_led(&self) -> bool {
-        self.led.leader.is_some()
+    pub(super) fn has_leader(&self) -> bool {
+        self.leadership.leader.is_some()
     }
 
     /// Whether this node instance has ever known a leader of its current Raft group.
-    pub(super) fn was_led(&self) -> bool {
-        self.was_led
+    pub(super) fn had_leader(&self) -> bool {
+        self.had_leader
     }
 
     /// Records that this node joined another Raft group.
     pub(super) fn enters_group(&mut self) {
-        self.was_led = false;
+        self.had_leader = false;
     }
 
-    pub(super) fn leader(&mut self, led: Led) -> Option<Report> {
-        if led == self.led || led.term < self.led.term {
+    pub(super) fn leader(&mut self, leadership: Led) -> Option<Report> {
+        if leadership == self.leadership || leadership.term < self.leadership.term {
             return None;
         }
-        self.was_led |= led.leader.is_some();
-        self.led = led.clone();
-        Some(Report::Led(led))
+        self.had_leader |= leadership.leader.is_some();
+        self.leadership = leadership.clone();
+        Some(Report::Led(leadership))
     }
 
     /// Reports the lease once it has been extended by half a heartbeat interval. More than two
@@ -69,11 +68,13 @@ impl LastReported {
         heartbeat: Duration,
     ) -> Option<Report> {
         let step = Duration::from_micros(heartbeat.as_micros() / 2);
-        let worth = match (self.lease, lease) {
-            (Some((told, until)), Some((term, longer))) => told != term || longer >= until + step,
+        let should_report = match (self.lease, lease) {
+            (Some((reported, until)), Some((term, longer))) => {
+                reported != term || longer >= until + step
+            }
             (before, after) => before.is_some() || after.is_some(),
         };
-        if !worth {
+        if !should_report {
             return None;
         }
         let (term, _) = lease.or(self.lease)?;
@@ -91,14 +92,14 @@ impl LastReported {
         since: Instant,
         condition: Condition,
     ) -> Option<Report> {
-        let (told, at) = &self.condition;
-        let waits = matches!(condition, Condition::Unfounded(_));
-        if waits && now.since(since) < PATIENCE {
+        let (reported, at) = &self.condition;
+        let is_bootstrapping = matches!(condition, Condition::Unfounded(_));
+        if is_bootstrapping && now.since(since) < BOOTSTRAP_WARNING_DELAY {
             return None;
         }
-        let changed = condition != *told && (condition.is_trouble() || told.is_trouble());
-        let again = waits && now.since(*at) >= REPEAT;
-        if !changed && !again {
+        let changed = condition != *reported && (condition.is_trouble() || reported.is_trouble());
+        let should_repeat = is_bootstrapping && now.since(*at) >= REPEAT;
+        if !changed && !should_repeat {
             return None;
         }
         self.condition = (condition.clone(), now);

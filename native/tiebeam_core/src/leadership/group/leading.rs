@@ -45,13 +45,13 @@ impl LeaderClock {
 impl Group {
     /// Handles a leader change.
     pub(super) fn on_leader(&mut self) {
-        let leads = self.cx.is_leader();
-        let stamp = leads.then(|| Stamp::new(self.cx.copy.machine.time(), self.cx.now));
+        let is_leader = self.cx.is_leader();
+        let stamp = is_leader.then(|| Stamp::new(self.cx.copy.machine.time(), self.cx.now));
         self.cx.clock = LeaderClock(stamp);
         self.schedule_tick();
         self.voters.begin_reconfiguring(&mut self.cx);
         self.client.resend_all(&mut self.cx);
-        self.voters.orders_again(&mut self.cx);
+        self.voters.on_leader_change(&mut self.cx);
     }
 
     /// Handles a command forwarded by a node that considers this one the leader.

@@ -24,7 +24,7 @@ pub(super) enum Message {
     Announce(Announce),
     /// Requests a promise not to bootstrap another Raft group. Sent by the voter with the lowest
     /// name.
-    Ask(Founding),
+    Prepare(Founding),
     /// Confirms that the promise is persisted.
     Promise { group: u64 },
     /// Releases the receiver from its promise, because the sender abandoned the bootstrap.
@@ -55,21 +55,21 @@ pub(super) enum Message {
     /// Reply to [`Message::ReadIndex`]. `None` means that the sender is not the leader; retry.
     ReadAt { id: u64, index: Option<Index> },
     /// An admin request for the leader of this term.
-    Order {
+    AdminRequest {
         group: u64,
         id: u64,
         term: RaftTerm,
-        order: Order,
+        request: AdminRequest,
     },
-    /// Reports the outcome of an [`Order`].
-    Ordered { id: u64, outcome: Outcome },
+    /// Reports the outcome of an [`AdminRequest`].
+    AdminReply { id: u64, outcome: Outcome },
     /// Reports that the Raft group is too full to admit the receiver. `limit` is its member count.
     Full { group: u64, limit: u64 },
 }
 
 /// Value of [`Announce::expects`] for a node that is about to leave. Older nodes read it as a voter
 /// count, with which no bootstrap succeeds.
-pub(super) const LEAVES: u8 = u8::MAX;
+pub(super) const LEAVING: u8 = u8::MAX;
 
 /// Value of [`Announce::expects`] for a node with named voters that requests its vote back when it
 /// restarts without a disk. Older nodes send 0 and may never request it. They also read this value
@@ -78,24 +78,24 @@ pub(super) const NAMED: u8 = u8::MAX - 1;
 
 /// Value of [`Announce::expects`] for a node that is waiting for its seeds or for discovery, and
 /// asks its peers not to bootstrap yet. Older nodes also read it as a voter count.
-pub(super) const WAITS: u8 = u8::MAX - 2;
+pub(super) const WAITING: u8 = u8::MAX - 2;
 
 /// A node's member ID and bootstrap state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Announce {
     pub(super) member: MemberId,
     /// The bootstrap record that the sender agreed to or promised.
-    pub(super) founding: Option<Founding>,
+    pub(super) record: Option<Founding>,
     /// The voter count that the sender would bootstrap with; [`NAMED`] or 0 if its voters are
-    /// named, [`LEAVES`] if it is about to leave, [`WAITS`] if no node may bootstrap yet.
+    /// named, [`LEAVING`] if it is about to leave, [`WAITING`] if no node may bootstrap yet.
     pub(super) expects: u8,
     /// Whether the sender has the receiver's announcement. If not, the receiver replies with one.
-    pub(super) heard: bool,
+    pub(super) acknowledged: bool,
 }
 
 /// An admin request, which only the leader can execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum AdminRequest {
     /// Transfer leadership.
     StepDown { to: Option<NodeName> },
     /// Promote the node to voter.
@@ -104,24 +104,23 @@ pub(super) enum Order {
     RemoveVoter(NodeName),
 }
 
-/// The outcome of an [`Order`].
+/// The outcome of an [`AdminRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The request is in progress.
-    Begun,
+    InProgress,
     /// The request completed at this log index or term.
     Done(u64),
     /// The node is not a member of the Raft group.
     NoMember,
     /// The request was rejected.
-    Refused(Why),
+    Refused(RejectReason),
     /// The receiver is not the leader of that term.
     NotLeader,
 }
 
-/// Why an [`Order`] was rejected. The wire values are append-only.
+/// Why an [`AdminRequest`] was rejected. The wire values are append-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Why {
+pub(super) enum RejectReason {
     NoSuccessor = 1,
     NotAVoter = 2,
     Changing = 3,
@@ -130,7 +129,7 @@ pub(super) enum Why {
     Impossible = 6,
 }
 
-impl Why {
+impl RejectReason {
     pub(super) const ALL: [Self; 6] = [
         Self::NoSuccessor,
         Self::NotAVoter,

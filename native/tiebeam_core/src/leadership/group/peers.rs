@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::config::Founding;
-use super::message::{Announce, LEAVES};
+use super::message::{Announce, LEAVING};
 use crate::identity::NodeName;
 use crate::leadership::entry::MemberId;
 use crate::time::Instant;
@@ -19,21 +19,21 @@ pub(super) struct Peer {
     /// Whether the node is connected, as far as this node knows.
     pub(super) up: bool,
     /// The node's latest announcement, possibly from an earlier connection.
-    pub(super) said: Option<Announce>,
+    pub(super) announcement: Option<Announce>,
     /// Whether the node has announced itself since it connected.
-    pub(super) heard: bool,
+    pub(super) has_announced: bool,
     /// Whether the node was reported as belonging to another Raft group.
     pub(super) foreign: bool,
     /// When the node disconnected. `None` if it is connected or never was.
-    pub(super) gone: Option<Instant>,
+    pub(super) disconnected_at: Option<Instant>,
     /// Why a message from the node was last ignored.
     ignored: Option<String>,
 }
 
 impl Peer {
     /// The bootstrap record that the node agreed to or promised.
-    pub(super) fn founding(&self) -> Option<&Founding> {
-        self.said.as_ref()?.founding.as_ref()
+    pub(super) fn record(&self) -> Option<&Founding> {
+        self.announcement.as_ref()?.record.as_ref()
     }
 }
 
@@ -48,20 +48,24 @@ pub(super) struct Peers {
 
 impl Peers {
     /// Inserts a node if it is absent. A full table evicts the node that has been down longest,
-    /// skipping those for which `stays` holds. Returns false if none can be evicted.
-    pub(super) fn meet(&mut self, node: &NodeName, stays: impl Fn(&NodeName) -> bool) -> bool {
+    /// skipping those for which `is_protected` holds. Returns false if none can be evicted.
+    pub(super) fn ensure(
+        &mut self,
+        node: &NodeName,
+        is_protected: impl Fn(&NodeName) -> bool,
+    ) -> bool {
         if self.nodes.contains_key(node) {
             return true;
         }
         if self.nodes.len() >= MAX_NODES {
             let nodes = self.nodes.iter();
-            let away = nodes.filter(|(node, peer)| !peer.up && !stays(node));
-            let Some((longest, _)) = away.min_by_key(|(_, peer)| peer.gone) else {
+            let evictable = nodes.filter(|(node, peer)| !peer.up && !is_protected(node));
+            let Some((oldest, _)) = evictable.min_by_key(|(_, peer)| peer.disconnected_at) else {
                 return false;
             };
-            let longest = longest.clone();
-            self.nodes.remove(&longest);
-            self.members.retain(|_, node| *node != longest);
+            let oldest = oldest.clone();
+            self.nodes.remove(&oldest);
+            self.members.retain(|_, node| *node != oldest);
         }
         self.nodes.insert(node.clone(), Peer::default());
         true
@@ -85,8 +89,11 @@ impl Peers {
         let Some(peer) = self.nodes.get_mut(node) else {
             return;
         };
-        peer.heard = true;
-        let before = peer.said.replace(announce).map(|said| said.member);
+        peer.has_announced = true;
+        let before = peer
+            .announcement
+            .replace(announce)
+            .map(|announcement| announcement.member);
         if let Some(before) = before.filter(|before| *before != member) {
             self.members.remove(&before);
         }
@@ -95,32 +102,38 @@ impl Peers {
 
     /// Whether a node expects this number of voters.
     pub(super) fn expects(&self, node: &NodeName, count: usize) -> bool {
-        let said = self.nodes.get(node).and_then(|peer| peer.said.as_ref());
-        said.is_some_and(|said| usize::from(said.expects) == count)
+        let announcement = self
+            .nodes
+            .get(node)
+            .and_then(|peer| peer.announcement.as_ref());
+        announcement.is_some_and(|announcement| usize::from(announcement.expects) == count)
     }
 
     /// Whether a node has named voters and runs an older version that may never request its vote.
-    pub(super) fn may_never_ask(&self, node: &NodeName) -> bool {
+    pub(super) fn may_never_request_vote(&self, node: &NodeName) -> bool {
         self.expects(node, 0)
     }
 
     /// Whether a node announced that it is about to leave the Raft group.
-    pub(super) fn leaves(&self, node: &NodeName) -> bool {
-        let said = self.nodes.get(node).and_then(|peer| peer.said.as_ref());
-        said.is_some_and(|said| said.expects == LEAVES)
+    pub(super) fn is_leaving(&self, node: &NodeName) -> bool {
+        let announcement = self
+            .nodes
+            .get(node)
+            .and_then(|peer| peer.announcement.as_ref());
+        announcement.is_some_and(|announcement| announcement.expects == LEAVING)
     }
 
     /// Whether no other node has ever connected.
-    pub(super) fn met_nobody(&self) -> bool {
+    pub(super) fn never_connected(&self) -> bool {
         self.nodes
             .values()
-            .all(|peer| !peer.up && peer.gone.is_none())
+            .all(|peer| !peer.up && peer.disconnected_at.is_none())
     }
 
     /// The member ID that a node announced.
     pub(super) fn member_of(&self, node: &NodeName) -> Option<MemberId> {
-        let said = self.nodes.get(node)?.said.as_ref()?;
-        Some(said.member)
+        let announcement = self.nodes.get(node)?.announcement.as_ref()?;
+        Some(announcement.member)
     }
 
     /// The node of a member that announced itself.
@@ -131,9 +144,9 @@ impl Peers {
     /// Marks a node as belonging to another Raft group. Returns whether it was unmarked before.
     pub(super) fn refuses(&mut self, node: &NodeName) -> bool {
         let peer = self.nodes.get_mut(node);
-        let news = peer.is_some_and(|peer| !core::mem::replace(&mut peer.foreign, true));
-        self.foreign += usize::from(news);
-        news
+        let is_new = peer.is_some_and(|peer| !core::mem::replace(&mut peer.foreign, true));
+        self.foreign += usize::from(is_new);
+        is_new
     }
 
     /// Marks a node as belonging to the same Raft group.
@@ -153,22 +166,22 @@ impl Peers {
 
     /// Records why a node's message was ignored. Returns whether the reason differs from the last
     /// one on this connection.
-    pub(super) fn ignores(&mut self, node: &NodeName, why: &str) -> bool {
+    pub(super) fn ignores(&mut self, node: &NodeName, reason: &str) -> bool {
         self.nodes.get_mut(node).is_some_and(|peer| {
-            let news = peer.ignored.as_deref() != Some(why);
-            if news {
-                peer.ignored = Some(why.into());
+            let is_new = peer.ignored.as_deref() != Some(reason);
+            if is_new {
+                peer.ignored = Some(reason.into());
             }
-            news
+            is_new
         })
     }
 
     /// Marks a node as down since `now`. Returns whether it was up.
-    pub(super) fn left(&mut self, node: &NodeName, now: Instant) -> bool {
+    pub(super) fn mark_down(&mut self, node: &NodeName, now: Instant) -> bool {
         let Some(peer) = self.nodes.get_mut(node).filter(|peer| peer.up) else {
             return false;
         };
-        (peer.up, peer.heard, peer.gone) = (false, false, Some(now));
+        (peer.up, peer.has_announced, peer.disconnected_at) = (false, false, Some(now));
         peer.ignored = None;
         self.foreign -= usize::from(core::mem::replace(&mut peer.foreign, false));
         true

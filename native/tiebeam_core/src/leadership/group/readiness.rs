@@ -17,7 +17,7 @@ use crate::time::Duration;
 /// How long a node waits without peers before it is [`Readiness::Alone`]. Some platforms publish
 /// only the addresses of ready nodes, so without this rule no node would discover another. Longer
 /// than it takes to find a running Raft group.
-const ALONE: Duration = Duration::from_secs(10);
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a node may take work, and whether the next one may be restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -41,17 +41,17 @@ pub enum Readiness {
 pub(super) struct Progress {
     /// Whether the node has caught up once, as a voter if it should be one.
     settled: bool,
-    told: Readiness,
+    reported: Readiness,
 }
 
 impl Group {
     /// Whether this node may take work, and whether the next one may be restarted.
     pub fn readiness(&self) -> Readiness {
-        let waited = self.cx.now.since(self.bootstrap.started_at()) >= ALONE
+        let waited = self.cx.now.since(self.bootstrap.started_at()) >= ISOLATION_TIMEOUT
             && self.bootstrap.hold(&self.cx) == Hold::None;
         if self.readiness.settled && !self.cx.peers.any_foreign() && !self.cx.disk.is_stalled() {
             Readiness::Ready
-        } else if self.cx.engine.is_none() && waited && self.cx.peers.met_nobody() {
+        } else if self.cx.engine.is_none() && waited && self.cx.peers.never_connected() {
             Readiness::Alone
         } else if self.cx.engine.is_none() {
             Readiness::Founding
@@ -61,9 +61,9 @@ impl Group {
     }
 
     /// Reports the readiness when it changed.
-    pub(super) fn tell_readiness(&mut self) {
+    pub(super) fn report_readiness(&mut self) {
         let readiness = self.readiness();
-        if core::mem::replace(&mut self.readiness.told, readiness) != readiness {
+        if core::mem::replace(&mut self.readiness.reported, readiness) != readiness {
             self.cx.ready.reports.push(Report::Readiness(readiness));
         }
     }
@@ -81,24 +81,24 @@ impl Group {
         }
         let period = self.cx.timing.heartbeat.times(2);
         self.cx.timers.set(Timer::Settle, self.cx.now + period);
-        if self.has_its_part() && !self.client.is_checked() {
-            self.client.ask_check(&mut self.cx);
+        if self.has_final_role() && !self.client.is_checked() {
+            self.client.start_readiness_check(&mut self.cx);
         }
     }
 
     /// Serves the reads that are due, and marks this node ready if its check is among them.
     pub(super) fn serve_reads(&mut self) {
-        if self.client.answer_reads(&mut self.cx) && self.has_its_part() {
+        if self.client.serve_reads(&mut self.cx) && self.has_final_role() {
             self.readiness.settled = true;
             self.cx.timers.cancel(&Timer::Settle);
             // A voter must not request its vote again, even if an admin request demotes it right
             // away.
-            self.voters.claim_seat(&mut self.cx);
+            self.voters.request_promotion(&mut self.cx);
         }
     }
 
     /// Whether this node is a voter, or a learner while no voter slot is vacant or about to be.
-    fn has_its_part(&self) -> bool {
+    fn has_final_role(&self) -> bool {
         let Some(engine) = &self.cx.engine else {
             return false;
         };
@@ -114,24 +114,24 @@ impl Group {
         // quorum.
         let returned = |voter| configuration.node(voter) == Some(&self.cx.node);
         if configuration.voters().any(returned)
-            && !self.cx.switched.off(Mutation::ReadyWithoutPlace)
+            && !self.cx.mutations.contains(Mutation::ReadyWithoutPlace)
         {
             return false;
         }
         let voters = configuration.voters().count();
-        let places_taken = match &self.cx.voters {
+        let slots_filled = match &self.cx.voters {
             Voters::Named(names) => !self.voters.wants_vote || voters >= names.len(),
             Voters::Expect(count) => {
                 // A node whose disk failed stays connected, but does not announce itself to new
                 // peers.
-                let here = |voter| {
+                let is_present = |voter| {
                     let node = self.cx.node_of(voter);
                     let peer = node.and_then(|node| self.cx.peers.get(&node));
-                    peer.is_some_and(|peer| peer.heard)
+                    peer.is_some_and(|peer| peer.has_announced)
                 };
-                voters >= *count && configuration.voters().all(here)
+                voters >= *count && configuration.voters().all(is_present)
             }
         };
-        configuration.contains(self.cx.member) && places_taken
+        configuration.contains(self.cx.member) && slots_filled
     }
 }

@@ -192,9 +192,9 @@ impl fmt::Display for Condition {
                 f.write_str("these nodes belong to a separately bootstrapped Raft group: ")?;
                 f.write_str(&list(nodes))
             }
-            Self::Stopped(why) => write!(
+            Self::Stopped(reason) => write!(
                 f,
-                "this node no longer participates in the Raft group: {why}"
+                "this node no longer participates in the Raft group: {reason}"
             ),
         }
     }
@@ -247,9 +247,10 @@ impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fault(fault) => fault.fmt(f),
-            Self::Disk(why) => write!(
+            Self::Disk(reason) => write!(
                 f,
-                "failed to load or persist the Raft state: {why}; fix the disk and restart the node"
+                "failed to load or persist the Raft state: {reason}; fix the disk and restart the \
+                 node"
             ),
             Self::Unreadable(error) => write!(
                 f,

@@ -41,15 +41,14 @@ impl Context {
     }
 
     /// The leader of the latest term. `None` until this node is in a Raft group.
-    pub(super) fn led(&self) -> Option<Led> {
+    pub(super) fn leadership(&self) -> Option<Led> {
         Some(Led {
             term: self.engine.as_ref()?.status().term,
             leader: self.leader().map(|(_, node)| node),
         })
     }
 
-    /// Reports the members.
-    pub(super) fn tell_members(&mut self) {
+    pub(super) fn report_members(&mut self) {
         let Some(engine) = &self.engine else {
             return;
         };
@@ -74,23 +73,24 @@ impl Context {
     }
 
     /// The members, as this node sees them.
-    pub(super) fn standings(&self) -> Vec<Standing> {
+    pub(super) fn member_statuses(&self) -> Vec<Standing> {
         let Some(engine) = &self.engine else {
             return Vec::new();
         };
         let configuration = engine.configuration();
-        let leads = self.is_leader();
-        let standing = |member: MemberId| {
+        let is_leader = self.is_leader();
+        let status_of = |member: MemberId| {
             let me = member == self.member;
             let progress = engine.progress(member);
-            let recent = |heard: Option<Instant>| {
-                heard.is_some_and(|heard| self.now.since(heard) < self.timing.election)
+            let recent = |last_contact: Option<Instant>| {
+                last_contact
+                    .is_some_and(|last_contact| self.now.since(last_contact) < self.timing.election)
             };
             Some(Standing {
                 member,
                 node: self.node_of(member)?,
                 voter: configuration.votes(member),
-                heard: leads.then(|| me || progress.is_some_and(|known| recent(known.heard))),
+                heard: is_leader.then(|| me || progress.is_some_and(|known| recent(known.heard))),
                 matched: if me {
                     Some(engine.status().last)
                 } else {
@@ -98,21 +98,23 @@ impl Context {
                 },
             })
         };
-        configuration.members().filter_map(standing).collect()
+        configuration.members().filter_map(status_of).collect()
     }
 
     /// How long a node has been down, in this node's view.
-    pub(super) fn gone_for(&self, node: &NodeName) -> Duration {
+    pub(super) fn downtime(&self, node: &NodeName) -> Duration {
         if self.peers.is_up(node) {
             return Duration::ZERO;
         }
-        let gone = self.peers.get(node).and_then(|peer| peer.gone);
-        let since = gone.unwrap_or(self.leader_since).max(self.leader_since);
+        let disconnected_at = self.peers.get(node).and_then(|peer| peer.disconnected_at);
+        let since = disconnected_at
+            .unwrap_or(self.leader_since)
+            .max(self.leader_since);
         self.now.since(since)
     }
 
     /// Informs the engine of permanently lost members, whose nodes returned with new member IDs.
-    pub(super) fn tell_lost(&mut self) {
+    pub(super) fn report_lost_members(&mut self) {
         let (now, peers) = (self.now, &self.peers);
         if let Some(engine) = &mut self.engine {
             let configuration = engine.configuration();
@@ -133,13 +135,13 @@ impl Context {
     }
 
     /// Whether this node leads a Raft group that is too full to admit `node` as a learner.
-    pub(super) fn has_no_place(&self, node: &NodeName) -> bool {
+    pub(super) fn is_full_for(&self, node: &NodeName) -> bool {
         let (Some(engine), Some(member)) = (&self.engine, self.peers.member_of(node)) else {
             return false;
         };
         let configuration = engine.configuration();
         self.is_leader()
-            && configuration.members().count() >= self.room
+            && configuration.members().count() >= self.max_members
             && !configuration.contains(member)
             && configuration.member_on(node).is_none()
     }
@@ -157,11 +159,11 @@ impl Context {
     }
 
     /// Whether a node announced that it is leaving.
-    pub(super) fn leaves(&self, node: &NodeName) -> bool {
+    pub(super) fn is_leaving(&self, node: &NodeName) -> bool {
         if *node == self.node {
             self.leaving
         } else {
-            self.peers.leaves(node)
+            self.peers.is_leaving(node)
         }
     }
 
@@ -174,13 +176,13 @@ impl Context {
     /// The connected nodes of this Raft group that are not leaving, with their member IDs.
     pub(super) fn present(&self) -> BTreeMap<NodeName, MemberId> {
         let group = self.group;
-        let here = self.peers.present().filter_map(|(node, peer)| {
-            let founding = peer.founding()?;
-            let here = founding.agreed && Some(founding.group) == group;
-            let stays = here && !self.peers.leaves(node);
-            stays.then_some((node.clone(), peer.said.as_ref()?.member))
+        let present = self.peers.present().filter_map(|(node, peer)| {
+            let record = peer.record()?;
+            let in_group = record.agreed && Some(record.group) == group;
+            let is_staying = in_group && !self.peers.is_leaving(node);
+            is_staying.then_some((node.clone(), peer.announcement.as_ref()?.member))
         });
         let own = (!self.leaving).then(|| (self.node.clone(), self.member));
-        here.chain(own).collect()
+        present.chain(own).collect()
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct Logged {
 
 /// Maximum number of entries that a short step applies to a store of this size. With 100,000 keys,
 /// 32 entries take about 0.2 ms.
-fn few_entries(keys: usize) -> Index {
+fn max_entries_per_step(keys: usize) -> Index {
     if keys <= CACHED_KEYS { 96 } else { 32 }
 }
 
@@ -64,7 +64,7 @@ impl Group {
         let large = || keys + self.cx.copy.machine.claims().count() > SMALL;
         let long = |engine: &Replica| {
             engine.is_long()
-                || engine.unapplied() > few_entries(keys)
+                || engine.unapplied() > max_entries_per_step(keys)
                 || self.may_snapshot(engine) && large()
         };
         self.cx.engine.as_ref().is_some_and(long) || self.cx.leaving
@@ -72,7 +72,7 @@ impl Group {
 
     /// Whether the next step may apply enough entries to trigger a snapshot.
     fn may_snapshot(&self, engine: &Replica) -> bool {
-        let unapplied: usize = engine.rest().map(entry_bytes).sum();
+        let unapplied: usize = engine.undelivered().map(entry_bytes).sum();
         self.logged.bytes + unapplied + MESSAGE_BYTES >= self.next_snapshot()
     }
 
@@ -107,7 +107,7 @@ impl Group {
     pub(super) fn restore(&mut self, snapshot: &Snapshot) {
         let machine = match Machine::decode(&snapshot.state) {
             Ok(mut machine) => {
-                machine.switch(self.cx.switched);
+                machine.switch(self.cx.mutations);
                 machine.set_store_capacity(self.cx.copy.machine.store().capacity());
                 machine
             }
@@ -145,14 +145,14 @@ impl Group {
 /// or a different value at the same revision, proves a loss. A key or claim missing from `after`
 /// proves nothing, because it may have been removed.
 fn lost(before: &Machine, after: &Machine) -> Option<Index> {
-    let keys = before.store().list(&[]).filter_map(|(key, had)| {
-        let has = after.store().get(key)?;
-        let follows = has == had || has.revision > had.revision;
-        (!follows).then_some(had.revision)
+    let keys = before.store().list(&[]).filter_map(|(key, old)| {
+        let new = after.store().get(key)?;
+        let follows = new == old || new.revision > old.revision;
+        (!follows).then_some(old.revision)
     });
-    let claims = before.claims().iter().filter_map(|(kind, name, had)| {
-        let has = after.claims().get(kind, name)?;
-        (has.token < had.token).then_some(had.token)
+    let claims = before.claims().iter().filter_map(|(kind, name, old)| {
+        let new = after.claims().get(kind, name)?;
+        (new.token < old.token).then_some(old.token)
     });
     keys.chain(claims).min()
 }

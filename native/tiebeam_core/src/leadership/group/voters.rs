@@ -6,14 +6,14 @@ mod seats;
 
 use super::Context;
 use crate::time::Instant;
-use orders::Orders;
+use orders::AdminRequests;
 use reconfiguration::Reconfiguration;
 
 /// Keeps the Raft configuration in line with the connected nodes and the admin requests.
 #[derive(Debug, Default)]
 pub(super) struct VoterManager {
     changes: Reconfiguration,
-    orders: Orders,
+    admin_requests: AdminRequests,
     /// Whether this node should request the vote that it gave up on leaving or lost with its
     /// in-memory state.
     pub(super) wants_vote: bool,
@@ -24,6 +24,6 @@ pub(super) struct VoterManager {
 impl VoterManager {
     /// Whether a pending admin request promotes or demotes this node.
     pub(super) fn is_changing_own_vote(&self, cx: &Context) -> bool {
-        self.orders.change_vote_of(&cx.node)
+        self.admin_requests.change_vote_of(&cx.node)
     }
 }

@@ -8,7 +8,7 @@ use crate::leadership::entry::PersistToken;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// A bootstrap record: its group ID, and whether it is agreed.
-    Founding(u64, bool),
+    Bootstrap(u64, bool),
     /// A write issued by the engine.
     Engine(PersistToken),
 }

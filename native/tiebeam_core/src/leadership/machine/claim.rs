@@ -58,7 +58,7 @@ pub struct Claim {
 pub struct Claims {
     held: BTreeMap<Key, Claim>,
     /// Expiry times of the claims with a TTL, earliest first.
-    ends: BTreeSet<(Instant, Key)>,
+    expiries: BTreeSet<(Instant, Key)>,
     /// The claims of each session.
     owned: BTreeSet<(SessionId, Key)>,
     bytes: usize,
@@ -105,7 +105,7 @@ impl Claims {
     fn insert(&mut self, key: Key, claim: Claim) {
         self.owned.insert((claim.owner, key.clone()));
         if let Some(until) = claim.until {
-            self.ends.insert((until, key.clone()));
+            self.expiries.insert((until, key.clone()));
         }
         self.bytes += key.1.len() + claim.value.len();
         self.held.insert(key, claim);
@@ -120,12 +120,12 @@ impl Claims {
     #[must_use]
     pub(super) fn restore(&mut self, kind: Kind, name: Vec<u8>, claim: Claim) -> bool {
         let key = (kind, name);
-        let in_order = self
+        let is_sorted = self
             .held
             .last_key_value()
             .is_none_or(|(last, _)| *last < key);
         self.insert(key, claim);
-        in_order && self.held.len() <= MAX_CLAIMS && self.bytes <= MAX_CLAIM_BYTES
+        is_sorted && self.held.len() <= MAX_CLAIMS && self.bytes <= MAX_CLAIM_BYTES
     }
 
     /// Whether `owner` holds the claim under this token.
@@ -154,8 +154,8 @@ impl Claims {
             && *held < until
         {
             let before = core::mem::replace(held, until);
-            self.ends.remove(&(before, key.clone()));
-            self.ends.insert((until, key));
+            self.expiries.remove(&(before, key.clone()));
+            self.expiries.insert((until, key));
         }
         Reply::Done(token)
     }
@@ -212,7 +212,7 @@ impl Claims {
             self.owned.remove(&(claim.owner, key.clone()));
             self.bytes -= key.1.len() + claim.value.len();
             if let Some(until) = claim.until {
-                self.ends.remove(&(until, key.clone()));
+                self.expiries.remove(&(until, key.clone()));
             }
             changes.push(Change::Freed {
                 kind: key.0,
@@ -235,7 +235,7 @@ impl Claims {
     }
 
     pub(super) fn expire(&mut self, time: Instant, changes: &mut Vec<Change>) {
-        while let Some((until, key)) = self.ends.first().cloned()
+        while let Some((until, key)) = self.expiries.first().cloned()
             && until <= time
         {
             self.free(key, changes);
@@ -243,6 +243,6 @@ impl Claims {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.ends.first().map(|&(until, _)| until)
+        self.expiries.first().map(|&(until, _)| until)
     }
 }

@@ -257,7 +257,7 @@ impl Command {
         let (session, number) = (SessionId(input.u64()?), input.u64()?);
         let (known, time) = (input.u64()?, Instant::from_micros(input.u64()?));
         let operation = read_operation(&mut input, tag)?;
-        input.end()?;
+        input.finish()?;
         Ok(Self {
             session,
             number,

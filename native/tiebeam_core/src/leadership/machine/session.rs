@@ -7,7 +7,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::fmt;
 
-use super::snapshot::Kept;
+use super::snapshot::StoredSession;
 use super::{Limit, Reply};
 use crate::leadership::entry::Index;
 use crate::time::{Duration, Instant};
@@ -49,7 +49,7 @@ struct Session {
 pub struct Sessions {
     open: BTreeMap<SessionId, Session>,
     /// Session expiry times, earliest first.
-    ends: BTreeSet<(Instant, SessionId)>,
+    expiries: BTreeSet<(Instant, SessionId)>,
 }
 
 impl Sessions {
@@ -74,7 +74,7 @@ impl Sessions {
             known: 0,
             replies: BTreeMap::new(),
         };
-        self.ends.insert((session.until, SessionId(index)));
+        self.expiries.insert((session.until, SessionId(index)));
         self.open.insert(SessionId(index), session);
         Ok(())
     }
@@ -92,9 +92,9 @@ impl Sessions {
         let Some(session) = self.open.get_mut(&id) else {
             return Err(Reply::NoSession);
         };
-        self.ends.remove(&(session.until, id));
+        self.expiries.remove(&(session.until, id));
         session.until = session.until.max(time + session.ttl);
-        self.ends.insert((session.until, id));
+        self.expiries.insert((session.until, id));
         if known > session.known {
             session.known = known;
             session.replies = session.replies.split_off(&known);
@@ -124,8 +124,8 @@ impl Sessions {
     }
 
     /// All sessions, in order.
-    pub(super) fn kept(&self) -> impl Iterator<Item = Kept> {
-        self.open.iter().map(|(&id, session)| Kept {
+    pub(super) fn stored(&self) -> impl Iterator<Item = StoredSession> {
+        self.open.iter().map(|(&id, session)| StoredSession {
             id,
             ttl: session.ttl,
             until: session.until,
@@ -140,42 +140,42 @@ impl Sessions {
 
     /// Adds a session from a snapshot. Returns false if it is out of order or exceeds a limit.
     #[must_use]
-    pub(super) fn restore(&mut self, kept: Kept) -> bool {
-        let in_order = self
+    pub(super) fn restore(&mut self, retained: StoredSession) -> bool {
+        let is_sorted = self
             .open
             .last_key_value()
-            .is_none_or(|(&last, _)| last < kept.id)
-            && kept.replies.is_sorted_by(|a, b| a.0 < b.0)
-            && kept
+            .is_none_or(|(&last, _)| last < retained.id)
+            && retained.replies.is_sorted_by(|a, b| a.0 < b.0)
+            && retained
                 .replies
                 .first()
-                .is_none_or(|&(number, _)| number >= kept.known);
-        let fits = self.open.len() < MAX_SESSIONS && kept.replies.len() <= MAX_OUTSTANDING;
-        self.ends.insert((kept.until, kept.id));
+                .is_none_or(|&(number, _)| number >= retained.known);
+        let fits = self.open.len() < MAX_SESSIONS && retained.replies.len() <= MAX_OUTSTANDING;
+        self.expiries.insert((retained.until, retained.id));
         let session = Session {
-            ttl: kept.ttl,
-            until: kept.until,
-            known: kept.known,
-            replies: kept.replies.into_iter().collect(),
+            ttl: retained.ttl,
+            until: retained.until,
+            known: retained.known,
+            replies: retained.replies.into_iter().collect(),
         };
-        self.open.insert(kept.id, session);
-        in_order && fits
+        self.open.insert(retained.id, session);
+        is_sorted && fits
     }
 
     pub(super) fn close(&mut self, session: SessionId) -> bool {
         let closed = self.open.remove(&session);
-        closed.is_some_and(|closed| self.ends.remove(&(closed.until, session)))
+        closed.is_some_and(|closed| self.expiries.remove(&(closed.until, session)))
     }
 
     /// The first session that has expired by `time`.
     pub(super) fn expired(&self, time: Instant) -> Option<SessionId> {
-        self.ends
+        self.expiries
             .first()
             .filter(|(until, _)| *until <= time)
             .map(|&(_, session)| session)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.ends.first().map(|&(until, _)| until)
+        self.expiries.first().map(|&(until, _)| until)
     }
 }

@@ -45,7 +45,7 @@ impl Machine {
             out.put_long(&stored.value);
         }
         out.put_u32(self.sessions.count() as u32);
-        for session in self.sessions.kept() {
+        for session in self.sessions.stored() {
             for number in [
                 session.id.0,
                 session.ttl.as_micros(),
@@ -89,28 +89,28 @@ impl Machine {
             let (key, revision) = (read_name(&mut input)?, input.u64()?);
             let value = read_value(&mut input)?;
             if !machine.store.restore(key, Stored { revision, value }) {
-                return Err(input.wrong("keys out of order or over the limit"));
+                return Err(input.invalid("keys out of order or over the limit"));
             }
         }
         for _ in 0..input.u32()? {
             let session = read_session(&mut input)?;
             if !machine.sessions.restore(session) {
-                return Err(input.wrong("sessions out of order or over the limit"));
+                return Err(input.invalid("sessions out of order or over the limit"));
             }
         }
         for _ in 0..input.u32()? {
             let (kind, name, claim) = read_claim(&mut input)?;
             if !machine.claims.restore(kind, name, claim) {
-                return Err(input.wrong("claims out of order or over the limit"));
+                return Err(input.invalid("claims out of order or over the limit"));
             }
         }
-        input.end()?;
+        input.finish()?;
         Ok(machine)
     }
 }
 
 /// A session as stored in a snapshot.
-pub(super) struct Kept {
+pub(super) struct StoredSession {
     pub(super) id: SessionId,
     pub(super) ttl: Duration,
     pub(super) until: Instant,
@@ -153,14 +153,14 @@ fn read_value(input: &mut Reader<'_>) -> Result<Arc<[u8]>, DecodeError> {
     Ok(Arc::from(input.long("bytes in a value", MAX_VALUE_BYTES)?))
 }
 
-fn read_session(input: &mut Reader<'_>) -> Result<Kept, DecodeError> {
+fn read_session(input: &mut Reader<'_>) -> Result<StoredSession, DecodeError> {
     let (id, ttl) = (SessionId(input.u64()?), Duration::from_micros(input.u64()?));
     let (until, known) = (read_instant(input)?, input.u64()?);
     let mut replies = Vec::new();
     for _ in 0..input.u16()? {
         replies.push((input.u64()?, read_reply(input)?));
     }
-    Ok(Kept {
+    Ok(StoredSession {
         id,
         ttl,
         until,
@@ -181,7 +181,7 @@ fn read_reply(input: &mut Reader<'_>) -> Result<Reply, DecodeError> {
         },
         4 => Reply::NotHeld,
         5 => Reply::Full(input.one_of("limit", &Limit::ALL)?),
-        _ => return Err(input.wrong("unknown reply")),
+        _ => return Err(input.invalid("unknown reply")),
     })
 }
 

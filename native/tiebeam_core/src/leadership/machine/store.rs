@@ -84,13 +84,13 @@ impl Store {
     /// Adds a key from a snapshot. Returns false if it is out of order or exceeds the limit.
     #[must_use]
     pub(super) fn restore(&mut self, key: Vec<u8>, stored: Stored) -> bool {
-        let in_order = self
+        let is_sorted = self
             .keys
             .last_key_value()
             .is_none_or(|(last, _)| *last < key);
         self.bytes += weight(&key, &stored);
         self.keys.insert(key, stored);
-        in_order && self.bytes <= MAX_STORE_BYTES
+        is_sorted && self.bytes <= MAX_STORE_BYTES
     }
 
     /// [`MAX_STORE_BYTES`], except in a simulation.
@@ -115,7 +115,7 @@ impl Store {
     }
 
     /// The revision of the key if it does not meet `expect`; `None` if it does.
-    fn differs(&self, key: &[u8], expect: &Expect) -> Option<Index> {
+    fn conflicting_revision(&self, key: &[u8], expect: &Expect) -> Option<Index> {
         let stored = self.keys.get(key);
         let revision = stored.map_or(0, |stored| stored.revision);
         let holds = match expect {
@@ -134,7 +134,7 @@ impl Store {
         expect: &Expect,
         changes: &mut Vec<Change>,
     ) -> Reply {
-        if let Some(revision) = self.differs(&key, expect) {
+        if let Some(revision) = self.conflicting_revision(&key, expect) {
             return Reply::Differs { revision };
         }
         let old = self.keys.get(&key).map_or(0, |stored| weight(&key, stored));
@@ -162,7 +162,7 @@ impl Store {
         expect: &Expect,
         changes: &mut Vec<Change>,
     ) -> Reply {
-        if let Some(revision) = self.differs(&key, expect) {
+        if let Some(revision) = self.conflicting_revision(&key, expect) {
             return Reply::Differs { revision };
         }
         if let Some(stored) = self.keys.remove(&key) {

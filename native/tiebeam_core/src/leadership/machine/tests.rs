@@ -10,7 +10,7 @@ use crate::bytes::tests::{assert_unchanged, values};
 use crate::random::Random;
 
 /// A machine, and the state that its clients keep.
-struct Bench {
+struct Harness {
     machine: Machine,
     index: Index,
     number: u64,
@@ -20,7 +20,7 @@ struct Bench {
 
 const TTL: Duration = Duration::from_secs(10);
 
-impl Bench {
+impl Harness {
     fn new() -> Self {
         Self {
             machine: Machine::new(),
@@ -86,31 +86,31 @@ fn acquire(kind: Kind, name: &str, ttl: Option<u64>) -> Operation {
 
 #[test]
 fn a_value_has_the_revision_of_its_entry() {
-    let mut bench = Bench::new();
-    let session = bench.open();
+    let mut harness = Harness::new();
+    let session = harness.open();
     assert_eq!(
-        bench.run(session, put("a", "1", Expect::Anything)),
+        harness.run(session, put("a", "1", Expect::Anything)),
         Reply::Done(2)
     );
     assert_eq!(
-        bench.changes,
+        harness.changes,
         [Change::Put {
             key: vec![b'a'],
             revision: 2
         }]
     );
-    let differs = Reply::Differs { revision: 2 };
+    let mismatch = Reply::Differs { revision: 2 };
     assert_eq!(
-        bench.run(session, put("a", "2", Expect::Revision(0))),
-        differs
+        harness.run(session, put("a", "2", Expect::Revision(0))),
+        mismatch
     );
     assert_eq!(
-        bench.run(session, put("a", "2", Expect::Value(Arc::from(*b"x")))),
-        differs
+        harness.run(session, put("a", "2", Expect::Value(Arc::from(*b"x")))),
+        mismatch
     );
-    assert_eq!(bench.changes, []);
+    assert_eq!(harness.changes, []);
     assert_eq!(
-        bench.run(session, put("a", "2", Expect::Value(Arc::from(*b"1")))),
+        harness.run(session, put("a", "2", Expect::Value(Arc::from(*b"1")))),
         Reply::Done(5)
     );
     let delete = |expect| Operation::Delete {
@@ -118,15 +118,15 @@ fn a_value_has_the_revision_of_its_entry() {
         expect,
     };
     assert_eq!(
-        bench.run(session, delete(Expect::Revision(2))),
+        harness.run(session, delete(Expect::Revision(2))),
         Reply::Differs { revision: 5 }
     );
     assert_eq!(
-        bench.run(session, delete(Expect::Revision(5))),
+        harness.run(session, delete(Expect::Revision(5))),
         Reply::Done(7)
     );
     assert_eq!(
-        bench.changes,
+        harness.changes,
         [Change::Deleted {
             key: vec![b'a'],
             revision: 7
@@ -134,26 +134,26 @@ fn a_value_has_the_revision_of_its_entry() {
     );
     assert_eq!(
         (
-            bench.machine.store().get(b"a"),
-            bench.machine.store().bytes()
+            harness.machine.store().get(b"a"),
+            harness.machine.store().bytes()
         ),
         (None, 0)
     );
     assert_eq!(
-        bench.run(session, put("a", "3", Expect::Revision(0))),
+        harness.run(session, put("a", "3", Expect::Revision(0))),
         Reply::Done(8)
     );
 }
 
 #[test]
 fn keys_are_listed_by_their_beginning() {
-    let mut bench = Bench::new();
-    let session = bench.open();
+    let mut harness = Harness::new();
+    let session = harness.open();
     for key in ["b", "a/2", "a/1", "a", "a/3"] {
-        bench.run(session, put(key, key, Expect::Anything));
+        harness.run(session, put(key, key, Expect::Anything));
     }
     let text = |key: &[u8]| String::from_utf8(key.to_vec()).unwrap();
-    let store = bench.machine.store();
+    let store = harness.machine.store();
     let listed: Vec<String> = store.list(b"a/").map(|(key, _)| text(key)).collect();
     assert_eq!(listed, ["a/1", "a/2", "a/3"]);
     let rest: Vec<String> = store
@@ -166,22 +166,22 @@ fn keys_are_listed_by_their_beginning() {
 
 #[test]
 fn a_repeated_command_is_answered_and_not_done() {
-    let mut bench = Bench::new();
-    let session = bench.open();
-    let first = bench.command(session, put("a", "1", Expect::Anything));
-    assert_eq!(bench.apply(&first), Reply::Done(2));
-    bench.run(session, put("a", "2", Expect::Anything));
+    let mut harness = Harness::new();
+    let session = harness.open();
+    let first = harness.command(session, put("a", "1", Expect::Anything));
+    assert_eq!(harness.apply(&first), Reply::Done(2));
+    harness.run(session, put("a", "2", Expect::Anything));
     assert_eq!(
-        bench.apply(&first),
+        harness.apply(&first),
         Reply::Done(2),
         "the answer of the first time"
     );
-    assert_eq!(bench.machine.store().get(b"a").unwrap().revision, 3);
-    let mut next = bench.command(session, put("b", "1", Expect::Anything));
+    assert_eq!(harness.machine.store().get(b"a").unwrap().revision, 3);
+    let mut next = harness.command(session, put("b", "1", Expect::Anything));
     next.known = first.number + 1;
-    bench.apply(&next);
+    harness.apply(&next);
     assert_eq!(
-        bench.apply(&first),
+        harness.apply(&first),
         Reply::Stale,
         "the client has that answer"
     );
@@ -189,37 +189,37 @@ fn a_repeated_command_is_answered_and_not_done() {
 
 #[test]
 fn requests_under_way_are_bounded() {
-    let mut bench = Bench::new();
-    let session = bench.open();
+    let mut harness = Harness::new();
+    let session = harness.open();
     for _ in 0..MAX_OUTSTANDING {
         assert!(matches!(
-            bench.run(session, Operation::KeepAlive),
+            harness.run(session, Operation::KeepAlive),
             Reply::Done(_)
         ));
     }
     assert_eq!(
-        bench.run(session, Operation::KeepAlive),
+        harness.run(session, Operation::KeepAlive),
         Reply::Full(Limit::Outstanding)
     );
-    let mut command = bench.command(session, Operation::KeepAlive);
+    let mut command = harness.command(session, Operation::KeepAlive);
     command.known = command.number;
-    assert!(matches!(bench.apply(&command), Reply::Done(_)));
+    assert!(matches!(harness.apply(&command), Reply::Done(_)));
 }
 
 #[test]
 fn a_lock_is_held_by_one_under_growing_tokens() {
-    let mut bench = Bench::new();
-    let (a, b) = (bench.open(), bench.open());
-    let Reply::Done(first) = bench.run(a, acquire(Kind::Lock, "x", Some(5000))) else {
+    let mut harness = Harness::new();
+    let (a, b) = (harness.open(), harness.open());
+    let Reply::Done(first) = harness.run(a, acquire(Kind::Lock, "x", Some(5000))) else {
         panic!("it was free");
     };
     let held = Reply::Held {
         by: a,
         token: first,
     };
-    assert_eq!(bench.run(b, acquire(Kind::Lock, "x", Some(5000))), held);
+    assert_eq!(harness.run(b, acquire(Kind::Lock, "x", Some(5000))), held);
     assert!(matches!(
-        bench.run(b, acquire(Kind::Name, "x", None)),
+        harness.run(b, acquire(Kind::Name, "x", None)),
         Reply::Done(_)
     ));
     let release = |token| Operation::Release {
@@ -227,19 +227,23 @@ fn a_lock_is_held_by_one_under_growing_tokens() {
         name: vec![b'x'],
         token,
     };
-    assert_eq!(bench.run(b, release(first)), Reply::NotHeld, "not its own");
     assert_eq!(
-        bench.run(a, release(first + 1)),
+        harness.run(b, release(first)),
+        Reply::NotHeld,
+        "not its own"
+    );
+    assert_eq!(
+        harness.run(a, release(first + 1)),
         Reply::NotHeld,
         "not its token"
     );
-    assert_eq!(bench.run(a, release(first)), Reply::Done(first));
-    let Reply::Done(second) = bench.run(b, acquire(Kind::Lock, "x", Some(5000))) else {
+    assert_eq!(harness.run(a, release(first)), Reply::Done(first));
+    let Reply::Done(second) = harness.run(b, acquire(Kind::Lock, "x", Some(5000))) else {
         panic!("it is free");
     };
     assert!(second > first);
     assert_eq!(
-        bench.run(a, release(first)),
+        harness.run(a, release(first)),
         Reply::NotHeld,
         "it is another's now"
     );
@@ -247,9 +251,9 @@ fn a_lock_is_held_by_one_under_growing_tokens() {
 
 #[test]
 fn the_same_value_is_no_change_of_a_claim() {
-    let mut bench = Bench::new();
-    let session = bench.open();
-    let Reply::Done(token) = bench.run(session, acquire(Kind::Name, "x", None)) else {
+    let mut harness = Harness::new();
+    let session = harness.open();
+    let Reply::Done(token) = harness.run(session, acquire(Kind::Name, "x", None)) else {
         panic!("the name is free");
     };
     let mut update = |value: &[u8]| {
@@ -259,8 +263,8 @@ fn the_same_value_is_no_change_of_a_claim() {
             token,
             value: Arc::from(value),
         };
-        assert_eq!(bench.run(session, operation), Reply::Done(token));
-        bench.changes.len()
+        assert_eq!(harness.run(session, operation), Reply::Done(token));
+        harness.changes.len()
     };
     assert_eq!(
         [update(b"pid"), update(b"other"), update(b"other")],
@@ -270,16 +274,16 @@ fn the_same_value_is_no_change_of_a_claim() {
 
 #[test]
 fn a_lock_ends_with_its_time_at_the_same_entry_for_all() {
-    let mut bench = Bench::new();
-    let (a, b) = (bench.open(), bench.open());
-    let Reply::Done(token) = bench.run(a, acquire(Kind::Lock, "x", Some(5000))) else {
+    let mut harness = Harness::new();
+    let (a, b) = (harness.open(), harness.open());
+    let Reply::Done(token) = harness.run(a, acquire(Kind::Lock, "x", Some(5000))) else {
         panic!("it was free");
     };
     assert_eq!(
-        bench.machine.deadline(),
-        Some(bench.now + Duration::from_secs(5))
+        harness.machine.deadline(),
+        Some(harness.now + Duration::from_secs(5))
     );
-    bench.pass(4000);
+    harness.pass(4000);
     let ttl = Duration::from_secs(5);
     let renew = Operation::Renew {
         kind: Kind::Lock,
@@ -287,55 +291,61 @@ fn a_lock_ends_with_its_time_at_the_same_entry_for_all() {
         token,
         ttl,
     };
-    assert_eq!(bench.run(a, renew.clone()), Reply::Done(token));
-    bench.pass(4999);
-    bench.run(b, Operation::KeepAlive);
-    assert!(bench.machine.claims().get(Kind::Lock, b"x").is_some());
-    bench.pass(1);
-    bench.run(b, Operation::Tick);
+    assert_eq!(harness.run(a, renew.clone()), Reply::Done(token));
+    harness.pass(4999);
+    harness.run(b, Operation::KeepAlive);
+    assert!(harness.machine.claims().get(Kind::Lock, b"x").is_some());
+    harness.pass(1);
+    harness.run(b, Operation::Tick);
     assert!(matches!(
-        &bench.changes[..],
+        &harness.changes[..],
         [Change::Freed {
             kind: Kind::Lock,
             ..
         }]
     ));
-    assert_eq!(bench.run(a, renew), Reply::NotHeld);
-    assert!(bench.machine.sessions().contains(a), "the session lives on");
+    assert_eq!(harness.run(a, renew), Reply::NotHeld);
+    assert!(
+        harness.machine.sessions().contains(a),
+        "the session lives on"
+    );
 }
 
 #[test]
 fn what_a_session_holds_ends_with_it() {
-    let mut bench = Bench::new();
-    let (a, b) = (bench.open(), bench.open());
-    bench.run(a, acquire(Kind::Singleton, "db", None));
-    bench.run(a, acquire(Kind::Name, "cache", None));
-    bench.run(b, acquire(Kind::Lock, "x", Some(60_000)));
-    bench.pass(9999);
-    bench.run(b, Operation::KeepAlive);
-    bench.pass(1);
-    bench.run(b, Operation::Tick);
-    assert_eq!(bench.changes.len(), 3);
-    assert_eq!(bench.changes[2], Change::Ended { session: a });
-    assert_eq!(bench.run(a, Operation::KeepAlive), Reply::NoSession);
-    assert!(matches!(bench.run(b, Operation::Close), Reply::Done(_)));
-    assert_eq!(bench.machine.claims().iter().count(), 0);
+    let mut harness = Harness::new();
+    let (a, b) = (harness.open(), harness.open());
+    harness.run(a, acquire(Kind::Singleton, "db", None));
+    harness.run(a, acquire(Kind::Name, "cache", None));
+    harness.run(b, acquire(Kind::Lock, "x", Some(60_000)));
+    harness.pass(9999);
+    harness.run(b, Operation::KeepAlive);
+    harness.pass(1);
+    harness.run(b, Operation::Tick);
+    assert_eq!(harness.changes.len(), 3);
+    assert_eq!(harness.changes[2], Change::Ended { session: a });
+    assert_eq!(harness.run(a, Operation::KeepAlive), Reply::NoSession);
+    assert!(matches!(harness.run(b, Operation::Close), Reply::Done(_)));
+    assert_eq!(harness.machine.claims().iter().count(), 0);
     assert_eq!(
-        (bench.machine.deadline(), bench.machine.sessions().count()),
+        (
+            harness.machine.deadline(),
+            harness.machine.sessions().count()
+        ),
         (None, 0)
     );
 }
 
 #[test]
 fn time_never_goes_back() {
-    let mut bench = Bench::new();
-    let session = bench.open();
-    bench.pass(5000);
-    bench.run(session, Operation::KeepAlive);
-    let late = bench.machine.time();
-    bench.now = Instant::ZERO;
-    bench.run(session, Operation::KeepAlive);
-    assert_eq!(bench.machine.time(), late);
+    let mut harness = Harness::new();
+    let session = harness.open();
+    harness.pass(5000);
+    harness.run(session, Operation::KeepAlive);
+    let late = harness.machine.time();
+    harness.now = Instant::ZERO;
+    harness.run(session, Operation::KeepAlive);
+    assert_eq!(harness.machine.time(), late);
 }
 
 #[test]
@@ -368,11 +378,11 @@ fn watches_hear_of_their_prefix_alone() {
         key: key.into(),
         revision: 1,
     };
-    let heard = |watches: &Watches, change: &Change| watches.of(change).collect::<Vec<_>>();
-    assert_eq!(heard(&watches, &change("a/1")), [WatchId(1), WatchId(2)]);
-    assert_eq!(heard(&watches, &change("b")), [WatchId(2)]);
+    let notified = |watches: &Watches, change: &Change| watches.of(change).collect::<Vec<_>>();
+    assert_eq!(notified(&watches, &change("a/1")), [WatchId(1), WatchId(2)]);
+    assert_eq!(notified(&watches, &change("b")), [WatchId(2)]);
     assert_eq!(
-        heard(
+        notified(
             &watches,
             &Change::Ended {
                 session: SessionId(1)
@@ -389,9 +399,9 @@ fn watches_hear_of_their_prefix_alone() {
 
 #[test]
 fn what_is_too_long_is_refused_before_it_is_proposed() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let long = "x".repeat(MAX_VALUE_BYTES + 1);
-    let command = bench.command(SessionId(1), put("a", &long, Expect::Anything));
+    let command = harness.command(SessionId(1), put("a", &long, Expect::Anything));
     let (bytes, limit) = (MAX_VALUE_BYTES + 1, MAX_VALUE_BYTES);
     assert_eq!(
         command.encode(),
@@ -401,57 +411,57 @@ fn what_is_too_long_is_refused_before_it_is_proposed() {
             limit
         })
     );
-    let command = bench.command(SessionId(1), put(&"x".repeat(1025), "", Expect::Anything));
+    let command = harness.command(SessionId(1), put(&"x".repeat(1025), "", Expect::Anything));
     let error = CommandError::TooLong {
         part: "key",
         bytes: 1025,
         limit: 1024,
     };
     assert_eq!(command.encode(), Err(error));
-    let longest = put(
+    let largest = put(
         "a",
         &long[1..],
         Expect::Value(Arc::from(&long.as_bytes()[1..])),
     );
-    let encoded = bench.command(SessionId(1), longest).encode().unwrap();
+    let encoded = harness.command(SessionId(1), largest).encode().unwrap();
     assert!(encoded.len() <= crate::leadership::MAX_COMMAND_BYTES);
 }
 
 #[test]
 fn a_full_store_refuses_and_a_replacement_counts_once() {
-    let mut bench = Bench::new();
-    let session = bench.open();
+    let mut harness = Harness::new();
+    let session = harness.open();
     let value = "x".repeat(MAX_VALUE_BYTES);
-    let mut command = bench.command(session, Operation::Tick);
+    let mut command = harness.command(session, Operation::Tick);
     for key in 0..MAX_STORE_BYTES / MAX_VALUE_BYTES + 1 {
-        command = bench.command(
+        command = harness.command(
             session,
             put(&std::format!("{key}"), &value, Expect::Anything),
         );
         command.known = command.number;
-        let fits = bench.machine.store().bytes() + MAX_VALUE_BYTES + 80 < MAX_STORE_BYTES;
-        assert_eq!(matches!(bench.apply(&command), Reply::Done(_)), fits);
+        let fits = harness.machine.store().bytes() + MAX_VALUE_BYTES + 80 < MAX_STORE_BYTES;
+        assert_eq!(matches!(harness.apply(&command), Reply::Done(_)), fits);
     }
-    let full = bench.machine.store().bytes();
+    let full = harness.machine.store().bytes();
     assert_eq!(
-        bench.apply(&command),
+        harness.apply(&command),
         Reply::Full(Limit::Store),
         "also when it is repeated"
     );
     assert!(matches!(
-        bench.run(session, put("0", &value, Expect::Anything)),
+        harness.run(session, put("0", &value, Expect::Anything)),
         Reply::Done(_)
     ));
-    assert_eq!(bench.machine.store().bytes(), full);
+    assert_eq!(harness.machine.store().bytes(), full);
 }
 
 /// For arbitrary command bytes, all members must reach the same state, and none may panic.
 #[test]
 fn any_bytes_are_applied_the_same_everywhere() {
     let mut random = Random::from_seed(3);
-    let mut bench = Bench::new();
-    let mut twin = Machine::new();
-    let mut session = bench.open();
+    let mut harness = Harness::new();
+    let mut replica = Machine::new();
+    let mut session = harness.open();
     let opened = Command {
         session: SessionId(0),
         number: 1,
@@ -459,9 +469,9 @@ fn any_bytes_are_applied_the_same_everywhere() {
         time: Instant::from_millis(1000),
         operation: Operation::Open { ttl: TTL },
     };
-    twin.apply(1, &opened.encode().unwrap(), &mut Vec::new());
+    replica.apply(1, &opened.encode().unwrap(), &mut Vec::new());
     for index in 2..20_000 {
-        bench.pass(random.below(2000));
+        harness.pass(random.below(2000));
         let name = ["a", "b", "c"][random.below(3) as usize];
         let token = index - random.below(20).min(index);
         let kind = [Kind::Lock, Kind::Singleton, Kind::Name][random.below(3) as usize];
@@ -496,7 +506,7 @@ fn any_bytes_are_applied_the_same_everywhere() {
             },
             _ => acquire(kind, name, (random.below(2) == 0).then_some(3000)),
         };
-        let mut command = bench.command(session, operation);
+        let mut command = harness.command(session, operation);
         command.known = command.number.saturating_sub(random.below(5));
         let mut bytes = command.encode().unwrap();
         if random.below(4) == 0 {
@@ -506,11 +516,11 @@ fn any_bytes_are_applied_the_same_everywhere() {
                 bytes[at] = random.bits() as u8;
             }
         }
-        let (mut here, mut there) = (Vec::new(), Vec::new());
-        let reply = bench.machine.apply(index, &bytes, &mut here);
+        let (mut local, mut remote) = (Vec::new(), Vec::new());
+        let reply = harness.machine.apply(index, &bytes, &mut local);
         assert_eq!(
-            (reply, here),
-            (twin.apply(index, &bytes, &mut there), there)
+            (reply, local),
+            (replica.apply(index, &bytes, &mut remote), remote)
         );
         if let (
             Reply::Done(at),
@@ -526,16 +536,16 @@ fn any_bytes_are_applied_the_same_everywhere() {
             assert_eq!(read.encode().unwrap(), bytes);
         }
     }
-    assert_eq!(bench.machine, twin);
-    assert!(bench.machine.sessions().count() > 0 && bench.machine.claims().iter().count() > 0);
+    assert_eq!(harness.machine, replica);
+    assert!(harness.machine.sessions().count() > 0 && harness.machine.claims().iter().count() > 0);
 }
 
 /// A machine that has applied commands of many kinds.
-fn lived(seed: u64) -> Bench {
-    let (mut random, mut bench) = (Random::from_seed(seed), Bench::new());
-    let mut sessions: Vec<SessionId> = (0..3).map(|_| bench.open()).collect();
+fn populated(seed: u64) -> Harness {
+    let (mut random, mut harness) = (Random::from_seed(seed), Harness::new());
+    let mut sessions: Vec<SessionId> = (0..3).map(|_| harness.open()).collect();
     for _ in 0..200 {
-        bench.now = bench.now + Duration::from_millis(random.below(400));
+        harness.now = harness.now + Duration::from_millis(random.below(400));
         let session = sessions[random.below(sessions.len() as u64) as usize];
         let name = vec![b'a' + random.below(8) as u8];
         let operation = match random.below(6) {
@@ -558,14 +568,14 @@ fn lived(seed: u64) -> Bench {
             _ => Operation::Release {
                 kind: Kind::Lock,
                 name,
-                token: random.below(bench.index),
+                token: random.below(harness.index),
             },
         };
-        if bench.run(session, operation) == Reply::NoSession {
-            sessions.push(bench.open());
+        if harness.run(session, operation) == Reply::NoSession {
+            sessions.push(harness.open());
         }
     }
-    bench
+    harness
 }
 
 /// One operation of each kind, with each of its optional fields.
@@ -633,25 +643,25 @@ fn snapshots_of_older_members_are_read() {
 #[test]
 fn a_machine_in_bytes_is_the_same_machine() {
     for seed in 0..50 {
-        let mut bench = lived(seed);
-        let bytes = bench.machine.encode();
-        let mut again = Machine::decode(&bytes).unwrap();
-        assert_eq!(again, bench.machine, "seed {seed}");
-        assert_eq!(again.encode(), bytes);
+        let mut harness = populated(seed);
+        let bytes = harness.machine.encode();
+        let mut decoded = Machine::decode(&bytes).unwrap();
+        assert_eq!(decoded, harness.machine, "seed {seed}");
+        assert_eq!(decoded.encode(), bytes);
         // The decoded machine must also behave identically, including deadlines and duplicates.
-        bench.now = bench.now + Duration::from_secs(3);
-        let tick = bench.command(SessionId(0), Operation::Tick);
+        harness.now = harness.now + Duration::from_secs(3);
+        let tick = harness.command(SessionId(0), Operation::Tick);
         let mut changes = Vec::new();
-        let reply = again.apply(bench.index + 1, &tick.encode().unwrap(), &mut changes);
-        assert_eq!(bench.apply(&tick), reply, "seed {seed}");
-        assert_eq!(bench.changes, changes);
-        assert_eq!(again, bench.machine);
+        let reply = decoded.apply(harness.index + 1, &tick.encode().unwrap(), &mut changes);
+        assert_eq!(harness.apply(&tick), reply, "seed {seed}");
+        assert_eq!(harness.changes, changes);
+        assert_eq!(decoded, harness.machine);
     }
 }
 
 #[test]
 fn bytes_that_are_no_machine_are_refused() {
-    let bytes = lived(7).machine.encode();
+    let bytes = populated(7).machine.encode();
     for end in 0..bytes.len() {
         assert!(Machine::decode(&bytes[..end]).is_err(), "{end}");
     }

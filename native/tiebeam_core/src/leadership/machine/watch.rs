@@ -23,11 +23,11 @@ impl Watches {
     /// Subscribes `id` to keys with `prefix`. Returns false if the limit is reached.
     #[must_use]
     pub fn insert(&mut self, id: WatchId, prefix: Vec<u8>) -> bool {
-        let room = self.prefixes.len() < MAX_WATCHES || self.prefixes.contains_key(&id);
-        if room {
+        let has_capacity = self.prefixes.len() < MAX_WATCHES || self.prefixes.contains_key(&id);
+        if has_capacity {
             self.prefixes.insert(id, prefix);
         }
-        room
+        has_capacity
     }
 
     /// Cancels the watch `id`.

@@ -7,7 +7,7 @@ use super::group::Group;
 use crate::leadership::{Effect, Fault, MemberId, Restored, Role};
 
 /// Restarts member `id` on `copy`.
-fn put_back(group: &mut Group, id: u64, copy: Restored) {
+fn restore_copy(group: &mut Group, id: u64, copy: Restored) {
     group.crash(id);
     group.disks.insert(id, copy);
     group.start(id);
@@ -21,7 +21,7 @@ fn notices(group: &Group, id: u64) -> Vec<&Effect> {
 
 /// Three members with one entry, a copy of the disk of `id` at that time, and two more entries.
 fn copied(id: u64) -> (Group, Restored) {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.pass(200);
     let copy = group.disks[&id].clone();
@@ -35,7 +35,7 @@ fn copied(id: u64) -> (Group, Restored) {
 #[test]
 pub(super) fn whoever_runs_on_an_old_copy_is_noticed_and_learns_anew() {
     let (mut group, copy) = copied(3);
-    put_back(&mut group, 3, copy);
+    restore_copy(&mut group, 3, copy);
     group.pass(200);
     assert_eq!(group.applied(3), ["a", "b", "c"]);
     let (member, confirmed, found) = (MemberId(3), 4, 2);
@@ -52,7 +52,7 @@ pub(super) fn whoever_runs_on_an_old_copy_is_noticed_and_learns_anew() {
 fn an_old_copy_that_needs_a_snapshot_gets_it() {
     let (mut group, copy) = copied(3);
     group.compact(1);
-    put_back(&mut group, 3, copy);
+    restore_copy(&mut group, 3, copy);
     group.pass(300);
     assert_eq!(group.applied(3), ["a", "b", "c"]);
     assert_eq!(notices(&group, 1).len(), 1);
@@ -78,14 +78,14 @@ fn whoever_returns_with_all_it_had_is_not_suspected() {
 /// every start.
 #[test]
 pub(super) fn whoever_still_has_what_others_lost_says_so_after_a_start() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let copy = group.disks[&2].clone();
     group.isolate(3);
     group.propose(1, "acknowledged").unwrap();
     group.pass(100);
     assert_eq!(group.applied(1), ["acknowledged"]);
     group.crash(1);
-    put_back(&mut group, 2, copy);
+    restore_copy(&mut group, 2, copy);
     group.cut.clear();
     group.pass(2000);
     let leader = [2, 3]
@@ -101,7 +101,7 @@ pub(super) fn whoever_still_has_what_others_lost_says_so_after_a_start() {
             index: 2,
             leader: MemberId(leader),
         };
-        assert!(group.saw(1, &Effect::Stopped(fault)));
+        assert!(group.has_effect(1, &Effect::Stopped(fault)));
         group.crash(1);
     }
 }

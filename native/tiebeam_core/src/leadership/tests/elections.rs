@@ -60,7 +60,7 @@ fn a_candidate_does_not_count_its_own_vote_before_it_is_on_disk() {
 #[test]
 pub(super) fn nobody_votes_twice_in_a_term_not_even_after_a_restart() {
     let mut group = Group::new(5);
-    let poll = || Message::Poll {
+    let poll = || Message::RequestVote {
         pre: false,
         last: 0,
         last_term: 0,
@@ -91,7 +91,7 @@ pub(super) fn nobody_votes_twice_in_a_term_not_even_after_a_restart() {
 
 #[test]
 fn who_lacks_a_committed_entry_is_not_elected() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(3);
     group.propose(1, "a").unwrap();
     group.settle();
@@ -107,7 +107,7 @@ fn who_lacks_a_committed_entry_is_not_elected() {
 
 #[test]
 fn a_member_that_was_cut_off_does_not_raise_terms() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.isolate(3);
     group.pass(10_000);
@@ -120,7 +120,7 @@ fn a_member_that_was_cut_off_does_not_raise_terms() {
 
 #[test]
 fn whoever_hears_a_leader_does_not_vote() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.cut.extend([(1, 3)]);
     group.pass(5000);
     assert_eq!(
@@ -132,7 +132,7 @@ fn whoever_hears_a_leader_does_not_vote() {
 
 #[test]
 fn a_leader_without_a_majority_gives_up() {
-    let mut group = Group::led(5);
+    let mut group = Group::with_leader(5);
     group.isolate(1);
     group.pass(199 + 50);
     assert_ne!(group.role(1), Role::Leader);
@@ -145,7 +145,7 @@ fn a_leader_without_a_majority_gives_up() {
 
 #[test]
 fn a_leader_that_hears_nobody_gives_up_though_all_hear_it() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.cut.extend([(2, 1), (3, 1)]);
     group.pass(2000);
     assert_ne!(group.role(1), Role::Leader);
@@ -160,16 +160,16 @@ fn a_leader_that_hears_nobody_gives_up_though_all_hear_it() {
 
 #[test]
 fn a_hint_that_the_leader_is_gone_makes_an_election_at_once() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.crash(1);
     let now = group.now;
     for id in [2, 3] {
         group.replica(id).forget(MemberId(1));
     }
     group.pass(60);
-    let leads = |group: &Group| [2, 3].iter().any(|&id| group.role(id) == Role::Leader);
+    let has_leader = |group: &Group| [2, 3].iter().any(|&id| group.role(id) == Role::Leader);
     assert!(
-        leads(&group),
+        has_leader(&group),
         "{} ms",
         group.now.since(now).as_micros() / 1000
     );
@@ -177,7 +177,7 @@ fn a_hint_that_the_leader_is_gone_makes_an_election_at_once() {
 
 #[test]
 fn a_hint_to_one_voter_alone_changes_no_leader() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.replica(3).forget(MemberId(1));
     group.pass(2000);
@@ -186,7 +186,7 @@ fn a_hint_to_one_voter_alone_changes_no_leader() {
 
 #[test]
 fn a_leader_of_an_earlier_term_learns_of_the_later_one() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.deliver(
         2,
@@ -202,9 +202,9 @@ fn a_leader_of_an_earlier_term_learns_of_the_later_one() {
     group.pass(3000);
     let leader = (1..=3).find(|&id| group.role(id) == Role::Leader).unwrap();
     assert!(group.term(leader) > term + 5);
-    let led = Effect::Leader {
+    let leadership = Effect::Leader {
         term: group.term(leader),
         leader: Some(MemberId(leader)),
     };
-    assert!((1..=3).all(|id| group.saw(id, &led)));
+    assert!((1..=3).all(|id| group.has_effect(id, &leadership)));
 }

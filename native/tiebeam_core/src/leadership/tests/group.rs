@@ -35,7 +35,7 @@ pub(super) struct Group {
     pub(super) tail: usize,
     requests: u64,
     starts: u64,
-    founding: Configuration,
+    bootstrap: Configuration,
 }
 
 impl Group {
@@ -53,7 +53,7 @@ impl Group {
             tail: 0,
             requests: 0,
             starts: 0,
-            founding: Configuration::new((1..=count).map(MemberId), []).unwrap(),
+            bootstrap: Configuration::new((1..=count).map(MemberId), []).unwrap(),
         };
         for id in 1..=count {
             group.start(id);
@@ -62,7 +62,7 @@ impl Group {
     }
 
     /// A group in which member 1 was elected a second ago.
-    pub(super) fn led(count: u64) -> Self {
+    pub(super) fn with_leader(count: u64) -> Self {
         let mut group = Self::new(count);
         group.elect(1);
         group.pass(1000);
@@ -79,7 +79,7 @@ impl Group {
         };
         self.seen.remove(&id);
         let disk = self.disks.entry(id).or_default().clone();
-        let replica = Replica::new(self.now, settings, self.founding.clone(), disk).unwrap();
+        let replica = Replica::new(self.now, settings, self.bootstrap.clone(), disk).unwrap();
         self.members.insert(id, replica);
     }
 
@@ -103,7 +103,7 @@ impl Group {
 
     /// Makes `id` campaign now, regardless of its timer.
     pub(super) fn elect(&mut self, id: u64) {
-        self.replica(id).ask();
+        self.replica(id).request_pre_votes();
         self.settle();
     }
 
@@ -121,7 +121,7 @@ impl Group {
             for id in ids {
                 while let Some(effect) = self.members.get_mut(&id).and_then(Consensus::poll) {
                     quiet = false;
-                    self.carry_out(id, effect);
+                    self.execute(id, effect);
                 }
             }
             if quiet {
@@ -131,7 +131,7 @@ impl Group {
         panic!("the group does not come to rest");
     }
 
-    fn carry_out(&mut self, id: u64, effect: Effect) {
+    fn execute(&mut self, id: u64, effect: Effect) {
         match effect {
             Effect::Send { to, bytes } => {
                 let packet = decode(&bytes).unwrap();
@@ -161,7 +161,7 @@ impl Group {
         let disk = self.disks.entry(id).or_default();
         disk.hard = write.hard.unwrap_or(disk.hard);
         disk.committed = write.committed;
-        let taken = write.snapshot.is_some();
+        let has_snapshot = write.snapshot.is_some();
         disk.snapshot = write.snapshot.or(disk.snapshot.take());
         let replaced = write.entries.first().map(|first| first.index);
         for from in write.truncate.into_iter().chain(replaced) {
@@ -174,7 +174,7 @@ impl Group {
         let last = disk.entries.last().map_or(snapshot, |entry| entry.index);
         assert!(write.purge <= snapshot && snapshot <= last);
         assert!(write.committed <= last, "it names what is on disk");
-        if taken {
+        if has_snapshot {
             assert!(self.members[&id].status().commit >= snapshot);
         }
     }
@@ -227,7 +227,7 @@ impl Group {
     }
 
     /// Moves the clock without waking any member.
-    pub(super) fn stand_still(&mut self, millis: u64) {
+    pub(super) fn stall(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
     }
 
@@ -301,14 +301,14 @@ impl Group {
         applied
     }
 
-    pub(super) fn saw(&self, id: u64, effect: &Effect) -> bool {
+    pub(super) fn has_effect(&self, id: u64, effect: &Effect) -> bool {
         self.seen.get(&id).is_some_and(|seen| seen.contains(effect))
     }
 
-    pub(super) fn applied_request(&self, id: u64, wanted: RequestId) -> bool {
+    pub(super) fn applied_request(&self, id: u64, expected: RequestId) -> bool {
         let seen = self.seen.get(&id).into_iter().flatten();
         seen.clone().any(
-            |effect| matches!(effect, Effect::Apply { request: Some(request), .. } if *request == wanted),
+            |effect| matches!(effect, Effect::Apply { request: Some(request), .. } if *request == expected),
         )
     }
 

@@ -6,31 +6,31 @@ use crate::leadership::{Consensus, MemberId, Role};
 
 #[test]
 fn a_leader_has_a_token_while_a_majority_confirms_it() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     assert_eq!(group.token(1), Some(group.term(1)));
     assert_eq!((group.token(2), group.token(3)), (None, None));
     group.isolate(1);
-    group.stand_still(99);
+    group.stall(99);
     assert!(
         group.token(1).is_some(),
         "the last heartbeat was sent less than 150 ms ago"
     );
-    group.stand_still(51);
+    group.stall(51);
     assert_eq!(group.token(1), None);
 }
 
 #[test]
 fn a_lease_counts_from_the_sending() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.sent.clear();
     group.pass(50);
-    let answers = group.sent_to(1);
+    let replies = group.sent_to(1);
     group.isolate(1);
-    group.stand_still(149);
-    for packet in answers {
+    group.stall(149);
+    for packet in replies {
         group.deliver(packet.from.0, 1, packet.term, packet.message);
     }
-    group.stand_still(1);
+    group.stall(1);
     assert_eq!(
         group.token(1),
         None,
@@ -42,12 +42,12 @@ fn a_lease_counts_from_the_sending() {
 /// its earlier term must not count for a round of this one.
 #[test]
 fn an_answer_to_an_earlier_term_renews_no_lease() {
-    let mut group = Group::led(3);
-    let earlier = group.term(1);
+    let mut group = Group::with_leader(3);
+    let old_term = group.term(1);
     for (from, to) in [(1, 2), (2, 1)] {
         let now = group.now;
-        let heir = Some(MemberId(to));
-        group.replica(from).transfer(now, heir).unwrap();
+        let successor = Some(MemberId(to));
+        group.replica(from).transfer(now, successor).unwrap();
         group.pass(1000);
     }
     assert_eq!(group.role(1), Role::Leader);
@@ -70,19 +70,19 @@ fn an_answer_to_an_earlier_term_renews_no_lease() {
         entries: alloc::vec::Vec::new(),
     };
     group.sent.clear();
-    group.deliver(1, 3, earlier, late);
-    let answer = group.sent.pop().unwrap();
-    group.deliver(3, 1, answer.term, answer.message);
+    group.deliver(1, 3, old_term, late);
+    let reply = group.sent.pop().unwrap();
+    group.deliver(3, 1, reply.term, reply.message);
     assert!(group.token(1).is_some());
-    group.stand_still(110);
+    group.stall(110);
     assert_eq!(group.token(1), None);
 }
 
 #[test]
 fn a_winner_by_silence_has_a_token_at_once() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(1);
-    group.stand_still(200);
+    group.stall(200);
     group.elect(2);
     assert_eq!(group.role(2), Role::Leader);
     assert_eq!(
@@ -93,7 +93,7 @@ fn a_winner_by_silence_has_a_token_at_once() {
 
 #[test]
 fn a_winner_by_a_hint_waits_for_the_old_lease() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(1);
     for id in [2, 3] {
         group.replica(id).forget(MemberId(1));
@@ -112,7 +112,7 @@ fn a_winner_by_a_hint_waits_for_the_old_lease() {
 
 #[test]
 pub(super) fn a_voter_that_started_anew_keeps_what_its_last_life_confirmed() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(1);
     group.crash(2);
     group.start(2);
@@ -124,7 +124,7 @@ pub(super) fn a_voter_that_started_anew_keeps_what_its_last_life_confirmed() {
         "2 does not vote in its first 200 ms"
     );
     assert!(group.token(1).is_some());
-    group.stand_still(200);
+    group.stall(200);
     group.elect(3);
     assert_eq!(group.role(3), Role::Leader);
     assert!(group.token(1).is_none() && group.token(3).is_some());
@@ -132,7 +132,7 @@ pub(super) fn a_voter_that_started_anew_keeps_what_its_last_life_confirmed() {
 
 #[test]
 fn tokens_grow() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let first = group.token(1).unwrap();
     group.isolate(1);
     group.pass(2000);
@@ -142,7 +142,7 @@ fn tokens_grow() {
 
 #[test]
 fn an_order_to_stand_that_released_no_lease_makes_the_winner_wait() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.deliver(1, 2, term, Message::TimeoutNow { released: false });
     assert_eq!((group.role(2), group.token(2)), (Role::Leader, None));

@@ -13,7 +13,7 @@ use crate::time::Instant;
 
 #[test]
 fn what_is_proposed_is_applied_everywhere_in_one_order() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let request = group.propose(1, "a").unwrap();
     group.propose(1, "b").unwrap();
     group.pass(100);
@@ -25,7 +25,7 @@ fn what_is_proposed_is_applied_everywhere_in_one_order() {
 
 #[test]
 fn proposals_that_come_together_travel_together() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.sent.clear();
     for _ in 0..100 {
         group.propose(1, "x").unwrap();
@@ -41,7 +41,7 @@ fn proposals_that_come_together_travel_together() {
 
 #[test]
 fn a_busy_leader_gathers_what_is_proposed() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.slow.extend([2, 3]);
     group.sent.clear();
     for text in ["a", "b", "c", "d"] {
@@ -77,7 +77,7 @@ fn a_busy_leader_gathers_what_is_proposed() {
 /// leader's memory.
 #[test]
 fn a_busy_leader_sends_a_change_of_the_members_at_once() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.slow.extend([2, 3]);
     for text in ["a", "b"] {
         group.propose(1, text).unwrap();
@@ -97,7 +97,7 @@ fn a_busy_leader_sends_a_change_of_the_members_at_once() {
 
 #[test]
 fn a_follower_does_not_say_that_it_has_what_is_not_on_disk() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(3);
     group.slow.insert(2);
     group.propose(1, "a").unwrap();
@@ -110,7 +110,7 @@ fn a_follower_does_not_say_that_it_has_what_is_not_on_disk() {
 
 #[test]
 fn a_leader_may_commit_before_its_own_disk_is_done() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.slow.insert(1);
     group.propose(1, "a").unwrap();
     group.settle();
@@ -126,7 +126,7 @@ fn a_leader_may_commit_before_its_own_disk_is_done() {
 /// Its write queue would grow without bound.
 #[test]
 fn a_leader_whose_disk_stands_still_hands_over() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.slow.insert(1);
     group.propose(1, "a").unwrap();
     group.pass(1000);
@@ -148,7 +148,7 @@ fn a_leader_whose_disk_stands_still_hands_over() {
 #[test]
 fn a_leader_whose_disk_stands_still_stays_if_the_others_need_its_vote() {
     for (lost, stalled) in [(Some(3), None), (None, Some(3))] {
-        let mut group = Group::led(3);
+        let mut group = Group::with_leader(3);
         group.slow.insert(1);
         group.propose(1, "a").unwrap();
         group.pass(100);
@@ -162,7 +162,7 @@ fn a_leader_whose_disk_stands_still_stays_if_the_others_need_its_vote() {
 
 #[test]
 fn a_leader_whose_disk_is_needed_stays() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(3);
     group.slow.insert(1);
     group.propose(1, "a").unwrap();
@@ -174,7 +174,7 @@ fn a_leader_whose_disk_is_needed_stays() {
 
 #[test]
 fn entries_that_were_never_committed_are_replaced() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(1);
     let lost = group.propose(1, "lost").unwrap();
     group.pass(1000);
@@ -189,7 +189,7 @@ fn entries_that_were_never_committed_are_replaced() {
     for id in 1..=3 {
         assert_eq!(group.applied(id), ["kept"]);
     }
-    assert!(group.saw(1, &Effect::Unknown { request: lost }));
+    assert!(group.has_effect(1, &Effect::Unknown { request: lost }));
 }
 
 /// Figure 3.7 of the dissertation: an entry of an old term is on a majority, and may still be
@@ -226,7 +226,7 @@ pub(super) fn an_entry_of_an_older_term_is_not_committed_by_counting() {
         group.crash(id);
         group.start(id);
     }
-    group.stand_still(200);
+    group.stall(200);
     group.isolate(5);
     group.slow.extend([1, 2, 3, 4]);
     group.elect(1);
@@ -270,7 +270,7 @@ pub(super) fn an_entry_of_an_older_term_is_not_committed_by_counting() {
 
 #[test]
 fn a_follower_that_was_away_gets_all_it_missed() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(3);
     let long = "x".repeat(10_000);
     for _ in 0..2000 {
@@ -285,7 +285,7 @@ fn a_follower_that_was_away_gets_all_it_missed() {
 
 #[test]
 fn messages_that_come_twice_or_late_change_nothing() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     for text in ["a", "b", "c"] {
         group.propose(1, text).unwrap();
         group.settle();
@@ -304,7 +304,7 @@ fn messages_that_come_twice_or_late_change_nothing() {
 
 #[test]
 fn another_entry_where_one_is_committed_stops_the_member() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.pass(100);
     let (index, term) = (2, group.term(1) + 1);
@@ -313,16 +313,16 @@ fn another_entry_where_one_is_committed_stops_the_member() {
         term,
         payload: Payload::Noop,
     }];
-    let liar = Message::Append {
+    let forged = Message::Append {
         round: 1,
         previous: 1,
         previous_term: 1,
         commit: 0,
         entries,
     };
-    group.deliver(3, 2, term, liar);
+    group.deliver(3, 2, term, forged);
     assert_eq!(group.role(2), Role::Stopped);
-    assert!(group.saw(
+    assert!(group.has_effect(
         2,
         &Effect::Stopped(Fault::Diverged {
             index,
@@ -334,7 +334,7 @@ fn another_entry_where_one_is_committed_stops_the_member() {
 
 #[test]
 fn what_a_leader_cannot_take_is_refused() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let (leader, term) = (Some(MemberId(1)), group.term(1));
     assert_eq!(
         group.propose(2, "a"),
@@ -352,11 +352,11 @@ fn what_a_leader_cannot_take_is_refused() {
 fn a_log_that_was_not_kept_whole_is_not_run() {
     let start = |hard, entries| {
         let settings = Settings::lan(MemberId(1), 7, 1);
-        let founding = Configuration::new([MemberId(1)], []).unwrap();
+        let bootstrap = Configuration::new([MemberId(1)], []).unwrap();
         Replica::new(
             Instant::ZERO,
             settings,
-            founding,
+            bootstrap,
             Restored {
                 hard,
                 entries,
@@ -371,7 +371,7 @@ fn a_log_that_was_not_kept_whole_is_not_run() {
         term,
         payload: Payload::Noop,
     };
-    let hard = HardState {
+    let hard_state = HardState {
         term: 2,
         vote: None,
     };
@@ -379,10 +379,16 @@ fn a_log_that_was_not_kept_whole_is_not_run() {
         expected: 2,
         found: 3,
     };
-    assert_eq!(start(hard, vec![entry(1, 1), entry(3, 1)]), gap);
-    let back = RestoreError::Terms { index: 2 };
-    assert_eq!(start(hard, vec![entry(1, 2), entry(2, 1)]), back);
-    assert_eq!(start(hard, vec![entry(1, 1), entry(2, 3)]), back);
+    assert_eq!(start(hard_state, vec![entry(1, 1), entry(3, 1)]), gap);
+    let term_regression = RestoreError::Terms { index: 2 };
+    assert_eq!(
+        start(hard_state, vec![entry(1, 2), entry(2, 1)]),
+        term_regression
+    );
+    assert_eq!(
+        start(hard_state, vec![entry(1, 1), entry(2, 3)]),
+        term_regression
+    );
 }
 
 /// The follower has an entry from an earlier leader: the new leader's commit index does not commit

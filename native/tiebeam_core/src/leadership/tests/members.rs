@@ -13,13 +13,13 @@ use crate::leadership::{
 
 /// A Raft group with voters 1 to `voters`, led by member 1, and `learners` caught-up learners.
 fn learned(voters: u64, learners: u64) -> Group {
-    let mut group = Group::led(voters);
+    let mut group = Group::with_leader(voters);
     let all: Vec<u64> = (1..=voters).collect();
-    let more: Vec<u64> = (voters + 1..=voters + learners).collect();
-    for &id in &more {
+    let extra: Vec<u64> = (voters + 1..=voters + learners).collect();
+    for &id in &extra {
         group.start(id);
     }
-    group.change(1, &all, &more).unwrap();
+    group.change(1, &all, &extra).unwrap();
     group.pass(300);
     group
 }
@@ -49,7 +49,7 @@ pub(super) fn a_learner_has_the_log_and_no_vote() {
 
 #[test]
 fn a_learner_that_was_far_behind_gets_a_snapshot() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     for text in ["a", "b"] {
         group.propose(1, text).unwrap();
     }
@@ -101,18 +101,18 @@ fn a_learner_that_has_the_log_may_vote_and_others_may_not() {
 
 #[test]
 fn a_change_is_in_force_once_it_is_in_the_log() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(1);
     group.change(1, &[1, 2], &[]).unwrap();
     group.settle();
     assert_eq!(group.members_of(1).0, [1, 2]);
     let two = Configuration::new([1, 2].map(MemberId), []).unwrap();
-    assert!(group.saw(1, &Effect::Configured(two)));
+    assert!(group.has_effect(1, &Effect::Configured(two)));
 }
 
 #[test]
 fn a_change_that_was_not_committed_is_undone() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(1);
     let request = group.change(1, &[1, 2], &[]).unwrap();
     group.pass(1000);
@@ -121,7 +121,7 @@ fn a_change_that_was_not_committed_is_undone() {
     for id in 1..=3 {
         assert_eq!(group.members_of(id).0, [1, 2, 3]);
     }
-    assert!(group.saw(1, &Effect::Unknown { request }));
+    assert!(group.has_effect(1, &Effect::Unknown { request }));
 }
 
 #[test]
@@ -146,9 +146,9 @@ pub(super) fn there_is_one_change_at_a_time() {
 
 #[test]
 pub(super) fn a_new_leader_changes_nothing_before_its_first_entry_is_committed() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.crash(1);
-    group.stand_still(200);
+    group.stall(200);
     group.slow.extend([2, 3]);
     group.elect(2);
     group.sync(2);
@@ -162,7 +162,7 @@ pub(super) fn a_new_leader_changes_nothing_before_its_first_entry_is_committed()
 
 #[test]
 fn what_a_leader_cannot_change_to_is_refused() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let not_leader = Refusal::NotLeader {
         leader: Some(MemberId(1)),
         term: group.term(1),
@@ -173,22 +173,22 @@ fn what_a_leader_cannot_change_to_is_refused() {
         group.replica(1).change(now, RequestId(99), to).unwrap_err()
     };
     let joint = Configuration::joint([MemberId(1)], [MemberId(2)], []).unwrap();
-    let why = "the target configuration must not have outgoing voters";
-    assert_eq!(refused(&mut group, joint), Refusal::Change(why));
+    let reason = "the target configuration must not have outgoing voters";
+    assert_eq!(refused(&mut group, joint), Refusal::Change(reason));
     let swapped = Configuration::new([MemberId(1)], [MemberId(2)]).unwrap();
-    let why = "cannot demote a voter in a joint change; use a separate change";
-    assert_eq!(refused(&mut group, swapped), Refusal::Change(why));
+    let reason = "cannot demote a voter in a joint change; use a separate change";
+    assert_eq!(refused(&mut group, swapped), Refusal::Change(reason));
     group.crash(3);
     group.pass(300);
-    let without = Configuration::new([1, 3].map(MemberId), []).unwrap();
-    let why = "no quorum of the requested voters is responding";
-    assert_eq!(refused(&mut group, without), Refusal::Change(why));
+    let reduced = Configuration::new([1, 3].map(MemberId), []).unwrap();
+    let reason = "no quorum of the requested voters is responding";
+    assert_eq!(refused(&mut group, reduced), Refusal::Change(reason));
     assert_eq!(group.members_of(1).0, [1, 2, 3]);
 }
 
 #[test]
 fn a_voter_may_become_a_learner() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.change(1, &[1, 2], &[3]).unwrap();
     group.pass(100);
     group.propose(1, "a").unwrap();
@@ -206,7 +206,7 @@ pub(super) fn several_voters_are_replaced_by_way_of_a_joint_configuration() {
     assert_eq!(group.members_of(1), (vec![1, 4, 5], vec![], vec![]));
     assert!(group.applied_request(1, request));
     let applied = group.seen[&1].iter().filter(|effect| {
-        matches!(effect, Effect::Apply { entry: Entry { payload: Payload::Configuration(made), .. }, request: Some(_) } if !made.is_joint())
+        matches!(effect, Effect::Apply { entry: Entry { payload: Payload::Configuration(next), .. }, request: Some(_) } if !next.is_joint())
     });
     assert_eq!(applied.count(), 2, "learners, and the end of the change");
     group.crash(2);
@@ -221,7 +221,7 @@ pub(super) fn several_voters_are_replaced_by_way_of_a_joint_configuration() {
 #[test]
 pub(super) fn what_is_in_the_log_last_is_in_force() {
     let mut group = learned(3, 2);
-    let mut left = false;
+    let mut has_left = false;
     group.filter = Some(Box::new(move |packet| {
         let Message::Append { entries, .. } = &packet.message else {
             return 1;
@@ -229,11 +229,11 @@ pub(super) fn what_is_in_the_log_last_is_in_force() {
         if packet.to.0 != 4 {
             return 1;
         }
-        let hears = !left;
-        left |= entries.iter().any(
-            |entry| matches!(&entry.payload, Payload::Configuration(made) if !made.is_joint()),
+        let is_reachable = !has_left;
+        has_left |= entries.iter().any(
+            |entry| matches!(&entry.payload, Payload::Configuration(next) if !next.is_joint()),
         );
-        usize::from(hears)
+        usize::from(is_reachable)
     }));
     group.change(1, &[1, 4, 5], &[]).unwrap();
     group.pass(100);
@@ -301,12 +301,12 @@ fn who_loses_its_leadership_in_the_middle_of_a_change_says_so() {
     group.isolate(1);
     let request = group.change(1, &[1, 4, 5], &[]).unwrap();
     group.pass(1000);
-    assert!(group.saw(1, &Effect::Unknown { request }));
+    assert!(group.has_effect(1, &Effect::Unknown { request }));
 }
 
 #[test]
 pub(super) fn a_leader_that_is_removed_hands_over_and_goes() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let request = group.change(1, &[2, 3], &[]).unwrap();
     group.settle();
     assert!(group.applied_request(1, request));
@@ -323,7 +323,7 @@ pub(super) fn a_leader_that_is_removed_hands_over_and_goes() {
 /// 4.2.2: no other member has the entry that removes member 1, so no other member can be elected.
 #[test]
 fn who_is_removed_by_its_own_log_stands_until_that_is_committed() {
-    let mut group = Group::led(2);
+    let mut group = Group::with_leader(2);
     group.isolate(1);
     group.change(1, &[2], &[]).unwrap();
     group.pass(1000);
@@ -342,7 +342,7 @@ fn who_is_removed_by_its_own_log_stands_until_that_is_committed() {
 /// Removing the leader needs a quorum that excludes it.
 #[test]
 fn a_leader_that_is_removed_does_not_count_itself() {
-    let mut group = Group::led(4);
+    let mut group = Group::with_leader(4);
     group.change(1, &[2, 3, 4], &[]).unwrap();
     group.isolate(3);
     group.isolate(4);
@@ -358,7 +358,7 @@ fn a_leader_that_is_removed_does_not_count_itself() {
 
 #[test]
 fn a_leader_that_is_removed_and_has_no_successor_goes() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.change(1, &[2, 3], &[]).unwrap();
     group.filter = Some(Box::new(|packet| {
         usize::from(!matches!(packet.message, Message::TimeoutNow { .. }))
@@ -373,24 +373,24 @@ fn a_leader_that_is_removed_and_has_no_successor_goes() {
 
 #[test]
 fn a_member_that_is_removed_learns_it_and_disturbs_nobody() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.change(1, &[1, 2], &[]).unwrap();
     group.pass(200);
     assert_eq!(group.members_of(3).0, [1, 2]);
     group.sent.clear();
     group.pass(5000);
-    let concerns_3 = |id: MemberId| id == MemberId(3);
+    let is_member_3 = |id: MemberId| id == MemberId(3);
     let sent = group.sent.iter();
-    let more = sent.filter(|packet| concerns_3(packet.to) || concerns_3(packet.from));
-    assert_eq!(more.count(), 0);
+    let extra = sent.filter(|packet| is_member_3(packet.to) || is_member_3(packet.from));
+    assert_eq!(extra.count(), 0);
     assert_eq!((leaders(&group), group.term(1)), (vec![1], term));
 }
 
 /// 4.2.3: the removed member never learned of its removal, and requests votes.
 #[test]
 fn a_member_that_does_not_know_that_it_is_removed_disturbs_nobody() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.cut.insert((1, 3));
     group.change(1, &[1, 2], &[]).unwrap();
@@ -403,7 +403,7 @@ fn a_member_that_does_not_know_that_it_is_removed_disturbs_nobody() {
 /// A member outside every configuration follows any leader, and never campaigns.
 #[test]
 fn a_stranger_follows_and_does_not_stand() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.start(9);
     group.pass(3000);
     assert_eq!((group.role(9), group.term(9)), (Role::Follower, 0));
@@ -430,9 +430,9 @@ fn a_stranger_follows_and_does_not_stand() {
 fn a_learner_that_does_not_know_that_it_votes_is_asked_and_votes() {
     let mut group = learned(3, 1);
     let (last, last_term) = (group.members[&1].status().last, group.term(1));
-    group.stand_still(500);
+    group.stall(500);
     group.sent.clear();
-    let poll = Message::Poll {
+    let poll = Message::RequestVote {
         pre: false,
         last,
         last_term,
@@ -488,9 +488,9 @@ fn nodes_travel_with_the_members() {
             .on_nodes(names);
         let now = group.now;
         group.replica(1).change(now, RequestId(90), to).unwrap();
-        let at_once = group.members[&1].configuration().clone();
+        let immediate = group.members[&1].configuration().clone();
         group.pass(150);
-        (at_once, group.members[&5].configuration().clone())
+        (immediate, group.members[&5].configuration().clone())
     };
     let (_, named) = change(&[1, 2, 3], &[4, 5], &[(1, "a@h"), (2, "b@h"), (4, "d@h")]);
     assert_eq!(named.node(MemberId(4)), Some(&node("d@h")));
@@ -509,9 +509,9 @@ fn nodes_travel_with_the_members() {
 fn a_leader_knows_how_far_others_are() {
     let group = learned(3, 1);
     let last = group.members[&1].status().last;
-    let standing = group.members[&1].progress(MemberId(4)).unwrap();
-    assert_eq!(standing.matched, last);
-    assert!(group.now.since(standing.heard.unwrap()).as_micros() < 60_000);
+    let progress = group.members[&1].progress(MemberId(4)).unwrap();
+    assert_eq!(progress.matched, last);
+    assert!(group.now.since(progress.heard.unwrap()).as_micros() < 60_000);
     assert_eq!(group.members[&1].progress(MemberId(9)), None);
     assert_eq!(group.members[&2].progress(MemberId(3)), None);
 }

@@ -4,12 +4,12 @@ use super::group::Group;
 use crate::leadership::{Effect, Refusal, RequestId};
 
 fn is_read(group: &Group, id: u64, request: RequestId) -> bool {
-    group.saw(id, &Effect::Read { request })
+    group.has_effect(id, &Effect::Read { request })
 }
 
 #[test]
 fn a_read_waits_for_a_majority_and_for_what_was_committed_before() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     let read = group.read(1).unwrap();
     assert!(!is_read(&group, 1, read));
@@ -21,25 +21,25 @@ fn a_read_waits_for_a_majority_and_for_what_was_committed_before() {
 
 #[test]
 fn a_leader_that_was_replaced_reads_nothing() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(1);
     let read = group.read(1).unwrap();
     group.pass(1000);
     assert!(!is_read(&group, 1, read));
-    assert!(group.saw(1, &Effect::Unread { request: read }));
+    assert!(group.has_effect(1, &Effect::Unread { request: read }));
 }
 
 /// The leader was paused, so all replies that it receives predate the read.
 #[test]
 pub(super) fn an_answer_to_what_was_sent_before_confirms_no_read() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.sent.clear();
     group.pass(60);
-    let answers = group.sent_to(1);
-    assert!(!answers.is_empty());
+    let replies = group.sent_to(1);
+    assert!(!replies.is_empty());
     group.isolate(1);
     let read = group.read(1).unwrap();
-    for packet in answers {
+    for packet in replies {
         group.deliver(packet.from.0, 1, packet.term, packet.message);
     }
     assert!(!is_read(&group, 1, read));
@@ -47,7 +47,7 @@ pub(super) fn an_answer_to_what_was_sent_before_confirms_no_read() {
 
 #[test]
 fn a_new_leader_reads_only_after_its_first_entry_is_committed() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.settle();
     group.crash(1);

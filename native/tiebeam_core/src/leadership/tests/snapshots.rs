@@ -26,8 +26,8 @@ fn propose_parts(group: &mut Group, id: u64, parts: usize) -> Vec<String> {
 }
 
 /// Three members, of which member 3 was isolated while the others compacted their logs.
-fn behind(parts: usize) -> (Group, Vec<String>) {
-    let mut group = Group::led(3);
+fn with_lagging_member(parts: usize) -> (Group, Vec<String>) {
+    let mut group = Group::with_leader(3);
     group.isolate(3);
     let texts = propose_parts(&mut group, 1, parts);
     group.pass(100);
@@ -48,7 +48,7 @@ fn chunks(group: &Group) -> Vec<(u64, &Chunk)> {
 
 #[test]
 fn a_member_starts_with_its_snapshot_and_the_rest_of_its_log() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     for text in ["a", "b"] {
         group.propose(1, text).unwrap();
     }
@@ -72,7 +72,7 @@ fn a_member_starts_with_its_snapshot_and_the_rest_of_its_log() {
 
 #[test]
 fn the_step_that_compacts_the_log_is_long() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.settle();
     assert!(!group.replica(1).is_long());
@@ -85,7 +85,7 @@ fn the_step_that_compacts_the_log_is_long() {
 
 #[test]
 fn entries_count_as_unapplied_until_their_commit() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     for number in 0..64 {
         group.propose(1, &number.to_string()).unwrap();
     }
@@ -96,7 +96,7 @@ fn entries_count_as_unapplied_until_their_commit() {
 
 #[test]
 fn steps_are_long_for_a_member_that_lags_only_while_it_answers() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.pass(100);
     group.isolate(3);
     for number in 0..1_000 {
@@ -150,7 +150,7 @@ fn a_tail_is_kept_for_those_that_are_a_little_behind() {
 
 #[test]
 fn who_is_behind_the_log_gets_the_snapshot_and_then_entries() {
-    let (mut group, mut texts) = behind(5);
+    let (mut group, mut texts) = with_lagging_member(5);
     group.propose(1, "after").unwrap();
     group.settle();
     texts.push("after".to_string());
@@ -172,7 +172,7 @@ fn who_is_behind_the_log_gets_the_snapshot_and_then_entries() {
 
 #[test]
 fn an_empty_state_is_a_snapshot_too() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(3);
     group.propose(1, "x").unwrap();
     group.settle();
@@ -187,7 +187,7 @@ fn an_empty_state_is_a_snapshot_too() {
 /// Every third message is lost, and all others arrive twice.
 #[test]
 fn parts_that_are_lost_or_come_twice_are_no_matter() {
-    let (mut group, texts) = behind(12);
+    let (mut group, texts) = with_lagging_member(12);
     group.cut.clear();
     let mut count = 0;
     group.filter = Some(Box::new(move |packet| {
@@ -210,7 +210,7 @@ fn parts_that_are_lost_or_come_twice_are_no_matter() {
 
 #[test]
 fn a_lost_part_is_sent_again_and_not_all_of_them() {
-    let (mut group, texts) = behind(20);
+    let (mut group, texts) = with_lagging_member(20);
     group.cut.clear();
     let mut lost = false;
     group.filter = Some(Box::new(move |packet| match &packet.message {
@@ -228,7 +228,7 @@ fn a_lost_part_is_sent_again_and_not_all_of_them() {
 
 #[test]
 fn a_new_leader_sends_its_own_snapshot_from_the_beginning() {
-    let (mut group, texts) = behind(12);
+    let (mut group, texts) = with_lagging_member(12);
     group.cut.clear();
     let mut allowed = 5;
     group.filter = Some(Box::new(move |packet| {
@@ -254,7 +254,7 @@ fn a_new_leader_sends_its_own_snapshot_from_the_beginning() {
 
 #[test]
 fn a_member_that_starts_anew_amid_a_transfer_gets_all_of_it() {
-    let (mut group, texts) = behind(12);
+    let (mut group, texts) = with_lagging_member(12);
     group.cut.clear();
     let mut allowed = 7;
     group.filter = Some(Box::new(move |packet| {
@@ -274,7 +274,7 @@ fn a_member_that_starts_anew_amid_a_transfer_gets_all_of_it() {
 
 #[test]
 pub(super) fn a_snapshot_is_on_disk_before_the_leader_hears_of_it() {
-    let (mut group, texts) = behind(2);
+    let (mut group, texts) = with_lagging_member(2);
     group.slow.insert(3);
     group.cut.clear();
     group.pass(400);
@@ -300,7 +300,7 @@ pub(super) fn a_snapshot_is_on_disk_before_the_leader_hears_of_it() {
 /// Each snapshot may be hundreds of megabytes.
 #[test]
 fn one_snapshot_at_a_time_waits_for_the_disk() {
-    let (mut group, mut texts) = behind(1);
+    let (mut group, mut texts) = with_lagging_member(1);
     group.slow.insert(3);
     group.cut.clear();
     group.pass(400);
@@ -321,7 +321,7 @@ fn one_snapshot_at_a_time_waits_for_the_disk() {
 
 #[test]
 fn a_newer_snapshot_takes_the_place_of_one_that_does_not_arrive() {
-    let (mut group, mut texts) = behind(6);
+    let (mut group, mut texts) = with_lagging_member(6);
     group.cut.clear();
     group.filter = Some(Box::new(|packet| {
         usize::from(!matches!(&packet.message, Message::Chunk { chunk, .. } if chunk.offset > 0))
@@ -352,7 +352,7 @@ fn chunk(index: u64, term: u64, text: &str) -> Message {
 
 #[test]
 fn a_part_of_an_old_term_is_refused() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.deliver(
         1,
         3,
@@ -376,7 +376,7 @@ fn a_part_of_an_old_term_is_refused() {
 
 #[test]
 fn a_snapshot_of_what_is_committed_here_is_not_installed() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.pass(100);
     let term = group.term(1);
@@ -422,8 +422,8 @@ fn a_log_that_has_the_last_entry_of_the_snapshot_is_kept() {
     let status = group.members[&3].status();
     assert_eq!((status.commit, status.last), (3, 4));
     assert_eq!(group.applied(3), ["1", "2", "3"]);
-    let answer = &group.sent.last().unwrap().message;
-    assert!(matches!(answer, Message::Accepted { matched: 3, .. }));
+    let reply = &group.sent.last().unwrap().message;
+    assert!(matches!(reply, Message::Accepted { matched: 3, .. }));
 }
 
 #[test]
@@ -461,7 +461,7 @@ pub(super) fn a_log_that_has_another_entry_there_is_dropped() {
 
 #[test]
 fn what_is_taken_before_the_log_is_written_waits_for_it() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.slow.insert(1);
     for _ in 0..3 {
         propose_parts(&mut group, 1, 1);
@@ -475,7 +475,7 @@ fn what_is_taken_before_the_log_is_written_waits_for_it() {
 
 #[test]
 fn entries_that_a_member_has_purged_are_taken_for_its_own() {
-    let (mut group, texts) = behind(1);
+    let (mut group, texts) = with_lagging_member(1);
     let term = group.term(1);
     group.deliver(
         1,
@@ -499,7 +499,7 @@ fn entries_that_a_member_has_purged_are_taken_for_its_own() {
 
 #[test]
 fn a_state_that_nobody_could_receive_is_not_taken() {
-    let mut group = Group::led(1);
+    let mut group = Group::with_leader(1);
     group.propose(1, "a").unwrap();
     group.settle();
     let now = group.now;
@@ -563,7 +563,7 @@ fn a_disk_that_cannot_be_one_members_is_not_run() {
 /// The driver has not drained all effects, so the state machine lacks some committed entries.
 #[test]
 pub(super) fn what_is_not_applied_is_in_no_snapshot() {
-    let mut group = Group::led(1);
+    let mut group = Group::with_leader(1);
     group.propose(1, "a").unwrap();
     group.settle();
     let now = group.now;

@@ -10,7 +10,7 @@ fn transfer(group: &mut Group, from: u64, to: Option<u64>) -> Result<(), Refusal
 
 #[test]
 fn leadership_goes_over_at_once_and_with_a_token() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     transfer(&mut group, 1, Some(3)).unwrap();
     group.settle();
     assert_eq!(
@@ -23,7 +23,7 @@ fn leadership_goes_over_at_once_and_with_a_token() {
 
 #[test]
 fn who_lags_gets_the_log_first() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.isolate(3);
     for _ in 0..1000 {
         group.propose(1, "x").unwrap();
@@ -40,7 +40,7 @@ fn who_lags_gets_the_log_first() {
 
 #[test]
 fn somebody_who_is_alive_is_chosen() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.crash(2);
     group.pass(300);
     transfer(&mut group, 1, None).unwrap();
@@ -53,13 +53,13 @@ fn somebody_who_is_alive_is_chosen() {
         Err(Refusal::NotAVoter(MemberId(9)))
     );
     group.pass(40);
-    group.stand_still(400);
+    group.stall(400);
     assert_eq!(transfer(&mut group, 3, None), Err(Refusal::NoSuccessor));
 }
 
 #[test]
 fn a_leader_whose_successor_is_gone_goes_on() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.isolate(3);
     transfer(&mut group, 1, Some(3)).unwrap();
@@ -79,7 +79,7 @@ fn a_leader_whose_successor_is_gone_goes_on() {
 
 #[test]
 fn a_leader_whose_successor_never_catches_up_goes_on_in_its_term() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.isolate(3);
     group.propose(1, "a").unwrap();

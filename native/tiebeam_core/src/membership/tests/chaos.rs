@@ -29,17 +29,17 @@ fn incarnation(random: &mut Random) -> u64 {
 
 fn metadata(random: &mut Random) -> Metadata {
     Metadata {
-        told: incarnation(random),
+        version: incarnation(random),
         bytes: Arc::from(&[1, 2, 3][..random.below(4) as usize]),
     }
 }
 
 fn some_update(random: &mut Random) -> Update {
-    let by = some_name(random);
+    let reporter = some_name(random);
     let kinds = [Kind::Beam, Kind::Rust, Kind::Plain];
     let claims = [
         Claim::Alive,
-        Claim::Suspect { by },
+        Claim::Suspect { reporter },
         Claim::Dead,
         Claim::Left,
     ];
@@ -94,7 +94,7 @@ fn some_message(random: &mut Random, from: &NodeName, number: u64) -> Message {
             broadcasts: random.below(2) as u32,
         },
         11 => Body::Table {
-            wanted: random.bits() as u32,
+            requested: random.bits() as u32,
             broadcasts: random.below(2) == 0,
         },
         _ => Body::Gossip,
@@ -142,7 +142,7 @@ fn liars_cannot_make_a_node_contradict_itself() {
             join: [name("b@h")].into(),
             ..config("a@h")
         });
-        let mut here: BTreeMap<NodeName, bool> = BTreeMap::new();
+        let mut live: BTreeMap<NodeName, bool> = BTreeMap::new();
         let mut number = 0;
         for step in 0..3_000 {
             let replay = std::format!("seed {seed}, step {step}");
@@ -186,7 +186,7 @@ fn liars_cannot_make_a_node_contradict_itself() {
                     number = sent;
                 }
             }
-            for notice in news(&ready) {
+            for notice in notices(&ready) {
                 let kinds = [
                     "up",
                     "down",
@@ -206,16 +206,16 @@ fn liars_cannot_make_a_node_contradict_itself() {
                     Notice::Down(member) | Notice::Left(member) => (member, false),
                     _ => continue,
                 };
-                let before = here.insert(member.node.clone(), up);
+                let before = live.insert(member.node.clone(), up);
                 assert_ne!(before.unwrap_or(false), up, "{replay}: {notice:?}");
             }
             for member in a.cluster.view().members() {
                 let listed = matches!(member.status, Status::Alive | Status::Suspect);
-                let told = here
+                let reported = live
                     .get(&member.node)
                     .copied()
                     .unwrap_or(member.node == name("a@h"));
-                assert_eq!(listed, told, "{replay}: {member:?}");
+                assert_eq!(listed, reported, "{replay}: {member:?}");
             }
         }
     }

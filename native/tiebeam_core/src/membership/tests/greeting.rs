@@ -8,7 +8,7 @@ use crate::message::{Body, Claim, Held, Hello, Message};
 use crate::{Answer, CallId, Cluster, Command, Event, Status, Why};
 
 /// Whether one of the messages to a node is a hello.
-fn greets(ready: &Ready, node: &str) -> bool {
+fn sends_hello(ready: &Ready, node: &str) -> bool {
     let mut bodies = bodies(ready, node).into_iter();
     bodies.any(|body| matches!(body, Body::Hello(_)))
 }
@@ -22,18 +22,18 @@ fn a_node_alone_lists_itself() {
 #[test]
 fn a_connection_is_greeted_and_a_hello_makes_a_member() {
     let mut a = Node::new(config("a@h"));
-    let greeting = a.connected("b@h");
-    assert!(matches!(&bodies(&greeting, "b@h")[..], [Body::Hello(_)]));
+    let output = a.connected("b@h");
+    assert!(matches!(&bodies(&output, "b@h")[..], [Body::Hello(_)]));
     assert_eq!(a.statuses().len(), 1, "a connection alone makes no member");
 
-    let answer = a.received("b@h", hello("b@h", 7, 1));
-    assert_eq!(news(&answer), ["up b@h#7"]);
+    let reply = a.received("b@h", hello("b@h", 7, 1));
+    assert_eq!(notices(&reply), ["up b@h#7"]);
     let held = Some(Held {
         creation: 7,
         incarnation: 1,
         status: Status::Alive,
     });
-    let bodies = bodies(&answer, "b@h");
+    let bodies = bodies(&reply, "b@h");
     assert!(
         bodies
             .iter()
@@ -51,7 +51,7 @@ fn a_welcome_makes_a_member_and_is_not_answered_with_one() {
     let mut a = Node::new(config("a@h"));
     a.connected("b@h");
     let ready = a.received("b@h", welcome("b@h", 1, 0));
-    assert_eq!(news(&ready), ["up b@h#1"]);
+    assert_eq!(notices(&ready), ["up b@h#1"]);
     assert!(
         matches!(&bodies(&ready, "b@h")[..], [Body::Digest { .. }]),
         "the first who is met is asked for its table: {ready:?}"
@@ -69,13 +69,13 @@ fn a_silent_node_is_greeted_again_with_growing_pauses() {
             times.push(next);
         }
     }
-    let pauses: vec::Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    let delays: vec::Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!((500..=1001).contains(&times[0]), "{times:?}");
-    assert!((999..=2001).contains(&pauses[0]), "{pauses:?}");
-    assert!(pauses.iter().all(|&pause| pause <= 30_001), "{pauses:?}");
+    assert!((999..=2001).contains(&delays[0]), "{delays:?}");
+    assert!(delays.iter().all(|&delay| delay <= 30_001), "{delays:?}");
     assert!(
-        pauses[6..].iter().all(|&pause| pause >= 14_999),
-        "{pauses:?}"
+        delays[6..].iter().all(|&delay| delay >= 14_999),
+        "{delays:?}"
     );
 }
 
@@ -83,10 +83,14 @@ fn a_silent_node_is_greeted_again_with_growing_pauses() {
 #[test]
 fn a_hidden_client_hears_nothing() {
     let mut a = Node::new(config("a@h"));
-    let mut said = a.hidden("tool@h");
-    said.append(a.sleep_until(120_000));
-    assert_eq!(sent(&said), []);
-    assert!(!news(&said).iter().any(|notice| notice.contains("tool@h")));
+    let mut output = a.hidden("tool@h");
+    output.append(a.sleep_until(120_000));
+    assert_eq!(sent(&output), []);
+    assert!(
+        !notices(&output)
+            .iter()
+            .any(|notice| notice.contains("tool@h"))
+    );
     a.disconnected("tool@h");
     assert_eq!(sent(&a.sleep_until(240_000)), [], "nor is it dialled");
 }
@@ -95,17 +99,17 @@ fn a_hidden_client_hears_nothing() {
 fn a_hidden_node_that_greets_is_a_member() {
     let mut a = Node::new(config("a@h"));
     a.hidden("b@h");
-    let answer = a.received("b@h", hello("b@h", 7, 1));
-    assert_eq!(news(&answer), ["up b@h#7"]);
+    let reply = a.received("b@h", hello("b@h", 7, 1));
+    assert_eq!(notices(&reply), ["up b@h#7"]);
     assert!(
-        bodies(&answer, "b@h")
+        bodies(&reply, "b@h")
             .iter()
             .any(|body| matches!(body, Body::Welcome(_))),
-        "{answer:?}"
+        "{reply:?}"
     );
     a.disconnected("b@h");
-    let again = a.hidden("b@h");
-    assert!(greets(&again, "b@h"), "a member is greeted");
+    let repeated = a.hidden("b@h");
+    assert!(sends_hello(&repeated, "b@h"), "a member is greeted");
 }
 
 #[test]
@@ -114,9 +118,9 @@ fn a_node_that_is_hidden_itself_greets_first() {
     assert_eq!(bodies(&a.hidden("b@h"), "b@h"), []);
     let applies = a.step(Event::Hidden { from: name("b@h") });
     assert!(matches!(&bodies(&applies, "b@h")[..], [Body::Hello(_)]));
-    let again = a.sleep_until(20_000);
+    let repeated = a.sleep_until(20_000);
     assert!(
-        !bodies(&again, "b@h").is_empty(),
+        !bodies(&repeated, "b@h").is_empty(),
         "until it is answered, as any other node"
     );
     a.received("b@h", welcome("b@h", 1, 0));
@@ -129,18 +133,18 @@ fn a_hidden_node_that_is_looked_for_is_greeted() {
         join: vec![name("b@h")],
         ..config("a@h")
     });
-    let greeting = a.hidden("b@h");
-    assert!(matches!(&bodies(&greeting, "b@h")[..], [Body::Hello(_)]));
+    let output = a.hidden("b@h");
+    assert!(matches!(&bodies(&output, "b@h")[..], [Body::Hello(_)]));
 }
 
 /// Two hidden members may be connected before either learns that the other is in its cluster.
 #[test]
 fn a_hidden_node_is_greeted_when_others_call_it_a_member() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     a.hidden("c@h");
     a.received("b@h", gossip([update("c@h", 1, 0, Claim::Alive)]));
-    let greeting = a.live_until(5_000, &["b@h", "c@h"]);
-    assert!(greets(&greeting, "c@h"), "{greeting:?}");
+    let output = a.live_until(5_000, &["b@h", "c@h"]);
+    assert!(sends_hello(&output, "c@h"), "{output:?}");
 }
 
 /// This node's core has restarted without the peer noticing.
@@ -148,8 +152,8 @@ fn a_hidden_node_is_greeted_when_others_call_it_a_member() {
 fn a_hidden_node_that_speaks_as_a_member_is_greeted() {
     let mut a = Node::new(config("a@h"));
     a.hidden("b@h");
-    let answer = a.received("b@h", message_of(1, 0, Body::Ping { number: 1 }));
-    assert!(greets(&answer, "b@h"), "{answer:?}");
+    let reply = a.received("b@h", message_of(1, 0, Body::Ping { number: 1 }));
+    assert!(sends_hello(&reply, "b@h"), "{reply:?}");
 }
 
 #[test]
@@ -169,11 +173,11 @@ fn seeds_are_greeted_from_the_start_and_the_own_name_is_no_seed() {
 
 #[test]
 fn whom_others_name_is_dialled_soon() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
-    let heard = a.received("b@h", gossip([update("c@h", 1, 0, Claim::Alive)]));
-    assert_eq!(news(&heard), ["up c@h#1"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
+    let received = a.received("b@h", gossip([update("c@h", 1, 0, Claim::Alive)]));
+    assert_eq!(notices(&received), ["up c@h#1"]);
     let later = a.live_until(1_000, &["b@h"]);
-    assert!(greets(&later, "c@h"));
+    assert!(sends_hello(&later, "c@h"));
 }
 
 #[test]
@@ -190,22 +194,22 @@ fn a_newborn_learns_what_is_held_of_its_name_and_outdoes_it() {
         ..introduction("b@h", 0)
     });
     let ready = a.received("b@h", message_of(1, 0, held));
-    assert_eq!(news(&ready), ["up b@h#1", "refreshed a@h#1"]);
-    let again = sent(&ready)
+    assert_eq!(notices(&ready), ["up b@h#1", "refreshed a@h#1"]);
+    let repeated = sent(&ready)
         .into_iter()
         .find(|(_, message)| matches!(message.body, Body::Hello(_)));
-    assert_eq!(again.unwrap().1.incarnation, 7);
+    assert_eq!(repeated.unwrap().1.incarnation, 7);
 }
 
 #[test]
 fn a_restart_is_not_believed_before_it_outdid_its_earlier_life() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     a.received("b@h", hello("b@h", 1, 9));
     a.disconnected("b@h");
     a.connected("b@h");
     let stale = a.received("b@h", hello("b@h", 2, 0));
     assert_eq!(
-        news(&stale),
+        notices(&stale),
         ["ignored b@h: stale: older than the sender's known state"]
     );
     let held = Some(Held {
@@ -218,21 +222,21 @@ fn a_restart_is_not_believed_before_it_outdid_its_earlier_life() {
             .iter()
             .any(|body| matches!(body, Body::Welcome(hello) if hello.held == held))
     );
-    let reborn = a.received("b@h", hello("b@h", 2, 10));
-    assert_eq!(news(&reborn), ["down b@h#1", "up b@h#2"]);
+    let restarted = a.received("b@h", hello("b@h", 2, 10));
+    assert_eq!(notices(&restarted), ["down b@h#1", "up b@h#2"]);
     assert_eq!(
-        news(&a.received("b@h", hello("b@h", 2, 10))),
+        notices(&a.received("b@h", hello("b@h", 2, 10))),
         [] as [&str; 0]
     );
 }
 
 #[test]
 fn a_leave_is_left_and_not_dialled_until_the_next_life() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let leave = || message_of(1, 4, Body::Leave);
-    assert_eq!(news(&a.received("b@h", leave())), ["left b@h#1"]);
+    assert_eq!(notices(&a.received("b@h", leave())), ["left b@h#1"]);
     assert_eq!(
-        news(&a.disconnected("b@h")),
+        notices(&a.disconnected("b@h")),
         [] as [&str; 0],
         "who left cannot die"
     );
@@ -241,10 +245,13 @@ fn a_leave_is_left_and_not_dialled_until_the_next_life() {
     a.connected("b@h");
     let stale = a.received("b@h", hello("b@h", 1, 4));
     assert_eq!(
-        news(&stale),
+        notices(&stale),
         ["ignored b@h: stale: older than the sender's known state"]
     );
-    assert_eq!(news(&a.received("b@h", hello("b@h", 1, 5))), ["up b@h#1"]);
+    assert_eq!(
+        notices(&a.received("b@h", hello("b@h", 1, 5))),
+        ["up b@h#1"]
+    );
 }
 
 #[test]
@@ -262,7 +269,7 @@ fn another_cluster_is_refused_once_per_connection_and_told() {
         )
     };
     let ready = a.received("b@h", foreign());
-    assert_eq!(news(&ready), ["refused b@h of blue"]);
+    assert_eq!(notices(&ready), ["refused b@h of blue"]);
     let cluster = "default".into();
     assert_eq!(bodies(&ready, "b@h"), [Body::Refused { cluster }]);
     assert_eq!(a.statuses().len(), 1);
@@ -271,10 +278,13 @@ fn another_cluster_is_refused_once_per_connection_and_told() {
         "it is not greeted again"
     );
 
-    assert_eq!(news(&a.received("b@h", foreign())), [] as [&str; 0]);
+    assert_eq!(notices(&a.received("b@h", foreign())), [] as [&str; 0]);
     a.disconnected("b@h");
     a.connected("b@h");
-    assert_eq!(news(&a.received("b@h", foreign())), ["refused b@h of blue"]);
+    assert_eq!(
+        notices(&a.received("b@h", foreign())),
+        ["refused b@h of blue"]
+    );
 }
 
 #[test]
@@ -288,13 +298,13 @@ fn being_refused_is_told_too() {
         cluster: "blue".into(),
     };
     let ready = a.received("b@h", message_of(1, 0, refused));
-    assert_eq!(news(&ready), ["refused b@h of blue"]);
+    assert_eq!(notices(&ready), ["refused b@h of blue"]);
     assert_eq!(sent(&ready), []);
 }
 
 #[test]
 fn a_member_that_came_back_in_another_cluster_finds_out() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let ping = Message {
         cluster: 77,
         ..message_of(2, 0, Body::Ping { number: 1 })
@@ -308,12 +318,12 @@ fn a_member_that_came_back_in_another_cluster_finds_out() {
         cluster: "blue".into(),
     };
     let ready = a.received("b@h", message_of(2, 0, refused));
-    assert_eq!(news(&ready), ["down b@h#1", "refused b@h of blue"]);
+    assert_eq!(notices(&ready), ["down b@h#1", "refused b@h of blue"]);
 }
 
 #[test]
 fn bad_bytes_are_one_notice_and_change_nothing() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let before = a.statuses();
     let mut cases = vec![vec![], vec![0], vec![1, 99], vec![0xFF; 1000]];
     cases.push(crate::message::encode(&hello("c@h", 1, 0)));
@@ -325,9 +335,9 @@ fn bad_bytes_are_one_notice_and_change_nothing() {
             "{ready:?}"
         );
     }
-    let stranger = a.received("c@h", hello("c@h", 1, 0));
+    let unknown_node = a.received("c@h", hello("c@h", 1, 0));
     assert!(matches!(
-        &stranger.notices[..],
+        &unknown_node.notices[..],
         [Notice::Ignored {
             why: Why::NotConnected,
             ..
@@ -346,20 +356,20 @@ fn leave() -> Event {
 
 #[test]
 fn leaving_tells_all_and_stops() {
-    let mut a = Node::among(config("a@h"), &["b@h", "c@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h", "c@h"]);
     a.connected("hidden@h");
     let ready = a.step(leave());
     for member in ["b@h", "c@h"] {
         assert_eq!(bodies(&ready, member), [Body::Leave]);
     }
     assert_eq!(sent(&ready).len(), 2);
-    assert_eq!(news(&ready), ["left a@h#1"]);
-    let answers = [(CallId(7), Answer::Left)];
-    assert_eq!(ready.answers, answers);
+    assert_eq!(notices(&ready), ["left a@h#1"]);
+    let replies = [(CallId(7), Answer::Left)];
+    assert_eq!(ready.answers, replies);
     assert_eq!(a.statuses(), [("a@h".into(), Status::Left)]);
     assert_eq!(a.cluster.deadline(), None);
     assert_eq!(a.connected("d@h"), Ready::default());
-    assert_eq!(a.step(leave()).answers, answers);
+    assert_eq!(a.step(leave()).answers, replies);
 }
 
 #[test]
@@ -370,9 +380,9 @@ fn who_missed_the_farewell_is_told_when_it_asks() {
         Body::Hello(introduction("b@h", 0)),
         Body::Ping { number: 1 },
     ] {
-        let answer = a.received("b@h", message_of(1, 0, body));
-        assert_eq!(bodies(&answer, "b@h"), [Body::Leave]);
-        assert_eq!(news(&answer), [] as [&str; 0]);
+        let reply = a.received("b@h", message_of(1, 0, body));
+        assert_eq!(bodies(&reply, "b@h"), [Body::Leave]);
+        assert_eq!(notices(&reply), [] as [&str; 0]);
     }
     let foreign = Message {
         cluster: 77,
@@ -392,13 +402,13 @@ fn a_farewell_outdoes_what_is_held_of_an_earlier_life() {
         incarnation: 6,
         status: Status::Alive,
     });
-    let asks = Body::Hello(Hello {
+    let hello_body = Body::Hello(Hello {
         held,
         ..introduction("b@h", 0)
     });
     for expected in [7, 7] {
-        let answer = a.received("b@h", message_of(1, 0, asks.clone()));
-        assert_eq!(sent(&answer)[0].1.incarnation, expected, "once");
+        let reply = a.received("b@h", message_of(1, 0, hello_body.clone()));
+        assert_eq!(sent(&reply)[0].1.incarnation, expected, "once");
     }
     let suspected = Message {
         updates: vec![update("a@h", 1, 8, suspect("b@h"))],
@@ -413,7 +423,7 @@ fn the_dead_and_the_left_are_forgotten_in_the_end() {
         forget_after: crate::Duration::from_secs(60),
         ..Timing::default()
     };
-    let mut a = Node::among(
+    let mut a = Node::with_members(
         Config {
             timing,
             join: vec![name("b@h")],
@@ -423,7 +433,7 @@ fn the_dead_and_the_left_are_forgotten_in_the_end() {
     );
     a.disconnected("b@h");
     a.received("c@h", message_of(1, 0, Body::Leave));
-    let mut forgotten = news(&a.sleep_until(90_000));
+    let mut forgotten = notices(&a.sleep_until(90_000));
     forgotten.retain(|notice| notice.starts_with("forgotten"));
     assert_eq!(forgotten, ["forgotten c@h#1", "forgotten b@h#1"]);
     assert_eq!(a.statuses().len(), 1);
@@ -436,7 +446,7 @@ fn the_dead_and_the_left_are_forgotten_in_the_end() {
 
 #[test]
 fn strangers_updates_cannot_fill_memory() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     for round in 0..100 {
         let updates = (0..64).map(|n| update(&std::format!("n{round}-{n}@h"), 1, 0, Claim::Alive));
         a.received("b@h", gossip(updates));
@@ -454,13 +464,13 @@ fn many_deadlines_at_once_are_handled_in_several_steps_and_are_no_stall() {
     a.now = 60_000;
     let first = a.step(Event::Woke);
     assert!(sent(&first).len() <= MAX_DUE_PER_STEP);
-    assert!(news(&first).contains(&"stalled".into()));
+    assert!(notices(&first).contains(&"stalled".into()));
     assert!(
         a.cluster.deadline().unwrap() <= Instant::from_millis(60_000),
         "the rest is due at once"
     );
     a.now = 60_001;
-    assert!(!news(&a.step(Event::Woke)).contains(&"stalled".into()));
+    assert!(!notices(&a.step(Event::Woke)).contains(&"stalled".into()));
 }
 
 #[test]

@@ -8,28 +8,30 @@ use crate::{Event, Status, Task};
 const OTHERS: [&str; 4] = ["b@h", "c@h", "d@h", "e@h"];
 
 /// The nodes and creations for which host checks were requested.
-fn asked(ready: &Ready) -> Vec<(String, u32)> {
-    let asked = ready.tasks.iter().filter_map(|task| match task {
+fn host_checks(ready: &Ready) -> Vec<(String, u32)> {
+    let checks = ready.tasks.iter().filter_map(|task| match task {
         Task::AskHost { node, creation, .. } => Some((node.as_str().into(), *creation)),
         _ => None,
     });
-    asked.collect()
+    checks.collect()
 }
 
-fn gone(node: &str, creation: u32) -> Event {
+fn host_refused(node: &str, creation: u32) -> Event {
     let node = name(node);
     Event::Gone { node, creation }
 }
 
 #[test]
 fn a_member_whose_host_refuses_connections_is_dead_and_the_others_are_told() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     let lost = a.disconnected("b@h");
-    assert_eq!(asked(&lost), [("b@h".into(), 1)]);
-    assert_eq!(news(&lost), [] as [&str; 0]);
-    assert_eq!(news(&a.step(gone("b@h", 1))), ["down b@h#1"]);
-    let told = sent(&a.live_until(400, &OTHERS[1..]));
-    let updates = told.into_iter().flat_map(|(_, message)| message.updates);
+    assert_eq!(host_checks(&lost), [("b@h".into(), 1)]);
+    assert_eq!(notices(&lost), [] as [&str; 0]);
+    assert_eq!(notices(&a.step(host_refused("b@h", 1))), ["down b@h#1"]);
+    let reported = sent(&a.live_until(400, &OTHERS[1..]));
+    let updates = reported
+        .into_iter()
+        .flat_map(|(_, message)| message.updates);
     assert!(
         updates
             .into_iter()
@@ -39,44 +41,47 @@ fn a_member_whose_host_refuses_connections_is_dead_and_the_others_are_told() {
 
 #[test]
 fn a_member_that_was_declared_dead_by_mistake_refutes_it() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
-    a.step(gone("b@h", 1));
+    a.step(host_refused("b@h", 1));
     assert_eq!(a.status("b@h"), Some((0, Status::Dead)));
     let alive = gossip([update("b@h", 1, 1, Claim::Alive)]);
-    assert_eq!(news(&a.received("c@h", alive)), ["up b@h#1"]);
+    assert_eq!(notices(&a.received("c@h", alive)), ["up b@h#1"]);
 }
 
 #[test]
 fn a_refusal_is_about_one_life_and_void_once_the_member_is_connected_again() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.connected("b@h");
-    assert_eq!(news(&a.step(gone("b@h", 1))), [] as [&str; 0]);
+    assert_eq!(notices(&a.step(host_refused("b@h", 1))), [] as [&str; 0]);
 
     a.disconnected("c@h");
-    let reborn = gossip([update("c@h", 2, 1, Claim::Alive)]);
-    assert_eq!(news(&a.received("d@h", reborn)), ["down c@h#1", "up c@h#2"]);
-    assert_eq!(news(&a.step(gone("c@h", 1))), [] as [&str; 0]);
+    let restarted = gossip([update("c@h", 2, 1, Claim::Alive)]);
+    assert_eq!(
+        notices(&a.received("d@h", restarted)),
+        ["down c@h#1", "up c@h#2"]
+    );
+    assert_eq!(notices(&a.step(host_refused("c@h", 1))), [] as [&str; 0]);
 }
 
 #[test]
 fn the_end_of_a_connection_says_nothing_of_a_life_that_did_not_speak_on_it() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.connected("b@h");
     // The briefly connected node may have had a duplicate name.
-    assert_eq!(asked(&a.disconnected("b@h")), []);
+    assert_eq!(host_checks(&a.disconnected("b@h")), []);
 }
 
 #[test]
 fn a_member_that_was_cut_off_is_dialled_when_its_host_answers() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.live_until(600_000, &OTHERS[1..]);
     assert_eq!(a.status("b@h"), Some((0, Status::Dead)));
-    let greeted = bodies(&a.step(Event::Reachable { node: name("b@h") }), "b@h");
-    assert!(matches!(&greeted[..], [Body::Hello(_)]), "{greeted:?}");
+    let hellos = bodies(&a.step(Event::Reachable { node: name("b@h") }), "b@h");
+    assert!(matches!(&hellos[..], [Body::Hello(_)]), "{hellos:?}");
 }
 
 #[test]
@@ -88,7 +93,7 @@ fn the_first_question_waits_for_a_slow_end_and_those_after_a_silence_do_not() {
         });
         lingers.collect()
     };
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     assert_eq!(lingers(a.disconnected("b@h")), [500]);
     a.step(Event::Silent { node: name("b@h") });
     assert_eq!(lingers(a.live_until(a.now + 1_000, &OTHERS[1..])), [20]);
@@ -96,11 +101,11 @@ fn the_first_question_waits_for_a_slow_end_and_those_after_a_silence_do_not() {
 
 #[test]
 fn a_silent_host_is_asked_again_with_growing_pauses() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     let mut lost = a.disconnected("b@h");
     let mut times = Vec::new();
     while a.now < 3_000_000 {
-        if asked(&lost) == [("b@h".into(), 1)] {
+        if host_checks(&lost) == [("b@h".into(), 1)] {
             times.push(a.now);
             a.live_until(a.now + 1_000, &OTHERS[1..]);
             lost = a.step(Event::Silent { node: name("b@h") });
@@ -108,22 +113,25 @@ fn a_silent_host_is_asked_again_with_growing_pauses() {
             lost = a.live_until(a.now + 100, &OTHERS[1..]);
         }
     }
-    let pauses: Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert!((1_500..=1_600).contains(&pauses[0]), "{pauses:?}");
-    assert!(pauses.is_sorted(), "{pauses:?}");
+    let delays: Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    assert!((1_500..=1_600).contains(&delays[0]), "{delays:?}");
+    assert!(delays.is_sorted(), "{delays:?}");
     assert!(
-        (31_000..=31_100).contains(&pauses[pauses.len() - 1]),
-        "{pauses:?}"
+        (31_000..=31_100).contains(&delays[delays.len() - 1]),
+        "{delays:?}"
     );
 
     a.connected("b@h");
-    assert_eq!(asked(&a.step(Event::Silent { node: name("b@h") })), []);
-    assert_eq!(asked(&a.live_until(a.now + 60_000, &OTHERS)), []);
+    assert_eq!(
+        host_checks(&a.step(Event::Silent { node: name("b@h") })),
+        []
+    );
+    assert_eq!(host_checks(&a.live_until(a.now + 60_000, &OTHERS)), []);
 }
 
 #[test]
 fn a_host_that_answers_at_once_is_no_reason_to_dial() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.now += 10;
     assert_eq!(sent(&a.step(Event::Reachable { node: name("b@h") })), []);
@@ -131,17 +139,17 @@ fn a_host_that_answers_at_once_is_no_reason_to_dial() {
 
 #[test]
 fn nobody_is_asked_for_who_left() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", message_of(1, 0, Body::Leave));
-    assert_eq!(asked(&a.disconnected("b@h")), []);
-    assert_eq!(news(&a.step(gone("b@h", 1))), [] as [&str; 0]);
+    assert_eq!(host_checks(&a.disconnected("b@h")), []);
+    assert_eq!(notices(&a.step(host_refused("b@h", 1))), [] as [&str; 0]);
 }
 
 /// Two nodes with the same name replace each other's connections. The first redial is immediate,
 /// and later ones back off.
 #[test]
 fn a_node_whose_connections_end_at_once_is_dialled_with_growing_pauses() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.now = 60_000;
     a.step(Event::Woke);
     let mut dials = Vec::new();
@@ -161,7 +169,7 @@ fn a_node_whose_connections_end_at_once_is_dialled_with_growing_pauses() {
     }
     assert_eq!(dials[0], 0, "{dials:?}");
     assert!(dials.len() < 16, "{dials:?}");
-    assert!(dials[7..].iter().all(|pause| *pause >= 15_000), "{dials:?}");
+    assert!(dials[7..].iter().all(|delay| *delay >= 15_000), "{dials:?}");
 
     // A stable connection resets the backoff.
     a.live_until(a.now + 600_000, &OTHERS);

@@ -16,7 +16,7 @@ use crate::{
 const LATENCY: u64 = 500;
 
 /// Timeout of a host check.
-const ANSWER_TIME: u64 = 1_000_000;
+const REPLY_TIMEOUT: u64 = 1_000_000;
 
 pub(super) struct Net {
     pub(super) now: u64,
@@ -36,7 +36,7 @@ pub(super) struct Net {
 struct Node {
     /// The core, or `None` for a plain node.
     cluster: Option<Cluster>,
-    life: u64,
+    instance_id: u64,
     frozen: bool,
     waiting: Vec<Event>,
 }
@@ -92,14 +92,14 @@ impl Net {
 
     pub(super) fn start(&mut self, config: Config) {
         let node = config.node.clone();
-        let life = self.serial;
+        let instance_id = self.serial;
         self.serial += 1;
         let cluster = Some(Cluster::new(config).unwrap());
         self.nodes.insert(
             node.clone(),
             Node {
                 cluster,
-                life,
+                instance_id,
                 frozen: false,
                 waiting: Vec::new(),
             },
@@ -107,17 +107,17 @@ impl Net {
         self.deliver(&node, Event::Woke);
     }
 
-    pub(super) fn start_plain(&mut self, node: &str, meets: &[&str]) {
-        let life = self.serial;
+    pub(super) fn start_plain(&mut self, node: &str, peers: &[&str]) {
+        let instance_id = self.serial;
         self.serial += 1;
         let plain = Node {
             cluster: None,
-            life,
+            instance_id,
             frozen: false,
             waiting: Vec::new(),
         };
         self.nodes.insert(name(node), plain);
-        for other in meets {
+        for other in peers {
             self.connect(&name(node), &name(other));
         }
     }
@@ -154,7 +154,7 @@ impl Net {
         self.cut.clear();
     }
 
-    pub(super) fn ask(&mut self, node: &str, command: Command) {
+    pub(super) fn command(&mut self, node: &str, command: Command) {
         let call = CallId(1);
         self.deliver(&name(node), Event::Asked { call, command });
     }
@@ -193,14 +193,14 @@ impl Net {
                 to: to.clone(),
                 visible: true,
             };
-            self.later(node, 0, event);
+            self.schedule(node, 0, event);
         }
     }
 
     pub(super) fn disconnect(&mut self, a: &NodeName, b: &NodeName) {
         if self.links.remove(&pair(a, b)).is_some() {
             for (from, node) in [(a, b), (b, a)] {
-                self.later(node, 0, Event::Disconnected { from: from.clone() });
+                self.schedule(node, 0, Event::Disconnected { from: from.clone() });
             }
         }
     }
@@ -217,11 +217,11 @@ impl Net {
             .collect()
     }
 
-    fn later(&mut self, node: &NodeName, after: u64, event: Event) {
+    fn schedule(&mut self, node: &NodeName, after: u64, event: Event) {
         self.serial += 1;
-        let life = self.nodes.get(node).map_or(0, |node| node.life);
+        let instance_id = self.nodes.get(node).map_or(0, |node| node.instance_id);
         let key = (self.now + LATENCY + after, self.serial);
-        self.queue.insert(key, (node.clone(), life, event));
+        self.queue.insert(key, (node.clone(), instance_id, event));
     }
 
     /// Runs for `millis` milliseconds.
@@ -243,8 +243,12 @@ impl Net {
                     if at <= until && due.as_ref().is_none_or(|(due, _)| at <= *due) =>
                 {
                     self.now = self.now.max(at);
-                    let (_, (node, life, event)) = self.queue.pop_first().unwrap();
-                    if self.nodes.get(&node).is_some_and(|node| node.life == life) {
+                    let (_, (node, instance_id, event)) = self.queue.pop_first().unwrap();
+                    if self
+                        .nodes
+                        .get(&node)
+                        .is_some_and(|node| node.instance_id == instance_id)
+                    {
                         self.deliver(&node, event);
                     }
                 }
@@ -270,8 +274,8 @@ impl Net {
         cluster.handle(Instant::from_micros(self.now), event);
         // The registry has a simulation of its own.
         let ready = cluster.ready();
-        for question in ready.questions {
-            self.answer(name, question);
+        for query in ready.questions {
+            self.reply(name, query);
         }
         for (to, bytes) in ready.messages {
             self.send(name, &to, bytes);
@@ -292,12 +296,12 @@ impl Net {
         let lost = self.random.below(1000) < self.loss;
         if !lost && !self.cut.contains(&(from.clone(), to.clone())) {
             let from = from.clone();
-            self.later(to, 0, Event::Received { from, bytes });
+            self.schedule(to, 0, Event::Received { from, bytes });
         }
     }
 
-    fn answer(&mut self, from: &NodeName, question: Question) {
-        if let Question::Sample { node } = question {
+    fn reply(&mut self, from: &NodeName, query: Question) {
+        if let Question::Sample { node } = query {
             let silent = self.nodes.get(&node).is_none_or(|node| node.frozen)
                 || self.cut.contains(&(node.clone(), from.clone()));
             let linked = self.links.contains_key(&pair(from, &node));
@@ -309,21 +313,21 @@ impl Net {
     fn perform(&mut self, from: &NodeName, task: Task) {
         match task {
             Task::Observe { node, probe } => {
-                let there = self.nodes.get(&node).is_some_and(|node| !node.frozen);
+                let is_running = self.nodes.get(&node).is_some_and(|node| !node.frozen);
                 let cut = self.cut.contains(&(node.clone(), from.clone()));
-                if there && !cut && self.links.contains_key(&pair(from, &node)) {
-                    self.later(from, LATENCY, Event::Observed { node, probe });
+                if is_running && !cut && self.links.contains_key(&pair(from, &node)) {
+                    self.schedule(from, LATENCY, Event::Observed { node, probe });
                 }
             }
             Task::AskHost { node, creation, .. } => {
                 let cut = self.cut.contains(&(from.clone(), node.clone()))
                     || self.cut.contains(&(node.clone(), from.clone()));
                 if cut {
-                    self.later(from, ANSWER_TIME, Event::Silent { node });
+                    self.schedule(from, REPLY_TIMEOUT, Event::Silent { node });
                 } else if self.nodes.contains_key(&node) {
-                    self.later(from, LATENCY, Event::Reachable { node });
+                    self.schedule(from, LATENCY, Event::Reachable { node });
                 } else {
-                    self.later(from, LATENCY, Event::Gone { node, creation });
+                    self.schedule(from, LATENCY, Event::Gone { node, creation });
                 }
             }
             Task::Evict { node } => {
@@ -339,10 +343,10 @@ impl Net {
     }
 
     /// The notices as text: `at: up node`.
-    pub(super) fn news(&self, at: &str) -> Vec<String> {
+    pub(super) fn notices(&self, at: &str) -> Vec<String> {
         let notices = self.notices.iter().filter(|(_, node, _)| node == at);
         notices
-            .filter_map(|(_, _, notice)| super::news_of(notice))
+            .filter_map(|(_, _, notice)| super::format_notice(notice))
             .collect()
     }
 }

@@ -4,7 +4,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{name, news_of};
+use super::{format_notice, name};
 use crate::message::{
     Body, Claim, Hello, Message, Metadata, Update, cluster_digest, decode, encode,
 };
@@ -31,7 +31,7 @@ impl Node {
     }
 
     /// Creates a node with `others` as members, all with creation 1 and incarnation 0.
-    pub(super) fn among(config: Config, others: &[&str]) -> Self {
+    pub(super) fn with_members(config: Config, others: &[&str]) -> Self {
         let mut node = Self::new(config);
         for other in others {
             node.connected(other);
@@ -41,10 +41,10 @@ impl Node {
     }
 
     /// The node's view of another member.
-    pub(super) fn member(&self, of: &str) -> Member {
+    pub(super) fn member(&self, subject: &str) -> Member {
         let mut members = self.cluster.view().members();
         members
-            .find(|member| member.node == name(of))
+            .find(|member| member.node == name(subject))
             .cloned()
             .unwrap()
     }
@@ -97,7 +97,7 @@ impl Node {
                     continue;
                 }
                 let held = self.status(&to).map_or(0, |(incarnation, _)| incarnation);
-                let answer = match message.body {
+                let reply = match message.body {
                     Body::Ping { number } => Body::Ack {
                         number,
                         creation: 1,
@@ -106,7 +106,7 @@ impl Node {
                     Body::PingReq { number, .. } => Body::Nack { number },
                     _ => continue,
                 };
-                ready.append(self.received(&to, message_of(1, held, answer)));
+                ready.append(self.received(&to, message_of(1, held, reply)));
             }
             ready.append(done);
         }
@@ -155,7 +155,7 @@ pub(super) fn introduction(node: &str, incarnation: u64) -> Hello {
         node: name(node),
         kind: Kind::Beam,
         metadata: Metadata {
-            told: incarnation,
+            version: incarnation,
             bytes: Arc::from(&[][..]),
         },
         held: None,
@@ -183,8 +183,10 @@ pub(super) fn update(node: &str, creation: u32, incarnation: u64, claim: Claim) 
     }
 }
 
-pub(super) fn suspect(by: &str) -> Claim {
-    Claim::Suspect { by: name(by) }
+pub(super) fn suspect(reporter: &str) -> Claim {
+    Claim::Suspect {
+        reporter: name(reporter),
+    }
 }
 
 pub(super) fn sent(ready: &Ready) -> Vec<(String, Message)> {
@@ -201,6 +203,6 @@ pub(super) fn bodies(ready: &Ready, node: &str) -> Vec<Body> {
     sent.map(|(_, message)| message.body).collect()
 }
 
-pub(super) fn news(ready: &Ready) -> Vec<String> {
-    ready.notices.iter().filter_map(news_of).collect()
+pub(super) fn notices(ready: &Ready) -> Vec<String> {
+    ready.notices.iter().filter_map(format_notice).collect()
 }

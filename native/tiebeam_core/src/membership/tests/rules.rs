@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::vec;
 
 use super::node::*;
-use super::verdicts::meet_plain;
+use super::verdicts::connect_plain;
 use super::*;
 use crate::message::{BUCKETS, Body, Claim, MAX_DATAGRAM_BYTES, Message, Metadata, Update};
 use crate::{Answer, CallId, Command, Event, Status};
@@ -42,7 +42,7 @@ fn ack(creation: u32, incarnation: u64, number: u64) -> Message {
 /// SWIM, section 4.3: a member is probed once per round, so within 2n - 1 periods.
 #[test]
 fn every_member_is_probed_once_per_round() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     let rounds = pings(&a.live_until(21_000, &OTHERS));
     assert!(rounds.len() >= 16);
     for round in rounds[..16].chunks(4) {
@@ -55,7 +55,7 @@ fn every_member_is_probed_once_per_round() {
 /// SWIM, section 3.1: a direct probe, then indirect probes, then a suspicion.
 #[test]
 fn who_does_not_answer_is_probed_through_others_and_then_suspected() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     let (target, number) = next_ping(&mut a);
     let start = a.now;
     let quiet = a.sleep_until(start + 499);
@@ -64,36 +64,36 @@ fn who_does_not_answer_is_probed_through_others_and_then_suspected() {
             .iter()
             .all(|(_, message)| !matches!(message.body, Body::PingReq { .. }))
     );
-    let asked = a.sleep_until(start + 501);
+    let requested = a.sleep_until(start + 501);
     let node = name(&target);
     let request = Body::PingReq { number, node };
-    let helpers: Vec<String> = sent(&asked)
+    let helpers: Vec<String> = sent(&requested)
         .into_iter()
         .filter(|(_, message)| message.body == request)
         .map(|(to, _)| to)
         .collect();
-    assert_eq!(helpers.len(), 3, "k = 3: {asked:?}");
+    assert_eq!(helpers.len(), 3, "k = 3: {requested:?}");
     assert!(!helpers.contains(&target));
-    let over = a.sleep_until(start + 1_001);
-    assert_eq!(news(&over), [std::format!("suspect {target}#1")]);
+    let timed_out = a.sleep_until(start + 1_001);
+    assert_eq!(notices(&timed_out), [std::format!("suspect {target}#1")]);
     assert_eq!(a.cluster.view().metrics().suspicions, 1);
 }
 
 #[test]
 fn an_answer_to_an_older_probe_does_not_complete_a_newer_one() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let (_, first) = next_ping(&mut a);
     a.received("b@h", ack(1, 0, first));
     let (_, second) = next_ping(&mut a);
     assert_ne!(first, second);
     a.received("b@h", ack(1, 0, first));
     let until = a.now + 1_001;
-    assert_eq!(news(&a.sleep_until(until)), ["suspect b@h#1"]);
+    assert_eq!(notices(&a.sleep_until(until)), ["suspect b@h#1"]);
 }
 
 #[test]
 fn an_answer_of_another_life_does_not_vouch_for_the_one_probed() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     let (target, number) = next_ping(&mut a);
     let helper = OTHERS.into_iter().find(|other| *other != target).unwrap();
     let start = a.now;
@@ -105,7 +105,7 @@ fn an_answer_of_another_life_does_not_vouch_for_the_one_probed() {
     };
     a.received(helper, message_of(1, 0, foreign));
     assert_eq!(
-        news(&a.sleep_until(start + 1_001)),
+        notices(&a.sleep_until(start + 1_001)),
         [std::format!("suspect {target}#1")]
     );
 }
@@ -114,11 +114,11 @@ fn an_answer_of_another_life_does_not_vouch_for_the_one_probed() {
 /// ack.
 #[test]
 fn a_helper_probes_says_that_it_heard_nothing_and_passes_on_a_late_answer() {
-    let mut a = Node::among(config("a@h"), &["b@h", "c@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h", "c@h"]);
     let node = name("c@h");
-    let asked = a.received("b@h", message_of(1, 0, Body::PingReq { number: 77, node }));
-    let [(_, number)] = pings(&asked)[..] else {
-        panic!("{asked:?}")
+    let requested = a.received("b@h", message_of(1, 0, Body::PingReq { number: 77, node }));
+    let [(_, number)] = pings(&requested)[..] else {
+        panic!("{requested:?}")
     };
     let nacks = |ready: &Ready| {
         let nack = Body::Nack { number: 77 };
@@ -130,12 +130,12 @@ fn a_helper_probes_says_that_it_heard_nothing_and_passes_on_a_late_answer() {
     assert_eq!(nacks(&a.sleep_until(399)), 0);
     assert_eq!(nacks(&a.sleep_until(400)), 1);
     let late = a.received("c@h", ack(1, 3, number));
-    let answer = Body::Ack {
+    let reply = Body::Ack {
         number: 77,
         creation: 1,
         incarnation: 3,
     };
-    assert_eq!(bodies(&late, "b@h"), [answer]);
+    assert_eq!(bodies(&late, "b@h"), [reply]);
     assert_eq!(
         bodies(&a.received("c@h", ack(1, 3, number)), "b@h"),
         [],
@@ -145,17 +145,17 @@ fn a_helper_probes_says_that_it_heard_nothing_and_passes_on_a_late_answer() {
 
 #[test]
 fn nobody_is_dialled_on_a_strangers_update() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let node = name("x@h");
-    let asked = a.received("b@h", message_of(1, 0, Body::PingReq { number: 1, node }));
-    assert_eq!(sent(&asked), []);
+    let requested = a.received("b@h", message_of(1, 0, Body::PingReq { number: 1, node }));
+    assert_eq!(sent(&requested), []);
 }
 
 /// Lifeguard, section 3.1: only missing nacks count against local health.
 #[test]
 fn silent_helpers_make_a_node_doubt_itself() {
     for (nacks, multiplier) in [(true, 1), (false, 4)] {
-        let mut a = Node::among(config("a@h"), &OTHERS);
+        let mut a = Node::with_members(config("a@h"), &OTHERS);
         let (target, number) = next_ping(&mut a);
         let start = a.now;
         a.sleep_until(start + 501);
@@ -175,7 +175,7 @@ fn silent_helpers_make_a_node_doubt_itself() {
 /// lowers it.
 #[test]
 fn a_node_in_doubt_is_more_patient_and_recovers() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     next_ping(&mut a);
     let start = a.now;
     a.sleep_until(start + 1_001);
@@ -196,12 +196,12 @@ fn a_node_in_doubt_is_more_patient_and_recovers() {
 #[test]
 fn a_suspicion_of_this_node_is_refuted() {
     for claim in [suspect("c@h"), Claim::Dead, Claim::Left] {
-        let mut a = Node::among(config("a@h"), &OTHERS);
+        let mut a = Node::with_members(config("a@h"), &OTHERS);
         let ready = a.received("b@h", gossip([update("a@h", 1, 4, claim.clone())]));
-        assert_eq!(news(&ready), ["refreshed a@h#1"], "{claim:?}");
+        assert_eq!(notices(&ready), ["refreshed a@h#1"], "{claim:?}");
         assert_eq!(a.cluster.view().me().incarnation, 5);
-        let told = a.live_until(400, &OTHERS);
-        let alive = sent(&told)
+        let reported = a.live_until(400, &OTHERS);
+        let alive = sent(&reported)
             .into_iter()
             .flat_map(|(_, message)| message.updates);
         assert!(
@@ -210,7 +210,7 @@ fn a_suspicion_of_this_node_is_refuted() {
                 .any(|update| update.incarnation == 5 && update.claim == Claim::Alive)
         );
     }
-    let mut a = Node::among(
+    let mut a = Node::with_members(
         Config {
             incarnation: 5,
             ..config("a@h")
@@ -219,7 +219,7 @@ fn a_suspicion_of_this_node_is_refuted() {
     );
     let old = a.received("b@h", gossip([update("a@h", 1, 4, Claim::Dead)]));
     assert_eq!(
-        news(&old),
+        notices(&old),
         [] as [&str; 0],
         "an old update is outdone already"
     );
@@ -228,11 +228,11 @@ fn a_suspicion_of_this_node_is_refuted() {
 /// Any message refutes a suspicion of its sender, because it carries the sender's incarnation.
 #[test]
 fn the_head_of_any_message_refutes() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     assert_eq!(a.status("c@h"), Some((0, Status::Suspect)));
     let ready = a.received("c@h", message_of(1, 1, Body::Nack { number: 0 }));
-    assert_eq!(news(&ready), ["recovered c@h#1"]);
+    assert_eq!(notices(&ready), ["recovered c@h#1"]);
     assert_eq!(a.status("c@h"), Some((1, Status::Alive)));
 }
 
@@ -240,80 +240,80 @@ fn the_head_of_any_message_refutes() {
 /// dead member may refute.
 #[test]
 fn a_stale_death_is_void_and_the_dead_may_refute() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("c@h", hello("c@h", 1, 3));
     assert_eq!(
-        news(&a.received("b@h", gossip([update("c@h", 1, 2, Claim::Dead)]))),
+        notices(&a.received("b@h", gossip([update("c@h", 1, 2, Claim::Dead)]))),
         [] as [&str; 0]
     );
 
     a.disconnected("c@h");
     let died = a.received("b@h", gossip([update("c@h", 1, 3, Claim::Dead)]));
-    assert_eq!(news(&died), ["down c@h#1"]);
-    let back = a.received("b@h", gossip([update("c@h", 1, 4, Claim::Alive)]));
-    assert_eq!(news(&back), ["up c@h#1"]);
+    assert_eq!(notices(&died), ["down c@h#1"]);
+    let recovered = a.received("b@h", gossip([update("c@h", 1, 4, Claim::Alive)]));
+    assert_eq!(notices(&recovered), ["up c@h#1"]);
 }
 
 /// A refuted suspicion must not act at its old deadline, as it did in foca up to 2.0.
 #[test]
 fn a_refuted_suspicion_leaves_no_trace_after_its_deadline() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     a.received("b@h", gossip([update("c@h", 1, 1, Claim::Alive)]));
     let later = a.live_until(60_000, &OTHERS);
-    assert_eq!(news(&later), [] as [&str; 0]);
+    assert_eq!(notices(&later), [] as [&str; 0]);
     assert_eq!(a.status("c@h"), Some((1, Status::Alive)));
 }
 
 /// Lifeguard, section 3.3, but in every message and in both directions.
 #[test]
 fn a_suspect_is_told_so_when_spoken_to_and_when_it_speaks() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
-    let about_c = |ready: &Ready| -> usize {
+    let count_updates = |ready: &Ready| -> usize {
         let to_c = sent(ready).into_iter().filter(|(to, _)| to == "c@h");
         to_c.flat_map(|(_, message)| message.updates)
             .filter(|update| update.node == name("c@h") && update.claim == suspect("b@h"))
             .count()
     };
-    let answer = a.received("c@h", message_of(1, 0, Body::Ping { number: 1 }));
-    assert_eq!(about_c(&answer), 1, "in the ack: {answer:?}");
-    let spoke = || message_of(1, 0, Body::Nack { number: 0 });
-    assert_eq!(about_c(&a.received("c@h", spoke())), 1, "unasked");
+    let reply = a.received("c@h", message_of(1, 0, Body::Ping { number: 1 }));
+    assert_eq!(count_updates(&reply), 1, "in the ack: {reply:?}");
+    let nack = || message_of(1, 0, Body::Nack { number: 0 });
+    assert_eq!(count_updates(&a.received("c@h", nack())), 1, "unasked");
     assert_eq!(
-        about_c(&a.received("c@h", spoke())),
+        count_updates(&a.received("c@h", nack())),
         0,
         "once per round of gossip"
     );
     a.sleep_until(200);
-    assert_eq!(about_c(&a.received("c@h", spoke())), 1);
+    assert_eq!(count_updates(&a.received("c@h", nack())), 1);
 }
 
 /// Most messages to the suspect may be lost.
 #[test]
 fn a_suspect_without_other_members_is_told_so_in_each_round_of_gossip() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     while a.status("b@h") == Some((0, Status::Alive)) {
         a.sleep_until(a.now + 100);
     }
     let rounds = a.sleep_until(a.now + 1_000);
-    let told = sent(&rounds).into_iter().filter(|(_, message)| {
+    let reported = sent(&rounds).into_iter().filter(|(_, message)| {
         message
             .updates
             .contains(&update("b@h", 1, 0, suspect("a@h")))
     });
-    assert!(told.count() >= 5, "{rounds:?}");
+    assert!(reported.count() >= 5, "{rounds:?}");
 }
 
 /// A node sends one last ping before its own timer declares a member dead.
 #[test]
 fn a_suspect_is_called_before_it_is_declared_dead() {
     let others = ["b@h", "d@h", "e@h"];
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     a.disconnected("c@h");
-    for by in others {
-        a.received("b@h", gossip([update("c@h", 1, 0, suspect(by))]));
+    for reporter in others {
+        a.received("b@h", gossip([update("c@h", 1, 0, suspect(reporter))]));
     }
     let mut calls = vec![];
     let death = loop {
@@ -325,7 +325,7 @@ fn a_suspect_is_called_before_it_is_declared_dead() {
                 .filter(|(to, _)| to == "c@h")
                 .map(|_| next),
         );
-        if news(&ready).contains(&"down c@h#1".into()) {
+        if notices(&ready).contains(&"down c@h#1".into()) {
             break next;
         }
         assert!(next < 10_000);
@@ -343,21 +343,21 @@ fn a_suspect_is_called_before_it_is_declared_dead() {
 /// A late timer is evidence that this node stalled.
 #[test]
 fn after_a_pause_nobody_is_judged_before_what_waits_was_read() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     next_ping(&mut a);
     a.now += 60_000;
     let woke = a.step(Event::Woke);
-    assert!(news(&woke).contains(&"stalled".into()));
+    assert!(notices(&woke).contains(&"stalled".into()));
     assert!(
-        !news(&woke)
+        !notices(&woke)
             .iter()
             .any(|notice| notice.starts_with("down") || notice.starts_with("suspect"))
     );
     assert_eq!(a.cluster.view().health().stalls, 1);
     assert_eq!(a.cluster.view().health().multiplier, 3);
     let waited = a.received("b@h", gossip([update("c@h", 1, 1, Claim::Alive)]));
-    assert_eq!(news(&waited), ["recovered c@h#1"]);
+    assert_eq!(notices(&waited), ["recovered c@h#1"]);
 }
 
 /// Without peers to ack probes, time without a stall must restore local health.
@@ -375,9 +375,9 @@ fn a_node_alone_gets_well_again() {
 
 #[test]
 fn the_end_of_a_connection_is_one_probe_and_no_death() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     let ready = a.disconnected("b@h");
-    assert_eq!(news(&ready), [] as [&str; 0]);
+    assert_eq!(notices(&ready), [] as [&str; 0]);
     let bodies: Vec<Body> = sent(&ready)
         .into_iter()
         .map(|(_, message)| message.body)
@@ -386,43 +386,43 @@ fn the_end_of_a_connection_is_one_probe_and_no_death() {
         .iter()
         .filter(|body| matches!(body, Body::Ping { .. }))
         .count();
-    let through = bodies
+    let indirect = bodies
         .iter()
         .filter(|body| matches!(body, Body::PingReq { .. }))
         .count();
-    assert_eq!((direct, through), (1, 3), "{bodies:?}");
-    let back = a.connected("b@h");
+    assert_eq!((direct, indirect), (1, 3), "{bodies:?}");
+    let recovered = a.connected("b@h");
     assert_eq!(
-        pings(&back).len(),
+        pings(&recovered).len(),
         1,
-        "what was in flight was lost: {back:?}"
+        "what was in flight was lost: {recovered:?}"
     );
 }
 
 #[test]
 fn two_running_nodes_of_one_name_are_a_conflict_and_the_known_one_is_kept() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
-    let heard = a.received("b@h", hello("b@h", 2, 1));
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
+    let received = a.received("b@h", hello("b@h", 2, 1));
     assert_eq!(
-        news(&heard),
+        notices(&received),
         [] as [&str; 0],
         "the known one is asked first"
     );
-    assert_eq!(pings(&heard).len(), 1);
-    let answer = a.received("b@h", ack(1, 0, pings(&heard)[0].1));
-    assert_eq!(news(&answer), ["conflict b@h#1 2"]);
+    assert_eq!(pings(&received).len(), 1);
+    let reply = a.received("b@h", ack(1, 0, pings(&received)[0].1));
+    assert_eq!(notices(&reply), ["conflict b@h#1 2"]);
     for incarnation in 2..5 {
         assert_eq!(
-            news(&a.received("b@h", hello("b@h", 2, incarnation))),
+            notices(&a.received("b@h", hello("b@h", 2, incarnation))),
             [] as [&str; 0]
         );
     }
     assert_eq!(a.status("b@h"), Some((0, Status::Alive)));
 
-    let mut b = Node::among(config("a@h"), &["b@h"]);
+    let mut b = Node::with_members(config("a@h"), &["b@h"]);
     b.received("b@h", hello("b@h", 2, 1));
     assert_eq!(
-        news(&b.sleep_until(501)),
+        notices(&b.sleep_until(501)),
         ["down b@h#1", "up b@h#2"],
         "the known one does not answer"
     );
@@ -430,11 +430,11 @@ fn two_running_nodes_of_one_name_are_a_conflict_and_the_known_one_is_kept() {
 
 #[test]
 fn a_node_whose_name_another_one_uses_says_so_and_does_not_fight_for_ever() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     a.received("b@h", gossip([update("a@h", 1, 0, Claim::Alive)]));
     let mut all = vec![];
     for round in 1..20 {
-        all.extend(news(&a.received(
+        all.extend(notices(&a.received(
             "b@h",
             gossip([update("a@h", 2, round * 10, Claim::Alive)]),
         )));
@@ -457,26 +457,26 @@ fn a_node_whose_name_another_one_uses_says_so_and_does_not_fight_for_ever() {
 
 #[test]
 fn a_newborn_outdoes_its_earlier_life_once_and_a_second_time_is_a_conflict() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let alive = |incarnation| gossip([update("a@h", 2, incarnation, Claim::Alive)]);
-    assert_eq!(news(&a.received("b@h", alive(5))), ["refreshed a@h#1"]);
-    assert_eq!(news(&a.received("b@h", alive(5))), [] as [&str; 0]);
+    assert_eq!(notices(&a.received("b@h", alive(5))), ["refreshed a@h#1"]);
+    assert_eq!(notices(&a.received("b@h", alive(5))), [] as [&str; 0]);
     assert_eq!(
-        news(&a.received("b@h", alive(7))),
+        notices(&a.received("b@h", alive(7))),
         ["conflict a@h#1 2", "refreshed a@h#1"]
     );
 }
 
 #[test]
 fn the_last_incarnation_is_survived() {
-    let mut a = Node::among(config("a@h"), &["b@h", "c@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h", "c@h"]);
     a.received("b@h", gossip([update("a@h", 1, u64::MAX, Claim::Dead)]));
     a.received("b@h", gossip([update("c@h", 1, u64::MAX, suspect("b@h"))]));
     assert_eq!(a.cluster.view().me().incarnation, u64::MAX);
     for _ in 0..100 {
         let last = message_of(1, u64::MAX, Body::Gossip);
-        let told = a.received("c@h", last);
-        assert!(sent(&told).len() <= 1);
+        let reported = a.received("c@h", last);
+        assert!(sent(&reported).len() <= 1);
     }
     a.live_until(30_000, &["b@h"]);
 }
@@ -485,10 +485,10 @@ fn the_last_incarnation_is_survived() {
 /// loss.
 #[test]
 fn updates_are_passed_on_a_bounded_number_of_times_and_twice_as_often_in_doubt() {
-    for (doubt, expected) in [(false, 4), (true, 8)] {
-        let mut a = Node::among(config("a@h"), &OTHERS);
+    for (degraded, expected) in [(false, 4), (true, 8)] {
+        let mut a = Node::with_members(config("a@h"), &OTHERS);
         a.live_until(10_000, &OTHERS);
-        if doubt {
+        if degraded {
             next_ping(&mut a);
             let until = a.now + 1_001;
             a.sleep_until(until);
@@ -496,21 +496,21 @@ fn updates_are_passed_on_a_bounded_number_of_times_and_twice_as_often_in_doubt()
         }
         a.received("b@h", gossip([update("x@h", 1, 0, Claim::Alive)]));
         let until = a.now + 2_500;
-        let told = sent(&a.sleep_until(until))
+        let reported = sent(&a.sleep_until(until))
             .into_iter()
             .flat_map(|(_, message)| message.updates);
-        let copies = told
+        let copies = reported
             .filter(|update| update.node == name("x@h") && update.claim == Claim::Alive)
             .count();
-        assert_eq!(copies, expected, "in doubt: {doubt}");
+        assert_eq!(copies, expected, "in doubt: {degraded}");
     }
 }
 
 #[test]
 fn a_node_alone_sleeps() {
     let mut a = Node::new(config("a@h"));
-    asked(&mut a, Command::SetMetadata(b"x".to_vec()));
-    asked(&mut a, Command::Broadcast(b"x".to_vec()));
+    run_command(&mut a, Command::SetMetadata(b"x".to_vec()));
+    run_command(&mut a, Command::Broadcast(b"x".to_vec()));
     let mut woken = 0;
     while a.now < 60_000 {
         a.now = a
@@ -529,36 +529,48 @@ fn a_node_alone_sleeps() {
     );
 }
 
-fn asked(node: &mut Node, command: Command) -> Answer {
+fn run_command(node: &mut Node, command: Command) -> Answer {
     let call = CallId(1);
     let ready = node.step(Event::Asked { call, command });
-    let (_, answer) = ready.answers[0].clone();
-    answer
+    let (_, reply) = ready.answers[0].clone();
+    reply
 }
 
 #[test]
 fn commands_have_limits() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let too_long = Answer::TooLong {
         bytes: 513,
         limit: 512,
     };
-    assert_eq!(asked(&mut a, Command::SetMetadata(vec![0; 513])), too_long);
-    assert_eq!(asked(&mut a, Command::Broadcast(vec![0; 513])), too_long);
+    assert_eq!(
+        run_command(&mut a, Command::SetMetadata(vec![0; 513])),
+        too_long
+    );
+    assert_eq!(
+        run_command(&mut a, Command::Broadcast(vec![0; 513])),
+        too_long
+    );
     for _ in 0..broadcast::MAX_BROADCASTS {
         assert_eq!(
-            asked(&mut a, Command::Broadcast(vec![0; 512])),
+            run_command(&mut a, Command::Broadcast(vec![0; 512])),
             Answer::Done
         );
     }
     let busy = Answer::Busy {
         limit: broadcast::MAX_BROADCASTS,
     };
-    assert_eq!(asked(&mut a, Command::Broadcast(vec![])), busy);
+    assert_eq!(run_command(&mut a, Command::Broadcast(vec![])), busy);
     a.live_until(60_000, &["b@h"]);
-    assert_eq!(asked(&mut a, Command::Broadcast(vec![])), Answer::Done);
-    asked(&mut a, Command::Leave);
-    assert_eq!(asked(&mut a, Command::Broadcast(vec![])), Answer::Left);
+    assert_eq!(
+        run_command(&mut a, Command::Broadcast(vec![])),
+        Answer::Done
+    );
+    run_command(&mut a, Command::Leave);
+    assert_eq!(
+        run_command(&mut a, Command::Broadcast(vec![])),
+        Answer::Left
+    );
 }
 
 #[test]
@@ -566,43 +578,43 @@ fn a_node_that_is_alone_may_broadcast_without_end() {
     let mut a = Node::new(config("a@h"));
     let broadcasts = |a: &mut Node| {
         for _ in 0..=broadcast::MAX_BROADCASTS {
-            assert_eq!(asked(a, Command::Broadcast(vec![])), Answer::Done);
+            assert_eq!(run_command(a, Command::Broadcast(vec![])), Answer::Done);
             a.step(Event::Woke);
         }
     };
     broadcasts(&mut a);
     // A plain node receives no broadcasts, so it makes no difference.
-    meet_plain(&mut a, "p@h");
+    connect_plain(&mut a, "p@h");
     broadcasts(&mut a);
 }
 
 #[test]
 fn metadata_are_a_new_incarnation_and_nothing_else() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     assert_eq!(
-        asked(&mut a, Command::SetMetadata(b"x".to_vec())),
+        run_command(&mut a, Command::SetMetadata(b"x".to_vec())),
         Answer::Done
     );
     assert_eq!(a.cluster.view().me().incarnation, 1);
     assert_eq!(
-        asked(&mut a, Command::SetMetadata(b"x".to_vec())),
+        run_command(&mut a, Command::SetMetadata(b"x".to_vec())),
         Answer::Done
     );
     assert_eq!(a.cluster.view().me().incarnation, 1, "the same again");
 
-    let told = |told: u64, bytes: &[u8]| Update {
+    let reported = |version: u64, bytes: &[u8]| Update {
         metadata: Some(Metadata {
-            told,
+            version,
             bytes: Arc::from(bytes),
         }),
         ..update("b@h", 1, 7, Claim::Alive)
     };
     assert_eq!(
-        news(&a.received("b@h", gossip([told(7, b"new")]))),
+        notices(&a.received("b@h", gossip([reported(7, b"new")]))),
         ["updated b@h#1"]
     );
     assert_eq!(
-        news(&a.received("b@h", gossip([told(6, b"old")]))),
+        notices(&a.received("b@h", gossip([reported(6, b"old")]))),
         [] as [&str; 0]
     );
     assert_eq!(*a.member("b@h").metadata, *b"new");
@@ -611,11 +623,11 @@ fn metadata_are_a_new_incarnation_and_nothing_else() {
 /// RFC 6298, section 2: the first sample has full weight, and each later one 1/8.
 #[test]
 fn round_trips_are_smoothed() {
-    let mut a = Node::among(config("a@h"), &["b@h"]);
+    let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let mut measured = vec![];
-    for took in [80, 80, 160] {
+    for round_trip in [80, 80, 160] {
         let (_, number) = next_ping(&mut a);
-        a.now += took;
+        a.now += round_trip;
         a.received("b@h", ack(1, 0, number));
         let b = a
             .cluster
@@ -629,11 +641,11 @@ fn round_trips_are_smoothed() {
 
 #[test]
 fn no_small_message_outgrows_a_datagram_and_no_part_of_a_table_its_limit() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
     for number in 0..1000 {
         let member = Update {
             metadata: Some(Metadata {
-                told: 0,
+                version: 0,
                 bytes: Arc::from([7; 512]),
             }),
             ..update(

@@ -8,8 +8,8 @@ use crate::{Command, Status};
 fn two_nodes_meet_and_stay_together() {
     let mut net = Net::cluster(2, |config| config);
     net.run(60_000);
-    assert_eq!(net.news("n0@h"), [] as [&str; 0]);
-    assert_eq!(net.news("n1@h"), [] as [&str; 0]);
+    assert_eq!(net.notices("n0@h"), [] as [&str; 0]);
+    assert_eq!(net.notices("n1@h"), [] as [&str; 0]);
     let metrics = net.view("n0@h").metrics();
     assert!(
         metrics.probes > 200 && metrics.probes_failed == 0,
@@ -27,7 +27,7 @@ fn a_frozen_node_is_evicted_by_all_and_comes_back() {
     net.run(4_000);
     for number in 0..4 {
         assert_eq!(
-            net.news(&Net::name(number)),
+            net.notices(&Net::name(number)),
             ["suspect n4@h#1", "down n4@h#1"],
             "n{number}"
         );
@@ -50,27 +50,28 @@ fn without_eviction_a_frozen_node_is_contested_until_its_connection_ends() {
     net.freeze("n4@h");
     net.run(10_000);
     assert_eq!(
-        net.news("n0@h"),
+        net.notices("n0@h"),
         ["suspect n4@h#1", "contested n4@h: eviction is disabled"]
     );
     net.disconnect(&name("n0@h"), &name("n4@h"));
     net.run(10);
-    assert_eq!(net.news("n0@h").last().unwrap(), "down n4@h#1");
+    assert_eq!(net.notices("n0@h").last().unwrap(), "down n4@h#1");
 }
 
 #[test]
 fn metadata_spread_in_a_second_without_down_or_up() {
     let mut net = Net::cluster(8, |config| config);
-    net.ask("n3@h", Command::SetMetadata(b"zone=1".to_vec()));
+    net.command("n3@h", Command::SetMetadata(b"zone=1".to_vec()));
     net.run(1_000);
     for number in [0, 1, 2, 4, 5, 6, 7] {
         let member = net.member(&Net::name(number), "n3@h").unwrap();
         assert_eq!(*member.metadata, *b"zone=1", "n{number}");
-        let news = net.news(&Net::name(number));
+        let notices = net.notices(&Net::name(number));
         assert!(
-            news.iter()
+            notices
+                .iter()
                 .all(|notice| notice.starts_with("updated") || notice.starts_with("refreshed")),
-            "{news:?}"
+            "{notices:?}"
         );
     }
 }
@@ -79,18 +80,18 @@ fn metadata_spread_in_a_second_without_down_or_up() {
 fn a_broadcast_is_delivered_once_to_all_and_to_who_joins_later() {
     let mut net = Net::cluster(8, |config| config);
     net.loss = 200;
-    net.ask("n3@h", Command::Broadcast(b"hello".to_vec()));
+    net.command("n3@h", Command::Broadcast(b"hello".to_vec()));
     net.run(30_000);
     net.start(Net::config(8));
     net.run(10_000);
     for number in [0, 1, 2, 4, 5, 6, 7, 8] {
-        let mut news = net.news(&Net::name(number));
-        news.retain(|notice| notice.starts_with("broadcast"));
-        assert_eq!(news, ["broadcast n3@h: hello"], "n{number}");
+        let mut notices = net.notices(&Net::name(number));
+        notices.retain(|notice| notice.starts_with("broadcast"));
+        assert_eq!(notices, ["broadcast n3@h: hello"], "n{number}");
     }
     net.run(120_000);
     assert_eq!(
-        net.news("n0@h")
+        net.notices("n0@h")
             .iter()
             .filter(|notice| notice.starts_with("broadcast"))
             .count(),
@@ -105,10 +106,10 @@ fn two_nodes_use_up_their_own_broadcasts_only_and_become_quiet() {
     for (sender, receiver) in [("n0@h", "n1@h"), ("n1@h", "n0@h"), ("n0@h", "n1@h")] {
         net.notices.clear();
         for _ in 0..64 {
-            net.ask(sender, Command::Broadcast(b"hello".to_vec()));
+            net.command(sender, Command::Broadcast(b"hello".to_vec()));
         }
         net.run(10_000);
-        assert_eq!(net.news(receiver).len(), 64, "from {sender}");
+        assert_eq!(net.notices(receiver).len(), 64, "from {sender}");
     }
     for node in ["n0@h", "n1@h"] {
         assert_eq!(net.view(node).metrics().queued, 0);
@@ -124,14 +125,14 @@ fn a_plain_node_is_observed_declared_dead_and_returns() {
     net.start_plain("p@h", &["n0@h", "n1@h", "n2@h", "n3@h"]);
     net.run(5_000);
     for number in 0..4 {
-        assert_eq!(net.news(&Net::name(number)), ["up p@h#0"], "n{number}");
+        assert_eq!(net.notices(&Net::name(number)), ["up p@h#0"], "n{number}");
     }
     net.notices.clear();
     net.freeze("p@h");
     net.run(4_000);
     for number in 0..4 {
         assert_eq!(
-            net.news(&Net::name(number)),
+            net.notices(&Net::name(number)),
             ["suspect p@h#0", "down p@h#0"],
             "n{number}"
         );
@@ -140,7 +141,7 @@ fn a_plain_node_is_observed_declared_dead_and_returns() {
     net.notices.clear();
     net.run(12_000);
     for number in 0..4 {
-        assert_eq!(net.news(&Net::name(number)), ["up p@h#0"], "n{number}");
+        assert_eq!(net.notices(&Net::name(number)), ["up p@h#0"], "n{number}");
     }
 }
 
@@ -167,8 +168,12 @@ fn a_frozen_node_of_any_kind_is_known_to_all_within_three_seconds() {
             .filter(|(_, _, notice)| matches!(notice, Notice::Down(member) if member.node == name(victim)))
             .map(|(at, _, _)| at - frozen)
             .collect();
-        let knowing = if victim == "p@h" { 4 } else { 3 };
-        assert_eq!(known.len(), knowing, "{victim}, seed {seed}: {known:?} ms");
+        let observers = if victim == "p@h" { 4 } else { 3 };
+        assert_eq!(
+            known.len(),
+            observers,
+            "{victim}, seed {seed}: {known:?} ms"
+        );
     }
 }
 
@@ -186,9 +191,9 @@ fn a_restart_of_all_converges_and_no_newborn_is_taken_for_dead() {
     net.run(10_000);
     for number in 0..16 {
         let members = net.members(&Net::name(number));
-        let back = |member: &Member| member.status == Status::Alive && member.creation == 2;
+        let recovered = |member: &Member| member.status == Status::Alive && member.creation == 2;
         assert!(
-            members.len() == 16 && members.iter().all(back),
+            members.len() == 16 && members.iter().all(recovered),
             "n{number}: {members:?}"
         );
     }
@@ -240,22 +245,22 @@ fn a_plain_node_of_the_greater_side_loses_all_of_the_smaller_one() {
         let all: Vec<String> = (0..5).map(Net::name).collect();
         net.start_plain("p@h", &all.iter().map(String::as_str).collect::<Vec<_>>());
         net.run(5_000);
-        let (smaller, mut greater): (Vec<&str>, Vec<&str>) = all
+        let (smaller, mut larger): (Vec<&str>, Vec<&str>) = all
             .iter()
             .map(String::as_str)
             .partition(|node| [Net::name(one), Net::name(other)].contains(&(*node).into()));
-        greater.push("p@h");
-        for (here, there) in greater
+        larger.push("p@h");
+        for (local, remote) in larger
             .iter()
-            .flat_map(|here| smaller.iter().map(move |there| (here, there)))
+            .flat_map(|local| smaller.iter().map(move |remote| (local, remote)))
         {
-            net.cut(here, there);
-            net.cut(there, here);
+            net.cut(local, remote);
+            net.cut(remote, local);
         }
         net.run(10_000);
         let mut connected = net.connected("p@h");
         connected.push("p@h".into());
-        assert_eq!(connected, greater, "seed {seed}, without {smaller:?}");
+        assert_eq!(connected, larger, "seed {seed}, without {smaller:?}");
     }
 }
 
@@ -280,7 +285,7 @@ fn a_plain_node_behind_one_cut_link_is_witnessed_by_the_others() {
     assert!(
         !net.notices.iter().any(|(_, _, notice)| down(notice)),
         "{:?}",
-        net.news("n0@h")
+        net.notices("n0@h")
     );
 }
 
@@ -326,7 +331,7 @@ fn a_plain_node_that_no_guardian_can_reach_is_seen_by_the_others() {
     let down = |notice: &Notice| matches!(notice, Notice::Down(_));
     assert!(!net.notices.iter().any(|(_, _, notice)| down(notice)));
     let suspected = net
-        .news("n0@h")
+        .notices("n0@h")
         .iter()
         .filter(|notice| notice.starts_with("suspect"))
         .count();

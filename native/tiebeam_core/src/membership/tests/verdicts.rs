@@ -19,33 +19,33 @@ fn evicting() -> Config {
 /// Creates a node with peers b, c, d and e that has received a suspicion of c. `received` is its
 /// baseline sample.
 fn suspecting(config: Config, received: Option<u64>) -> Node {
-    let mut a = Node::among(config, &["b@h", "c@h", "d@h", "e@h"]);
+    let mut a = Node::with_members(config, &["b@h", "c@h", "d@h", "e@h"]);
     a.live_until(1_000, &["b@h", "c@h", "d@h", "e@h"]);
-    let heard = a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
+    let output = a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     let node = name("c@h");
     assert!(
-        heard
+        output
             .questions
             .contains(&Question::Sample { node: node.clone() })
     );
     assert_eq!(
-        observed(&heard).len(),
+        observed(&output).len(),
         1,
         "its kernel is asked, after the first sample"
     );
     a.step(Event::Sampled { node, received });
-    for by in ["d@h", "e@h"] {
-        a.received("b@h", gossip([update("c@h", 1, 0, suspect(by))]));
+    for reporter in ["d@h", "e@h"] {
+        a.received("b@h", gossip([update("c@h", 1, 0, suspect(reporter))]));
     }
     a
 }
 
 /// Sleeps until the verdict requests a sample, supplies it, and returns the resulting effects.
-fn tried(a: &mut Node, answering: &[&str], received: Option<u64>) -> Ready {
+fn run_verdict(a: &mut Node, responsive: &[&str], received: Option<u64>) -> Ready {
     let node = name("c@h");
     for _ in 0..20_000 {
         let next = a.now + 1;
-        let ready = a.live_until(next, answering);
+        let ready = a.live_until(next, responsive);
         if ready
             .questions
             .contains(&Question::Sample { node: node.clone() })
@@ -65,12 +65,12 @@ fn evictions(ready: &Ready) -> usize {
 fn a_silent_member_is_evicted_when_all_evidence_agrees() {
     for silence in [Some(7), None] {
         let mut a = suspecting(evicting(), silence);
-        let verdict = tried(&mut a, &OTHERS, silence);
-        assert_eq!(news(&verdict), ["down c@h#1"]);
+        let verdict = run_verdict(&mut a, &OTHERS, silence);
+        assert_eq!(notices(&verdict), ["down c@h#1"]);
         assert!(verdict.tasks.contains(&Task::Evict { node: name("c@h") }));
         assert_eq!(a.cluster.view().metrics().evictions, 1);
         assert_eq!(
-            news(&a.disconnected("c@h")),
+            notices(&a.disconnected("c@h")),
             [] as [&str; 0],
             "one Down per life"
         );
@@ -80,21 +80,21 @@ fn a_silent_member_is_evicted_when_all_evidence_agrees() {
 #[test]
 fn bytes_on_its_connection_are_a_veto_and_silence_is_judged_anew() {
     let mut a = suspecting(evicting(), Some(7));
-    let verdict = tried(&mut a, &OTHERS, Some(8));
+    let verdict = run_verdict(&mut a, &OTHERS, Some(8));
     assert_eq!(
-        news(&verdict),
+        notices(&verdict),
         ["contested c@h: its connection has received traffic since the suspicion began"]
     );
     assert_eq!(a.status("c@h"), Some((0, Status::Suspect)));
-    let again = tried(&mut a, &OTHERS, Some(9));
+    let repeated = run_verdict(&mut a, &OTHERS, Some(9));
     assert_eq!(
-        (news(&again).len(), evictions(&again)),
+        (notices(&repeated).len(), evictions(&repeated)),
         (0, 0),
-        "told once: {again:?}"
+        "told once: {repeated:?}"
     );
-    let silent = tried(&mut a, &OTHERS, Some(9));
+    let silent = run_verdict(&mut a, &OTHERS, Some(9));
     assert_eq!(
-        (news(&silent), evictions(&silent)),
+        (notices(&silent), evictions(&silent)),
         (vec!["down c@h#1".into()], 1)
     );
 }
@@ -102,29 +102,29 @@ fn bytes_on_its_connection_are_a_veto_and_silence_is_judged_anew() {
 #[test]
 fn a_contested_member_refutes_or_its_connection_decides() {
     let mut a = suspecting(evicting(), Some(7));
-    tried(&mut a, &OTHERS, Some(8));
-    let back = a.received("c@h", message_of(1, 1, Body::Gossip));
-    assert_eq!(news(&back), ["recovered c@h#1"]);
+    run_verdict(&mut a, &OTHERS, Some(8));
+    let recovered = a.received("c@h", message_of(1, 1, Body::Gossip));
+    assert_eq!(notices(&recovered), ["recovered c@h#1"]);
 
     let mut a = suspecting(evicting(), Some(7));
-    tried(&mut a, &OTHERS, Some(8));
-    assert_eq!(news(&a.disconnected("c@h")), ["down c@h#1"]);
+    run_verdict(&mut a, &OTHERS, Some(8));
+    assert_eq!(notices(&a.disconnected("c@h")), ["down c@h#1"]);
 }
 
 #[test]
 fn eviction_can_be_switched_off() {
     let mut a = suspecting(config("a@h"), Some(7));
-    let verdict = tried(&mut a, &OTHERS, Some(7));
-    assert_eq!(news(&verdict), ["contested c@h: eviction is disabled"]);
+    let verdict = run_verdict(&mut a, &OTHERS, Some(7));
+    assert_eq!(notices(&verdict), ["contested c@h: eviction is disabled"]);
     assert_eq!(evictions(&verdict), 0);
 }
 
 #[test]
 fn a_node_that_hears_no_majority_evicts_nobody() {
     let mut a = suspecting(evicting(), Some(7));
-    let verdict = tried(&mut a, &["b@h"], Some(7));
+    let verdict = run_verdict(&mut a, &["b@h"], Some(7));
     assert_eq!(
-        news(&verdict),
+        notices(&verdict),
         ["contested c@h: this node sees no majority of the members"]
     );
     let until = a.now + 30_000;
@@ -136,9 +136,9 @@ fn a_node_that_hears_no_majority_evicts_nobody() {
 fn a_suspect_whose_node_runs_on_without_tiebeam_has_left() {
     let mut a = suspecting(evicting(), Some(7));
     let node = name("c@h");
-    let heard = a.step(Event::NoProcess { node: node.clone() });
-    assert_eq!(news(&heard), ["left c@h#1"]);
-    assert_eq!(evictions(&heard), 0, "its node has other work to do");
+    let output = a.step(Event::NoProcess { node: node.clone() });
+    assert_eq!(notices(&output), ["left c@h#1"]);
+    assert_eq!(evictions(&output), 0, "its node has other work to do");
     assert_eq!(a.step(Event::NoProcess { node }), Ready::default());
 
     // A responsive member is not observed, so a stale result changes nothing.
@@ -151,16 +151,16 @@ fn a_node_that_stood_still_evicts_nobody() {
     let mut a = suspecting(evicting(), Some(7));
     a.now += 3_000;
     a.step(Event::Woke);
-    let verdict = tried(&mut a, &OTHERS, Some(7));
+    let verdict = run_verdict(&mut a, &OTHERS, Some(7));
     assert_eq!(
-        news(&verdict),
+        notices(&verdict),
         ["contested c@h: this node's local health is degraded"]
     );
 }
 
 #[test]
 fn of_two_members_none_evicts_the_other() {
-    let mut a = Node::among(evicting(), &["c@h"]);
+    let mut a = Node::with_members(evicting(), &["c@h"]);
     let mut all = Ready::default();
     let node = name("c@h");
     while a.now < 60_000 {
@@ -181,7 +181,7 @@ fn of_two_members_none_evicts_the_other() {
         "contested c@h: this node sees no majority of the members",
     ];
     assert_eq!(
-        (news(&all), evictions(&all)),
+        (notices(&all), evictions(&all)),
         (expected.map(String::from).into(), 0)
     );
 }
@@ -191,21 +191,21 @@ fn a_death_heard_from_others_is_judged_by_the_same_rules() {
     let mut a = suspecting(evicting(), Some(7));
     let dead = || gossip([update("c@h", 1, 0, Claim::Dead)]);
     a.received("b@h", dead());
-    let verdict = tried(&mut a, &OTHERS, Some(8));
+    let verdict = run_verdict(&mut a, &OTHERS, Some(8));
     assert_eq!(evictions(&verdict), 0);
-    let again = a.received("b@h", dead());
-    assert_eq!(again, Ready::default(), "told again, it is no news");
+    let repeated = a.received("b@h", dead());
+    assert_eq!(repeated, Ready::default(), "told again, it is no news");
 
     // This node did not suspect the member before, so it first collects evidence of its own.
-    let mut a = Node::among(evicting(), &["b@h", "c@h", "d@h", "e@h"]);
-    let heard = a.received("b@h", dead());
-    assert_eq!(news(&heard), ["suspect c@h#1"]);
+    let mut a = Node::with_members(evicting(), &["b@h", "c@h", "d@h", "e@h"]);
+    let output = a.received("b@h", dead());
+    assert_eq!(notices(&output), ["suspect c@h#1"]);
     let node = name("c@h");
     let received = Some(7);
     a.step(Event::Sampled { node, received });
-    let verdict = tried(&mut a, &OTHERS, Some(7));
+    let verdict = run_verdict(&mut a, &OTHERS, Some(7));
     assert_eq!(
-        (news(&verdict), evictions(&verdict)),
+        (notices(&verdict), evictions(&verdict)),
         (vec!["down c@h#1".into()], 1)
     );
 }
@@ -219,17 +219,17 @@ fn observed(ready: &Ready) -> Vec<u64> {
 }
 
 /// Connects a plain node, and replies to the first `net_kernel` probe.
-pub(super) fn meet_plain(a: &mut Node, node: &str) {
+pub(super) fn connect_plain(a: &mut Node, node: &str) {
     a.connected(node);
     let start = a.now;
     while a.now < start + 30_000 {
         let next = a.now + 1;
         if let Some(probe) = observed(&a.live_until(next, &OTHERS)).pop() {
-            let met = a.step(Event::Observed {
+            let observed = a.step(Event::Observed {
                 node: name(node),
                 probe,
             });
-            assert_eq!(news(&met), [std::format!("up {node}#0")]);
+            assert_eq!(notices(&observed), [std::format!("up {node}#0")]);
             return;
         }
     }
@@ -239,7 +239,7 @@ pub(super) fn meet_plain(a: &mut Node, node: &str) {
 #[test]
 fn a_silent_visible_node_is_observed_and_a_hidden_one_is_not() {
     let mut a = Node::new(config("a@h"));
-    meet_plain(&mut a, "p@h");
+    connect_plain(&mut a, "p@h");
     let p = a.member("p@h");
     assert_eq!(
         (p.kind, p.creation, p.status),
@@ -257,9 +257,9 @@ fn a_silent_visible_node_is_observed_and_a_hidden_one_is_not() {
 #[test]
 fn a_node_that_speaks_after_all_is_the_same_member() {
     let mut a = Node::new(config("a@h"));
-    meet_plain(&mut a, "p@h");
-    let spoke = a.received("p@h", hello("p@h", 5, 0));
-    assert_eq!(news(&spoke), ["updated p@h#5"]);
+    connect_plain(&mut a, "p@h");
+    let after_hello = a.received("p@h", hello("p@h", 5, 0));
+    assert_eq!(notices(&after_hello), ["updated p@h#5"]);
     let p = a.member("p@h");
     assert_eq!(p.kind, Kind::Beam);
     let plain = Update {
@@ -267,25 +267,28 @@ fn a_node_that_speaks_after_all_is_the_same_member() {
         ..update("p@h", 0, 9, Claim::Dead)
     };
     a.connected("b@h");
-    assert_eq!(news(&a.received("b@h", gossip([plain]))), [] as [&str; 0]);
+    assert_eq!(
+        notices(&a.received("b@h", gossip([plain]))),
+        [] as [&str; 0]
+    );
 }
 
 #[test]
 fn an_answer_to_anybody_ends_the_suspicion_of_a_plain_node() {
-    let mut a = Node::among(evicting(), &OTHERS);
-    meet_plain(&mut a, "p@h");
-    let accused = Update {
+    let mut a = Node::with_members(evicting(), &OTHERS);
+    connect_plain(&mut a, "p@h");
+    let suspicion = Update {
         kind: Kind::Plain,
         ..update("p@h", 0, 1, suspect("b@h"))
     };
-    let heard = a.received("b@h", gossip([accused]));
-    assert_eq!(news(&heard), ["suspect p@h#0"]);
-    let [probe] = observed(&heard)[..] else {
-        panic!("whoever is connected asks at once: {heard:?}")
+    let output = a.received("b@h", gossip([suspicion]));
+    assert_eq!(notices(&output), ["suspect p@h#0"]);
+    let [probe] = observed(&output)[..] else {
+        panic!("whoever is connected asks at once: {output:?}")
     };
     let node = name("p@h");
     assert_eq!(
-        news(&a.step(Event::Observed { node, probe })),
+        notices(&a.step(Event::Observed { node, probe })),
         ["recovered p@h#0"]
     );
     assert_eq!(
@@ -297,46 +300,46 @@ fn an_answer_to_anybody_ends_the_suspicion_of_a_plain_node() {
 
 #[test]
 fn a_helper_observes_a_plain_node_for_another() {
-    let mut a = Node::among(config("a@h"), &OTHERS);
-    meet_plain(&mut a, "p@h");
+    let mut a = Node::with_members(config("a@h"), &OTHERS);
+    connect_plain(&mut a, "p@h");
     let node = name("p@h");
     let request = Body::PingReq {
         number: 9,
         node: node.clone(),
     };
-    let asked = a.received("b@h", message_of(1, 0, request));
-    let [probe] = observed(&asked)[..] else {
-        panic!("{asked:?}")
+    let request = a.received("b@h", message_of(1, 0, request));
+    let [probe] = observed(&request)[..] else {
+        panic!("{request:?}")
     };
-    let answer = Body::Ack {
+    let reply = Body::Ack {
         number: 9,
         creation: 0,
         incarnation: 1,
     };
-    let told = a.step(Event::Observed { node, probe });
-    assert!(bodies(&told, "b@h").contains(&answer), "{told:?}");
+    let reported = a.step(Event::Observed { node, probe });
+    assert!(bodies(&reported, "b@h").contains(&reply), "{reported:?}");
 }
 
 #[test]
 fn one_guardian_alone_cannot_declare_a_plain_node_dead() {
-    let mut a = Node::among(evicting(), &OTHERS);
-    meet_plain(&mut a, "p@h");
-    let accused = Update {
+    let mut a = Node::with_members(evicting(), &OTHERS);
+    connect_plain(&mut a, "p@h");
+    let suspicion = Update {
         kind: Kind::Plain,
         ..update("p@h", 0, 1, suspect("b@h"))
     };
-    a.received("b@h", gossip([accused]));
+    a.received("b@h", gossip([suspicion]));
     let mut all = Ready::default();
     let until = a.now + 60_000;
     while a.now < until
-        && !news(&all)
+        && !notices(&all)
             .iter()
             .any(|notice| notice.starts_with("contested"))
     {
         let next = a.now + 1;
         let ready = a.live_until(next, &OTHERS);
-        for question in &ready.questions {
-            if let Question::Sample { node } = question {
+        for query in &ready.questions {
+            if let Question::Sample { node } = query {
                 let (node, received) = (node.clone(), Some(3));
                 all.append(a.step(Event::Sampled { node, received }));
             }
@@ -344,18 +347,18 @@ fn one_guardian_alone_cannot_declare_a_plain_node_dead() {
         all.append(ready);
         assert_eq!(evictions(&all), 0);
     }
-    let alone = "contested p@h: fewer than two members found it unresponsive";
+    let unconfirmed = "contested p@h: fewer than two members found it unresponsive";
     assert_eq!(
-        news(&all).last().map(String::as_str),
-        Some(alone),
+        notices(&all).last().map(String::as_str),
+        Some(unconfirmed),
         "{:?}",
-        news(&all)
+        notices(&all)
     );
 }
 
 #[test]
 fn nobody_is_evicted_while_a_plain_node_cannot_be_told() {
-    let mut a = Node::among(evicting(), &["b@h", "c@h", "d@h", "e@h"]);
+    let mut a = Node::with_members(evicting(), &["b@h", "c@h", "d@h", "e@h"]);
     let plain = Update {
         kind: Kind::Plain,
         ..update("p@h", 0, 1, Claim::Alive)
@@ -365,25 +368,25 @@ fn nobody_is_evicted_while_a_plain_node_cannot_be_told() {
     let node = name("c@h");
     let received = Some(7);
     a.step(Event::Sampled { node, received });
-    let verdict = tried(&mut a, &OTHERS, Some(7));
+    let verdict = run_verdict(&mut a, &OTHERS, Some(7));
     assert_eq!(
-        news(&verdict),
+        notices(&verdict),
         ["contested c@h: not all members can be notified"]
     );
 }
 
 #[test]
 fn the_guardians_tell_a_plain_node_to_disconnect() {
-    let mut told = 0;
+    let mut reported = 0;
     for me in ["a@h", "b@h", "d@h", "e@h"] {
-        let everybody = ["a@h", "b@h", "c@h", "d@h", "e@h"];
-        let others: Vec<&str> = everybody.into_iter().filter(|other| *other != me).collect();
-        let living: Vec<&str> = others
+        let all_nodes = ["a@h", "b@h", "c@h", "d@h", "e@h"];
+        let others: Vec<&str> = all_nodes.into_iter().filter(|other| *other != me).collect();
+        let survivors: Vec<&str> = others
             .iter()
             .copied()
             .filter(|other| *other != "c@h")
             .collect();
-        let mut node = Node::among(
+        let mut node = Node::with_members(
             Config {
                 evict: true,
                 ..config(me)
@@ -395,12 +398,12 @@ fn the_guardians_tell_a_plain_node_to_disconnect() {
             kind: Kind::Plain,
             ..update("p@h", 0, 1, Claim::Alive)
         };
-        node.received(living[0], gossip([plain]));
-        node.received(living[0], gossip([update("c@h", 1, 0, Claim::Dead)]));
+        node.received(survivors[0], gossip([plain]));
+        node.received(survivors[0], gossip([update("c@h", 1, 0, Claim::Dead)]));
         let received = Some(7);
         let c = name("c@h");
         node.step(Event::Sampled { node: c, received });
-        let verdict = tried(&mut node, &living, Some(7));
+        let verdict = run_verdict(&mut node, &survivors, Some(7));
         let expected = Task::EvictAt {
             at: name("p@h"),
             node: name("c@h"),
@@ -409,7 +412,7 @@ fn the_guardians_tell_a_plain_node_to_disconnect() {
             verdict.tasks.contains(&Task::Evict { node: name("c@h") }),
             "{verdict:?}"
         );
-        told += usize::from(verdict.tasks.contains(&expected));
+        reported += usize::from(verdict.tasks.contains(&expected));
     }
-    assert_eq!(told, 3, "three of four");
+    assert_eq!(reported, 3, "three of four");
 }

@@ -17,7 +17,7 @@ const MAX: Duration = Duration::from_secs(300);
 pub(super) struct Backoff {
     until: Instant,
     /// Number of backoffs directly before this one.
-    earlier: u32,
+    streak: u32,
 }
 
 impl Keeper {
@@ -26,20 +26,20 @@ impl Keeper {
     ///
     /// Does nothing if no other node would take the slot.
     pub fn hand_on(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
-        if self.ended || !self.slots.contains_key(&slot) || !self.has_successor() {
+        if self.stopped || !self.slots.contains_key(&slot) || !self.has_successor() {
             return;
         }
         if !self.backs_off(now) {
             let recent = self.backoff.filter(|last| now.since(last.until) < MAX);
-            let earlier = recent.map_or(0, |last| last.earlier.saturating_add(1));
-            let until = now + FIRST.doubled(earlier, MAX);
-            self.backoff = Some(Backoff { until, earlier });
+            let streak = recent.map_or(0, |last| last.streak.saturating_add(1));
+            let until = now + FIRST.doubled(streak, MAX);
+            self.backoff = Some(Backoff { until, streak });
         }
         self.queue.clear();
         self.participant.cordoned = true;
         self.publish(now, actions);
         self.release(now, slot, Reason::Rebalance, actions);
-        self.carry_on(now, actions);
+        self.advance(now, actions);
     }
 
     /// Hands off all slots of a node whose disk has stalled. Its session need not expire, because

@@ -7,7 +7,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::slot::Part;
+use super::slot::SlotState;
 use super::{Action, Keeper};
 use crate::placement::MAX_PINS;
 use crate::time::{Duration, Instant};
@@ -47,7 +47,7 @@ impl Keeper {
     /// [`decline`](Self::decline).
     pub fn is_optional(&self, slot: usize) -> bool {
         let held = self.slots.get(&slot);
-        held.is_some_and(|held| held.part == Part::Ending && held.required.is_none())
+        held.is_some_and(|held| held.state == SlotState::Stopping && held.required.is_none())
     }
 
     /// Reports that a runner declined an optional release and keeps running. Other slots move
@@ -59,11 +59,15 @@ impl Keeper {
             return;
         };
         // A runner that lost its claim, or was killed, exits regardless.
-        if self.ended || held.part != Part::Ending || held.claim.is_none() || held.until.is_none() {
+        if self.stopped
+            || held.state != SlotState::Stopping
+            || held.claim.is_none()
+            || held.until.is_none()
+        {
             return;
         }
         let required = held.required;
-        self.enter(slot, Part::Running, None);
+        self.enter(slot, SlotState::Running, None);
         if let Some(reason) = required {
             self.release(now, slot, reason, actions);
         } else {
@@ -71,19 +75,19 @@ impl Keeper {
             self.moves.under_way.remove(&slot);
             self.replan(now);
         }
-        self.carry_on(now, actions);
+        self.advance(now, actions);
     }
 
     /// Reports that a runner that declined a release would now accept one.
     pub fn movable(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
-        if self.ended || !self.declined.slots.contains(&slot) {
+        if self.stopped || !self.declined.slots.contains(&slot) {
             return;
         }
         let backoff = FIRST_RETRY.doubled(self.declined.recent_retries(now), MAX_RETRY);
         let delay = backoff.max(self.settings.settle.times(2));
         self.declined.movable.insert(slot);
         self.declined.retry_at.get_or_insert(now + delay);
-        self.carry_on(now, actions);
+        self.advance(now, actions);
     }
 
     /// Offers the movable slots again, if that is due.

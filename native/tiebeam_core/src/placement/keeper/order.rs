@@ -80,15 +80,15 @@ impl Order {
 }
 
 impl Keeper {
-    pub(super) fn ordered(
+    pub(super) fn on_admin_request(
         &mut self,
         now: Instant,
-        order: Order,
+        request: Order,
         call: u64,
         actions: &mut Vec<Action>,
     ) {
         self.unpin_declined();
-        let result = match order {
+        let result = match request {
             Order::Drain | Order::StepDown(_) if self.callers.len() >= MAX_CALLERS => {
                 Err(Refusal::Busy)
             }
@@ -104,16 +104,16 @@ impl Keeper {
             Order::Rebalance => {
                 self.moves.by_hand = true;
                 self.planned = false;
-                self.next_look = now;
+                self.next_poll = now;
                 Ok(())
             }
-            order => self.refusal(&order).map_or(Ok(()), Err).map(|()| {
-                if let Order::Cordon(cordoned) = order {
+            request => self.refusal(&request).map_or(Ok(()), Err).map(|()| {
+                if let Order::Cordon(cordoned) = request {
                     self.cordoned = cordoned;
                 }
-                order.change(&mut self.participant);
+                request.change(&mut self.participant);
                 self.pin_declined();
-                self.participant.cordoned = self.takes_none(now);
+                self.participant.cordoned = self.refuses_slots(now);
                 // Publish before replying, because the caller may read the properties immediately.
                 self.publish(now, actions);
             }),
@@ -121,8 +121,8 @@ impl Keeper {
         actions.push(Action::Answer { call, result });
     }
 
-    fn refusal(&self, order: &Order) -> Option<Refusal> {
-        let Order::Pin(slot) = order else {
+    fn refusal(&self, request: &Order) -> Option<Refusal> {
+        let Order::Pin(slot) = request else {
             return None;
         };
         let pinned = &self.participant.pinned;

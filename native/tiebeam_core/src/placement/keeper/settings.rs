@@ -114,7 +114,7 @@ impl Settings {
     }
 
     /// Whether the Raft group queues claims for the slot, so that nodes need not see each other.
-    pub(super) fn has_line(&self) -> bool {
+    pub(super) fn has_claim_queue(&self) -> bool {
         matches!(self.sharing, Sharing::Standby { .. })
     }
 
@@ -130,7 +130,7 @@ impl Settings {
         }
     }
 
-    pub(super) fn off(&self, mutation: Mutation) -> bool {
+    pub(super) fn has_mutation(&self, mutation: Mutation) -> bool {
         #[cfg(feature = "mutants")]
         return self.mutation == Some(mutation);
         #[cfg(not(feature = "mutants"))]

@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 
 use super::mutation::Mutation;
 use super::{
-    Action, CLAIM, GIVE_BACK, Keeper, MAX_ASKED, PAUSE, Reason, Refused, SOON, STAND, Sharing,
-    Warning,
+    Action, CLAIM, DEBOUNCE, Keeper, MAX_PENDING_CLAIMS, RELEASE_TIMEOUT, RETRY_DELAY, Reason,
+    Refused, STANDBY_TIMEOUT, Sharing, Warning,
 };
 use crate::time::Instant;
 
@@ -18,7 +18,7 @@ const MAX_FAILURES: usize = 65_536;
 pub(super) struct Slot {
     /// The claim's fencing token, or `None` if the task needs no claim or it was lost.
     pub claim: Option<u64>,
-    pub part: Part,
+    pub state: SlotState,
     /// Deadline of the current phase.
     pub until: Option<Instant>,
     /// Whether that deadline was extended after a stall.
@@ -32,15 +32,15 @@ pub(super) struct Slot {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum SlotState {
     /// The runner is starting.
     Starting,
     /// The runner is ready.
     Running,
     /// The runner failed, and restarts after a backoff.
-    Pausing,
+    Backoff,
     /// The runner was asked to stop.
-    Ending,
+    Stopping,
     /// The runner has exited, and the claim is being released.
     Returning,
 }
@@ -60,7 +60,7 @@ impl Slot {
     fn new(claim: Option<u64>) -> Self {
         Self {
             claim,
-            part: Part::Pausing,
+            state: SlotState::Backoff,
             until: None,
             is_extended: false,
             is_suspended: false,
@@ -71,18 +71,18 @@ impl Slot {
 
     /// Whether the slot is being released.
     pub(super) fn is_released(&self) -> bool {
-        matches!(self.part, Part::Ending | Part::Returning)
+        matches!(self.state, SlotState::Stopping | SlotState::Returning)
     }
 }
 
 impl Keeper {
     /// Moves a slot to another lifecycle phase.
-    pub(super) fn enter(&mut self, slot: usize, part: Part, until: Option<Instant>) {
+    pub(super) fn enter(&mut self, slot: usize, state: SlotState, until: Option<Instant>) {
         if let Some(held) = self.slots.get_mut(&slot) {
             let was = core::mem::replace(&mut held.until, until);
-            held.is_extended &= held.part == part;
-            held.is_suspended &= part != Part::Returning;
-            held.part = part;
+            held.is_extended &= held.state == state;
+            held.is_suspended &= state != SlotState::Returning;
+            held.state = state;
             if let Some(was) = was {
                 self.timers.remove(&(was, slot));
             }
@@ -100,10 +100,10 @@ impl Keeper {
         if let Some(until) = held.until {
             self.timers.remove(&(until, slot));
         }
-        if held.part == Part::Returning
+        if held.state == SlotState::Returning
             && let Some(cooldown) = self.settings.cooldown()
         {
-            self.pause = Some(now + cooldown.max(SOON));
+            self.backoff_until = Some(now + cooldown.max(DEBOUNCE));
         }
         self.replan(now);
     }
@@ -112,12 +112,12 @@ impl Keeper {
 
     /// Requests claims for the next queued slots.
     pub(super) fn claim_next(&mut self, actions: &mut Vec<Action>) {
-        while self.asked.len() < MAX_ASKED
+        while self.pending_claims.len() < MAX_PENDING_CLAIMS
             && let Some(slot) = self.queue.pop_front()
         {
-            self.asked.insert(slot, ClaimRequest::default());
-            let in_line = self.settings.has_line();
-            let wait = if in_line { STAND } else { CLAIM };
+            self.pending_claims.insert(slot, ClaimRequest::default());
+            let in_line = self.settings.has_claim_queue();
+            let wait = if in_line { STANDBY_TIMEOUT } else { CLAIM };
             actions.push(Action::Claim {
                 slot,
                 wait,
@@ -133,18 +133,19 @@ impl Keeper {
         token: u64,
         actions: &mut Vec<Action>,
     ) {
-        let Some(request) = self.asked.remove(&slot) else {
+        let Some(request) = self.pending_claims.remove(&slot) else {
             return;
         };
         let token = token.max(request.token);
-        self.told_denied = false;
+        self.warned_denied = false;
         self.replan(now);
         // A loss may be reported before its grant. However, an in-memory Raft group reuses tokens
         // after a restart, so the loss may refer to an earlier claim. This node would then hold the
         // new claim and block all others, so release it.
-        if request.lost == Some(token) && !self.settings.off(Mutation::EarlyLossForgotten) {
+        if request.lost == Some(token) && !self.settings.has_mutation(Mutation::EarlyLossForgotten)
+        {
             self.slots.insert(slot, Slot::new(Some(token)));
-            return self.give_back(slot, token, actions);
+            return self.release_claim(slot, token, actions);
         }
         if request.is_suspended && request.token == token {
             let held = Slot {
@@ -156,7 +157,7 @@ impl Keeper {
         } else {
             self.hold(now, slot, Some(token), actions);
         }
-        if self.participant.draining && !self.settings.off(Mutation::DrainTakesGrants) {
+        if self.participant.draining && !self.settings.has_mutation(Mutation::DrainTakesGrants) {
             self.release(now, slot, Reason::Drain, actions);
         }
     }
@@ -165,47 +166,47 @@ impl Keeper {
         &mut self,
         now: Instant,
         slot: usize,
-        why: Refused,
+        reason: Refused,
         actions: &mut Vec<Action>,
     ) {
-        if self.asked.remove(&slot).is_none() {
+        if self.pending_claims.remove(&slot).is_none() {
             return;
         }
-        if why == Refused::Denied && !self.told_denied {
-            self.told_denied = true;
+        if reason == Refused::Denied && !self.warned_denied {
+            self.warned_denied = true;
             actions.push(Action::Warn(Warning::Denied(slot)));
         }
-        if why != Refused::Held {
+        if reason != Refused::Held {
             self.queue.clear();
-            self.pause = Some(now + PAUSE);
-        } else if self.settings.off(Mutation::RunsUnclaimed) {
+            self.backoff_until = Some(now + RETRY_DELAY);
+        } else if self.settings.has_mutation(Mutation::RunsUnclaimed) {
             self.hold(now, slot, None, actions);
         }
-        if !self.settings.off(Mutation::AskedOnce) {
+        if !self.settings.has_mutation(Mutation::AskedOnce) {
             self.replan(now);
         }
     }
 
-    fn give_back(&mut self, slot: usize, token: u64, actions: &mut Vec<Action>) {
-        self.enter(slot, Part::Returning, None);
+    fn release_claim(&mut self, slot: usize, token: u64, actions: &mut Vec<Action>) {
+        self.enter(slot, SlotState::Returning, None);
         actions.push(Action::GiveBack {
             slot,
             token,
-            wait: GIVE_BACK,
+            wait: RELEASE_TIMEOUT,
         });
     }
 
-    pub(super) fn given_back(&mut self, now: Instant, slot: usize, token: u64, done: bool) {
-        let returning = |slot: &super::Slot| slot.part == Part::Returning;
+    pub(super) fn on_released(&mut self, now: Instant, slot: usize, token: u64, done: bool) {
+        let returning = |slot: &super::Slot| slot.state == SlotState::Returning;
         let held = self.slots.get(&slot).filter(|slot| returning(slot));
         if held.is_none_or(|held| held.claim != Some(token)) {
             return;
         }
         // Retry an unconfirmed release, or this node would keep a claim for which it runs nothing.
-        if done || self.is_ending() || self.settings.off(Mutation::GivenBackOnce) {
+        if done || self.is_exiting() || self.settings.has_mutation(Mutation::GivenBackOnce) {
             self.forget(now, slot);
         } else {
-            self.enter(slot, Part::Returning, Some(now + PAUSE));
+            self.enter(slot, SlotState::Returning, Some(now + RETRY_DELAY));
         }
     }
 
@@ -216,7 +217,7 @@ impl Keeper {
         token: u64,
         actions: &mut Vec<Action>,
     ) {
-        if let Some(request) = self.asked.get_mut(&slot) {
+        if let Some(request) = self.pending_claims.get_mut(&slot) {
             request.lost = Some(token);
         }
         if self.holds(slot, token) {
@@ -237,43 +238,45 @@ impl Keeper {
         held.claim = None;
         held.required = Some(Reason::Lost);
         let was_suspended = core::mem::take(&mut held.is_suspended);
-        let hurry = match was_suspended || self.settings.off(Mutation::LossWithoutHurry) {
+        let grace = match was_suspended || self.settings.has_mutation(Mutation::LossWithoutHurry) {
             true => now + self.settings.limits.release,
             false => now + self.settings.limits.lost,
         };
-        let until = match held.part {
-            Part::Starting | Part::Running => Some(hurry),
-            Part::Ending if self.settings.off(Mutation::LossWhileEndingIgnored) => return,
+        let until = match held.state {
+            SlotState::Starting | SlotState::Running => Some(grace),
+            SlotState::Stopping if self.settings.has_mutation(Mutation::LossWhileEndingIgnored) => {
+                return;
+            }
             // No deadline means that it was already killed.
-            Part::Ending if was_suspended => held.until.map(|_| hurry),
-            Part::Ending => held.until.map(|until| until.min(hurry)),
-            Part::Pausing | Part::Returning => return self.forget(now, slot),
+            SlotState::Stopping if was_suspended => held.until.map(|_| grace),
+            SlotState::Stopping => held.until.map(|until| until.min(grace)),
+            SlotState::Backoff | SlotState::Returning => return self.forget(now, slot),
         };
-        self.enter(slot, Part::Ending, until);
+        self.enter(slot, SlotState::Stopping, until);
         let reason = Reason::Lost;
         actions.push(Action::Release { slot, reason });
     }
 
     /// Handles the cluster server's exit. Its successor has neither this node's claims nor its
     /// published properties.
-    pub(super) fn server_gone(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn on_server_down(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.published = None;
         self.next_publish = now + super::PUBLISH;
         self.queue.clear();
-        self.asked.clear();
+        self.pending_claims.clear();
         self.settled = false;
         // Only Raft claims are lost. Registry names are restored in the next server.
         let claimed = matches!(
             self.settings.sharing,
             Sharing::Spread | Sharing::Standby { .. }
         );
-        let slots = self.slots.iter().map(|(slot, held)| (*slot, held.part));
-        for (slot, part) in slots.collect::<Vec<_>>() {
-            if claimed && !self.settings.off(Mutation::ServerNotNeeded) {
+        let slots = self.slots.iter().map(|(slot, held)| (*slot, held.state));
+        for (slot, state) in slots.collect::<Vec<_>>() {
+            if claimed && !self.settings.has_mutation(Mutation::ServerNotNeeded) {
                 self.lose(now, slot, actions);
-            } else if part == Part::Returning {
+            } else if state == SlotState::Returning {
                 // The pending release will get no reply, so retry it.
-                self.enter(slot, part, Some(now + PAUSE));
+                self.enter(slot, state, Some(now + RETRY_DELAY));
             }
         }
         self.replan(now);
@@ -290,25 +293,25 @@ impl Keeper {
         actions: &mut Vec<Action>,
     ) {
         self.slots.insert(slot, Slot::new(claim));
-        if !self.participant.draining || self.settings.off(Mutation::DrainTakesGrants) {
+        if !self.participant.draining || self.settings.has_mutation(Mutation::DrainTakesGrants) {
             self.start(now, slot, actions);
         }
     }
 
     fn start(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
         if self.slots.get(&slot).is_some_and(|held| held.is_suspended) {
-            return self.enter(slot, Part::Pausing, Some(now));
+            return self.enter(slot, SlotState::Backoff, Some(now));
         }
         let until = self.settings.limits.start.map(|limit| now + limit);
-        self.enter(slot, Part::Starting, until);
+        self.enter(slot, SlotState::Starting, until);
         let token = self.slots.get(&slot).and_then(|held| held.claim);
         actions.push(Action::Start { slot, token });
     }
 
     pub(super) fn started(&mut self, slot: usize) {
-        let part = self.slots.get(&slot).map(|held| held.part);
-        if part == Some(Part::Starting) {
-            self.enter(slot, Part::Running, None);
+        let state = self.slots.get(&slot).map(|held| held.state);
+        if state == Some(SlotState::Starting) {
+            self.enter(slot, SlotState::Running, None);
         }
     }
 
@@ -323,44 +326,46 @@ impl Keeper {
         if let Some(held) = self.slots.get_mut(&slot) {
             held.required = Some(reason);
         }
-        match self.slots.get(&slot).map(|held| (held.part, held.claim)) {
-            Some((Part::Starting | Part::Running, claim)) => {
+        match self.slots.get(&slot).map(|held| (held.state, held.claim)) {
+            Some((SlotState::Starting | SlotState::Running, claim)) => {
                 let until = now + self.settings.limits.release;
-                self.enter(slot, Part::Ending, Some(until));
+                self.enter(slot, SlotState::Stopping, Some(until));
                 actions.push(Action::Release { slot, reason });
                 if let Some(token) = claim
-                    && self.settings.off(Mutation::GiveBackBeforeEnd)
+                    && self.settings.has_mutation(Mutation::GiveBackBeforeEnd)
                 {
-                    self.give_back(slot, token, actions);
+                    self.release_claim(slot, token, actions);
                 }
             }
-            Some((Part::Pausing, Some(token))) => self.give_back(slot, token, actions),
-            Some((Part::Pausing, None)) => self.forget(now, slot),
+            Some((SlotState::Backoff, Some(token))) => self.release_claim(slot, token, actions),
+            Some((SlotState::Backoff, None)) => self.forget(now, slot),
             // An untracked claim belongs to an earlier local process, and is released
             // automatically.
-            Some((Part::Ending | Part::Returning, _)) | None => {}
+            Some((SlotState::Stopping | SlotState::Returning, _)) | None => {}
         }
     }
 
-    pub(super) fn runner_ended(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
-        match self.slots.get(&slot).map(|held| (held.part, held.claim)) {
-            Some((Part::Ending, Some(token))) => self.give_back(slot, token, actions),
-            Some((Part::Ending, None)) => self.forget(now, slot),
+    pub(super) fn on_runner_exit(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+        match self.slots.get(&slot).map(|held| (held.state, held.claim)) {
+            Some((SlotState::Stopping, Some(token))) => self.release_claim(slot, token, actions),
+            Some((SlotState::Stopping, None)) => self.forget(now, slot),
             // Let another node try to run the singleton.
-            Some((Part::Starting | Part::Running, Some(token)))
+            Some((SlotState::Starting | SlotState::Running, Some(token)))
                 if self.settings.cooldown().is_some() =>
             {
-                self.give_back(slot, token, actions);
+                self.release_claim(slot, token, actions);
             }
-            Some((Part::Starting | Part::Running, _)) => self.runner_failed(now, slot, actions),
-            Some((Part::Pausing | Part::Returning, _)) | None => {}
+            Some((SlotState::Starting | SlotState::Running, _)) => {
+                self.runner_failed(now, slot, actions)
+            }
+            Some((SlotState::Backoff | SlotState::Returning, _)) | None => {}
         }
     }
 
     /// Restarts a runner that exited unexpectedly: immediately, or after a backoff if it failed
     /// recently.
     fn runner_failed(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
-        self.enter(slot, Part::Pausing, None);
+        self.enter(slot, SlotState::Backoff, None);
         // The next runner decides for itself whether it can move.
         if self.declined.slots.contains(&slot) {
             self.declined.remove(slot);
@@ -372,7 +377,7 @@ impl Keeper {
         if self.is_supervising
             && let Some(token) = self.slots.get(&slot).and_then(|held| held.claim)
         {
-            return self.give_back(slot, token, actions);
+            return self.release_claim(slot, token, actions);
         }
         let period = self.settings.restarts.1;
         let before = match self.slots.get_mut(&slot) {
@@ -380,7 +385,7 @@ impl Keeper {
             None => None,
         };
         if before.is_some_and(|before| now.since(before) < period) {
-            self.enter(slot, Part::Pausing, Some(now + PAUSE));
+            self.enter(slot, SlotState::Backoff, Some(now + RETRY_DELAY));
         } else {
             self.start(now, slot, actions);
         }
@@ -388,7 +393,7 @@ impl Keeper {
 
     /// Records a failure, and returns whether it is within the restart limit.
     pub(super) fn may_fail(&mut self, now: Instant) -> bool {
-        let (most, period) = self.settings.restarts;
+        let (max_restarts, period) = self.settings.restarts;
         let recent = |at: &Instant| now.since(*at) < period;
         while self.failures.front().is_some_and(|at| !recent(at))
             || self.failures.len() >= MAX_FAILURES
@@ -396,24 +401,26 @@ impl Keeper {
             self.failures.pop_front();
         }
         self.failures.push_back(now);
-        self.failures.len() <= most as usize
+        self.failures.len() <= max_restarts as usize
     }
 
     /// Handles the deadline of a slot's current phase.
     pub(super) fn expired(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
-        let Some((part, claim)) = self.slots.get(&slot).map(|held| (held.part, held.claim)) else {
+        let Some((state, claim)) = self.slots.get(&slot).map(|held| (held.state, held.claim))
+        else {
             return;
         };
-        self.enter(slot, part, None);
-        match (part, claim) {
-            (Part::Starting | Part::Ending, _) if self.settings.off(Mutation::NoKill) => {}
-            (Part::Starting | Part::Ending, _) => {
-                let ending = part == Part::Ending;
+        self.enter(slot, state, None);
+        match (state, claim) {
+            (SlotState::Starting | SlotState::Stopping, _)
+                if self.settings.has_mutation(Mutation::NoKill) => {}
+            (SlotState::Starting | SlotState::Stopping, _) => {
+                let ending = state == SlotState::Stopping;
                 actions.push(Action::Kill { slot, ending });
             }
-            (Part::Pausing, _) => self.start(now, slot, actions),
-            (Part::Returning, Some(token)) => self.give_back(slot, token, actions),
-            (Part::Returning, None) | (Part::Running, _) => {}
+            (SlotState::Backoff, _) => self.start(now, slot, actions),
+            (SlotState::Returning, Some(token)) => self.release_claim(slot, token, actions),
+            (SlotState::Returning, None) | (SlotState::Running, _) => {}
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
-use super::slot::{Part, Slot};
-use super::{Action, GIVE_BACK, Keeper};
+use super::slot::{Slot, SlotState};
+use super::{Action, Keeper, RELEASE_TIMEOUT};
 use crate::time::{Duration, Instant};
 
 /// A timer that fires this late indicates that the node stalled.
@@ -16,36 +16,36 @@ impl Keeper {
     /// started. It does not time out either, except during shutdown. If the claim is lost, the
     /// runner gets [`Limits::release`](super::Limits::release) to exit, since nothing runs.
     pub fn suspend(&mut self, now: Instant, slot: usize, token: u64, actions: &mut Vec<Action>) {
-        if self.ended {
+        if self.stopped {
             return;
         }
-        if let Some(request) = self.asked.get_mut(&slot) {
+        if let Some(request) = self.pending_claims.get_mut(&slot) {
             (request.token, request.is_suspended) = (token, true);
         }
         if let Some(held) = self.slots.get_mut(&slot)
             && held.claim == Some(token)
-            && held.part != Part::Returning
+            && held.state != SlotState::Returning
         {
             held.is_suspended = true;
-            let (part, until) = (held.part, held.until);
+            let (part, until) = (held.state, held.until);
             self.enter(slot, part, until);
         }
-        self.carry_on(now, actions);
+        self.advance(now, actions);
     }
 
     /// Reports that a suspended claim is confirmed under `token`, which may be new. The runner's
     /// start or release timeout begins again.
     pub fn resume(&mut self, now: Instant, slot: usize, token: u64, actions: &mut Vec<Action>) {
-        if self.ended {
+        if self.stopped {
             return;
         }
-        if let Some(request) = self.asked.get_mut(&slot) {
+        if let Some(request) = self.pending_claims.get_mut(&slot) {
             (request.token, request.is_suspended) = (token, false);
         }
         // A release in flight keeps its token, by which its reply is recognized.
         if let Some(held) = self.slots.get_mut(&slot)
             && held.claim.is_some()
-            && held.part != Part::Returning
+            && held.state != SlotState::Returning
         {
             held.claim = Some(token);
             if core::mem::take(&mut held.is_suspended) && self.stop.is_none() {
@@ -55,7 +55,7 @@ impl Keeper {
             self.since = now;
             self.replan(now);
         }
-        self.carry_on(now, actions);
+        self.advance(now, actions);
     }
 
     pub(super) fn has_suspended(&self) -> bool {
@@ -75,7 +75,7 @@ impl Keeper {
             && let Some(until) = held.until
         {
             let until = self.timeout(held).map_or(until, |timeout| now + timeout);
-            self.enter(slot, held.part, Some(until));
+            self.enter(slot, held.state, Some(until));
         }
     }
 
@@ -93,19 +93,19 @@ impl Keeper {
             return false;
         }
         held.is_extended = true;
-        let (part, stall) = (held.part, now.since(self.last_step));
+        let (part, stall) = (held.state, now.since(self.last_step));
         let until = now + stall.min(timeout);
-        self.stop = self.stop.map(|stop| stop.max(until + GIVE_BACK));
+        self.stop = self.stop.map(|stop| stop.max(until + RELEASE_TIMEOUT));
         self.enter(slot, part, Some(until));
         true
     }
 
     /// The runner's timeout in the slot's current phase.
     fn timeout(&self, held: &Slot) -> Option<Duration> {
-        match held.part {
-            Part::Starting => self.settings.limits.start,
-            Part::Ending => Some(self.settings.limits.release),
-            Part::Running | Part::Pausing | Part::Returning => None,
+        match held.state {
+            SlotState::Starting => self.settings.limits.start,
+            SlotState::Stopping => Some(self.settings.limits.release),
+            SlotState::Running | SlotState::Backoff | SlotState::Returning => None,
         }
     }
 }

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use core::slice;
 
 use super::{
-    Action, Event, Keeper, Limits, MAX_ASKED, Order, Reason, Refusal, Refused, Seen, Settings,
-    Sharing, Warning,
+    Action, Event, Keeper, Limits, MAX_PENDING_CLAIMS, Order, Reason, Refusal, Refused, Seen,
+    Settings, Sharing, Warning,
 };
 use crate::identity::NodeName;
 use crate::placement::{Moves, Participant};
@@ -31,7 +31,7 @@ fn settings(slots: usize) -> Settings {
 
 /// A driver that replies to [`Action::Look`] and [`Action::Publish`] automatically.
 struct Driver {
-    keeper: Keeper,
+    reconciler: Keeper,
     now: Instant,
     seen: Seen,
     /// Whether the cluster server is running.
@@ -49,7 +49,7 @@ impl Driver {
             alike: true,
         };
         Self {
-            keeper: Keeper::new(settings),
+            reconciler: Keeper::new(settings),
             now: Instant::ZERO,
             seen,
             served: true,
@@ -64,59 +64,59 @@ impl Driver {
             let started = driver.grant(slot, slot as u64 + 1);
             let token = Some(slot as u64 + 1);
             assert_eq!(started, [Action::Start { slot, token }]);
-            driver.tell(Event::Started(slot));
+            driver.handle(Event::Started(slot));
         }
         driver.wait(Duration::from_secs(1));
-        assert!(!driver.keeper.is_moving());
+        assert!(!driver.reconciler.is_moving());
         driver
     }
 
-    fn tell(&mut self, event: Event) -> Vec<Action> {
-        self.call(|keeper, now, actions| keeper.step(now, event, actions))
+    fn handle(&mut self, event: Event) -> Vec<Action> {
+        self.call(|reconciler, now, actions| reconciler.step(now, event, actions))
     }
 
     fn call(&mut self, step: impl FnOnce(&mut Keeper, Instant, &mut Vec<Action>)) -> Vec<Action> {
-        let (mut events, mut actions, mut told) = (VecDeque::new(), Vec::new(), Vec::new());
-        step(&mut self.keeper, self.now, &mut actions);
+        let (mut events, mut actions, mut emitted) = (VecDeque::new(), Vec::new(), Vec::new());
+        step(&mut self.reconciler, self.now, &mut actions);
         loop {
             for action in actions.drain(..) {
                 match action {
                     Action::Look => events.push_back(Event::Seen(self.seen.clone())),
                     Action::Publish(_) => events.push_back(Event::Published(self.served)),
-                    action => told.push(action),
+                    action => emitted.push(action),
                 }
             }
             let Some(event) = events.pop_front() else {
-                return told;
+                return emitted;
             };
-            self.keeper.step(self.now, event, &mut actions);
+            self.reconciler.step(self.now, event, &mut actions);
         }
     }
 
     /// Adds or updates a peer, and returns the slots that are released within a second.
     fn join(&mut self, peer: Participant) -> Vec<usize> {
         self.seen.participants.insert(node("b@h"), peer);
-        self.tell(Event::Changed);
+        self.handle(Event::Changed);
         released(&self.wait(Duration::from_secs(1)))
     }
 
     /// Advances time, and returns the actions emitted meanwhile.
     fn wait(&mut self, time: Duration) -> Vec<Action> {
-        let (end, mut told) = (self.now + time, Vec::new());
-        while let Some(due) = self.keeper.deadline().filter(|due| *due <= end) {
+        let (end, mut emitted) = (self.now + time, Vec::new());
+        while let Some(due) = self.reconciler.deadline().filter(|due| *due <= end) {
             self.now = self.now.max(due);
-            told.extend(self.tell(Event::Woke));
+            emitted.extend(self.handle(Event::Woke));
         }
         self.now = end;
-        told
+        emitted
     }
 
     fn grant(&mut self, slot: usize, token: u64) -> Vec<Action> {
-        self.tell(Event::Granted { slot, token })
+        self.handle(Event::Granted { slot, token })
     }
 
-    fn order(&mut self, order: Order) -> Vec<Action> {
-        self.tell(Event::Ordered { order, call: 7 })
+    fn admin_request(&mut self, order: Order) -> Vec<Action> {
+        self.handle(Event::Ordered { order, call: 7 })
     }
 }
 
@@ -136,7 +136,7 @@ fn released(actions: &[Action]) -> Vec<usize> {
     actions.iter().filter_map(slot).collect()
 }
 
-fn given_back(actions: &[Action]) -> Vec<usize> {
+fn released_claims(actions: &[Action]) -> Vec<usize> {
     let slot = |action: &Action| match action {
         Action::GiveBack { slot, .. } => Some(*slot),
         _ => None,
@@ -152,7 +152,7 @@ fn kill(slot: usize, ending: bool) -> Action {
     Action::Kill { slot, ending }
 }
 
-fn answer(result: Result<(), Refusal>) -> Action {
+fn reply(result: Result<(), Refusal>) -> Action {
     Action::Answer { call: 7, result }
 }
 
@@ -162,26 +162,26 @@ fn slots_are_claimed_once_nothing_changes_and_somebody_leads() {
     driver.seen.led = false;
     assert_eq!(driver.wait(SETTLE), []);
     driver.seen.led = true;
-    driver.tell(Event::Changed);
+    driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_millis(200)), []);
     // Another change restarts the settle timer.
     let other = Participant::default();
     driver.seen.participants.insert(node("b@h"), other);
-    driver.tell(Event::Changed);
+    driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_millis(250)), []);
-    let asked = claimed(&driver.wait(Duration::from_millis(250)));
-    assert_eq!(asked.len(), 2);
-    assert!(driver.keeper.is_moving());
+    let requested = claimed(&driver.wait(Duration::from_millis(250)));
+    assert_eq!(requested.len(), 2);
+    assert!(driver.reconciler.is_moving());
 }
 
 #[test]
 fn nothing_moves_while_the_settings_differ() {
     let mut driver = Driver::new(settings(4));
     driver.seen.alike = false;
-    let unlike = Action::Warn(Warning::Unlike);
-    assert_eq!(driver.wait(Duration::from_secs(20)), [unlike]);
+    let mismatch = Action::Warn(Warning::Unlike);
+    assert_eq!(driver.wait(Duration::from_secs(20)), [mismatch]);
     driver.seen.alike = true;
-    driver.tell(Event::Changed);
+    driver.handle(Event::Changed);
     assert_eq!(claimed(&driver.wait(Duration::from_secs(1))).len(), 4);
 }
 
@@ -189,8 +189,8 @@ fn nothing_moves_while_the_settings_differ() {
 fn only_some_claims_are_asked_for_at_a_time() {
     let mut driver = Driver::new(settings(300));
     let first = claimed(&driver.wait(SETTLE));
-    assert_eq!(first.len(), MAX_ASKED);
-    assert_eq!(claimed(&driver.grant(first[0], 1)), [MAX_ASKED]);
+    assert_eq!(first.len(), MAX_PENDING_CLAIMS);
+    assert_eq!(claimed(&driver.grant(first[0], 1)), [MAX_PENDING_CLAIMS]);
 }
 
 #[test]
@@ -198,14 +198,14 @@ fn a_slot_is_given_back_after_its_end() {
     let mut driver = Driver::with_slots(settings(2));
     let other = Participant::default();
     driver.seen.participants.insert(node("b@h"), other);
-    driver.tell(Event::Changed);
-    let told = driver.wait(Duration::from_millis(500));
-    let [Action::Release { slot, reason }] = told[..] else {
-        panic!("{told:?}");
+    driver.handle(Event::Changed);
+    let emitted = driver.wait(Duration::from_millis(500));
+    let [Action::Release { slot, reason }] = emitted[..] else {
+        panic!("{emitted:?}");
     };
     assert_eq!(reason, Reason::Rebalance);
-    assert_eq!(given_back(&driver.tell(Event::Ended(slot))), [slot]);
-    assert!(driver.keeper.is_moving());
+    assert_eq!(released_claims(&driver.handle(Event::Ended(slot))), [slot]);
+    assert!(driver.reconciler.is_moving());
     // The release is retried until it is confirmed.
     let token = slot as u64 + 1;
     let unknown = Event::GivenBack {
@@ -213,16 +213,19 @@ fn a_slot_is_given_back_after_its_end() {
         token,
         done: false,
     };
-    assert_eq!(driver.tell(unknown), []);
-    assert_eq!(given_back(&driver.wait(Duration::from_secs(1))), [slot]);
+    assert_eq!(driver.handle(unknown), []);
+    assert_eq!(
+        released_claims(&driver.wait(Duration::from_secs(1))),
+        [slot]
+    );
     driver.seen.holders[slot] = Some(node("b@h"));
-    driver.tell(Event::GivenBack {
+    driver.handle(Event::GivenBack {
         slot,
         token,
         done: true,
     });
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
-    assert!(!driver.keeper.is_moving());
+    assert!(!driver.reconciler.is_moving());
 }
 
 #[test]
@@ -238,11 +241,14 @@ fn a_runner_that_takes_too_long_is_killed() {
     assert_eq!(driver.wait(Duration::from_secs(29)), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), [kill(0, false)]);
     // The runner restarts, and is asked to stop.
-    assert_eq!(driver.tell(Event::Ended(0)).len(), 1);
-    assert_eq!(driver.order(Order::Drain), [release(0, Reason::Drain)]);
+    assert_eq!(driver.handle(Event::Ended(0)).len(), 1);
+    assert_eq!(
+        driver.admin_request(Order::Drain),
+        [release(0, Reason::Drain)]
+    );
     assert_eq!(driver.wait(Duration::from_millis(4_999)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), [kill(0, true)]);
-    assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
 }
 
 #[test]
@@ -252,16 +258,16 @@ fn a_lost_slot_ends_before_others_may_have_it() {
         slot,
         token: slot as u64 + 1,
     };
-    assert_eq!(driver.tell(lose(0)), [release(0, Reason::Lost)]);
-    assert_eq!(driver.tell(lose(0)), []);
+    assert_eq!(driver.handle(lose(0)), [release(0, Reason::Lost)]);
+    assert_eq!(driver.handle(lose(0)), []);
     assert_eq!(driver.wait(Duration::from_millis(49)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), [kill(0, true)]);
-    assert_eq!(driver.tell(Event::Ended(0)), []);
+    assert_eq!(driver.handle(Event::Ended(0)), []);
     // A loss shortens a graceful release in progress.
-    driver.order(Order::Drain);
-    assert_eq!(driver.tell(lose(1)), [release(1, Reason::Lost)]);
+    driver.admin_request(Order::Drain);
+    assert_eq!(driver.handle(lose(1)), [release(1, Reason::Lost)]);
     assert_eq!(driver.wait(Duration::from_millis(50)), [kill(1, true)]);
-    assert_eq!(driver.tell(Event::Ended(1)), [answer(Ok(()))]);
+    assert_eq!(driver.handle(Event::Ended(1)), [reply(Ok(()))]);
 }
 
 /// The loss may be that of an earlier claim with the same token. The node would then wait for a
@@ -270,14 +276,14 @@ fn a_lost_slot_ends_before_others_may_have_it() {
 fn a_grant_whose_loss_was_told_starts_nothing_and_is_given_back() {
     let mut driver = Driver::new(settings(1));
     driver.wait(SETTLE);
-    driver.tell(Event::Lost { slot: 0, token: 5 });
-    let (slot, token, wait) = (0, 5, super::GIVE_BACK);
+    driver.handle(Event::Lost { slot: 0, token: 5 });
+    let (slot, token, wait) = (0, 5, super::RELEASE_TIMEOUT);
     assert_eq!(driver.grant(0, 5), [Action::GiveBack { slot, token, wait }]);
     let done = true;
-    driver.tell(Event::GivenBack { slot, token, done });
+    driver.handle(Event::GivenBack { slot, token, done });
     // The claim is requested again. An older loss is ignored.
     assert_eq!(claimed(&driver.wait(SETTLE)), [0]);
-    driver.tell(Event::Lost { slot: 0, token: 5 });
+    driver.handle(Event::Lost { slot: 0, token: 5 });
     assert_eq!(driver.grant(0, 6).len(), 1);
 }
 
@@ -287,7 +293,7 @@ fn a_grant_whose_loss_was_told_starts_nothing_and_is_given_back() {
 fn a_late_loss_of_an_earlier_claim_stops_no_new_one() {
     let mut driver = Driver::new(settings(1));
     driver.wait(SETTLE);
-    driver.tell(Event::Lost { slot: 0, token: 11 });
+    driver.handle(Event::Lost { slot: 0, token: 11 });
     assert_eq!(driver.grant(0, 3).len(), 1);
 }
 
@@ -295,17 +301,20 @@ fn a_late_loss_of_an_earlier_claim_stops_no_new_one() {
 fn a_refused_claim_is_asked_for_again() {
     let mut driver = Driver::new(settings(1));
     assert_eq!(claimed(&driver.wait(SETTLE)), [0]);
-    let refuse = |why| Event::Refused { slot: 0, why };
-    assert_eq!(driver.tell(refuse(Refused::Held)), []);
+    let refuse = |reason| Event::Refused {
+        slot: 0,
+        why: reason,
+    };
+    assert_eq!(driver.handle(refuse(Refused::Held)), []);
     assert_eq!(claimed(&driver.wait(Duration::from_millis(100))), [0]);
-    assert_eq!(driver.tell(refuse(Refused::Unanswered)), []);
+    assert_eq!(driver.handle(refuse(Refused::Unanswered)), []);
     assert_eq!(driver.wait(Duration::from_millis(999)), []);
     assert_eq!(claimed(&driver.wait(Duration::from_millis(1))), [0]);
     // The rejection is reported only once.
     let denied = Action::Warn(Warning::Denied(0));
-    assert_eq!(driver.tell(refuse(Refused::Denied)), [denied]);
+    assert_eq!(driver.handle(refuse(Refused::Denied)), [denied]);
     assert_eq!(claimed(&driver.wait(Duration::from_secs(1))), [0]);
-    assert_eq!(driver.tell(refuse(Refused::Denied)), []);
+    assert_eq!(driver.handle(refuse(Refused::Denied)), []);
 }
 
 #[test]
@@ -318,29 +327,29 @@ fn a_runner_that_fails_is_started_again_until_it_fails_too_often() {
         slot: 0,
         token: Some(1),
     };
-    assert_eq!(driver.tell(Event::Ended(0)), slice::from_ref(&start));
+    assert_eq!(driver.handle(Event::Ended(0)), slice::from_ref(&start));
     // The second restart is delayed.
-    assert_eq!(driver.tell(Event::Ended(0)), []);
+    assert_eq!(driver.handle(Event::Ended(0)), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), slice::from_ref(&start));
     // Old failures do not count.
     driver.wait(Duration::from_secs(10));
-    assert_eq!(driver.tell(Event::Ended(0)), [start]);
-    assert_eq!(driver.tell(Event::Ended(0)), []);
-    let told = driver.tell(Event::Ended(1));
-    assert_eq!(told[0], Action::GiveUp);
-    assert_eq!(given_back(&told), [0, 1]);
-    driver.tell(Event::GivenBack {
+    assert_eq!(driver.handle(Event::Ended(0)), [start]);
+    assert_eq!(driver.handle(Event::Ended(0)), []);
+    let emitted = driver.handle(Event::Ended(1));
+    assert_eq!(emitted[0], Action::GiveUp);
+    assert_eq!(released_claims(&emitted), [0, 1]);
+    driver.handle(Event::GivenBack {
         slot: 0,
         token: 1,
         done: true,
     });
-    let told = driver.tell(Event::GivenBack {
+    let emitted = driver.handle(Event::GivenBack {
         slot: 1,
         token: 2,
         done: false,
     });
-    assert_eq!(told, [Action::Withdraw, Action::End]);
-    assert_eq!(driver.keeper.deadline(), None);
+    assert_eq!(emitted, [Action::Withdraw, Action::End]);
+    assert_eq!(driver.reconciler.deadline(), None);
 }
 
 #[test]
@@ -348,32 +357,35 @@ fn a_drained_node_takes_nothing_any_more() {
     let mut driver = Driver::new(settings(2));
     driver.wait(SETTLE);
     driver.grant(0, 1);
-    assert_eq!(driver.order(Order::Drain), [release(0, Reason::Drain)]);
+    assert_eq!(
+        driver.admin_request(Order::Drain),
+        [release(0, Reason::Drain)]
+    );
     // A claim granted now is released.
-    assert_eq!(given_back(&driver.grant(1, 2)), [1]);
-    assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.grant(1, 2)), [1]);
+    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
     let returned = |slot, token| Event::GivenBack {
         slot,
         token,
         done: true,
     };
-    assert_eq!(driver.tell(returned(0, 1)), []);
-    assert_eq!(driver.tell(returned(1, 2)), [answer(Ok(()))]);
-    assert_eq!(driver.order(Order::Drain), [answer(Ok(()))]);
+    assert_eq!(driver.handle(returned(0, 1)), []);
+    assert_eq!(driver.handle(returned(1, 2)), [reply(Ok(()))]);
+    assert_eq!(driver.admin_request(Order::Drain), [reply(Ok(()))]);
     assert_eq!(
-        driver.order(Order::Pin(0)),
-        [answer(Err(Refusal::Draining))]
+        driver.admin_request(Order::Pin(0)),
+        [reply(Err(Refusal::Draining))]
     );
-    driver.order(Order::Rebalance);
-    driver.tell(Event::Changed);
+    driver.admin_request(Order::Rebalance);
+    driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_secs(60)), []);
-    assert_eq!(driver.tell(Event::Stop), [Action::Withdraw, Action::End]);
+    assert_eq!(driver.handle(Event::Stop), [Action::Withdraw, Action::End]);
 }
 
 #[test]
 fn the_end_does_not_wait_for_ever() {
     let mut driver = Driver::with_slots(settings(1));
-    assert_eq!(driver.tell(Event::Stop), [release(0, Reason::Shutdown)]);
+    assert_eq!(driver.handle(Event::Stop), [release(0, Reason::Shutdown)]);
     assert_eq!(driver.wait(Duration::from_secs(5)), [kill(0, true)]);
     let end = [Action::Withdraw, Action::End];
     assert_eq!(driver.wait(Duration::from_secs(2)), end);
@@ -382,49 +394,49 @@ fn the_end_does_not_wait_for_ever() {
 #[test]
 fn a_node_that_cannot_have_claims_leaves_its_share_to_the_others() {
     let mut driver = Driver::with_slots(settings(2));
-    let able = |driver: &mut Driver, able| {
-        driver.seen.able = able;
-        driver.tell(Event::Changed);
+    let eligible = |driver: &mut Driver, eligible| {
+        driver.seen.able = eligible;
+        driver.handle(Event::Changed);
         driver.wait(Duration::from_secs(1));
-        assert!(driver.keeper.is_published());
-        driver.keeper.participant.cordoned
+        assert!(driver.reconciler.is_published());
+        driver.reconciler.participant.cordoned
     };
-    assert!(able(&mut driver, false));
+    assert!(eligible(&mut driver, false));
     // Other admin requests do not change that.
-    driver.order(Order::Weight(200));
-    assert!(driver.keeper.participant.cordoned);
-    assert!(!able(&mut driver, true));
+    driver.admin_request(Order::Weight(200));
+    assert!(driver.reconciler.participant.cordoned);
+    assert!(!eligible(&mut driver, true));
     // An operator's cordon persists.
-    driver.order(Order::Cordon(true));
-    assert!(able(&mut driver, false));
-    assert!(able(&mut driver, true));
+    driver.admin_request(Order::Cordon(true));
+    assert!(eligible(&mut driver, false));
+    assert!(eligible(&mut driver, true));
 }
 
 #[test]
 fn orders_change_what_is_published() {
     let mut driver = Driver::with_slots(settings(2));
-    let mut ordered = |order| driver.order(order);
-    assert_eq!(ordered(Order::Pin(2)), [answer(Err(Refusal::NoSuchSlot))]);
-    assert_eq!(ordered(Order::Pin(1)), [answer(Ok(()))]);
-    assert_eq!(ordered(Order::Cordon(true)), [answer(Ok(()))]);
-    assert_eq!(ordered(Order::Pin(0)), [answer(Err(Refusal::Cordoned))]);
-    assert_eq!(ordered(Order::Pin(1)), [answer(Ok(()))]);
-    ordered(Order::Cordon(false));
-    driver.keeper.settings.policy.on = Some(BTreeSet::new());
-    let refused = answer(Err(Refusal::NotEligible));
-    assert_eq!(driver.order(Order::Pin(0)), [refused]);
+    let mut submit = |request| driver.admin_request(request);
+    assert_eq!(submit(Order::Pin(2)), [reply(Err(Refusal::NoSuchSlot))]);
+    assert_eq!(submit(Order::Pin(1)), [reply(Ok(()))]);
+    assert_eq!(submit(Order::Cordon(true)), [reply(Ok(()))]);
+    assert_eq!(submit(Order::Pin(0)), [reply(Err(Refusal::Cordoned))]);
+    assert_eq!(submit(Order::Pin(1)), [reply(Ok(()))]);
+    submit(Order::Cordon(false));
+    driver.reconciler.settings.policy.on = Some(BTreeSet::new());
+    let refused = reply(Err(Refusal::NotEligible));
+    assert_eq!(driver.admin_request(Order::Pin(0)), [refused]);
 
     // The change is published before the reply.
     let mut actions = Vec::new();
     let (order, call) = (Order::Weight(200), 7);
     let event = Event::Ordered { order, call };
-    driver.keeper.step(driver.now, event, &mut actions);
+    driver.reconciler.step(driver.now, event, &mut actions);
     let published = Participant {
         weight: 200,
         pinned: BTreeSet::from([1]),
         ..Participant::default()
     };
-    assert_eq!(actions, [Action::Publish(published), answer(Ok(()))]);
+    assert_eq!(actions, [Action::Publish(published), reply(Ok(()))]);
 }
 
 #[test]
@@ -432,9 +444,9 @@ fn an_order_to_rebalance_waits_for_nothing() {
     let mut driver = Driver::with_slots(settings(2));
     let other = Participant::default();
     driver.seen.participants.insert(node("b@h"), other);
-    let told = driver.order(Order::Rebalance);
+    let emitted = driver.admin_request(Order::Rebalance);
     assert!(matches!(
-        told[..],
+        emitted[..],
         [Action::Answer { .. }, Action::Release { .. }]
     ));
 }
@@ -454,10 +466,10 @@ fn followers_are_told_once_nothing_changes() {
         slice::from_ref(&both)
     );
     assert_eq!(driver.wait(Duration::from_secs(20)), []);
-    assert_eq!(driver.tell(Event::FollowerEnded), []);
+    assert_eq!(driver.handle(Event::FollowerEnded), []);
     assert_eq!(driver.wait(Duration::from_millis(100)), [both]);
     let none = Action::Follow(BTreeSet::new());
-    assert_eq!(driver.order(Order::Drain), [none, answer(Ok(()))]);
+    assert_eq!(driver.admin_request(Order::Drain), [none, reply(Ok(()))]);
 }
 
 #[test]
@@ -470,15 +482,18 @@ fn a_slot_without_claims_outlives_the_cluster() {
         slot: 0,
         token: None,
     };
-    assert_eq!(driver.tell(Event::Woke), slice::from_ref(&start));
+    assert_eq!(driver.handle(Event::Woke), slice::from_ref(&start));
     driver.served = false;
-    assert_eq!(driver.tell(Event::ServerGone), []);
+    assert_eq!(driver.handle(Event::ServerGone), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
     driver.served = true;
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
-    assert!(driver.keeper.is_published());
-    assert_eq!(driver.order(Order::Drain), [release(0, Reason::Drain)]);
-    assert_eq!(driver.tell(Event::Ended(0)), [answer(Ok(()))]);
+    assert!(driver.reconciler.is_published());
+    assert_eq!(
+        driver.admin_request(Order::Drain),
+        [release(0, Reason::Drain)]
+    );
+    assert_eq!(driver.handle(Event::Ended(0)), [reply(Ok(()))]);
 
     // A cordoned node starts none.
     let mut driver = Driver::new(Settings {
@@ -486,11 +501,14 @@ fn a_slot_without_claims_outlives_the_cluster() {
         ..settings(1)
     });
     driver.served = false;
-    driver.tell(Event::Woke);
-    driver.order(Order::Cordon(true));
+    driver.handle(Event::Woke);
+    driver.admin_request(Order::Cordon(true));
     driver.served = true;
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
-    assert_eq!(driver.order(Order::Cordon(false)), [answer(Ok(())), start]);
+    assert_eq!(
+        driver.admin_request(Order::Cordon(false)),
+        [reply(Ok(())), start]
+    );
 }
 
 #[test]
@@ -498,9 +516,9 @@ fn claims_end_with_the_cluster() {
     let mut driver = Driver::with_slots(settings(2));
     let lost = [0, 1].map(|slot| release(slot, Reason::Lost));
     driver.served = false;
-    assert_eq!(driver.tell(Event::ServerGone), lost);
+    assert_eq!(driver.handle(Event::ServerGone), lost);
     for slot in 0..2 {
-        driver.tell(Event::Ended(slot));
+        driver.handle(Event::Ended(slot));
     }
     assert_eq!(driver.wait(Duration::from_secs(5)), []);
     driver.served = true;
@@ -510,16 +528,16 @@ fn claims_end_with_the_cluster() {
 #[test]
 fn the_tables_are_read_at_most_ten_times_a_second() {
     let mut driver = Driver::with_slots(settings(2));
-    let mut looks = 0;
+    let mut polls = 0;
     for _ in 0..1000 {
         driver.now = driver.now + Duration::from_millis(1);
         for event in [Event::Changed, Event::Woke] {
             let mut actions = Vec::new();
-            driver.keeper.step(driver.now, event, &mut actions);
-            looks += actions.len();
+            driver.reconciler.step(driver.now, event, &mut actions);
+            polls += actions.len();
         }
     }
-    assert!((9..=11).contains(&looks), "{looks}");
+    assert!((9..=11).contains(&polls), "{polls}");
 }
 
 #[test]
@@ -529,45 +547,57 @@ fn a_standby_waits_for_its_claim_and_leaves_it_to_the_others() {
         sharing: Sharing::Standby { cooldown },
         ..settings(1)
     });
-    let stands = [Action::Claim {
+    let standby_claim = [Action::Claim {
         slot: 0,
         wait: Duration::from_secs(60),
         in_line: true,
     }];
-    assert_eq!(driver.tell(Event::Woke), stands);
-    let why = Refused::Unanswered;
-    assert_eq!(driver.tell(Event::Refused { slot: 0, why }), []);
-    assert_eq!(driver.wait(Duration::from_secs(1)), stands);
+    assert_eq!(driver.handle(Event::Woke), standby_claim);
+    let reason = Refused::Unanswered;
+    assert_eq!(
+        driver.handle(Event::Refused {
+            slot: 0,
+            why: reason
+        }),
+        []
+    );
+    assert_eq!(driver.wait(Duration::from_secs(1)), standby_claim);
     let step_down = Order::StepDown(3);
-    let passive = answer(Err(Refusal::Passive));
-    assert_eq!(driver.order(step_down.clone()), slice::from_ref(&passive));
+    let passive = reply(Err(Refusal::Passive));
+    assert_eq!(
+        driver.admin_request(step_down.clone()),
+        slice::from_ref(&passive)
+    );
 
     let token = 3;
     assert_eq!(driver.grant(0, token).len(), 1);
-    assert_eq!(driver.order(Order::StepDown(2)), [passive]);
-    assert_eq!(driver.order(step_down), [release(0, Reason::StepDown)]);
-    assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
+    assert_eq!(driver.admin_request(Order::StepDown(2)), [passive]);
+    assert_eq!(
+        driver.admin_request(step_down),
+        [release(0, Reason::StepDown)]
+    );
+    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
     let done = true;
     let returned = |token| Event::GivenBack {
         slot: 0,
         token,
         done,
     };
-    assert_eq!(driver.tell(returned(token)), [answer(Ok(()))]);
+    assert_eq!(driver.handle(returned(token)), [reply(Ok(()))]);
     assert_eq!(driver.wait(Duration::from_millis(4_999)), []);
-    assert_eq!(driver.wait(Duration::from_millis(1)), stands);
+    assert_eq!(driver.wait(Duration::from_millis(1)), standby_claim);
 
     // Failed work is tried elsewhere. The claim may be lost before its release is confirmed.
     driver.grant(0, 4);
-    assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
-    assert_eq!(driver.tell(Event::Lost { slot: 0, token: 4 }), []);
-    driver.tell(returned(4));
-    assert_eq!(driver.wait(cooldown), stands);
+    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    assert_eq!(driver.handle(Event::Lost { slot: 0, token: 4 }), []);
+    driver.handle(returned(4));
+    assert_eq!(driver.wait(cooldown), standby_claim);
     // A lost claim is requested again immediately.
     driver.grant(0, 5);
-    driver.tell(Event::Lost { slot: 0, token: 5 });
-    assert_eq!(driver.tell(Event::Ended(0)), stands);
-    assert_eq!(driver.tell(Event::Stop), [Action::End]);
+    driver.handle(Event::Lost { slot: 0, token: 5 });
+    assert_eq!(driver.handle(Event::Ended(0)), standby_claim);
+    assert_eq!(driver.handle(Event::Stop), [Action::End]);
 }
 
 #[test]
@@ -579,11 +609,11 @@ fn a_name_is_given_back_although_the_server_ends_meanwhile() {
     });
     assert_eq!(claimed(&driver.wait(Duration::from_secs(1))), [0]);
     driver.grant(0, 1);
-    assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
-    driver.tell(Event::ServerGone);
-    assert_eq!(given_back(&driver.wait(Duration::from_secs(1))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    driver.handle(Event::ServerGone);
+    assert_eq!(released_claims(&driver.wait(Duration::from_secs(1))), [0]);
     let (slot, token, done) = (0, 1, true);
-    driver.tell(Event::GivenBack { slot, token, done });
+    driver.handle(Event::GivenBack { slot, token, done });
     assert_eq!(claimed(&driver.wait(Duration::from_secs(6))), [0]);
 }
 
@@ -601,7 +631,7 @@ fn without_a_line_the_tables_tell_who_is_next() {
         in_line: false,
     }];
     // A node that has just started may not know the holder yet.
-    assert_eq!(driver.tell(Event::Woke), []);
+    assert_eq!(driver.handle(Event::Woke), []);
     assert_eq!(driver.wait(Duration::from_millis(100)), []);
     driver.seen.holders[0] = Some(others[0].clone());
     for other in others.clone() {
@@ -610,31 +640,31 @@ fn without_a_line_the_tables_tell_who_is_next() {
             .participants
             .insert(other, Participant::default());
     }
-    driver.tell(Event::Changed);
+    driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_secs(20)), []);
 
     // The holder is gone. One of the other two takes over immediately.
     driver.seen.participants.remove(&others[0]);
     driver.seen.holders[0] = None;
-    driver.tell(Event::Changed);
-    let told = driver.wait(Duration::from_millis(10));
-    let view = driver.keeper.settings.view(&driver.seen);
+    driver.handle(Event::Changed);
+    let emitted = driver.wait(Duration::from_millis(10));
+    let view = driver.reconciler.settings.view(&driver.seen);
     let theirs = view.turn(&others[1], driver.now, &Moves::default(), false);
-    assert_eq!(told.len() + theirs.acquire.len(), 1, "{told:?}");
+    assert_eq!(emitted.len() + theirs.acquire.len(), 1, "{emitted:?}");
     driver.seen.participants.remove(&others[1]);
-    driver.tell(Event::Changed);
-    let told = [told, driver.wait(Duration::from_millis(10))].concat();
-    assert_eq!(told, claim);
+    driver.handle(Event::Changed);
+    let emitted = [emitted, driver.wait(Duration::from_millis(10))].concat();
+    assert_eq!(emitted, claim);
     assert_eq!(driver.grant(0, 1).len(), 1);
 
     // Exited work should move, so this node publishes a cordon once the slot is free.
-    assert_eq!(given_back(&driver.tell(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
     let (slot, token, done) = (0, 1, true);
     let mut actions = Vec::new();
     let returned = Event::GivenBack { slot, token, done };
-    driver.keeper.step(driver.now, returned, &mut actions);
-    assert!(matches!(&actions[..], [Action::Publish(says)] if says.cordoned));
-    driver.tell(Event::Published(true));
+    driver.reconciler.step(driver.now, returned, &mut actions);
+    assert!(matches!(&actions[..], [Action::Publish(expected)] if expected.cordoned));
+    driver.handle(Event::Published(true));
     assert_eq!(driver.wait(Duration::from_millis(4_999)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), claim);
 
@@ -642,14 +672,14 @@ fn without_a_line_the_tables_tell_who_is_next() {
     driver.grant(0, 2);
     driver.seen.holders[0] = Some(others[1].clone());
     let lost = Event::Lost { slot, token: 2 };
-    assert_eq!(driver.tell(lost), [release(0, Reason::Lost)]);
-    assert_eq!(driver.tell(Event::Ended(0)), []);
+    assert_eq!(driver.handle(lost), [release(0, Reason::Lost)]);
+    assert_eq!(driver.handle(Event::Ended(0)), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
     driver.seen.holders[0] = None;
-    driver.tell(Event::Changed);
+    driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_millis(10)), claim);
     let end = [Action::Withdraw, Action::End];
-    assert_eq!(driver.tell(Event::Stop), end);
+    assert_eq!(driver.handle(Event::Stop), end);
 }
 
 /// Creates a node that runs the only slot, and a peer with these properties.
@@ -660,10 +690,10 @@ fn with_peer(peer: Participant) -> Driver {
     driver
 }
 
-fn hand_on(driver: &mut Driver) -> Vec<Action> {
+fn relocate(driver: &mut Driver) -> Vec<Action> {
     let mut actions = Vec::new();
-    driver.keeper.hand_on(driver.now, 0, &mut actions);
-    driver.tell(Event::Published(true));
+    driver.reconciler.hand_on(driver.now, 0, &mut actions);
+    driver.handle(Event::Published(true));
     actions
 }
 
@@ -676,13 +706,13 @@ fn a_node_that_hands_a_slot_on_is_cordoned_for_a_growing_time() {
     };
     let (slot, reason) = (0, Reason::Rebalance);
     let expected = [Action::Publish(cordoned), Action::Release { slot, reason }];
-    assert_eq!(hand_on(&mut driver), expected);
+    assert_eq!(relocate(&mut driver), expected);
     for seconds in [10, 20, 40] {
         driver.wait(Duration::from_secs(seconds - 1));
-        assert!(driver.keeper.participant.cordoned);
+        assert!(driver.reconciler.participant.cordoned);
         driver.wait(Duration::from_secs(6));
-        assert!(!driver.keeper.participant.cordoned);
-        hand_on(&mut driver);
+        assert!(!driver.reconciler.participant.cordoned);
+        relocate(&mut driver);
     }
 }
 
@@ -692,14 +722,14 @@ fn a_node_backs_off_only_while_another_one_takes_slots() {
         cordoned: true,
         ..Participant::default()
     };
-    assert_eq!(hand_on(&mut with_peer(cordoned.clone())), []);
+    assert_eq!(relocate(&mut with_peer(cordoned.clone())), []);
 
     let mut driver = with_peer(Participant::default());
-    hand_on(&mut driver);
+    relocate(&mut driver);
     driver.seen.participants.insert(node("b@h"), cordoned);
-    driver.tell(Event::Changed);
+    driver.handle(Event::Changed);
     driver.wait(Duration::from_secs(1));
-    assert!(!driver.keeper.participant.cordoned);
+    assert!(!driver.reconciler.participant.cordoned);
 }
 
 #[test]
@@ -707,14 +737,14 @@ fn an_eager_node_claims_a_released_slot_without_settling_again() {
     for (is_eager, expected) in [(false, 0), (true, 1)] {
         let mut driver = Driver::new(settings(2));
         if is_eager {
-            driver.keeper = driver.keeper.eager();
+            driver.reconciler = driver.reconciler.eager();
         }
         let peer = node("b@h");
         driver.seen.holders = vec![Some(peer.clone()); 2];
         (driver.seen.participants).insert(peer, Participant::default());
         assert_eq!(driver.wait(SETTLE.times(2)), []);
         driver.seen.holders[1] = None;
-        driver.tell(Event::Changed);
+        driver.handle(Event::Changed);
         let actions = driver.wait(Duration::from_millis(100));
         assert_eq!(claimed(&actions).len(), expected);
     }
@@ -723,10 +753,10 @@ fn an_eager_node_claims_a_released_slot_without_settling_again() {
 #[test]
 fn failed_partition_restarts_under_a_new_claim() {
     let mut driver = Driver::with_slots(settings(1));
-    driver.keeper = driver.keeper.supervising();
-    let actions = driver.tell(Event::Ended(0));
+    driver.reconciler = driver.reconciler.supervising();
+    let actions = driver.handle(Event::Ended(0));
     assert!(matches!(actions[..], [Action::GiveBack { token: 1, .. }]));
-    driver.tell(Event::GivenBack {
+    driver.handle(Event::GivenBack {
         slot: 0,
         token: 1,
         done: true,
@@ -738,8 +768,8 @@ fn failed_partition_restarts_under_a_new_claim() {
 fn stopping_partition_is_killed_only_after_several_timeouts() {
     let timeout = settings(1).limits.release;
     let mut driver = Driver::with_slots(settings(1));
-    driver.keeper = driver.keeper.supervising();
-    driver.tell(Event::Stop);
+    driver.reconciler = driver.reconciler.supervising();
+    driver.handle(Event::Stop);
     assert_eq!(driver.wait(timeout.times(3)), []);
     assert!(matches!(driver.wait(timeout)[..], [Action::Kill { .. }]));
 }
@@ -748,8 +778,8 @@ fn stopping_partition_is_killed_only_after_several_timeouts() {
 fn unable_node_releases_its_slots_once_it_has_a_successor() {
     let mut driver = Driver::with_slots(settings(2));
     driver.seen.able = false;
-    driver.tell(Event::Changed);
+    driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
     assert_eq!(driver.join(Participant::default()), [0, 1]);
-    assert!(!driver.keeper.is_optional(0));
+    assert!(!driver.reconciler.is_optional(0));
 }

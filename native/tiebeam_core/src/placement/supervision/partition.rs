@@ -237,7 +237,7 @@ impl Partition {
     }
 
     fn suspend(&mut self) {
-        if !self.is_suspended && !self.mutates(mutation::Mutation::IgnoresSuspend) {
+        if !self.is_suspended && !self.has_mutation(mutation::Mutation::IgnoresSuspend) {
             self.is_suspended = true;
             self.effects.push(Effect::Suspend);
         }

@@ -162,7 +162,7 @@ impl Replica {
     fn reset_peer(&mut self, node: NodeName) {
         // Random sequence numbers keep a late acknowledgement from matching a new message.
         let mut peer = Peer::new(node.clone(), self.random.bits() >> 8);
-        if !self.mutates(mutation::Mutation::NoSync) {
+        if !self.has_mutation(mutation::Mutation::NoSync) {
             peer.request_digests(true);
         }
         for (&partition, writes) in &self.writes {
@@ -207,7 +207,7 @@ impl Replica {
             let ours = self.table.get(partition, &theirs.id);
             let is_newer = ours.is_none_or(|ours| ours.version < theirs.version);
             let combined = match ours {
-                _ if self.mutates(mutation::Mutation::LaterStartWins) => None,
+                _ if self.has_mutation(mutation::Mutation::LaterStartWins) => None,
                 Some(ours) if is_newer => theirs.adopt_state(ours, &self.me),
                 Some(ours) => ours.adopt_state(&theirs, &self.me),
                 None => None,
@@ -250,7 +250,7 @@ impl Replica {
         if self.phase != Phase::Running {
             return;
         }
-        let skips = self.mutates(mutation::Mutation::NoSync);
+        let skips = self.has_mutation(mutation::Mutation::NoSync);
         let until = if skips { now } else { now + STOP_TIMEOUT };
         self.phase = Phase::Stopping { until };
         let is_isolated = self.peers.values().all(|peer| peer.has_missed(1));
@@ -267,10 +267,10 @@ impl Replica {
         let Phase::Stopping { until } = self.phase else {
             return;
         };
-        let behind = || self.peers.iter().filter(|(_, peer)| !peer.is_synced());
-        if now >= until || behind().all(|(_, peer)| peer.has_missed(HANDOFF_PROBES)) {
+        let lagging = || self.peers.iter().filter(|(_, peer)| !peer.is_synced());
+        if now >= until || lagging().all(|(_, peer)| peer.has_missed(HANDOFF_PROBES)) {
             effects.push(Effect::Stopped(
-                behind().map(|(node, _)| node.clone()).collect(),
+                lagging().map(|(node, _)| node.clone()).collect(),
             ));
             self.phase = Phase::Stopped;
         }

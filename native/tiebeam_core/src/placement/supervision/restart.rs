@@ -239,10 +239,10 @@ impl History {
     }
 
     fn failed(&mut self, now: Instant, exit: Exit, context: &Context<'_>) -> Verdict {
-        let ran = !matches!(exit, Exit::StartFailed | Exit::MissingCode);
-        self.exited_here |= ran;
+        let has_run = !matches!(exit, Exit::StartFailed | Exit::MissingCode);
+        self.exited_here |= has_run;
         self.conflict = None;
-        self.failed_starts = match ran {
+        self.failed_starts = match has_run {
             true => 0,
             false => self.failed_starts.saturating_add(1),
         };
@@ -265,9 +265,9 @@ impl History {
         let is_untried = |peer| !self.failed_on.contains(peer);
         let has_untried_peer = context.peers.iter().any(is_untried);
         if context.keeps_failing {
-            return if has_untried_peer && self.is_worth_a_move(exit, overdue, context) {
+            return if has_untried_peer && self.should_relocate(exit, overdue, context) {
                 Verdict::HandOn(delay)
-            } else if overdue || (ran && !has_untried_peer) {
+            } else if overdue || (has_run && !has_untried_peer) {
                 Verdict::GiveUp
             } else {
                 Verdict::BackOff(delay)
@@ -276,14 +276,14 @@ impl History {
         if has_untried_peer {
             // A crash among healthy siblings is probably the child's own fault, and a move would
             // interrupt them.
-            let spare_siblings = ran && context.has_siblings && !overdue;
+            let spare_siblings = has_run && context.has_siblings && !overdue;
             return match spare_siblings || self.failed_on.len() > MAX_MOVES {
                 true => Verdict::BackOff(delay),
                 false => Verdict::HandOn(delay),
             };
         }
         // All nodes may be waiting for the same database, or for the next release.
-        if exit == Exit::MissingCode || !(ran || overdue) {
+        if exit == Exit::MissingCode || !(has_run || overdue) {
             Verdict::BackOff(delay)
         } else if context.has_state {
             *self = Self::default();
@@ -296,7 +296,7 @@ impl History {
     /// A move interrupts healthy siblings, so it needs evidence against this node: the child was
     /// healthy elsewhere, and cannot even start here. A child that was healthy here probably waits
     /// for something that all nodes depend on.
-    fn is_worth_a_move(&self, exit: Exit, overdue: bool, context: &Context<'_>) -> bool {
+    fn should_relocate(&self, exit: Exit, overdue: bool, context: &Context<'_>) -> bool {
         let has_never_run = !self.exited_here && !self.was_healthy;
         let suspects_node =
             exit == Exit::MissingCode || (has_never_run && self.failed_on.len() == 1);

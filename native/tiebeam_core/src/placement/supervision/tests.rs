@@ -49,12 +49,12 @@ fn first(exit: Exit, context: &Context<'_>) -> Option<(Verdict, u64)> {
 #[test]
 fn restart_types_follow_otp() {
     let [me] = nodes(["a@h"]);
-    let again = Verdict::Restart(Duration::ZERO);
+    let restart = Verdict::Restart(Duration::ZERO);
     for (restart, expected) in [
-        (Restart::Permanent, [again; 3]),
+        (Restart::Permanent, [restart; 3]),
         (
             Restart::Transient,
-            [Verdict::Delete, Verdict::Delete, again],
+            [Verdict::Delete, Verdict::Delete, restart],
         ),
         (Restart::Temporary, [Verdict::Delete; 3]),
     ] {

@@ -5,14 +5,14 @@ use alloc::vec::Vec;
 use super::Peer;
 use crate::identity::NodeName;
 use crate::ready::Ready;
-use crate::registry::entry::{Item, Life};
+use crate::registry::entry::{InstanceId, Item};
 use crate::registry::key::Key;
 use crate::registry::log;
 use crate::registry::message::{
-    CHUNK_BYTES, Message, Part, Range, begin_operations, encode, put_operation, size_of,
+    CHUNK_BYTES, Message, Range, RangeReply, begin_operations, encode, put_operation, size_of,
 };
 use crate::registry::replica::{WINDOW, split};
-use crate::registry::{PATIENCE, REMIND_AFTER, Registry, Timer};
+use crate::registry::{ANNOUNCE_DELAY, MAX_BACKOFF, Registry, Timer};
 
 /// Maximum number of unacknowledged operations per peer. A slower peer requests the rest when it is
 /// ready.
@@ -32,25 +32,26 @@ impl Registry {
         let head = self.log.head();
         while self.flushed < head {
             let from = self.flushed;
-            let listens = |peer: &Peer| {
+            let is_receiving = |peer: &Peer| {
                 peer.up
                     && peer.sent == from
                     && from - peer.acknowledged.min(from) < MAX_UNACKNOWLEDGED
             };
-            let (bytes, upto) = match self.peers.values().any(listens) {
+            let (bytes, up_to) = match self.peers.values().any(is_receiving) {
                 true => self.chunk(from, false),
                 false => (Vec::new(), head),
             };
-            self.flushed = upto;
-            let behind = |(_, peer): &(_, &mut Peer)| peer.up && peer.sent < upto;
-            for (node, peer) in self.peers.iter_mut().filter(behind) {
+            self.flushed = up_to;
+            let is_lagging = |(_, peer): &(_, &mut Peer)| peer.up && peer.sent < up_to;
+            for (node, peer) in self.peers.iter_mut().filter(is_lagging) {
                 // Lagging peers get a head announcement later, and then request the gap.
-                if listens(peer) {
+                if is_receiving(peer) {
                     ready.messages.push((node.clone(), bytes.clone()));
-                    peer.sent = upto;
+                    peer.sent = up_to;
                 }
-                let again = self.now + peer.remind_after;
-                self.timers.hasten(Timer::Remind(node.clone()), again);
+                let announce_at = self.now + peer.announce_delay;
+                self.timers
+                    .set_if_earlier(Timer::Announce(node.clone()), announce_at);
             }
         }
     }
@@ -61,67 +62,68 @@ impl Registry {
     pub(super) fn chunk(&self, from: u64, last: bool) -> (Vec<u8>, u64) {
         let head = self.log.head();
         let Some(operations) = self.log.after(from) else {
-            return (begin_operations(self.life, head, head, false), head);
+            return (begin_operations(self.instance_id, head, head, false), head);
         };
-        let mut room = CHUNK_BYTES;
-        let mut upto = from;
-        let mut bytes = begin_operations(self.life, from, head, false);
-        let more = bytes.len() - 1;
+        let mut space = CHUNK_BYTES;
+        let mut up_to = from;
+        let mut bytes = begin_operations(self.instance_id, from, head, false);
+        let flag_offset = bytes.len() - 1;
         for operation in operations {
             let size = log::size(operation);
-            if size > room && upto > from {
+            if size > space && up_to > from {
                 break;
             }
-            room = room.saturating_sub(size);
+            space = space.saturating_sub(size);
             put_operation(&mut bytes, operation);
-            upto += 1;
+            up_to += 1;
         }
-        bytes[more] = u8::from(last && upto < head);
-        (bytes, upto)
+        bytes[flag_offset] = u8::from(last && up_to < head);
+        (bytes, up_to)
     }
 
     /// Announces the last flushed operation. The peer would mistake later ones for lost.
     pub(super) fn announce(&self, node: &NodeName, ready: &mut Ready) {
         let head = self.flushed;
-        ready
-            .messages
-            .push((node.clone(), begin_operations(self.life, head, head, false)));
+        ready.messages.push((
+            node.clone(),
+            begin_operations(self.instance_id, head, head, false),
+        ));
     }
 
     /// Announces the head again to a peer that has not acknowledged everything.
-    pub(crate) fn remind(&mut self, node: &NodeName, ready: &mut Ready) {
+    pub(crate) fn announce_head(&mut self, node: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.up) else {
             return;
         };
         if peer.acknowledged >= self.flushed {
             return;
         }
-        peer.remind_after = peer.remind_after.doubled(1, PATIENCE);
-        let again = self.now + peer.remind_after;
+        peer.announce_delay = peer.announce_delay.doubled(1, MAX_BACKOFF);
+        let announce_at = self.now + peer.announce_delay;
         self.announce(node, ready);
-        self.timers.set(Timer::Remind(node.clone()), again);
+        self.timers.set(Timer::Announce(node.clone()), announce_at);
     }
 
-    pub(super) fn heard_have(
+    pub(super) fn handle_ack(
         &mut self,
         node: &NodeName,
-        of: Option<Life>,
+        instance_id: Option<InstanceId>,
         seq: u64,
         digest: u64,
         want: bool,
         ready: &mut Ready,
     ) {
-        let known = of == Some(self.life);
+        let known = instance_id == Some(self.instance_id);
         let seq = if known { seq } else { 0 };
         let head = self.log.head();
         if known && let Some(peer) = self.peers.get_mut(node) {
             if seq > peer.acknowledged {
-                peer.remind_after = REMIND_AFTER;
+                peer.announce_delay = ANNOUNCE_DELAY;
             }
             peer.acknowledged = peer.acknowledged.max(seq).min(head);
         }
-        let differs = known && seq == head && digest != self.items.digest();
-        if differs {
+        let is_different = known && seq == head && digest != self.items.digest();
+        if is_different {
             self.send_behind(node, ready);
         } else if want {
             self.serve(node, seq, ready);
@@ -147,8 +149,8 @@ impl Registry {
         }
         ready.messages.push((
             node.clone(),
-            encode(&Message::Behind {
-                life: self.life,
+            encode(&Message::Truncated {
+                instance_id: self.instance_id,
                 head,
             }),
         ));
@@ -161,20 +163,22 @@ impl Registry {
             return self.send_behind(node, ready);
         }
         let head = self.log.head();
-        let mut upto = seq;
-        for left in (0..WINDOW).rev() {
-            let (bytes, next) = self.chunk(upto, left == 0);
-            upto = next;
+        let mut up_to = seq;
+        for remaining in (0..WINDOW).rev() {
+            let (bytes, next) = self.chunk(up_to, remaining == 0);
+            up_to = next;
             ready.messages.push((node.clone(), bytes));
-            if upto == head {
+            if up_to == head {
                 break;
             }
         }
         if let Some(peer) = self.peers.get_mut(node) {
-            peer.sent = upto;
-            peer.pulls = upto < head;
-            self.timers
-                .hasten(Timer::Remind(node.clone()), self.now + peer.remind_after);
+            peer.sent = up_to;
+            peer.pulls = up_to < head;
+            self.timers.set_if_earlier(
+                Timer::Announce(node.clone()),
+                self.now + peer.announce_delay,
+            );
         }
     }
 
@@ -182,64 +186,69 @@ impl Registry {
     pub(super) fn compare(
         &mut self,
         node: &NodeName,
-        of: Life,
-        ask: u64,
+        instance_id: InstanceId,
+        request_id: u64,
         ranges: &[Range],
         ready: &mut Ready,
     ) {
-        if of != self.life {
+        if instance_id != self.instance_id {
             return self.announce(node, ready);
         }
-        let (mut room, mut budget) = (CHUNK_BYTES, MAX_COUNTED);
+        let (mut space, mut budget) = (CHUNK_BYTES, MAX_COUNTED);
         let mut parts = Vec::new();
         for range in ranges {
-            if budget == 0 || (room == 0 && !parts.is_empty()) {
+            if budget == 0 || (space == 0 && !parts.is_empty()) {
                 break;
             }
             if !range.empty {
                 let (digest, counted) = self.items.digest_of(range.span);
                 budget = budget.saturating_sub(counted.max(1));
                 if digest == range.digest {
-                    parts.push(Part::Same);
+                    parts.push(RangeReply::Same);
                     continue;
                 }
                 let many = self.items.exceeds(range.span, LEAF);
                 if many && split(range.span).is_some() {
-                    parts.push(Part::Split);
+                    parts.push(RangeReply::Split);
                     continue;
                 }
             }
-            let (part, size) = self.fill(range.span, room, parts.is_empty());
+            let (part, size) = self.fill(range.span, space, parts.is_empty());
             let Some(part) = part else {
                 break;
             };
-            room = room.saturating_sub(size);
+            space = space.saturating_sub(size);
             parts.push(part);
         }
         ready.messages.push((
             node.clone(),
             encode(&Message::Compared {
-                life: self.life,
-                ask,
+                instance_id: self.instance_id,
+                request_id,
                 at: self.log.head(),
                 parts,
             }),
         ));
     }
 
-    /// Packs the items of a range that fit into `room`. Returns them with their approximate size,
-    /// or nothing if not even the first one fits and `must` is not set. Items with the same hash
+    /// Packs the items of a range that fit into `space`. Returns them with their approximate size,
+    /// or nothing if not even the first one fits and `force` is not set. Items with the same hash
     /// are never separated.
-    pub(super) fn fill(&self, span: (u64, u64), room: usize, must: bool) -> (Option<Part>, usize) {
+    pub(super) fn fill(
+        &self,
+        span: (u64, u64),
+        space: usize,
+        force: bool,
+    ) -> (Option<RangeReply>, usize) {
         let mut items: Vec<(Key, Item)> = Vec::new();
-        let (mut size, mut upto) = (16, span.1);
+        let (mut size, mut up_to) = (16, span.1);
         for (key, item) in self.items.range(span) {
             let next = size_of(&key, &item);
             let last = items.last().map(|(last, _)| last.hash());
-            if size + next > room && last != Some(key.hash()) {
+            if size + next > space && last != Some(key.hash()) {
                 match last {
-                    Some(last) => upto = last,
-                    None if must => {
+                    Some(last) => up_to = last,
+                    None if force => {
                         size += next;
                         items.push((key, item));
                         continue;
@@ -251,6 +260,6 @@ impl Registry {
             size += next;
             items.push((key, item));
         }
-        (Some(Part::Fill { upto, items }), size)
+        (Some(RangeReply::Fill { up_to, items }), size)
     }
 }

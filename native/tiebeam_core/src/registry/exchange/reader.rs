@@ -5,12 +5,14 @@ use alloc::vec::Vec;
 use crate::identity::NodeName;
 use crate::ready::Ready;
 use crate::registry::change::{Departure, Gone};
-use crate::registry::entry::{Item, Life};
+use crate::registry::entry::{InstanceId, Item};
 use crate::registry::items::MAX_ENTRIES;
 use crate::registry::key::{Key, What};
-use crate::registry::message::{MAX_NUMBER, MAX_RANGES, Message, Operation, Part, Range, encode};
+use crate::registry::message::{
+    MAX_NUMBER, MAX_RANGES, Message, Operation, Range, RangeReply, encode,
+};
 use crate::registry::replica::{Comparison, MAX_TODO, Replica, Slot, WINDOW, split};
-use crate::registry::{ACKNOWLEDGE_AFTER, ASK_AFTER, PATIENCE, Registry, Timer};
+use crate::registry::{ACKNOWLEDGE_AFTER, MAX_BACKOFF, RETRY_DELAY, Registry, Timer};
 
 /// Number of unacknowledged operations that triggers an immediate acknowledgement.
 const ACKNOWLEDGE_EVERY: usize = 4096;
@@ -21,36 +23,37 @@ impl Registry {
     pub(super) fn replica_of(
         &mut self,
         node: &NodeName,
-        life: Life,
+        instance_id: InstanceId,
         ready: &mut Ready,
     ) -> Option<Slot> {
         let peer = self.peers.get(node)?;
-        if life.creation != peer.creation || peer.refused == Some(life) {
+        if instance_id.creation != peer.creation || peer.refused == Some(instance_id) {
             return None;
         }
         if let Some(slot) = peer.slot {
-            let held = self.replicas.get(&slot)?.life;
-            if held.epoch == life.epoch {
+            let held = self.replicas.get(&slot)?.instance_id;
+            if held.epoch == instance_id.epoch {
                 return Some(slot);
             }
-            if held.epoch > life.epoch {
+            if held.epoch > instance_id.epoch {
                 return None;
             }
             self.retire(slot, Departure::Restarted, ready);
         }
         self.last_slot += 1;
         let slot = Slot(self.last_slot);
-        self.replicas.insert(slot, Replica::new(node.clone(), life));
+        self.replicas
+            .insert(slot, Replica::new(node.clone(), instance_id));
         self.peers.get_mut(node)?.slot = Some(slot);
         Some(slot)
     }
 
-    pub(super) fn heard_operations(
+    pub(super) fn handle_operations(
         &mut self,
         slot: Slot,
         from: u64,
         head: u64,
-        more: bool,
+        has_more: bool,
         operations: Vec<Operation>,
         ready: &mut Ready,
     ) {
@@ -62,7 +65,7 @@ impl Registry {
         if replica
             .comparison
             .as_ref()
-            .is_some_and(|comparison| !comparison.based)
+            .is_some_and(|comparison| !comparison.has_baseline)
         {
             return;
         }
@@ -70,15 +73,15 @@ impl Registry {
         if missed {
             // An empty message only announces the head. The last request may have been lost, so
             // retry immediately.
-            if operations.is_empty() || !self.timers.is_set(&Timer::Ask(node.clone())) {
-                self.want(&node, ready);
+            if operations.is_empty() || !self.timers.is_set(&Timer::Retry(node.clone())) {
+                self.request_missing(&node, ready);
             }
             return;
         }
         let known = usize::try_from(replica.seq - from).unwrap_or(usize::MAX);
-        let mut news = 0;
+        let mut applied = 0;
         for operation in operations.into_iter().skip(known) {
-            news += 1;
+            applied += 1;
             let Some(replica) = self.replicas.get_mut(&slot) else {
                 return;
             };
@@ -86,34 +89,34 @@ impl Registry {
             let seq = replica.seq;
             match operation {
                 Operation::Put(key, item) => self.put(slot, key, item, ready),
-                Operation::Drop(key, gone) => self.drop(slot, &key, seq, gone, ready),
+                Operation::Drop(key, reason) => self.drop(slot, &key, seq, reason, ready),
             }
         }
         self.settle_deferred(slot, ready);
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
         };
-        replica.unacknowledged += news;
-        let (behind, compares) = (replica.seq < replica.head, replica.comparison.is_some());
+        replica.unacknowledged += applied;
+        let (is_lagging, is_comparing) = (replica.seq < replica.head, replica.comparison.is_some());
         let many = replica.unacknowledged >= ACKNOWLEDGE_EVERY;
-        if news > 0 {
+        if applied > 0 {
             self.progress(&node);
         }
-        if !behind && !compares {
-            self.timers.cancel(&Timer::Ask(node.clone()));
-            self.rise_if_back(slot);
-        } else if behind && more && news > 0 {
-            return self.want(&node, ready);
-        } else if behind && !self.timers.is_set(&Timer::Ask(node.clone())) {
+        if !is_lagging && !is_comparing {
+            self.timers.cancel(&Timer::Retry(node.clone()));
+            self.unhide_if_synced(slot);
+        } else if is_lagging && has_more && applied > 0 {
+            return self.request_missing(&node, ready);
+        } else if is_lagging && !self.timers.is_set(&Timer::Retry(node.clone())) {
             // The rest is in flight or lost.
             self.timers
-                .set(Timer::Ask(node.clone()), self.now + ASK_AFTER);
+                .set(Timer::Retry(node.clone()), self.now + RETRY_DELAY);
         }
         if many {
             self.acknowledge(&node, ready);
-        } else if news > 0 || !behind {
+        } else if applied > 0 || !is_lagging {
             self.timers
-                .hasten(Timer::Acknowledge(node), self.now + ACKNOWLEDGE_AFTER);
+                .set_if_earlier(Timer::Acknowledge(node), self.now + ACKNOWLEDGE_AFTER);
         }
     }
 
@@ -130,33 +133,46 @@ impl Registry {
         let Some(old) = replica.items.put(&key, &item) else {
             return;
         };
-        if !replica.shows(&key) {
+        if !replica.is_visible(&key) {
             return;
         }
         self.show_item(slot, &key, &item, old.as_ref(), ready);
     }
 
     /// Drops an item, unless it is newer than `seq`.
-    pub(super) fn drop(&mut self, slot: Slot, key: &Key, seq: u64, gone: Gone, ready: &mut Ready) {
+    pub(super) fn drop(
+        &mut self,
+        slot: Slot,
+        key: &Key,
+        seq: u64,
+        reason: Gone,
+        ready: &mut Ready,
+    ) {
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
         };
         if replica.items.seq(key).is_none_or(|stored| stored > seq) {
             return;
         }
-        let shows = replica.shows(key);
+        let is_visible = replica.is_visible(key);
         let Some(item) = replica.items.remove(key) else {
             return;
         };
-        if shows {
-            self.hide_item(slot, key, item, gone, ready);
+        if is_visible {
+            self.hide_item(slot, key, item, reason, ready);
         } else if key.what() == What::Name {
-            self.disclaim(slot, key, ready);
+            self.remove_claimant(slot, key, ready);
         }
     }
 
     /// Drops a registration that its owner reported as released, before the operation arrives.
-    pub(crate) fn strike(&mut self, node: &NodeName, key: &Key, stamp: u64, ready: &mut Ready) {
+    pub(crate) fn drop_released(
+        &mut self,
+        node: &NodeName,
+        key: &Key,
+        stamp: u64,
+        ready: &mut Ready,
+    ) {
         if let Some(slot) = self.peers.get(node).and_then(|peer| peer.slot)
             && let Some(replica) = self.replicas.get(&slot)
             && let Some(item) = replica.items.get(key)
@@ -172,73 +188,73 @@ impl Registry {
         let Some(replica) = self.replicas.get(&slot) else {
             return;
         };
-        let (node, life) = (replica.node.clone(), replica.life);
+        let (node, instance_id) = (replica.node.clone(), replica.instance_id);
         if let Some(peer) = self.peers.get_mut(&node) {
-            peer.refused = Some(life);
+            peer.refused = Some(instance_id);
         }
-        self.timers.cancel(&Timer::Ask(node));
+        self.timers.cancel(&Timer::Retry(node));
         self.retire(slot, Departure::Down, ready);
     }
 
     /// Resets the retry backoff after a reply.
     pub(super) fn progress(&mut self, node: &NodeName) {
         if let Some(peer) = self.peers.get_mut(node) {
-            peer.ask_after = ASK_AFTER;
+            peer.retry_delay = RETRY_DELAY;
         }
-        if self.timers.is_set(&Timer::Ask(node.clone())) {
+        if self.timers.is_set(&Timer::Retry(node.clone())) {
             self.timers
-                .set(Timer::Ask(node.clone()), self.now + ASK_AFTER);
+                .set(Timer::Retry(node.clone()), self.now + RETRY_DELAY);
         }
     }
 
     /// Requests the operations that the replica is missing.
-    pub(super) fn want(&mut self, node: &NodeName, ready: &mut Ready) {
-        self.send_have(node, true, ready);
+    pub(super) fn request_missing(&mut self, node: &NodeName, ready: &mut Ready) {
+        self.send_ack(node, true, ready);
         if let Some(peer) = self.peers.get(node) {
             self.timers
-                .set(Timer::Ask(node.clone()), self.now + peer.ask_after);
+                .set(Timer::Retry(node.clone()), self.now + peer.retry_delay);
         }
     }
 
     pub(crate) fn acknowledge(&mut self, node: &NodeName, ready: &mut Ready) {
         self.timers.cancel(&Timer::Acknowledge(node.clone()));
-        self.send_have(node, false, ready);
+        self.send_ack(node, false, ready);
     }
 
-    pub(super) fn send_have(&mut self, node: &NodeName, want: bool, ready: &mut Ready) {
+    pub(super) fn send_ack(&mut self, node: &NodeName, wants_more: bool, ready: &mut Ready) {
         let slot = self.peers.get(node).and_then(|peer| peer.slot);
-        let have = match slot.and_then(|slot| self.replicas.get_mut(&slot)) {
+        let ack = match slot.and_then(|slot| self.replicas.get_mut(&slot)) {
             // An incomplete replica's sequence number is not valid yet.
-            Some(replica) if !want && !replica.complete => return,
+            Some(replica) if !wants_more && !replica.complete => return,
             Some(replica) => {
                 replica.unacknowledged = 0;
-                Message::Have {
-                    of: Some(replica.life),
+                Message::Ack {
+                    instance_id: Some(replica.instance_id),
                     seq: replica.seq,
                     digest: replica.items.digest(),
-                    want,
+                    wants_more,
                 }
             }
-            None => Message::Have {
-                of: None,
+            None => Message::Ack {
+                instance_id: None,
                 seq: 0,
                 digest: 0,
-                want,
+                wants_more,
             },
         };
-        ready.messages.push((node.clone(), encode(&have)));
+        ready.messages.push((node.clone(), encode(&ack)));
     }
 
     /// Retries a request that timed out.
-    pub(crate) fn ask_again(&mut self, node: &NodeName, ready: &mut Ready) {
+    pub(crate) fn retry_request(&mut self, node: &NodeName, ready: &mut Ready) {
         let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.up) else {
             return;
         };
-        peer.ask_after = peer.ask_after.doubled(1, PATIENCE);
+        peer.retry_delay = peer.retry_delay.doubled(1, MAX_BACKOFF);
         if self.resume(node) {
             self.pump(node, ready);
         } else {
-            self.want(node, ready);
+            self.request_missing(node, ready);
         }
     }
 
@@ -250,23 +266,23 @@ impl Registry {
             return false;
         };
         match &mut replica.comparison {
-            Some(comparison) => comparison.ask_again(),
+            Some(comparison) => comparison.requeue(),
             None if replica.complete => return false,
             comparison @ None => *comparison = Some(Comparison::new(replica.head, false)),
         }
         true
     }
 
-    pub(super) fn heard_behind(&mut self, slot: Slot, head: u64, ready: &mut Ready) {
+    pub(super) fn handle_truncated(&mut self, slot: Slot, head: u64, ready: &mut Ready) {
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
         };
         replica.head = replica.head.max(head);
-        let again = replica
+        let retry = replica
             .comparison
             .as_ref()
             .is_some_and(|comparison| comparison.head >= head);
-        if again {
+        if retry {
             return;
         }
         let fresh = replica.items.len() == 0;
@@ -290,7 +306,7 @@ impl Registry {
             let Some(comparison) = &mut replica.comparison else {
                 return;
             };
-            if comparison.asked.len() >= WINDOW || comparison.todo.is_empty() {
+            if comparison.in_flight.len() >= WINDOW || comparison.todo.is_empty() {
                 break;
             }
             let count = if comparison.fresh { 4 } else { MAX_RANGES };
@@ -303,25 +319,25 @@ impl Registry {
                 empty: !replica.items.exceeds(span, 0),
             });
             let compare = Message::Compare {
-                of: replica.life,
-                ask: id,
+                instance_id: replica.instance_id,
+                request_id: id,
                 ranges: ranges.collect(),
             };
-            comparison.asked.insert(id, spans);
+            comparison.in_flight.insert(id, spans);
             ready.messages.push((node.clone(), encode(&compare)));
         }
         if let Some(peer) = self.peers.get(node) {
             self.timers
-                .set(Timer::Ask(node.clone()), self.now + peer.ask_after);
+                .set(Timer::Retry(node.clone()), self.now + peer.retry_delay);
         }
     }
 
     pub(super) fn compared(
         &mut self,
         slot: Slot,
-        ask: u64,
+        request_id: u64,
         at: u64,
-        parts: Vec<Part>,
+        parts: Vec<RangeReply>,
         ready: &mut Ready,
     ) {
         let Some(replica) = self.replicas.get_mut(&slot) else {
@@ -331,7 +347,7 @@ impl Registry {
         let Some(comparison) = &mut replica.comparison else {
             return;
         };
-        let Some(ranges) = comparison.asked.remove(&ask) else {
+        let Some(ranges) = comparison.in_flight.remove(&request_id) else {
             return;
         };
         if at < replica.seq {
@@ -339,33 +355,33 @@ impl Registry {
             comparison.todo.extend(ranges.into_iter().rev());
             return self.pump(&node, ready);
         }
-        if !comparison.based {
-            comparison.based = true;
+        if !comparison.has_baseline {
+            comparison.has_baseline = true;
             replica.seq = at;
         }
         replica.head = replica.head.max(at);
-        let answered = parts.len();
-        let mut later: Vec<(u64, u64)> = Vec::new();
-        if let Some(rest) = ranges.get(answered..) {
-            later.extend(rest.iter().rev());
+        let received = parts.len();
+        let mut deferred: Vec<(u64, u64)> = Vec::new();
+        if let Some(rest) = ranges.get(received..) {
+            deferred.extend(rest.iter().rev());
         }
         let mut fills = Vec::new();
         for (&range, part) in ranges.iter().zip(parts).rev() {
             match part {
-                Part::Same => {}
-                Part::Split => later.extend(split(range).into_iter().flatten()),
-                // An `upto` outside the range is invalid. The full-table digest will reveal any
+                RangeReply::Same => {}
+                RangeReply::Split => deferred.extend(split(range).into_iter().flatten()),
+                // An `up_to` outside the range is invalid. The full-table digest will reveal any
                 // items that are missed by ignoring this part.
-                Part::Fill { upto, .. } if !(range.0..=range.1).contains(&upto) => {}
-                Part::Fill { upto, items } => {
-                    if upto < range.1 {
-                        later.push((upto + 1, range.1));
+                RangeReply::Fill { up_to, .. } if !(range.0..=range.1).contains(&up_to) => {}
+                RangeReply::Fill { up_to, items } => {
+                    if up_to < range.1 {
+                        deferred.push((up_to + 1, range.1));
                     }
-                    fills.push(((range.0, upto), items));
+                    fills.push(((range.0, up_to), items));
                 }
             }
         }
-        comparison.todo.extend(later);
+        comparison.todo.extend(deferred);
         if comparison.todo.len() > MAX_TODO {
             // Only reached if the owner never fills a range. The comparison restarts later.
             replica.comparison = None;
@@ -383,11 +399,11 @@ impl Registry {
             replica.comparison = None;
             replica.complete = true;
             if replica.seq >= replica.head {
-                self.timers.cancel(&Timer::Ask(node.clone()));
-                self.rise_if_back(slot);
+                self.timers.cancel(&Timer::Retry(node.clone()));
+                self.unhide_if_synced(slot);
             }
             self.timers
-                .hasten(Timer::Acknowledge(node), self.now + ACKNOWLEDGE_AFTER);
+                .set_if_earlier(Timer::Acknowledge(node), self.now + ACKNOWLEDGE_AFTER);
             self.settle_deferred(slot, ready);
         }
     }
@@ -407,7 +423,7 @@ impl Registry {
         if !items.is_sorted_by(|a, b| a.0 < b.0) {
             return;
         }
-        let gone: Vec<Key> = replica
+        let removed: Vec<Key> = replica
             .items
             .range(span)
             .filter(|(key, item)| {
@@ -415,7 +431,7 @@ impl Registry {
             })
             .map(|(key, _)| key)
             .collect();
-        for key in gone {
+        for key in removed {
             self.drop(slot, &key, at, Gone::Missed, ready);
         }
         for (key, item) in items {

@@ -2,25 +2,24 @@
 //!
 //! ```text
 //! message  = version:8 (1)  16:8  kind:8  body
-//! body     kind 1  Operations  life  from  head  more:8  operation*          to the end
-//!          kind 2  Behind      life  head
-//!          kind 3  Have        of  seq  digest:64  want:8
-//!          kind 4  Compare     life  ask  range*                             to the end
-//!          kind 5  Compared    life  ask  at  part*                          to the end
-//!          kind 6  Question    life  ask  key  stamp
-//!          kind 7  Reply       ask  held:8
+//! body     kind 1  Operations  instance  from  head  has_more:8  operation*  to the end
+//!          kind 2  Truncated   instance  head
+//!          kind 3  Ack         (0:8 | 1:8 instance)  seq  digest:64  wants_more:8
+//!          kind 4  Compare     instance  request  range*                     to the end
+//!          kind 5  Compared    instance  request  at  part*                  to the end
+//!          kind 6  Query       instance  request  key  stamp
+//!          kind 7  Reply       request  held:8
 //!
-//! life      = creation:32  epoch:64
-//! of        = 0:8 | 1:8 life
-//! operation = 0:8 key item | 1:8 key gone:8
+//! instance  = creation:32  epoch:64
+//! operation = 0:8 key item | 1:8 key reason:8
 //! item      = flags:8  pid  meta  stamp  [count:8 claimant*]    membership: pid is empty (see key)
-//! flags     = 1 resolve | 2 void | 4 there are claimants
+//! flags     = 1 resolve | 2 tombstone | 4 there are claimants
 //! claimant  = bytes (node name)  creation:32  stamp
 //! range     = low:64  high:64  digest:64  empty:8
-//! part      = 0:8 (same) | 1:8 (split) | 2:8 upto:64 count (key item seq)*
-//! gone      = 0 unregistered | 1 exited | 2 lost
+//! part      = 0:8 (same) | 1:8 (split) | 2:8 up_to:64 count (key item seq)*
+//! reason    = 0 unregistered | 1 exited | 2 lost
 //! key, pid, meta = bytes = length  that many bytes
-//! from, head, seq, ask, at, stamp, length, count = LEB128, at most 2^62, in its shortest form
+//! from, head, seq, request, at, stamp, length, count = LEB128, at most 2^62, in its shortest form
 //! ```
 //!
 //! Tags are append-only, as in `src/message/codec.rs`, where these messages have tag 16.
@@ -29,23 +28,23 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{MAX_BYTES, MAX_NUMBER, MAX_RANGES, Message, Operation, PREFIX, Part, Range};
+use super::{MAX_BYTES, MAX_NUMBER, MAX_RANGES, Message, Operation, PREFIX, Range, RangeReply};
 use crate::bytes::{DecodeError, Reader, Writer};
 use crate::identity::NodeName;
 use crate::registry::change::Gone;
-use crate::registry::entry::{Claimant, Item, Life, MAX_BEATEN, Verdict};
+use crate::registry::entry::{Claimant, InstanceId, Item, MAX_LOSERS, Verdict};
 use crate::registry::key::{Key, MAX_META_BYTES, MAX_PID_BYTES, What};
 
 const OPERATIONS: u8 = 1;
-const BEHIND: u8 = 2;
-const HAVE: u8 = 3;
+const TRUNCATED: u8 = 2;
+const ACK: u8 = 3;
 const COMPARE: u8 = 4;
 const COMPARED: u8 = 5;
-const QUESTION: u8 = 6;
+const QUERY: u8 = 6;
 const REPLY: u8 = 7;
 
 const RESOLVE: u8 = 1;
-const VOID: u8 = 2;
+const TOMBSTONE: u8 = 2;
 const CLAIMANTS: u8 = 4;
 
 fn begin(kind: u8) -> Vec<u8> {
@@ -58,41 +57,45 @@ fn begin(kind: u8) -> Vec<u8> {
 pub(crate) fn encode(message: &Message) -> Vec<u8> {
     match message {
         Message::Operations {
-            life,
+            instance_id,
             from,
             head,
-            more,
+            has_more,
             operations,
         } => {
-            let mut out = begin_operations(*life, *from, *head, *more);
+            let mut out = begin_operations(*instance_id, *from, *head, *has_more);
             for operation in operations {
                 put_operation(&mut out, operation);
             }
             out
         }
-        Message::Behind { life, head } => {
-            let mut out = begin(BEHIND);
-            put_life(&mut out, *life);
+        Message::Truncated { instance_id, head } => {
+            let mut out = begin(TRUNCATED);
+            put_instance_id(&mut out, *instance_id);
             put_number(&mut out, *head);
             out
         }
-        Message::Have {
-            of,
+        Message::Ack {
+            instance_id,
             seq,
             digest,
-            want,
+            wants_more,
         } => {
-            let mut out = begin(HAVE);
-            out.put_option(*of, put_life);
+            let mut out = begin(ACK);
+            out.put_option(*instance_id, put_instance_id);
             put_number(&mut out, *seq);
             out.put_u64(*digest);
-            out.put_flag(*want);
+            out.put_flag(*wants_more);
             out
         }
-        Message::Compare { of, ask, ranges } => {
+        Message::Compare {
+            instance_id,
+            request_id,
+            ranges,
+        } => {
             let mut out = begin(COMPARE);
-            put_life(&mut out, *of);
-            put_number(&mut out, *ask);
+            put_instance_id(&mut out, *instance_id);
+            put_number(&mut out, *request_id);
             for range in ranges {
                 out.put_u64(range.span.0);
                 out.put_u64(range.span.1);
@@ -102,22 +105,22 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
             out
         }
         Message::Compared {
-            life,
-            ask,
+            instance_id,
+            request_id,
             at,
             parts,
         } => {
             let mut out = begin(COMPARED);
-            put_life(&mut out, *life);
-            put_number(&mut out, *ask);
+            put_instance_id(&mut out, *instance_id);
+            put_number(&mut out, *request_id);
             put_number(&mut out, *at);
             for part in parts {
                 match part {
-                    Part::Same => out.put_u8(0),
-                    Part::Split => out.put_u8(1),
-                    Part::Fill { upto, items } => {
+                    RangeReply::Same => out.put_u8(0),
+                    RangeReply::Split => out.put_u8(1),
+                    RangeReply::Fill { up_to, items } => {
                         out.put_u8(2);
-                        out.put_u64(*upto);
+                        out.put_u64(*up_to);
                         put_number(&mut out, items.len() as u64);
                         for (key, item) in items {
                             put_key_and_item(&mut out, key, item);
@@ -128,22 +131,22 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
             }
             out
         }
-        Message::Question {
-            of,
-            ask,
+        Message::Query {
+            instance_id,
+            request_id,
             key,
             stamp,
         } => {
-            let mut out = begin(QUESTION);
-            put_life(&mut out, *of);
-            put_number(&mut out, *ask);
+            let mut out = begin(QUERY);
+            put_instance_id(&mut out, *instance_id);
+            put_number(&mut out, *request_id);
             put_bytes(&mut out, key.bytes());
             put_number(&mut out, *stamp);
             out
         }
-        Message::Reply { ask, held } => {
+        Message::Reply { request_id, held } => {
             let mut out = begin(REPLY);
-            put_number(&mut out, *ask);
+            put_number(&mut out, *request_id);
             out.put_flag(*held);
             out
         }
@@ -151,12 +154,17 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
 }
 
 /// Writes the header of [`Message::Operations`]. The caller appends the operations.
-pub(crate) fn begin_operations(life: Life, from: u64, head: u64, more: bool) -> Vec<u8> {
+pub(crate) fn begin_operations(
+    instance_id: InstanceId,
+    from: u64,
+    head: u64,
+    has_more: bool,
+) -> Vec<u8> {
     let mut out = begin(OPERATIONS);
-    put_life(&mut out, life);
+    put_instance_id(&mut out, instance_id);
     put_number(&mut out, from);
     put_number(&mut out, head);
-    out.put_flag(more);
+    out.put_flag(has_more);
     out
 }
 
@@ -166,10 +174,10 @@ pub(crate) fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
             out.put_u8(0);
             put_key_and_item(out, key, item);
         }
-        Operation::Drop(key, gone) => {
+        Operation::Drop(key, reason) => {
             out.put_u8(1);
             put_bytes(out, key.bytes());
-            out.put_u8(match gone {
+            out.put_u8(match reason {
                 Gone::Unregistered | Gone::Missed => 0,
                 Gone::Exited => 1,
                 Gone::Lost => 2,
@@ -182,9 +190,9 @@ pub(crate) fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
 pub(crate) fn size_of(key: &Key, item: &Item) -> usize {
     let claimants = item.verdict.as_ref().map_or(0, |verdict| {
         let names = verdict
-            .beaten
+            .losers
             .iter()
-            .map(|beaten| beaten.node.as_str().len() + 16);
+            .map(|loser| loser.node.as_str().len() + 16);
         names.sum()
     });
     key.bytes().len() + item.pid.len() + item.meta.len() + claimants + 32
@@ -192,18 +200,18 @@ pub(crate) fn size_of(key: &Key, item: &Item) -> usize {
 
 fn put_key_and_item(out: &mut Vec<u8>, key: &Key, item: &Item) {
     put_bytes(out, key.bytes());
-    let beaten = item
+    let losers = item
         .verdict
         .as_ref()
-        .map_or(&[][..], |verdict| &verdict.beaten);
+        .map_or(&[][..], |verdict| &verdict.losers);
     let mut flags = 0;
     if item.resolve {
         flags |= RESOLVE;
     }
-    if item.is_void() {
-        flags |= VOID;
+    if item.is_tombstone() {
+        flags |= TOMBSTONE;
     }
-    if !beaten.is_empty() {
+    if !losers.is_empty() {
         flags |= CLAIMANTS;
     }
     out.put_u8(flags);
@@ -213,9 +221,9 @@ fn put_key_and_item(out: &mut Vec<u8>, key: &Key, item: &Item) {
     }
     put_bytes(out, &item.meta);
     put_number(out, item.stamp);
-    if !beaten.is_empty() {
-        out.put_u8(beaten.len() as u8);
-        for claimant in beaten {
+    if !losers.is_empty() {
+        out.put_u8(losers.len() as u8);
+        for claimant in losers {
             put_bytes(out, claimant.node.as_str().as_bytes());
             out.put_u32(claimant.creation);
             put_number(out, claimant.stamp);
@@ -223,9 +231,9 @@ fn put_key_and_item(out: &mut Vec<u8>, key: &Key, item: &Item) {
     }
 }
 
-fn put_life(out: &mut Vec<u8>, life: Life) {
-    out.put_u32(life.creation);
-    out.put_u64(life.epoch);
+fn put_instance_id(out: &mut Vec<u8>, instance_id: InstanceId) {
+    out.put_u32(instance_id.creation);
+    out.put_u64(instance_id.epoch);
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -246,14 +254,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
     let mut input = Reader::new(bytes);
     input.count("bytes", bytes.len(), MAX_BYTES, 1)?;
     if input.array()? != PREFIX {
-        return Err(input.wrong("unsupported registry message version or tag"));
+        return Err(input.invalid("unsupported registry message version or tag"));
     }
     let message = match input.u8()? {
         OPERATIONS => {
-            let life = read_life(&mut input)?;
+            let instance_id = read_instance_id(&mut input)?;
             let from = read_number(&mut input)?;
             let head = read_number(&mut input)?;
-            let more = input.flag("flag")?;
+            let has_more = input.flag("flag")?;
             let mut operations = Vec::new();
             let mut meta = Arc::default();
             while !input.is_empty() {
@@ -261,57 +269,61 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
                 operations.push(read_operation(&mut input, seq, &mut meta)?);
             }
             if from + operations.len() as u64 > head {
-                return Err(input.wrong("operations beyond the log head"));
+                return Err(input.invalid("operations beyond the log head"));
             }
             Message::Operations {
-                life,
+                instance_id,
                 from,
                 head,
-                more,
+                has_more,
                 operations,
             }
         }
-        BEHIND => Message::Behind {
-            life: read_life(&mut input)?,
+        TRUNCATED => Message::Truncated {
+            instance_id: read_instance_id(&mut input)?,
             head: read_number(&mut input)?,
         },
-        HAVE => Message::Have {
-            of: input.option("life", read_life)?,
+        ACK => Message::Ack {
+            instance_id: input.option("life", read_instance_id)?,
             seq: read_number(&mut input)?,
             digest: input.u64()?,
-            want: input.flag("flag")?,
+            wants_more: input.flag("flag")?,
         },
         COMPARE => {
-            let of = read_life(&mut input)?;
-            let ask = read_number(&mut input)?;
+            let instance_id = read_instance_id(&mut input)?;
+            let request_id = read_number(&mut input)?;
             let ranges = read_ranges(&mut input, read_range, "request exceeds 64 ranges")?;
-            Message::Compare { of, ask, ranges }
+            Message::Compare {
+                instance_id,
+                request_id,
+                ranges,
+            }
         }
         COMPARED => {
-            let life = read_life(&mut input)?;
-            let ask = read_number(&mut input)?;
+            let instance_id = read_instance_id(&mut input)?;
+            let request_id = read_number(&mut input)?;
             let at = read_number(&mut input)?;
             let parts = read_ranges(&mut input, read_part, "reply exceeds 64 ranges")?;
             Message::Compared {
-                life,
-                ask,
+                instance_id,
+                request_id,
                 at,
                 parts,
             }
         }
-        QUESTION => Message::Question {
-            of: read_life(&mut input)?,
-            ask: read_number(&mut input)?,
+        QUERY => Message::Query {
+            instance_id: read_instance_id(&mut input)?,
+            request_id: read_number(&mut input)?,
             key: read_key(&mut input)?,
             stamp: read_number(&mut input)?,
         },
         REPLY => Message::Reply {
-            ask: read_number(&mut input)?,
+            request_id: read_number(&mut input)?,
             held: input.flag("flag")?,
         },
-        _ => return Err(input.wrong("unknown message kind; the sender may be newer")),
+        _ => return Err(input.invalid("unknown message kind; the sender may be newer")),
     };
-    input.end()?;
+    input.finish()?;
     Ok(message)
 }
 
@@ -321,14 +333,14 @@ fn read_ranges<T>(
     read: fn(&mut Reader<'_>) -> Result<T, DecodeError>,
     too_many: &'static str,
 ) -> Result<Vec<T>, DecodeError> {
-    let mut said = Vec::new();
+    let mut decoded = Vec::new();
     while !input.is_empty() {
-        if said.len() == MAX_RANGES {
-            return Err(input.wrong(too_many));
+        if decoded.len() == MAX_RANGES {
+            return Err(input.invalid(too_many));
         }
-        said.push(read(input)?);
+        decoded.push(read(input)?);
     }
-    Ok(said)
+    Ok(decoded)
 }
 
 fn read_number(input: &mut Reader<'_>) -> Result<u64, DecodeError> {
@@ -343,19 +355,19 @@ fn read_number(input: &mut Reader<'_>) -> Result<u64, DecodeError> {
             return Ok(number);
         }
     }
-    Err(input.wrong("integer too large or not minimally encoded"))
+    Err(input.invalid("integer too large or not minimally encoded"))
 }
 
 fn read_counted<'a>(input: &mut Reader<'a>, limit: usize) -> Result<&'a [u8], DecodeError> {
     let length = read_number(input)?;
     match usize::try_from(length) {
         Ok(length) if length <= limit => input.take(length),
-        _ => Err(input.wrong("field exceeds its length limit")),
+        _ => Err(input.invalid("field exceeds its length limit")),
     }
 }
 
-fn read_life(input: &mut Reader<'_>) -> Result<Life, DecodeError> {
-    Ok(Life {
+fn read_instance_id(input: &mut Reader<'_>) -> Result<InstanceId, DecodeError> {
+    Ok(InstanceId {
         creation: input.u32()?,
         epoch: input.u64()?,
     })
@@ -363,7 +375,7 @@ fn read_life(input: &mut Reader<'_>) -> Result<Life, DecodeError> {
 
 fn read_key(input: &mut Reader<'_>) -> Result<Key, DecodeError> {
     let bytes = read_counted(input, MAX_BYTES)?;
-    Key::parse(bytes).ok_or_else(|| input.wrong("invalid key"))
+    Key::parse(bytes).ok_or_else(|| input.invalid("invalid key"))
 }
 
 /// Reads an item. Its metadata usually equals the previous item's, `last`, and then shares that
@@ -375,13 +387,13 @@ fn read_item(
     last: &mut Arc<[u8]>,
 ) -> Result<Item, DecodeError> {
     let flags = input.u8()?;
-    if flags & !(RESOLVE | VOID | CLAIMANTS) != 0 {
-        return Err(input.wrong("unknown item flags"));
+    if flags & !(RESOLVE | TOMBSTONE | CLAIMANTS) != 0 {
+        return Err(input.invalid("unknown item flags"));
     }
     let pid: Arc<[u8]> = match (key.member(), read_counted(input, MAX_PID_BYTES)?) {
         (Some(pid), []) => pid.into(),
         (None, pid @ [_, ..]) => pid.into(),
-        _ => return Err(input.wrong("missing or unexpected pid in item")),
+        _ => return Err(input.invalid("missing or unexpected pid in item")),
     };
     let meta = read_counted(input, MAX_META_BYTES)?;
     if **last != *meta {
@@ -390,26 +402,26 @@ fn read_item(
     let meta = last.clone();
     let stamp = read_number(input)?;
     let mut verdict = Verdict {
-        void: flags & VOID != 0,
-        beaten: Vec::new(),
+        tombstone: flags & TOMBSTONE != 0,
+        losers: Vec::new(),
     };
     if flags & CLAIMANTS != 0 {
         let count = usize::from(input.u8()?);
-        if count == 0 || count > MAX_BEATEN {
-            return Err(input.wrong("invalid claimant count, expected 1 to 8"));
+        if count == 0 || count > MAX_LOSERS {
+            return Err(input.invalid("invalid claimant count, expected 1 to 8"));
         }
         for _ in 0..count {
             let name = read_counted(input, MAX_BYTES)?;
             let name = core::str::from_utf8(name).ok();
             let node = name.and_then(|name| NodeName::parse(name).ok());
-            verdict.beaten.push(Claimant {
-                node: node.ok_or_else(|| input.wrong("invalid node name"))?,
+            verdict.losers.push(Claimant {
+                node: node.ok_or_else(|| input.invalid("invalid node name"))?,
                 creation: input.u32()?,
                 stamp: read_number(input)?,
             });
         }
     }
-    let decided = flags & (VOID | CLAIMANTS) != 0;
+    let decided = flags & (TOMBSTONE | CLAIMANTS) != 0;
     Ok(Item {
         seq,
         resolve: flags & RESOLVE != 0,
@@ -431,22 +443,22 @@ fn read_operation(
         }
         1 => {
             let key = read_key(input)?;
-            let gone = match input.u8()? {
+            let reason = match input.u8()? {
                 0 => Gone::Unregistered,
                 1 => Gone::Exited,
                 2 => Gone::Lost,
-                _ => return Err(input.wrong("unknown removal reason")),
+                _ => return Err(input.invalid("unknown removal reason")),
             };
-            Ok(Operation::Drop(key, gone))
+            Ok(Operation::Drop(key, reason))
         }
-        _ => Err(input.wrong("unknown operation")),
+        _ => Err(input.invalid("unknown operation")),
     }
 }
 
 fn read_range(input: &mut Reader<'_>) -> Result<Range, DecodeError> {
     let span = (input.u64()?, input.u64()?);
     if span.0 > span.1 {
-        return Err(input.wrong("invalid range: start exceeds end"));
+        return Err(input.invalid("invalid range: start exceeds end"));
     }
     Ok(Range {
         span,
@@ -455,12 +467,12 @@ fn read_range(input: &mut Reader<'_>) -> Result<Range, DecodeError> {
     })
 }
 
-fn read_part(input: &mut Reader<'_>) -> Result<Part, DecodeError> {
+fn read_part(input: &mut Reader<'_>) -> Result<RangeReply, DecodeError> {
     match input.u8()? {
-        0 => Ok(Part::Same),
-        1 => Ok(Part::Split),
+        0 => Ok(RangeReply::Same),
+        1 => Ok(RangeReply::Split),
         2 => {
-            let upto = input.u64()?;
+            let up_to = input.u64()?;
             let count = read_number(input)?;
             let mut items = Vec::new();
             let mut meta = Arc::default();
@@ -470,9 +482,9 @@ fn read_part(input: &mut Reader<'_>) -> Result<Part, DecodeError> {
                 item.seq = read_number(input)?;
                 items.push((key, item));
             }
-            Ok(Part::Fill { upto, items })
+            Ok(RangeReply::Fill { up_to, items })
         }
-        _ => Err(input.wrong("unknown range reply")),
+        _ => Err(input.invalid("unknown range reply")),
     }
 }
 
@@ -483,7 +495,7 @@ mod tests {
     use crate::registry::message::CHUNK_BYTES;
     use alloc::vec;
 
-    const LIFE: Life = Life {
+    const INSTANCE_ID: InstanceId = InstanceId {
         creation: 0x0102_0304,
         epoch: 5,
     };
@@ -496,11 +508,11 @@ mod tests {
     }
 
     fn samples() -> Vec<Message> {
-        let judged = Item {
+        let resolved = Item {
             resolve: true,
             verdict: Some(Box::new(Verdict {
-                void: true,
-                beaten: vec![Claimant {
+                tombstone: true,
+                losers: vec![Claimant {
                     node: NodeName::parse("b@h").unwrap(),
                     creation: 7,
                     stamp: 9,
@@ -510,35 +522,35 @@ mod tests {
         };
         vec![
             Message::Operations {
-                life: LIFE,
+                instance_id: INSTANCE_ID,
                 from: 10,
                 head: 13,
-                more: true,
+                has_more: true,
                 operations: vec![
                     Operation::Put(Key::name_in("s", b"n"), item(11)),
-                    Operation::Put(Key::name_in("s", b"o"), judged),
+                    Operation::Put(Key::name_in("s", b"o"), resolved),
                     Operation::Drop(Key::member_of("s", b"g", b"pid"), Gone::Exited),
                 ],
             },
-            Message::Behind {
-                life: LIFE,
+            Message::Truncated {
+                instance_id: INSTANCE_ID,
                 head: 3,
             },
-            Message::Have {
-                of: None,
+            Message::Ack {
+                instance_id: None,
                 seq: 0,
                 digest: 0,
-                want: true,
+                wants_more: true,
             },
-            Message::Have {
-                of: Some(LIFE),
+            Message::Ack {
+                instance_id: Some(INSTANCE_ID),
                 seq: 1 << 40,
                 digest: 77,
-                want: false,
+                wants_more: false,
             },
             Message::Compare {
-                of: LIFE,
-                ask: 4,
+                instance_id: INSTANCE_ID,
+                request_id: 4,
                 ranges: vec![Range {
                     span: (0, u64::MAX),
                     digest: 8,
@@ -546,35 +558,38 @@ mod tests {
                 }],
             },
             Message::Compared {
-                life: LIFE,
-                ask: 4,
+                instance_id: INSTANCE_ID,
+                request_id: 4,
                 at: 20,
                 parts: vec![
-                    Part::Same,
-                    Part::Split,
-                    Part::Fill {
-                        upto: 9,
+                    RangeReply::Same,
+                    RangeReply::Split,
+                    RangeReply::Fill {
+                        up_to: 9,
                         items: vec![(Key::member_of("s", b"g", b"pid"), item(3))],
                     },
                 ],
             },
-            Message::Question {
-                of: LIFE,
-                ask: 1,
+            Message::Query {
+                instance_id: INSTANCE_ID,
+                request_id: 1,
                 key: Key::name_in("s", b"n"),
                 stamp: 2,
             },
-            Message::Reply { ask: 1, held: true },
+            Message::Reply {
+                request_id: 1,
+                held: true,
+            },
         ]
     }
 
     #[test]
     fn an_operation_byte_by_byte() {
         let message = Message::Operations {
-            life: LIFE,
+            instance_id: INSTANCE_ID,
             from: 10,
             head: 11,
-            more: false,
+            has_more: false,
             operations: vec![Operation::Put(Key::name_in("s", b"n"), item(11))],
         };
         let expected = [
@@ -625,8 +640,8 @@ mod tests {
             seq: MAX_NUMBER,
             resolve: true,
             verdict: Some(Box::new(Verdict {
-                void: true,
-                beaten: vec![claimant; MAX_BEATEN],
+                tombstone: true,
+                losers: vec![claimant; MAX_LOSERS],
             })),
             ..Item::new(pid.into(), meta.into(), MAX_NUMBER)
         };

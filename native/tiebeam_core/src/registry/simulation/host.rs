@@ -10,7 +10,7 @@ pub(super) struct Host {
     pub(super) creation: u32,
     epoch: u64,
     /// Incremented on each node or registry restart, to discard events for earlier instances.
-    pub(super) life: u64,
+    pub(super) instance_id: u64,
     limits: Limits,
     pub(super) registry: Option<Registry>,
     /// When the driver takes its next turn if nothing happens before.
@@ -57,7 +57,7 @@ impl Host {
             name: NodeName::parse(&format!("n{number}@sim")).unwrap(),
             creation: 0,
             epoch: 0,
-            life: 0,
+            instance_id: 0,
             limits,
             registry: None,
             wakes_at: None,
@@ -85,7 +85,7 @@ impl Host {
 
     pub(super) fn crash(&mut self) {
         self.registry = None;
-        self.life += 1;
+        self.instance_id += 1;
         self.processes.clear();
         self.view.clear();
         self.table.clear();
@@ -100,7 +100,7 @@ impl Host {
     #[allow(clippy::type_complexity, reason = "used once")]
     pub(super) fn renew(&mut self) -> (Vec<(Key, Arc<[u8]>, OnConflict)>, Vec<(Key, Arc<[u8]>)>) {
         self.epoch += 1;
-        self.life += 1;
+        self.instance_id += 1;
         self.wakes_at = None;
         self.registry = Some(Registry::new(Config {
             node: self.name.clone(),
@@ -148,14 +148,14 @@ impl Host {
         Some((key.clone(), pid.clone()))
     }
 
-    pub(super) fn end(&mut self, pid: &Arc<[u8]>) {
+    pub(super) fn exit_process(&mut self, pid: &Arc<[u8]>) {
         self.processes.remove(pid);
         self.promised.retain(|_, (promised, _)| promised != pid);
         self.standby.retain(|_, waiting| waiting != pid);
         self.joined.retain(|_, member| member != pid);
     }
 
-    pub(super) fn ask(&mut self, now: Instant, command: Command, out: &mut Ready) {
+    pub(super) fn submit(&mut self, now: Instant, command: Command, out: &mut Ready) {
         self.last_call += 1;
         let call = CallId(self.last_call);
         let promise = match &command {
@@ -196,14 +196,14 @@ impl Host {
             .as_mut()
             .expect("only nodes that run are asked");
         registry.asked(now, call, command, out);
-        if !out.answers.iter().any(|(answered, _)| *answered == call)
+        if !out.answers.iter().any(|(id, _)| *id == call)
             && let Some(Promise::Name { steps, .. }) = self.calls.get_mut(&call)
         {
             *steps = 1;
         }
     }
 
-    pub(super) fn answered_late(&self, call: CallId) -> bool {
+    pub(super) fn replied_late(&self, call: CallId) -> bool {
         matches!(self.calls.get(&call), Some(Promise::Name { steps: 1, .. }))
     }
 

@@ -16,7 +16,7 @@ fn bytes(names: usize, changed: usize, log: usize) -> (u64, u64) {
         .collect();
     world.links.clear();
     world.cuts.clear();
-    (world.loss, world.calm, world.watch) = (0, true, false);
+    (world.loss, world.faults_stopped, world.watch) = (0, true, false);
     (0..2).for_each(|node| world.hosts[node].start());
     let pid = world.hosts[0].spawn();
     let register = |world: &mut World, number: usize| {
@@ -39,7 +39,7 @@ fn bytes(names: usize, changed: usize, log: usize) -> (u64, u64) {
     for number in 0..changed {
         let name: Arc<[u8]> = format!("a name of usual length {number}").as_bytes().into();
         let scope = "plain".into();
-        world.ask(
+        world.submit(
             0,
             Command::Unregister {
                 scope,
@@ -68,7 +68,7 @@ fn settle(world: &mut World) {
 
 #[test]
 fn what_is_sent_grows_with_the_difference_and_not_with_the_table() {
-    for (names, changed, log, most) in [
+    for (names, changed, log, max_bytes) in [
         // Without changes, a few small messages are enough.
         (10_000, 0, MAX_LOG, 1000),
         (100_000, 0, 0, 1000),
@@ -80,11 +80,11 @@ fn what_is_sent_grows_with_the_difference_and_not_with_the_table() {
         (10_000, 10, 0, 25_000),
         (100_000, 10, 0, 50_000),
     ] {
-        let (first, again) = bytes(names, changed, log);
-        println!("{names} names: {first} bytes; {changed} changed, log {log}: {again} bytes");
+        let (first, rejoin) = bytes(names, changed, log);
+        println!("{names} names: {first} bytes; {changed} changed, log {log}: {rejoin} bytes");
         assert!(
-            again <= most,
-            "{again} bytes for {changed} changes of {names} names, log {log}"
+            rejoin <= max_bytes,
+            "{rejoin} bytes for {changed} changes of {names} names, log {log}"
         );
         assert!(
             first >= 50 * names as u64 && first <= 120 * names as u64,

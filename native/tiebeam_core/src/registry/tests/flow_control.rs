@@ -50,9 +50,17 @@ fn a_reminder_causes_no_replay_unless_a_message_was_lost() {
         if !lost {
             exchange(&mut owner, &mut peer, first);
         }
-        owner.now = owner.now + REMIND_AFTER;
+        owner.now = owner.now + ANNOUNCE_DELAY;
         let replies = sent(&deliver(&mut peer, "a@h", register_all(&mut owner, 1..2)));
-        let requests = |reply| matches!(reply, &Message::Have { want: true, .. });
+        let requests = |reply| {
+            matches!(
+                reply,
+                &Message::Ack {
+                    wants_more: true,
+                    ..
+                }
+            )
+        };
         assert_eq!(replies.iter().any(requests), lost, "{replies:?}");
     }
 }
@@ -92,15 +100,15 @@ fn announcements_exclude_unflushed_operations() {
             ready
         },
         |owner| {
-            let of = Life {
+            let instance_id = InstanceId {
                 creation: 1,
                 epoch: 0,
             };
-            owner.hear(
+            owner.deliver(
                 "b@h",
                 &Message::Compare {
-                    of,
-                    ask: 1,
+                    instance_id,
+                    request_id: 1,
                     ranges: Vec::new(),
                 },
             )

@@ -3,37 +3,37 @@
 
 use alloc::collections::BTreeSet;
 
-use super::founding::SEEK;
+use super::founding::RETRY_INTERVAL;
 use super::{Bootstrap, Hold};
 use crate::identity::NodeName;
 use crate::leadership::group::config::Voters;
-use crate::leadership::group::message::{Announce, LEAVES, Message, NAMED, WAITS};
+use crate::leadership::group::message::{Announce, LEAVING, Message, NAMED, WAITING};
 use crate::leadership::group::{Context, Timer};
 use crate::time::Duration;
 
 /// Interval at which a member repeats its announcement, in case peers missed it.
-const REMIND: Duration = Duration::from_secs(5);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Bootstrap {
     /// Announces this node to another one.
     pub(super) fn announce(&mut self, cx: &mut Context, to: &NodeName) {
-        let heard = cx.peers.get(to).is_some_and(|peer| peer.heard);
+        let has_announced = cx.peers.get(to).is_some_and(|peer| peer.has_announced);
         let announce = Announce {
             member: cx.member,
-            founding: self.founding().cloned(),
+            record: self.record().cloned(),
             expects: match &cx.voters {
-                _ if cx.leaving => LEAVES,
-                _ if self.hold(cx) == Hold::All || self.stage.is_persisting() => WAITS,
+                _ if cx.leaving => LEAVING,
+                _ if self.hold(cx) == Hold::All || self.stage.is_persisting() => WAITING,
                 Voters::Named(_) => NAMED,
                 Voters::Expect(count) => *count as u8,
             },
-            heard,
+            acknowledged: has_announced,
         };
         cx.send(to, Message::Announce(announce));
-        if cx.has_no_place(to)
+        if cx.is_full_for(to)
             && let Some(group) = cx.group
         {
-            let limit = cx.room as u64;
+            let limit = cx.max_members as u64;
             cx.send(to, Message::Full { group, limit });
         }
     }
@@ -60,14 +60,18 @@ impl Bootstrap {
             self.announce(cx, &node);
         }
         // The leader may have attributed the first announcement to this node's previous instance.
-        let joins = !cx.is_member() && cx.full.is_none();
-        let again = if joins { SEEK } else { REMIND };
-        cx.timers.set(Timer::Announce, cx.now + again);
+        let is_joining = !cx.is_member() && cx.full.is_none();
+        let interval = if is_joining {
+            RETRY_INTERVAL
+        } else {
+            ANNOUNCE_INTERVAL
+        };
+        cx.timers.set(Timer::Announce, cx.now + interval);
     }
 
     pub(crate) fn on_announce(&mut self, cx: &mut Context, from: &NodeName, announce: Announce) {
-        let (member, heard) = (announce.member, announce.heard);
-        let founding = announce.founding.clone();
+        let (member, has_announced) = (announce.member, announce.acknowledged);
+        let record = announce.record.clone();
         if member == cx.member {
             cx.ignore(
                 from,
@@ -76,24 +80,24 @@ impl Bootstrap {
             return;
         }
         cx.peers.announced(from, announce);
-        cx.tell_lost();
-        if !heard {
+        cx.report_lost_members();
+        if !has_announced {
             self.announce(cx, from);
         }
-        if let Some(founding) = founding {
-            if founding.agreed {
-                self.on_founded(cx, from, founding);
+        if let Some(record) = record {
+            if record.agreed {
+                self.on_existing_group(cx, from, record);
             } else {
-                self.on_promised_elsewhere(cx, from, member, &founding);
+                self.on_promised_elsewhere(cx, from, member, &record);
             }
         }
-        self.seek(cx);
+        self.advance(cx);
     }
 
     /// Announces this node to a newly connected peer.
-    pub(crate) fn greet(&mut self, cx: &mut Context, node: &NodeName) {
+    pub(crate) fn on_connected(&mut self, cx: &mut Context, node: &NodeName) {
         if let Some(peer) = cx.peers.get_mut(node).filter(|peer| !peer.up) {
-            (peer.up, peer.gone) = (true, None);
+            (peer.up, peer.disconnected_at) = (true, None);
             self.announce(cx, node);
         }
     }

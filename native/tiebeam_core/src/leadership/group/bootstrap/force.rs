@@ -26,12 +26,12 @@ impl Bootstrap {
     /// Bootstraps a new Raft group whose log starts with a snapshot of this node's state.
     pub(crate) fn force(&mut self, cx: &mut Context, call: CallId) {
         let Some(engine) = &cx.engine else {
-            return cx.answer(call, Answer::NoLeader);
+            return cx.reply(call, Answer::NoLeader);
         };
         // The lost quorum may have committed the unapplied entries. Callers see their changes when
         // the new Raft group starts.
         let mut machine = cx.copy.machine.clone();
-        for entry in engine.rest() {
+        for entry in engine.undelivered() {
             if let Payload::Command(command) = &entry.payload {
                 machine.apply(entry.index, command, &mut Vec::new());
             }
@@ -41,7 +41,7 @@ impl Bootstrap {
             return;
         };
         let before = cx.group.unwrap_or_default();
-        let founding = Founding {
+        let record = Founding {
             group: successor(before, cx.random.bits()),
             configuration: configuration.on_nodes([(cx.member, cx.node.clone())]),
             agreed: true,
@@ -53,11 +53,11 @@ impl Bootstrap {
         let snapshot = Snapshot {
             index: status.last + FORCED_GAP,
             term: hard.term,
-            configuration: founding.configuration.clone(),
+            configuration: record.configuration.clone(),
             state: machine.encode().into(),
         };
         (cx.engine, cx.group) = (None, None);
-        self.stage = Stage::Agreed(founding.clone());
+        self.stage = Stage::Agreed(record.clone());
         self.forced = Some((
             call,
             Restored {
@@ -77,9 +77,9 @@ impl Bootstrap {
             entries: Vec::new(),
         };
         cx.persist(
-            Purpose::Founding(founding.group, true),
+            Purpose::Bootstrap(record.group, true),
             Disk {
-                founding: Some(founding),
+                founding: Some(record),
                 clear: true,
                 write,
             },
@@ -89,7 +89,7 @@ impl Bootstrap {
     /// Fails the pending call, because this node stops participating.
     pub(crate) fn abandon_forced(&mut self, cx: &mut Context) {
         if let Some((call, _)) = self.forced.take() {
-            cx.answer(call, Answer::Unknown);
+            cx.reply(call, Answer::Unknown);
         }
     }
 }

@@ -1,18 +1,18 @@
 //! Bootstrap: creating the Raft group exactly once, or discovering an existing one.
 //!
 //! ```text
-//! nothing ──> promised ──(all promised: the founder)──> agreed ──(on disk)──> the engine runs
+//! nothing ──> promised ──(initiator: all promised)────> agreed ──(on disk)──> the engine runs
 //!    │            └──────────────(a member agreed to it)───────┘
 //!    └──────────────(a member is in a group already)───────────┘
 //! ```
 //!
-//! The member with the lowest node name coordinates the bootstrap, and is called the founder. Only
-//! the founder decides that all members have promised, so it may withdraw a proposal and start
-//! another until it has itself agreed. A promise is void once its founder withdraws the proposal,
-//! requests another promise, or returns with a different member ID: no member can then agree to it.
-//! While the founder is down, the others wait for it and report it as missing. If it does not
-//! return, they may join another Raft group but not bootstrap one: the founder may have agreed, and
-//! one of them may have learned of that.
+//! The member with the lowest node name is the initiator. Only
+//! the initiator decides that all members have promised, so it may withdraw a proposal and start
+//! another until it has itself agreed. A promise is obsolete once its initiator withdraws the
+//! proposal, requests another promise, or returns with a different member ID: no member can then
+//! agree to it. While the initiator is down, the others wait for it and report it as missing. If it
+//! does not return, they may join another Raft group but not bootstrap one: the initiator may have
+//! agreed, and one of them may have learned of that.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -30,27 +30,27 @@ use crate::leadership::group::writes::Purpose;
 use crate::leadership::snapshot::Write;
 use crate::time::Duration;
 
-/// Interval at which a node outside the Raft group announces itself, and a founder retries its
+/// Interval at which a node outside the Raft group announces itself, and an initiator retries its
 /// promise requests.
-pub(super) const SEEK: Duration = Duration::from_millis(500);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// This node's progress in bootstrapping or joining a Raft group.
 #[derive(Debug)]
 pub(super) enum Stage {
     /// No Raft group is known.
-    Seeking,
+    Searching,
     /// This node promised not to take part in any other bootstrap.
     Promised {
-        founding: Founding,
+        record: Founding,
         /// Whether the promise is persisted.
         saved: bool,
-        /// Members that have promised. Only the founder counts them.
+        /// Members that have promised. Only the initiator counts them.
         promises: BTreeSet<MemberId>,
     },
     /// The Raft group exists, and this node is persisting that fact.
     Agreed(Founding),
     /// The Raft engine is running.
-    Founded(Founding),
+    Running(Founding),
 }
 
 impl Stage {
@@ -60,9 +60,9 @@ impl Stage {
     }
 }
 
-/// Returns the bootstrap coordinator: the voter with the lowest node name.
-fn founder(founding: &Founding) -> Option<(MemberId, &NodeName)> {
-    let configuration = &founding.configuration;
+/// Returns the voter with the lowest node name.
+fn initiator(record: &Founding) -> Option<(MemberId, &NodeName)> {
+    let configuration = &record.configuration;
     let members = configuration
         .voters()
         .filter_map(|member| Some((member, configuration.node(member)?)));
@@ -71,41 +71,45 @@ fn founder(founding: &Founding) -> Option<(MemberId, &NodeName)> {
 
 impl Bootstrap {
     /// The bootstrap record that this node may announce.
-    pub(super) fn founding(&self) -> Option<&Founding> {
+    pub(super) fn record(&self) -> Option<&Founding> {
         match &self.stage {
-            Stage::Seeking => None,
+            Stage::Searching => None,
             // Never announce a record before it is persisted.
             Stage::Promised { saved: false, .. } | Stage::Agreed(_) => None,
-            Stage::Promised { founding, .. } | Stage::Founded(founding) => Some(founding),
+            Stage::Promised { record, .. } | Stage::Running(record) => Some(record),
         }
     }
 
     /// Returns the nodes still needed for bootstrap, in this node's view. `None` if there are none,
     /// or if the Raft group exists or is being persisted.
     pub(crate) fn missing(&self, cx: &Context) -> Option<Missing> {
-        if !matches!(self.stage, Stage::Seeking | Stage::Promised { .. }) {
+        if !matches!(self.stage, Stage::Searching | Stage::Promised { .. }) {
             return None;
         }
         match &cx.voters {
             Voters::Named(names) => {
-                let here = |name: &&NodeName| {
+                let is_present = |name: &&NodeName| {
                     let peer = cx.peers.get(name).filter(|peer| peer.up);
                     **name == cx.node
-                        || peer.is_some_and(|peer| peer.said.is_some()) && !self.is_silent(cx, name)
+                        || peer.is_some_and(|peer| peer.announcement.is_some())
+                            && !self.is_silent(cx, name)
                 };
-                let missing: Vec<NodeName> =
-                    names.iter().filter(|name| !here(name)).cloned().collect();
+                let missing: Vec<NodeName> = names
+                    .iter()
+                    .filter(|name| !is_present(name))
+                    .cloned()
+                    .collect();
                 (!missing.is_empty()).then_some(Missing::Voters(missing))
             }
             Voters::Expect(count) => {
-                let founders = self.awaited_founders(cx);
-                if !founders.is_empty() {
-                    return Some(Missing::Voters(founders));
+                let initiators = self.awaited_initiators(cx);
+                if !initiators.is_empty() {
+                    return Some(Missing::Voters(initiators));
                 }
                 let waiting = cx.peers.present().filter(|(_, peer)| {
-                    peer.said
+                    peer.announcement
                         .as_ref()
-                        .is_some_and(|said| usize::from(said.expects) == *count)
+                        .is_some_and(|announcement| usize::from(announcement.expects) == *count)
                 });
                 let missing = count.saturating_sub(waiting.count() + 1);
                 (missing > 0).then_some(Missing::Count(missing))
@@ -116,69 +120,74 @@ impl Bootstrap {
     /// Whether this node's promise request to `node` is still unanswered.
     fn is_silent(&self, cx: &Context, node: &NodeName) -> bool {
         let Stage::Promised {
-            founding,
+            record,
             saved: true,
             promises,
         } = &self.stage
         else {
             return false;
         };
-        let member = founding.configuration.member_on(node);
-        is_mine(cx, founding) && member.is_some_and(|member| !promises.contains(&member))
+        let member = record.configuration.member_on(node);
+        is_initiator(cx, record) && member.is_some_and(|member| !promises.contains(&member))
     }
 
     /// Handles an announcement from a node that is already in a Raft group.
-    pub(super) fn on_founded(&mut self, cx: &mut Context, from: &NodeName, founding: Founding) {
+    pub(super) fn on_existing_group(
+        &mut self,
+        cx: &mut Context,
+        from: &NodeName,
+        record: Founding,
+    ) {
         match &self.stage {
-            Stage::Founded(own) | Stage::Agreed(own) if own.group == founding.group => {
+            Stage::Running(own) | Stage::Agreed(own) if own.group == record.group => {
                 cx.peers.accepts(from);
             }
-            Stage::Founded(_) => {
-                if !self.follow_successor(cx, &founding) && cx.peers.refuses(from) {
+            Stage::Running(_) => {
+                if !self.follow_successor(cx, &record) && cx.peers.refuses(from) {
                     cx.ready
                         .reports
                         .push(Report::Foreign { node: from.clone() });
                 }
             }
             Stage::Agreed(_) => {}
-            Stage::Promised { founding: own, .. }
-                if own.group != founding.group
-                    && !is_void(cx, own)
-                    && !is_mine(cx, own)
-                    && !self.is_given_up(cx, own) => {}
-            Stage::Seeking | Stage::Promised { .. } => {
+            Stage::Promised { record: own, .. }
+                if own.group != record.group
+                    && !is_obsolete(cx, own)
+                    && !is_initiator(cx, own)
+                    && !self.is_abandoned(cx, own) => {}
+            Stage::Searching | Stage::Promised { .. } => {
                 self.withdraw(cx);
-                self.agree(cx, founding);
+                self.agree(cx, record);
             }
         }
     }
 
-    /// Handles an announcement from a node that has given a promise, which may be void.
+    /// Handles an announcement from a node that has given a promise, which may be obsolete.
     pub(super) fn on_promised_elsewhere(
         &mut self,
         cx: &mut Context,
         from: &NodeName,
         member: MemberId,
-        founding: &Founding,
+        record: &Founding,
     ) {
-        if founder(founding).is_some_and(|(founder, _)| founder == cx.member) {
-            let pursued = match &self.stage {
-                Stage::Promised { founding: own, .. }
-                | Stage::Agreed(own)
-                | Stage::Founded(own) => own.group == founding.group,
-                Stage::Seeking => false,
+        if initiator(record).is_some_and(|(initiator, _)| initiator == cx.member) {
+            let is_active = match &self.stage {
+                Stage::Promised { record: own, .. } | Stage::Agreed(own) | Stage::Running(own) => {
+                    own.group == record.group
+                }
+                Stage::Searching => false,
             };
-            if !pursued {
-                let group = founding.group;
+            if !is_active {
+                let group = record.group;
                 cx.send(from, Message::Withdraw { group });
             }
             return;
         }
-        // If two founders need the same member, the one with the lower node name wins.
-        if let Stage::Promised { founding: own, .. } = &self.stage
-            && is_mine(cx, own)
+        // If two initiators need the same member, the one with the lower node name wins.
+        if let Stage::Promised { record: own, .. } = &self.stage
+            && is_initiator(cx, own)
             && own.configuration.contains(member)
-            && founder(founding).is_some_and(|(_, node)| *node < cx.node)
+            && initiator(record).is_some_and(|(_, node)| *node < cx.node)
         {
             self.withdraw(cx);
         }
@@ -186,43 +195,43 @@ impl Bootstrap {
 
     /// Whether other nodes are about to bootstrap this group, so that this node should join it
     /// afterwards.
-    pub(super) fn is_under_way_elsewhere(&self, cx: &Context, founding: &Founding) -> bool {
-        matches!(self.stage, Stage::Seeking)
-            && !founding.configuration.contains(cx.member)
-            && !is_void(cx, founding)
+    pub(super) fn is_in_progress_elsewhere(&self, cx: &Context, record: &Founding) -> bool {
+        matches!(self.stage, Stage::Searching)
+            && !record.configuration.contains(cx.member)
+            && !is_obsolete(cx, record)
     }
 
-    /// Whether the founder has been down for so long that it is not expected to return.
-    fn is_given_up(&self, cx: &Context, founding: &Founding) -> bool {
-        let Some((_, node)) = founder(founding) else {
+    /// Whether the initiator has been down for so long that it is not expected to return.
+    fn is_abandoned(&self, cx: &Context, record: &Founding) -> bool {
+        let Some((_, node)) = initiator(record) else {
             return true;
         };
-        let gone = cx.gone_for(node).min(cx.now.since(self.waits));
-        gone >= cx.upkeep.replace_after
+        let downtime = cx.downtime(node).min(cx.now.since(self.waiting_since));
+        downtime >= cx.maintenance.replace_after
     }
 
-    /// Returns the unreachable founders that this node or a peer is waiting for.
-    fn awaited_founders(&self, cx: &Context) -> Vec<NodeName> {
-        let others = cx.peers.present().filter_map(|(_, peer)| peer.founding());
-        let promised = self.founding().into_iter().chain(others);
-        let founders: BTreeSet<&NodeName> = promised
-            .filter(|founding| !founding.agreed && !is_void(cx, founding))
-            .filter_map(|founding| Some(founder(founding)?.1))
+    /// Returns the unreachable initiators that this node or a peer is waiting for.
+    fn awaited_initiators(&self, cx: &Context) -> Vec<NodeName> {
+        let others = cx.peers.present().filter_map(|(_, peer)| peer.record());
+        let promised = self.record().into_iter().chain(others);
+        let initiators: BTreeSet<&NodeName> = promised
+            .filter(|record| !record.agreed && !is_obsolete(cx, record))
+            .filter_map(|record| Some(initiator(record)?.1))
             .filter(|node| **node != cx.node && !cx.peers.is_up(node))
             .collect();
-        founders.into_iter().cloned().collect()
+        initiators.into_iter().cloned().collect()
     }
 
     /// Withdraws this node's own bootstrap proposal, unless it is already agreed.
     fn withdraw(&mut self, cx: &mut Context) {
-        let Stage::Promised { founding, .. } = &self.stage else {
+        let Stage::Promised { record, .. } = &self.stage else {
             return;
         };
-        if !is_mine(cx, founding) {
+        if !is_initiator(cx, record) {
             return;
         }
-        let (group, configuration) = (founding.group, founding.configuration.clone());
-        self.stage = Stage::Seeking;
+        let (group, configuration) = (record.group, record.configuration.clone());
+        self.stage = Stage::Searching;
         for member in configuration.voters() {
             if let Some(node) = configuration.node(member).cloned()
                 && member != cx.member
@@ -233,33 +242,31 @@ impl Bootstrap {
     }
 
     /// Advances the bootstrap by one step.
-    pub(crate) fn seek(&mut self, cx: &mut Context) {
+    pub(crate) fn advance(&mut self, cx: &mut Context) {
         if cx.engine.is_some() || cx.stopped.is_some() || self.hold(cx) != Hold::None {
             return;
         }
         match &self.stage {
-            Stage::Seeking => {
+            Stage::Searching => {
                 if let Some(configuration) = candidates(cx) {
-                    let founding = Founding {
+                    let record = Founding {
                         group: cx.random.bits(),
                         configuration,
                         agreed: false,
                     };
-                    self.promise(cx, founding);
+                    self.promise(cx, record);
                 }
             }
             Stage::Promised {
-                founding,
+                record,
                 saved,
                 promises,
-            } if is_mine(cx, founding) => {
-                let others: Vec<(MemberId, NodeName)> = founding
+            } if is_initiator(cx, record) => {
+                let others: Vec<(MemberId, NodeName)> = record
                     .configuration
                     .voters()
                     .filter(|member| *member != cx.member)
-                    .filter_map(|member| {
-                        Some((member, founding.configuration.node(member)?.clone()))
-                    })
+                    .filter_map(|member| Some((member, record.configuration.node(member)?.clone())))
                     .collect();
                 let lost = others.iter().any(|(member, node)| {
                     !cx.peers.is_up(node)
@@ -271,44 +278,44 @@ impl Bootstrap {
                 // The promises must not bind the others: the next attempt may be another node's.
                 if lost {
                     self.withdraw(cx);
-                    self.seek(cx);
+                    self.advance(cx);
                 } else if *saved && others.iter().all(|(member, _)| promises.contains(member)) {
-                    let founding = founding.clone();
-                    self.agree(cx, founding);
+                    let record = record.clone();
+                    self.agree(cx, record);
                 } else if *saved {
                     let missing: Vec<NodeName> = others
                         .into_iter()
                         .filter(|(member, _)| !promises.contains(member))
                         .map(|(_, node)| node)
                         .collect();
-                    let founding = founding.clone();
+                    let record = record.clone();
                     for node in missing {
-                        cx.send(&node, Message::Ask(founding.clone()));
+                        cx.send(&node, Message::Prepare(record.clone()));
                     }
                 }
             }
-            Stage::Promised { founding, .. } => {
-                if is_void(cx, founding) {
-                    self.stage = Stage::Seeking;
-                    self.seek(cx);
+            Stage::Promised { record, .. } => {
+                if is_obsolete(cx, record) {
+                    self.stage = Stage::Searching;
+                    self.advance(cx);
                 }
             }
-            Stage::Agreed(_) | Stage::Founded(_) => {}
+            Stage::Agreed(_) | Stage::Running(_) => {}
         }
     }
 
-    pub(crate) fn on_ask(&mut self, cx: &mut Context, from: &NodeName, founding: Founding) {
-        let by_founder = founder(&founding).is_some_and(|(_, node)| node == from);
-        let with_me = founding.configuration.node(cx.member) == Some(&cx.node);
-        if !by_founder || !with_me || founding.agreed {
+    pub(crate) fn on_prepare(&mut self, cx: &mut Context, from: &NodeName, record: Founding) {
+        let from_initiator = initiator(&record).is_some_and(|(_, node)| node == from);
+        let includes_self = record.configuration.node(cx.member) == Some(&cx.node);
+        if !from_initiator || !includes_self || record.agreed {
             cx.ignore(from, "invalid bootstrap request".into());
             return;
         }
         let nodes = || {
-            founding
+            record
                 .configuration
                 .voters()
-                .filter_map(|member| founding.configuration.node(member))
+                .filter_map(|member| record.configuration.node(member))
         };
         let as_configured = match &cx.voters {
             Voters::Named(names) => {
@@ -321,46 +328,48 @@ impl Bootstrap {
                 Voters::Named(names) => list(names),
                 Voters::Expect(count) => format!("any {count} nodes"),
             };
-            let why = format!(
+            let reason = format!(
                 "voter mismatch: the peer bootstraps with {}, but this node expects {voters}; \
                  start all nodes with the same voters",
                 list(nodes().collect::<BTreeSet<_>>())
             );
-            return cx.ignore(from, why);
+            return cx.ignore(from, reason);
         }
         if self.hold(cx) != Hold::None {
             return;
         }
         let free = match &self.stage {
-            Stage::Seeking => true,
-            Stage::Promised { founding: own, .. } if own.group == founding.group => {
-                self.say_promise(cx);
+            Stage::Searching => true,
+            Stage::Promised { record: own, .. } if own.group == record.group => {
+                self.send_promise(cx);
                 return;
             }
-            Stage::Promised { founding: own, .. } => {
-                let before = founder(own).map(|(_, node)| node);
-                before == Some(from) || is_void(cx, own) || is_mine(cx, own) && *from < cx.node
+            Stage::Promised { record: own, .. } => {
+                let before = initiator(own).map(|(_, node)| node);
+                before == Some(from)
+                    || is_obsolete(cx, own)
+                    || is_initiator(cx, own) && *from < cx.node
             }
-            Stage::Agreed(_) | Stage::Founded(_) => false,
+            Stage::Agreed(_) | Stage::Running(_) => false,
         };
         if free {
             self.withdraw(cx);
-            self.promise(cx, founding);
+            self.promise(cx, record);
         } else {
             self.announce(cx, from);
         }
     }
 
-    /// Sends the promise to the founder, once it is persisted.
-    fn say_promise(&mut self, cx: &mut Context) {
+    /// Sends the promise to the initiator, once it is persisted.
+    fn send_promise(&mut self, cx: &mut Context) {
         if let Stage::Promised {
-            founding,
+            record,
             saved: true,
             ..
         } = &self.stage
-            && let Some((_, node)) = founder(founding)
+            && let Some((_, node)) = initiator(record)
         {
-            let (group, node) = (founding.group, node.clone());
+            let (group, node) = (record.group, node.clone());
             if node != cx.node {
                 cx.send(&node, Message::Promise { group });
             }
@@ -369,43 +378,43 @@ impl Bootstrap {
 
     pub(crate) fn on_promise(&mut self, cx: &mut Context, from: &NodeName, group: u64) {
         if let Stage::Promised {
-            founding, promises, ..
+            record, promises, ..
         } = &mut self.stage
-            && founding.group == group
-            && let Some(member) = founding.configuration.member_on(from)
+            && record.group == group
+            && let Some(member) = record.configuration.member_on(from)
         {
             promises.insert(member);
-            self.seek(cx);
+            self.advance(cx);
         }
     }
 
     pub(crate) fn on_withdraw(&mut self, cx: &mut Context, from: &NodeName, group: u64) {
-        if let Stage::Promised { founding, .. } = &self.stage
-            && founding.group == group
-            && founder(founding).is_some_and(|(_, node)| node == from)
+        if let Stage::Promised { record, .. } = &self.stage
+            && record.group == group
+            && initiator(record).is_some_and(|(_, node)| node == from)
         {
-            self.stage = Stage::Seeking;
+            self.stage = Stage::Searching;
             self.announce_to_all(cx);
-            self.seek(cx);
+            self.advance(cx);
         }
     }
 
-    fn promise(&mut self, cx: &mut Context, founding: Founding) {
+    fn promise(&mut self, cx: &mut Context, record: Founding) {
         self.stage = Stage::Promised {
-            founding: founding.clone(),
+            record: record.clone(),
             saved: false,
             promises: BTreeSet::new(),
         };
-        save_founding(cx, founding);
+        save_record(cx, record);
     }
 
-    pub(super) fn agree(&mut self, cx: &mut Context, founding: Founding) {
-        let founding = Founding {
+    pub(super) fn agree(&mut self, cx: &mut Context, record: Founding) {
+        let record = Founding {
             agreed: true,
-            ..founding
+            ..record
         };
-        self.stage = Stage::Agreed(founding.clone());
-        save_founding(cx, founding);
+        self.stage = Stage::Agreed(record.clone());
+        save_record(cx, record);
     }
 
     /// Resumes the bootstrap after its record was persisted. Returns the Raft group once it exists.
@@ -416,20 +425,18 @@ impl Bootstrap {
         agreed: bool,
     ) -> Option<Bootstrapped> {
         match &mut self.stage {
-            Stage::Promised {
-                founding, saved, ..
-            } if founding.group == group && !agreed => {
+            Stage::Promised { record, saved, .. } if record.group == group && !agreed => {
                 *saved = true;
-                self.say_promise(cx);
-                self.seek(cx);
+                self.send_promise(cx);
+                self.advance(cx);
                 self.announce_to_all(cx);
             }
-            Stage::Agreed(founding) if founding.group == group && agreed => {
-                let founding = founding.clone();
+            Stage::Agreed(record) if record.group == group && agreed => {
+                let record = record.clone();
                 let (call, restored) = self.forced.take().unzip();
                 cx.peers.accept_all();
                 return Some(Bootstrapped {
-                    founding,
+                    record,
                     restored: restored.unwrap_or_default(),
                     call,
                 });
@@ -440,14 +447,13 @@ impl Bootstrap {
     }
 }
 
-/// Whether this node is the founder.
-fn is_mine(cx: &Context, founding: &Founding) -> bool {
-    founder(founding).is_some_and(|(member, _)| member == cx.member)
+fn is_initiator(cx: &Context, record: &Founding) -> bool {
+    initiator(record).is_some_and(|(member, _)| member == cx.member)
 }
 
-/// Whether the founder has returned with a different member ID.
-fn is_void(cx: &Context, founding: &Founding) -> bool {
-    let Some((member, node)) = founder(founding) else {
+/// Whether the initiator has returned with a different member ID.
+fn is_obsolete(cx: &Context, record: &Founding) -> bool {
+    let Some((member, node)) = initiator(record) else {
         return true;
     };
     member != cx.member
@@ -457,20 +463,20 @@ fn is_void(cx: &Context, founding: &Founding) -> bool {
             .is_some_and(|present| present != member)
 }
 
-/// Returns the initial configuration to propose, if this node is the founder and all voters are
+/// Returns the initial configuration to propose, if this node is the initiator and all voters are
 /// available.
 fn candidates(cx: &Context) -> Option<Configuration> {
     let free = |node: &NodeName| {
         let peer = cx.peers.get(node).filter(|peer| peer.up)?;
-        let member = peer.said.as_ref()?.member;
-        // A node that has promised is still a candidate if its founder is this node or was
-        // replaced. That node decides for itself whether its promise is void.
-        let taken = peer.founding().is_some_and(|founding| {
-            founding.agreed
-                || founder(founding).is_none_or(|(_, node)| *node != cx.node)
-                    && !is_void(cx, founding)
+        let member = peer.announcement.as_ref()?.member;
+        // A node that has promised is still a candidate if its initiator is this node or was
+        // replaced. That node decides for itself whether its promise is obsolete.
+        let is_promised = peer.record().is_some_and(|record| {
+            record.agreed
+                || initiator(record).is_none_or(|(_, node)| *node != cx.node)
+                    && !is_obsolete(cx, record)
         });
-        (!taken).then(|| (member, node.clone()))
+        (!is_promised).then(|| (member, node.clone()))
     };
     let own = (cx.member, cx.node.clone());
     let members: Vec<(MemberId, NodeName)> = match &cx.voters {
@@ -484,9 +490,9 @@ fn candidates(cx: &Context) -> Option<Configuration> {
         }
         Voters::Expect(count) => {
             let waiting = cx.peers.present().filter(|(_, peer)| {
-                peer.said
+                peer.announcement
                     .as_ref()
-                    .is_some_and(|said| usize::from(said.expects) == *count)
+                    .is_some_and(|announcement| usize::from(announcement.expects) == *count)
             });
             let mut members: Vec<_> = waiting.filter_map(|(node, _)| free(node)).collect();
             if members.iter().any(|(_, node)| *node < cx.node) || members.len() + 1 < *count {
@@ -503,11 +509,11 @@ fn candidates(cx: &Context) -> Option<Configuration> {
 
 /// Persists a bootstrap record. The same write clears the data of any earlier bootstrap,
 /// because this node was never part of the new Raft group.
-fn save_founding(cx: &mut Context, founding: Founding) {
+fn save_record(cx: &mut Context, record: Founding) {
     cx.persist(
-        Purpose::Founding(founding.group, founding.agreed),
+        Purpose::Bootstrap(record.group, record.agreed),
         Disk {
-            founding: Some(founding),
+            founding: Some(record),
             clear: true,
             write: Write {
                 token: PersistToken(0),

@@ -4,7 +4,7 @@ use super::Bootstrap;
 use super::founding::Stage;
 use crate::identity::NodeName;
 use crate::leadership::group::Context;
-use crate::leadership::group::message::WAITS;
+use crate::leadership::group::message::WAITING;
 
 /// Which nodes must not bootstrap a Raft group yet. Joining an existing one is always allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,17 +30,17 @@ impl Bootstrap {
     pub(crate) fn may_bootstrap(&self, cx: &Context) -> bool {
         let stored = self.stored.founding.as_ref();
         cx.stopped.is_none()
-            && stored.is_none_or(|founding| !founding.agreed)
-            && matches!(self.stage, Stage::Seeking | Stage::Promised { .. })
+            && stored.is_none_or(|record| !record.agreed)
+            && matches!(self.stage, Stage::Searching | Stage::Promised { .. })
     }
 
     pub(crate) fn announced(&self, cx: &Context, node: &NodeName) -> Announced {
-        let peer = cx.peers.get(node).filter(|peer| peer.heard);
-        match peer.and_then(|peer| peer.said.as_ref()) {
+        let peer = cx.peers.get(node).filter(|peer| peer.has_announced);
+        match peer.and_then(|peer| peer.announcement.as_ref()) {
             None => Announced::No,
-            Some(said) if said.expects == WAITS => Announced::Waiting,
-            Some(said) => match &said.founding {
-                Some(founding) if self.is_under_way_elsewhere(cx, founding) => Announced::Waiting,
+            Some(announcement) if announcement.expects == WAITING => Announced::Waiting,
+            Some(announcement) => match &announcement.record {
+                Some(record) if self.is_in_progress_elsewhere(cx, record) => Announced::Waiting,
                 _ => Announced::Yes,
             },
         }

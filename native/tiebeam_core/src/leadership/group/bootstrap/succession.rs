@@ -14,28 +14,26 @@ use crate::leadership::group::config::Founding;
 use crate::leadership::mutation::Mutation;
 
 /// Mask of the random bits in a group ID, so that repeated forced bootstraps get different IDs.
-const CHANCE: u64 = 0xffff;
+const RANDOM_MASK: u64 = 0xffff;
 
 /// Derives the ID of a successor of `group`.
 pub(super) fn successor(group: u64, chance: u64) -> u64 {
-    let chance = chance & CHANCE;
+    let chance = chance & RANDOM_MASK;
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&group.to_be_bytes());
     bytes[8..].copy_from_slice(&chance.to_be_bytes());
-    siphash(&bytes) & !CHANCE | chance
+    siphash(&bytes) & !RANDOM_MASK | chance
 }
 
-/// Whether `later` was forcibly bootstrapped from `earlier`. The false positive rate is 1 in 2^48.
-fn succeeds(later: u64, earlier: u64) -> bool {
-    successor(earlier, later) == later
+/// Whether `newer` was forcibly bootstrapped from `older`. The false positive rate is 1 in 2^48.
+fn succeeds(newer: u64, older: u64) -> bool {
+    successor(older, newer) == newer
 }
 
 impl Bootstrap {
     /// Switches from a Raft group that lost its quorum to its successor. Returns whether it did.
-    pub(super) fn follow_successor(&mut self, cx: &mut Context, founding: &Founding) -> bool {
-        let lost = cx
-            .group
-            .is_some_and(|group| succeeds(founding.group, group))
+    pub(super) fn follow_successor(&mut self, cx: &mut Context, record: &Founding) -> bool {
+        let lost = cx.group.is_some_and(|group| succeeds(record.group, group))
             && self.forced.is_none()
             && !sees_majority(cx)
             && !may_have_more(cx);
@@ -43,7 +41,7 @@ impl Bootstrap {
             // Pending requests are retried in the new Raft group, as after a leader change.
             (cx.engine, cx.group) = (None, None);
             cx.last_reported.enters_group();
-            self.agree(cx, founding.clone());
+            self.agree(cx, record.clone());
         }
         lost
     }
@@ -55,19 +53,19 @@ fn sees_majority(cx: &Context) -> bool {
         return false;
     };
     let group = cx.group;
-    let here = |member: MemberId| {
+    let is_present = |member: MemberId| {
         member == cx.member
             || cx.peers.node_of(member).is_some_and(|node| {
                 let peer = cx.peers.get(node);
-                let founding = peer.filter(|peer| peer.up).and_then(|peer| peer.founding());
-                founding.is_some_and(|founding| Some(founding.group) == group)
+                let record = peer.filter(|peer| peer.up).and_then(|peer| peer.record());
+                record.is_some_and(|record| Some(record.group) == group)
             })
     };
     let voters = engine.configuration().voters();
     let (count, seen) = voters.fold((0, 0), |(count, seen), voter| {
-        (count + 1, seen + usize::from(here(voter)))
+        (count + 1, seen + usize::from(is_present(voter)))
     });
-    2 * seen > count && !cx.switched.off(Mutation::SuccessorBesideMajority)
+    2 * seen > count && !cx.mutations.contains(Mutation::SuccessorBesideMajority)
 }
 
 /// Whether this node is a voter that restarted with its disk and has seen no leader since. It
@@ -77,7 +75,7 @@ fn may_have_more(cx: &Context) -> bool {
         .engine
         .as_ref()
         .is_some_and(|engine| engine.configuration().votes(cx.member));
-    votes && !cx.last_reported.was_led()
+    votes && !cx.last_reported.had_leader()
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::Client;
-use super::jobs::{Job, JobId, Place};
-use super::session::certain;
+use super::jobs::{Job, JobId, JobState};
+use super::session::minus_drift;
 use crate::leadership::entry::Index;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::report::{Lost, Report};
@@ -28,7 +28,7 @@ pub(super) struct ClaimKey {
 
 impl ClaimKey {
     /// The claim that an operation acquires, renews, updates or releases.
-    pub(super) fn of(operation: &Operation) -> Option<Self> {
+    pub(super) fn from_operation(operation: &Operation) -> Option<Self> {
         match operation {
             Operation::Acquire { kind, name, .. }
             | Operation::Renew { kind, name, .. }
@@ -78,7 +78,7 @@ pub(super) enum State {
 
 impl Held {
     /// Deadline of the current state, given a session that expires at `session`.
-    fn end(&self, session: Instant) -> Option<Instant> {
+    fn deadline(&self, session: Instant) -> Option<Instant> {
         match self.state {
             State::Lapsed(until) => Some(until),
             State::Valid | State::Releasing => Some(self.until.unwrap_or(session).min(session)),
@@ -109,11 +109,11 @@ impl Held {
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     pub(super) held: BTreeMap<ClaimKey, Held>,
-    of: BTreeSet<(Arc<[u8]>, ClaimKey)>,
+    by_pid: BTreeSet<(Arc<[u8]>, ClaimKey)>,
     /// Pending jobs, by requesting process.
-    asking: BTreeSet<(Arc<[u8]>, JobId)>,
+    pending: BTreeSet<(Arc<[u8]>, JobId)>,
     /// FIFO queue of waiting jobs per claim. Only the head is submitted to the Raft group.
-    lines: BTreeMap<ClaimKey, VecDeque<JobId>>,
+    queues: BTreeMap<ClaimKey, VecDeque<JobId>>,
 }
 
 impl Claims {
@@ -132,33 +132,33 @@ impl Claims {
         let (Operation::Renew { token, .. } | Operation::Update { token, .. }) = operation else {
             return false;
         };
-        let held = ClaimKey::of(operation).and_then(|key| self.held.get(&key));
+        let held = ClaimKey::from_operation(operation).and_then(|key| self.held.get(&key));
         held.is_some_and(|held| held.token == *token && matches!(held.state, State::Lapsed(_)))
     }
 
-    pub(super) fn asks(&mut self, pid: Arc<[u8]>, job: JobId) {
-        self.asking.insert((pid, job));
+    pub(super) fn add_pending(&mut self, pid: Arc<[u8]>, job: JobId) {
+        self.pending.insert((pid, job));
     }
 
-    pub(super) fn asks_no_more(&mut self, pid: &Arc<[u8]>, job: JobId) {
-        self.asking.remove(&(pid.clone(), job));
+    pub(super) fn remove_pending(&mut self, pid: &Arc<[u8]>, job: JobId) {
+        self.pending.remove(&(pid.clone(), job));
     }
 
     /// Enqueues a job for a claim. Returns whether another job is ahead of it.
-    pub(super) fn stand_in_line(&mut self, key: ClaimKey, job: JobId) -> bool {
-        let line = self.lines.entry(key).or_default();
-        line.push_back(job);
-        line.len() > 1
+    pub(super) fn enqueue_waiter(&mut self, key: ClaimKey, job: JobId) -> bool {
+        let queue = self.queues.entry(key).or_default();
+        queue.push_back(job);
+        queue.len() > 1
     }
 
-    pub(super) fn nobody_waits(&mut self) {
-        self.lines.clear();
-        self.asking.clear();
+    pub(super) fn clear_waiters(&mut self) {
+        self.queues.clear();
+        self.pending.clear();
     }
 
     fn remove(&mut self, key: &ClaimKey) -> Option<Held> {
         let held = self.held.remove(key)?;
-        self.of.remove(&(held.pid.clone(), key.clone()));
+        self.by_pid.remove(&(held.pid.clone(), key.clone()));
         Some(held)
     }
 }
@@ -176,19 +176,19 @@ impl Client {
         let Some(job) = self.jobs.get(id) else {
             return false;
         };
-        let since = if cx.switched.off(Mutation::ClaimFromArrival) {
+        let since = if cx.mutations.contains(Mutation::ClaimFromArrival) {
             cx.now
         } else {
             job.first
         };
-        let lasts = |ttl: Duration| since + certain(ttl.clamp(MIN_TTL, MAX_TTL));
+        let expiry_for = |ttl: Duration| since + minus_drift(ttl.clamp(MIN_TTL, MAX_TTL));
         match (&job.operation, &job.pid) {
             (Operation::Acquire { ttl, .. }, Some(pid)) => {
-                let until = ttl.map(lasts);
-                let over = until.map_or(self.session.until(), |until| {
+                let until = ttl.map(expiry_for);
+                let expires_at = until.map_or(self.session.until(), |until| {
                     until.min(self.session.until())
                 });
-                if over <= cx.now {
+                if expires_at <= cx.now {
                     return false;
                 }
                 let held = Held {
@@ -204,9 +204,9 @@ impl Client {
                 };
                 // The grant may be seen before the release of another local process's claim.
                 self.lose(cx, key);
-                self.claims.of.insert((held.pid.clone(), key.clone()));
+                self.claims.by_pid.insert((held.pid.clone(), key.clone()));
                 self.claims.held.insert(key.clone(), held);
-                cx.timers.hasten(Timer::Expiry, over);
+                cx.timers.set_if_earlier(Timer::Expiry, expires_at);
             }
             (Operation::Release { .. }, _) => {
                 if let Some(held) = self.claims.held.get_mut(key)
@@ -216,11 +216,11 @@ impl Client {
                 }
             }
             (Operation::Renew { ttl, .. }, _) => {
-                let longer = lasts(*ttl);
+                let extended = expiry_for(*ttl);
                 if let Some(held) = self.claims.held.get_mut(key)
                     && held.token == token
                 {
-                    held.until = held.until.map(|until| until.max(longer));
+                    held.until = held.until.map(|until| until.max(extended));
                 }
             }
             _ => {}
@@ -234,26 +234,26 @@ impl Client {
             Change::Put { .. } | Change::Deleted { .. } => {}
             Change::Claimed { kind, name, claim } => {
                 let key = ClaimKey { kind, name };
-                self.note_claimed(cx, &key, &claim);
+                self.record_claimed(cx, &key, &claim);
                 self.on_other_owner(cx, &key);
-                let mine = self.session.id() == Some(claim.owner);
+                let is_local = self.session.id() == Some(claim.owner);
                 let held = self.claims.held.get(&key);
                 // The requester is gone, or the grant arrived too late, so no local process would
                 // ever release the claim.
-                if mine && held.is_none_or(|held| held.token != claim.token) {
-                    self.give_back(cx, key, claim.token);
+                if is_local && held.is_none_or(|held| held.token != claim.token) {
+                    self.release_claim(cx, key, claim.token);
                 }
             }
             Change::Freed { kind, name, claim } => {
                 let key = ClaimKey { kind, name };
-                self.note_freed(cx, &key, &claim);
+                self.record_freed(cx, &key, &claim);
                 self.call_next(&key);
                 self.on_freed(cx, &key, claim);
             }
             Change::Ended { session } => {
                 if self.session.id() == Some(session) {
-                    self.lose_where(cx, |held| !held.is_reacquiring());
-                    self.session_ended(cx, true);
+                    self.revoke_matching(cx, |held| !held.is_reacquiring());
+                    self.on_session_closed(cx, true);
                 }
             }
         }
@@ -271,7 +271,7 @@ impl Client {
         if let Some(held) = self.claims.held.get_mut(key) {
             let until = cx.now + self.session.margin();
             held.state = State::Lapsed(until);
-            cx.timers.hasten(Timer::Expiry, until);
+            cx.timers.set_if_earlier(Timer::Expiry, until);
         }
     }
 
@@ -294,14 +294,14 @@ impl Client {
         self.cancel_fenced(cx, token);
     }
 
-    pub(super) fn lose_where(&mut self, cx: &mut Context, filter: impl Fn(&Held) -> bool) {
+    pub(super) fn revoke_matching(&mut self, cx: &mut Context, filter: impl Fn(&Held) -> bool) {
         for key in self.claims.select(filter) {
             self.lose(cx, &key);
         }
     }
 
     pub(crate) fn lose_all(&mut self, cx: &mut Context) {
-        self.lose_where(cx, |_| true);
+        self.revoke_matching(cx, |_| true);
     }
 
     /// Prepares a job, if it releases a local claim. A retained claim is given up immediately, so
@@ -342,7 +342,7 @@ impl Client {
 
     /// Releases a claim that no local process holds. The release precedes all queued requests,
     /// because one of them may be for the same claim.
-    fn give_back(&mut self, cx: &mut Context, key: ClaimKey, token: Index) {
+    fn release_claim(&mut self, cx: &mut Context, key: ClaimKey, token: Index) {
         let ClaimKey { kind, name } = key;
         let release = Operation::Release { kind, name, token };
         let job = Job::new(cx.now, None, release, None, false);
@@ -352,28 +352,28 @@ impl Client {
     }
 
     /// Releases all claims of a process that exited.
-    pub(crate) fn give_back_all(&mut self, cx: &mut Context, pid: &Arc<[u8]>) {
+    pub(crate) fn release_all(&mut self, cx: &mut Context, pid: &Arc<[u8]>) {
         let first = (pid.clone(), JobId(0));
-        let asking = self.claims.asking.range(first..);
-        let asking: Vec<JobId> = asking
-            .take_while(|(who, _)| who == pid)
+        let pending = self.claims.pending.range(first..);
+        let pending: Vec<JobId> = pending
+            .take_while(|(owner, _)| owner == pid)
             .map(|&(_, job)| job)
             .collect();
-        for job in asking {
+        for job in pending {
             self.forget_job(cx, job);
         }
         let first = ClaimKey {
             kind: Kind::Lock,
             name: Vec::new(),
         };
-        let held = self.claims.of.range((pid.clone(), first)..);
+        let held = self.claims.by_pid.range((pid.clone(), first)..);
         let held: Vec<ClaimKey> = held
-            .take_while(|(who, _)| who == pid)
+            .take_while(|(owner, _)| owner == pid)
             .map(|(_, key)| key.clone())
             .collect();
         for key in held {
             if let Some(token) = self.start_release(cx, &key) {
-                self.give_back(cx, key, token);
+                self.release_claim(cx, key, token);
             }
         }
     }
@@ -383,24 +383,24 @@ impl Client {
         if self.is_fenced_in_flight(id) {
             self.detach(cx, id, Answer::Unknown);
         } else if let Some(job) = self.drop_job(cx, id) {
-            if let Some(key) = ClaimKey::of(&job.operation) {
-                self.leave_line(&key, id, false);
+            if let Some(key) = ClaimKey::from_operation(&job.operation) {
+                self.remove_waiter(&key, id, false);
             }
             if let Some(call) = job.call {
-                cx.answer(call, Answer::Unknown);
+                cx.reply(call, Answer::Unknown);
             }
         }
     }
 
     /// Removes a job from a claim's queue, after it was granted or cancelled.
-    pub(super) fn leave_line(&mut self, key: &ClaimKey, id: JobId, granted: bool) {
-        let Some(line) = self.claims.lines.get_mut(key) else {
+    pub(super) fn remove_waiter(&mut self, key: &ClaimKey, id: JobId, granted: bool) {
+        let Some(queue) = self.claims.queues.get_mut(key) else {
             return;
         };
-        let first = line.front() == Some(&id);
-        line.retain(|waiting| *waiting != id);
-        if line.is_empty() {
-            self.claims.lines.remove(key);
+        let first = queue.front() == Some(&id);
+        queue.retain(|waiting| *waiting != id);
+        if queue.is_empty() {
+            self.claims.queues.remove(key);
         } else if first && !granted {
             self.call_next(key);
         }
@@ -408,11 +408,11 @@ impl Client {
 
     /// Submits the head of a claim's queue, unless it is already submitted.
     fn call_next(&mut self, key: &ClaimKey) {
-        let Some(&first) = self.claims.lines.get(key).and_then(VecDeque::front) else {
+        let Some(&first) = self.claims.queues.get(key).and_then(VecDeque::front) else {
             return;
         };
-        let in_line = |job: &Job| job.place == Place::Line;
-        if self.jobs.get(first).is_some_and(in_line) {
+        let is_waiting = |job: &Job| job.state == JobState::AwaitingClaim;
+        if self.jobs.get(first).is_some_and(is_waiting) {
             self.jobs.queue_first(first);
         }
     }
@@ -424,44 +424,44 @@ impl Client {
     /// the release is delayed until the session could have expired in the state machine, since a
     /// leader may become reachable much sooner.
     pub(crate) fn expire(&mut self, cx: &mut Context) {
-        if cx.switched.off(Mutation::ClaimUntilFreed) {
+        if cx.mutations.contains(Mutation::ClaimUntilFreed) {
             return;
         }
         let (now, session) = (cx.now, self.session.until());
         let mut lapsed = false;
         for key in self
             .claims
-            .select(|held| held.end(session).is_some_and(|end| end <= now))
+            .select(|held| held.deadline(session).is_some_and(|end| end <= now))
         {
             let Some(held) = self.claims.held.get_mut(&key) else {
                 continue;
             };
             let (state, token) = (held.state, held.token);
             if state == State::Valid && held.until.is_none_or(|until| until > now) {
-                if held.retention.is_some() && !cx.switched.off(Mutation::LapseDestroys) {
+                if held.retention.is_some() && !cx.mutations.contains(Mutation::LapseDestroys) {
                     self.suspend(cx, &key);
                 } else {
                     self.lapse(cx, &key);
-                    self.note_lease_expired(cx);
+                    self.record_lease_expired(cx);
                     lapsed = true;
                 }
                 continue;
             }
             self.lose(cx, &key);
             if state != State::Releasing {
-                self.give_back(cx, key, token);
+                self.release_claim(cx, key, token);
             }
         }
         if lapsed {
             self.refuse_lapsed(cx);
         }
         // Reschedule for the remaining claims, whose session may have been renewed meanwhile.
-        let ends = self
+        let deadlines = self
             .claims
             .held
             .values()
-            .filter_map(|held| held.end(session));
-        if let Some(first) = ends.min() {
+            .filter_map(|held| held.deadline(session));
+        if let Some(first) = deadlines.min() {
             cx.timers.set(Timer::Expiry, first);
         }
     }

@@ -37,11 +37,11 @@ pub(super) struct Expired {
 
 impl Client {
     /// Records the holder of a freed claim, if the end of its session freed it.
-    pub(super) fn note_freed(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) {
+    pub(super) fn record_freed(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) {
         if !cx.copy.machine.sessions().contains(claim.owner)
             && let Some((node, creation)) = holder_node(&claim.value)
             && let Some(peer) = cx.peers.get(&node)
-            && (peer.up || peer.gone.is_some())
+            && (peer.up || peer.disconnected_at.is_some())
             && self.expired.nodes.len() < MAX_NODES
         {
             self.expired.nodes.insert((node.clone(), creation));
@@ -59,12 +59,12 @@ impl Client {
     }
 
     /// Notifies the former holder of an expired claim that another node has acquired it.
-    pub(super) fn note_claimed(&mut self, cx: &mut Context, key: &ClaimKey, claim: &Claim) {
-        if let Some((former, notice)) = self.expired.claims.remove(key)
-            && cx.peers.is_up(&former)
-            && holder_node(&claim.value).is_some_and(|(node, _)| node != former)
+    pub(super) fn record_claimed(&mut self, cx: &mut Context, key: &ClaimKey, claim: &Claim) {
+        if let Some((previous, notice)) = self.expired.claims.remove(key)
+            && cx.peers.is_up(&previous)
+            && holder_node(&claim.value).is_some_and(|(node, _)| node != previous)
         {
-            cx.send(&former, notice);
+            cx.send(&previous, notice);
         }
     }
 

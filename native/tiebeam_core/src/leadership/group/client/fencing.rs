@@ -6,7 +6,7 @@
 
 use super::Client;
 use super::claims::{ClaimKey, State};
-use super::jobs::{JobId, Place};
+use super::jobs::{JobId, JobState};
 use crate::leadership::entry::Index;
 use crate::leadership::group::{Answer, Context, Fence};
 
@@ -39,19 +39,19 @@ impl Client {
     pub(super) fn is_fenced_in_flight(&self, id: JobId) -> bool {
         self.jobs
             .get(id)
-            .is_some_and(|job| job.fence.is_some() && matches!(job.place, Place::Sent(_)))
+            .is_some_and(|job| job.fence.is_some() && matches!(job.state, JobState::Sent(_)))
     }
 
     /// Replies to the caller of a job, which continues without it.
-    pub(super) fn detach(&mut self, cx: &mut Context, id: JobId, answer: Answer) {
+    pub(super) fn detach(&mut self, cx: &mut Context, id: JobId, reply: Answer) {
         let Some(job) = self.jobs.get_mut(id) else {
             return;
         };
         if let Some(pid) = job.pid.take() {
-            self.claims.asks_no_more(&pid, id);
+            self.claims.remove_pending(&pid, id);
         }
         if let Some(call) = job.call.take() {
-            cx.answer(call, answer);
+            cx.reply(call, reply);
         }
     }
 }

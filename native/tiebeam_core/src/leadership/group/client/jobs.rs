@@ -25,15 +25,14 @@ const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JobId(pub(crate) u64);
 
-/// The state of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum JobState {
     /// Queued, waiting for window space or a leader.
     Waiting,
     /// In flight with this sequence number.
     Sent(u64),
     /// Waiting for another process to release the claim.
-    Line,
+    AwaitingClaim,
     /// In the bulk queue.
     Bulk,
     /// A release that waits for the writes under the fence with this token.
@@ -55,7 +54,7 @@ pub(super) struct Job {
     /// Retention of the claim that the job acquires or releases.
     pub(super) retention: Option<Retention>,
     pub(super) bulk: bool,
-    pub(super) place: Place,
+    pub(super) state: JobState,
     /// When the job was first sent with its current sequence number.
     pub(super) first: Instant,
     /// When the job was last sent.
@@ -65,7 +64,7 @@ pub(super) struct Job {
     /// The term in which this node appended the command as leader, if any.
     appended: Option<RaftTerm>,
     /// Whether an earlier attempt may have taken effect.
-    doubt: bool,
+    maybe_applied: bool,
 }
 
 impl Job {
@@ -84,23 +83,23 @@ impl Job {
             fence: None,
             retention: None,
             bulk: false,
-            place: Place::Waiting,
+            state: JobState::Waiting,
             first: now,
             last: now,
             attempt: None,
             appended: None,
-            doubt: false,
+            maybe_applied: false,
         }
     }
 
     /// Whether the command may have been appended, although this node has not applied it.
     pub(super) fn may_have_had_effect(&self) -> bool {
-        self.doubt || self.attempt.is_some()
+        self.maybe_applied || self.attempt.is_some()
     }
 
     /// Moves the job to another state and forgets its earlier attempts, which had no effect.
-    fn begin_anew(&mut self, place: Place) {
-        (self.place, self.attempt, self.appended, self.doubt) = (place, None, None, false);
+    fn reset(&mut self, state: JobState) {
+        (self.state, self.attempt, self.appended, self.maybe_applied) = (state, None, None, false);
     }
 
     /// Whether the job releases a retained claim, which nothing else would free.
@@ -132,7 +131,7 @@ pub(super) struct Jobs {
     bytes: usize,
     next_attempt: u64,
     /// Whether to resend all jobs, because the leader may have changed.
-    pub(super) again: bool,
+    pub(super) needs_resend: bool,
 }
 
 impl Jobs {
@@ -156,7 +155,7 @@ impl Jobs {
             && let Some(id) = self.waiting.pop_front()
             && let Some(job) = self.all.get_mut(&id)
         {
-            job.place = Place::Blocked(token);
+            job.state = JobState::Blocked(token);
             self.blocked.insert((token, id));
             return true;
         }
@@ -182,19 +181,18 @@ impl Jobs {
         sent.map(|(&number, &id)| (number, id)).collect()
     }
 
-    /// Looks up a job by sequence number.
-    pub(super) fn of(&self, number: u64) -> Option<(JobId, &Job)> {
+    pub(super) fn get_by_number(&self, number: u64) -> Option<(JobId, &Job)> {
         let id = *self.sent.get(&number)?;
         Some((id, self.all.get(&id)?))
     }
 
-    fn of_mut(&mut self, number: u64) -> Option<&mut Job> {
+    fn get_by_number_mut(&mut self, number: u64) -> Option<&mut Job> {
         let id = self.sent.get(&number)?;
         self.all.get_mut(id)
     }
 
     /// Whether there is room for another call. Bulk writes leave half of it to the others.
-    pub(super) fn has_room_for(&self, job: &Job) -> bool {
+    pub(super) fn has_capacity_for(&self, job: &Job) -> bool {
         let share = if job.bulk { 2 } else { 1 };
         self.all.len() < MAX_WAITING / share + WINDOW as usize
             && self.bytes + weight(&job.operation) <= MAX_WAITING_BYTES / share
@@ -210,19 +208,19 @@ impl Jobs {
     pub(super) fn remove(&mut self, id: JobId) -> Option<Job> {
         let job = self.all.remove(&id)?;
         self.bytes -= weight(&job.operation);
-        match job.place {
-            Place::Sent(number) => {
+        match job.state {
+            JobState::Sent(number) => {
                 self.sent.remove(&number);
             }
             // When a session ends, thousands of releases are removed from the front.
-            Place::Waiting => {
+            JobState::Waiting => {
                 let at = self.waiting.iter().position(|waiting| *waiting == id);
                 at.and_then(|at| self.waiting.remove(at));
             }
-            Place::Blocked(token) => {
+            JobState::Blocked(token) => {
                 self.blocked.remove(&(token, id));
             }
-            Place::Line | Place::Bulk => {}
+            JobState::AwaitingClaim | JobState::Bulk => {}
         }
         if let Some(token) = job.fence {
             self.fenced.remove(&(token, id));
@@ -239,7 +237,7 @@ impl Jobs {
     /// Appends a new job to the send queue.
     pub(super) fn queue_last(&mut self, id: JobId) {
         if let Some(job) = self.all.get_mut(&id) {
-            job.place = Place::Waiting;
+            job.state = JobState::Waiting;
             self.waiting.push_back(id);
         }
     }
@@ -247,7 +245,7 @@ impl Jobs {
     /// Puts a job at the front of the send queue, and forgets its earlier attempts.
     pub(super) fn queue_first(&mut self, id: JobId) {
         if let Some(job) = self.all.get_mut(&id) {
-            job.begin_anew(Place::Waiting);
+            job.reset(JobState::Waiting);
             self.waiting.push_front(id);
         }
     }
@@ -255,13 +253,13 @@ impl Jobs {
     /// Parks a job until its claim is free. All attempts so far were rejected.
     pub(super) fn park(&mut self, id: JobId) {
         if let Some(job) = self.all.get_mut(&id) {
-            job.begin_anew(Place::Line);
+            job.reset(JobState::AwaitingClaim);
         }
     }
 
     /// Retires a job's sequence number.
     pub(super) fn free_number(&mut self, id: JobId) {
-        if let Some(Place::Sent(number)) = self.all.get(&id).map(|job| job.place) {
+        if let Some(JobState::Sent(number)) = self.all.get(&id).map(|job| job.state) {
             self.sent.remove(&number);
         }
     }
@@ -273,7 +271,7 @@ impl Jobs {
         let ids: Vec<JobId> = sent.into_values().rev().collect();
         for id in &ids {
             if let Some(job) = self.all.get_mut(id) {
-                job.place = Place::Waiting;
+                job.state = JobState::Waiting;
             }
         }
         ids
@@ -290,13 +288,13 @@ impl Jobs {
     }
 
     /// Dequeues the next job and assigns it a sequence number.
-    pub(super) fn number_front(&mut self, number: u64, now: Instant) {
+    pub(super) fn dequeue(&mut self, number: u64, now: Instant) {
         let Some(id) = self.waiting.pop_front() else {
             return;
         };
         self.sent.insert(number, id);
         if let Some(job) = self.all.get_mut(&id) {
-            (job.place, job.first) = (Place::Sent(number), now);
+            (job.state, job.first) = (JobState::Sent(number), now);
         }
     }
 
@@ -304,22 +302,22 @@ impl Jobs {
     pub(super) fn attempt(&mut self, number: u64, now: Instant) -> Option<(u64, Operation)> {
         self.next_attempt += 1;
         let attempt = self.next_attempt;
-        let job = self.of_mut(number)?;
-        job.doubt |= job.attempt.is_some();
+        let job = self.get_by_number_mut(number)?;
+        job.maybe_applied |= job.attempt.is_some();
         (job.last, job.attempt) = (now, Some(attempt));
         Some((attempt, job.operation.clone()))
     }
 
     /// Records that this node appended a command as the leader of `term`.
     pub(super) fn appended(&mut self, number: u64, term: RaftTerm) {
-        if let Some(job) = self.of_mut(number) {
+        if let Some(job) = self.get_by_number_mut(number) {
             job.appended = Some(term);
         }
     }
 
     /// Records that an attempt had no effect.
     pub(super) fn declined(&mut self, number: u64, attempt: u64) {
-        if let Some(job) = self.of_mut(number)
+        if let Some(job) = self.get_by_number_mut(number)
             && job.attempt == Some(attempt)
         {
             job.attempt = None;
@@ -332,11 +330,11 @@ impl Jobs {
         &self,
         now: Instant,
         since: Duration,
-        leads_in: Option<RaftTerm>,
+        leader_term: Option<RaftTerm>,
     ) -> Vec<u64> {
         let due = |id: &JobId| {
             self.all.get(id).is_some_and(|job| {
-                let appended = job.appended.is_some() && job.appended == leads_in;
+                let appended = job.appended.is_some() && job.appended == leader_term;
                 // Each duplicate of a bulk write would add to the load that delays it.
                 let backoff = if job.bulk && job.attempt.is_some() {
                     4

@@ -37,8 +37,8 @@ struct Pending {
 /// Origin of a read index request.
 #[derive(Debug)]
 enum ReadOrigin {
-    Here(u64),
-    There(NodeName, u64),
+    Local(u64),
+    Remote(NodeName, u64),
 }
 
 /// All pending reads.
@@ -50,12 +50,12 @@ pub(super) struct Reads {
     due: BTreeSet<(Index, u64)>,
     next: u64,
     /// Read index requests pending in the local engine.
-    asked: BTreeMap<RequestId, ReadOrigin>,
+    in_engine: BTreeMap<RequestId, ReadOrigin>,
     next_request: u64,
 }
 
 impl Client {
-    pub(crate) fn ask_read(
+    pub(crate) fn submit_read(
         &mut self,
         cx: &mut Context,
         call: CallId,
@@ -77,30 +77,30 @@ impl Client {
         };
         if bytes > MAX_KEY_BYTES {
             let limit = MAX_KEY_BYTES;
-            return cx.answer(call, Answer::TooLong { part, bytes, limit });
+            return cx.reply(call, Answer::TooLong { part, bytes, limit });
         }
         let index = match read {
             Read::Local => Some(0),
             Read::AtLeast(index) => Some(*index),
-            Read::Linear if cx.switched.off(Mutation::LeaderReadsLocally) => {
+            Read::Linear if cx.mutations.contains(Mutation::LeaderReadsLocally) => {
                 cx.is_leader().then_some(0)
             }
             Read::Linear => None,
         };
         if index.is_some_and(|index| index <= cx.copy.applied) {
-            let answer = cx.copy.look_up(&command);
-            return cx.answer(call, answer);
+            let reply = cx.copy.lookup(&command);
+            return cx.reply(call, reply);
         }
         if self.reads.pending.len() >= MAX_READS {
-            return cx.answer(call, Answer::Busy { limit: MAX_READS });
+            return cx.reply(call, Answer::Busy { limit: MAX_READS });
         }
         self.add_read(cx, Some(call), until, command, index);
     }
 
     /// Starts the readiness check, which completes once this node has applied everything
     /// acknowledged so far.
-    pub(crate) fn ask_check(&mut self, cx: &mut Context) {
-        let until = cx.now + cx.patience();
+    pub(crate) fn start_readiness_check(&mut self, cx: &mut Context) {
+        let until = cx.now + cx.retry_delay();
         let read = Read::Linear;
         let command = Command::Get {
             key: Vec::new(),
@@ -142,40 +142,43 @@ impl Client {
         }
         cx.timers.set(Timer::Read(id), until);
         if index.is_none() {
-            cx.timers.hasten(Timer::Repeat, cx.now + cx.patience());
-            self.ask_index(cx, id);
+            cx.timers
+                .set_if_earlier(Timer::Repeat, cx.now + cx.retry_delay());
+            self.request_index(cx, id);
         }
     }
 
     /// Requests a read index from the leader, or from the local engine if this node leads.
-    fn ask_index(&mut self, cx: &mut Context, id: u64) {
+    fn request_index(&mut self, cx: &mut Context, id: u64) {
         let Some(number) = self.reads.pending.get(&id).map(|pending| pending.number) else {
             return;
         };
         if cx.is_leader() {
-            self.ask_engine(cx, ReadOrigin::Here(id));
+            self.submit_to_engine(cx, ReadOrigin::Local(id));
         } else if let (Some(node), Some(group)) = (cx.reachable_leader(), cx.group) {
             cx.send(&node, Message::ReadIndex { group, id: number });
         }
     }
 
     /// Submits a read to the engine. Returns whether it was accepted.
-    fn ask_engine(&mut self, cx: &mut Context, asker: ReadOrigin) -> bool {
+    fn submit_to_engine(&mut self, cx: &mut Context, origin: ReadOrigin) -> bool {
         self.reads.next_request += 1;
         let request = RequestId(self.reads.next_request << 1 | 1);
         let now = cx.now;
-        let begun = cx
+        let accepted = cx
             .engine
             .as_mut()
             .is_some_and(|engine| engine.read(now, request).is_ok());
-        if begun {
-            self.reads.asked.insert(request, asker);
+        if accepted {
+            self.reads.in_engine.insert(request, origin);
         }
-        begun
+        accepted
     }
 
     pub(crate) fn on_read_index(&mut self, cx: &mut Context, from: &NodeName, group: u64, id: u64) {
-        if cx.group == Some(group) && !self.ask_engine(cx, ReadOrigin::There(from.clone(), id)) {
+        if cx.group == Some(group)
+            && !self.submit_to_engine(cx, ReadOrigin::Remote(from.clone(), id))
+        {
             cx.send(from, Message::ReadAt { id, index: None });
         }
     }
@@ -183,9 +186,9 @@ impl Client {
     /// Handles a confirmed read: the current applied index serves as its read index.
     pub(crate) fn on_read(&mut self, cx: &mut Context, request: RequestId) {
         let index = cx.copy.applied;
-        match self.reads.asked.remove(&request) {
-            Some(ReadOrigin::Here(id)) => self.know_index(id, index),
-            Some(ReadOrigin::There(node, id)) => {
+        match self.reads.in_engine.remove(&request) {
+            Some(ReadOrigin::Local(id)) => self.set_read_index(id, index),
+            Some(ReadOrigin::Remote(node, id)) => {
                 let index = Some(index);
                 cx.send(&node, Message::ReadAt { id, index });
             }
@@ -194,18 +197,18 @@ impl Client {
     }
 
     pub(crate) fn on_unread(&mut self, cx: &mut Context, request: RequestId) {
-        if let Some(ReadOrigin::There(node, id)) = self.reads.asked.remove(&request) {
+        if let Some(ReadOrigin::Remote(node, id)) = self.reads.in_engine.remove(&request) {
             cx.send(&node, Message::ReadAt { id, index: None });
         }
     }
 
     pub(crate) fn on_read_at(&mut self, number: u64, index: Option<Index>) {
         if let (Some(&id), Some(index)) = (self.reads.by_number.get(&number), index) {
-            self.know_index(id, index);
+            self.set_read_index(id, index);
         }
     }
 
-    fn know_index(&mut self, id: u64, index: Index) {
+    fn set_read_index(&mut self, id: u64, index: Index) {
         if let Some(pending) = self.reads.pending.get_mut(&id)
             && pending.index.is_none()
         {
@@ -216,19 +219,19 @@ impl Client {
 
     /// Serves the reads whose index has been applied. Returns whether the readiness check was among
     /// them.
-    pub(crate) fn answer_reads(&mut self, cx: &mut Context) -> bool {
+    pub(crate) fn serve_reads(&mut self, cx: &mut Context) -> bool {
         let mut checked = false;
         while let Some(&(index, id)) = self.reads.due.first()
             && index <= cx.copy.applied
         {
-            match self.end_read(cx, id) {
+            match self.remove_read(cx, id) {
                 Some(Pending {
                     call: Some(call),
                     command,
                     ..
                 }) => {
-                    let answer = cx.copy.look_up(&command);
-                    cx.answer(call, answer);
+                    let reply = cx.copy.lookup(&command);
+                    cx.reply(call, reply);
                 }
                 Some(_) => checked = true,
                 None => {}
@@ -237,7 +240,7 @@ impl Client {
         checked
     }
 
-    fn end_read(&mut self, cx: &mut Context, id: u64) -> Option<Pending> {
+    fn remove_read(&mut self, cx: &mut Context, id: u64) -> Option<Pending> {
         let pending = self.reads.pending.remove(&id)?;
         self.reads.by_number.remove(&pending.number);
         if let Some(index) = pending.index {
@@ -248,18 +251,18 @@ impl Client {
     }
 
     pub(crate) fn time_out_read(&mut self, cx: &mut Context, id: u64, no_leader: Answer) {
-        if let Some(call) = self.end_read(cx, id).and_then(|pending| pending.call) {
-            cx.answer(call, no_leader);
+        if let Some(call) = self.remove_read(cx, id).and_then(|pending| pending.call) {
+            cx.reply(call, no_leader);
         }
     }
 
-    pub(super) fn answer_all_reads(&mut self, cx: &mut Context) {
+    pub(super) fn fail_all_reads(&mut self, cx: &mut Context) {
         for id in self.reads.pending.keys().copied().collect::<Vec<_>>() {
-            if let Some(call) = self.end_read(cx, id).and_then(|pending| pending.call) {
-                cx.answer(call, Answer::Stopped);
+            if let Some(call) = self.remove_read(cx, id).and_then(|pending| pending.call) {
+                cx.reply(call, Answer::Stopped);
             }
         }
-        self.reads.asked.clear();
+        self.reads.in_engine.clear();
     }
 
     pub(super) fn reads_wait(&self) -> bool {
@@ -273,19 +276,19 @@ impl Client {
     /// retry.
     pub(super) fn repeat_reads(&mut self, cx: &mut Context) {
         if !cx.is_leader() {
-            self.reads_again(cx);
+            self.resend_reads(cx);
         }
     }
 
     /// Resends all pending read index requests to the current leader.
-    pub(super) fn reads_again(&mut self, cx: &mut Context) {
+    pub(super) fn resend_reads(&mut self, cx: &mut Context) {
         let unknown = self
             .reads
             .pending
             .iter()
             .filter(|(_, pending)| pending.index.is_none());
         for id in unknown.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.ask_index(cx, id);
+            self.request_index(cx, id);
         }
     }
 }

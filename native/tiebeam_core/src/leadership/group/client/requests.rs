@@ -8,7 +8,7 @@
 use super::Client;
 use super::bulk::BulkWrite;
 use super::claims::{ClaimKey, Held};
-use super::jobs::{Job, JobId, MAX_WAITING, Place, WINDOW, weight};
+use super::jobs::{Job, JobId, JobState, MAX_WAITING, WINDOW, weight};
 use super::session::with_margin;
 use crate::command::CallId;
 use crate::leadership::consensus::Consensus;
@@ -23,7 +23,7 @@ use crate::leadership::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
 impl Client {
-    pub(crate) fn ask_write(
+    pub(crate) fn submit_write(
         &mut self,
         cx: &mut Context,
         call: CallId,
@@ -31,7 +31,7 @@ impl Client {
         command: Command,
         options: RequestOptions,
     ) {
-        let (mut claimant, mut waits) = (None, false);
+        let (mut claimant, mut should_wait) = (None, false);
         let operation = match command {
             Command::Put { key, value, expect } => Operation::Put { key, value, expect },
             Command::Delete { key, expect } => Operation::Delete { key, expect },
@@ -43,7 +43,7 @@ impl Client {
                 pid,
                 wait,
             } => {
-                (claimant, waits) = (Some(pid), wait);
+                (claimant, should_wait) = (Some(pid), wait);
                 Operation::Acquire {
                     kind,
                     name,
@@ -74,10 +74,10 @@ impl Client {
                 token,
                 value,
             },
-            _ => return cx.answer(call, Answer::Refused("not a write request")),
+            _ => return cx.reply(call, Answer::Refused("not a write request")),
         };
         if let Err(error) = operation.check() {
-            let answer = match error {
+            let reply = match error {
                 CommandError::TooLong { part, bytes, limit } => {
                     Answer::TooLong { part, bytes, limit }
                 }
@@ -85,20 +85,20 @@ impl Client {
                     Answer::Refused("malformed or unsupported command")
                 }
             };
-            return cx.answer(call, answer);
+            return cx.reply(call, reply);
         }
         if self.claims.is_lapsed(&operation) {
-            return cx.answer(call, Answer::NotHeld);
+            return cx.reply(call, Answer::NotHeld);
         }
         let fence = options
             .fence
-            .filter(|_| !cx.switched.off(Mutation::UnfencedWrite));
+            .filter(|_| !cx.mutations.contains(Mutation::UnfencedWrite));
         let fence = match fence.map(|fence| self.check_fence(fence)).transpose() {
             Ok(fence) => fence,
-            Err(answer) => return cx.answer(call, answer),
+            Err(reply) => return cx.reply(call, reply),
         };
-        let paced =
-            matches!(operation, Operation::Put { .. }) && !cx.switched.off(Mutation::UnpacedBulk);
+        let paced = matches!(operation, Operation::Put { .. })
+            && !cx.mutations.contains(Mutation::UnpacedBulk);
         let bulk = options
             .bulk_prefix
             .filter(|_| paced)
@@ -112,15 +112,15 @@ impl Client {
             Some(call),
             operation,
             claimant,
-            waits && fence.is_none(),
+            should_wait && fence.is_none(),
         );
         // A release would wait for itself.
         job.fence = fence.filter(|_| !matches!(job.operation, Operation::Release { .. }));
         job.retention = options.retention.filter(|_| job.pid.is_some());
         job.bulk = bulk.is_some();
         self.prepare_release(cx, &mut job);
-        if !job.releases_retained() && !self.jobs.has_room_for(&job) {
-            return cx.answer(call, Answer::Busy { limit: MAX_WAITING });
+        if !job.releases_retained() && !self.jobs.has_capacity_for(&job) {
+            return cx.reply(call, Answer::Busy { limit: MAX_WAITING });
         }
         let id = self.add_job(cx, job, bulk);
         cx.timers.set(Timer::Job(id), until);
@@ -128,18 +128,21 @@ impl Client {
 
     /// Enqueues the job for a call.
     fn add_job(&mut self, cx: &mut Context, mut job: Job, bulk: Option<BulkWrite>) -> JobId {
-        let line = job.wait.then(|| ClaimKey::of(&job.operation)).flatten();
+        let line = job
+            .wait
+            .then(|| ClaimKey::from_operation(&job.operation))
+            .flatten();
         let id = cx.next_job_id();
         if let Some(pid) = &job.pid {
-            self.claims.asks(pid.clone(), id);
+            self.claims.add_pending(pid.clone(), id);
         }
         if job.bulk {
-            job.place = Place::Bulk;
+            job.state = JobState::Bulk;
         }
         self.jobs.add(id, job);
         if let Some(write) = bulk {
             self.bulk.push(id, write);
-        } else if line.is_some_and(|key| self.claims.stand_in_line(key, id)) {
+        } else if line.is_some_and(|key| self.claims.enqueue_waiter(key, id)) {
             self.jobs.park(id);
         } else {
             self.jobs.queue_last(id);
@@ -155,20 +158,24 @@ impl Client {
             self.bulk.remove(id);
         }
         if let Some(pid) = &job.pid {
-            self.claims.asks_no_more(pid, id);
+            self.claims.remove_pending(pid, id);
         }
         Some(job)
     }
 
-    pub(super) fn finish(&mut self, cx: &mut Context, id: JobId, answer: Answer) {
+    pub(super) fn finish(&mut self, cx: &mut Context, id: JobId, reply: Answer) {
         if let Some(job) = self.drop_job(cx, id) {
-            if let Some(key) = job.wait.then(|| ClaimKey::of(&job.operation)).flatten() {
-                self.leave_line(&key, id, matches!(answer, Answer::Done(_)));
+            if let Some(key) = job
+                .wait
+                .then(|| ClaimKey::from_operation(&job.operation))
+                .flatten()
+            {
+                self.remove_waiter(&key, id, matches!(reply, Answer::Done(_)));
             }
             if let Some(call) = job.call {
-                cx.answer(call, answer);
-            } else if let Some(key) = ClaimKey::of(&job.operation) {
-                let token = match answer {
+                cx.reply(call, reply);
+            } else if let Some(key) = ClaimKey::from_operation(&job.operation) {
+                let token = match reply {
                     Answer::Done(token) => Some(token),
                     _ => None,
                 };
@@ -191,12 +198,12 @@ impl Client {
         let Some(job) = self.jobs.get(id).filter(|_| !self.is_fenced_in_flight(id)) else {
             return;
         };
-        let answer = given_up(cx, job, no_leader);
+        let reply = abandoned_reply(cx, job, no_leader);
         match self.bulk.deadline(cx, id).filter(|_| self.can_send(cx)) {
             Some(deadline) if deadline > cx.now => cx.timers.set(Timer::Job(id), deadline),
             Some(_) => self.finish(cx, id, Answer::Full(Limit::Store)),
             None if job.releases_retained() => self.detach(cx, id, Answer::Unknown),
-            None => self.finish(cx, id, answer),
+            None => self.finish(cx, id, reply),
         }
     }
 
@@ -208,21 +215,21 @@ impl Client {
     }
 
     /// Fails all pending calls, because this node stops participating.
-    pub(crate) fn answer_all(&mut self, cx: &mut Context) {
+    pub(crate) fn fail_all(&mut self, cx: &mut Context) {
         for id in self.jobs.ids() {
             if let Some(job) = self.drop_job(cx, id)
                 && let Some(call) = job.call
             {
-                let answer = if job.may_have_had_effect() {
+                let reply = if job.may_have_had_effect() {
                     Answer::Unknown
                 } else {
                     Answer::Stopped
                 };
-                cx.answer(call, answer);
+                cx.reply(call, reply);
             }
         }
-        self.claims.nobody_waits();
-        self.answer_all_reads(cx);
+        self.claims.clear_waiters();
+        self.fail_all_reads(cx);
     }
 
     /// Sends all jobs that are ready. Returns whether that changed the local engine's state.
@@ -233,35 +240,35 @@ impl Client {
         while let Some(id) = self.bulk.admit(cx) {
             self.jobs.queue_last(id);
         }
-        let again = core::mem::take(&mut self.jobs.again);
-        if again {
-            self.send_again(cx, Duration::ZERO);
+        let needs_resend = core::mem::take(&mut self.jobs.needs_resend);
+        if needs_resend {
+            self.resend(cx, Duration::ZERO);
         }
         let mut sent = false;
         if self.session.id().is_none() && self.jobs.front().is_some() {
-            let asked = self.session.asked();
-            if again || asked.is_none_or(|at| cx.now.since(at) >= cx.patience()) {
+            let requested_at = self.session.requested_at();
+            if needs_resend || requested_at.is_none_or(|at| cx.now.since(at) >= cx.retry_delay()) {
                 self.open_session(cx);
                 sent = true;
             }
         }
         while self.jobs.front().is_some() && self.session.next() - self.first_unknown() < WINDOW {
-            if !cx.switched.off(Mutation::ReleaseOvertakesWrite) && self.jobs.block_front() {
+            if !cx.mutations.contains(Mutation::ReleaseOvertakesWrite) && self.jobs.block_front() {
                 continue;
             }
-            let Some(number) = self.session.number_job(cx.now) else {
+            let Some(number) = self.session.next_job_number(cx.now) else {
                 break;
             };
             // Resume keepalives if the session was idle.
             cx.timers
-                .hasten(Timer::KeepAlive, cx.now + self.session.period());
-            self.jobs.number_front(number, cx.now);
+                .set_if_earlier(Timer::KeepAlive, cx.now + self.session.period());
+            self.jobs.dequeue(number, cx.now);
             self.transmit(cx, number);
             sent = true;
         }
         if !self.jobs.is_empty() {
-            let at = cx.now + cx.patience();
-            cx.timers.hasten(Timer::Repeat, at);
+            let at = cx.now + cx.retry_delay();
+            cx.timers.set_if_earlier(Timer::Repeat, at);
         }
         sent && cx.is_leader()
     }
@@ -290,7 +297,7 @@ impl Client {
         match submit(cx, attempt, instruction) {
             Submitted::Appended(term) => {
                 self.jobs.appended(number, term);
-                if cx.switched.off(Mutation::GrantedBeforeCommit) {
+                if cx.mutations.contains(Mutation::GrantedBeforeCommit) {
                     self.grant(cx, number);
                 }
             }
@@ -301,17 +308,17 @@ impl Client {
 
     /// Grants a free claim before it is committed. Only used by a mutant.
     fn grant(&mut self, cx: &mut Context, number: u64) {
-        let Some((id, job)) = self.jobs.of(number) else {
+        let Some((id, job)) = self.jobs.get_by_number(number) else {
             return;
         };
-        let acquires = matches!(job.operation, Operation::Acquire { .. });
-        let key = ClaimKey::of(&job.operation).filter(|_| acquires);
+        let is_acquire = matches!(job.operation, Operation::Acquire { .. });
+        let key = ClaimKey::from_operation(&job.operation).filter(|_| is_acquire);
         let free = |key: ClaimKey| cx.copy.machine.claims().get(key.kind, &key.name).is_none();
         if key.is_some_and(free)
             && let Some(engine) = &cx.engine
         {
             let last = engine.status().last;
-            self.answered(cx, id, Reply::Done(last));
+            self.on_reply(cx, id, Reply::Done(last));
         }
     }
 
@@ -323,18 +330,18 @@ impl Client {
     }
 
     /// Resends the commands that have been pending for at least `since`.
-    fn send_again(&mut self, cx: &mut Context, since: Duration) {
+    fn resend(&mut self, cx: &mut Context, since: Duration) {
         let engine = cx.engine.as_ref().filter(|_| cx.is_leader());
-        let leads_in = engine.map(|engine| engine.status().term);
-        for number in self.jobs.unanswered(cx.now, since, leads_in) {
+        let leader_term = engine.map(|engine| engine.status().term);
+        for number in self.jobs.unanswered(cx.now, since, leader_term) {
             self.transmit(cx, number);
         }
     }
 
     pub(crate) fn repeat(&mut self, cx: &mut Context) {
-        let patience = cx.patience();
+        let timeout = cx.retry_delay();
         if self.can_send(cx) {
-            self.send_again(cx, patience);
+            self.resend(cx, timeout);
         }
         self.repeat_reads(cx);
     }
@@ -360,17 +367,16 @@ impl Client {
             return;
         }
         if cx.reachable_leader().is_some() && !cx.disk.is_bypassed() {
-            self.beat(cx);
+            self.send_keepalive(cx);
         }
         // A confirmation postpones the retry to the regular interval.
         let retry = Duration::from_micros(self.session.period().as_micros() / 4);
         cx.timers.set(Timer::KeepAlive, cx.now + retry);
     }
 
-    /// Sends an explicit keepalive.
-    fn beat(&mut self, cx: &mut Context) {
+    fn send_keepalive(&mut self, cx: &mut Context) {
         let known = self.first_unknown();
-        if let Some((session, number)) = self.session.number_beat(cx.now) {
+        if let Some((session, number)) = self.session.next_keepalive_number(cx.now) {
             // If it is lost, another keepalive follows.
             submit_once(cx, session, number, known.min(number), Operation::KeepAlive);
         }
@@ -399,14 +405,14 @@ impl Client {
         if self.session.id() != Some(session) || reply == Reply::NoSession {
             return; // The end of the session is reported as a change.
         }
-        if let Some(sent) = self.session.beaten(number) {
+        if let Some(sent) = self.session.on_keepalive_ack(number) {
             cx.timers
                 .set(Timer::KeepAlive, (sent + self.session.period()).max(cx.now));
             return;
         }
-        if let Some((id, job)) = self.jobs.of(number) {
-            self.session.prolong(job.first);
-            self.answered(cx, id, reply);
+        if let Some((id, job)) = self.jobs.get_by_number(number) {
+            self.session.renew(job.first);
+            self.on_reply(cx, id, reply);
         }
     }
 
@@ -414,30 +420,29 @@ impl Client {
     /// snapshot was installed.
     pub(crate) fn settle_unseen(&mut self, cx: &mut Context) {
         // The snapshot may hide another owner.
-        self.lose_where(cx, Held::is_reacquiring);
+        self.revoke_matching(cx, Held::is_reacquiring);
         let Some(session) = self.session.id() else {
             return;
         };
         if !cx.copy.machine.sessions().contains(session) {
             self.lose_all(cx);
-            self.session_ended(cx, false);
+            self.on_session_closed(cx, false);
             return;
         }
         for (number, id) in self.jobs.sent() {
             if let Some(reply) = cx.copy.machine.sessions().reply(session, number) {
-                self.answered(cx, id, reply);
+                self.on_reply(cx, id, reply);
             }
         }
     }
 
-    /// Handles the reply to a job.
-    fn answered(&mut self, cx: &mut Context, id: JobId, reply: Reply) {
+    fn on_reply(&mut self, cx: &mut Context, id: JobId, reply: Reply) {
         let Some(job) = self.jobs.get(id) else {
             return;
         };
-        let answer = match reply {
+        let reply = match reply {
             Reply::Done(done) => {
-                if let Some(key) = ClaimKey::of(&job.operation)
+                if let Some(key) = ClaimKey::from_operation(&job.operation)
                     && !self.settle_claim(cx, id, &key, done)
                 {
                     // The claim expired before its process could be notified. Release it and retry.
@@ -449,7 +454,7 @@ impl Client {
             }
             Reply::Differs { revision } => Answer::Differs { revision },
             Reply::Held { token, .. } => {
-                let claim = ClaimKey::of(&job.operation)
+                let claim = ClaimKey::from_operation(&job.operation)
                     .and_then(|key| cx.copy.machine.claims().get(key.kind, &key.name));
                 if job.wait {
                     let free = claim.is_none();
@@ -474,7 +479,7 @@ impl Client {
             Reply::NoSession | Reply::Stale => Answer::Unknown,
             Reply::Malformed => Answer::Refused("malformed or unsupported command"),
         };
-        self.finish(cx, id, answer);
+        self.finish(cx, id, reply);
     }
 
     /// Handles an applied `Open` command. Returns whether this node instance sent it.
@@ -501,8 +506,8 @@ impl Client {
     /// Handles the end of this node's session. Commands not yet applied can no longer take effect
     /// in it, so they are retried in the next one, unless they are fenced. `seen` is whether this
     /// node applied every entry itself: after a snapshot, a command's outcome may be unknown.
-    pub(super) fn session_ended(&mut self, cx: &mut Context, seen: bool) {
-        self.session.end();
+    pub(super) fn on_session_closed(&mut self, cx: &mut Context, seen: bool) {
+        self.session.close();
         cx.timers.cancel(&Timer::KeepAlive);
         for id in self.jobs.free_all_numbers() {
             let Some(job) = self.jobs.get(id) else {
@@ -530,13 +535,12 @@ impl Client {
     }
 }
 
-/// The reply for an abandoned job.
-fn given_up(cx: &Context, job: &Job, no_leader: Answer) -> Answer {
+fn abandoned_reply(cx: &Context, job: &Job, no_leader: Answer) -> Answer {
     // Without a leader, the local replica may be stale: the other process may have lost the
     // claim.
-    if job.place == Place::Line
+    if job.state == JobState::AwaitingClaim
         && cx.reachable_leader().is_some()
-        && let Some(key) = ClaimKey::of(&job.operation)
+        && let Some(key) = ClaimKey::from_operation(&job.operation)
         && let Some(claim) = cx.copy.machine.claims().get(key.kind, &key.name)
     {
         return Answer::Held {
@@ -544,7 +548,7 @@ fn given_up(cx: &Context, job: &Job, no_leader: Answer) -> Answer {
             token: claim.token,
         };
     }
-    if job.may_have_had_effect() && !cx.switched.off(Mutation::DoubtForgotten) {
+    if job.may_have_had_effect() && !cx.mutations.contains(Mutation::DoubtForgotten) {
         Answer::Unknown
     } else {
         no_leader

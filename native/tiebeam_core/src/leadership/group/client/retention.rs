@@ -50,7 +50,7 @@ impl Client {
         core::mem::take(&mut self.events)
     }
 
-    pub(super) fn note_lease_expired(&mut self, cx: &mut Context) {
+    pub(super) fn record_lease_expired(&mut self, cx: &mut Context) {
         if !core::mem::replace(&mut self.lease_expired, true) {
             cx.log(Diagnostic::LeaseExpired);
         }
@@ -63,8 +63,8 @@ impl Client {
         {
             (held.state, held.grace_ticks) = (State::Suspended, 0);
             self.events.push(held.event(key, ClaimStatus::Suspended));
-            cx.timers.hasten(Timer::Grace, cx.now + GRACE_TICK);
-            self.note_lease_expired(cx);
+            cx.timers.set_if_earlier(Timer::Grace, cx.now + GRACE_TICK);
+            self.record_lease_expired(cx);
         }
     }
 
@@ -83,7 +83,8 @@ impl Client {
         if let Some(held) = self.claims.held.get_mut(key) {
             (held.state, held.reported_token) = (State::Valid, held.token);
             self.events.push(held.event(key, ClaimStatus::Resumed));
-            cx.timers.hasten(Timer::Expiry, self.session.until());
+            cx.timers
+                .set_if_earlier(Timer::Expiry, self.session.until());
         }
     }
 
@@ -122,7 +123,7 @@ impl Client {
     /// Handles a grant of a claim to another process.
     pub(super) fn on_other_owner(&mut self, cx: &mut Context, key: &ClaimKey) {
         if self.claims.held.get(key).is_some_and(Held::is_reacquiring)
-            && !cx.switched.off(Mutation::ResumeAfterOtherOwner)
+            && !cx.mutations.contains(Mutation::ResumeAfterOtherOwner)
         {
             self.lose(cx, key);
         }
@@ -147,14 +148,16 @@ impl Client {
         if cx.now < self.session.until() {
             self.resume(cx, key);
         } else {
-            self.note_lease_expired(cx);
+            self.record_lease_expired(cx);
         }
     }
 
     /// Handles a peer's notice that `session` has ended and its claim `token` has a new owner.
     pub(crate) fn on_superseded(&mut self, cx: &mut Context, session: SessionId, token: Index) {
-        if self.session.id() == Some(session) && !cx.switched.off(Mutation::ResumeAfterOtherOwner) {
-            self.lose_where(cx, |held| match held.retention {
+        if self.session.id() == Some(session)
+            && !cx.mutations.contains(Mutation::ResumeAfterOtherOwner)
+        {
+            self.revoke_matching(cx, |held| match held.retention {
                 Some(Retention::Reacquire) => held.token == token,
                 Some(Retention::Session) => true,
                 None => false,
@@ -173,7 +176,7 @@ impl Client {
             };
             held.grace_ticks += 1;
             if GRACE_TICK.times(held.grace_ticks) < GRACE_PERIOD {
-                cx.timers.hasten(Timer::Grace, cx.now + GRACE_TICK);
+                cx.timers.set_if_earlier(Timer::Grace, cx.now + GRACE_TICK);
             } else if held.is_reacquiring() {
                 self.lose(cx, &key);
             } else {

@@ -10,7 +10,7 @@ use crate::time::{Duration, Instant};
 const MAX_REMEMBERED: usize = 16;
 
 /// Number of TTLs that a session may be idle before keepalives stop.
-const IDLE_LIVES: u64 = 20;
+const MAX_IDLE_TTLS: u64 = 20;
 
 /// A session, or the attempt to open one.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) struct Session {
     ttl: Duration,
     open: Option<Open>,
     /// Open requests in flight, with their send times.
-    openings: VecDeque<(u64, Instant)>,
+    pending_opens: VecDeque<(u64, Instant)>,
 }
 
 #[derive(Debug)]
@@ -29,9 +29,9 @@ struct Open {
     /// The next sequence number.
     next: u64,
     /// When a job last used the session.
-    used: Instant,
+    last_used: Instant,
     /// Keepalives in flight, with their send times.
-    beats: BTreeMap<u64, Instant>,
+    keepalives: BTreeMap<u64, Instant>,
 }
 
 impl Session {
@@ -39,7 +39,7 @@ impl Session {
         Self {
             ttl,
             open: None,
-            openings: VecDeque::new(),
+            pending_opens: VecDeque::new(),
         }
     }
 
@@ -54,13 +54,13 @@ impl Session {
     }
 
     /// Grace period for claim holders to stop their work before others may acquire the claims.
-    pub(super) fn pause(&self) -> Duration {
+    pub(super) fn grace_period(&self) -> Duration {
         Duration::from_micros(self.ttl.as_micros() / 8)
     }
 
     /// Time between local session expiry and the earliest expiry in the state machine.
     pub(super) fn margin(&self) -> Duration {
-        Duration::from_micros(self.ttl.as_micros() - certain(self.ttl).as_micros())
+        Duration::from_micros(self.ttl.as_micros() - minus_drift(self.ttl).as_micros())
     }
 
     /// The keepalive interval.
@@ -80,90 +80,88 @@ impl Session {
         Some((open.id, open.next - 1))
     }
 
-    /// Allocates a sequence number for a job.
-    pub(super) fn number_job(&mut self, now: Instant) -> Option<u64> {
+    pub(super) fn next_job_number(&mut self, now: Instant) -> Option<u64> {
         let (_, number) = self.number()?;
-        self.open.as_mut()?.used = now;
+        self.open.as_mut()?.last_used = now;
         Some(number)
     }
 
-    /// Allocates a sequence number for a keepalive.
-    pub(super) fn number_beat(&mut self, now: Instant) -> Option<(SessionId, u64)> {
+    pub(super) fn next_keepalive_number(&mut self, now: Instant) -> Option<(SessionId, u64)> {
         let (id, number) = self.number()?;
-        let beats = &mut self.open.as_mut()?.beats;
-        beats.insert(number, now);
-        if beats.len() > MAX_REMEMBERED {
-            beats.pop_first();
+        let keepalives = &mut self.open.as_mut()?.keepalives;
+        keepalives.insert(number, now);
+        if keepalives.len() > MAX_REMEMBERED {
+            keepalives.pop_first();
         }
         Some((id, number))
     }
 
     /// Whether the session has been unused for long enough to let it expire.
     pub(super) fn is_idle(&self, now: Instant) -> bool {
-        let idle = Duration::from_micros(self.ttl.as_micros().saturating_mul(IDLE_LIVES));
+        let idle = Duration::from_micros(self.ttl.as_micros().saturating_mul(MAX_IDLE_TTLS));
         let open = self.open.as_ref();
-        open.is_none_or(|open| now.since(open.used) >= idle)
+        open.is_none_or(|open| now.since(open.last_used) >= idle)
     }
 
     /// Send time of the latest open request, if any.
-    pub(super) fn asked(&self) -> Option<Instant> {
-        self.openings.back().map(|&(_, at)| at)
+    pub(super) fn requested_at(&self) -> Option<Instant> {
+        self.pending_opens.back().map(|&(_, at)| at)
     }
 
     /// Creates an open request, identified in the log by `number`.
     pub(super) fn opening(&mut self, now: Instant, number: u64) -> Operation {
-        self.openings.push_back((number, now));
-        if self.openings.len() > MAX_REMEMBERED {
-            self.openings.pop_front();
+        self.pending_opens.push_back((number, now));
+        if self.pending_opens.len() > MAX_REMEMBERED {
+            self.pending_opens.pop_front();
         }
         Operation::Open { ttl: self.ttl }
     }
 
     /// Send time of an open request. `None` if this node instance did not send it.
     pub(super) fn opening_sent(&self, number: u64) -> Option<Instant> {
-        let mut openings = self.openings.iter();
-        openings
+        let mut pending_opens = self.pending_opens.iter();
+        pending_opens
             .find(|(known, _)| *known == number)
             .map(|&(_, at)| at)
     }
 
     /// Starts a session that was requested at `sent`.
     pub(super) fn opened(&mut self, id: SessionId, sent: Instant, now: Instant) {
-        self.openings.clear();
+        self.pending_opens.clear();
         self.open = Some(Open {
             id,
-            until: sent + certain(self.ttl),
+            until: sent + minus_drift(self.ttl),
             next: 1,
-            used: now,
-            beats: BTreeMap::new(),
+            last_used: now,
+            keepalives: BTreeMap::new(),
         });
     }
 
     /// Renews the session after a command sent at `sent` was applied.
-    pub(super) fn prolong(&mut self, sent: Instant) {
-        let lasts = certain(self.ttl);
+    pub(super) fn renew(&mut self, sent: Instant) {
+        let validity = minus_drift(self.ttl);
         if let Some(open) = &mut self.open {
-            open.until = open.until.max(sent + lasts);
+            open.until = open.until.max(sent + validity);
         }
     }
 
     /// Renews the session if `number` identifies a keepalive. Returns its send time.
-    pub(super) fn beaten(&mut self, number: u64) -> Option<Instant> {
+    pub(super) fn on_keepalive_ack(&mut self, number: u64) -> Option<Instant> {
         let open = self.open.as_mut()?;
-        let sent = open.beats.remove(&number)?;
-        open.beats = open.beats.split_off(&number);
-        self.prolong(sent);
+        let sent = open.keepalives.remove(&number)?;
+        open.keepalives = open.keepalives.split_off(&number);
+        self.renew(sent);
         Some(sent)
     }
 
-    pub(super) fn end(&mut self) {
+    pub(super) fn close(&mut self) {
         self.open = None;
     }
 }
 
 /// The portion of a duration that is guaranteed when another node measures it. A quarter is
 /// reserved for clock drift, as with leases.
-pub(super) fn certain(span: Duration) -> Duration {
+pub(super) fn minus_drift(span: Duration) -> Duration {
     Duration::from_micros(span.as_micros() / 4 * 3)
 }
 

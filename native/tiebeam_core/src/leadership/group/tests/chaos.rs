@@ -18,7 +18,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::leading::assert_one_leader;
-use super::net::{Net, Seen, acquire, acquire_for, get, named, node, pid, put, release, wait_for};
+use super::net::{
+    Net, Recorded, acquire, acquire_for, get, named_voters, node, pid, put, release, wait_for,
+};
 use super::seeds;
 use crate::command::CallId;
 #[cfg(feature = "mutants")]
@@ -34,17 +36,17 @@ const SEEDS: u64 = 80;
 const STORM: u64 = 20_000;
 
 /// A call, with the data needed to check its reply.
-enum Asked {
-    /// A write to a key that was already observed at revision `least`.
+enum PendingCall {
+    /// A write to a key that was already observed at revision `min_revision`.
     Put {
         key: String,
         value: String,
-        least: Index,
+        min_revision: Index,
     },
-    /// A read of a key that was already observed at revision `least`.
+    /// A read of a key that was already observed at revision `min_revision`.
     Get {
         key: String,
-        least: Index,
+        min_revision: Index,
     },
     Acquire {
         name: String,
@@ -68,11 +70,11 @@ struct Span {
     to: Option<Instant>,
 }
 
-struct Storm {
+struct Simulation {
     seed: u64,
     net: Net,
-    asked: BTreeMap<CallId, (char, Asked)>,
-    answered: BTreeSet<CallId>,
+    pending: BTreeMap<CallId, (char, PendingCall)>,
+    replied: BTreeSet<CallId>,
     /// The greatest revision of each key that a caller has written or read.
     acknowledged: BTreeMap<String, Index>,
     /// Values that were certainly not written.
@@ -90,7 +92,7 @@ struct Storm {
 const VOTERS: [char; 3] = ['a', 'b', 'c'];
 const ALL: [char; 4] = ['a', 'b', 'c', 'd'];
 
-impl Storm {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let mut net = Net::new(seed);
         // One voter and the learner have no disk.
@@ -111,8 +113,8 @@ impl Storm {
         Self {
             seed,
             net,
-            asked: BTreeMap::new(),
-            answered: BTreeSet::new(),
+            pending: BTreeMap::new(),
+            replied: BTreeSet::new(),
             acknowledged: BTreeMap::new(),
             never: BTreeSet::new(),
             revisions: BTreeMap::new(),
@@ -131,7 +133,7 @@ impl Storm {
     /// Starts all nodes.
     fn start(&mut self) {
         for name in ALL {
-            self.net.start(name, named("abc"));
+            self.net.start(name, named_voters("abc"));
         }
     }
 
@@ -155,84 +157,87 @@ impl Storm {
         let unique = format!("{name}{}", self.count);
         let key = format!("k{}", self.net.random.below(3));
         let lock = format!("l{}", self.net.random.below(2));
-        let (command, asked) = match self.net.random.below(9) {
+        let (command, pending) = match self.net.random.below(9) {
             0..=2 => {
-                let asked = Asked::Put {
+                let pending = PendingCall::Put {
                     key: key.clone(),
                     value: unique.clone(),
-                    least: self.acknowledged.get(&key).copied().unwrap_or(0),
+                    min_revision: self.acknowledged.get(&key).copied().unwrap_or(0),
                 };
-                (put(&key, &unique), asked)
+                (put(&key, &unique), pending)
             }
             3 => {
-                let least = self.acknowledged.get(&key).copied().unwrap_or(0);
-                (get(&key, Read::Linear), Asked::Get { key, least })
+                let min_revision = self.acknowledged.get(&key).copied().unwrap_or(0);
+                (
+                    get(&key, Read::Linear),
+                    PendingCall::Get { key, min_revision },
+                )
             }
             4 => {
-                let least = self.acknowledged.get(&key).copied().unwrap_or(0);
-                let command = get(&key, Read::AtLeast(least));
-                (command, Asked::Get { key, least })
+                let min_revision = self.acknowledged.get(&key).copied().unwrap_or(0);
+                let command = get(&key, Read::AtLeast(min_revision));
+                (command, PendingCall::Get { key, min_revision })
             }
             5 => {
-                let asked = Asked::Acquire {
+                let pending = PendingCall::Acquire {
                     name: lock.clone(),
                     holder: unique.clone(),
                 };
-                (wait_for(&lock, &unique), asked)
+                (wait_for(&lock, &unique), pending)
             }
             6 => {
-                let asked = Asked::Acquire {
+                let pending = PendingCall::Acquire {
                     name: lock.clone(),
                     holder: unique.clone(),
                 };
                 (
                     acquire_for(&lock, &unique, 600 + self.net.random.below(2000)),
-                    asked,
+                    pending,
                 )
             }
             7 => {
-                let asked = Asked::Acquire {
+                let pending = PendingCall::Acquire {
                     name: lock.clone(),
                     holder: unique.clone(),
                 };
-                (acquire(&lock, &unique), asked)
+                (acquire(&lock, &unique), pending)
             }
-            _ => (Command::StepDown { to: None }, Asked::Other),
+            _ => (Command::StepDown { to: None }, PendingCall::Other),
         };
         let millis = 200 + self.net.random.below(3_000);
-        self.ask(name, command, millis, asked);
+        self.submit(name, command, millis, pending);
     }
 
-    fn ask(&mut self, name: char, command: Command, millis: u64, asked: Asked) {
+    fn submit(&mut self, name: char, command: Command, millis: u64, pending: PendingCall) {
         // The reply may be synchronous, so record the call first.
         let next = self.net.next_call();
-        self.asked.insert(next, (name, asked));
+        self.pending.insert(next, (name, pending));
         let timeout = Duration::from_millis(millis);
-        let call = self.net.ask_for(name, command, timeout);
+        let call = self.net.request_with_timeout(name, command, timeout);
         assert_eq!(next, call);
     }
 
     /// Makes a claim holder release, renew or exit. Sometimes picks a process that has lost its
     /// claim instead.
-    fn give_back(&mut self) {
+    fn release(&mut self) {
         let running = self.running();
         let stale = self.net.random.below(4) == 0;
         let mut spans = self.spans.iter().enumerate().rev();
-        let wanted = |span: &Span| running.contains(&span.node) && span.to.is_some() == stale;
+        let is_candidate = |span: &Span| running.contains(&span.node) && span.to.is_some() == stale;
         let found: Vec<usize> = if stale {
             // The process lost this claim if a later one of the same name was granted.
             let last = self.spans.iter().rev().take(3);
             let last: BTreeSet<(&str, Index)> =
                 last.map(|span| (&span.name[..], span.token)).collect();
-            let later = |span: &Span| {
+            let is_superseded = |span: &Span| {
                 let mut last = last.iter();
                 last.any(|&(name, token)| name == span.name && token > span.token)
             };
-            let found = spans.find(|(_, span)| wanted(span) && later(span));
+            let found = spans.find(|(_, span)| is_candidate(span) && is_superseded(span));
             found.map(|(n, _)| n).into_iter().collect()
         } else {
             spans
-                .filter(|(_, span)| wanted(span))
+                .filter(|(_, span)| is_candidate(span))
                 .map(|(n, _)| n)
                 .collect()
         };
@@ -251,17 +256,17 @@ impl Storm {
         match self.net.random.below(3) {
             choice if stale => {
                 let command = if choice == 0 { renewal } else { returned };
-                let asked = Asked::Stale { token: span.token };
-                self.ask(span.node, command, 2_000, asked);
+                let pending = PendingCall::Stale { token: span.token };
+                self.submit(span.node, command, 2_000, pending);
             }
-            0 => self.ask(span.node, renewal, 2_000, Asked::Other),
+            0 => self.submit(span.node, renewal, 2_000, PendingCall::Other),
             1 => {
                 self.spans[n].to = Some(self.net.now);
-                self.ask(span.node, returned, 2_000, Asked::Other);
+                self.submit(span.node, returned, 2_000, PendingCall::Other);
             }
             _ => {
                 self.spans[n].to = Some(self.net.now);
-                self.net.on(span.node, |group, now| {
+                self.net.with_group(span.node, |group, now| {
                     group.exited(now, &pid(&span.holder))
                 });
             }
@@ -299,7 +304,7 @@ impl Storm {
             0 | 1 => {
                 let (a, b) = (self.one_of(&ALL), self.one_of(&ALL));
                 if a != b {
-                    self.net.part(a, b);
+                    self.net.partition(a, b);
                 }
             }
             2 => {
@@ -318,13 +323,13 @@ impl Storm {
                     self.check();
                     self.net.crash(name);
                     let now = self.net.now;
-                    self.net.ends.push((now, name));
+                    self.net.crashes.push((now, name));
                     for span in self.spans.iter_mut().filter(|span| span.node == name) {
                         span.to.get_or_insert(now);
                     }
                     self.terms.remove(&name);
-                    self.asked
-                        .retain(|call, (asker, _)| *asker != name || self.answered.contains(call));
+                    self.pending
+                        .retain(|call, (caller, _)| *caller != name || self.replied.contains(call));
                 }
             }
             _ => {
@@ -338,21 +343,21 @@ impl Storm {
     /// Checks the outputs since the last check.
     fn check(&mut self) {
         let seed = self.seed;
-        let seen: Vec<(Instant, char, Seen)> = self.net.seen[self.checked..].to_vec();
+        let seen: Vec<(Instant, char, Recorded)> = self.net.seen[self.checked..].to_vec();
         self.checked = self.net.seen.len();
         for (at, name, output) in seen {
             match output {
-                Seen::Answer { call, answer } => {
+                Recorded::Reply { call, reply } => {
                     assert!(
-                        self.answered.insert(call),
+                        self.replied.insert(call),
                         "seed {seed}: {call:?} is answered twice"
                     );
-                    if let Some((asker, asked)) = self.asked.remove(&call) {
-                        assert_eq!(asker, name);
-                        self.on_answer(at, name, asked, answer);
+                    if let Some((caller, pending)) = self.pending.remove(&call) {
+                        assert_eq!(caller, name);
+                        self.on_reply(at, name, pending, reply);
                     }
                 }
-                Seen::Report(Report::Lost(lost)) => {
+                Recorded::Report(Report::Lost(lost)) => {
                     let holder = String::from_utf8(lost.pid.to_vec()).unwrap();
                     let span = self
                         .spans
@@ -363,7 +368,7 @@ impl Storm {
                     assert_eq!(span.holder, holder, "seed {seed}");
                     span.to.get_or_insert(at);
                 }
-                Seen::Report(Report::Row(Row::Put { stored, .. })) => {
+                Recorded::Report(Report::Row(Row::Put { stored, .. })) => {
                     let value = String::from_utf8(stored.value.to_vec()).unwrap();
                     assert!(
                         !self.never.contains(&value),
@@ -378,62 +383,74 @@ impl Storm {
                         "seed {seed}: {value} was done twice (P10)"
                     );
                 }
-                Seen::Report(Report::Led(led)) => {
-                    let before = self.terms.insert(name, led.term).unwrap_or(0);
+                Recorded::Report(Report::Led(leadership)) => {
+                    let before = self.terms.insert(name, leadership.term).unwrap_or(0);
                     assert!(
-                        before <= led.term,
+                        before <= leadership.term,
                         "seed {seed}: terms go back on {name} (P16)"
                     );
                 }
-                Seen::Report(Report::Stopped(why)) => panic!("seed {seed}: {name} stopped: {why}"),
+                Recorded::Report(Report::Stopped(reason)) => {
+                    panic!("seed {seed}: {name} stopped: {reason}")
+                }
                 _ => {}
             }
         }
     }
 
-    fn on_answer(&mut self, at: Instant, name: char, asked: Asked, answer: Answer) {
+    fn on_reply(&mut self, at: Instant, name: char, pending: PendingCall, reply: Answer) {
         let seed = self.seed;
-        match (asked, answer) {
-            (Asked::Put { key, value, least }, Answer::Done(revision)) => {
+        match (pending, reply) {
+            (
+                PendingCall::Put {
+                    key,
+                    value,
+                    min_revision,
+                },
+                Answer::Done(revision),
+            ) => {
                 let known = *self.revisions.entry(value.clone()).or_insert(revision);
                 assert_eq!(known, revision, "seed {seed}: {value} was done twice (P10)");
                 assert!(
-                    revision > least,
-                    "seed {seed}: {value} was written as {revision}, {least} was seen before (P9)"
+                    revision > min_revision,
+                    "seed {seed}: {value} was written as {revision}, {min_revision} was seen \
+                     before (P9)"
                 );
-                self.see(key, revision);
+                self.observe(key, revision);
             }
-            (Asked::Put { value, .. }, Answer::NoLeader | Answer::Unfounded(_)) => {
+            (PendingCall::Put { value, .. }, Answer::NoLeader | Answer::Unfounded(_)) => {
                 assert!(
                     !self.revisions.contains_key(&value),
                     "seed {seed}: {value} was done after all"
                 );
                 self.never.insert(value);
             }
-            (Asked::Get { key, least }, Answer::Value(stored)) => {
+            (PendingCall::Get { key, min_revision }, Answer::Value(stored)) => {
                 let revision = stored.as_ref().map_or(0, |stored| stored.revision);
                 assert!(
-                    revision >= least,
-                    "seed {seed}: read {revision}, {least} was seen before (P9, P11)"
+                    revision >= min_revision,
+                    "seed {seed}: read {revision}, {min_revision} was seen before (P9, P11)"
                 );
                 if let Some(stored) = stored {
                     let value = String::from_utf8(stored.value.to_vec()).unwrap();
                     let known = *self.revisions.entry(value).or_insert(revision);
                     assert_eq!(known, revision, "seed {seed}: nobody wrote that (P9)");
                 }
-                self.see(key, revision);
+                self.observe(key, revision);
             }
-            (Asked::Stale { token }, Answer::Done(_)) => {
+            (PendingCall::Stale { token }, Answer::Done(_)) => {
                 panic!("seed {seed}: a token that is over was accepted: {token} (P13)")
             }
-            (Asked::Acquire { name: lock, holder }, Answer::Done(token)) => self.spans.push(Span {
-                node: name,
-                name: lock,
-                holder,
-                token,
-                from: at,
-                to: None,
-            }),
+            (PendingCall::Acquire { name: lock, holder }, Answer::Done(token)) => {
+                self.spans.push(Span {
+                    node: name,
+                    name: lock,
+                    holder,
+                    token,
+                    from: at,
+                    to: None,
+                })
+            }
             (
                 _,
                 Answer::Unknown
@@ -449,7 +466,7 @@ impl Storm {
     }
 
     /// Records an observed revision. Later reads must not return an older one.
-    fn see(&mut self, key: String, revision: Index) {
+    fn observe(&mut self, key: String, revision: Index) {
         let latest = self.acknowledged.entry(key).or_default();
         *latest = (*latest).max(revision);
     }
@@ -458,12 +475,12 @@ impl Storm {
         self.start();
         let end = self.net.now + Duration::from_millis(STORM);
         // In some runs a fault lasts for a few elections, in others for longer than a session.
-        let calm = 10 + self.net.random.below(150);
+        let quiet_period = 10 + self.net.random.below(150);
         while self.net.now < end {
             let pause = 1 + self.net.random.below(60);
             self.net.pass(pause);
             self.check();
-            if self.net.random.below(calm) == 0 {
+            if self.net.random.below(quiet_period) == 0 {
                 self.fault();
             }
             // Pauses are short: a long one has the same effect as a crash.
@@ -473,7 +490,7 @@ impl Storm {
                 }
             }
             match self.net.random.below(10) {
-                0 => self.give_back(),
+                0 => self.release(),
                 _ => self.call(),
             }
         }
@@ -487,13 +504,13 @@ impl Storm {
         }
         self.net.pass(20_000);
         self.check();
-        self.at_rest();
+        self.check_final_state();
     }
 
     /// Whether two holders of one claim overlap while both nodes are running. A paused node does
     /// nothing. It learns of the loss when it resumes, and fencing protects the resource until
     /// then.
-    fn both_act(&self, a: &Span, b: &Span) -> bool {
+    fn holders_overlap(&self, a: &Span, b: &Span) -> bool {
         let end = self.net.now;
         let from = a.from.max(b.from);
         let to = a.to.unwrap_or(end).min(b.to.unwrap_or(end));
@@ -514,15 +531,15 @@ impl Storm {
     }
 
     /// Checks the state after all faults have ended.
-    fn at_rest(mut self) {
+    fn check_final_state(mut self) {
         let seed = self.seed;
-        let open = self.asked.keys().next();
+        let open = self.pending.keys().next();
         assert_eq!(open, None, "seed {seed}: a call is not answered");
         assert_one_leader(&self.net);
         for (n, a) in self.spans.iter().enumerate() {
             for b in self.spans[n + 1..].iter().filter(|b| b.name == a.name) {
                 assert!(
-                    !self.both_act(a, b),
+                    !self.holders_overlap(a, b),
                     "seed {seed}: both hold it (P13, P15): {a:?} and {b:?}"
                 );
                 assert_eq!(
@@ -534,9 +551,9 @@ impl Storm {
         }
         for name in VOTERS {
             let next = self.net.next_call();
-            self.asked.insert(next, (name, Asked::Other));
-            let answer = self.net.call(name, put("last", &name.to_string()));
-            assert!(matches!(answer, Answer::Done(_)), "seed {seed}: {answer:?}");
+            self.pending.insert(next, (name, PendingCall::Other));
+            let reply = self.net.call(name, put("last", &name.to_string()));
+            assert!(matches!(reply, Answer::Done(_)), "seed {seed}: {reply:?}");
         }
         self.net.until("all have the same (P17)", |net| {
             let machine = &net.group('a').cx.copy.machine;
@@ -577,18 +594,18 @@ impl Storm {
 
 #[test]
 fn whatever_happens_the_promises_hold() {
-    seeds::run_each(0..SEEDS, |seed| Storm::new(seed).run());
+    seeds::run_each(0..SEEDS, |seed| Simulation::new(seed).run());
 }
 
 /// The first seed whose run fails without the rule, and the failure.
 #[cfg(feature = "mutants")]
 fn missed(mutation: Mutation) -> Option<(u64, String)> {
     (0..SEEDS).find_map(|seed| {
-        let mut storm = Storm::new(seed);
-        storm.net.mutation = Some(mutation);
-        let broken = std::panic::catch_unwind(|| storm.run()).err()?;
-        let said = broken.downcast_ref::<String>().cloned();
-        Some((seed, said.unwrap_or_else(|| "a panic".into())))
+        let mut simulation = Simulation::new(seed);
+        simulation.net.mutation = Some(mutation);
+        let broken = std::panic::catch_unwind(|| simulation.run()).err()?;
+        let message = broken.downcast_ref::<String>().cloned();
+        Some((seed, message.unwrap_or_else(|| "a panic".into())))
     })
 }
 
@@ -601,14 +618,14 @@ fn every_rule_is_missed_when_it_is_off() {
     let scripted = |mutation: &Mutation| *mutation == Mutation::ClaimFromArrival;
     let rules = Mutation::GROUP.into_iter().filter(|rule| !scripted(rule));
     for mutation in rules.chain(engine) {
-        let (seed, why) = missed(mutation)
+        let (seed, reason) = missed(mutation)
             .unwrap_or_else(|| panic!("{mutation:?}: none of {SEEDS} runs misses it"));
-        std::println!("{mutation:?}: seed {seed}: {why}");
+        std::println!("{mutation:?}: seed {seed}: {reason}");
     }
 }
 
 #[test]
 #[ignore = "runs the seeds from TIEBEAM_SEED on, as many as TIEBEAM_SEEDS says"]
 fn manual_replay() {
-    seeds::replay(|seed| Storm::new(seed).run());
+    seeds::replay(|seed| Simulation::new(seed).run());
 }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::net::{
-    Net, Seen, acquire, acquire_for, done, holder, named, pid, put, release, wait_for,
+    Net, Recorded, acquire, acquire_for, done, holder, named_voters, pid, put, release, wait_for,
 };
 use crate::command::CallId;
 use crate::leadership::group::{Answer, Command, Lost, Report, Row, Timing};
@@ -20,45 +20,49 @@ fn others(leader: char) -> [char; 2] {
 
 /// The claims lost by a node's processes, with the times of notification.
 fn lost(net: &Net, name: char) -> Vec<(Instant, Lost)> {
-    let told = net.seen.iter().filter(|(_, who, _)| *who == name);
-    told.filter_map(|(at, _, output)| match output {
-        Seen::Report(Report::Lost(lost)) => Some((*at, lost.clone())),
-        _ => None,
-    })
-    .collect()
+    let losses = net.seen.iter().filter(|(_, member, _)| *member == name);
+    losses
+        .filter_map(|(at, _, output)| match output {
+            Recorded::Report(Report::Lost(lost)) => Some((*at, lost.clone())),
+            _ => None,
+        })
+        .collect()
 }
 
-fn answered_at(net: &Net, wanted: CallId) -> Option<Instant> {
+fn replied_at(net: &Net, call_id: CallId) -> Option<Instant> {
     net.seen.iter().find_map(|(at, _, output)| match output {
-        Seen::Answer { call, .. } if *call == wanted => Some(*at),
+        Recorded::Reply { call, .. } if *call == call_id => Some(*at),
         _ => None,
     })
 }
 
 #[test]
 fn the_holders_of_a_node_that_leaves_hear_of_it_before_anybody_else() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     done(net.call(a, acquire("l", "p")));
-    let waiting = net.ask(b, wait_for("l", "q"));
-    net.on(a, |group, now| group.leave(now));
-    done(net.until("the lock is free", |net| net.answer_to(waiting)));
-    let told = |what: fn(&Seen) -> bool| net.seen.iter().position(|(_, _, output)| what(output));
-    let lost =
-        told(|output| matches!(output, Seen::Report(Report::Lost(_)))).expect("its holder is told");
-    let freed = told(|output| matches!(output, Seen::Report(Report::Row(Row::Freed { .. }))));
+    let waiting = net.request(b, wait_for("l", "q"));
+    net.with_group(a, |group, now| group.leave(now));
+    done(net.until("the lock is free", |net| net.reply_to(waiting)));
+    let position_of = |predicate: fn(&Recorded) -> bool| {
+        net.seen.iter().position(|(_, _, output)| predicate(output))
+    };
+    let lost = position_of(|output| matches!(output, Recorded::Report(Report::Lost(_))))
+        .expect("its holder is told");
+    let freed =
+        position_of(|output| matches!(output, Recorded::Report(Report::Row(Row::Freed { .. }))));
     let freed = freed.expect("it was freed");
     assert!(lost < freed);
     // The holder has an eighth of the session TTL to stop its work.
-    let took = net.seen[freed].0.since(net.seen[lost].0);
+    let elapsed = net.seen[freed].0.since(net.seen[lost].0);
     let session = Timing::LAN.session.as_micros();
-    assert!(took.as_micros() >= session / 8, "{took:?}");
+    assert!(elapsed.as_micros() >= session / 8, "{elapsed:?}");
     assert_eq!(self::lost(&net, a).len(), 1, "once");
 }
 
 #[test]
 fn one_holds_a_lock_and_gives_it_back() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     let token = done(net.call('a', acquire("l", "p")));
     let held = Answer::Held {
         value: Some(pid("p")),
@@ -78,7 +82,7 @@ fn one_holds_a_lock_and_gives_it_back() {
 
 #[test]
 fn a_holder_says_something_else_and_holds_it_as_before() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire("l", "p")));
     let update = |token| Command::Update {
@@ -96,22 +100,22 @@ fn a_holder_says_something_else_and_holds_it_as_before() {
     };
     assert_eq!(net.call(b, acquire("l", "q")), held);
     assert!(lost(&net, a).is_empty());
-    net.on(a, |group, now| group.exited(now, &pid("p")));
+    net.with_group(a, |group, now| group.exited(now, &pid("p")));
     done(net.call(b, wait_for("l", "q")));
 }
 
 #[test]
 fn what_a_process_holds_is_free_when_it_ends() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     done(net.call('a', acquire("l", "p")));
     done(net.call('a', acquire("m", "p")));
-    let kept = done(net.call('a', acquire("n", "other")));
-    net.on('a', |group, now| group.exited(now, &pid("p")));
+    let retained = done(net.call('a', acquire("n", "other")));
+    net.with_group('a', |group, now| group.exited(now, &pid("p")));
     done(net.call('b', wait_for("l", "q")));
     done(net.call('b', wait_for("m", "q")));
     let held = Answer::Held {
         value: Some(pid("other")),
-        token: kept,
+        token: retained,
     };
     assert_eq!(net.call('b', acquire("n", "q")), held);
 }
@@ -119,23 +123,23 @@ fn what_a_process_holds_is_free_when_it_ends() {
 /// The state machine caches 1,024 replies per session, and rejects more concurrent commands.
 #[test]
 fn a_process_that_ends_with_a_thousand_locks_leaves_none_behind() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     for number in 0..1_100 {
-        net.ask('a', acquire(&std::format!("l{number}"), "p"));
+        net.request('a', acquire(&std::format!("l{number}"), "p"));
     }
     let held = |net: &Net| net.group('b').cx.copy.machine.claims().iter().count();
     net.until("it has all", |net| (held(net) == 1_100).then_some(()));
-    net.on('a', |group, now| group.exited(now, &pid("p")));
+    net.with_group('a', |group, now| group.exited(now, &pid("p")));
     net.until("all are free", |net| (held(net) == 0).then_some(()));
 }
 
 #[test]
 fn those_that_wait_get_it_in_turn() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     let mut token = done(net.call('a', acquire("l", "p")));
     let waiting: Vec<CallId> = (0..5)
         .map(|n| {
-            net.ask_for(
+            net.request_with_timeout(
                 'b',
                 wait_for("l", &std::format!("q{n}")),
                 Duration::from_secs(50),
@@ -148,74 +152,74 @@ fn those_that_wait_get_it_in_turn() {
         assert!(
             waiting[n..]
                 .iter()
-                .all(|call| net.answer_to(*call).is_none())
+                .all(|call| net.reply_to(*call).is_none())
         );
-        let back = net.call(holder, release("l", token));
-        done(back);
+        let released = net.call(holder, release("l", token));
+        done(released);
         holder = 'b';
-        token = done(net.until("the next one has it", |net| net.answer_to(*call)));
+        token = done(net.until("the next one has it", |net| net.reply_to(*call)));
     }
 }
 
 #[test]
 fn one_that_waits_in_vain_is_told_who_has_it() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     let token = done(net.call('a', acquire("l", "p")));
-    let call = net.ask_for('b', wait_for("l", "q"), Duration::from_secs(2));
+    let call = net.request_with_timeout('b', wait_for("l", "q"), Duration::from_secs(2));
     net.pass(2_100);
     let held = Answer::Held {
         value: Some(pid("p")),
         token,
     };
-    assert_eq!(net.answer_to(call), Some(held));
+    assert_eq!(net.reply_to(call), Some(held));
 }
 
 /// The request was already rejected once, so the lock was definitely not granted.
 #[test]
 fn one_that_waits_without_a_majority_is_told_that_there_is_none() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     done(net.call(a, acquire("l", "p")));
-    let call = net.ask_for(b, wait_for("l", "q"), Duration::from_secs(2));
+    let call = net.request_with_timeout(b, wait_for("l", "q"), Duration::from_secs(2));
     net.pass(100);
     net.isolate(b);
-    let answer = net.until("it is answered", |net| net.answer_to(call));
-    assert_eq!(answer, Answer::NoLeader);
+    let reply = net.until("it is answered", |net| net.reply_to(call));
+    assert_eq!(reply, Answer::NoLeader);
 }
 
 #[test]
 fn the_first_in_line_ends_and_the_next_one_has_its_turn() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     let token = done(net.call('a', acquire("l", "p")));
-    net.ask_for('b', wait_for("l", "q"), Duration::from_secs(50));
-    let next = net.ask_for('b', wait_for("l", "r"), Duration::from_secs(50));
+    net.request_with_timeout('b', wait_for("l", "q"), Duration::from_secs(50));
+    let next = net.request_with_timeout('b', wait_for("l", "r"), Duration::from_secs(50));
     net.pass(200);
-    net.on('b', |group, now| group.exited(now, &pid("q")));
+    net.with_group('b', |group, now| group.exited(now, &pid("q")));
     done(net.call('a', release("l", token)));
-    done(net.until("the next one has it", |net| net.answer_to(next)));
+    done(net.until("the next one has it", |net| net.reply_to(next)));
 }
 
 #[test]
 fn what_a_node_holds_is_free_when_its_session_is_over_and_not_before_it_knows() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire("l", "p")));
     net.pass(5_000);
     assert!(lost(&net, a).is_empty(), "a session is kept alive");
     net.isolate(a);
-    let call = net.ask_for(b, wait_for("l", "q"), Duration::from_secs(50));
-    done(net.until("another one has it", |net| net.answer_to(call)));
-    let told = lost(&net, a);
+    let call = net.request_with_timeout(b, wait_for("l", "q"), Duration::from_secs(50));
+    done(net.until("another one has it", |net| net.reply_to(call)));
+    let losses = lost(&net, a);
     assert!(
-        matches!(&told[..], [(_, lost)] if lost.token == token && lost.pid == pid("p")),
-        "{told:?}"
+        matches!(&losses[..], [(_, lost)] if lost.token == token && lost.pid == pid("p")),
+        "{losses:?}"
     );
-    assert!(told[0].0 < answered_at(&net, call).unwrap());
+    assert!(losses[0].0 < replied_at(&net, call).unwrap());
 }
 
 #[test]
 fn a_lock_with_a_time_ends_with_it_and_not_before_its_holder_knows() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire_for("l", "p", 1_000)));
     let renew = Command::Renew {
@@ -227,41 +231,41 @@ fn a_lock_with_a_time_ends_with_it_and_not_before_its_holder_knows() {
     net.pass(500);
     done(net.call(a, renew));
     let renewed = net.now;
-    let call = net.ask_for(b, wait_for("l", "q"), Duration::from_secs(50));
-    done(net.until("another one has it", |net| net.answer_to(call)));
-    let told = lost(&net, a);
+    let call = net.request_with_timeout(b, wait_for("l", "q"), Duration::from_secs(50));
+    done(net.until("another one has it", |net| net.reply_to(call)));
+    let losses = lost(&net, a);
     assert!(
-        matches!(&told[..], [(_, lost)] if lost.token == token),
-        "{told:?}"
+        matches!(&losses[..], [(_, lost)] if lost.token == token),
+        "{losses:?}"
     );
-    assert!(told[0].0 < answered_at(&net, call).unwrap());
+    assert!(losses[0].0 < replied_at(&net, call).unwrap());
     assert!(
-        told[0].0.since(renewed) > Duration::from_millis(1_900),
+        losses[0].0.since(renewed) > Duration::from_millis(1_900),
         "it was prolonged"
     );
 }
 
 #[test]
 fn a_lock_with_a_time_is_its_holders_for_all_of_it() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, _] = others(leader);
-    let asked = net.now;
+    let requested_at = net.now;
     done(net.call(a, acquire_for("l", "p", 4_000)));
-    let (told, _) = net.until("it is over", |net| lost(net, a).pop());
-    let lasted = told.since(asked).as_micros();
-    assert!((4_000_000..4_100_000).contains(&lasted), "{lasted}");
+    let (lost_at, _) = net.until("it is over", |net| lost(net, a).pop());
+    let elapsed = lost_at.since(requested_at).as_micros();
+    assert!((4_000_000..4_100_000).contains(&elapsed), "{elapsed}");
 }
 
 /// The holder reconnects just as its session expires locally. The session is still open in the
 /// state machine, so the holder's node releases the claim itself.
 #[test]
 fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire("l", "p")));
-    let next = net.ask_for(b, wait_for("l", "q"), Duration::from_secs(50));
+    let next = net.request_with_timeout(b, wait_for("l", "q"), Duration::from_secs(50));
     net.isolate(a);
-    let (told, _) = net.until("it is lost", |net| lost(net, a).pop());
+    let (lost_at, _) = net.until("it is lost", |net| lost(net, a).pop());
     net.heal();
     net.pass(200);
     let renew = Command::Renew {
@@ -271,8 +275,8 @@ fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
         ttl: Duration::from_secs(1),
     };
     assert_eq!(net.call(a, renew), Answer::NotHeld);
-    done(net.until("another one has it", |net| net.answer_to(next)));
-    let waited = net.now.since(told).as_micros();
+    done(net.until("another one has it", |net| net.reply_to(next)));
+    let waited = net.now.since(lost_at).as_micros();
     assert!((750_000..800_000).contains(&waited), "{waited}");
     assert_eq!(lost(&net, a).len(), 1);
 }
@@ -281,7 +285,7 @@ fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
 /// be sent.
 #[test]
 fn a_renewal_that_waits_when_its_claim_is_lost_is_refused() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, _] = others(leader);
     let token = done(net.call(a, acquire_for("l", "p", 10_000)));
     net.isolate(a);
@@ -291,39 +295,39 @@ fn a_renewal_that_waits_when_its_claim_is_lost_is_refused() {
         token,
         ttl: Duration::from_secs(10),
     };
-    let call = net.ask(a, renew);
+    let call = net.request(a, renew);
     net.until("it is lost", |net| lost(net, a).pop());
     net.heal();
-    let answer = net.until("it is answered", |net| net.answer_to(call));
-    assert_eq!(answer, Answer::NotHeld);
+    let reply = net.until("it is answered", |net| net.reply_to(call));
+    assert_eq!(reply, Answer::NotHeld);
 }
 
 /// A node is paused while it is granted a lock, and isolated as soon as it sees the grant.
-fn a_lock_that_is_granted_late_is_over_in_time(mut net: Net) {
+fn check_late_grant_expires(mut net: Net) {
     for name in ['a', 'b', 'c'] {
-        net.start(name, named("abc"));
+        net.start(name, named_voters("abc"));
     }
     let leader = net.until("there is a leader", Net::leader);
     let [a, b] = others(leader);
     net.call(a, put("k", "a session"));
-    let call = net.ask(a, acquire_for("l", "p", 1_000));
+    let call = net.request(a, acquire_for("l", "p", 1_000));
     net.pause(a);
     net.pass(700);
     net.thaw(a);
-    let token = done(net.until("it is granted", |net| net.answer_to(call)));
+    let token = done(net.until("it is granted", |net| net.reply_to(call)));
     net.isolate(a);
-    let call = net.ask_for(b, wait_for("l", "q"), Duration::from_secs(50));
-    done(net.until("another one has it", |net| net.answer_to(call)));
-    let told = lost(&net, a);
+    let call = net.request_with_timeout(b, wait_for("l", "q"), Duration::from_secs(50));
+    done(net.until("another one has it", |net| net.reply_to(call)));
+    let losses = lost(&net, a);
     assert!(
-        matches!(&told[..], [(at, lost)] if lost.token == token && *at < net.now),
-        "{told:?}"
+        matches!(&losses[..], [(at, lost)] if lost.token == token && *at < net.now),
+        "{losses:?}"
     );
 }
 
 #[test]
 fn a_lock_lasts_from_when_it_was_asked_for() {
-    a_lock_that_is_granted_late_is_over_in_time(Net::new(1));
+    check_late_grant_expires(Net::new(1));
 }
 
 #[cfg(feature = "mutants")]
@@ -331,7 +335,7 @@ fn a_lock_lasts_from_when_it_was_asked_for() {
 fn a_lock_that_lasts_from_when_its_grant_arrived_is_noticed() {
     let mut net = Net::new(1);
     net.mutation = Some(crate::leadership::Mutation::ClaimFromArrival);
-    let run = || a_lock_that_is_granted_late_is_over_in_time(net);
+    let run = || check_late_grant_expires(net);
     assert!(std::panic::catch_unwind(run).is_err());
 }
 
@@ -342,7 +346,7 @@ fn clocks_that_run_at_other_rates_do_not_make_two_holders() {
     let mut net = Net::new(1);
     net.rates.extend([('a', 900), ('b', 1100), ('c', 1100)]);
     for name in ['a', 'b', 'c'] {
-        net.start(name, named("abc"));
+        net.start(name, named_voters("abc"));
     }
     if net.until("there is a leader", Net::leader) == 'a' {
         done(net.call('a', Command::StepDown { to: None }));
@@ -351,27 +355,28 @@ fn clocks_that_run_at_other_rates_do_not_make_two_holders() {
     let timed = done(net.call('a', acquire_for("m", "p", 10_000)));
     net.isolate('a');
     for (name, token) in [("m", timed), ("l", session)] {
-        let call = net.ask_for('b', wait_for(name, "q"), Duration::from_secs(50));
-        done(net.until("another one has it", |net| net.answer_to(call)));
-        let told = lost(&net, 'a');
+        let call = net.request_with_timeout('b', wait_for(name, "q"), Duration::from_secs(50));
+        done(net.until("another one has it", |net| net.reply_to(call)));
+        let losses = lost(&net, 'a');
         assert!(
-            told.iter()
+            losses
+                .iter()
                 .any(|(at, lost)| lost.token == token && *at < net.now),
-            "{name}: {told:?}"
+            "{name}: {losses:?}"
         );
     }
 }
 
 #[test]
 fn what_is_granted_too_late_is_given_back() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     net.call(a, put("k", "a session"));
     // The command arrives, but no reply returns in time.
     net.cut.insert((leader, a));
-    let call = net.ask_for(a, acquire("l", "p"), Duration::from_millis(100));
+    let call = net.request_with_timeout(a, acquire("l", "p"), Duration::from_millis(100));
     net.pass(150);
-    assert_eq!(net.answer_to(call), Some(Answer::Unknown));
+    assert_eq!(net.reply_to(call), Some(Answer::Unknown));
     net.cut.clear();
     done(net.call(b, wait_for("l", "q")));
 }
@@ -380,22 +385,22 @@ fn what_is_granted_too_late_is_given_back() {
 /// other holder, so a second grant gives it to the caller.
 #[test]
 fn whoever_asks_for_a_free_lock_during_an_outage_gets_it_afterwards() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     done(net.call(a, put("k", "a session")));
     // Only messages from `a` to the leader are delivered.
     net.cut
         .extend([(leader, a), (leader, b), (a, b), (b, a), (b, leader)]);
-    let call = net.ask_for(a, acquire("l", "p"), Duration::from_secs(10));
+    let call = net.request_with_timeout(a, acquire("l", "p"), Duration::from_secs(10));
     net.pass(2_500);
     net.cut.clear();
-    done(net.until("it is answered", |net| net.answer_to(call)));
+    done(net.until("it is answered", |net| net.reply_to(call)));
     assert!(lost(&net, a).is_empty());
 }
 
 #[test]
 fn a_new_leader_does_not_shorten_what_is_held() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire("l", "p")));
     net.crash(leader);
@@ -411,7 +416,7 @@ fn a_new_leader_does_not_shorten_what_is_held() {
 #[test]
 fn a_session_that_was_idle_is_kept_alive_again() {
     for idle in [59_000, 60_500, 62_000, 70_000] {
-        let (mut net, leader) = Net::led("abc");
+        let (mut net, leader) = Net::with_leader("abc");
         let [a, _] = others(leader);
         net.call(a, put("k", "v"));
         net.pass(idle);

@@ -17,7 +17,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::leading::assert_one_leader;
-use super::net::{Net, Seen, get, node, put, text};
+use super::net::{Net, Recorded, get, node, put, text};
 use super::seeds;
 use crate::command::CallId;
 #[cfg(feature = "mutants")]
@@ -32,7 +32,7 @@ const PERIOD: u64 = 50;
 
 /// Maximum gap between acknowledged writes in a fault-free deploy. Well above the duration of an
 /// election here.
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const MAX_WRITE_GAP: Duration = Duration::from_millis(500);
 
 struct Deploy {
     net: Net,
@@ -44,7 +44,7 @@ struct Deploy {
     running: Vec<char>,
     unused: Vec<char>,
     /// Whether the platform waits until a node is ready before it replaces the next one.
-    patient: bool,
+    awaits_readiness: bool,
     /// Whether to inject faults during the deploy.
     faults: bool,
     new_names: bool,
@@ -55,7 +55,7 @@ struct Deploy {
     acknowledged: Vec<String>,
     checked: usize,
     last: Instant,
-    longest: Duration,
+    max_gap: Duration,
 }
 
 impl Deploy {
@@ -63,7 +63,7 @@ impl Deploy {
         let mut net = Net::new(seed);
         let count = if net.random.below(2) == 0 { 3 } else { 5 };
         let mut chance = || net.random.below(2) == 0;
-        let (patient, faults, new_names, disks) = (chance(), chance(), chance(), chance());
+        let (awaits_readiness, faults, new_names, disks) = (chance(), chance(), chance(), chance());
         let surge = new_names && chance();
         let named = !new_names && chance();
         let unused: Vec<char> = ('a'..='z').chain('A'..='Z').rev().collect();
@@ -80,7 +80,7 @@ impl Deploy {
             voters,
             running: Vec::new(),
             unused,
-            patient,
+            awaits_readiness,
             faults,
             new_names,
             disks,
@@ -88,7 +88,7 @@ impl Deploy {
             writes: BTreeMap::new(),
             acknowledged: Vec::new(),
             checked: 0,
-            longest: Duration::ZERO,
+            max_gap: Duration::ZERO,
         }
     }
 
@@ -122,28 +122,28 @@ impl Deploy {
             self.writes.insert(next, value.clone());
             let timeout = Duration::from_secs(2);
             self.net
-                .ask_for(self.running[at], put(&value, &value), timeout);
-            self.look();
+                .request_with_timeout(self.running[at], put(&value, &value), timeout);
+            self.poll();
         }
     }
 
-    fn look(&mut self) {
+    fn poll(&mut self) {
         for (at, name, output) in &self.net.seen[self.checked..] {
             match output {
-                Seen::Answer { call, answer } => {
+                Recorded::Reply { call, reply } => {
                     let Some(value) = self.writes.remove(call) else {
                         continue;
                     };
-                    if matches!(answer, Answer::Done(_)) {
+                    if matches!(reply, Answer::Done(_)) {
                         self.acknowledged.push(value);
-                        self.longest = self.longest.max(at.since(self.last));
+                        self.max_gap = self.max_gap.max(at.since(self.last));
                         self.last = *at;
                     }
                 }
-                Seen::Report(Report::Stopped(why))
-                    if *why != crate::leadership::group::Stopped::Left =>
+                Recorded::Report(Report::Stopped(reason))
+                    if *reason != crate::leadership::group::Stopped::Left =>
                 {
-                    panic!("seed {}: {name} stopped: {why}", self.seed)
+                    panic!("seed {}: {name} stopped: {reason}", self.seed)
                 }
                 _ => {}
             }
@@ -175,7 +175,7 @@ impl Deploy {
     /// Stops a node gracefully while the others keep running.
     fn stop(&mut self, name: char) {
         self.running.retain(|running| *running != name);
-        self.net.on(name, |group, now| group.leave(now));
+        self.net.with_group(name, |group, now| group.leave(now));
         let end = self.net.now + Duration::from_secs(4);
         while !self.net.group(name).is_stopped() {
             assert!(
@@ -187,7 +187,7 @@ impl Deploy {
         }
         self.net.crash(name);
         let now = self.net.now;
-        self.net.ends.push((now, name));
+        self.net.crashes.push((now, name));
     }
 
     /// Replaces the oldest node.
@@ -212,7 +212,7 @@ impl Deploy {
 
     /// Waits as the platform would before its next step.
     fn wait(&mut self) {
-        if self.patient {
+        if self.awaits_readiness {
             self.until_ready();
         } else {
             let millis = self.net.random.below(500);
@@ -230,7 +230,7 @@ impl Deploy {
                 self.running.remove(at);
                 self.net.crash(name);
                 let now = self.net.now;
-                self.net.ends.push((now, name));
+                self.net.crashes.push((now, name));
                 self.pass(100);
                 if self.new_names {
                     self.start_new();
@@ -259,7 +259,7 @@ impl Deploy {
             self.start_new();
         }
         self.until_ready();
-        (self.last, self.longest) = (self.net.now, Duration::ZERO);
+        (self.last, self.max_gap) = (self.net.now, Duration::ZERO);
         for _ in 0..2 * self.count {
             self.replace();
             if self.faults && self.net.random.below(2) == 0 {
@@ -268,10 +268,10 @@ impl Deploy {
         }
         self.until_ready();
         self.pass(2_500);
-        self.at_rest();
+        self.check_final_state();
     }
 
-    fn at_rest(mut self) {
+    fn check_final_state(mut self) {
         let seed = self.seed;
         assert_one_leader(&self.net);
         let one = self.running[0];
@@ -280,9 +280,9 @@ impl Deploy {
         // After the linearizable read the node has everything that was acknowledged before.
         let store = self.net.group(one).cx.copy.machine.store();
         for value in &self.acknowledged {
-            let kept = store.get(value.as_bytes()).map(|stored| &stored.value[..]);
+            let actual = store.get(value.as_bytes()).map(|stored| &stored.value[..]);
             assert_eq!(
-                kept,
+                actual,
                 Some(value.as_bytes()),
                 "seed {seed}: it was acknowledged"
             );
@@ -304,11 +304,11 @@ impl Deploy {
             .filter_map(|voter| configuration.node(voter))
             .collect();
         assert_eq!(voters.len(), self.count, "seed {seed}: {voters:?}");
-        if self.patient && !self.faults {
+        if self.awaits_readiness && !self.faults {
             assert!(
-                self.longest <= LONGEST_PAUSE,
+                self.max_gap <= MAX_WRITE_GAP,
                 "seed {seed}: nothing was acknowledged for {:?}",
-                self.longest
+                self.max_gap
             );
         }
     }

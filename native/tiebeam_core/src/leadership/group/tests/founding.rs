@@ -3,7 +3,7 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use super::net::{Net, Seen, get, named, node, put, text};
+use super::net::{Net, Recorded, get, named_voters, node, put, text};
 use crate::leadership::group::{Answer, Command, Condition, Missing, Read, Report, Voters};
 use crate::notice::Notice;
 use crate::time::Duration;
@@ -20,7 +20,7 @@ fn groups(net: &Net) -> Vec<u64> {
 
 #[test]
 fn a_node_that_names_itself_alone_leads_alone() {
-    let (mut net, leader) = Net::led("a");
+    let (mut net, leader) = Net::with_leader("a");
     assert_eq!(leader, 'a');
     let revision = super::net::done(net.call('a', put("k", "v")));
     assert_eq!(
@@ -35,38 +35,38 @@ fn a_node_that_names_itself_alone_leads_alone() {
 
 #[test]
 fn three_that_name_each_other_found_one_group() {
-    let (net, _) = Net::led("abc");
+    let (net, _) = Net::with_leader("abc");
     assert_eq!(groups(&net).len(), 1);
-    let members = Seen::Report(Report::Members {
+    let members = Recorded::Report(Report::Members {
         voters: Vec::from(["a", "b", "c"].map(|name| node(name.chars().next().unwrap()))),
         learners: Vec::new(),
     });
     for name in ['a', 'b', 'c'] {
-        assert!(net.said(name).any(|output| *output == members), "{name}");
+        assert!(net.outputs(name).any(|output| *output == members), "{name}");
         assert!(
             net.stored(name)
                 .founding
                 .as_ref()
-                .is_some_and(|founding| founding.agreed)
+                .is_some_and(|record| record.agreed)
         );
     }
 }
 
 /// The condition that a node reported last.
 fn condition(net: &Net, name: char) -> Option<Condition> {
-    let told = net.said(name).filter_map(|output| match output {
-        Seen::Report(Report::Condition(condition)) => Some(condition.clone()),
+    let reported = net.outputs(name).filter_map(|output| match output {
+        Recorded::Report(Report::Condition(condition)) => Some(condition.clone()),
         _ => None,
     });
-    told.last()
+    reported.last()
 }
 
 #[test]
 fn who_is_missing_is_told_and_said_to_who_asks() {
     let mut net = Net::new(3);
-    net.start('a', named("abc"));
-    net.start('b', named("abc"));
-    net.start('d', named("abc"));
+    net.start('a', named_voters("abc"));
+    net.start('b', named_voters("abc"));
+    net.start('d', named_voters("abc"));
     let missing = Missing::Voters(Vec::from([node('c')]));
     for command in [
         put("k", "v"),
@@ -81,16 +81,16 @@ fn who_is_missing_is_told_and_said_to_who_asks() {
             Some(Condition::Unfounded(missing.clone()))
         );
     }
-    let told = net
-        .said('a')
-        .filter(|output| matches!(output, Seen::Report(Report::Condition(_))));
-    assert_eq!(told.count(), 1, "once at first");
+    let reported = net
+        .outputs('a')
+        .filter(|output| matches!(output, Recorded::Report(Report::Condition(_))));
+    assert_eq!(reported.count(), 1, "once at first");
     net.pass(60_000);
-    let told = net
-        .said('a')
-        .filter(|output| matches!(output, Seen::Report(Report::Condition(_))));
-    assert_eq!(told.count(), 2, "and again after a minute");
-    net.start('c', named("abc"));
+    let reported = net
+        .outputs('a')
+        .filter(|output| matches!(output, Recorded::Report(Report::Condition(_))));
+    assert_eq!(reported.count(), 2, "and again after a minute");
+    net.start('c', named_voters("abc"));
     net.until("there is a leader", Net::leader);
     for name in ['a', 'b', 'd'] {
         assert!(!condition(&net, name).unwrap().is_trouble());
@@ -106,35 +106,35 @@ fn how_many_are_missing_is_told_where_they_are_counted() {
     let missing = Condition::Unfounded(Missing::Count(2));
     assert_eq!(condition(&net, 'a'), Some(missing));
     net.start('b', Voters::Expect(3));
-    let answer = net.call('b', put("k", "v"));
-    assert_eq!(answer, Answer::Unfounded(Missing::Count(1)));
+    let reply = net.call('b', put("k", "v"));
+    assert_eq!(reply, Answer::Unfounded(Missing::Count(1)));
 }
 
 #[test]
 fn nobody_founds_without_all_that_are_named() {
     let mut net = Net::new(3);
-    net.start('a', named("abc"));
-    net.start('b', named("abc"));
+    net.start('a', named_voters("abc"));
+    net.start('b', named_voters("abc"));
     net.pass(10_000);
     assert_eq!(net.leader(), None);
-    net.start('c', named("abc"));
+    net.start('c', named_voters("abc"));
     net.until("there is a leader", Net::leader);
 }
 
 #[test]
 fn a_voter_that_was_started_with_others_says_so_once_and_is_missing() {
     let mut net = Net::new(3);
-    net.start('a', named("abc"));
-    net.start('b', named("ab"));
-    net.start('c', named("abc"));
+    net.start('a', named_voters("abc"));
+    net.start('b', named_voters("ab"));
+    net.start('c', named_voters("abc"));
     net.pass(20_000);
-    let said = net.said('b').filter_map(|seen| match seen {
-        Seen::Notice(Notice::Ignored { why, .. }) => Some(why.to_string()),
+    let reported = net.outputs('b').filter_map(|seen| match seen {
+        Recorded::Notice(Notice::Ignored { why, .. }) => Some(why.to_string()),
         _ => None,
     });
-    let why = "voter mismatch: the peer bootstraps with a@h, b@h, c@h, but this node expects a@h, \
-               b@h; start all nodes with the same voters";
-    assert_eq!(said.collect::<Vec<_>>(), [why]);
+    let reason = "voter mismatch: the peer bootstraps with a@h, b@h, c@h, but this node expects \
+                  a@h, b@h; start all nodes with the same voters";
+    assert_eq!(reported.collect::<Vec<_>>(), [reason]);
     let missing = Condition::Unfounded(Missing::Voters([node('b')].into()));
     assert_eq!(condition(&net, 'a'), Some(missing));
 }
@@ -169,7 +169,7 @@ fn what_was_promised_outlives_a_crash() {
         let mut net = Net::new(100 + at);
         for name in "abc".chars() {
             net.slow.insert(name, Duration::from_millis(3));
-            net.start(name, named("abc"));
+            net.start(name, named_voters("abc"));
         }
         net.pass(at / 2);
         let victim = ['a', 'b', 'c'][(at % 3) as usize];
@@ -193,7 +193,7 @@ fn a_voter_that_forgot_its_promise_does_not_stop_the_founding() {
         let mut net = Net::new(200 + at);
         for name in "abc".chars() {
             net.diskless.insert(name);
-            net.start(name, named("abc"));
+            net.start(name, named_voters("abc"));
         }
         net.pass(at / 4);
         let victim = ['a', 'b', 'c'][(at % 3) as usize];
@@ -211,7 +211,7 @@ fn a_voter_that_forgot_its_promise_does_not_stop_the_founding() {
     }
 }
 
-/// Two nodes gave their promise to a founder that crashes before the bootstrap completes.
+/// Two nodes gave their promise to an initiator that crashes before the bootstrap completes.
 #[test]
 fn those_that_promised_to_a_lost_founder_name_it_and_join_another_group() {
     let mut net = Net::new(1);
@@ -231,8 +231,8 @@ fn those_that_promised_to_a_lost_founder_name_it_and_join_another_group() {
     }
     net.start('f', Voters::Expect(3));
     net.until("all know the leader", |net| {
-        let led = |name: char| net.group(name).condition() == Condition::Led;
-        "bcdef".chars().all(led).then_some(())
+        let has_leader = |name: char| net.group(name).condition() == Condition::Led;
+        "bcdef".chars().all(has_leader).then_some(())
     });
 }
 
@@ -243,23 +243,23 @@ fn two_groups_refuse_each_other() {
         net.cut.extend([(a, b), (b, a)]);
     }
     for (name, voters) in [('a', "ab"), ('b', "ab"), ('c', "cd"), ('d', "cd")] {
-        net.start(name, named(voters));
+        net.start(name, named_voters(voters));
     }
     net.pass(5_000);
     assert_eq!(groups(&net).len(), 2);
     net.heal();
     net.pass(20_000);
-    let told = net
-        .said('a')
-        .filter(|output| matches!(output, Seen::Report(Report::Foreign { .. })))
+    let reported = net
+        .outputs('a')
+        .filter(|output| matches!(output, Recorded::Report(Report::Foreign { .. })))
         .count();
-    assert_eq!(told, 2, "once for each of them");
+    assert_eq!(reported, 2, "once for each of them");
     assert_eq!(groups(&net).len(), 2);
 }
 
 #[test]
 fn a_whole_cluster_that_starts_again_goes_on() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     net.call('b', put("k", "v"));
     for name in ['a', 'b', 'c'] {
         net.crash(name);

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::net::{Net, Seen, acquire, done, followers, get, node, put, text, wait_for};
+use super::net::{Net, Recorded, acquire, done, followers, get, node, put, text, wait_for};
 use crate::leadership::group::{Answer, Command, Condition, Read, Report, Stopped};
 use crate::time::Instant;
 
@@ -10,7 +10,7 @@ use crate::time::Instant;
 fn leases(net: &Net) -> Vec<(char, u64, Instant, Instant)> {
     let mut spans: Vec<(char, u64, Instant, Instant)> = Vec::new();
     for (at, name, output) in &net.seen {
-        let Seen::Report(Report::Lease { term, until }) = output else {
+        let Recorded::Report(Report::Lease { term, until }) = output else {
             continue;
         };
         let open = spans
@@ -27,7 +27,7 @@ fn leases(net: &Net) -> Vec<(char, u64, Instant, Instant)> {
     // A lease ends at the latest when its node crashes.
     for span in &mut spans {
         let end = net
-            .ends
+            .crashes
             .iter()
             .find(|(at, name)| *name == span.0 && *at >= span.2);
         span.3 = span.3.min(end.map_or(span.3, |&(at, _)| at));
@@ -40,15 +40,15 @@ pub(super) fn assert_one_leader(net: &Net) {
     let spans = leases(net);
     for (n, a) in spans.iter().enumerate() {
         for b in &spans[n + 1..] {
-            let apart = a.3 <= b.2 || b.3 <= a.2;
-            assert!(a.0 == b.0 || apart, "both lead: {a:?} and {b:?}");
+            let disjoint = a.3 <= b.2 || b.3 <= a.2;
+            assert!(a.0 == b.0 || disjoint, "both lead: {a:?} and {b:?}");
         }
     }
 }
 
 #[test]
 fn a_lease_goes_from_one_to_the_next_without_overlap() {
-    let (mut net, first) = Net::led("abc");
+    let (mut net, first) = Net::with_leader("abc");
     net.isolate(first);
     let second = net.until("another leads", |net| {
         net.leader().filter(|name| *name != first)
@@ -65,7 +65,7 @@ fn a_lease_goes_from_one_to_the_next_without_overlap() {
 
 #[test]
 fn a_leader_steps_down_when_it_is_asked_to() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     done(net.call(leader, Command::StepDown { to: Some(node(a)) }));
     net.pass(100);
@@ -74,22 +74,22 @@ fn a_leader_steps_down_when_it_is_asked_to() {
     done(net.call(b, Command::StepDown { to: None }));
     net.pass(100);
     assert!(net.leader().is_some_and(|leader| leader != a));
-    let stranger = Command::StepDown {
+    let unknown_node = Command::StepDown {
         to: Some(node('x')),
     };
-    assert_eq!(net.call(b, stranger), Answer::NoMember(node('x')));
+    assert_eq!(net.call(b, unknown_node), Answer::NoMember(node('x')));
     assert_one_leader(&net);
 }
 
 #[test]
 fn a_leader_that_leaves_hands_over_and_gives_back() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     net.call(a, put("k", "v"));
     done(net.call(leader, acquire("l", "p")));
     let before = net.now;
-    let waiting = net.ask(b, wait_for("l", "q"));
-    net.on(leader, |group, now| group.leave(now));
+    let waiting = net.request(b, wait_for("l", "q"));
+    net.with_group(leader, |group, now| group.leave(now));
     net.until("it has left", |net| {
         net.group(leader).is_stopped().then_some(())
     });
@@ -97,10 +97,10 @@ fn a_leader_that_leaves_hands_over_and_gives_back() {
         net.now.since(before) < net.timing.election,
         "it is not waited for in vain"
     );
-    done(net.until("the lock is free", |net| net.answer_to(waiting)));
+    done(net.until("the lock is free", |net| net.reply_to(waiting)));
     assert!(
-        net.said(leader)
-            .any(|output| *output == Seen::Report(Report::Stopped(Stopped::Left)))
+        net.outputs(leader)
+            .any(|output| *output == Recorded::Report(Report::Stopped(Stopped::Left)))
     );
     assert!(net.leader().is_some_and(|now| now != leader));
     assert_eq!(net.call(leader, put("k", "w")), Answer::Stopped);
@@ -110,9 +110,9 @@ fn a_leader_that_leaves_hands_over_and_gives_back() {
 
 #[test]
 fn the_last_one_leaves_as_well() {
-    let (mut net, _) = Net::led("a");
+    let (mut net, _) = Net::with_leader("a");
     done(net.call('a', acquire("l", "p")));
-    net.on('a', |group, now| group.leave(now));
+    net.with_group('a', |group, now| group.leave(now));
     net.until("it has left", |net| {
         net.group('a').is_stopped().then_some(())
     });
@@ -120,7 +120,7 @@ fn the_last_one_leaves_as_well() {
 
 #[test]
 fn who_leads_is_told_in_the_order_of_terms() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     for _ in 0..5 {
         let Some(leader) = net.leader() else { continue };
         net.isolate(leader);
@@ -130,9 +130,9 @@ fn who_leads_is_told_in_the_order_of_terms() {
     }
     for name in ['a', 'b', 'c'] {
         let terms: Vec<u64> = net
-            .said(name)
+            .outputs(name)
             .filter_map(|output| match output {
-                Seen::Report(Report::Led(led)) => Some(led.term),
+                Recorded::Report(Report::Led(leadership)) => Some(leadership.term),
                 _ => None,
             })
             .collect();
@@ -142,17 +142,17 @@ fn who_leads_is_told_in_the_order_of_terms() {
 
 #[test]
 fn a_disk_that_fails_ends_the_part_of_its_node_only() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
-    net.on(leader, |group, now| group.failed(now, "no space left"));
+    net.with_group(leader, |group, now| group.failed(now, "no space left"));
     assert!(
-        net.said(leader)
-            .any(|output| matches!(output, Seen::Report(Report::Stopped(Stopped::Disk(_)))))
+        net.outputs(leader)
+            .any(|output| matches!(output, Recorded::Report(Report::Stopped(Stopped::Disk(_)))))
     );
     let condition = net.group(leader).condition();
     assert!(matches!(
         condition,
-        Condition::Stopped(Stopped::Disk(why)) if why == "no space left"
+        Condition::Stopped(Stopped::Disk(reason)) if reason == "no space left"
     ));
     done(net.call(other, put("k", "v")));
 }

@@ -3,40 +3,42 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use super::net::{Net, Seen, acquire, done, followers, get, named, node, put, text, wait_for};
+use super::net::{
+    Net, Recorded, acquire, done, followers, get, named_voters, node, put, text, wait_for,
+};
 use crate::leadership::group::{Answer, Command, Condition, Read, Report};
 use crate::time::Duration;
 
 /// The voters and learners that a node reported last.
 pub(super) fn members(net: &Net, name: char) -> (Vec<char>, Vec<char>) {
-    let told = net.said(name).filter_map(|output| match output {
-        Seen::Report(Report::Members { voters, learners }) => {
+    let reported = net.outputs(name).filter_map(|output| match output {
+        Recorded::Report(Report::Members { voters, learners }) => {
             Some((voters.clone(), learners.clone()))
         }
         _ => None,
     });
-    let (voters, learners) = told.last().unwrap_or_default();
-    let letters = |nodes: Vec<crate::NodeName>| {
+    let (voters, learners) = reported.last().unwrap_or_default();
+    let initials = |nodes: Vec<crate::NodeName>| {
         nodes
             .iter()
             .map(|node| node.as_str().chars().next().unwrap())
             .collect()
     };
-    (letters(voters), letters(learners))
+    (initials(voters), initials(learners))
 }
 
 pub(super) fn until_members(net: &mut Net, name: char, voters: &str, learners: &str) {
-    let wanted = (voters.chars().collect(), learners.chars().collect());
+    let expected = (voters.chars().collect(), learners.chars().collect());
     net.until("the members are those", |net| {
-        (members(net, name) == wanted).then_some(())
+        (members(net, name) == expected).then_some(())
     });
 }
 
 #[test]
 fn a_node_that_is_not_named_learns() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     net.call('a', put("k", "v"));
-    net.start('d', named("abc"));
+    net.start('d', named_voters("abc"));
     until_members(&mut net, 'd', "abc", "d");
     assert_eq!(
         text(net.call('d', get("k", Read::Linear))),
@@ -55,20 +57,20 @@ fn a_node_that_is_not_named_learns() {
 
 #[test]
 fn a_node_for_which_there_is_no_place_is_told_so_until_there_is() {
-    let mut net = Net::of("abc");
+    let mut net = Net::with_voters("abc");
     for name in ['a', 'b', 'c'] {
-        net.on(name, |group, _| group.cx.room = 4);
+        net.with_group(name, |group, _| group.cx.max_members = 4);
     }
     net.until("there is a leader", Net::leader);
-    net.start('d', named("abc"));
+    net.start('d', named_voters("abc"));
     until_members(&mut net, 'a', "abc", "d");
-    net.start('e', named("abc"));
+    net.start('e', named_voters("abc"));
     let refused = Answer::NoReplica { limit: 4 };
     net.until("it is told", |net| net.group('e').cx.full);
     assert_eq!(net.call('e', put("k", "v")), refused);
     assert_eq!(net.call('e', get("k", Read::Local)), refused);
-    let told = Seen::Report(Report::Condition(Condition::NoReplica { limit: 4 }));
-    assert!(net.said('e').any(|output| *output == told));
+    let reported = Recorded::Report(Report::Condition(Condition::NoReplica { limit: 4 }));
+    assert!(net.outputs('e').any(|output| *output == reported));
     net.crash('d');
     net.pass(70_000);
     until_members(&mut net, 'e', "abc", "e");
@@ -78,8 +80,8 @@ fn a_node_for_which_there_is_no_place_is_told_so_until_there_is() {
 
 #[test]
 fn a_learner_that_is_gone_for_a_minute_is_removed() {
-    let (mut net, _) = Net::led("abc");
-    net.start('d', named("abc"));
+    let (mut net, _) = Net::with_leader("abc");
+    net.start('d', named_voters("abc"));
     until_members(&mut net, 'a', "abc", "d");
     net.crash('d');
     net.pass(30_000);
@@ -98,7 +100,7 @@ fn nodes_without_a_disk_are_replaced_by_their_next_lives_one_after_the_other() {
     let mut net = Net::new(11);
     for name in "abc".chars() {
         net.diskless.insert(name);
-        net.start(name, named("abc"));
+        net.start(name, named_voters("abc"));
     }
     net.until("there is a leader", Net::leader);
     for n in 0..7 {
@@ -123,11 +125,11 @@ fn nodes_without_a_disk_are_replaced_by_their_next_lives_one_after_the_other() {
 
 #[test]
 fn voters_are_added_and_removed_when_somebody_says_so() {
-    let (mut net, _) = Net::led("abc");
-    let stranger = Command::AddVoter(node('x'));
-    assert_eq!(net.call('a', stranger), Answer::NoMember(node('x')));
+    let (mut net, _) = Net::with_leader("abc");
+    let unknown_node = Command::AddVoter(node('x'));
+    assert_eq!(net.call('a', unknown_node), Answer::NoMember(node('x')));
     for name in ['d', 'e'] {
-        net.start(name, named("abc"));
+        net.start(name, named_voters("abc"));
         net.pass(10); // Let its announcement reach the leader.
         done(net.call('b', Command::AddVoter(node(name))));
     }
@@ -146,19 +148,19 @@ fn voters_are_added_and_removed_when_somebody_says_so() {
 
 #[test]
 fn a_change_of_voters_survives_a_change_of_leader() {
-    let (mut net, leader) = Net::led("abc");
-    net.start('d', named("abc"));
+    let (mut net, leader) = Net::with_leader("abc");
+    net.start('d', named_voters("abc"));
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.pass(10);
-    let call = net.ask(other, Command::AddVoter(node('d')));
+    let call = net.request(other, Command::AddVoter(node('d')));
     net.crash(leader);
-    done(net.until("it is a voter", |net| net.answer_to(call)));
+    done(net.until("it is a voter", |net| net.reply_to(call)));
     until_members(&mut net, 'd', "abcd", "");
 }
 
 #[test]
 fn a_dead_voter_is_removed_by_hand() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.crash(other);
     done(net.call(leader, Command::RemoveVoter(node(other))));
@@ -169,66 +171,66 @@ fn a_dead_voter_is_removed_by_hand() {
 
 #[test]
 fn a_member_says_who_is_in_the_group() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     net.pass(1_000);
-    let Answer::Members(standings) = net.call(leader, Command::Members) else {
+    let Answer::Members(statuses) = net.call(leader, Command::Members) else {
         panic!("no members");
     };
-    assert_eq!(standings.len(), 3);
+    assert_eq!(statuses.len(), 3);
     assert!(
-        standings
+        statuses
             .iter()
-            .all(|one| one.voter && one.heard == Some(true) && one.matched.is_some()),
-        "{standings:?}"
+            .all(|status| status.voter && status.heard == Some(true) && status.matched.is_some()),
+        "{statuses:?}"
     );
 }
 
 /// After quorum loss, operators compare the logs of the surviving nodes.
 #[test]
 fn a_member_knows_the_end_of_its_own_log_without_a_leader() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let revision = done(net.call(leader, put("k", "v")));
-    let [left, other] = followers(leader);
+    let [departed, other] = followers(leader);
     net.crash(leader);
     net.crash(other);
     net.pass(1_000);
-    let Answer::Members(standings) = net.call(left, Command::Members) else {
+    let Answer::Members(statuses) = net.call(departed, Command::Members) else {
         panic!("no members");
     };
-    for one in standings {
-        let own = one.node == node(left);
-        assert_eq!(one.matched.is_some_and(|last| last >= revision), own);
-        assert_eq!(one.heard, None);
+    for status in statuses {
+        let own = status.node == node(departed);
+        assert_eq!(status.matched.is_some_and(|last| last >= revision), own);
+        assert_eq!(status.heard, None);
     }
 }
 
 /// The write was acknowledged to the caller, but the survivor never learned that it was committed.
 #[test]
 fn a_group_that_is_founded_by_force_has_all_that_its_founder_has_on_disk() {
-    let (mut net, leader) = Net::led("abc");
-    let [left, other] = followers(leader);
+    let (mut net, leader) = Net::with_leader("abc");
+    let [departed, other] = followers(leader);
     net.pass(1_000);
     let revision = done(net.call(leader, put("k", "v")));
     net.until("it is on disk", |net| {
-        let last = net.stored(left).restored.entries.last();
+        let last = net.stored(departed).restored.entries.last();
         last.is_some_and(|entry| entry.index >= revision)
             .then_some(())
     });
-    assert!(net.stored(left).restored.committed < revision);
-    for name in [leader, other, left] {
+    assert!(net.stored(departed).restored.committed < revision);
+    for name in [leader, other, departed] {
         net.crash(name);
     }
     // The leader's messages in flight are lost too.
     net.pass(1_000);
-    net.restart(left);
-    done(net.call(left, Command::ForceNewGroup));
-    let value = text(net.call(left, get("k", Read::Linear)));
+    net.restart(departed);
+    done(net.call(departed, Command::ForceNewGroup));
+    let value = text(net.call(departed, get("k", Read::Linear)));
     assert_eq!(value, Some("v".into()));
 }
 
 #[test]
 fn what_is_left_of_a_group_goes_on_by_force() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.call(other, put("k", "v"));
     let token = done(net.call(leader, acquire("l", "p")));
@@ -245,8 +247,8 @@ fn what_is_left_of_a_group_goes_on_by_force() {
     );
     // The holder's session expired, and the next token exceeds any that the lost quorum could have
     // granted.
-    let call = net.ask_for(other, wait_for("l", "q"), Duration::from_secs(20));
-    assert!(done(net.until("it is free", |net| net.answer_to(call))) > token + 1_000_000);
+    let call = net.request_with_timeout(other, wait_for("l", "q"), Duration::from_secs(20));
+    assert!(done(net.until("it is free", |net| net.reply_to(call))) > token + 1_000_000);
     net.crash(other);
     net.restart(other);
     assert_eq!(
@@ -258,8 +260,8 @@ fn what_is_left_of_a_group_goes_on_by_force() {
     net.restart(leader);
     net.pass(3_000);
     assert!(
-        net.said(other)
-            .any(|output| *output == Seen::Report(Report::Foreign { node: node(leader) }))
+        net.outputs(other)
+            .any(|output| *output == Recorded::Report(Report::Foreign { node: node(leader) }))
     );
     let foreign = Condition::Foreign(Vec::from([node(leader)]));
     assert_eq!(net.group(other).condition(), foreign);

@@ -25,8 +25,8 @@ pub(super) fn node(name: char) -> NodeName {
 }
 
 /// The voters with these names, one for each letter.
-pub(super) fn named(letters: &str) -> Voters {
-    Voters::Named(letters.chars().map(node).collect())
+pub(super) fn named_voters(names: &str) -> Voters {
+    Voters::Named(names.chars().map(node).collect())
 }
 
 /// A scheduled event.
@@ -36,12 +36,12 @@ enum Due {
         from: char,
         to: char,
         bytes: Vec<u8>,
-        life: u64,
+        instance_id: u64,
     },
     Written {
         at: char,
         token: PersistToken,
-        life: u64,
+        instance_id: u64,
     },
     /// Notifies a node that a connection opened or closed.
     Linked { at: char, with: char, up: bool },
@@ -58,9 +58,9 @@ impl Due {
 
 /// A recorded output of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum Recorded {
     Report(Report),
-    Answer { call: CallId, answer: Answer },
+    Reply { call: CallId, reply: Answer },
     Notice(Notice),
     Claim(ClaimEvent),
     Log(Diagnostic),
@@ -68,7 +68,7 @@ pub(super) enum Seen {
 
 struct Member {
     group: Group,
-    life: u64,
+    instance_id: u64,
     /// Writes not yet persisted.
     unwritten: VecDeque<Disk>,
 }
@@ -82,8 +82,8 @@ pub(super) struct Net {
     due: BTreeMap<(Instant, u64), Due>,
     /// Latest arrival time per link, which keeps each connection in order.
     last: BTreeMap<(char, char), Instant>,
-    order: u64,
-    lives: u64,
+    sequence: u64,
+    last_instance_id: u64,
     calls: u64,
     /// Directed links that drop all messages.
     pub(super) cut: BTreeSet<(char, char)>,
@@ -96,10 +96,10 @@ pub(super) struct Net {
     /// Nodes without a disk.
     pub(super) diskless: BTreeSet<char>,
     /// The outputs of all nodes, except for messages and writes, with their times.
-    pub(super) seen: Vec<(Instant, char, Seen)>,
+    pub(super) seen: Vec<(Instant, char, Recorded)>,
     pub(super) timing: Timing,
     /// Crash times, if the test records them.
-    pub(super) ends: Vec<(Instant, char)>,
+    pub(super) crashes: Vec<(Instant, char)>,
     configured: BTreeMap<char, Voters>,
     /// Clock rate per node, in milliseconds per second. Defaults to 1000.
     pub(super) rates: BTreeMap<char, u64>,
@@ -121,8 +121,8 @@ impl Net {
             disks: BTreeMap::new(),
             due: BTreeMap::new(),
             last: BTreeMap::new(),
-            order: 0,
-            lives: 0,
+            sequence: 0,
+            last_instance_id: 0,
             calls: 0,
             cut: BTreeSet::new(),
             loss: 0,
@@ -131,7 +131,7 @@ impl Net {
             diskless: BTreeSet::new(),
             seen: Vec::new(),
             timing: Timing::LAN,
-            ends: Vec::new(),
+            crashes: Vec::new(),
             configured: BTreeMap::new(),
             rates: BTreeMap::new(),
             paused: BTreeMap::new(),
@@ -158,17 +158,17 @@ impl Net {
     }
 
     /// Starts a network of nodes that name each other as voters.
-    pub(super) fn of(letters: &str) -> Self {
+    pub(super) fn with_voters(names: &str) -> Self {
         let mut net = Self::new(1);
-        for letter in letters.chars() {
-            net.start(letter, named(letters));
+        for name in names.chars() {
+            net.start(name, named_voters(names));
         }
         net
     }
 
-    /// Like [`Net::of`], but waits for a leader and returns it too.
-    pub(super) fn led(letters: &str) -> (Self, char) {
-        let mut net = Self::of(letters);
+    /// Like [`Net::with_voters`], but waits for a leader and returns it too.
+    pub(super) fn with_leader(names: &str) -> (Self, char) {
+        let mut net = Self::with_voters(names);
         let leader = net.until("there is a leader", Net::leader);
         (net, leader)
     }
@@ -176,7 +176,7 @@ impl Net {
     /// Starts a node from its persisted state.
     pub(super) fn start(&mut self, name: char, voters: Voters) {
         self.configured.insert(name, voters.clone());
-        self.lives += 1;
+        self.last_instance_id += 1;
         let fresh = MemberId(self.random.bits());
         if self.diskless.contains(&name) {
             self.disks.remove(&name);
@@ -207,13 +207,13 @@ impl Net {
         if let Some(mutation) = self.mutation {
             group.switch_off(mutation);
         }
-        let life = self.lives;
+        let instance_id = self.last_instance_id;
         let unwritten = VecDeque::new();
         self.members.insert(
             name,
             Member {
                 group,
-                life,
+                instance_id,
                 unwritten,
             },
         );
@@ -234,7 +234,7 @@ impl Net {
     pub(super) fn crash(&mut self, name: char) {
         self.members.remove(&name);
         if self.paused.remove(&name).is_some() {
-            self.end_pause(name);
+            self.close_pause(name);
         }
         for other in self.names() {
             self.link(other, name, false);
@@ -243,7 +243,7 @@ impl Net {
 
     /// Makes a node leave gracefully, then stops it.
     pub(super) fn stop(&mut self, name: char) {
-        self.on(name, |group, now| group.leave(now));
+        self.with_group(name, |group, now| group.leave(now));
         self.until("it has left", |net| {
             net.group(name).is_stopped().then_some(())
         });
@@ -269,18 +269,18 @@ impl Net {
         let Some(waiting) = self.paused.remove(&name) else {
             return;
         };
-        self.end_pause(name);
+        self.close_pause(name);
         if self.random.below(2) == 0 {
-            self.on(name, |group, now| group.wake(now));
+            self.with_group(name, |group, now| group.wake(now));
         }
         for due in waiting {
             self.deliver(due);
         }
     }
 
-    fn end_pause(&mut self, name: char) {
+    fn close_pause(&mut self, name: char) {
         let open = self.pauses.iter_mut().rev();
-        if let Some((.., end)) = open.into_iter().find(|(who, ..)| *who == name) {
+        if let Some((.., end)) = open.into_iter().find(|(member, ..)| *member == name) {
             *end = Some(self.now);
         }
     }
@@ -291,7 +291,7 @@ impl Net {
     }
 
     fn link(&mut self, at: char, with: char, up: bool) {
-        self.happen(Due::Linked { at, with, up });
+        self.handle_event(Due::Linked { at, with, up });
     }
 
     /// Restarts a node with the same configuration.
@@ -301,7 +301,7 @@ impl Net {
     }
 
     /// Cuts the link between two nodes in both directions, and closes their connection.
-    pub(super) fn part(&mut self, a: char, b: char) {
+    pub(super) fn partition(&mut self, a: char, b: char) {
         self.cut.extend([(a, b), (b, a)]);
         self.link(a, b, false);
         self.link(b, a, false);
@@ -310,7 +310,7 @@ impl Net {
     pub(super) fn isolate(&mut self, name: char) {
         for other in self.names() {
             if other != name {
-                self.part(name, other);
+                self.partition(name, other);
             }
         }
     }
@@ -331,15 +331,15 @@ impl Net {
     }
 
     /// Calls a node and performs its effects.
-    pub(super) fn on(&mut self, name: char, tell: impl FnOnce(&mut Group, Instant)) {
+    pub(super) fn with_group(&mut self, name: char, action: impl FnOnce(&mut Group, Instant)) {
         let now = self.local(name);
         let Some(member) = self.members.get_mut(&name) else {
             return;
         };
-        tell(&mut member.group, now);
+        action(&mut member.group, now);
         let ready = member.group.ready();
-        let claims = member.group.claim_events().into_iter().map(Seen::Claim);
-        let logs = member.group.diagnostics().into_iter().map(Seen::Log);
+        let claims = member.group.claim_events().into_iter().map(Recorded::Claim);
+        let logs = member.group.diagnostics().into_iter().map(Recorded::Log);
         for report in ready.reports {
             let report = match report {
                 Report::Lease { term, until } => {
@@ -348,10 +348,10 @@ impl Net {
                 }
                 other => other,
             };
-            self.seen.push((self.now, name, Seen::Report(report)));
+            self.seen.push((self.now, name, Recorded::Report(report)));
         }
         for notice in ready.notices {
-            self.seen.push((self.now, name, Seen::Notice(notice)));
+            self.seen.push((self.now, name, Recorded::Notice(notice)));
         }
         for disk in ready.writes {
             self.persist(name, disk);
@@ -359,10 +359,10 @@ impl Net {
         for (to, bytes) in ready.messages {
             self.send(name, &to, bytes);
         }
-        for (call, answer) in ready.answers {
-            if let crate::Answer::Leadership(answer) = answer {
-                let answer = Seen::Answer { call, answer };
-                self.seen.push((self.now, name, answer));
+        for (call, reply) in ready.answers {
+            if let crate::Answer::Leadership(reply) = reply {
+                let reply = Recorded::Reply { call, reply };
+                self.seen.push((self.now, name, reply));
             }
         }
         self.seen
@@ -374,10 +374,10 @@ impl Net {
         let lost = self.cut.contains(&(name, to)) || self.random.below(1000) < self.loss;
         // A message is lost if either node stops before it arrives.
         if let Some(receiver) = self.members.get(&to).filter(|_| !lost) {
-            let life = self.life(name) + receiver.life;
-            let least = self.delay.as_micros() / 10;
-            let spread = self.random.below(self.delay.as_micros() - least + 1);
-            let at = self.now + Duration::from_micros(least + spread);
+            let instance_id = self.instance_id(name) + receiver.instance_id;
+            let min = self.delay.as_micros() / 10;
+            let spread = self.random.below(self.delay.as_micros() - min + 1);
+            let at = self.now + Duration::from_micros(min + spread);
             let last = self.last.entry((name, to)).or_default();
             *last = at.max(*last);
             let at = *last;
@@ -388,7 +388,7 @@ impl Net {
                     from,
                     to,
                     bytes,
-                    life,
+                    instance_id,
                 },
             );
         }
@@ -396,7 +396,7 @@ impl Net {
 
     fn persist(&mut self, name: char, disk: Disk) {
         let token = disk.write.token;
-        let life = self.life(name);
+        let instance_id = self.instance_id(name);
         if let Some(member) = self.members.get_mut(&name) {
             member.unwritten.push_back(disk);
         }
@@ -406,35 +406,45 @@ impl Net {
             Due::Written {
                 at: name,
                 token,
-                life,
+                instance_id,
             },
         );
     }
 
-    fn life(&self, name: char) -> u64 {
-        self.members.get(&name).map_or(0, |member| member.life)
+    fn instance_id(&self, name: char) -> u64 {
+        self.members
+            .get(&name)
+            .map_or(0, |member| member.instance_id)
     }
 
     fn plan(&mut self, at: Instant, due: Due) {
-        self.order += 1;
-        self.due.insert((at, self.order), due);
+        self.sequence += 1;
+        self.due.insert((at, self.sequence), due);
     }
 
     /// Handles an event, unless its node or link is gone. A paused node gets it later.
-    fn happen(&mut self, due: Due) {
-        let life_of = |name| {
+    fn handle_event(&mut self, due: Due) {
+        let instance_of = |name| {
             self.members
                 .get(&name)
-                .map_or(0, |member: &Member| member.life)
+                .map_or(0, |member: &Member| member.instance_id)
         };
-        let real = match &due {
-            Due::Bytes { from, to, life, .. } => {
-                life_of(*from) + life_of(*to) == *life && !self.cut.contains(&(*from, *to))
+        let is_deliverable = match &due {
+            Due::Bytes {
+                from,
+                to,
+                instance_id,
+                ..
+            } => {
+                instance_of(*from) + instance_of(*to) == *instance_id
+                    && !self.cut.contains(&(*from, *to))
             }
-            Due::Written { at, life, .. } => life_of(*at) == *life,
+            Due::Written {
+                at, instance_id, ..
+            } => instance_of(*at) == *instance_id,
             Due::Linked { .. } => true,
         };
-        if !real {
+        if !is_deliverable {
             return;
         }
         if let Due::Written { at, token, .. } = due {
@@ -450,12 +460,16 @@ impl Net {
         match due {
             Due::Bytes {
                 from, to, bytes, ..
-            } => self.on(to, |group, now| group.received(now, &node(from), &bytes)),
-            Due::Written { at, token, .. } => self.on(at, |group, now| group.persisted(now, token)),
-            Due::Linked { at, with, up: true } => {
-                self.on(at, |group, now| group.up(now, &node(with)))
+            } => self.with_group(to, |group, now| group.received(now, &node(from), &bytes)),
+            Due::Written { at, token, .. } => {
+                self.with_group(at, |group, now| group.persisted(now, token))
             }
-            Due::Linked { at, with, .. } => self.on(at, |group, now| group.down(now, &node(with))),
+            Due::Linked { at, with, up: true } => {
+                self.with_group(at, |group, now| group.up(now, &node(with)))
+            }
+            Due::Linked { at, with, .. } => {
+                self.with_group(at, |group, now| group.down(now, &node(with)))
+            }
         }
     }
 
@@ -488,13 +502,13 @@ impl Net {
             (Some(at), woken) if at <= end && woken.is_none_or(|(wake, _)| at <= wake) => {
                 self.now = self.now.max(at);
                 if let Some((_, due)) = self.due.pop_first() {
-                    self.happen(due);
+                    self.handle_event(due);
                 }
                 true
             }
             (_, Some((at, name))) if at <= end => {
                 self.now = at;
-                self.on(name, |group, now| group.wake(now));
+                self.with_group(name, |group, now| group.wake(now));
                 true
             }
             _ => {
@@ -510,13 +524,20 @@ impl Net {
     }
 
     /// Runs the network until `found` returns a value, for at most a minute.
-    pub(super) fn until<T>(&mut self, what: &str, mut found: impl FnMut(&Self) -> Option<T>) -> T {
+    pub(super) fn until<T>(
+        &mut self,
+        description: &str,
+        mut found: impl FnMut(&Self) -> Option<T>,
+    ) -> T {
         let end = self.now + Duration::from_secs(60);
         loop {
             if let Some(found) = found(self) {
                 return found;
             }
-            assert!(self.step(end), "in a minute it was not so that {what}");
+            assert!(
+                self.step(end),
+                "in a minute it was not so that {description}"
+            );
         }
     }
 
@@ -524,7 +545,7 @@ impl Net {
     pub(super) fn leader(&self) -> Option<char> {
         let mut leases = BTreeMap::new();
         for (_, name, output) in &self.seen {
-            if let Seen::Report(Report::Lease { until, .. }) = output {
+            if let Recorded::Report(Report::Lease { until, .. }) = output {
                 leases.insert(*name, *until);
             }
         }
@@ -541,11 +562,16 @@ impl Net {
         CallId(self.calls + 1)
     }
 
-    pub(super) fn ask(&mut self, name: char, command: Command) -> CallId {
-        self.ask_for(name, command, Duration::from_secs(5))
+    pub(super) fn request(&mut self, name: char, command: Command) -> CallId {
+        self.request_with_timeout(name, command, Duration::from_secs(5))
     }
 
-    pub(super) fn ask_for(&mut self, name: char, command: Command, timeout: Duration) -> CallId {
+    pub(super) fn request_with_timeout(
+        &mut self,
+        name: char,
+        command: Command,
+        timeout: Duration,
+    ) -> CallId {
         self.submit(
             name,
             Request { command, timeout },
@@ -562,27 +588,27 @@ impl Net {
         self.calls += 1;
         let call = CallId(self.calls);
 
-        self.on(name, |group, now| group.submit(now, call, request, options));
+        self.with_group(name, |group, now| group.submit(now, call, request, options));
         call
     }
 
-    pub(super) fn answer_to(&self, wanted: CallId) -> Option<Answer> {
+    pub(super) fn reply_to(&self, call_id: CallId) -> Option<Answer> {
         self.seen.iter().find_map(|(_, _, output)| match output {
-            Seen::Answer { call, answer } if *call == wanted => Some(answer.clone()),
+            Recorded::Reply { call, reply } if *call == call_id => Some(reply.clone()),
             _ => None,
         })
     }
 
     /// Makes a call and waits for the reply.
     pub(super) fn call(&mut self, name: char, command: Command) -> Answer {
-        let call = self.ask(name, command);
-        self.until("the call is answered", |net| net.answer_to(call))
+        let call = self.request(name, command);
+        self.until("the call is answered", |net| net.reply_to(call))
     }
 
-    pub(super) fn said(&self, name: char) -> impl Iterator<Item = &Seen> {
+    pub(super) fn outputs(&self, name: char) -> impl Iterator<Item = &Recorded> {
         self.seen
             .iter()
-            .filter(move |(_, who, _)| *who == name)
+            .filter(move |(_, member, _)| *member == name)
             .map(|(_, _, output)| output)
     }
 
@@ -701,16 +727,16 @@ pub(super) fn pid(text: &str) -> Arc<[u8]> {
 }
 
 /// Extracts the index from a successful reply.
-pub(super) fn done(answer: Answer) -> Index {
-    match answer {
+pub(super) fn done(reply: Answer) -> Index {
+    match reply {
         Answer::Done(index) => index,
         other => panic!("not done: {other:?}"),
     }
 }
 
 /// Extracts the value from a reply, as text.
-pub(super) fn text(answer: Answer) -> Option<alloc::string::String> {
-    match answer {
+pub(super) fn text(reply: Answer) -> Option<alloc::string::String> {
+    match reply {
         Answer::Value(stored) => {
             stored.map(|stored| alloc::string::String::from_utf8(stored.value.to_vec()).unwrap())
         }

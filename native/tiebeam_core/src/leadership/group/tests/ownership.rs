@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::net::{
-    Net, Seen, acquire, done, followers, get, holder, pid, put, release, text, wait_for,
+    Net, Recorded, acquire, done, followers, get, holder, pid, put, release, text, wait_for,
 };
 use crate::command::CallId;
 use crate::diagnostic::Diagnostic;
@@ -24,7 +24,7 @@ macro_rules! scenario {
 
             #[test]
             fn holds() {
-                let (net, leader) = Net::led("abc");
+                let (net, leader) = Net::with_leader("abc");
                 $name(net, leader);
             }
 
@@ -32,9 +32,9 @@ macro_rules! scenario {
             #[cfg(feature = "mutants")]
             #[should_panic(expected = "assertion")]
             fn catches_its_mutant() {
-                let (mut net, leader) = Net::led("abc");
+                let (mut net, leader) = Net::with_leader("abc");
                 for name in net.names() {
-                    net.on(name, |group, _| group.switch_off(Mutation::$mutation));
+                    net.with_group(name, |group, _| group.switch_off(Mutation::$mutation));
                 }
                 $name(net, leader);
             }
@@ -56,7 +56,7 @@ fn submit(net: &mut Net, name: char, command: Command, options: RequestOptions) 
 }
 
 fn reply(net: &mut Net, call: CallId) -> Answer {
-    net.until("the call has a reply", |net| net.answer_to(call))
+    net.until("the call has a reply", |net| net.reply_to(call))
 }
 
 /// Sets the value of a claim to `{Pid, []}`, as the drivers do.
@@ -80,24 +80,24 @@ fn fenced(claim: &str, token: u64) -> RequestOptions {
 
 /// What the holders of a claim on a node were notified of.
 fn events(net: &Net, name: char, claim: &str) -> Vec<(&'static str, u64)> {
-    let event = |seen: &Seen| match seen {
-        Seen::Claim(event) if event.name == claim.as_bytes() => {
+    let event = |seen: &Recorded| match seen {
+        Recorded::Claim(event) if event.name == claim.as_bytes() => {
             Some((event.status.as_str(), event.token))
         }
-        Seen::Report(Report::Lost(lost)) if lost.name == claim.as_bytes() => {
+        Recorded::Report(Report::Lost(lost)) if lost.name == claim.as_bytes() => {
             Some(("lost", lost.token))
         }
         _ => None,
     };
-    net.said(name).filter_map(event).collect()
+    net.outputs(name).filter_map(event).collect()
 }
 
 fn logs(net: &Net, name: char) -> Vec<&'static str> {
-    let event = |seen: &Seen| match seen {
-        Seen::Log(log) => Some(Diagnostic::event(log)),
+    let event = |seen: &Recorded| match seen {
+        Recorded::Log(log) => Some(Diagnostic::event(log)),
         _ => None,
     };
-    net.said(name).filter_map(event).collect()
+    net.outputs(name).filter_map(event).collect()
 }
 
 fn covers(net: &Net, name: char, token: u64) -> bool {
@@ -164,7 +164,7 @@ fn stalled_leader_expires_no_session(mut net: Net, leader: char) {
     "abc".chars().for_each(|name| net.pause(name));
     net.pass(10_000);
     // The leader timestamps this command before any timer makes it step down.
-    net.ask(leader, put("k", "v"));
+    net.request(leader, put("k", "v"));
     net.pass(10);
     "abc".chars().for_each(|name| net.thaw(name));
     net.pass(2000);
@@ -173,7 +173,7 @@ fn stalled_leader_expires_no_session(mut net: Net, leader: char) {
 
 #[test]
 fn unclaimed_claim_is_reacquired_and_released_by_its_first_token() {
-    let (mut net, name) = Net::led("abc");
+    let (mut net, name) = Net::with_leader("abc");
     let first = retain(&mut net, name, "x", Retention::Reacquire);
     let other = retain(&mut net, name, "y", Retention::Session);
     expire(&mut net, name);
@@ -198,7 +198,7 @@ fn claim_given_up_at_any_point_of_its_recovery_is_freed() {
         .step_by(500)
         .zip([true, false].into_iter().cycle())
     {
-        let (mut net, leader) = Net::led("abc");
+        let (mut net, leader) = Net::with_leader("abc");
         let [name, _] = followers(leader);
         let token = retain(&mut net, name, "x", Retention::Reacquire);
         expire(&mut net, name);
@@ -206,9 +206,9 @@ fn claim_given_up_at_any_point_of_its_recovery_is_freed() {
         let at = net.now + Duration::from_micros(micros);
         net.until("it is time", |net| (net.now >= at).then_some(()));
         if exits {
-            net.on(name, |group, now| group.exited(now, &pid("p")));
+            net.with_group(name, |group, now| group.exited(now, &pid("p")));
         } else {
-            net.ask_for(name, release("x", token), Duration::ZERO);
+            net.request_with_timeout(name, release("x", token), Duration::ZERO);
         }
         net.pass(1000);
         assert_eq!(
@@ -235,7 +235,7 @@ fn claim_is_lost_after_another_owner(mut net: Net, leader: char) {
 
 #[test]
 fn suspension_ends_after_the_grace_period() {
-    let (mut net, name) = Net::led("abc");
+    let (mut net, name) = Net::with_leader("abc");
     let token = retain(&mut net, name, "x", Retention::Reacquire);
     followers(name)
         .into_iter()
@@ -254,16 +254,16 @@ fn suspension_ends_after_the_grace_period() {
 
 #[test]
 fn holder_cut_off_from_the_leader_learns_of_its_successor() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [name, _] = followers(leader);
-    let taken = retain(&mut net, name, "x", Retention::Reacquire);
+    let acquired = retain(&mut net, name, "x", Retention::Reacquire);
     let free = retain(&mut net, name, "y", Retention::Reacquire);
-    net.part(name, leader);
+    net.partition(name, leader);
     done(net.call(leader, on_node(leader, wait_for("x", "q"))));
     net.pass(10);
     assert_eq!(
         events(&net, name, "x"),
-        [("suspended", taken), ("lost", taken)]
+        [("suspended", acquired), ("lost", acquired)]
     );
     assert_eq!(events(&net, name, "y"), [("suspended", free)]);
 }
@@ -288,12 +288,12 @@ fn release_waits_for_fenced_writes(mut net: Net, leader: char) {
         submit(&mut net, name, put("k", claim), fenced(claim, token));
         net.heal();
         if exits {
-            net.on(name, |group, now| group.exited(now, &pid("p")));
+            net.with_group(name, |group, now| group.exited(now, &pid("p")));
         } else {
-            net.ask(name, release(claim, token));
+            net.request(name, release(claim, token));
         }
         let late = submit(&mut net, name, put("k", "late"), fenced(claim, token));
-        assert_eq!(net.answer_to(late), Some(Answer::NotHeld));
+        assert_eq!(net.reply_to(late), Some(Answer::NotHeld));
         done(net.call(leader, wait_for(claim, "q")));
         assert_eq!(
             text(net.call(leader, get("k", Read::Local))).as_deref(),
@@ -319,9 +319,9 @@ fn bulk_writes_are_paced_and_leave_capacity(mut net: Net, leader: char) {
             })
             .collect();
         done(net.call(leader, put("application", &value)));
-        assert_eq!(net.answer_to(calls[10]), None);
+        assert_eq!(net.reply_to(calls[10]), None);
         net.pass(10_000);
-        replies.extend(calls.into_iter().map(|call| net.answer_to(call).unwrap()));
+        replies.extend(calls.into_iter().map(|call| net.reply_to(call).unwrap()));
     }
     replies.retain(|reply| !matches!(reply, Answer::Done(_)));
     assert_eq!(replies, vec![Answer::Full(Limit::Store); 15]);
@@ -340,18 +340,18 @@ fn stalled_disk_gives_up_work_and_recovers(mut net: Net, leader: char) {
     for (name, claim) in [(follower, "x"), (leader, "y")] {
         let token = retain(&mut net, name, claim, Retention::Reacquire);
         net.slow.insert(name, Duration::from_secs(20));
-        let standby = net.ask_for(
+        let standby = net.request_with_timeout(
             healthy,
             on_node(healthy, wait_for(claim, "q")),
             Duration::from_secs(20),
         );
         for _ in 0..150 {
-            net.ask(name, put("k", "v"));
-            net.ask(healthy, put("k", "v"));
+            net.request(name, put("k", "v"));
+            net.request(healthy, put("k", "v"));
             net.pass(100);
         }
         assert!(!net.is_ready(name) && net.group(name).is_disk_stalled());
-        done(net.answer_to(standby).unwrap());
+        done(net.reply_to(standby).unwrap());
         assert_eq!(events(&net, name, claim).last(), Some(&("lost", token)));
         net.slow.clear();
         net.pass(10_000);
@@ -365,7 +365,7 @@ fn stalled_disk_gives_up_work_and_recovers(mut net: Net, leader: char) {
 
 #[test]
 fn stall_of_all_disks_only_suspends_claims() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     let token = retain(&mut net, 'a', "x", Retention::Session);
     net.slow
         .extend("abc".chars().map(|name| (name, Duration::from_secs(20))));

@@ -4,7 +4,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::members::{members, until_members};
-use super::net::{Net, Seen, done, followers, get, named, node, put, text};
+use super::net::{Net, Recorded, done, followers, get, named_voters, node, put, text};
 use crate::identity::NodeName;
 #[cfg(feature = "mutants")]
 use crate::leadership::Mutation;
@@ -12,35 +12,35 @@ use crate::leadership::group::{Answer, Command, Read, Readiness, Report, Timing,
 use crate::time::Duration;
 
 /// Starts diskless nodes with `Voters::Expect`, and waits until all are ready.
-fn expecting(letters: &str) -> Net {
+fn expecting(names: &str) -> Net {
     let mut net = Net::new(3);
-    start_diskless(&mut net, letters, &Voters::Expect(letters.len()));
+    start_diskless(&mut net, names, &Voters::Expect(names.len()));
     net
 }
 
 /// Starts nodes without disks, and waits until all are ready.
-fn start_diskless(net: &mut Net, letters: &str, voters: &Voters) {
-    for name in letters.chars() {
+fn start_diskless(net: &mut Net, names: &str, voters: &Voters) {
+    for name in names.chars() {
         net.diskless.insert(name);
         net.start(name, voters.clone());
     }
-    until_ready(net, letters);
+    until_ready(net, names);
 }
 
 /// Starts three named diskless voters and crashes a follower. Returns the leader and the crashed
 /// node.
 fn one_crashed(seed: u64) -> (Net, char, char) {
     let mut net = Net::new(seed);
-    start_diskless(&mut net, "abc", &named("abc"));
+    start_diskless(&mut net, "abc", &named_voters("abc"));
     let leader = net.leader().unwrap();
     let name = if leader == 'a' { 'b' } else { 'a' };
     net.crash(name);
     (net, leader, name)
 }
 
-fn until_ready(net: &mut Net, letters: &str) {
+fn until_ready(net: &mut Net, names: &str) {
     net.until("they are ready", |net| {
-        letters.chars().all(|name| net.is_ready(name)).then_some(())
+        names.chars().all(|name| net.is_ready(name)).then_some(())
     });
 }
 
@@ -82,7 +82,7 @@ fn a_voter_that_leaves_gives_its_place_to_a_replica_at_once() {
 }
 
 /// The voters shortly before one of three nodes has been down for a minute.
-fn voters_before_a_minute_is_over(net: &mut Net) -> Vec<char> {
+fn voters_before_replacement(net: &mut Net) -> Vec<char> {
     for name in "abc".chars() {
         net.start(name, Voters::Expect(3));
     }
@@ -96,7 +96,7 @@ fn voters_before_a_minute_is_over(net: &mut Net) -> Vec<char> {
 #[test]
 fn a_voter_that_is_gone_for_a_minute_is_replaced() {
     let mut net = Net::new(3);
-    assert_eq!(voters_before_a_minute_is_over(&mut net), ['a', 'b', 'c']);
+    assert_eq!(voters_before_replacement(&mut net), ['a', 'b', 'c']);
     assert_eq!(
         net.group('d').readiness(),
         Readiness::Joining,
@@ -117,7 +117,7 @@ fn a_voter_whose_disk_failed_is_replaced() {
     let leader = net.leader().unwrap();
     let (voters, _) = members(&net, leader);
     let failed = voters.into_iter().find(|&name| name != leader).unwrap();
-    net.on(failed, |group, now| group.failed(now, "no space left"));
+    net.with_group(failed, |group, now| group.failed(now, "no space left"));
     net.start('f', Voters::Expect(3));
     net.pass(5_000);
     assert!(!net.is_ready('f'), "the group cannot bear another loss yet");
@@ -136,7 +136,7 @@ fn whoever_is_cut_off_with_a_minority_replaces_nobody() {
     net.start('d', Voters::Expect(3));
     until_ready(&mut net, "d");
     for (minority, majority) in [('a', 'b'), ('a', 'c'), ('d', 'b'), ('d', 'c')] {
-        net.part(minority, majority);
+        net.partition(minority, majority);
     }
     net.pass(59_000);
     assert_eq!(net.call('a', put("k", "v")), Answer::NoLeader);
@@ -183,9 +183,9 @@ fn the_last_voter_waits_for_a_replica_that_is_learning() {
 #[test]
 fn a_named_voter_without_a_disk_is_without_its_vote_while_it_is_away() {
     let mut net = Net::new(5);
-    start_diskless(&mut net, "abc", &named("abc"));
+    start_diskless(&mut net, "abc", &named_voters("abc"));
     // A replica that is not named does not replace it.
-    net.start('d', named("abc"));
+    net.start('d', named_voters("abc"));
     until_ready(&mut net, "d");
     net.stop('b');
     net.pass(500);
@@ -204,29 +204,29 @@ fn a_named_voter_without_a_disk_is_without_its_vote_while_it_is_away() {
 #[test]
 fn a_named_voter_that_never_asks_gets_its_free_place_back() {
     let mut net = Net::new(5);
-    start_diskless(&mut net, "abc", &named("abc"));
+    start_diskless(&mut net, "abc", &named_voters("abc"));
     net.stop('b');
     net.pass(500);
     net.restart('b');
-    net.on('b', |group, _| group.voters.wants_vote = false);
+    net.with_group('b', |group, _| group.voters.wants_vote = false);
     net.pass(5_000);
     assert_eq!(members(&net, 'a').0, ['a', 'c']);
     let leader = net.leader().unwrap();
     make_old(&mut net, 'b', leader);
     until_members(&mut net, 'a', "abc", "");
     // A node keeps its vote while it might restart on the first release.
-    let leaves = if leader == 'a' { 'c' } else { 'a' };
-    make_old(&mut net, 'b', leaves);
-    net.stop(leaves);
+    let leaver = if leader == 'a' { 'c' } else { 'a' };
+    make_old(&mut net, 'b', leaver);
+    net.stop(leaver);
     net.pass(500);
     assert_eq!(members(&net, leader).0, ['a', 'b', 'c']);
 }
 
 /// Makes `at` treat `old` as running the first release, until its next announcement.
 fn make_old(net: &mut Net, old: char, at: char) {
-    net.on(at, |group, _| {
+    net.with_group(at, |group, _| {
         let peer = group.cx.peers.get_mut(&node(old)).unwrap();
-        peer.said.as_mut().unwrap().expects = 0;
+        peer.announcement.as_mut().unwrap().expects = 0;
     });
 }
 
@@ -234,7 +234,7 @@ fn make_old(net: &mut Net, old: char, at: char) {
 #[test]
 fn a_node_asks_for_its_place_if_the_leader_does_not_fill_it() {
     let mut net = Net::new(5);
-    start_diskless(&mut net, "ab", &named("ab"));
+    start_diskless(&mut net, "ab", &named_voters("ab"));
     net.start('c', Voters::Expect(3));
     until_ready(&mut net, "c");
     until_members(&mut net, 'a', "abc", "");
@@ -282,9 +282,9 @@ fn an_order_that_cannot_be_carried_out_holds_up_nothing() {
 
 #[test]
 fn an_order_that_was_given_up_does_not_undo_a_later_one() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [other, _] = followers(leader);
-    net.start('d', named("abc"));
+    net.start('d', named_voters("abc"));
     until_members(&mut net, leader, "abc", "d");
     net.pause('d');
     net.pass(1_000);
@@ -321,7 +321,7 @@ fn a_voter_that_was_replaced_while_cut_off_may_vote_again() {
 
 #[test]
 fn a_voter_that_is_removed_soon_after_its_start_stays_a_learner() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     until_ready(&mut net, "abc");
     let [_, out] = followers(leader);
     done(net.call(leader, Command::RemoveVoter(node(out))));
@@ -331,11 +331,11 @@ fn a_voter_that_is_removed_soon_after_its_start_stays_a_learner() {
 
 #[test]
 fn a_named_voter_that_was_removed_stays_a_learner_after_a_restart() {
-    for removed_while_away in [false, true] {
-        let (mut net, leader) = Net::led("abc");
+    for removed_while_down in [false, true] {
+        let (mut net, leader) = Net::with_leader("abc");
         until_ready(&mut net, "abc");
         let [_, out] = followers(leader);
-        if removed_while_away {
+        if removed_while_down {
             net.crash(out);
         }
         done(net.call(leader, Command::RemoveVoter(node(out))));
@@ -356,7 +356,7 @@ fn a_removed_voter_stays_a_learner_when_its_link_breaks() {
     let out = if leader == 'c' { 'b' } else { 'c' };
     done(net.call(leader, Command::RemoveVoter(node(out))));
     net.pass(1_000);
-    net.part(leader, out);
+    net.partition(leader, out);
     net.pass(1_000);
     net.heal();
     net.pass(5_000);
@@ -366,11 +366,11 @@ fn a_removed_voter_stays_a_learner_when_its_link_breaks() {
 #[test]
 fn a_named_voter_with_a_new_disk_may_restart_twice() {
     let mut net = Net::new(5);
-    start_diskless(&mut net, "abc", &named("abc"));
+    start_diskless(&mut net, "abc", &named_voters("abc"));
     net.stop('b');
     net.diskless.remove(&'b');
     net.wipe('b');
-    net.part('a', 'c');
+    net.partition('a', 'c');
     net.restart('b');
     net.pass(2_000);
     net.crash('b');
@@ -383,7 +383,7 @@ fn a_named_voter_with_a_new_disk_may_restart_twice() {
 #[test]
 fn named_voters_that_get_disks_keep_their_votes() {
     let mut net = Net::new(5);
-    start_diskless(&mut net, "abc", &named("abc"));
+    start_diskless(&mut net, "abc", &named_voters("abc"));
     for name in "abc".chars() {
         net.stop(name);
         net.diskless.remove(&name);
@@ -404,7 +404,7 @@ fn voters_that_are_named_from_now_on_keep_their_votes() {
     until_ready(&mut net, "abc");
     for name in "abc".chars() {
         net.stop(name);
-        net.start(name, named("abc"));
+        net.start(name, named_voters("abc"));
         until_ready(&mut net, &name.to_string());
     }
     until_members(&mut net, 'a', "abc", "");
@@ -412,7 +412,7 @@ fn voters_that_are_named_from_now_on_keep_their_votes() {
 
 #[test]
 fn a_named_voter_with_a_disk_keeps_its_vote() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     net.stop('b');
     net.pass(500);
     assert_eq!(members(&net, 'a').0, ['a', 'b', 'c']);
@@ -443,14 +443,14 @@ fn a_node_is_ready_when_it_votes_and_has_what_was_acknowledged() {
     assert_eq!(net.group('a').readiness(), Readiness::Founding);
     net.start('c', Voters::Expect(3));
     until_ready(&mut net, "abc");
-    let told = |name| -> Vec<Readiness> {
-        let told = net.said(name).filter_map(|output| match output {
-            Seen::Report(Report::Readiness(readiness)) => Some(*readiness),
+    let reported = |name| -> Vec<Readiness> {
+        let reported = net.outputs(name).filter_map(|output| match output {
+            Recorded::Report(Report::Readiness(readiness)) => Some(*readiness),
             _ => None,
         });
-        told.collect()
+        reported.collect()
     };
-    assert_eq!(told('a'), [Readiness::Joining, Readiness::Ready]);
+    assert_eq!(reported('a'), [Readiness::Joining, Readiness::Ready]);
     // An election does not make a node unready.
     let leader = net.leader().unwrap();
     net.crash(leader);
@@ -460,23 +460,23 @@ fn a_node_is_ready_when_it_votes_and_has_what_was_acknowledged() {
 
 /// Crashes three diskless nodes in turn, each as soon as the previous one is ready again. Returns
 /// whether the Raft group stays available.
-fn one_crash_after_the_other(net: &mut Net, voters: &Voters) -> bool {
+fn rolling_crashes(net: &mut Net, voters: &Voters) -> bool {
     start_diskless(net, "abc", voters);
     "abcabc".chars().all(|name| {
         net.crash(name);
         net.restart(name);
-        let back = (0..10_000).any(|_| {
+        let recovered = (0..10_000).any(|_| {
             net.pass(1);
             net.is_ready(name)
         });
-        back && matches!(net.call(name, put("k", "v")), Answer::Done(_))
+        recovered && matches!(net.call(name, put("k", "v")), Answer::Done(_))
     })
 }
 
 #[test]
 fn a_node_that_returns_without_its_disk_is_ready_when_it_votes_again() {
-    for voters in [named("abc"), Voters::Expect(3)] {
-        assert!(one_crash_after_the_other(&mut Net::new(10), &voters));
+    for voters in [named_voters("abc"), Voters::Expect(3)] {
+        assert!(rolling_crashes(&mut Net::new(10), &voters));
     }
 }
 
@@ -485,14 +485,14 @@ fn a_node_that_returns_without_its_disk_is_ready_when_it_votes_again() {
 #[test]
 fn a_node_that_hears_the_leader_before_it_knows_of_the_connection_joins_at_once() {
     let (mut net, leader, name) = one_crashed(13);
-    net.part(name, leader);
+    net.partition(name, leader);
     net.restart(name);
     net.pass(1_000);
     assert_eq!(net.group(name).readiness(), Readiness::Joining);
     net.cut.clear();
-    net.on(leader, |group, now| group.up(now, &node(name)));
+    net.with_group(leader, |group, now| group.up(now, &node(name)));
     net.pass(5);
-    net.on(name, |group, now| group.up(now, &node(leader)));
+    net.with_group(name, |group, now| group.up(now, &node(leader)));
     net.pass(500);
     assert!(net.is_ready(name));
 }
@@ -502,7 +502,7 @@ fn a_node_joins_soon_though_the_leader_hears_late_that_its_earlier_life_is_over(
     let (mut net, leader, name) = one_crashed(14);
     net.restart(name);
     net.pass(5);
-    net.on(leader, |group, now| group.down(now, &node(name)));
+    net.with_group(leader, |group, now| group.down(now, &node(name)));
     assert_eq!(net.group(name).readiness(), Readiness::Joining);
     net.pass(1_000);
     assert!(net.is_ready(name));
@@ -526,22 +526,22 @@ fn a_node_that_finds_nobody_says_so_after_a_while_and_then_joins() {
 fn a_node_joins_after_a_thousand_others_that_came_and_went() {
     let mut net = expecting("abc");
     let leader = net.leader().unwrap();
-    let away = if leader == 'a' { 'b' } else { 'a' };
-    net.crash(away);
+    let absent = if leader == 'a' { 'b' } else { 'a' };
+    net.crash(absent);
     net.pass(1);
     for number in 0..1_100 {
         let worker = NodeName::parse(&std::format!("worker{number}@h")).unwrap();
         for name in net.names() {
-            net.on(name, |group, now| group.up(now, &worker));
-            net.on(name, |group, now| group.down(now, &worker));
+            net.with_group(name, |group, now| group.up(now, &worker));
+            net.with_group(name, |group, now| group.down(now, &worker));
         }
     }
     assert!(
-        net.group(leader).cx.peers.get(&node(away)).is_some(),
+        net.group(leader).cx.peers.get(&node(absent)).is_some(),
         "a voter is not forgotten"
     );
     net.start('d', Voters::Expect(3));
-    net.restart(away);
+    net.restart(absent);
     until_ready(&mut net, "abcd");
 }
 
@@ -551,14 +551,14 @@ fn a_voter_that_lost_its_state_votes_again_while_others_write() {
     let mut net = Net::new(1);
     net.delay = Duration::from_millis(150);
     net.timing = Timing::WAN;
-    start_diskless(&mut net, "abc", &named("abc"));
+    start_diskless(&mut net, "abc", &named_voters("abc"));
     let leader = net.leader().unwrap();
     let name = if leader == 'a' { 'b' } else { 'a' };
     net.crash(name);
     net.restart(name);
     let votes = (0..10_000).any(|_| {
-        net.ask(leader, put("k", "v"));
-        net.ask(leader, put("k", "v"));
+        net.request(leader, put("k", "v"));
+        net.request(leader, put("k", "v"));
         net.pass(1);
         net.is_ready(name)
     });
@@ -569,9 +569,9 @@ fn a_voter_that_lost_its_state_votes_again_while_others_write() {
 fn the_nodes_of_a_lost_group_follow_the_one_that_takes_its_place() {
     let mut net = Net::new(12);
     for name in "abcde".chars() {
-        net.start(name, named("abcde"));
+        net.start(name, named_voters("abcde"));
     }
-    net.start('f', named("abcde"));
+    net.start('f', named_voters("abcde"));
     until_ready(&mut net, "abcdef");
     done(net.call('a', put("k", "v")));
     for name in ['c', 'd', 'e'] {
@@ -596,9 +596,9 @@ fn the_nodes_of_a_lost_group_follow_the_one_that_takes_its_place() {
 
 /// Reads a key on the majority side, after the third node forced a new Raft group while it was
 /// merely isolated.
-fn founded_beside_a_majority(net: &mut Net) -> Answer {
+fn read_after_forced_bootstrap(net: &mut Net) -> Answer {
     for name in "abc".chars() {
-        net.start(name, named("abc"));
+        net.start(name, named_voters("abc"));
     }
     until_ready(net, "abc");
     net.isolate('a');
@@ -613,7 +613,10 @@ fn founded_beside_a_majority(net: &mut Net) -> Answer {
 #[test]
 fn nobody_follows_a_group_that_was_founded_beside_a_majority() {
     let mut net = Net::new(1);
-    assert_eq!(text(founded_beside_a_majority(&mut net)), Some("w".into()));
+    assert_eq!(
+        text(read_after_forced_bootstrap(&mut net)),
+        Some("w".into())
+    );
     assert_eq!(read(&mut net, 'a', "k"), None);
     assert!(net.group('a').condition().is_trouble());
 }
@@ -623,8 +626,8 @@ fn nobody_follows_a_group_that_was_founded_beside_a_majority() {
 fn majority_lost(net: &mut Net) -> Answer {
     start_diskless(net, "abc", &Voters::Expect(3));
     net.isolate('a');
-    let call = net.ask_for('b', put("k", "v"), Duration::from_secs(5));
-    done(net.until("it is written", |net| net.answer_to(call)));
+    let call = net.request_with_timeout('b', put("k", "v"), Duration::from_secs(5));
+    done(net.until("it is written", |net| net.reply_to(call)));
     for name in ['b', 'c'] {
         net.crash(name);
         net.restart(name);
@@ -644,16 +647,16 @@ fn nobody_goes_on_without_a_majority_that_is_lost() {
 fn these_tests_miss_their_rules() {
     let mut net = Net::new(3);
     net.mutation = Some(Mutation::GoneAtOnce);
-    assert_eq!(voters_before_a_minute_is_over(&mut net), ['a', 'c', 'd']);
+    assert_eq!(voters_before_replacement(&mut net), ['a', 'c', 'd']);
     let mut net = Net::new(2);
     net.mutation = Some(Mutation::AnyNumberLost);
     assert!(matches!(majority_lost(&mut net), Answer::Done(_)));
     let mut net = Net::new(1);
     net.mutation = Some(Mutation::SuccessorBesideMajority);
-    assert_eq!(text(founded_beside_a_majority(&mut net)), None);
+    assert_eq!(text(read_after_forced_bootstrap(&mut net)), None);
     let mut net = Net::new(10);
     net.mutation = Some(Mutation::ReadyWithoutPlace);
-    assert!(!one_crash_after_the_other(&mut net, &named("abc")));
+    assert!(!rolling_crashes(&mut net, &named_voters("abc")));
 }
 
 #[test]
@@ -677,10 +680,10 @@ fn graceful_leave_waits_for_a_slow_survivor() {
         }
         // More entries than the leader keeps in flight.
         for _ in 0..100 {
-            net.ask(leaver, put("k", "v"));
+            net.request(leaver, put("k", "v"));
             net.pass(6);
         }
-        net.on(leaver, |group, now| group.leave(now));
+        net.with_group(leaver, |group, now| group.leave(now));
         net.pass(6000);
         net.thaw(survivor);
         net.slow.clear();
@@ -697,7 +700,7 @@ fn graceful_leave_times_out_if_the_survivor_hangs() {
     }
     done(net.call('a', put("k", "v")));
     net.pause('b');
-    net.on('a', |group, now| group.leave(now));
+    net.with_group('a', |group, now| group.leave(now));
     net.pass(20_100);
     assert!(net.group('a').is_stopped());
 }

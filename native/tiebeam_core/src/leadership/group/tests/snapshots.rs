@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::net::{
-    Net, Seen, acquire, done, followers, get, named, pid, put, release, text, wait_for,
+    Net, Recorded, acquire, done, followers, get, named_voters, pid, put, release, text, wait_for,
 };
 use crate::leadership::group::{Answer, Command, Read, Report, Row};
 use crate::leadership::machine::{Expect, WatchId};
@@ -13,16 +13,16 @@ use crate::leadership::machine::{Expect, WatchId};
 fn fill(net: &mut Net, name: char, keys: u32) {
     let value = "x".repeat(100_000);
     let calls: Vec<_> = (0..60)
-        .map(|n| net.ask(name, put(&format!("fill/{}", n % keys), &value)))
+        .map(|n| net.request(name, put(&format!("fill/{}", n % keys), &value)))
         .collect();
     for call in calls {
-        done(net.until("it is written", |net| net.answer_to(call)));
+        done(net.until("it is written", |net| net.reply_to(call)));
     }
 }
 
 #[test]
 fn a_disk_does_not_grow_with_the_log() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     for _ in 0..3 {
         fill(&mut net, 'a', 4);
     }
@@ -41,33 +41,33 @@ fn a_disk_does_not_grow_with_the_log() {
 
 #[test]
 fn steps_are_long_while_many_writes_wait_and_sooner_in_a_large_store() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let mut keys = 0;
-    let mut is_long_with = |writers: u32| {
+    let mut is_large_with = |writers: u32| {
         let calls: Vec<_> = (keys..keys + writers)
-            .map(|key| net.ask(leader, put(&format!("{key}"), "")))
+            .map(|key| net.request(leader, put(&format!("{key}"), "")))
             .collect();
         keys += writers;
         let is_long = net.group(leader).is_long();
         for call in calls {
-            done(net.until("it is written", |net| net.answer_to(call)));
+            done(net.until("it is written", |net| net.reply_to(call)));
         }
         is_long
     };
-    assert!(!is_long_with(64));
-    assert!(is_long_with(128));
+    assert!(!is_large_with(64));
+    assert!(is_large_with(128));
     for _ in 0..32 {
-        is_long_with(128);
+        is_large_with(128);
     }
-    assert!(is_long_with(64));
-    assert!(!is_long_with(16));
-    assert!(!is_long_with(0));
+    assert!(is_large_with(64));
+    assert!(!is_large_with(16));
+    assert!(!is_large_with(0));
 }
 
 #[test]
 fn steps_are_long_before_a_snapshot_and_rarely_otherwise() {
     for (writers, bytes) in [(1, 2_000), (4, 10_000), (8, 100_000)] {
-        let (mut net, leader) = Net::led("abc");
+        let (mut net, leader) = Net::with_leader("abc");
         for key in 0..300 {
             done(net.call(leader, put(&format!("{key}"), "")));
         }
@@ -75,19 +75,19 @@ fn steps_are_long_before_a_snapshot_and_rarely_otherwise() {
         let mut long = Vec::new();
         while net.stored(leader).restored.snapshot.is_none() {
             let calls: Vec<_> = (0..writers)
-                .map(|_| net.ask(leader, put("key", &value)))
+                .map(|_| net.request(leader, put("key", &value)))
                 .collect();
             long.push(net.group(leader).is_long());
             for call in calls {
-                done(net.until("it is written", |net| net.answer_to(call)));
+                done(net.until("it is written", |net| net.reply_to(call)));
             }
             net.pass(20);
         }
         assert_eq!(long.pop(), Some(true), "values of {bytes} bytes");
-        let needless = long.iter().filter(|&&long| long).count();
+        let redundant = long.iter().filter(|&&long| long).count();
         assert!(
-            needless * 20 <= long.len(),
-            "values of {bytes} bytes: {needless} of {} steps",
+            redundant * 20 <= long.len(),
+            "values of {bytes} bytes: {redundant} of {} steps",
             long.len()
         );
     }
@@ -95,7 +95,7 @@ fn steps_are_long_before_a_snapshot_and_rarely_otherwise() {
 
 #[test]
 fn a_node_that_was_away_is_told_what_is_different() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     for (key, value) in [("k/gone", "1"), ("k/new", "1"), ("k/same", "1")] {
         net.call(a, put(key, value));
@@ -114,33 +114,35 @@ fn a_node_that_was_away_is_told_what_is_different() {
     ));
     let new = done(net.call(b, put("k/new", "2")));
     done(net.call(b, release("l", token)));
-    let again = done(net.call(b, acquire("l", "q")));
+    let reacquired = done(net.call(b, acquire("l", "q")));
     for _ in 0..3 {
         fill(&mut net, b, 2);
     }
-    let away = net.seen.len();
+    let offset = net.seen.len();
     net.heal();
     assert_eq!(
         text(net.call(a, get("k/new", Read::Linear))),
         Some("2".into())
     );
-    let heard: Vec<&Seen> = net.seen[away..]
+    let received: Vec<&Recorded> = net.seen[offset..]
         .iter()
         .filter(|(_, name, _)| *name == a)
         .map(|(_, _, output)| output)
         .collect();
-    let watched: Vec<(&[u8], bool)> = heard
+    let watched: Vec<(&[u8], bool)> = received
         .iter()
         .filter_map(|output| match output {
-            Seen::Report(Report::Watched { key, stored, .. }) => Some((&key[..], stored.is_some())),
+            Recorded::Report(Report::Watched { key, stored, .. }) => {
+                Some((&key[..], stored.is_some()))
+            }
             _ => None,
         })
         .collect();
     assert_eq!(watched, [(&b"k/new"[..], true), (&b"k/gone"[..], false)]);
-    let rows = |wanted: &dyn Fn(&Row) -> bool| {
-        heard
+    let rows = |predicate: &dyn Fn(&Row) -> bool| {
+        received
             .iter()
-            .any(|output| matches!(output, Seen::Report(Report::Row(row)) if wanted(row)))
+            .any(|output| matches!(output, Recorded::Report(Report::Row(row)) if predicate(row)))
     };
     assert!(rows(
         &|row| matches!(row, Row::Deleted { key } if key == b"k/gone")
@@ -152,7 +154,7 @@ fn a_node_that_was_away_is_told_what_is_different() {
         &|row| matches!(row, Row::Freed { claim, .. } if claim.token == token)
     ));
     assert!(rows(
-        &|row| matches!(row, Row::Claimed { claim, .. } if claim.token == again && claim.value == pid("q"))
+        &|row| matches!(row, Row::Claimed { claim, .. } if claim.token == reacquired && claim.value == pid("q"))
     ));
     assert!(!rows(
         &|row| matches!(row, Row::Put { key, .. } if key == b"k/same")
@@ -163,7 +165,7 @@ fn a_node_that_was_away_is_told_what_is_different() {
 /// one.
 #[test]
 fn what_is_different_is_told_in_the_order_of_revisions() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     done(net.call(a, put("k/gone", "1")));
     let (watch, prefix) = (WatchId(1), b"k/".to_vec());
@@ -180,36 +182,36 @@ fn what_is_different_is_told_in_the_order_of_revisions() {
     for _ in 0..3 {
         fill(&mut net, b, 2);
     }
-    let away = net.seen.len();
+    let offset = net.seen.len();
     net.heal();
     let last = done(net.call(b, put("k/last", "3")));
     net.pass(500);
-    let watched: Vec<(&[u8], u64)> = net.seen[away..]
+    let watched: Vec<(&[u8], u64)> = net.seen[offset..]
         .iter()
         .filter(|(_, name, _)| *name == a)
         .filter_map(|(_, _, output)| match output {
-            Seen::Report(Report::Watched { key, revision, .. }) => Some((&key[..], *revision)),
+            Recorded::Report(Report::Watched { key, revision, .. }) => Some((&key[..], *revision)),
             _ => None,
         })
         .collect();
     let [m, z, a] = revisions;
-    let gone = watched[3].1;
+    let removed = watched[3].1;
     assert_eq!(
         watched,
         [
             (&b"k/m"[..], m),
             (b"k/z", z),
             (b"k/a", a),
-            (b"k/gone", gone),
+            (b"k/gone", removed),
             (b"k/last", last),
         ]
     );
-    assert!(a < gone && gone < last, "{watched:?}");
+    assert!(a < removed && removed < last, "{watched:?}");
 }
 
 #[test]
 fn each_deletion_in_a_snapshot_has_a_revision_of_its_own() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     let keys = ["k/1", "k/2", "k/3"];
     let written = keys.map(|key| done(net.call(a, put(key, "1"))));
@@ -225,12 +227,12 @@ fn each_deletion_in_a_snapshot_has_a_revision_of_its_own() {
     for _ in 0..3 {
         fill(&mut net, b, 2);
     }
-    let away = net.seen.len();
+    let offset = net.seen.len();
     net.heal();
     net.pass(3000);
     let (mut seen, mut deleted) = (written[2], 0);
-    for (_, node, output) in &net.seen[away..] {
-        if let Seen::Report(Report::Watched {
+    for (_, node, output) in &net.seen[offset..] {
+        if let Recorded::Report(Report::Watched {
             stored, revision, ..
         }) = output
             && *node == a
@@ -245,12 +247,12 @@ fn each_deletion_in_a_snapshot_has_a_revision_of_its_own() {
 
 #[test]
 fn a_node_that_comes_late_gets_a_snapshot() {
-    let (mut net, _) = Net::led("abc");
+    let (mut net, _) = Net::with_leader("abc");
     net.call('a', put("k", "v"));
     for _ in 0..3 {
         fill(&mut net, 'a', 2);
     }
-    net.start('d', named("abc"));
+    net.start('d', named_voters("abc"));
     assert_eq!(
         text(net.call('d', get("k", Read::Linear))),
         Some("v".into())
@@ -259,21 +261,22 @@ fn a_node_that_comes_late_gets_a_snapshot() {
 
 #[test]
 fn what_was_done_unseen_is_answered_from_the_snapshot() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     net.timing.session = crate::time::Duration::from_secs(3);
     net.call(a, put("k", "0"));
     // Messages to the leader arrive, but its replies do not.
     net.cut.insert((leader, a));
-    let call = net.ask_for(a, put("k", "1"), crate::time::Duration::from_secs(30));
-    let claim = net.ask_for(a, acquire("l", "p"), crate::time::Duration::from_secs(30));
+    let call = net.request_with_timeout(a, put("k", "1"), crate::time::Duration::from_secs(30));
+    let claim =
+        net.request_with_timeout(a, acquire("l", "p"), crate::time::Duration::from_secs(30));
     net.pass(20);
     for _ in 0..2 {
         fill(&mut net, b, 2);
     }
     net.cut.clear();
-    let revision = done(net.until("it is answered", |net| net.answer_to(call)));
-    let token = done(net.until("it is answered", |net| net.answer_to(claim)));
+    let revision = done(net.until("it is answered", |net| net.reply_to(call)));
+    let token = done(net.until("it is answered", |net| net.reply_to(claim)));
     assert!(
         revision < token && token < 100,
         "it was done once, before the rest: {revision} {token}"
@@ -292,44 +295,45 @@ fn what_was_done_unseen_is_answered_from_the_snapshot() {
 /// not release it.
 #[test]
 fn a_lock_that_changed_hands_unseen_is_kept_when_its_earlier_holder_ends() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     let before = done(net.call(a, acquire("l", "p")));
     net.cut.insert((leader, a));
-    let back = net.ask(a, release("l", before));
-    let claim = net.ask(a, acquire("l", "q"));
+    let released = net.request(a, release("l", before));
+    let claim = net.request(a, acquire("l", "q"));
     net.pass(20);
     for _ in 0..2 {
         fill(&mut net, b, 2);
     }
     net.cut.clear();
-    done(net.until("it is given back", |net| net.answer_to(back)));
-    let token = done(net.until("the next one has it", |net| net.answer_to(claim)));
-    net.on(a, |group, now| group.exited(now, &pid("p")));
+    done(net.until("it is given back", |net| net.reply_to(released)));
+    let token = done(net.until("the next one has it", |net| net.reply_to(claim)));
+    net.with_group(a, |group, now| group.exited(now, &pid("p")));
     net.pass(1_000);
     let held = Answer::Held {
         value: Some(pid("q")),
         token,
     };
     assert_eq!(net.call(b, acquire("l", "r")), held);
-    net.on(a, |group, now| group.exited(now, &pid("q")));
+    net.with_group(a, |group, now| group.exited(now, &pid("q")));
     done(net.call(b, wait_for("l", "r")));
 }
 
 /// The lock was held when the request reached the leader, and is free in the snapshot.
 #[test]
 fn one_that_waits_for_a_lock_gets_it_if_it_became_free_unseen() {
-    let (mut net, leader) = Net::led("abc");
+    let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     net.call(a, put("k", "a session"));
     net.cut.insert((leader, a));
     let token = done(net.call(b, acquire("l", "p")));
-    let call = net.ask_for(a, wait_for("l", "q"), crate::time::Duration::from_secs(30));
+    let call =
+        net.request_with_timeout(a, wait_for("l", "q"), crate::time::Duration::from_secs(30));
     net.pass(20);
     done(net.call(b, release("l", token)));
     for _ in 0..2 {
         fill(&mut net, b, 2);
     }
     net.cut.clear();
-    done(net.until("it is granted", |net| net.answer_to(call)));
+    done(net.until("it is granted", |net| net.reply_to(call)));
 }

@@ -11,7 +11,7 @@ use crate::leadership::consensus::{Consensus, Refusal};
 use crate::leadership::entry::{MemberId, RaftTerm};
 use crate::leadership::group::client::{JobId, MAX_WAITING};
 use crate::leadership::group::command::Answer;
-use crate::leadership::group::message::{Message, Order, Outcome, Why};
+use crate::leadership::group::message::{AdminRequest, Message, Outcome, RejectReason};
 use crate::leadership::group::{Context, Timer};
 use crate::time::Instant;
 
@@ -20,22 +20,25 @@ use crate::time::Instant;
 struct Pending {
     /// The call to reply to. `None` if the node itself made the request.
     call: Option<CallId>,
-    order: Order,
+    request: AdminRequest,
     /// Request ID, echoed in the leader's reply.
     id: u64,
     /// The leader that it was sent to, and its term.
-    asked: Option<(MemberId, RaftTerm)>,
+    sent_to: Option<(MemberId, RaftTerm)>,
 }
 
 /// This node's pending admin requests.
 #[derive(Debug, Default)]
-pub(super) struct Orders(BTreeMap<JobId, Pending>);
+pub(super) struct AdminRequests(BTreeMap<JobId, Pending>);
 
-impl Orders {
+impl AdminRequests {
     /// Whether a pending request promotes or demotes `node`.
     pub(super) fn change_vote_of(&self, node: &NodeName) -> bool {
         self.0.values().any(|pending| {
-            matches!(&pending.order, Order::AddVoter(voter) | Order::RemoveVoter(voter) if voter == node)
+            matches!(
+                &pending.request,
+                AdminRequest::AddVoter(voter) | AdminRequest::RemoveVoter(voter) if voter == node
+            )
         })
     }
 
@@ -46,42 +49,43 @@ impl Orders {
 
 impl VoterManager {
     /// Handles an admin request from a local process.
-    pub(crate) fn ask_order(
+    pub(crate) fn on_local_request(
         &mut self,
         cx: &mut Context,
         call: CallId,
         until: Instant,
-        order: Order,
+        request: AdminRequest,
     ) {
-        if self.orders.0.len() >= MAX_WAITING {
-            return cx.answer(call, Answer::Busy { limit: MAX_WAITING });
+        if self.admin_requests.0.len() >= MAX_WAITING {
+            return cx.reply(call, Answer::Busy { limit: MAX_WAITING });
         }
-        self.order(cx, Some(call), until, order);
+        self.submit(cx, Some(call), until, request);
     }
 
     /// Submits an admin request, and retries it until the given deadline.
-    pub(crate) fn order(
+    pub(crate) fn submit(
         &mut self,
         cx: &mut Context,
         call: Option<CallId>,
         until: Instant,
-        order: Order,
+        request: AdminRequest,
     ) {
         let id = cx.next_job_id();
         let pending = Pending {
             call,
-            order,
+            request,
             id: cx.random.bits(),
-            asked: None,
+            sent_to: None,
         };
-        self.orders.0.insert(id, pending);
+        self.admin_requests.0.insert(id, pending);
         cx.timers.set(Timer::Job(id), until);
-        cx.timers.hasten(Timer::Repeat, cx.now + cx.patience());
-        self.ask_leader(cx, id);
+        cx.timers
+            .set_if_earlier(Timer::Repeat, cx.now + cx.retry_delay());
+        self.send_to_leader(cx, id);
     }
 
     /// Sends an admin request to the leader, or executes it if this node is the leader.
-    fn ask_leader(&mut self, cx: &mut Context, id: JobId) {
+    fn send_to_leader(&mut self, cx: &mut Context, id: JobId) {
         let Some((leader, node)) = cx.leader() else {
             return;
         };
@@ -91,66 +95,75 @@ impl VoterManager {
         ) else {
             return;
         };
-        let Some(pending) = self.orders.0.get_mut(&id) else {
+        let Some(pending) = self.admin_requests.0.get_mut(&id) else {
             return;
         };
-        pending.asked = Some((leader, term));
-        let (number, order) = (pending.id, pending.order.clone());
+        pending.sent_to = Some((leader, term));
+        let (number, request) = (pending.id, pending.request.clone());
         if node == cx.node {
-            let outcome = self.obey(cx, Requester::Here(id), order);
+            let outcome = self.execute(cx, Requester::Local(id), request);
             self.on_outcome(cx, id, outcome);
         } else {
             cx.send(
                 &node,
-                Message::Order {
+                Message::AdminRequest {
                     group,
                     id: number,
                     term,
-                    order,
+                    request,
                 },
             );
         }
     }
 
-    pub(crate) fn on_order(
+    pub(crate) fn on_admin_request(
         &mut self,
         cx: &mut Context,
         from: &NodeName,
         group: u64,
         id: u64,
         term: RaftTerm,
-        order: Order,
+        request: AdminRequest,
     ) {
         if cx.group != Some(group) {
             return;
         }
         let present = cx.engine.as_ref().map(|engine| engine.status().term);
         let outcome = if present == Some(term) && cx.is_leader() {
-            self.obey(cx, Requester::There(from.clone(), id), order)
+            self.execute(cx, Requester::Remote(from.clone(), id), request)
         } else {
             Outcome::NotLeader
         };
-        cx.send(from, Message::Ordered { id, outcome });
+        cx.send(from, Message::AdminReply { id, outcome });
     }
 
-    pub(crate) fn on_ordered(&mut self, cx: &mut Context, id: u64, outcome: Outcome) {
-        let found = self.orders.0.iter().find(|(_, pending)| pending.id == id);
+    pub(crate) fn on_admin_reply(&mut self, cx: &mut Context, id: u64, outcome: Outcome) {
+        let found = self
+            .admin_requests
+            .0
+            .iter()
+            .find(|(_, pending)| pending.id == id);
         if let Some((&id, _)) = found {
             self.on_outcome(cx, id, outcome);
         }
     }
 
     /// Executes an admin request on the leader.
-    fn obey(&mut self, cx: &mut Context, asker: Requester, order: Order) -> Outcome {
+    fn execute(
+        &mut self,
+        cx: &mut Context,
+        requester: Requester,
+        request: AdminRequest,
+    ) -> Outcome {
         let now = cx.now;
         let Some(engine) = &mut cx.engine else {
             return Outcome::NotLeader;
         };
-        match order {
-            Order::StepDown { to: Some(to) } if to == cx.node => {
+        match request {
+            AdminRequest::StepDown { to: Some(to) } if to == cx.node => {
                 Outcome::Done(engine.status().term)
             }
-            Order::StepDown { to } => {
+            AdminRequest::StepDown { to } => {
                 let configuration = engine.configuration();
                 let member = match &to {
                     Some(node) => {
@@ -165,45 +178,49 @@ impl VoterManager {
                 };
                 outcome(engine.transfer(now, member))
             }
-            Order::AddVoter(_) | Order::RemoveVoter(_) => self.order_voters(cx, asker, order),
+            AdminRequest::AddVoter(_) | AdminRequest::RemoveVoter(_) => {
+                self.request_change(cx, requester, request)
+            }
         }
     }
 
     pub(super) fn on_outcome(&mut self, cx: &mut Context, id: JobId, outcome: Outcome) {
-        let Some(pending) = self.orders.0.get_mut(&id) else {
+        let Some(pending) = self.admin_requests.0.get_mut(&id) else {
             return;
         };
-        let answer = match outcome {
-            Outcome::Begun => return,
+        let reply = match outcome {
+            Outcome::InProgress => return,
             Outcome::NotLeader => {
-                pending.asked = None;
+                pending.sent_to = None;
                 return;
             }
             Outcome::Done(at) => Answer::Done(at),
-            Outcome::NoMember => match &pending.order {
-                Order::StepDown { to: Some(node) }
-                | Order::AddVoter(node)
-                | Order::RemoveVoter(node) => Answer::NoMember(node.clone()),
-                Order::StepDown { to: None } => Answer::Refused(Why::NoSuccessor.text()),
+            Outcome::NoMember => match &pending.request {
+                AdminRequest::StepDown { to: Some(node) }
+                | AdminRequest::AddVoter(node)
+                | AdminRequest::RemoveVoter(node) => Answer::NoMember(node.clone()),
+                AdminRequest::StepDown { to: None } => {
+                    Answer::Refused(RejectReason::NoSuccessor.text())
+                }
             },
-            Outcome::Refused(why) => Answer::Refused(why.text()),
+            Outcome::Refused(reason) => Answer::Refused(reason.text()),
         };
-        self.end_order(cx, id, answer);
+        self.complete(cx, id, reply);
     }
 
-    fn end_order(&mut self, cx: &mut Context, id: JobId, answer: Answer) {
-        if let Some(pending) = self.orders.0.remove(&id) {
+    fn complete(&mut self, cx: &mut Context, id: JobId, reply: Answer) {
+        if let Some(pending) = self.admin_requests.0.remove(&id) {
             cx.timers.cancel(&Timer::Job(id));
-            self.forget_order(id);
+            self.cancel_change(id);
             if let Some(call) = pending.call {
-                cx.answer(call, answer);
+                cx.reply(call, reply);
             }
         }
     }
 
     /// Handles a leader change: step-down requests complete once another member leads, and all
     /// other admin requests are resent.
-    pub(crate) fn orders_again(&mut self, cx: &mut Context) {
+    pub(crate) fn on_leader_change(&mut self, cx: &mut Context) {
         let Some(engine) = &cx.engine else {
             return;
         };
@@ -211,49 +228,49 @@ impl VoterManager {
         let Some(leader) = status.leader else {
             return;
         };
-        for id in self.orders.ids() {
-            let Some(pending) = self.orders.0.get(&id) else {
+        for id in self.admin_requests.ids() {
+            let Some(pending) = self.admin_requests.0.get(&id) else {
                 continue;
             };
-            match (pending.asked, &pending.order) {
-                (Some((before, term)), Order::StepDown { .. })
+            match (pending.sent_to, &pending.request) {
+                (Some((before, term)), AdminRequest::StepDown { .. })
                     if term < status.term && before != leader =>
                 {
-                    self.end_order(cx, id, Answer::Done(status.term));
+                    self.complete(cx, id, Answer::Done(status.term));
                 }
                 (Some((_, term)), _) if term == status.term => {}
-                _ => self.ask_leader(cx, id),
+                _ => self.send_to_leader(cx, id),
             }
         }
     }
 
-    pub(crate) fn orders_wait(&self) -> bool {
-        !self.orders.0.is_empty()
+    pub(crate) fn has_pending_requests(&self) -> bool {
+        !self.admin_requests.0.is_empty()
     }
 
     /// Resends all admin requests, in case a message was lost or no leader was known. The leader
     /// executes each only once per term.
-    pub(crate) fn repeat_orders(&mut self, cx: &mut Context) {
-        for id in self.orders.ids() {
-            self.ask_leader(cx, id);
+    pub(crate) fn resend_all(&mut self, cx: &mut Context) {
+        for id in self.admin_requests.ids() {
+            self.send_to_leader(cx, id);
         }
     }
 
-    pub(crate) fn answer_all_orders(&mut self, cx: &mut Context) {
-        for id in self.orders.ids() {
-            self.give_order_up(cx, id, Answer::Stopped);
+    pub(crate) fn fail_all(&mut self, cx: &mut Context) {
+        for id in self.admin_requests.ids() {
+            self.abandon(cx, id, Answer::Stopped);
         }
     }
 
-    /// Abandons an admin request. Replies with `nothing_done` only if no leader received it,
+    /// Abandons an admin request. Replies with `not_executed` only if no leader received it,
     /// because one that did may still execute it.
-    pub(crate) fn give_order_up(&mut self, cx: &mut Context, id: JobId, nothing_done: Answer) {
-        if let Some(pending) = self.orders.0.get(&id) {
-            let answer = match pending.asked {
+    pub(crate) fn abandon(&mut self, cx: &mut Context, id: JobId, not_executed: Answer) {
+        if let Some(pending) = self.admin_requests.0.get(&id) {
+            let reply = match pending.sent_to {
                 Some(_) => Answer::Unknown,
-                None => nothing_done,
+                None => not_executed,
             };
-            self.end_order(cx, id, answer);
+            self.complete(cx, id, reply);
         }
     }
 }
@@ -261,11 +278,11 @@ impl VoterManager {
 /// Converts an engine result to the outcome of an admin request.
 fn outcome(result: Result<(), Refusal>) -> Outcome {
     match result {
-        Ok(()) | Err(Refusal::Transferring) => Outcome::Begun,
-        Err(Refusal::NoSuccessor) => Outcome::Refused(Why::NoSuccessor),
-        Err(Refusal::NotAVoter(_)) => Outcome::Refused(Why::NotAVoter),
-        Err(Refusal::Changing) => Outcome::Refused(Why::Changing),
-        Err(Refusal::Change(_)) => Outcome::Refused(Why::Impossible),
+        Ok(()) | Err(Refusal::Transferring) => Outcome::InProgress,
+        Err(Refusal::NoSuccessor) => Outcome::Refused(RejectReason::NoSuccessor),
+        Err(Refusal::NotAVoter(_)) => Outcome::Refused(RejectReason::NotAVoter),
+        Err(Refusal::Changing) => Outcome::Refused(RejectReason::Changing),
+        Err(Refusal::Change(_)) => Outcome::Refused(RejectReason::Impossible),
         Err(
             Refusal::NotLeader { .. }
             | Refusal::Busy { .. }

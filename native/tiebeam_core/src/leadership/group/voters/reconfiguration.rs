@@ -15,40 +15,39 @@ use crate::leadership::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::consensus::{Consensus, RequestId};
 use crate::leadership::entry::MemberId;
 use crate::leadership::group::client::{JobId, MAX_WAITING};
-use crate::leadership::group::message::{Message, Order, Outcome, Why};
+use crate::leadership::group::message::{AdminRequest, Message, Outcome, RejectReason};
 use crate::leadership::group::peers::Peer;
 use crate::leadership::group::{Context, Timer};
 use crate::time::{Duration, Instant};
 
 /// How long a disconnected learner remains a member. Longer than a restart, so that its log need
 /// not be resent.
-const GONE: Duration = Duration::from_secs(60);
+const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Origin of a request to change the voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Requester {
-    Here(JobId),
-    There(NodeName, u64),
+    Local(JobId),
+    Remote(NodeName, u64),
 }
 
 /// The leader's membership change state.
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
     /// Members demoted by an admin request. The leader never promotes them automatically.
-    pub(super) excused: BTreeSet<MemberId>,
-    /// The voters of the last configuration.
-    pub(super) seated: BTreeSet<MemberId>,
+    pub(super) demoted: BTreeSet<MemberId>,
+    pub(super) last_voters: BTreeSet<MemberId>,
     /// The change in progress.
     change: Option<RequestId>,
     next_change: u64,
-    orders: Vec<Ordered>,
+    admin_requests: Vec<PendingChange>,
 }
 
 /// A request to change the voters that the leader has not executed yet.
 #[derive(Debug)]
-struct Ordered {
-    asker: Requester,
-    order: Order,
+struct PendingChange {
+    requester: Requester,
+    request: AdminRequest,
     /// When it was last received. Requesters retry for as long as they are interested.
     at: Instant,
 }
@@ -57,9 +56,9 @@ impl VoterManager {
     /// Starts managing the membership when this node becomes leader, and stops when it steps down.
     pub(crate) fn begin_reconfiguring(&mut self, cx: &mut Context) {
         self.changes.change = None;
-        let orders = core::mem::take(&mut self.changes.orders);
-        for Ordered { asker, .. } in orders {
-            self.tell_asker(cx, asker, Outcome::NotLeader);
+        let admin_requests = core::mem::take(&mut self.changes.admin_requests);
+        for PendingChange { requester, .. } in admin_requests {
+            self.reply_to_requester(cx, requester, Outcome::NotLeader);
         }
         if cx.is_leader() {
             cx.leader_since = cx.now;
@@ -71,31 +70,35 @@ impl VoterManager {
     }
 
     /// Accepts a request to change the voters. The final reply follows once the change completes.
-    pub(super) fn order_voters(
+    pub(super) fn request_change(
         &mut self,
         cx: &mut Context,
-        asker: Requester,
-        order: Order,
+        requester: Requester,
+        request: AdminRequest,
     ) -> Outcome {
-        if self.changes.orders.len() >= MAX_WAITING {
-            return Outcome::Refused(Why::Changing);
+        if self.changes.admin_requests.len() >= MAX_WAITING {
+            return Outcome::Refused(RejectReason::Changing);
         }
         let at = cx.now;
-        let mut orders = self.changes.orders.iter_mut();
-        if let Some(known) = orders.find(|known| known.asker == asker) {
+        let mut admin_requests = self.changes.admin_requests.iter_mut();
+        if let Some(known) = admin_requests.find(|known| known.requester == requester) {
             known.at = at;
         } else {
-            self.changes.orders.push(Ordered { asker, order, at });
-            // Defer the change to the timer, because the caller must see `Begun` first.
+            self.changes.admin_requests.push(PendingChange {
+                requester,
+                request,
+                at,
+            });
+            // Defer the change to the timer, because the caller must see `InProgress` first.
             cx.timers.set(Timer::Reconfigure, cx.now);
         }
-        Outcome::Begun
+        Outcome::InProgress
     }
 
-    fn tell_asker(&mut self, cx: &mut Context, asker: Requester, outcome: Outcome) {
-        match asker {
-            Requester::Here(id) => self.on_outcome(cx, id, outcome),
-            Requester::There(node, id) => cx.send(&node, Message::Ordered { id, outcome }),
+    fn reply_to_requester(&mut self, cx: &mut Context, requester: Requester, outcome: Outcome) {
+        match requester {
+            Requester::Local(id) => self.on_outcome(cx, id, outcome),
+            Requester::Remote(node, id) => cx.send(&node, Message::AdminReply { id, outcome }),
         }
     }
 
@@ -117,12 +120,12 @@ impl VoterManager {
             return;
         }
         let present = cx.present();
-        self.answer_orders(cx, &current, &present);
+        self.complete_changes(cx, &current, &present);
         // A change that currently lacks a quorum is rejected. It does not block the others, and is
         // retried on the next tick.
         let _changed = self.change_to(cx, next_learners(cx, &current, &present))
             || self.change_to(cx, self.next_voters(cx, &current, &present))
-            || self.change_to(cx, self.next_seat(cx, &current, &present));
+            || self.change_to(cx, self.next_voter_change(cx, &current, &present));
     }
 
     /// Starts a membership change. Returns false if there is none, or if it is rejected.
@@ -132,11 +135,11 @@ impl VoterManager {
         };
         self.changes.next_change += 1;
         let request = RequestId(self.changes.next_change << 1);
-        let begun = engine.change(cx.now, request, to).is_ok();
-        if begun {
+        let started = engine.change(cx.now, request, to).is_ok();
+        if started {
             self.changes.change = Some(request);
         }
-        begun
+        started
     }
 
     /// Handles an applied entry, which may complete the current change.
@@ -175,9 +178,9 @@ impl VoterManager {
             learners.remove(&member);
             return configuration(current, present, voters, learners);
         }
-        for Ordered { order, .. } in &self.changes.orders {
-            match order {
-                Order::AddVoter(node) => {
+        for PendingChange { request, .. } in &self.changes.admin_requests {
+            match request {
+                AdminRequest::AddVoter(node) => {
                     let Some(&member) = present.get(node).filter(|member| cx.has_log(**member))
                     else {
                         continue;
@@ -185,12 +188,12 @@ impl VoterManager {
                     voters.insert(member);
                     learners.remove(&member);
                 }
-                Order::RemoveVoter(node) => {
+                AdminRequest::RemoveVoter(node) => {
                     let Some(voter) = voter_on(current, node) else {
                         continue;
                     };
-                    let leaves = cx.leaves(node);
-                    let successor = self.successor(cx, current, present).filter(|_| leaves);
+                    let is_leaving = cx.is_leaving(node);
+                    let successor = self.successor(cx, current, present).filter(|_| is_leaving);
                     voters.remove(&voter);
                     voters.extend(successor);
                     learners.retain(|learner| Some(*learner) != successor);
@@ -198,11 +201,11 @@ impl VoterManager {
                         // The last voter stays until a replica has caught up.
                         continue;
                     }
-                    if !leaves {
+                    if !is_leaving {
                         learners.insert(voter);
                     }
                 }
-                Order::StepDown { .. } => continue,
+                AdminRequest::StepDown { .. } => continue,
             }
             return configuration(current, present, voters, learners);
         }
@@ -210,7 +213,7 @@ impl VoterManager {
     }
 
     /// Replies to the admin requests that are complete or impossible.
-    fn answer_orders(
+    fn complete_changes(
         &mut self,
         cx: &mut Context,
         current: &Configuration,
@@ -218,29 +221,30 @@ impl VoterManager {
     ) {
         let done = Outcome::Done(cx.copy.applied);
         // Nodes that are about to join the Raft group.
-        let coming: BTreeSet<NodeName> = cx
+        let joining: BTreeSet<NodeName> = cx
             .peers
             .present()
-            .filter(|(_, peer)| peer.said.is_some() && !peer.foreign)
+            .filter(|(_, peer)| peer.announcement.is_some() && !peer.foreign)
             .map(|(node, _)| node.clone())
             .collect();
-        let orders = core::mem::take(&mut self.changes.orders);
-        let outcome = |order: &Order| match order {
-            Order::AddVoter(node) => match (present.get(node), voter_on(current, node)) {
+        let admin_requests = core::mem::take(&mut self.changes.admin_requests);
+        let outcome = |request: &AdminRequest| match request {
+            AdminRequest::AddVoter(node) => match (present.get(node), voter_on(current, node)) {
                 (Some(member), Some(_)) if current.votes(*member) => Some(done),
                 // The node is down or cut off, but it is a voter in the configuration.
                 (None, Some(_)) => Some(done),
-                (None, None) => (!coming.contains(node)).then_some(Outcome::NoMember),
+                (None, None) => (!joining.contains(node)).then_some(Outcome::NoMember),
                 (Some(_), None) if current.voters().count() >= MAX_VOTERS => {
-                    Some(Outcome::Refused(Why::TooManyVoters))
+                    Some(Outcome::Refused(RejectReason::TooManyVoters))
                 }
                 (Some(_), _) => None,
             },
-            Order::RemoveVoter(node) => match voter_on(current, node) {
+            AdminRequest::RemoveVoter(node) => match voter_on(current, node) {
                 Some(_)
-                    if current.voters().count() == 1 && !self.awaits_heir(cx, current, node) =>
+                    if current.voters().count() == 1
+                        && !self.awaits_successor(cx, current, node) =>
                 {
-                    Some(Outcome::Refused(Why::LastVoter))
+                    Some(Outcome::Refused(RejectReason::LastVoter))
                 }
                 Some(_) => None,
                 None if present.contains_key(node) || current.member_on(node).is_some() => {
@@ -248,44 +252,46 @@ impl VoterManager {
                 }
                 None => Some(Outcome::NoMember),
             },
-            Order::StepDown { .. } => Some(done),
+            AdminRequest::StepDown { .. } => Some(done),
         };
-        let (mut told, mut waiting) = (Vec::new(), Vec::new());
-        let patience = cx.patience().times(4);
-        for ordered in orders {
-            let given_up = match (&ordered.asker, &ordered.order) {
+        let (mut completed, mut waiting) = (Vec::new(), Vec::new());
+        let timeout = cx.retry_delay().times(4);
+        for pending in admin_requests {
+            let abandoned = match (&pending.requester, &pending.request) {
                 // A leaving node may disconnect before its vote is removed.
-                (_, Order::RemoveVoter(node)) if cx.leaves(node) => false,
-                (Requester::There(..), _) => cx.now.since(ordered.at) >= patience,
-                (Requester::Here(_), _) => false,
+                (_, AdminRequest::RemoveVoter(node)) if cx.is_leaving(node) => false,
+                (Requester::Remote(..), _) => cx.now.since(pending.at) >= timeout,
+                (Requester::Local(_), _) => false,
             };
-            match outcome(&ordered.order) {
-                Some(outcome) => told.push((ordered.asker, outcome)),
-                None if given_up => {}
-                None => waiting.push(ordered),
+            match outcome(&pending.request) {
+                Some(outcome) => completed.push((pending.requester, outcome)),
+                None if abandoned => {}
+                None => waiting.push(pending),
             }
         }
-        self.changes.orders = waiting;
-        for (asker, outcome) in told {
-            self.tell_asker(cx, asker, outcome);
+        self.changes.admin_requests = waiting;
+        for (requester, outcome) in completed {
+            self.reply_to_requester(cx, requester, outcome);
         }
     }
 
     /// Whether the last voter is leaving, and a connected node can replace it after catching up.
-    fn awaits_heir(&self, cx: &Context, current: &Configuration, node: &NodeName) -> bool {
-        let coming = |(node, peer): (&NodeName, &Peer)| {
-            let stays = !peer.foreign && !cx.peers.leaves(node);
-            let said = peer.said.as_ref().filter(|_| stays);
-            said.is_some_and(|said| self.may_succeed(cx, current, node, said.member))
+    fn awaits_successor(&self, cx: &Context, current: &Configuration, node: &NodeName) -> bool {
+        let joining = |(node, peer): (&NodeName, &Peer)| {
+            let is_staying = !peer.foreign && !cx.peers.is_leaving(node);
+            let announcement = peer.announcement.as_ref().filter(|_| is_staying);
+            announcement.is_some_and(|announcement| {
+                self.may_succeed(cx, current, node, announcement.member)
+            })
         };
-        cx.leaves(node) && cx.peers.present().any(coming)
+        cx.is_leaving(node) && cx.peers.present().any(joining)
     }
 
     /// Drops a local admin request whose caller is no longer waiting.
-    pub(super) fn forget_order(&mut self, id: JobId) {
+    pub(super) fn cancel_change(&mut self, id: JobId) {
         self.changes
-            .orders
-            .retain(|ordered| ordered.asker != Requester::Here(id));
+            .admin_requests
+            .retain(|pending| pending.requester != Requester::Local(id));
     }
 }
 
@@ -306,12 +312,12 @@ fn next_learners(
         };
         match present.get(node) {
             Some(&member) => member == learner,
-            None => cx.gone_for(node) < GONE && !cx.leaves(node),
+            None => cx.downtime(node) < LEARNER_TIMEOUT && !cx.is_leaving(node),
         }
     });
-    let room = cx.room.saturating_sub(current.voters().count());
+    let capacity = cx.max_members.saturating_sub(current.voters().count());
     for &member in present.values() {
-        if !current.votes(member) && learners.len() < room {
+        if !current.votes(member) && learners.len() < capacity {
             learners.insert(member);
         }
     }
@@ -327,12 +333,12 @@ pub(super) fn configuration(
     voters: BTreeSet<MemberId>,
     learners: BTreeSet<MemberId>,
 ) -> Option<Configuration> {
-    let made = Configuration::new(voters, learners).ok()?;
+    let configuration = Configuration::new(voters, learners).ok()?;
     let known = current
         .members()
         .filter_map(|member| Some((member, current.node(member)?.clone())));
     let new = present.iter().map(|(node, &member)| (member, node.clone()));
-    Some(made.on_nodes(known.chain(new)))
+    Some(configuration.on_nodes(known.chain(new)))
 }
 
 /// The voter on a node, if there is one.

@@ -23,18 +23,18 @@ use crate::leadership::configuration::Configuration;
 use crate::leadership::consensus::Consensus;
 use crate::leadership::entry::MemberId;
 use crate::leadership::group::config::{Stored, Voters};
-use crate::leadership::group::message::Order;
+use crate::leadership::group::message::AdminRequest;
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::mutation::Mutation;
 use crate::leadership::replica::Replica;
 use crate::time::Duration;
 
 /// How long a node waits for its promotion before requesting it again.
-const ORDER_TIME: Duration = Duration::from_secs(30);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a node waits for the leader to fill a vacant slot. A leader that supports this needs
 /// far less.
-const UNFILLED: Duration = Duration::from_secs(10);
+const VACANCY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl VoterManager {
     /// Decides from the persisted state whether this node requests a vote.
@@ -47,7 +47,7 @@ impl VoterManager {
     }
 
     /// The next configuration towards the target number of live voters. `None` if no change is due.
-    pub(super) fn next_seat(
+    pub(super) fn next_voter_change(
         &self,
         cx: &Context,
         current: &Configuration,
@@ -55,26 +55,26 @@ impl VoterManager {
     ) -> Option<Configuration> {
         let mut voters: BTreeSet<MemberId> = current.voters().collect();
         let mut learners: BTreeSet<MemberId> = current.learners().collect();
-        let (kept, gone, successor) = match &cx.voters {
+        let (target, lost, successor) = match &cx.voters {
             Voters::Named(names) => (names.len(), None, self.silent_voter(cx, current, present)),
             Voters::Expect(count) => {
                 let mut voters = current.voters();
-                let gone = voters.find(|&voter| is_gone(cx, current, voter));
-                (*count, gone, self.successor(cx, current, present))
+                let lost = voters.find(|&voter| is_lost(cx, current, voter));
+                (*count, lost, self.successor(cx, current, present))
             }
         };
-        match (gone, successor) {
-            (_, Some(successor)) if voters.len() < kept => {
+        match (lost, successor) {
+            (_, Some(successor)) if voters.len() < target => {
                 voters.insert(successor);
                 learners.remove(&successor);
             }
-            (Some(gone), Some(successor)) => {
-                voters.remove(&gone);
+            (Some(lost), Some(successor)) => {
+                voters.remove(&lost);
                 voters.insert(successor);
                 learners.remove(&successor);
             }
-            (Some(gone), None) if voters.len() > kept => {
-                voters.remove(&gone);
+            (Some(lost), None) if voters.len() > target => {
+                voters.remove(&lost);
             }
             _ => return None,
         }
@@ -90,7 +90,7 @@ impl VoterManager {
         present: &BTreeMap<NodeName, MemberId>,
     ) -> Option<MemberId> {
         let (_, &member) = present.iter().find(|&(node, &member)| {
-            cx.peers.may_never_ask(node)
+            cx.peers.may_never_request_vote(node)
                 && self.may_succeed(cx, current, node, member)
                 && cx.has_log(member)
         })?;
@@ -129,11 +129,11 @@ impl VoterManager {
             // A node that is configured with names, or without voters, does not expect to vote.
             Voters::Expect(count) => *node == cx.node || cx.peers.expects(node, count),
         };
-        eligible && !current.votes(member) && !self.changes.excused.contains(&member)
+        eligible && !current.votes(member) && !self.changes.demoted.contains(&member)
     }
 
     /// Requests this node's promotion, if it wants a vote and a voter slot is vacant.
-    pub(crate) fn claim_seat(&mut self, cx: &mut Context) {
+    pub(crate) fn request_promotion(&mut self, cx: &mut Context) {
         let Some(engine) = &cx.engine else {
             return;
         };
@@ -148,8 +148,8 @@ impl VoterManager {
                     let node = configuration.node(*learner);
                     *learner < cx.member && node.is_some_and(|node| cx.peers.is_up(node))
                 });
-                let patience = UNFILLED.times(1 + before.count() as u64);
-                configuration.contains(cx.member) && cx.now.since(vacant) >= patience
+                let timeout = VACANCY_TIMEOUT.times(1 + before.count() as u64);
+                configuration.contains(cx.member) && cx.now.since(vacant) >= timeout
             }
             Voters::Expect(_) => {
                 self.vacant = None;
@@ -157,66 +157,70 @@ impl VoterManager {
             }
         };
         self.wants_vote &= !configuration.votes(cx.member);
-        if self.wants_vote && free && !cx.leaving && !self.orders.change_vote_of(&cx.node) {
-            let order = Order::AddVoter(cx.node.clone());
-            self.order(cx, None, cx.now + ORDER_TIME, order);
+        if self.wants_vote && free && !cx.leaving && !self.admin_requests.change_vote_of(&cx.node) {
+            let request = AdminRequest::AddVoter(cx.node.clone());
+            self.submit(cx, None, cx.now + PROMOTION_TIMEOUT, request);
         }
     }
 
     /// Records the current voters, without checking for demotions.
-    pub(crate) fn note_seated(&mut self, cx: &Context) {
+    pub(crate) fn record_voters(&mut self, cx: &Context) {
         if let Some(engine) = &cx.engine {
-            self.changes.seated = engine.configuration().voters().collect();
+            self.changes.last_voters = engine.configuration().voters().collect();
         }
     }
 
     /// Records the members demoted by an admin request, as each configuration is applied. Runs on
     /// every node, because the leader may have demoted itself.
-    pub(crate) fn note_excused(&mut self, cx: &Context, configuration: &Configuration) {
+    pub(crate) fn record_demotions(&mut self, cx: &Context, configuration: &Configuration) {
         if configuration.is_joint() {
             return;
         }
-        let seated: BTreeSet<MemberId> = configuration.voters().collect();
-        let before = core::mem::replace(&mut self.changes.seated, seated);
+        let voters: BTreeSet<MemberId> = configuration.voters().collect();
+        let before = core::mem::replace(&mut self.changes.last_voters, voters);
         let peers = &cx.peers;
-        let stays = |member| {
+        let is_staying = |member| {
             let node = configuration.node(member);
-            !node.is_some_and(|node| peers.leaves(node))
+            !node.is_some_and(|node| peers.is_leaving(node))
         };
         let removed = before
             .into_iter()
-            .filter(|&member| !configuration.votes(member) && stays(member));
-        let excused = &mut self.changes.excused;
-        excused.extend(removed);
+            .filter(|&member| !configuration.votes(member) && is_staying(member));
+        let demoted = &mut self.changes.demoted;
+        demoted.extend(removed);
         // Forget members that were replaced or removed.
-        excused.retain(|&member| configuration.contains(member) && !configuration.votes(member));
+        demoted.retain(|&member| configuration.contains(member) && !configuration.votes(member));
     }
 
     /// Checks whether a membership change is due, and whether this node should request promotion.
-    pub(crate) fn look_after_seats(&mut self, cx: &mut Context) {
-        self.claim_seat(cx);
+    pub(crate) fn maintain_voters(&mut self, cx: &mut Context) {
+        self.request_promotion(cx);
         if cx.is_leader() {
-            cx.timers.hasten(Timer::Reconfigure, cx.now);
+            cx.timers.set_if_earlier(Timer::Reconfigure, cx.now);
         }
     }
 }
 
 /// Whether a voter has been silent for so long that it is not expected back. Its node may be
 /// connected all the same, if its disk failed.
-fn is_gone(cx: &Context, current: &Configuration, voter: MemberId) -> bool {
+fn is_lost(cx: &Context, current: &Configuration, voter: MemberId) -> bool {
     let Some(node) = current.node(voter) else {
         return false;
     };
-    let patience = if cx.switched.off(Mutation::GoneAtOnce) {
+    let timeout = if cx.mutations.contains(Mutation::GoneAtOnce) {
         Duration::from_secs(1)
     } else {
-        cx.upkeep.replace_after
+        cx.maintenance.replace_after
     };
-    let heard = |engine: &Replica| engine.progress(voter)?.heard;
-    let heard = cx.engine.as_ref().and_then(heard).unwrap_or_default();
+    let last_contact = |engine: &Replica| engine.progress(voter)?.heard;
+    let last_contact = cx
+        .engine
+        .as_ref()
+        .and_then(last_contact)
+        .unwrap_or_default();
     // A new leader has not heard from any member yet.
-    let since = heard.max(cx.leader_since);
-    *node != cx.node && cx.now.since(since) >= patience
+    let since = last_contact.max(cx.leader_since);
+    *node != cx.node && cx.now.since(since) >= timeout
 }
 
 /// The part of a node's name after the `@`.

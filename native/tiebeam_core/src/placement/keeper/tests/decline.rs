@@ -5,11 +5,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 impl Driver {
     fn decline(&mut self, slot: usize) -> Vec<Action> {
-        self.call(|keeper, now, actions| keeper.decline(now, slot, actions))
+        self.call(|reconciler, now, actions| reconciler.decline(now, slot, actions))
     }
 
     fn movable(&mut self, slot: usize) -> Vec<Action> {
-        self.call(|keeper, now, actions| keeper.movable(now, slot, actions))
+        self.call(|reconciler, now, actions| reconciler.movable(now, slot, actions))
     }
 }
 
@@ -23,7 +23,7 @@ fn all_declined(slots: usize) -> Driver {
     let (mut offered, mut declined) = (driver.join(Participant::default()), BTreeSet::new());
     while !offered.is_empty() {
         for slot in offered {
-            assert!(driver.keeper.is_optional(slot) && declined.insert(slot));
+            assert!(driver.reconciler.is_optional(slot) && declined.insert(slot));
             assert_eq!(driver.decline(slot), []);
         }
         offered = released(&driver.wait(SECOND));
@@ -36,12 +36,12 @@ fn all_declined(slots: usize) -> Driver {
 fn declined_slots_stay_and_the_view_settles() {
     let mut driver = all_declined(4);
     assert_eq!(driver.wait(SECOND.times(60)), []);
-    let keeper = &driver.keeper;
-    assert!(!keeper.is_moving());
+    let reconciler = &driver.reconciler;
+    assert!(!reconciler.is_moving());
     assert_eq!(
-        keeper
+        reconciler
             .settings
-            .view(keeper.seen.as_ref().unwrap())
+            .view(reconciler.seen.as_ref().unwrap())
             .unsettled(),
         0
     );
@@ -52,8 +52,11 @@ fn declined_slots_stay_and_the_view_settles() {
 #[test]
 fn declined_slots_beyond_the_pin_limit_stay() {
     let mut driver = all_declined(MAX_PINS + 10);
-    assert_eq!(driver.order(Order::Pin(MAX_PINS + 1)), [answer(Ok(()))]);
-    assert_eq!(driver.keeper.participant.pinned.len(), MAX_PINS);
+    assert_eq!(
+        driver.admin_request(Order::Pin(MAX_PINS + 1)),
+        [reply(Ok(()))]
+    );
+    assert_eq!(driver.reconciler.participant.pinned.len(), MAX_PINS);
 }
 
 #[test]
@@ -67,26 +70,26 @@ fn operator_move_overrides_a_decline() {
         }),
         [1]
     );
-    assert!(!driver.keeper.is_optional(1));
+    assert!(!driver.reconciler.is_optional(1));
 }
 
 #[test]
 fn decline_after_a_drain_began_is_overridden() {
     let mut driver = Driver::with_slots(settings(2));
     let slot = driver.join(Participant::default())[0];
-    driver.order(Order::Drain);
+    driver.admin_request(Order::Drain);
     assert_eq!(driver.decline(slot), [release(slot, Reason::Drain)]);
-    assert!(!driver.keeper.is_optional(slot));
+    assert!(!driver.reconciler.is_optional(slot));
 }
 
 #[test]
 fn suspended_and_lost_slots_are_not_pinned() {
     let mut driver = all_declined(2);
     driver.suspend(0, 1);
-    driver.tell(Event::Lost { slot: 1, token: 2 });
-    assert!(driver.keeper.participant.pinned.is_empty());
+    driver.handle(Event::Lost { slot: 1, token: 2 });
+    assert!(driver.reconciler.participant.pinned.is_empty());
     driver.resume(0, 1);
-    assert_eq!(driver.keeper.participant.pinned, BTreeSet::from([0]));
+    assert_eq!(driver.reconciler.participant.pinned, BTreeSet::from([0]));
 }
 
 #[test]

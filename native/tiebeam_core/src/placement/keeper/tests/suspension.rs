@@ -4,11 +4,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 impl Driver {
     pub(super) fn suspend(&mut self, slot: usize, token: u64) -> Vec<Action> {
-        self.call(|keeper, now, actions| keeper.suspend(now, slot, token, actions))
+        self.call(|reconciler, now, actions| reconciler.suspend(now, slot, token, actions))
     }
 
     pub(super) fn resume(&mut self, slot: usize, token: u64) -> Vec<Action> {
-        self.call(|keeper, now, actions| keeper.resume(now, slot, token, actions))
+        self.call(|reconciler, now, actions| reconciler.resume(now, slot, token, actions))
     }
 }
 
@@ -46,11 +46,11 @@ fn release_timeout_restarts_at_resumption_loss_or_shutdown() {
         Some(Event::Stop),
     ] {
         let mut driver = Driver::with_slots(settings(1));
-        driver.order(Order::Drain);
+        driver.admin_request(Order::Drain);
         driver.suspend(0, 1);
         assert_eq!(driver.wait(SECOND.times(30)), []);
         match event {
-            Some(event) => driver.tell(event),
+            Some(event) => driver.handle(event),
             None => driver.resume(0, 9),
         };
         assert_eq!(driver.wait(SECOND.times(4)), []);
@@ -62,7 +62,7 @@ fn release_timeout_restarts_at_resumption_loss_or_shutdown() {
 fn failed_runner_restarts_after_resumption_with_the_new_token() {
     let mut driver = Driver::with_slots(settings(1));
     driver.suspend(0, 1);
-    assert_eq!(driver.tell(Event::Ended(0)), []);
+    assert_eq!(driver.handle(Event::Ended(0)), []);
     assert_eq!(driver.wait(SECOND.times(10)), []);
     assert_eq!(driver.resume(0, 9), [start(9)]);
 }
@@ -79,14 +79,14 @@ fn suspension_that_overtakes_its_grant_delays_the_start() {
 #[test]
 fn release_in_flight_completes_after_a_new_token() {
     let mut driver = Driver::with_slots(settings(1));
-    driver.order(Order::Drain);
+    driver.admin_request(Order::Drain);
     driver.suspend(0, 1);
-    driver.tell(Event::Ended(0));
+    driver.handle(Event::Ended(0));
     driver.resume(0, 9);
     let (slot, token, done) = (0, 1, true);
     assert_eq!(
-        driver.tell(Event::GivenBack { slot, token, done }),
-        [answer(Ok(()))]
+        driver.handle(Event::GivenBack { slot, token, done }),
+        [reply(Ok(()))]
     );
 }
 
@@ -94,11 +94,11 @@ fn release_in_flight_completes_after_a_new_token() {
 fn stall_extends_a_timeout_once_and_never_after_a_loss() {
     let stall = |driver: &mut Driver| {
         driver.now = driver.now + SECOND.times(10);
-        driver.tell(Event::Woke)
+        driver.handle(Event::Woke)
     };
     let mut driver = Driver::with_slots(settings(2));
-    driver.order(Order::Drain);
-    driver.tell(Event::Lost { slot: 0, token: 1 });
+    driver.admin_request(Order::Drain);
+    driver.handle(Event::Lost { slot: 0, token: 1 });
     assert_eq!(stall(&mut driver), [kill(0, true)]);
     assert_eq!(stall(&mut driver), [kill(1, true)]);
 }
@@ -106,9 +106,9 @@ fn stall_extends_a_timeout_once_and_never_after_a_loss() {
 #[test]
 fn stall_extends_the_shutdown_of_a_supervisor() {
     let mut driver = Driver::with_slots(settings(1));
-    driver.keeper = driver.keeper.supervising();
-    driver.tell(Event::Stop);
+    driver.reconciler = driver.reconciler.supervising();
+    driver.handle(Event::Stop);
     driver.now = driver.now + SECOND.times(600);
-    assert_eq!(driver.tell(Event::Woke), []);
+    assert_eq!(driver.handle(Event::Woke), []);
     assert!(driver.wait(SECOND.times(600)).contains(&Action::End));
 }

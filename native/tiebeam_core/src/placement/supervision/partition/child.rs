@@ -18,7 +18,7 @@ pub(super) struct Child {
     /// Total uptime of the earlier processes whose state the current one has.
     pub(super) inherited_age: Duration,
     /// Whether the current process has a state to hand off.
-    pub(super) hands_off: bool,
+    pub(super) has_handoff: bool,
     /// The state for the next start.
     pub(super) state: Option<State>,
     /// Whether `state` is only in memory.
@@ -62,7 +62,7 @@ pub(super) enum Process {
 pub(super) enum Health {
     Healthy,
     Failing,
-    HandingOn,
+    Relocating,
     GaveUp,
 }
 
@@ -87,7 +87,7 @@ impl Child {
             process: Process::Idle,
             started_at: None,
             inherited_age: Duration::ZERO,
-            hands_off: false,
+            has_handoff: false,
             state: None,
             is_unsaved: false,
             needs_update: false,
@@ -118,13 +118,13 @@ impl Child {
 
     /// Whether a move would end the child.
     pub(super) fn is_immovable(&self) -> bool {
-        self.is_single_use() && self.process != Process::Idle && !self.hands_off
+        self.is_single_use() && self.process != Process::Idle && !self.has_handoff
     }
 
     /// Whether the child has a state that only this node has.
     pub(super) fn has_volatile_state(&self) -> bool {
-        let is_kept = matches!(self.record, Record::Creating | Record::Stored);
-        is_kept && (self.hands_off || self.is_unsaved)
+        let is_persistent = matches!(self.record, Record::Creating | Record::Stored);
+        is_persistent && (self.has_handoff || self.is_unsaved)
     }
 
     /// Undoes a start that was not stored.

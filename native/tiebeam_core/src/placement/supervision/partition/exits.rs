@@ -19,8 +19,8 @@ impl Partition {
             return;
         };
         let was_stopped = child.process == Process::Stopping;
-        let (uptime, had_state) = (child.uptime(self.now), child.hands_off);
-        (child.process, child.started_at, child.hands_off) = (Process::Idle, None, false);
+        let (uptime, had_state) = (child.uptime(self.now), child.has_handoff);
+        (child.process, child.started_at, child.has_handoff) = (Process::Idle, None, false);
         match child.record {
             Record::New => {
                 child.revert_start();
@@ -106,7 +106,7 @@ impl Partition {
     }
 
     fn keeps_failing(&self) -> bool {
-        !self.settings.delete_failing && !self.mutates(Mutation::DeletesFailing)
+        !self.settings.delete_failing && !self.has_mutation(Mutation::DeletesFailing)
     }
 
     fn apply(&mut self, id: &ChildId, exit: Exit, verdict: Verdict) {
@@ -136,7 +136,7 @@ impl Partition {
             }
             Verdict::BackOff(delay) => self.back_off(id, Health::Failing, delay),
             Verdict::HandOn(delay) => {
-                self.back_off(id, Health::HandingOn, delay);
+                self.back_off(id, Health::Relocating, delay);
                 self.effects.push(Effect::HandOn);
             }
             Verdict::DropState => self.drop_state(id, DropCause::StartFailed),
@@ -161,7 +161,7 @@ impl Partition {
         {
             child.health = health;
             match health {
-                Health::HandingOn => self.notify(id, Notice::HandingOn),
+                Health::Relocating => self.notify(id, Notice::HandingOn),
                 Health::GaveUp => self.notify(id, Notice::GaveUp),
                 Health::Healthy | Health::Failing => {}
             }

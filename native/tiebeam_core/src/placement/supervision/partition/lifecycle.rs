@@ -107,7 +107,7 @@ impl Partition {
         });
     }
 
-    pub(super) fn on_started(&mut self, id: &ChildId, hands_off: bool) {
+    pub(super) fn on_started(&mut self, id: &ChildId, has_handoff: bool) {
         self.starting.remove(id);
         let child = self.children.get_mut(id);
         let Some(child) = child.filter(|child| child.process == Process::Starting) else {
@@ -119,7 +119,7 @@ impl Partition {
             return self.kill(id);
         }
         (child.process, child.started_at) = (Process::Running, Some(self.now));
-        (child.hands_off, child.probe) = (hands_off, Probe::Off);
+        (child.has_handoff, child.probe) = (has_handoff, Probe::Off);
         let had_state = child.state.take().is_some();
         child.is_unsaved = false;
         let has_failed = child.health != Health::Healthy || !child.spec.failed_on.is_empty();
@@ -147,7 +147,7 @@ impl Partition {
         let Some(child) = child.filter(|child| is_running(child.process)) else {
             return;
         };
-        (child.process, child.hands_off) = (Process::Drained, false);
+        (child.process, child.has_handoff) = (Process::Drained, false);
         match handoff {
             Handoff::State(bytes) => {
                 child.state = Some(State::new(bytes, child.age(self.now)));
@@ -168,7 +168,7 @@ impl Partition {
         match child.process {
             Process::Starting => self.kill(id),
             Process::Running | Process::Draining | Process::Drained if !self.is_suspended => {
-                (child.process, child.hands_off) = (Process::Stopping, false);
+                (child.process, child.has_handoff) = (Process::Stopping, false);
                 self.effects.push(Effect::Stop(id.clone()));
             }
             _ => {}
@@ -177,7 +177,7 @@ impl Partition {
 
     pub(super) fn kill(&mut self, id: &ChildId) {
         if let Some(child) = self.children.get_mut(id) {
-            (child.process, child.hands_off) = (Process::Stopping, false);
+            (child.process, child.has_handoff) = (Process::Stopping, false);
             self.effects.push(Effect::Kill(id.clone()));
         }
     }

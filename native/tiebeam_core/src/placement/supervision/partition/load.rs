@@ -43,7 +43,7 @@ impl Partition {
         if self.release.is_some() {
             return;
         }
-        if self.mutates(Mutation::IgnoresReservation) {
+        if self.has_mutation(Mutation::IgnoresReservation) {
             reserved.clear();
         }
         let reserved: BTreeSet<_> = reserved.into_iter().collect();
@@ -149,7 +149,7 @@ impl Partition {
     fn poll_reservation(&mut self) {
         if !self.reserved.is_empty() {
             let at = self.now + POLL_INTERVAL;
-            self.timers.hasten(Timer::ReadReservation, at);
+            self.timers.set_if_earlier(Timer::ReadReservation, at);
         }
     }
 }

@@ -29,12 +29,12 @@ pub enum Mutation {
 
 impl Partition {
     #[cfg(feature = "mutants")]
-    pub(super) fn mutates(&self, mutation: Mutation) -> bool {
+    pub(super) fn has_mutation(&self, mutation: Mutation) -> bool {
         self.settings.mutation == Some(mutation)
     }
 
     #[cfg(not(feature = "mutants"))]
-    pub(super) fn mutates(&self, _mutation: Mutation) -> bool {
+    pub(super) fn has_mutation(&self, _mutation: Mutation) -> bool {
         false
     }
 }

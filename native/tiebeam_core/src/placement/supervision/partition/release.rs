@@ -66,7 +66,7 @@ impl Partition {
                 release.reason = reason;
                 let deadline = self.now + self.plan().store;
                 let timer = Timer::Release(ReleaseTimer::Exit);
-                self.timers.hasten(timer, deadline);
+                self.timers.set_if_earlier(timer, deadline);
             }
             return;
         }
@@ -75,7 +75,7 @@ impl Partition {
         }
         let may_detach = self.peers_respect_reservations
             && !self.peers.is_empty()
-            && !self.mutates(Mutation::NeverDetaches);
+            && !self.has_mutation(Mutation::NeverDetaches);
         self.release = Some(Releasing {
             reason,
             window: Window::default(),
@@ -116,7 +116,8 @@ impl Partition {
     }
 
     pub(super) fn is_immovable(&self) -> bool {
-        self.children.values().any(Child::is_immovable) && !self.mutates(Mutation::MovesTemporary)
+        self.children.values().any(Child::is_immovable)
+            && !self.has_mutation(Mutation::MovesTemporary)
     }
 
     fn decline(&mut self, duration: Duration) {
@@ -140,7 +141,7 @@ impl Partition {
             return;
         };
         match child.process {
-            Process::Running => return release.window.enqueue(id, child.hands_off),
+            Process::Running => return release.window.enqueue(id, child.has_handoff),
             Process::Starting | Process::Draining => return,
             Process::Drained | Process::Stopping | Process::Idle => release.window.finish_drain(id),
         }
@@ -334,7 +335,7 @@ impl Partition {
             ReleaseTimer::Busy(id) => {
                 let child = self.children.get(&id);
                 if let Some(child) = child.filter(|child| child.process == Process::Draining) {
-                    if child.hands_off {
+                    if child.has_handoff {
                         self.notify(&id, Notice::StateDropped(DropCause::Busy));
                     }
                     self.stop(&id);
@@ -366,7 +367,7 @@ impl Partition {
                 self.notify(&id, Notice::StateDropped(cause));
             }
             match (child.caller, child.record) {
-                _ if self.mutates(Mutation::ExitsWithoutReplies) => {}
+                _ if self.has_mutation(Mutation::ExitsWithoutReplies) => {}
                 (Some((request, _)), Record::New) => self.reply(request, &id, Reply::NotOwner),
                 (Some((request, reply)), Record::Deleted) => {
                     self.effects.push(Effect::Kill(id.clone()));

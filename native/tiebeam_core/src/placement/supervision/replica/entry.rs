@@ -108,12 +108,12 @@ impl Entry {
         let Some(state) = &self.state else {
             return false;
         };
-        let has_rival = match &theirs.state {
-            Some(rival) => rival.bytes != state.bytes,
+        let has_conflict = match &theirs.state {
+            Some(competitor) => competitor.bytes != state.bytes,
             None => theirs.highest_age() > self.highest_age(),
         };
         // The writer of the next version has seen the state, and reported it.
-        has_rival
+        has_conflict
             && theirs.version
                 != self
                     .next(theirs.state.clone(), &theirs.version.node)

@@ -29,7 +29,7 @@ impl Replica {
         self.mutation = Some(mutation);
     }
 
-    pub(super) fn mutates(&self, mutation: Mutation) -> bool {
+    pub(super) fn has_mutation(&self, mutation: Mutation) -> bool {
         cfg!(feature = "mutants") && self.mutation == Some(mutation)
     }
 }

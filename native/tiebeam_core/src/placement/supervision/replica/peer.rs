@@ -178,8 +178,8 @@ impl Peer {
     }
 
     fn retry_before(&mut self, sequence: u64) {
-        let later = self.in_flight.split_off(&sequence);
-        for lost in core::mem::replace(&mut self.in_flight, later).into_values() {
+        let newer = self.in_flight.split_off(&sequence);
+        for lost in core::mem::replace(&mut self.in_flight, newer).into_values() {
             self.bytes_in_flight -= lost.bytes;
             for id in &lost.ids {
                 self.enqueue(lost.partition, id);

@@ -48,12 +48,12 @@ impl PendingWrite {
         partition: u32,
         mut peers: impl Iterator<Item = &'a Peer> + Clone,
     ) -> bool {
-        let has_it = |peer: &Peer| peer.has_acknowledged(partition, &self.ids);
+        let has_acked = |peer: &Peer| peer.has_acknowledged(partition, &self.ids);
         if self.is_handoff {
             peers
                 .all(|peer| peer.has_missed(HANDOFF_PROBES) || peer.has_acknowledged_all(partition))
         } else {
-            peers.clone().any(has_it) || peers.all(|peer| peer.has_missed(WRITE_PROBES))
+            peers.clone().any(has_acked) || peers.all(|peer| peer.has_missed(WRITE_PROBES))
         }
     }
 }
@@ -101,7 +101,7 @@ impl Replica {
     pub(super) fn complete_writes(&mut self, partition: u32, effects: &mut Vec<Effect>) {
         for write in self.writes.remove(&partition).unwrap_or_default() {
             if write.is_complete(partition, self.peers.values())
-                || self.mutates(Mutation::RepliesEarly)
+                || self.has_mutation(Mutation::RepliesEarly)
             {
                 effects.push(Effect::Reply(write.request, write.reply));
             } else {
@@ -154,7 +154,7 @@ impl Replica {
         let version = Version::new(generation, 0, self.me.clone());
         let mut entry = Entry::new(id.clone(), version, Some(spec.clone()));
         match running {
-            _ if self.mutates(Mutation::LaterStartWins) => {}
+            _ if self.has_mutation(Mutation::LaterStartWins) => {}
             // It arrived while the partition started its own copy, so this is no replacement.
             Some(copy) if spec.supersedes < previous => {
                 (entry.supersedes, entry.max_age) = (copy.supersedes, copy.max_age);
@@ -232,15 +232,15 @@ impl Replica {
             let Some(stored) = self.table.known_child(partition, id) else {
                 continue;
             };
-            let rival = stored.state.as_ref().and_then(|state| state.age);
+            let competitor = stored.state.as_ref().and_then(|state| state.age);
             if stored
                 .state
                 .as_ref()
-                .is_some_and(|rival| rival.bytes != state.bytes)
+                .is_some_and(|competitor| competitor.bytes != state.bytes)
             {
                 effects.push(Effect::Conflict(partition, id.clone()));
             }
-            if !replaces(rival, state.age.unwrap_or(Duration::ZERO)) {
+            if !replaces(competitor, state.age.unwrap_or(Duration::ZERO)) {
                 entries.push(stored.next(Some(state.clone()), &self.me));
             }
         }

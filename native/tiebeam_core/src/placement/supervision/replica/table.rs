@@ -169,7 +169,8 @@ impl Table {
     /// Returns the partitions in which this replica may have something that a peer lacks.
     pub(super) fn differences(&self, theirs: &Digests) -> Vec<u32> {
         let ours = self.digests(theirs.with_tombstones).partitions;
-        let differs = |partition: &u32| ours.get(partition) != theirs.partitions.get(partition);
-        self.shards.keys().copied().filter(differs).collect()
+        let is_different =
+            |partition: &u32| ours.get(partition) != theirs.partitions.get(partition);
+        self.shards.keys().copied().filter(is_different).collect()
     }
 }

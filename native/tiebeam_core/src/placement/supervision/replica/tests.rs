@@ -78,7 +78,7 @@ impl Network {
                 Effect::Reply(_, reply) => self.replies.push(reply),
                 Effect::Changed(..) => self.changed.push(at),
                 Effect::Conflict(..) => self.conflicts += 1,
-                Effect::Stopped(behind) => self.stopped = Some(behind),
+                Effect::Stopped(lagging) => self.stopped = Some(lagging),
                 _ => {}
             }
         }

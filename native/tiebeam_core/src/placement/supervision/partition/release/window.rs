@@ -44,8 +44,8 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn enqueue(&mut self, id: &ChildId, hands_off: bool) {
-        self.queued.insert((!hands_off, id.clone()));
+    pub(super) fn enqueue(&mut self, id: &ChildId, has_handoff: bool) {
+        self.queued.insert((!has_handoff, id.clone()));
     }
 
     /// Returns the next child to drain.
@@ -107,11 +107,11 @@ impl Window {
     /// The children whose states form the next batch.
     pub(super) fn batch(&self) -> Vec<ChildId> {
         let mut total = 0;
-        let fitting = self.unsaved.iter().take_while(|&(_, bytes)| {
+        let within_limit = self.unsaved.iter().take_while(|&(_, bytes)| {
             total += bytes;
             total == *bytes || total <= MAX_STATE_BYTES
         });
-        let ids = fitting.map(|(id, _)| id.clone());
+        let ids = within_limit.map(|(id, _)| id.clone());
         ids.take(self.max_batch.unwrap_or(usize::MAX)).collect()
     }
 
