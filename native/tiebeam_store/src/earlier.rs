@@ -26,7 +26,7 @@ use tiebeam_core::leadership::{Entry, MemberId};
 
 use crate::error::StoreError;
 use crate::facts::MemberState;
-use crate::head::{PAGE, TwoHeads};
+use crate::head::{PAGE, RedundantHeader};
 use crate::record::{self, Malformed};
 
 /// The format version that this release writes.
@@ -35,14 +35,14 @@ pub(crate) const FORMAT: u32 = 3;
 /// The length of the magic number at the start of a redb file.
 const MAGIC_BYTES: usize = 9;
 
-const FACTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
+const METADATA: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
 const ENTRIES: TableDefinition<'_, (u64, u32), &[u8]> = TableDefinition::new("entries");
 const SNAPSHOT: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("snapshot");
 
 const FORMAT_KEY: &str = "format";
 const OWNER_KEY: &str = "owner";
 const MEMBER_KEY: &str = "member";
-const FOUNDING_KEY: &str = "founding";
+const BOOTSTRAP_KEY: &str = "founding";
 const HARD_KEY: &str = "hard";
 const COMMITTED_KEY: &str = "committed";
 
@@ -51,7 +51,7 @@ const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const SNAPSHOT_KEY: &str = "snapshot";
 
 /// Contents of the legacy file.
-pub(crate) enum Found {
+pub(crate) enum Contents {
     /// The file is new.
     Nothing,
     /// The file holds data in a legacy format.
@@ -60,16 +60,15 @@ pub(crate) enum Found {
     Format3,
 }
 
-/// The open legacy file.
-pub(crate) struct Earlier {
+pub(crate) struct LegacyFile {
     database: Database,
     path: PathBuf,
 }
 
-impl Earlier {
+impl LegacyFile {
     /// Opens the file, which may be empty, and checks its integrity.
     pub(crate) fn open(path: &Path, file: impl StorageBackend) -> Result<Self, StoreError> {
-        let file = TwoHeads::new(file).map_err(StoreError::io_at(path))?;
+        let file = RedundantHeader::new(file).map_err(StoreError::io_at(path))?;
         if is_unfinished(&file).map_err(StoreError::io_at(path))? {
             file.set_len(0).map_err(StoreError::unwritten(path))?;
         }
@@ -77,8 +76,8 @@ impl Earlier {
         let opened = catch_unwind(AssertUnwindSafe(|| {
             let mut database = Database::builder().create_with_backend(file)?;
             // redb itself checks the pages only after a crash.
-            let sound = database.check_integrity()?;
-            Ok::<_, DatabaseError>((database, sound))
+            let is_intact = database.check_integrity()?;
+            Ok::<_, DatabaseError>((database, is_intact))
         }));
         match opened {
             Ok(Ok((database, true))) => Ok(Self {
@@ -91,14 +90,14 @@ impl Earlier {
     }
 
     /// Reads everything in the file, which must belong to `owner`.
-    pub(crate) fn read(&self, owner: &str) -> Result<Found, StoreError> {
+    pub(crate) fn read(&self, owner: &str) -> Result<Contents, StoreError> {
         let found = self
             .database
             .begin_read()
             .map_err(ReadError::from)
             .and_then(|transaction| read(&transaction))
             .map_err(|error| error.at(&self.path))?;
-        if let Found::Data(data) = &found {
+        if let Contents::Data(data) = &found {
             data.0.check_owner(&self.path, owner)?;
         }
         Ok(found)
@@ -168,49 +167,49 @@ fn retire(database: &mut Database, format: u32) -> Result<(), redb::Error> {
     let mut transaction = database.begin_write()?;
     transaction.set_durability(Durability::Immediate)?;
     transaction.set_two_phase_commit(true);
-    transaction.delete_table(FACTS)?;
+    transaction.delete_table(METADATA)?;
     transaction.delete_table(ENTRIES)?;
     transaction.delete_table(SNAPSHOT)?;
     transaction.delete_table(LOG)?;
-    let mut facts = transaction.open_table(FACTS)?;
-    facts.insert(FORMAT_KEY, &format.to_be_bytes()[..])?;
-    drop(facts);
+    let mut metadata = transaction.open_table(METADATA)?;
+    metadata.insert(FORMAT_KEY, &format.to_be_bytes()[..])?;
+    drop(metadata);
     transaction.commit()?;
     database.compact()?;
     Ok(())
 }
 
-fn read(transaction: &ReadTransaction) -> Result<Found, ReadError> {
+fn read(transaction: &ReadTransaction) -> Result<Contents, ReadError> {
     if transaction.list_tables()?.next().is_none() {
-        return Ok(Found::Nothing);
+        return Ok(Contents::Nothing);
     }
-    let facts = transaction.open_table(FACTS)?;
-    let fact = |key| -> Result<Option<Vec<u8>>, ReadError> {
-        Ok(facts.get(key)?.map(|value| value.value().to_vec()))
+    let metadata = transaction.open_table(METADATA)?;
+    let field = |key| -> Result<Option<Vec<u8>>, ReadError> {
+        Ok(metadata.get(key)?.map(|value| value.value().to_vec()))
     };
-    let format = fact(FORMAT_KEY)?.and_then(|bytes| bytes.try_into().ok());
+    let format = field(FORMAT_KEY)?.and_then(|bytes| bytes.try_into().ok());
     let (snapshot, entries) = match u32::from_be_bytes(format.ok_or(Malformed("format"))?) {
-        1 => (fact(SNAPSHOT_KEY)?, read_log(transaction)?),
+        1 => (field(SNAPSHOT_KEY)?, read_log(transaction)?),
         2 => (read_snapshot(transaction)?, read_entries(transaction)?),
-        FORMAT => return Ok(Found::Format3),
-        later => return Err(ReadError::Version(later)),
+        FORMAT => return Ok(Contents::Format3),
+        unsupported => return Err(ReadError::Version(unsupported)),
     };
-    let owner = fact(OWNER_KEY)?.ok_or(Malformed("owner"))?;
-    let member = fact(MEMBER_KEY)?.and_then(|bytes| bytes.try_into().ok());
+    let owner = field(OWNER_KEY)?.ok_or(Malformed("owner"))?;
+    let member = field(MEMBER_KEY)?.and_then(|bytes| bytes.try_into().ok());
     let member = u64::from_be_bytes(member.ok_or(Malformed("member"))?);
-    let committed = fact(COMMITTED_KEY)?.map(|bytes| record::read_index(&bytes));
-    let founding = fact(FOUNDING_KEY)?.map(|bytes| record::read_founding(&bytes));
-    let hard = fact(HARD_KEY)?.map(|bytes| record::read_hard(&bytes));
+    let committed = field(COMMITTED_KEY)?.map(|bytes| record::read_index(&bytes));
+    let bootstrap = field(BOOTSTRAP_KEY)?.map(|bytes| record::read_bootstrap(&bytes));
+    let hard_state = field(HARD_KEY)?.map(|bytes| record::read_hard(&bytes));
     let snapshot = snapshot.map(|bytes| record::read_snapshot(&bytes));
     let member_state = MemberState {
         owner: String::from_utf8_lossy(&owner).into_owned(),
         member: MemberId(member),
-        founding: founding.transpose()?,
-        hard: hard.transpose()?.unwrap_or_default(),
+        bootstrap: bootstrap.transpose()?,
+        hard_state: hard_state.transpose()?.unwrap_or_default(),
         committed: committed.transpose()?.unwrap_or_default(),
     };
     let stored = member_state.with(snapshot.transpose()?, entries);
-    Ok(Found::Data(Box::new((member_state, stored))))
+    Ok(Contents::Data(Box::new((member_state, stored))))
 }
 
 /// Reads the snapshot and concatenates its chunks.

@@ -111,10 +111,10 @@ impl StoreError {
         }
     }
 
-    pub(crate) fn damaged(path: &Path, why: impl ToString) -> Self {
+    pub(crate) fn damaged(path: &Path, reason: impl ToString) -> Self {
         Self::Damaged {
             path: path.to_owned(),
-            why: why.to_string(),
+            why: reason.to_string(),
         }
     }
 

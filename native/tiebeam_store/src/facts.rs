@@ -1,4 +1,4 @@
-//! Facts: the tagged items that make up a log record.
+//! The tagged fields that make up a log record.
 
 use std::path::Path;
 
@@ -8,15 +8,15 @@ use tiebeam_core::leadership::{Entry, HardState, Index, MemberId, Restored, Snap
 use crate::error::StoreError;
 use crate::record::{self, Input, Malformed};
 
-/// The tag of a fact. A later fact overrides an earlier one with the same tag, except for snapshot
-/// chunks and entries.
+/// The tag of a field. A later field overrides an earlier one with the same tag, except for
+/// snapshot chunks and entries.
 #[derive(Debug, Clone, Copy)]
 #[repr(u8)]
 enum Kind {
     /// The member ID and the store's owner.
     Identity,
-    Founding,
-    Hard,
+    Bootstrap,
+    HardState,
     Committed,
     /// The next snapshot chunk.
     Snapshot,
@@ -31,8 +31,8 @@ enum Kind {
 impl Kind {
     const ALL: [Self; 8] = [
         Self::Identity,
-        Self::Founding,
-        Self::Hard,
+        Self::Bootstrap,
+        Self::HardState,
         Self::Committed,
         Self::Snapshot,
         Self::Purged,
@@ -47,8 +47,8 @@ pub(crate) struct MemberState {
     /// `node in cluster`.
     pub(crate) owner: String,
     pub(crate) member: MemberId,
-    pub(crate) founding: Option<Founding>,
-    pub(crate) hard: HardState,
+    pub(crate) bootstrap: Option<Founding>,
+    pub(crate) hard_state: HardState,
     pub(crate) committed: Index,
 }
 
@@ -58,8 +58,8 @@ impl MemberState {
         Self {
             owner,
             member,
-            founding: None,
-            hard: HardState::default(),
+            bootstrap: None,
+            hard_state: HardState::default(),
             committed: 0,
         }
     }
@@ -67,9 +67,9 @@ impl MemberState {
     /// Combines this state with a snapshot and entries.
     pub(crate) fn with(&self, snapshot: Option<Snapshot>, entries: Vec<Entry>) -> Stored {
         Stored {
-            founding: self.founding.clone(),
+            founding: self.bootstrap.clone(),
             restored: Restored {
-                hard: self.hard,
+                hard: self.hard_state,
                 committed: self.committed,
                 snapshot,
                 entries,
@@ -78,41 +78,40 @@ impl MemberState {
     }
 
     /// Rejects state that belongs to another node or cluster.
-    pub(crate) fn check_owner(&self, path: &Path, wanted: &str) -> Result<(), StoreError> {
-        if self.owner == wanted {
+    pub(crate) fn check_owner(&self, path: &Path, expected: &str) -> Result<(), StoreError> {
+        if self.owner == expected {
             return Ok(());
         }
         Err(StoreError::Foreign {
             path: path.to_owned(),
             owner: self.owner.clone(),
-            wanted: wanted.to_owned(),
+            wanted: expected.to_owned(),
         })
     }
 
     /// Applies the fields that a write replaces.
     pub(crate) fn replace(&mut self, disk: &Disk) {
         if disk.clear {
-            self.hard = HardState::default();
+            self.hard_state = HardState::default();
         }
-        if let Some(founding) = &disk.founding {
-            self.founding = Some(founding.clone());
+        if let Some(bootstrap) = &disk.founding {
+            self.bootstrap = Some(bootstrap.clone());
         }
-        if let Some(hard) = disk.write.hard {
-            self.hard = hard;
+        if let Some(hard_state) = disk.write.hard {
+            self.hard_state = hard_state;
         }
         self.committed = disk.write.committed;
     }
 }
 
-/// The facts of one record.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct RecordFields {
     pub(crate) bytes: Vec<u8>,
     /// The index of the last entry among them.
     pub(crate) last_entry: Option<Index>,
 }
 
-impl Facts {
+impl RecordFields {
     /// Adds a snapshot chunk.
     pub(crate) fn put_snapshot(&mut self, part: &[u8]) {
         self.put(Kind::Snapshot, &[part]);
@@ -121,11 +120,11 @@ impl Facts {
     /// Adds the contents of a write, except for its snapshot.
     pub(crate) fn put_write(&mut self, disk: &Disk) {
         let write = &disk.write;
-        if let Some(founding) = &disk.founding {
-            self.put(Kind::Founding, &[&record::founding(founding)]);
+        if let Some(bootstrap) = &disk.founding {
+            self.put(Kind::Bootstrap, &[&record::bootstrap(bootstrap)]);
         }
-        if let Some(hard) = &write.hard {
-            self.put(Kind::Hard, &[&record::hard(hard)]);
+        if let Some(hard_state) = &write.hard {
+            self.put(Kind::HardState, &[&record::hard_state(hard_state)]);
         }
         self.put(Kind::Committed, &[&write.committed.to_be_bytes()]);
         if let Some(from) = write.truncate {
@@ -146,10 +145,13 @@ impl Facts {
     pub(crate) fn put_member_state(&mut self, member_state: &MemberState, purged: Index) {
         let member = member_state.member.0.to_be_bytes();
         self.put(Kind::Identity, &[&member, member_state.owner.as_bytes()]);
-        if let Some(founding) = &member_state.founding {
-            self.put(Kind::Founding, &[&record::founding(founding)]);
+        if let Some(bootstrap) = &member_state.bootstrap {
+            self.put(Kind::Bootstrap, &[&record::bootstrap(bootstrap)]);
         }
-        self.put(Kind::Hard, &[&record::hard(&member_state.hard)]);
+        self.put(
+            Kind::HardState,
+            &[&record::hard_state(&member_state.hard_state)],
+        );
         self.put(Kind::Committed, &[&member_state.committed.to_be_bytes()]);
         self.put(Kind::Purged, &[&purged.to_be_bytes()]);
     }
@@ -168,8 +170,8 @@ impl Facts {
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     identity: Option<(MemberId, String)>,
-    founding: Option<Founding>,
-    hard: HardState,
+    bootstrap: Option<Founding>,
+    hard_state: HardState,
     committed: Index,
     snapshot: Vec<u8>,
     purged: Index,
@@ -177,29 +179,29 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    /// Adds the facts of the next record. Returns the index of the last entry among them.
-    pub(crate) fn add(&mut self, facts: &[u8]) -> Result<Option<Index>, Malformed> {
-        let (mut input, mut last_entry) = (Input(facts, "record"), None);
+    /// Adds the fields of the next record. Returns the index of the last entry among them.
+    pub(crate) fn add(&mut self, fields: &[u8]) -> Result<Option<Index>, Malformed> {
+        let (mut input, mut last_entry) = (Input(fields, "record"), None);
         while !input.0.is_empty() {
             let kind = usize::from(input.byte()?);
             let kind = *Kind::ALL.get(kind).ok_or(input.malformed())?;
             let length = usize::try_from(input.u64()?).map_err(|_| input.malformed())?;
-            let fact = input.take(length)?;
+            let field = input.take(length)?;
             match kind {
                 Kind::Identity => {
-                    let mut identity = Input(fact, "identity");
+                    let mut identity = Input(field, "identity");
                     let member = MemberId(identity.u64()?);
                     let owner = String::from_utf8_lossy(identity.rest()).into_owned();
                     self.identity = Some((member, owner));
                 }
-                Kind::Founding => self.founding = Some(record::read_founding(fact)?),
-                Kind::Hard => self.hard = record::read_hard(fact)?,
-                Kind::Committed => self.committed = record::read_index(fact)?,
-                Kind::Snapshot => self.snapshot.extend_from_slice(fact),
-                Kind::Purged => self.purged = record::read_index(fact)?,
-                Kind::Truncated => self.truncate(record::read_index(fact)?),
+                Kind::Bootstrap => self.bootstrap = Some(record::read_bootstrap(field)?),
+                Kind::HardState => self.hard_state = record::read_hard(field)?,
+                Kind::Committed => self.committed = record::read_index(field)?,
+                Kind::Snapshot => self.snapshot.extend_from_slice(field),
+                Kind::Purged => self.purged = record::read_index(field)?,
+                Kind::Truncated => self.truncate(record::read_index(field)?),
                 Kind::Entry => {
-                    let mut entry = Input(fact, "entry");
+                    let mut entry = Input(field, "entry");
                     let index = entry.u64()?;
                     self.truncate(index);
                     self.entries.push(record::read_entry(index, entry.rest())?);
@@ -211,8 +213,8 @@ impl Replay {
     }
 
     fn truncate(&mut self, from: Index) {
-        let kept = self.entries.partition_point(|entry| entry.index < from);
-        self.entries.truncate(kept);
+        let retained = self.entries.partition_point(|entry| entry.index < from);
+        self.entries.truncate(retained);
     }
 
     pub(crate) fn finish(mut self) -> Result<(MemberState, Stored), Malformed> {
@@ -222,8 +224,8 @@ impl Replay {
         let member_state = MemberState {
             owner,
             member,
-            founding: self.founding,
-            hard: self.hard,
+            bootstrap: self.bootstrap,
+            hard_state: self.hard_state,
             committed: self.committed,
         };
         let stored = member_state.with(snapshot.transpose()?, self.entries);

@@ -24,15 +24,15 @@ const MAX_HEAD: usize = COPY_AT;
 
 /// A file with a redundant header. The caller holds the file lock, so none is offered to redb.
 #[derive(Debug)]
-pub(crate) struct TwoHeads<B>(B);
+pub(crate) struct RedundantHeader<B>(B);
 
-impl<B: StorageBackend> TwoHeads<B> {
+impl<B: StorageBackend> RedundantHeader<B> {
     /// Opens the file, and repairs the header if it differs from its copy.
     pub(crate) fn new(file: B) -> io::Result<Self> {
         if file.len()? >= PAGE as u64 {
             let mut page = vec![0; PAGE];
             file.read(0, &mut page)?;
-            if let Some(head) = copy(&page)
+            if let Some(head) = backup_header(&page)
                 && !page.starts_with(head)
             {
                 file.write(0, head)?;
@@ -44,7 +44,7 @@ impl<B: StorageBackend> TwoHeads<B> {
 }
 
 /// Returns the header's copy, unless that is corrupt.
-fn copy(page: &[u8]) -> Option<&[u8]> {
+fn backup_header(page: &[u8]) -> Option<&[u8]> {
     let (length, rest) = page[COPY_AT..].split_first_chunk()?;
     let (head, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
     let sum = u64::from_be_bytes(*rest.first_chunk()?);
@@ -57,7 +57,7 @@ fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
-impl<B: StorageBackend> StorageBackend for TwoHeads<B> {
+impl<B: StorageBackend> StorageBackend for RedundantHeader<B> {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }

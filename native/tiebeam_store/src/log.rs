@@ -3,8 +3,8 @@
 //! ```text
 //! log    = head  record*                                  integers are unsigned, big-endian
 //! head   = "tiebeam3"  synced:64  checksum:32             all bytes before `synced` were durable
-//! record = length:64  checksum:32  fact*                  length and CRC-32 of the facts
-//! fact   = kind:8  length:64  bytes
+//! record = length:64  checksum:32  field*                  length and CRC-32 of the fields
+//! field  = kind:8  length:64  bytes
 //! ```
 //!
 //! An incomplete record after `synced` is a torn write, and the log ends before it. Before
@@ -24,7 +24,7 @@ use tiebeam_core::leadership::Index;
 use tiebeam_core::leadership::group::Stored;
 
 use crate::error::StoreError;
-use crate::facts::{Facts, MemberState, Replay};
+use crate::facts::{MemberState, RecordFields, Replay};
 use crate::record::{Malformed, read_index};
 
 const MAGIC: &[u8; 8] = b"tiebeam3";
@@ -87,14 +87,14 @@ impl Log {
     }
 
     /// Appends a record, which is durable after the next [`Log::sync`].
-    pub(crate) fn append(&mut self, facts: &Facts) -> io::Result<()> {
-        let length = facts.bytes.len() as u64;
+    pub(crate) fn append(&mut self, fields: &RecordFields) -> io::Result<()> {
+        let length = fields.bytes.len() as u64;
         self.file.seek(SeekFrom::Start(self.end))?;
-        let sum = crc32fast::hash(&facts.bytes).to_be_bytes();
+        let sum = crc32fast::hash(&fields.bytes).to_be_bytes();
         // A single write, so that no sector reaches the disk with only a part of its bytes.
-        let record = [&length.to_be_bytes()[..], &sum, &facts.bytes].concat();
+        let record = [&length.to_be_bytes()[..], &sum, &fields.bytes].concat();
         self.file.write_all(&record)?;
-        let entries_at = facts.last_entry.map(|last| (last, self.end));
+        let entries_at = fields.last_entry.map(|last| (last, self.end));
         self.entries_at.extend(entries_at);
         self.end += RECORD_HEAD_BYTES + length;
         Ok(())
@@ -113,14 +113,14 @@ impl Log {
         self.entries_at.extend(moved);
         self.file.seek(SeekFrom::Start(self.end))?;
         other.file.seek(SeekFrom::Start(begin))?;
-        let mut left = other.end - begin;
-        self.end += left;
-        let mut piece = vec![0; left.min(COPY_BYTES) as usize];
-        while left > 0 {
-            let piece = &mut piece[..left.min(COPY_BYTES) as usize];
-            other.file.read_exact(piece)?;
-            self.file.write_all(piece)?;
-            left -= piece.len() as u64;
+        let mut remaining = other.end - begin;
+        self.end += remaining;
+        let mut chunk = vec![0; remaining.min(COPY_BYTES) as usize];
+        while remaining > 0 {
+            let chunk = &mut chunk[..remaining.min(COPY_BYTES) as usize];
+            other.file.read_exact(chunk)?;
+            self.file.write_all(chunk)?;
+            remaining -= chunk.len() as u64;
         }
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Log {
     /// Rewrites everything after this offset. A killed process or a disk error may have left
     /// unsynced records there. After a failed sync, the OS marks those pages clean and would skip
     /// them on the next one.
-    fn write_again(&mut self, from: u64) -> io::Result<()> {
+    fn rewrite_from(&mut self, from: u64) -> io::Result<()> {
         let mut bytes = vec![0; (self.end - from) as usize];
         self.file.seek(SeekFrom::Start(from))?;
         self.file.read_exact(&mut bytes)?;
@@ -167,10 +167,10 @@ impl Log {
         let mut input = BufReader::new(&mut file);
         let synced = read_head(&mut input, length)?;
         let (mut end, mut entries_at, mut replay) = (HEAD_BYTES, Vec::new(), Replay::default());
-        while let Some(facts) = read_record(&mut input, length - end)? {
-            let last_entry = replay.add(&facts)?;
+        while let Some(fields) = read_record(&mut input, length - end)? {
+            let last_entry = replay.add(&fields)?;
             entries_at.extend(last_entry.map(|last| (last, end)));
-            end += RECORD_HEAD_BYTES + facts.len() as u64;
+            end += RECORD_HEAD_BYTES + fields.len() as u64;
         }
         if end < synced {
             return Err(ReadError::Broken { end, synced });
@@ -190,7 +190,7 @@ impl Log {
             entries_at,
             dropped: length - end,
         };
-        log.write_again(synced)?;
+        log.rewrite_from(synced)?;
         log.sync()?;
         Ok((log, member_state, stored))
     }
@@ -202,15 +202,15 @@ fn is_corrupt(tail: &[u8], offset: u64) -> bool {
     let Some((length, rest)) = tail.split_first_chunk() else {
         return false;
     };
-    let Some((sum, facts)) = rest.split_first_chunk() else {
+    let Some((sum, fields)) = rest.split_first_chunk() else {
         return false;
     };
-    if !facts.is_empty() && crc32fast::hash(facts) == u32::from_be_bytes(*sum) {
+    if !fields.is_empty() && crc32fast::hash(fields) == u32::from_be_bytes(*sum) {
         // Only the length is wrong: corruption, unless its sector was never written.
         return !has_blank_sector(&tail[..RECORD_HEAD_BYTES as usize], offset);
     }
     let length = u64::from_be_bytes(*length);
-    let complete = (1..=facts.len() as u64).contains(&length);
+    let complete = (1..=fields.len() as u64).contains(&length);
     complete && !has_blank_sector(&tail[..(RECORD_HEAD_BYTES + length) as usize], offset)
 }
 
@@ -230,29 +230,29 @@ fn read_head(input: &mut impl Read, length: u64) -> Result<u64, ReadError> {
         return Err(Malformed("head").into());
     }
     input.read_exact(&mut head)?;
-    let (said, sum) = head.split_at(MAGIC.len() + 8);
-    match said.strip_prefix(MAGIC) {
-        Some(synced) if sum == crc32fast::hash(said).to_be_bytes() => Ok(read_index(synced)?),
+    let (prefix, sum) = head.split_at(MAGIC.len() + 8);
+    match prefix.strip_prefix(MAGIC) {
+        Some(synced) if sum == crc32fast::hash(prefix).to_be_bytes() => Ok(read_index(synced)?),
         _ => Err(Malformed("head").into()),
     }
 }
 
-/// Reads the next record's facts. `None` if the remaining bytes do not start with a valid record.
-fn read_record(input: &mut impl Read, left: u64) -> Result<Option<Vec<u8>>, ReadError> {
-    if left <= RECORD_HEAD_BYTES {
+/// Reads the next record's fields. `None` if the remaining bytes do not start with a valid record.
+fn read_record(input: &mut impl Read, remaining: u64) -> Result<Option<Vec<u8>>, ReadError> {
+    if remaining <= RECORD_HEAD_BYTES {
         return Ok(None);
     }
     let mut head = [0; RECORD_HEAD_BYTES as usize];
     input.read_exact(&mut head)?;
     let (length, sum) = head.split_at(8);
     let length = read_index(length)?;
-    if length == 0 || length > left - RECORD_HEAD_BYTES {
+    if length == 0 || length > remaining - RECORD_HEAD_BYTES {
         return Ok(None);
     }
-    let mut facts = vec![0; length as usize];
-    input.read_exact(&mut facts)?;
-    let whole = sum == crc32fast::hash(&facts).to_be_bytes();
-    Ok(whole.then_some(facts))
+    let mut fields = vec![0; length as usize];
+    input.read_exact(&mut fields)?;
+    let is_intact = sum == crc32fast::hash(&fields).to_be_bytes();
+    Ok(is_intact.then_some(fields))
 }
 
 /// An error while reading a log.
@@ -274,8 +274,8 @@ impl ReadError {
             Self::Io(error) => StoreError::io_at(path)(error),
             Self::Malformed(malformed) => malformed.at(path),
             Self::Broken { end, synced } => {
-                let why = format!("only the first {end} of {synced} bytes are intact");
-                StoreError::damaged(path, why)
+                let reason = format!("only the first {end} of {synced} bytes are intact");
+                StoreError::damaged(path, reason)
             }
         }
     }

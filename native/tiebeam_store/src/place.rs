@@ -13,16 +13,16 @@ use redb::backends::FileBackend;
 
 use crate::error::StoreError;
 use crate::log::Medium;
-use crate::store::{EARLIER_NAME, FILE_NAME};
+use crate::store::{FILE_NAME, LEGACY_NAME};
 
 /// Temporary name of a new log, before it replaces the current one.
 const NEXT_NAME: &str = "leadership.log.next";
 
 /// The corresponding name in format 2.
-const EARLIER_NEXT_NAME: &str = "leadership.redb.next";
+const LEGACY_NEXT_NAME: &str = "leadership.redb.next";
 
 /// Storage for the current log and its pending replacement.
-pub(crate) trait Place: Debug + Send + Sync {
+pub(crate) trait LogStorage: Debug + Send + Sync {
     /// Opens the log; `None` if there is none.
     fn log(&self) -> io::Result<Option<Box<dyn Medium>>>;
 
@@ -38,7 +38,7 @@ pub(crate) trait Place: Debug + Send + Sync {
 pub(crate) struct Directory {
     path: PathBuf,
     /// The locked legacy file. Older releases lock it too.
-    earlier: File,
+    legacy: File,
     /// A lock on the directory itself, which still excludes other processes if that file is
     /// removed.
     lock: Option<File>,
@@ -55,14 +55,16 @@ impl Directory {
         builder.create(path).map_err(StoreError::io_at(path))?;
         // The files may come from an earlier release, or be copies, so their permissions are
         // checked.
-        let files = [path.join(EARLIER_NAME), path.join(FILE_NAME)];
-        files.iter().for_each(|file| own(file, 0o600));
+        let files = [path.join(LEGACY_NAME), path.join(FILE_NAME)];
+        files
+            .iter()
+            .for_each(|file| restrict_permissions(file, 0o600));
         let directory = Self {
             path: path.to_owned(),
-            earlier: lock(&files[0])?,
+            legacy: lock(&files[0])?,
             lock: lock_directory(path)?,
         };
-        for name in [NEXT_NAME, EARLIER_NEXT_NAME] {
+        for name in [NEXT_NAME, LEGACY_NEXT_NAME] {
             let _none = std::fs::remove_file(path.join(name));
         }
         // The directory entry must be as durable as the file's contents.
@@ -75,9 +77,9 @@ impl Directory {
     }
 
     /// Returns a handle to the legacy file. Closing it does not unlock the directory.
-    pub(crate) fn earlier(&self) -> Result<FileBackend, StoreError> {
-        let path = self.path.join(EARLIER_NAME);
-        let file = self.earlier.try_clone().map_err(StoreError::io_at(&path))?;
+    pub(crate) fn legacy(&self) -> Result<FileBackend, StoreError> {
+        let path = self.path.join(LEGACY_NAME);
+        let file = self.legacy.try_clone().map_err(StoreError::io_at(&path))?;
         FileBackend::new(file).map_err(|error| StoreError::damaged(&path, error))
     }
 
@@ -98,13 +100,13 @@ impl Drop for Directory {
     fn drop(&mut self) {
         // Closing the file is not enough: a child forked by another thread shares the lock until it
         // calls `exec`.
-        for file in self.lock.iter().chain([&self.earlier]) {
+        for file in self.lock.iter().chain([&self.legacy]) {
             let _closed_anyway = file.unlock();
         }
     }
 }
 
-impl Place for Directory {
+impl LogStorage for Directory {
     fn log(&self) -> io::Result<Option<Box<dyn Medium>>> {
         match File::options()
             .read(true)
@@ -139,7 +141,7 @@ fn lock(path: &Path) -> Result<File, StoreError> {
             TryLockError::Error(error) => StoreError::io_at(path)(error),
         })?;
         // An older release may have replaced the file before releasing the lock.
-        if is_at(&file, path).map_err(StoreError::io_at(path))? {
+        if is_same_file(&file, path).map_err(StoreError::io_at(path))? {
             return Ok(file);
         }
     }
@@ -191,7 +193,7 @@ fn options() -> OpenOptions {
 /// Restricts a file's permissions to its owner. Failure is ignored: the file then belongs to
 /// another user, who chose its permissions.
 #[cfg(unix)]
-fn own(path: &Path, mode: u32) {
+fn restrict_permissions(path: &Path, mode: u32) {
     use std::os::unix::fs::PermissionsExt as _;
     if let Ok(metadata) = path.metadata()
         && metadata.permissions().mode() & 0o077 != 0
@@ -201,21 +203,21 @@ fn own(path: &Path, mode: u32) {
 }
 
 #[cfg(not(unix))]
-fn own(_path: &Path, _mode: u32) {}
+fn restrict_permissions(_path: &Path, _mode: u32) {}
 
 /// Whether `path` still refers to this file, which may have been replaced since it was opened.
 #[cfg(unix)]
-fn is_at(file: &File, path: &Path) -> io::Result<bool> {
+fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt as _;
-    let own = file.metadata()?;
+    let opened = file.metadata()?;
     match std::fs::metadata(path) {
-        Ok(named) => Ok((named.dev(), named.ino()) == (own.dev(), own.ino())),
+        Ok(at_path) => Ok((at_path.dev(), at_path.ino()) == (opened.dev(), opened.ino())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
 }
 
 #[cfg(not(unix))]
-fn is_at(_file: &File, _path: &Path) -> io::Result<bool> {
+fn is_same_file(_file: &File, _path: &Path) -> io::Result<bool> {
     Ok(true)
 }

@@ -5,7 +5,7 @@
 //!
 //! hard          = term:64  voted:8 (0 | 1, member:64)
 //! committed     = index:64
-//! founding      = group:64  agreed:8  configuration
+//! bootstrap     = group:64  agreed:8  configuration
 //! snapshot      = index:64  term:64  configuration  state (the rest)
 //!                 stored in chunks: the header fields, then the state
 //! entry         = term:64  kind:8 (0 noop | 1 command, the rest | 2 configuration)
@@ -31,10 +31,10 @@ pub(crate) struct Malformed(pub(crate) &'static str);
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-pub(crate) fn hard(hard: &HardState) -> Vec<u8> {
-    let mut out = hard.term.to_be_bytes().to_vec();
-    out.push(u8::from(hard.vote.is_some()));
-    if let Some(vote) = hard.vote {
+pub(crate) fn hard_state(state: &HardState) -> Vec<u8> {
+    let mut out = state.term.to_be_bytes().to_vec();
+    out.push(u8::from(state.vote.is_some()));
+    if let Some(vote) = state.vote {
         put(&mut out, vote.0);
     }
     out
@@ -47,29 +47,29 @@ pub(crate) fn read_hard(bytes: &[u8]) -> Result<HardState> {
         true => Some(MemberId(input.u64()?)),
         false => None,
     };
-    input.end()?;
+    input.finish()?;
     Ok(HardState { term, vote })
 }
 
 pub(crate) fn read_index(bytes: &[u8]) -> Result<Index> {
     let mut input = Input(bytes, "committed");
     let index = input.u64()?;
-    input.end()?;
+    input.finish()?;
     Ok(index)
 }
 
-pub(crate) fn founding(founding: &Founding) -> Vec<u8> {
-    let mut out = founding.group.to_be_bytes().to_vec();
-    out.push(u8::from(founding.agreed));
-    put_configuration(&mut out, &founding.configuration);
+pub(crate) fn bootstrap(bootstrap: &Founding) -> Vec<u8> {
+    let mut out = bootstrap.group.to_be_bytes().to_vec();
+    out.push(u8::from(bootstrap.agreed));
+    put_configuration(&mut out, &bootstrap.configuration);
     out
 }
 
-pub(crate) fn read_founding(bytes: &[u8]) -> Result<Founding> {
+pub(crate) fn read_bootstrap(bytes: &[u8]) -> Result<Founding> {
     let mut input = Input(bytes, "founding");
     let (group, agreed) = (input.u64()?, input.flag()?);
     let configuration = input.configuration()?;
-    input.end()?;
+    input.finish()?;
     Ok(Founding {
         group,
         configuration,
@@ -122,7 +122,7 @@ pub(crate) fn read_entry(index: Index, bytes: &[u8]) -> Result<Entry> {
         2 => Payload::Configuration(input.configuration()?),
         _ => return Err(input.malformed()),
     };
-    input.end()?;
+    input.finish()?;
     Ok(Entry {
         index,
         term,
@@ -173,9 +173,9 @@ impl<'a> Input<'a> {
     }
 
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(count).ok_or(self.malformed())?;
+        let (head, rest) = self.0.split_at_checked(count).ok_or(self.malformed())?;
         self.0 = rest;
-        Ok(taken)
+        Ok(head)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
@@ -211,7 +211,7 @@ impl<'a> Input<'a> {
 
     fn configuration(&mut self) -> Result<Configuration> {
         let (voters, outgoing, learners) = (self.members()?, self.members()?, self.members()?);
-        let made =
+        let configuration =
             Configuration::joint(voters, outgoing, learners).map_err(|_| self.malformed())?;
         let mut nodes = Vec::new();
         for _ in 0..self.count()? {
@@ -221,14 +221,14 @@ impl<'a> Input<'a> {
             let name = NodeName::parse(name).map_err(|_| self.malformed())?;
             nodes.push((member, name));
         }
-        Ok(made.on_nodes(nodes))
+        Ok(configuration.on_nodes(nodes))
     }
 
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
-    fn end(&self) -> Result<()> {
+    fn finish(&self) -> Result<()> {
         match self.0 {
             [] => Ok(()),
             _ => Err(self.malformed()),
@@ -269,24 +269,24 @@ mod tests {
     fn what_is_written_is_read() {
         for vote in [None, Some(MemberId(u64::MAX))] {
             let state = HardState { term: 5, vote };
-            assert_eq!(read_hard(&hard(&state)), Ok(state));
+            assert_eq!(read_hard(&hard_state(&state)), Ok(state));
         }
         for agreed in [false, true] {
-            let begun = Founding {
+            let record = Founding {
                 group: 77,
                 configuration: joint(),
                 agreed,
             };
-            assert_eq!(read_founding(&founding(&begun)), Ok(begun));
+            assert_eq!(read_bootstrap(&bootstrap(&record)), Ok(record));
         }
-        let taken = Snapshot {
+        let sample = Snapshot {
             index: 8,
             term: 2,
             configuration: joint(),
             state: Arc::from(*b"state"),
         };
-        let bytes = [&snapshot_head(&taken)[..], &taken.state].concat();
-        assert_eq!(read_snapshot(&bytes), Ok(taken));
+        let bytes = [&snapshot_head(&sample)[..], &sample.state].concat();
+        assert_eq!(read_snapshot(&bytes), Ok(sample));
         for written in entries() {
             assert_eq!(read_entry(7, &entry(&written)), Ok(written));
         }
@@ -301,7 +301,7 @@ mod tests {
             vote: Some(MemberId(258)),
         };
         assert_eq!(
-            hard(&state),
+            hard_state(&state),
             [0, 0, 0, 0, 0, 0, 0, 5, 1, 0, 0, 0, 0, 0, 0, 1, 2]
         );
         let [noop, command, _, configuration] = entries();
@@ -319,13 +319,13 @@ mod tests {
 
     #[test]
     fn what_is_cut_off_is_none() {
-        let begun = founding(&Founding {
+        let record = bootstrap(&Founding {
             group: 77,
             configuration: joint(),
             agreed: true,
         });
-        for end in 0..begun.len() {
-            assert_eq!(read_founding(&begun[..end]), Err(Malformed("founding")));
+        for end in 0..record.len() {
+            assert_eq!(read_bootstrap(&record[..end]), Err(Malformed("founding")));
         }
         let [.., configuration] = entries();
         let bytes = entry(&configuration);
@@ -339,20 +339,20 @@ mod tests {
     #[test]
     fn fuzz_records() {
         let vote = Some(MemberId(2));
-        let begun = Founding {
+        let record = Founding {
             group: 5,
             configuration: joint(),
             agreed: true,
         };
-        let mut seeds = vec![hard(&HardState { term: 3, vote }), founding(&begun)];
+        let mut seeds = vec![hard_state(&HardState { term: 3, vote }), bootstrap(&record)];
         seeds.extend(entries().iter().map(entry));
         tiebeam_fuzz::damage("records", &seeds, |bytes| {
             if let Ok(read) = read_hard(bytes) {
-                assert_eq!(hard(&read), bytes);
+                assert_eq!(hard_state(&read), bytes);
             }
             let _snapshot = read_snapshot(bytes);
-            if let Ok(read) = read_founding(bytes) {
-                assert_eq!(read_founding(&founding(&read)), Ok(read));
+            if let Ok(read) = read_bootstrap(bytes) {
+                assert_eq!(read_bootstrap(&bootstrap(&read)), Ok(read));
             }
             if let Ok(read) = read_entry(7, bytes) {
                 assert_eq!(read_entry(7, &entry(&read)), Ok(read));

@@ -9,9 +9,9 @@ use std::io;
 
 use tiebeam_core::leadership::{Index, Snapshot};
 
-use crate::facts::{Facts, MemberState};
+use crate::facts::{MemberState, RecordFields};
 use crate::log::Log;
-use crate::place::Place;
+use crate::place::LogStorage;
 use crate::record;
 
 /// Size of the chunk copied with each write, in bytes.
@@ -19,7 +19,7 @@ pub(crate) const PART_BYTES: usize = 2 * 1024 * 1024;
 
 /// A compaction in progress.
 #[derive(Debug)]
-pub(crate) struct Renewal {
+pub(crate) struct Compaction {
     log: Log,
     snapshot: Option<Snapshot>,
     /// The last log index to discard.
@@ -28,14 +28,14 @@ pub(crate) struct Renewal {
     written: usize,
 }
 
-impl Renewal {
+impl Compaction {
     pub(crate) fn begin(
-        place: &dyn Place,
+        storage: &dyn LogStorage,
         snapshot: Option<Snapshot>,
         purge: Index,
     ) -> io::Result<Self> {
         Ok(Self {
-            log: Log::begin(place.begin()?),
+            log: Log::begin(storage.begin()?),
             snapshot,
             purge,
             written: 0,
@@ -47,16 +47,16 @@ impl Renewal {
         let Some(snapshot) = &self.snapshot else {
             return Ok(false);
         };
-        let mut facts = Facts::default();
+        let mut fields = RecordFields::default();
         if self.written == 0 {
-            facts.put_snapshot(&record::snapshot_head(snapshot));
+            fields.put_snapshot(&record::snapshot_head(snapshot));
         }
-        let left = &snapshot.state[self.written..];
-        let part = &left[..left.len().min(PART_BYTES)];
-        facts.put_snapshot(part);
-        self.log.append(&facts)?;
+        let remaining = &snapshot.state[self.written..];
+        let part = &remaining[..remaining.len().min(PART_BYTES)];
+        fields.put_snapshot(part);
+        self.log.append(&fields)?;
         self.written += part.len();
-        Ok(part.len() < left.len())
+        Ok(part.len() < remaining.len())
     }
 
     /// Syncs the chunks written so far, so that the final sync stays short.
@@ -71,18 +71,18 @@ impl Renewal {
     }
 
     /// Copies the live tail of the old log.
-    pub(crate) fn keep(&mut self, old: &mut Log) -> io::Result<()> {
+    pub(crate) fn copy_tail(&mut self, old: &mut Log) -> io::Result<()> {
         self.log.append_end_of(old, self.purge)
     }
 
-    /// Adds the last facts, and returns the log, which can now replace the old one.
+    /// Adds the last fields, and returns the log, which can now replace the old one.
     pub(crate) fn finish(
         mut self,
-        mut facts: Facts,
+        mut fields: RecordFields,
         member_state: &MemberState,
     ) -> io::Result<Log> {
-        facts.put_member_state(member_state, self.purge);
-        self.log.append(&facts)?;
+        fields.put_member_state(member_state, self.purge);
+        self.log.append(&fields)?;
         self.log.finish()?;
         Ok(self.log)
     }

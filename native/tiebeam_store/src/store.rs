@@ -11,19 +11,19 @@ use tiebeam_core::NodeName;
 use tiebeam_core::leadership::MemberId;
 use tiebeam_core::leadership::group::{Disk, Stored};
 
-use crate::earlier::{Earlier, FORMAT, Found};
+use crate::earlier::{Contents, FORMAT, LegacyFile};
 use crate::error::StoreError;
-use crate::facts::{Facts, MemberState};
+use crate::facts::{MemberState, RecordFields};
 use crate::log::Log;
-use crate::place::{Directory, Place};
-use crate::renewal::{PART_BYTES, Renewal};
+use crate::place::{Directory, LogStorage};
+use crate::renewal::{Compaction, PART_BYTES};
 
 /// The name of the log in the data directory.
 pub const FILE_NAME: &str = "leadership.log";
 
 /// Name of the legacy file, which holds the data in formats 1 and 2, and only the format version
 /// since.
-pub(crate) const EARLIER_NAME: &str = "leadership.redb";
+pub(crate) const LEGACY_NAME: &str = "leadership.redb";
 
 /// An open store and its recovered state.
 #[derive(Debug)]
@@ -41,9 +41,9 @@ pub struct Opened {
 pub struct Store {
     log: Log,
     member_state: MemberState,
-    place: Box<dyn Place>,
+    storage: Box<dyn LogStorage>,
     /// The next log, while it is being written.
-    renewal: Option<Renewal>,
+    compaction: Option<Compaction>,
     path: PathBuf,
     /// The error that disabled further writes.
     failed: Option<String>,
@@ -67,52 +67,54 @@ impl Store {
         cluster: &str,
         fresh: impl FnOnce() -> MemberId,
     ) -> Result<Opened, StoreError> {
-        let place = Directory::open(directory)?;
-        let earlier = place.earlier()?;
+        let storage = Directory::open(directory)?;
+        let legacy = storage.legacy()?;
         let owner = format!("{node} in {cluster:?}");
-        Self::open_in(directory, owner, fresh, earlier, Box::new(place))
+        Self::open_in(directory, owner, fresh, legacy, Box::new(storage))
     }
 
     fn open_in(
         directory: &Path,
         owner: String,
         fresh: impl FnOnce() -> MemberId,
-        earlier: impl StorageBackend,
-        place: Box<dyn Place>,
+        legacy: impl StorageBackend,
+        storage: Box<dyn LogStorage>,
     ) -> Result<Opened, StoreError> {
         let path = directory.join(FILE_NAME);
-        let earlier_path = directory.join(EARLIER_NAME);
-        let mut earlier = Earlier::open(&earlier_path, earlier)?;
-        let found = earlier.read(&owner)?;
-        let is_marked = matches!(found, Found::Format3);
-        let file = place.log().map_err(StoreError::io_at(&path))?;
+        let legacy_path = directory.join(LEGACY_NAME);
+        let mut legacy = LegacyFile::open(&legacy_path, legacy)?;
+        let found = legacy.read(&owner)?;
+        let is_marked = matches!(found, Contents::Format3);
+        let file = storage.log().map_err(StoreError::io_at(&path))?;
         let existing = file.map(Log::read).transpose();
         let existing = existing.map_err(|error| error.at(&path))?;
         let mut warnings = Vec::new();
         let create = |member_state: MemberState, stored: Stored| {
             let log =
-                begin(&*place, &member_state, &stored).map_err(StoreError::unwritten(&path))?;
+                begin(&*storage, &member_state, &stored).map_err(StoreError::unwritten(&path))?;
             Ok::<_, StoreError>((log, member_state, stored))
         };
         let (log, member_state, stored) = match (found, existing) {
-            (Found::Format3, None) => return Err(StoreError::Missing { path }),
-            (Found::Nothing, None) => create(MemberState::new(owner, fresh()), Stored::default())?,
-            (Found::Data(data), Some((_, other, _))) if other.member != data.0.member => {
-                let why = format!(
+            (Contents::Format3, None) => return Err(StoreError::Missing { path }),
+            (Contents::Nothing, None) => {
+                create(MemberState::new(owner, fresh()), Stored::default())?
+            }
+            (Contents::Data(data), Some((_, other, _))) if other.member != data.0.member => {
+                let reason = format!(
                     "an earlier release created a second store beside {FILE_NAME}, and only one of \
                      the two files can be kept"
                 );
-                return Err(StoreError::damaged(&earlier_path, why));
+                return Err(StoreError::damaged(&legacy_path, reason));
             }
             // A log with the same member ID is left over from an interrupted upgrade.
-            (Found::Data(data), _) => create(data.0, data.1)?,
-            (Found::Format3 | Found::Nothing, Some((log, member_state, stored))) => {
+            (Contents::Data(data), _) => create(data.0, data.1)?,
+            (Contents::Format3 | Contents::Nothing, Some((log, member_state, stored))) => {
                 member_state.check_owner(&path, &owner)?;
                 if !is_marked && !stored.is_empty() {
                     warnings.push(format!(
                         "{} was missing or empty and has been recreated; the data in {FILE_NAME} \
                          is intact",
-                        earlier_path.display()
+                        legacy_path.display()
                     ));
                 }
                 if let dropped @ 1.. = log.dropped() {
@@ -126,14 +128,14 @@ impl Store {
             }
         };
         if !is_marked {
-            earlier.retire(FORMAT)?;
+            legacy.retire(FORMAT)?;
         }
         let member = member_state.member;
         let store = Self {
             log,
             member_state,
-            place,
-            renewal: None,
+            storage,
+            compaction: None,
             path,
             failed: None,
             warnings,
@@ -168,8 +170,10 @@ impl Store {
         &mut self,
         disks: impl IntoIterator<Item = &'a Disk>,
     ) -> Result<(), StoreError> {
-        if let Some(why) = &self.failed {
-            return Err(StoreError::Failed { why: why.clone() });
+        if let Some(reason) = &self.failed {
+            return Err(StoreError::Failed {
+                why: reason.clone(),
+            });
         }
         let disks: Vec<&Disk> = disks.into_iter().collect();
         self.try_write(&disks).map_err(|error| {
@@ -185,8 +189,8 @@ impl Store {
         // Writes before the last clear affect only the member state.
         let cleared = disks.iter().rposition(|disk| disk.clear);
         let disks = &disks[cleared.unwrap_or(0)..];
-        let mut facts = Facts::default();
-        disks.iter().for_each(|disk| facts.put_write(disk));
+        let mut fields = RecordFields::default();
+        disks.iter().for_each(|disk| fields.put_write(disk));
 
         let mut snapshots = disks.iter().filter_map(|disk| disk.write.snapshot.as_ref());
         let snapshot = snapshots.next_back();
@@ -194,61 +198,61 @@ impl Store {
         // The local log does not cover a snapshot from another member, so it must be written
         // immediately.
         let foreign = disks.iter().any(|disk| disk.write.truncate.is_some());
-        let at_once = snapshot.is_some_and(|new| foreign || new.state.len() <= PART_BYTES);
-        if cleared.is_some() || at_once {
-            self.renewal = None;
-            let mut renewal = Renewal::begin(&*self.place, snapshot.cloned(), purge)?;
-            renewal.write_snapshot()?;
+        let immediate = snapshot.is_some_and(|new| foreign || new.state.len() <= PART_BYTES);
+        if cleared.is_some() || immediate {
+            self.compaction = None;
+            let mut compaction = Compaction::begin(&*self.storage, snapshot.cloned(), purge)?;
+            compaction.write_snapshot()?;
             if cleared.is_none() {
-                renewal.keep(&mut self.log)?;
+                compaction.copy_tail(&mut self.log)?;
             }
-            return self.replace(renewal, facts);
+            return self.replace(compaction, fields);
         }
-        self.log.append(&facts)?;
+        self.log.append(&fields)?;
         self.log.sync()?;
         if let Some(snapshot) = snapshot {
             // Finish the previous snapshot first, if it is still being written.
-            while self.renewal.is_some() {
-                self.go_on()?;
+            while self.compaction.is_some() {
+                self.advance_compaction()?;
             }
-            let renewal = Renewal::begin(&*self.place, Some(snapshot.clone()), purge)?;
-            self.renewal = Some(renewal);
+            let compaction = Compaction::begin(&*self.storage, Some(snapshot.clone()), purge)?;
+            self.compaction = Some(compaction);
         }
-        self.go_on()
+        self.advance_compaction()
     }
 
     /// Writes one chunk of a pending compaction, and switches to the new log after the last one.
-    fn go_on(&mut self) -> io::Result<()> {
-        let Some(renewal) = &mut self.renewal else {
+    fn advance_compaction(&mut self) -> io::Result<()> {
+        let Some(compaction) = &mut self.compaction else {
             return Ok(());
         };
-        if renewal.advance()? {
-            return renewal.sync();
+        if compaction.advance()? {
+            return compaction.sync();
         }
-        if let Some(mut renewal) = self.renewal.take() {
-            renewal.keep(&mut self.log)?;
-            self.replace(renewal, Facts::default())?;
+        if let Some(mut compaction) = self.compaction.take() {
+            compaction.copy_tail(&mut self.log)?;
+            self.replace(compaction, RecordFields::default())?;
         }
         Ok(())
     }
 
-    fn replace(&mut self, renewal: Renewal, facts: Facts) -> io::Result<()> {
-        let next = renewal.finish(facts, &self.member_state)?;
-        self.place.replace()?;
+    fn replace(&mut self, compaction: Compaction, fields: RecordFields) -> io::Result<()> {
+        let next = compaction.finish(fields, &self.member_state)?;
+        self.storage.replace()?;
         self.log = next;
         Ok(())
     }
 }
 
 /// Creates a log with this initial state.
-fn begin(place: &dyn Place, member_state: &MemberState, stored: &Stored) -> io::Result<Log> {
-    let mut renewal = Renewal::begin(place, stored.restored.snapshot.clone(), 0)?;
-    renewal.write_snapshot()?;
-    let mut facts = Facts::default();
+fn begin(storage: &dyn LogStorage, member_state: &MemberState, stored: &Stored) -> io::Result<Log> {
+    let mut compaction = Compaction::begin(storage, stored.restored.snapshot.clone(), 0)?;
+    compaction.write_snapshot()?;
+    let mut fields = RecordFields::default();
     for entry in &stored.restored.entries {
-        facts.put_entry(entry);
+        fields.put_entry(entry);
     }
-    let log = renewal.finish(facts, member_state)?;
-    place.replace()?;
+    let log = compaction.finish(fields, member_state)?;
+    storage.replace()?;
     Ok(log)
 }

@@ -138,7 +138,7 @@ pub(crate) struct SenderCache {
     slots: Vec<Option<Atom>>,
     marks: Vec<Mark>,
     /// Whether a collision occurred since the last resize.
-    crowded: bool,
+    had_collision: bool,
     /// Wrapping sequence number of the current packet.
     packet: u32,
     references: Vec<(usize, Atom)>,
@@ -156,7 +156,7 @@ impl SenderCache {
         Self {
             slots: vec![None; FIRST],
             marks: vec![Mark::default(); FIRST],
-            crowded: false,
+            had_collision: false,
             packet: 0,
             references: Vec::new(),
         }
@@ -165,7 +165,7 @@ impl SenderCache {
     /// Starts a packet, clearing the previous packet's references.
     pub(crate) fn begin(&mut self) {
         self.references.clear();
-        if self.crowded && self.slots.len() < LARGE {
+        if self.had_collision && self.slots.len() < LARGE {
             self.grow();
         }
         self.packet = self.packet.wrapping_add(1);
@@ -180,17 +180,17 @@ impl SenderCache {
         let slots = 2 * self.slots.len();
         self.slots = vec![None; slots];
         self.marks = vec![Mark::default(); slots];
-        self.crowded = false;
+        self.had_collision = false;
     }
 
     /// Appends the current packet's header. The packet must then be sent, and before any packet
     /// started later.
     pub(crate) fn write_header(&mut self, out: &mut Vec<u8>) {
-        let (slots, crowded) = (&mut self.slots, &mut self.crowded);
+        let (slots, had_collision) = (&mut self.slots, &mut self.had_collision);
         write_header(&self.references, out, |slot, atom| {
             let new = slots[slot].as_ref() != Some(atom);
             if new {
-                *crowded |= slots[slot].replace(atom.clone()).is_some();
+                *had_collision |= slots[slot].replace(atom.clone()).is_some();
             }
             new
         });
@@ -265,7 +265,7 @@ impl AtomWriter for SenderCache {
         let index = if mark.packet == self.packet {
             // On a collision within a packet, the first atom keeps the slot.
             if self.references[usize::from(mark.index)].1 != *atom {
-                self.crowded = true;
+                self.had_collision = true;
                 return InlineAtoms.write(atom, out);
             }
             mark.index
@@ -437,7 +437,7 @@ mod tests {
         let atoms: Vec<Atom> = (0..300).map(|n| atom(&format!("of_300_{n}"))).collect();
         // The detached header arrives late, early and twice: neither its meaning nor that of later
         // headers changes.
-        for place in 0..3 {
+        for position in 0..3 {
             let (mut sender, mut receiver) = (SenderCache::new(), ReceiverCache::new());
             let (mut detached, mut terms) = (Vec::new(), Vec::new());
             sender.begin();
@@ -448,7 +448,7 @@ mod tests {
             let others = [&atoms[..200], &atoms[100..], &atoms[50..250]];
             let headers = others.map(|atoms| packet(&mut sender, atoms));
             for (n, (header, other)) in headers.iter().enumerate() {
-                if n == place || n == 2 {
+                if n == position || n == 2 {
                     let defined = receive(&mut receiver, &detached);
                     assert_eq!(resolve(&defined, &terms), atoms);
                 }
@@ -485,8 +485,8 @@ mod tests {
             assert_eq!(error.unwrap_err().kind(), &truncated);
         }
         let too_long = [&[1, 0x18, 5, 1, 0][..], &[b'x'; 256]].concat();
-        for wrong in [&[1, 8, 5, 1, 0xff][..], &too_long] {
-            let error = ReceiverCache::new().read(wrong, 0, &mut atoms);
+        for invalid in [&[1, 8, 5, 1, 0xff][..], &too_long] {
+            let error = ReceiverCache::new().read(invalid, 0, &mut atoms);
             let not_an_atom = FrameErrorKind::Term(DecodeErrorKind::Atom);
             assert_eq!(error.unwrap_err().kind(), &not_an_atom);
         }

@@ -300,7 +300,7 @@ pub(crate) enum Payload {
     /// The message has no payload.
     None,
     /// The payload was in the control tuple.
-    Inside(Term),
+    Inline(Term),
     /// The payload follows the control tuple.
     Follows,
 }
@@ -411,12 +411,12 @@ pub(crate) fn read(decoder: &mut Decoder<'_>) -> Result<(Control, Payload), Faul
         }
         (op::EXIT, 4) => {
             let (from, to) = (decoder.pid()?, decoder.pid()?);
-            (Control::Exit { from, to }, Payload::Inside(decoder.term()?))
+            (Control::Exit { from, to }, Payload::Inline(decoder.term()?))
         }
         (op::EXIT_TT, 5) => {
             let (from, to) = (decoder.pid()?, decoder.pid()?);
             let _token = decoder.term()?;
-            (Control::Exit { from, to }, Payload::Inside(decoder.term()?))
+            (Control::Exit { from, to }, Payload::Inline(decoder.term()?))
         }
         (op::UNLINK, 3) => {
             let (from, to) = (decoder.pid()?, decoder.pid()?);
@@ -436,7 +436,7 @@ pub(crate) fn read(decoder: &mut Decoder<'_>) -> Result<(Control, Payload), Faul
             let (from, to) = (decoder.pid()?, ExitTarget::Pid(decoder.pid()?));
             (
                 Control::Exit2 { from, to },
-                Payload::Inside(decoder.term()?),
+                Payload::Inline(decoder.term()?),
             )
         }
         (op::EXIT2_TT, 5) => {
@@ -444,7 +444,7 @@ pub(crate) fn read(decoder: &mut Decoder<'_>) -> Result<(Control, Payload), Faul
             let _token = decoder.term()?;
             (
                 Control::Exit2 { from, to },
-                Payload::Inside(decoder.term()?),
+                Payload::Inline(decoder.term()?),
             )
         }
         (op::MONITOR_P, 4) => {
@@ -475,7 +475,7 @@ pub(crate) fn read(decoder: &mut Decoder<'_>) -> Result<(Control, Payload), Faul
             let (target, to) = (read_target(decoder)?, decoder.pid()?);
             let reference = decoder.reference()?;
             let payload = match code {
-                op::MONITOR_P_EXIT => Payload::Inside(decoder.term()?),
+                op::MONITOR_P_EXIT => Payload::Inline(decoder.term()?),
                 _ => Payload::Follows,
             };
             (
@@ -548,8 +548,11 @@ pub(crate) fn read(decoder: &mut Decoder<'_>) -> Result<(Control, Payload), Faul
     Ok((control, payload))
 }
 
-fn expected(what: &'static str, at: usize) -> Fault {
-    Fault::new(FrameErrorKind::Term(DecodeErrorKind::Expected(what)), at)
+fn expected(description: &'static str, at: usize) -> Fault {
+    Fault::new(
+        FrameErrorKind::Term(DecodeErrorKind::Expected(description)),
+        at,
+    )
 }
 
 fn next_is_pid(decoder: &Decoder<'_>) -> bool {
@@ -719,7 +722,7 @@ pub(crate) fn write<A: AtomWriter>(
     use operation as op;
     // Without EXIT_PAYLOAD a reason is the last element of the tuple. ALTACT_SIG_SEND has no such
     // form.
-    let inside = !flags.contains(Flags::EXIT_PAYLOAD)
+    let is_inline = !flags.contains(Flags::EXIT_PAYLOAD)
         && match control {
             Control::Exit { .. } | Control::Down { .. } => true,
             Control::Exit2 { to, .. } => matches!(to, ExitTarget::Pid(_)),
@@ -783,7 +786,7 @@ pub(crate) fn write<A: AtomWriter>(
             write_reference(alias, out, atoms);
         }
         Control::Exit { from, to } => {
-            if inside {
+            if is_inline {
                 begin(out, 4, op::EXIT);
             } else {
                 begin(out, 3, op::PAYLOAD_EXIT);
@@ -797,7 +800,7 @@ pub(crate) fn write<A: AtomWriter>(
                 write_integer(i64::from(altact::EXIT | bit), out);
             };
             match to {
-                ExitTarget::Pid(_) if inside => begin(out, 4, op::EXIT2),
+                ExitTarget::Pid(_) if is_inline => begin(out, 4, op::EXIT2),
                 ExitTarget::Pid(_) => begin(out, 3, op::PAYLOAD_EXIT2),
                 ExitTarget::Name(_) => altact(altact::NAME, out),
                 ExitTarget::Alias(_) => altact(altact::ALIAS, out),
@@ -839,7 +842,7 @@ pub(crate) fn write<A: AtomWriter>(
             to,
             reference,
         } => {
-            if inside {
+            if is_inline {
                 begin(out, 5, op::MONITOR_P_EXIT);
             } else {
                 begin(out, 4, op::PAYLOAD_MONITOR_P_EXIT);
@@ -887,7 +890,7 @@ pub(crate) fn write<A: AtomWriter>(
         }
     }
     match reason {
-        Some(reason) if inside => {
+        Some(reason) if is_inline => {
             try_write_term(reason, out, atoms)?;
             Ok(false)
         }

@@ -366,9 +366,9 @@ impl<'a> Decoder<'a> {
         Ok(len)
     }
 
-    fn unexpected<T>(&mut self, what: &'static str) -> Result<T, DecodeError> {
+    fn unexpected<T>(&mut self, description: &'static str) -> Result<T, DecodeError> {
         self.at -= 1;
-        Err(self.error(Kind::Expected(what)))
+        Err(self.error(Kind::Expected(description)))
     }
 
     /// Reads one term, decompressing it if necessary. OTP only allows compression at the top level.
@@ -428,7 +428,7 @@ impl<'a> Decoder<'a> {
         match self.owner {
             Some(owner) => {
                 let owner = self.shared.get_or_insert_with(|| Arc::new(owner.clone()));
-                Binary::part(owner, range)
+                Binary::from_range(owner, range)
             }
             None => Binary::copy(&self.data[range]),
         }

@@ -73,9 +73,9 @@ fn raw_of(term: &Term, depth: usize) -> Result<RawTerm, ConversionError> {
         Term::Atom(atom) => raw_atom(atom),
         Term::Binary(binary) => RawTerm::Binary(binary.to_vec()),
         Term::BitString(bits) => {
-            let (last, whole) = bits.bytes.split_last().unwrap_or((&0, &[]));
+            let (last, full_bytes) = bits.bytes.split_last().unwrap_or((&0, &[]));
             RawTerm::BitBinary {
-                binary: whole.to_vec(),
+                binary: full_bytes.to_vec(),
                 bit: last >> (8 - bits.bits),
                 bits: bits.bits,
             }

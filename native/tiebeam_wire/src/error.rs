@@ -66,14 +66,14 @@ impl fmt::Display for DecodeError {
             DecodeErrorKind::AtomReference(index) => {
                 write!(f, "undefined atom cache reference {index}")?
             }
-            DecodeErrorKind::Range(what) => write!(f, "{what} is out of range")?,
+            DecodeErrorKind::Range(description) => write!(f, "{description} is out of range")?,
             DecodeErrorKind::Float => write!(f, "a float must be finite")?,
             DecodeErrorKind::DuplicateKey => write!(f, "duplicate map key")?,
             DecodeErrorKind::Limit { what, limit } => write!(f, "more than {limit} {what}")?,
             DecodeErrorKind::Compression => {
                 write!(f, "failed to decompress a term to its declared size")?
             }
-            DecodeErrorKind::Expected(what) => write!(f, "expected {what}")?,
+            DecodeErrorKind::Expected(description) => write!(f, "expected {description}")?,
         }
         write!(f, " (offset {})", self.at)
     }

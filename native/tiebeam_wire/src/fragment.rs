@@ -28,7 +28,7 @@ pub(crate) const CONTINUATION: u8 = 70;
 pub(crate) const PREFIX: usize = 18;
 
 /// Bytes of term data per outgoing fragment, as in OTP.
-pub(crate) const PART: usize = 64 << 10;
+pub(crate) const FRAGMENT_BYTES: usize = 64 << 10;
 
 /// A partially received message.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub(crate) enum Progress {
         /// The beginning of the message.
         message: Partial,
         /// The name of the quantity that exceeds its limit.
-        what: &'static str,
+        quantity: &'static str,
         /// The limit.
         limit: usize,
     },
@@ -71,11 +71,11 @@ impl Partial {
         if self.terms.capacity() - self.terms.len() < part {
             // The number includes this part.
             let announced = usize::try_from(self.next + 1).unwrap_or(usize::MAX);
-            let room = part
+            let capacity = part
                 .saturating_mul(announced)
                 .min(3 * self.terms.len())
                 .max(part);
-            self.terms.reserve_exact(room);
+            self.terms.reserve_exact(capacity);
         }
     }
 }
@@ -163,7 +163,7 @@ impl Assembler {
 
     /// Rejects a message that exceeds the per-message or total limit. The connection stays open.
     fn check(&mut self, sequence: u64, message: usize, limits: &FrameLimits) -> Progress {
-        let (what, limit) = if message > limits.message {
+        let (quantity, limit) = if message > limits.message {
             ("bytes in a message", limits.message)
         } else if self.received > limits.fragmented {
             (
@@ -191,18 +191,18 @@ impl Assembler {
         }
         Progress::Refused {
             message,
-            what,
+            quantity,
             limit,
         }
     }
 }
 
-pub(crate) fn fault(sequence: u64, fragment: u64, why: &'static str) -> Fault {
+pub(crate) fn fault(sequence: u64, fragment: u64, reason: &'static str) -> Fault {
     Fault::new(
         FrameErrorKind::Fragment {
             sequence,
             fragment,
-            why,
+            why: reason,
         },
         2,
     )
@@ -236,8 +236,8 @@ impl LargeMessage {
     /// Splits encoded terms into fragments. `control` is the length of the control tuple at their
     /// beginning.
     pub(crate) fn new(sequence: u64, header: Vec<u8>, terms: Vec<u8>, control: usize) -> Self {
-        let start = control.max(PART).min(terms.len());
-        let fragments = 1 + (terms.len() - start).div_ceil(PART) as u64;
+        let start = control.max(FRAGMENT_BYTES).min(terms.len());
+        let fragments = 1 + (terms.len() - start).div_ceil(FRAGMENT_BYTES) as u64;
         Self {
             sequence,
             header,
@@ -256,7 +256,7 @@ impl LargeMessage {
         let (second, header, end) = if self.at == 0 {
             (START, &self.header[..], self.start)
         } else {
-            let end = self.terms.len().min(self.at + PART);
+            let end = self.terms.len().min(self.at + FRAGMENT_BYTES);
             (CONTINUATION, &[][..], end)
         };
         let part = &self.terms[self.at..end];

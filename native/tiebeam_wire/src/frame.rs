@@ -27,7 +27,9 @@ use crate::encode::{InlineAtoms, try_write_term};
 use crate::error::{DecodeError, DecodeErrorKind};
 use crate::flags::Flags;
 pub use crate::fragment::LargeMessage;
-use crate::fragment::{Assembler, CONTINUATION, PART, PREFIX, Partial, Progress, START, fault};
+use crate::fragment::{
+    Assembler, CONTINUATION, FRAGMENT_BYTES, PREFIX, Partial, Progress, START, fault,
+};
 use crate::oversized;
 pub use crate::oversized::Oversized;
 use crate::term::Term;
@@ -36,16 +38,16 @@ use crate::term::Term;
 const PASS_THROUGH: u8 = 112;
 
 /// The second byte of a packet with a header.
-const WHOLE: u8 = 68;
+const DIST_HEADER: u8 = 68;
 
 /// Number of packet bytes included in an error.
-const SHOWN: usize = 32;
+const MAX_ERROR_BYTES: usize = 32;
 
 /// Maximum spare capacity of a new [`FrameDecoder::buffer`]: the size of a typical socket buffer.
 const READ: usize = 64 << 10;
 
 /// Minimum spare capacity. A large cluster has hundreds of mostly idle connections.
-const READ_LITTLE: usize = 4 << 10;
+const MIN_READ: usize = 4 << 10;
 
 /// The size beyond which a scratch buffer is freed after the packet.
 const SCRATCH: usize = 1 << 20;
@@ -55,7 +57,7 @@ const RUN_START_MAX: usize = 1 << 10;
 
 /// Number of bytes inspected in an oversized packet, to cover its header, control tuple and the
 /// start of its payload.
-const LOOKED_AT: usize = 64 << 10;
+const MAX_INSPECTED_BYTES: usize = 64 << 10;
 
 /// Maximum outgoing packet size. OTP closes the connection if its socket driver rejects the length,
 /// which happens below 2 GiB.
@@ -369,12 +371,12 @@ impl FrameDecoder {
         let read = received.saturating_sub(self.received) as usize;
         self.received = received;
         // Twice the last read, so that a busy stream quickly reaches the maximum.
-        let room = (2 * read).clamp(READ_LITTLE, READ);
-        if self.buffer.capacity() - self.buffer.len() < room / 4 {
+        let capacity = (2 * read).clamp(MIN_READ, READ);
+        if self.buffer.capacity() - self.buffer.len() < capacity / 4 {
             if self.buffer.is_empty() {
-                self.buffer = BytesMut::with_capacity(room);
+                self.buffer = BytesMut::with_capacity(capacity);
             } else {
-                self.buffer.reserve(room);
+                self.buffer.reserve(capacity);
             }
         }
         &mut self.buffer
@@ -398,7 +400,7 @@ impl FrameDecoder {
             return Err(error.clone());
         }
         loop {
-            if self.frames.is_empty() && !self.gather()? {
+            if self.frames.is_empty() && !self.split_frames()? {
                 return Ok(None);
             }
             let length = u32::from_be_bytes([
@@ -423,7 +425,7 @@ impl FrameDecoder {
 
     /// Moves all complete frames to `frames` in one batch, to amortize the cost of sharing the
     /// buffer. Returns `false` if there are none.
-    fn gather(&mut self) -> Result<bool, FrameError> {
+    fn split_frames(&mut self) -> Result<bool, FrameError> {
         self.skip();
         let mut end = 0;
         while let Some(prefix) = self.buffer.get(end..end + 4) {
@@ -457,43 +459,43 @@ impl FrameDecoder {
             let fault = Fault::new(FrameErrorKind::Length { limit }, 0);
             return Err(self.broken(fault, length, &start));
         }
-        let looked_at = length.min(LOOKED_AT);
-        if self.buffer.len() < 4 + looked_at {
+        let inspected = length.min(MAX_INSPECTED_BYTES);
+        if self.buffer.len() < 4 + inspected {
             return Ok(false);
         }
-        let mut start = self.buffer.split_to(4 + looked_at).freeze();
+        let mut start = self.buffer.split_to(4 + inspected).freeze();
         start.advance(4);
-        match self.beginning(&start) {
+        match self.decode_prefix(&start) {
             Ok(message) => self.oversized.push_back(message),
             Err(fault) => return Err(self.broken(fault, length, &start)),
         }
         self.position += 4 + length as u64;
-        self.skipped = length - looked_at;
+        self.skipped = length - inspected;
         self.skip();
         Ok(true)
     }
 
     /// Discards the buffered bytes of a rejected packet.
     fn skip(&mut self) {
-        let there = self.skipped.min(self.buffer.len());
-        self.buffer.advance(there);
-        self.skipped -= there;
+        let available = self.skipped.min(self.buffer.len());
+        self.buffer.advance(available);
+        self.skipped -= available;
     }
 
     /// Decodes the start of an oversized packet.
-    fn beginning(&mut self, start: &Bytes) -> Result<Oversized, Fault> {
-        let (what, limit) = ("bytes in a packet", self.limits.frame);
+    fn decode_prefix(&mut self, start: &Bytes) -> Result<Oversized, Fault> {
+        let (quantity, limit) = ("bytes in a packet", self.limits.frame);
         if !self.framing.header && start.starts_with(&[PASS_THROUGH]) {
             let mut decoder = Decoder::new(start, 1, &self.limits.terms);
             decoder.version()?;
-            return oversized::read(&mut decoder, what, limit);
+            return oversized::read(&mut decoder, quantity, limit);
         }
-        if !self.framing.header || !start.starts_with(&[tag::VERSION, WHOLE]) {
+        if !self.framing.header || !start.starts_with(&[tag::VERSION, DIST_HEADER]) {
             return Err(Fault::new(FrameErrorKind::Length { limit }, 0));
         }
         let at = self.header(start, 2)?;
         let mut decoder = Decoder::new(start, at, &self.limits.terms).with_atoms(&self.atoms);
-        oversized::read(&mut decoder, what, limit)
+        oversized::read(&mut decoder, quantity, limit)
     }
 
     fn broken(&mut self, fault: Fault, length: usize, packet: &[u8]) -> FrameError {
@@ -502,7 +504,7 @@ impl FrameDecoder {
             at: fault.at,
             position: self.position,
             length,
-            head: packet[..packet.len().min(SHOWN)].to_vec(),
+            head: packet[..packet.len().min(MAX_ERROR_BYTES)].to_vec(),
         };
         self.broken = Some(error.clone());
         error
@@ -520,7 +522,7 @@ impl FrameDecoder {
             return self.pass_through(packet);
         }
         match (packet[0], packet.get(1)) {
-            (tag::VERSION, Some(&WHOLE)) => self.whole(packet),
+            (tag::VERSION, Some(&DIST_HEADER)) => self.decode_unfragmented(packet),
             (tag::VERSION, Some(&START)) if self.framing.fragments => self.start(packet),
             (tag::VERSION, Some(&CONTINUATION)) if self.framing.fragments => {
                 self.continuation(packet)
@@ -542,8 +544,8 @@ impl FrameDecoder {
         message(control, payload, &mut decoder, &mut self.oversized)
     }
 
-    fn whole(&mut self, packet: &Bytes) -> Result<Option<Frame>, Fault> {
-        if let Some((at, control)) = self.run.goes_on(packet) {
+    fn decode_unfragmented(&mut self, packet: &Bytes) -> Result<Option<Frame>, Fault> {
+        if let Some((at, control)) = self.run.payload_offset(packet) {
             let mut decoder = Decoder::new(packet, at, &self.limits.terms).with_atoms(&self.atoms);
             return message(control, Payload::Follows, &mut decoder, &mut self.oversized);
         }
@@ -557,7 +559,7 @@ impl FrameDecoder {
     }
 
     fn header(&mut self, packet: &Bytes, at: usize) -> Result<usize, Fault> {
-        self.run.end();
+        self.run.finish();
         if !self.framing.atoms
             && let Some(references @ 1..) = packet.get(at).copied()
         {
@@ -605,13 +607,13 @@ impl FrameDecoder {
             Progress::Complete(message) => message,
             Progress::Refused {
                 message,
-                what,
+                quantity,
                 limit,
             } => {
                 let limits = &self.limits.terms;
                 let mut decoder =
                     Decoder::from_slice(&message.terms, limits).with_atoms(&message.atoms);
-                let refused = oversized::read(&mut decoder, what, limit)?;
+                let refused = oversized::read(&mut decoder, quantity, limit)?;
                 self.oversized.push_back(refused);
                 return Ok(None);
             }
@@ -645,12 +647,12 @@ impl Run {
         }
     }
 
-    fn end(&mut self) {
+    fn finish(&mut self) {
         self.control = None;
     }
 
     /// Returns the offset of the payload, and the control message, if the packet continues the run.
-    fn goes_on(&self, packet: &[u8]) -> Option<(usize, Control)> {
+    fn payload_offset(&self, packet: &[u8]) -> Option<(usize, Control)> {
         let control = self.control.as_ref()?;
         packet
             .starts_with(&self.start)
@@ -678,7 +680,7 @@ fn message(
 ) -> Result<Option<Frame>, Fault> {
     let payload = match payload {
         Payload::None => None,
-        Payload::Inside(reason) => Some(reason),
+        Payload::Inline(reason) => Some(reason),
         Payload::Follows if decoder.remaining() == 0 => {
             let message = control.name();
             return Err(Fault::new(
@@ -782,7 +784,7 @@ impl FrameEncoder {
             }
         };
         let length = terms.len();
-        if self.framing.fragments && length > PART && control_end < length {
+        if self.framing.fragments && length > FRAGMENT_BYTES && control_end < length {
             if length > LARGE_MAX {
                 return Err(self.too_long(length, LARGE_MAX));
             }
@@ -794,7 +796,7 @@ impl FrameEncoder {
         let start = out.len();
         out.extend_from_slice(&[0; 4]);
         if self.framing.header {
-            out.extend_from_slice(&[tag::VERSION, WHOLE]);
+            out.extend_from_slice(&[tag::VERSION, DIST_HEADER]);
             match &mut self.cache {
                 Some(cache) => cache.write_header(out),
                 None => out.push(0),

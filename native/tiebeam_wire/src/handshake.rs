@@ -95,7 +95,7 @@ pub fn digest(cookie: &str, challenge: u32) -> [u8; 16] {
 }
 
 /// Compares digests in constant time.
-fn proves(received: &[u8; 16], expected: &[u8; 16]) -> bool {
+fn digests_match(received: &[u8; 16], expected: &[u8; 16]) -> bool {
     received.ct_eq(expected).into()
 }
 
@@ -131,12 +131,12 @@ impl<'a> Fields<'a> {
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], HandshakeError> {
         let rest = &self.body[self.at..];
-        let taken = rest.get(..length).ok_or(HandshakeError::Truncated {
+        let head = rest.get(..length).ok_or(HandshakeError::Truncated {
             message: self.message,
             length: self.body.len(),
         })?;
         self.at += length;
-        Ok(taken)
+        Ok(head)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], HandshakeError> {

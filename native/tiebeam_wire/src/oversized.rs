@@ -22,11 +22,11 @@ pub struct Oversized {
 /// Reads the control tuple and the caller.
 pub(crate) fn read(
     decoder: &mut Decoder<'_>,
-    what: &'static str,
+    description: &'static str,
     limit: usize,
 ) -> Result<Oversized, Fault> {
     let (control, _payload) = control::read(decoder)?;
-    Ok(with_caller(control, decoder, what, limit))
+    Ok(with_caller(control, decoder, description, limit))
 }
 
 /// Reads just enough of the payload to identify the caller.

@@ -100,7 +100,7 @@ impl Binary {
     }
 
     /// Shares a range of a packet, or copies it if it fits inline.
-    pub(crate) fn part(owner: &Arc<Bytes>, range: Range<usize>) -> Self {
+    pub(crate) fn from_range(owner: &Arc<Bytes>, range: Range<usize>) -> Self {
         if range.len() <= INLINE_MAX {
             return Self::copy(&owner[range]);
         }
@@ -231,13 +231,13 @@ impl BitString {
         let Some((last, _)) = bytes.split_last().filter(|_| bits < 8) else {
             return Err(bytes);
         };
-        let kept = last & 0xff << (8 - bits);
-        if kept == *last {
+        let masked = last & 0xff << (8 - bits);
+        if masked == *last {
             return Ok(Self { bytes, bits });
         }
         let mut owned = bytes.to_vec();
         if let Some(last) = owned.last_mut() {
-            *last = kept;
+            *last = masked;
         }
         Ok(Self {
             bytes: owned.into(),
@@ -324,11 +324,7 @@ impl Map {
     pub(crate) fn has_distinct_keys(&self) -> bool {
         let mut keys = self.iter().map(|(key, _)| key);
         let next = self.iter().skip(1).map(|(key, _)| key);
-        if keys
-            .clone()
-            .zip(next)
-            .all(|(key, next)| key.comes_before(next))
-        {
+        if keys.clone().zip(next).all(|(key, next)| key.precedes(next)) {
             return true;
         }
         if self.len() <= FEW_PAIRS {
@@ -593,7 +589,7 @@ impl Term {
 
     /// A partial order on common key types. OTP sends the keys of small maps sorted, so comparing
     /// neighbours proves that they are unique.
-    fn comes_before(&self, other: &Self) -> bool {
+    fn precedes(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Integer(a), Self::Integer(b)) => a < b,
             (Self::Atom(a), Self::Atom(b)) => a < b,
@@ -691,7 +687,7 @@ impl PartialEq for Map {
         // match. No pair may be compared twice, or nested maps would take exponential time.
         let mut pairs = self.iter().zip(other.iter());
         let same = |((k1, _), (k2, _)): &((&Term, &Term), (&Term, &Term))| k1 == k2;
-        let mut agreed = 0;
+        let mut matches = 0;
         for pair in pairs.by_ref() {
             if !same(&pair) {
                 break;
@@ -700,14 +696,14 @@ impl PartialEq for Map {
             if v1 != v2 {
                 return false;
             }
-            agreed += 1;
+            matches += 1;
         }
-        if agreed == self.len() {
+        if matches == self.len() {
             return true;
         }
-        let index: HashMap<&Term, &Term> = other.iter().skip(agreed).collect();
+        let index: HashMap<&Term, &Term> = other.iter().skip(matches).collect();
         self.iter()
-            .skip(agreed)
+            .skip(matches)
             .all(|(key, value)| index.get(key).is_some_and(|found| *found == value))
     }
 }

@@ -343,12 +343,12 @@ fn print_bytes(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
 }
 
 fn print_bits(bits: &BitString, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let Some((last, whole)) = bits.bytes.split_last() else {
+    let Some((last, full_bytes)) = bits.bytes.split_last() else {
         return f.write_str("<<>>");
     };
     f.write_str("<<")?;
-    print_bytes(whole, f)?;
-    if !whole.is_empty() {
+    print_bytes(full_bytes, f)?;
+    if !full_bytes.is_empty() {
         f.write_char(',')?;
     }
     let last = u32::from(*last) >> 8u32.saturating_sub(u32::from(bits.bits));

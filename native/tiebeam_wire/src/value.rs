@@ -134,7 +134,7 @@ pub fn to_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
 pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Result<Term, Error> {
     let mut out = Vec::new();
     let mut atoms = InlineAtoms;
-    let mut serializer = Serializer::keeping(&mut out, &mut atoms, max_depth);
+    let mut serializer = Serializer::capturing(&mut out, &mut atoms, max_depth);
     value.serialize(&mut serializer)?;
     if let Some(term) = serializer.into_term() {
         return Ok(term);
@@ -185,7 +185,7 @@ fn read<'de, T: Deserialize<'de>>(
         });
         let Err(error) = result else { return result };
         let field = error.fallback();
-        if field.is_some() && rejected.iter().all(|earlier| earlier.fallback() != field) {
+        if field.is_some() && rejected.iter().all(|previous| previous.fallback() != field) {
             rejected.push(error);
             continue;
         }
@@ -195,8 +195,8 @@ fn read<'de, T: Deserialize<'de>>(
         }
         let error = undefined_error.unwrap_or(error);
         // The field has no default, so its `nil` is the fault to report.
-        let is_cause = |earlier: &Error| {
-            let field = earlier.fallback();
+        let is_cause = |previous: &Error| {
+            let field = previous.fallback();
             field.is_some_and(|(_, field)| error.is_missing_field(field))
         };
         return Err(rejected.into_iter().find(is_cause).unwrap_or(error));

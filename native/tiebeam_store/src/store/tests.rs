@@ -21,7 +21,7 @@ use tiebeam_core::leadership::{
 use self::fake_disk::FakeDisk;
 use super::*;
 use crate::facts::Replay;
-use crate::head::TwoHeads;
+use crate::head::RedundantHeader;
 
 fn name(text: &str) -> NodeName {
     NodeName::parse(text).unwrap()
@@ -62,9 +62,9 @@ fn nothing() -> Disk {
     }
 }
 
-fn appended(hard: HardState, entries: Vec<Entry>) -> Disk {
+fn appended(hard_state: HardState, entries: Vec<Entry>) -> Disk {
     let mut disk = nothing();
-    disk.write.hard = Some(hard);
+    disk.write.hard = Some(hard_state);
     disk.write.entries = entries;
     disk
 }
@@ -85,7 +85,7 @@ fn snapshot(index: Index, term: RaftTerm) -> Snapshot {
     }
 }
 
-fn founding(agreed: bool) -> Founding {
+fn bootstrap(agreed: bool) -> Founding {
     Founding {
         group: 9,
         configuration: configuration(),
@@ -126,13 +126,13 @@ fn what_was_written_is_there_after_a_start() {
     assert_eq!(opened.member, MemberId(5));
     assert!(opened.stored.is_empty());
     let mut first = appended(voted(1), entries(1..5, 1));
-    first.founding = Some(founding(true));
+    first.founding = Some(bootstrap(true));
     opened.store.write(&first).unwrap();
     drop(opened);
 
     let reopened = Store::open(&directory.0, &name("a@h"), "default", || unreachable!()).unwrap();
     assert_eq!(reopened.member, MemberId(5));
-    assert_eq!(reopened.stored.founding, Some(founding(true)));
+    assert_eq!(reopened.stored.founding, Some(bootstrap(true)));
     assert_eq!(reopened.stored.restored.hard, voted(1));
     assert_eq!(reopened.stored.restored.entries, entries(1..5, 1));
     assert_eq!(reopened.stored.restored.snapshot, None);
@@ -154,8 +154,8 @@ fn entries_replace_purge_and_truncate_in_that_order() {
         mut store, stored, ..
     } = directory.open().unwrap();
     assert_eq!(stored.restored.snapshot, Some(snapshot(4, 1)));
-    let kept = [entries(4..6, 1), entries(6..8, 2)].concat();
-    assert_eq!(stored.restored.entries, kept);
+    let retained = [entries(4..6, 1), entries(6..8, 2)].concat();
+    assert_eq!(stored.restored.entries, retained);
 
     // This snapshot conflicts with the log.
     let mut installed = nothing();
@@ -171,14 +171,14 @@ fn entries_replace_purge_and_truncate_in_that_order() {
     assert_eq!(stored.restored.snapshot, Some(snapshot(20, 3)));
     assert_eq!(stored.restored.entries, entries(21..23, 3));
 
-    let mut anew = appended(HardState::default(), Vec::new());
-    anew.clear = true;
-    anew.founding = Some(founding(false));
-    store.write(&anew).unwrap();
+    let mut reset = appended(HardState::default(), Vec::new());
+    reset.clear = true;
+    reset.founding = Some(bootstrap(false));
+    store.write(&reset).unwrap();
     drop(store);
     let opened = directory.open().unwrap();
     assert_eq!(opened.stored.restored, Restored::default());
-    assert_eq!(opened.stored.founding, Some(founding(false)));
+    assert_eq!(opened.stored.founding, Some(bootstrap(false)));
     assert_eq!(opened.member, MemberId(5));
 }
 
@@ -196,9 +196,9 @@ fn a_store_is_open_once() {
 #[test]
 fn a_closed_store_opens_while_a_copy_of_its_file_is_open() {
     let directory = Directory::new();
-    let place = crate::place::Directory::open(&directory.0).unwrap();
-    let _copy = place.earlier().unwrap();
-    drop(place);
+    let storage = crate::place::Directory::open(&directory.0).unwrap();
+    let _copy = storage.legacy().unwrap();
+    drop(storage);
     directory.open().unwrap();
 }
 
@@ -222,9 +222,9 @@ fn a_later_format_is_refused() {
     let directory = Directory::new();
     drop(directory.open().unwrap());
     let file = crate::place::Directory::open(&directory.0).unwrap();
-    let mut earlier = Earlier::open(Path::new("earlier"), file.earlier().unwrap()).unwrap();
-    earlier.retire(7).unwrap();
-    drop((earlier, file));
+    let mut legacy = LegacyFile::open(Path::new("earlier"), file.legacy().unwrap()).unwrap();
+    legacy.retire(7).unwrap();
+    drop((legacy, file));
     let error = directory.open().unwrap_err();
     assert!(
         matches!(error, StoreError::Version { found: 7, .. }),
@@ -251,19 +251,19 @@ fn after_a_failed_sync_nothing_is_written() {
     let disk = FakeDisk::new(Vec::new());
     let mut store = disk.open().unwrap().store;
     store.write(&appended(voted(1), entries(1..5, 1))).unwrap();
-    disk.platter().syncs_left = Some(0);
+    disk.state().syncs_left = Some(0);
     let second = appended(voted(2), entries(5..9, 2));
     let error = store.write(&second).unwrap_err();
     assert!(matches!(error, StoreError::Write { .. }), "{error}");
     assert!(error.to_string().contains("input/output error"), "{error}");
     // The disk works again, but its state is unknown.
-    disk.platter().syncs_left = None;
+    disk.state().syncs_left = None;
     let error = store.write(&second).unwrap_err();
     assert!(matches!(error, StoreError::Failed { .. }), "{error}");
     let mut random = Random::from_seed(1);
-    let left = disk.cut(&mut random);
+    let after_crash = disk.cut(&mut random);
     drop(store);
-    let stored = left.open().unwrap().stored.restored;
+    let stored = after_crash.open().unwrap().stored.restored;
     assert_eq!(stored.hard, voted(1));
     assert_eq!(stored.entries, entries(1..5, 1));
 }
@@ -275,18 +275,18 @@ fn what_was_not_synced_before_a_restart_is_written_again() {
     let disk = FakeDisk::new(Vec::new());
     let mut store = disk.open().unwrap().store;
     store.write(&appended(voted(1), entries(1..5, 1))).unwrap();
-    disk.platter().syncs_left = Some(0);
+    disk.state().syncs_left = Some(0);
     let second = appended(voted(2), entries(5..9, 2));
     store.write(&second).unwrap_err();
     drop(store);
-    disk.platter().syncs_left = None;
+    disk.state().syncs_left = None;
     let Opened {
         mut store, stored, ..
     } = disk.open().unwrap();
     assert_eq!(stored.restored.hard, voted(2));
     store.write(&appended(voted(3), entries(9..10, 3))).unwrap();
-    let left = disk.cut(&mut Random::from_seed(1));
-    let stored = left.open().unwrap().stored.restored;
+    let after_crash = disk.cut(&mut Random::from_seed(1));
+    let stored = after_crash.open().unwrap().stored.restored;
     let expected = [entries(1..5, 1), entries(5..9, 2), entries(9..10, 3)].concat();
     assert_eq!(stored.entries, expected);
 }
@@ -295,8 +295,8 @@ fn what_was_not_synced_before_a_restart_is_written_again() {
 fn a_full_disk_stops_the_store() {
     let disk = FakeDisk::new(Vec::new());
     let mut store = disk.open().unwrap().store;
-    let room = disk.log().len() as u64 + 1_000_000;
-    disk.platter().full_at = Some(room);
+    let capacity = disk.log().len() as u64 + 1_000_000;
+    disk.state().full_at = Some(capacity);
     let mut next = 1;
     let error = loop {
         match store.write(&appended(voted(1), entries(next..next + 500, 1))) {
@@ -306,11 +306,11 @@ fn a_full_disk_stops_the_store() {
         assert!(next < 1_000_000, "the disk is never full");
     };
     assert!(matches!(error, StoreError::Write { .. }), "{error}");
-    disk.platter().full_at = None;
+    disk.state().full_at = None;
     assert!(store.write(&nothing()).is_err());
     drop(store);
-    let left = disk.with_log(disk.log());
-    let stored = left.open().unwrap().stored.restored;
+    let after_crash = disk.with_log(disk.log());
+    let stored = after_crash.open().unwrap().stored.restored;
     assert_eq!(stored.entries, entries(1..next, 1));
 }
 
@@ -329,12 +329,12 @@ fn a_cut_of_the_power_leaves_what_was_acknowledged() {
             store.write(&write).unwrap();
         }
         // The last write fails at a random sync.
-        disk.platter().syncs_left = Some(random.below(3) as usize);
+        disk.state().syncs_left = Some(random.below(3) as usize);
         let (first, term) = (1 + 3 * acknowledged, acknowledged + 1);
         let last = store.write(&appended(voted(term), entries(first..first + 3, term)));
-        let left = disk.cut(&mut random);
+        let after_crash = disk.cut(&mut random);
         drop(store);
-        let stored = left
+        let stored = after_crash
             .open()
             .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         let stored = stored.stored.restored;
@@ -363,11 +363,11 @@ fn a_cut_of_the_power_leaves_the_old_file_or_the_new_one() {
         compacted.write.snapshot = Some(snapshot(30, 1));
         compacted.write.purge = 20;
         compacted.write.committed = 40;
-        disk.platter().syncs_left = Some(random.below(3) as usize);
+        disk.state().syncs_left = Some(random.below(3) as usize);
         let done = store.write(&compacted);
-        let left = disk.cut(&mut random);
+        let after_crash = disk.cut(&mut random);
         drop(store);
-        let stored = left.open().unwrap().stored.restored;
+        let stored = after_crash.open().unwrap().stored.restored;
         let before = Restored {
             hard: voted(1),
             committed: 0,
@@ -430,9 +430,9 @@ fn a_long_snapshot_holds_no_write_up() {
     for clear in [false, true] {
         compacted.write.snapshot.as_mut().unwrap().index += 1;
         store.write(&compacted).unwrap();
-        let mut anew = nothing();
-        anew.clear = clear;
-        store.write(&anew).unwrap();
+        let mut reset = nothing();
+        reset.clear = clear;
+        store.write(&reset).unwrap();
     }
     for _ in 0..5 {
         store.write(&nothing()).unwrap();
@@ -474,7 +474,7 @@ fn a_snapshot_begins_a_new_file_that_only_its_owner_reads() {
 }
 
 /// Returns a file that an earlier release wrote.
-fn kept(name: &str) -> Vec<u8> {
+fn legacy_fixture(name: &str) -> Vec<u8> {
     let formats = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/group/formats");
     let file = File::open(formats.join(name)).unwrap();
     let mut bytes = Vec::new();
@@ -487,13 +487,13 @@ fn kept(name: &str) -> Vec<u8> {
 #[test]
 fn a_cut_of_the_power_during_an_upgrade_loses_nothing() {
     for name in ["1-group.redb.gz", "2-group.redb.gz"] {
-        let earlier = kept(name);
-        let expected = FakeDisk::new(earlier.clone()).open().unwrap().stored;
+        let legacy = legacy_fixture(name);
+        let expected = FakeDisk::new(legacy.clone()).open().unwrap().stored;
         let mut finished = 0;
         for seed in 0..20 {
             let mut random = Random::from_seed(seed);
-            let disk = FakeDisk::new(earlier.clone());
-            disk.platter().syncs_left = Some(random.below(20) as usize);
+            let disk = FakeDisk::new(legacy.clone());
+            disk.state().syncs_left = Some(random.below(20) as usize);
             finished += u64::from(disk.open().is_ok());
             let stored = disk.cut(&mut random).open().unwrap().stored;
             assert!(stored == expected, "{name}, seed {seed}");
@@ -551,7 +551,7 @@ fn a_flipped_bit_is_refused() {
 fn a_flipped_bit_in_the_head_of_an_earlier_file_is_mended() {
     const NUMBERS: TableDefinition<'_, u64, u64> = TableDefinition::new("numbers");
     let open = |disk: &FakeDisk| {
-        let file = TwoHeads::new(disk.file(0)).unwrap();
+        let file = RedundantHeader::new(disk.file(0)).unwrap();
         Database::builder().create_with_backend(file).unwrap()
     };
     let disk = FakeDisk::new(Vec::new());
@@ -565,7 +565,7 @@ fn a_flipped_bit_in_the_head_of_an_earlier_file_is_mended() {
         transaction.commit().unwrap();
     }
     // The process is killed: it does not close the file.
-    let killed = disk.earlier();
+    let killed = disk.legacy();
     for bit in 0..320 * 8 {
         if bit % 13 > 0 && bit / 8 != 9 {
             continue;
@@ -599,15 +599,19 @@ fn a_shortened_log_is_refused() {
 fn an_unfinished_write_leaves_no_trace() {
     let (disk, expected) = killed();
     for rest in [&b"\0"[..], &[0; 4096], &[0xff; 100]] {
-        let left = disk.with_log([&disk.log(), rest].concat());
+        let after_crash = disk.with_log([&disk.log(), rest].concat());
         let Opened {
             mut store, stored, ..
-        } = left.open().unwrap();
+        } = after_crash.open().unwrap();
         assert_eq!(stored.restored, expected);
         store
             .write(&appended(voted(6), vec![entry(44, 6)]))
             .unwrap();
-        let stored = left.with_log(left.log()).open().unwrap().stored;
+        let stored = after_crash
+            .with_log(after_crash.log())
+            .open()
+            .unwrap()
+            .stored;
         assert_eq!(stored.restored.hard, voted(6));
         assert_eq!(stored.restored.entries.last(), Some(&entry(44, 6)));
     }
@@ -621,11 +625,11 @@ fn fuzz_log() {
     tiebeam_fuzz::damage("log", &[log], |bytes| {
         let _refused = disk.with_log(bytes.to_vec()).open();
     });
-    // Facts with a valid checksum may still be malformed.
-    let mut facts = Facts::default();
-    facts.put_write(&appended(voted(1), entries(1..4, 1)));
-    facts.put_member_state(&MemberState::new("a@h".to_owned(), MemberId(5)), 2);
-    tiebeam_fuzz::damage("facts", &[facts.bytes], |bytes| {
+    // Fields with a valid checksum may still be malformed.
+    let mut fields = RecordFields::default();
+    fields.put_write(&appended(voted(1), entries(1..4, 1)));
+    fields.put_member_state(&MemberState::new("a@h".to_owned(), MemberId(5)), 2);
+    tiebeam_fuzz::damage("facts", &[fields.bytes], |bytes| {
         let mut replay = Replay::default();
         if replay.add(bytes).is_ok() {
             let _refused = replay.finish();

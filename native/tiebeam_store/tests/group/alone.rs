@@ -39,14 +39,14 @@ impl Drop for Directory {
 }
 
 /// A single-node Raft group backed by a store. Its clock advances only while it handles requests.
-pub(crate) struct Alone {
+pub(crate) struct SingleNode {
     group: Group,
     store: Store,
     now: Instant,
-    answers: BTreeMap<CallId, Answer>,
+    replies: BTreeMap<CallId, Answer>,
 }
 
-impl Alone {
+impl SingleNode {
     pub(crate) fn start(directory: &Directory) -> Self {
         let Opened {
             store,
@@ -63,31 +63,31 @@ impl Alone {
             group: Group::new(node(), "default", 1, config).unwrap(),
             store,
             now: Instant::from_millis(1000),
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn ask(&mut self, command: Command) -> Answer {
-        let [answer] = &self.ask_all([command])[..] else {
+    pub(crate) fn call(&mut self, command: Command) -> Answer {
+        let [reply] = &self.call_all([command])[..] else {
             unreachable!("there is an answer to each");
         };
-        answer.clone()
+        reply.clone()
     }
 
     /// Submits all commands concurrently, as many processes would.
-    fn ask_all(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<Answer> {
+    fn call_all(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<Answer> {
         let timeout = Duration::from_secs(10);
-        self.answers.clear();
-        let mut asked = 0;
+        self.replies.clear();
+        let mut submitted = 0;
         for command in commands {
             let request = Request { command, timeout };
-            self.group.asked(self.now, CallId(asked), request);
-            asked += 1;
+            self.group.asked(self.now, CallId(submitted), request);
+            submitted += 1;
         }
         loop {
-            self.carry_out();
-            if self.answers.len() as u64 == asked {
-                return self.answers.values().cloned().collect();
+            self.execute();
+            if self.replies.len() as u64 == submitted {
+                return self.replies.values().cloned().collect();
             }
             let due = self.group.deadline().expect("it takes part");
             self.now = self.now.max(due);
@@ -96,12 +96,12 @@ impl Alone {
     }
 
     /// Persists all pending writes in one batch, like the drivers.
-    fn carry_out(&mut self) {
+    fn execute(&mut self) {
         loop {
             let ready = self.group.ready();
-            for (call, answer) in ready.answers {
-                if let tiebeam_core::Answer::Leadership(answer) = answer {
-                    self.answers.insert(call, answer);
+            for (call, reply) in ready.answers {
+                if let tiebeam_core::Answer::Leadership(reply) = reply {
+                    self.replies.insert(call, reply);
                 }
             }
             let Some(last) = ready.writes.last() else {
@@ -122,16 +122,16 @@ impl Alone {
             value: value.into_bytes().into(),
             expect: Expect::Anything,
         };
-        for answer in self.ask_all(rows.into_iter().map(put)) {
-            assert!(matches!(answer, Answer::Done(_)), "{answer}");
+        for reply in self.call_all(rows.into_iter().map(put)) {
+            assert!(matches!(reply, Answer::Done(_)), "{reply}");
         }
     }
 
     pub(crate) fn get(&mut self, key: &str) -> Option<String> {
         let (key, read) = (key.into(), Read::Linear);
-        match self.ask(Command::Get { key, read }) {
+        match self.call(Command::Get { key, read }) {
             Answer::Value(stored) => stored.map(|stored| text(&stored.value)),
-            answer => panic!("{answer}"),
+            reply => panic!("{reply}"),
         }
     }
 
@@ -143,7 +143,7 @@ impl Alone {
             limit: 100,
             read: Read::Linear,
         };
-        let Answer::Values { rows, more: false } = self.ask(list) else {
+        let Answer::Values { rows, more: false } = self.call(list) else {
             panic!("there are a few keys");
         };
         rows.iter()

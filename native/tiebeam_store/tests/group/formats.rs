@@ -18,7 +18,7 @@ use tiebeam_core::leadership::{
 };
 use tiebeam_store::FILE_NAME;
 
-use crate::alone::{Alone, Directory};
+use crate::alone::{Directory, SingleNode};
 
 /// The format that this version writes.
 const LATEST: u32 = 3;
@@ -26,19 +26,19 @@ const LATEST: u32 = 3;
 /// The files of a store. Formats 1 and 2 have only the first one.
 const FILES: [&str; 2] = ["leadership.redb", FILE_NAME];
 
-/// Path of the fixture for `format` and the scenario `what`.
-fn kept(format: u32, what: &str, file: &str) -> PathBuf {
+/// Path of the fixture for `format` and the scenario `scenario`.
+fn fixture_path(format: u32, scenario: &str, file: &str) -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/group/formats");
     let extension = Path::new(file).extension().unwrap().display();
-    tests.join(format!("{format}-{what}.{extension}.gz"))
+    tests.join(format!("{format}-{scenario}.{extension}.gz"))
 }
 
 /// Unpacks those fixtures into a directory.
-fn directory(format: u32, what: &str) -> Directory {
+fn directory(format: u32, scenario: &str) -> Directory {
     let directory = Directory::new();
     std::fs::create_dir_all(&directory.0).unwrap();
     for name in &FILES[..if format < 3 { 1 } else { 2 }] {
-        let file = std::fs::File::open(kept(format, what, name)).unwrap();
+        let file = std::fs::File::open(fixture_path(format, scenario, name)).unwrap();
         let mut bytes = Vec::new();
         GzDecoder::new(file).read_to_end(&mut bytes).unwrap();
         std::fs::write(directory.0.join(name), bytes).unwrap();
@@ -47,9 +47,9 @@ fn directory(format: u32, what: &str) -> Directory {
 }
 
 /// Saves a directory's files as fixtures.
-fn keep(directory: &Directory, what: &str) {
+fn save_fixture(directory: &Directory, scenario: &str) {
     for name in FILES {
-        let file = std::fs::File::create(kept(LATEST, what, name)).unwrap();
+        let file = std::fs::File::create(fixture_path(LATEST, scenario, name)).unwrap();
         let mut out = GzEncoder::new(file, flate2::Compression::best());
         let bytes = std::fs::read(directory.0.join(name)).unwrap();
         out.write_all(&bytes).unwrap();
@@ -62,7 +62,7 @@ fn records(format: u32) -> Stored {
     let members = |numbers: &[u64]| numbers.iter().copied().map(MemberId).collect::<Vec<_>>();
     let name = |text| NodeName::parse(text).unwrap();
     let nodes = [(MemberId(1), name("a@h")), (MemberId(9), name("ü@h"))];
-    let founding = Configuration::new(members(&[1, 2, 3]), []).unwrap();
+    let bootstrap = Configuration::new(members(&[1, 2, 3]), []).unwrap();
     let joint = Configuration::joint(members(&[1, 4]), members(&[1, 2]), members(&[9])).unwrap();
     let payloads = [
         Payload::Noop,
@@ -78,7 +78,7 @@ fn records(format: u32) -> Stored {
     Stored {
         founding: Some(Founding {
             group: 77,
-            configuration: founding.clone().on_nodes(nodes.clone()),
+            configuration: bootstrap.clone().on_nodes(nodes.clone()),
             agreed: true,
         }),
         restored: Restored {
@@ -91,7 +91,7 @@ fn records(format: u32) -> Stored {
             snapshot: Some(Snapshot {
                 index: 9,
                 term: 2,
-                configuration: founding.on_nodes(nodes),
+                configuration: bootstrap.on_nodes(nodes),
                 state: (0..200_000).map(|at| (at / 1000) as u8).collect(),
             }),
             entries: entries.collect(),
@@ -101,14 +101,14 @@ fn records(format: u32) -> Stored {
 
 /// Writes enough data to trigger log compaction.
 fn write_group(directory: &Directory) {
-    let mut node = Alone::start(directory);
+    let mut node = SingleNode::start(directory);
     node.put("first", "value of the first");
     node.put("gone", "value that is removed");
     for number in 10..40 {
         node.put("large", &format!("{number} {}", "x".repeat(100_000)));
     }
     let (key, expect) = (b"gone".to_vec(), Expect::Anything);
-    node.ask(Command::Delete { key, expect });
+    node.call(Command::Delete { key, expect });
     let lock = Command::Acquire {
         kind: Kind::Lock,
         name: b"lock".to_vec(),
@@ -117,14 +117,14 @@ fn write_group(directory: &Directory) {
         pid: Arc::from(*b"pid"),
         wait: false,
     };
-    assert!(matches!(node.ask(lock), Answer::Done(_)));
+    assert!(matches!(node.call(lock), Answer::Done(_)));
     node.put("last", "value of the last");
 }
 
-fn finds_the_group(directory: &Directory) {
+fn assert_group_restored(directory: &Directory) {
     let snapshot = directory.open().stored.restored.snapshot;
     assert!(snapshot.is_some(), "a part of it is in a snapshot");
-    let mut node = Alone::start(directory);
+    let mut node = SingleNode::start(directory);
     let keys = node.keys();
     let keys: Vec<(&str, &str)> = keys
         .iter()
@@ -139,9 +139,9 @@ fn finds_the_group(directory: &Directory) {
         name: b"lock".to_vec(),
         read: Read::Linear,
     };
-    match node.ask(holder) {
-        Answer::Holder(Some(holding)) => assert_eq!(&*holding.value, b"holder"),
-        answer => panic!("{answer:?}"),
+    match node.call(holder) {
+        Answer::Holder(Some(holder)) => assert_eq!(&*holder.value, b"holder"),
+        reply => panic!("{reply:?}"),
     }
     node.put("later", "value of another version");
 }
@@ -160,8 +160,8 @@ fn the_records_of_every_format_are_read() {
 fn a_group_of_every_format_goes_on() {
     for format in 1..=LATEST {
         let directory = directory(format, "group");
-        finds_the_group(&directory);
-        let keys = Alone::start(&directory).keys();
+        assert_group_restored(&directory);
+        let keys = SingleNode::start(&directory).keys();
         assert_eq!(keys.len(), 4, "format {format}: {keys:?}");
     }
 }
@@ -185,9 +185,9 @@ fn manual_write_the_files_of_this_format() {
         },
     };
     directory.open().store.write(&disk).unwrap();
-    keep(&directory, "records");
+    save_fixture(&directory, "records");
 
     let directory = Directory::new();
     write_group(&directory);
-    keep(&directory, "group");
+    save_fixture(&directory, "group");
 }

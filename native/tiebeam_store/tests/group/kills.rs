@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tiebeam_core::Random;
 
-use crate::alone::{Alone, Directory};
+use crate::alone::{Directory, SingleNode};
 
 /// Environment variable with the child's data directory.
 const VARIABLE: &str = "TIEBEAM_STORE_KILLS";
@@ -24,7 +24,7 @@ fn manual_writes_until_it_is_killed() {
     };
     // The directory must outlive this process.
     let directory = ManuallyDrop::new(Directory(path.into()));
-    let mut node = Alone::start(&directory);
+    let mut node = SingleNode::start(&directory);
     let first = written(&mut node) + 1;
     for number in first.. {
         node.put("number", &format!("{number:010}").repeat(VALUE_BYTES / 10));
@@ -32,7 +32,7 @@ fn manual_writes_until_it_is_killed() {
     }
 }
 
-fn written(node: &mut Alone) -> u64 {
+fn written(node: &mut SingleNode) -> u64 {
     let value = node.get("number");
     value.map_or(0, |value| value[..10].parse().expect("a number"))
 }
@@ -66,7 +66,7 @@ fn whoever_is_killed_leaves_what_was_acknowledged() {
         child.kill().unwrap();
         child.wait().unwrap();
         numbers.for_each(drop);
-        let found = written(&mut Alone::start(&directory));
+        let found = written(&mut SingleNode::start(&directory));
         assert!(
             found == acknowledged || found == acknowledged + 1,
             "{found} is there, {acknowledged} was acknowledged"

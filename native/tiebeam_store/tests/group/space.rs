@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::alone::{Alone, Directory};
+use crate::alone::{Directory, SingleNode};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -13,7 +13,7 @@ const MIB: u64 = 1024 * 1024;
 const STORED: u64 = 8 * MIB;
 
 /// Returns the total disk usage of all files.
-fn taken(directory: &Directory) -> u64 {
+fn disk_usage(directory: &Directory) -> u64 {
     let files = std::fs::read_dir(&directory.0).unwrap();
     // A file may be renamed between the listing and this call.
     let blocks = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.blocks()));
@@ -21,41 +21,41 @@ fn taken(directory: &Directory) -> u64 {
 }
 
 /// Repeatedly overwrites 8 MiB of `length`-byte values, and returns the peak disk usage.
-fn most_taken(length: u64) -> u64 {
+fn peak_disk_usage(length: u64) -> u64 {
     let directory = Directory::new();
-    let mut node = Alone::start(&directory);
-    let (count, together) = (STORED / length, (MIB / 4 / length).clamp(1, 200));
-    let (most, done) = (AtomicU64::new(0), AtomicBool::new(false));
+    let mut node = SingleNode::start(&directory);
+    let (count, batch_size) = (STORED / length, (MIB / 4 / length).clamp(1, 200));
+    let (peak, done) = (AtomicU64::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
         // Usage peaks while a new file is written beside the old one.
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                most.fetch_max(taken(&directory), Ordering::Relaxed);
+                peak.fetch_max(disk_usage(&directory), Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(1));
             }
         });
         for round in 0..4 {
-            for first in (0..count).step_by(together as usize) {
-                let keys = first..count.min(first + together);
+            for first in (0..count).step_by(batch_size as usize) {
+                let keys = first..count.min(first + batch_size);
                 let value = format!("{round:08}").repeat(length as usize / 8);
                 node.put_all(keys.map(|key| (format!("key {key}"), value.clone())));
             }
         }
         done.store(true, Ordering::Relaxed);
     });
-    most.into_inner()
+    peak.into_inner()
 }
 
 #[test]
 fn what_is_overwritten_takes_no_space() {
     for length in [500, 2_100, 70_000] {
-        let most = most_taken(length);
-        println!("values of {length} bytes: {} MiB", most / MIB);
+        let peak = peak_disk_usage(length);
+        println!("values of {length} bytes: {} MiB", peak / MIB);
         // The additional megabytes hold the tail of the log, in both files; an entry may fill a
         // page with half its length.
         assert!(
-            most <= 4 * STORED + 24 * MIB,
-            "values of {length} bytes: {most}"
+            peak <= 4 * STORED + 24 * MIB,
+            "values of {length} bytes: {peak}"
         );
     }
 }

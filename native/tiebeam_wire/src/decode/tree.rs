@@ -369,8 +369,8 @@ impl Decoder<'_> {
             }
             _ => return None,
         };
-        let left = self.data.len() - self.at - header;
-        let fits = waiting.saturating_add(len).saturating_add(tail) <= left;
+        let remaining = self.data.len() - self.at - header;
+        let fits = waiting.saturating_add(len).saturating_add(tail) <= remaining;
         if !fits || depth >= self.limits.depth || len > self.terms {
             return None;
         }

@@ -76,10 +76,10 @@ impl fmt::Display for Decimal {
             return f.write_str(&digits);
         }
         if self.exponent < 0 && adjusted >= -6 {
-            let places = self.exponent.unsigned_abs() as usize;
-            let digits = "0".repeat((places + 1).saturating_sub(digits.len())) + &digits;
-            let (whole, fraction) = digits.split_at(digits.len() - places);
-            return write!(f, "{whole}.{fraction}");
+            let scale = self.exponent.unsigned_abs() as usize;
+            let digits = "0".repeat((scale + 1).saturating_sub(digits.len())) + &digits;
+            let (integer_part, fraction) = digits.split_at(digits.len() - scale);
+            return write!(f, "{integer_part}.{fraction}");
         }
         let (first, rest) = digits.split_at(1);
         let point = if rest.is_empty() { "" } else { "." };

@@ -90,9 +90,11 @@ impl Printer {
                 }),
             },
             Term::BitString(bits) => {
-                let (last, whole) = bits.bytes.split_last().unwrap_or((&0, &[]));
+                let (last, full_bytes) = bits.bytes.split_last().unwrap_or((&0, &[]));
                 self.write_str("<<")?;
-                whole.iter().try_for_each(|byte| write!(self, "{byte}, "))?;
+                full_bytes
+                    .iter()
+                    .try_for_each(|byte| write!(self, "{byte}, "))?;
                 let value = u16::from(*last) >> 8_u8.saturating_sub(bits.bits);
                 write!(self, "{value}::size({})>>", bits.bits)
             }

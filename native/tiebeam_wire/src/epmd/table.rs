@@ -18,7 +18,7 @@ pub struct Registrations {
     port: u16,
     creation: u32,
     active: BTreeMap<Vec<u8>, (u64, Entry)>,
-    former: VecDeque<(u64, Entry)>,
+    unregistered: VecDeque<(u64, Entry)>,
 }
 
 /// The response to a request, and what to do with its socket.
@@ -39,7 +39,7 @@ impl Registrations {
             port,
             creation,
             active: BTreeMap::new(),
-            former: VecDeque::new(),
+            unregistered: VecDeque::new(),
         }
     }
 
@@ -48,7 +48,7 @@ impl Registrations {
     pub fn answer(&mut self, socket: u64, local: bool, request: Request) -> Answer {
         match request {
             Request::Alive2(entry) if local => self.register(socket, entry),
-            Request::PortPlease2(name) => Answer::Close(self.look_up(&name).encode()),
+            Request::PortPlease2(name) => Answer::Close(self.lookup(&name).encode()),
             Request::Names => Answer::Close(self.names()),
             Request::Dump if local => Answer::Close(self.dump()),
             // This epmd stops with its host node, which is itself registered.
@@ -70,9 +70,9 @@ impl Registrations {
         else {
             return;
         };
-        if let Some(former) = self.active.remove(&name) {
-            self.former.truncate(MAX_FORMER - 1);
-            self.former.push_front(former);
+        if let Some(previous) = self.active.remove(&name) {
+            self.unregistered.truncate(MAX_FORMER - 1);
+            self.unregistered.push_front(previous);
         }
     }
 
@@ -108,7 +108,7 @@ impl Registrations {
         Answer::Registered(Alive2Response::Ok { creation }.encode(highest))
     }
 
-    fn look_up(&self, name: &[u8]) -> PortResponse {
+    fn lookup(&self, name: &[u8]) -> PortResponse {
         match self.active.get(name) {
             Some((_, entry)) => PortResponse::Found(entry.clone()),
             None => PortResponse::Unknown,
@@ -133,7 +133,7 @@ impl Registrations {
             let rest = format!("> at port {}, fd = {socket}\n\0", entry.port);
             out.extend_from_slice(rest.as_bytes());
         }
-        for (socket, entry) in &self.former {
+        for (socket, entry) in &self.unregistered {
             out.extend_from_slice(b"old/unused name <");
             out.extend_from_slice(&entry.name);
             let rest = format!(">, port = {}, fd = {socket} \n\0", entry.port);

@@ -30,11 +30,14 @@ fn answers_to_a_registration() {
     };
     assert_eq!(ok.encode(6), b"\x76\x00\x6b\x00\xd2\xd8");
     assert_eq!(Alive2Response::decode(&ok.encode(6)), Ok(Some(ok)));
-    let taken = Alive2Response::Error {
+    let conflict = Alive2Response::Error {
         result: RESULT_ERROR,
     };
-    assert_eq!(taken.encode(6), b"\x76\x01\x00\x00\x00\x63");
-    assert_eq!(Alive2Response::decode(&taken.encode(6)), Ok(Some(taken)));
+    assert_eq!(conflict.encode(6), b"\x76\x01\x00\x00\x00\x63");
+    assert_eq!(
+        Alive2Response::decode(&conflict.encode(6)),
+        Ok(Some(conflict))
+    );
     let old = Alive2Response::Ok { creation: 1 };
     assert_eq!(old.encode(5), b"\x79\x00\x00\x01");
     assert_eq!(Alive2Response::decode(&old.encode(5)), Ok(Some(old)));
@@ -71,13 +74,13 @@ fn look_up() {
 
 #[test]
 fn names() {
-    let answer = NamesResponse::decode(b"\0\0\x11\x11name a at port 9\nname b c at port 10\n");
+    let reply = NamesResponse::decode(b"\0\0\x11\x11name a at port 9\nname b c at port 10\n");
     let node = |name: &str, port| NameAndPort {
         name: name.into(),
         port,
     };
     assert_eq!(
-        answer,
+        reply,
         Ok(NamesResponse {
             epmd_port: 4369,
             nodes: vec![node("a", 9), node("b c", 10)]
@@ -100,10 +103,10 @@ fn bad_requests() {
         Request::decode(b"GET"),
         Err(RequestError::Unknown { tag: b'G' })
     );
-    let whole = Request::Alive2(entry("a", 1)).encode();
-    for cut in 3..whole.len() {
+    let complete = Request::Alive2(entry("a", 1)).encode();
+    for cut in 3..complete.len() {
         assert_eq!(
-            Request::decode(&whole[2..cut]),
+            Request::decode(&complete[2..cut]),
             Err(RequestError::Truncated { tag: b'x' })
         );
     }
@@ -199,8 +202,8 @@ fn lists_for_people() {
 fn registrations_and_former_names_are_bounded() {
     let mut table = Registrations::new(4369, 100);
     for socket in 0..MAX_REGISTRATIONS as u64 {
-        let answer = register(&mut table, socket, entry(&format!("n{socket}"), 9));
-        assert!(matches!(answer, Alive2Response::Ok { .. }));
+        let reply = register(&mut table, socket, entry(&format!("n{socket}"), 9));
+        assert!(matches!(reply, Alive2Response::Ok { .. }));
     }
     let error = Alive2Response::Error {
         result: RESULT_ERROR,

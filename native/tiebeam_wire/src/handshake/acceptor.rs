@@ -1,8 +1,8 @@
 //! The acceptor's side of the handshake: the side that accepted the TCP connection.
 
 use super::{
-    Fields, HandshakeError, Local, MAX_NAME, NameError, NodeName, Session, digest, name, proves,
-    push_name,
+    Fields, HandshakeError, Local, MAX_NAME, NameError, NodeName, Session, digest, digests_match,
+    name, push_name,
 };
 use crate::flags::Flags;
 
@@ -214,7 +214,7 @@ impl AwaitReply {
         let mut fields = Fields::after_tag("challenge_reply", b'r', body)?;
         let peer_challenge = fields.u32()?;
         let proof = fields.array()?;
-        if !proves(&proof, &digest(cookie, self.challenge)) {
+        if !digests_match(&proof, &digest(cookie, self.challenge)) {
             return Err(HandshakeError::Cookie {
                 peer: self.session.peer,
             });

@@ -1,6 +1,6 @@
 //! The initiator's side of the handshake: the side that opened the TCP connection.
 
-use super::{Fields, HandshakeError, Local, NodeName, Session, digest, proves, push_name};
+use super::{Fields, HandshakeError, Local, NodeName, Session, digest, digests_match, push_name};
 use crate::flags::Flags;
 
 /// Begins a handshake with `peer`: returns the state that waits for its status, and the body of
@@ -117,7 +117,7 @@ impl AwaitAck {
     /// Verifies the peer's digest. Bytes after this message are distribution frames.
     pub fn ack(self, body: &[u8]) -> Result<Session, HandshakeError> {
         let proof = Fields::after_tag("challenge_ack", b'a', body)?.array()?;
-        if proves(&proof, &self.expected) {
+        if digests_match(&proof, &self.expected) {
             Ok(self.session)
         } else {
             Err(HandshakeError::Cookie {

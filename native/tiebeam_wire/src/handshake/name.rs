@@ -72,11 +72,11 @@ impl NodeName {
         if bytes[at + 1..].contains(&b'@') {
             return Err(NameError::Form { name: escaped() });
         }
-        let unfit = |&(offset, &byte): &(usize, &u8)| match offset {
+        let is_invalid = |&(offset, &byte): &(usize, &u8)| match offset {
             _ if offset < at => !is_alive_byte(byte),
             _ => !byte.is_ascii_graphic(),
         };
-        if let Some((at, _)) = bytes.iter().enumerate().find(unfit) {
+        if let Some((at, _)) = bytes.iter().enumerate().find(is_invalid) {
             return Err(NameError::Character {
                 name: escaped(),
                 at,

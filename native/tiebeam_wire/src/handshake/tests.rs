@@ -141,7 +141,7 @@ fn every_status_as_initiator() {
 
 #[test]
 fn alive_as_acceptor() {
-    let asked = || {
+    let awaiting = || {
         let body = send_name_body(OTP_25, 7, b"b@h");
         let (state, status) = receive_name(local("a@h", 4), &body)
             .unwrap()
@@ -150,10 +150,10 @@ fn alive_as_acceptor() {
         assert_eq!(status, b"salive");
         state
     };
-    assert!(asked().reply(b"strue").unwrap().is_some());
-    assert!(asked().reply(b"sfalse").unwrap().is_none());
+    assert!(awaiting().reply(b"strue").unwrap().is_some());
+    assert!(awaiting().reply(b"sfalse").unwrap().is_none());
     assert!(matches!(
-        asked().reply(b"smaybe"),
+        awaiting().reply(b"smaybe"),
         Err(HandshakeError::Status { .. })
     ));
 }
@@ -176,8 +176,8 @@ fn a_peer_that_asks_for_a_name_gets_one_and_is_hidden() {
         hex("736e616d65643a001731325a4233414f515a41394344403132372e302e302e310fac9b34")
     );
     let (state, challenge) = admitted.challenge(1);
-    let answered = u64::from_be_bytes(challenge[1..9].try_into().unwrap());
-    assert!(Flags::from_bits(answered).contains(Flags::NAME_ME));
+    let reply_flags = u64::from_be_bytes(challenge[1..9].try_into().unwrap());
+    assert!(Flags::from_bits(reply_flags).contains(Flags::NAME_ME));
     assert_eq!(state.peer(), &name("12ZB3AOQZA9CD@127.0.0.1"));
     let mut reply = vec![b'r', 0, 0, 0, 2];
     reply.extend_from_slice(&digest("ck", 1));
@@ -217,7 +217,7 @@ fn fields_that_later_versions_append_are_ignored() {
 
 #[test]
 fn names_are_judged_as_otp_judges_them() {
-    for (peer, farewell) in [
+    for (peer, rejection) in [
         (&b"a.b@h"[..], Some(&b"snok"[..])),
         (b"nobody", Some(b"snok")),
         (b"a@h", Some(b"snok")), // our own
@@ -225,7 +225,7 @@ fn names_are_judged_as_otp_judges_them() {
     ] {
         let body = send_name_body(OTP_25, 7, peer);
         let error = receive_name(local("a@h", 4), &body).unwrap_err();
-        assert_eq!(error.farewell(), farewell, "{error}");
+        assert_eq!(error.farewell(), rejection, "{error}");
     }
 }
 

@@ -31,13 +31,13 @@ fn tables(name: &str, peer: &str) -> [(&'static str, SlotTable); 4] {
 #[test]
 fn outgoing_rows() {
     for (state, mut table) in tables("m@h", "a@h") {
-        let (outcome, owns) = match state {
+        let (outcome, is_owner) = match state {
             "none" => (Outgoing::Dial, true),
             "up" => (Outgoing::Up(Y), false),
             _ => (Outgoing::Wait, false),
         };
         assert_eq!(table.outgoing("a@h", Z), outcome, "{state}");
-        assert_eq!(table.alive_reply("a@h", Z), owns, "{state}");
+        assert_eq!(table.alive_reply("a@h", Z), is_owner, "{state}");
     }
 }
 
@@ -138,10 +138,10 @@ fn a_new_connection_replaces_the_old_one() {
 /// After `nok` the attempt keeps the slot without a socket, and the peer's own connection takes it.
 #[test]
 fn after_nok_the_connection_of_the_peer_takes_the_slot() {
-    let (mut small, mut great) = (SlotTable::new("a@h"), SlotTable::new("z@h"));
+    let (mut small, mut large) = (SlotTable::new("a@h"), SlotTable::new("z@h"));
     assert_eq!(small.outgoing("z@h", X), Outgoing::Dial);
-    assert_eq!(great.outgoing("a@h", Y), Outgoing::Dial);
-    assert_eq!(great.incoming("a@h", Z), Incoming::Nok);
+    assert_eq!(large.outgoing("a@h", Y), Outgoing::Dial);
+    assert_eq!(large.incoming("a@h", Z), Incoming::Nok);
     assert_eq!(small.outgoing("z@h", Z), Outgoing::Wait);
     assert_eq!(
         small.incoming("z@h", Z),
@@ -149,7 +149,7 @@ fn after_nok_the_connection_of_the_peer_takes_the_slot() {
     );
     assert_eq!(small.failed("z@h", X), Failed::NotOwner);
     assert_eq!(small.completed("z@h", Z), Completed::Up);
-    assert_eq!(great.completed("a@h", Y), Completed::Up);
+    assert_eq!(large.completed("a@h", Y), Completed::Up);
 }
 
 /// A message on a socket, in order. `Closed` is the end of the stream.
@@ -177,11 +177,11 @@ enum Side {
     AwaitStatusReply,
     AwaitReply,
     Up,
-    Gone,
+    Closed,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct End {
+struct Endpoint {
     id: ConnectionId,
     side: Side,
     inbox: VecDeque<Message>,
@@ -191,10 +191,10 @@ struct End {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct World {
     tables: [SlotTable; 2],
-    sockets: Vec<[End; 2]>,
+    sockets: Vec<[Endpoint; 2]>,
     dials_left: [u8; 2],
     waiting: [bool; 2],
-    told_failure: [bool; 2],
+    reported_failure: [bool; 2],
     /// Attempts that lost their slot but run until the driver stops their task.
     abandoned: Vec<(usize, ConnectionId)>,
     next_id: u64,
@@ -204,7 +204,7 @@ struct World {
 /// Driver behaviours. The explorer must detect the faulty ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Rules {
-    OfOtp,
+    Otp,
     NokIsAFailure,
     AliveIsAlwaysTrue,
 }
@@ -225,7 +225,7 @@ impl World {
             sockets: Vec::new(),
             dials_left,
             waiting: [false; 2],
-            told_failure: [false; 2],
+            reported_failure: [false; 2],
             abandoned: Vec::new(),
             next_id: 1,
             rules,
@@ -243,12 +243,12 @@ impl World {
             self.tables[node].completed(NAMES[1 - node], id),
             Completed::Up
         );
-        let end = |side| End {
+        let end = |side| Endpoint {
             id,
             side,
             inbox: VecDeque::new(),
         };
-        let mut socket = [end(Side::Gone), end(Side::Gone)];
+        let mut socket = [end(Side::Closed), end(Side::Closed)];
         socket[node].side = Side::Up;
         socket[node].inbox.push_back(Message::Closed);
         self.sockets.push(socket);
@@ -267,8 +267,8 @@ impl World {
                 choices.push(Choice::Dial(node));
             }
         }
-        for (socket, ends) in self.sockets.iter().enumerate() {
-            for (to, end) in ends.iter().enumerate() {
+        for (socket, endpoints) in self.sockets.iter().enumerate() {
+            for (to, end) in endpoints.iter().enumerate() {
                 if !end.inbox.is_empty() {
                     choices.push(Choice::Deliver { socket, to });
                 }
@@ -287,7 +287,7 @@ impl World {
             }
             Choice::Deliver { socket, to } => {
                 let message = self.sockets[socket][to].inbox.pop_front().unwrap();
-                if self.sockets[socket][to].side != Side::Gone {
+                if self.sockets[socket][to].side != Side::Closed {
                     self.receive(socket, to, message);
                 }
             }
@@ -302,7 +302,7 @@ impl World {
             Outgoing::Wait => {}
             Outgoing::Dial => {
                 let accept = self.draw();
-                let end = |id, side| End {
+                let end = |id, side| Endpoint {
                     id,
                     side,
                     inbox: VecDeque::new(),
@@ -320,18 +320,20 @@ impl World {
         self.sockets[socket][1 - from].inbox.push_back(message);
     }
 
-    fn go(&mut self, socket: usize, node: usize, side: Side) {
+    fn proceed(&mut self, socket: usize, node: usize, side: Side) {
         self.sockets[socket][node].side = side;
     }
 
     fn close(&mut self, socket: usize, node: usize) {
-        self.go(socket, node, Side::Gone);
+        self.proceed(socket, node, Side::Closed);
         self.send(socket, node, Message::Closed);
     }
 
     /// Closes the endpoint with this ID on `node`.
     fn stop(&mut self, node: usize, id: ConnectionId) {
-        let at = |ends: &[End; 2]| ends[node].id == id && ends[node].side != Side::Gone;
+        let at = |endpoints: &[Endpoint; 2]| {
+            endpoints[node].id == id && endpoints[node].side != Side::Closed
+        };
         if let Some(socket) = self.sockets.iter().position(at) {
             self.close(socket, node);
         }
@@ -340,7 +342,7 @@ impl World {
     fn fail(&mut self, socket: usize, node: usize) {
         let id = self.sockets[socket][node].id;
         match self.tables[node].failed(NAMES[1 - node], id) {
-            Failed::Freed => self.told_failure[node] |= mem::take(&mut self.waiting[node]),
+            Failed::Freed => self.reported_failure[node] |= mem::take(&mut self.waiting[node]),
             Failed::StillUp(_) => self.waiting[node] = false,
             Failed::NotOwner => {}
         }
@@ -352,14 +354,14 @@ impl World {
         match self.tables[node].completed(NAMES[1 - node], id) {
             Completed::Up => {
                 self.waiting[node] = false;
-                self.go(socket, node, Side::Up);
+                self.proceed(socket, node, Side::Up);
             }
             Completed::Lost => self.close(socket, node),
         }
     }
 
     fn receive(&mut self, socket: usize, node: usize, message: Message) {
-        let End { id, side, .. } = self.sockets[socket][node];
+        let Endpoint { id, side, .. } = self.sockets[socket][node];
         let peer = NAMES[1 - node];
         match (side, message) {
             (Side::AwaitName, Message::Name) => match self.tables[node].incoming(peer, id) {
@@ -368,7 +370,7 @@ impl World {
                         self.abandoned.push((node, abandon));
                     }
                     self.send(socket, node, Message::Go);
-                    self.go(socket, node, Side::AwaitReply);
+                    self.proceed(socket, node, Side::AwaitReply);
                 }
                 Incoming::Nok => {
                     self.send(socket, node, Message::Nok);
@@ -376,13 +378,13 @@ impl World {
                 }
                 Incoming::Alive => {
                     self.send(socket, node, Message::Alive);
-                    self.go(socket, node, Side::AwaitStatusReply);
+                    self.proceed(socket, node, Side::AwaitStatusReply);
                 }
                 Incoming::Refuse => self.close(socket, node),
             },
             (Side::AwaitStatusReply, Message::True) => {
                 self.send(socket, node, Message::Go);
-                self.go(socket, node, Side::AwaitReply);
+                self.proceed(socket, node, Side::AwaitReply);
             }
             (Side::AwaitStatusReply, Message::False) => self.fail(socket, node),
             (Side::AwaitReply, Message::Reply) => {
@@ -400,18 +402,18 @@ impl World {
             }
             (Side::SentName, Message::Go) | (Side::AwaitGo, Message::Go) => {
                 self.send(socket, node, Message::Reply);
-                self.go(socket, node, Side::AwaitAck);
+                self.proceed(socket, node, Side::AwaitAck);
             }
             (Side::SentName, Message::Nok) if self.rules == Rules::NokIsAFailure => {
                 self.fail(socket, node)
             }
-            (Side::SentName, Message::Nok) => self.go(socket, node, Side::AwaitPeer),
+            (Side::SentName, Message::Nok) => self.proceed(socket, node, Side::AwaitPeer),
             (Side::SentName, Message::Alive) => {
                 let yes = self.tables[node].alive_reply(peer, id)
                     || self.rules == Rules::AliveIsAlwaysTrue;
                 if yes {
                     self.send(socket, node, Message::True);
-                    self.go(socket, node, Side::AwaitGo);
+                    self.proceed(socket, node, Side::AwaitGo);
                 } else {
                     self.send(socket, node, Message::False);
                     self.fail(socket, node);
@@ -421,7 +423,7 @@ impl World {
             (Side::AwaitPeer, Message::Closed) => {}
             (Side::Up, Message::Closed) => {
                 self.tables[node].down(peer, id);
-                self.go(socket, node, Side::Gone);
+                self.proceed(socket, node, Side::Closed);
             }
             (_, Message::Closed) => self.fail(socket, node),
             (side, message) => panic!("{message:?} in {side:?}: {self:?}"),
@@ -434,8 +436,8 @@ impl World {
             let up: Vec<_> = self
                 .sockets
                 .iter()
-                .filter(|ends| ends[node].side == Side::Up)
-                .map(|ends| ends[node].id)
+                .filter(|endpoints| endpoints[node].side == Side::Up)
+                .map(|endpoints| endpoints[node].id)
                 .collect();
             let known: Vec<_> = self.tables[node]
                 .connection(NAMES[1 - node])
@@ -453,11 +455,11 @@ impl World {
 
     /// Final state: both nodes share exactly one connection, and no waiter saw a failure.
     fn check_end(&self) -> Result<(), String> {
-        let both_up = |ends: &&[End; 2]| ends.iter().all(|end| end.side == Side::Up);
+        let both_up = |endpoints: &&[Endpoint; 2]| endpoints.iter().all(|end| end.side == Side::Up);
         if self.sockets.iter().filter(both_up).count() != 1 {
             return Err(format!("not connected: {self:?}"));
         }
-        if self.told_failure != [false; 2] || self.waiting != [false; 2] {
+        if self.reported_failure != [false; 2] || self.waiting != [false; 2] {
             return Err(format!("a caller got a wrong answer or none: {self:?}"));
         }
         Ok(())
@@ -467,14 +469,14 @@ impl World {
 /// Explores every interleaving of dials, deliveries and stops, up to the first violation.
 fn explore(start: World) -> Result<(), String> {
     let mut seen = HashSet::new();
-    let mut ends = 0;
+    let mut terminal_states = 0;
     let mut stack = vec![start];
     while let Some(world) = stack.pop() {
         world.check()?;
         let choices = world.choices();
         if choices.is_empty() {
             world.check_end()?;
-            ends += 1;
+            terminal_states += 1;
         }
         for choice in choices {
             let mut next = world.clone();
@@ -484,14 +486,14 @@ fn explore(start: World) -> Result<(), String> {
             }
         }
     }
-    assert!(ends > 0);
+    assert!(terminal_states > 0);
     Ok(())
 }
 
 #[test]
 fn two_nodes_that_dial_each_other_end_with_one_connection() {
     for dials in [[1, 0], [0, 1], [1, 1], [2, 1], [1, 2], [2, 2], [3, 3]] {
-        explore(World::new(dials, Rules::OfOtp)).unwrap();
+        explore(World::new(dials, Rules::Otp)).unwrap();
     }
 }
 
@@ -503,7 +505,7 @@ fn a_restarted_node_gets_its_connection() {
         for others in 0..3 {
             let mut dials = [2; 2];
             dials[stale_at] = others;
-            explore(World::new(dials, Rules::OfOtp).with_stale_connection(stale_at)).unwrap();
+            explore(World::new(dials, Rules::Otp).with_stale_connection(stale_at)).unwrap();
         }
     }
 }

@@ -36,7 +36,7 @@ impl Bits {
         value: &Value,
         size: Option<usize>,
         kind: Kind,
-        little: bool,
+        little_endian: bool,
     ) -> bool {
         let character = || match value {
             Value::Integer(code) => u32::try_from(code).ok().and_then(char::from_u32),
@@ -44,7 +44,7 @@ impl Bits {
         };
         let bytes = match (kind, value) {
             (Kind::Integer, Value::Integer(integer)) => {
-                return self.append_integer(integer, size.unwrap_or(8), little);
+                return self.append_integer(integer, size.unwrap_or(8), little_endian);
             }
             (Kind::Float, Value::Float(float)) => float_bytes(*float, size),
             (Kind::Float, Value::Integer(integer)) => integer
@@ -57,7 +57,7 @@ impl Bits {
                 let mut units = [0; 2];
                 let units = c.encode_utf16(&mut units).iter();
                 units
-                    .flat_map(|unit| match little {
+                    .flat_map(|unit| match little_endian {
                         true => unit.to_le_bytes(),
                         false => unit.to_be_bytes(),
                     })
@@ -69,7 +69,7 @@ impl Bits {
         let Some(mut bytes) = bytes else {
             return false;
         };
-        if little && matches!(kind, Kind::Float | Kind::Utf32) {
+        if little_endian && matches!(kind, Kind::Float | Kind::Utf32) {
             bytes.reverse();
         }
         for byte in bytes {
@@ -79,20 +79,20 @@ impl Bits {
     }
 
     /// Appends the low bits of an integer, in two's complement.
-    fn append_integer(&mut self, integer: &BigInt, size: usize, little: bool) -> bool {
+    fn append_integer(&mut self, integer: &BigInt, size: usize, little_endian: bool) -> bool {
         let digits = integer.to_signed_bytes_le();
         let sign = match integer.sign() {
             Sign::Minus => 0xff,
             _ => 0,
         };
         let digit = |i: usize| digits.get(i).copied().unwrap_or(sign);
-        let (whole, odd) = (size / 8, (size % 8) as u8);
-        if little {
-            (0..whole).for_each(|i| self.push(digit(i), 8));
-            self.push(digit(whole), odd);
+        let (full_bytes, extra_bits) = (size / 8, (size % 8) as u8);
+        if little_endian {
+            (0..full_bytes).for_each(|i| self.push(digit(i), 8));
+            self.push(digit(full_bytes), extra_bits);
         } else {
-            self.push(digit(whole), odd);
-            (0..whole).rev().for_each(|i| self.push(digit(i), 8));
+            self.push(digit(full_bytes), extra_bits);
+            (0..full_bytes).rev().for_each(|i| self.push(digit(i), 8));
         }
         true
     }

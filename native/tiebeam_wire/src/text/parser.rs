@@ -197,7 +197,7 @@ impl<'t> Parser<'t> {
             Some('[') => self.list(),
             Some('"') => self.string(),
             Some('<') => self.binary(),
-            Some('#') => self.sharp(),
+            Some('#') => self.hash_term(),
             Some('0'..='9' | '-' | '+' | '$') => self.number(),
             Some(c) if c == '\'' || starts_name(c) => self.atom_or_fun(),
             _ => Err(self.error("a term")),
@@ -259,7 +259,7 @@ impl<'t> Parser<'t> {
 
     /// Reads a term that starts with `#`: a map or one of the forms that Erlang prints but does not
     /// read.
-    fn sharp(&mut self) -> Result<Term> {
+    fn hash_term(&mut self) -> Result<Term> {
         let start = self.at;
         if self.eat("#{") {
             return self.map();
@@ -603,7 +603,7 @@ impl<'t> Parser<'t> {
             Value::Float(_) => Kind::Float,
             _ => Kind::Integer,
         };
-        let mut little = false;
+        let mut little_endian = false;
         if self.eat("/") {
             loop {
                 self.space();
@@ -614,8 +614,8 @@ impl<'t> Parser<'t> {
                     "utf8" => kind = Kind::Utf8,
                     "utf16" => kind = Kind::Utf16,
                     "utf32" => kind = Kind::Utf32,
-                    "little" => little = true,
-                    "big" => little = false,
+                    "little" => little_endian = true,
+                    "big" => little_endian = false,
                     // Signedness does not affect the encoding.
                     "signed" | "unsigned" => {}
                     _ => {
@@ -633,8 +633,8 @@ impl<'t> Parser<'t> {
         let appended = match value {
             Value::Text(codes) => codes
                 .into_iter()
-                .all(|code| bits.append(&Value::Integer(code.into()), size, kind, little)),
-            value => bits.append(&value, size, kind, little),
+                .all(|code| bits.append(&Value::Integer(code.into()), size, kind, little_endian)),
+            value => bits.append(&value, size, kind, little_endian),
         };
         if appended {
             Ok(())

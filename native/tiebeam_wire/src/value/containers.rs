@@ -9,7 +9,7 @@ use serde::forward_to_deserialize_any;
 
 use super::deserializer::{Deserializer, Location, unexpected};
 use super::embedded::{ATOM, TERM};
-use super::input::{Input, Place};
+use super::input::{Input, Position};
 use super::{Error, passage};
 use crate::Term;
 use crate::decode::{Decoder, Head, Limits};
@@ -30,7 +30,7 @@ pub(super) enum Kind {
 /// The rest of a container.
 pub(super) struct Source<'de> {
     kind: Kind,
-    left: usize,
+    remaining: usize,
     /// The elements of a string.
     bytes: &'de [u8],
     /// Whether the value of a key is next.
@@ -45,10 +45,10 @@ pub(super) enum Item {
 }
 
 impl<'de> Source<'de> {
-    pub(super) fn new(left: usize, kind: Kind) -> Self {
+    pub(super) fn new(remaining: usize, kind: Kind) -> Self {
         Self {
             kind,
-            left,
+            remaining,
             bytes: &[],
             at_value: false,
         }
@@ -71,8 +71,8 @@ impl<'de> Source<'de> {
                 self.at_value = false;
                 input.skip()?;
             }
-            if self.left > 0 {
-                self.left -= 1;
+            if self.remaining > 0 {
+                self.remaining -= 1;
                 self.at_value = self.kind == Kind::Keys;
                 return Ok(Some(Item::Term));
             }
@@ -81,14 +81,14 @@ impl<'de> Source<'de> {
             }
             match input.head()? {
                 Head::Nil => self.kind = Kind::Tuple,
-                Head::List(len) => self.left = len,
+                Head::List(len) => self.remaining = len,
                 Head::String(bytes) => {
                     self.bytes = bytes;
                     self.kind = Kind::Tuple;
                 }
                 _ => {
                     // A `Term` can be an improper list, so another pass may succeed.
-                    passage::unclear();
+                    passage::mark_ambiguous();
                     return Err(Error::shape(
                         "expected a proper list, found an improper one",
                     ));
@@ -130,14 +130,14 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.source.left + self.source.bytes.len())
+        Some(self.source.remaining + self.source.bytes.len())
     }
 }
 
 /// The elements of a string or binary. A dedicated fast path, because there may be millions.
 pub(super) struct Bytes<'s, 'de> {
     pub(super) all: &'de [u8],
-    pub(super) left: &'s mut slice::Iter<'de, u8>,
+    pub(super) remaining: &'s mut slice::Iter<'de, u8>,
     /// Whether the bytes are an Erlang list, whose elements any integer type may read.
     pub(super) is_list: bool,
 }
@@ -150,7 +150,7 @@ impl<'de> de::SeqAccess<'de> for Bytes<'_, 'de> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Error> {
-        let Some(byte) = self.left.next() else {
+        let Some(byte) = self.remaining.next() else {
             // An empty binary has no element to reveal whether the target is a byte list, so try a
             // dummy one.
             if self.all.is_empty()
@@ -167,12 +167,12 @@ impl<'de> de::SeqAccess<'de> for Bytes<'_, 'de> {
         }
         match seed.deserialize(Byte(*byte)) {
             Ok(value) => Ok(Some(value)),
-            Err(error) => Err(error.in_element(self.all.len() - self.left.len() - 1)),
+            Err(error) => Err(error.in_element(self.all.len() - self.remaining.len() - 1)),
         }
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left.len())
+        Some(self.remaining.len())
     }
 }
 
@@ -193,7 +193,7 @@ pub(super) struct Pairs<'s, 'de> {
     deserializer: &'s mut Deserializer<'de>,
     source: Source<'de>,
     target: Target,
-    key: Place<'de>,
+    key: Position<'de>,
     /// Atom keys seen so far, if the pairs come from a list.
     seen: HashSet<Cow<'de, str>>,
     /// Whether the key is a bare atom, which in a proplist is short for `{Key, true}`.
@@ -210,7 +210,7 @@ impl<'s, 'de> Pairs<'s, 'de> {
             deserializer,
             source,
             target,
-            key: Place::Start,
+            key: Position::Start,
             seen: HashSet::new(),
             is_flag: false,
         }
@@ -253,11 +253,11 @@ impl<'s, 'de> Pairs<'s, 'de> {
         if !self.deserializer.fallbacks.contains(&field) {
             return Ok(false);
         }
-        let mut ahead = self.deserializer.input.clone();
-        ahead.skip()?;
-        let is_nil = matches!(ahead.head()?, Head::Atom(value) if value == "nil");
+        let mut lookahead = self.deserializer.input.clone();
+        lookahead.skip()?;
+        let is_nil = matches!(lookahead.head()?, Head::Atom(value) if value == "nil");
         if is_nil {
-            self.deserializer.input = ahead;
+            self.deserializer.input = lookahead;
         }
         Ok(is_nil)
     }
@@ -300,7 +300,7 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
                     continue;
                 }
             }
-            self.key = self.deserializer.input.place();
+            self.key = self.deserializer.input.position();
             if self.is_flag || (!self.skip_struct()? && !self.skip_absent()?) {
                 break;
             }
@@ -328,12 +328,12 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
             map: (position, outer.key),
             ..outer
         };
-        let place = self.deserializer.input.place();
+        let position = self.deserializer.input.position();
         let value = seed.deserialize(&mut *self.deserializer);
         self.deserializer.at = outer;
         value.map_err(|error| {
             let key = self.deserializer.key_at(self.key);
-            let value = self.deserializer.input.head_at(place);
+            let value = self.deserializer.input.head_at(position);
             match (self.target, value) {
                 (
                     Target::Struct {
@@ -350,7 +350,7 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.source.left)
+        Some(self.source.remaining)
     }
 }
 
@@ -389,7 +389,7 @@ impl<'de> de::Deserializer<'de> for Byte {
     ) -> Result<V::Value, Error> {
         match name {
             TERM => {
-                passage::hand_over(Term::Integer(self.0.into()));
+                passage::stash(Term::Integer(self.0.into()));
                 visitor.visit_none()
             }
             ATOM => Err(unexpected(&Head::Integer(self.0.into()), &visitor)),

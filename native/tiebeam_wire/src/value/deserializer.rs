@@ -8,9 +8,9 @@ use serde::de::{self, Unexpected, Visitor};
 use super::containers::{Bytes, Elements, Item, Kind, Pairs, STRUCT, Source, Target};
 use super::embedded::{ATOM, BINARY, TERM};
 use super::error::Field;
-use super::input::{Input, Place};
+use super::input::{Input, Position};
 use super::iodata::Unit;
-use super::passage::{self, BORROWING, Form, Whole};
+use super::passage::{self, BORROWING, Bypass, Form};
 use super::probe::{self, MARKER, Suspect};
 use super::variant::{Address, Variant};
 use super::{Error, iodata, number, record_fields, stringify};
@@ -54,11 +54,11 @@ pub(super) enum Undefined {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Location<'de> {
     /// The key of the innermost map.
-    pub(super) key: Place<'de>,
+    pub(super) key: Position<'de>,
     /// The index in the innermost tuple.
     pub(super) element: usize,
     /// The position of the innermost map, and the key that holds that map.
-    pub(super) map: (usize, Place<'de>),
+    pub(super) map: (usize, Position<'de>),
 }
 
 impl<'de> Deserializer<'de> {
@@ -74,9 +74,9 @@ impl<'de> Deserializer<'de> {
             form,
             is_buffering: false,
             at: Location {
-                key: Place::Start,
+                key: Position::Start,
                 element: 0,
-                map: (0, Place::Start),
+                map: (0, Position::Start),
             },
             fallbacks: Vec::new(),
             is_atom_key: false,
@@ -91,7 +91,7 @@ impl<'de> Deserializer<'de> {
 
     /// Checks that no bytes are left.
     pub fn end(&self) -> Result<(), Error> {
-        Ok(self.input.end()?)
+        Ok(self.input.finish()?)
     }
 
     fn head(&mut self) -> Result<Head<'de>, Error> {
@@ -104,7 +104,7 @@ impl<'de> Deserializer<'de> {
     }
 
     /// Reads inside a container, one level deeper.
-    fn within<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         if self.depth == DEPTH_MAX {
             let kind = DecodeErrorKind::Limit {
                 what: "nested containers in a typed value",
@@ -123,7 +123,7 @@ impl<'de> Deserializer<'de> {
         source: Source<'de>,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.within(|this| this.all_of(source, visitor))
+        self.nested(|this| this.all_of(source, visitor))
     }
 
     /// Reads the elements of a container that the deserializer has already entered.
@@ -149,7 +149,7 @@ impl<'de> Deserializer<'de> {
         target: Target,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.within(|this| {
+        self.nested(|this| {
             let mut pairs = Pairs::new(this, source, target);
             let value = visitor.visit_map(&mut pairs)?;
             // A visitor may stop early; the remaining pairs must still be read to find the end.
@@ -232,7 +232,7 @@ impl<'de> Deserializer<'de> {
         let tuple = self.head()?;
         match self.head()? {
             Head::Atom(tag) if tag == name => {
-                self.within(|this| record_fields::read(this, name, fields, arity - 1, visitor))
+                self.nested(|this| record_fields::read(this, name, fields, arity - 1, visitor))
             }
             Head::Atom(tag) => Err(Error::shape(format!(
                 "expected a map or the record {name}, found a tuple tagged {tag}"
@@ -244,22 +244,23 @@ impl<'de> Deserializer<'de> {
     /// Reads the items of a `MapSet`: the keys of the map inside it. `None` if the next term is not
     /// a `MapSet`.
     fn map_set(&mut self) -> Result<Option<Self>, Error> {
-        let mut ahead = self.input.clone();
-        let Head::Map(len) = ahead.head()? else {
+        let mut lookahead = self.input.clone();
+        let Head::Map(len) = lookahead.head()? else {
             return Ok(None);
         };
         let (mut is_set, mut items) = (false, None);
         for _ in 0..len {
-            let key = ahead.peek()?;
-            ahead.skip()?;
+            let key = lookahead.peek()?;
+            lookahead.skip()?;
             match key {
                 Head::Atom(key) if key == STRUCT => {
-                    is_set = matches!(ahead.peek()?, Head::Atom(name) if name == "Elixir.MapSet");
+                    is_set =
+                        matches!(lookahead.peek()?, Head::Atom(name) if name == "Elixir.MapSet");
                 }
-                Head::Atom(key) if key == "map" => items = Some(ahead.clone()),
+                Head::Atom(key) if key == "map" => items = Some(lookahead.clone()),
                 _ => {}
             }
-            ahead.skip()?;
+            lookahead.skip()?;
         }
         Ok(items.filter(|_| is_set).map(|input| Self {
             input,
@@ -295,8 +296,8 @@ impl<'de> Deserializer<'de> {
     }
 
     /// Formats the key at this position for an error path.
-    pub(super) fn key_at(&self, place: Place<'de>) -> String {
-        match self.input.head_at(place) {
+    pub(super) fn key_at(&self, position: Position<'de>) -> String {
+        match self.input.head_at(position) {
             Some(Head::Atom(text)) => text.into_owned(),
             Some(Head::Binary(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
             Some(Head::Integer(integer)) => integer.to_string(),
@@ -309,7 +310,7 @@ impl<'de> Deserializer<'de> {
         Ok(match head {
             Head::Other(_) => true,
             Head::Big(integer) => u64::try_from(integer).is_err(),
-            Head::List(_) if self.form.whole != Whole::Nothing => self.input.is_improper()?,
+            Head::List(_) if self.form.bypass != Bypass::Nothing => self.input.is_improper()?,
             Head::Tuple(_) | Head::List(_) | Head::Map(_) => self.depth == DEPTH_MAX,
             _ => false,
         })
@@ -363,7 +364,7 @@ impl<'de> Deserializer<'de> {
     }
 
     /// The field under `key` and the current tuple element. Keys other than atoms count as data.
-    fn field(&self, key: Place<'de>) -> (String, usize) {
+    fn field(&self, key: Position<'de>) -> (String, usize) {
         match self.input.head_at(key) {
             Some(Head::Atom(name)) => (name.into_owned(), self.at.element),
             _ => (String::new(), self.at.element),
@@ -374,20 +375,20 @@ impl<'de> Deserializer<'de> {
     fn buffer<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         let head = self.peek()?;
         let has_no_form = self.has_no_form(&head)?;
-        let is_whole = match self.form.whole {
-            Whole::Nothing => {
+        let is_bypassed = match self.form.bypass {
+            Bypass::Nothing => {
                 let value = self.any(head, visitor);
                 if has_no_form && value.is_err() {
-                    passage::unclear();
+                    passage::mark_ambiguous();
                 }
                 return value;
             }
-            Whole::Tuples => matches!(head, Head::Tuple(_)),
-            Whole::Lists => matches!(head, Head::List(_) | Head::String(_) | Head::Nil),
+            Bypass::Tuples => matches!(head, Head::Tuple(_)),
+            Bypass::Lists => matches!(head, Head::List(_) | Head::String(_) | Head::Nil),
         };
-        if is_whole || has_no_form {
-            let term = self.input.whole()?;
-            return visitor.visit_seq(passage::put_aside(term, !has_no_form));
+        if is_bypassed || has_no_form {
+            let term = self.input.read_term()?;
+            return visitor.visit_seq(passage::store_term(term, !has_no_form));
         }
         self.any(head, visitor)
     }
@@ -447,7 +448,7 @@ pub(super) fn unexpected(head: &Head<'_>, expected: &dyn de::Expected) -> Error 
         Head::String(_) | Head::List(_) | Head::Nil => Unexpected::Other("a list"),
         Head::Tuple(_) => Unexpected::Other("a tuple"),
         Head::Map(_) => Unexpected::Map,
-        Head::Other(what) => Unexpected::Other(what),
+        Head::Other(description) => Unexpected::Other(description),
     };
     de::Error::invalid_type(found, expected)
 }
@@ -574,7 +575,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             Head::Map(len) if len <= stringify::KEYS_MAX => {
                 let mut map = crate::Map::with_capacity(len);
                 for _ in 0..len {
-                    map.insert(self.input.whole()?, self.input.whole()?);
+                    map.insert(self.input.read_term()?, self.input.read_term()?);
                 }
                 match stringify::text(map) {
                     Some(text) => visitor.visit_string(text),
@@ -639,11 +640,11 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     ) -> Result<V::Value, Error> {
         match name {
             TERM => {
-                passage::hand_over(self.input.whole()?);
+                passage::stash(self.input.read_term()?);
                 visitor.visit_none()
             }
             BINARY if matches!(self.peek()?, Head::Binary(_)) => {
-                passage::hand_over(self.input.whole()?);
+                passage::stash(self.input.read_term()?);
                 visitor.visit_none()
             }
             ATOM => match self.head()? {
@@ -671,13 +672,13 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         match head {
             Head::List(len) => self.elements(Source::new(len, Kind::List), visitor),
             Head::String(bytes) | Head::Binary(bytes) => {
-                let mut left = bytes.iter();
+                let mut remaining = bytes.iter();
                 let value = visitor.visit_seq(Bytes {
                     all: bytes,
-                    left: &mut left,
+                    remaining: &mut remaining,
                     is_list,
                 })?;
-                match left.next() {
+                match remaining.next() {
                     None => Ok(value),
                     Some(_) => Err(Error::shape(TOO_MANY)),
                 }
@@ -762,7 +763,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             tag if is_result && tag == "error" => Cow::Borrowed("Err"),
             tag => tag,
         };
-        self.within(|deserializer| {
+        self.nested(|deserializer| {
             visitor.visit_enum(Variant {
                 deserializer,
                 variants,

@@ -47,7 +47,7 @@ impl Serialize for Encoded<'_> {
 impl Serialize for Term {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match (is_ours::<S::Error>(), serializer.is_human_readable()) {
-            (true, false) => passage::hand_over(self.clone()),
+            (true, false) => passage::stash(self.clone()),
             // Serde flattens or tags only values with fields, so a map is written pair by pair.
             (true, true) => {
                 if let Self::Map(map) = self {
@@ -66,10 +66,10 @@ impl<'de> Deserialize<'de> for Term {
         match (is_ours::<D::Error>(), deserializer.is_human_readable()) {
             (_, false) => deserializer.deserialize_newtype_struct(TERM, TermVisitor),
             (false, true) => deserializer.deserialize_str(TermVisitor),
-            (true, true) => match deserializer.deserialize_any(PartVisitor)? {
-                Part::Term(term) => Ok(term),
-                Part::Seal => {
-                    passage::unclear();
+            (true, true) => match deserializer.deserialize_any(BufferedVisitor)? {
+                Buffered::Term(term) => Ok(term),
+                Buffered::Seal => {
+                    passage::mark_ambiguous();
                     Err(de::Error::custom("expected a term, found a part of one"))
                 }
             },
@@ -109,104 +109,104 @@ impl<'de> Visitor<'de> for TermVisitor {
 }
 
 /// A value in the buffer that serde fills behind `flatten`, `tag` and `untagged`.
-enum Part {
+enum Buffered {
     Term(Term),
     /// Marks the next value as the index of a term that bypassed the buffer.
     Seal,
 }
 
-impl<'de> Deserialize<'de> for Part {
+impl<'de> Deserialize<'de> for Buffered {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if deserializer.is_human_readable() {
-            deserializer.deserialize_any(PartVisitor)
+            deserializer.deserialize_any(BufferedVisitor)
         } else {
             Term::deserialize(deserializer).map(Self::Term)
         }
     }
 }
 
-struct PartVisitor;
+struct BufferedVisitor;
 
-impl<'de> Visitor<'de> for PartVisitor {
-    type Value = Part;
+impl<'de> Visitor<'de> for BufferedVisitor {
+    type Value = Buffered;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a term")
     }
 
-    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Part, E> {
-        Ok(Part::Term(value.into()))
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Buffered, E> {
+        Ok(Buffered::Term(value.into()))
     }
 
-    fn visit_i64<E: de::Error>(self, value: i64) -> Result<Part, E> {
-        Ok(Part::Term(value.into()))
+    fn visit_i64<E: de::Error>(self, value: i64) -> Result<Buffered, E> {
+        Ok(Buffered::Term(value.into()))
     }
 
-    fn visit_u64<E: de::Error>(self, value: u64) -> Result<Part, E> {
-        Ok(Part::Term(value.into()))
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<Buffered, E> {
+        Ok(Buffered::Term(value.into()))
     }
 
-    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Part, E> {
-        Ok(Part::Term(value.into()))
+    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Buffered, E> {
+        Ok(Buffered::Term(value.into()))
     }
 
     /// The deserializer copies atoms and lends other strings, so a copied string is an atom.
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Part, E> {
-        Ok(Part::Term(Atom::new(text).map_err(E::custom)?.into()))
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Buffered, E> {
+        Ok(Buffered::Term(Atom::new(text).map_err(E::custom)?.into()))
     }
 
-    fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<Part, E> {
-        if !passage::copies_atoms() && !passage::unclear() {
+    fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<Buffered, E> {
+        if !passage::copies_atoms() && !passage::mark_ambiguous() {
             return Err(E::custom(NO_PASS));
         }
         self.visit_bytes(text.as_bytes())
     }
 
-    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Part, E> {
-        Ok(Part::Term(Term::binary(bytes)))
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Buffered, E> {
+        Ok(Buffered::Term(Term::binary(bytes)))
     }
 
-    fn visit_unit<E: de::Error>(self) -> Result<Part, E> {
-        Ok(Part::Term(Term::atom("nil")))
+    fn visit_unit<E: de::Error>(self) -> Result<Buffered, E> {
+        Ok(Buffered::Term(Term::atom("nil")))
     }
 
-    fn visit_none<E: de::Error>(self) -> Result<Part, E> {
-        Ok(Part::Term(Term::atom("undefined")))
+    fn visit_none<E: de::Error>(self) -> Result<Buffered, E> {
+        Ok(Buffered::Term(Term::atom("undefined")))
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, seal: D) -> Result<Part, D::Error> {
-        Part::deserialize(seal)
+    fn visit_some<D: Deserializer<'de>>(self, seal: D) -> Result<Buffered, D::Error> {
+        Buffered::deserialize(seal)
     }
 
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, _seal: D) -> Result<Part, D::Error> {
-        Ok(Part::Seal)
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, _seal: D) -> Result<Buffered, D::Error> {
+        Ok(Buffered::Seal)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Part, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Buffered, A::Error> {
         let mut elements = Vec::new();
         while let Some(part) = parts.next_element()? {
             match part {
-                Part::Term(term) => elements.push(term),
-                Part::Seal => {
+                Buffered::Term(term) => elements.push(term),
+                Buffered::Seal => {
                     let number = parts.next_element()?;
-                    let term = number.and_then(passage::put_back);
+                    let term = number.and_then(passage::stored_term);
                     return term
-                        .map(Part::Term)
+                        .map(Buffered::Term)
                         .ok_or_else(|| de::Error::custom(NO_PASS));
                 }
             }
         }
         let term = passage::sequence(elements);
-        term.map(Part::Term)
+        term.map(Buffered::Term)
             .ok_or_else(|| de::Error::custom(NO_PASS))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut parts: A) -> Result<Part, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut parts: A) -> Result<Buffered, A::Error> {
         let mut pairs = Vec::new();
         while let Some(pair) = parts.next_entry::<Term, Term>()? {
             pairs.push(pair);
         }
-        Ok(Part::Term(Term::Map(pairs.into_iter().collect())))
+        Ok(Buffered::Term(Term::Map(pairs.into_iter().collect())))
     }
 }
 
@@ -350,7 +350,7 @@ impl<'de> Visitor<'de> for Iodata<'_> {
     fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<(), E> {
         // Only a pass that copies atoms can distinguish them from binaries and reject them.
         if !passage::copies_atoms() {
-            passage::unclear();
+            passage::mark_ambiguous();
         }
         self.visit_bytes(text.as_bytes())
     }

@@ -15,7 +15,7 @@ pub struct Error(Box<Parts>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Parts {
-    why: Why,
+    reason: Reason,
     /// The path, from the innermost segment outwards.
     path: Vec<Segment>,
     /// The field that caused the error, if it has a fallback reading; see [`super::read`].
@@ -26,7 +26,7 @@ struct Parts {
 pub(super) type Field = (&'static str, String);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Why {
+enum Reason {
     /// The input is not a valid encoded term.
     Bytes(DecodeError),
     /// The term does not have the shape that the type expects, or the value cannot be a term.
@@ -40,23 +40,23 @@ enum Segment {
 }
 
 impl Error {
-    fn new(why: Why) -> Self {
+    fn new(reason: Reason) -> Self {
         Self(Box::new(Parts {
-            why,
+            reason,
             path: Vec::new(),
             fallback: None,
         }))
     }
 
     pub(super) fn shape(message: impl Into<String>) -> Self {
-        Self::new(Why::Shape(excerpt(message.into(), MESSAGE_MAX)))
+        Self::new(Reason::Shape(excerpt(message.into(), MESSAGE_MAX)))
     }
 
     /// Returns the underlying decoding error, if the input is malformed.
     pub fn decode_error(&self) -> Option<&DecodeError> {
-        match &self.0.why {
-            Why::Bytes(error) => Some(error),
-            Why::Shape(_) => None,
+        match &self.0.reason {
+            Reason::Bytes(error) => Some(error),
+            Reason::Shape(_) => None,
         }
     }
 
@@ -80,14 +80,14 @@ impl Error {
 
     /// Returns the description of the error, without its path.
     pub fn message(&self) -> String {
-        match &self.0.why {
-            Why::Bytes(error) => error.to_string(),
-            Why::Shape(message) => message.clone(),
+        match &self.0.reason {
+            Reason::Bytes(error) => error.to_string(),
+            Reason::Shape(message) => message.clone(),
         }
     }
 
     pub(super) fn with_message(mut self, message: String) -> Self {
-        self.0.why = Why::Shape(message);
+        self.0.reason = Reason::Shape(message);
         self
     }
 
@@ -101,7 +101,7 @@ impl Error {
     }
 
     pub(super) fn is_missing_field(&self, field: &str) -> bool {
-        self.0.why == Why::Shape(missing(field))
+        self.0.reason == Reason::Shape(missing(field))
     }
 
     pub(super) fn in_element(mut self, index: usize) -> Self {
@@ -122,9 +122,9 @@ impl fmt::Display for Error {
         if !self.0.path.is_empty() {
             write!(f, "{}: ", excerpt(self.path(), MESSAGE_MAX))?;
         }
-        match &self.0.why {
-            Why::Bytes(error) => error.fmt(f),
-            Why::Shape(message) => f.write_str(message),
+        match &self.0.reason {
+            Reason::Bytes(error) => error.fmt(f),
+            Reason::Shape(message) => f.write_str(message),
         }
     }
 }
@@ -137,16 +137,16 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match &self.0.why {
-            Why::Bytes(error) => Some(error),
-            Why::Shape(_) => None,
+        match &self.0.reason {
+            Reason::Bytes(error) => Some(error),
+            Reason::Shape(_) => None,
         }
     }
 }
 
 impl From<DecodeError> for Error {
     fn from(error: DecodeError) -> Self {
-        Self::new(Why::Bytes(error))
+        Self::new(Reason::Bytes(error))
     }
 }
 
@@ -169,7 +169,7 @@ impl serde::de::Error for Error {
         }
         // Only the seal on a term in serde's buffer is a newtype struct.
         if found == Unexpected::NewtypeStruct {
-            passage::unclear();
+            passage::mark_ambiguous();
         }
         let found = Found(found);
         Self::custom(format_args!("invalid type: {found}, expected {expected}"))

@@ -17,7 +17,7 @@ pub(super) enum Input<'de> {
 
 /// A saved input position, revisited to build an error message.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Place<'de> {
+pub(super) enum Position<'de> {
     Start,
     Offset(usize),
     Term(&'de Term),
@@ -25,7 +25,7 @@ pub(super) enum Place<'de> {
 
 impl<'de> Input<'de> {
     pub(super) fn term(term: &'de Term) -> Self {
-        Self::Term(Walk(vec![Ahead::Terms(slice::from_ref(term))]))
+        Self::Term(Walk(vec![Pending::Terms(slice::from_ref(term))]))
     }
 
     /// Returns the decoder. It is empty for an in-memory term, a case that the public API cannot
@@ -57,31 +57,31 @@ impl<'de> Input<'de> {
     pub(super) fn skip(&mut self) -> Result<(), DecodeError> {
         match self {
             Self::Bytes(decoder) => decoder.skip(),
-            Self::Term(walk) => walk.whole(|_| Ok(()), Decoder::skip),
+            Self::Term(walk) => walk.read_term(|_| Ok(()), Decoder::skip),
         }
     }
 
     /// Reads the entire next term.
-    pub(super) fn whole(&mut self) -> Result<Term, DecodeError> {
+    pub(super) fn read_term(&mut self) -> Result<Term, DecodeError> {
         match self {
             Self::Bytes(decoder) => decoder.term(),
-            Self::Term(walk) => walk.whole(|term| Ok(term.clone()), Decoder::term),
+            Self::Term(walk) => walk.read_term(|term| Ok(term.clone()), Decoder::term),
         }
     }
 
     /// Whether the next term is an improper list. Scans the whole list.
     pub(super) fn is_improper(&mut self) -> Result<bool, DecodeError> {
-        let mut ahead = self.clone();
-        let mut left = match ahead.head()? {
+        let mut lookahead = self.clone();
+        let mut remaining = match lookahead.head()? {
             Head::List(len) => len,
             _ => return Ok(false),
         };
         loop {
-            for _ in 0..left {
-                ahead.skip()?;
+            for _ in 0..remaining {
+                lookahead.skip()?;
             }
-            match ahead.head()? {
-                Head::List(len) => left = len,
+            match lookahead.head()? {
+                Head::List(len) => remaining = len,
                 Head::Nil | Head::String(_) => return Ok(false),
                 _ => return Ok(true),
             }
@@ -89,10 +89,10 @@ impl<'de> Input<'de> {
     }
 
     /// Checks that no terms are left.
-    pub(super) fn end(&self) -> Result<(), DecodeError> {
+    pub(super) fn finish(&self) -> Result<(), DecodeError> {
         match self {
             Self::Bytes(decoder) => decoder.end(),
-            Self::Term(walk) if walk.0.iter().all(Ahead::is_done) => Ok(()),
+            Self::Term(walk) if walk.0.iter().all(Pending::is_done) => Ok(()),
             Self::Term(walk) => Err(walk.error(DecodeErrorKind::Expected("the end of the term"))),
         }
     }
@@ -106,25 +106,25 @@ impl<'de> Input<'de> {
     }
 
     /// The position of the next term.
-    pub(super) fn place(&mut self) -> Place<'de> {
+    pub(super) fn position(&mut self) -> Position<'de> {
         match self {
-            Self::Bytes(decoder) => Place::Offset(decoder.position()),
+            Self::Bytes(decoder) => Position::Offset(decoder.position()),
             Self::Term(walk) => match walk.next() {
-                Some(Ahead::Terms([term, ..])) => Place::Term(term),
-                _ => Place::Start,
+                Some(Pending::Terms([term, ..])) => Position::Term(term),
+                _ => Position::Start,
             },
         }
     }
 
     /// Returns the head of the term at a saved position.
-    pub(super) fn head_at(&self, place: Place<'de>) -> Option<Head<'de>> {
-        match (self, place) {
-            (Self::Bytes(decoder), Place::Offset(at)) => {
+    pub(super) fn head_at(&self, position: Position<'de>) -> Option<Head<'de>> {
+        match (self, position) {
+            (Self::Bytes(decoder), Position::Offset(at)) => {
                 let mut decoder = decoder.clone();
                 decoder.rewind(at);
                 decoder.head().ok()
             }
-            (_, Place::Term(term)) => Self::term(term).head().ok(),
+            (_, Position::Term(term)) => Self::term(term).head().ok(),
             _ => None,
         }
     }
@@ -139,16 +139,16 @@ fn peek<'de>(decoder: &mut Decoder<'de>) -> Result<Head<'de>, DecodeError> {
 
 /// A term traversal: a stack of the unread parts.
 #[derive(Clone, Debug)]
-pub(super) struct Walk<'de>(Vec<Ahead<'de>>);
+pub(super) struct Walk<'de>(Vec<Pending<'de>>);
 
 #[derive(Clone, Debug)]
-enum Ahead<'de> {
+enum Pending<'de> {
     Terms(&'de [Term]),
     /// An opaque, still encoded part.
     Bytes(Box<Decoder<'de>>),
 }
 
-impl Ahead<'_> {
+impl Pending<'_> {
     fn is_done(&self) -> bool {
         match self {
             Self::Terms(terms) => terms.is_empty(),
@@ -162,9 +162,9 @@ static NIL: Term = Term::List(Vec::new());
 
 impl<'de> Walk<'de> {
     /// The part that holds the next term.
-    fn next(&mut self) -> Option<&mut Ahead<'de>> {
-        while let Some(ahead) = self.0.last() {
-            if !ahead.is_done() {
+    fn next(&mut self) -> Option<&mut Pending<'de>> {
+        while let Some(lookahead) = self.0.last() {
+            if !lookahead.is_done() {
                 break;
             }
             self.0.pop();
@@ -175,8 +175,8 @@ impl<'de> Walk<'de> {
     fn head(&mut self) -> Result<Head<'de>, DecodeError> {
         let terms = match self.next() {
             None => return Err(self.error(DecodeErrorKind::Truncated)),
-            Some(Ahead::Bytes(decoder)) => return decoder.head(),
-            Some(Ahead::Terms(terms)) => terms,
+            Some(Pending::Bytes(decoder)) => return decoder.head(),
+            Some(Pending::Terms(terms)) => terms,
         };
         let term = &terms[0];
         let head = head_of(term);
@@ -193,8 +193,8 @@ impl<'de> Walk<'de> {
     fn peek(&mut self) -> Result<Head<'de>, DecodeError> {
         let term = match self.next() {
             None => return Err(self.error(DecodeErrorKind::Truncated)),
-            Some(Ahead::Bytes(decoder)) => return peek(decoder),
-            Some(Ahead::Terms(terms)) => &terms[0],
+            Some(Pending::Bytes(decoder)) => return peek(decoder),
+            Some(Pending::Terms(terms)) => &terms[0],
         };
         match (head_of(term), term) {
             (None, Term::Opaque(opaque)) => decoder_of(opaque).head(),
@@ -205,31 +205,31 @@ impl<'de> Walk<'de> {
     /// Pushes a term's contents onto the stack.
     fn enter(&mut self, term: &'de Term) {
         match term {
-            Term::Tuple(elements) => self.0.push(Ahead::Terms(elements)),
-            Term::Map(map) => self.0.push(Ahead::Terms(&map.0)),
+            Term::Tuple(elements) => self.0.push(Pending::Terms(elements)),
+            Term::Map(map) => self.0.push(Pending::Terms(&map.0)),
             Term::List(elements) if !elements.is_empty() => {
-                self.0.push(Ahead::Terms(slice::from_ref(&NIL)));
-                self.0.push(Ahead::Terms(elements));
+                self.0.push(Pending::Terms(slice::from_ref(&NIL)));
+                self.0.push(Pending::Terms(elements));
             }
             Term::Improper(list) => {
-                self.0.push(Ahead::Terms(slice::from_ref(&list.tail)));
-                self.0.push(Ahead::Terms(&list.elements));
+                self.0.push(Pending::Terms(slice::from_ref(&list.tail)));
+                self.0.push(Pending::Terms(&list.elements));
             }
-            Term::Opaque(opaque) => self.0.push(Ahead::Bytes(Box::new(decoder_of(opaque)))),
+            Term::Opaque(opaque) => self.0.push(Pending::Bytes(Box::new(decoder_of(opaque)))),
             _ => {}
         }
     }
 
     /// Reads the entire next term.
-    fn whole<T>(
+    fn read_term<T>(
         &mut self,
         read: impl FnOnce(&'de Term) -> Result<T, DecodeError>,
         decode: impl FnOnce(&mut Decoder<'de>) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
         match self.next() {
             None => Err(self.error(DecodeErrorKind::Truncated)),
-            Some(Ahead::Bytes(decoder)) => decode(decoder),
-            Some(Ahead::Terms(terms)) => {
+            Some(Pending::Bytes(decoder)) => decode(decoder),
+            Some(Pending::Terms(terms)) => {
                 let term = &terms[0];
                 *terms = &terms[1..];
                 read(term)

@@ -42,10 +42,10 @@ pub(super) fn flatten(input: &mut Input<'_>, len: usize, unit: Unit) -> Result<V
     let mut bytes = Vec::new();
     // The elements left in each open list. Iodata built by appending nests very deeply.
     let mut open = vec![len];
-    while let Some(left) = open.pop() {
-        let is_tail = left == 0;
+    while let Some(remaining) = open.pop() {
+        let is_tail = remaining == 0;
         if !is_tail {
-            open.push(left - 1);
+            open.push(remaining - 1);
         }
         match input.head()? {
             Head::String(part) if unit == Unit::Char => bytes.extend(latin1(part).bytes()),

@@ -26,7 +26,7 @@ thread_local! {
 }
 
 /// Stores a term for the other side of a serde call.
-pub(super) fn hand_over(term: Term) {
+pub(super) fn stash(term: Term) {
     SLOT.set(Some(term));
 }
 
@@ -37,7 +37,7 @@ pub(super) fn taken_over() -> Option<Term> {
 
 /// Which terms bypass serde's buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Whole {
+pub(super) enum Bypass {
     /// None. A term that the buffer cannot represent is an error.
     Nothing,
     /// Tuples, and terms that the buffer cannot represent.
@@ -49,7 +49,7 @@ pub(super) enum Whole {
 /// How a pass fills serde's buffer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Form {
-    pub(super) whole: Whole,
+    pub(super) bypass: Bypass,
     /// Whether atoms are copied and other strings borrowed, which the buffer can tell apart. A type
     /// that borrows cannot read the copy.
     pub(super) copies_atoms: bool,
@@ -57,19 +57,19 @@ pub(super) struct Form {
 
 /// The passes for a type that may borrow.
 pub(super) const BORROWING: [Form; 4] = [
-    Form::new(Whole::Nothing, false),
-    Form::new(Whole::Nothing, true),
-    Form::new(Whole::Tuples, true),
-    Form::new(Whole::Lists, true),
+    Form::new(Bypass::Nothing, false),
+    Form::new(Bypass::Nothing, true),
+    Form::new(Bypass::Tuples, true),
+    Form::new(Bypass::Lists, true),
 ];
 
 /// The passes for a type that owns all its data.
 pub(super) const OWNING: [Form; 3] = [BORROWING[1], BORROWING[2], BORROWING[3]];
 
 impl Form {
-    const fn new(whole: Whole, copies_atoms: bool) -> Self {
+    const fn new(bypass: Bypass, copies_atoms: bool) -> Self {
         Self {
-            whole,
+            bypass,
             copies_atoms,
         }
     }
@@ -131,7 +131,7 @@ fn pass<T>(form: Form, read: impl FnOnce() -> T) -> (T, bool) {
 }
 
 /// Marks the current pass as ambiguous. Returns `false` outside a pass, where no retry is possible.
-pub(super) fn unclear() -> bool {
+pub(super) fn mark_ambiguous() -> bool {
     PASS.with_borrow_mut(|pass| match pass {
         Some(pass) => {
             pass.is_clear = false;
@@ -154,12 +154,12 @@ pub(super) fn has_placeholders() -> bool {
 /// Builds a tuple or list from buffered elements. Returns `None` outside a pass, where the two are
 /// indistinguishable.
 pub(super) fn sequence(elements: Vec<Term>) -> Option<Term> {
-    let whole = PASS.with_borrow(|pass| pass.as_ref().map(|pass| pass.form.whole))?;
-    Some(match whole {
-        Whole::Lists => Term::Tuple(elements),
-        Whole::Tuples => Term::List(elements),
-        Whole::Nothing => {
-            unclear();
+    let bypass = PASS.with_borrow(|pass| pass.as_ref().map(|pass| pass.form.bypass))?;
+    Some(match bypass {
+        Bypass::Lists => Term::Tuple(elements),
+        Bypass::Tuples => Term::List(elements),
+        Bypass::Nothing => {
+            mark_ambiguous();
             Term::List(elements)
         }
     })
@@ -168,7 +168,7 @@ pub(super) fn sequence(elements: Vec<Term>) -> Option<Term> {
 /// Stores a term and returns its placeholder for the buffer. `is_wanted` means that another type
 /// could read the term, which holds for tuples and lists but not for terms without a serde
 /// equivalent.
-pub(super) fn put_aside(term: Term, is_wanted: bool) -> Sealed {
+pub(super) fn store_term(term: Term, is_wanted: bool) -> Sealed {
     let number = PASS.with_borrow_mut(|pass| {
         pass.as_mut().map_or(0, |pass| {
             pass.terms.push(term);
@@ -183,7 +183,7 @@ pub(super) fn put_aside(term: Term, is_wanted: bool) -> Sealed {
 }
 
 /// Returns the stored term at this index.
-pub(super) fn put_back(number: usize) -> Option<Term> {
+pub(super) fn stored_term(number: usize) -> Option<Term> {
     PASS.with_borrow(|pass| pass.as_ref()?.terms.get(number).cloned())
 }
 

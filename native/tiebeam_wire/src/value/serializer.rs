@@ -36,15 +36,15 @@ pub struct Serializer<'a, A = InlineAtoms> {
     /// The offset of the last `__struct__` atom that a value wrote.
     struct_key_at: Option<usize>,
     /// Captures a top-level term instead of encoding it, if enabled.
-    whole: Option<Whole>,
+    capture: Option<Capture>,
     /// Number of open containers.
     depth: usize,
     max_depth: usize,
 }
 
 /// State of top-level term capture.
-enum Whole {
-    Wanted,
+enum Capture {
+    Requested,
     Written(Term),
 }
 
@@ -59,7 +59,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             structs_are_records: false,
             none: "nil",
             struct_key_at: None,
-            whole: None,
+            capture: None,
             depth: 0,
             max_depth: usize::MAX,
         }
@@ -67,9 +67,9 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
 
     /// Like [`Serializer::new`], but captures a top-level term or binary for
     /// [`Serializer::into_term`] instead of encoding it.
-    pub(super) fn keeping(out: &'a mut Vec<u8>, atoms: &'a mut A, max_depth: usize) -> Self {
+    pub(super) fn capturing(out: &'a mut Vec<u8>, atoms: &'a mut A, max_depth: usize) -> Self {
         Self {
-            whole: Some(Whole::Wanted),
+            capture: Some(Capture::Requested),
             max_depth,
             ..Self::new(out, atoms)
         }
@@ -77,8 +77,8 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
 
     /// Returns the captured term, if any.
     pub(super) fn into_term(self) -> Option<Term> {
-        match self.whole {
-            Some(Whole::Written(term)) => Some(term),
+        match self.capture {
+            Some(Capture::Written(term)) => Some(term),
             _ => None,
         }
     }
@@ -88,8 +88,10 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         if term.is_atom(STRUCT) {
             self.struct_key_at = Some(self.out.len());
         }
-        match &mut self.whole {
-            Some(whole @ Whole::Wanted) if self.out.is_empty() => *whole = Whole::Written(term),
+        match &mut self.capture {
+            Some(capture @ Capture::Requested) if self.out.is_empty() => {
+                *capture = Capture::Written(term)
+            }
             _ => try_write_term(&term, self.out, self.atoms)
                 .map_err(|error| Error::shape(error.to_string()))?,
         }

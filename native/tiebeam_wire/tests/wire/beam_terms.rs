@@ -41,17 +41,17 @@ fn a_beam_agrees_on_random_terms() {
         .collect();
     assert!(terms.len() > TERMS / 2);
 
-    let answers = echo(&terms);
-    for (term, answer) in terms.iter().zip(&answers) {
-        assert!(!answer.is_empty(), "the BEAM refuses {term}");
-        assert_eq!(decode(answer).as_ref(), Ok(term));
+    let replies = echo(&terms);
+    for (term, reply) in terms.iter().zip(&replies) {
+        assert!(!reply.is_empty(), "the BEAM refuses {term}");
+        assert_eq!(decode(reply).as_ref(), Ok(term));
     }
-    assert_eq!(answers.len(), terms.len());
+    assert_eq!(replies.len(), terms.len());
 }
 
 fn echo(terms: &[Term]) -> Vec<Bytes> {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    let (question, answer) = (folder.join("terms.in"), folder.join("terms.out"));
+    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
+    let (query, reply) = (dir.join("terms.in"), dir.join("terms.out"));
     let mut bytes = Vec::new();
     for term in terms {
         let start = bytes.len();
@@ -60,18 +60,18 @@ fn echo(terms: &[Term]) -> Vec<Bytes> {
         let len = (bytes.len() - start - 4) as u32;
         bytes[start..start + 4].copy_from_slice(&len.to_be_bytes());
     }
-    std::fs::write(&question, bytes).unwrap();
+    std::fs::write(&query, bytes).unwrap();
     let status = Command::new("erl")
         .args(["-noshell", "-eval", ECHO, "-extra"])
-        .args([&question, &answer])
+        .args([&query, &reply])
         .status();
     assert!(status.unwrap().success());
-    let mut bytes = Bytes::from(std::fs::read(answer).unwrap());
-    let mut answers = Vec::new();
+    let mut bytes = Bytes::from(std::fs::read(reply).unwrap());
+    let mut replies = Vec::new();
     while !bytes.is_empty() {
         let len = bytes.split_to(4);
         let len = u32::from_be_bytes(len[..].try_into().unwrap());
-        answers.push(bytes.split_to(len as usize));
+        replies.push(bytes.split_to(len as usize));
     }
-    answers
+    replies
 }

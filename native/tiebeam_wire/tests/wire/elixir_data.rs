@@ -15,7 +15,7 @@ fn term(text: &str) -> Term {
 }
 
 /// The text of the struct `MyApp.{module}`.
-fn of(module: &str, fields: &str) -> String {
+fn struct_text(module: &str, fields: &str) -> String {
     format!("#{{'__struct__' => 'Elixir.MyApp.{module}', {fields}}}")
 }
 
@@ -118,7 +118,7 @@ fn always_refused<T: DeserializeOwned + PartialEq + Debug>(text: &str) {
 
 #[test]
 fn types_without_a_name_read_any_struct() {
-    let created = of("Created", "id => 7");
+    let created = struct_text("Created", "id => 7");
     always_read(&created, term(&created));
     always_read(
         &created,
@@ -142,8 +142,11 @@ fn a_shadowed_variant_of_an_untagged_enum_is_an_error() {
         Renamed(Renamed),
         Other(Term),
     }
-    let (created, renamed) = (of("Created", "id => 7"), of("Renamed", "name => a"));
-    let unknown = of("Unknown", "size => 1");
+    let (created, renamed) = (
+        struct_text("Created", "id => 7"),
+        struct_text("Renamed", "name => a"),
+    );
+    let unknown = struct_text("Unknown", "size => 1");
     assert_eq!(
         read(&format!("[{renamed}, {created}, {unknown}]")),
         Ok(vec![
@@ -152,13 +155,13 @@ fn a_shadowed_variant_of_an_untagged_enum_is_an_error() {
             Event::Other(term(&unknown)),
         ])
     );
-    let error = refusal::<Event>(&of("Deleted", "id => 7"));
+    let error = refusal::<Event>(&struct_text("Deleted", "id => 7"));
     assert!(
         error.starts_with("cannot read %MyApp.Deleted{} as Created"),
         "{error}"
     );
     assert!(error.contains("struct_tag!"), "{error}");
-    let deleted = of("Deleted", "id => 7");
+    let deleted = struct_text("Deleted", "id => 7");
     always_refused::<Event>(&deleted);
     refusal::<Vec<Event>>(&format!("[{renamed}, {deleted}, {renamed}]"));
     always_read(&renamed, Event::Renamed(Renamed { name: "a".into() }));
@@ -176,10 +179,13 @@ fn enums_can_choose_by_the_full_name() {
         #[serde(rename = "Elixir.MyApp.Moved")]
         Mislabeled(Created),
     }
-    round_trip(Tagged::Created { id: 7 }, &of("Created", "id => 7"));
+    round_trip(
+        Tagged::Created { id: 7 },
+        &struct_text("Created", "id => 7"),
+    );
     round_trip(
         Tagged::Deleted(Deleted { id: 7 }),
-        &of("Deleted", "id => 7"),
+        &struct_text("Deleted", "id => 7"),
     );
     to_term(&Tagged::Mislabeled(Created { id: 7 })).unwrap_err();
 
@@ -189,7 +195,10 @@ fn enums_can_choose_by_the_full_name() {
         Created(#[serde(with = "unbuffered")] Created),
         Deleted(#[serde(with = "unbuffered")] Deleted),
     }
-    round_trip(Event::Deleted(Deleted { id: 7 }), &of("Deleted", "id => 7"));
+    round_trip(
+        Event::Deleted(Deleted { id: 7 }),
+        &struct_text("Deleted", "id => 7"),
+    );
 }
 
 #[test]
@@ -207,7 +216,7 @@ fn a_struct_with_flattened_fields_keeps_its_name() {
     };
     assert_eq!(
         to_term(&order).unwrap(),
-        term(&of("Order", "id => 7, value => ok"))
+        term(&struct_text("Order", "id => 7, value => ok"))
     );
 
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
@@ -216,7 +225,7 @@ fn a_struct_with_flattened_fields_keeps_its_name() {
         #[serde(flatten)]
         rest: HashMap<Atom, Term>,
     }
-    let user = of("User", "id => 7, role => admin");
+    let user = struct_text("User", "id => 7, role => admin");
     assert_eq!(to_term(&read::<User>(&user).unwrap()).unwrap(), term(&user));
 }
 
@@ -232,7 +241,7 @@ fn a_declared_struct_field_is_checked_and_written_once() {
         User { __struct__ },
         "#{'__struct__' => 'Elixir.MyApp.User'}",
     );
-    refusal::<User>(&of("Order", "id => 7"));
+    refusal::<User>(&struct_text("Order", "id => 7"));
 }
 
 #[test]
@@ -258,9 +267,12 @@ fn skipped_fields_of_a_struct_are_nil() {
         title: None,
         tags: Vec::new(),
     };
-    round_trip(post, &of("Post", "id => 1, title => nil, tags => nil"));
+    round_trip(
+        post,
+        &struct_text("Post", "id => 1, title => nil, tags => nil"),
+    );
     assert_eq!(
-        refusal::<Post>(&of("Post", "tags => nil, id => nil")),
+        refusal::<Post>(&struct_text("Post", "tags => nil, id => nil")),
         "id: invalid type: the atom nil, expected u64"
     );
 }

@@ -148,7 +148,7 @@ fn old_tags_become_the_terms_that_they_mean() {
 }
 
 /// Checks that both crates agree on input that both can decode.
-fn second_opinion(name: &str, bytes: &[u8]) -> bool {
+fn cross_check(name: &str, bytes: &[u8]) -> bool {
     let Ok(ours) = decode(&Bytes::copy_from_slice(bytes)) else {
         return false;
     };
@@ -157,27 +157,27 @@ fn second_opinion(name: &str, bytes: &[u8]) -> bool {
     };
     let theirs = Term::try_from(&raw).unwrap_or_else(|error| panic!("{name}: {error}"));
     assert_eq!(theirs, ours, "{name}");
-    let again = RawTerm::try_from(&ours).unwrap_or_else(|error| panic!("{name}: {error}"));
-    assert_eq!(Term::try_from(&again), Ok(ours), "{name}");
+    let round_tripped = RawTerm::try_from(&ours).unwrap_or_else(|error| panic!("{name}: {error}"));
+    assert_eq!(Term::try_from(&round_tripped), Ok(ours), "{name}");
     true
 }
 
 #[test]
 fn a_second_opinion_on_the_terms_of_otp() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors/terms");
-    let mut agreed = 0;
-    for entry in std::fs::read_dir(folder).unwrap() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors/terms");
+    let mut matches = 0;
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         // The other codec panics on some of the bytes that OTP refuses, and on atoms that are not
         // UTF-8.
-        let unfit =
+        let is_invalid =
             name.starts_with("reject_") || name.contains("latin1") || name.contains("sign_2");
-        if name.ends_with(".etf") && !unfit {
-            agreed += usize::from(second_opinion(&name, &std::fs::read(path).unwrap()));
+        if name.ends_with(".etf") && !is_invalid {
+            matches += usize::from(cross_check(&name, &std::fs::read(path).unwrap()));
         }
     }
-    assert!(agreed > 100, "only {agreed}");
+    assert!(matches > 100, "only {matches}");
 }
 
 proptest! {
@@ -197,6 +197,6 @@ proptest! {
 
     #[test]
     fn a_second_opinion_on_any_term(term in any_term()) {
-        second_opinion("random", &bytes_of(&term));
+        cross_check("random", &bytes_of(&term));
     }
 }

@@ -17,7 +17,7 @@ use crate::signals::{drain, encode, golden, pid, reference, sample};
 
 /// Reference decoder for a control tuple. It works on a term, which the decoder under test never
 /// builds.
-fn meaning(control: &Term, payload: Option<Term>) -> Frame {
+fn reference_decode(control: &Term, payload: Option<Term>) -> Frame {
     fn id(term: &Term) -> u64 {
         match term {
             Term::Integer(id) => *id as u64,
@@ -211,15 +211,15 @@ fn what_a_real_node_sent_is_read() {
             .iter()
             .map(|message| {
                 *operations.entry(message.operation.clone()).or_insert(0) += 1;
-                meaning(&message.control, message.payload.clone())
+                reference_decode(&message.control, message.payload.clone())
             })
             .collect();
         // Feed the input whole, byte by byte, and in chunks that split headers.
-        for piece in [usize::MAX, 1, 7, 1000] {
+        for chunk_size in [usize::MAX, 1, 7, 1000] {
             let mut decoder = FrameDecoder::new(session.flags, FrameLimits::default());
             let mut frames = Vec::new();
-            for piece in session.bytes.chunks(piece.min(session.bytes.len())) {
-                decoder.push(piece);
+            for chunk in session.bytes.chunks(chunk_size.min(session.bytes.len())) {
+                decoder.push(chunk);
                 frames.extend(drain(&mut decoder).unwrap());
             }
             assert_eq!(
@@ -268,7 +268,7 @@ fn what_a_real_node_sent_is_written_the_same() {
                 continue;
             }
             let Frame::Message { control, payload } =
-                meaning(&message.control, message.payload.clone())
+                reference_decode(&message.control, message.payload.clone())
             else {
                 unreachable!()
             };
@@ -475,7 +475,7 @@ fn trace_tokens_are_dropped_in_every_operation_that_has_one() {
             tuple.extend_from_slice(elements);
             Term::tuple(tuple)
         };
-        let without = read_control(&tuple(plain, &elements), payload.as_ref()).unwrap();
+        let untraced = read_control(&tuple(plain, &elements), payload.as_ref()).unwrap();
         let mut with = elements.clone();
         if last.is_empty() {
             // The reason stays the last element.
@@ -484,7 +484,7 @@ fn trace_tokens_are_dropped_in_every_operation_that_has_one() {
         with.extend(last);
         assert_eq!(
             read_control(&tuple(traced, &with), payload.as_ref()),
-            Ok(without),
+            Ok(untraced),
             "operation {traced}"
         );
     }
@@ -538,7 +538,7 @@ fn control_tuples_that_a_beam_refuses_are_refused() {
             assert!(operation(tuple).is_err(), "{code} with {arity}");
         }
     }
-    let wrong: [Vec<Term>; 18] = [
+    let invalid: [Vec<Term>; 18] = [
         vec![],
         vec![Term::atom("link"), a.clone(), b.clone()],
         vec![1.into(), a.clone(), Term::atom("name")],
@@ -570,7 +570,7 @@ fn control_tuples_that_a_beam_refuses_are_refused() {
         vec![37.into(), 2.into(), a.clone(), b.clone()],
         vec![37.into(), 4.into(), a.clone(), b.clone()],
     ];
-    for tuple in wrong {
+    for tuple in invalid {
         assert!(operation(tuple.clone()).is_err(), "{tuple:?}");
     }
     assert!(read_control(&Term::list([]), None).is_err());
@@ -713,13 +713,13 @@ fn a_long_packet_is_not_copied_at_each_read() {
     decoder.push(&[0, 0, 0, 0]);
     assert_eq!(decoder.next(), Ok(Some(Frame::Tick)));
     decoder.push(&(LENGTH as u32).to_be_bytes());
-    let (mut moves, mut place) = (0, std::ptr::null());
+    let (mut moves, mut address) = (0, std::ptr::null());
     for _ in 0..LENGTH / 8192 - 1 {
         decoder.push(&[0; 8192]);
         assert_eq!(decoder.next(), Ok(None));
         let now = decoder.buffer().as_ptr();
-        moves += usize::from(now != place);
-        place = now;
+        moves += usize::from(now != address);
+        address = now;
     }
     // The buffer moves once each time it doubles.
     assert!(moves < 20, "{moves} copies");
@@ -736,7 +736,7 @@ fn a_long_binary_is_a_view_of_the_frame() {
     let bytes = encode(&mut FrameEncoder::new(flags), &control, Some(&payload));
     let mut decoder = FrameDecoder::new(flags, FrameLimits::default());
     decoder.buffer().extend_from_slice(&bytes);
-    let place = decoder.buffer()[bytes.len() - 1000..].as_ptr();
+    let address = decoder.buffer()[bytes.len() - 1000..].as_ptr();
     let Ok(Some(Frame::Message {
         payload: Some(Term::Binary(binary)),
         ..
@@ -744,7 +744,7 @@ fn a_long_binary_is_a_view_of_the_frame() {
     else {
         panic!("no message");
     };
-    assert_eq!(binary.as_slice().as_ptr(), place);
+    assert_eq!(binary.as_slice().as_ptr(), address);
 }
 
 #[test]
@@ -859,10 +859,10 @@ fn a_large_message_is_cut_as_otp_cuts() {
     };
     assert_eq!(large.remaining(), large.len());
     let mut lengths = Vec::new();
-    let mut more = true;
-    while more {
+    let mut has_more = true;
+    while has_more {
         let mut fragment = Vec::new();
-        more = large.next_fragment(&mut fragment);
+        has_more = large.next_fragment(&mut fragment);
         lengths.push(fragment.len() - 4);
         assert_eq!(fragment[5], if lengths.len() == 1 { 69 } else { 70 });
         assert_eq!(fragment[21] as usize, 5 - lengths.len(), "counts down");
@@ -946,7 +946,7 @@ mod fragments {
         .concat()
     }
 
-    fn why(packets: &[Vec<u8>]) -> &'static str {
+    fn error_reason(packets: &[Vec<u8>]) -> &'static str {
         let packets: Vec<&[u8]> = packets.iter().map(Vec::as_slice).collect();
         match refused(FLAGS, &packets) {
             FrameErrorKind::Fragment { why, .. } => why,
@@ -994,26 +994,29 @@ mod fragments {
     #[test]
     fn wrong_counts_are_refused() {
         assert_eq!(
-            why(&[start(1, 0, b"\x61\x07")]),
+            error_reason(&[start(1, 0, b"\x61\x07")]),
             "the count must be at least 1"
         );
         assert_eq!(
-            why(&[start(1, 1 << 40, b"\x61\x07")]),
+            error_reason(&[start(1, 1 << 40, b"\x61\x07")]),
             "the count is beyond the limit"
         );
-        assert_eq!(why(&[next(1, 1, b"")]), "the sequence has no start");
         assert_eq!(
-            why(&[start(1, 2, b""), start(1, 2, b"")]),
+            error_reason(&[next(1, 1, b"")]),
+            "the sequence has no start"
+        );
+        assert_eq!(
+            error_reason(&[start(1, 2, b""), start(1, 2, b"")]),
             "the sequence is already open"
         );
-        for wrong in [0, 1, 3, 4] {
+        for invalid in [0, 1, 3, 4] {
             assert_eq!(
-                why(&[start(1, 3, b""), next(1, wrong, b"")]),
+                error_reason(&[start(1, 3, b""), next(1, invalid, b"")]),
                 "fragment out of order"
             );
         }
         assert_eq!(
-            why(&[start(1, 2, b"\x61"), next(1, 1, b"\x01"), next(1, 1, b"")]),
+            error_reason(&[start(1, 2, b"\x61"), next(1, 1, b"\x01"), next(1, 1, b"")]),
             "the sequence has no start"
         );
     }
@@ -1076,7 +1079,7 @@ mod fragments {
         let mut packets = vec![start(1, 3, &part), next(1, 2, &part), next(1, 1, &part)];
         packets.extend(small.clone());
         assert_eq!(refused(&packets), (1, message));
-        let together = [
+        let interleaved = [
             start(1, 3, &part),
             next(1, 2, &part),
             start(2, 9, &part),
@@ -1084,7 +1087,7 @@ mod fragments {
             start(3, 9, &part),
         ];
         let unfinished = Some(("bytes in unfinished messages of a connection", 5000));
-        assert_eq!(refused(&together), (0, unfinished));
+        assert_eq!(refused(&interleaved), (0, unfinished));
         let error = run(&[
             start(1, 2, b""),
             start(2, 2, b""),
@@ -1149,14 +1152,14 @@ fn packets_that_begin_alike_mean_what_the_atom_cache_says_when_they_come() {
         SEND,
     ]
     .concat();
-    let alike = [b"\x83\x44\x01\x00\x05", SEND].concat();
+    let similar = [b"\x83\x44\x01\x00\x05", SEND].concat();
     let (x, y) = (
-        [&alike[..], b"\x77\x01x"].concat(),
-        [&alike[..], b"\x77\x01y"].concat(),
+        [&similar[..], b"\x77\x01x"].concat(),
+        [&similar[..], b"\x77\x01y"].concat(),
     );
     let (a, b) = (define(b"a@h"), define(b"b@h"));
     let frames = read(flags, &[&a, &x, &y, &b, &x, &y, &begin, &x, &y]).unwrap();
-    let said: Vec<_> = frames
+    let decoded: Vec<_> = frames
         .into_iter()
         .map(|frame| match frame {
             Frame::Message {
@@ -1166,7 +1169,10 @@ fn packets_that_begin_alike_mean_what_the_atom_cache_says_when_they_come() {
             other => panic!("{other:?}"),
         })
         .collect();
-    let said: Vec<_> = said.iter().map(|(to, what)| (&to[..], &what[..])).collect();
+    let decoded: Vec<_> = decoded
+        .iter()
+        .map(|(to, description)| (&to[..], &description[..]))
+        .collect();
     let expected = [
         ("a@h", "a@h"),
         ("a@h", "x"),
@@ -1177,9 +1183,9 @@ fn packets_that_begin_alike_mean_what_the_atom_cache_says_when_they_come() {
         ("c@h", "x"),
         ("c@h", "y"),
     ];
-    assert_eq!(said, expected);
+    assert_eq!(decoded, expected);
     let missing = FrameErrorKind::PayloadMissing { message: "Send" };
-    assert_eq!(refused(flags, &[&a, &x, &y, &alike]), missing);
+    assert_eq!(refused(flags, &[&a, &x, &y, &similar]), missing);
 }
 
 /// This packet comes from a connection of two real nodes, annotated like the example in the manual.

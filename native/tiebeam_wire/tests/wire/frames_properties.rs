@@ -76,7 +76,7 @@ fn target() -> impl Strategy<Value = Target> {
 
 fn message() -> impl Strategy<Value = (Control, Option<Term>)> {
     let with = |control: BoxedStrategy<Control>| (control, term().prop_map(Some)).boxed();
-    let without = |control: BoxedStrategy<Control>| control.prop_map(|c| (c, None)).boxed();
+    let without_payload = |control: BoxedStrategy<Control>| control.prop_map(|c| (c, None)).boxed();
     prop_oneof![
         3 => with((any_pid(), any_pid())
             .prop_map(|(from, to)| Control::Send { from: Some(from), to }).boxed()),
@@ -100,15 +100,15 @@ fn message() -> impl Strategy<Value = (Control, Option<Term>)> {
                     options,
                 }
             }).boxed()),
-        1 => without((any_pid(), any_pid())
+        1 => without_payload((any_pid(), any_pid())
             .prop_map(|(from, to)| Control::Link { from, to }).boxed()),
-        1 => without((any_pid(), target(), any_reference())
+        1 => without_payload((any_pid(), target(), any_reference())
             .prop_map(|(from, target, reference)| {
                 Control::Monitor { from, target, reference }
             }).boxed()),
-        1 => without((1..=u64::MAX, any_pid(), any_pid())
+        1 => without_payload((1..=u64::MAX, any_pid(), any_pid())
             .prop_map(|(id, from, to)| Control::UnlinkIdAck { id, from, to }).boxed()),
-        1 => without((any_reference(), any_pid(), any::<bool>(), any::<bool>(), atom())
+        1 => without_payload((any_reference(), any_pid(), any::<bool>(), any::<bool>(), atom())
             .prop_map(|(reference, to, linked, monitored, error)| Control::SpawnReply {
                 reference,
                 to,
@@ -182,19 +182,19 @@ fn numbered(atoms: &[u16]) -> Term {
 
 /// Feeds bytes in chunks, split at the given offsets.
 fn feed(decoder: &mut FrameDecoder, bytes: &[u8], cuts: &[Index]) -> Vec<Frame> {
-    let mut places: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
-    places.push(bytes.len());
-    places.sort_unstable();
+    let mut positions: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
+    positions.push(bytes.len());
+    positions.sort_unstable();
     let mut frames = Vec::new();
     let mut at = 0;
-    for place in places {
+    for position in positions {
         // Exercise both input methods.
-        if place % 2 == 0 {
-            decoder.push(&bytes[at..place]);
+        if position % 2 == 0 {
+            decoder.push(&bytes[at..position]);
         } else {
-            decoder.buffer().extend_from_slice(&bytes[at..place]);
+            decoder.buffer().extend_from_slice(&bytes[at..position]);
         }
-        at = place;
+        at = position;
         frames.extend(drain(decoder).unwrap());
     }
     frames

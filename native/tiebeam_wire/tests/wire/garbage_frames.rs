@@ -20,7 +20,7 @@ fn streams() -> Vec<(Flags, Vec<u8>)> {
         let mut encoder = FrameEncoder::new(flags);
         let mut bytes = Vec::new();
         for (control, payload) in sample() {
-            if let Ok(_whole) = encoder.encode(&control, payload.as_ref(), &mut bytes) {
+            if let Ok(_encoded) = encoder.encode(&control, payload.as_ref(), &mut bytes) {
                 FrameEncoder::tick(&mut bytes);
             }
         }
@@ -88,9 +88,9 @@ fn join(packets: &[Vec<u8>]) -> Vec<u8> {
 
 impl Damage {
     fn apply(&self, bytes: &mut Vec<u8>) {
-        let place = |index: &Index, bytes: &[u8]| index.index(bytes.len() + 1);
+        let position = |index: &Index, bytes: &[u8]| index.index(bytes.len() + 1);
         let range = |from: &Index, to: &Index, bytes: &[u8]| {
-            let (from, to) = (place(from, bytes), place(to, bytes));
+            let (from, to) = (position(from, bytes), position(to, bytes));
             from.min(to)..from.max(to)
         };
         match self {
@@ -99,22 +99,22 @@ impl Damage {
                 bytes.drain(range);
             }
             Self::Flip(at, bits) => {
-                let at = place(at, bytes);
+                let at = position(at, bytes);
                 if let Some(byte) = bytes.get_mut(at) {
                     *byte ^= bits;
                 }
             }
             Self::Repeat(from, to) => {
                 let range = range(from, to, bytes);
-                let again = bytes[range.clone()].to_vec();
-                bytes.splice(range.start..range.start, again);
+                let repeated = bytes[range.clone()].to_vec();
+                bytes.splice(range.start..range.start, repeated);
             }
             Self::Insert(at, inserted) => {
-                let at = place(at, bytes);
+                let at = position(at, bytes);
                 bytes.splice(at..at, inserted.iter().copied());
             }
             Self::Nest(at, opening, times) => {
-                let at = place(at, bytes);
+                let at = position(at, bytes);
                 bytes.splice(at..at, opening.repeat(usize::from(*times)));
             }
         }
@@ -122,10 +122,10 @@ impl Damage {
 }
 
 /// Reads to the end or to the first error, which must be sticky.
-fn read(flags: Flags, bytes: &[u8], piece: usize) {
+fn read(flags: Flags, bytes: &[u8], chunk_size: usize) {
     let mut decoder = FrameDecoder::new(flags, FrameLimits::default());
-    for piece in bytes.chunks(piece) {
-        decoder.push(piece);
+    for chunk in bytes.chunks(chunk_size) {
+        decoder.push(chunk);
         if let Err(error) = drain(&mut decoder) {
             assert!(error.to_string().contains("at byte"), "{error}");
             assert_eq!(decoder.next(), Err(error));

@@ -16,8 +16,8 @@ use crate::releases;
 
 /// The terms that OTP wrote, as seeds.
 fn seeds() -> Vec<(String, Vec<u8>)> {
-    let files = |(_, folder): (String, PathBuf)| std::fs::read_dir(folder.join("terms")).unwrap();
-    let mut seeds: Vec<_> = releases::folders()
+    let files = |(_, dir): (String, PathBuf)| std::fs::read_dir(dir.join("terms")).unwrap();
+    let mut seeds: Vec<_> = releases::dirs()
         .into_iter()
         .flat_map(files)
         .map(|entry| entry.unwrap().path())
@@ -85,8 +85,8 @@ fn check(bytes: &[u8]) -> Result<Term, DecodeErrorKind> {
         let compressed = bytes.get(1) == Some(&80);
         let bound = bytes.len() * if compressed { 1032 } else { 1 };
         assert!(count(term) <= bound, "{} terms from {bytes:?}", count(term));
-        let again = decode(&Bytes::from(written(term)));
-        assert_eq!(again.as_ref(), Ok(term), "{bytes:?}");
+        let round_tripped = decode(&Bytes::from(written(term)));
+        assert_eq!(round_tripped.as_ref(), Ok(term), "{bytes:?}");
     }
     read.map_err(|error| error.kind)
 }
@@ -244,8 +244,8 @@ fn what_breaks_other_decoders() {
             [[105, 0, 0, 0, 200].repeat(100), vec![106; 300]].concat(),
         ),
     ];
-    for (what, bytes) in hostile {
-        assert!(check(&bytes).is_err(), "{what} is accepted");
+    for (description, bytes) in hostile {
+        assert!(check(&bytes).is_err(), "{description} is accepted");
     }
 }
 

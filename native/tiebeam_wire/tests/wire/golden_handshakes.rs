@@ -18,8 +18,8 @@ struct Handshake {
 
 fn recorded() -> Vec<Handshake> {
     let mut handshakes: Vec<Handshake> = Vec::new();
-    for (release, folder) in releases::folders() {
-        let manifest = std::fs::read_to_string(folder.join("handshake/manifest.txt")).unwrap();
+    for (release, dir) in releases::dirs() {
+        let manifest = std::fs::read_to_string(dir.join("handshake/manifest.txt")).unwrap();
         for line in manifest.lines().filter(|line| !line.starts_with('#')) {
             match line.split('\t').collect::<Vec<_>>()[..] {
                 ["handshake", name, _side, cookie] => handshakes.push(Handshake {
@@ -42,34 +42,36 @@ fn recorded() -> Vec<Handshake> {
 
 impl Handshake {
     /// Returns one side's message at this index.
-    fn said(&self, initiator: bool, place: usize) -> &[u8] {
+    fn message(&self, initiator: bool, position: usize) -> &[u8] {
         let mut own = self.messages.iter().filter(|(side, _)| *side == initiator);
-        &own.nth(place).unwrap_or_else(|| panic!("{}", self.name)).1
+        &own.nth(position)
+            .unwrap_or_else(|| panic!("{}", self.name))
+            .1
     }
 
     /// The first message.
     fn send_name(&self) -> &[u8] {
-        self.said(true, 0)
+        self.message(true, 0)
     }
 
     fn status(&self) -> &[u8] {
-        self.said(false, 0)
+        self.message(false, 0)
     }
 
     /// The acceptor's second message.
     fn challenge(&self) -> &[u8] {
-        self.said(false, 1)
+        self.message(false, 1)
     }
 
     fn reply(&self) -> &[u8] {
-        self.said(true, if self.status() == b"salive" { 2 } else { 1 })
+        self.message(true, if self.status() == b"salive" { 2 } else { 1 })
     }
 
     fn ack(&self) -> &[u8] {
-        self.said(false, 2)
+        self.message(false, 2)
     }
 
-    fn goes_on(&self) -> bool {
+    fn continues(&self) -> bool {
         ![b"snok".as_slice(), b"snot_allowed"].contains(&self.status())
     }
 
@@ -80,7 +82,7 @@ impl Handshake {
 
     /// The acceptor's identity.
     fn acceptor(&self) -> Local {
-        if self.goes_on() {
+        if self.continues() {
             return presented(self.challenge(), 13);
         }
         Local {
@@ -112,34 +114,34 @@ fn a_node_that_dials_says_what_was_said() {
         if handshake.status().starts_with(b"snamed:") {
             continue;
         }
-        let what = &handshake.name;
+        let description = &handshake.name;
         let (local, peer) = (handshake.initiator(), handshake.acceptor());
         let (sent, body) = send_name(local, peer.name.clone());
-        assert_eq!(body, handshake.send_name(), "{what}");
+        assert_eq!(body, handshake.send_name(), "{description}");
         let challenged = match sent.status(handshake.status()) {
             Ok(Status::Ok(next)) => next,
             Ok(Status::Alive(alive)) => {
                 let (next, body) = alive.proceed();
-                assert_eq!(body, handshake.said(true, 1), "{what}");
+                assert_eq!(body, handshake.message(true, 1), "{description}");
                 next
             }
             Ok(Status::Nok) => {
-                assert_eq!(handshake.status(), b"snok", "{what}");
+                assert_eq!(handshake.status(), b"snok", "{description}");
                 continue;
             }
             Err(HandshakeError::NotAllowed { .. }) => {
-                assert_eq!(handshake.status(), b"snot_allowed", "{what}");
+                assert_eq!(handshake.status(), b"snot_allowed", "{description}");
                 continue;
             }
-            Err(error) => panic!("{what}: {error}"),
+            Err(error) => panic!("{description}: {error}"),
         };
         let ours = number(handshake.reply(), 1);
         let (next, body) = challenged
             .challenge(handshake.challenge(), &handshake.cookie, ours)
             .unwrap();
-        assert_eq!(body, handshake.reply(), "{what}");
+        assert_eq!(body, handshake.reply(), "{description}");
         let session = next.ack(handshake.ack()).unwrap();
-        assert_session(&session, &peer, what);
+        assert_session(&session, &peer, description);
         sessions += 1;
     }
     assert!(sessions >= 15, "only {sessions}");
@@ -149,15 +151,15 @@ fn a_node_that_dials_says_what_was_said() {
 fn a_node_that_is_dialled_says_what_was_said() {
     let mut sessions = 0;
     for handshake in recorded() {
-        let what = &handshake.name;
+        let description = &handshake.name;
         let mut local = handshake.acceptor();
         // The acceptor sets this flag if the peer requests a dynamic name.
         local.flags = local.flags.without(Flags::NAME_ME);
         let introduced = match receive_name(local, handshake.send_name()) {
             Ok(introduced) => introduced,
             Err(error) => {
-                assert!(!handshake.goes_on(), "{what}: {error}");
-                assert_eq!(error.farewell(), Some(handshake.status()), "{what}");
+                assert!(!handshake.continues(), "{description}: {error}");
+                assert_eq!(error.farewell(), Some(handshake.status()), "{description}");
                 continue;
             }
         };
@@ -166,37 +168,37 @@ fn a_node_that_is_dialled_says_what_was_said() {
                 // The status is `snamed:`, the name with its length, and a creation.
                 let status = handshake.status();
                 let end = status.len() - 4;
-                let given = NodeName::parse(&status[9..end]).unwrap();
-                let (admitted, body) = introduced.named(given, number(status, end));
-                assert_eq!(body, status, "{what}");
+                let assigned = NodeName::parse(&status[9..end]).unwrap();
+                let (admitted, body) = introduced.named(assigned, number(status, end));
+                assert_eq!(body, status, "{description}");
                 admitted
             }
             Peer::Named(_) if handshake.status() == b"salive" => {
                 let (next, body) = introduced.alive().unwrap();
-                assert_eq!(body, handshake.status(), "{what}");
-                next.reply(handshake.said(true, 1)).unwrap().unwrap()
+                assert_eq!(body, handshake.status(), "{description}");
+                next.reply(handshake.message(true, 1)).unwrap().unwrap()
             }
             Peer::Named(_) => {
                 let (admitted, body) = introduced.ok(false).unwrap();
-                assert_eq!(body, handshake.status(), "{what}");
+                assert_eq!(body, handshake.status(), "{description}");
                 admitted
             }
         };
         let (next, body) = admitted.challenge(number(handshake.challenge(), 9));
-        assert_eq!(body, handshake.challenge(), "{what}");
+        assert_eq!(body, handshake.challenge(), "{description}");
         let verified = next.reply(handshake.reply(), &handshake.cookie).unwrap();
         let (session, body) = verified.ack();
-        assert_eq!(body, handshake.ack(), "{what}");
+        assert_eq!(body, handshake.ack(), "{description}");
         if !handshake.status().starts_with(b"snamed:") {
-            assert_session(&session, &handshake.initiator(), what);
+            assert_session(&session, &handshake.initiator(), description);
         }
         sessions += 1;
     }
     assert!(sessions >= 18, "only {sessions}");
 }
 
-fn assert_session(session: &Session, peer: &Local, what: &str) {
-    assert_eq!(session.peer, peer.name, "{what}");
-    assert_eq!(session.peer_creation, peer.creation, "{what}");
-    assert_eq!(session.peer_flags, peer.flags.expand(), "{what}");
+fn assert_session(session: &Session, peer: &Local, description: &str) {
+    assert_eq!(session.peer, peer.name, "{description}");
+    assert_eq!(session.peer_creation, peer.creation, "{description}");
+    assert_eq!(session.peer_flags, peer.flags.expand(), "{description}");
 }

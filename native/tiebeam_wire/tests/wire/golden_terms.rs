@@ -20,15 +20,15 @@ struct Vector {
 }
 
 fn vectors() -> Vec<Vector> {
-    let of_release = |(release, folder): (String, PathBuf)| of(&release, &folder.join("terms"));
-    releases::folders()
+    let load_release = |(release, dir): (String, PathBuf)| load(&release, &dir.join("terms"));
+    releases::dirs()
         .into_iter()
-        .flat_map(of_release)
+        .flat_map(load_release)
         .collect()
 }
 
-fn of(release: &str, folder: &Path) -> Vec<Vector> {
-    let manifest = std::fs::read_to_string(folder.join("manifest.txt")).unwrap();
+fn load(release: &str, dir: &Path) -> Vec<Vector> {
+    let manifest = std::fs::read_to_string(dir.join("manifest.txt")).unwrap();
     manifest
         .lines()
         .filter(|line| !line.starts_with('#'))
@@ -36,7 +36,7 @@ fn of(release: &str, folder: &Path) -> Vec<Vector> {
             let [kind, file, canonical, text] = line.splitn(4, '\t').collect::<Vec<_>>()[..] else {
                 panic!("not four columns: {line}")
             };
-            let bytes = Bytes::from(std::fs::read(folder.join(file)).unwrap());
+            let bytes = Bytes::from(std::fs::read(dir.join(file)).unwrap());
             let canonical = match canonical {
                 "=" => Some(bytes.to_vec()),
                 "-" => None,
@@ -86,8 +86,8 @@ fn every_term_of_otp_is_read_and_written_as_otp_writes_it() {
         if !any_order && !is_wide_port(&term, canonical) {
             assert_eq!(bytes_of(&term), canonical, "{}: {term}", vector.file);
         }
-        let again = decode(&Bytes::copy_from_slice(canonical)).unwrap();
-        assert_eq!(again, term, "{}", vector.file);
+        let round_tripped = decode(&Bytes::copy_from_slice(canonical)).unwrap();
+        assert_eq!(round_tripped, term, "{}", vector.file);
         count += 1;
     }
     assert!(count > 130, "only {count} vectors");

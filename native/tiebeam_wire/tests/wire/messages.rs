@@ -37,8 +37,8 @@ fn term(name: &str) -> Term {
 /// Reads a message from its bytes and from its term, which must not differ.
 fn try_read<T: DeserializeOwned + PartialEq + Debug>(name: &str) -> Result<T, String> {
     let read = from_term::<T>(&term(name)).map_err(|error| error.to_string());
-    let again = from_bytes::<T>(&sent(name)).map_err(|error| error.to_string());
-    assert_eq!(read, again, "{name}");
+    let round_tripped = from_bytes::<T>(&sent(name)).map_err(|error| error.to_string());
+    assert_eq!(read, round_tripped, "{name}");
     read
 }
 

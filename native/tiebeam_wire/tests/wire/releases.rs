@@ -3,23 +3,23 @@
 
 use std::path::{Path, PathBuf};
 
-/// The first release in [`folders`], which has the full set of vectors.
+/// The first release in [`dirs`], which has the full set of vectors.
 pub(crate) const FIRST: &str = "otp25";
 
 /// A folder for each release, with the release's name: `otp25`, `otp27`, `otp29`.
-pub(crate) fn folders() -> Vec<(String, PathBuf)> {
+pub(crate) fn dirs() -> Vec<(String, PathBuf)> {
     let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors");
-    let mut folders = vec![(FIRST.to_owned(), vectors.clone())];
+    let mut dirs = vec![(FIRST.to_owned(), vectors.clone())];
     for entry in std::fs::read_dir(vectors).unwrap() {
         let entry = entry.unwrap();
         let name = entry.file_name().into_string().unwrap();
         if name.starts_with("otp") {
-            folders.push((name, entry.path()));
+            dirs.push((name, entry.path()));
         }
     }
-    folders.sort();
-    assert!(folders.len() >= 3, "{folders:?}");
-    folders
+    dirs.sort();
+    assert!(dirs.len() >= 3, "{dirs:?}");
+    dirs
 }
 
 pub(crate) fn bytes_of_hex(hex: &str) -> Vec<u8> {

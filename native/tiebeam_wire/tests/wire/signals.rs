@@ -36,8 +36,8 @@ pub(crate) struct Message {
 /// The sessions of `vectors/control`, and of the same folder of each other release.
 pub(crate) fn golden() -> Vec<Session> {
     let mut sessions: Vec<Session> = Vec::new();
-    for (release, folder) in releases::folders() {
-        read_sessions(&release, &folder.join("control"), &mut sessions);
+    for (release, dir) in releases::dirs() {
+        read_sessions(&release, &dir.join("control"), &mut sessions);
     }
     assert!(!sessions.is_empty());
     sessions
@@ -47,15 +47,15 @@ pub(crate) fn golden() -> Vec<Session> {
     clippy::disallowed_methods,
     reason = "tests bring their own files and settings"
 )]
-fn read_sessions(release: &str, folder: &Path, sessions: &mut Vec<Session>) {
-    let manifest = std::fs::read_to_string(folder.join("manifest.txt")).unwrap();
+fn read_sessions(release: &str, dir: &Path, sessions: &mut Vec<Session>) {
+    let manifest = std::fs::read_to_string(dir.join("manifest.txt")).unwrap();
     let mut frames: Vec<std::ops::Range<usize>> = Vec::new();
     for line in manifest.lines().filter(|line| !line.starts_with('#')) {
         let columns: Vec<&str> = line.split('\t').collect();
         match columns[..] {
             ["session", name, flags, "from_otp"] => {
                 let bits = u64::from_str_radix(flags.trim_start_matches("0x"), 16).unwrap();
-                let bytes = std::fs::read(folder.join(format!("{name}.bin"))).unwrap();
+                let bytes = std::fs::read(dir.join(format!("{name}.bin"))).unwrap();
                 frames.clear();
                 let mut at = 0;
                 while at < bytes.len() {

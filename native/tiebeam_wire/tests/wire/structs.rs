@@ -87,7 +87,10 @@ fn outcomes<T: Data>(value: &T, pairs: &str) -> Vec<Outcome> {
 /// Returns the representations that satisfy `filter`.
 fn modes<T: Data>(value: &T, pairs: &str, filter: fn(&Outcome) -> bool) -> Vec<&'static str> {
     let outcomes = outcomes(value, pairs).into_iter();
-    outcomes.filter(filter).map(|it| it.mode).collect()
+    outcomes
+        .filter(filter)
+        .map(|outcome| outcome.mode)
+        .collect()
 }
 
 const NONE: [&str; 0] = [];
@@ -100,9 +103,21 @@ fn parse<T: Data>(pairs: &str) -> T {
 fn a_struct_tag_is_exact_in_every_mode() {
     fn check<T: Data>() {
         let value: T = parse(A_USER);
-        assert_eq!(modes(&value, A_USER, |it| !it.reads), NONE, "{value:?}");
-        assert_eq!(modes(&value, A_USER, |it| !it.writes), NONE, "{value:?}");
-        assert_eq!(modes(&value, B_USER, |it| it.reads), NONE, "{value:?}");
+        assert_eq!(
+            modes(&value, A_USER, |outcome| !outcome.reads),
+            NONE,
+            "{value:?}"
+        );
+        assert_eq!(
+            modes(&value, A_USER, |outcome| !outcome.writes),
+            NONE,
+            "{value:?}"
+        );
+        assert_eq!(
+            modes(&value, B_USER, |outcome| outcome.reads),
+            NONE,
+            "{value:?}"
+        );
     }
     check::<User<A>>();
     check::<Person>();
@@ -111,7 +126,7 @@ fn a_struct_tag_is_exact_in_every_mode() {
 
 #[test]
 fn struct_tags_select_the_variant_of_an_untagged_enum() {
-    let fails = |it: &Outcome| !it.reads || !it.writes;
+    let fails = |outcome: &Outcome| !outcome.reads || !outcome.writes;
     // The later variant is named after the module, but its tag differs.
     let first = Either::<Person, User<B>>::Left(parse(A_USER));
     assert_eq!(modes(&first, A_USER, fails), NONE);
@@ -122,17 +137,26 @@ fn struct_tags_select_the_variant_of_an_untagged_enum() {
 
 #[test]
 fn an_identifier_need_not_match_the_module() {
-    assert_eq!(modes(&Renamed { id: 7 }, A_USER, |it| !it.reads), NONE);
-    assert_eq!(modes(&View { id: 7 }, A_USER, |it| !it.reads), NONE);
+    assert_eq!(
+        modes(&Renamed { id: 7 }, A_USER, |outcome| !outcome.reads),
+        NONE
+    );
+    assert_eq!(
+        modes(&View { id: 7 }, A_USER, |outcome| !outcome.reads),
+        NONE
+    );
 }
 
 /// Pins the limit that docs/messages.md describes.
 #[test]
 fn a_rename_applies_only_where_serde_passes_it_on() {
     let value = Renamed { id: 7 };
-    assert_eq!(modes(&value, A_USER, |it| !it.writes), ["flattened"]);
     assert_eq!(
-        modes(&value, B_USER, |it| !it.reads),
+        modes(&value, A_USER, |outcome| !outcome.writes),
+        ["flattened"]
+    );
+    assert_eq!(
+        modes(&value, B_USER, |outcome| !outcome.reads),
         ["plain", "field", "external", "by module", "adjacent"]
     );
 }
@@ -146,9 +170,9 @@ fn an_untagged_enum_can_dispatch_on_shape() {
     }
     let admin = Either::<_, User>::Left(Admin { id: 7, level: 1 });
     let pairs = format!("{A_USER}, level => 1");
-    assert_eq!(modes(&admin, &pairs, |it| !it.reads), NONE);
+    assert_eq!(modes(&admin, &pairs, |outcome| !outcome.reads), NONE);
     let user = Either::<Guest, _>::Right(User { id: 7 });
-    assert_eq!(modes(&user, A_USER, |it| !it.reads), NONE);
+    assert_eq!(modes(&user, A_USER, |outcome| !outcome.reads), NONE);
 }
 
 #[test]

@@ -90,8 +90,8 @@ fn what_otp_refuses_is_refused() {
     let six_words = [&b"\x83\x5a\0\x06\x77\x01a"[..], &[0; 28]].concat();
     assert!(matches!(refusal(&six_words), Kind::Range(_)));
     // The same key in two forms.
-    let twice = b"\x83\x74\0\0\0\x02\x61\x01\x61\x01\x62\0\0\0\x01\x61\x02";
-    assert_eq!(refusal(twice), Kind::DuplicateKey);
+    let duplicate = b"\x83\x74\0\0\0\x02\x61\x01\x61\x01\x62\0\0\0\x01\x61\x02";
+    assert_eq!(refusal(duplicate), Kind::DuplicateKey);
     // A compressed term inside another term.
     let inner = [&b"\x83\x68\x01"[..], &compressed(b"\x61\x05", 2)[1..]].concat();
     assert_eq!(refusal(&inner), Kind::Tag(80));
@@ -168,8 +168,8 @@ fn a_compressed_term_is_inflated_to_what_it_declares_and_no_further() {
         DecodeErrorKind::Compression
     );
     // Twice compressed: OTP refuses it too.
-    let twice = compressed(&good[1..], good.len() as u32 - 1);
-    assert_eq!(refusal(&twice), DecodeErrorKind::Tag(80));
+    let duplicate = compressed(&good[1..], good.len() as u32 - 1);
+    assert_eq!(refusal(&duplicate), DecodeErrorKind::Tag(80));
 
     let limits = Limits {
         inflated: 1 << 20,
@@ -290,14 +290,14 @@ fn more_elements_than_the_limit_are_kept_as_bytes() {
     for many in [list(1001), string(1001)] {
         let term = Term::tuple([list(10), many, Term::Integer(3)]);
         let bytes = Bytes::from(bytes_of(&term));
-        let kept = decode_with(&bytes, &limits).unwrap();
-        let elements = kept.as_tuple().unwrap();
+        let decoded = decode_with(&bytes, &limits).unwrap();
+        let elements = decoded.as_tuple().unwrap();
         assert_eq!(elements[0], list(10));
         let Term::Opaque(opaque) = &elements[1] else {
             panic!("{} is not opaque", elements[1])
         };
         assert_eq!(elements[2], Term::Integer(3));
-        assert_eq!(bytes_of(&kept), bytes);
+        assert_eq!(bytes_of(&decoded), bytes);
         // A caller that wants the whole term can decode it.
         assert_eq!(
             opaque.decode(&Limits::default()).unwrap(),

@@ -17,7 +17,7 @@ fn erl(text: &str) -> Term {
 }
 
 /// Checks that the value round-trips through a term and through bytes.
-fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     value: &T,
 ) -> Result<(), TestCaseError> {
     let term = to_term(value).unwrap();
@@ -89,49 +89,49 @@ fn any_map() -> impl Strategy<Value = Term> {
 proptest! {
     #[test]
     fn in_fields(one in any_term(), two in any_term()) {
-        comes_back(&one)?;
-        comes_back(&(one.clone(), Payload(two.clone()), vec![one.clone()]))?;
-        comes_back(&BTreeMap::from([("one", one), ("two", two)]).into_iter()
+        assert_round_trip(&one)?;
+        assert_round_trip(&(one.clone(), Payload(two.clone()), vec![one.clone()]))?;
+        assert_round_trip(&BTreeMap::from([("one", one), ("two", two)]).into_iter()
             .map(|(key, term)| (key.to_owned(), term)).collect::<BTreeMap<String, Term>>())?;
     }
 
     #[test]
     fn flattened(id in any::<u32>(), rest in prop::collection::btree_map("[a-z]{3,5}", any_term(), 0..5)) {
-        comes_back(&Flattened { id, rest })?;
+        assert_round_trip(&Flattened { id, rest })?;
     }
 
     #[test]
     fn flattened_itself(id in any::<u32>(), rest in any_map()) {
         let value = FlattenedTerm { id, rest };
         prop_assume!(value.rest.as_map().unwrap().get_atom("id").is_none());
-        comes_back(&value)?;
+        assert_round_trip(&value)?;
     }
 
     #[test]
     fn tagged(name in "\\PC{0,8}", terms in prop::collection::vec(any_term(), 3..6)) {
-        comes_back(&Tagged::Event {
+        assert_round_trip(&Tagged::Event {
             name,
             payload: terms[0].clone(),
             // Serde treats a missing value and `nil` alike.
             more: Some(terms[1].clone()).filter(|term| !term.is_atom("nil") && !term.is_atom("undefined")),
             list: terms[2..].to_vec(),
         })?;
-        comes_back(&Tagged::Inner(Inner::Two(terms[0].clone(), Payload(terms[1].clone()))))?;
-        comes_back(&Tagged::Inner(Inner::Named { term: terms[2].clone() }))?;
-        comes_back(&Adjacent::One(terms[0].clone()))?;
-        comes_back(&Adjacent::Two(terms[0].clone(), terms[1].clone()))?;
+        assert_round_trip(&Tagged::Inner(Inner::Two(terms[0].clone(), Payload(terms[1].clone()))))?;
+        assert_round_trip(&Tagged::Inner(Inner::Named { term: terms[2].clone() }))?;
+        assert_round_trip(&Adjacent::One(terms[0].clone()))?;
+        assert_round_trip(&Adjacent::Two(terms[0].clone(), terms[1].clone()))?;
     }
 
     #[test]
     fn tagged_itself(fields in any_map()) {
         prop_assume!(fields.as_map().unwrap().get_atom("type").is_none());
-        comes_back(&Tagged::Fields(fields))?;
+        assert_round_trip(&Tagged::Fields(fields))?;
     }
 
     #[test]
     fn untagged(first in any_term(), second in any_term()) {
-        comes_back(&Untagged::Other(first.clone()))?;
-        comes_back(&Untagged::Named { first, second: Payload(second) })?;
+        assert_round_trip(&Untagged::Other(first.clone()))?;
+        assert_round_trip(&Untagged::Named { first, second: Payload(second) })?;
     }
 }
 
@@ -238,7 +238,7 @@ fn fields_can_be_read_without_a_buffer() {
         read("#{type => both,at => {1,2},names => [<<\"a\">>],payload => {[a]}}").as_ref(),
         Ok(&both)
     );
-    comes_back(&both).unwrap();
+    assert_round_trip(&both).unwrap();
     assert_eq!(
         read(
             "#{type => known,result => {error,{named,#{term => [1]}}},date => #{'__struct__' => 'Elixir.Date',\
@@ -293,7 +293,7 @@ fn parts_of_terms_come_back_behind_a_tag() {
         "#{type => 'Call',from => #Pid<a@h,1,2,3>,tag => #Ref<a@h,1,2,3,4>,module => nil,data => <<255>>,options => #{{a} => []}}",
     ))
     .unwrap();
-    comes_back(&message).unwrap();
+    assert_round_trip(&message).unwrap();
 }
 
 /// Other formats serialize a term as text if they are human-readable, and as bytes otherwise.

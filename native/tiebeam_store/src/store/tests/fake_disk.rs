@@ -10,19 +10,19 @@ use tiebeam_core::leadership::MemberId;
 
 use crate::error::StoreError;
 use crate::log::Medium;
-use crate::place::Place;
+use crate::place::LogStorage;
 use crate::store::{Opened, Store};
 
 /// A disk that can fill up, fail or lose power.
 #[derive(Debug, Clone, Default)]
-pub(super) struct FakeDisk(Arc<Mutex<Platter>>);
+pub(super) struct FakeDisk(Arc<Mutex<DiskState>>);
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Platter {
+pub(super) struct DiskState {
     /// The legacy file, followed by all logs.
     files: Vec<Contents>,
     /// Index of the current log in `files`.
-    named: Option<usize>,
+    current: Option<usize>,
     /// File size at which the disk is full.
     pub(super) full_at: Option<u64>,
     /// The number of syncs that succeed before one fails.
@@ -39,7 +39,7 @@ struct Contents {
     /// The changes since then, which may or may not have reached the disk.
     unsynced: Vec<Change>,
     /// Number of changes abandoned by a failed sync. As on Linux, no later sync writes them.
-    given_up: usize,
+    abandoned: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -95,44 +95,44 @@ impl Contents {
 
 impl FakeDisk {
     /// Creates a disk with a legacy file, which may be empty.
-    pub(super) fn new(earlier: Vec<u8>) -> Self {
-        let platter = Platter {
-            files: vec![Contents::new(earlier)],
-            ..Platter::default()
+    pub(super) fn new(legacy: Vec<u8>) -> Self {
+        let state = DiskState {
+            files: vec![Contents::new(legacy)],
+            ..DiskState::default()
         };
-        Self(Arc::new(Mutex::new(platter)))
+        Self(Arc::new(Mutex::new(state)))
     }
 
-    pub(super) fn platter(&self) -> MutexGuard<'_, Platter> {
+    pub(super) fn state(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().unwrap()
     }
 
     /// Contents of the legacy file.
-    pub(super) fn earlier(&self) -> Vec<u8> {
-        self.platter().files[0].bytes.clone()
+    pub(super) fn legacy(&self) -> Vec<u8> {
+        self.state().files[0].bytes.clone()
     }
 
     /// The bytes of the log.
     pub(super) fn log(&self) -> Vec<u8> {
-        let platter = self.platter();
-        platter.files[platter.named.unwrap()].bytes.clone()
+        let state = self.state();
+        state.files[state.current.unwrap()].bytes.clone()
     }
 
     /// Returns a copy of the disk with different log contents.
     pub(super) fn with_log(&self, bytes: Vec<u8>) -> Self {
-        let earlier = self.platter().files[0].clone();
-        let platter = Platter {
-            files: vec![earlier, Contents::new(bytes)],
-            named: Some(1),
-            ..Platter::default()
+        let legacy = self.state().files[0].clone();
+        let state = DiskState {
+            files: vec![legacy, Contents::new(bytes)],
+            current: Some(1),
+            ..DiskState::default()
         };
-        Self(Arc::new(Mutex::new(platter)))
+        Self(Arc::new(Mutex::new(state)))
     }
 
     pub(super) fn open(&self) -> Result<Opened, StoreError> {
         let (path, owner) = (Path::new("memory"), "a@h in \"default\"".to_owned());
-        let place = Box::new(self.clone());
-        Store::open_in(path, owner, || MemberId(5), self.file(0), place)
+        let storage = Box::new(self.clone());
+        Store::open_in(path, owner, || MemberId(5), self.file(0), storage)
     }
 
     pub(super) fn file(&self, number: usize) -> FakeFile {
@@ -145,35 +145,35 @@ impl FakeDisk {
 
     /// Returns the disk after a power cut.
     pub(super) fn cut(&self, random: &mut Random) -> Self {
-        let platter = self.platter();
-        let files = platter.files.iter().map(|file| file.cut(random));
-        let platter = Platter {
+        let state = self.state();
+        let files = state.files.iter().map(|file| file.cut(random));
+        let state = DiskState {
             files: files.collect(),
-            named: platter.named,
-            ..Platter::default()
+            current: state.current,
+            ..DiskState::default()
         };
-        Self(Arc::new(Mutex::new(platter)))
+        Self(Arc::new(Mutex::new(state)))
     }
 }
 
-impl Place for FakeDisk {
+impl LogStorage for FakeDisk {
     fn log(&self) -> io::Result<Option<Box<dyn Medium>>> {
-        let named = self.platter().named;
-        Ok(named.map(|number| Box::new(self.file(number)) as Box<dyn Medium>))
+        let current = self.state().current;
+        Ok(current.map(|number| Box::new(self.file(number)) as Box<dyn Medium>))
     }
 
     fn begin(&self) -> io::Result<Box<dyn Medium>> {
         let number = {
-            let platter = &mut *self.platter();
-            platter.files.push(Contents::default());
-            platter.files.len() - 1
+            let state = &mut *self.state();
+            state.files.push(Contents::default());
+            state.files.len() - 1
         };
         Ok(Box::new(self.file(number)))
     }
 
     fn replace(&self) -> io::Result<()> {
-        let platter = &mut *self.platter();
-        platter.named = Some(platter.files.len() - 1);
+        let state = &mut *self.state();
+        state.current = Some(state.files.len() - 1);
         Ok(())
     }
 }
@@ -187,34 +187,34 @@ pub(super) struct FakeFile {
 }
 
 impl FakeFile {
-    fn make(&self, made: Change) -> io::Result<()> {
-        let platter = &mut *self.disk.platter();
-        let file = &mut platter.files[self.number];
-        let length = match &made {
+    fn make(&self, pending: Change) -> io::Result<()> {
+        let state = &mut *self.disk.state();
+        let file = &mut state.files[self.number];
+        let length = match &pending {
             Change::Length(length) => *length,
             Change::Bytes(at, bytes) => at + bytes.len() as u64,
         };
-        if platter.full_at.is_some_and(|full| length > full) {
+        if state.full_at.is_some_and(|full| length > full) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        change(&mut file.bytes, &made);
-        file.unsynced.push(made);
+        change(&mut file.bytes, &pending);
+        file.unsynced.push(pending);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let platter = &mut *self.disk.platter();
-        let file = &mut platter.files[self.number];
-        if let Some(left) = &mut platter.syncs_left {
-            if *left == 0 {
-                file.given_up = file.unsynced.len();
+        let state = &mut *self.disk.state();
+        let file = &mut state.files[self.number];
+        if let Some(remaining) = &mut state.syncs_left {
+            if *remaining == 0 {
+                file.abandoned = file.unsynced.len();
                 return Err(io::Error::other("input/output error"));
             }
-            *left -= 1;
+            *remaining -= 1;
         }
         let unsynced = std::mem::take(&mut file.unsynced);
-        for made in &unsynced[std::mem::take(&mut file.given_up)..] {
-            change(&mut file.synced, made);
+        for pending in &unsynced[std::mem::take(&mut file.abandoned)..] {
+            change(&mut file.synced, pending);
         }
         Ok(())
     }
@@ -222,12 +222,12 @@ impl FakeFile {
 
 impl StorageBackend for FakeFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.platter().files[self.number].bytes.len() as u64)
+        Ok(self.disk.state().files[self.number].bytes.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let (platter, at) = (self.disk.platter(), offset as usize);
-        let bytes = platter.files[self.number].bytes.get(at..at + out.len());
+        let (state, at) = (self.disk.state(), offset as usize);
+        let bytes = state.files[self.number].bytes.get(at..at + out.len());
         out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -257,9 +257,9 @@ impl Medium for FakeFile {
 
 impl Read for FakeFile {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let platter = self.disk.platter();
-        let mut left = &platter.files[self.number].bytes[self.at as usize..];
-        let read = left.read(out)?;
+        let state = self.disk.state();
+        let mut remaining = &state.files[self.number].bytes[self.at as usize..];
+        let read = remaining.read(out)?;
         self.at += read as u64;
         Ok(read)
     }
@@ -282,7 +282,7 @@ impl Seek for FakeFile {
         self.at = match to {
             SeekFrom::Start(at) => at,
             SeekFrom::End(_) => StorageBackend::len(self)?,
-            SeekFrom::Current(by) => self.at.saturating_add_signed(by),
+            SeekFrom::Current(delta) => self.at.saturating_add_signed(delta),
         };
         Ok(self.at)
     }

@@ -18,7 +18,7 @@ fn a_missing_or_empty_format_file_is_recreated_and_the_log_is_kept() {
     ];
     for damage in damages {
         let directory = used();
-        damage(&directory.0.join(EARLIER_NAME)).unwrap();
+        damage(&directory.0.join(LEGACY_NAME)).unwrap();
         for warnings in [1, 0] {
             let opened = directory.open().unwrap();
             assert_eq!(opened.stored.restored.entries, entries(1..5, 1));
@@ -39,7 +39,7 @@ fn a_missing_or_empty_log_is_refused_until_both_files_are_removed() {
         assert!(matches!(error, StoreError::Missing { .. }), "{error}");
     }
     // After losing its disk, the node is a new member with no votes or promises.
-    std::fs::remove_file(directory.0.join(EARLIER_NAME)).unwrap();
+    std::fs::remove_file(directory.0.join(LEGACY_NAME)).unwrap();
     let opened = Store::open(&directory.0, &name("a@h"), "default", || MemberId(6)).unwrap();
     assert_eq!(opened.member, MemberId(6));
     assert!(opened.stored.is_empty());
@@ -49,7 +49,7 @@ fn a_missing_or_empty_log_is_refused_until_both_files_are_removed() {
 fn a_log_of_another_node_is_never_overwritten() {
     let directory = used();
     let log = std::fs::read(directory.file()).unwrap();
-    std::fs::remove_file(directory.0.join(EARLIER_NAME)).unwrap();
+    std::fs::remove_file(directory.0.join(LEGACY_NAME)).unwrap();
     let error = Store::open(&directory.0, &name("b@h"), "default", || MemberId(6)).unwrap_err();
     assert!(matches!(error, StoreError::Foreign { .. }), "{error}");
     assert_eq!(std::fs::read(directory.file()).unwrap(), log);
@@ -59,7 +59,11 @@ fn a_log_of_another_node_is_never_overwritten() {
 fn a_store_of_an_earlier_format_does_not_replace_the_log_of_another_member() {
     let directory = Directory::new();
     drop(Store::open(&directory.0, &name("a@h"), "default", || MemberId(6)).unwrap());
-    std::fs::write(directory.0.join(EARLIER_NAME), kept("2-group.redb.gz")).unwrap();
+    std::fs::write(
+        directory.0.join(LEGACY_NAME),
+        legacy_fixture("2-group.redb.gz"),
+    )
+    .unwrap();
     let error = directory.open().unwrap_err();
     assert!(error.to_string().contains("a second store"), "{error}");
 }
@@ -69,7 +73,7 @@ fn a_store_of_an_earlier_format_does_not_replace_the_log_of_another_member() {
 fn an_open_store_stays_locked_without_its_format_file() {
     let directory = used();
     let _opened = directory.open().unwrap();
-    std::fs::remove_file(directory.0.join(EARLIER_NAME)).unwrap();
+    std::fs::remove_file(directory.0.join(LEGACY_NAME)).unwrap();
     let error = directory.open().unwrap_err();
     assert!(matches!(error, StoreError::InUse { .. }), "{error}");
 }
@@ -83,28 +87,28 @@ fn an_interrupted_first_start_is_completed_by_the_next() {
     };
     for syncs in 0.. {
         let disk = FakeDisk::new(Vec::new());
-        disk.platter().syncs_left = Some(syncs);
+        disk.state().syncs_left = Some(syncs);
         if disk.open().is_ok() {
             assert!(syncs > 2, "a first start has only {syncs} syncs");
             break;
         }
         let cut = disk.cut(&mut Random::from_seed(syncs as u64));
         assert_opens(&cut, &format!("power cut at sync {syncs}"));
-        disk.platter().syncs_left = None;
+        disk.state().syncs_left = None;
         assert_opens(&disk, &format!("killed at sync {syncs}"));
     }
-    for room in [0, 100, 4096, 100_000] {
+    for capacity in [0, 100, 4096, 100_000] {
         let disk = FakeDisk::new(Vec::new());
-        disk.platter().full_at = Some(room);
+        disk.state().full_at = Some(capacity);
         let _may_fail = disk.open();
-        disk.platter().full_at = None;
-        assert_opens(&disk, &format!("full at {room} bytes"));
+        disk.state().full_at = None;
+        assert_opens(&disk, &format!("full at {capacity} bytes"));
     }
 }
 
 #[test]
 fn an_earlier_format_without_its_magic_number_is_not_taken_for_an_unfinished_file() {
-    let mut bytes = kept("2-group.redb.gz");
+    let mut bytes = legacy_fixture("2-group.redb.gz");
     bytes[..4096].fill(0);
     let error = FakeDisk::new(bytes).open().unwrap_err();
     assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
@@ -145,7 +149,7 @@ fn files_are_private_and_an_existing_directory_keeps_its_permissions() {
     for _ in 0..2 {
         drop(directory.open().unwrap());
         assert_eq!(mode(&directory.0), 0o775);
-        for file in [directory.file(), directory.0.join(EARLIER_NAME)] {
+        for file in [directory.file(), directory.0.join(LEGACY_NAME)] {
             assert_eq!(mode(&file), 0o600, "{}", file.display());
             // An earlier release left these permissions.
             set(&file, 0o644);
