@@ -48,8 +48,8 @@ pub fn repeat(name: &str, pinned_runs: u64, mut run: impl FnMut(&mut Random)) {
     while runs < pinned_runs || time.is_some_and(|time| begin.elapsed() < time) {
         let seed = first.wrapping_add(runs);
         let mut random = Random::from_seed(seed);
-        let ran = catch_unwind(AssertUnwindSafe(|| run(&mut random)));
-        ran.unwrap_or_else(|panic: Box<dyn Any + Send>| {
+        let result = catch_unwind(AssertUnwindSafe(|| run(&mut random)));
+        result.unwrap_or_else(|panic: Box<dyn Any + Send>| {
             eprintln!("{name} fails with TIEBEAM_SEED={seed}");
             resume_unwind(panic)
         });
@@ -60,7 +60,7 @@ pub fn repeat(name: &str, pinned_runs: u64, mut run: impl FnMut(&mut Random)) {
 
 /// Returns a random corpus entry with a few mutations.
 pub fn damaged(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
-    let mut input = one(random, seeds).clone();
+    let mut input = choose(random, seeds).clone();
     for _ in 0..=random.below(CHANGES) {
         let at = random.below(input.len() as u64 + 1) as usize;
         let end = (at + random.below(32) as usize).min(input.len());
@@ -79,7 +79,7 @@ pub fn damaged(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
             }
             5 => {
                 // Write a boundary value as a length or count of random width.
-                let edge = one(random, &EDGES).to_be_bytes();
+                let edge = choose(random, &EDGES).to_be_bytes();
                 let width = 1 << random.below(4);
                 for (byte, new) in input[at..].iter_mut().zip(&edge[8 - width..]) {
                     *byte = *new;
@@ -95,7 +95,7 @@ pub fn damaged(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
                 input.splice(at..at, bytes);
             }
             _ => {
-                let other = one(random, seeds);
+                let other = choose(random, seeds);
                 let from = random.below(other.len() as u64 + 1) as usize;
                 input.truncate(at);
                 input.extend_from_slice(&other[from..]);
@@ -110,6 +110,6 @@ pub fn damaged(random: &mut Random, seeds: &[Vec<u8>]) -> Vec<u8> {
 ///
 /// # Panics
 /// If the slice is empty.
-pub fn one<'a, T>(random: &mut Random, all: &'a [T]) -> &'a T {
+pub fn choose<'a, T>(random: &mut Random, all: &'a [T]) -> &'a T {
     &all[random.below(all.len() as u64) as usize]
 }

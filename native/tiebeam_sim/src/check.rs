@@ -23,29 +23,29 @@ pub(crate) use evidence::Evidence;
 pub(crate) use garbage::garbage;
 pub(crate) use growth::Growth;
 pub(crate) use identity::identity;
-pub(crate) use lives::Lives;
-pub(crate) use selfhood::selfhood;
+pub(crate) use lives::Histories;
+pub(crate) use selfhood::self_view;
 
 /// A property violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// Property name, which is also its file name.
     pub property: &'static str,
     /// The observation that contradicts the property.
     pub seen: String,
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} does not hold: {}", self.property, self.seen)
     }
 }
 
-impl std::error::Error for Broken {}
+impl std::error::Error for Violation {}
 
-impl From<Broken> for String {
-    fn from(broken: Broken) -> Self {
-        broken.to_string()
+impl From<Violation> for String {
+    fn from(violation: Violation) -> Self {
+        violation.to_string()
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct Running<'a> {
     pub(crate) cluster: &'a str,
     pub(crate) kind: Kind,
     /// Whether its core has left the cluster.
-    pub(crate) left: bool,
+    pub(crate) has_left: bool,
     pub(crate) creation: u32,
     /// Its membership view, or `None` for a plain node.
     pub(crate) view: Option<Vec<&'a Member>>,

@@ -23,9 +23,9 @@ pub enum Fault {
     /// Partitions these nodes from all others.
     Split(Vec<NodeName>),
     /// Heals all partitions.
-    Unite,
+    HealAll,
     /// Changes the network conditions.
-    Weather(Conditions),
+    SetConditions(Conditions),
     /// Closes the connection between two nodes. Both notice immediately.
     Disconnect(NodeName, NodeName),
     /// Kills a node's OS process. Its host closes the connections.
@@ -64,7 +64,7 @@ pub enum Fault {
     },
     /// Heals all partitions and stops message loss. Restarts seed nodes that are not members, and
     /// all other stopped nodes unless the plan keeps them down.
-    Calm,
+    Stabilize,
 }
 
 impl fmt::Display for Fault {
@@ -74,8 +74,8 @@ impl fmt::Display for Fault {
             Self::CutOneWay { from, to } => write!(f, "cut one way {from} {to}"),
             Self::Heal(a, b) => write!(f, "heal {a} {b}"),
             Self::Split(side) => write!(f, "split {side:?}"),
-            Self::Unite => f.write_str("unite"),
-            Self::Weather(conditions) => write!(f, "weather {conditions:?}"),
+            Self::HealAll => f.write_str("unite"),
+            Self::SetConditions(conditions) => write!(f, "weather {conditions:?}"),
             Self::Disconnect(a, b) => write!(f, "disconnect {a} {b}"),
             Self::Crash(node) => write!(f, "crash {node}"),
             Self::Vanish(node) => write!(f, "vanish {node}"),
@@ -94,7 +94,7 @@ impl fmt::Display for Fault {
             Self::SetMetadata(node, bytes) => write!(f, "metadata {node}: {} bytes", bytes.len()),
             Self::Broadcast(node, bytes) => write!(f, "broadcast {node}: {} bytes", bytes.len()),
             Self::Garble { from, to } => write!(f, "garble {from} {to}"),
-            Self::Calm => f.write_str("calm"),
+            Self::Stabilize => f.write_str("calm"),
         }
     }
 }
@@ -125,11 +125,11 @@ impl Script {
             let first = random.below(nodes.len() as u64) as usize;
             let other = (first + 1 + random.below(nodes.len() as u64 - 1) as usize) % nodes.len();
             let (a, b) = (nodes[first].clone(), nodes[other].clone());
-            faults.push((at, Self::one(random, a, b, nodes)));
+            faults.push((at, Self::random_fault(random, a, b, nodes)));
         }
     }
 
-    fn one(random: &mut Random, a: NodeName, b: NodeName, nodes: &[NodeName]) -> Fault {
+    fn random_fault(random: &mut Random, a: NodeName, b: NodeName, nodes: &[NodeName]) -> Fault {
         match random.below(32) {
             0..=3 => Fault::Cut(a, b),
             4..=5 => Fault::CutOneWay { from: a, to: b },
@@ -141,7 +141,7 @@ impl Script {
                     .cloned()
                     .collect(),
             ),
-            11..=12 => Fault::Unite,
+            11..=12 => Fault::HealAll,
             13 => Fault::Disconnect(a, b),
             14 => Fault::Crash(a),
             15 => Fault::Vanish(a),

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tiebeam_core::{Duration, Instant};
 
-use crate::record::Told;
+use crate::record::RecordKind;
 use crate::{Plan, Record, World};
 
 /// Scale of a measurement.
@@ -31,7 +31,7 @@ pub enum Size {
 }
 
 impl Size {
-    fn of<T>(self, short: T, full: T) -> T {
+    fn select<T>(self, short: T, full: T) -> T {
         match self {
             Self::Short => short,
             Self::Full => full,
@@ -88,7 +88,7 @@ pub const ALL: [(u32, Run); 38] = [
     (10, accuracy::stale_dead),
     (11, accuracy::missed_refutation),
     (12, stalls::many),
-    (13, stalls::one),
+    (13, stalls::single_stall),
     (14, stalls::wedged),
     (15, joining::join_200),
     (16, joining::join_1000),
@@ -148,9 +148,9 @@ pub(crate) fn seeds<T: Send>(count: u64, work: impl Fn(u64) -> T + Sync) -> Vec<
 fn settled(plan: Plan) -> World {
     let count = plan.hosts.len();
     let mut world = World::new(plan);
-    let took = run(world.run_while(secs(600), |world| !world.all_see(count)));
+    let elapsed = run(world.run_while(secs(600), |world| !world.all_see(count)));
     assert!(
-        took.is_some(),
+        elapsed.is_some(),
         "{count} nodes did not find each other in ten minutes"
     );
     // Wait for the join gossip to die down.
@@ -160,7 +160,7 @@ fn settled(plan: Plan) -> World {
 }
 
 /// Unwraps a result, since measured worlds check no properties.
-fn run<T>(outcome: Result<T, crate::Broken>) -> T {
+fn run<T>(outcome: Result<T, crate::Violation>) -> T {
     outcome.expect("this world checks no property")
 }
 
@@ -178,36 +178,37 @@ fn seconds(span: Duration) -> f64 {
 }
 
 /// Whether this is a verdict: SWIM considers the member failed.
-fn verdict(told: Told) -> bool {
-    matches!(told, Told::Down | Told::Contested(_))
+fn verdict(kind: RecordKind) -> bool {
+    matches!(kind, RecordKind::Down | RecordKind::Contested(_))
 }
 
 /// Counts verdicts on running members (false positives), except those matching `excused`.
-fn wrong(world: &World, excused: impl Fn(usize) -> bool) -> usize {
-    let wrong = |record: &&Record| verdict(record.told) && record.running && !excused(record.of);
-    world.records().iter().filter(wrong).count()
+fn false_positives(world: &World, excused: impl Fn(usize) -> bool) -> usize {
+    let is_false_positive =
+        |record: &&Record| verdict(record.kind) && record.running && !excused(record.subject);
+    world.records().iter().filter(is_false_positive).count()
 }
 
 /// Returns the times from `since` until the first and the last of `nodes` reached a verdict on
-/// `of`. Each is `None` if that never happened.
+/// `subject`. Each is `None` if that never happened.
 fn known(
     world: &World,
-    of: usize,
+    subject: usize,
     since: Instant,
     nodes: &[usize],
 ) -> (Option<Duration>, Option<Duration>) {
-    let mut firsts: Vec<Option<Duration>> = vec![None; nodes.len()];
+    let mut first_detections: Vec<Option<Duration>> = vec![None; nodes.len()];
     for record in world.records() {
-        if record.of == of
-            && verdict(record.told)
+        if record.subject == subject
+            && verdict(record.kind)
             && record.at >= since
-            && let Some(place) = nodes.iter().position(|&node| node == record.node)
+            && let Some(position) = nodes.iter().position(|&node| node == record.node)
         {
-            firsts[place].get_or_insert(record.at.since(since));
+            first_detections[position].get_or_insert(record.at.since(since));
         }
     }
-    let first = firsts.iter().flatten().min().copied();
-    let last = firsts.into_iter().collect::<Option<Vec<_>>>();
+    let first = first_detections.iter().flatten().min().copied();
+    let last = first_detections.into_iter().collect::<Option<Vec<_>>>();
     (first, last.and_then(|all| all.into_iter().max()))
 }
 
@@ -215,8 +216,8 @@ fn known(
 fn percentile(values: &[Duration], percent: usize) -> Duration {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();
-    let place = (sorted.len() * percent).div_ceil(100).max(1) - 1;
-    sorted.get(place).copied().unwrap_or(Duration::ZERO)
+    let position = (sorted.len() * percent).div_ceil(100).max(1) - 1;
+    sorted.get(position).copied().unwrap_or(Duration::ZERO)
 }
 
 fn median(values: &[Duration]) -> Duration {

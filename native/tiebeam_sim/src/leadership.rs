@@ -34,20 +34,20 @@ mod world;
 
 pub use engine::Engine;
 #[cfg(feature = "judge")]
-pub use judge::Judge;
-pub use plan::{Kind, Plan, Tune};
-pub use world::{Tally, World};
+pub use judge::ReferenceEngine;
+pub use plan::{ConfigHook, Kind, Plan};
+pub use world::{Counters, World};
 
 /// A property violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// The name of the property.
     pub property: &'static str,
     /// The observation that contradicts it.
     pub seen: String,
 }
 
-impl std::fmt::Display for Broken {
+impl std::fmt::Display for Violation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}", self.property, self.seen)
     }
@@ -60,41 +60,41 @@ pub fn run_seeds<E: Engine>(
     count: u64,
     threads: u64,
     plan: impl Fn(u64) -> Plan + Sync,
-) -> (Vec<(u64, Broken)>, Tally) {
+) -> (Vec<(u64, Violation)>, Counters) {
     let plan = &plan;
     let run = |thread: u64| {
-        let (mut broken, mut all) = (Vec::new(), Tally::default());
+        let (mut violation, mut all) = (Vec::new(), Counters::default());
         for seed in (first + thread..first + count).step_by(threads.max(1) as usize) {
             let mut world = World::<E>::new(plan(seed));
             let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run()));
             let panicked = || {
                 let seen = "printed above".to_owned();
-                Err(Broken {
+                Err(Violation {
                     property: "nothing panics",
                     seen,
                 })
             };
             if let Err(property) = outcome.unwrap_or_else(|_| panicked()) {
-                broken.push((seed, property));
+                violation.push((seed, property));
             }
-            all.add(world.tally());
+            all.add(world.counters());
         }
-        (broken, all)
+        (violation, all)
     };
     std::thread::scope(|scope| {
         let run = &run;
         let workers: Vec<_> = (0..threads.max(1))
             .map(|thread| scope.spawn(move || run(thread)))
             .collect();
-        let (mut broken, mut all) = (Vec::new(), Tally::default());
+        let (mut violation, mut all) = (Vec::new(), Counters::default());
         for worker in workers {
-            let (more, tally) = worker
+            let (failures, counters) = worker
                 .join()
                 .expect("a worker reports what broke instead of panicking");
-            broken.extend(more);
-            all.add(&tally);
+            violation.extend(failures);
+            all.add(&counters);
         }
-        broken.sort_by_key(|(seed, _)| *seed);
-        (broken, all)
+        violation.sort_by_key(|(seed, _)| *seed);
+        (violation, all)
     })
 }

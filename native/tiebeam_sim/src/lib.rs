@@ -27,11 +27,11 @@ mod plan;
 mod record;
 mod world;
 
-pub use check::Broken;
+pub use check::Violation;
 pub use faults::{Fault, Script};
 pub use network::{Burst, Conditions, Lane};
-pub use plan::{Detail, Host, Plan, Tune};
-pub use record::{Core, Record, Tally, Told};
+pub use plan::{ConfigHook, Detail, Host, Plan};
+pub use record::{Core, Counters, Record, RecordKind};
 pub use world::World;
 
 use tiebeam_core::NodeName;
@@ -43,32 +43,33 @@ pub fn node(number: usize) -> NodeName {
 
 /// Runs `count` random worlds on all CPUs. Returns the violations in seed order, each with its
 /// replay command, and the summed counters.
-pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Tally) {
+pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
     let results = figures::seeds(count, |number| {
         let seed = first + number;
         let mut world = World::new(Plan::random(seed));
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run()));
-        let broken = match outcome {
+        let violation = match outcome {
             Ok(Ok(())) => None,
-            Ok(Err(broken)) => Some(broken.to_string()),
+            Ok(Err(violation)) => Some(violation.to_string()),
             Err(_) => Some("a panic, printed above".to_owned()),
         };
         let now = world.now();
-        let broken = broken.map(|broken| {
+        let violation = violation.map(|violation| {
             format!(
-                "seed {seed}, at {now}: {broken}\nreplay: cargo run -p tiebeam_sim -- --seed {seed}"
+                "seed {seed}, at {now}: {violation}\nreplay: cargo run -p tiebeam_sim -- --seed \
+                 {seed}"
             )
         });
-        (broken, world.tally())
+        (violation, world.counters())
     });
-    let mut all = Tally::default();
-    for (_, tally) in &results {
-        all.add(tally);
+    let mut all = Counters::default();
+    for (_, counters) in &results {
+        all.add(counters);
     }
     (
         results
             .into_iter()
-            .filter_map(|(broken, _)| broken)
+            .filter_map(|(violation, _)| violation)
             .collect(),
         all,
     )

@@ -26,14 +26,14 @@ pub(crate) struct Machine {
     /// Events queued while the driver is stalled.
     pub(crate) waiting: VecDeque<(Event, bool)>,
     /// Kernel probes queued while the process is paused.
-    pub(crate) questions: Vec<(usize, u64)>,
+    pub(crate) queued_probes: Vec<(usize, u64)>,
     /// Whether a timer fired while the driver was stalled.
     pub(crate) woken: bool,
     /// One per other host.
     pub(crate) ports: Vec<Port>,
     pub(crate) dials: BTreeSet<usize>,
     /// Running time before `since`, excluding pauses.
-    pub(crate) ran: Duration,
+    pub(crate) uptime: Duration,
     pub(crate) since: Instant,
     /// Number of members reported as up, including this one.
     pub(crate) up: usize,
@@ -78,7 +78,7 @@ pub(crate) struct Port {
     /// Latest scheduled arrival time, used to keep messages in order.
     pub(crate) latest: Instant,
     /// Time of the last arrival, excluding ticks.
-    pub(crate) heard: Instant,
+    pub(crate) last_received: Instant,
     pub(crate) packets: u64,
     /// The peer's running time when tick counting started.
     pub(crate) base: Duration,
@@ -99,11 +99,11 @@ impl Machine {
             wedge: None,
             core: None,
             waiting: VecDeque::new(),
-            questions: Vec::new(),
+            queued_probes: Vec::new(),
             woken: false,
             ports: vec![Port::default(); hosts],
             dials: BTreeSet::new(),
-            ran: Duration::ZERO,
+            uptime: Duration::ZERO,
             since: Instant::ZERO,
             up: 0,
             sent: 0,
@@ -117,7 +117,7 @@ impl Machine {
     }
 
     /// Whether the driver is stalled.
-    pub(crate) fn stands_still(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.paused.is_some() || self.wedge.is_some_and(|wedge| wedge.now)
     }
 
@@ -125,23 +125,23 @@ impl Machine {
     pub(crate) fn age(&self, now: Instant) -> Duration {
         match self.runs() && self.paused.is_none() {
             true => self.ran_until(now),
-            false => self.ran,
+            false => self.uptime,
         }
     }
 
     fn ran_until(&self, now: Instant) -> Duration {
-        Duration::from_micros(self.ran.as_micros() + now.since(self.since).as_micros())
+        Duration::from_micros(self.uptime.as_micros() + now.since(self.since).as_micros())
     }
 
     /// Records the running time, before a pause or an exit.
     pub(crate) fn stop_age(&mut self, now: Instant) {
-        self.ran = self.age(now);
+        self.uptime = self.age(now);
         self.since = now;
     }
 
     pub(crate) fn forget_waiting(&mut self) {
         self.waiting.clear();
-        self.questions.clear();
+        self.queued_probes.clear();
         self.woken = false;
     }
 }

@@ -11,7 +11,7 @@ use tiebeam_sim::{Plan, World};
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<Command>,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -21,7 +21,7 @@ struct Arguments {
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Command {
     /// Measures the membership protocol and prints a table.
     Figures {
         /// Figures to measure (default: all).
@@ -35,7 +35,7 @@ enum What {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let good = match arguments.what {
-        Some(What::Figures { numbers, short }) => {
+        Some(Command::Figures { numbers, short }) => {
             print_figures(&numbers, if short { Size::Short } else { Size::Full })
         }
         None => run_seeds(arguments.seed, arguments.seeds),
@@ -69,18 +69,18 @@ fn run_seeds(first: u64, count: u64) -> bool {
         let mut world = World::new(Plan::random(first));
         let outcome = world.run();
         print!("{}", world.transcript());
-        if let Err(broken) = outcome {
-            eprintln!("seed {first}, at {}: {broken}", world.now());
+        if let Err(violation) = outcome {
+            eprintln!("seed {first}, at {}: {violation}", world.now());
             return false;
         }
         println!("seed {first} passed");
         return true;
     }
-    let (broken, tally) = tiebeam_sim::run_seeds(first, count);
-    for failure in &broken {
+    let (violation, counters) = tiebeam_sim::run_seeds(first, count);
+    for failure in &violation {
         eprintln!("{failure}");
     }
-    println!("{tally:#?}");
-    println!("{} of {count} seeds passed", count - broken.len() as u64);
-    broken.is_empty()
+    println!("{counters:#?}");
+    println!("{} of {count} seeds passed", count - violation.len() as u64);
+    violation.is_empty()
 }

@@ -43,18 +43,18 @@ pub struct Conditions {
     /// Share of datagrams that are duplicated, in thousandths.
     pub duplicate: u64,
     /// Share of datagrams that get an extra delay, in thousandths.
-    pub astray: u64,
+    pub delay_rate: u64,
     /// Maximum extra delay of those datagrams and of duplicates.
-    pub stray: Duration,
+    pub max_extra_delay: Duration,
     /// Interval of background traffic: OTP's ticks (four per `net_ticktime`) or application
     /// messages.
     pub tick: Duration,
     /// Maximum time to detect a silent peer (OTP's net tick timeout). The minimum is half of it.
-    pub notice: Duration,
+    pub tick_timeout: Duration,
     /// Connect timeout.
     pub dial_timeout: Duration,
     /// Maximum timer lateness.
-    pub late: Duration,
+    pub timer_jitter: Duration,
 }
 
 impl Conditions {
@@ -67,12 +67,12 @@ impl Conditions {
             loss: 0,
             burst: None,
             duplicate: 0,
-            astray: 0,
-            stray: Duration::ZERO,
+            delay_rate: 0,
+            max_extra_delay: Duration::ZERO,
             tick: Duration::from_secs(15),
-            notice: Duration::from_secs(75),
+            tick_timeout: Duration::from_secs(75),
             dial_timeout: Duration::from_secs(7),
-            late: Duration::from_millis(2),
+            timer_jitter: Duration::from_millis(2),
         }
     }
 
@@ -105,7 +105,7 @@ pub(crate) struct Link(u64);
 
 /// Burst state of one direction of a link, and when it expires.
 #[derive(Debug, Clone, Copy)]
-struct Spell {
+struct BurstState {
     bad: bool,
     until: Instant,
 }
@@ -118,7 +118,7 @@ pub(crate) struct Network {
     /// When each direction was cut, indexed by sender and receiver.
     cuts: Vec<Option<Instant>>,
     /// Burst state of each direction. Empty without burst loss.
-    spells: Vec<Spell>,
+    burst_states: Vec<BurstState>,
 }
 
 impl Network {
@@ -128,7 +128,7 @@ impl Network {
             nodes,
             links: 0,
             cuts: vec![None; nodes * nodes],
-            spells: Vec::new(),
+            burst_states: Vec::new(),
         };
         network.set(conditions);
         network
@@ -136,16 +136,16 @@ impl Network {
 
     /// Changes the conditions from now on.
     pub(crate) fn set(&mut self, conditions: Conditions) {
-        let ways = if conditions.burst.is_some() {
+        let directions = if conditions.burst.is_some() {
             self.nodes * self.nodes
         } else {
             0
         };
-        let good = Spell {
+        let good = BurstState {
             bad: true,
             until: Instant::ZERO,
         };
-        self.spells.resize(ways, good);
+        self.burst_states.resize(directions, good);
         self.conditions = conditions;
     }
 
@@ -163,14 +163,14 @@ impl Network {
         to: usize,
     ) -> bool {
         if let Some(burst) = self.conditions.burst {
-            let spell = &mut self.spells[from * self.nodes + to];
-            while spell.until <= now {
-                spell.bad = !spell.bad;
-                let mean = if spell.bad { burst.bad } else { burst.good };
+            let state = &mut self.burst_states[from * self.nodes + to];
+            while state.until <= now {
+                state.bad = !state.bad;
+                let mean = if state.bad { burst.bad } else { burst.good };
                 // Each state lasts at least a microsecond, so that the loop terminates.
-                spell.until = spell.until + exponential(random, mean) + Duration::from_micros(1);
+                state.until = state.until + exponential(random, mean) + Duration::from_micros(1);
             }
-            if spell.bad && random.below(1000) < burst.loss {
+            if state.bad && random.below(1000) < burst.loss {
                 return true;
             }
         }
@@ -182,8 +182,8 @@ impl Network {
     }
 
     /// Draws the time needed to detect a silent peer.
-    pub(crate) fn notice(&self, random: &mut Random) -> Duration {
-        random.jitter(self.conditions.notice)
+    pub(crate) fn detection_delay(&self, random: &mut Random) -> Duration {
+        random.jitter(self.conditions.tick_timeout)
     }
 
     pub(crate) fn cut(&mut self, now: Instant, from: usize, to: usize) {
@@ -216,7 +216,7 @@ pub(crate) fn exponential(random: &mut Random, mean: Duration) -> Duration {
     if mean == Duration::ZERO {
         return mean;
     }
-    let mut whole = 0_u64;
+    let mut integer_part = 0_u64;
     loop {
         let first = random.bits();
         let (mut last, mut run) = (first, 1_u32);
@@ -230,9 +230,9 @@ pub(crate) fn exponential(random: &mut Random, mean: Duration) -> Duration {
         }
         if run % 2 == 1 {
             let part = (u128::from(mean.as_micros()) * u128::from(first)) >> 64;
-            return sum(mean.times(whole), Duration::from_micros(part as u64));
+            return sum(mean.times(integer_part), Duration::from_micros(part as u64));
         }
-        whole += 1;
+        integer_part += 1;
     }
 }
 
@@ -244,17 +244,17 @@ mod tests {
     fn exponential_spans_have_their_mean_and_their_median() {
         let mut random = Random::from_seed(1);
         let mean = Duration::from_millis(100);
-        let mut drawn: Vec<u64> = (0..20_000)
+        let mut samples: Vec<u64> = (0..20_000)
             .map(|_| exponential(&mut random, mean).as_micros())
             .collect();
-        drawn.sort_unstable();
-        let average = drawn.iter().sum::<u64>() / 20_000;
+        samples.sort_unstable();
+        let average = samples.iter().sum::<u64>() / 20_000;
         assert!((97_000..103_000).contains(&average), "{average}");
         // The median is ln 2 times the mean.
         assert!(
-            (67_000..72_000).contains(&drawn[10_000]),
+            (67_000..72_000).contains(&samples[10_000]),
             "{}",
-            drawn[10_000]
+            samples[10_000]
         );
     }
 

@@ -18,31 +18,31 @@ mod host;
 mod tally;
 mod world;
 
-pub use tally::Tally;
+pub use tally::Counters;
 pub use world::World;
 
 use tiebeam_core::placement::keeper::Settings;
 
-/// Runs `count` seeds starting at `first`, with settings adjusted by `tune`. Returns the
+/// Runs `count` seeds starting at `first`, with settings adjusted by `configure`. Returns the
 /// violations, each with its replay command, and the summed counters.
 pub fn run_seeds(
     first: u64,
     count: u64,
-    tune: impl Fn(&mut Settings) + Sync,
-) -> (Vec<String>, Tally) {
+    configure: impl Fn(&mut Settings) + Sync,
+) -> (Vec<String>, Counters) {
     let results = crate::figures::seeds(count, |number| {
         let seed = first + number;
-        let mut world = World::new(seed, &tune);
-        let broken = world.run().err().map(|broken| {
+        let mut world = World::new(seed, &configure);
+        let violation = world.run().err().map(|violation| {
             format!(
-                "seed {seed}: {broken}\nreplay: cargo run -p tiebeam_sim --bin placement -- \
+                "seed {seed}: {violation}\nreplay: cargo run -p tiebeam_sim --bin placement -- \
                  --seed {seed}"
             )
         });
-        (broken, world.tally())
+        (violation, world.counters())
     });
-    let mut all = Tally::default();
-    results.iter().for_each(|(_, tally)| all.add(tally));
-    let broken = results.into_iter().filter_map(|(broken, _)| broken);
-    (broken.collect(), all)
+    let mut all = Counters::default();
+    results.iter().for_each(|(_, counters)| all.add(counters));
+    let violation = results.into_iter().filter_map(|(violation, _)| violation);
+    (violation.collect(), all)
 }

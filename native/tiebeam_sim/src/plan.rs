@@ -59,14 +59,14 @@ pub struct Plan {
     /// The amount of detail to keep.
     pub detail: Detail,
     /// Final adjustment to each node's configuration.
-    pub tune: Option<Tune>,
+    pub configure: Option<ConfigHook>,
 }
 
 /// Changes the configuration of a node before it starts.
 #[derive(Clone)]
-pub struct Tune(Arc<dyn Fn(&mut Config) + Send + Sync>);
+pub struct ConfigHook(Arc<dyn Fn(&mut Config) + Send + Sync>);
 
-impl Tune {
+impl ConfigHook {
     /// Calls `change` for every new core.
     pub fn new(change: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
         Self(Arc::new(change))
@@ -77,9 +77,9 @@ impl Tune {
     }
 }
 
-impl fmt::Debug for Tune {
+impl fmt::Debug for ConfigHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Tune")
+        f.write_str("ConfigHook")
     }
 }
 
@@ -106,7 +106,7 @@ impl Plan {
             accurate: false,
             checks: true,
             detail: Detail::Full,
-            tune: None,
+            configure: None,
         }
     }
 
@@ -147,12 +147,12 @@ impl Plan {
         plan.revive = random.below(2) == 0;
         let conditions = &mut plan.conditions;
         conditions.loss = random.below(if plan.accurate { 200 } else { 300 });
-        conditions.notice = Duration::from_millis(5_000 + random.below(30_000));
+        conditions.tick_timeout = Duration::from_millis(5_000 + random.below(30_000));
         if random.below(3) == 0 {
             conditions.lane = Lane::Datagram;
             conditions.duplicate = random.below(150);
-            conditions.astray = random.below(1001);
-            conditions.stray = Duration::from_millis(random.below(120));
+            conditions.delay_rate = random.below(1001);
+            conditions.max_extra_delay = Duration::from_millis(random.below(120));
         }
         if !plan.accurate {
             conditions.jitter = Duration::from_micros(random.below(20_000));

@@ -5,7 +5,7 @@ use tiebeam_core::{Contest, Instant, Metrics};
 /// A notice or an action of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs)] // Mirrors `tiebeam_core::Notice`, plus two actions.
-pub enum Told {
+pub enum RecordKind {
     Up,
     Down,
     Left,
@@ -34,9 +34,9 @@ pub struct Record {
     /// Index of the observing host.
     pub node: usize,
     /// Index of the subject host. Equals `node` for local events.
-    pub of: usize,
+    pub subject: usize,
     /// The notice or the action.
-    pub told: Told,
+    pub kind: RecordKind,
     /// Whether the subject node instance was running and had not left.
     pub running: bool,
 }
@@ -44,7 +44,7 @@ pub struct Record {
 /// Event counters, used to check that a run is not vacuous.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[allow(missing_docs)]
-pub struct Tally {
+pub struct Counters {
     pub up: u64,
     pub down: u64,
     /// `Down` of a member that was running.
@@ -69,15 +69,15 @@ pub struct Tally {
     pub observed: u64,
     pub sampled: u64,
     /// Connections refused by hosts whose node had exited.
-    pub gone: u64,
+    pub host_refusals: u64,
     /// Hosts that responded after a silence.
     pub reachable: u64,
     /// Messages and bytes sent.
     pub sent: u64,
     pub sent_bytes: u64,
     /// Size of the largest message, overall and among the kinds that must fit in a datagram.
-    pub longest: u64,
-    pub longest_small: u64,
+    pub largest: u64,
+    pub largest_datagram: u64,
     pub lost: u64,
     /// Messages sent across a partition, either buffered or lost.
     pub cut: u64,
@@ -103,7 +103,7 @@ pub struct Core {
     pub syncs_equal: u64,
 }
 
-impl Tally {
+impl Counters {
     /// Adds the counters of another run.
     pub fn add(&mut self, other: &Self) {
         let Self {
@@ -127,19 +127,19 @@ impl Tally {
             evictions_elsewhere,
             observed,
             sampled,
-            gone,
+            host_refusals,
             reachable,
             sent,
             sent_bytes,
             lost,
             cut,
             duplicated,
-            longest,
-            longest_small,
+            largest,
+            largest_datagram,
             core,
         } = self;
-        *longest = other.longest.max(*longest);
-        *longest_small = other.longest_small.max(*longest_small);
+        *largest = other.largest.max(*largest);
+        *largest_datagram = other.largest_datagram.max(*largest_datagram);
         for (sum, part) in [
             (up, other.up),
             (down, other.down),
@@ -161,7 +161,7 @@ impl Tally {
             (evictions_elsewhere, other.evictions_elsewhere),
             (observed, other.observed),
             (sampled, other.sampled),
-            (gone, other.gone),
+            (host_refusals, other.host_refusals),
             (reachable, other.reachable),
             (sent, other.sent),
             (sent_bytes, other.sent_bytes),

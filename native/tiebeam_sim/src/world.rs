@@ -15,12 +15,12 @@ use tiebeam_core::{
     NodeName, Random, Status, Timing,
 };
 
-use crate::check::{self, Broken, Evidence, Growth, Lives};
+use crate::check::{self, Evidence, Growth, Histories, Violation};
 use crate::faults::Fault;
 use crate::machine::{Core, Machine, State, Wedge};
 use crate::network::{Link, Network};
 use crate::plan::{Detail, Plan};
-use crate::record::{Record, Tally, Told};
+use crate::record::{Counters, Record, RecordKind};
 
 /// A cluster in virtual time.
 #[derive(Debug)]
@@ -32,14 +32,14 @@ pub struct World {
     machines: Vec<Machine>,
     names: HashMap<NodeName, Vec<usize>>,
     queue: BinaryHeap<Due>,
-    happenings: u64,
+    sequence: u64,
     /// Messages buffered on partitioned connections, by direction.
     held: BTreeMap<(usize, usize), Vec<InFlight>>,
-    lives: Lives,
+    histories: Histories,
     growth: Growth,
     evidence: Evidence,
     records: Vec<Record>,
-    tally: Tally,
+    counters: Counters,
     transcript: String,
     /// Sent messages, while recording is enabled.
     recorded: Option<Vec<(usize, usize, Vec<u8>)>>,
@@ -58,7 +58,7 @@ struct InFlight {
 }
 
 #[derive(Debug)]
-enum Happening {
+enum SimEvent {
     Fault(usize),
     Wake {
         node: usize,
@@ -76,7 +76,7 @@ enum Happening {
     Arrive {
         from: usize,
         to: usize,
-        letter: Box<InFlight>,
+        packet: Box<InFlight>,
     },
     /// One side learns that a connection closed.
     Lost {
@@ -92,18 +92,18 @@ enum Happening {
         since: Instant,
     },
     /// A host reports whether a node instance is still listening, or the check times out.
-    HostAnswers {
+    HostReply {
         from: usize,
         event: Event,
     },
     /// A probe reaches a kernel.
-    Question {
+    Probe {
         from: usize,
         to: usize,
         probe: u64,
     },
     /// The kernel's reply arrives.
-    Answered {
+    ProbeReply {
         from: usize,
         to: usize,
         probe: u64,
@@ -125,7 +125,7 @@ enum Happening {
         node: usize,
         wedge: u64,
     },
-    Rouse {
+    Unstall {
         node: usize,
         wedge: u64,
     },
@@ -139,7 +139,7 @@ enum Happening {
 struct Due {
     at: Instant,
     number: u64,
-    what: Happening,
+    event: SimEvent,
 }
 
 impl Ord for Due {
@@ -180,13 +180,13 @@ impl World {
                 .collect(),
             names,
             queue: BinaryHeap::new(),
-            happenings: 0,
+            sequence: 0,
             held: BTreeMap::new(),
-            lives: Lives::default(),
+            histories: Histories::default(),
             growth: Growth::default(),
             evidence: Evidence::default(),
             records: Vec::new(),
-            tally: Tally::default(),
+            counters: Counters::default(),
             transcript: String::new(),
             recorded: None,
             outputs: None,
@@ -194,11 +194,11 @@ impl World {
         };
         for number in 0..world.plan.script.faults().len() {
             let at = world.plan.script.faults()[number].0;
-            world.schedule(at, Happening::Fault(number));
+            world.schedule(at, SimEvent::Fault(number));
         }
         for node in 0..count {
             if let Some(at) = world.plan.hosts[node].starts {
-                world.schedule(at, Happening::Start { node });
+                world.schedule(at, SimEvent::Start { node });
             }
         }
         world
@@ -210,14 +210,14 @@ impl World {
     /// # Errors
     ///
     /// Returns the first property violation.
-    pub fn run(&mut self) -> Result<(), Broken> {
+    pub fn run(&mut self) -> Result<(), Violation> {
         let last = self.plan.script.faults().last();
         let mut end = last.map_or(Instant::ZERO, |&(at, _)| at);
         if self.plan.accurate {
             end = end.max(Instant::from_millis(300_000));
         }
         self.run_until(end)?;
-        self.apply(Fault::Calm)?;
+        self.apply(Fault::Stabilize)?;
         self.run_until(self.now + self.settling())?;
         self.check_agreement()?;
         self.check_growth()
@@ -228,13 +228,13 @@ impl World {
     /// # Errors
     ///
     /// Returns the first property violation.
-    pub fn run_until(&mut self, end: Instant) -> Result<(), Broken> {
+    pub fn run_until(&mut self, end: Instant) -> Result<(), Violation> {
         while self.queue.peek().is_some_and(|due| due.at <= end) {
-            let Some(Due { at, what, .. }) = self.queue.pop() else {
+            let Some(Due { at, event, .. }) = self.queue.pop() else {
                 break;
             };
             self.now = at;
-            self.happen(what)?;
+            self.handle_event(event)?;
         }
         self.now = self.now.max(end);
         Ok(())
@@ -245,11 +245,11 @@ impl World {
     /// # Errors
     ///
     /// Returns the first property violation.
-    pub fn run_for(&mut self, span: Duration) -> Result<(), Broken> {
+    pub fn run_for(&mut self, span: Duration) -> Result<(), Violation> {
         self.run_until(self.now + span)
     }
 
-    /// Runs in steps of 10 ms while `going_on` holds. Returns the elapsed time, or `None` if it
+    /// Runs in steps of 10 ms while `condition` holds. Returns the elapsed time, or `None` if it
     /// still holds after `span`.
     ///
     /// # Errors
@@ -258,10 +258,10 @@ impl World {
     pub fn run_while(
         &mut self,
         span: Duration,
-        mut going_on: impl FnMut(&Self) -> bool,
-    ) -> Result<Option<Duration>, Broken> {
+        mut condition: impl FnMut(&Self) -> bool,
+    ) -> Result<Option<Duration>, Violation> {
         let start = self.now;
-        while going_on(self) {
+        while condition(self) {
             if self.now >= start + span {
                 return Ok(None);
             }
@@ -270,57 +270,57 @@ impl World {
         Ok(Some(self.now.since(start)))
     }
 
-    fn happen(&mut self, what: Happening) -> Result<(), Broken> {
-        match what {
-            Happening::Fault(number) => {
+    fn handle_event(&mut self, event: SimEvent) -> Result<(), Violation> {
+        match event {
+            SimEvent::Fault(number) => {
                 let fault = self.plan.script.faults()[number].1.clone();
                 self.apply(fault)
             }
-            Happening::Start { node } => {
+            SimEvent::Start { node } => {
                 self.start(node);
                 Ok(())
             }
-            Happening::Wake { node, core } => self.wake(node, core),
-            Happening::Dialled { from, to } => self.dialled(from, to),
-            Happening::Unanswered { from, to } => {
+            SimEvent::Wake { node, core } => self.wake(node, core),
+            SimEvent::Dialled { from, to } => self.dialled(from, to),
+            SimEvent::Unanswered { from, to } => {
                 self.machines[from].dials.remove(&to);
                 Ok(())
             }
-            Happening::Arrive { from, to, letter } => self.arrive(from, to, *letter),
-            Happening::Lost { node, peer, link } => self.lost(node, peer, link),
-            Happening::TickDue {
+            SimEvent::Arrive { from, to, packet } => self.arrive(from, to, *packet),
+            SimEvent::Lost { node, peer, link } => self.lost(node, peer, link),
+            SimEvent::TickDue {
                 node,
                 peer,
                 link,
                 since,
             } => self.tick_due(node, peer, link, since),
-            Happening::HostAnswers { from, event } => {
+            SimEvent::HostReply { from, event } => {
                 match event {
-                    Event::Gone { .. } => self.tally.gone += 1,
-                    Event::Reachable { .. } => self.tally.reachable += 1,
+                    Event::Gone { .. } => self.counters.host_refusals += 1,
+                    Event::Reachable { .. } => self.counters.reachable += 1,
                     _ => {}
                 }
-                self.tell(from, event, false)
+                self.dispatch(from, event, false)
             }
-            Happening::Question { from, to, probe } => {
-                self.question(from, to, probe);
+            SimEvent::Probe { from, to, probe } => {
+                self.on_probe(from, to, probe);
                 Ok(())
             }
-            Happening::Answered { from, to, probe } => self.answered(from, to, probe),
-            Happening::Mesh { node, creation } => {
+            SimEvent::ProbeReply { from, to, probe } => self.on_probe_reply(from, to, probe),
+            SimEvent::Mesh { node, creation } => {
                 self.mesh(node, creation);
                 Ok(())
             }
-            Happening::Disconnect { at, from } => match self.linked(at, &from) {
+            SimEvent::Disconnect { at, from } => match self.linked(at, &from) {
                 Some(peer) if self.machines[at].runs() => self.close(at, peer),
                 Some(_) | None => Ok(()),
             },
-            Happening::Thaw { node, since } => self.thaw(node, since),
-            Happening::Stall { node, wedge } => {
+            SimEvent::Thaw { node, since } => self.thaw(node, since),
+            SimEvent::Stall { node, wedge } => {
                 self.stall(node, wedge);
                 Ok(())
             }
-            Happening::Rouse { node, wedge } => self.rouse(node, wedge),
+            SimEvent::Unstall { node, wedge } => self.unstall(node, wedge),
         }
     }
 
@@ -329,7 +329,7 @@ impl World {
     /// # Errors
     ///
     /// Returns a property violation caused by the fault.
-    pub fn apply(&mut self, fault: Fault) -> Result<(), Broken> {
+    pub fn apply(&mut self, fault: Fault) -> Result<(), Violation> {
         if self.plan.detail == Detail::Full {
             self.note(format_args!("! {fault}"));
         }
@@ -355,23 +355,23 @@ impl World {
                 Ok(())
             }
             Fault::Split(side) => {
-                let here: Vec<bool> = self
+                let on_side: Vec<bool> = self
                     .machines
                     .iter()
-                    .map(|one| side.contains(&one.name))
+                    .map(|machine| side.contains(&machine.name))
                     .collect();
                 for a in all.clone() {
-                    for b in all.clone().filter(|&b| here[a] != here[b]) {
+                    for b in all.clone().filter(|&b| on_side[a] != on_side[b]) {
                         self.cut(a, b);
                     }
                 }
                 Ok(())
             }
-            Fault::Unite => {
-                self.unite();
+            Fault::HealAll => {
+                self.heal_all();
                 Ok(())
             }
-            Fault::Weather(conditions) => {
+            Fault::SetConditions(conditions) => {
                 self.network.set(conditions);
                 Ok(())
             }
@@ -387,15 +387,15 @@ impl World {
                 Ok(())
             }
             Fault::Crash(node) => {
-                self.each(&node, |world, node| world.stop(node, State::Crashed));
+                self.for_each_named(&node, |world, node| world.stop(node, State::Crashed));
                 Ok(())
             }
             Fault::Vanish(node) => {
-                self.each(&node, |world, node| world.stop(node, State::Vanished));
+                self.for_each_named(&node, |world, node| world.stop(node, State::Vanished));
                 Ok(())
             }
             Fault::Restart(node) => {
-                self.each(&node, |world, node| {
+                self.for_each_named(&node, |world, node| {
                     world.stop(node, State::Crashed);
                     world.start(node);
                 });
@@ -406,7 +406,7 @@ impl World {
                 Some(_) | None => Ok(()),
             },
             Fault::Pause(node, span) => {
-                self.each(&node, |world, node| world.pause(node, span));
+                self.for_each_named(&node, |world, node| world.pause(node, span));
                 Ok(())
             }
             Fault::Wedge {
@@ -414,47 +414,47 @@ impl World {
                 stalled,
                 awake,
             } => {
-                self.each(&node, |world, node| world.wedge(node, stalled, awake));
+                self.for_each_named(&node, |world, node| world.wedge(node, stalled, awake));
                 Ok(())
             }
             Fault::Unwedge(node) => match self.number(&node) {
                 Some(node) => self.unwedge(node),
                 None => Ok(()),
             },
-            Fault::Leave(node) => self.ask(&node, Command::Leave),
+            Fault::Leave(node) => self.submit(&node, Command::Leave),
             Fault::SetMetadata(node, bytes) => {
                 if let Some(node) = self.number(&node) {
                     self.growth.may_grow(node);
                 }
-                self.ask(&node, Command::SetMetadata(bytes))
+                self.submit(&node, Command::SetMetadata(bytes))
             }
-            Fault::Broadcast(node, bytes) => self.ask(&node, Command::Broadcast(bytes)),
+            Fault::Broadcast(node, bytes) => self.submit(&node, Command::Broadcast(bytes)),
             Fault::Garble { from, to } => {
                 self.garble(&from, &to);
                 Ok(())
             }
-            Fault::Calm => self.calm(),
+            Fault::Stabilize => self.stabilize(),
         }
     }
 
-    fn calm(&mut self) -> Result<(), Broken> {
+    fn stabilize(&mut self) -> Result<(), Violation> {
         let conditions = crate::Conditions {
             loss: 0,
             burst: None,
             // A message delayed beyond the probe timeout is effectively lost.
             jitter: self.network.conditions.jitter.min(Duration::from_millis(5)),
-            astray: 0,
+            delay_rate: 0,
             duplicate: 0,
             ..self.network.conditions.clone()
         };
         self.network.set(conditions);
-        self.unite();
+        self.heal_all();
         for node in 0..self.machines.len() {
             self.unwedge(node)?;
             // Nodes that restart need a seed to find the others.
             let seed = self.plan.seeds.contains(&self.machines[node].name);
             let machine = &self.machines[node];
-            if (!machine.runs() && self.plan.revive) || (seed && !self.takes_part(node)) {
+            if (!machine.runs() && self.plan.revive) || (seed && !self.is_active(node)) {
                 self.stop(node, State::Crashed);
                 self.start(node);
             }
@@ -467,18 +467,18 @@ impl World {
     /// # Errors
     ///
     /// Fails if the views disagree.
-    pub fn check_agreement(&self) -> Result<(), Broken> {
+    pub fn check_agreement(&self) -> Result<(), Violation> {
         let running: Vec<check::Running<'_>> = (0..self.machines.len())
             .filter(|&node| self.machines[node].runs())
             .map(|node| {
                 let machine = &self.machines[node];
-                let left = !self.takes_part(node);
-                let core = machine.core.as_ref().filter(|_| !left);
+                let has_left = !self.is_active(node);
+                let core = machine.core.as_ref().filter(|_| !has_left);
                 check::Running {
                     node: &machine.name,
                     cluster: &machine.cluster,
                     kind: machine.kind,
-                    left,
+                    has_left,
                     creation: machine.creation,
                     view: core.map(|core| core.cluster.view().members().collect()),
                 }
@@ -493,7 +493,7 @@ impl World {
     /// # Errors
     ///
     /// Fails if an incarnation increased more than the suspicions explain.
-    pub fn check_growth(&self) -> Result<(), Broken> {
+    pub fn check_growth(&self) -> Result<(), Violation> {
         let latest = self
             .machines
             .iter()
@@ -515,7 +515,7 @@ impl World {
         } = self.plan.timing;
         let parts = [
             Duration::from_secs(20),
-            self.plan.conditions.notice.times(2),
+            self.plan.conditions.tick_timeout.times(2),
             self.plan.conditions.dial_timeout,
             greet_max.times(4),
             sync_interval.times(4),
@@ -534,20 +534,20 @@ impl World {
     }
 
     /// Event counters so far.
-    pub fn tally(&self) -> Tally {
-        let mut tally = self.tally;
+    pub fn counters(&self) -> Counters {
+        let mut counters = self.counters;
         for machine in &self.machines {
             if let Some(core) = &machine.core {
-                tally.core.add(&core.cluster.view().metrics());
+                counters.core.add(&core.cluster.view().metrics());
             }
         }
-        tally
+        counters
     }
 
     /// Clears all records and counters, except those of running cores.
     pub fn forget_records(&mut self) {
         self.records.clear();
-        self.tally = Tally::default();
+        self.counters = Counters::default();
         for machine in &mut self.machines {
             (machine.sent, machine.sent_bytes, machine.received_bytes) = (0, 0, 0);
         }
@@ -633,9 +633,9 @@ impl World {
         self.names.get(name)?.first().copied()
     }
 
-    fn each(&mut self, name: &NodeName, mut what: impl FnMut(&mut Self, usize)) {
+    fn for_each_named(&mut self, name: &NodeName, mut action: impl FnMut(&mut Self, usize)) {
         for node in self.names.get(name).cloned().unwrap_or_default() {
-            what(self, node);
+            action(self, node);
         }
     }
 
@@ -656,7 +656,7 @@ impl World {
     }
 
     /// Whether the node is running and has not left.
-    fn takes_part(&self, node: usize) -> bool {
+    fn is_active(&self, node: usize) -> bool {
         let machine = &self.machines[node];
         machine.runs()
             && machine
@@ -677,7 +677,7 @@ impl World {
         machine.since = now;
         let creation = machine.creation;
         if machine.kind == Kind::Plain {
-            self.schedule(now, Happening::Mesh { node, creation });
+            self.schedule(now, SimEvent::Mesh { node, creation });
         } else {
             self.make_core(node, 0);
         }
@@ -685,8 +685,8 @@ impl World {
 
     /// Replaces the node's core, as after a driver crash. The new core only knows the open
     /// connections.
-    pub(crate) fn renew(&mut self, node: usize) -> Result<(), Broken> {
-        if self.machines[node].stands_still() {
+    pub(crate) fn renew(&mut self, node: usize) -> Result<(), Violation> {
+        if self.machines[node].is_stalled() {
             return Ok(());
         }
         self.replace_core(node);
@@ -694,17 +694,17 @@ impl World {
     }
 
     pub(crate) fn replace_core(&mut self, node: usize) {
-        let ran = self.machines[node].age(self.now).as_micros() / 1000;
-        self.end_core(node);
-        self.make_core(node, ran.max(1));
+        let uptime = self.machines[node].age(self.now).as_micros() / 1000;
+        self.stop_core(node);
+        self.make_core(node, uptime.max(1));
     }
 
     /// Reports the open connections to a new core.
-    pub(crate) fn report_connections(&mut self, node: usize) -> Result<(), Broken> {
+    pub(crate) fn report_connections(&mut self, node: usize) -> Result<(), Violation> {
         for peer in 0..self.machines.len() {
             if self.machines[node].ports[peer].link.is_some() {
                 let to = self.machines[peer].name.clone();
-                self.tell(node, Event::Connected { to, visible: true }, false)?;
+                self.dispatch(node, Event::Connected { to, visible: true }, false)?;
             }
         }
         Ok(())
@@ -721,13 +721,13 @@ impl World {
             timing: self.plan.timing.clone(),
             ..Config::new(machine.name.clone(), machine.creation, machine.kind)
         };
-        if let Some(tune) = &self.plan.tune {
-            tune.apply(&mut config);
+        if let Some(configure) = &self.plan.configure {
+            configure.apply(&mut config);
         }
         let cluster = Cluster::new(config).expect("the simulator's settings are within the limits");
-        self.happenings += 1;
-        let number = self.happenings;
-        self.lives.begin(&self.machines[node].name);
+        self.sequence += 1;
+        let number = self.sequence;
+        self.histories.begin(&self.machines[node].name);
         self.evidence.begin(node);
         self.growth.begin(node, incarnation);
         let machine = &mut self.machines[node];
@@ -738,14 +738,14 @@ impl World {
             number,
             wakes: Some(self.now),
         });
-        self.schedule(self.now, Happening::Wake { node, core: number });
+        self.schedule(self.now, SimEvent::Wake { node, core: number });
     }
 
     /// Stops only the core. The node and its connections stay up.
-    pub(crate) fn end_core(&mut self, node: usize) {
+    pub(crate) fn stop_core(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         if let Some(core) = machine.core.take() {
-            self.tally.core.add(&core.cluster.view().metrics());
+            self.counters.core.add(&core.cluster.view().metrics());
         }
         machine.forget_waiting();
     }
@@ -753,7 +753,7 @@ impl World {
     /// Kills the node or its whole host.
     fn stop(&mut self, node: usize, state: State) {
         let now = self.now;
-        self.end_core(node);
+        self.stop_core(node);
         let machine = &mut self.machines[node];
         if machine.runs() {
             machine.stop_age(now);
@@ -772,7 +772,7 @@ impl World {
                     let at = now + self.network.delay(&mut self.random);
                     self.schedule(
                         at,
-                        Happening::Lost {
+                        SimEvent::Lost {
                             node: peer,
                             peer: node,
                             link,
@@ -794,7 +794,7 @@ impl World {
         }
         machine.stop_age(now);
         machine.paused = Some(now);
-        self.schedule(now + span, Happening::Thaw { node, since: now });
+        self.schedule(now + span, SimEvent::Thaw { node, since: now });
         for peer in 0..self.machines.len() {
             if let Some(link) = self.machines[node].ports[peer].link {
                 self.expect_ticks(peer, node, link);
@@ -802,22 +802,22 @@ impl World {
         }
     }
 
-    fn thaw(&mut self, node: usize, since: Instant) -> Result<(), Broken> {
+    fn thaw(&mut self, node: usize, since: Instant) -> Result<(), Violation> {
         let machine = &mut self.machines[node];
         if machine.paused != Some(since) {
             return Ok(());
         }
         machine.paused = None;
         machine.since = self.now;
-        for (from, probe) in std::mem::take(&mut self.machines[node].questions) {
-            self.question(from, node, probe);
+        for (from, probe) in std::mem::take(&mut self.machines[node].queued_probes) {
+            self.on_probe(from, node, probe);
         }
         self.resume(node)
     }
 
     fn wedge(&mut self, node: usize, stalled: Duration, awake: Duration) {
-        self.happenings += 1;
-        let number = self.happenings;
+        self.sequence += 1;
+        let number = self.sequence;
         let machine = &mut self.machines[node];
         if machine.core.is_none() {
             return;
@@ -839,7 +839,7 @@ impl World {
             let at = self.now + wedge.stalled;
             self.schedule(
                 at,
-                Happening::Rouse {
+                SimEvent::Unstall {
                     node,
                     wedge: number,
                 },
@@ -847,14 +847,14 @@ impl World {
         }
     }
 
-    fn rouse(&mut self, node: usize, number: u64) -> Result<(), Broken> {
+    fn unstall(&mut self, node: usize, number: u64) -> Result<(), Violation> {
         match &mut self.machines[node].wedge {
             Some(wedge) if wedge.number == number => {
                 wedge.now = false;
                 let at = self.now + wedge.awake;
                 self.schedule(
                     at,
-                    Happening::Stall {
+                    SimEvent::Stall {
                         node,
                         wedge: number,
                     },
@@ -865,41 +865,41 @@ impl World {
         }
     }
 
-    fn unwedge(&mut self, node: usize) -> Result<(), Broken> {
+    fn unwedge(&mut self, node: usize) -> Result<(), Violation> {
         match self.machines[node].wedge.take() {
             Some(wedge) if wedge.now => self.resume(node),
             Some(_) | None => Ok(()),
         }
     }
 
-    fn schedule(&mut self, at: Instant, what: Happening) {
-        self.happenings += 1;
+    fn schedule(&mut self, at: Instant, event: SimEvent) {
+        self.sequence += 1;
         self.queue.push(Due {
             at,
-            number: self.happenings,
-            what,
+            number: self.sequence,
+            event,
         });
     }
 
-    fn ask(&mut self, name: &NodeName, command: Command) -> Result<(), Broken> {
+    fn submit(&mut self, name: &NodeName, command: Command) -> Result<(), Violation> {
         for node in self.names.get(name).cloned().unwrap_or_default() {
             if self.machines[node].core.is_some() {
                 let event = Event::Asked {
                     call: CallId(0),
                     command: command.clone(),
                 };
-                self.tell(node, event, false)?;
+                self.dispatch(node, event, false)?;
             }
         }
         Ok(())
     }
 
-    fn record(&mut self, node: usize, of: usize, told: Told, running: bool) {
+    fn record(&mut self, node: usize, subject: usize, kind: RecordKind, running: bool) {
         self.records.push(Record {
             at: self.now,
             node,
-            of,
-            told,
+            subject,
+            kind,
             running,
         });
     }

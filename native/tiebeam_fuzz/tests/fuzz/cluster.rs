@@ -11,13 +11,13 @@ use tiebeam_core::{
     CallId, Cluster, Command, Config, Duration, Event, Instant, Kind, MAX_PEERS, NodeName,
     Question, Random, Task, Timing,
 };
-use tiebeam_fuzz::{damaged, one, repeat};
+use tiebeam_fuzz::{choose, damaged, repeat};
 
 /// Number of events per sequence.
 const STEPS: usize = 3_000;
 
 /// Number of messages kept for corruption or replay.
-const KEPT: usize = 64;
+const MAX_RECORDED: usize = 64;
 
 /// Maximum number of messages, notices and reports per event, in a cluster with three nodes and a
 /// few names.
@@ -29,15 +29,15 @@ struct World {
     now: Instant,
     cores: Vec<Cluster>,
     /// Messages in flight: sender, receiver, bytes.
-    under_way: Vec<(usize, usize, Vec<u8>)>,
-    heard: Vec<Vec<u8>>,
+    in_flight: Vec<(usize, usize, Vec<u8>)>,
+    recorded: Vec<Vec<u8>>,
     calls: u64,
     /// Whether a leader was ever elected.
-    led: bool,
+    had_leader: bool,
 }
 
-fn name(of: usize) -> NodeName {
-    NodeName::parse(NAMES[of]).unwrap()
+fn name(node: usize) -> NodeName {
+    NodeName::parse(NAMES[node]).unwrap()
 }
 
 impl World {
@@ -65,10 +65,10 @@ impl World {
         let mut world = Self {
             now: Instant::ZERO,
             cores,
-            under_way: Vec::new(),
-            heard: vec![vec![1]],
+            in_flight: Vec::new(),
+            recorded: vec![vec![1]],
             calls: 0,
-            led: false,
+            had_leader: false,
         };
         for (one, other) in [(0, 1), (1, 2), (2, 0)] {
             world.connect(one, other, random);
@@ -92,8 +92,8 @@ impl World {
             let ready = self.cores[at].ready();
             count += ready.messages.len() + ready.notices.len() + ready.reports.len();
             assert!(count < ITEMS_MAX, "one event, {count} items");
-            for question in ready.questions {
-                events.push(match question {
+            for query in ready.questions {
+                events.push(match query {
                     Question::Sample { node } => Event::Sampled {
                         node,
                         received: (random.below(4) > 0).then(|| random.below(1_000_000)),
@@ -105,8 +105,8 @@ impl World {
                 });
             }
             for report in ready.reports {
-                if let Report::Led(led) = report {
-                    self.led |= led.leader.is_some();
+                if let Report::Led(leadership) = report {
+                    self.had_leader |= leadership.leader.is_some();
                 }
             }
             events.extend(ready.writes.into_iter().map(|disk| Event::Persisted {
@@ -117,11 +117,12 @@ impl World {
                 let Some(to) = NAMES.iter().position(|name| *name == to.as_str()) else {
                     continue;
                 };
-                if self.heard.len() == KEPT {
-                    self.heard.swap_remove(random.below(KEPT as u64) as usize);
+                if self.recorded.len() == MAX_RECORDED {
+                    self.recorded
+                        .swap_remove(random.below(MAX_RECORDED as u64) as usize);
                 }
-                self.heard.push(bytes.clone());
-                self.under_way.push((at, to, bytes));
+                self.recorded.push(bytes.clone());
+                self.in_flight.push((at, to, bytes));
             }
             for task in ready.tasks {
                 if let Task::Observe { node, probe } = task {
@@ -132,18 +133,18 @@ impl World {
         assert!(self.cores[at].view().members().count() <= MAX_PEERS + 1);
     }
 
-    fn happen(&mut self, random: &mut Random) {
+    fn random_step(&mut self, random: &mut Random) {
         let at = random.below(NAMES.len() as u64) as usize;
         let other = (at + 1 + random.below(2) as usize) % NAMES.len();
         match random.below(100) {
-            0..70 if !self.under_way.is_empty() => {
-                let which = random.below(self.under_way.len().min(8) as u64) as usize;
-                let (from, to, bytes) = self.under_way.remove(which);
+            0..70 if !self.in_flight.is_empty() => {
+                let index = random.below(self.in_flight.len().min(8) as u64) as usize;
+                let (from, to, bytes) = self.in_flight.remove(index);
                 let from = name(from);
                 self.step(to, Event::Received { from, bytes }, random);
             }
             70..82 => {
-                let bytes = damaged(random, &self.heard);
+                let bytes = damaged(random, &self.recorded);
                 let from = name(other);
                 self.step(at, Event::Received { from, bytes }, random);
             }
@@ -152,7 +153,7 @@ impl World {
                     let from = name(from);
                     self.step(at, Event::Disconnected { from }, random);
                 }
-                self.under_way.clear();
+                self.in_flight.clear();
             }
             83..86 => self.connect(at, other, random),
             86..94 => {
@@ -170,8 +171,8 @@ impl World {
             }
         }
         // A slow network loses messages.
-        if self.under_way.len() > 1_000 {
-            self.under_way.drain(..500);
+        if self.in_flight.len() > 1_000 {
+            self.in_flight.drain(..500);
         }
     }
 }
@@ -219,7 +220,7 @@ fn command(random: &mut Random) -> Command {
             read: Read::Linear,
         }),
         8 => leadership(group::Command::Acquire {
-            kind: *one(random, &[ClaimKind::Lock, ClaimKind::Singleton]),
+            kind: *choose(random, &[ClaimKind::Lock, ClaimKind::Singleton]),
             name: text(random).into_bytes(),
             value: bytes(random),
             ttl: None,
@@ -232,13 +233,13 @@ fn command(random: &mut Random) -> Command {
 
 #[test]
 fn fuzz_cluster() {
-    let mut led = 0;
+    let mut elections = 0;
     repeat("cluster", 16, |random| {
         let mut world = World::new(random);
         for _ in 0..STEPS {
-            world.happen(random);
+            world.random_step(random);
         }
-        led += usize::from(world.led);
+        elections += usize::from(world.had_leader);
     });
-    assert!(led > 0, "the damage never met a leader");
+    assert!(elections > 0, "the damage never met a leader");
 }

@@ -13,9 +13,9 @@ use tiebeam_wire::handshake::{self, HandshakeFrames, Local, NodeName, Status, Wi
 use tiebeam_wire::{Atom, Pid, Term, decode, encode};
 
 /// Reads a directory of test vectors captured from real nodes.
-fn vectors(folder: &str, extension: &str) -> Vec<Vec<u8>> {
+fn vectors(dir: &str, extension: &str) -> Vec<Vec<u8>> {
     let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tiebeam_wire/tests/vectors");
-    let entries = std::fs::read_dir(vectors.join(folder)).unwrap();
+    let entries = std::fs::read_dir(vectors.join(dir)).unwrap();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|found| found == extension));
     paths.sort();

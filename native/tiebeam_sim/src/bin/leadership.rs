@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use tiebeam_core::leadership::Replica;
 #[cfg(feature = "judge")]
-use tiebeam_sim::leadership::Judge;
-use tiebeam_sim::leadership::figures::{End, failover, percentile};
+use tiebeam_sim::leadership::ReferenceEngine;
+use tiebeam_sim::leadership::figures::{FailoverCause, failover, percentile};
 use tiebeam_sim::leadership::{Engine, Plan, run_seeds};
 
 /// Runs Raft groups under faults and checks their properties.
@@ -25,8 +25,8 @@ struct Arguments {
     /// Number of threads.
     #[arg(long, default_value_t = 1)]
     threads: u64,
-    /// Fault profile: random, elections, changing, copies, aimed, or one of those that aimed cycles
-    /// through: votes, leases, reigns, stalls, snapshots, links, hints.
+    /// Fault profile: random, elections, changing, copies, targeted, or one of those that targeted
+    /// cycles through: votes, leases, churn, stalls, snapshots, links, hints.
     #[arg(long, default_value = "changing")]
     kind: String,
     /// Use TiKV's raft as the engine (requires the `judge` feature).
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.judge {
         #[cfg(feature = "judge")]
-        return run::<Judge>(&arguments);
+        return run::<ReferenceEngine>(&arguments);
         #[cfg(not(feature = "judge"))]
         {
             eprintln!("the reference engine is not compiled in; add --features judge");
@@ -58,7 +58,7 @@ fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
              | worlds |"
         );
         println!("|---|--:|---|--:|--:|--:|--:|--:|--:|--:|");
-        for end in End::ALL {
+        for end in FailoverCause::ALL {
             let (elected, served) = failover::<E>(end, arguments.members, count);
             let ms = |times: &[u64]| {
                 [50, 99, 100].map(|percent| percentile(times, percent) as f64 / 1000.0)
@@ -77,25 +77,25 @@ fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
         eprintln!("unknown fault profile {:?}", arguments.kind);
         return ExitCode::FAILURE;
     };
-    let (broken, tally) =
+    let (violation, counters) =
         run_seeds::<E>(arguments.seed, arguments.seeds, arguments.threads, |seed| {
             plan(seed, arguments.members)
         });
-    for (seed, broken) in &broken {
-        let judge = if arguments.judge {
+    for (seed, violation) in &violation {
+        let features = if arguments.judge {
             " --features judge"
         } else {
             ""
         };
         let flag = if arguments.judge { " --judge" } else { "" };
-        eprintln!("seed {seed}: {broken}");
+        eprintln!("seed {seed}: {violation}");
         eprintln!(
-            "replay: cargo run --release -p tiebeam_sim{judge} --bin leadership -- --seed {seed} \
-             --members {} --kind {}{flag}",
+            "replay: cargo run --release -p tiebeam_sim{features} --bin leadership -- --seed \
+             {seed} --members {} --kind {}{flag}",
             arguments.members, arguments.kind
         );
     }
-    let share = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+    let share = |part: u64, total: u64| part as f64 / total.max(1) as f64;
     println!(
         "| engine | members | worlds | violations | crashes | elections | commits | reads | \
          abandoned | messages per commit | bytes per message | time under a lease |"
@@ -106,38 +106,38 @@ fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
         E::NAME,
         arguments.members,
         arguments.seeds,
-        broken.len(),
-        tally.crashes,
-        tally.elections,
-        tally.commits,
-        tally.reads,
-        tally.unknown,
-        share(tally.sent, tally.commits),
-        share(tally.bytes, tally.sent),
-        100.0 * share(tally.leased, tally.time),
+        violation.len(),
+        counters.crashes,
+        counters.elections,
+        counters.commits,
+        counters.reads,
+        counters.unknown,
+        share(counters.sent, counters.commits),
+        share(counters.bytes, counters.sent),
+        100.0 * share(counters.leased, counters.time),
     );
     println!(
         "snapshots installed {}, restored at start {}; membership changes {}, rejected as \
          concurrent {}, joint configurations left by another leader {}, leaders removed {}; disks \
          lost {}, writes failed {}, crashes before a write was reported {}, messages to lost \
          members {}",
-        tally.installed,
-        tally.resumed,
-        tally.changed,
-        tally.collided,
-        tally.left_by_others,
-        tally.removed_leaders,
-        tally.wiped,
-        tally.failed_writes,
-        tally.untold,
-        tally.misdirected,
+        counters.installed,
+        counters.resumed,
+        counters.changed,
+        counters.collided,
+        counters.left_by_others,
+        counters.removed_leaders,
+        counters.wiped,
+        counters.failed_writes,
+        counters.unconfirmed,
+        counters.misdirected,
     );
     println!(
         "{} of {} seeds passed",
-        arguments.seeds - broken.len() as u64,
+        arguments.seeds - violation.len() as u64,
         arguments.seeds
     );
-    if broken.is_empty() {
+    if violation.is_empty() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

@@ -19,11 +19,11 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let broken = match arguments.seeds {
+    let violation = match arguments.seeds {
         Some(count) => {
-            let (broken, tally) = run_seeds(arguments.seed, count, |_| {});
-            println!("{tally:#?}");
-            broken
+            let (violation, counters) = run_seeds(arguments.seed, count, |_| {});
+            println!("{counters:#?}");
+            violation
         }
         None => {
             let mut world = World::new(arguments.seed, |_| {});
@@ -31,10 +31,10 @@ fn main() -> ExitCode {
             world.run().err().into_iter().collect()
         }
     };
-    for broken in &broken {
-        println!("{broken}");
+    for violation in &violation {
+        println!("{violation}");
     }
-    match broken.is_empty() {
+    match violation.is_empty() {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }

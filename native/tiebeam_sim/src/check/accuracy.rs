@@ -3,24 +3,24 @@
 
 use tiebeam_core::{Contest, Kind, NodeName};
 
-use super::Broken;
-use crate::record::Told;
+use super::Violation;
+use crate::record::RecordKind;
 
 pub(crate) fn accuracy(
     node: &NodeName,
-    of: &NodeName,
+    subject: &NodeName,
     kind: Kind,
-    told: Told,
+    record_kind: RecordKind,
     running: bool,
-) -> Result<(), Broken> {
-    match told {
+) -> Result<(), Violation> {
+    match record_kind {
         // Kernel probes are lost too, and their replies are the only evidence for a plain node, so
         // one guardian may miss them all. The node is then protected by the rule that a single
         // guardian's verdict does not count.
-        Told::Contested(Contest::Alone) if kind == Kind::Plain => Ok(()),
-        Told::Down | Told::Contested(_) if running => Err(Broken {
+        RecordKind::Contested(Contest::Alone) if kind == Kind::Plain => Ok(()),
+        RecordKind::Down | RecordKind::Contested(_) if running => Err(Violation {
             property: "accuracy",
-            seen: format!("{of} is running, but {node} reported it as {told:?}"),
+            seen: format!("{subject} is running, but {node} reported it as {record_kind:?}"),
         }),
         _ => Ok(()),
     }

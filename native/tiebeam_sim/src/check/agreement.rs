@@ -3,16 +3,16 @@
 
 use tiebeam_core::{Kind, Status};
 
-use super::{Broken, Running};
+use super::{Running, Violation};
 
-pub(crate) fn agreement(running: &[Running<'_>]) -> Result<(), Broken> {
-    for one in running {
-        let Some(view) = &one.view else {
+pub(crate) fn agreement(running: &[Running<'_>]) -> Result<(), Violation> {
+    for observer in running {
+        let Some(view) = &observer.view else {
             continue;
         };
         for other in running {
             // A plain node belongs to no cluster: every connected node observes it.
-            if other.left || (other.kind != Kind::Plain && other.cluster != one.cluster) {
+            if other.has_left || (other.kind != Kind::Plain && other.cluster != observer.cluster) {
                 continue;
             }
             let known = view.iter().any(|member| {
@@ -22,11 +22,11 @@ pub(crate) fn agreement(running: &[Running<'_>]) -> Result<(), Broken> {
             });
             if !known {
                 let held = view.iter().find(|member| member.node == *other.node);
-                return Err(Broken {
+                return Err(Violation {
                     property: "agreement",
                     seen: format!(
                         "{}#{} is running, but {} has {held:?}",
-                        other.node, other.creation, one.node
+                        other.node, other.creation, observer.node
                     ),
                 });
             }

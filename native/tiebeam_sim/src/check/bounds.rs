@@ -3,33 +3,33 @@
 
 use tiebeam_core::{MAX_DATAGRAM_BYTES, MAX_MESSAGE_BYTES, Metrics};
 
-use super::{Broken, Stepped};
+use super::{Stepped, Violation};
 
 /// Maximum number of queued broadcasts, in addition to membership updates.
 const BROADCASTS: u64 = 256;
 
-pub(crate) fn bounds(step: &Stepped<'_>, metrics: &Metrics) -> Result<(), Broken> {
-    let broken = |seen| Broken {
+pub(crate) fn bounds(step: &Stepped<'_>, metrics: &Metrics) -> Result<(), Violation> {
+    let violation = |seen| Violation {
         property: "bounds",
         seen,
     };
-    let most = step.after.len() as u64 + BROADCASTS;
-    if metrics.queued > most {
-        return Err(broken(format!(
+    let max = step.after.len() as u64 + BROADCASTS;
+    if metrics.queued > max {
+        return Err(violation(format!(
             "{} updates are queued at {}",
             metrics.queued, step.node
         )));
     }
     for (to, bytes) in &step.ready.messages {
-        let most = if small(bytes) {
+        let max = if small(bytes) {
             MAX_DATAGRAM_BYTES
         } else {
             MAX_MESSAGE_BYTES
         };
-        if bytes.len() > most {
+        if bytes.len() > max {
             let length = bytes.len();
-            return Err(broken(format!(
-                "{} sends {length} bytes to {to}, above the limit of {most}",
+            return Err(violation(format!(
+                "{} sends {length} bytes to {to}, above the limit of {max}",
                 step.node
             )));
         }

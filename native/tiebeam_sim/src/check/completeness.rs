@@ -3,26 +3,28 @@
 
 use tiebeam_core::{Kind, Status};
 
-use super::{Broken, Running};
+use super::{Running, Violation};
 
-pub(crate) fn completeness(running: &[Running<'_>]) -> Result<(), Broken> {
-    for one in running {
-        for member in one.view.iter().flatten() {
+pub(crate) fn completeness(running: &[Running<'_>]) -> Result<(), Violation> {
+    for observer in running {
+        for member in observer.view.iter().flatten() {
             let runs = running.iter().any(|other| {
                 *other.node == member.node
-                    && match other.kind == Kind::Plain || other.left {
+                    && match other.kind == Kind::Plain || other.has_left {
                         // A node that is first seen after it left looks like a plain node.
                         true => member.kind == Kind::Plain,
-                        false => other.cluster == one.cluster && other.creation == member.creation,
+                        false => {
+                            other.cluster == observer.cluster && other.creation == member.creation
+                        }
                     }
             });
             if !runs && matches!(member.status, Status::Alive | Status::Suspect) {
-                return Err(Broken {
+                return Err(Violation {
                     property: "completeness",
                     seen: format!(
                         "{} is down, but {} lists it as {:?}",
                         member.identity(),
-                        one.node,
+                        observer.node,
                         member.status
                     ),
                 });

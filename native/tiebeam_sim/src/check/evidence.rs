@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use tiebeam_core::{Instant, NodeName};
 
-use super::Broken;
-use crate::record::Told;
+use super::Violation;
+use crate::record::RecordKind;
 
 /// Start time of each suspicion and whether its verdict was contested, by observer and suspect.
 #[derive(Debug, Default)]
@@ -19,33 +19,42 @@ impl Evidence {
         self.0.retain(|&(suspecting, _), _| suspecting != node);
     }
 
-    pub(crate) fn told(&mut self, node: usize, of: usize, at: Instant, told: Told) {
-        match told {
-            Told::Suspect => drop(self.0.entry((node, of)).or_insert((at, false))),
-            Told::Contested(_) => drop(self.0.entry((node, of)).and_modify(|entry| entry.1 = true)),
-            Told::Up | Told::Recovered | Told::Left => drop(self.0.remove(&(node, of))),
+    pub(crate) fn observe(&mut self, node: usize, subject: usize, at: Instant, kind: RecordKind) {
+        match kind {
+            RecordKind::Suspect => drop(self.0.entry((node, subject)).or_insert((at, false))),
+            RecordKind::Contested(_) => drop(
+                self.0
+                    .entry((node, subject))
+                    .and_modify(|entry| entry.1 = true),
+            ),
+            RecordKind::Up | RecordKind::Recovered | RecordKind::Left => {
+                self.0.remove(&(node, subject));
+            }
             _ => {}
         }
     }
 
-    /// Checks that `node` may evict `of`. `names` are their names, and `heard` is when bytes last
-    /// arrived on the connection. `floor` is now minus the minimum suspicion timeout. It only
-    /// applies to contested verdicts: each is re-evaluated against later traffic, but only the
+    /// Checks that `node` may evict `subject`. `names` are their names, and `last_received` is when
+    /// bytes last arrived on the connection. `floor` is now minus the minimum suspicion timeout. It
+    /// only applies to contested verdicts: each is re-evaluated against later traffic, but only the
     /// first with a given reason is reported.
     pub(crate) fn evicts(
         &self,
         node: usize,
-        of: usize,
+        subject: usize,
         names: (&NodeName, &NodeName),
-        heard: Instant,
+        last_received: Instant,
         floor: Instant,
-    ) -> Result<(), Broken> {
-        match self.0.get(&(node, of)) {
-            Some(&(since, contested)) if heard > since && (!contested || heard > floor) => {
-                Err(Broken {
+    ) -> Result<(), Violation> {
+        match self.0.get(&(node, subject)) {
+            Some(&(since, contested))
+                if last_received > since && (!contested || last_received > floor) =>
+            {
+                Err(Violation {
                     property: "evidence",
                     seen: format!(
-                        "{} suspects {} since {since}, heard from it at {heard}, but evicts it",
+                        "{} suspects {} since {since}, heard from it at {last_received}, but \
+                         evicts it",
                         names.0, names.1
                     ),
                 })

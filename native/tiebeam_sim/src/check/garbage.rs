@@ -2,9 +2,9 @@
 
 use tiebeam_core::{Notice, Status};
 
-use super::{Broken, Stepped};
+use super::{Stepped, Violation};
 
-pub(crate) fn garbage(step: &Stepped<'_>) -> Result<(), Broken> {
+pub(crate) fn garbage(step: &Stepped<'_>) -> Result<(), Violation> {
     // A node that has left ignores all input.
     if !step.garbled
         || step
@@ -28,7 +28,7 @@ pub(crate) fn garbage(step: &Stepped<'_>) -> Result<(), Broken> {
         "{} reported {:?} for a malformed message",
         step.node, step.ready.notices
     );
-    Err(Broken {
+    Err(Violation {
         property: "garbage",
         seen,
     })

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use tiebeam_core::NodeName;
 
-use super::Broken;
-use crate::record::Told;
+use super::Violation;
+use crate::record::RecordKind;
 
 #[derive(Debug, Default)]
 pub(crate) struct Growth(BTreeMap<usize, Reasons>);
@@ -26,12 +26,16 @@ impl Growth {
         reasons.may_grow += 1;
     }
 
-    pub(crate) fn told(&mut self, of: usize, told: Told) {
+    pub(crate) fn observe(&mut self, subject: usize, kind: RecordKind) {
         if matches!(
-            told,
-            Told::Suspect | Told::Down | Told::Contested(_) | Told::Left | Told::Conflict
+            kind,
+            RecordKind::Suspect
+                | RecordKind::Down
+                | RecordKind::Contested(_)
+                | RecordKind::Left
+                | RecordKind::Conflict
         ) {
-            self.may_grow(of);
+            self.may_grow(subject);
         }
     }
 
@@ -42,14 +46,14 @@ impl Growth {
     pub(crate) fn check<'a>(
         &self,
         mut latest: impl Iterator<Item = (usize, &'a NodeName, u64)>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let grown = latest.find(|&(node, _, incarnation)| {
             let reasons = self.0.get(&node).copied().unwrap_or_default();
             incarnation > reasons.first + reasons.may_grow
         });
         match grown {
             None => Ok(()),
-            Some((node, name, incarnation)) => Err(Broken {
+            Some((node, name, incarnation)) => Err(Violation {
                 property: "growth",
                 seen: format!(
                     "{name} has incarnation {incarnation}, with {:?}",

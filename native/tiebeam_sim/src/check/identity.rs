@@ -4,22 +4,22 @@
 
 use tiebeam_core::{Kind, NodeName};
 
-use super::{Broken, Stepped};
+use super::{Stepped, Violation};
 
 /// `cluster_of` returns a node's configured cluster and kind.
 pub(crate) fn identity<'a>(
     step: &Stepped<'_>,
     cluster_of: impl Fn(&NodeName) -> (&'a str, Kind),
-) -> Result<(), Broken> {
-    let stranger = step.after.iter().find(|member| {
+) -> Result<(), Violation> {
+    let unknown_node = step.after.iter().find(|member| {
         let (cluster, kind) = cluster_of(&member.node);
         kind != Kind::Plain && member.kind != Kind::Plain && cluster != step.cluster
     });
-    match stranger {
+    match unknown_node {
         None => Ok(()),
         Some(member) => {
             let seen = format!("{} of {:?} lists {}", step.node, step.cluster, member.node);
-            Err(Broken {
+            Err(Violation {
                 property: "identity",
                 seen,
             })

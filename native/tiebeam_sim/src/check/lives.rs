@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 
 use tiebeam_core::{Identity, Kind, Member, NodeName, Notice};
 
-use super::{Broken, Stepped};
+use super::{Stepped, Violation};
 
 /// Notice history, by observer and subject.
 #[derive(Debug, Default)]
-pub(crate) struct Lives(BTreeMap<(NodeName, NodeName), Story>);
+pub(crate) struct Histories(BTreeMap<(NodeName, NodeName), History>);
 
 #[derive(Debug, Default)]
-struct Story {
+struct History {
     up: bool,
     latest: Option<Identity>,
-    past: Vec<u32>,
+    past_creations: Vec<u32>,
 }
 
-impl Lives {
+impl Histories {
     /// Clears the history observed by `node` when its core restarts.
     pub(crate) fn begin(&mut self, node: &NodeName) {
-        self.0.retain(|(told, _), _| told != node);
+        self.0.retain(|(observer, _), _| observer != node);
     }
 
     /// Checks the notices of a step. `present` returns a node's current creation.
@@ -31,10 +31,10 @@ impl Lives {
         &mut self,
         step: &Stepped<'_>,
         present: impl Fn(&NodeName) -> u32,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         for notice in &step.ready.notices {
-            self.tell(step.node, notice, &present)
-                .map_err(|seen| Broken {
+            self.observe(step.node, notice, &present)
+                .map_err(|seen| Violation {
                     property: "lives",
                     seen: format!("{} reported {notice:?}: {seen}", step.node),
                 })?;
@@ -42,41 +42,46 @@ impl Lives {
         Ok(())
     }
 
-    /// Adds the state of `member` to its history at the observer `told`, and returns that history.
-    fn story(
+    /// Adds the state of `member` to its history at the observer `observer`, and returns that
+    /// history.
+    fn history(
         &mut self,
-        told: &NodeName,
+        observer: &NodeName,
         member: &Member,
         present: u32,
-    ) -> Result<&mut Story, String> {
-        let story = self
+    ) -> Result<&mut History, String> {
+        let history = self
             .0
-            .entry((told.clone(), member.node.clone()))
+            .entry((observer.clone(), member.node.clone()))
             .or_default();
         // Creations are unordered. A node that saw the current creation first may accept a delayed
         // message from an earlier one with a higher incarnation, until the current one supersedes
         // it. Only the current creation may return in this way. A plain node has no creation.
         if member.kind != Kind::Plain
             && member.creation != present
-            && story.past.contains(&member.creation)
+            && history.past_creations.contains(&member.creation)
         {
             return Err(format!("creation {} was superseded", member.creation));
         }
-        story.past.retain(|creation| *creation != member.creation);
-        match &story.latest {
-            Some(latest) if latest.creation != member.creation => story.past.push(latest.creation),
+        history
+            .past_creations
+            .retain(|creation| *creation != member.creation);
+        match &history.latest {
+            Some(latest) if latest.creation != member.creation => {
+                history.past_creations.push(latest.creation)
+            }
             Some(latest) if latest.incarnation > member.incarnation => {
                 return Err(format!("the incarnation was {}", latest.incarnation));
             }
             Some(_) | None => {}
         }
-        story.latest = Some(member.identity());
-        Ok(story)
+        history.latest = Some(member.identity());
+        Ok(history)
     }
 
-    fn tell(
+    fn observe(
         &mut self,
-        told: &NodeName,
+        observer: &NodeName,
         notice: &Notice,
         present: impl Fn(&NodeName) -> u32,
     ) -> Result<(), String> {
@@ -92,24 +97,24 @@ impl Lives {
             _ => 0,
         };
         match notice {
-            Notice::Up(member) => match self.story(told, member, present)? {
-                story if story.up => return Err("it was up already".to_owned()),
-                story => story.up = true,
+            Notice::Up(member) => match self.history(observer, member, present)? {
+                history if history.up => return Err("it was up already".to_owned()),
+                history => history.up = true,
             },
-            Notice::Down(member) => match self.story(told, member, present)? {
-                story if !story.up => return Err("it was not up".to_owned()),
-                story => story.up = false,
+            Notice::Down(member) => match self.history(observer, member, present)? {
+                history if !history.up => return Err("it was not up".to_owned()),
+                history => history.up = false,
             },
-            Notice::Left(member) => match self.story(told, member, present)? {
-                story if !story.up => return Err("it was not up".to_owned()),
-                story => story.up = false,
+            Notice::Left(member) => match self.history(observer, member, present)? {
+                history if !history.up => return Err("it was not up".to_owned()),
+                history => history.up = false,
             },
             Notice::Refreshed(member)
             | Notice::Suspect(member)
             | Notice::Recovered(member)
             | Notice::Updated(member)
             | Notice::Contested { member, .. } => {
-                if !self.story(told, member, present)?.up {
+                if !self.history(observer, member, present)?.up {
                     return Err("it was not up".to_owned());
                 }
             }
@@ -142,29 +147,29 @@ mod tests {
         }
     }
 
-    fn tell(notices: &[Notice]) -> Result<(), String> {
-        let mut lives = Lives::default();
+    fn observe(notices: &[Notice]) -> Result<(), String> {
+        let mut histories = Histories::default();
         notices
             .iter()
-            .try_for_each(|notice| lives.tell(&crate::node(0), notice, |_| 2))
+            .try_for_each(|notice| histories.observe(&crate::node(0), notice, |_| 2))
     }
 
     #[test]
     fn stories_that_make_sense() {
         let (first, second) = (member(1, 0), member(2, 0));
-        tell(&[
+        observe(&[
             Notice::Up(first.clone()),
             Notice::Down(first.clone()),
             Notice::Up(first.clone()),
         ])
         .unwrap();
-        tell(&[
+        observe(&[
             Notice::Up(first.clone()),
             Notice::Down(first.clone()),
             Notice::Up(second),
         ])
         .unwrap();
-        tell(&[
+        observe(&[
             Notice::Up(first.clone()),
             Notice::Left(first),
             Notice::Up(member(1, 1)),
@@ -175,7 +180,7 @@ mod tests {
     #[test]
     fn stories_that_do_not() {
         let (first, second) = (member(1, 5), member(2, 0));
-        for story in [
+        for history in [
             vec![Notice::Down(first.clone())],
             vec![Notice::Up(first.clone()), Notice::Up(second.clone())],
             vec![
@@ -192,7 +197,7 @@ mod tests {
             ],
             vec![Notice::Up(first), Notice::Refreshed(member(1, 4))],
         ] {
-            assert!(tell(&story).is_err(), "{story:?}");
+            assert!(observe(&history).is_err(), "{history:?}");
         }
     }
 }

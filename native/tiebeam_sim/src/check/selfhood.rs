@@ -3,9 +3,9 @@
 
 use tiebeam_core::{Member, Status};
 
-use super::{Broken, Stepped};
+use super::{Stepped, Violation};
 
-pub(crate) fn selfhood(step: &Stepped<'_>) -> Result<(), Broken> {
+pub(crate) fn self_view(step: &Stepped<'_>) -> Result<(), Violation> {
     let me = |view: &[Member]| {
         view.iter()
             .find(|member| member.node == *step.node)
@@ -19,7 +19,7 @@ pub(crate) fn selfhood(step: &Stepped<'_>) -> Result<(), Broken> {
         {
             Ok(())
         }
-        (before, after) => Err(Broken {
+        (before, after) => Err(Violation {
             property: "selfhood",
             seen: format!("{} went from {before:?} to {after:?}", step.node),
         }),

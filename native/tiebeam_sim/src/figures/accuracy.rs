@@ -2,12 +2,12 @@
 
 use tiebeam_core::{Status, Timing};
 
-use super::{Figure, Size, run, secs, seeds, settled, wrong};
-use crate::record::Told;
+use super::{Figure, Size, false_positives, run, secs, seeds, settled};
+use crate::record::RecordKind;
 use crate::{Conditions, Detail, Fault, Plan, Record, node};
 
 fn lossy(number: u32, size: Size, timing: &Timing, percent: u64) -> Figure {
-    let (span, runs) = size.of((secs(600), 1), (secs(3600), 3));
+    let (span, runs) = size.select((secs(600), 1), (secs(3600), 3));
     let results = seeds(runs, |seed| {
         let plan = Plan {
             conditions: Conditions::lossy(percent),
@@ -17,16 +17,16 @@ fn lossy(number: u32, size: Size, timing: &Timing, percent: u64) -> Figure {
         let mut world = settled(plan);
         run(world.run_for(span));
         let bytes: u64 = (0..64).map(|host| world.traffic(host).1).sum();
-        let tally = world.tally();
+        let counters = world.counters();
         (
-            wrong(&world, |_| false),
+            false_positives(&world, |_| false),
             bytes,
-            tally.suspect,
-            tally.core.refutations,
+            counters.suspect,
+            counters.core.refutations,
         )
     });
     let hours = 64.0 * super::seconds(span) / 3600.0 * runs as f64;
-    let wrong: usize = results.iter().map(|result| result.0).sum();
+    let false_positives: usize = results.iter().map(|result| result.0).sum();
     let bytes: u64 = results.iter().map(|result| result.1).sum();
     let suspect: u64 = results.iter().map(|result| result.2).sum();
     let refutations: u64 = results.iter().map(|result| result.3).sum();
@@ -38,28 +38,29 @@ fn lossy(number: u32, size: Size, timing: &Timing, percent: u64) -> Figure {
         ),
         pass: "0 verdicts".to_owned(),
         measured: format!(
-            "{wrong} ({suspect} suspicions reported, {refutations} refuted, {:.0} B/s/node)",
+            "{false_positives} ({suspect} suspicions reported, {refutations} refuted, {:.0} \
+             B/s/node)",
             bytes as f64 / hours / 3600.0
         ),
-        holds: wrong == 0 && (percent < 10 || refutations > 0),
+        holds: false_positives == 0 && (percent < 10 || refutations > 0),
     }
 }
 
 pub(super) fn loss(size: Size) -> Vec<Figure> {
-    let percents = size.of(vec![10, 30], vec![1, 5, 10, 20, 30]);
+    let percents = size.select(vec![10, 30], vec![1, 5, 10, 20, 30]);
     let line = |percent| lossy(7, size, &Timing::lan(), percent);
     percents.into_iter().map(line).collect()
 }
 
 pub(super) fn loss_fast(size: Size) -> Vec<Figure> {
-    let percents = size.of(vec![10], vec![1, 5, 10]);
+    let percents = size.select(vec![10], vec![1, 5, 10]);
     let line = |percent| lossy(8, size, &Timing::fast(), percent);
     percents.into_iter().map(line).collect()
 }
 
 /// A refuted suspicion causes no further notices, even when its timeout would have expired.
 pub(super) fn no_trace(size: Size) -> Vec<Figure> {
-    let results = seeds(size.of(8, 40), |seed| {
+    let results = seeds(size.select(8, 40), |seed| {
         let plan = Plan {
             detail: Detail::Full,
             ..Plan::measured(seed, 8)
@@ -79,7 +80,7 @@ pub(super) fn no_trace(size: Size) -> Vec<Figure> {
         let suspected = world
             .records()
             .iter()
-            .any(|one| one.of == 3 && one.told == Told::Suspect);
+            .any(|record| record.subject == 3 && record.kind == RecordKind::Suspect);
         let grown = incarnation(&world)
             .zip(before)
             .map(|(after, before)| after - before);
@@ -89,7 +90,7 @@ pub(super) fn no_trace(size: Size) -> Vec<Figure> {
         let trace = world
             .records()
             .iter()
-            .filter(|one| !matches!(one.told, Told::Health(_)));
+            .filter(|record| !matches!(record.kind, RecordKind::Health(_)));
         let quiet =
             trace.count() == 0 && incarnation(&world).zip(before).map(|(a, b)| a - b) == grown;
         (suspected, quiet, grown == Some(1))
@@ -113,7 +114,7 @@ pub(super) fn no_trace(size: Size) -> Vec<Figure> {
 
 /// After a dead member returns, replays every message that was sent while it was down.
 pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
-    let results = seeds(size.of(2, 10), |seed| {
+    let results = seeds(size.select(2, 10), |seed| {
         let mut world = settled(Plan::measured(seed, 16));
         world.start_recording();
         run(world.apply(Fault::Pause(node(3), secs(40))));
@@ -122,26 +123,26 @@ pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
         let dead = world
             .records()
             .iter()
-            .filter(|one| one.of == 3 && super::verdict(one.told))
+            .filter(|record| record.subject == 3 && super::verdict(record.kind))
             .count();
         run(world.run_for(secs(120)));
-        let back = world.all_see(16);
+        let recovered = world.all_see(16);
         world.forget_records();
-        let before = world.tally().core.refutations;
+        let before = world.counters().core.refutations;
         for (from, to, bytes) in recorded {
             world.inject(from, to, bytes);
         }
         run(world.run_for(secs(120)));
         (
             dead,
-            back,
-            wrong(&world, |_| false),
-            world.tally().core.refutations - before,
+            recovered,
+            false_positives(&world, |_| false),
+            world.counters().core.refutations - before,
         )
     });
     let dead = results.iter().all(|result| result.0 >= 15);
-    let back = results.iter().all(|result| result.1);
-    let wrong: usize = results.iter().map(|result| result.2).sum();
+    let recovered = results.iter().all(|result| result.1);
+    let false_positives: usize = results.iter().map(|result| result.2).sum();
     let refutations = results.iter().map(|result| result.3).max().unwrap_or(0);
     vec![Figure {
         number: 10,
@@ -150,14 +151,14 @@ pub(super) fn stale_dead(size: Size) -> Vec<Figure> {
             results.len()
         ),
         pass: "0 verdicts; at most one refutation".to_owned(),
-        measured: format!("{wrong} verdicts, at most {refutations} refutations"),
-        holds: dead && back && wrong == 0 && refutations <= 1,
+        measured: format!("{false_positives} verdicts, at most {refutations} refutations"),
+        holds: dead && recovered && false_positives == 0 && refutations <= 1,
     }]
 }
 
 /// One member receives a suspicion but not its refutation, and cannot reach the suspect.
 pub(super) fn missed_refutation(size: Size) -> Vec<Figure> {
-    let results = seeds(size.of(4, 20), |seed| {
+    let results = seeds(size.select(4, 20), |seed| {
         let mut world = settled(Plan::measured(seed, 32));
         run(world.apply(Fault::Cut(node(3), node(9))));
         run(world.apply(Fault::Pause(node(3), millis_until_suspected())));
@@ -170,19 +171,20 @@ pub(super) fn missed_refutation(size: Size) -> Vec<Figure> {
             }));
         }
         run(world.run_for(secs(3)));
-        run(world.apply(Fault::Unite));
+        run(world.apply(Fault::HealAll));
         run(world.apply(Fault::Cut(node(3), node(9))));
         run(world.run_for(secs(35)));
-        let elsewhere = |one: &&Record| super::verdict(one.told) && one.running && one.node != 9;
-        let elsewhere = world.records().iter().filter(elsewhere).count();
+        let at_others =
+            |record: &&Record| super::verdict(record.kind) && record.running && record.node != 9;
+        let at_others = world.records().iter().filter(at_others).count();
         let view = world.view(&node(9)).unwrap_or_default();
         let held = view.into_iter().find(|member| member.node == node(3));
         (
-            elsewhere,
+            at_others,
             held.is_some_and(|member| member.status == Status::Alive),
         )
     });
-    let elsewhere: usize = results.iter().map(|result| result.0).sum();
+    let at_others: usize = results.iter().map(|result| result.0).sum();
     let healed = results.iter().filter(|result| result.1).count();
     vec![Figure {
         number: 11,
@@ -191,8 +193,8 @@ pub(super) fn missed_refutation(size: Size) -> Vec<Figure> {
             results.len()
         ),
         pass: "0 verdicts at the others; converged after 35 s".to_owned(),
-        measured: format!("{elsewhere} verdicts, {healed} converged"),
-        holds: elsewhere == 0 && healed == results.len(),
+        measured: format!("{at_others} verdicts, {healed} converged"),
+        holds: at_others == 0 && healed == results.len(),
     }]
 }
 

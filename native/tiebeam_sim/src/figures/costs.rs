@@ -4,7 +4,7 @@ use super::{Figure, Size, run, secs, settled};
 use crate::{Conditions, Plan};
 
 fn cost(size: Size, percent: u64, count: usize) -> (f64, f64, f64) {
-    let span = size.of(120, 600);
+    let span = size.select(120, 600);
     let mut plan = Plan::measured(1, count);
     plan.conditions = Conditions::lossy(percent);
     let mut world = settled(plan);
@@ -24,7 +24,7 @@ fn cost(size: Size, percent: u64, count: usize) -> (f64, f64, f64) {
 }
 
 pub(super) fn idle(size: Size) -> Vec<Figure> {
-    let count = size.of(64, 200);
+    let count = size.select(64, 200);
     let (messages, bytes, work) = cost(size, 0, count);
     // CPU share is measured with a real clock. The short size skips this bound, because it runs as
     // a test and must pass under load.
@@ -39,7 +39,7 @@ pub(super) fn idle(size: Size) -> Vec<Figure> {
 }
 
 pub(super) fn lossy(size: Size) -> Vec<Figure> {
-    let count = size.of(64, 200);
+    let count = size.select(64, 200);
     let (messages, bytes, _) = cost(size, 10, count);
     vec![Figure {
         number: 36,

@@ -3,14 +3,14 @@
 use tiebeam_core::{Duration, Instant, Timing};
 
 use super::{Figure, Size, known, median, percentile, run, seconds, secs, seeds, settled};
-use crate::record::Told;
+use crate::record::RecordKind;
 use crate::{Conditions, Fault, Plan, World, node};
 
 /// Validates the simulator against the theoretical probe failure rate: a direct probe needs two
 /// messages, and each of three indirect probes needs four.
 pub(super) fn formula(size: Size) -> Vec<Figure> {
     // Each scenario has at least 1,700 failures, so 5 % is at least two standard deviations.
-    let settings = size.of(
+    let settings = size.select(
         vec![(10, 60, 1), (20, 15, 1)],
         vec![(5, 180, 8), (10, 60, 4), (20, 60, 4)],
     );
@@ -21,9 +21,9 @@ pub(super) fn formula(size: Size) -> Vec<Figure> {
                 ..Plan::measured(seed, 64)
             };
             let mut world = settled(plan);
-            let before = world.tally().core;
+            let before = world.counters().core;
             run(world.run_for(secs(minutes * 60)));
-            let after = world.tally().core;
+            let after = world.counters().core;
             (
                 after.probes - before.probes,
                 after.probes_failed - before.probes_failed,
@@ -50,7 +50,7 @@ pub(super) struct Kill {
     pub(super) first: Option<Duration>,
     pub(super) last: Option<Duration>,
     pub(super) suspected: Option<Duration>,
-    pub(super) wrong: usize,
+    pub(super) false_positives: usize,
 }
 
 /// One of `count` nodes vanishes with its host.
@@ -72,11 +72,12 @@ pub(super) fn observe(world: &mut World, victim: usize, fault: Fault) -> Kill {
         let known = world
             .records()
             .iter()
-            .filter(|record| record.of == victim && super::verdict(record.told));
+            .filter(|record| record.subject == victim && super::verdict(record.kind));
         known.count() < survivors.len()
     }));
     let (first, last) = known(world, victim, since, &survivors);
-    let suspect = |record: &&crate::Record| record.of == victim && record.told == Told::Suspect;
+    let suspect =
+        |record: &&crate::Record| record.subject == victim && record.kind == RecordKind::Suspect;
     Kill {
         first,
         last,
@@ -85,7 +86,7 @@ pub(super) fn observe(world: &mut World, victim: usize, fault: Fault) -> Kill {
             .iter()
             .find(suspect)
             .map(|record| record.at.since(since)),
-        wrong: super::wrong(world, |of| of == victim),
+        false_positives: super::false_positives(world, |subject| subject == victim),
     }
 }
 
@@ -123,7 +124,7 @@ fn kills(
             ))
         })
         .collect();
-    let wrong: usize = kills.iter().map(|kill| kill.wrong).sum();
+    let false_positives: usize = kills.iter().map(|kill| kill.false_positives).sum();
     let (p50, p99) = (seconds(median(&first)), seconds(percentile(&first, 99)));
     let spread = seconds(percentile(&spread, limits.spread_share));
     let max = seconds(percentile(&last, 100));
@@ -142,9 +143,11 @@ fn kills(
             limits.spread_share,
             limits.last_max
         ),
-        measured: format!("{p50:.2}, {p99:.2}; {spread:.2} later, {max:.2}; {wrong} others"),
+        measured: format!(
+            "{p50:.2}, {p99:.2}; {spread:.2} later, {max:.2}; {false_positives} others"
+        ),
         holds: complete
-            && wrong == 0
+            && false_positives == 0
             && p50 <= limits.first_median
             && p99 <= limits.first_p99
             && spread <= limits.spread
@@ -160,7 +163,7 @@ pub(super) fn kill_of_50(size: Size) -> Vec<Figure> {
         spread_share: 95,
         last_max: 15.0,
     };
-    let line = |percent| kills(2, size.of(20, 60), 50, percent, &Timing::lan(), &limits);
+    let line = |percent| kills(2, size.select(20, 60), 50, percent, &Timing::lan(), &limits);
     [0, 10].into_iter().map(line).collect()
 }
 
@@ -172,8 +175,8 @@ pub(super) fn kill_of_200(size: Size) -> Vec<Figure> {
         spread_share: 95,
         last_max: 19.0,
     };
-    let line = |percent| kills(3, size.of(4, 30), 200, percent, &Timing::lan(), &limits);
-    size.of(vec![10], vec![0, 10])
+    let line = |percent| kills(3, size.select(4, 30), 200, percent, &Timing::lan(), &limits);
+    size.select(vec![10], vec![0, 10])
         .into_iter()
         .map(line)
         .collect()
@@ -187,12 +190,12 @@ pub(super) fn kill_of_1000(size: Size) -> Vec<Figure> {
         spread_share: 50,
         last_max: 22.0,
     };
-    let (runs, count) = size.of((2, 400), (8, 1000));
+    let (runs, count) = size.select((2, 400), (8, 1000));
     vec![kills(4, runs, count, 0, &Timing::lan(), &limits)]
 }
 
 pub(super) fn first_suspicion(size: Size) -> Vec<Figure> {
-    let kills = seeds(size.of(30, 120), |seed| kill(Plan::measured(seed, 50)));
+    let kills = seeds(size.select(30, 120), |seed| kill(Plan::measured(seed, 50)));
     let spans: Vec<Duration> = kills.iter().filter_map(|kill| kill.suspected).collect();
     let mean = spans.iter().map(|span| seconds(*span)).sum::<f64>() / spans.len() as f64;
     let max = seconds(percentile(&spans, 100));
@@ -213,7 +216,7 @@ pub(super) fn fast(size: Size) -> Vec<Figure> {
         (200, 2.5, 4.0),
     ];
     let mut lines = Vec::new();
-    for (count, p50, p99) in size.of(sizes[..3].to_vec(), sizes.to_vec()) {
+    for (count, p50, p99) in size.select(sizes[..3].to_vec(), sizes.to_vec()) {
         for percent in [0, 5] {
             let limits = Limits {
                 first_median: p50,
@@ -224,7 +227,7 @@ pub(super) fn fast(size: Size) -> Vec<Figure> {
             };
             lines.push(kills(
                 6,
-                size.of(20, 40),
+                size.select(20, 40),
                 count,
                 percent,
                 &Timing::fast(),
@@ -237,7 +240,7 @@ pub(super) fn fast(size: Size) -> Vec<Figure> {
 
 /// A tenth of all nodes vanish together.
 pub(super) fn many_at_once(size: Size) -> Vec<Figure> {
-    let runs = size.of(1, 10);
+    let runs = size.select(1, 10);
     let results = seeds(runs, |seed| {
         let mut world = settled(Plan::measured(seed, 200));
         let since: Instant = world.now();
@@ -260,20 +263,20 @@ pub(super) fn many_at_once(size: Size) -> Vec<Figure> {
         (
             last,
             queued,
-            super::wrong(&world, |of| victims.contains(&of)),
+            super::false_positives(&world, |subject| victims.contains(&subject)),
         )
     });
     let last: Option<Vec<Duration>> = results.iter().map(|result| result.0).collect();
     let last = last.map(|all| seconds(percentile(&all, 100)));
     let queued = results.iter().map(|result| result.1).max().unwrap_or(0);
-    let wrong: usize = results.iter().map(|result| result.2).sum();
+    let false_positives: usize = results.iter().map(|result| result.2).sum();
     vec![Figure {
         number: 25,
         setting: format!("20 of 200 vanish at once, {runs} runs"),
         pass: "all detected everywhere ≤ 25 s; no false positives; at most 20 updates queued a \
                minute later"
             .to_owned(),
-        measured: format!("{last:.2?} s, {wrong} others, {queued} updates"),
-        holds: last.is_some_and(|last| last <= 25.0) && wrong == 0 && queued <= 20,
+        measured: format!("{last:.2?} s, {false_positives} others, {queued} updates"),
+        holds: last.is_some_and(|last| last <= 25.0) && false_positives == 0 && queued <= 20,
     }]
 }

@@ -2,8 +2,10 @@
 
 use tiebeam_core::{Duration, Instant};
 
-use super::{Figure, Size, median, millis, percentile, run, seconds, secs, seeds, settled, wrong};
-use crate::record::Told;
+use super::{
+    Figure, Size, false_positives, median, millis, percentile, run, seconds, secs, seeds, settled,
+};
+use crate::record::RecordKind;
 use crate::{Conditions, Fault, Plan, World, node};
 
 /// `count` nodes start within five seconds, with the first as their seed.
@@ -21,16 +23,16 @@ fn joining(seed: u64, count: usize, percent: u64) -> World {
 
 pub(super) fn join_200(size: Size) -> Vec<Figure> {
     let line = |(percent, limit): (u64, f64)| {
-        let runs = size.of(1, 10);
-        let took = seeds(runs, |seed| {
+        let runs = size.select(1, 10);
+        let elapsed = seeds(runs, |seed| {
             let mut world = joining(seed, 200, percent);
             run(world.run_while(secs(120), |world| {
                 world.now() < at(5) || !world.all_see(200)
             }))
         });
-        let took: Option<Vec<Duration>> = took.into_iter().collect();
-        let max = took.as_ref().map(|all| seconds(percentile(all, 100)));
-        let p50 = took.as_ref().map(|all| seconds(median(all)));
+        let elapsed: Option<Vec<Duration>> = elapsed.into_iter().collect();
+        let max = elapsed.as_ref().map(|all| seconds(percentile(all, 100)));
+        let p50 = elapsed.as_ref().map(|all| seconds(median(all)));
         Figure {
             number: 15,
             setting: format!(
@@ -49,7 +51,7 @@ fn at(secs: u64) -> Instant {
 }
 
 pub(super) fn join_1000(size: Size) -> Vec<Figure> {
-    let count = size.of(400, 1000);
+    let count = size.select(400, 1000);
     let mut world = joining(1, count, 0);
     let (mut peak, mut before) = (0, 0);
     let mut full = None;
@@ -84,7 +86,7 @@ pub(super) fn hard_joins(_: Size) -> Vec<Figure> {
         let mut world = joining(2, 8, 70);
         run(world.run_while(limit, |world| world.now() < at(5) || !world.all_see(8)))
     };
-    let alone = {
+    let isolated = {
         let mut world = World::new(Plan::measured(3, 1));
         run(world.run_for(secs(600)));
         world.all_see(1) && world.traffic(0).0 == 0
@@ -105,35 +107,35 @@ pub(super) fn hard_joins(_: Size) -> Vec<Figure> {
             .to_owned(),
         pass: "joined ≤ 90 s; ≤ 90 s; alone and silent; alone".to_owned(),
         measured: format!(
-            "{:.2?} s; {:.2?} s; {alone}; {wrong_seeds}",
+            "{:.2?} s; {:.2?} s; {isolated}; {wrong_seeds}",
             seed_late.map(seconds),
             lossy.map(seconds)
         ),
-        holds: seed_late.is_some() && lossy.is_some() && alone && wrong_seeds,
+        holds: seed_late.is_some() && lossy.is_some() && isolated && wrong_seeds,
     }]
 }
 
 pub(super) fn leave(size: Size) -> Vec<Figure> {
-    let count = size.of(64, 200);
-    let results = seeds(size.of(4, 20), |seed| {
+    let count = size.select(64, 200);
+    let results = seeds(size.select(4, 20), |seed| {
         let mut world = settled(Plan::measured(seed, count));
         let since = world.now();
         run(world.apply(Fault::Leave(node(7))));
         run(world.run_for(secs(60)));
-        let of = || {
+        let records = || {
             world
                 .records()
                 .iter()
-                .filter(|one| one.of == 7 && one.node != 7)
+                .filter(|record| record.subject == 7 && record.node != 7)
         };
-        let left: Vec<Duration> = of()
-            .filter(|one| one.told == Told::Left)
-            .map(|one| one.at.since(since))
+        let leave_times: Vec<Duration> = records()
+            .filter(|record| record.kind == RecordKind::Left)
+            .map(|record| record.at.since(since))
             .collect();
-        let other = of()
-            .filter(|one| !matches!(one.told, Told::Left | Told::Forgotten))
+        let other = records()
+            .filter(|record| !matches!(record.kind, RecordKind::Left | RecordKind::Forgotten))
             .count();
-        (left.len(), percentile(&left, 100), other)
+        (leave_times.len(), percentile(&leave_times, 100), other)
     });
     let all = results.iter().all(|result| result.0 == count - 1);
     let last: Vec<Duration> = results.iter().map(|result| result.1).collect();
@@ -152,68 +154,71 @@ pub(super) fn leave(size: Size) -> Vec<Figure> {
 }
 
 pub(super) fn restart(size: Size) -> Vec<Figure> {
-    let line = |(fault, word): (fn(usize) -> Fault, &str), pause: Duration| {
-        let runs = size.of(4, 20);
+    let line = |(fault, word): (fn(usize) -> Fault, &str), delay: Duration| {
+        let runs = size.select(4, 20);
         let results = seeds(runs, |seed| {
             let mut world = settled(Plan::measured(seed, 50));
             run(world.apply(fault(7)));
-            run(world.run_for(pause));
+            run(world.run_for(delay));
             let since = world.now();
             run(world.apply(Fault::Restart(node(7))));
             run(world.run_for(secs(30)));
-            let mut stories_fine = true;
-            let mut back = Vec::new();
+            let mut histories_valid = true;
+            let mut recovered = Vec::new();
             for other in (0..50).filter(|&other| other != 7) {
-                let story = world
+                let history = world
                     .records()
                     .iter()
-                    .filter(|one| one.node == other && one.of == 7);
-                let story: Vec<_> = story
-                    .filter(|one| matches!(one.told, Told::Up | Told::Down))
+                    .filter(|record| record.node == other && record.subject == 7);
+                let history: Vec<_> = history
+                    .filter(|record| matches!(record.kind, RecordKind::Up | RecordKind::Down))
                     .collect();
-                stories_fine &= matches!(story[..], [down, up] if down.told == Told::Down && up.told == Told::Up);
-                back.extend(
-                    story
+                histories_valid &= matches!(
+                    history[..],
+                    [down, up] if down.kind == RecordKind::Down && up.kind == RecordKind::Up
+                );
+                recovered.extend(
+                    history
                         .iter()
-                        .find(|one| one.told == Told::Up)
-                        .map(|one| one.at.since(since)),
+                        .find(|record| record.kind == RecordKind::Up)
+                        .map(|record| record.at.since(since)),
                 );
             }
             (
-                stories_fine,
-                percentile(&back, 100),
-                wrong(&world, |of| of == 7),
+                histories_valid,
+                percentile(&recovered, 100),
+                false_positives(&world, |subject| subject == 7),
             )
         });
-        let fine = results.iter().filter(|result| result.0).count();
+        let passed = results.iter().filter(|result| result.0).count();
         let last: Vec<Duration> = results.iter().map(|result| result.1).collect();
         let last = seconds(percentile(&last, 100));
-        let wrong: usize = results.iter().map(|result| result.2).sum();
+        let false_positives: usize = results.iter().map(|result| result.2).sum();
         Figure {
             number: 19,
             setting: format!(
                 "one of 50 {word}, restarts {} s later, {runs} runs",
-                seconds(pause)
+                seconds(delay)
             ),
             pass: "down, then up, once at each; up everywhere ≤ 1 s; no false positives".to_owned(),
-            measured: format!("{fine} of {runs}; {last:.2} s; {wrong} others"),
-            holds: fine == results.len() && last <= 1.0 && wrong == 0,
+            measured: format!("{passed} of {runs}; {last:.2} s; {false_positives} others"),
+            holds: passed == results.len() && last <= 1.0 && false_positives == 0,
         }
     };
     let crash: (fn(usize) -> Fault, &str) = (|host| Fault::Crash(node(host)), "crashes");
     let vanish: (fn(usize) -> Fault, &str) = (|host| Fault::Vanish(node(host)), "vanishes");
-    let pauses = size.of(vec![100, 5000], vec![100, 5000, 60_000]);
+    let delays = size.select(vec![100, 5000], vec![100, 5000, 60_000]);
     let mut lines = Vec::new();
-    for pause in pauses {
-        lines.push(line(crash, millis(pause)));
-        lines.push(line(vanish, millis(pause)));
+    for delay in delays {
+        lines.push(line(crash, millis(delay)));
+        lines.push(line(vanish, millis(delay)));
     }
     lines
 }
 
 pub(super) fn mass_restart(size: Size) -> Vec<Figure> {
-    let count = size.of(64, 200);
-    let took = seeds(size.of(1, 5), |seed| {
+    let count = size.select(64, 200);
+    let elapsed = seeds(size.select(1, 5), |seed| {
         let mut world = settled(Plan::measured(seed, count));
         for number in 0..count {
             run(world.apply(Fault::Restart(node(number))));
@@ -224,8 +229,8 @@ pub(super) fn mass_restart(size: Size) -> Vec<Figure> {
             !world.all_see(count) || world.check_agreement().is_err()
         }))
     });
-    let took: Option<Vec<Duration>> = took.into_iter().collect();
-    let max = took.map(|all| seconds(percentile(&all, 100)));
+    let elapsed: Option<Vec<Duration>> = elapsed.into_iter().collect();
+    let max = elapsed.map(|all| seconds(percentile(&all, 100)));
     vec![Figure {
         number: 20,
         setting: format!("all {count} nodes restart within 10 s"),

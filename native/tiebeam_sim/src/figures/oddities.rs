@@ -4,18 +4,18 @@ use tiebeam_core::{
     Config, Duration, Instant, MAX_METADATA_BYTES, NodeName, Random, Status, Timing,
 };
 
-use super::{Figure, Size, millis, run, seconds, secs, seeds, settled, wrong};
-use crate::record::Told;
-use crate::{Conditions, Fault, Lane, Plan, Tune, World, node};
+use super::{Figure, Size, false_positives, millis, run, seconds, secs, seeds, settled};
+use crate::record::RecordKind;
+use crate::{Conditions, ConfigHook, Fault, Lane, Plan, World, node};
 
 /// Two hosts use the same node name, and each is connected to some of the other nodes.
 pub(super) fn collision(size: Size) -> Vec<Figure> {
-    let results = seeds(size.of(4, 20), |seed| {
+    let results = seeds(size.select(4, 20), |seed| {
         let mut plan = Plan::measured(seed, 9);
         plan.hosts[8].name = node(5);
         plan.seeds = (0..4).map(node).collect();
-        for twin in [5, 8] {
-            plan.hosts[twin].starts = Some(Instant::from_millis(60_000));
+        for duplicate in [5, 8] {
+            plan.hosts[duplicate].starts = Some(Instant::from_millis(60_000));
         }
         let mut world = World::new(plan);
         run(world.run_for(secs(59)));
@@ -24,24 +24,26 @@ pub(super) fn collision(size: Size) -> Vec<Figure> {
         let conflicts = world
             .records()
             .iter()
-            .filter(|one| one.told == Told::Conflict)
+            .filter(|record| record.kind == RecordKind::Conflict)
             .count();
-        let others = wrong(&world, |of| of == 5 || of == 8);
+        let others = false_positives(&world, |subject| subject == 5 || subject == 8);
         // Names are unique within a view, and nodes connected to the incumbent keep it in theirs.
-        let kept = (0..8).filter(|&host| host != 5).all(|host| {
+        let retained = (0..8).filter(|&host| host != 5).all(|host| {
             let view = world.view(&node(host)).unwrap_or_default();
             view.windows(2).all(|pair| pair[0].node < pair[1].node) && view.len() == 8
         });
         let flaps = (0..5).map(|host| {
-            let story = world
+            let history = world
                 .records()
                 .iter()
-                .filter(|one| one.node == host && one.of == 5);
-            story.filter(|one| one.told == Told::Down).count()
+                .filter(|record| record.node == host && record.subject == 5);
+            history
+                .filter(|record| record.kind == RecordKind::Down)
+                .count()
         });
-        (conflicts, others, kept, flaps.max().unwrap_or(0))
+        (conflicts, others, retained, flaps.max().unwrap_or(0))
     });
-    let fine = results.iter().filter(|result| result.2).count();
+    let passed = results.iter().filter(|result| result.2).count();
     let conflicts = results.iter().filter(|result| result.0 > 0).count();
     let others: usize = results.iter().map(|result| result.1).sum();
     let downs = results.iter().map(|result| result.3).max().unwrap_or(0);
@@ -55,9 +57,9 @@ pub(super) fn collision(size: Size) -> Vec<Figure> {
                0 verdicts on others; ≤ 3 downs of the name per member"
             .to_owned(),
         measured: format!(
-            "{fine} complete, {conflicts} reported, {others} others, ≤ {downs} downs"
+            "{passed} complete, {conflicts} reported, {others} others, ≤ {downs} downs"
         ),
-        holds: fine == results.len()
+        holds: passed == results.len()
             && conflicts * 10 >= results.len() * 9
             && others == 0
             && downs <= 3,
@@ -66,36 +68,36 @@ pub(super) fn collision(size: Size) -> Vec<Figure> {
 
 /// Messages are duplicated, reordered and delayed.
 pub(super) fn duplicates(size: Size) -> Vec<Figure> {
-    let line = |stray: Duration, astray: u64| {
-        let span = size.of(secs(200), secs(1800));
-        let results = seeds(size.of(2, 10), |seed| {
+    let line = |max_extra_delay: Duration, delayed: u64| {
+        let span = size.select(secs(200), secs(1800));
+        let results = seeds(size.select(2, 10), |seed| {
             let plan = Plan {
                 conditions: Conditions {
                     lane: Lane::Datagram,
                     duplicate: 150,
-                    astray,
-                    stray,
+                    delay_rate: delayed,
+                    max_extra_delay,
                     ..Conditions::lan()
                 },
                 ..Plan::measured(seed, 32)
             };
             let mut world = settled(plan);
             run(world.run_for(span));
-            let wrong = wrong(&world, |_| false);
-            let agreed = world.check_agreement().is_ok();
+            let false_positives = false_positives(&world, |_| false);
+            let converged = world.check_agreement().is_ok();
             let since = world.now();
             run(world.apply(Fault::Vanish(node(9))));
             run(world.run_for(secs(60)));
             let survivors: Vec<usize> = (0..32).filter(|&host| host != 9).collect();
             (
-                wrong,
-                agreed,
+                false_positives,
+                converged,
                 super::known(&world, 9, since, &survivors).1,
-                world.tally().duplicated,
+                world.counters().duplicated,
             )
         });
-        let wrong: usize = results.iter().map(|result| result.0).sum();
-        let agreed = results.iter().filter(|result| result.1).count();
+        let false_positives: usize = results.iter().map(|result| result.0).sum();
+        let converged = results.iter().filter(|result| result.1).count();
         let last = results
             .iter()
             .map(|result| result.2)
@@ -106,15 +108,17 @@ pub(super) fn duplicates(size: Size) -> Vec<Figure> {
             number: 28,
             setting: format!(
                 "15 % duplicated, {} % up to {} s late, 32 nodes, {} s × {}",
-                astray / 10,
-                seconds(stray),
+                delayed / 10,
+                seconds(max_extra_delay),
                 seconds(span),
                 results.len()
             ),
             pass: "0 verdicts, views agree; a later failure is detected by all ≤ 20 s".to_owned(),
-            measured: format!("{wrong}; {agreed} agree; {last:.2?} s ({duplicated} duplicated)"),
-            holds: wrong == 0
-                && agreed == results.len()
+            measured: format!(
+                "{false_positives}; {converged} agree; {last:.2?} s ({duplicated} duplicated)"
+            ),
+            holds: false_positives == 0
+                && converged == results.len()
                 && last.is_some_and(|last| last <= 20.0)
                 && duplicated > 0,
         }
@@ -124,7 +128,7 @@ pub(super) fn duplicates(size: Size) -> Vec<Figure> {
 
 /// A connected node sends corrupted, truncated or random messages.
 pub(super) fn hostile(size: Size) -> Vec<Figure> {
-    let rounds = size.of(50_000, 1_000_000);
+    let rounds = size.select(50_000, 1_000_000);
     let mut world = settled(Plan::measured(1, 8));
     world.start_recording();
     run(world.apply(Fault::Pause(node(7), secs(20))));
@@ -140,10 +144,10 @@ pub(super) fn hostile(size: Size) -> Vec<Figure> {
                 .collect(),
             _ => real[random.below(real.len() as u64) as usize].2.clone(),
         };
-        let place = random.below(bytes.len().max(1) as u64) as usize;
-        match (random.below(3), bytes.get_mut(place)) {
+        let position = random.below(bytes.len().max(1) as u64) as usize;
+        match (random.below(3), bytes.get_mut(position)) {
             (0, Some(byte)) => *byte = random.bits() as u8,
-            (1, _) => bytes.truncate(place),
+            (1, _) => bytes.truncate(position),
             _ => bytes.push(random.bits() as u8),
         }
         world.inject(0, 1, bytes);
@@ -152,7 +156,7 @@ pub(super) fn hostile(size: Size) -> Vec<Figure> {
         }
     }
     run(world.run_for(secs(1)));
-    let ignored = world.tally().ignored;
+    let ignored = world.counters().ignored;
     let alive = world.view(&node(1)).is_some_and(|view| view.len() >= 8);
     vec![Figure {
         number: 29,
@@ -167,7 +171,7 @@ pub(super) fn hostile(size: Size) -> Vec<Figure> {
 
 /// Nodes have long names and maximum-size metadata.
 pub(super) fn message_limit(size: Size) -> Vec<Figure> {
-    let count = size.of(60, 300);
+    let count = size.select(60, 300);
     let mut plan = Plan::measured(1, count);
     for (number, host) in plan.hosts.iter_mut().enumerate() {
         let text = format!(
@@ -177,12 +181,12 @@ pub(super) fn message_limit(size: Size) -> Vec<Figure> {
         host.name = NodeName::parse(&text).expect("it is of the form name@host");
     }
     plan.seeds = vec![plan.hosts[0].name.clone()];
-    plan.tune = Some(Tune::new(|config: &mut Config| {
+    plan.configure = Some(ConfigHook::new(|config: &mut Config| {
         config.metadata = vec![7; MAX_METADATA_BYTES]
     }));
     let names: Vec<NodeName> = plan.hosts.iter().map(|host| host.name.clone()).collect();
     let mut world = World::new(plan);
-    let took = run(world.run_while(secs(120), |world| !world.all_see(count)));
+    let elapsed = run(world.run_while(secs(120), |world| !world.all_see(count)));
     run(world.run_for(secs(20)));
     world.forget_records();
     for name in names.iter().skip(5).take(10) {
@@ -190,8 +194,8 @@ pub(super) fn message_limit(size: Size) -> Vec<Figure> {
         run(world.apply(Fault::Broadcast(names[3].clone(), vec![1; 500])));
     }
     run(world.run_for(secs(20)));
-    let (longest, small) = (world.tally().longest, world.tally().longest_small);
-    let (most, datagram) = (
+    let (largest, small) = (world.counters().largest, world.counters().largest_datagram);
+    let (max, datagram) = (
         tiebeam_core::MAX_MESSAGE_BYTES,
         tiebeam_core::MAX_DATAGRAM_BYTES,
     );
@@ -200,10 +204,16 @@ pub(super) fn message_limit(size: Size) -> Vec<Figure> {
         setting: format!("{count} members with names of 245 characters and 512 bytes of metadata"),
         pass: format!(
             "all find each other; no ping, ack or gossip above {datagram} bytes, no message above \
-             {most}"
+             {max}"
         ),
-        measured: format!("{:.2?} s; {small} and {longest} bytes", took.map(seconds)),
-        holds: took.is_some() && longest <= most as u64 && small <= datagram as u64 && small > 600,
+        measured: format!(
+            "{:.2?} s; {small} and {largest} bytes",
+            elapsed.map(seconds)
+        ),
+        holds: elapsed.is_some()
+            && largest <= max as u64
+            && small <= datagram as u64
+            && small > 600,
     }]
 }
 
@@ -213,7 +223,7 @@ pub(super) fn extremes(_: Size) -> Vec<Figure> {
         timing: Timing::fast(),
         ..Plan::measured(1, 8)
     };
-    plan.tune = Some(Tune::new(|config: &mut Config| {
+    plan.configure = Some(ConfigHook::new(|config: &mut Config| {
         config.incarnation = u64::MAX
     }));
     let mut world = settled(plan);
@@ -226,8 +236,9 @@ pub(super) fn extremes(_: Size) -> Vec<Figure> {
     run(world.run_for(secs(60)));
     let others = (0..8).filter(|&host| host != 3).all(|host| {
         let view = world.view(&node(host)).unwrap_or_default();
-        let alive =
-            |one: &&tiebeam_core::Member| one.status == Status::Alive && one.node != node(3);
+        let alive = |member: &&tiebeam_core::Member| {
+            member.status == Status::Alive && member.node != node(3)
+        };
         view.iter().filter(alive).count() == 7
     });
     vec![Figure {

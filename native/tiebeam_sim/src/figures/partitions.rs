@@ -3,16 +3,16 @@
 use tiebeam_core::{Duration, NodeName};
 
 use super::{
-    Figure, Size, detection, median, millis, percentile, run, seconds, secs, seeds, settled,
-    verdict, wrong,
+    Figure, Size, detection, false_positives, median, millis, percentile, run, seconds, secs,
+    seeds, settled, verdict,
 };
-use crate::record::Told;
+use crate::record::RecordKind;
 use crate::{Burst, Conditions, Fault, Plan, node};
 
 pub(super) fn halves(size: Size) -> Vec<Figure> {
     let line = |span: u64, percent: u64| {
-        let count = size.of(32, 64);
-        let runs = size.of(2, 10);
+        let count = size.select(32, 64);
+        let runs = size.select(2, 10);
         let results = seeds(runs, |seed| {
             let plan = Plan {
                 conditions: Conditions::lossy(percent),
@@ -25,24 +25,24 @@ pub(super) fn halves(size: Size) -> Vec<Figure> {
             let verdicts = world
                 .records()
                 .iter()
-                .filter(|one| verdict(one.told))
+                .filter(|record| verdict(record.kind))
                 .count();
             let evicted = world
                 .records()
                 .iter()
-                .filter(|one| one.told == Told::Evicts)
+                .filter(|record| record.kind == RecordKind::Evicts)
                 .count();
-            run(world.apply(Fault::Unite));
-            let took = run(world.run_while(secs(180), |world| {
+            run(world.apply(Fault::HealAll));
+            let elapsed = run(world.run_while(secs(180), |world| {
                 !world.all_see(count) || world.check_agreement().is_err()
             }));
-            (verdicts, evicted, took)
+            (verdicts, evicted, elapsed)
         });
         let verdicts: usize = results.iter().map(|result| result.0).sum();
         let evicted: usize = results.iter().map(|result| result.1).sum();
-        let took: Option<Vec<Duration>> = results.iter().map(|result| result.2).collect();
-        let p50 = took.as_ref().map(|all| seconds(median(all)));
-        let max = took.as_ref().map(|all| seconds(percentile(all, 100)));
+        let elapsed: Option<Vec<Duration>> = results.iter().map(|result| result.2).collect();
+        let p50 = elapsed.as_ref().map(|all| seconds(median(all)));
+        let max = elapsed.as_ref().map(|all| seconds(percentile(all, 100)));
         let merged = p50.is_some_and(|p50| p50 <= 35.0) && max.is_some_and(|max| max <= 60.0);
         Figure {
             number: 21,
@@ -62,8 +62,8 @@ pub(super) fn halves(size: Size) -> Vec<Figure> {
             },
         }
     };
-    let spans = size.of(vec![3, 30], vec![3, 30, 300]);
-    let percents = size.of(vec![5], vec![0, 5]);
+    let spans = size.select(vec![3, 30], vec![3, 30, 300]);
+    let percents = size.select(vec![5], vec![0, 5]);
     spans
         .iter()
         .flat_map(|&span| percents.iter().map(move |&percent| line(span, percent)))
@@ -71,25 +71,25 @@ pub(super) fn halves(size: Size) -> Vec<Figure> {
 }
 
 pub(super) fn isolated(size: Size) -> Vec<Figure> {
-    let results = seeds(size.of(4, 20), |seed| {
+    let results = seeds(size.select(4, 20), |seed| {
         let mut world = settled(Plan::measured(seed, 16));
         run(world.apply(Fault::Split(vec![node(7)])));
         run(world.run_for(secs(60)));
         let minority = world.health(&node(7)).is_some_and(|health| health.minority);
-        let evicts = |one: &&crate::Record| {
-            one.node == 7 && matches!(one.told, Told::Evicts | Told::EvictsAt)
+        let evicts = |record: &&crate::Record| {
+            record.node == 7 && matches!(record.kind, RecordKind::Evicts | RecordKind::EvictsAt)
         };
         let evicted = world.records().iter().filter(evicts).count();
-        run(world.apply(Fault::Unite));
-        let took = run(world.run_while(secs(120), |world| {
+        run(world.apply(Fault::HealAll));
+        let elapsed = run(world.run_while(secs(120), |world| {
             !world.all_see(16) || world.check_agreement().is_err()
         }));
-        (minority, evicted, took)
+        (minority, evicted, elapsed)
     });
     let minority = results.iter().filter(|result| result.0).count();
     let evicted: usize = results.iter().map(|result| result.1).sum();
-    let took: Option<Vec<Duration>> = results.iter().map(|result| result.2).collect();
-    let max = took.map(|all| seconds(percentile(&all, 100)));
+    let elapsed: Option<Vec<Duration>> = results.iter().map(|result| result.2).collect();
+    let max = elapsed.map(|all| seconds(percentile(&all, 100)));
     vec![Figure {
         number: 22,
         setting: format!("one of 16 cut off for a minute, {} runs", results.len()),
@@ -100,7 +100,7 @@ pub(super) fn isolated(size: Size) -> Vec<Figure> {
 }
 
 pub(super) fn one_way(size: Size) -> Vec<Figure> {
-    let runs = size.of(4, 20);
+    let runs = size.select(4, 20);
     let link = seeds(runs, |seed| {
         let mut world = settled(Plan::measured(seed, 32));
         run(world.apply(Fault::CutOneWay {
@@ -108,16 +108,16 @@ pub(super) fn one_way(size: Size) -> Vec<Figure> {
             to: node(9),
         }));
         run(world.run_for(secs(600)));
-        let other = |one: &&crate::Record| verdict(one.told) && one.running;
+        let other = |record: &&crate::Record| verdict(record.kind) && record.running;
         world.records().iter().filter(other).count()
     });
-    let wrong: usize = link.iter().sum();
+    let false_positives: usize = link.iter().sum();
     let normal: Vec<Duration> = seeds(runs, |seed| detection::kill(Plan::measured(seed, 32)).first)
         .into_iter()
         .flatten()
         .collect();
     let normal = seconds(median(&normal));
-    let deaf = seeds(runs, |seed| {
+    let blocked = seeds(runs, |seed| {
         let mut world = settled(Plan::measured(seed, 32));
         let since = world.now();
         for other in (0..32).filter(|&other| other != 7) {
@@ -129,19 +129,21 @@ pub(super) fn one_way(size: Size) -> Vec<Figure> {
         run(world.run_for(secs(60)));
         let survivors: Vec<usize> = (0..32).filter(|&host| host != 7).collect();
         let (first, _) = super::known(&world, 7, since, &survivors);
-        let about = |one: &&crate::Record| verdict(one.told) && one.of != 7 && one.node != 7;
-        (first, world.records().iter().filter(about).count())
+        let is_relevant = |record: &&crate::Record| {
+            verdict(record.kind) && record.subject != 7 && record.node != 7
+        };
+        (first, world.records().iter().filter(is_relevant).count())
     });
-    let first: Option<Vec<Duration>> = deaf.iter().map(|result| result.0).collect();
+    let first: Option<Vec<Duration>> = blocked.iter().map(|result| result.0).collect();
     let first = first.map(|all| seconds(median(&all)));
-    let others: usize = deaf.iter().map(|result| result.1).sum();
+    let others: usize = blocked.iter().map(|result| result.1).sum();
     vec![
         Figure {
             number: 23,
             setting: format!("a one-way cut between two of 32 for ten minutes, {runs} runs"),
             pass: "0 verdicts".to_owned(),
-            measured: format!("{wrong}"),
-            holds: wrong == 0,
+            measured: format!("{false_positives}"),
+            holds: false_positives == 0,
         },
         Figure {
             number: 23,
@@ -154,8 +156,8 @@ pub(super) fn one_way(size: Size) -> Vec<Figure> {
 }
 
 pub(super) fn bursts(size: Size) -> Vec<Figure> {
-    let runs = size.of(1, 5);
-    let span = size.of(secs(300), secs(3600));
+    let runs = size.select(1, 5);
+    let span = size.select(secs(300), secs(3600));
     let gilbert = seeds(runs, |seed| {
         let plan = Plan {
             conditions: Conditions {
@@ -170,7 +172,7 @@ pub(super) fn bursts(size: Size) -> Vec<Figure> {
         };
         let mut world = settled(plan);
         run(world.run_for(span));
-        (wrong(&world, |_| false), world.tally().lost)
+        (false_positives(&world, |_| false), world.counters().lost)
     });
     let racks = seeds(runs, |seed| {
         let mut world = settled(Plan::measured(seed, 64));
@@ -179,12 +181,12 @@ pub(super) fn bursts(size: Size) -> Vec<Figure> {
         for _ in 0..outages {
             run(world.apply(Fault::Split(rack.clone())));
             run(world.run_for(secs(1)));
-            run(world.apply(Fault::Unite));
+            run(world.apply(Fault::HealAll));
             run(world.run_for(millis(9000)));
         }
-        wrong(&world, |_| false)
+        false_positives(&world, |_| false)
     });
-    let wrong: usize = gilbert.iter().map(|result| result.0).sum();
+    let false_positives: usize = gilbert.iter().map(|result| result.0).sum();
     let lost: u64 = gilbert.iter().map(|result| result.1).sum();
     let racks: usize = racks.iter().sum();
     vec![
@@ -195,8 +197,8 @@ pub(super) fn bursts(size: Size) -> Vec<Figure> {
                 seconds(span)
             ),
             pass: "0 verdicts".to_owned(),
-            measured: format!("{wrong} ({lost} lost)"),
-            holds: wrong == 0 && lost > 0,
+            measured: format!("{false_positives} ({lost} lost)"),
+            holds: false_positives == 0 && lost > 0,
         },
         Figure {
             number: 24,

@@ -3,7 +3,7 @@
 use tiebeam_core::{Duration, Kind, Timing};
 
 use super::{Figure, Size, detection, median, percentile, run, seconds, secs, seeds, settled};
-use crate::record::Told;
+use crate::record::RecordKind;
 use crate::{Conditions, Fault, Plan, World, node};
 
 /// Creates five members followed by one plain node. Drivers can read traffic counters.
@@ -19,13 +19,13 @@ fn mixed(seed: u64, timing: Timing) -> World {
 
 pub(super) fn hung(size: Size) -> Vec<Figure> {
     let line = |timing: Timing| {
-        let normal = seeds(size.of(8, 40), |seed| {
+        let normal = seeds(size.select(8, 40), |seed| {
             let mut world = mixed(seed, timing.clone());
             run(world.run_for(super::millis(seed * 137 % 3000)));
             detection::observe(&mut world, 3, Fault::Vanish(node(3))).first
         });
         let normal: Vec<Duration> = normal.into_iter().flatten().collect();
-        let results = seeds(size.of(8, 40), |seed| {
+        let results = seeds(size.select(8, 40), |seed| {
             let mut world = mixed(seed, timing.clone());
             run(world.run_for(super::millis(seed * 137 % 3000)));
             let since = world.now();
@@ -33,12 +33,16 @@ pub(super) fn hung(size: Size) -> Vec<Figure> {
             run(world.run_for(secs(39)));
             let (_, all) = super::known(&world, 5, since, &[0, 1, 2, 3, 4]);
             run(world.run_for(secs(60)));
-            (all, world.all_see(6), super::wrong(&world, |of| of == 5))
+            (
+                all,
+                world.all_see(6),
+                super::false_positives(&world, |subject| subject == 5),
+            )
         });
         let all: Option<Vec<Duration>> = results.iter().map(|result| result.0).collect();
         let known = all.map(|all| seconds(median(&all)));
-        let back = results.iter().filter(|result| result.1).count();
-        let wrong: usize = results.iter().map(|result| result.2).sum();
+        let recovered = results.iter().filter(|result| result.1).count();
+        let false_positives: usize = results.iter().map(|result| result.2).sum();
         let limit = seconds(percentile(&normal, 99)) + 2.0 * seconds(timing.probe_interval);
         Figure {
             number: 37,
@@ -51,8 +55,10 @@ pub(super) fn hung(size: Size) -> Vec<Figure> {
                 "detected by all p50 ≤ {limit:.2} s; back ≤ 60 s after it thaws; no false \
                  positives"
             ),
-            measured: format!("{known:.2?} s; {back} back; {wrong} others"),
-            holds: known.is_some_and(|known| known <= limit) && back == results.len() && wrong == 0,
+            measured: format!("{known:.2?} s; {recovered} back; {false_positives} others"),
+            holds: known.is_some_and(|known| known <= limit)
+                && recovered == results.len()
+                && false_positives == 0,
         }
     };
     vec![line(Timing::lan()), line(Timing::fast())]
@@ -60,23 +66,23 @@ pub(super) fn hung(size: Size) -> Vec<Figure> {
 
 /// Congested connections: half of the probe round trips fail, but some succeed.
 pub(super) fn busy(size: Size) -> Vec<Figure> {
-    let results = seeds(size.of(2, 10), |seed| {
+    let results = seeds(size.select(2, 10), |seed| {
         let mut world = mixed(seed, Timing::fast());
-        run(world.apply(Fault::Weather(Conditions::lossy(30))));
+        run(world.apply(Fault::SetConditions(Conditions::lossy(30))));
         run(world.run_for(secs(300)));
-        super::wrong(&world, |_| false)
+        super::false_positives(&world, |_| false)
     });
-    let one_guardian = seeds(size.of(4, 20), |seed| {
+    let one_guardian = seeds(size.select(4, 20), |seed| {
         let mut world = mixed(seed, Timing::fast());
         run(world.apply(Fault::CutOneWay {
             from: node(5),
             to: node(seed as usize % 5),
         }));
         run(world.run_for(secs(30)));
-        let running = |one: &&crate::Record| one.told == Told::Down && one.running;
+        let running = |record: &&crate::Record| record.kind == RecordKind::Down && record.running;
         world.records().iter().filter(running).count()
     });
-    let wrong: usize = results.iter().sum();
+    let false_positives: usize = results.iter().sum();
     let one_guardian: usize = one_guardian.iter().sum();
     vec![
         Figure {
@@ -86,8 +92,8 @@ pub(super) fn busy(size: Size) -> Vec<Figure> {
                 results.len()
             ),
             pass: "0 verdicts".to_owned(),
-            measured: format!("{wrong}"),
-            holds: wrong == 0,
+            measured: format!("{false_positives}"),
+            holds: false_positives == 0,
         },
         Figure {
             number: 38,
@@ -101,8 +107,8 @@ pub(super) fn busy(size: Size) -> Vec<Figure> {
 
 /// Unsafe evictions are vetoed.
 pub(super) fn refused(size: Size) -> Vec<Figure> {
-    let runs = size.of(4, 20);
-    let heard = seeds(runs, |seed| {
+    let runs = size.select(4, 20);
+    let received = seeds(runs, |seed| {
         let mut plan = Plan {
             samples: true,
             ..Plan::measured(seed, 8)
@@ -119,10 +125,11 @@ pub(super) fn refused(size: Size) -> Vec<Figure> {
         let evicts = world
             .records()
             .iter()
-            .filter(|one| one.told == Told::Evicts && one.running)
+            .filter(|record| record.kind == RecordKind::Evicts && record.running)
             .count();
-        let contested =
-            |one: &&crate::Record| one.of == 3 && matches!(one.told, Told::Contested(_));
+        let contested = |record: &&crate::Record| {
+            record.subject == 3 && matches!(record.kind, RecordKind::Contested(_))
+        };
         let contested = world.records().iter().filter(contested).count();
         (evicts, contested)
     });
@@ -135,17 +142,17 @@ pub(super) fn refused(size: Size) -> Vec<Figure> {
         let mut world = settled(plan);
         run(world.apply(Fault::Split(vec![node(0), node(1), node(2)])));
         run(world.run_for(secs(60)));
-        let by = |side: std::ops::Range<usize>| {
+        let evictions_by = |side: std::ops::Range<usize>| {
             let evicts = world
                 .records()
                 .iter()
-                .filter(|one| one.told == Told::Evicts && side.contains(&one.node));
+                .filter(|record| record.kind == RecordKind::Evicts && side.contains(&record.node));
             evicts.count()
         };
-        (by(0..3), by(3..7))
+        (evictions_by(0..3), evictions_by(3..7))
     });
-    let evictions: usize = heard.iter().map(|result| result.0).sum();
-    let contested: usize = heard.iter().map(|result| result.1).sum();
+    let evictions: usize = received.iter().map(|result| result.0).sum();
+    let contested: usize = received.iter().map(|result| result.1).sum();
     let by_minority: usize = minority.iter().map(|result| result.0).sum();
     let by_majority: usize = minority.iter().map(|result| result.1).sum();
     vec![

@@ -5,14 +5,14 @@ use tiebeam_core::Duration;
 use super::{
     Figure, Size, median, millis, percentile, run, seconds, secs, seeds, settled, verdict,
 };
-use crate::record::Told;
+use crate::record::RecordKind;
 use crate::{Conditions, Fault, Plan, node};
 
 /// A member changes its metadata five times a second.
 pub(super) fn metadata(size: Size) -> Vec<Figure> {
-    let count = size.of(50, 200);
-    let changes = size.of(150_u64, 3000);
-    let results = seeds(size.of(1, 3), |seed| {
+    let count = size.select(50, 200);
+    let changes = size.select(150_u64, 3000);
+    let results = seeds(size.select(1, 3), |seed| {
         let plan = Plan {
             conditions: Conditions::lossy(5),
             ..Plan::measured(seed, count)
@@ -25,7 +25,7 @@ pub(super) fn metadata(size: Size) -> Vec<Figure> {
             }
         }
         let last = changes.to_be_bytes();
-        let took = run(world.run_while(secs(60), |world| {
+        let elapsed = run(world.run_while(secs(60), |world| {
             !(0..count).all(|host| {
                 let view = world.view(&node(host)).into_iter().flatten();
                 view.into_iter()
@@ -35,12 +35,12 @@ pub(super) fn metadata(size: Size) -> Vec<Figure> {
         let ups = world
             .records()
             .iter()
-            .filter(|one| verdict(one.told) || one.told == Told::Up)
+            .filter(|record| verdict(record.kind) || record.kind == RecordKind::Up)
             .count();
-        (took, ups)
+        (elapsed, ups)
     });
-    let took: Option<Vec<Duration>> = results.iter().map(|result| result.0).collect();
-    let max = took.map(|all| seconds(percentile(&all, 100)));
+    let elapsed: Option<Vec<Duration>> = results.iter().map(|result| result.0).collect();
+    let max = elapsed.map(|all| seconds(percentile(&all, 100)));
     let events: usize = results.iter().map(|result| result.1).sum();
     vec![Figure {
         number: 31,
@@ -63,35 +63,36 @@ pub(super) fn broadcast(size: Size) -> Vec<Figure> {
             };
             let mut world = settled(plan);
             let mut spans = Vec::new();
-            let (mut missed, mut twice) = (0, 0);
+            let (mut missed, mut duplicates) = (0, 0);
             for number in 1..=5_u64 {
                 let since = world.now();
                 run(world.apply(Fault::Broadcast(node(7), number.to_be_bytes().to_vec())));
                 run(world.run_for(secs(3)));
-                let heard = world
+                let received = world
                     .records()
                     .iter()
-                    .filter(|one| one.told == Told::Broadcast(number));
-                let mut heard: Vec<(usize, Duration)> =
-                    heard.map(|one| (one.node, one.at.since(since))).collect();
-                let all = heard.len();
-                heard.sort_unstable();
-                heard.dedup_by_key(|one| one.0);
-                twice += all - heard.len();
-                missed += count - 1 - heard.len();
+                    .filter(|record| record.kind == RecordKind::Broadcast(number));
+                let mut received: Vec<(usize, Duration)> = received
+                    .map(|record| (record.node, record.at.since(since)))
+                    .collect();
+                let all = received.len();
+                received.sort_unstable();
+                received.dedup_by_key(|record| record.0);
+                duplicates += all - received.len();
+                missed += count - 1 - received.len();
                 spans.push(
-                    heard
+                    received
                         .into_iter()
-                        .map(|one| one.1)
+                        .map(|record| record.1)
                         .max()
                         .unwrap_or(Duration::ZERO),
                 );
             }
-            (spans, missed, twice)
+            (spans, missed, duplicates)
         });
         let spans: Vec<Duration> = results.iter().flat_map(|result| result.0.clone()).collect();
         let missed: usize = results.iter().map(|result| result.1).sum();
-        let twice: usize = results.iter().map(|result| result.2).sum();
+        let duplicates: usize = results.iter().map(|result| result.2).sum();
         let (p50, max) = (seconds(median(&spans)), seconds(percentile(&spans, 100)));
         Figure {
             number: 32,
@@ -100,13 +101,13 @@ pub(super) fn broadcast(size: Size) -> Vec<Figure> {
                 spans.len()
             ),
             pass: format!("all p50 ≤ {limit} s; no duplicates; missed by ≤ 0.1 %"),
-            measured: format!("p50 {p50:.2}, max {max:.2} s; {twice}; {missed} missed"),
-            holds: p50 <= limit && twice == 0 && missed * 1000 <= spans.len() * (count - 1),
+            measured: format!("p50 {p50:.2}, max {max:.2} s; {duplicates}; {missed} missed"),
+            holds: p50 <= limit && duplicates == 0 && missed * 1000 <= spans.len() * (count - 1),
         }
     };
     let counts = [(50, 1.0), (200, 1.2), (1000, 1.5)];
     let mut lines = Vec::new();
-    for (count, limit) in size.of(counts[..1].to_vec(), counts.to_vec()) {
+    for (count, limit) in size.select(counts[..1].to_vec(), counts.to_vec()) {
         for percent in [0, 10] {
             lines.push(line(count, percent, limit));
         }

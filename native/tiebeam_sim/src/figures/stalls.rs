@@ -4,12 +4,13 @@
 use tiebeam_core::Duration;
 
 use super::{
-    Figure, Size, detection, median, millis, run, seconds, secs, seeds, settled, verdict, wrong,
+    Figure, Size, detection, false_positives, median, millis, run, seconds, secs, seeds, settled,
+    verdict,
 };
 use crate::{Fault, Plan, World, node};
 
 struct Stalls {
-    about_others: usize,
+    verdicts_on_others: usize,
     all: usize,
     stalled: u64,
 }
@@ -39,32 +40,33 @@ fn stall(
     let all = world
         .records()
         .iter()
-        .filter(|one| verdict(one.told))
+        .filter(|record| verdict(record.kind))
         .count();
     Stalls {
-        about_others: wrong(&world, |of| members.contains(&of)),
+        verdicts_on_others: false_positives(&world, |subject| members.contains(&subject)),
         all,
-        stalled: world.tally().stalled,
+        stalled: world.counters().stalled,
     }
 }
 
 pub(super) fn many(size: Size) -> Vec<Figure> {
-    let counts = size.of(vec![16], vec![1, 4, 16, 32]);
-    let spans = size.of(
+    let counts = size.select(vec![16], vec![1, 4, 16, 32]);
+    let spans = size.select(
         vec![(2000, 250), (8000, 4)],
         vec![(2000, 250), (8000, 4), (8000, 250), (16000, 1000)],
     );
-    let runs = size.of(1, 5);
+    let runs = size.select(1, 5);
     let mut lines = Vec::new();
     for (stalled, awake) in spans {
         for &count in &counts {
-            let span = size.of(secs(60), secs(120));
+            let span = size.select(secs(60), secs(120));
             let results = seeds(runs, |seed| {
                 stall(seed, 128, count, millis(stalled), millis(awake), span)
             });
-            let about_others: usize = results.iter().map(|one| one.about_others).sum();
-            let all: usize = results.iter().map(|one| one.all).sum();
-            let noticed: u64 = results.iter().map(|one| one.stalled).sum();
+            let verdicts_on_others: usize =
+                results.iter().map(|result| result.verdicts_on_others).sum();
+            let all: usize = results.iter().map(|result| result.all).sum();
+            let noticed: u64 = results.iter().map(|result| result.stalled).sum();
             let short = stalled <= 2000;
             lines.push(Figure {
                 number: 12,
@@ -79,21 +81,21 @@ pub(super) fn many(size: Size) -> Vec<Figure> {
                     false => "0 verdicts on the others".to_owned(),
                 },
                 measured: format!(
-                    "{about_others} on others, {all} in total ({noticed} stalls noticed)"
+                    "{verdicts_on_others} on others, {all} in total ({noticed} stalls noticed)"
                 ),
-                holds: about_others == 0 && (!short || all == 0) && noticed > 0,
+                holds: verdicts_on_others == 0 && (!short || all == 0) && noticed > 0,
             });
         }
     }
     lines
 }
 
-pub(super) fn one(size: Size) -> Vec<Figure> {
-    let span = size.of(secs(120), secs(600));
-    let results = seeds(size.of(1, 5), |seed| {
+pub(super) fn single_stall(size: Size) -> Vec<Figure> {
+    let span = size.select(secs(120), secs(600));
+    let results = seeds(size.select(1, 5), |seed| {
         stall(seed, 64, 1, secs(8), millis(250), span)
     });
-    let most = results.iter().map(|one| one.all).max().unwrap_or(0);
+    let max = results.iter().map(|result| result.all).max().unwrap_or(0);
     vec![Figure {
         number: 13,
         setting: format!(
@@ -102,15 +104,15 @@ pub(super) fn one(size: Size) -> Vec<Figure> {
             results.len()
         ),
         pass: "≤ 5 verdicts per run".to_owned(),
-        measured: format!("at most {most}"),
-        holds: most <= 5,
+        measured: format!("at most {max}"),
+        holds: max <= 5,
     }]
 }
 
 /// A permanently hung driver with a responsive kernel is detected like a vanished host.
 pub(super) fn wedged(size: Size) -> Vec<Figure> {
-    let runs = size.of(10, 60);
-    let gone = seeds(runs, |seed| detection::kill(Plan::measured(seed, 50)).first);
+    let runs = size.select(10, 60);
+    let vanished = seeds(runs, |seed| detection::kill(Plan::measured(seed, 50)).first);
     let hung = seeds(runs, |seed| {
         let mut world = settled(Plan::measured(seed, 50));
         run(world.run_for(millis(seed * 137 % 3000)));
@@ -123,11 +125,11 @@ pub(super) fn wedged(size: Size) -> Vec<Figure> {
         let kill = detection::observe(&mut world, victim, fault);
         (kill.first, kill.suspected)
     });
-    let first: Option<Vec<Duration>> = hung.iter().map(|one| one.0).collect();
-    let gone: Vec<Duration> = gone.into_iter().flatten().collect();
-    let suspected = hung.iter().filter_map(|one| one.1).max().map(seconds);
+    let first: Option<Vec<Duration>> = hung.iter().map(|result| result.0).collect();
+    let vanished: Vec<Duration> = vanished.into_iter().flatten().collect();
+    let suspected = hung.iter().filter_map(|result| result.1).max().map(seconds);
     let first = first.map(|all| seconds(median(&all)));
-    let normal = seconds(median(&gone));
+    let normal = seconds(median(&vanished));
     vec![Figure {
         number: 14,
         setting: format!("the driver of one of 50 hangs, its kernel responds, {runs} runs"),
@@ -139,39 +141,39 @@ pub(super) fn wedged(size: Size) -> Vec<Figure> {
 
 /// A member alternates between reachable and unreachable every five seconds.
 pub(super) fn flapping(size: Size) -> Vec<Figure> {
-    let flaps = size.of(12, 60);
-    let results = seeds(size.of(1, 5), |seed| {
+    let flaps = size.select(12, 60);
+    let results = seeds(size.select(1, 5), |seed| {
         let mut world = settled(Plan::measured(seed, 50));
         for _ in 0..flaps {
             run(world.apply(Fault::Pause(node(7), secs(5))));
             run(world.run_for(secs(10)));
         }
-        let most = (0..50)
+        let max = (0..50)
             .map(|other| events(&world, other, 7))
             .max()
             .unwrap_or(0);
-        (most, world.check_growth())
+        (max, world.check_growth())
     });
-    let most = results.iter().map(|result| result.0).max().unwrap_or(0);
+    let max = results.iter().map(|result| result.0).max().unwrap_or(0);
     let growth = results.iter().find_map(|result| result.1.clone().err());
     vec![Figure {
         number: 26,
         setting: format!("one of 50 stalls 5 s, runs 5 s, {flaps} times"),
         pass: format!("≤ {flaps} verdicts per member; ≤ one incarnation for each suspicion"),
         measured: format!(
-            "at most {most}; {}",
+            "at most {max}; {}",
             growth
                 .as_ref()
                 .map_or("yes".to_owned(), ToString::to_string)
         ),
-        holds: most <= flaps && growth.is_none(),
+        holds: max <= flaps && growth.is_none(),
     }]
 }
 
-fn events(world: &World, node: usize, of: usize) -> usize {
+fn events(world: &World, node: usize, subject: usize) -> usize {
     let seen = world
         .records()
         .iter()
-        .filter(|one| one.node == node && one.of == of && verdict(one.told));
+        .filter(|record| record.node == node && record.subject == subject && verdict(record.kind));
     seen.count()
 }

@@ -30,14 +30,14 @@ pub trait Engine: Consensus + Sized + 'static {
 
     /// Returns a variant of `bytes` that a newer engine version might send, if the engine's format
     /// can detect unknown messages.
-    fn of_later_version(bytes: &[u8], which: u64) -> Option<Vec<u8>> {
-        let (_bytes, _which) = (bytes, which);
+    fn as_newer_version(bytes: &[u8], variant: u64) -> Option<Vec<u8>> {
+        let (_bytes, _variant) = (bytes, variant);
         None
     }
 }
 
 /// Bootstrap configuration with `count` voters.
-pub(super) fn founding(count: usize) -> Configuration {
+pub(super) fn bootstrap(count: usize) -> Configuration {
     Configuration::new((1..=count as u64).map(MemberId), []).expect("a few voters")
 }
 
@@ -58,18 +58,18 @@ impl Engine for Replica {
             tail: plan.tail,
             ..Settings::lan(me, 1, seed)
         };
-        plan.tune.apply(&mut settings);
-        Self::new(now, settings, founding(plan.members), disk).map_err(|error| error.to_string())
+        plan.configure.apply(&mut settings);
+        Self::new(now, settings, bootstrap(plan.members), disk).map_err(|error| error.to_string())
     }
 
     /// Changes the version, sets an unknown kind, or appends a trailing byte.
-    fn of_later_version(bytes: &[u8], which: u64) -> Option<Vec<u8>> {
-        let mut strange = bytes.to_vec();
-        match which % 3 {
-            0 => *strange.first_mut()? += 1,
-            1 => *strange.get_mut(1)? |= 0x40,
-            _ => strange.push(0),
+    fn as_newer_version(bytes: &[u8], variant: u64) -> Option<Vec<u8>> {
+        let mut modified = bytes.to_vec();
+        match variant % 3 {
+            0 => *modified.first_mut()? += 1,
+            1 => *modified.get_mut(1)? |= 0x40,
+            _ => modified.push(0),
         }
-        Some(strange)
+        Some(modified)
     }
 }

@@ -8,7 +8,7 @@ use super::world::World;
 
 /// Cause of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub enum FailoverCause {
     /// The leader is killed, and the other members get no hint.
     Killed,
     /// The leader is killed, and the others get a hint within 5 ms. One hint in ten may be up to 2
@@ -18,18 +18,22 @@ pub enum End {
     SteppedDown,
 }
 
-impl End {
+impl FailoverCause {
     /// All causes.
     pub const ALL: [Self; 3] = [Self::Killed, Self::KilledWithHint, Self::SteppedDown];
 }
 
 /// Runs `count` failovers with `members` members each. Returns the sorted times in microseconds
 /// until the next election is won, and until the next write is acknowledged.
-pub fn failover<E: Engine>(end: End, members: usize, count: u64) -> (Vec<u64>, Vec<u64>) {
+pub fn failover<E: Engine>(
+    cause: FailoverCause,
+    members: usize,
+    count: u64,
+) -> (Vec<u64>, Vec<u64>) {
     let (mut elected, mut served) = (Vec::new(), Vec::new());
     for seed in 0..count {
         let plan = Plan {
-            hints: end == End::KilledWithHint,
+            hints: cause == FailoverCause::KilledWithHint,
             quiet: Duration::ZERO,
             ..Plan::quiet(seed, members)
         };
@@ -38,26 +42,26 @@ pub fn failover<E: Engine>(end: End, members: usize, count: u64) -> (Vec<u64>, V
         if world.run_until(now).is_err() {
             continue;
         }
-        let (begin, term) = (now, world.led());
-        let ended = match end {
-            End::Killed | End::KilledWithHint => world.kill_leader(),
-            End::SteppedDown => world.step_down(),
+        let (begin, term) = (now, world.leader_term());
+        let triggered = match cause {
+            FailoverCause::Killed | FailoverCause::KilledWithHint => world.kill_leader(),
+            FailoverCause::SteppedDown => world.step_down(),
         };
-        if !ended {
+        if !triggered {
             continue;
         }
-        let before = world.tally().changes;
+        let before = world.counters().changes;
         let mut found = None;
         while now < begin + 10_000_000 {
             now += 200;
             if world.run_until(now).is_err() {
                 break;
             }
-            if found.is_none() && world.led() > term {
+            if found.is_none() && world.leader_term() > term {
                 found = Some(now - begin);
             }
             // Only count writes acknowledged by the new leader, not those already in flight.
-            if found.is_some() && world.tally().changes > before {
+            if found.is_some() && world.counters().changes > before {
                 served.push(now - begin);
                 break;
             }

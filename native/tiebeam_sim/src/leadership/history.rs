@@ -15,10 +15,10 @@ use super::store::{Operation, Outcome};
 pub(super) struct Call {
     pub(super) key: u8,
     pub(super) operation: Operation,
-    pub(super) began: u64,
+    pub(super) invoked_at: u64,
     /// Completion time and outcome. `None` while indeterminate: the operation may take effect at
     /// any time, or never.
-    pub(super) ended: Option<(u64, Outcome)>,
+    pub(super) completed: Option<(u64, Outcome)>,
 }
 
 /// Maximum number of search steps. An undecided search counts as a violation, so that no run passes
@@ -42,9 +42,9 @@ impl History {
                 .calls
                 .iter()
                 .filter(|call| call.key == key)
-                .filter(|call| call.ended.is_some() || call.operation != Operation::Read)
+                .filter(|call| call.completed.is_some() || call.operation != Operation::Read)
                 .collect();
-            calls.sort_by_key(|call| call.began);
+            calls.sort_by_key(|call| call.invoked_at);
             if !linearizable(&calls)? {
                 return Err(format!(
                     "key {key}: no order of {} operations explains what was read",
@@ -58,7 +58,7 @@ impl History {
 
 /// Returns the value after the operation, if its outcome is consistent with `value`.
 fn fits(call: &Call, value: u64) -> Option<u64> {
-    let outcome = call.ended.map(|(_, outcome)| outcome);
+    let outcome = call.completed.map(|(_, outcome)| outcome);
     match (call.operation, outcome) {
         (Operation::Put(new), _) => Some(new),
         (Operation::Cas { expected, new }, None) => {
@@ -73,60 +73,60 @@ fn fits(call: &Call, value: u64) -> Option<u64> {
 }
 
 fn linearizable(calls: &[&Call]) -> Result<bool, String> {
-    let ends: Vec<u64> = calls
+    let completion_times: Vec<u64> = calls
         .iter()
-        .map(|call| call.ended.map_or(u64::MAX, |(at, _)| at))
+        .map(|call| call.completed.map_or(u64::MAX, |(at, _)| at))
         .collect();
-    let certain = calls.iter().filter(|call| call.ended.is_some()).count();
-    let mut taken = vec![0_u64; calls.len().div_ceil(64)];
+    let determinate = calls.iter().filter(|call| call.completed.is_some()).count();
+    let mut linearized = vec![0_u64; calls.len().div_ceil(64)];
     let mut seen: HashSet<(Vec<u64>, u64)> = HashSet::new();
     // Operations linearized so far, each with the preceding value, for backtracking.
     let mut path: Vec<(usize, u64)> = Vec::new();
     let (mut value, mut from, mut done, mut first) = (0, 0, 0, 0);
     for _ in 0..MAX_STEPS {
-        if done == certain {
+        if done == determinate {
             return Ok(true);
         }
-        while first < calls.len() && taken[first / 64] >> (first % 64) & 1 == 1 {
+        while first < calls.len() && linearized[first / 64] >> (first % 64) & 1 == 1 {
             first += 1;
         }
         // An operation cannot be next if it started after a remaining one completed.
         let mut limit = u64::MAX;
         for at in first..calls.len() {
-            if calls[at].began > limit {
+            if calls[at].invoked_at > limit {
                 break;
             }
-            if taken[at / 64] >> (at % 64) & 1 == 0 {
-                limit = limit.min(ends[at]);
+            if linearized[at / 64] >> (at % 64) & 1 == 0 {
+                limit = limit.min(completion_times[at]);
             }
         }
         let mut next = None;
         for at in from.max(first)..calls.len() {
-            if calls[at].began > limit {
+            if calls[at].invoked_at > limit {
                 break;
             }
-            if taken[at / 64] >> (at % 64) & 1 == 1 {
+            if linearized[at / 64] >> (at % 64) & 1 == 1 {
                 continue;
             }
             if let Some(after) = fits(calls[at], value) {
-                taken[at / 64] |= 1 << (at % 64);
-                if seen.insert((taken.clone(), after)) {
+                linearized[at / 64] |= 1 << (at % 64);
+                if seen.insert((linearized.clone(), after)) {
                     next = Some((at, after));
                     break;
                 }
-                taken[at / 64] &= !(1 << (at % 64));
+                linearized[at / 64] &= !(1 << (at % 64));
             }
         }
         if let Some((at, after)) = next {
             path.push((at, value));
-            done += usize::from(calls[at].ended.is_some());
+            done += usize::from(calls[at].completed.is_some());
             (value, from) = (after, 0);
         } else {
             let Some((at, before)) = path.pop() else {
                 return Ok(false);
             };
-            taken[at / 64] &= !(1 << (at % 64));
-            done -= usize::from(calls[at].ended.is_some());
+            linearized[at / 64] &= !(1 << (at % 64));
+            done -= usize::from(calls[at].completed.is_some());
             (value, from, first) = (before, at + 1, 0);
         }
     }
@@ -140,12 +140,12 @@ fn linearizable(calls: &[&Call]) -> Result<bool, String> {
 mod tests {
     use super::*;
 
-    fn call(operation: Operation, began: u64, ended: Option<(u64, Outcome)>) -> Call {
+    fn call(operation: Operation, invoked_at: u64, completed: Option<(u64, Outcome)>) -> Call {
         Call {
             key: 0,
             operation,
-            began,
-            ended,
+            invoked_at,
+            completed,
         }
     }
 
@@ -156,11 +156,11 @@ mod tests {
     #[test]
     fn a_read_sees_what_was_put_before_it() {
         let put = call(Operation::Put(1), 0, Some((5, Outcome::Done)));
-        let read = |began, value| {
+        let read = |invoked_at, value| {
             call(
                 Operation::Read,
-                began,
-                Some((began + 2, Outcome::Value(value))),
+                invoked_at,
+                Some((invoked_at + 2, Outcome::Value(value))),
             )
         };
         assert!(check(vec![put.clone(), read(6, 1)]));
@@ -175,11 +175,11 @@ mod tests {
     #[test]
     fn what_nobody_knows_may_happen_at_any_time_or_never() {
         let put = call(Operation::Put(1), 0, None);
-        let read = |began, value| {
+        let read = |invoked_at, value| {
             call(
                 Operation::Read,
-                began,
-                Some((began + 1, Outcome::Value(value))),
+                invoked_at,
+                Some((invoked_at + 1, Outcome::Value(value))),
             )
         };
         assert!(check(vec![put.clone(), read(5, 0), read(9, 1)]));

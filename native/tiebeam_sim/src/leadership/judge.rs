@@ -27,7 +27,7 @@ use tiebeam_core::leadership::{
 };
 use tiebeam_core::{Duration, Instant, Random};
 
-use super::engine::{Engine, founding};
+use super::engine::{Engine, bootstrap};
 use super::plan::Plan;
 
 /// Tick interval.
@@ -38,18 +38,18 @@ const MAX_LAG: u64 = 64;
 
 /// One member, run by `raft`.
 #[derive(Debug)]
-pub struct Judge {
+pub struct ReferenceEngine {
     me: MemberId,
     node: Node,
     random: Random,
     now: Instant,
     next_tick: Instant,
-    beat_at: Instant,
+    next_heartbeat: Instant,
     election: Duration,
     heartbeat: Duration,
     /// Readies awaiting persistence, with the messages to send afterwards.
     waiting: VecDeque<(u64, bool, Vec<Message>)>,
-    hard: HardState,
+    hard_state: HardState,
     effects: VecDeque<Effect>,
     applied: Index,
     /// Ready number and index of an installed snapshot that is not yet persisted.
@@ -67,15 +67,15 @@ pub struct Judge {
     changing: Option<RequestId>,
     tail: u64,
     /// Random instance ID, which distinguishes requests from those made before a restart.
-    life: u64,
-    reads: BTreeMap<u64, Reading>,
+    instance_id: u64,
+    reads: BTreeMap<u64, ReadPurpose>,
     next_read: u64,
     confirmed: VecDeque<(Index, RequestId)>,
     /// Send time and term of the latest confirmed lease read.
     lease: Option<(Instant, RaftTerm)>,
-    led_since: Option<(Instant, RaftTerm)>,
+    leader_since: Option<(Instant, RaftTerm)>,
     campaign_at: Option<Instant>,
-    told: (RaftTerm, Option<MemberId>),
+    reported_leader: (RaftTerm, Option<MemberId>),
 }
 
 /// Adds `Debug` to `RawNode`.
@@ -135,8 +135,8 @@ impl Storage for Disk {
         if low <= self.base.0 {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        let place = |index: u64| (index - self.base.0 - 1) as usize;
-        let mut entries = self.entries[place(low)..place(high)].to_vec();
+        let position = |index: u64| (index - self.base.0 - 1) as usize;
+        let mut entries = self.entries[position(low)..position(high)].to_vec();
         raft::util::limit_size(&mut entries, max_size.into());
         Ok(entries)
     }
@@ -145,9 +145,9 @@ impl Storage for Disk {
         if index == self.base.0 {
             return Ok(self.base.1);
         }
-        let place = index.checked_sub(self.base.0 + 1);
-        let place = place.ok_or(raft::Error::Store(StorageError::Compacted))?;
-        let entry = self.entries.get(place as usize);
+        let position = index.checked_sub(self.base.0 + 1);
+        let position = position.ok_or(raft::Error::Store(StorageError::Compacted))?;
+        let entry = self.entries.get(position as usize);
         entry
             .map(|entry| entry.term)
             .ok_or(raft::Error::Store(StorageError::Unavailable))
@@ -165,8 +165,8 @@ impl Storage for Disk {
         let metadata = self.snapshot.get_metadata();
         // A member rejects a snapshot that predates its membership, so wait for the next one.
         let members = configuration(metadata.get_conf_state());
-        let knows = members.is_some_and(|members| members.contains(MemberId(to)));
-        if metadata.index < request_index || !knows {
+        let is_member = members.is_some_and(|members| members.contains(MemberId(to)));
+        if metadata.index < request_index || !is_member {
             let error = StorageError::SnapshotTemporarilyUnavailable;
             return Err(raft::Error::Store(error));
         }
@@ -174,14 +174,13 @@ impl Storage for Disk {
     }
 }
 
-/// The purpose of a read.
 #[derive(Debug)]
-enum Reading {
+enum ReadPurpose {
     Request(RequestId),
     Lease { sent: Instant, term: RaftTerm },
 }
 
-impl Engine for Judge {
+impl Engine for ReferenceEngine {
     const NAME: &'static str = "raft 0.7";
     const CONFIGURED_WHEN_APPLIED: bool = true;
 
@@ -197,11 +196,11 @@ impl Engine for Judge {
         let index = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         let members = match &snapshot {
             Some(snapshot) => snapshot.configuration.clone(),
-            None => founding(plan.members),
+            None => bootstrap(plan.members),
         };
-        let configures = |entry: &&Entry| matches!(entry.payload, Payload::Configuration(_));
-        let last_but_one = disk.entries.iter().rev().filter(configures).nth(1);
-        let commit = index.max(last_but_one.map_or(0, |entry| entry.index));
+        let is_config_change = |entry: &&Entry| matches!(entry.payload, Payload::Configuration(_));
+        let previous = disk.entries.iter().rev().filter(is_config_change).nth(1);
+        let commit = index.max(previous.map_or(0, |entry| entry.index));
         let mut store = Disk::default();
         if let Some(snapshot) = &snapshot {
             store.base = (snapshot.index, snapshot.term);
@@ -243,18 +242,18 @@ impl Engine for Judge {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, store, &logger).map_err(failed)?;
         let mut random = Random::from_seed(seed);
-        let life = random.bits();
-        let mut judge = Self {
+        let instance_id = random.bits();
+        let mut engine = Self {
             me,
             node: Node(node),
             now,
             next_tick: now + Duration::from_micros(random.below(TICK.as_micros())),
-            beat_at: now,
+            next_heartbeat: now,
             random,
             election: plan.election,
             heartbeat: plan.heartbeat,
             waiting: VecDeque::new(),
-            hard: disk.hard,
+            hard_state: disk.hard,
             effects: snapshot.into_iter().map(Effect::Restore).collect(),
             applied: index,
             installing: None,
@@ -264,17 +263,17 @@ impl Engine for Judge {
             members,
             changing: None,
             tail: plan.tail as u64,
-            life,
+            instance_id,
             reads: BTreeMap::new(),
             next_read: 0,
             confirmed: VecDeque::new(),
             lease: None,
-            led_since: None,
+            leader_since: None,
             campaign_at: None,
-            told: (disk.hard.term, None),
+            reported_leader: (disk.hard.term, None),
         };
-        judge.pin();
-        Ok(judge)
+        engine.pin();
+        Ok(engine)
     }
 }
 
@@ -310,7 +309,7 @@ fn conf_change(to: &Configuration) -> ConfChangeV2 {
             .map(|learner| (learner.0, ConfChangeType::AddLearnerNode));
         let all = voters
             .chain(learners)
-            .map(|(id, what)| raft_change(id, what));
+            .map(|(id, change_type)| raft_change(id, change_type));
         change.set_changes(all.collect::<Vec<_>>().into());
     }
     // Writing to memory cannot fail.
@@ -319,12 +318,12 @@ fn conf_change(to: &Configuration) -> ConfChangeV2 {
     change
 }
 
-fn raft_change(id: u64, what: ConfChangeType) -> eraftpb::ConfChangeSingle {
+fn raft_change(id: u64, change_type: ConfChangeType) -> eraftpb::ConfChangeSingle {
     let mut change = eraftpb::ConfChangeSingle {
         node_id: id,
         ..Default::default()
     };
-    change.set_change_type(what);
+    change.set_change_type(change_type);
     change
 }
 
@@ -357,7 +356,7 @@ fn foreign(entry: &Entry) -> eraftpb::Entry {
     }
 }
 
-fn own(entry: &eraftpb::Entry) -> Entry {
+fn convert_entry(entry: &eraftpb::Entry) -> Entry {
     let payload = if entry.get_entry_type() == EntryType::EntryConfChangeV2 {
         let change = ConfChangeV2::parse_from_bytes(&entry.data);
         let state = change.and_then(|change| eraftpb::ConfState::parse_from_bytes(&change.context));
@@ -375,15 +374,15 @@ fn own(entry: &eraftpb::Entry) -> Entry {
     }
 }
 
-impl Judge {
+impl ReferenceEngine {
     /// Overrides the election timeout, which `raft` draws from its own RNG, to keep runs
     /// deterministic.
     fn pin(&mut self) {
         let raft = &mut self.node.0.raft;
-        let least = raft.election_timeout();
-        let mix = self.life ^ raft.term << 3 ^ raft.state as u64;
-        let spread = Random::from_seed(mix).below(least as u64) as usize;
-        raft.set_randomized_election_timeout(least + spread);
+        let min = raft.election_timeout();
+        let mix = self.instance_id ^ raft.term << 3 ^ raft.state as u64;
+        let spread = Random::from_seed(mix).below(min as u64) as usize;
+        raft.set_randomized_election_timeout(min + spread);
     }
 
     fn not_leader(&self) -> Refusal {
@@ -393,7 +392,7 @@ impl Judge {
         }
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.node.0.raft.state == StateRole::Leader
     }
 
@@ -408,10 +407,10 @@ impl Judge {
     }
 
     /// Confirms leadership with a quorum, for a read or for the lease.
-    fn ask(&mut self, reading: Reading) {
+    fn read_index(&mut self, purpose: ReadPurpose) {
         self.next_read += 1;
-        self.reads.insert(self.next_read, reading);
-        let context = [self.life.to_be_bytes(), self.next_read.to_be_bytes()].concat();
+        self.reads.insert(self.next_read, purpose);
+        let context = [self.instance_id.to_be_bytes(), self.next_read.to_be_bytes()].concat();
         self.node.0.read_index(context);
     }
 
@@ -419,7 +418,7 @@ impl Judge {
         self.now = self.now.max(now);
     }
 
-    fn say(&mut self, messages: Vec<Message>) {
+    fn send_messages(&mut self, messages: Vec<Message>) {
         for message in messages {
             let to = MemberId(message.to);
             if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -439,9 +438,9 @@ impl Judge {
             if *ready > number && *disk {
                 break;
             }
-            if let Some((ready, _, said)) = self.waiting.pop_front() {
+            if let Some((ready, _, withheld)) = self.waiting.pop_front() {
                 done = Some(ready);
-                messages.extend(said);
+                messages.extend(withheld);
             }
         }
         if let Some(done) = done {
@@ -451,21 +450,21 @@ impl Judge {
                 self.node.0.advance_apply_to(index);
             }
         }
-        self.say(messages);
+        self.send_messages(messages);
     }
 
     /// Applies a committed configuration, after all entries before it.
     fn configure(&mut self, to: Configuration) {
         let mut change = conf_change(&to);
         if to.is_joint() {
-            let stays = |member| {
+            let keep = |member| {
                 to.voters()
                     .chain(to.learners())
                     .any(|other| other == member)
             };
-            let gone = self.members.members().filter(|&member| !stays(member));
-            let gone = gone.map(|member| raft_change(member.0, ConfChangeType::RemoveNode));
-            change.mut_changes().extend(gone);
+            let removed = self.members.members().filter(|&member| !keep(member));
+            let removed = removed.map(|member| raft_change(member.0, ConfChangeType::RemoveNode));
+            change.mut_changes().extend(removed);
         }
         let applied = self.node.0.apply_conf_change(&change);
         applied.expect("the leader that proposed it had applied the same ones before");
@@ -476,7 +475,7 @@ impl Judge {
     /// Completes an applied membership change: the leader leaves a joint configuration, or steps
     /// down if it is no longer a voter.
     fn conclude_change(&mut self) {
-        if !self.leads() {
+        if !self.is_leader() {
             self.changing = None;
             return;
         }
@@ -492,7 +491,7 @@ impl Judge {
         let plain = Configuration::new(self.members.voters(), self.members.learners());
         let change = conf_change(&plain.expect("it was one half of a configuration"));
         let request = self.changing.map_or(Vec::new(), |request| {
-            [self.life.to_be_bytes(), request.0.to_be_bytes()].concat()
+            [self.instance_id.to_be_bytes(), request.0.to_be_bytes()].concat()
         });
         // Proposals are rejected during a leadership transfer. The next leader then completes the
         // change.
@@ -531,7 +530,7 @@ impl Judge {
             }
             let mut ready = self.node.0.ready();
             let messages = ready.take_messages();
-            self.say(messages);
+            self.send_messages(messages);
             let committed = ready.take_committed_entries();
             for read in ready.take_read_states() {
                 let number = read
@@ -540,10 +539,10 @@ impl Judge {
                     .and_then(|bytes| bytes.try_into().ok())
                     .map(u64::from_be_bytes);
                 match number.and_then(|number| self.reads.remove(&number)) {
-                    Some(Reading::Request(request)) => {
+                    Some(ReadPurpose::Request(request)) => {
                         self.confirmed.push_back((read.index, request))
                     }
-                    Some(Reading::Lease { sent, term }) => {
+                    Some(ReadPurpose::Lease { sent, term }) => {
                         let latest = self
                             .lease
                             .map_or((term, sent), |(since, held)| (held, since));
@@ -554,12 +553,14 @@ impl Judge {
                 }
             }
             let entries = ready.take_entries();
-            let hard = ready.hs().map(|hard| HardState {
-                term: hard.term,
-                vote: Some(hard.vote).filter(|&vote| vote != 0).map(MemberId),
+            let hard_state = ready.hs().map(|hard_state| HardState {
+                term: hard_state.term,
+                vote: Some(hard_state.vote)
+                    .filter(|&vote| vote != 0)
+                    .map(MemberId),
             });
-            let hard = hard.filter(|hard| *hard != self.hard);
-            self.hard = hard.unwrap_or(self.hard);
+            let hard = hard_state.filter(|hard_state| *hard_state != self.hard_state);
+            self.hard_state = hard.unwrap_or(self.hard_state);
             let number = ready.number();
             let metadata = ready.snapshot().get_metadata();
             let installed = (metadata.index > 0).then(|| Snapshot {
@@ -582,7 +583,7 @@ impl Judge {
             let persisted = ready.take_persisted_messages();
             self.waiting.push_back((number, disk, persisted));
             if disk {
-                let entries = entries.iter().map(own).collect();
+                let entries = entries.iter().map(convert_entry).collect();
                 self.issued = number;
                 self.effects.push_back(Effect::Persist(Write {
                     token: PersistToken(number),
@@ -597,14 +598,16 @@ impl Judge {
             self.node.0.advance_append_async(ready);
             for entry in committed {
                 self.applied = entry.index;
-                let request = entry
-                    .context
-                    .split_first_chunk::<8>()
-                    .and_then(|(life, request)| {
-                        let request = u64::from_be_bytes(request.try_into().ok()?);
-                        (u64::from_be_bytes(*life) == self.life).then_some(RequestId(request))
-                    });
-                let entry = own(&entry);
+                let request =
+                    entry
+                        .context
+                        .split_first_chunk::<8>()
+                        .and_then(|(instance_id, request)| {
+                            let request = u64::from_be_bytes(request.try_into().ok()?);
+                            (u64::from_be_bytes(*instance_id) == self.instance_id)
+                                .then_some(RequestId(request))
+                        });
+                let entry = convert_entry(&entry);
                 let to = match &entry.payload {
                     Payload::Configuration(to) => Some(to.clone()),
                     _ => None,
@@ -616,7 +619,7 @@ impl Judge {
             }
             self.node.0.advance_apply_to(self.applied);
             self.stored(0);
-            if self.leads() && !self.members.votes(self.me) {
+            if self.is_leader() && !self.members.votes(self.me) {
                 // The leader steps down after notifying the others.
                 break;
             }
@@ -628,30 +631,33 @@ impl Judge {
             self.confirmed.pop_front();
             self.effects.push_back(Effect::Read { request });
         }
-        if self.leads() {
-            if self.led_since.is_none_or(|(_, term)| term != self.term()) {
-                self.led_since = Some((self.now, self.term()));
+        if self.is_leader() {
+            if self
+                .leader_since
+                .is_none_or(|(_, term)| term != self.term())
+            {
+                self.leader_since = Some((self.now, self.term()));
             }
         } else {
-            for (_, reading) in std::mem::take(&mut self.reads) {
-                if let Reading::Request(request) = reading {
+            for (_, purpose) in std::mem::take(&mut self.reads) {
+                if let ReadPurpose::Request(request) = purpose {
                     self.effects.push_back(Effect::Unread { request });
                 }
             }
         }
-        let told = (self.term(), self.leader());
-        if told != self.told {
-            self.told = told;
+        let reported_leader = (self.term(), self.leader());
+        if reported_leader != self.reported_leader {
+            self.reported_leader = reported_leader;
             self.effects.push_back(Effect::Leader {
-                term: told.0,
-                leader: told.1,
+                term: reported_leader.0,
+                leader: reported_leader.1,
             });
         }
         self.pin();
     }
 }
 
-impl Consensus for Judge {
+impl Consensus for ReferenceEngine {
     fn wake(&mut self, now: Instant) {
         self.advance(now);
         if self.installing.is_some() {
@@ -670,10 +676,10 @@ impl Consensus for Judge {
             self.next_tick = self.now + TICK;
             self.node.0.tick();
         }
-        if self.leads() && self.beat_at <= self.now {
-            self.beat_at = self.now + self.heartbeat;
+        if self.is_leader() && self.next_heartbeat <= self.now {
+            self.next_heartbeat = self.now + self.heartbeat;
             let (sent, term) = (self.now, self.term());
-            self.ask(Reading::Lease { sent, term });
+            self.read_index(ReadPurpose::Lease { sent, term });
         }
     }
 
@@ -707,10 +713,10 @@ impl Consensus for Judge {
         command: Vec<u8>,
     ) -> Result<(), Refusal> {
         self.advance(now);
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
-        let context = [self.life.to_be_bytes(), request.0.to_be_bytes()].concat();
+        let context = [self.instance_id.to_be_bytes(), request.0.to_be_bytes()].concat();
         self.node
             .0
             .propose(context, command)
@@ -719,16 +725,16 @@ impl Consensus for Judge {
 
     fn read(&mut self, now: Instant, request: RequestId) -> Result<(), Refusal> {
         self.advance(now);
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
-        self.ask(Reading::Request(request));
+        self.read_index(ReadPurpose::Request(request));
         Ok(())
     }
 
     fn transfer(&mut self, now: Instant, to: Option<MemberId>) -> Result<(), Refusal> {
         self.advance(now);
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
         let best = || {
@@ -752,7 +758,7 @@ impl Consensus for Judge {
         to: Configuration,
     ) -> Result<(), Refusal> {
         self.advance(now);
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
         if self.node.0.raft.lead_transferee.is_some() {
@@ -811,13 +817,13 @@ impl Consensus for Judge {
         }));
     }
 
-    fn progress(&self, _who: MemberId) -> Option<Standing> {
+    fn progress(&self, _member: MemberId) -> Option<Standing> {
         None
     }
 
-    fn forget_leader(&mut self, now: Instant, who: MemberId) {
+    fn forget_leader(&mut self, now: Instant, member: MemberId) {
         self.advance(now);
-        if self.leader() == Some(who) && self.node.0.raft.state == StateRole::Follower {
+        if self.leader() == Some(member) && self.node.0.raft.state == StateRole::Follower {
             let term = self.term();
             self.node.0.raft.become_follower(term, 0);
             self.pin();
@@ -873,9 +879,9 @@ impl Consensus for Judge {
         let holds = self
             .lease
             .is_some_and(|(sent, held)| held == term && now < sent + lease);
-        let waited = self
-            .led_since
-            .is_some_and(|(since, led)| led == term && now >= since + self.election);
-        (self.leads() && holds && waited).then_some(term)
+        let waited = self.leader_since.is_some_and(|(since, leader_term)| {
+            leader_term == term && now >= since + self.election
+        });
+        (self.is_leader() && holds && waited).then_some(term)
     }
 }

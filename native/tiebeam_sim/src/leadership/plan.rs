@@ -8,9 +8,9 @@ use tiebeam_core::{Duration, Random};
 
 /// Changes the settings of a member before it starts.
 #[derive(Clone)]
-pub struct Tune(Arc<dyn Fn(&mut Settings) + Send + Sync>);
+pub struct ConfigHook(Arc<dyn Fn(&mut Settings) + Send + Sync>);
 
-impl Tune {
+impl ConfigHook {
     /// Applies `change` to the settings of each member.
     pub fn new(change: impl Fn(&mut Settings) + Send + Sync + 'static) -> Self {
         Self(Arc::new(change))
@@ -21,9 +21,9 @@ impl Tune {
     }
 }
 
-impl fmt::Debug for Tune {
+impl fmt::Debug for ConfigHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Tune")
+        f.write_str("ConfigHook")
     }
 }
 
@@ -64,9 +64,9 @@ pub struct Plan {
     /// Probability that a message is lost.
     pub loss: u64,
     /// Probability that a message is duplicated.
-    pub twice: u64,
+    pub duplicate_rate: u64,
     /// Probability that a message is delayed by up to a second.
-    pub late: u64,
+    pub delay_rate: u64,
     /// Minimum and maximum write latency, in microseconds.
     pub write: (u64, u64),
     /// Probability of a crash during or just after persisting the term and vote.
@@ -83,7 +83,7 @@ pub struct Plan {
     /// Probability that a snapshot is padded, and the maximum padding in bytes.
     pub padding: (u64, usize),
     /// Probability of a targeted fault at or soon after a leader's election. See `world/aimed.rs`.
-    pub strike: u64,
+    pub targeted_rate: u64,
     /// Whether vote requests from a term's second candidate are delayed beyond the election
     /// timeout, while the elected leader's messages are blocked.
     pub late_polls: bool,
@@ -92,12 +92,12 @@ pub struct Plan {
     /// Whether links can stall temporarily.
     pub busy_links: bool,
     /// Probability that a message is also delivered in a form that a newer version might send.
-    pub strangers: u64,
+    pub newer_version_rate: u64,
     /// Maximum hint delay, in milliseconds.
     pub hint_delay: u64,
     /// Probability that a crash also loses synced entries. Raft cannot tolerate this, so the checks
     /// must detect it.
-    pub forgets: u64,
+    pub data_loss_rate: u64,
     /// Whether disks are restored from stale copies, when the Raft group can tolerate it.
     pub copies: bool,
     /// Maximum clock rate deviation from world time, in thousandths.
@@ -107,7 +107,7 @@ pub struct Plan {
     /// Whether members receive failure hints, which may be accurate, late or wrong.
     pub hints: bool,
     /// Final adjustment to each member's settings, for mutation tests.
-    pub tune: Tune,
+    pub configure: ConfigHook,
 }
 
 impl Plan {
@@ -128,8 +128,8 @@ impl Plan {
             keys: 3,
             delay: (200, 2000),
             loss: 0,
-            twice: 0,
-            late: 0,
+            duplicate_rate: 0,
+            delay_rate: 0,
             write: (50, 1000),
             crash_at_vote: 0,
             crash_at_write: 0,
@@ -137,18 +137,18 @@ impl Plan {
             crash_at_install: 0,
             compact_at_apply: 0,
             padding: (20, 300_000),
-            strike: 0,
+            targeted_rate: 0,
             late_polls: false,
             in_order: false,
             busy_links: false,
-            strangers: 0,
+            newer_version_rate: 0,
             hint_delay: 2000,
-            forgets: 0,
+            data_loss_rate: 0,
             copies: false,
             drift: 0,
             fault_gap: None,
             hints: false,
-            tune: Tune::new(|_| {}),
+            configure: ConfigHook::new(|_| {}),
         }
     }
 
@@ -157,8 +157,8 @@ impl Plan {
         let mut random = Random::from_seed(seed ^ 0x1EAD);
         Self {
             loss: random.below(180),
-            twice: random.below(50),
-            late: random.below(20),
+            duplicate_rate: random.below(50),
+            delay_rate: random.below(20),
             crash_at_vote: [0, 0, 30, 100][random.below(4) as usize],
             drift: random.below(100),
             fault_gap: Some((50, 200 + random.below(800))),
@@ -173,8 +173,8 @@ impl Plan {
         Self {
             clients: 1,
             loss: 100,
-            twice: 100,
-            late: 300,
+            duplicate_rate: 100,
+            delay_rate: 300,
             crash_at_vote: 300,
             fault_gap: Some((50, 200)),
             hints: true,
@@ -186,11 +186,11 @@ impl Plan {
     /// disks.
     pub fn changing(seed: u64, members: usize) -> Self {
         let mut random = Random::from_seed(seed ^ 0xC4A6);
-        let least = 20 + random.below(100);
+        let min = 20 + random.below(100);
         Self {
             spares: 2,
             operators: Some((50, 200 + random.below(800))),
-            compact: Some((least, least + random.below(2000))),
+            compact: Some((min, min + random.below(2000))),
             tail: [0, 2, 20][random.below(3) as usize],
             crash_at_write: [0, 0, 1, 5][random.below(4) as usize],
             disks: true,
@@ -206,10 +206,10 @@ impl Plan {
             clients: 0,
             delay: (200, 15_000),
             loss: 20,
-            late: 0,
+            delay_rate: 0,
             drift: 0,
             crash_at_vote: 150,
-            strike: 700,
+            targeted_rate: 700,
             late_polls: true,
             fault_gap: Some((100, 300)),
             ..Self::elections(seed, members)
@@ -222,9 +222,9 @@ impl Plan {
         Self {
             clients: 0,
             loss: 0,
-            late: 0,
+            delay_rate: 0,
             crash_at_vote: 0,
-            strike: 800,
+            targeted_rate: 800,
             fault_gap: Some((500, 1500)),
             hints: false,
             ..Self::random(seed, members)
@@ -233,13 +233,13 @@ impl Plan {
 
     /// Short-lived leaders and slow disks: logs end in uncommitted entries from many terms, and
     /// operators request a change from each new leader.
-    pub fn reigns(seed: u64, members: usize) -> Self {
+    pub fn churn(seed: u64, members: usize) -> Self {
         Self {
             operators: Some((300, 900)),
             write: (1000, 60_000),
-            late: 0,
+            delay_rate: 0,
             crash_at_vote: 0,
-            strike: 700,
+            targeted_rate: 700,
             fault_gap: Some((200, 600)),
             ..Self::random(seed, members)
         }
@@ -248,9 +248,9 @@ impl Plan {
     /// Leaders stall, and on resuming first receive the messages that were in flight.
     pub fn stalls(seed: u64, members: usize) -> Self {
         Self {
-            late: 0,
+            delay_rate: 0,
             crash_at_vote: 0,
-            strike: 500,
+            targeted_rate: 500,
             in_order: true,
             fault_gap: Some((100, 400)),
             ..Self::random(seed, members)
@@ -267,7 +267,7 @@ impl Plan {
             crash_at_install: 300,
             compact_at_apply: 20,
             padding: (300, 700_000),
-            strike: 300,
+            targeted_rate: 300,
             fault_gap: Some((200, 600)),
             ..Self::changing(seed, members)
         }
@@ -278,7 +278,7 @@ impl Plan {
     pub fn links(seed: u64, members: usize) -> Self {
         Self {
             busy_links: true,
-            strangers: 20,
+            newer_version_rate: 20,
             ..Self::changing(seed, members)
         }
     }
@@ -310,13 +310,13 @@ impl Plan {
         }
     }
 
-    /// Cycles through the targeted profiles: votes, leases, reigns, stalls, snapshots, links and
+    /// Cycles through the targeted profiles: votes, leases, churn, stalls, snapshots, links and
     /// hints. The copies profile is tested separately.
-    pub fn aimed(seed: u64, members: usize) -> Self {
+    pub fn targeted(seed: u64, members: usize) -> Self {
         let kinds = [
             Self::votes,
             Self::leases,
-            Self::reigns,
+            Self::churn,
             Self::stalls,
             Self::snapshots,
             Self::links,
@@ -331,10 +331,10 @@ impl Plan {
             ("random", Self::random),
             ("elections", Self::elections),
             ("changing", Self::changing),
-            ("aimed", Self::aimed),
+            ("targeted", Self::targeted),
             ("votes", Self::votes),
             ("leases", Self::leases),
-            ("reigns", Self::reigns),
+            ("churn", Self::churn),
             ("stalls", Self::stalls),
             ("snapshots", Self::snapshots),
             ("links", Self::links),

@@ -72,20 +72,20 @@ pub(super) struct Store {
     /// Each client's latest request number and outcome, for deduplication.
     done: BTreeMap<u64, (u64, Outcome)>,
     /// A digest of everything that was applied, in order.
-    sum: u64,
+    digest: u64,
 }
 
 impl Store {
     /// A digest of everything that was applied, in order.
-    pub(super) fn sum(&self) -> u64 {
-        self.sum
+    pub(super) fn digest(&self) -> u64 {
+        self.digest
     }
 
     /// Encodes the registers for a snapshot, followed by `padding` zero bytes.
     pub(super) fn encode(&self, padding: usize) -> Vec<u8> {
         let mut out = Vec::new();
         let mut put = |number: u64| out.extend_from_slice(&number.to_be_bytes());
-        put(self.sum);
+        put(self.digest);
         put(self.values.len() as u64);
         for (&key, &value) in &self.values {
             put(u64::from(key));
@@ -110,7 +110,7 @@ impl Store {
         let mut numbers = bytes.as_chunks::<8>().0.iter();
         let mut next = || numbers.next().map(|bytes| u64::from_be_bytes(*bytes));
         let mut store = Self {
-            sum: next()?,
+            digest: next()?,
             ..Self::default()
         };
         for _ in 0..next()? {
@@ -135,7 +135,7 @@ impl Store {
 
     pub(super) fn apply(&mut self, command: Command) -> Outcome {
         for number in [command.client, command.number] {
-            self.sum = (self.sum.rotate_left(7) ^ number).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+            self.digest = (self.digest.rotate_left(7) ^ number).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         }
         if let Some(&(number, outcome)) = self.done.get(&command.client)
             && command.number <= number

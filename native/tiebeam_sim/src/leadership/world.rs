@@ -14,13 +14,13 @@ use tiebeam_core::leadership::{
 };
 use tiebeam_core::{Instant, Random};
 
-use super::Broken;
+use super::Violation;
 use super::check::{Commits, Elections, Leases, Logs, Progress, members};
-use super::engine::{Engine, founding};
+use super::engine::{Engine, bootstrap};
 use super::history::History;
 use super::plan::Plan;
 use super::store::{Command, Outcome, Store};
-use aimed::Strike;
+use aimed::TargetedFault;
 use clients::Client;
 use links::Busy;
 use machine::{Machine, machine_of};
@@ -33,7 +33,7 @@ const MS: u64 = 1000;
 enum Event {
     Wake {
         member: usize,
-        life: u64,
+        generation: u64,
     },
     Deliver {
         to: MemberId,
@@ -41,26 +41,26 @@ enum Event {
     },
     Synced {
         member: usize,
-        life: u64,
+        generation: u64,
         token: PersistToken,
     },
     Hint {
         at: usize,
-        life: u64,
-        gone: MemberId,
+        generation: u64,
+        failed: MemberId,
     },
     Compact {
         member: usize,
     },
     Operator {
         /// Whether the operator gets another turn.
-        again: bool,
+        repeat: bool,
     },
-    Strike {
+    Targeted {
         member: usize,
-        strike: Strike,
+        fault: TargetedFault,
     },
-    Relief,
+    Recover,
     Start {
         member: usize,
     },
@@ -76,7 +76,7 @@ enum Event {
 
 /// Event counters of a world.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct Counters {
     /// Messages sent.
     pub sent: u64,
     /// Messages delivered.
@@ -112,28 +112,28 @@ pub struct Tally {
     /// Members that stopped because a write failed.
     pub failed_writes: u64,
     /// Members that crashed between a write and its confirmation.
-    pub untold: u64,
+    pub unconfirmed: u64,
     /// Messages to a member whose disk was lost.
     pub misdirected: u64,
     /// Disks restored from a stale copy with entries missing.
-    pub put_back: u64,
+    pub restored: u64,
     /// Stale disks detected by a leader.
-    pub noticed: u64,
+    pub stale_disks: u64,
     /// Targeted faults at or soon after a leader's election.
-    pub struck: u64,
+    pub targeted: u64,
     /// Crashes with an installed but unpersisted snapshot.
     pub uninstalled: u64,
     /// Messages dropped or delayed by a stalled link.
     pub held: u64,
     /// Messages from a newer version.
-    pub strange: u64,
+    pub newer_version: u64,
     /// Time during which a member held the lease, in microseconds.
     pub leased: u64,
     /// Duration of the run, in virtual microseconds.
     pub time: u64,
 }
 
-impl Tally {
+impl Counters {
     /// Adds the counters of another world.
     pub fn add(&mut self, other: &Self) {
         self.sent += other.sent;
@@ -153,14 +153,14 @@ impl Tally {
         self.collided += other.collided;
         self.wiped += other.wiped;
         self.failed_writes += other.failed_writes;
-        self.untold += other.untold;
+        self.unconfirmed += other.unconfirmed;
         self.misdirected += other.misdirected;
-        self.put_back += other.put_back;
-        self.noticed += other.noticed;
-        self.struck += other.struck;
+        self.restored += other.restored;
+        self.stale_disks += other.stale_disks;
+        self.targeted += other.targeted;
         self.uninstalled += other.uninstalled;
         self.held += other.held;
-        self.strange += other.strange;
+        self.newer_version += other.newer_version;
         self.leased += other.leased;
         self.time += other.time;
     }
@@ -190,9 +190,9 @@ pub struct World<E> {
     committed: [Configuration; 2],
     leases: Leases,
     leased: bool,
-    tally: Tally,
+    counters: Counters,
     trace: u64,
-    broken: Option<Broken>,
+    violation: Option<Violation>,
 }
 
 impl<E: Engine> World<E> {
@@ -215,22 +215,22 @@ impl<E: Engine> World<E> {
             elections: Elections::default(),
             logs: Logs::default(),
             commits: Commits::default(),
-            committed: [founding(plan.members), founding(plan.members)],
+            committed: [bootstrap(plan.members), bootstrap(plan.members)],
             leases: Leases::default(),
             leased: false,
-            tally: Tally::default(),
+            counters: Counters::default(),
             trace: 0,
-            broken: None,
+            violation: None,
             plan,
         };
         for member in 0..world.plan.members + world.plan.spares {
             let drift = world.plan.drift;
             let rate = 1000 - drift + world.random.below(2 * drift + 1);
-            let founding = founding(world.plan.members);
-            world.machines.push(Machine::new(member, rate, founding));
+            let bootstrap = bootstrap(world.plan.members);
+            world.machines.push(Machine::new(member, rate, bootstrap));
             world.start(member);
             if let Some(gap) = world.plan.compact {
-                let delay = world.between(gap) * MS;
+                let delay = world.random_between(gap) * MS;
                 world.after(delay, Event::Compact { member });
             }
         }
@@ -240,12 +240,12 @@ impl<E: Engine> World<E> {
             let delay = world.random.below(20 * MS);
             world.after(delay, Event::Client { client });
         }
-        if let Some((least, _)) = world.plan.fault_gap {
-            world.after(least * MS, Event::Fault);
+        if let Some((min, _)) = world.plan.fault_gap {
+            world.after(min * MS, Event::Fault);
         }
-        if let Some((least, _)) = world.plan.operators {
+        if let Some((min, _)) = world.plan.operators {
             for _ in 0..2 {
-                world.after(least * MS, Event::Operator { again: true });
+                world.after(min * MS, Event::Operator { repeat: true });
             }
         }
         world
@@ -256,13 +256,13 @@ impl<E: Engine> World<E> {
     /// # Errors
     ///
     /// Returns the first property violation.
-    pub fn run(&mut self) -> Result<(), Broken> {
+    pub fn run(&mut self) -> Result<(), Violation> {
         self.run_until(self.plan.faulty.as_micros())?;
         self.heal();
-        let before = self.tally.changes;
+        let before = self.counters.changes;
         self.run_until(self.now + self.plan.quiet.as_micros())?;
-        self.recovered(self.tally.changes - before)?;
-        let seen = |seen| Broken {
+        self.recovered(self.counters.changes - before)?;
+        let seen = |seen| Violation {
             property: "linearizability",
             seen,
         };
@@ -274,24 +274,24 @@ impl<E: Engine> World<E> {
     /// # Errors
     ///
     /// Same as [`World::run`].
-    pub fn run_until(&mut self, end: u64) -> Result<(), Broken> {
-        while self.broken.is_none()
+    pub fn run_until(&mut self, end: u64) -> Result<(), Violation> {
+        while self.violation.is_none()
             && let Some(entry) = self.queue.first_entry()
             && entry.key().0 <= end
         {
             let ((at, _), event) = entry.remove_entry();
             if self.leased {
-                self.tally.leased += at - self.now;
+                self.counters.leased += at - self.now;
             }
             self.now = at;
-            self.happen(event);
-            self.look();
+            self.handle_event(event);
+            self.check_leases();
         }
         self.now = end;
-        self.tally.time = end;
-        self.tally.elections = self.elections.count();
-        self.tally.commits = self.commits.count();
-        self.broken.clone().map_or(Ok(()), Err)
+        self.counters.time = end;
+        self.counters.elections = self.elections.count();
+        self.counters.commits = self.commits.count();
+        self.violation.clone().map_or(Ok(()), Err)
     }
 
     /// Current world time, in microseconds.
@@ -300,8 +300,8 @@ impl<E: Engine> World<E> {
     }
 
     /// Event counters so far.
-    pub fn tally(&self) -> &Tally {
-        &self.tally
+    pub fn counters(&self) -> &Counters {
+        &self.counters
     }
 
     /// A digest of all events, in order: the same for the same plan.
@@ -314,8 +314,8 @@ impl<E: Engine> World<E> {
         self.queue.insert((self.now + delay, self.events), event);
     }
 
-    fn between(&mut self, (least, most): (u64, u64)) -> u64 {
-        least + self.random.below(most - least + 1)
+    fn random_between(&mut self, (min, max): (u64, u64)) -> u64 {
+        min + self.random.below(max - min + 1)
     }
 
     /// Returns true with a probability of `per_mille` thousandths.
@@ -323,21 +323,21 @@ impl<E: Engine> World<E> {
         self.random.below(1000) < per_mille
     }
 
-    fn broke(&mut self, result: Result<(), Broken>) {
-        if let (Err(broken), None) = (result, &self.broken) {
-            self.broken = Some(broken);
+    fn record_violation(&mut self, result: Result<(), Violation>) {
+        if let (Err(violation), None) = (result, &self.violation) {
+            self.violation = Some(violation);
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Start { member } => self.start(member),
             Event::Client { client } => self.client(client),
             Event::Timeout { client, attempt } => self.timeout(client, attempt),
             Event::Fault => self.fault(),
-            Event::Operator { again } => self.operator(again),
-            Event::Strike { member, strike } => self.strike(member, strike),
-            Event::Relief => self.relief(),
+            Event::Operator { repeat } => self.operator(repeat),
+            Event::Targeted { member, fault } => self.inject_targeted(member, fault),
+            Event::Recover => self.recover_all(),
             Event::Deliver { to, .. } if self.machines[machine_of(to)].paused => {
                 self.machines[machine_of(to)].parked.push(event);
             }
@@ -349,50 +349,54 @@ impl<E: Engine> World<E> {
                 self.machines[member].parked.push(event);
             }
             Event::Compact { member } => self.compact(member),
-            Event::Wake { member, life } => {
-                if self.machines[member].life == life {
+            Event::Wake { member, generation } => {
+                if self.machines[member].generation == generation {
                     self.machines[member].armed = None;
-                    self.tell(member, |engine, now| engine.wake(now));
+                    self.dispatch(member, |engine, now| engine.wake(now));
                 }
             }
             Event::Deliver { to, bytes } => self.deliver(to, &bytes),
             Event::Synced {
                 member,
-                life,
+                generation,
                 token,
             } => {
-                if self.machines[member].life == life {
+                if self.machines[member].generation == generation {
                     self.synced(member, token);
                 }
             }
-            Event::Hint { at, life, gone } => {
-                if self.machines[at].life == life {
-                    self.tell(at, |engine, now| engine.forget_leader(now, gone));
+            Event::Hint {
+                at,
+                generation,
+                failed,
+            } => {
+                if self.machines[at].generation == generation {
+                    self.dispatch(at, |engine, now| engine.forget_leader(now, failed));
                 }
             }
         }
     }
 
     fn deliver(&mut self, to: MemberId, bytes: &[u8]) {
-        self.tally.delivered += 1;
+        self.counters.delivered += 1;
         let member = machine_of(to);
-        if self.plan.strangers > 0 && self.chance(self.plan.strangers) {
-            self.deliver_stranger(member, bytes);
+        if self.plan.newer_version_rate > 0 && self.chance(self.plan.newer_version_rate) {
+            self.deliver_newer_version(member, bytes);
         }
-        let (mut refused, mut asked) = (None, false);
-        self.tell(member, |engine, now| {
-            asked = true;
+        let (mut refused, mut requested) = (None, false);
+        self.dispatch(member, |engine, now| {
+            requested = true;
             refused = engine.receive(now, bytes).err()
         });
         // The new member on a machine must reject messages addressed to the one that lost its disk.
         let stale = self.machines[member].id != to;
-        self.tally.misdirected += u64::from(stale && asked);
+        self.counters.misdirected += u64::from(stale && requested);
         let seen = match refused {
             Some(error) if !stale => format!("member {to}: {error}"),
-            None if stale && asked => format!("member {member} accepts a message for {to}"),
+            None if stale && requested => format!("member {member} accepts a message for {to}"),
             _ => return,
         };
-        self.broke(Err(Broken {
+        self.record_violation(Err(Violation {
             property: "engines understand each other",
             seen,
         }));
@@ -401,17 +405,17 @@ impl<E: Engine> World<E> {
     /// Completes the writes up to `token` on the disk of `member`, unless the disk is full.
     fn synced(&mut self, member: usize, token: PersistToken) {
         if self.machines[member].full {
-            self.tally.failed_writes += 1;
+            self.counters.failed_writes += 1;
             self.crash_with(member, Some(0));
             return;
         }
         let voted = self.machines[member].sync(token);
         if self.plan.crash_at_write > 0 && self.faulty && self.chance(self.plan.crash_at_write) {
-            self.tally.untold += 1;
+            self.counters.unconfirmed += 1;
             self.crash_and_return(member);
             return;
         }
-        self.tell(member, |engine, now| engine.persisted(now, token));
+        self.dispatch(member, |engine, now| engine.persisted(now, token));
         let written = self.plan.crash_at_write > 0 && self.chance(self.plan.crash_at_write);
         if self.faulty && (written || voted && self.chance(self.plan.crash_at_vote)) {
             self.crash_and_return(member);
@@ -422,20 +426,20 @@ impl<E: Engine> World<E> {
         let Some(gap) = self.plan.compact else {
             return;
         };
-        let delay = self.between(gap) * MS;
+        let delay = self.random_between(gap) * MS;
         self.after(delay, Event::Compact { member });
         if self.machines[member].paused {
             return;
         }
         let state = self.state(member);
-        self.tell(member, |engine, now| engine.compact(now, state.into()));
+        self.dispatch(member, |engine, now| engine.compact(now, state.into()));
     }
 
     /// Serializes the state machine of `member`, sometimes padded to span several messages.
     fn state(&mut self, member: usize) -> Vec<u8> {
-        let (often, most) = self.plan.padding;
-        let padding = if self.chance(often) {
-            self.random.below(most as u64) as usize
+        let (rate, max) = self.plan.padding;
+        let padding = if self.chance(rate) {
+            self.random.below(max as u64) as usize
         } else {
             0
         };
@@ -449,7 +453,7 @@ impl<E: Engine> World<E> {
         }
         let offset = self.random.below(1_000_000);
         let seed = self.random.bits();
-        self.put_copy_back(member);
+        self.restore_copy(member);
         let machine = &mut self.machines[member];
         machine.begin(self.now, offset);
         let now = machine.clock(self.now);
@@ -457,26 +461,26 @@ impl<E: Engine> World<E> {
             Ok(engine) => machine.engine = Some(engine),
             Err(error) => {
                 let seen = format!("member {member}: {error}");
-                self.broke(Err(Broken {
+                self.record_violation(Err(Violation {
                     property: "a member restarts from its disk",
                     seen,
                 }));
             }
         }
-        self.tell(member, |_, _| {});
-        self.machines[member].begun = true;
+        self.dispatch(member, |_, _| {});
+        self.machines[member].started = true;
     }
 
     /// Passes an event to an engine and performs its effects.
-    fn tell(&mut self, member: usize, what: impl FnOnce(&mut E, Instant)) {
+    fn dispatch(&mut self, member: usize, action: impl FnOnce(&mut E, Instant)) {
         let machine = &mut self.machines[member];
         let now = machine.clock(self.now);
         let Some(engine) = &mut machine.engine else {
             return;
         };
-        what(engine, now);
+        action(engine, now);
         let (mut writes_vote, mut writes, mut installs) = (false, false, false);
-        self.aim(member);
+        self.target(member);
         while let Some(effect) = self.machines[member]
             .engine
             .as_mut()
@@ -494,7 +498,7 @@ impl<E: Engine> World<E> {
             writes |= matches!(&effect, Effect::Persist(_));
             installs |= matches!(&effect, Effect::Persist(write) if write.truncate.is_some());
             let applies = matches!(&effect, Effect::Apply { .. });
-            self.carry_out(member, effect);
+            self.execute(member, effect);
             if applies && self.plan.compact_at_apply > 0 && self.chance(self.plan.compact_at_apply)
             {
                 self.compact_between(member);
@@ -520,12 +524,12 @@ impl<E: Engine> World<E> {
         let at = machine.world_time(engine.deadline()).max(self.now + 1);
         if machine.armed.is_none_or(|armed| at < armed) {
             machine.armed = Some(at);
-            let life = machine.life;
-            self.after(at - self.now, Event::Wake { member, life });
+            let generation = machine.generation;
+            self.after(at - self.now, Event::Wake { member, generation });
         }
     }
 
-    fn carry_out(&mut self, member: usize, effect: Effect) {
+    fn execute(&mut self, member: usize, effect: Effect) {
         match effect {
             Effect::Send { to, bytes } => self.send(member, to, bytes),
             Effect::Persist(write) => self.write(member, write),
@@ -541,7 +545,7 @@ impl<E: Engine> World<E> {
                         "member {member} applied {} after {}",
                         entry.index, machine.applied
                     );
-                    result = Err(Broken {
+                    result = Err(Violation {
                         property: "state-machine safety",
                         seen,
                     });
@@ -554,37 +558,39 @@ impl<E: Engine> World<E> {
                     }
                     Payload::Noop | Payload::Configuration(_) => None,
                 };
-                let sum = machine.store.sum();
+                let sum = machine.store.digest();
                 if first && let Payload::Configuration(configuration) = &entry.payload {
-                    self.tally.changed += 1;
+                    self.counters.changed += 1;
                     self.committed.rotate_left(1);
                     self.committed[1] = configuration.clone();
-                    let leads = status.is_some_and(|status| status.role == Role::Leader);
-                    let gone = leads && !configuration.votes(machine.id);
-                    self.tally.removed_leaders += u64::from(gone);
+                    let is_leader = status.is_some_and(|status| status.role == Role::Leader);
+                    let removed = is_leader && !configuration.votes(machine.id);
+                    self.counters.removed_leaders += u64::from(removed);
                 }
-                let became = self.commits.became(member, entry.index, sum, first);
-                self.broke(result.and(became));
+                let recorded = self.commits.record_digest(member, entry.index, sum, first);
+                self.record_violation(result.and(recorded));
                 if let (Some(outcome), Some(request)) = (outcome, request) {
-                    self.answer(request, |_| outcome);
+                    self.reply(request, |_| outcome);
                 }
             }
             Effect::Read { request } => {
                 let store = self.machines[member].store.clone();
-                self.answer(request, |key| Outcome::Value(store.read(key)));
+                self.reply(request, |key| Outcome::Value(store.read(key)));
             }
-            Effect::Unread { request } | Effect::Unknown { request } => self.try_again(request),
+            Effect::Unread { request } | Effect::Unknown { request } => self.retry_request(request),
             Effect::Stopped(fault) => {
-                self.broke(Err(Broken {
+                self.record_violation(Err(Violation {
                     property: "no member stops",
                     seen: format!("member {member}: {fault}"),
                 }));
             }
-            Effect::OldCopy { member: of, .. } => {
-                self.tally.noticed += 1;
-                if !self.machines[machine_of(of)].put_back {
-                    let seen = format!("member {member} wrongly reports a stale disk on {of}");
-                    self.broke(Err(Broken {
+            Effect::OldCopy {
+                member: subject, ..
+            } => {
+                self.counters.stale_disks += 1;
+                if !self.machines[machine_of(subject)].was_restored {
+                    let seen = format!("member {member} wrongly reports a stale disk on {subject}");
+                    self.record_violation(Err(Violation {
                         property: "accurate stale disk detection",
                         seen,
                     }));
@@ -601,7 +607,7 @@ impl<E: Engine> World<E> {
         let purged = (write.purge, self.commits.term(write.purge));
         if let Some(engine) = &machine.engine {
             let status = engine.status();
-            let leads = status.role == Role::Leader && machine.led == Some(status.term);
+            let is_leader = status.role == Role::Leader && machine.leader_term == Some(status.term);
             let image = &mut machine.image;
             let last = image.last();
             if let Some(first) = write.truncate {
@@ -610,25 +616,25 @@ impl<E: Engine> World<E> {
             }
             if let Some(first) = write.entries.first() {
                 image.truncate(first.index);
-                if leads {
+                if is_leader {
                     result = Logs::replaced(member, first.index, last);
                 }
             }
             for entry in &write.entries {
-                result = result.and(self.logs.wrote(member, image.last_term(), entry));
+                result = result.and(self.logs.record_write(member, image.last_term(), entry));
                 if let Payload::Configuration(next) = &entry.payload
                     && status.role == Role::Leader
                     && entry.term == status.term
                 {
                     let (current, since, term) = image.configured(u64::MAX);
-                    let left = current.is_joint() && term != 0 && term != entry.term;
-                    self.tally.left_by_others += u64::from(left);
-                    let began = image.term(status.commit) == Some(entry.term);
+                    let left_joint = current.is_joint() && term != 0 && term != entry.term;
+                    self.counters.left_by_others += u64::from(left_joint);
+                    let committed_in_term = image.term(status.commit) == Some(entry.term);
                     result = result.and(members::changes(
                         member,
                         (current, since),
                         (next, entry.index),
-                        (status.commit, began),
+                        (status.commit, committed_in_term),
                     ));
                 }
                 image.push(entry.clone());
@@ -637,17 +643,17 @@ impl<E: Engine> World<E> {
             let (base, snapshot) = (image.base(), image.snapshot());
             result = result.and(Progress::writes(member, base, snapshot, machine.applied));
         }
-        self.broke(result);
-        let delay = self.between(self.plan.write);
+        self.record_violation(result);
+        let delay = self.random_between(self.plan.write);
         let machine = &mut self.machines[member];
         let done = machine.sync_done(self.now, delay);
-        let (life, token) = (machine.life, write.token);
+        let (generation, token) = (machine.generation, write.token);
         machine.writes.push_back(write);
         self.after(
             done - self.now,
             Event::Synced {
                 member,
-                life,
+                generation,
                 token,
             },
         );
@@ -656,12 +662,12 @@ impl<E: Engine> World<E> {
     /// Restores the state machine of `member` from a snapshot.
     fn restore(&mut self, member: usize, snapshot: &Snapshot) {
         let machine = &mut self.machines[member];
-        if machine.begun {
-            self.tally.installed += 1;
+        if machine.started {
+            self.counters.installed += 1;
         } else {
-            self.tally.resumed += 1;
+            self.counters.resumed += 1;
         }
-        let seen = |seen| Broken {
+        let seen = |seen| Violation {
             property: "state-machine safety",
             seen,
         };
@@ -673,12 +679,13 @@ impl<E: Engine> World<E> {
             Some(store) => {
                 machine.store = store;
                 machine.applied = snapshot.index;
-                let sum = machine.store.sum();
-                self.commits.became(member, snapshot.index, sum, false)
+                let sum = machine.store.digest();
+                self.commits
+                    .record_digest(member, snapshot.index, sum, false)
             }
             None => Err(seen(format!("member {member} got an invalid snapshot"))),
         };
-        self.broke(result);
+        self.record_violation(result);
     }
 
     /// Returns the active configuration of `member`, according to its log.
@@ -698,7 +705,7 @@ impl<E: Engine> World<E> {
     fn majority_has(&self, member: usize, entry: &Entry) -> bool {
         let counted = |configuration| {
             majorities(configuration, |voter| {
-                self.machines[machine_of(voter)].has(voter, entry)
+                self.machines[machine_of(voter)].contains(voter, entry)
             })
         };
         if E::CONFIGURED_WHEN_APPLIED {
@@ -715,22 +722,22 @@ impl<E: Engine> World<E> {
             return;
         };
         let status = engine.status();
-        let mut result = machine.progress.says(
+        let mut result = machine.progress.check_status(
             member,
             status,
             machine.applied,
             machine.image.term(status.commit),
         );
-        machine.led = (status.role == Role::Leader).then_some(status.term);
+        machine.leader_term = (status.role == Role::Leader).then_some(status.term);
         if status.role == Role::Leader {
-            match self.elections.leads(member, status.term) {
+            match self.elections.record_leader(member, status.term) {
                 Ok(true) => {
                     // Use the member's whole log, including unpersisted entries.
-                    let has = |index, term| machine.image.has(index, term);
-                    result = result.and(self.commits.elected(member, status.term, has));
+                    let contains = |index, term| machine.image.contains(index, term);
+                    result = result.and(self.commits.elected(member, status.term, contains));
                 }
                 Ok(false) => {}
-                Err(broken) => result = Err(broken),
+                Err(violation) => result = Err(violation),
             }
         }
         for number in [
@@ -743,11 +750,11 @@ impl<E: Engine> World<E> {
         ] {
             self.trace = (self.trace.rotate_left(5) ^ number).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         }
-        self.broke(result);
+        self.record_violation(result);
     }
 
     /// Checks the leases of all running members that are not paused.
-    fn look(&mut self) {
+    fn check_leases(&mut self) {
         let now = self.now;
         let tokens = self
             .machines
@@ -759,18 +766,18 @@ impl<E: Engine> World<E> {
             });
         match self.leases.hold(tokens) {
             Ok(leased) => self.leased = leased,
-            Err(broken) => self.broke(Err(broken)),
+            Err(violation) => self.record_violation(Err(violation)),
         }
     }
 
     /// Checks that after the recovery phase there is one leader, clients are served, and all
     /// members have the same data.
-    fn recovered(&mut self, changes: u64) -> Result<(), Broken> {
+    fn recovered(&mut self, changes: u64) -> Result<(), Violation> {
         let leaders: Vec<usize> = (0..self.machines.len())
-            .filter(|&member| self.machines[member].led.is_some())
+            .filter(|&member| self.machines[member].leader_term.is_some())
             .collect();
-        let broken = |seen| {
-            Err(Broken {
+        let violation = |seen| {
+            Err(Violation {
                 property: "recovery",
                 seen,
             })
@@ -785,31 +792,31 @@ impl<E: Engine> World<E> {
                 )
             });
             let members: Vec<String> = members.collect();
-            return broken(format!(
+            return violation(format!(
                 "{leaders:?} lead at the end\n{}",
                 members.join("\n")
             ));
         }
         if self.plan.clients > 0 && changes < 20 {
-            return broken(format!(
+            return violation(format!(
                 "{changes} changes were acknowledged after the faults"
             ));
         }
         if !self.leased {
-            return broken("no member holds a lease at the end".to_owned());
+            return violation("no member holds a lease at the end".to_owned());
         }
         // Stop the clients, so that in-flight messages drain.
         self.clients.clear();
         self.run_until(self.now + 1_000_000)?;
         let Some(leader) = self.leader() else {
-            return broken("the leader is gone at the very end".to_owned());
+            return violation("the leader is gone at the very end".to_owned());
         };
         let (configuration, first) = (self.configuration(leader), &self.machines[leader]);
         if configuration.is_joint() {
-            return broken(format!("joint configuration at the end: {configuration:?}"));
+            return violation(format!("joint configuration at the end: {configuration:?}"));
         }
         if !configuration.votes(first.id) {
-            return broken(format!(
+            return violation(format!(
                 "member {} leads at the end and does not vote",
                 first.id
             ));
@@ -817,7 +824,7 @@ impl<E: Engine> World<E> {
         for (member, machine) in self.machines.iter().enumerate() {
             let same = machine.store == first.store && machine.applied == first.applied;
             if configuration.contains(machine.id) && !same {
-                return broken(format!(
+                return violation(format!(
                     "member {member} applied {}, the leader, {leader}, {}",
                     machine.applied, first.applied
                 ));
@@ -827,10 +834,11 @@ impl<E: Engine> World<E> {
     }
 }
 
-/// Whether `has` holds for a majority of the voters, and of the outgoing voters, if there are any.
-fn majorities(configuration: &Configuration, has: impl Fn(MemberId) -> bool) -> bool {
+/// Whether `contains` holds for a majority of the voters, and of the outgoing voters, if there are
+/// any.
+fn majorities(configuration: &Configuration, contains: impl Fn(MemberId) -> bool) -> bool {
     let half = |members: Vec<MemberId>| {
-        let count = members.iter().filter(|&&member| has(member)).count();
+        let count = members.iter().filter(|&&member| contains(member)).count();
         count * 2 > members.len()
     };
     let outgoing: Vec<_> = configuration.outgoing().collect();

@@ -41,7 +41,7 @@ impl World {
     }
 
     /// A random duration in a range of milliseconds.
-    pub(super) fn between(&mut self, min: u64, max: u64) -> Duration {
+    pub(super) fn random_between(&mut self, min: u64, max: u64) -> Duration {
         Duration::from_millis(min + self.random.below(max - min + 1))
     }
 
@@ -49,7 +49,7 @@ impl World {
     pub(super) fn write_delay(&mut self) -> Option<Duration> {
         (self.faults.has_late_writes && self.one_in(6)).then(|| {
             self.counters.count("late writes");
-            self.between(0, 5_000)
+            self.random_between(0, 5_000)
         })
     }
 
@@ -182,7 +182,7 @@ impl World {
     pub(super) fn inject_random_fault(&mut self) {
         let node = self.random.below(NODES as u64) as usize;
         let other = (node + 1 + self.random.below(NODES as u64 - 1) as usize) % NODES;
-        let duration = self.between(100, 7_000);
+        let duration = self.random_between(100, 7_000);
         if self.nodes[node].status == Status::Down {
             return self.boot(node);
         }
@@ -203,13 +203,13 @@ impl World {
             11 => self.stop_database(),
             12 => self.interrupt_children(node),
             13 => self.faults.missing_code = Some(node),
-            _ => self.apply(Fault::Unite),
+            _ => self.apply(Fault::HealAll),
         }
     }
 
     /// Ends the faults that do not end by themselves.
     pub(super) fn heal(&mut self) {
-        self.apply(Fault::Unite);
+        self.apply(Fault::HealAll);
         self.faults.is_database_down = false;
         self.faults.missing_code = None;
         self.faults.has_late_writes = false;

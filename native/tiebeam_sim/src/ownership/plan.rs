@@ -71,7 +71,7 @@ impl Role {
         }
     }
 
-    pub(super) fn hands_off(self) -> bool {
+    pub(super) fn has_handoff(self) -> bool {
         !matches!(self, Self::Job | Self::Immovable)
     }
 }
@@ -98,7 +98,7 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(seed: u64, random: &mut Random) -> Self {
         use Role::*;
-        let (scenario, promise) = Scenario::of(seed);
+        let (scenario, promise) = Scenario::from_seed(seed);
         let mut children = vec![
             Server, Server, Server, Nested, Nested, Slow, Transient, Temporary,
         ];

@@ -41,7 +41,7 @@ pub(super) enum Scenario {
 
 impl Scenario {
     /// Consecutive seeds cycle through all scenarios.
-    pub(super) fn of(seed: u64) -> (Self, Promise) {
+    pub(super) fn from_seed(seed: u64) -> (Self, Promise) {
         use Scenario::*;
         const STRONG: [Scenario; 11] = [
             Deploy,
@@ -142,14 +142,14 @@ impl World {
         }
         self.run_to_random_step()?;
         let max = pick(&mut self.random, &[3_000, 8_000, 8_000, 40_000]);
-        let duration = self.between(500, max);
+        let duration = self.random_between(500, max);
         let spared = self.one_in(2).then(|| self.random_node());
         for node in self
             .running_nodes()
             .into_iter()
             .filter(|node| Some(*node) != spared)
         {
-            let skew = self.between(0, 100);
+            let skew = self.random_between(0, 100);
             self.pause(node, duration.plus(skew));
         }
         Ok(())
@@ -182,7 +182,7 @@ impl World {
             1 => self.pause(node, MAX_FAILOVER),
             _ => self.isolate(node),
         }
-        self.within(MAX_FAILOVER, Rule::Suspension, |world| {
+        self.expect_within(MAX_FAILOVER, Rule::Suspension, |world| {
             world.failed_over(node)
         })?;
         self.churn_sessions((node + 1) % SPARE_NODE);
@@ -196,7 +196,7 @@ impl World {
         self.history.tolerance = Tolerance::only(node);
         self.run_to_random_step()?;
         self.stall_disk(node, MAX_DISK_FAILOVER);
-        self.within(MAX_DISK_FAILOVER, Rule::Liveness, |world| {
+        self.expect_within(MAX_DISK_FAILOVER, Rule::Liveness, |world| {
             match world.ready(node) {
                 Ok(()) => Err(format!("n{node} is ready with a stalled disk")),
                 Err(_) => world.failed_over(node),
@@ -206,18 +206,18 @@ impl World {
 
     /// A join or a stop, while the store has room for a few states or for none.
     fn run_full_store(&mut self) -> Result<(), Violation> {
-        let room = 1_000 + self.random.below(4 * self.plan.state_bytes as u64) as usize;
+        let capacity = 1_000 + self.random.below(4 * self.plan.state_bytes as u64) as usize;
         // A state may take 7/8 of the room, and needs some for its key.
-        self.history.tolerance = match room / 8 * 7 < self.plan.state_bytes + 100 {
+        self.history.tolerance = match capacity / 8 * 7 < self.plan.state_bytes + 100 {
             true => Tolerance::StoreFull,
             false => Tolerance::Requests,
         };
-        self.fill_store(0, room);
+        self.fill_store(0, capacity);
         self.wait(200, 500)?;
         if self.one_in(3) {
             return self.join_node(SPARE_NODE);
         }
-        self.set_writer(Some((0, room / 10)));
+        self.set_writer(Some((0, capacity / 10)));
         self.stop(1);
         self.wait(1_000, 1_000)?;
         self.set_writer(None);
@@ -352,7 +352,7 @@ impl World {
         let is_long_lived = |role: Role| {
             role.restart() == Restart::Permanent && !matches!(role, Role::Session | Role::Imported)
         };
-        let serves = |id: &_| {
+        let is_serving = |id: &_| {
             self.children()
                 .any(|child| child.id == *id && child.pid.node != node && child.is_serving(self))
         };
@@ -360,7 +360,7 @@ impl World {
             .plan
             .ids(is_long_lived)
             .into_iter()
-            .find(|id| !serves(id))
+            .find(|id| !is_serving(id))
         {
             Some(id) => Err(format!("child {id} has not failed over from n{node}")),
             None => Ok(()),
@@ -370,7 +370,7 @@ impl World {
     // ---- waiting
 
     fn wait(&mut self, min: u64, max: u64) -> Result<(), Violation> {
-        let duration = self.between(min, max);
+        let duration = self.random_between(min, max);
         self.run_for(duration)
     }
 
@@ -390,19 +390,19 @@ impl World {
         &mut self,
         condition: impl Fn(&Self) -> Result<(), String>,
     ) -> Result<(), Violation> {
-        self.within(MAX_RECOVERY, Rule::Liveness, condition)
+        self.expect_within(MAX_RECOVERY, Rule::Liveness, condition)
     }
 
-    fn within(
+    fn expect_within(
         &mut self,
         limit: Duration,
         rule: Rule,
         condition: impl Fn(&Self) -> Result<(), String>,
     ) -> Result<(), Violation> {
         let end = self.now + limit;
-        while let Err(obstacle) = condition(self) {
+        while let Err(blocker) = condition(self) {
             if self.now >= end {
-                return Err(self.violate(rule, format!("after {limit}, {obstacle}")));
+                return Err(self.violate(rule, format!("after {limit}, {blocker}")));
             }
             self.run_for(POLL_INTERVAL)?;
         }

@@ -78,13 +78,13 @@ impl World {
         self.write(node, Key::Imported.with(&[]), None);
     }
 
-    /// Leaves about `room` bytes of the store free, besides what the specifications need.
-    pub(super) fn fill_store(&mut self, node: usize, room: usize) {
+    /// Leaves about `capacity` bytes of the store free, besides what the specifications need.
+    pub(super) fn fill_store(&mut self, node: usize, capacity: usize) {
         let specs = 100 * self.plan.children.len();
         self.write(
             node,
             Key::Application.with(&[0]),
-            Some(&vec![0; STORE_BYTES - specs - room]),
+            Some(&vec![0; STORE_BYTES - specs - capacity]),
         );
     }
 
@@ -122,11 +122,11 @@ impl World {
     }
 
     /// The application writes only in scenarios that keep the quorum and leave it room.
-    pub(super) fn on_application_write(&mut self, node: usize, answer: Answer) {
-        if !matches!(answer, Answer::Leadership(group::Answer::Done(_))) {
+    pub(super) fn on_application_write(&mut self, node: usize, reply: Answer) {
+        if !matches!(reply, Answer::Leadership(group::Answer::Done(_))) {
             self.violate(
                 Rule::Handoff,
-                format!("a write of the application failed: {answer:?}"),
+                format!("a write of the application failed: {reply:?}"),
             );
         }
         self.workload.writes[node].pop_front();

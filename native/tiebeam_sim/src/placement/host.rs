@@ -18,9 +18,9 @@ pub(super) struct Runner {
 
 /// A request from a reconciler to its core.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum KeeperRequest {
+pub(super) enum ReconcilerRequest {
     Claim { slot: usize },
-    GiveBack { slot: usize, token: u64 },
+    Release { slot: usize, token: u64 },
 }
 
 #[derive(Debug, Default)]
@@ -41,13 +41,13 @@ pub(super) struct Host {
     /// Holder of each slot, as reported by the Raft group.
     pub(super) holders: BTreeMap<usize, usize>,
     /// Whether the Raft group reports a leader.
-    pub(super) led: bool,
+    pub(super) has_leader: bool,
     /// Pending requests.
-    pub(super) requests: BTreeMap<CallId, KeeperRequest>,
+    pub(super) requests: BTreeMap<CallId, ReconcilerRequest>,
 
     /// Generation of the reconciler, incremented when it exits.
-    pub(super) life: u64,
-    pub(super) keeper: Option<Keeper>,
+    pub(super) generation: u64,
+    pub(super) reconciler: Option<Keeper>,
     /// The reconciler's next wake-up time.
     pub(super) wakes: Option<Instant>,
     /// Number of attempts to register an eventual singleton's name. Serves as its token.
@@ -61,7 +61,7 @@ pub(super) struct Host {
 impl Host {
     /// Pid of the current reconciler on host `at`.
     pub(super) fn pid(&self, at: usize) -> Arc<[u8]> {
-        format!("<{at}.{}>", self.life).as_bytes().into()
+        format!("<{at}.{}>", self.generation).as_bytes().into()
     }
 
     /// Persists the oldest pending write and returns its token.
@@ -71,18 +71,18 @@ impl Host {
     }
 
     /// Clears the state that is lost when the core stops.
-    pub(super) fn end_core(&mut self) {
+    pub(super) fn stop_core(&mut self) {
         self.core += 1;
-        (self.stopped, self.led) = (false, false);
+        (self.stopped, self.has_leader) = (false, false);
         self.unwritten.clear();
         self.holders.clear();
         self.requests.clear();
     }
 
     /// Clears the state that is lost when the reconciler exits.
-    pub(super) fn end_keeper(&mut self) {
-        self.life += 1;
-        (self.keeper, self.wakes, self.drained) = (None, None, false);
+    pub(super) fn stop_reconciler(&mut self) {
+        self.generation += 1;
+        (self.reconciler, self.wakes, self.drained) = (None, None, false);
         self.requests.clear();
         self.runners.clear();
         self.drains.clear();

@@ -3,7 +3,7 @@
 /// Event counters, used to check that the runs are not vacuous.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct Tally {
+pub struct Counters {
     pub starts: u64,
     pub rebalanced: u64,
     pub lost: u64,
@@ -18,7 +18,7 @@ pub struct Tally {
     pub conflicts: u64,
 }
 
-impl Tally {
+impl Counters {
     pub(super) fn add(&mut self, other: &Self) {
         for (sum, count) in [
             (&mut self.starts, other.starts),

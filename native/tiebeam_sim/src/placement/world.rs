@@ -12,7 +12,7 @@ use tiebeam_core::placement::keeper::{
 use tiebeam_core::placement::{Participant, Policy, Rebalance};
 use tiebeam_core::{Duration, Instant, Random, Timing};
 
-use super::Tally;
+use super::Counters;
 use super::host::{Host, Runner};
 use crate::{Conditions, Plan, node};
 
@@ -26,12 +26,12 @@ const REST: Duration = Duration::from_secs(20);
 const SESSIONS: [u64; 3] = [1_000, 3_000, 8_000];
 
 #[derive(Debug, Clone)]
-enum What {
+enum SimEvent {
     // Reconciler events, discarded once it has exited.
     Wake,
-    Tell(Event),
+    Deliver(Event),
     /// A reply reaches the reconciler, unless this core generation has stopped.
-    Answer(u64, Event),
+    Reply(u64, Event),
     Ready(usize, u64),
     RunnerEnds(usize, u64),
     // Node events.
@@ -52,7 +52,7 @@ enum What {
 pub struct World {
     now: Instant,
     random: Random,
-    events: BTreeMap<(Instant, u64), (usize, u64, What)>,
+    events: BTreeMap<(Instant, u64), (usize, u64, SimEvent)>,
     next: u64,
     /// The cores and the network between them.
     cluster: crate::World,
@@ -64,13 +64,13 @@ pub struct World {
     durable: bool,
     timing: group::Timing,
     settings: Settings,
-    tally: Tally,
+    counters: Counters,
     trace: bool,
 }
 
 impl World {
-    /// Creates the world for a seed. `tune` adjusts the settings of all reconcilers.
-    pub fn new(seed: u64, tune: impl FnOnce(&mut Settings)) -> Self {
+    /// Creates the world for a seed. `configure` adjusts the settings of all reconcilers.
+    pub fn new(seed: u64, configure: impl FnOnce(&mut Settings)) -> Self {
         let mut random = Random::from_seed(seed);
         // One world in four has a singleton. Half of those are eventual, so their standbys do not
         // queue.
@@ -109,7 +109,7 @@ impl World {
             ends_drained: slots == 1 || random.below(2) == 0,
             ..Settings::new(node(0), b"ring".to_vec(), slots)
         };
-        tune(&mut settings);
+        configure(&mut settings);
         let mut plan = Plan {
             conditions: Conditions {
                 jitter: Duration::from_micros(random.below(10_000)),
@@ -143,14 +143,14 @@ impl World {
                 ..group::Timing::LAN
             },
             settings,
-            tally: Tally::default(),
+            counters: Counters::default(),
             trace: false,
             random,
         };
         for at in 0..hosts {
-            world.within(1_000, at, What::Boot);
+            world.schedule_within(1_000, at, SimEvent::Boot);
         }
-        world.after(1_000, 0, What::Fault);
+        world.after(1_000, 0, SimEvent::Fault);
         world
     }
 
@@ -160,8 +160,8 @@ impl World {
     }
 
     /// Event counters so far.
-    pub fn tally(&self) -> Tally {
-        self.tally
+    pub fn counters(&self) -> Counters {
+        self.counters
     }
 
     /// Runs the world to completion.
@@ -173,28 +173,28 @@ impl World {
         self.run_until(Instant::ZERO + FAULTS)?;
         for at in 0..self.hosts.len() {
             self.heal(at)?;
-            self.order(at, Order::Cordon(false))?;
+            self.admin_request(at, Order::Cordon(false))?;
         }
         self.run_until(Instant::ZERO + FAULTS + REST)?;
         if let Some(at) = self.hosts.iter().position(|host| !host.drains.is_empty()) {
             return Err(format!("a drain of n{at} never completes"));
         }
-        self.apply(crate::Fault::Weather(Conditions::lan()))?;
+        self.apply(crate::Fault::SetConditions(Conditions::lan()))?;
         // A drained node participates again once its reconciler restarts.
         for at in 0..self.hosts.len() {
             if self.hosts[at].drained {
-                self.end_keeper(at)?;
+                self.stop_reconciler(at)?;
             }
         }
         self.run_until(Instant::ZERO + FAULTS + REST + REST)?;
         self.check_rest()
-            .map_err(|broken| format!("at the end: {broken}"))
+            .map_err(|violation| format!("at the end: {violation}"))
     }
 
     fn run_until(&mut self, end: Instant) -> Result<(), String> {
         while self.now < end {
             self.step(end)
-                .map_err(|broken| format!("at {}: {broken}", self.now))?;
+                .map_err(|violation| format!("at {}: {violation}", self.now))?;
         }
         Ok(())
     }
@@ -207,9 +207,9 @@ impl World {
         self.cluster.run_until(self.now)?;
         self.serve_cores()?;
         if own == Some(self.now)
-            && let Some((_, (at, life, what))) = self.events.pop_first()
+            && let Some((_, (at, generation, event))) = self.events.pop_first()
         {
-            self.happen(at, life, what)?;
+            self.handle_event(at, generation, event)?;
         }
         self.serve_cores()
     }
@@ -226,15 +226,15 @@ impl World {
 
     /// Checks convergence: in every node's tables, each slot is held and runs on its holder.
     fn check_rest(&self) -> Result<(), String> {
-        let able: Vec<usize> = (0..self.hosts.len())
+        let eligible: Vec<usize> = (0..self.hosts.len())
             .filter(|at| !self.hosts[*at].stopped)
             .collect();
-        let wanted = self.settings.slots.min(self.settings.most * able.len());
-        for witness in able {
-            let holders = self.seen(witness).unwrap_or_default().holders;
+        let expected = self.settings.slots.min(self.settings.most * eligible.len());
+        for observer in eligible {
+            let holders = self.seen(observer).unwrap_or_default().holders;
             let held = holders.iter().flatten().count();
-            if held != wanted {
-                return Err(format!("n{witness} sees {held} of {wanted} slots held"));
+            if held != expected {
+                return Err(format!("n{observer} sees {held} of {expected} slots held"));
             }
             for (slot, holder) in holders.iter().enumerate() {
                 for (at, host) in self.hosts.iter().enumerate() {
@@ -251,74 +251,80 @@ impl World {
 
     // ---- time
 
-    fn at(&mut self, when: Instant, at: usize, what: What) {
+    fn at(&mut self, time: Instant, at: usize, event: SimEvent) {
         self.next += 1;
-        let life = self.hosts[at].life;
-        self.events.insert((when, self.next), (at, life, what));
+        let generation = self.hosts[at].generation;
+        self.events
+            .insert((time, self.next), (at, generation, event));
     }
 
-    fn after(&mut self, millis: u64, at: usize, what: What) {
+    fn after(&mut self, millis: u64, at: usize, event: SimEvent) {
         // Add jitter, so that otherwise simultaneous events are randomly ordered.
         let micros = millis * 1000 + self.random.below(1000);
-        self.at(self.now + Duration::from_micros(micros), at, what);
+        self.at(self.now + Duration::from_micros(micros), at, event);
     }
 
-    fn within(&mut self, millis: u64, at: usize, what: What) {
+    fn schedule_within(&mut self, millis: u64, at: usize, event: SimEvent) {
         let delay = self.random.below(millis);
-        self.after(delay, at, what);
+        self.after(delay, at, event);
     }
 
     // ---- events
 
-    fn happen(&mut self, at: usize, life: u64, what: What) -> Result<(), String> {
-        if self.trace && !matches!(what, What::Wake | What::Written(_) | What::Fault) {
-            println!("{} n{at} {what:?}", self.now);
+    fn handle_event(&mut self, at: usize, generation: u64, event: SimEvent) -> Result<(), String> {
+        if self.trace
+            && !matches!(
+                event,
+                SimEvent::Wake | SimEvent::Written(_) | SimEvent::Fault
+            )
+        {
+            println!("{} n{at} {event:?}", self.now);
         }
         let host = &self.hosts[at];
-        match what {
-            What::Fault if self.has_faults() => {
+        match event {
+            SimEvent::Fault if self.has_faults() => {
                 self.fault()?;
-                self.within(800, 0, What::Fault);
+                self.schedule_within(800, 0, SimEvent::Fault);
             }
-            What::Boot if !host.runs => self.boot(at)?,
-            What::Begin if host.runs && host.keeper.is_none() => self.begin(at)?,
-            What::Renew(core) if host.core == core => self.renew(at)?,
-            What::Exit(core) if host.core == core => self.crash(at)?,
-            What::Written(core) if host.core == core => self.written(at)?,
-            What::Heal(cuts) if host.cuts == cuts => self.heal(at)?,
-            What::Fault
-            | What::Boot
-            | What::Begin
-            | What::Renew(_)
-            | What::Exit(_)
-            | What::Written(_)
-            | What::Heal(_) => {}
-            _ if host.life != life => {}
-            What::Wake => {
+            SimEvent::Boot if !host.runs => self.boot(at)?,
+            SimEvent::Begin if host.runs && host.reconciler.is_none() => self.begin(at)?,
+            SimEvent::Renew(core) if host.core == core => self.renew(at)?,
+            SimEvent::Exit(core) if host.core == core => self.crash(at)?,
+            SimEvent::Written(core) if host.core == core => self.written(at)?,
+            SimEvent::Heal(cuts) if host.cuts == cuts => self.heal(at)?,
+            SimEvent::Fault
+            | SimEvent::Boot
+            | SimEvent::Begin
+            | SimEvent::Renew(_)
+            | SimEvent::Exit(_)
+            | SimEvent::Written(_)
+            | SimEvent::Heal(_) => {}
+            _ if host.generation != generation => {}
+            SimEvent::Wake => {
                 if self.hosts[at].wakes.is_some_and(|wakes| wakes <= self.now) {
                     self.hosts[at].wakes = None;
-                    self.tell(at, Event::Woke)?;
+                    self.dispatch(at, Event::Woke)?;
                 }
             }
-            What::Tell(event) => self.tell(at, event)?,
-            What::Answer(core, event) => {
+            SimEvent::Deliver(event) => self.dispatch(at, event)?,
+            SimEvent::Reply(core, event) => {
                 if host.core == core {
-                    self.tell(at, event)?;
+                    self.dispatch(at, event)?;
                 }
             }
-            What::Ready(slot, number) => {
+            SimEvent::Ready(slot, number) => {
                 if let Some(runner) = self.hosts[at].runners.get_mut(&slot)
                     && runner.number == number
                 {
                     runner.ready = true;
-                    self.tell(at, Event::Started(slot))?;
+                    self.dispatch(at, Event::Started(slot))?;
                 }
             }
-            What::RunnerEnds(slot, number) => {
+            SimEvent::RunnerEnds(slot, number) => {
                 let runner = self.hosts[at].runners.get(&slot);
                 if runner.is_some_and(|runner| runner.number == number) {
                     self.hosts[at].runners.remove(&slot);
-                    self.tell(at, Event::Ended(slot))?;
+                    self.dispatch(at, Event::Ended(slot))?;
                 }
             }
         }
@@ -326,33 +332,33 @@ impl World {
     }
 
     /// Passes an event to a reconciler and performs its actions.
-    fn tell(&mut self, at: usize, event: Event) -> Result<(), String> {
+    fn dispatch(&mut self, at: usize, event: Event) -> Result<(), String> {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let mut actions = Vec::new();
-            let Some(keeper) = &mut self.hosts[at].keeper else {
+            let Some(reconciler) = &mut self.hosts[at].reconciler else {
                 return Ok(());
             };
-            keeper.step(self.now, event, &mut actions);
+            reconciler.step(self.now, event, &mut actions);
             for action in actions {
                 if self.trace && !matches!(action, Action::Look) {
                     println!("{}     n{at}: {action:?}", self.now);
                 }
-                events.extend(self.carry_out(at, action)?);
+                events.extend(self.execute(at, action)?);
             }
         }
         let host = &mut self.hosts[at];
-        let deadline = host.keeper.as_ref().and_then(Keeper::deadline);
+        let deadline = host.reconciler.as_ref().and_then(Keeper::deadline);
         if let Some(deadline) = deadline.map(|deadline| deadline.max(self.now))
             && host.wakes.is_none_or(|wakes| deadline < wakes)
         {
             host.wakes = Some(deadline);
-            self.at(deadline, at, What::Wake);
+            self.at(deadline, at, SimEvent::Wake);
         }
         Ok(())
     }
 
-    fn carry_out(&mut self, at: usize, action: Action) -> Result<Option<Event>, String> {
+    fn execute(&mut self, at: usize, action: Action) -> Result<Option<Event>, String> {
         match action {
             Action::Look => return Ok(self.seen(at).map(Event::Seen)),
             Action::Publish(description) => {
@@ -367,29 +373,29 @@ impl World {
                 if self.hosts[at].runners.contains_key(&slot) {
                     return Err(format!("n{at} releases slot {slot} while it runs"));
                 }
-                self.give_back(at, slot, token, wait)?;
+                self.release_claim(at, slot, token, wait)?;
             }
             Action::Start { slot, token } => self.start(at, slot, token)?,
             Action::Release { slot, reason } => self.release(at, slot, reason),
             Action::Kill { slot, .. } => {
-                self.tally.killed += 1;
+                self.counters.killed += 1;
                 if let Some(runner) = self.hosts[at].runners.get(&slot) {
                     let number = runner.number;
-                    self.after(0, at, What::RunnerEnds(slot, number));
+                    self.after(0, at, SimEvent::RunnerEnds(slot, number));
                 }
             }
             Action::Answer { call, .. } => {
                 let host = &mut self.hosts[at];
                 if host.drains.remove(&call) {
-                    self.tally.drained += 1;
+                    self.counters.drained += 1;
                     if !host.runners.is_empty() {
                         return Err(format!("n{at} is drained, and runs {:?}", host.runners));
                     }
                 }
             }
-            Action::GiveUp => self.tally.gave_up += 1,
+            Action::GiveUp => self.counters.gave_up += 1,
             Action::Withdraw => self.withdraw(at)?,
-            Action::End => self.end_keeper(at)?,
+            Action::End => self.stop_reconciler(at)?,
             Action::Follow(_) | Action::Warn(_) => {}
         }
         Ok(None)
@@ -398,7 +404,7 @@ impl World {
     // ---- runners
 
     fn start(&mut self, at: usize, slot: usize, token: Option<u64>) -> Result<(), String> {
-        self.tally.starts += 1;
+        self.counters.starts += 1;
         for (other, host) in self.hosts.iter().enumerate() {
             if host.runners.contains_key(&slot) && (self.has_claims() || other == at) {
                 return Err(format!("n{at} starts slot {slot}, which n{other} runs"));
@@ -418,10 +424,10 @@ impl World {
             // The runner hangs.
             0 if faults => {}
             1 if faults => {
-                self.tally.failed += 1;
-                self.within(3_000, at, What::RunnerEnds(slot, number));
+                self.counters.failed += 1;
+                self.schedule_within(3_000, at, SimEvent::RunnerEnds(slot, number));
             }
-            _ => self.within(30, at, What::Ready(slot, number)),
+            _ => self.schedule_within(30, at, SimEvent::Ready(slot, number)),
         }
         Ok(())
     }
@@ -430,13 +436,13 @@ impl World {
         let Some(runner) = self.hosts[at].runners.get(&slot) else {
             return;
         };
-        self.tally.rebalanced += u64::from(reason == Reason::Rebalance);
-        self.tally.lost += u64::from(reason == Reason::Lost);
+        self.counters.rebalanced += u64::from(reason == Reason::Rebalance);
+        self.counters.lost += u64::from(reason == Reason::Lost);
         let number = runner.number;
         // Some runners never exit by themselves.
         if self.random.below(4) != 0 {
-            let most = if reason == Reason::Lost { 100 } else { 1_000 };
-            self.within(most, at, What::RunnerEnds(slot, number));
+            let max = if reason == Reason::Lost { 100 } else { 1_000 };
+            self.schedule_within(max, at, SimEvent::RunnerEnds(slot, number));
         }
     }
 }

@@ -8,7 +8,7 @@ use tiebeam_core::leadership::group::ClaimEvent;
 use tiebeam_core::{Cluster, Instant, Ready, View};
 
 use super::World;
-use crate::plan::{Plan, Tune};
+use crate::plan::{ConfigHook, Plan};
 
 /// Something that the application on one host must handle.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl World {
             return;
         };
         // The driver and the application each pick out the requests and tasks that they handle.
-        let kept = Ready {
+        let retained = Ready {
             questions: ready.questions.clone(),
             tasks: ready.tasks.clone(),
             names: take(&mut ready.names),
@@ -44,8 +44,8 @@ impl World {
             answers: take(&mut ready.answers),
             ..Ready::default()
         };
-        if !kept.is_empty() {
-            outputs.push_back((node, Output::Ready(Box::new(kept))));
+        if !retained.is_empty() {
+            outputs.push_back((node, Output::Ready(Box::new(retained))));
         }
         if let Some(core) = &mut self.machines[node].core {
             let events = core.cluster.claim_events().into_iter();
@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Sets the configuration adjustment for cores created from now on.
-    pub(crate) fn retune(&mut self, tune: Tune) {
-        self.plan.tune = Some(tune);
+    pub(crate) fn retune(&mut self, configure: ConfigHook) {
+        self.plan.configure = Some(configure);
     }
 }

@@ -6,20 +6,25 @@ use tiebeam_core::{
     Duration, Event, Instant, Kind, Member, NodeName, Notice, Question, Ready, Task,
 };
 
-use super::{Broken, Happening, World};
+use super::{SimEvent, Violation, World};
 use crate::check::{self, Stepped};
 use crate::machine::MAX_WAITING;
 use crate::plan::Detail;
-use crate::record::Told;
+use crate::record::RecordKind;
 
 impl World {
     /// Passes an event to the core of `node`, or queues it while the driver is stalled.
-    pub(crate) fn tell(&mut self, node: usize, event: Event, garbled: bool) -> Result<(), Broken> {
+    pub(crate) fn dispatch(
+        &mut self,
+        node: usize,
+        event: Event,
+        garbled: bool,
+    ) -> Result<(), Violation> {
         let machine = &mut self.machines[node];
         if machine.core.is_none() {
             return Ok(());
         }
-        if !machine.stands_still() {
+        if !machine.is_stalled() {
             return self.step(node, event, garbled);
         }
         // Connect and disconnect events are never dropped.
@@ -29,17 +34,17 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn wake(&mut self, node: usize, number: u64) -> Result<(), Broken> {
+    pub(super) fn wake(&mut self, node: usize, number: u64) -> Result<(), Violation> {
         let now = self.now;
         let machine = &mut self.machines[node];
-        let still = machine.stands_still();
+        let is_stalled = machine.is_stalled();
         let Some(core) = &mut machine.core else {
             return Ok(());
         };
         if core.number != number || core.wakes != Some(now) {
             return Ok(());
         }
-        if still {
+        if is_stalled {
             machine.woken = true;
             return Ok(());
         }
@@ -57,8 +62,8 @@ impl World {
 
     /// Schedules a timer, unless an earlier one is pending that will recheck the deadline.
     fn wake_at(&mut self, node: usize, at: Instant) {
-        let late = self.network.conditions.late.as_micros();
-        let late = Duration::from_micros(self.random.below(late + 1));
+        let jitter = self.network.conditions.timer_jitter.as_micros();
+        let jitter = Duration::from_micros(self.random.below(jitter + 1));
         let Some(core) = &mut self.machines[node].core else {
             return;
         };
@@ -67,17 +72,17 @@ impl World {
         if core.wakes.is_some_and(|other| other <= at) {
             return;
         }
-        core.wakes = Some(at + late);
-        let (number, at) = (core.number, at + late);
-        self.schedule(at, Happening::Wake { node, core: number });
+        core.wakes = Some(at + jitter);
+        let (number, at) = (core.number, at + jitter);
+        self.schedule(at, SimEvent::Wake { node, core: number });
     }
 
     /// Resumes the driver. Queued events are handled in order, with its timer randomly first or
     /// last.
-    pub(super) fn resume(&mut self, node: usize) -> Result<(), Broken> {
+    pub(super) fn resume(&mut self, node: usize) -> Result<(), Violation> {
         let waker_first = self.random.below(2) == 0;
         let machine = &mut self.machines[node];
-        if machine.stands_still() {
+        if machine.is_stalled() {
             return Ok(());
         }
         let mut waiting = std::mem::take(&mut machine.waiting);
@@ -91,13 +96,13 @@ impl World {
             }
         }
         for (event, garbled) in waiting {
-            self.tell(node, event, garbled)?;
+            self.dispatch(node, event, garbled)?;
         }
         Ok(())
     }
 
     /// Passes an event to the core, performs its effects, and checks the properties.
-    fn step(&mut self, node: usize, event: Event, garbled: bool) -> Result<(), Broken> {
+    fn step(&mut self, node: usize, event: Event, garbled: bool) -> Result<(), Violation> {
         let mut events = VecDeque::from([(event, garbled)]);
         while let Some((event, garbled)) = events.pop_front() {
             let checks = self.plan.checks;
@@ -124,8 +129,8 @@ impl World {
                 self.check(node, garbled, &before, &after, &ready)?;
             }
             self.keep_for_application(node, &mut ready);
-            for question in ready.questions {
-                events.extend(self.answer(node, question).map(|event| (event, false)));
+            for query in ready.questions {
+                events.extend(self.handle_query(node, query).map(|event| (event, false)));
             }
             for (to, bytes) in ready.messages {
                 self.transmit(node, &to, bytes);
@@ -150,50 +155,64 @@ impl World {
         }
     }
 
-    fn answer(&mut self, node: usize, question: Question) -> Option<Event> {
-        match question {
-            Question::Sample { node: of } => {
-                self.tally.sampled += 1;
-                let peer = self.linked(node, &of).filter(|_| self.plan.samples);
+    fn handle_query(&mut self, node: usize, query: Question) -> Option<Event> {
+        match query {
+            Question::Sample { node: subject } => {
+                self.counters.sampled += 1;
+                let peer = self.linked(node, &subject).filter(|_| self.plan.samples);
                 let received = peer.and_then(|peer| self.received(node, peer));
-                Some(Event::Sampled { node: of, received })
+                Some(Event::Sampled {
+                    node: subject,
+                    received,
+                })
             }
             // Only an application has processes and names.
             Question::Check { .. } => None,
         }
     }
 
-    fn perform(&mut self, node: usize, task: Task) -> Result<(), Broken> {
+    fn perform(&mut self, node: usize, task: Task) -> Result<(), Violation> {
         match task {
-            Task::Observe { node: of, probe } => {
-                if let Some(peer) = self.linked(node, &of) {
+            Task::Observe {
+                node: subject,
+                probe,
+            } => {
+                if let Some(peer) = self.linked(node, &subject) {
                     self.observe(node, peer, probe);
                 }
             }
             Task::AskHost {
-                node: of, creation, ..
-            } => self.ask_host(node, of, creation),
-            Task::Evict { node: of } => {
-                if let Some(peer) = self.linked(node, &of) {
+                node: subject,
+                creation,
+                ..
+            } => self.check_host(node, subject, creation),
+            Task::Evict { node: subject } => {
+                if let Some(peer) = self.linked(node, &subject) {
                     self.evict(node, peer)?;
                 }
             }
-            Task::EvictAt { at, node: of } => {
+            Task::EvictAt { at, node: subject } => {
                 if let Some(peer) = self.linked(node, &at)
                     && !self.network.is_cut(node, peer)
                     && self.machines[peer].paused.is_none()
                 {
-                    self.tally.evictions_elsewhere += 1;
-                    if let Some(dead) = self.number(&of) {
-                        let running = self.takes_part(dead);
-                        self.record(node, dead, Told::EvictsAt, running);
+                    self.counters.evictions_elsewhere += 1;
+                    if let Some(dead) = self.number(&subject) {
+                        let running = self.is_active(dead);
+                        self.record(node, dead, RecordKind::EvictsAt, running);
                     }
                     if self.plan.detail == Detail::Full {
                         let name = self.machines[node].name.clone();
-                        self.note(format_args!("{name}: evicts {of} at {at}"));
+                        self.note(format_args!("{name}: evicts {subject} at {at}"));
                     }
                     let due = self.now + self.network.delay(&mut self.random);
-                    self.schedule(due, Happening::Disconnect { at: peer, from: of });
+                    self.schedule(
+                        due,
+                        SimEvent::Disconnect {
+                            at: peer,
+                            from: subject,
+                        },
+                    );
                 }
             }
             // Only an application has processes and names.
@@ -202,27 +221,32 @@ impl World {
         Ok(())
     }
 
-    fn evict(&mut self, node: usize, peer: usize) -> Result<(), Broken> {
-        self.tally.evictions += 1;
-        let running = self.takes_part(peer);
-        self.record(node, peer, Told::Evicts, running);
+    fn evict(&mut self, node: usize, peer: usize) -> Result<(), Violation> {
+        self.counters.evictions += 1;
+        let running = self.is_active(peer);
+        self.record(node, peer, RecordKind::Evicts, running);
         if self.plan.detail == Detail::Full {
-            let (name, of) = (
+            let (name, subject) = (
                 self.machines[node].name.clone(),
                 self.machines[peer].name.clone(),
             );
-            self.note(format_args!("{name}: evicts {of}"));
+            self.note(format_args!("{name}: evicts {subject}"));
         }
         if self.plan.checks && self.plan.samples {
-            let heard = self.machines[node].ports[peer].heard;
+            let last_received = self.machines[node].ports[peer].last_received;
             let names = (&self.machines[node].name, &self.machines[peer].name);
             let timing = &self.plan.timing;
             let shortest = timing
                 .probe_interval
                 .times(u64::from(timing.suspicion_multiplier));
             let floor = self.now.as_micros().saturating_sub(shortest.as_micros());
-            self.evidence
-                .evicts(node, peer, names, heard, Instant::from_micros(floor))?;
+            self.evidence.evicts(
+                node,
+                peer,
+                names,
+                last_received,
+                Instant::from_micros(floor),
+            )?;
         }
         self.close(node, peer)
     }
@@ -234,7 +258,7 @@ impl World {
         before: &[Member],
         after: &[Member],
         ready: &Ready,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let machine = &self.machines[node];
         let Some(core) = &machine.core else {
             return Ok(());
@@ -249,14 +273,14 @@ impl World {
         };
         let names = &self.names;
         let machines = &self.machines;
-        self.lives.check(&step, |name| {
+        self.histories.check(&step, |name| {
             names
                 .get(name)
                 .and_then(|hosts| hosts.first())
                 .map_or(0, |&host| machines[host].creation)
         })?;
         check::garbage(&step)?;
-        check::selfhood(&step)?;
+        check::self_view(&step)?;
         check::bounds(&step, &core.cluster.view().metrics())?;
         check::identity(&step, |name| {
             self.number(name).map_or(("", Kind::Plain), |number| {
@@ -269,118 +293,127 @@ impl World {
     }
 
     /// Whether this node instance is running and has not left.
-    fn lives(&self, of: usize, member: &Member) -> bool {
-        let machine = &self.machines[of];
-        self.takes_part(of) && (machine.kind == Kind::Plain || machine.creation == member.creation)
+    fn is_running(&self, subject: usize, member: &Member) -> bool {
+        let machine = &self.machines[subject];
+        self.is_active(subject)
+            && (machine.kind == Kind::Plain || machine.creation == member.creation)
     }
 
-    fn notice(&mut self, node: usize, notice: Notice) -> Result<(), Broken> {
+    fn notice(&mut self, node: usize, notice: Notice) -> Result<(), Violation> {
         if self.plan.detail == Detail::Full {
-            self.note_notice(node, &notice);
+            self.record_notice(node, &notice);
         }
         let verdicts = self.plan.detail == Detail::Verdicts;
-        let tally = &mut self.tally;
-        let (of, told, member) = match notice {
+        let counters = &mut self.counters;
+        let (subject, kind, member) = match notice {
             Notice::Up(member) => {
-                tally.up += 1;
+                counters.up += 1;
                 self.machines[node].up += 1;
-                (member.node.clone(), Told::Up, Some(member))
+                (member.node.clone(), RecordKind::Up, Some(member))
             }
             Notice::Down(member) => {
-                tally.down += 1;
+                counters.down += 1;
                 self.machines[node].up -= 1;
-                (member.node.clone(), Told::Down, Some(member))
+                (member.node.clone(), RecordKind::Down, Some(member))
             }
             Notice::Left(member) => {
-                tally.left += 1;
+                counters.left += 1;
                 self.machines[node].up = self.machines[node].up.saturating_sub(1);
-                (member.node.clone(), Told::Left, Some(member))
+                (member.node.clone(), RecordKind::Left, Some(member))
             }
             Notice::Refreshed(member) => {
-                tally.refreshed += 1;
-                (member.node.clone(), Told::Refreshed, Some(member))
+                counters.refreshed += 1;
+                (member.node.clone(), RecordKind::Refreshed, Some(member))
             }
             Notice::Suspect(member) => {
-                tally.suspect += 1;
-                (member.node.clone(), Told::Suspect, Some(member))
+                counters.suspect += 1;
+                (member.node.clone(), RecordKind::Suspect, Some(member))
             }
             Notice::Recovered(member) => {
-                tally.recovered += 1;
-                (member.node.clone(), Told::Recovered, Some(member))
+                counters.recovered += 1;
+                (member.node.clone(), RecordKind::Recovered, Some(member))
             }
             Notice::Updated(member) => {
-                tally.updated += 1;
-                (member.node.clone(), Told::Updated, Some(member))
+                counters.updated += 1;
+                (member.node.clone(), RecordKind::Updated, Some(member))
             }
             Notice::Contested { member, reason } => {
-                tally.contested += 1;
-                (member.node.clone(), Told::Contested(reason), Some(member))
+                counters.contested += 1;
+                (
+                    member.node.clone(),
+                    RecordKind::Contested(reason),
+                    Some(member),
+                )
             }
             Notice::Stalled { .. } => {
-                tally.stalled += 1;
-                (self.machines[node].name.clone(), Told::Stalled, None)
+                counters.stalled += 1;
+                (self.machines[node].name.clone(), RecordKind::Stalled, None)
             }
             Notice::Health { multiplier } => (
                 self.machines[node].name.clone(),
-                Told::Health(multiplier),
+                RecordKind::Health(multiplier),
                 None,
             ),
             Notice::Conflict { kept, .. } => {
-                tally.conflicts += 1;
-                (kept.node.clone(), Told::Conflict, Some(kept))
+                counters.conflicts += 1;
+                (kept.node.clone(), RecordKind::Conflict, Some(kept))
             }
             Notice::Broadcast { from, bytes } => {
-                tally.broadcasts += 1;
+                counters.broadcasts += 1;
                 let mut first = [0; 8];
                 for (to, from) in first.iter_mut().zip(&bytes) {
                     *to = *from;
                 }
-                (from, Told::Broadcast(u64::from_be_bytes(first)), None)
+                (from, RecordKind::Broadcast(u64::from_be_bytes(first)), None)
             }
             Notice::Forgotten(member) => {
-                tally.forgotten += 1;
-                (member.node.clone(), Told::Forgotten, Some(member))
+                counters.forgotten += 1;
+                (member.node.clone(), RecordKind::Forgotten, Some(member))
             }
             Notice::Refused { node, .. } => {
-                tally.refused += 1;
-                (node, Told::Refused, None)
+                counters.refused += 1;
+                (node, RecordKind::Refused, None)
             }
             Notice::Ignored { from, .. } => {
-                tally.ignored += 1;
-                (from, Told::Ignored, None)
+                counters.ignored += 1;
+                (from, RecordKind::Ignored, None)
             }
         };
-        let Some(of) = self.linked(node, &of).or(self.number(&of)) else {
+        let Some(subject) = self.linked(node, &subject).or(self.number(&subject)) else {
             return Ok(());
         };
         let running = match &member {
-            Some(member) => self.lives(of, member),
-            None => self.takes_part(of),
+            Some(member) => self.is_running(subject, member),
+            None => self.is_active(subject),
         };
-        self.evidence.told(node, of, self.now, told);
-        self.growth.told(of, told);
-        match told {
-            Told::Down if running => self.tally.down_running += 1,
-            Told::Contested(_) if running => self.tally.contested_running += 1,
+        self.evidence.observe(node, subject, self.now, kind);
+        self.growth.observe(subject, kind);
+        match kind {
+            RecordKind::Down if running => self.counters.down_running += 1,
+            RecordKind::Contested(_) if running => self.counters.contested_running += 1,
             _ => {}
         }
         if self.plan.checks && self.plan.accurate {
-            let (one, other) = (&self.machines[node].name, &self.machines[of].name);
-            check::accuracy(one, other, self.machines[of].kind, told, running)?;
+            let (one, other) = (&self.machines[node].name, &self.machines[subject].name);
+            check::accuracy(one, other, self.machines[subject].kind, kind, running)?;
         }
         let minor = matches!(
-            told,
-            Told::Refreshed | Told::Suspect | Told::Recovered | Told::Health(_) | Told::Ignored
+            kind,
+            RecordKind::Refreshed
+                | RecordKind::Suspect
+                | RecordKind::Recovered
+                | RecordKind::Health(_)
+                | RecordKind::Ignored
         );
         // Always record notices about dead members: they are rare, and the measurements need their
         // times.
         if !(verdicts && minor && running) {
-            self.record(node, of, told, running);
+            self.record(node, subject, kind, running);
         }
         Ok(())
     }
 
-    fn note_notice(&mut self, node: usize, notice: &Notice) {
+    fn record_notice(&mut self, node: usize, notice: &Notice) {
         let name: NodeName = self.machines[node].name.clone();
         let (word, member) = match notice {
             Notice::Up(member) => ("up", member),

@@ -2,7 +2,7 @@
 
 use tiebeam_core::{Duration, Event, Instant, Kind, NodeName};
 
-use super::{Broken, Happening, InFlight, Output, World};
+use super::{InFlight, Output, SimEvent, Violation, World};
 use crate::machine::{Port, State};
 use crate::network::{Lane, Link};
 
@@ -14,7 +14,7 @@ const MAX_HELD: usize = 1024;
 const MESH: Duration = Duration::from_secs(5);
 
 /// Timeout for a host check.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl World {
     pub(super) fn send(
@@ -25,11 +25,11 @@ impl World {
         bytes: Vec<u8>,
         garbled: bool,
     ) {
-        self.tally.sent += 1;
-        self.tally.sent_bytes += bytes.len() as u64;
-        self.tally.longest = self.tally.longest.max(bytes.len() as u64);
+        self.counters.sent += 1;
+        self.counters.sent_bytes += bytes.len() as u64;
+        self.counters.largest = self.counters.largest.max(bytes.len() as u64);
         if crate::check::small(&bytes) {
-            self.tally.longest_small = self.tally.longest_small.max(bytes.len() as u64);
+            self.counters.largest_datagram = self.counters.largest_datagram.max(bytes.len() as u64);
         }
         self.machines[from].sent += 1;
         self.machines[from].sent_bytes += bytes.len() as u64;
@@ -37,26 +37,26 @@ impl World {
             recorded.push((from, to, bytes.clone()));
         }
         if self.network.loses(&mut self.random, self.now, from, to) {
-            self.tally.lost += 1;
+            self.counters.lost += 1;
             return;
         }
-        let letter = InFlight {
+        let packet = InFlight {
             link,
             bytes,
             garbled,
             signal: None,
         };
         if self.network.is_cut(from, to) {
-            self.tally.cut += 1;
+            self.counters.cut += 1;
             if self.network.conditions.lane == Lane::Connection {
                 let held = self.held.entry((from, to)).or_default();
                 if held.len() < MAX_HELD {
-                    held.push(letter);
+                    held.push(packet);
                 }
             }
             return;
         }
-        self.carry(from, to, letter);
+        self.transmit_packet(from, to, packet);
     }
 
     /// Sends a message of the application, in order with those of the cores. It is lost only with
@@ -65,19 +65,19 @@ impl World {
         let Some(link) = self.machines[from].ports[to].link else {
             return;
         };
-        let letter = InFlight {
+        let packet = InFlight {
             link,
             bytes: Vec::new(),
             garbled: false,
             signal: Some(signal),
         };
         match self.network.is_cut(from, to) {
-            true => self.held.entry((from, to)).or_default().push(letter),
-            false => self.carry(from, to, letter),
+            true => self.held.entry((from, to)).or_default().push(packet),
+            false => self.transmit_packet(from, to, packet),
         }
     }
 
-    fn carry(&mut self, from: usize, to: usize, letter: InFlight) {
+    fn transmit_packet(&mut self, from: usize, to: usize, packet: InFlight) {
         let mut at = self.now + self.network.delay(&mut self.random);
         match self.network.conditions.lane {
             Lane::Connection => {
@@ -87,38 +87,39 @@ impl World {
             }
             Lane::Datagram => {
                 let conditions = &self.network.conditions;
-                let (stray, duplicate) = (conditions.stray.as_micros(), conditions.duplicate);
-                let share = conditions.astray;
-                let astray = |at: Instant, random: &mut tiebeam_core::Random| {
-                    at + Duration::from_micros(random.below(stray + 1))
+                let (max_extra_delay, duplicate) =
+                    (conditions.max_extra_delay.as_micros(), conditions.duplicate);
+                let share = conditions.delay_rate;
+                let add_delay = |at: Instant, random: &mut tiebeam_core::Random| {
+                    at + Duration::from_micros(random.below(max_extra_delay + 1))
                 };
                 if duplicate > 0 && self.random.below(1000) < duplicate {
-                    self.tally.duplicated += 1;
+                    self.counters.duplicated += 1;
                     let copy = InFlight {
-                        bytes: letter.bytes.clone(),
-                        ..letter
+                        bytes: packet.bytes.clone(),
+                        ..packet
                     };
-                    let at = astray(at, &mut self.random);
+                    let at = add_delay(at, &mut self.random);
                     self.schedule(
                         at,
-                        Happening::Arrive {
+                        SimEvent::Arrive {
                             from,
                             to,
-                            letter: Box::new(copy),
+                            packet: Box::new(copy),
                         },
                     );
                 }
                 if share > 0 && self.random.below(1000) < share {
-                    at = astray(at, &mut self.random);
+                    at = add_delay(at, &mut self.random);
                 }
             }
         }
         self.schedule(
             at,
-            Happening::Arrive {
+            SimEvent::Arrive {
                 from,
                 to,
-                letter: Box::new(letter),
+                packet: Box::new(packet),
             },
         );
     }
@@ -127,14 +128,14 @@ impl World {
         &mut self,
         from: usize,
         to: usize,
-        letter: InFlight,
-    ) -> Result<(), Broken> {
+        packet: InFlight,
+    ) -> Result<(), Violation> {
         let InFlight {
             link,
             bytes,
             garbled,
             signal,
-        } = letter;
+        } = packet;
         if self.network.is_cut(from, to) && self.network.conditions.lane == Lane::Datagram {
             return Ok(());
         }
@@ -146,7 +147,7 @@ impl World {
                 let at = now + self.network.delay(&mut self.random);
                 self.schedule(
                     at,
-                    Happening::Lost {
+                    SimEvent::Lost {
                         node: from,
                         peer: to,
                         link,
@@ -158,7 +159,7 @@ impl World {
         if self.machines[to].paused.is_none() {
             let port = &mut self.machines[to].ports[from];
             port.packets += 1;
-            port.heard = now;
+            port.last_received = now;
         }
         if let Some(signal) = signal {
             self.output(to, Output::Signal(signal));
@@ -166,7 +167,7 @@ impl World {
         }
         self.machines[to].received_bytes += bytes.len() as u64;
         let from = self.machines[from].name.clone();
-        self.tell(to, Event::Received { from, bytes }, garbled)
+        self.dispatch(to, Event::Received { from, bytes }, garbled)
     }
 
     /// Returns the number of packets received on a connection, including ticks.
@@ -183,21 +184,21 @@ impl World {
         if from == to || !self.machines[from].dials.insert(to) {
             return;
         }
-        let way = self.network.is_cut(from, to) || self.network.is_cut(to, from);
+        let is_cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let host = &self.machines[to];
-        if way || host.state == State::Vanished || host.paused.is_some() {
+        if is_cut || host.state == State::Vanished || host.paused.is_some() {
             let at = self.now + self.network.conditions.dial_timeout;
-            self.schedule(at, Happening::Unanswered { from, to });
+            self.schedule(at, SimEvent::Unanswered { from, to });
         } else {
             // Connecting takes one round trip.
-            let way = self.network.delay(&mut self.random).times(2);
-            self.schedule(self.now + way, Happening::Dialled { from, to });
+            let round_trip = self.network.delay(&mut self.random).times(2);
+            self.schedule(self.now + round_trip, SimEvent::Dialled { from, to });
         }
     }
 
     /// Checks whether a node instance is still listening. A partitioned or vanished host does not
     /// respond.
-    pub(super) fn ask_host(&mut self, from: usize, node: NodeName, creation: u32) {
+    pub(super) fn check_host(&mut self, from: usize, node: NodeName, creation: u32) {
         // If two hosts share the name, prefer the one with this creation.
         let hosts = self.names.get(&node).into_iter().flatten().copied();
         let runs = hosts
@@ -209,15 +210,15 @@ impl World {
         let machine = &self.machines[host];
         let cut = self.network.is_cut(from, host) || self.network.is_cut(host, from);
         // The check takes one round trip.
-        let way = self.network.conditions.delay.times(2);
+        let round_trip = self.network.conditions.delay.times(2);
         let (after, event) = if cut || machine.state == State::Vanished {
-            (ANSWER_TIME, Event::Silent { node })
+            (REPLY_TIMEOUT, Event::Silent { node })
         } else if !machine.runs() || (machine.kind != Kind::Plain && machine.creation != creation) {
-            (way, Event::Gone { node, creation })
+            (round_trip, Event::Gone { node, creation })
         } else {
-            (way, Event::Reachable { node })
+            (round_trip, Event::Reachable { node })
         };
-        self.schedule(self.now + after, Happening::HostAnswers { from, event });
+        self.schedule(self.now + after, SimEvent::HostReply { from, event });
     }
 
     /// Resolves a node name to a host, as seen by `from`.
@@ -234,9 +235,9 @@ impl World {
             .or_else(|| self.names[name].first().copied())
     }
 
-    pub(super) fn dialled(&mut self, from: usize, to: usize) -> Result<(), Broken> {
+    pub(super) fn dialled(&mut self, from: usize, to: usize) -> Result<(), Violation> {
         let dialling = self.machines[from].dials.remove(&to);
-        let way = self.network.is_cut(from, to) || self.network.is_cut(to, from);
+        let is_cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let (name, peer) = (
             self.machines[from].name.clone(),
             self.machines[to].name.clone(),
@@ -246,7 +247,7 @@ impl World {
             || self.machines[from].paused.is_some()
             || !self.machines[to].runs()
             || self.machines[to].paused.is_some()
-            || way
+            || is_cut
             || name == peer
             || self.linked(from, &peer).is_some()
         {
@@ -273,7 +274,7 @@ impl World {
         }
         self.held.remove(&(from, to));
         self.held.remove(&(to, from));
-        self.tell(
+        self.dispatch(
             from,
             Event::Connected {
                 to: peer,
@@ -281,7 +282,7 @@ impl World {
             },
             false,
         )?;
-        self.tell(
+        self.dispatch(
             to,
             Event::Connected {
                 to: name,
@@ -292,7 +293,7 @@ impl World {
     }
 
     /// Notifies one side that its connection closed.
-    pub(super) fn lost(&mut self, node: usize, peer: usize, link: Link) -> Result<(), Broken> {
+    pub(super) fn lost(&mut self, node: usize, peer: usize, link: Link) -> Result<(), Violation> {
         if self.machines[node].ports[peer].link != Some(link) {
             return Ok(());
         }
@@ -300,12 +301,12 @@ impl World {
         self.held.remove(&(node, peer));
         self.output(node, Output::Disconnected(peer));
         let from = self.machines[peer].name.clone();
-        self.tell(node, Event::Disconnected { from }, false)
+        self.dispatch(node, Event::Disconnected { from }, false)
     }
 
     /// Closes a connection. The peer notices after the network delay, or by tick timeout if
     /// partitioned.
-    pub(super) fn close(&mut self, node: usize, peer: usize) -> Result<(), Broken> {
+    pub(super) fn close(&mut self, node: usize, peer: usize) -> Result<(), Violation> {
         let Some(link) = self.machines[node].ports[peer].link else {
             return Ok(());
         };
@@ -315,7 +316,7 @@ impl World {
             let at = self.now + self.network.delay(&mut self.random);
             self.schedule(
                 at,
-                Happening::Lost {
+                SimEvent::Lost {
                     node: peer,
                     peer: node,
                     link,
@@ -327,11 +328,11 @@ impl World {
 
     /// Schedules the tick timeout at which `node` notices that `peer` is silent.
     pub(super) fn expect_ticks(&mut self, node: usize, peer: usize, link: Link) {
-        let at = self.now + self.network.notice(&mut self.random);
+        let at = self.now + self.network.detection_delay(&mut self.random);
         let since = self.now;
         self.schedule(
             at,
-            Happening::TickDue {
+            SimEvent::TickDue {
                 node,
                 peer,
                 link,
@@ -346,7 +347,7 @@ impl World {
         peer: usize,
         link: Link,
         since: Instant,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         if self.machines[node].ports[peer].link != Some(link) {
             return Ok(());
         }
@@ -393,8 +394,8 @@ impl World {
                 let missed = age.as_micros().saturating_sub(stopped.as_micros());
                 port.base = Duration::from_micros(port.base.as_micros() + missed);
             }
-            for letter in self.held.remove(&(from, to)).unwrap_or_default() {
-                self.carry(from, to, letter);
+            for packet in self.held.remove(&(from, to)).unwrap_or_default() {
+                self.transmit_packet(from, to, packet);
             }
         }
         for (node, peer) in [(a, b), (b, a)] {
@@ -407,12 +408,12 @@ impl World {
                     + Duration::from_micros(
                         self.random.below(self.network.conditions.tick.as_micros()),
                     );
-                self.schedule(at, Happening::Lost { node, peer, link });
+                self.schedule(at, SimEvent::Lost { node, peer, link });
             }
         }
     }
 
-    pub(super) fn unite(&mut self) {
+    pub(super) fn heal_all(&mut self) {
         for a in 0..self.machines.len() {
             for b in 0..a {
                 self.heal(a, b);
@@ -422,30 +423,30 @@ impl World {
 
     /// Probes the kernel of `to` over the existing connection.
     pub(super) fn observe(&mut self, from: usize, to: usize, probe: u64) {
-        if self.machines[from].ports[to].link.is_none() || self.gone(from, to) {
+        if self.machines[from].ports[to].link.is_none() || self.is_dropped(from, to) {
             return;
         }
         let at = self.now + self.network.delay(&mut self.random);
-        self.schedule(at, Happening::Question { from, to, probe });
+        self.schedule(at, SimEvent::Probe { from, to, probe });
     }
 
-    pub(super) fn question(&mut self, from: usize, to: usize, probe: u64) {
+    pub(super) fn on_probe(&mut self, from: usize, to: usize, probe: u64) {
         let machine = &mut self.machines[to];
         if !machine.runs() || machine.ports[from].link.is_none() {
             return;
         }
         if machine.paused.is_some() {
-            machine.questions.push((from, probe));
+            machine.queued_probes.push((from, probe));
             return;
         }
         machine.ports[from].packets += 1;
-        if self.gone(to, from) {
+        if self.is_dropped(to, from) {
             return;
         }
         let at = self.now + self.network.delay(&mut self.random);
         self.schedule(
             at,
-            Happening::Answered {
+            SimEvent::ProbeReply {
                 from: to,
                 to: from,
                 probe,
@@ -453,7 +454,12 @@ impl World {
         );
     }
 
-    pub(super) fn answered(&mut self, from: usize, to: usize, probe: u64) -> Result<(), Broken> {
+    pub(super) fn on_probe_reply(
+        &mut self,
+        from: usize,
+        to: usize,
+        probe: u64,
+    ) -> Result<(), Violation> {
         let now = self.now;
         let machine = &mut self.machines[to];
         if machine.ports[from].link.is_none() {
@@ -461,15 +467,15 @@ impl World {
         }
         if machine.paused.is_none() {
             machine.ports[from].packets += 1;
-            machine.ports[from].heard = now;
+            machine.ports[from].last_received = now;
         }
-        self.tally.observed += 1;
+        self.counters.observed += 1;
         let node = self.machines[from].name.clone();
-        self.tell(to, Event::Observed { node, probe }, false)
+        self.dispatch(to, Event::Observed { node, probe }, false)
     }
 
     /// Whether a message that is sent now is lost.
-    fn gone(&mut self, from: usize, to: usize) -> bool {
+    fn is_dropped(&mut self, from: usize, to: usize) -> bool {
         self.network.is_cut(from, to) || self.network.loses(&mut self.random, self.now, from, to)
     }
 
@@ -487,7 +493,7 @@ impl World {
             }
         }
         let at = self.now + self.random.jitter(MESH);
-        self.schedule(at, Happening::Mesh { node, creation });
+        self.schedule(at, SimEvent::Mesh { node, creation });
     }
 
     /// Sends random bytes that no decoder may accept: they are empty, or have an invalid version.

@@ -5,64 +5,71 @@
 //! --include-ignored`
 
 #[cfg(feature = "judge")]
-use tiebeam_sim::leadership::Judge;
-use tiebeam_sim::leadership::figures::{End, failover, percentile};
-use tiebeam_sim::leadership::{Engine, Kind, Plan, Tally, World, run_seeds};
+use tiebeam_sim::leadership::ReferenceEngine;
+use tiebeam_sim::leadership::figures::{FailoverCause, failover, percentile};
+use tiebeam_sim::leadership::{Counters, Engine, Kind, Plan, World, run_seeds};
 
 use tiebeam_core::leadership::Replica;
 
 fn seeds() -> u64 {
-    let wanted = std::env::var("LEADERSHIP_SEEDS").ok();
-    wanted.map_or(24, |count| {
+    let selected = std::env::var("LEADERSHIP_SEEDS").ok();
+    selected.map_or(24, |count| {
         count.parse().expect("LEADERSHIP_SEEDS is a number")
     })
 }
 
 /// Checks all properties under one fault profile. Returns the event counters.
-fn keeps_every_property_in<E: Engine>(kind: Kind, members: usize) -> Tally {
-    keeps_every_property_in_all_of::<E>(kind, members, seeds())
+fn check_properties_in<E: Engine>(kind: Kind, members: usize) -> Counters {
+    check_properties_in_all::<E>(kind, members, seeds())
 }
 
-fn keeps_every_property_in_all_of<E: Engine>(kind: Kind, members: usize, worlds: u64) -> Tally {
-    let (broken, tally) = run_seeds::<E>(0, worlds, 2, |seed| kind(seed, members));
-    let told: Vec<String> = broken
+fn check_properties_in_all<E: Engine>(kind: Kind, members: usize, worlds: u64) -> Counters {
+    let (violation, counters) = run_seeds::<E>(0, worlds, 2, |seed| kind(seed, members));
+    let failures: Vec<String> = violation
         .iter()
-        .map(|(seed, broken)| format!("seed {seed} of {members} members: {broken}"))
+        .map(|(seed, violation)| format!("seed {seed} of {members} members: {violation}"))
         .collect();
-    assert!(broken.is_empty(), "{}: {}", E::NAME, told.join("\n"));
-    tally
+    assert!(violation.is_empty(), "{}: {}", E::NAME, failures.join("\n"));
+    counters
 }
 
-fn keeps_every_property<E: Engine>(members: usize) {
+fn check_properties<E: Engine>(members: usize) {
     for kind in [Plan::random, Plan::elections, Plan::changing] {
-        let tally = keeps_every_property_in::<E>(kind, members);
+        let counters = check_properties_in::<E>(kind, members);
         // An idle world satisfies every property, so check that events occurred.
         assert!(
-            tally.elections > seeds() && tally.commits > 100 * seeds(),
-            "{tally:?}"
+            counters.elections > seeds() && counters.commits > 100 * seeds(),
+            "{counters:?}"
         );
         assert!(
-            tally.crashes > seeds() && tally.leased > tally.time / 4,
-            "{tally:?}"
+            counters.crashes > seeds() && counters.leased > counters.time / 4,
+            "{counters:?}"
         );
         if kind(0, members).operators.is_some() {
-            changes_really_happen(&tally);
+            assert_change_coverage(&counters);
         }
     }
 }
 
 /// The targeted faults occur, and no property is violated.
-fn withstands_what_is_aimed_at_it(members: usize) {
-    let tally = keeps_every_property_in::<Replica>(Plan::aimed, members);
+fn check_targeted_faults(members: usize) {
+    let counters = check_properties_in::<Replica>(Plan::targeted, members);
     let worlds = seeds();
-    let often = [
-        (tally.struck, worlds, "leaders were struck"),
-        (tally.uninstalled, worlds / 8, "snapshots were lost"),
-        (tally.held, worlds, "messages met a busy link"),
-        (tally.strange, worlds, "messages of a later version came"),
+    let minimums = [
+        (counters.targeted, worlds, "leaders were struck"),
+        (counters.uninstalled, worlds / 8, "snapshots were lost"),
+        (counters.held, worlds, "messages met a busy link"),
+        (
+            counters.newer_version,
+            worlds,
+            "messages of a later version came",
+        ),
     ];
-    for (count, least, what) in often {
-        assert!(count >= least, "{what}: {count} of {least}, {tally:?}");
+    for (count, min, description) in minimums {
+        assert!(
+            count >= min,
+            "{description}: {count} of {min}, {counters:?}"
+        );
     }
 }
 
@@ -72,14 +79,14 @@ fn a_few_worlds_of_each_kind_keep_every_property() {
         Plan::random,
         Plan::elections,
         Plan::changing,
-        Plan::aimed,
+        Plan::targeted,
         Plan::copies,
-        Plan::reigns,
+        Plan::churn,
     ];
     for kind in kinds {
         for members in [3, 5] {
-            let tally = keeps_every_property_in_all_of::<Replica>(kind, members, 2);
-            assert!(tally.elections > 0, "{tally:?}");
+            let counters = check_properties_in_all::<Replica>(kind, members, 2);
+            assert!(counters.elections > 0, "{counters:?}");
         }
     }
 }
@@ -87,13 +94,13 @@ fn a_few_worlds_of_each_kind_keep_every_property() {
 #[test]
 #[ignore = "full tier"]
 fn three_members_withstand_what_is_aimed_at_them() {
-    withstands_what_is_aimed_at_it(3);
+    check_targeted_faults(3);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn five_members_withstand_what_is_aimed_at_them() {
-    withstands_what_is_aimed_at_it(5);
+    check_targeted_faults(5);
 }
 
 /// The leader detects a member restored from a stale disk, and the member catches up.
@@ -101,37 +108,40 @@ fn five_members_withstand_what_is_aimed_at_them() {
 #[ignore = "full tier"]
 fn disks_are_put_back_from_old_copies() {
     for members in [3, 5] {
-        let tally = keeps_every_property_in::<Replica>(Plan::copies, members);
-        assert!(tally.put_back > seeds(), "{tally:?}");
-        assert!(tally.noticed > seeds() / 4, "{tally:?}");
+        let counters = check_properties_in::<Replica>(Plan::copies, members);
+        assert!(counters.restored > seeds(), "{counters:?}");
+        assert!(counters.stale_disks > seeds() / 4, "{counters:?}");
     }
 }
 
 /// Checks that each kind of event occurs often enough for the number of worlds.
-fn changes_really_happen(tally: &Tally) {
+fn assert_change_coverage(counters: &Counters) {
     let worlds = seeds();
-    let often = [
-        (tally.installed, worlds, "snapshots were installed"),
-        (tally.resumed, worlds, "members began with a snapshot"),
-        (tally.changed, 2 * worlds, "changes were committed"),
-        (tally.collided, worlds / 4, "changes collided"),
-        (tally.removed_leaders, worlds / 4, "leaders were removed"),
-        (tally.wiped, worlds / 4, "disks were lost"),
-        (tally.misdirected, worlds, "messages to lost members"),
-        (tally.failed_writes, worlds / 4, "writes failed"),
+    let minimums = [
+        (counters.installed, worlds, "snapshots were installed"),
+        (counters.resumed, worlds, "members began with a snapshot"),
+        (counters.changed, 2 * worlds, "changes were committed"),
+        (counters.collided, worlds / 4, "changes collided"),
+        (counters.removed_leaders, worlds / 4, "leaders were removed"),
+        (counters.wiped, worlds / 4, "disks were lost"),
+        (counters.misdirected, worlds, "messages to lost members"),
+        (counters.failed_writes, worlds / 4, "writes failed"),
         (
-            tally.untold,
+            counters.unconfirmed,
             worlds / 24,
             "writes completed but were not reported",
         ),
         (
-            tally.left_by_others,
+            counters.left_by_others,
             worlds / 100,
             "joint configurations were left by a new leader",
         ),
     ];
-    for (count, least, what) in often {
-        assert!(count >= least, "{what}: {count} of {least}, {tally:?}");
+    for (count, min, description) in minimums {
+        assert!(
+            count >= min,
+            "{description}: {count} of {min}, {counters:?}"
+        );
     }
 }
 
@@ -140,10 +150,10 @@ fn changes_really_happen(tally: &Tally) {
 #[ignore = "full tier"]
 fn a_thousand_worlds_of_elections_keep_every_property() {
     for members in [3, 5] {
-        let tally = keeps_every_property_in_all_of::<Replica>(Plan::elections, members, 1000);
+        let counters = check_properties_in_all::<Replica>(Plan::elections, members, 1000);
         assert!(
-            tally.elections > 1000 && tally.crashes > 1000,
-            "{members} members: {tally:?}"
+            counters.elections > 1000 && counters.crashes > 1000,
+            "{members} members: {counters:?}"
         );
     }
 }
@@ -153,34 +163,38 @@ fn a_thousand_worlds_of_elections_keep_every_property() {
 #[ignore = "full tier"]
 fn short_reigns_keep_every_property() {
     for members in [3, 4, 5] {
-        let tally = keeps_every_property_in_all_of::<Replica>(Plan::reigns, members, 100);
-        assert!(tally.struck > 100, "{members} members: {tally:?}");
+        let counters = check_properties_in_all::<Replica>(Plan::churn, members, 100);
+        assert!(counters.targeted > 100, "{members} members: {counters:?}");
     }
 }
 
 #[test]
 #[ignore = "full tier"]
 fn three_members_keep_every_property() {
-    keeps_every_property::<Replica>(3);
+    check_properties::<Replica>(3);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn five_members_keep_every_property() {
-    keeps_every_property::<Replica>(5);
+    check_properties::<Replica>(5);
 }
 
 #[cfg(feature = "judge")]
 #[test]
 #[ignore = "full tier"]
 fn the_judge_keeps_every_property() {
-    for kind in [Plan::random, Plan::changing, Plan::aimed] {
-        let (broken, tally) = run_seeds::<Judge>(0, seeds(), 2, |seed| kind(seed, 3));
-        assert_eq!(broken, []);
+    for kind in [Plan::random, Plan::changing, Plan::targeted] {
+        let (violation, counters) =
+            run_seeds::<ReferenceEngine>(0, seeds(), 2, |seed| kind(seed, 3));
+        assert_eq!(violation, []);
         let compacts = kind(0, 3).compact.is_some();
-        assert!(!compacts || tally.installed > seeds() / 2, "{tally:?}");
+        assert!(
+            !compacts || counters.installed > seeds() / 2,
+            "{counters:?}"
+        );
         if kind(0, 3).operators.is_some() {
-            changes_really_happen(&tally);
+            assert_change_coverage(&counters);
         }
     }
 }
@@ -190,17 +204,17 @@ fn the_judge_keeps_every_property() {
 #[test]
 #[ignore = "full tier"]
 fn a_disk_that_forgets_what_it_synced_is_noticed() {
-    let (broken, _) = run_seeds::<Replica>(0, seeds(), 2, |seed| Plan {
-        forgets: 600,
+    let (violation, _) = run_seeds::<Replica>(0, seeds(), 2, |seed| Plan {
+        data_loss_rate: 600,
         ..Plan::random(seed, 3)
     });
     println!(
         "{} of {} seeds: {:?}",
-        broken.len(),
+        violation.len(),
         seeds(),
-        broken.first()
+        violation.first()
     );
-    assert!(!broken.is_empty());
+    assert!(!violation.is_empty());
 }
 
 #[test]
@@ -208,7 +222,7 @@ fn a_seed_decides_everything() {
     let trace = |seed| {
         let mut world = World::<Replica>::new(Plan::random(seed, 3));
         world.run().unwrap();
-        (world.trace(), *world.tally())
+        (world.trace(), *world.counters())
     };
     assert_eq!(trace(7), trace(7));
     assert_ne!(trace(7), trace(8));
@@ -219,9 +233,9 @@ fn a_seed_decides_everything() {
 fn a_group_is_not_long_without_a_leader() {
     let count = 40;
     for (end, limit) in [
-        (End::Killed, 800),
-        (End::KilledWithHint, 800),
-        (End::SteppedDown, 30),
+        (FailoverCause::Killed, 800),
+        (FailoverCause::KilledWithHint, 800),
+        (FailoverCause::SteppedDown, 30),
     ] {
         let (elected, served) = failover::<Replica>(end, 3, count);
         assert_eq!(
@@ -234,6 +248,6 @@ fn a_group_is_not_long_without_a_leader() {
             "{end:?}: {served:?}"
         );
     }
-    let (elected, _) = failover::<Replica>(End::KilledWithHint, 3, count);
+    let (elected, _) = failover::<Replica>(FailoverCause::KilledWithHint, 3, count);
     assert!(percentile(&elected, 50) < 60_000, "{elected:?}");
 }

@@ -38,8 +38,8 @@ struct Bounds {
 struct Group {
     bounds: Bounds,
     /// Whether member 1 starts as leader, with its first entry replicated to all.
-    led: bool,
-    founding: Configuration,
+    starts_with_leader: bool,
+    bootstrap: Configuration,
     /// Configurations that may be proposed.
     targets: Vec<Configuration>,
 }
@@ -60,12 +60,12 @@ struct Member {
 struct State {
     members: Vec<Arc<Member>>,
     /// In-flight messages and their receivers.
-    flying: BTreeSet<(MemberId, Vec<u8>)>,
-    left: Bounds,
+    in_flight: BTreeSet<(MemberId, Vec<u8>)>,
+    remaining: Bounds,
     leaders: BTreeMap<RaftTerm, MemberId>,
     /// Each applied index, with the term of the first member that applied it, and the entry.
     committed: BTreeMap<Index, (RaftTerm, Entry)>,
-    broken: Option<&'static str>,
+    violation: Option<&'static str>,
 }
 
 impl Hash for State {
@@ -73,9 +73,15 @@ impl Hash for State {
         for member in &self.members {
             member.digest.hash(state);
         }
-        (&self.flying, self.left, &self.leaders, self.broken).hash(state);
-        for (index, (by, entry)) in &self.committed {
-            (index, by, entry.term).hash(state);
+        (
+            &self.in_flight,
+            self.remaining,
+            &self.leaders,
+            self.violation,
+        )
+            .hash(state);
+        for (index, (term, entry)) in &self.committed {
+            (index, term, entry.term).hash(state);
         }
     }
 }
@@ -94,20 +100,20 @@ impl PartialEq for State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
     /// Delivers the message at this index.
-    Arrives(usize),
+    Deliver(usize),
     Written(usize),
-    TimesOut(usize),
-    Crashes(usize),
-    Proposes(usize),
+    Timeout(usize),
+    Crash(usize),
+    Propose(usize),
     /// Proposes a membership change: `(member index, target index)`.
     Changes(usize, usize),
 }
 
 impl Member {
-    fn start(number: usize, now: Instant, founding: &Configuration, disk: Restored) -> Self {
+    fn start(number: usize, now: Instant, bootstrap: &Configuration, disk: Restored) -> Self {
         let id = MemberId(number as u64 + 1);
         let settings = Settings::lan(id, 7, 1);
-        let engine = Replica::new(now, settings, founding.clone(), disk.clone()).unwrap();
+        let engine = Replica::new(now, settings, bootstrap.clone(), disk.clone()).unwrap();
         Self {
             engine,
             now,
@@ -137,13 +143,13 @@ impl Member {
 }
 
 impl State {
-    fn tell(&mut self, at: usize, group: &Group, what: impl FnOnce(&mut Replica, Instant)) {
+    fn dispatch(&mut self, at: usize, group: &Group, action: impl FnOnce(&mut Replica, Instant)) {
         let mut member = (*self.members[at]).clone();
-        what(&mut member.engine, member.now);
+        action(&mut member.engine, member.now);
         while let Some(effect) = member.engine.poll() {
             match effect {
                 Effect::Send { to, bytes } => {
-                    self.flying.insert((to, bytes));
+                    self.in_flight.insert((to, bytes));
                 }
                 Effect::Persist(write) => {
                     if let Some(first) = write.entries.first() {
@@ -156,14 +162,14 @@ impl State {
                     }
                 }
                 Effect::Apply { entry, .. } => {
-                    let by = member.engine.status().term;
+                    let term = member.engine.status().term;
                     let known = self.committed.entry(entry.index);
-                    let (_, known) = known.or_insert_with(|| (by, entry.clone()));
+                    let (_, known) = known.or_insert_with(|| (term, entry.clone()));
                     if *known != entry {
-                        self.broken = Some("state-machine safety");
+                        self.violation = Some("state-machine safety");
                     }
                 }
-                Effect::Stopped(_) => self.broken = Some("no member stops"),
+                Effect::Stopped(_) => self.violation = Some("no member stops"),
                 _ => {}
             }
         }
@@ -172,19 +178,19 @@ impl State {
             let me = MemberId(at as u64 + 1);
             let before = self.leaders.insert(status.term, me);
             if before.is_some_and(|before| before != me) {
-                self.broken = Some("election safety");
+                self.violation = Some("election safety");
             }
-            let complete = self.committed.iter().all(|(&index, (by, entry))| {
-                *by >= status.term || member.log.get(index as usize - 1) == Some(entry)
+            let complete = self.committed.iter().all(|(&index, (term, entry))| {
+                *term >= status.term || member.log.get(index as usize - 1) == Some(entry)
             });
             if !complete {
-                self.broken = Some("leader completeness");
+                self.violation = Some("leader completeness");
             }
         }
         member.digest = member.digest();
         self.members[at] = Arc::new(member);
         if !self.logs_match() {
-            self.broken = Some("log matching");
+            self.violation = Some("log matching");
         }
     }
 
@@ -214,7 +220,7 @@ impl State {
         })
     }
 
-    fn leads(&self, at: usize) -> bool {
+    fn is_leader(&self, at: usize) -> bool {
         self.members[at].engine.status().role == Role::Leader
     }
 }
@@ -226,52 +232,52 @@ impl Model for Group {
     fn init_states(&self) -> Vec<State> {
         let now = Instant::from_millis(1000);
         let start = |at| {
-            let mut member = Member::start(at, now, &self.founding, Restored::default());
+            let mut member = Member::start(at, now, &self.bootstrap, Restored::default());
             member.digest = member.digest();
             Arc::new(member)
         };
         let mut state = State {
             members: (0..3).map(start).collect(),
-            flying: BTreeSet::new(),
-            left: self.bounds,
+            in_flight: BTreeSet::new(),
+            remaining: self.bounds,
             leaders: BTreeMap::new(),
             committed: BTreeMap::new(),
-            broken: None,
+            violation: None,
         };
-        if self.led {
-            state.left.timeouts += 1;
-            state = self.next_state(&state, Event::TimesOut(0)).unwrap();
+        if self.starts_with_leader {
+            state.remaining.timeouts += 1;
+            state = self.next_state(&state, Event::Timeout(0)).unwrap();
             loop {
                 let mut events = Vec::new();
                 self.actions(&state, &mut events);
-                let quiet = |event: &Event| matches!(event, Event::Arrives(_) | Event::Written(_));
+                let quiet = |event: &Event| matches!(event, Event::Deliver(_) | Event::Written(_));
                 let Some(event) = events.into_iter().find(quiet) else {
                     break;
                 };
                 state = self.next_state(&state, event).unwrap();
             }
-            assert!(state.leads(0) && state.committed.len() == 1);
+            assert!(state.is_leader(0) && state.committed.len() == 1);
         }
         vec![state]
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
-        events.extend((0..state.flying.len()).map(Event::Arrives));
+        events.extend((0..state.in_flight.len()).map(Event::Deliver));
         for at in 0..state.members.len() {
-            let (member, left) = (&state.members[at], &state.left);
+            let (member, remaining) = (&state.members[at], &state.remaining);
             if !member.writes.is_empty() {
                 events.push(Event::Written(at));
             }
-            if left.timeouts > 0 {
-                events.push(Event::TimesOut(at));
+            if remaining.timeouts > 0 {
+                events.push(Event::Timeout(at));
             }
-            if left.crashes > 0 {
-                events.push(Event::Crashes(at));
+            if remaining.crashes > 0 {
+                events.push(Event::Crash(at));
             }
-            if left.proposals > 0 && state.leads(at) {
-                events.push(Event::Proposes(at));
+            if remaining.proposals > 0 && state.is_leader(at) {
+                events.push(Event::Propose(at));
             }
-            if left.changes > 0 && state.leads(at) {
+            if remaining.changes > 0 && state.is_leader(at) {
                 events.extend((0..self.targets.len()).map(|to| Event::Changes(at, to)));
             }
         }
@@ -280,10 +286,10 @@ impl Model for Group {
     fn next_state(&self, before: &State, event: Event) -> Option<State> {
         let mut state = before.clone();
         match event {
-            Event::Arrives(place) => {
-                let (to, bytes) = before.flying.iter().nth(place)?.clone();
-                state.flying.remove(&(to, bytes.clone()));
-                state.tell(to.0 as usize - 1, self, |engine, now| {
+            Event::Deliver(position) => {
+                let (to, bytes) = before.in_flight.iter().nth(position)?.clone();
+                state.in_flight.remove(&(to, bytes.clone()));
+                state.dispatch(to.0 as usize - 1, self, |engine, now| {
                     engine.receive(now, &bytes).expect("an engine encoded it");
                 });
             }
@@ -291,28 +297,28 @@ impl Model for Group {
                 let mut member = (*state.members[at]).clone();
                 State::written(&mut member);
                 state.members[at] = Arc::new(member);
-                state.tell(at, self, |_, _| {});
+                state.dispatch(at, self, |_, _| {});
             }
-            Event::TimesOut(at) => {
-                state.left.timeouts -= 1;
+            Event::Timeout(at) => {
+                state.remaining.timeouts -= 1;
                 let mut member = (*state.members[at]).clone();
                 member.now = member.now + LONG;
                 state.members[at] = Arc::new(member);
-                state.tell(at, self, |engine, now| engine.wake(now));
+                state.dispatch(at, self, |engine, now| engine.wake(now));
             }
-            Event::Crashes(at) => {
-                state.left.crashes -= 1;
+            Event::Crash(at) => {
+                state.remaining.crashes -= 1;
                 let old = &state.members[at];
-                let member = Member::start(at, old.now, &self.founding, old.disk.clone());
+                let member = Member::start(at, old.now, &self.bootstrap, old.disk.clone());
                 state.members[at] = Arc::new(member);
-                state.tell(at, self, |_, _| {});
+                state.dispatch(at, self, |_, _| {});
             }
-            Event::Proposes(at) => {
-                state.left.proposals -= 1;
-                let request = RequestId(u64::from(state.left.proposals));
-                let command = vec![at as u8, state.left.proposals];
+            Event::Propose(at) => {
+                state.remaining.proposals -= 1;
+                let request = RequestId(u64::from(state.remaining.proposals));
+                let command = vec![at as u8, state.remaining.proposals];
                 let mut refused = false;
-                state.tell(at, self, |engine, now| {
+                state.dispatch(at, self, |engine, now| {
                     refused = engine.propose(now, request, command).is_err();
                 });
                 if refused {
@@ -320,10 +326,10 @@ impl Model for Group {
                 }
             }
             Event::Changes(at, to) => {
-                state.left.changes -= 1;
-                let request = RequestId(100 + u64::from(state.left.changes));
+                state.remaining.changes -= 1;
+                let request = RequestId(100 + u64::from(state.remaining.changes));
                 let mut refused = false;
-                state.tell(at, self, |engine, now| {
+                state.dispatch(at, self, |engine, now| {
                     refused = engine
                         .change(now, request, self.targets[to].clone())
                         .is_err();
@@ -338,7 +344,7 @@ impl Model for Group {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
-            Property::<Self>::always("nothing is broken", |_, state| match state.broken {
+            Property::<Self>::always("nothing is broken", |_, state| match state.violation {
                 Some(property) => {
                     println!("{property} is broken: {state:?}");
                     false
@@ -346,13 +352,13 @@ impl Model for Group {
                 None => true,
             }),
             Property::<Self>::sometimes("another leader is elected", |group, state| {
-                state.leaders.len() > usize::from(group.led)
+                state.leaders.len() > usize::from(group.starts_with_leader)
             }),
         ];
         if self.bounds.proposals > 0 {
             properties.push(Property::<Self>::sometimes(
                 "an entry is committed",
-                |group, state| state.committed.len() > 1 + usize::from(!group.led),
+                |group, state| state.committed.len() > 1 + usize::from(!group.starts_with_leader),
             ));
         }
         if self.bounds.changes > 0 {
@@ -362,7 +368,7 @@ impl Model for Group {
                     let mut members = state.members.iter();
                     members.any(|member| {
                         let now = member.engine.configuration();
-                        *now != group.founding && !now.is_joint()
+                        *now != group.bootstrap && !now.is_joint()
                     })
                 },
             ));
@@ -402,8 +408,8 @@ fn elections(timeouts: u8, crashes: u8, writes: bool) -> Group {
             changes: 0,
             writes,
         },
-        led: false,
-        founding: members(&[1, 2, 3], &[]),
+        starts_with_leader: false,
+        bootstrap: members(&[1, 2, 3], &[]),
         targets: Vec::new(),
     }
 }
@@ -417,8 +423,8 @@ fn logs(timeouts: u8, proposals: u8, writes: bool) -> Group {
             changes: 0,
             writes,
         },
-        led: true,
-        founding: members(&[1, 2, 3], &[]),
+        starts_with_leader: true,
+        bootstrap: members(&[1, 2, 3], &[]),
         targets: Vec::new(),
     }
 }
@@ -433,8 +439,8 @@ fn changes(timeouts: u8, changes: u8) -> Group {
             changes,
             writes: false,
         },
-        led: true,
-        founding: members(&[1, 2], &[3]),
+        starts_with_leader: true,
+        bootstrap: members(&[1, 2], &[3]),
         targets: vec![
             members(&[1, 2, 3], &[]),
             members(&[2, 3], &[1]),
@@ -465,8 +471,8 @@ fn changes_of_members_are_safe() {
 /// Returns `LEADERSHIP_DEPTH`, or `events` by default. Each extra event multiplies time and memory
 /// severalfold.
 fn depth(events: usize) -> usize {
-    let wanted = std::env::var("LEADERSHIP_DEPTH").ok();
-    wanted.map_or(events, |depth| {
+    let selected = std::env::var("LEADERSHIP_DEPTH").ok();
+    selected.map_or(events, |depth| {
         depth.parse().expect("LEADERSHIP_DEPTH is a number")
     })
 }

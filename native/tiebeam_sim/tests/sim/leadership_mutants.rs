@@ -2,7 +2,7 @@
 //! property with the rule disabled, and passes with it enabled.
 
 use tiebeam_core::leadership::{Mutation, Replica};
-use tiebeam_sim::leadership::{Broken, Kind, Plan, Tune, World};
+use tiebeam_sim::leadership::{ConfigHook, Kind, Plan, Violation, World};
 
 /// Number of seeds that the search tries per fault profile.
 const BUDGET: u64 = 300;
@@ -31,7 +31,7 @@ const CAUGHT: &[(Mutation, Kind, usize, u64)] = &[
     (Mutation::RestartForgetsLease, Plan::leases, 3, 9),
     (Mutation::ReadReusesRound, Plan::snapshots, 3, 6),
     (Mutation::CommitsOldTerms, Plan::changing, 4, 0),
-    (Mutation::ChangeWithoutNoop, Plan::reigns, 3, 0),
+    (Mutation::ChangeWithoutNoop, Plan::churn, 3, 0),
     (Mutation::SnapshotOfCommitted, Plan::snapshots, 5, 0),
     (Mutation::SnapshotBeforePersist, Plan::snapshots, 3, 0),
     (Mutation::CommitBeyondVerified, Plan::snapshots, 5, 8),
@@ -39,10 +39,10 @@ const CAUGHT: &[(Mutation, Kind, usize, u64)] = &[
     (Mutation::ChangeAppliedTwice, Plan::changing, 4, 0),
 ];
 
-fn run(mutation: Option<Mutation>, kind: Kind, members: usize, seed: u64) -> Result<(), Broken> {
-    let tune = Tune::new(move |settings| settings.mutation = mutation);
+fn run(mutation: Option<Mutation>, kind: Kind, members: usize, seed: u64) -> Result<(), Violation> {
+    let configure = ConfigHook::new(move |settings| settings.mutation = mutation);
     let plan = Plan {
-        tune,
+        configure,
         ..kind(seed, members)
     };
     World::<Replica>::new(plan).run()
@@ -52,15 +52,15 @@ fn run(mutation: Option<Mutation>, kind: Kind, members: usize, seed: u64) -> Res
 fn every_rule_is_missed_when_it_is_off() {
     let mut unneeded = Vec::new();
     for &(mutation, kind, members, seed) in CAUGHT {
-        let sound = run(None, kind, members, seed);
+        let baseline = run(None, kind, members, seed);
         assert_eq!(
-            sound,
+            baseline,
             Ok(()),
             "{mutation:?}: seed {seed} breaks with the rule as well"
         );
         match run(Some(mutation), kind, members, seed) {
             Ok(()) => unneeded.push(format!("{mutation:?}")),
-            Err(broken) => println!("{mutation:?}: {members} members, seed {seed}: {broken}"),
+            Err(violation) => println!("{mutation:?}: {members} members, seed {seed}: {violation}"),
         }
     }
     assert!(
@@ -90,7 +90,7 @@ fn search_for(mutation: Mutation, kinds: &str) -> String {
                 let outcome = std::panic::catch_unwind(|| run(Some(mutation), kind, members, seed));
                 let seen = match outcome {
                     Ok(Ok(())) => continue,
-                    Ok(Err(broken)) => broken.to_string(),
+                    Ok(Err(violation)) => violation.to_string(),
                     Err(_) => "a panic".to_owned(),
                 };
                 return format!(
@@ -107,13 +107,13 @@ fn search_for(mutation: Mutation, kinds: &str) -> String {
 #[test]
 #[ignore = "searches, and takes minutes"]
 fn manual_search() {
-    let wanted = std::env::var("MUTATION").unwrap_or_default();
+    let selected = std::env::var("MUTATION").unwrap_or_default();
     let kinds = std::env::var("KIND");
     let kinds = kinds.as_deref().unwrap_or("changing,random,elections");
     std::thread::scope(|scope| {
         for mutation in Mutation::ENGINE {
             let name = format!("{mutation:?}");
-            if wanted.split(',').any(|part| name.contains(part)) {
+            if selected.split(',').any(|part| name.contains(part)) {
                 scope.spawn(move || println!("    {}", search_for(mutation, kinds)));
             }
         }

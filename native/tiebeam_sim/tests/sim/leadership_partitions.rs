@@ -16,7 +16,7 @@ fn seeds() -> u64 {
 const SECOND: u64 = 1_000_000;
 
 /// Returns a world with an elected leader, that leader, and the other members.
-fn led(seed: u64, members: usize) -> (World<Replica>, usize, Vec<usize>) {
+fn with_leader(seed: u64, members: usize) -> (World<Replica>, usize, Vec<usize>) {
     let plan = Plan {
         quiet: Duration::ZERO,
         ..Plan::quiet(seed, members)
@@ -32,17 +32,17 @@ fn led(seed: u64, members: usize) -> (World<Replica>, usize, Vec<usize>) {
 /// nine.
 fn served(world: &mut World<Replica>) -> u64 {
     world.run_until(3 * SECOND).unwrap();
-    let before = world.tally().changes;
+    let before = world.counters().changes;
     world.run_until(12 * SECOND).unwrap();
-    world.tally().changes - before
+    world.counters().changes - before
 }
 
 /// A system that elects by connectivity would have two leaders for all ten seconds.
 #[test]
 fn a_leader_cut_off_from_four_is_replaced_once_and_steps_down() {
     for seed in 0..seeds() {
-        let (mut world, leader, others) = led(seed, 5);
-        let elections = world.tally().elections;
+        let (mut world, leader, others) = with_leader(seed, 5);
+        let elections = world.counters().elections;
         for &other in &others {
             world.cut(leader, other);
             world.cut(other, leader);
@@ -50,13 +50,13 @@ fn a_leader_cut_off_from_four_is_replaced_once_and_steps_down() {
         assert!(served(&mut world) > 1000, "seed {seed}");
         let now = world.leader().unwrap();
         assert!(
-            now != leader && world.tally().elections == elections + 1,
+            now != leader && world.counters().elections == elections + 1,
             "seed {seed}"
         );
-        world.mend();
+        world.heal_partitions();
         world.run_until(14 * SECOND).unwrap();
         assert_eq!(
-            (world.leader(), world.tally().elections),
+            (world.leader(), world.counters().elections),
             (Some(now), elections + 1),
             "seed {seed}"
         );
@@ -66,8 +66,8 @@ fn a_leader_cut_off_from_four_is_replaced_once_and_steps_down() {
 #[test]
 fn a_leader_with_a_majority_stays() {
     for seed in 0..seeds() {
-        let (mut world, leader, others) = led(seed, 5);
-        let elections = world.tally().elections;
+        let (mut world, leader, others) = with_leader(seed, 5);
+        let elections = world.counters().elections;
         for &lost in &others[..2] {
             for member in [leader, others[2], others[3]] {
                 world.cut(member, lost);
@@ -75,10 +75,10 @@ fn a_leader_with_a_majority_stays() {
             }
         }
         assert!(served(&mut world) > 1000, "seed {seed}");
-        world.mend();
+        world.heal_partitions();
         world.run_until(14 * SECOND).unwrap();
         assert_eq!(
-            (world.leader(), world.tally().elections),
+            (world.leader(), world.counters().elections),
             (Some(leader), elections),
             "seed {seed}"
         );
@@ -88,17 +88,17 @@ fn a_leader_with_a_majority_stays() {
 #[test]
 fn a_leader_that_cannot_send_or_cannot_hear_is_replaced() {
     for seed in 0..seeds() {
-        for deaf in [false, true] {
-            let (mut world, leader, others) = led(seed, 3);
+        for inbound in [false, true] {
+            let (mut world, leader, others) = with_leader(seed, 3);
             for &other in &others {
-                if deaf {
+                if inbound {
                     world.cut(other, leader)
                 } else {
                     world.cut(leader, other)
                 }
             }
-            assert!(served(&mut world) > 1000, "seed {seed}, deaf: {deaf}");
-            assert_ne!(world.leader(), Some(leader), "seed {seed}, deaf: {deaf}");
+            assert!(served(&mut world) > 1000, "seed {seed}, deaf: {inbound}");
+            assert_ne!(world.leader(), Some(leader), "seed {seed}, deaf: {inbound}");
         }
     }
 }
@@ -108,13 +108,13 @@ fn a_leader_that_cannot_send_or_cannot_hear_is_replaced() {
 #[test]
 fn a_chain_is_served_by_whoever_leads() {
     for seed in 0..seeds() {
-        let (mut world, leader, others) = led(seed, 3);
-        let elections = world.tally().elections;
+        let (mut world, leader, others) = with_leader(seed, 3);
+        let elections = world.counters().elections;
         world.cut(leader, others[0]);
         world.cut(others[0], leader);
         assert!(served(&mut world) > 1000, "seed {seed}");
         assert_eq!(
-            (world.leader(), world.tally().elections),
+            (world.leader(), world.counters().elections),
             (Some(leader), elections),
             "seed {seed}"
         );
@@ -126,7 +126,7 @@ fn a_chain_is_served_by_whoever_leads() {
 #[test]
 fn the_one_that_hears_everybody_is_elected() {
     for seed in 0..seeds() {
-        let (mut world, _, others) = led(seed, 5);
+        let (mut world, _, others) = with_leader(seed, 5);
         let hub = others[0];
         for a in (0..5).filter(|&member| member != hub) {
             for b in (0..5).filter(|&member| member != hub && member != a) {
@@ -143,21 +143,25 @@ fn the_one_that_hears_everybody_is_elected() {
 #[test]
 fn a_member_whose_links_flap_raises_no_terms() {
     for seed in 0..seeds() {
-        let (mut world, leader, others) = led(seed, 5);
-        let (elections, term, flaps) = (world.tally().elections, world.led(), others[0]);
+        let (mut world, leader, others) = with_leader(seed, 5);
+        let (elections, term, flaps) = (world.counters().elections, world.leader_term(), others[0]);
         for round in 0..30 {
             for member in (0..5).filter(|&member| member != flaps) {
                 world.cut(flaps, member);
                 world.cut(member, flaps);
             }
-            let away = 100_000 + (seed + round) * 37_000 % 700_000;
-            world.run_until(world.now() + away).unwrap();
-            world.mend();
-            let back = 10_000 + (seed + round) * 53_000 % 400_000;
-            world.run_until(world.now() + back).unwrap();
+            let downtime = 100_000 + (seed + round) * 37_000 % 700_000;
+            world.run_until(world.now() + downtime).unwrap();
+            world.heal_partitions();
+            let uptime = 10_000 + (seed + round) * 53_000 % 400_000;
+            world.run_until(world.now() + uptime).unwrap();
         }
         assert_eq!(
-            (world.leader(), world.led(), world.tally().elections),
+            (
+                world.leader(),
+                world.leader_term(),
+                world.counters().elections
+            ),
             (Some(leader), term, elections),
             "seed {seed}"
         );
@@ -169,18 +173,23 @@ fn a_member_whose_links_flap_raises_no_terms() {
 #[test]
 fn a_removed_member_that_does_not_know_raises_no_terms() {
     for seed in 0..seeds() {
-        let (mut world, leader, others) = led(seed, 3);
-        let (elections, term, gone) = (world.tally().elections, world.led(), others[0]);
+        let (mut world, leader, others) = with_leader(seed, 3);
+        let (elections, term, removed) =
+            (world.counters().elections, world.leader_term(), others[0]);
         for member in [leader, others[1]] {
-            world.cut(gone, member);
-            world.cut(member, gone);
+            world.cut(removed, member);
+            world.cut(member, removed);
         }
-        assert!(world.remove(gone), "seed {seed}");
+        assert!(world.remove(removed), "seed {seed}");
         world.run_until(6 * SECOND).unwrap();
-        world.mend();
+        world.heal_partitions();
         world.run_until(12 * SECOND).unwrap();
         assert_eq!(
-            (world.leader(), world.led(), world.tally().elections),
+            (
+                world.leader(),
+                world.leader_term(),
+                world.counters().elections
+            ),
             (Some(leader), term, elections),
             "seed {seed}"
         );

@@ -37,9 +37,9 @@ struct Member {
 }
 
 /// A Raft group and the output of the current command.
-struct Scene {
+struct Fixture {
     now: Instant,
-    founding: Configuration,
+    bootstrap: Configuration,
     members: BTreeMap<u64, Member>,
     requests: u64,
     out: String,
@@ -58,18 +58,18 @@ fn number(word: &str) -> u64 {
         .unwrap_or_else(|_| panic!("{word:?} is not a number"))
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         Self {
             now: Instant::from_millis(10_000),
-            founding: Configuration::default(),
+            bootstrap: Configuration::default(),
             members: BTreeMap::new(),
             requests: 0,
             out: String::new(),
         }
     }
 
-    fn say(&mut self, line: impl AsRef<str>) {
+    fn log(&mut self, line: impl AsRef<str>) {
         self.out.push_str(line.as_ref());
         self.out.push('\n');
     }
@@ -79,16 +79,16 @@ impl Scene {
             tail: 0,
             ..Settings::lan(MemberId(id), 7, id)
         };
-        let (now, founding) = (self.now, self.founding.clone());
+        let (now, bootstrap) = (self.now, self.bootstrap.clone());
         let member = self.members.entry(id).or_insert_with(|| Member {
             engine: None,
             disk: Restored::default(),
             writes: VecDeque::new(),
             inbox: VecDeque::new(),
         });
-        let engine = Replica::new(now, settings, founding, member.disk.clone());
+        let engine = Replica::new(now, settings, bootstrap, member.disk.clone());
         member.engine = Some(engine.expect("its own disk"));
-        self.tell(id, |_, _| {});
+        self.dispatch(id, |_, _| {});
     }
 
     fn member(&mut self, id: u64) -> &mut Member {
@@ -97,32 +97,32 @@ impl Scene {
             .unwrap_or_else(|| panic!("there is no member {id}"))
     }
 
-    fn tell(&mut self, id: u64, what: impl FnOnce(&mut Replica, Instant)) {
+    fn dispatch(&mut self, id: u64, action: impl FnOnce(&mut Replica, Instant)) {
         let now = self.now;
         let Some(engine) = &mut self.member(id).engine else {
             return;
         };
-        what(engine, now);
+        action(engine, now);
         while let Some(effect) = self.member(id).engine.as_mut().and_then(Consensus::poll) {
-            self.carry_out(id, effect);
+            self.execute(id, effect);
         }
     }
 
-    fn carry_out(&mut self, id: u64, effect: Effect) {
+    fn execute(&mut self, id: u64, effect: Effect) {
         match effect {
             Effect::Send { to, bytes } => {
-                self.say(format!("  {}", describe(&bytes)));
+                self.log(format!("  {}", describe(&bytes)));
                 if let Some(member) = self.members.get_mut(&to.0) {
                     member.inbox.push_back(bytes);
                 }
             }
             Effect::Persist(write) => {
                 let mut line = format!("  {id} writes");
-                if let Some(hard) = write.hard {
-                    let vote = hard
+                if let Some(hard_state) = write.hard {
+                    let vote = hard_state
                         .vote
                         .map_or("nobody".to_owned(), |vote| vote.to_string());
-                    let _ = write!(line, " term {} vote {vote}", hard.term);
+                    let _ = write!(line, " term {} vote {vote}", hard_state.term);
                 }
                 if let Some(snapshot) = &write.snapshot {
                     let _ = write!(line, " snapshot {}/{}", snapshot.index, snapshot.term);
@@ -131,38 +131,38 @@ impl Scene {
                     let _ = write!(line, " [{}]", describe_entry(entry));
                 }
                 let _ = write!(line, " committed {}", write.committed);
-                self.say(line);
+                self.log(line);
                 self.member(id).writes.push_back(write);
             }
             Effect::Restore(snapshot) => {
                 let members = describe_members(&snapshot.configuration);
-                self.say(format!(
+                self.log(format!(
                     "  {id} takes snapshot {} {members}",
                     snapshot.index
                 ));
             }
             Effect::Apply { entry, .. } => {
-                self.say(format!("  {id} applies {}", describe_entry(&entry)));
+                self.log(format!("  {id} applies {}", describe_entry(&entry)));
             }
-            Effect::Read { .. } => self.say(format!("  {id} may answer the read")),
-            Effect::Unread { .. } => self.say(format!("  {id} cannot answer the read")),
-            Effect::Unknown { .. } => self.say(format!("  {id} does not know what became of it")),
+            Effect::Read { .. } => self.log(format!("  {id} may answer the read")),
+            Effect::Unread { .. } => self.log(format!("  {id} cannot answer the read")),
+            Effect::Unknown { .. } => self.log(format!("  {id} does not know what became of it")),
             Effect::Leader { term, leader } => {
                 let leader = leader.map_or("nobody".to_owned(), |leader| leader.to_string());
-                self.say(format!("  {id} sees {leader} lead in term {term}"));
+                self.log(format!("  {id} sees {leader} lead in term {term}"));
             }
             Effect::Configured(configuration) => {
                 let members = describe_members(&configuration);
-                self.say(format!("  {id} is in {members}"));
+                self.log(format!("  {id} is in {members}"));
             }
             Effect::OldCopy {
                 member,
                 confirmed,
                 found,
-            } => self.say(format!(
+            } => self.log(format!(
                 "  {id} finds that {member} has {found} of {confirmed} entries that it confirmed"
             )),
-            Effect::Stopped(fault) => self.say(format!("  {id} stops: {fault}")),
+            Effect::Stopped(fault) => self.log(format!("  {id} stops: {fault}")),
         }
     }
 
@@ -181,8 +181,8 @@ impl Scene {
             disk.entries.retain(|entry| entry.index < from);
         }
         disk.entries.extend(write.entries);
-        self.say(format!("{id}: written"));
-        self.tell(id, |engine, now| engine.persisted(now, token));
+        self.log(format!("{id}: written"));
+        self.dispatch(id, |engine, now| engine.persisted(now, token));
         true
     }
 
@@ -191,26 +191,26 @@ impl Scene {
             return false;
         };
         if self.member(id).engine.is_some() {
-            self.say(format!("{id}: {}", describe(&bytes)));
+            self.log(format!("{id}: {}", describe(&bytes)));
         }
-        self.tell(id, |engine, now| {
+        self.dispatch(id, |engine, now| {
             engine.receive(now, &bytes).expect("an engine encoded it");
         });
         true
     }
 
     /// Returns the named members, or all.
-    fn named(&self, words: &[&str]) -> Vec<u64> {
+    fn select_members(&self, words: &[&str]) -> Vec<u64> {
         if words.is_empty() {
             return self.members.keys().copied().collect();
         }
         words.iter().map(|word| number(word)).collect()
     }
 
-    fn asked(
+    fn request(
         &mut self,
         id: u64,
-        what: impl FnOnce(
+        action: impl FnOnce(
             &mut Replica,
             Instant,
             RequestId,
@@ -219,11 +219,11 @@ impl Scene {
         self.requests += 1;
         let request = RequestId(self.requests);
         let mut refused = None;
-        self.tell(id, |engine, now| {
-            refused = what(engine, now, request).err();
+        self.dispatch(id, |engine, now| {
+            refused = action(engine, now, request).err();
         });
         if let Some(refusal) = refused {
-            self.say(format!("  refused: {refusal}"));
+            self.log(format!("  refused: {refusal}"));
         }
     }
 
@@ -231,14 +231,14 @@ impl Scene {
         let words: Vec<&str> = command.split_whitespace().collect();
         match words[..] {
             ["quietly", ..] => {
-                let said = std::mem::take(&mut self.out);
+                let output = std::mem::take(&mut self.out);
                 self.run(&words[1..].join(" "));
-                self.out = said;
+                self.out = output;
             }
             ["group", ref rest @ ..] => {
                 let (voters, learners) = members(rest);
                 let all: Vec<u64> = voters.iter().chain(&learners).map(|id| id.0).collect();
-                self.founding = Configuration::new(voters, learners).expect("members");
+                self.bootstrap = Configuration::new(voters, learners).expect("members");
                 all.into_iter().for_each(|id| self.start(id));
             }
             ["start", id] => self.start(number(id)),
@@ -250,12 +250,12 @@ impl Scene {
             }
             ["pass", time, ref rest @ ..] => {
                 self.now = self.now + Duration::from_millis(number(time));
-                for id in self.named(rest) {
-                    self.tell(id, |engine, now| engine.wake(now));
+                for id in self.select_members(rest) {
+                    self.dispatch(id, |engine, now| engine.wake(now));
                 }
             }
             ["settle", ref rest @ ..] => {
-                let ids = self.named(rest);
+                let ids = self.select_members(rest);
                 loop {
                     let mut busy = false;
                     for &id in &ids {
@@ -273,34 +273,34 @@ impl Scene {
             ["lose", id] => self.member(number(id)).inbox.clear(),
             ["propose", id, text] => {
                 let text = text.as_bytes().to_vec();
-                self.asked(number(id), |engine, now, request| {
+                self.request(number(id), |engine, now, request| {
                     engine.propose(now, request, text)
                 });
             }
             ["read", id] => {
-                self.asked(number(id), |engine, now, request| engine.read(now, request))
+                self.request(number(id), |engine, now, request| engine.read(now, request))
             }
             ["change", id, "to", ref rest @ ..] => {
                 let (voters, learners) = members(rest);
                 let to = Configuration::new(voters, learners).expect("members");
-                self.asked(number(id), |engine, now, request| {
+                self.request(number(id), |engine, now, request| {
                     engine.change(now, request, to)
                 });
             }
             ["transfer", id, to] => {
                 let to = Some(MemberId(number(to)));
-                self.asked(number(id), |engine, now, _| engine.transfer(now, to));
+                self.request(number(id), |engine, now, _| engine.transfer(now, to));
             }
-            ["forget", id, gone] => {
-                let gone = MemberId(number(gone));
-                self.tell(number(id), |engine, now| engine.forget_leader(now, gone));
+            ["forget", id, failed] => {
+                let failed = MemberId(number(failed));
+                self.dispatch(number(id), |engine, now| engine.forget_leader(now, failed));
             }
             ["compact", id] => {
                 let state = std::sync::Arc::from(*b"state");
-                self.tell(number(id), |engine, now| engine.compact(now, state));
+                self.dispatch(number(id), |engine, now| engine.compact(now, state));
             }
             ["status"] => {
-                for id in self.named(&[]) {
+                for id in self.select_members(&[]) {
                     let now = self.now;
                     let line = match &self.member(id).engine {
                         None => format!("{id} is down"),
@@ -317,7 +317,7 @@ impl Scene {
                             )
                         }
                     };
-                    self.say(line);
+                    self.log(line);
                 }
             }
             _ => panic!("no such command: {command}"),
@@ -328,7 +328,7 @@ impl Scene {
 
 /// Runs a transcript, and returns it with the actual output.
 fn replay(text: &str) -> String {
-    let (mut scene, mut out) = (Scene::new(), String::new());
+    let (mut fixture, mut out) = (Fixture::new(), String::new());
     for block in text
         .split("\n\n")
         .map(str::trim)
@@ -344,9 +344,9 @@ fn replay(text: &str) -> String {
         }
         let commands: Vec<_> = lines.iter().filter(|line| !line.starts_with('#')).collect();
         if !commands.is_empty() {
-            let came = commands.iter().map(|command| scene.run(command));
-            let came: String = came.collect();
-            let _ = write!(out, "----\n{came}");
+            let actual = commands.iter().map(|command| fixture.run(command));
+            let actual: String = actual.collect();
+            let _ = write!(out, "----\n{actual}");
         }
     }
     out
@@ -362,12 +362,12 @@ fn scenes_go_as_they_are_told() {
         .collect();
     files.sort();
     for file in files {
-        let told = std::fs::read_to_string(&file).unwrap();
-        let came = replay(&told);
+        let expected = std::fs::read_to_string(&file).unwrap();
+        let actual = replay(&expected);
         if std::env::var_os("REWRITE").is_some() {
-            std::fs::write(&file, came).unwrap();
+            std::fs::write(&file, actual).unwrap();
         } else {
-            assert_eq!(came, told, "{}", file.display());
+            assert_eq!(actual, expected, "{}", file.display());
         }
         count += 1;
     }

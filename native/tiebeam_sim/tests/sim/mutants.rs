@@ -2,29 +2,33 @@
 //! fail with the rule disabled, and pass with it enabled.
 
 use tiebeam_core::Mutation;
-use tiebeam_sim::Tune;
+use tiebeam_sim::ConfigHook;
 
-use crate::stories::{self, Story};
+use crate::stories::{self, Scenario};
 
 /// Each mutation, with the scenario and seed that catch it.
-const CAUGHT: &[(Mutation, Story, u64)] = &[
-    (Mutation::NoSenderIncarnation, stories::deaf_but_for_one, 0),
+const CAUGHT: &[(Mutation, Scenario, u64)] = &[
+    (
+        Mutation::NoSenderIncarnation,
+        stories::inbound_cut_except_one,
+        0,
+    ),
     (Mutation::NoBuddy, stories::loss, 0),
-    (Mutation::NoLastCall, stories::deaf_until_the_end, 9),
+    (Mutation::NoLastCall, stories::inbound_cut_until_timeout, 9),
     (Mutation::StaleDeadWins, stories::stale_death, 0),
-    (Mutation::DeadCannotRefute, stories::return_of_the_dead, 0),
-    (Mutation::NoNack, stories::health_of_survivors, 0),
+    (Mutation::DeadCannotRefute, stories::dead_member_rejoins, 0),
+    (Mutation::NoNack, stories::survivor_health, 0),
     (Mutation::NoLocalHealth, stories::slow_member, 0),
-    (Mutation::NoDynamicSuspicion, stories::deaf_for_long, 0),
-    (Mutation::NoConfirmation, stories::death_in_time, 0),
+    (Mutation::NoDynamicSuspicion, stories::long_inbound_cut, 0),
+    (Mutation::NoConfirmation, stories::timely_detection, 0),
     (Mutation::NoPushPull, stories::missed_change, 0),
     (Mutation::NoReconnect, stories::healed_partition, 0),
-    (Mutation::NoStallGuard, stories::unwell, 1),
+    (Mutation::NoStallGuard, stories::unhealthy_observer, 1),
     (Mutation::CreationIgnored, stories::restart, 0),
     (Mutation::NoRetransmitGrowth, stories::many_changes, 0),
     (
         Mutation::OneGuardian,
-        stories::plain_and_one_deaf_guardian,
+        stories::plain_with_isolated_guardian,
         0,
     ),
     (
@@ -34,12 +38,12 @@ const CAUGHT: &[(Mutation, Story, u64)] = &[
     ),
     (Mutation::EvictWithoutMajority, stories::minority, 0),
     (Mutation::EvictHeard, stories::hung_driver, 0),
-    (Mutation::EvictUnhealthy, stories::unwell, 0),
+    (Mutation::EvictUnhealthy, stories::unhealthy_observer, 0),
     (Mutation::NodedownIsDeath, stories::closed_link, 0),
     (Mutation::NodedownIsDeath, stories::cut_off, 0),
     (
         Mutation::ContestedDeathSpreads,
-        stories::return_of_a_minority,
+        stories::minority_rejoins,
         0,
     ),
     (Mutation::NoHostAsked, stories::crash, 0),
@@ -47,19 +51,19 @@ const CAUGHT: &[(Mutation, Story, u64)] = &[
     (Mutation::SilentLeave, stories::leave, 0),
 ];
 
-fn tune(mutation: Option<Mutation>) -> Tune {
-    Tune::new(move |config| config.mutation = mutation)
+fn configure(mutation: Option<Mutation>) -> ConfigHook {
+    ConfigHook::new(move |config| config.mutation = mutation)
 }
 
 #[test]
 fn every_rule_is_missed_when_it_is_off() {
     std::thread::scope(|scope| {
-        for &(mutation, story, seed) in CAUGHT {
+        for &(mutation, scenario, seed) in CAUGHT {
             scope.spawn(move || {
-                if let Err(seen) = story(seed, tune(None)) {
+                if let Err(seen) = scenario(seed, configure(None)) {
                     panic!("{mutation:?}, seed {seed}: fails without the mutation: {seen}");
                 }
-                let off = story(seed, tune(Some(mutation)));
+                let off = scenario(seed, configure(Some(mutation)));
                 assert!(
                     off.is_err(),
                     "{mutation:?}, seed {seed}: the mutation is not caught"
@@ -83,16 +87,16 @@ fn every_rule_has_a_story() {
 #[test]
 #[ignore = "prints a table, and takes minutes"]
 fn manual_matrix() {
-    let wanted = std::env::var("STORY").unwrap_or_default();
-    for (name, story) in stories::ALL
+    let selected = std::env::var("SCENARIO").unwrap_or_default();
+    for (name, scenario) in stories::ALL
         .into_iter()
-        .filter(|story| story.0.contains(&wanted))
+        .filter(|scenario| scenario.0.contains(&selected))
     {
         let mut missed = String::new();
         for mutation in std::iter::once(None).chain(Mutation::ALL.into_iter().map(Some)) {
             let seeds: Vec<u64> = std::thread::scope(|scope| {
                 let runs: Vec<_> = (0..4)
-                    .map(|seed| scope.spawn(move || story(seed, tune(mutation)).is_err()))
+                    .map(|seed| scope.spawn(move || scenario(seed, configure(mutation)).is_err()))
                     .collect();
                 let runs = runs.into_iter().enumerate();
                 runs.filter_map(|(seed, run)| run.join().unwrap().then_some(seed as u64))

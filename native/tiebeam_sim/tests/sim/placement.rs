@@ -2,7 +2,7 @@
 //! violates one.
 
 use tiebeam_core::placement::keeper::Mutation;
-use tiebeam_sim::placement::{Tally, World, run_seeds};
+use tiebeam_sim::placement::{Counters, World, run_seeds};
 
 const WORLDS: u64 = 1_200;
 
@@ -28,23 +28,26 @@ fn breaks(mutation: Option<Mutation>, seed: u64) -> bool {
 
 #[test]
 fn a_few_random_worlds_keep_every_property() {
-    let (broken, tally) = run_seeds(0, 40, |_| {});
-    assert_eq!(broken, [""; 0]);
-    assert!(tally.rebalanced > 0 && tally.crashed > 0, "{tally:#?}");
+    let (violation, counters) = run_seeds(0, 40, |_| {});
+    assert_eq!(violation, [""; 0]);
+    assert!(
+        counters.rebalanced > 0 && counters.crashed > 0,
+        "{counters:#?}"
+    );
 }
 
 #[test]
 #[ignore = "full tier"]
 fn slots_have_one_runner_and_come_to_rest() {
-    let (broken, tally) = run_seeds(0, WORLDS, |_| {});
+    let (violation, counters) = run_seeds(0, WORLDS, |_| {});
     assert!(
-        broken.is_empty(),
+        violation.is_empty(),
         "{} broke:\n{}",
-        broken.len(),
-        broken.join("\n")
+        violation.len(),
+        violation.join("\n")
     );
     // Check that the runs are not vacuous.
-    let Tally {
+    let Counters {
         starts,
         rebalanced,
         lost,
@@ -57,12 +60,12 @@ fn slots_have_one_runner_and_come_to_rest() {
         crashed,
         elections,
         conflicts,
-    } = tally;
+    } = counters;
     let counts = [
         starts, rebalanced, lost, killed, failed, gave_up, refused, unanswered, drained, crashed,
         elections, conflicts,
     ];
-    assert!(counts.iter().all(|count| *count >= 100), "{tally:#?}");
+    assert!(counts.iter().all(|count| *count >= 100), "{counters:#?}");
 }
 
 #[test]

@@ -15,15 +15,15 @@ fn settled(count: usize) -> World {
     world
 }
 
-/// Returns the notices that `told` received about `of`, in order: `["up", "down"]`.
-fn story<'a>(world: &'a World, told: &NodeName, of: &NodeName) -> Vec<&'a str> {
-    let (told, of) = (format!("{told}:"), format!("{of}#"));
+/// Returns the notices that `observer` received about `subject`, in order: `["up", "down"]`.
+fn notices<'a>(world: &'a World, observer: &NodeName, subject: &NodeName) -> Vec<&'a str> {
+    let (observer, subject) = (format!("{observer}:"), format!("{subject}#"));
     let lines = world
         .transcript()
         .lines()
         .map(|line| line.split_whitespace().skip(2).collect::<Vec<_>>());
     lines
-        .filter(|words| words[0] == told && words[2].starts_with(&of))
+        .filter(|words| words[0] == observer && words[2].starts_with(&subject))
         .map(|words| words[1])
         .collect()
 }
@@ -45,19 +45,19 @@ fn ten_nodes_find_each_other_through_two_seeds_within_seconds() {
 
 #[test]
 fn a_restart_is_down_then_up_exactly_once_for_everybody() {
-    for pause in [
+    for downtime in [
         Duration::ZERO,
         Duration::from_millis(5),
         Duration::from_secs(10),
         Duration::from_secs(300),
     ] {
         let mut world = settled(5);
-        if pause == Duration::ZERO {
+        if downtime == Duration::ZERO {
             // The node restarts before any peer can notice.
             world.apply(Fault::Restart(node(3))).unwrap();
         } else {
             world.apply(Fault::Crash(node(3))).unwrap();
-            world.run_until(world.now() + pause).unwrap();
+            world.run_until(world.now() + downtime).unwrap();
             world.apply(Fault::Restart(node(3))).unwrap();
         }
         world
@@ -66,9 +66,16 @@ fn a_restart_is_down_then_up_exactly_once_for_everybody() {
         world.check_agreement().unwrap();
         for observer in [0, 1, 2, 4].map(node) {
             // A suspicion may precede `down`.
-            let told = story(&world, &observer, &node(3));
-            let told: Vec<&str> = told.into_iter().filter(|word| *word != "suspect").collect();
-            assert_eq!(told, ["up", "down", "up"], "{observer} after {pause}");
+            let received = notices(&world, &observer, &node(3));
+            let received: Vec<&str> = received
+                .into_iter()
+                .filter(|word| *word != "suspect")
+                .collect();
+            assert_eq!(
+                received,
+                ["up", "down", "up"],
+                "{observer} after {downtime}"
+            );
         }
     }
 }
@@ -88,7 +95,7 @@ fn a_partition_heals_by_itself() {
     assert_eq!(alive(&world, &node(0)), sides.0);
     assert_eq!(alive(&world, &node(4)), sides.1);
 
-    world.apply(Fault::Calm).unwrap();
+    world.apply(Fault::Stabilize).unwrap();
     world
         .run_until(world.now() + Duration::from_secs(60))
         .unwrap();
@@ -104,7 +111,7 @@ fn a_renewed_core_is_no_restart() {
         .unwrap();
     world.check_agreement().unwrap();
     for observer in [0, 1, 3].map(node) {
-        assert_eq!(story(&world, &observer, &node(2)), ["up", "refreshed"]);
+        assert_eq!(notices(&world, &observer, &node(2)), ["up", "refreshed"]);
     }
 }
 

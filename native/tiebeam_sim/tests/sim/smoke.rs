@@ -4,45 +4,45 @@ use tiebeam_sim::{Plan, World};
 
 #[test]
 fn a_few_random_worlds_keep_every_property() {
-    let (broken, tally) = tiebeam_sim::run_seeds(0, 16);
-    assert_eq!(broken, [""; 0]);
-    assert!(tally.core.deaths > 0, "{tally:#?}");
+    let (violation, counters) = tiebeam_sim::run_seeds(0, 16);
+    assert_eq!(violation, [""; 0]);
+    assert!(counters.core.deaths > 0, "{counters:#?}");
 }
 
 /// The events that the properties cover must occur, or the runs are vacuous.
 #[test]
 #[ignore = "full tier"]
 fn random_worlds_are_eventful_and_keep_every_property() {
-    let (broken, tally) = tiebeam_sim::run_seeds(0, 256);
+    let (violation, counters) = tiebeam_sim::run_seeds(0, 256);
     assert!(
-        broken.is_empty(),
+        violation.is_empty(),
         "{} broke:\n{}",
-        broken.len(),
-        broken.join("\n")
+        violation.len(),
+        violation.join("\n")
     );
-    let core = tally.core;
-    for (what, count) in [
-        ("up", tally.up),
-        ("down", tally.down),
-        ("left", tally.left),
-        ("refreshed", tally.refreshed),
-        ("suspect", tally.suspect),
-        ("recovered", tally.recovered),
-        ("updated", tally.updated),
-        ("contested", tally.contested),
-        ("stalled", tally.stalled),
-        ("broadcasts", tally.broadcasts),
-        ("refused", tally.refused),
-        ("ignored", tally.ignored),
-        ("evictions", tally.evictions),
-        ("evictions elsewhere", tally.evictions_elsewhere),
-        ("observed", tally.observed),
-        ("sampled", tally.sampled),
-        ("gone", tally.gone),
-        ("reachable", tally.reachable),
-        ("lost", tally.lost),
-        ("cut", tally.cut),
-        ("duplicated", tally.duplicated),
+    let core = counters.core;
+    for (description, count) in [
+        ("up", counters.up),
+        ("down", counters.down),
+        ("left", counters.left),
+        ("refreshed", counters.refreshed),
+        ("suspect", counters.suspect),
+        ("recovered", counters.recovered),
+        ("updated", counters.updated),
+        ("contested", counters.contested),
+        ("stalled", counters.stalled),
+        ("broadcasts", counters.broadcasts),
+        ("refused", counters.refused),
+        ("ignored", counters.ignored),
+        ("evictions", counters.evictions),
+        ("evictions elsewhere", counters.evictions_elsewhere),
+        ("observed", counters.observed),
+        ("sampled", counters.sampled),
+        ("gone", counters.host_refusals),
+        ("reachable", counters.reachable),
+        ("lost", counters.lost),
+        ("cut", counters.cut),
+        ("duplicated", counters.duplicated),
         ("probes", core.probes),
         ("probes that failed", core.probes_failed),
         ("indirect probes", core.indirect),
@@ -54,7 +54,7 @@ fn random_worlds_are_eventful_and_keep_every_property() {
     ] {
         assert!(
             count >= 50,
-            "only {count} times {what} in all worlds: {tally:#?}"
+            "only {count} times {description} in all worlds: {counters:#?}"
         );
     }
 }
@@ -64,7 +64,7 @@ fn the_same_seed_is_the_same_run() {
     let run = |seed| {
         let mut world = World::new(Plan::random(seed));
         let outcome = world.run();
-        (outcome, world.transcript().to_owned(), world.tally())
+        (outcome, world.transcript().to_owned(), world.counters())
     };
     for seed in 0..8 {
         assert_eq!(run(seed), run(seed), "seed {seed}");

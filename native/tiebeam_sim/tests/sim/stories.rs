@@ -1,21 +1,23 @@
 //! Small membership scenarios for the mutation tests.
 
 use tiebeam_core::{Duration, Kind, Status, Timing};
-use tiebeam_sim::{Conditions, Detail, Fault, Lane, Plan, Record, Told, Tune, World, node};
+use tiebeam_sim::{
+    Conditions, ConfigHook, Detail, Fault, Lane, Plan, Record, RecordKind, World, node,
+};
 
 /// A scenario, run with a seed and an adjustment to every node's configuration. The error describes
 /// the failure.
-pub(crate) type Story = fn(u64, Tune) -> Result<(), String>;
+pub(crate) type Scenario = fn(u64, ConfigHook) -> Result<(), String>;
 
 /// All scenarios, by name.
-pub(crate) const ALL: [(&str, Story); 28] = [
+pub(crate) const ALL: [(&str, Scenario); 28] = [
     ("loss", loss),
     ("stalls", stalls),
     ("pauses", pauses),
-    ("death_in_time", death_in_time),
+    ("timely_detection", timely_detection),
     ("death_under_loss", death_under_loss),
     ("stale_death", stale_death),
-    ("return_of_the_dead", return_of_the_dead),
+    ("dead_member_rejoins", dead_member_rejoins),
     ("healed_partition", healed_partition),
     ("missed_change", missed_change),
     ("many_changes", many_changes),
@@ -25,17 +27,17 @@ pub(crate) const ALL: [(&str, Story); 28] = [
     ("leave", leave),
     ("cut_link", cut_link),
     ("closed_link", closed_link),
-    ("health_of_survivors", health_of_survivors),
+    ("survivor_health", survivor_health),
     ("slow_member", slow_member),
-    ("deaf_but_for_one", deaf_but_for_one),
-    ("deaf_until_the_end", deaf_until_the_end),
-    ("deaf_for_long", deaf_for_long),
-    ("blame", blame),
-    ("unwell", unwell),
-    ("plain_and_one_deaf_guardian", plain_and_one_deaf_guardian),
+    ("inbound_cut_except_one", inbound_cut_except_one),
+    ("inbound_cut_until_timeout", inbound_cut_until_timeout),
+    ("long_inbound_cut", long_inbound_cut),
+    ("stalled_observer", stalled_observer),
+    ("unhealthy_observer", unhealthy_observer),
+    ("plain_with_isolated_guardian", plain_with_isolated_guardian),
     ("plain_under_loss", plain_under_loss),
     ("minority", minority),
-    ("return_of_a_minority", return_of_a_minority),
+    ("minority_rejoins", minority_rejoins),
     ("hung_driver", hung_driver),
 ];
 
@@ -47,9 +49,9 @@ fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-fn settled(mut plan: Plan, tune: Tune) -> World {
+fn settled(mut plan: Plan, configure: ConfigHook) -> World {
     let count = plan.hosts.len();
-    plan.tune = Some(tune);
+    plan.configure = Some(configure);
     let mut world = World::new(plan);
     world
         .run_while(secs(120), |world| !world.all_see(count))
@@ -66,40 +68,40 @@ fn fast(seed: u64, count: usize) -> Plan {
     }
 }
 
-fn verdict(told: Told) -> bool {
-    matches!(told, Told::Down | Told::Contested(_))
+fn verdict(kind: RecordKind) -> bool {
+    matches!(kind, RecordKind::Down | RecordKind::Contested(_))
 }
 
-fn none(what: &str, mut records: impl Iterator<Item = Record>) -> Result<(), String> {
+fn none(description: &str, mut records: impl Iterator<Item = Record>) -> Result<(), String> {
     match records.next() {
         None => Ok(()),
-        Some(record) => Err(format!("{what}: {record:?}")),
+        Some(record) => Err(format!("{description}: {record:?}")),
     }
 }
 
 /// Returns the verdicts on running members.
-fn wrong(world: &World) -> impl Iterator<Item = Record> {
+fn false_positives(world: &World) -> impl Iterator<Item = Record> {
     world
         .records()
         .iter()
         .copied()
-        .filter(|one| verdict(one.told) && one.running)
+        .filter(|record| verdict(record.kind) && record.running)
 }
 
 /// Message loss alone causes no false positives.
-pub(crate) fn loss(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn loss(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let plan = Plan {
         conditions: Conditions::lossy(30),
         ..fast(seed, 48)
     };
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     world.run_for(secs(150)).unwrap();
-    none("a verdict on a running member", wrong(&world))
+    none("a verdict on a running member", false_positives(&world))
 }
 
 /// Stalled drivers cause no verdicts on other members.
-pub(crate) fn stalls(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(Plan::measured(seed, 32), tune);
+pub(crate) fn stalls(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(Plan::measured(seed, 32), configure);
     for member in 4..10 {
         world.run_for(millis(700)).unwrap();
         let (stalled, awake) = (secs(8), millis(20));
@@ -114,13 +116,13 @@ pub(crate) fn stalls(seed: u64, tune: Tune) -> Result<(), String> {
     world.run_for(secs(120)).unwrap();
     none(
         "a verdict on one that never stalled",
-        wrong(&world).filter(|one| !(4..10).contains(&one.of)),
+        false_positives(&world).filter(|record| !(4..10).contains(&record.subject)),
     )
 }
 
 /// A node that resumes after a long pause declares no member dead.
-pub(crate) fn pauses(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 16), tune);
+pub(crate) fn pauses(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 16), configure);
     for round in 0..20 {
         world
             .apply(Fault::Pause(
@@ -132,23 +134,23 @@ pub(crate) fn pauses(seed: u64, tune: Tune) -> Result<(), String> {
     }
     none(
         "a verdict on one that never stalled",
-        wrong(&world).filter(|one| !(3..6).contains(&one.of)),
+        false_positives(&world).filter(|record| !(3..6).contains(&record.subject)),
     )
 }
 
-fn death(plan: Plan, tune: Tune, first: Duration, last: Duration) -> Result<(), String> {
+fn death(plan: Plan, configure: ConfigHook, first: Duration, last: Duration) -> Result<(), String> {
     let count = plan.hosts.len();
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     let since = world.now();
     world.apply(Fault::Vanish(node(5))).unwrap();
     world.run_for(secs(60)).unwrap();
     let mut known: Vec<Option<Duration>> = vec![None; count];
-    for one in world
+    for record in world
         .records()
         .iter()
-        .filter(|one| one.of == 5 && verdict(one.told))
+        .filter(|record| record.subject == 5 && verdict(record.kind))
     {
-        known[one.node].get_or_insert(one.at.since(since));
+        known[record.node].get_or_insert(record.at.since(since));
     }
     known.remove(5);
     let known = known
@@ -162,22 +164,22 @@ fn death(plan: Plan, tune: Tune, first: Duration, last: Duration) -> Result<(), 
 }
 
 /// All members detect a vanished member in time.
-pub(crate) fn death_in_time(seed: u64, tune: Tune) -> Result<(), String> {
-    death(Plan::measured(seed, 32), tune, secs(13), secs(14))
+pub(crate) fn timely_detection(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    death(Plan::measured(seed, 32), configure, secs(13), secs(14))
 }
 
 /// All members detect a vanished member in time, despite message loss.
-pub(crate) fn death_under_loss(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn death_under_loss(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let plan = Plan {
         conditions: Conditions::lossy(10),
         ..Plan::measured(seed, 32)
     };
-    death(plan, tune, secs(14), secs(15))
+    death(plan, configure, secs(14), secs(15))
 }
 
 /// After a dead member returns, messages sent while it was down are replayed.
-pub(crate) fn stale_death(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 12), tune);
+pub(crate) fn stale_death(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 12), configure);
     world.start_recording();
     world.apply(Fault::Pause(node(3), secs(20))).unwrap();
     world.run_for(secs(19)).unwrap();
@@ -191,21 +193,21 @@ pub(crate) fn stale_death(seed: u64, tune: Tune) -> Result<(), String> {
         world.inject(from, to, bytes);
     }
     world.run_for(secs(60)).unwrap();
-    match world.tally().suspect {
-        0 => none("a verdict on a running member", wrong(&world)),
+    match world.counters().suspect {
+        0 => none("a verdict on a running member", false_positives(&world)),
         suspect => Err(format!("{suspect} were told of a suspicion")),
     }
 }
 
 /// A member that was declared dead rejoins.
-pub(crate) fn return_of_the_dead(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 8), tune);
+pub(crate) fn dead_member_rejoins(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 8), configure);
     world.apply(Fault::Pause(node(3), secs(20))).unwrap();
     world.run_for(secs(60)).unwrap();
     let down = world
         .records()
         .iter()
-        .filter(|one| one.of == 3 && one.told == Told::Down)
+        .filter(|record| record.subject == 3 && record.kind == RecordKind::Down)
         .count();
     match (down >= 7, world.all_see(8)) {
         (true, true) => Ok(()),
@@ -214,17 +216,17 @@ pub(crate) fn return_of_the_dead(seed: u64, tune: Tune) -> Result<(), String> {
 }
 
 /// Two halves that declared each other dead merge automatically.
-pub(crate) fn healed_partition(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn healed_partition(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let mut plan = fast(seed, 12);
-    plan.conditions.notice = secs(10);
+    plan.conditions.tick_timeout = secs(10);
     plan.seeds.truncate(1);
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     world
         .apply(Fault::Split((6..12).map(node).collect()))
         .unwrap();
     world.run_for(secs(90)).unwrap();
     // Keep the seed node cut off, because nodes dial it for other reasons.
-    world.apply(Fault::Unite).unwrap();
+    world.apply(Fault::HealAll).unwrap();
     for other in 6..12 {
         world.apply(Fault::Cut(node(0), node(other))).unwrap();
     }
@@ -232,7 +234,7 @@ pub(crate) fn healed_partition(seed: u64, tune: Tune) -> Result<(), String> {
     let view = world.view(&node(7)).unwrap();
     let seen = view
         .iter()
-        .filter(|one| one.status == Status::Alive)
+        .filter(|member| member.status == Status::Alive)
         .count();
     if seen >= 11 {
         Ok(())
@@ -242,21 +244,21 @@ pub(crate) fn healed_partition(seed: u64, tune: Tune) -> Result<(), String> {
 }
 
 /// A member that missed an update receives it later.
-pub(crate) fn missed_change(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 16), tune);
+pub(crate) fn missed_change(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 16), configure);
     datagrams(&mut world);
-    deafen(&mut world, 16, 9, None);
+    block_inbound(&mut world, 16, 9, None);
     world
         .apply(Fault::Broadcast(node(3), vec![0, 0, 0, 0, 0, 0, 0, 42]))
         .unwrap();
     world.run_for(millis(900)).unwrap();
-    world.apply(Fault::Unite).unwrap();
+    world.apply(Fault::HealAll).unwrap();
     world.run_for(secs(120)).unwrap();
-    let heard = world
+    let received = world
         .records()
         .iter()
-        .any(|one| one.node == 9 && one.told == Told::Broadcast(42));
-    if heard {
+        .any(|record| record.node == 9 && record.kind == RecordKind::Broadcast(42));
+    if received {
         Ok(())
     } else {
         Err("n9 never heard of it".to_owned())
@@ -264,7 +266,7 @@ pub(crate) fn missed_change(seed: u64, tune: Tune) -> Result<(), String> {
 }
 
 /// Gossip alone, without push-pull syncs, delivers updates to all members despite message loss.
-pub(crate) fn many_changes(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn many_changes(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let plan = Plan {
         conditions: Conditions::lossy(30),
         timing: Timing {
@@ -273,7 +275,7 @@ pub(crate) fn many_changes(seed: u64, tune: Tune) -> Result<(), String> {
         },
         ..Plan::measured(seed, 48)
     };
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     let mut missed = 0;
     for number in 1..=150_u64 {
         world
@@ -284,7 +286,7 @@ pub(crate) fn many_changes(seed: u64, tune: Tune) -> Result<(), String> {
             let view = world.view(&node(host)).unwrap();
             let known = view
                 .iter()
-                .any(|one| one.node == node(3) && *one.metadata == number.to_be_bytes());
+                .any(|record| record.node == node(3) && *record.metadata == number.to_be_bytes());
             missed += usize::from(!known);
         }
     }
@@ -296,15 +298,15 @@ pub(crate) fn many_changes(seed: u64, tune: Tune) -> Result<(), String> {
 }
 
 /// A restart is reported as one down and one up.
-pub(crate) fn restart(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 8), tune);
+pub(crate) fn restart(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 8), configure);
     world.apply(Fault::Restart(node(3))).unwrap();
     world.run_for(secs(30)).unwrap();
     for other in (0..8).filter(|&other| other != 3) {
-        let mut told = told(&world, other, 3);
-        told.retain(|told| matches!(told, Told::Up | Told::Down));
-        if told != [Told::Down, Told::Up] {
-            return Err(format!("n{other} reported {told:?}"));
+        let mut kinds = notices(&world, other, 3);
+        kinds.retain(|kind| matches!(kind, RecordKind::Up | RecordKind::Down));
+        if kinds != [RecordKind::Down, RecordKind::Up] {
+            return Err(format!("n{other} reported {kinds:?}"));
         }
     }
     Ok(())
@@ -312,21 +314,21 @@ pub(crate) fn restart(seed: u64, tune: Tune) -> Result<(), String> {
 
 /// A crashed member is declared dead immediately, without a suspicion, because its host refuses
 /// connections.
-pub(crate) fn crash(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(Plan::measured(seed, 8), tune);
+pub(crate) fn crash(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(Plan::measured(seed, 8), configure);
     world.apply(Fault::Crash(node(3))).unwrap();
     world.run_for(millis(100)).unwrap();
-    others_were_told(&world, 3, &[Told::Down])
+    check_notices(&world, 3, &[RecordKind::Down])
 }
 
 /// A member disconnected by a partition stays suspect for the full timeout, because its host does
 /// not respond.
-pub(crate) fn cut_off(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn cut_off(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let plan = Plan {
         detail: Detail::Full,
         ..Plan::measured(seed, 8)
     };
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     world.apply(Fault::Split([node(3)].into())).unwrap();
     for other in (0..8).filter(|&other| other != 3) {
         world
@@ -334,42 +336,42 @@ pub(crate) fn cut_off(seed: u64, tune: Tune) -> Result<(), String> {
             .unwrap();
     }
     world.run_for(secs(3)).unwrap();
-    others_were_told(&world, 3, &[Told::Suspect])
+    check_notices(&world, 3, &[RecordKind::Suspect])
 }
 
-/// Checks the notices that the other seven hosts received about `of`.
-fn others_were_told(world: &World, of: usize, expected: &[Told]) -> Result<(), String> {
-    for other in (0..8).filter(|&other| other != of) {
-        let told = told(world, other, of);
-        if told != expected {
-            return Err(format!("n{other} reported {told:?}"));
+/// Checks the notices that the other seven hosts received about `subject`.
+fn check_notices(world: &World, subject: usize, expected: &[RecordKind]) -> Result<(), String> {
+    for other in (0..8).filter(|&other| other != subject) {
+        let kinds = notices(world, other, subject);
+        if kinds != expected {
+            return Err(format!("n{other} reported {kinds:?}"));
         }
     }
     Ok(())
 }
 
 /// Returns the notices that one host received about another.
-fn told(world: &World, node: usize, of: usize) -> Vec<Told> {
+fn notices(world: &World, node: usize, subject: usize) -> Vec<RecordKind> {
     let records = world.records().iter();
-    let about = records.filter(|one| one.node == node && one.of == of);
-    about.map(|one| one.told).collect()
+    let matching = records.filter(|record| record.node == node && record.subject == subject);
+    matching.map(|record| record.kind).collect()
 }
 
 /// A member that leaves is reported as left, once.
-pub(crate) fn leave(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 8), tune);
+pub(crate) fn leave(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 8), configure);
     world.apply(Fault::Leave(node(3))).unwrap();
     world.run_for(millis(100)).unwrap();
-    others_were_told(&world, 3, &[Told::Left])
+    check_notices(&world, 3, &[RecordKind::Left])
 }
 
 /// A broken link between two members causes no suspicion.
-pub(crate) fn cut_link(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn cut_link(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let plan = Plan {
         detail: Detail::Full,
         ..fast(seed, 8)
     };
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     world.apply(Fault::Cut(node(3), node(5))).unwrap();
     world.run_for(secs(60)).unwrap();
     none(
@@ -378,25 +380,25 @@ pub(crate) fn cut_link(seed: u64, tune: Tune) -> Result<(), String> {
             .records()
             .iter()
             .copied()
-            .filter(|one| one.told == Told::Suspect),
+            .filter(|record| record.kind == RecordKind::Suspect),
     )
 }
 
 /// A closed connection between two running members causes no verdict.
-pub(crate) fn closed_link(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 8), tune);
+pub(crate) fn closed_link(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 8), configure);
     for round in 0..10 {
         world
             .apply(Fault::Disconnect(node(round % 8), node((round + 3) % 8)))
             .unwrap();
         world.run_for(secs(5)).unwrap();
     }
-    none("a verdict on a running member", wrong(&world))
+    none("a verdict on a running member", false_positives(&world))
 }
 
 /// Members that detect a death stay healthy themselves.
-pub(crate) fn health_of_survivors(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(Plan::measured(seed, 16), tune);
+pub(crate) fn survivor_health(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(Plan::measured(seed, 16), configure);
     world.apply(Fault::Vanish(node(5))).unwrap();
     for _ in 0..20 {
         world.run_for(secs(1)).unwrap();
@@ -412,14 +414,14 @@ pub(crate) fn health_of_survivors(seed: u64, tune: Tune) -> Result<(), String> {
 
 /// A member that misses most incoming messages degrades its local health, and raises few
 /// suspicions.
-pub(crate) fn slow_member(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(Plan::measured(seed, 16), tune);
+pub(crate) fn slow_member(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(Plan::measured(seed, 16), configure);
     datagrams(&mut world);
     let before = world.metrics(&node(5)).unwrap().suspicions;
     for _ in 0..40 {
-        deafen(&mut world, 16, 5, None);
+        block_inbound(&mut world, 16, 5, None);
         world.run_for(millis(2000)).unwrap();
-        world.apply(Fault::Unite).unwrap();
+        world.apply(Fault::HealAll).unwrap();
         world.run_for(millis(500)).unwrap();
     }
     let raised = world.metrics(&node(5)).unwrap().suspicions - before;
@@ -433,20 +435,20 @@ pub(crate) fn slow_member(seed: u64, tune: Tune) -> Result<(), String> {
 /// Switches to datagrams. A connection would deliver blocked messages once the partition heals.
 fn datagrams(world: &mut World) {
     world
-        .apply(Fault::Weather(Conditions {
+        .apply(Fault::SetConditions(Conditions {
             lane: Lane::Datagram,
             ..Conditions::lan()
         }))
         .unwrap();
 }
 
-/// Blocks traffic to `deaf` from all members except `spared`. Its outgoing messages still arrive.
-fn deafen(world: &mut World, count: usize, deaf: usize, spared: Option<usize>) {
-    for other in (0..count).filter(|&other| other != deaf && Some(other) != spared) {
+/// Blocks traffic to `target` from all members except `spared`. Its outgoing messages still arrive.
+fn block_inbound(world: &mut World, count: usize, target: usize, spared: Option<usize>) {
+    for other in (0..count).filter(|&other| other != target && Some(other) != spared) {
         world
             .apply(Fault::CutOneWay {
                 from: node(other),
-                to: node(deaf),
+                to: node(target),
             })
             .unwrap();
     }
@@ -458,8 +460,8 @@ fn suspect_of(world: &mut World, host: usize) -> Result<usize, String> {
         world
             .records()
             .iter()
-            .find(|one| one.node == host && one.told == Told::Suspect)
-            .map(|one| one.of)
+            .find(|record| record.node == host && record.kind == RecordKind::Suspect)
+            .map(|record| record.subject)
     };
     world
         .run_while(secs(10), |world| suspect(world).is_none())
@@ -468,61 +470,61 @@ fn suspect_of(world: &mut World, host: usize) -> Result<usize, String> {
 }
 
 /// One member of a large cluster receives nothing for `span`, but keeps sending.
-fn deaf(seed: u64, tune: Tune, span: Duration) -> Result<(), String> {
-    let mut world = settled(Plan::measured(seed, 96), tune);
-    deafen(&mut world, 96, 9, None);
+fn inbound_cut(seed: u64, configure: ConfigHook, span: Duration) -> Result<(), String> {
+    let mut world = settled(Plan::measured(seed, 96), configure);
+    block_inbound(&mut world, 96, 9, None);
     // Over a connection it would receive all messages later.
     datagrams(&mut world);
     world.run_for(span).unwrap();
-    world.apply(Fault::Unite).unwrap();
+    world.apply(Fault::HealAll).unwrap();
     world.run_for(secs(60)).unwrap();
     none(
         "a verdict on a running member",
-        wrong(&world).filter(|one| one.of != 9),
+        false_positives(&world).filter(|record| record.subject != 9),
     )
 }
 
 /// A member receives nothing for longer than the minimum suspicion timeout, but no other member
 /// confirms its suspicions.
-pub(crate) fn deaf_for_long(seed: u64, tune: Tune) -> Result<(), String> {
-    deaf(seed, tune, secs(13))
+pub(crate) fn long_inbound_cut(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    inbound_cut(seed, configure, secs(13))
 }
 
 /// A member briefly receives nothing, and suspects a peer. It can then receive only from that peer,
 /// which has no reason to contact it. Its last-chance probe gets a reply.
-pub(crate) fn deaf_but_for_one(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn inbound_cut_except_one(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let plan = Plan {
         detail: Detail::Full,
         ..Plan::measured(seed, 48)
     };
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     datagrams(&mut world);
-    deafen(&mut world, 48, 9, None);
+    block_inbound(&mut world, 48, 9, None);
     let suspect = suspect_of(&mut world, 9)?;
     // Wait until the others have received the refutation and stopped gossiping it.
     world.run_for(secs(4)).unwrap();
-    world.apply(Fault::Unite).unwrap();
-    deafen(&mut world, 48, 9, Some(suspect));
+    world.apply(Fault::HealAll).unwrap();
+    block_inbound(&mut world, 48, 9, Some(suspect));
     world.run_for(secs(50)).unwrap();
     none(
         "a verdict on the suspect",
-        wrong(&world).filter(|one| one.of == suspect),
+        false_positives(&world).filter(|record| record.subject == suspect),
     )
 }
 
 /// A member that receives nothing suspects a peer, and can reach it again just before the suspicion
 /// expires.
-pub(crate) fn deaf_until_the_end(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn inbound_cut_until_timeout(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let mut plan = Plan {
         detail: Detail::Full,
         ..Plan::measured(seed, 64)
     };
     // Keep the connections open: a reconnect would clear the suspicion without the last-chance
     // probe.
-    plan.conditions.notice = secs(600);
-    let mut world = settled(plan, tune);
+    plan.conditions.tick_timeout = secs(600);
+    let mut world = settled(plan, configure);
     datagrams(&mut world);
-    deafen(&mut world, 64, 9, None);
+    block_inbound(&mut world, 64, 9, None);
     let suspect = suspect_of(&mut world, 9)?;
     world.apply(Fault::Cut(node(9), node(suspect))).unwrap();
     // An unconfirmed suspicion lasts 6 × 4 × log10(64) periods, and the last probe is sent 1.5
@@ -532,13 +534,13 @@ pub(crate) fn deaf_until_the_end(seed: u64, tune: Tune) -> Result<(), String> {
     world.run_for(secs(10)).unwrap();
     none(
         "a verdict on the suspect",
-        wrong(&world).filter(|one| one.of == suspect && one.node == 9),
+        false_positives(&world).filter(|record| record.subject == suspect && record.node == 9),
     )
 }
 
 /// A stalled node does not suspect peers because of messages that it missed while stalled.
-pub(crate) fn blame(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 16), tune);
+pub(crate) fn stalled_observer(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 16), configure);
     let before = world.metrics(&node(3)).unwrap().suspicions;
     for _ in 0..20 {
         world.apply(Fault::Pause(node(3), millis(700))).unwrap();
@@ -553,8 +555,8 @@ pub(crate) fn blame(seed: u64, tune: Tune) -> Result<(), String> {
 }
 
 /// A node that stalls repeatedly evicts no member, not even a dead one.
-pub(crate) fn unwell(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(fast(seed, 12), tune);
+pub(crate) fn unhealthy_observer(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(fast(seed, 12), configure);
     let (stalled, awake) = (millis(600), millis(300));
     world
         .apply(Fault::Wedge {
@@ -572,7 +574,7 @@ pub(crate) fn unwell(seed: u64, tune: Tune) -> Result<(), String> {
             .records()
             .iter()
             .copied()
-            .filter(|one| one.node == 3 && one.told == Told::Evicts),
+            .filter(|record| record.node == 3 && record.kind == RecordKind::Evicts),
     )
 }
 
@@ -584,68 +586,71 @@ fn mixed(seed: u64) -> Plan {
 
 /// Each guardian in turn loses the plain node, and receives no corrections from the other
 /// guardians.
-pub(crate) fn plain_and_one_deaf_guardian(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(mixed(seed), tune);
+pub(crate) fn plain_with_isolated_guardian(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(mixed(seed), configure);
     for host in 0..5 {
-        deafen(&mut world, 5, host, None);
+        block_inbound(&mut world, 5, host, None);
         world.apply(Fault::Disconnect(node(5), node(host))).unwrap();
         world.apply(Fault::Cut(node(5), node(host))).unwrap();
         world.run_for(secs(8)).unwrap();
-        world.apply(Fault::Unite).unwrap();
+        world.apply(Fault::HealAll).unwrap();
         world.run_for(secs(30)).unwrap();
     }
     none(
         "it is declared dead",
-        wrong(&world).filter(|one| one.of == 5 && one.told == Told::Down),
+        false_positives(&world)
+            .filter(|record| record.subject == 5 && record.kind == RecordKind::Down),
     )
 }
 
 /// Probes to the plain node and its replies are lost.
-pub(crate) fn plain_under_loss(seed: u64, tune: Tune) -> Result<(), String> {
-    let mut world = settled(mixed(seed), tune);
-    world.apply(Fault::Weather(Conditions::lossy(30))).unwrap();
+pub(crate) fn plain_under_loss(seed: u64, configure: ConfigHook) -> Result<(), String> {
+    let mut world = settled(mixed(seed), configure);
+    world
+        .apply(Fault::SetConditions(Conditions::lossy(30)))
+        .unwrap();
     world.run_for(secs(200)).unwrap();
-    none("a verdict on a running member", wrong(&world))
+    none("a verdict on a running member", false_positives(&world))
 }
 
 /// A partitioned minority of three in seven evicts no member.
-pub(crate) fn minority(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn minority(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let mut world = settled(
         Plan {
             samples: true,
             ..fast(seed, 7)
         },
-        tune,
+        configure,
     );
     world
         .apply(Fault::Split((0..3).map(node).collect()))
         .unwrap();
     world.run_for(secs(30)).unwrap();
-    let few = |one: &Record| one.node < 3 && one.told == Told::Evicts;
+    let by_minority = |record: &Record| record.node < 3 && record.kind == RecordKind::Evicts;
     none(
         "the minority evicts",
-        world.records().iter().copied().filter(few),
+        world.records().iter().copied().filter(by_minority),
     )
 }
 
 /// Two of five members are partitioned, and return before their net tick timeout. OTP's `global`
 /// then also closes the connections among the other three, which must never declare each other
 /// dead.
-pub(crate) fn return_of_a_minority(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn minority_rejoins(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let plan = Plan {
         samples: true,
         ..fast(seed, 5)
     };
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     for _ in 0..10 {
         world.apply(Fault::Split(vec![node(0), node(1)])).unwrap();
         world.run_for(secs(8)).unwrap();
-        world.apply(Fault::Unite).unwrap();
+        world.apply(Fault::HealAll).unwrap();
         for _ in 0..4 {
             world.run_for(millis(100)).unwrap();
-            for (one, other) in [(2, 3), (2, 4), (3, 4)] {
+            for (record, other) in [(2, 3), (2, 4), (3, 4)] {
                 world
-                    .apply(Fault::Disconnect(node(one), node(other)))
+                    .apply(Fault::Disconnect(node(record), node(other)))
                     .unwrap();
             }
         }
@@ -653,18 +658,18 @@ pub(crate) fn return_of_a_minority(seed: u64, tune: Tune) -> Result<(), String> 
     }
     none(
         "a verdict within the majority",
-        wrong(&world).filter(|one| one.node >= 2 && one.of >= 2),
+        false_positives(&world).filter(|record| record.node >= 2 && record.subject >= 2),
     )
 }
 
 /// A driver hangs, while its node's connections carry their usual traffic.
-pub(crate) fn hung_driver(seed: u64, tune: Tune) -> Result<(), String> {
+pub(crate) fn hung_driver(seed: u64, configure: ConfigHook) -> Result<(), String> {
     let mut plan = Plan {
         samples: true,
         ..Plan::measured(seed, 8)
     };
     plan.conditions.tick = secs(1);
-    let mut world = settled(plan, tune);
+    let mut world = settled(plan, configure);
     let (stalled, awake) = (secs(3600), secs(1));
     world
         .apply(Fault::Wedge {
@@ -680,6 +685,6 @@ pub(crate) fn hung_driver(seed: u64, tune: Tune) -> Result<(), String> {
             .records()
             .iter()
             .copied()
-            .filter(|one| one.told == Told::Evicts),
+            .filter(|record| record.kind == RecordKind::Evicts),
     )
 }

@@ -8,16 +8,16 @@
 
 use tiebeam_core::leadership::{Entry, Payload};
 
-use crate::leadership::Broken;
+use crate::leadership::Violation;
 
 #[derive(Debug)]
 struct Commit {
     term: u64,
     payload: Payload,
     /// The term of the first member that applied the entry.
-    by: u64,
+    applied_in_term: u64,
     /// State machine digest after applying the entry.
-    sum: u64,
+    digest: u64,
 }
 
 #[derive(Debug, Default)]
@@ -33,13 +33,13 @@ impl Commits {
         (member, term): (usize, u64),
         entry: &Entry,
         majority: bool,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, Violation> {
         let at = entry.index as usize - 1;
         if let Some(known) = self.commits.get(at) {
             if (known.term, &known.payload) == (entry.term, &entry.payload) {
                 return Ok(false);
             }
-            return Err(Broken {
+            return Err(Violation {
                 property: "state-machine safety",
                 seen: format!(
                     "member {member} applied a divergent entry at index {}",
@@ -48,7 +48,7 @@ impl Commits {
             });
         }
         if at != self.commits.len() {
-            return Err(Broken {
+            return Err(Violation {
                 property: "state-machine safety",
                 seen: format!("member {member} applied entry {} out of order", entry.index),
             });
@@ -56,13 +56,13 @@ impl Commits {
         self.commits.push(Commit {
             term: entry.term,
             payload: entry.payload.clone(),
-            by: term,
-            sum: 0,
+            applied_in_term: term,
+            digest: 0,
         });
         if majority {
             return Ok(true);
         }
-        Err(Broken {
+        Err(Violation {
             property: "committed on a quorum",
             seen: format!(
                 "member {member} applied entry {}, which no quorum has persisted",
@@ -71,23 +71,23 @@ impl Commits {
         })
     }
 
-    /// Records that the state machine of `member` has digest `sum` at the committed `index`, after
-    /// either applying that entry or installing a snapshot.
-    pub(in crate::leadership) fn became(
+    /// Records that the state machine of `member` has digest `digest` at the committed `index`,
+    /// after either applying that entry or installing a snapshot.
+    pub(in crate::leadership) fn record_digest(
         &mut self,
         member: usize,
         index: u64,
-        sum: u64,
+        digest: u64,
         first: bool,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let commit = (index as usize)
             .checked_sub(1)
             .and_then(|at| self.commits.get_mut(at));
         match commit {
-            Some(commit) if first => commit.sum = sum,
-            Some(commit) if commit.sum == sum => {}
+            Some(commit) if first => commit.digest = digest,
+            Some(commit) if commit.digest == digest => {}
             _ => {
-                return Err(Broken {
+                return Err(Violation {
                     property: "state-machine safety",
                     seen: format!("member {member} has divergent state at index {index}"),
                 });
@@ -96,21 +96,25 @@ impl Commits {
         Ok(())
     }
 
-    /// Checks the log of `member` on its election in `term`. `has` returns whether the log contains
-    /// an entry with a given index and term.
+    /// Checks the log of `member` on its election in `term`. `contains` returns whether the log
+    /// contains an entry with a given index and term.
     pub(in crate::leadership) fn elected(
         &self,
         member: usize,
         term: u64,
-        has: impl Fn(u64, u64) -> bool,
-    ) -> Result<(), Broken> {
-        let Some(at) = self.commits.iter().rposition(|commit| commit.by < term) else {
+        contains: impl Fn(u64, u64) -> bool,
+    ) -> Result<(), Violation> {
+        let Some(at) = self
+            .commits
+            .iter()
+            .rposition(|commit| commit.applied_in_term < term)
+        else {
             return Ok(());
         };
-        if has(at as u64 + 1, self.commits[at].term) {
+        if contains(at as u64 + 1, self.commits[at].term) {
             return Ok(());
         }
-        Err(Broken {
+        Err(Violation {
             property: "leader completeness",
             seen: format!(
                 "member {member} was elected in term {term} without the committed entry {}",
@@ -147,8 +151,14 @@ fn what_breaks_a_commit_is_seen() {
     );
     assert!(commits.applied((2, 2), &entry(1, 2), true).is_err());
     assert!(commits.applied((2, 2), &entry(3, 2), true).is_err());
-    assert!(commits.became(1, 1, 5, true).is_ok() && commits.became(2, 1, 5, false).is_ok());
-    assert!(commits.became(2, 1, 6, false).is_err() && commits.became(2, 0, 5, false).is_err());
+    assert!(
+        commits.record_digest(1, 1, 5, true).is_ok()
+            && commits.record_digest(2, 1, 5, false).is_ok()
+    );
+    assert!(
+        commits.record_digest(2, 1, 6, false).is_err()
+            && commits.record_digest(2, 0, 5, false).is_err()
+    );
     assert!(commits.elected(2, 2, |_, _| false).is_err());
     assert!(
         commits.elected(2, 1, |_, _| false).is_ok(),

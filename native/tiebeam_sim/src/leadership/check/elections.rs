@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::leadership::Broken;
+use crate::leadership::Violation;
 
 #[derive(Debug, Default)]
 pub(in crate::leadership) struct Elections {
@@ -11,15 +11,15 @@ pub(in crate::leadership) struct Elections {
 
 impl Elections {
     /// Records that `member` leads in `term`. Returns whether that is new.
-    pub(in crate::leadership) fn leads(
+    pub(in crate::leadership) fn record_leader(
         &mut self,
         member: usize,
         term: u64,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, Violation> {
         match self.leaders.insert(term, member) {
             None => Ok(true),
             Some(before) if before == member => Ok(false),
-            Some(before) => Err(Broken {
+            Some(before) => Err(Violation {
                 property: "election safety",
                 seen: format!("members {before} and {member} both lead in term {term}"),
             }),
@@ -34,8 +34,8 @@ impl Elections {
 #[test]
 fn two_leaders_in_a_term_are_seen() {
     let mut elections = Elections::default();
-    assert_eq!(elections.leads(1, 1), Ok(true));
-    assert_eq!(elections.leads(1, 1), Ok(false));
-    assert_eq!(elections.leads(2, 2), Ok(true));
-    assert!(elections.leads(1, 2).is_err());
+    assert_eq!(elections.record_leader(1, 1), Ok(true));
+    assert_eq!(elections.record_leader(1, 1), Ok(false));
+    assert_eq!(elections.record_leader(2, 2), Ok(true));
+    assert!(elections.record_leader(1, 2).is_err());
 }

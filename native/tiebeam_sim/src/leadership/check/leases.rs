@@ -1,7 +1,7 @@
 //! At most one member holds the leader lease at any time, and its token never decreases
 //! (dissertation, section 6.4.1).
 
-use crate::leadership::Broken;
+use crate::leadership::Violation;
 
 #[derive(Debug, Default)]
 pub(in crate::leadership) struct Leases {
@@ -13,14 +13,14 @@ impl Leases {
     pub(in crate::leadership) fn hold(
         &mut self,
         tokens: impl Iterator<Item = (usize, u64)>,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, Violation> {
         let mut holder = None;
         for (member, token) in tokens {
-            if let Some((other, its)) = holder {
-                return Err(Broken {
+            if let Some((other, other_token)) = holder {
+                return Err(Violation {
                     property: "one lease",
                     seen: format!(
-                        "members {other} and {member} hold tokens {its} and {token} at once"
+                        "members {other} and {member} hold tokens {other_token} and {token} at once"
                     ),
                 });
             }
@@ -30,7 +30,7 @@ impl Leases {
             return Ok(false);
         };
         if token < self.latest {
-            return Err(Broken {
+            return Err(Violation {
                 property: "monotonic tokens",
                 seen: format!("member {member} holds token {token} after {}", self.latest),
             });

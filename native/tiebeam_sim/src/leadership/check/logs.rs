@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tiebeam_core::leadership::{Entry, Payload};
 
-use crate::leadership::Broken;
+use crate::leadership::Violation;
 
 #[derive(Debug, Default)]
 pub(in crate::leadership) struct Logs {
@@ -16,12 +16,12 @@ pub(in crate::leadership) struct Logs {
 
 impl Logs {
     /// Records that `member` wrote `entry` after an entry with term `before`.
-    pub(in crate::leadership) fn wrote(
+    pub(in crate::leadership) fn record_write(
         &mut self,
         member: usize,
         before: u64,
         entry: &Entry,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let known = self
             .entries
             .entry((entry.index, entry.term))
@@ -29,7 +29,7 @@ impl Logs {
         if *known == (before, entry.payload.clone()) {
             return Ok(());
         }
-        Err(Broken {
+        Err(Violation {
             property: "log matching",
             seen: format!(
                 "member {member} has a conflicting entry {} in term {}",
@@ -44,11 +44,11 @@ impl Logs {
         member: usize,
         first: u64,
         last: u64,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         if first > last {
             return Ok(());
         }
-        Err(Broken {
+        Err(Violation {
             property: "leader append-only",
             seen: format!("member {member} leads and replaces its entry {first} of {last}"),
         })
@@ -64,9 +64,9 @@ fn different_entries_of_one_index_and_term_are_seen() {
     };
     let command = Payload::Command(std::sync::Arc::from(*b"x"));
     let mut logs = Logs::default();
-    assert!(logs.wrote(1, 1, &entry(Payload::Noop)).is_ok());
-    assert!(logs.wrote(2, 1, &entry(Payload::Noop)).is_ok());
-    assert!(logs.wrote(2, 2, &entry(Payload::Noop)).is_err());
-    assert!(logs.wrote(2, 1, &entry(command)).is_err());
+    assert!(logs.record_write(1, 1, &entry(Payload::Noop)).is_ok());
+    assert!(logs.record_write(2, 1, &entry(Payload::Noop)).is_ok());
+    assert!(logs.record_write(2, 2, &entry(Payload::Noop)).is_err());
+    assert!(logs.record_write(2, 1, &entry(command)).is_err());
     assert!(Logs::replaced(1, 4, 3).is_ok() && Logs::replaced(1, 3, 3).is_err());
 }

@@ -4,50 +4,50 @@
 
 use tiebeam_core::leadership::Configuration;
 
-use crate::leadership::Broken;
+use crate::leadership::Violation;
 
 /// Checks that the leader `member` may append configuration `next` at index `at`. `current` has
-/// been active since index `since`. `commit` is the leader's commit index, and `began` is whether
-/// it has committed an entry in its term.
+/// been active since index `since`. `commit` is the leader's commit index, and `committed_in_term`
+/// is whether it has committed an entry in its term.
 pub(in crate::leadership) fn changes(
     member: usize,
     (current, since): (&Configuration, u64),
     (next, at): (&Configuration, u64),
-    (commit, began): (u64, bool),
-) -> Result<(), Broken> {
-    let broken = |seen| {
-        Err(Broken {
+    (commit, committed_in_term): (u64, bool),
+) -> Result<(), Violation> {
+    let violation = |seen| {
+        Err(Violation {
             property: "one membership change at a time",
             seen,
         })
     };
     if since > commit {
-        return broken(format!(
+        return violation(format!(
             "member {member} changes the membership in entry {at} before the change in entry \
              {since} is committed"
         ));
     }
-    if !began {
-        return broken(format!(
+    if !committed_in_term {
+        return violation(format!(
             "member {member} changes the membership in entry {at} before an entry of its term is \
              committed"
         ));
     }
     let same = |a: Vec<_>, b: Vec<_>| a == b;
     let (voters, outgoing): (Vec<_>, Vec<_>) = (next.voters().collect(), next.outgoing().collect());
-    let sound = match (current.is_joint(), next.is_joint()) {
+    let is_valid = match (current.is_joint(), next.is_joint()) {
         (true, joint) => !joint && same(voters, current.voters().collect()),
         (false, true) => same(outgoing, current.voters().collect()),
         (false, false) => {
             let joined = next.voters().filter(|&voter| !current.votes(voter));
-            let left = current.voters().filter(|&voter| !next.votes(voter));
-            joined.count() + left.count() <= 1
+            let removed = current.voters().filter(|&voter| !next.votes(voter));
+            joined.count() + removed.count() <= 1
         }
     };
-    if sound {
+    if is_valid {
         return Ok(());
     }
-    broken(format!(
+    violation(format!(
         "member {member} appends {next:?} after {current:?} in entry {at}"
     ))
 }

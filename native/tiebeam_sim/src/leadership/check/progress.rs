@@ -4,7 +4,7 @@
 
 use tiebeam_core::leadership::{Role, Status};
 
-use crate::leadership::Broken;
+use crate::leadership::Violation;
 
 #[derive(Debug, Default, Clone, Copy)]
 pub(in crate::leadership) struct Progress {
@@ -12,32 +12,34 @@ pub(in crate::leadership) struct Progress {
     commit: u64,
     applied: u64,
     /// The term in which the member led at the last check.
-    led: Option<u64>,
+    leader_term: Option<u64>,
 }
 
 impl Progress {
     /// Checks the status and applied index of `member`. `committed` is the term of the entry at its
     /// commit index, if the log still has it.
-    pub(in crate::leadership) fn says(
+    pub(in crate::leadership) fn check_status(
         &mut self,
         member: usize,
         status: Status,
         applied: u64,
         committed: Option<u64>,
-    ) -> Result<(), Broken> {
-        let counts = self.led == Some(status.term) && status.commit > self.commit;
-        self.led = (status.role == Role::Leader).then_some(status.term);
-        if self.led.is_some() && counts && committed.is_some_and(|term| term != status.term) {
-            return Err(Broken {
+    ) -> Result<(), Violation> {
+        let counts = self.leader_term == Some(status.term) && status.commit > self.commit;
+        self.leader_term = (status.role == Role::Leader).then_some(status.term);
+        if self.leader_term.is_some() && counts && committed.is_some_and(|term| term != status.term)
+        {
+            return Err(Violation {
                 property: "a leader commits only entries from its term",
                 seen: format!(
                     "member {member} reports {status:?}, but that entry is from another term"
                 ),
             });
         }
-        let back = status.term < self.term || status.commit < self.commit || applied < self.applied;
-        if back || applied > status.commit || status.commit > status.last {
-            return Err(Broken {
+        let regressed =
+            status.term < self.term || status.commit < self.commit || applied < self.applied;
+        if regressed || applied > status.commit || status.commit > status.last {
+            return Err(Violation {
                 property: "monotonic progress",
                 seen: format!(
                     "member {member} reports {status:?} and has applied {applied}, after {self:?}"
@@ -54,11 +56,11 @@ impl Progress {
         purged: u64,
         snapshot: u64,
         applied: u64,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         if purged <= snapshot && snapshot <= applied {
             return Ok(());
         }
-        Err(Broken {
+        Err(Violation {
             property: "purged, snapshot, applied",
             seen: format!(
                 "member {member} has a snapshot of {snapshot}, purged {purged} and has applied \
@@ -91,25 +93,25 @@ fn status(role: Role, term: u64, commit: u64) -> Status {
 fn a_commit_that_goes_back_is_seen() {
     let status = |term, commit| status(Role::Follower, term, commit);
     let mut progress = Progress::default();
-    assert!(progress.says(1, status(1, 3), 3, None).is_ok());
-    assert!(progress.says(1, status(1, 2), 2, None).is_err());
-    assert!(progress.says(1, status(0, 3), 3, None).is_err());
-    assert!(progress.says(1, status(1, 6), 3, None).is_err());
-    assert!(progress.says(1, status(1, 4), 5, None).is_err());
+    assert!(progress.check_status(1, status(1, 3), 3, None).is_ok());
+    assert!(progress.check_status(1, status(1, 2), 2, None).is_err());
+    assert!(progress.check_status(1, status(0, 3), 3, None).is_err());
+    assert!(progress.check_status(1, status(1, 6), 3, None).is_err());
+    assert!(progress.check_status(1, status(1, 4), 5, None).is_err());
     progress.restarted(1);
-    assert!(progress.says(1, status(1, 0), 0, None).is_ok());
+    assert!(progress.check_status(1, status(1, 0), 0, None).is_ok());
 }
 
 #[test]
 fn a_leader_that_counts_what_is_of_an_older_term_is_seen() {
-    let says = |committed| {
+    let check = |committed| {
         let mut progress = Progress::default();
-        let followed = progress.says(1, status(Role::Follower, 2, 1), 1, Some(1));
-        let elected = progress.says(1, status(Role::Leader, 3, 2), 2, Some(2));
+        let followed = progress.check_status(1, status(Role::Follower, 2, 1), 1, Some(1));
+        let elected = progress.check_status(1, status(Role::Leader, 3, 2), 2, Some(2));
         assert!(followed.is_ok() && elected.is_ok());
-        progress.says(1, status(Role::Leader, 3, 4), 2, committed)
+        progress.check_status(1, status(Role::Leader, 3, 4), 2, committed)
     };
-    assert!(says(Some(3)).is_ok() && says(Some(2)).is_err());
+    assert!(check(Some(3)).is_ok() && check(Some(2)).is_err());
 }
 
 #[test]

@@ -16,7 +16,7 @@ const LATE_CRASHES: u64 = 1000 * MS;
 
 /// A delayed fault aimed at one member.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Strike {
+pub(super) enum TargetedFault {
     /// The member crashes.
     Crash,
     /// The member crashes, and restarts before the others notice.
@@ -24,13 +24,13 @@ pub(super) enum Strike {
     /// The member is paused.
     Pause,
     /// The member is partitioned from the given member.
-    Part(usize),
+    Partition(usize),
 }
 
 impl<E: Engine> World<E> {
     /// May target `member`, which has just handled an event but not yet sent its responses.
-    pub(super) fn aim(&mut self, member: usize) {
-        if self.plan.strike == 0 || !self.faulty {
+    pub(super) fn target(&mut self, member: usize) {
+        if self.plan.targeted_rate == 0 || !self.faulty {
             return;
         }
         let machine = &mut self.machines[member];
@@ -38,36 +38,36 @@ impl<E: Engine> World<E> {
             return;
         };
         let (now, term) = (status.role, Some(status.term));
-        if now == Role::Leader && machine.led != term {
-            self.aim_at_leader(member);
-        } else if now == Role::Candidate && machine.stood != term {
-            machine.stood = term;
-            self.aim_at_candidate(member);
+        if now == Role::Leader && machine.leader_term != term {
+            self.target_leader(member);
+        } else if now == Role::Candidate && machine.candidate_term != term {
+            machine.candidate_term = term;
+            self.target_candidate(member);
         }
     }
 
-    fn aim_at_leader(&mut self, member: usize) {
+    fn target_leader(&mut self, member: usize) {
         if self.plan.operators.is_some() {
             for _ in 0..4 {
                 let delay = self.random.below(200 * MS);
-                self.after(delay, Event::Operator { again: false });
+                self.after(delay, Event::Operator { repeat: false });
             }
         }
-        if !self.chance(self.plan.strike) {
+        if !self.chance(self.plan.targeted_rate) {
             return;
         }
-        self.tally.struck += 1;
+        self.counters.targeted += 1;
         let count = self.machines.len();
         let others = (0..count).filter(|&other| other != member);
-        let soon = self.random.below(60 * MS);
-        let mut relief = self.between((300 * MS, 900 * MS));
+        let delay = self.random.below(60 * MS);
+        let mut recovery_delay = self.random_between((300 * MS, 900 * MS));
         // A persisted vote matters when no member has heard from the leader.
         let kinds = if self.plan.late_polls { 2 } else { 5 };
         match self.random.below(kinds) {
             0 => {
                 self.cut.extend(others.map(|other| (member, other)));
-                let strike = Strike::Return;
-                self.after(soon / 4, Event::Strike { member, strike });
+                let fault = TargetedFault::Return;
+                self.after(delay / 4, Event::Targeted { member, fault });
             }
             1 => {
                 for other in others {
@@ -75,65 +75,69 @@ impl<E: Engine> World<E> {
                 }
             }
             2 => {
-                let strike = Strike::Crash;
-                self.after(soon, Event::Strike { member, strike });
+                let fault = TargetedFault::Crash;
+                self.after(delay, Event::Targeted { member, fault });
             }
             3 => {
-                let strike = Strike::Pause;
-                self.after(soon, Event::Strike { member, strike });
+                let fault = TargetedFault::Pause;
+                self.after(delay, Event::Targeted { member, fault });
             }
             _ => {
                 // Partition an up-to-date follower from the leader so that it campaigns, then
                 // restart the others.
-                let deaf = (member + 1 + self.random.below(count as u64 - 1) as usize) % count;
-                let strike = Strike::Part(deaf);
-                self.after(100 * MS + soon, Event::Strike { member, strike });
-                let delay = 100 * MS + soon + self.between((250 * MS, 450 * MS));
-                for other in others.filter(|&other| other != deaf) {
-                    let strike = Strike::Return;
+                let blocked = (member + 1 + self.random.below(count as u64 - 1) as usize) % count;
+                let fault = TargetedFault::Partition(blocked);
+                self.after(100 * MS + delay, Event::Targeted { member, fault });
+                let delay = 100 * MS + delay + self.random_between((250 * MS, 450 * MS));
+                for other in others.filter(|&other| other != blocked) {
+                    let fault = TargetedFault::Return;
                     self.after(
                         delay,
-                        Event::Strike {
+                        Event::Targeted {
                             member: other,
-                            strike,
+                            fault,
                         },
                     );
                 }
-                relief += delay;
+                recovery_delay += delay;
             }
         }
-        self.after(relief, Event::Relief);
+        self.after(recovery_delay, Event::Recover);
     }
 
     /// Delays the second candidate of a term until members that voted for the first have restarted
     /// and may vote again.
-    fn aim_at_candidate(&mut self, member: usize) {
-        let stood = self.machines[member].stood;
+    fn target_candidate(&mut self, member: usize) {
+        let candidate_term = self.machines[member].candidate_term;
         let mut others = (0..self.machines.len()).filter(|&other| other != member);
-        if !self.plan.late_polls || !others.any(|other| self.machines[other].stood == stood) {
+        if !self.plan.late_polls
+            || !others.any(|other| self.machines[other].candidate_term == candidate_term)
+        {
             return;
         }
-        let until = self.now + self.between((215 * MS, 265 * MS));
+        let until = self.now + self.random_between((215 * MS, 265 * MS));
         for other in (0..self.machines.len()).filter(|&other| other != member) {
             self.busy
                 .insert((member, other), Busy { until, holds: true });
         }
     }
 
-    pub(super) fn strike(&mut self, member: usize, strike: Strike) {
+    pub(super) fn inject_targeted(&mut self, member: usize, fault: TargetedFault) {
         if !self.faulty {
             return;
         }
-        match strike {
-            Strike::Crash => self.crash(member),
-            Strike::Return => self.crash_and_return(member),
-            Strike::Pause => self.machines[member].paused = self.machines[member].engine.is_some(),
-            Strike::Part(other) => self.cut.extend([(member, other), (other, member)]),
+        match fault {
+            TargetedFault::Crash => self.crash(member),
+            TargetedFault::Return => self.crash_and_return(member),
+            TargetedFault::Pause => {
+                self.machines[member].paused = self.machines[member].engine.is_some()
+            }
+            TargetedFault::Partition(other) => self.cut.extend([(member, other), (other, member)]),
         }
     }
 
     /// Heals all partitions, and restarts or resumes all members.
-    pub(super) fn relief(&mut self) {
+    pub(super) fn recover_all(&mut self) {
         self.cut.clear();
         for member in 0..self.machines.len() {
             self.start(member);
@@ -143,9 +147,9 @@ impl<E: Engine> World<E> {
 
     /// May crash `member` before it persists the snapshot that replaced its log.
     pub(super) fn crash_at_install(&mut self, member: usize) {
-        let over = self.plan.faulty.as_micros() + LATE_CRASHES;
-        if self.now < over && self.chance(self.plan.crash_at_install) {
-            self.tally.uninstalled += 1;
+        let faults_end = self.plan.faulty.as_micros() + LATE_CRASHES;
+        if self.now < faults_end && self.chance(self.plan.crash_at_install) {
+            self.counters.uninstalled += 1;
             self.crash_with(member, Some(0));
             let delay = 1 + self.random.below(5 * MS);
             self.after(delay, Event::Start { member });

@@ -9,7 +9,7 @@ use crate::leadership::history::Call;
 use crate::leadership::store::{Command, Operation, Outcome};
 
 /// Timeout for one attempt.
-const PATIENCE: u64 = 400 * MS;
+const TIMEOUT: u64 = 400 * MS;
 
 /// Maximum number of attempts. Some clients give up earlier.
 const MAX_ATTEMPTS: u64 = 6;
@@ -20,7 +20,7 @@ pub(super) struct Client {
     /// Sequence number of the latest request.
     number: u64,
     /// Member to try first.
-    asks: usize,
+    preferred: usize,
     /// The pending request, if any.
     open: Option<Open>,
 }
@@ -42,7 +42,7 @@ impl<E: Engine> World<E> {
         Client {
             id: self.next_client,
             number: 0,
-            asks: 0,
+            preferred: 0,
             open: None,
         }
     }
@@ -58,7 +58,7 @@ impl<E: Engine> World<E> {
         if client >= self.clients.len() {
             return;
         }
-        let gap = self.between((2 * MS, 20 * MS));
+        let gap = self.random_between((2 * MS, 20 * MS));
         self.after(gap, Event::Client { client });
         if self.clients[client]
             .open
@@ -68,7 +68,7 @@ impl<E: Engine> World<E> {
             return;
         }
         if self.clients[client].open.is_none() {
-            let (key, began) = (
+            let (key, invoked_at) = (
                 self.random.below(u64::from(self.plan.keys)) as u8,
                 self.moment(),
             );
@@ -89,27 +89,27 @@ impl<E: Engine> World<E> {
             self.history.calls.push(Call {
                 key,
                 operation,
-                began,
-                ended: None,
+                invoked_at,
+                completed: None,
             });
             let call = self.history.calls.len() - 1;
             self.clients[client].open = Some(Open {
                 call,
-                attempt: began,
+                attempt: invoked_at,
                 tries: 0,
                 accepted: false,
             });
         }
-        self.ask(client);
+        self.submit(client);
     }
 
     /// Tries each member in turn until one accepts, which may be a stale leader.
-    fn ask(&mut self, client: usize) {
+    fn submit(&mut self, client: usize) {
         let count = self.machines.len();
         let first = if self.chance(250) {
             self.random.below(count as u64) as usize
         } else {
-            self.clients[client].asks
+            self.clients[client].preferred
         };
         for member in (0..count).map(|step| (first + step) % count) {
             if self.machines[member].paused || self.machines[member].engine.is_none() {
@@ -138,7 +138,7 @@ impl<E: Engine> World<E> {
             self.requests.insert(request, (client, attempt));
             open.accepted = true;
             let mut refused: Option<Refusal> = None;
-            self.tell(member, |engine, now| {
+            self.dispatch(member, |engine, now| {
                 refused = match operation {
                     Operation::Read => engine.read(now, request),
                     Operation::Put(_) | Operation::Cas { .. } => {
@@ -148,8 +148,8 @@ impl<E: Engine> World<E> {
                 .err();
             });
             if refused.is_none() {
-                self.clients[client].asks = member;
-                self.after(PATIENCE, Event::Timeout { client, attempt });
+                self.clients[client].preferred = member;
+                self.after(TIMEOUT, Event::Timeout { client, attempt });
                 return;
             }
             self.requests.remove(&request);
@@ -160,14 +160,14 @@ impl<E: Engine> World<E> {
     }
 
     /// Returns the client whose current attempt is `request`.
-    fn waits(&mut self, request: RequestId) -> Option<usize> {
+    fn waiting_client(&mut self, request: RequestId) -> Option<usize> {
         let (client, attempt) = self.requests.remove(&request)?;
         let open = self.clients.get(client)?.open.as_ref()?;
         (open.attempt == attempt).then_some(client)
     }
 
-    pub(super) fn answer(&mut self, request: RequestId, outcome: impl FnOnce(u8) -> Outcome) {
-        let Some(client) = self.waits(request) else {
+    pub(super) fn reply(&mut self, request: RequestId, outcome: impl FnOnce(u8) -> Outcome) {
+        let Some(client) = self.waiting_client(request) else {
             return;
         };
         let at = self.moment();
@@ -175,42 +175,42 @@ impl<E: Engine> World<E> {
             return;
         };
         let call = &mut self.history.calls[open.call];
-        call.ended = Some((at, outcome(call.key)));
+        call.completed = Some((at, outcome(call.key)));
         if call.operation == Operation::Read {
-            self.tally.reads += 1;
+            self.counters.reads += 1;
         } else {
-            self.tally.changes += 1;
+            self.counters.changes += 1;
         }
     }
 
-    pub(super) fn try_again(&mut self, request: RequestId) {
-        if let Some(client) = self.waits(request) {
-            self.again(client);
+    pub(super) fn retry_request(&mut self, request: RequestId) {
+        if let Some(client) = self.waiting_client(request) {
+            self.retry(client);
         }
     }
 
     pub(super) fn timeout(&mut self, client: usize, attempt: u64) {
-        let waits = |client: &Client| {
+        let is_waiting = |client: &Client| {
             client
                 .open
                 .as_ref()
                 .is_some_and(|open| open.attempt == attempt && open.accepted)
         };
-        if self.clients.get(client).is_some_and(waits) {
-            self.again(client);
+        if self.clients.get(client).is_some_and(is_waiting) {
+            self.retry(client);
         }
     }
 
     /// Retries the request with the same number, or gives up and continues as a new client.
-    fn again(&mut self, client: usize) {
-        let impatient = self.chance(150);
+    fn retry(&mut self, client: usize) {
+        let gives_up = self.chance(150);
         let Some(open) = &mut self.clients[client].open else {
             return;
         };
         open.accepted = false;
         open.tries += 1;
-        if impatient || open.tries >= MAX_ATTEMPTS {
-            self.tally.unknown += 1;
+        if gives_up || open.tries >= MAX_ATTEMPTS {
+            self.counters.unknown += 1;
             self.clients[client] = self.fresh_client();
         }
     }

@@ -6,10 +6,10 @@ use crate::leadership::engine::Engine;
 impl<E: Engine> World<E> {
     /// Injects or heals one random fault.
     pub(super) fn fault(&mut self) {
-        let (true, Some((least, most))) = (self.faulty, self.plan.fault_gap) else {
+        let (true, Some((min, max))) = (self.faulty, self.plan.fault_gap) else {
             return;
         };
-        let gap = self.between((least * MS, most * MS));
+        let gap = self.random_between((min * MS, max * MS));
         self.after(gap, Event::Fault);
         let count = self.machines.len();
         let any = self.random.below(count as u64) as usize;
@@ -18,7 +18,7 @@ impl<E: Engine> World<E> {
         let member = if self.chance(500) { leader } else { any };
         if self.plan.busy_links && self.chance(300) {
             self.make_busy(member);
-            self.propose_stranger(leader);
+            self.propose_newer_version(leader);
             return;
         }
         if self.plan.copies && self.chance(900) {
@@ -36,23 +36,23 @@ impl<E: Engine> World<E> {
                 for other in (0..count).filter(|&other| other != member) {
                     self.cut.extend([(member, other), (other, member)]);
                 }
-                self.hint_of_cuts();
+                self.hint_partitions();
             }
             6 => {
                 let other = self.random.below(count as u64) as usize;
-                let way = if self.chance(500) {
+                let direction = if self.chance(500) {
                     (member, other)
                 } else {
                     (other, member)
                 };
-                self.cut.insert(way);
+                self.cut.insert(direction);
             }
             7 | 8 => self.cut.clear(),
             9 => self.machines[member].paused = self.machines[member].engine.is_some(),
             10 => (0..count).for_each(|member| self.resume(member)),
             11 => self.machines[member].slow = self.random.below(300 * MS),
             12 => (0..count).for_each(|member| self.machines[member].slow = 0),
-            14 => self.machines[member].slow = self.between((1000 * MS, 5000 * MS)),
+            14 => self.machines[member].slow = self.random_between((1000 * MS, 5000 * MS)),
             15 => self.machines[member].full = true,
             16 | 17 => (0..count).for_each(|member| {
                 self.machines[member].full = false;
@@ -71,7 +71,7 @@ impl<E: Engine> World<E> {
                     .chance(500)
                     .then(|| self.machines[self.random.below(count as u64) as usize].id);
                 if !self.machines[leader].paused {
-                    self.tell(leader, |engine, now| {
+                    self.dispatch(leader, |engine, now| {
                         // A rejected transfer is harmless.
                         let _refused = engine.transfer(now, to);
                     });
@@ -83,27 +83,35 @@ impl<E: Engine> World<E> {
 
     /// Returns the member that considers itself leader, with the highest term if there are several.
     pub fn leader(&self) -> Option<usize> {
-        let leads = |&member: &usize| self.machines[member].led.is_some();
+        let is_leader = |&member: &usize| self.machines[member].leader_term.is_some();
         (0..self.machines.len())
-            .filter(leads)
-            .max_by_key(|&member| self.machines[member].led)
+            .filter(is_leader)
+            .max_by_key(|&member| self.machines[member].leader_term)
     }
 
-    /// Sends hints that `gone` has failed: to all members if it has (`truly`), otherwise to some.
-    fn hint(&mut self, gone: usize, truly: bool) {
+    /// Sends hints that `failed` has failed: to all members if it has (`is_accurate`), otherwise to
+    /// some.
+    fn hint(&mut self, failed: usize, is_accurate: bool) {
         if !self.plan.hints {
             return;
         }
-        for at in (0..self.machines.len()).filter(|&at| at != gone) {
-            if truly || self.chance(700) {
-                let life = self.machines[at].life;
+        for at in (0..self.machines.len()).filter(|&at| at != failed) {
+            if is_accurate || self.chance(700) {
+                let generation = self.machines[at].generation;
                 let delay = if self.chance(100) {
                     self.random.below(self.plan.hint_delay * MS)
                 } else {
                     self.random.below(5 * MS)
                 };
-                let gone = self.machines[gone].id;
-                self.after(delay, Event::Hint { at, life, gone });
+                let failed = self.machines[failed].id;
+                self.after(
+                    delay,
+                    Event::Hint {
+                        at,
+                        generation,
+                        failed,
+                    },
+                );
             }
         }
     }
@@ -112,16 +120,16 @@ impl<E: Engine> World<E> {
         self.crash_with(member, None);
     }
 
-    /// Crashes a member. The first `kept` of its pending writes reach the disk.
-    pub(super) fn crash_with(&mut self, member: usize, kept: Option<usize>) {
+    /// Crashes a member. The first `retained` of its pending writes reach the disk.
+    pub(super) fn crash_with(&mut self, member: usize, retained: Option<usize>) {
         if self.machines[member].engine.is_none() {
             return;
         }
-        self.tally.crashes += 1;
-        let under_way = self.machines[member].writes.len() as u64;
-        let kept = kept.unwrap_or_else(|| self.random.below(under_way + 1) as usize);
-        self.machines[member].end(kept);
-        if self.plan.forgets > 0 && self.chance(self.plan.forgets) {
+        self.counters.crashes += 1;
+        let in_flight = self.machines[member].writes.len() as u64;
+        let retained = retained.unwrap_or_else(|| self.random.below(in_flight + 1) as usize);
+        self.machines[member].crash(retained);
+        if self.plan.data_loss_rate > 0 && self.chance(self.plan.data_loss_rate) {
             let count = 1 + self.random.below(20) as usize;
             self.machines[member].forget(count);
         }
@@ -132,25 +140,25 @@ impl<E: Engine> World<E> {
     /// if any known configuration would lose its quorum, and with it committed entries.
     fn lose_disk(&mut self, member: usize) {
         let lost = self.machines[member].id;
-        let lives = |voter| {
+        let is_alive = |voter| {
             let mut all = self.machines.iter();
             voter != lost && all.any(|machine| machine.id == voter)
         };
         // Include the member's own log, because its messages may be in flight.
-        let can_bear = |configuration| majorities(configuration, lives);
+        let has_quorum = |configuration| majorities(configuration, is_alive);
         let mut all = self.machines.iter();
-        let mut bearable = all.all(|machine| can_bear(machine.image.configured(u64::MAX).0));
+        let mut is_tolerable = all.all(|machine| has_quorum(machine.image.configured(u64::MAX).0));
         if E::CONFIGURED_WHEN_APPLIED {
             // A restarted member may reapply the second-to-last configuration.
             let others = (0..self.machines.len()).map(|other| self.configuration(other));
-            bearable &= others.chain(&self.committed).all(can_bear);
+            is_tolerable &= others.chain(&self.committed).all(has_quorum);
         }
-        if !bearable {
+        if !is_tolerable {
             return;
         }
         self.crash_with(member, Some(0));
         self.machines[member].wipe();
-        self.tally.wiped += 1;
+        self.counters.wiped += 1;
         let delay = self.random.below(500 * MS);
         self.after(delay, Event::Start { member });
     }
@@ -163,20 +171,20 @@ impl<E: Engine> World<E> {
         }
         // Pending writes are lost, but were never acknowledged.
         self.crash_with(member, Some(0));
-        let delay = self.between((100, 600)) * MS;
+        let delay = self.random_between((100, 600)) * MS;
         self.after(delay, Event::Start { member });
     }
 
     /// Restores a member's disk from its copy before it starts. Does nothing if another member
     /// lacks a rolled-back entry, because committed entries could then be lost.
-    pub(super) fn put_copy_back(&mut self, member: usize) {
+    pub(super) fn restore_copy(&mut self, member: usize) {
         let Some(last) = self.machines[member].forgotten_with_copy() else {
             return;
         };
         let mut others = self.machines.iter().enumerate();
-        if others.all(|(at, other)| at == member || other.has(other.id, last)) {
-            self.machines[member].put_copy_back();
-            self.tally.put_back += 1;
+        if others.all(|(at, other)| at == member || other.contains(other.id, last)) {
+            self.machines[member].restore_copy();
+            self.counters.restored += 1;
         }
     }
 
@@ -197,18 +205,25 @@ impl<E: Engine> World<E> {
                 }
             }
         }
-        self.hint_of_cuts();
+        self.hint_partitions();
     }
 
     /// Sometimes reports partitions to the members immediately, like a closed connection.
-    fn hint_of_cuts(&mut self) {
+    fn hint_partitions(&mut self) {
         if !self.plan.hints || self.chance(500) {
             return;
         }
-        for (at, gone) in self.cut.clone() {
-            let (life, gone) = (self.machines[at].life, self.machines[gone].id);
+        for (at, failed) in self.cut.clone() {
+            let (generation, failed) = (self.machines[at].generation, self.machines[failed].id);
             let delay = self.random.below(5 * MS);
-            self.after(delay, Event::Hint { at, life, gone });
+            self.after(
+                delay,
+                Event::Hint {
+                    at,
+                    generation,
+                    failed,
+                },
+            );
         }
     }
 
@@ -232,7 +247,11 @@ impl<E: Engine> World<E> {
         self.faulty = false;
         self.cut.clear();
         self.busy.clear();
-        (self.plan.loss, self.plan.twice, self.plan.late) = (0, 0, 0);
+        (
+            self.plan.loss,
+            self.plan.duplicate_rate,
+            self.plan.delay_rate,
+        ) = (0, 0, 0);
         for member in 0..self.machines.len() {
             self.machines[member].slow = 0;
             self.machines[member].full = false;
@@ -240,11 +259,11 @@ impl<E: Engine> World<E> {
             self.resume(member);
             // Complete writes on slow disks immediately.
             let machine = &mut self.machines[member];
-            let life = machine.life;
-            if let Some(token) = machine.hurry(self.now) {
+            let generation = machine.generation;
+            if let Some(token) = machine.skip_sync_delays(self.now) {
                 let synced = Event::Synced {
                     member,
-                    life,
+                    generation,
                     token,
                 };
                 self.after(MS, synced);
@@ -258,7 +277,7 @@ impl<E: Engine> World<E> {
     }
 
     /// Heals all partitions.
-    pub fn mend(&mut self) {
+    pub fn heal_partitions(&mut self) {
         self.cut.clear();
     }
 
@@ -273,17 +292,18 @@ impl<E: Engine> World<E> {
 
     /// Makes the leader transfer leadership to a member of its choice. Returns whether it accepted.
     pub fn step_down(&mut self) -> bool {
-        let mut handed = false;
+        let mut transferred = false;
         if let Some(leader) = self.leader() {
-            self.tell(leader, |engine, now| {
-                handed = engine.transfer(now, None).is_ok()
+            self.dispatch(leader, |engine, now| {
+                transferred = engine.transfer(now, None).is_ok()
             });
         }
-        handed
+        transferred
     }
 
     /// Returns the highest term of any running leader.
-    pub fn led(&self) -> Option<u64> {
-        self.leader().and_then(|leader| self.machines[leader].led)
+    pub fn leader_term(&self) -> Option<u64> {
+        self.leader()
+            .and_then(|leader| self.machines[leader].leader_term)
     }
 }

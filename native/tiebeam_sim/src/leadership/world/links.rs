@@ -5,7 +5,7 @@ use tiebeam_core::leadership::{MemberId, RequestId};
 
 use super::machine::machine_of;
 use super::{Event, MS, World};
-use crate::leadership::Broken;
+use crate::leadership::Violation;
 use crate::leadership::engine::Engine;
 
 /// A stalled link: its buffer is full, or it is carrying a multi-megabyte message.
@@ -18,8 +18,8 @@ pub(super) struct Busy {
 
 impl<E: Engine> World<E> {
     pub(super) fn send(&mut self, from: usize, to: MemberId, bytes: Vec<u8>) {
-        self.tally.sent += 1;
-        self.tally.bytes += bytes.len() as u64;
+        self.counters.sent += 1;
+        self.counters.bytes += bytes.len() as u64;
         let link = (from, machine_of(to));
         if self.cut.contains(&link) || self.chance(self.plan.loss) {
             return;
@@ -28,16 +28,16 @@ impl<E: Engine> World<E> {
         if let Some(busy) = self.busy.get(&link)
             && self.now < busy.until
         {
-            self.tally.held += 1;
+            self.counters.held += 1;
             if !busy.holds {
                 return;
             }
             free = busy.until;
         }
-        let copies = 1 + u64::from(self.chance(self.plan.twice));
+        let copies = 1 + u64::from(self.chance(self.plan.duplicate_rate));
         for _ in 0..copies {
-            let mut delay = self.between(self.plan.delay);
-            if self.chance(self.plan.late) {
+            let mut delay = self.random_between(self.plan.delay);
+            if self.chance(self.plan.delay_rate) {
                 delay += self.random.below(1000 * MS);
             }
             // Queued messages arrive together, in order, when the link recovers.
@@ -58,7 +58,7 @@ impl<E: Engine> World<E> {
     pub(super) fn make_busy(&mut self, member: usize) {
         let count = self.machines.len();
         let (until, holds) = (
-            self.now + self.between((50 * MS, 2000 * MS)),
+            self.now + self.random_between((50 * MS, 2000 * MS)),
             self.chance(500),
         );
         let (one, all) = (self.random.below(count as u64) as usize, self.chance(300));
@@ -69,30 +69,30 @@ impl<E: Engine> World<E> {
 
     /// Delivers `bytes` as a newer version would send them. The engine must reject them without
     /// changing state.
-    pub(super) fn deliver_stranger(&mut self, member: usize, bytes: &[u8]) {
-        let which = self.random.bits();
-        let Some(strange) = E::of_later_version(bytes, which) else {
+    pub(super) fn deliver_newer_version(&mut self, member: usize, bytes: &[u8]) {
+        let variant = self.random.bits();
+        let Some(modified) = E::as_newer_version(bytes, variant) else {
             return;
         };
         let mut refused = true;
-        self.tell(member, |engine, now| {
+        self.dispatch(member, |engine, now| {
             let before = engine.status();
-            refused = engine.receive(now, &strange).is_err() && engine.status() == before;
+            refused = engine.receive(now, &modified).is_err() && engine.status() == before;
         });
-        self.tally.strange += 1;
+        self.counters.newer_version += 1;
         if !refused {
-            self.broke(Err(Broken {
+            self.record_violation(Err(Violation {
                 property: "unknown messages are rejected",
-                seen: format!("member {member} accepts {strange:?}"),
+                seen: format!("member {member} accepts {modified:?}"),
             }));
         }
     }
 
     /// Proposes a command from a newer version. It is replicated normally and applied as a no-op.
-    pub(super) fn propose_stranger(&mut self, leader: usize) {
+    pub(super) fn propose_newer_version(&mut self, leader: usize) {
         let request = RequestId(self.next_request);
         self.next_request += 1;
-        self.tell(leader, |engine, now| {
+        self.dispatch(leader, |engine, now| {
             // A non-leader rejects the proposal, which is harmless.
             let _refused = engine.propose(now, request, vec![u8::MAX; 9]);
         });

@@ -27,16 +27,16 @@ pub(super) struct Image {
     base: (u64, u64),
     entries: Vec<Entry>,
     snapshot: Option<Snapshot>,
-    founding: Configuration,
+    bootstrap: Configuration,
 }
 
 impl Image {
-    fn new(founding: Configuration, disk: &Restored) -> Self {
+    fn new(bootstrap: Configuration, disk: &Restored) -> Self {
         let mut image = Self {
             base: (0, 0),
             entries: disk.entries.clone(),
             snapshot: disk.snapshot.clone(),
-            founding,
+            bootstrap,
         };
         match (image.entries.first(), &disk.snapshot) {
             (Some(first), _) if first.index == 1 => {}
@@ -66,8 +66,8 @@ impl Image {
 
     /// Returns an entry after the base.
     pub(super) fn get(&self, index: u64) -> Option<&Entry> {
-        let place = index.checked_sub(self.base.0 + 1)?;
-        self.entries.get(usize::try_from(place).ok()?)
+        let position = index.checked_sub(self.base.0 + 1)?;
+        self.entries.get(usize::try_from(position).ok()?)
     }
 
     /// Returns the term of an entry at or after the base.
@@ -79,9 +79,9 @@ impl Image {
     }
 
     /// Whether the log has that entry, or a snapshot covers it.
-    pub(super) fn has(&self, index: u64, term: u64) -> bool {
-        let stands = index < self.base.0 || (index, term) == self.base;
-        stands || self.get(index).is_some_and(|entry| entry.term == term)
+    pub(super) fn contains(&self, index: u64, term: u64) -> bool {
+        let is_covered = index < self.base.0 || (index, term) == self.base;
+        is_covered || self.get(index).is_some_and(|entry| entry.term == term)
     }
 
     pub(super) fn truncate(&mut self, first: u64) {
@@ -127,7 +127,7 @@ impl Image {
             });
         let before = || match &self.snapshot {
             Some(snapshot) => (&snapshot.configuration, 0, 0),
-            None => (&self.founding, 0, 0),
+            None => (&self.bootstrap, 0, 0),
         };
         found.unwrap_or_else(before)
     }
@@ -139,9 +139,9 @@ pub(super) struct Machine<E> {
     /// Current member ID, which changes when the disk is lost.
     pub(super) id: MemberId,
     /// Instance counter, incremented on each start and crash.
-    pub(super) life: u64,
+    pub(super) generation: u64,
     /// Whether this instance has finished restoring from disk.
-    pub(super) begun: bool,
+    pub(super) started: bool,
     /// Whether the process is paused, so that its events are queued.
     pub(super) paused: bool,
     pub(super) parked: Vec<Event>,
@@ -150,7 +150,7 @@ pub(super) struct Machine<E> {
     /// The disk as it was when an operator copied it.
     copy: Option<Restored>,
     /// Whether the member was ever restored from a stale copy.
-    pub(super) put_back: bool,
+    pub(super) was_restored: bool,
     /// Lost disks and their members, whose messages may still arrive.
     lost: Vec<(MemberId, Restored)>,
     pub(super) writes: VecDeque<Write>,
@@ -167,13 +167,13 @@ pub(super) struct Machine<E> {
     pub(super) applied: u64,
     pub(super) progress: Progress,
     /// The term in which the member led at the last check.
-    pub(super) led: Option<u64>,
+    pub(super) leader_term: Option<u64>,
     /// Latest term in which the member was a candidate.
-    pub(super) stood: Option<u64>,
+    pub(super) candidate_term: Option<u64>,
     pub(super) armed: Option<u64>,
     /// Clock rate, in local microseconds per 1,000 of world time.
     rate: u64,
-    born: u64,
+    started_at: u64,
     offset: u64,
 }
 
@@ -193,57 +193,58 @@ impl<E: Engine> Machine<E> {
 }
 
 impl<E> Machine<E> {
-    pub(super) fn new(member: usize, rate: u64, founding: Configuration) -> Self {
+    pub(super) fn new(member: usize, rate: u64, bootstrap: Configuration) -> Self {
         Self {
             engine: None,
             id: MemberId(member as u64 + 1),
-            life: 0,
-            begun: false,
+            generation: 0,
+            started: false,
             paused: false,
             parked: Vec::new(),
             disk: Restored::default(),
             copy: None,
-            put_back: false,
+            was_restored: false,
             lost: Vec::new(),
             writes: VecDeque::new(),
             syncing: 0,
             next_sync: None,
             slow: 0,
             full: false,
-            image: Image::new(founding, &Restored::default()),
+            image: Image::new(bootstrap, &Restored::default()),
             store: Store::default(),
             applied: 0,
             progress: Progress::default(),
-            led: None,
-            stood: None,
+            leader_term: None,
+            candidate_term: None,
             armed: None,
             rate,
-            born: 0,
+            started_at: 0,
             offset: 0,
         }
     }
 
     /// Starts a new instance from disk at `now`, with its clock at `offset`.
     pub(super) fn begin(&mut self, now: u64, offset: u64) {
-        self.life += 1;
-        self.begun = false;
-        (self.born, self.offset) = (now, offset);
-        self.image = Image::new(self.image.founding.clone(), &self.disk);
-        (self.store, self.applied, self.armed, self.led) = (Store::default(), 0, None, None);
+        self.generation += 1;
+        self.started = false;
+        (self.started_at, self.offset) = (now, offset);
+        self.image = Image::new(self.image.bootstrap.clone(), &self.disk);
+        (self.store, self.applied, self.armed, self.leader_term) =
+            (Store::default(), 0, None, None);
         (self.syncing, self.next_sync) = (now, None);
         self.progress.restarted(self.disk.hard.term);
     }
 
-    /// Crashes the instance. The first `kept` pending writes reach the disk, in order.
-    pub(super) fn end(&mut self, kept: usize) {
+    /// Crashes the instance. The first `retained` pending writes reach the disk, in order.
+    pub(super) fn crash(&mut self, retained: usize) {
         self.engine = None;
-        self.life += 1;
-        for _ in 0..kept {
+        self.generation += 1;
+        for _ in 0..retained {
             self.write_next();
         }
         self.writes.clear();
         self.parked.clear();
-        (self.paused, self.led) = (false, None);
+        (self.paused, self.leader_term) = (false, None);
     }
 
     /// Discards a stopped member's disk, and with it the member's identity.
@@ -257,13 +258,13 @@ impl<E> Machine<E> {
     pub(super) fn forget(&mut self, count: usize) {
         let keep = self.disk.entries.len().saturating_sub(count);
         let snapshot = self.disk.snapshot.as_ref();
-        let least = snapshot.map_or(0, |snapshot| {
+        let min = snapshot.map_or(0, |snapshot| {
             let entries = self.disk.entries.iter();
             entries
                 .filter(|entry| entry.index <= snapshot.index)
                 .count()
         });
-        self.disk.entries.truncate(keep.max(least));
+        self.disk.entries.truncate(keep.max(min));
     }
 
     /// Copies the disk, as an operator would.
@@ -281,21 +282,21 @@ impl<E> Machine<E> {
     }
 
     /// Restores a stopped member's disk from its copy.
-    pub(super) fn put_copy_back(&mut self) {
+    pub(super) fn restore_copy(&mut self) {
         if let Some(copy) = self.copy.take() {
-            (self.disk, self.put_back) = (copy, true);
+            (self.disk, self.was_restored) = (copy, true);
         }
     }
 
     /// Returns the time on the machine's clock.
     pub(super) fn clock(&self, now: u64) -> Instant {
-        Instant::from_micros(self.offset + (now - self.born) * self.rate / 1000)
+        Instant::from_micros(self.offset + (now - self.started_at) * self.rate / 1000)
     }
 
     /// Converts a local time to world time.
     pub(super) fn world_time(&self, local: Instant) -> u64 {
         let since = local.as_micros().saturating_sub(self.offset).min(1 << 50);
-        self.born + (since * 1000).div_ceil(self.rate)
+        self.started_at + (since * 1000).div_ceil(self.rate)
     }
 
     /// Persists all writes up to `token`. Returns whether they included a vote.
@@ -327,7 +328,7 @@ impl<E> Machine<E> {
 
     /// Cancels the sync delays. Returns the token of the last pending write, for the caller to
     /// complete.
-    pub(super) fn hurry(&mut self, now: u64) -> Option<PersistToken> {
+    pub(super) fn skip_sync_delays(&mut self, now: u64) -> Option<PersistToken> {
         (self.syncing, self.next_sync) = (now, None);
         self.writes.back().map(|write| write.token)
     }
@@ -336,14 +337,14 @@ impl<E> Machine<E> {
         let Some(write) = self.writes.pop_front() else {
             return false;
         };
-        let hard = write.hard.is_some();
+        let hard_state = write.hard.is_some();
         crate::disk::write(&mut self.disk, write);
-        hard
+        hard_state
     }
 
     /// Whether the current or lost disk of `member` contains the entry, or a snapshot that covers
     /// it.
-    pub(super) fn has(&self, member: MemberId, entry: &Entry) -> bool {
+    pub(super) fn contains(&self, member: MemberId, entry: &Entry) -> bool {
         let disk = if member == self.id {
             &self.disk
         } else if let Some((_, lost)) = self.lost.iter().find(|(lost, _)| *lost == member) {
@@ -352,8 +353,8 @@ impl<E> Machine<E> {
             return false;
         };
         let first = disk.entries.first();
-        let place = first.and_then(|first| entry.index.checked_sub(first.index));
-        let found = place.and_then(|place| disk.entries.get(usize::try_from(place).ok()?));
+        let position = first.and_then(|first| entry.index.checked_sub(first.index));
+        let found = position.and_then(|position| disk.entries.get(usize::try_from(position).ok()?));
         let snapshot = disk.snapshot.as_ref();
         found.is_some_and(|own| own.term == entry.term)
             || snapshot.is_some_and(|snapshot| snapshot.index >= entry.index)

@@ -7,13 +7,13 @@ use crate::leadership::engine::Engine;
 
 impl<E: Engine> World<E> {
     /// Gives an operator its turn.
-    pub(super) fn operator(&mut self, again: bool) {
-        let (true, Some((least, most))) = (self.faulty, self.plan.operators) else {
+    pub(super) fn operator(&mut self, repeat: bool) {
+        let (true, Some((min, max))) = (self.faulty, self.plan.operators) else {
             return;
         };
-        if again {
-            let gap = self.between((least * MS, most * MS));
-            self.after(gap, Event::Operator { again });
+        if repeat {
+            let gap = self.random_between((min * MS, max * MS));
+            self.after(gap, Event::Operator { repeat });
         }
         let Some(leader) = self.leader() else {
             return;
@@ -23,9 +23,9 @@ impl<E: Engine> World<E> {
         }
         let current = self.configuration(leader).clone();
         // Try harder to find a valid change when triggered by an election.
-        let tries = if again { 1 } else { 8 };
-        let wanted = (0..tries).find_map(|_| self.wanted(leader, &current));
-        if let Some(to) = wanted {
+        let tries = if repeat { 1 } else { 8 };
+        let change = (0..tries).find_map(|_| self.random_change(leader, &current));
+        if let Some(to) = change {
             self.change_members(leader, to);
         }
     }
@@ -47,34 +47,35 @@ impl<E: Engine> World<E> {
         let request = RequestId(self.next_request);
         self.next_request += 1;
         let mut refused = None;
-        self.tell(leader, |engine, now| {
+        self.dispatch(leader, |engine, now| {
             refused = engine.change(now, request, to).err();
         });
-        self.tally.collided += u64::from(refused == Some(Refusal::Changing));
+        self.counters.collided += u64::from(refused == Some(Refusal::Changing));
         refused.is_none()
     }
 
     /// Picks a random change that adds, removes or replaces a member, possibly the leader.
-    fn wanted(&mut self, leader: usize, current: &Configuration) -> Option<Configuration> {
-        let lives = |member: &MemberId| self.machines.iter().any(|machine| machine.id == *member);
+    fn random_change(&mut self, leader: usize, current: &Configuration) -> Option<Configuration> {
+        let is_alive =
+            |member: &MemberId| self.machines.iter().any(|machine| machine.id == *member);
         let mut voters: Vec<MemberId> = current.voters().collect();
-        let mut learners: Vec<MemberId> = current.learners().filter(lives).collect();
+        let mut learners: Vec<MemberId> = current.learners().filter(is_alive).collect();
         let outsiders = self.machines.iter().map(|machine| machine.id);
         let outsiders: Vec<MemberId> = outsiders.filter(|&id| !current.contains(id)).collect();
-        let lost = voters.iter().position(|voter| !lives(voter));
+        let lost = voters.iter().position(|voter| !is_alive(voter));
         let floor = self.plan.members.div_ceil(2);
         let mut any = |count: usize| self.random.below(count as u64) as usize;
         let kind = any(10);
         // A voter that lost its disk is removed first.
-        let leaves = lost.unwrap_or_else(|| any(voters.len()));
+        let leaver = lost.unwrap_or_else(|| any(voters.len()));
         match kind {
             0..=2 if !outsiders.is_empty() => learners.push(outsiders[any(outsiders.len())]),
             3 | 4 if !learners.is_empty() => voters.push(learners.swap_remove(any(learners.len()))),
             5 if voters.len() > floor => {
-                voters.swap_remove(leaves);
+                voters.swap_remove(leaver);
             }
             6 | 7 if !learners.is_empty() => {
-                voters[leaves] = learners.swap_remove(any(learners.len()));
+                voters[leaver] = learners.swap_remove(any(learners.len()));
             }
             8 if voters.len() > floor => {
                 let id = self.machines[leader].id;
@@ -84,7 +85,7 @@ impl<E: Engine> World<E> {
                 // Promote all learners together, through a joint configuration.
                 voters.append(&mut learners);
                 if voters.len() > self.plan.members {
-                    voters.remove(leaves.min(voters.len() - 1));
+                    voters.remove(leaver.min(voters.len() - 1));
                 }
             }
             9 if !learners.is_empty() => {
@@ -94,7 +95,7 @@ impl<E: Engine> World<E> {
         }
         // Never request a configuration that cannot form a quorum.
         let to = Configuration::new(voters, learners).ok()?;
-        let lives = |member| self.machines.iter().any(|machine| machine.id == member);
-        majorities(&to, lives).then_some(to)
+        let is_alive = |member| self.machines.iter().any(|machine| machine.id == member);
+        majorities(&to, is_alive).then_some(to)
     }
 }

@@ -30,7 +30,7 @@ struct View {
     deleted: Option<u64>,
     terminations: BTreeSet<RequestId>,
     /// Whether the last process has exited and must not be restarted.
-    has_ended: bool,
+    has_exited: bool,
 }
 
 impl Children {
@@ -53,7 +53,7 @@ impl Children {
     }
 
     pub(super) fn on_own_exit(&mut self, child: &Child, restart: Restart, exit: Exit) {
-        self.view(child.runner, child.id).has_ended = matches!(
+        self.view(child.runner, child.id).has_exited = matches!(
             (restart, exit),
             (Restart::Temporary, _) | (Restart::Transient, Exit::Normal)
         );
@@ -74,9 +74,9 @@ impl World {
     pub(super) fn check_deletion(&mut self, runner: Pid, effect: &Effect) {
         let children = &mut self.history.children;
         match effect {
-            Effect::Start { id, .. } => children.view(runner, id[0]).has_ended = false,
+            Effect::Start { id, .. } => children.view(runner, id[0]).has_exited = false,
             Effect::Notify(id, Notice::TemporaryEnded) => {
-                children.view(runner, id[0]).has_ended =
+                children.view(runner, id[0]).has_exited =
                     self.plan.role(id[0]).restart() == Restart::Temporary;
             }
             Effect::Store(StoreRequest::Create(id, spec)) => {
@@ -92,7 +92,7 @@ impl World {
                 children.starts.remove(&id[0]);
                 let view = children.view(runner, id[0]);
                 view.deleted = view.stored;
-                if !view.has_ended && view.terminations.is_empty() {
+                if !view.has_exited && view.terminations.is_empty() {
                     self.violate(
                         Rule::Retention,
                         format!("{runner:?} deletes child {}", id[0]),

@@ -18,9 +18,9 @@ struct Contents {
     states: BTreeMap<Id, Pid>,
 }
 
-/// Fails with `obstacle` unless a condition holds.
-fn require(condition: bool, obstacle: impl FnOnce() -> String) -> Result<(), String> {
-    if condition { Ok(()) } else { Err(obstacle()) }
+/// Fails with `blocker` unless a condition holds.
+fn require(condition: bool, blocker: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(blocker()) }
 }
 
 impl World {

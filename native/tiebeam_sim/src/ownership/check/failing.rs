@@ -16,7 +16,7 @@ const MAX_STARTS_PER_OWNER: usize = 25;
 #[derive(Debug, Default)]
 pub(crate) struct Failing {
     /// The children that each partition shows as failing.
-    shown: BTreeSet<(Id, Pid)>,
+    listed: BTreeSet<(Id, Pid)>,
     /// The children that have been shown as failing.
     reported: BTreeSet<Id>,
     starts: BTreeMap<(Id, Pid), usize>,
@@ -28,10 +28,10 @@ impl Failing {
     pub(super) fn on_effect(&mut self, runner: Pid, effect: &Effect) {
         match effect {
             Effect::Notify(id, Notice::Failing) => {
-                self.shown.insert((id[0], runner));
+                self.listed.insert((id[0], runner));
                 self.reported.insert(id[0]);
             }
-            Effect::Notify(id, Notice::Recovered) => drop(self.shown.remove(&(id[0], runner))),
+            Effect::Notify(id, Notice::Recovered) => drop(self.listed.remove(&(id[0], runner))),
             Effect::Notify(id, Notice::HandingOn) => self.moves.push(id[0]),
             Effect::Start { id, .. } => *self.starts.entry((id[0], runner)).or_default() += 1,
             _ => {}
@@ -45,8 +45,8 @@ impl Failing {
 
 impl World {
     pub(super) fn is_shown_failing(&self, id: Id) -> bool {
-        let mut shown = self.history.failing.shown.iter();
-        shown.any(|(failing, runner)| *failing == id && self.processes.contains_key(runner))
+        let mut listed = self.history.failing.listed.iter();
+        listed.any(|(failing, runner)| *failing == id && self.processes.contains_key(runner))
     }
 
     /// Checks the course of a database outage, at its end.

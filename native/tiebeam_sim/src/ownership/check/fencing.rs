@@ -52,19 +52,18 @@ impl Fencing {
 
 impl World {
     /// In the log, a write precedes the release and the next grant of its claim.
-    pub(crate) fn check_write(&mut self, call: CallId, answer: &Answer) {
+    pub(crate) fn check_write(&mut self, call: CallId, reply: &Answer) {
         let fencing = &mut self.history.fencing;
         if let (Some(claim), Answer::Leadership(group::Answer::Done(index))) =
-            (fencing.releases.remove(&call), answer)
+            (fencing.releases.remove(&call), reply)
         {
             fencing.changes.entry(claim).or_default().insert(*index);
         }
-        let (Some(fence), Answer::Leadership(answer)) = (fencing.writes.remove(&call), answer)
-        else {
+        let (Some(fence), Answer::Leadership(reply)) = (fencing.writes.remove(&call), reply) else {
             return;
         };
         let changes = &fencing.changes[&(fence.kind, fence.name[0])];
-        match (answer, changes.range(fence.token + 1..).next()) {
+        match (reply, changes.range(fence.token + 1..).next()) {
             (group::Answer::Done(index), Some(next)) if next < index => {
                 let details = format!("write {index} under {fence:?} follows its end at {next}");
                 self.violate(Rule::Fencing, details);
@@ -92,9 +91,9 @@ impl World {
         let active: Vec<_> = active
             .map(|child| (child.pid, child.id, child.has_lease(self)))
             .collect();
-        let earlier = std::mem::take(&mut self.history.fencing.unleased);
+        let previous = std::mem::take(&mut self.history.fencing.unleased);
         for (pid, id, has_lease) in active {
-            let since = earlier.get(&pid).copied().unwrap_or(self.now);
+            let since = previous.get(&pid).copied().unwrap_or(self.now);
             if has_lease {
                 self.check_owner(pid, id);
             } else if self.now.since(since) > MAX_SUSPEND_DELAY {

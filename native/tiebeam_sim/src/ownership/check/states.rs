@@ -150,7 +150,7 @@ impl World {
     pub(super) fn check_states(&mut self, id: Id, current: Option<Pid>) {
         let states = &self.history.states;
         // Without voters, a deletion also ends the copies that start before it has replicated.
-        if !self.plan.role(id).hands_off()
+        if !self.plan.role(id).has_handoff()
             || (!self.plan.is_strong() && states.deleted.contains(&id))
         {
             return;

@@ -110,7 +110,7 @@ impl World {
         self.trace(format_args!(
             "{pid:?} {operation:?} of child {id}: {outcome:?}"
         ));
-        let may_be_gone = matches!(
+        let may_be_absent = matches!(
             self.plan.role(id),
             Role::Session | Role::Job | Role::Immovable | Role::Imported
         );
@@ -122,8 +122,8 @@ impl World {
                 | Reply::AlreadyPresent(_)
                 | Reply::Terminated,
             ) => true,
-            Outcome::Partition(Reply::NotFound) => may_be_gone,
-            Outcome::Failed(CallFailure::Exited) => may_be_gone && operation == Operation::Call,
+            Outcome::Partition(Reply::NotFound) => may_be_absent,
+            Outcome::Failed(CallFailure::Exited) => may_be_absent && operation == Operation::Call,
             _ => false,
         };
         if has_succeeded {

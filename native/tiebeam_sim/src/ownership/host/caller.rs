@@ -87,7 +87,7 @@ impl Caller {
     pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
         let outcome = match message {
             Message::Timer if world.now >= self.deadline => Outcome::TimedOut,
-            Message::Timer => return self.look_up(world),
+            Message::Timer => return self.lookup(world),
             Message::Reply { attempt, outcome } if attempt == self.attempt => outcome,
             Message::Timeout { attempt } if attempt == self.attempt => Outcome::TimedOut,
             Message::Connection { peer, is_up: false }
@@ -116,7 +116,7 @@ impl Caller {
         }
     }
 
-    fn look_up(&mut self, world: &mut World) -> Flow {
+    fn lookup(&mut self, world: &mut World) -> Flow {
         let tables = &world.nodes[self.pid.node].tables;
         let is_call = self.operation == Operation::Call;
         let is_connected = |pid: &Pid| world.cluster.is_linked(self.pid.node, pid.node);

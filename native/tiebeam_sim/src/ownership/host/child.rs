@@ -95,11 +95,11 @@ impl Child {
             Message::Request(from, ..) => self.waiting.push(from),
             Message::Register if self.phase == Phase::Starting => {}
             Message::Register => drop(world.register(self.pid, CHILDREN, self.id)),
-            Message::Answer(_, Answer::Registry(registry::Answer::Done)) => {}
+            Message::ServerReply(_, Answer::Registry(registry::Answer::Done)) => {}
             Message::NameLost(_) if !world.plan.is_strong() => {
                 self.mailbox.push_back(Message::Interrupt(Exit::Displaced));
             }
-            Message::Answer(..) | Message::NameLost(_) => {
+            Message::ServerReply(..) | Message::NameLost(_) => {
                 world.send_after(RETRY_DELAY, self.pid, Message::Register);
             }
             message => self.mailbox.push_back(message),
@@ -147,7 +147,7 @@ impl Child {
                 Some(exit) => self.exit = Some(exit),
                 None => {
                     self.phase = Phase::Running;
-                    let (id, hands_off) = (child_id(self.id), role.hands_off());
+                    let (id, hands_off) = (child_id(self.id), role.has_handoff());
                     self.report(world, Event::Started { id, hands_off });
                 }
             },
@@ -156,7 +156,7 @@ impl Child {
                 if self.is_busy() {
                     self.begin_call(world);
                 } else if role == Role::Job {
-                    self.exit_by_itself(world, Exit::Normal);
+                    self.exit_spontaneously(world, Exit::Normal);
                 }
             }
             (Message::Drain, Phase::Running) => self.phase = Phase::Draining,
@@ -167,7 +167,7 @@ impl Child {
                 self.stop(world, self.interruption.unwrap_or(Exit::Shutdown));
             }
             (Message::Exit(exit), Phase::Running | Phase::Draining) => {
-                self.exit_by_itself(world, exit)
+                self.exit_spontaneously(world, exit)
             }
             (Message::Exit(exit), Phase::Stopping) => self.exit = Some(exit),
             (Message::Drain | Message::Interrupt(_) | Message::Stop | Message::Exit(_), _) => {}
@@ -175,7 +175,7 @@ impl Child {
         }
     }
 
-    fn exit_by_itself(&mut self, world: &mut World, exit: Exit) {
+    fn exit_spontaneously(&mut self, world: &mut World, exit: Exit) {
         self.exit = Some(exit);
         world.observe_own_exit(self, exit);
     }
@@ -217,7 +217,7 @@ impl Child {
     }
 
     fn hand_off(&mut self, world: &mut World) {
-        let handoff = match world.plan.role(self.id).hands_off() {
+        let handoff = match world.plan.role(self.id).has_handoff() {
             true => Handoff::State(encode_state(&world.plan, self.pid)),
             false => Handoff::Stateless,
         };

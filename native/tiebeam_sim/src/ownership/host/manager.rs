@@ -20,14 +20,14 @@ const EVENTUAL_TOKEN: u64 = 1;
 
 pub(crate) struct Manager {
     pid: Pid,
-    keeper: Keeper,
+    reconciler: Keeper,
     timer: Timer,
     runners: BTreeMap<usize, Pid>,
     detached: BTreeSet<Pid>,
     /// The runners whose claims are lost.
     lost: BTreeSet<Pid>,
     requests: BTreeMap<CallId, (usize, ClaimRequest)>,
-    has_ended: bool,
+    has_exited: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,7 +45,7 @@ impl Manager {
         let name = b"supervisor".to_vec();
         let mut settings = Settings::new(crate::node(node), name, world.plan.partitions);
         settings.limits.release = RELEASE_TIMEOUT;
-        let keeper = if world.plan.is_strong() {
+        let reconciler = if world.plan.is_strong() {
             Keeper::new(settings).eager()
         } else {
             settings.limits.lost = RELEASE_TIMEOUT;
@@ -54,13 +54,13 @@ impl Manager {
         let pid = world.new_pid(node);
         let mut manager = Self {
             pid,
-            keeper: keeper.supervising(),
+            reconciler: reconciler.supervising(),
             timer: Timer::default(),
             runners: BTreeMap::new(),
             detached: BTreeSet::new(),
             lost: BTreeSet::new(),
             requests: BTreeMap::new(),
-            has_ended: false,
+            has_exited: false,
         };
         manager.timer.set(world, pid, Some(world.now));
         world.nodes[node].manager = Some(pid);
@@ -70,14 +70,14 @@ impl Manager {
     }
 
     pub(crate) fn is_moving(&self) -> bool {
-        self.keeper.is_moving() || !self.detached.is_empty()
+        self.reconciler.is_moving() || !self.detached.is_empty()
     }
 
     pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
         match message {
             Message::Timer if self.timer.fires(world.now) => self.step(world, Event::Woke),
             Message::TablesChanged => self.step(world, Event::Changed),
-            Message::Answer(call, answer) => self.on_answer(world, call, answer),
+            Message::ServerReply(call, reply) => self.on_server_reply(world, call, reply),
             Message::Claim(event) => self.on_claim_event(world, event),
             Message::ClaimLost { slot, token } => self.step(world, Event::Lost { slot, token }),
             Message::NameLost(slot) => {
@@ -129,8 +129,8 @@ impl Manager {
             Message::Timer | Message::Register => {}
             other => unreachable!("unexpected message for a manager: {other:?}"),
         }
-        self.timer.set(world, self.pid, self.keeper.deadline());
-        match self.has_ended && self.detached.is_empty() {
+        self.timer.set(world, self.pid, self.reconciler.deadline());
+        match self.has_exited && self.detached.is_empty() {
             true => Flow::Exit,
             false => Flow::Continue,
         }
@@ -149,11 +149,11 @@ impl Manager {
         runners.find_map(|(slot, pid)| (*pid == runner).then_some(*slot))
     }
 
-    fn on_answer(&mut self, world: &mut World, call: CallId, answer: Answer) {
+    fn on_server_reply(&mut self, world: &mut World, call: CallId, reply: Answer) {
         let Some((slot, request)) = self.requests.remove(&call) else {
             return;
         };
-        let result = match answer {
+        let result = match reply {
             Answer::Leadership(group::Answer::Done(token)) => Ok(token),
             Answer::Registry(registry::Answer::Done) => Ok(EVENTUAL_TOKEN),
             Answer::Leadership(group::Answer::Held { .. })
@@ -165,7 +165,7 @@ impl Manager {
         };
         let event = match (request, result) {
             (ClaimRequest::Acquire, Ok(token)) => Event::Granted { slot, token },
-            (ClaimRequest::Acquire, Err(why)) => Event::Refused { slot, why },
+            (ClaimRequest::Acquire, Err(reason)) => Event::Refused { slot, why: reason },
             (ClaimRequest::Confirm, Err(Refused::Held)) => Event::Lost {
                 slot,
                 token: EVENTUAL_TOKEN,
@@ -192,9 +192,9 @@ impl Manager {
             };
             world.send(*runner, message);
         }
-        self.drive(world, |keeper, now, actions| match event.status {
-            ClaimStatus::Suspended => keeper.suspend(now, slot, token, actions),
-            _ => keeper.resume(now, slot, token, actions),
+        self.drive(world, |reconciler, now, actions| match event.status {
+            ClaimStatus::Suspended => reconciler.suspend(now, slot, token, actions),
+            _ => reconciler.resume(now, slot, token, actions),
         });
     }
 
@@ -205,11 +205,11 @@ impl Manager {
         if effect == Effect::Detach {
             self.detached.extend(self.runners.remove(&slot));
         }
-        self.drive(world, |keeper, now, actions| match effect {
-            Effect::HandOn => keeper.hand_on(now, slot, actions),
-            Effect::Decline => keeper.decline(now, slot, actions),
-            Effect::Movable => keeper.movable(now, slot, actions),
-            _ => keeper.step(now, Event::Ended(slot), actions),
+        self.drive(world, |reconciler, now, actions| match effect {
+            Effect::HandOn => reconciler.hand_on(now, slot, actions),
+            Effect::Decline => reconciler.decline(now, slot, actions),
+            Effect::Movable => reconciler.movable(now, slot, actions),
+            _ => reconciler.step(now, Event::Ended(slot), actions),
         });
     }
 
@@ -217,8 +217,8 @@ impl Manager {
         if !matches!(event, Event::Woke | Event::Changed | Event::Seen(_)) {
             world.trace(format_args!("{:?} manager < {event:?}", self.pid));
         }
-        self.drive(world, |keeper, now, actions| {
-            keeper.step(now, event, actions)
+        self.drive(world, |reconciler, now, actions| {
+            reconciler.step(now, event, actions)
         });
     }
 
@@ -228,7 +228,7 @@ impl Manager {
         step: impl FnOnce(&mut Keeper, Instant, &mut Vec<Action>),
     ) {
         let mut actions = Vec::new();
-        step(&mut self.keeper, world.now, &mut actions);
+        step(&mut self.reconciler, world.now, &mut actions);
         let results = actions
             .into_iter()
             .filter_map(|action| self.perform(world, action));
@@ -263,7 +263,7 @@ impl Manager {
                         Message::Partition(partition::Event::Lost)
                     }
                     Reason::Shutdown => Message::Release(Release::Shutdown),
-                    _ if self.keeper.is_optional(slot) => Message::Release(Release::Balance),
+                    _ if self.reconciler.is_optional(slot) => Message::Release(Release::Balance),
                     _ => Message::Release(Release::Move),
                 };
                 world.send(self.runners[&slot], message);
@@ -273,7 +273,7 @@ impl Manager {
                 world.violate(Rule::Liveness, format!("manager {:?} gave up", self.pid));
             }
             Action::End => {
-                self.has_ended = true;
+                self.has_exited = true;
                 self.runners.values().for_each(|runner| world.kill(*runner));
             }
             Action::GiveUp

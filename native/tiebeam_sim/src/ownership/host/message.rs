@@ -26,7 +26,7 @@ pub(crate) enum Message {
     DiskWritten,
 
     // From the cluster server.
-    Answer(CallId, Answer),
+    ServerReply(CallId, Answer),
     Claim(ClaimEvent),
     ClaimLost {
         slot: usize,

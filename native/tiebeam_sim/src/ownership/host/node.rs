@@ -105,8 +105,8 @@ impl World {
     }
 
     pub(super) fn handle_application_message(&mut self, node: usize, message: Message) {
-        if let Message::Answer(_, answer) = message {
-            return self.on_application_write(node, answer);
+        if let Message::ServerReply(_, reply) = message {
+            return self.on_application_write(node, reply);
         }
         let Node {
             status,

@@ -103,8 +103,8 @@ impl Runner {
             }
             Message::Claim(_) => self.lease_event(world)?,
             Message::ClaimLost { .. } => Event::Lost,
-            Message::Answer(_, answer) => {
-                let reply = self.store.as_mut()?.on_answer(world, answer);
+            Message::ServerReply(_, reply) => {
+                let reply = self.store.as_mut()?.on_server_reply(world, reply);
                 self.share_token(world);
                 Event::Store(reply?)
             }

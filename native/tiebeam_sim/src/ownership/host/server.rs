@@ -12,7 +12,7 @@ use super::codec::{decode_claim, encode_number};
 use super::{Key, Message, Pid, Process, Status, decode_number};
 use crate::ownership::World;
 use crate::ownership::plan::{Id, Mutant, STORE_BYTES};
-use crate::{Fault, Tune};
+use crate::{ConfigHook, Fault};
 
 // Registry scopes.
 pub(super) const CHILDREN: &str = "children";
@@ -57,8 +57,8 @@ impl World {
             timing: group::Timing::LAN,
             stored: self.nodes[node].disk.clone(),
         });
-        let tune = Tune::new(move |config| config.leadership.clone_from(&group));
-        self.cluster.retune(tune);
+        let configure = ConfigHook::new(move |config| config.leadership.clone_from(&group));
+        self.cluster.retune(configure);
         self.nodes[node].server = Some(self.new_pid(node));
         self.nodes[node].tables = Tables::default();
         let (mutant, log_bytes, clock) = (self.plan.mutant, self.plan.log_bytes, self.now);
@@ -84,7 +84,7 @@ impl World {
 
     /// Stops the server abruptly. Pending writes are lost.
     pub(crate) fn stop_server(&mut self, node: usize) {
-        self.cluster.end_core(node);
+        self.cluster.stop_core(node);
         self.nodes[node].server = None;
         self.nodes[node].unwritten.clear();
         if let Some(manager) = self.nodes[node].manager {
@@ -121,8 +121,8 @@ impl World {
     }
 
     fn fail_call(&mut self, pid: Pid, call: CallId) {
-        let answer = Answer::Leadership(group::Answer::Unknown);
-        self.send(pid, Message::Answer(call, answer));
+        let reply = Answer::Leadership(group::Answer::Unknown);
+        self.send(pid, Message::ServerReply(call, reply));
     }
 
     /// Sends a request to the Raft group. A fenced one comes from a short-lived process, so it may
@@ -213,7 +213,7 @@ impl World {
     }
 
     fn step_core(&mut self, node: usize, event: Event) {
-        let result = self.cluster.tell(node, event, false);
+        let result = self.cluster.dispatch(node, event, false);
         result.expect("membership checks are disabled");
     }
 
@@ -231,8 +231,8 @@ impl World {
         if self.nodes[node].server.is_none() {
             return;
         }
-        for question in ready.questions {
-            if let Question::Check { id, pid } = question {
+        for query in ready.questions {
+            if let Question::Check { id, pid } = query {
                 let alive = self.processes.contains_key(&Pid::decode(&pid));
                 self.step_core(node, Event::Checked { id, alive });
             }
@@ -256,10 +256,10 @@ impl World {
                 );
             }
         }
-        for (call, answer) in ready.answers {
-            self.check_write(call, &answer);
+        for (call, reply) in ready.answers {
+            self.check_write(call, &reply);
             if let Some(pid) = self.nodes[node].calls.remove(&call) {
-                self.send(pid, Message::Answer(call, answer));
+                self.send(pid, Message::ServerReply(call, reply));
             }
         }
     }
@@ -313,9 +313,9 @@ impl World {
             Report::Row(Row::Freed { kind, name, .. }) => {
                 tables.claims.remove(&(kind, name[0].into()));
             }
-            Report::Led(led) => {
-                tables.leader.clone_from(&led.leader);
-                self.trace(format_args!("n{node} {led:?}"));
+            Report::Led(leadership) => {
+                tables.leader.clone_from(&leadership.leader);
+                self.trace(format_args!("n{node} {leadership:?}"));
             }
             Report::Lost(lost) => {
                 let (slot, token) = (lost.name[0].into(), lost.token);

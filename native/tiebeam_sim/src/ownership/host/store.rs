@@ -113,9 +113,13 @@ impl RaftStore {
     }
 
     /// Returns the reply to the pending request, once it is complete.
-    pub(super) fn on_answer(&mut self, world: &mut World, answer: Answer) -> Option<StoreReply> {
+    pub(super) fn on_server_reply(
+        &mut self,
+        world: &mut World,
+        reply: Answer,
+    ) -> Option<StoreReply> {
         let request = self.pending.take().expect("a write is in flight");
-        let index = match answer {
+        let index = match reply {
             Answer::Leadership(group::Answer::Done(index)) => index,
             Answer::Leadership(group::Answer::Held { .. }) => return Some(StoreReply::Rejected),
             Answer::Leadership(group::Answer::Full(_)) => {

@@ -5,8 +5,8 @@ use tiebeam_core::leadership::group::{self, Stored, Voters};
 use tiebeam_core::placement::Participant;
 use tiebeam_core::placement::keeper::{Event, Keeper, Order, Settings};
 
-use super::{What, World};
-use crate::{Fault, Tune, node};
+use super::{SimEvent, World};
+use crate::{ConfigHook, Fault, node};
 
 impl World {
     pub(super) fn apply(&mut self, fault: Fault) -> Result<(), String> {
@@ -20,7 +20,7 @@ impl World {
     pub(super) fn boot(&mut self, at: usize) -> Result<(), String> {
         self.hosts[at].runs = true;
         self.open_disk(at);
-        self.within(100, at, What::Begin);
+        self.schedule_within(100, at, SimEvent::Begin);
         self.apply(Fault::Restart(node(at)))
     }
 
@@ -46,7 +46,7 @@ impl World {
             stored,
         };
         let group = self.has_claims().then_some(group);
-        self.cluster.retune(Tune::new(move |config| {
+        self.cluster.retune(ConfigHook::new(move |config| {
             config.leadership.clone_from(&group);
             config.upkeep.durable = durable;
         }));
@@ -62,26 +62,26 @@ impl World {
             },
             ..self.settings.clone()
         };
-        self.hosts[at].keeper = Some(Keeper::new(settings));
-        self.tell(at, Event::Woke)
+        self.hosts[at].reconciler = Some(Keeper::new(settings));
+        self.dispatch(at, Event::Woke)
     }
 
     /// Kills a reconciler and its runners, and schedules a restart.
-    pub(super) fn end_keeper(&mut self, at: usize) -> Result<(), String> {
+    pub(super) fn stop_reconciler(&mut self, at: usize) -> Result<(), String> {
         let pid = self.hosts[at].pid(at);
-        self.hosts[at].end_keeper();
-        self.within(1_000, at, What::Begin);
-        self.tell_core(at, tiebeam_core::Event::Exited { pid })
+        self.hosts[at].stop_reconciler();
+        self.schedule_within(1_000, at, SimEvent::Begin);
+        self.dispatch_to_core(at, tiebeam_core::Event::Exited { pid })
     }
 
     /// Kills a node or its whole host, and schedules a restart.
     pub(super) fn crash(&mut self, at: usize) -> Result<(), String> {
-        self.tally.crashed += 1;
+        self.counters.crashed += 1;
         let host = &mut self.hosts[at];
         host.runs = false;
-        host.end_core();
-        host.end_keeper();
-        self.within(2_000, at, What::Boot);
+        host.stop_core();
+        host.stop_reconciler();
+        self.schedule_within(2_000, at, SimEvent::Boot);
         let fault = [Fault::Crash, Fault::Vanish][self.random.below(2) as usize];
         self.apply(fault(node(at)))
     }
@@ -91,16 +91,16 @@ impl World {
         if self.trace {
             println!("{} ! the driver of n{at} crashes", self.now);
         }
-        self.cluster.end_core(at);
-        self.hosts[at].end_core();
-        self.within(500, at, What::Renew(self.hosts[at].core));
-        self.tell(at, Event::ServerGone)
+        self.cluster.stop_core(at);
+        self.hosts[at].stop_core();
+        self.schedule_within(500, at, SimEvent::Renew(self.hosts[at].core));
+        self.dispatch(at, Event::ServerGone)
     }
 
     /// Isolates a node for up to four seconds.
     pub(super) fn cut(&mut self, at: usize) -> Result<(), String> {
         self.hosts[at].cuts += 1;
-        self.within(4_000, at, What::Heal(self.hosts[at].cuts));
+        self.schedule_within(4_000, at, SimEvent::Heal(self.hosts[at].cuts));
         self.apply(Fault::Split(vec![node(at)]))
     }
 
@@ -111,14 +111,14 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn order(&mut self, at: usize, order: Order) -> Result<(), String> {
+    pub(super) fn admin_request(&mut self, at: usize, order: Order) -> Result<(), String> {
         self.next += 1;
         let call = self.next;
-        if order == Order::Drain && self.hosts[at].keeper.is_some() {
+        if order == Order::Drain && self.hosts[at].reconciler.is_some() {
             self.hosts[at].drained = true;
             self.hosts[at].drains.insert(call);
         }
-        self.tell(at, Event::Ordered { order, call })
+        self.dispatch(at, Event::Ordered { order, call })
     }
 
     /// Whether a node's disk may fail. Bootstrap needs all voters, and afterwards a quorum must
@@ -128,7 +128,7 @@ impl World {
             return false;
         };
         let others = (0..voters.len()).filter(|voter| *voter != at && !self.hosts[*voter].stopped);
-        self.hosts[at].led && others.count() * 2 > voters.len()
+        self.hosts[at].has_leader && others.count() * 2 > voters.len()
     }
 
     pub(super) fn fault(&mut self) -> Result<(), String> {
@@ -136,12 +136,12 @@ impl World {
         let slot = self.random.below(self.settings.slots as u64) as usize;
         // Unlike a real driver, this one does not restore the node's names in a new core.
         let served = self.has_claims() && self.cluster.core(at).is_some();
-        let order = match self.random.below(17) {
+        let request = match self.random.below(17) {
             0..=2 => return self.cut(at),
             3 if self.hosts[at].runs => return self.crash(at),
             4 | 5 if served => return self.crash_driver(at),
-            6 if self.hosts[at].keeper.is_some() => return self.end_keeper(at),
-            7 => return self.tell(at, Event::Stop),
+            6 if self.hosts[at].reconciler.is_some() => return self.stop_reconciler(at),
+            7 => return self.dispatch(at, Event::Stop),
             8 => Order::Drain,
             9 if self.settings.slots == 1 => {
                 let runner = self.hosts[at].runners.get(&0);
@@ -157,16 +157,16 @@ impl World {
                 if self.trace {
                     println!("{} ! the disk of n{at} fails", self.now);
                 }
-                let why = "the disk is full".to_owned();
-                return self.tell_core(at, tiebeam_core::Event::Unpersisted { why });
+                let reason = "the disk is full".to_owned();
+                return self.dispatch_to_core(at, tiebeam_core::Event::Unpersisted { why: reason });
             }
             // The node leaves the cluster while its reconciler keeps running.
             15 if self.cluster.core(at).is_some() => {
-                self.after(3_000, at, What::Exit(self.hosts[at].core));
+                self.after(3_000, at, SimEvent::Exit(self.hosts[at].core));
                 return self.apply(Fault::Leave(node(at)));
             }
             _ => Order::Rebalance,
         };
-        self.order(at, order)
+        self.admin_request(at, request)
     }
 }

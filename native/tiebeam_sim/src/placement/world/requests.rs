@@ -9,9 +9,9 @@ use tiebeam_core::placement::keeper::{Event, Refused, Seen};
 use tiebeam_core::registry::{self, OnConflict};
 use tiebeam_core::{Answer, CallId, Command, Duration, Instant, Question, Ready, Task};
 
-use super::{What, World};
+use super::{SimEvent, World};
 use crate::node;
-use crate::placement::host::KeeperRequest;
+use crate::placement::host::ReconcilerRequest;
 use crate::world::Output;
 
 /// The scope of all entries in the registry.
@@ -22,12 +22,12 @@ const SCOPE: &str = "default";
 const REFUSALS: Instant = Instant::from_millis(45_000);
 
 impl World {
-    pub(super) fn tell_core(
+    pub(super) fn dispatch_to_core(
         &mut self,
         at: usize,
         event: tiebeam_core::Event,
     ) -> Result<(), String> {
-        Ok(self.cluster.tell(at, event, false)?)
+        Ok(self.cluster.dispatch(at, event, false)?)
     }
 
     /// Name of the participants' process group, and of an eventual singleton's claim.
@@ -38,11 +38,11 @@ impl World {
     // ---- requests
 
     /// Passes a command to the core. If `request` is set, the reply goes to the reconciler.
-    fn ask(
+    fn submit(
         &mut self,
         at: usize,
         command: Command,
-        request: Option<KeeperRequest>,
+        request: Option<ReconcilerRequest>,
     ) -> Result<(), String> {
         self.next += 1;
         let call = CallId(self.next);
@@ -52,9 +52,9 @@ impl World {
         // changes.
         let limited = matches!(command, Command::Leadership(_)) && self.now < REFUSALS;
         if self.cluster.core(at).is_none() || (limited && self.random.below(8) == 0) {
-            return self.answered(at, call, Answer::Leadership(group::Answer::NoLeader));
+            return self.on_reply(at, call, Answer::Leadership(group::Answer::NoLeader));
         }
-        self.tell_core(at, tiebeam_core::Event::Asked { call, command })
+        self.dispatch_to_core(at, tiebeam_core::Event::Asked { call, command })
     }
 
     /// Joins the participants' process group. Returns whether a core is running to replicate it.
@@ -66,7 +66,7 @@ impl World {
             meta: encode(self.descriptions.len()).into(),
         };
         self.descriptions.push(description);
-        self.ask(at, Command::Registry(join), None)?;
+        self.submit(at, Command::Registry(join), None)?;
         Ok(self.cluster.core(at).is_some())
     }
 
@@ -76,7 +76,7 @@ impl World {
             group: self.name(),
             pid: self.hosts[at].pid(at),
         };
-        self.ask(at, Command::Registry(leave), None)
+        self.submit(at, Command::Registry(leave), None)
     }
 
     pub(super) fn claim(
@@ -84,7 +84,7 @@ impl World {
         at: usize,
         slot: usize,
         timeout: Duration,
-        in_line: bool,
+        queued: bool,
     ) -> Result<(), String> {
         let pid = self.hosts[at].pid(at);
         let command = if self.has_claims() {
@@ -94,7 +94,7 @@ impl World {
                 value: encode(at).into(),
                 ttl: None,
                 pid,
-                wait: in_line,
+                wait: queued,
             };
             Command::Leadership(group::Request { command, timeout })
         } else {
@@ -109,10 +109,10 @@ impl World {
                 claimed: false,
             })
         };
-        self.ask(at, command, Some(KeeperRequest::Claim { slot }))
+        self.submit(at, command, Some(ReconcilerRequest::Claim { slot }))
     }
 
-    pub(super) fn give_back(
+    pub(super) fn release_claim(
         &mut self,
         at: usize,
         slot: usize,
@@ -130,7 +130,11 @@ impl World {
                 pid: Some(self.hosts[at].pid(at)),
             })
         };
-        self.ask(at, command, Some(KeeperRequest::GiveBack { slot, token }))
+        self.submit(
+            at,
+            command,
+            Some(ReconcilerRequest::Release { slot, token }),
+        )
     }
 
     // ---- core effects
@@ -146,10 +150,10 @@ impl World {
 
     fn serve_core(&mut self, at: usize, ready: Ready) -> Result<(), String> {
         let own = self.hosts[at].pid(at);
-        for question in ready.questions {
-            if let Question::Check { id, pid } = question {
+        for query in ready.questions {
+            if let Question::Check { id, pid } = query {
                 let alive = pid == own;
-                self.tell_core(at, tiebeam_core::Event::Checked { id, alive })?;
+                self.dispatch_to_core(at, tiebeam_core::Event::Checked { id, alive })?;
             }
         }
         let mut changed = !ready.names.is_empty();
@@ -158,27 +162,27 @@ impl World {
         }
         for write in ready.writes {
             self.hosts[at].unwritten.push_back(write);
-            self.within(5, at, What::Written(self.hosts[at].core));
+            self.schedule_within(5, at, SimEvent::Written(self.hosts[at].core));
         }
         for task in ready.tasks {
             if matches!(task, Task::Lost(loss) if loss.pid == own) {
-                self.tally.conflicts += 1;
+                self.counters.conflicts += 1;
                 let token = self.hosts[at].registered;
-                self.within(3, at, What::Tell(Event::Lost { slot: 0, token }));
+                self.schedule_within(3, at, SimEvent::Deliver(Event::Lost { slot: 0, token }));
             }
         }
-        for (call, answer) in ready.answers {
-            self.answered(at, call, answer)?;
+        for (call, reply) in ready.answers {
+            self.on_reply(at, call, reply)?;
         }
         match changed {
-            true => self.tell(at, Event::Changed),
+            true => self.dispatch(at, Event::Changed),
             false => Ok(()),
         }
     }
 
     pub(super) fn written(&mut self, at: usize) -> Result<(), String> {
         match self.hosts[at].write() {
-            Some(token) => self.tell_core(at, tiebeam_core::Event::Persisted { token }),
+            Some(token) => self.dispatch_to_core(at, tiebeam_core::Event::Persisted { token }),
             None => Ok(()),
         }
     }
@@ -191,14 +195,14 @@ impl World {
                 host.holders.insert(decode(&name), decode(&claim.value));
             }
             Report::Row(Row::Freed { name, .. }) => drop(host.holders.remove(&decode(&name))),
-            Report::Led(led) => {
-                host.led = led.leader.is_some();
-                self.tally.elections += u64::from(led.leader == Some(node(at)));
+            Report::Led(leadership) => {
+                host.has_leader = leadership.leader.is_some();
+                self.counters.elections += u64::from(leadership.leader == Some(node(at)));
             }
             Report::Condition(_) => {}
             Report::Lost(lost) if lost.pid == host.pid(at) => {
                 let (slot, token) = (decode(&lost.name), lost.token);
-                self.within(3, at, What::Tell(Event::Lost { slot, token }));
+                self.schedule_within(3, at, SimEvent::Deliver(Event::Lost { slot, token }));
             }
             _ => return false,
         }
@@ -207,11 +211,11 @@ impl World {
 
     /// Forwards a reply to the reconciler. Replies travel separately, so a loss notification may
     /// overtake them.
-    fn answered(&mut self, at: usize, call: CallId, answer: Answer) -> Result<(), String> {
+    fn on_reply(&mut self, at: usize, call: CallId, reply: Answer) -> Result<(), String> {
         let Some(request) = self.hosts[at].requests.remove(&call) else {
             return Ok(());
         };
-        let outcome = match answer {
+        let outcome = match reply {
             Answer::Leadership(group::Answer::Done(token)) => Ok(token),
             Answer::Registry(registry::Answer::Done) => Ok(self.hosts[at].registered),
             Answer::Leadership(group::Answer::Held { .. })
@@ -221,24 +225,26 @@ impl World {
             }
             _ => Err(Refused::Denied),
         };
-        self.tally.refused += u64::from(outcome == Err(Refused::Held));
-        self.tally.unanswered += u64::from(outcome == Err(Refused::Unanswered));
+        self.counters.refused += u64::from(outcome == Err(Refused::Held));
+        self.counters.unanswered += u64::from(outcome == Err(Refused::Unanswered));
         let event = match (request, outcome) {
-            (KeeperRequest::Claim { slot }, Ok(token)) => Event::Granted { slot, token },
-            (KeeperRequest::Claim { slot }, Err(why)) => Event::Refused { slot, why },
-            (KeeperRequest::GiveBack { slot, token }, _) => {
+            (ReconcilerRequest::Claim { slot }, Ok(token)) => Event::Granted { slot, token },
+            (ReconcilerRequest::Claim { slot }, Err(reason)) => {
+                Event::Refused { slot, why: reason }
+            }
+            (ReconcilerRequest::Release { slot, token }, _) => {
                 let done = outcome != Err(Refused::Unanswered);
                 Event::GivenBack { slot, token, done }
             }
         };
         // Random faults rarely expire a session between a grant and its reply, so force it.
         let granted = matches!(event, Event::Granted { .. });
-        let mut most = 3;
+        let mut max = 3;
         if granted && self.has_faults() && self.random.below(60) == 0 {
             self.cut(at)?;
-            most = 4_000;
+            max = 4_000;
         }
-        self.within(most, at, What::Answer(self.hosts[at].core, event));
+        self.schedule_within(max, at, SimEvent::Reply(self.hosts[at].core, event));
         Ok(())
     }
 
@@ -250,7 +256,7 @@ impl World {
         let holder = |slot| host.holders.get(&slot).copied().map(node);
         let mut seen = Seen {
             holders: (0..self.settings.slots).map(holder).collect(),
-            led: host.led || !self.has_claims(),
+            led: host.has_leader || !self.has_claims(),
             able: !matches!(core.group(), Some(Condition::Stopped(_))),
             alike: true,
             ..Seen::default()
