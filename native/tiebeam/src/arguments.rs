@@ -345,7 +345,7 @@ impl std::fmt::Display for TaskKind {
 
 /// One ring or pool.
 #[derive(Debug, Args)]
-pub(crate) struct WhatArguments {
+pub(crate) struct TargetArguments {
     /// Kind of workload.
     #[arg(value_enum)]
     pub(crate) kind: TaskKind,
@@ -358,7 +358,7 @@ pub(crate) struct RebalanceArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
     #[command(flatten)]
-    pub(crate) what: WhatArguments,
+    pub(crate) what: TargetArguments,
     /// Print a JSON array of the affected nodes.
     #[arg(long)]
     pub(crate) json: bool,
@@ -369,7 +369,7 @@ pub(crate) struct MoveArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
     #[command(flatten)]
-    pub(crate) what: WhatArguments,
+    pub(crate) what: TargetArguments,
     /// Zero-based partition or replica number.
     pub(crate) slot: u32,
     /// Destination node.
@@ -510,13 +510,13 @@ fn secret(text: &str) -> Result<Cookie, std::convert::Infallible> {
 impl CookieArguments {
     pub(crate) fn read(&self) -> Result<Cookie, Failure> {
         match (&self.cookie, &self.cookie_file) {
-            (Some(cookie), _) if cookie.as_str().is_empty() => Err(Failure::mistake(
+            (Some(cookie), _) if cookie.as_str().is_empty() => Err(Failure::usage(
                 "the cookie is empty; use at least one character",
             )),
             (Some(cookie), _) => Ok(cookie.clone()),
-            (None, Some(path)) => Cookie::from_file(path).map_err(Failure::mistake),
+            (None, Some(path)) => Cookie::from_file(path).map_err(Failure::usage),
             (None, None) => Cookie::from_home().map_err(|error| {
-                Failure::mistake(format!(
+                Failure::usage(format!(
                     "{error} (or use --cookie, --cookie-file, TIEBEAM_COOKIE)"
                 ))
             }),

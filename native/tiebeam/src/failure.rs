@@ -7,7 +7,7 @@ use std::process::ExitCode;
 #[derive(Debug)]
 pub(crate) struct Failure {
     /// `None` if the result was already printed to stdout.
-    line: Option<String>,
+    message: Option<String>,
     code: u8,
 }
 
@@ -15,34 +15,34 @@ pub(crate) struct Failure {
 const FAILED: u8 = 1;
 
 /// Exit code for a usage error, where nothing was attempted. `clap` uses the same code.
-const MISTAKEN: u8 = 2;
+const USAGE_EXIT_CODE: u8 = 2;
 
 impl Failure {
     pub(crate) fn new(line: impl Into<String>) -> Self {
         Self {
-            line: Some(line.into()),
+            message: Some(line.into()),
             code: FAILED,
         }
     }
 
     /// Creates a usage error: an invalid argument or variable, or an unusable file named by one.
-    pub(crate) fn mistake(why: impl fmt::Display) -> Self {
+    pub(crate) fn usage(reason: impl fmt::Display) -> Self {
         Self {
-            line: Some(why.to_string()),
-            code: MISTAKEN,
+            message: Some(reason.to_string()),
+            code: USAGE_EXIT_CODE,
         }
     }
 
     /// Creates a silent failure for a negative result that was already printed.
-    pub(crate) fn answered() -> Self {
+    pub(crate) fn silent() -> Self {
         Self {
-            line: None,
+            message: None,
             code: FAILED,
         }
     }
 
     pub(crate) fn line(&self) -> Option<&str> {
-        self.line.as_deref()
+        self.message.as_deref()
     }
 
     pub(crate) fn code(&self) -> ExitCode {

@@ -33,7 +33,7 @@ use self::erlang::spawn;
 use self::terms::ok;
 
 /// Timeout for `fixture:rpc/4` and for ring and pool calls.
-const RPC_TIME: Duration = Duration::from_secs(15);
+const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of an exported function.
 type Outcome = Result<Term, Exception>;
@@ -98,63 +98,65 @@ pub(crate) fn host(node: &Node) -> Result<Arc<Notify>, SpawnError> {
 /// interoperate with `Tiebeam.Singleton`, `Tiebeam.Ring`, `Tiebeam.Pool`,
 /// `Tiebeam.DynamicSupervisor` and `Tiebeam.Outbox` on a BEAM.
 pub(crate) fn host_member(node: &Node, cluster: &ClusterHandle) -> Result<(), SpawnError> {
-    let of_ring = cluster.clone();
+    let ring_cluster = cluster.clone();
     export(node, "take_part", move |process, args| {
-        member::take_part(process, of_ring.clone(), args)
+        member::join_ring(process, ring_cluster.clone(), args)
     });
-    let of_call = cluster.clone();
+    let call_cluster = cluster.clone();
     export(node, "call_ring", move |_, args| {
-        member::call_ring(of_call.clone(), args)
+        member::call_ring(call_cluster.clone(), args)
     });
-    let of_pool = cluster.clone();
+    let pool_cluster = cluster.clone();
     export(node, "work", move |_, args| {
-        member::work(of_pool.clone(), args)
+        member::work(pool_cluster.clone(), args)
     });
-    let of_children = cluster.clone();
+    let children_cluster = cluster.clone();
     export(node, "run_children", move |_, args| {
-        member::run_children(of_children.clone(), args)
+        member::run_children(children_cluster.clone(), args)
     });
-    let of_pool = cluster.clone();
+    let pool_cluster = cluster.clone();
     export(node, "call_pool", move |_, args| {
-        member::call_pool(of_pool.clone(), args)
+        member::call_pool(pool_cluster.clone(), args)
     });
-    let of_counters = cluster.clone();
+    let counters_cluster = cluster.clone();
     export(node, "run_counters", move |_, args| {
-        counters::run_counters(of_counters.clone(), args)
+        counters::run_counters(counters_cluster.clone(), args)
     });
-    let of_readiness = cluster.clone();
+    let readiness_cluster = cluster.clone();
     export(node, "is_ready", move |_, []| {
-        member::is_ready(of_readiness.clone())
+        member::is_ready(readiness_cluster.clone())
     });
-    let of_till = cluster.clone();
+    let receiver_cluster = cluster.clone();
     export(node, "till", move |process, args| {
-        delivery::till(process, of_till.clone(), args)
+        delivery::start_receiver(process, receiver_cluster.clone(), args)
     });
     let outbox = cluster.start_outbox()?;
-    let of_post = outbox.clone();
+    let post_outbox = outbox.clone();
     export(node, "post", move |_, args| {
-        delivery::post(of_post.clone(), args)
+        delivery::post(post_outbox.clone(), args)
     });
     export(node, "posted", move |_, []| {
         delivery::posted(outbox.clone())
     });
-    let of_leader = cluster.clone();
-    export(node, "leads", move |_, []| member::leads(of_leader.clone()));
-    let of_server = cluster.clone();
+    let leader_cluster = cluster.clone();
+    export(node, "leads", move |_, []| {
+        member::is_leader(leader_cluster.clone())
+    });
+    let server_cluster = cluster.clone();
     export(node, "serve_singleton", move |_, args| {
-        member::serve_singleton(of_server.clone(), args)
+        member::serve_singleton(server_cluster.clone(), args)
     });
-    let of_caller = cluster.clone();
+    let caller_cluster = cluster.clone();
     export(node, "call_singleton", move |_, args| {
-        member::call_singleton(of_caller.clone(), args)
+        member::call_singleton(caller_cluster.clone(), args)
     });
-    let of_voters = cluster.clone();
+    let voters_cluster = cluster.clone();
     export(node, "stand_by", move |process, args| {
-        member::stand_by(process, of_voters.clone(), args, identity)
+        member::start_standby(process, voters_cluster.clone(), args, identity)
     });
     let cluster = cluster.clone();
     export(node, "stand_by_eventually", move |process, args| {
-        member::stand_by(process, cluster.clone(), args, Singleton::eventual)
+        member::start_standby(process, cluster.clone(), args, Singleton::eventual)
     });
     Ok(())
 }

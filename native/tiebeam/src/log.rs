@@ -27,9 +27,9 @@ pub(crate) enum Format {
 /// Initializes logging. `RUST_LOG` sets the filter, as a level or `target=level,...`. If it is
 /// unset, `default` applies.
 pub(crate) fn start(format: Format, default: LevelFilter) {
-    let wanted = std::env::var("RUST_LOG").unwrap_or_default();
-    let (targets, error) = match wanted.parse::<Targets>() {
-        Ok(targets) if !wanted.is_empty() => (targets, None),
+    let directives = std::env::var("RUST_LOG").unwrap_or_default();
+    let (targets, error) = match directives.parse::<Targets>() {
+        Ok(targets) if !directives.is_empty() => (targets, None),
         Ok(_) => (Targets::new().with_default(default), None),
         Err(error) => (Targets::new().with_default(LevelFilter::WARN), Some(error)),
     };

@@ -71,10 +71,16 @@ fn run(command: Command) -> Result<(), Failure> {
             Command::Pools(arguments) => commands::placement::list(TaskKind::Pool, arguments).await,
             Command::Move(arguments) => commands::placement::relocate(arguments).await,
             Command::Rebalance(arguments) => commands::placement::rebalance(arguments).await,
-            Command::Cordon(arguments) => commands::placement::order("cordon", arguments).await,
-            Command::Uncordon(arguments) => commands::placement::order("uncordon", arguments).await,
-            Command::Drain(arguments) => commands::placement::order("drain", arguments).await,
-            Command::Weight(arguments) => commands::placement::weigh(arguments).await,
+            Command::Cordon(arguments) => {
+                commands::placement::request_on_node("cordon", arguments).await
+            }
+            Command::Uncordon(arguments) => {
+                commands::placement::request_on_node("uncordon", arguments).await
+            }
+            Command::Drain(arguments) => {
+                commands::placement::request_on_node("drain", arguments).await
+            }
+            Command::Weight(arguments) => commands::placement::set_weight(arguments).await,
             Command::Label(arguments) => commands::placement::label(arguments).await,
             Command::Stepdown(arguments) => commands::stepdown::run(arguments).await,
             Command::Voters(arguments) => commands::voters::run(arguments).await,
@@ -101,18 +107,18 @@ mod tests {
 
     #[test]
     fn the_end_does_not_wait_for_the_system() {
-        let (answer, answered) = mpsc::channel::<()>();
+        let (reply_tx, reply_rx) = mpsc::channel::<()>();
         let runtime = Runtime::new().unwrap();
         let result = finish(runtime, async {
-            let (ask, asked) = tokio::sync::oneshot::channel();
+            let (request_tx, request_rx) = tokio::sync::oneshot::channel();
             tokio::task::spawn_blocking(move || {
-                let _ = ask.send(());
-                answered.recv()
+                let _ = request_tx.send(());
+                reply_rx.recv()
             });
-            asked.await
+            request_rx.await
         });
         assert_eq!(result, Ok(()));
         // Unblock the thread only after `finish` has returned.
-        drop(answer);
+        drop(reply_tx);
     }
 }

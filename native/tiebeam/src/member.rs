@@ -16,12 +16,12 @@ use crate::{table, visitor};
 pub(crate) const PROCESS: &str = "tiebeam";
 
 /// Sends one request to a member from a temporary client node.
-pub(crate) async fn ask(arguments: &MemberArguments, request: Term) -> Result<Term, Failure> {
-    ask_within(arguments, request, seconds(arguments.timeout)).await
+pub(crate) async fn call(arguments: &MemberArguments, request: Term) -> Result<Term, Failure> {
+    call_with_timeout(arguments, request, seconds(arguments.timeout)).await
 }
 
-/// Like [`ask`], with a separate timeout for the reply.
-pub(crate) async fn ask_within(
+/// Like [`call`], with a separate timeout for the reply.
+pub(crate) async fn call_with_timeout(
     arguments: &MemberArguments,
     request: Term,
     reply_timeout: Duration,
@@ -32,12 +32,12 @@ pub(crate) async fn ask_within(
         network,
         timeout,
     } = arguments;
-    let visitor = visitor::Visitor::to(node, cookie, network, *timeout).await?;
-    let reply = visitor
+    let client = visitor::Client::to(node, cookie, network, *timeout).await?;
+    let reply = client
         .node()
         .call_term((PROCESS, node.as_str()), request, reply_timeout)
         .await;
-    visitor.leave().await;
+    client.leave().await;
     reply.map_err(|error| failure(node, error))
 }
 

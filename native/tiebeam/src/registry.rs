@@ -18,7 +18,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    pub(crate) fn of(name: &Term, pid: &Pid, meta: &Term) -> Self {
+    pub(crate) fn new(name: &Term, pid: &Pid, meta: &Term) -> Self {
         Self {
             name: name.to_string(),
             node: pid.node.as_str().to_owned(),
@@ -29,13 +29,13 @@ impl Row {
 }
 
 /// Sends a `names` or `groups` request to a member.
-pub(crate) async fn ask(
+pub(crate) async fn query(
     request: &'static str,
     arguments: &RegistryArguments,
 ) -> Result<Vec<Term>, Failure> {
     let RegistryArguments { member, scope, .. } = arguments;
     let request = Term::tuple([Term::atom(request), Term::from(scope.as_str())]);
-    match member::ask(member, request).await? {
+    match member::call(member, request).await? {
         Term::List(rows) => Ok(rows),
         reply => Err(unexpected(&member.node, &reply)),
     }
@@ -47,9 +47,12 @@ pub(crate) fn unexpected(node: &str, reply: &Term) -> Failure {
 }
 
 /// Formats rows as a table with a header row.
-pub(crate) fn table(what: &str, rows: &[Row]) -> String {
+pub(crate) fn table(description: &str, rows: &[Row]) -> String {
     let cells = |row: &Row| [&row.name, &row.node, &row.pid, &row.meta].map(String::clone);
-    table::table([what, "NODE", "PID", "METADATA"], rows.iter().map(cells))
+    table::table(
+        [description, "NODE", "PID", "METADATA"],
+        rows.iter().map(cells),
+    )
 }
 
 #[cfg(test)]

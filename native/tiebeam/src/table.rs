@@ -8,11 +8,11 @@ use comfy_table::{
 use crate::plain::plain;
 
 /// Maximum displayed width of a value. Values come from peers, and can be 100 KB long.
-const WIDEST: u16 = 100;
+const MAX_WIDTH: u16 = 100;
 
 /// Maximum number of characters passed to the layout, with room for zero-width ones. The library
 /// would otherwise lay out the whole value before truncating it.
-const LOOKED_AT: usize = 4 * WIDEST as usize;
+const MAX_LAYOUT_CHARS: usize = 4 * MAX_WIDTH as usize;
 
 /// The space between two columns.
 const GAP: u16 = 2;
@@ -38,13 +38,15 @@ pub(crate) fn with_numbers<const N: usize>(
         .set_truncation_indicator("…")
         .set_header(heads);
     for row in rows {
-        let mut row = Row::from(row.map(beginning));
+        let mut row = Row::from(row.map(truncate));
         row.max_height(1);
         table.add_row(row);
     }
     for (at, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, GAP));
-        column.set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(WIDEST + GAP)));
+        column.set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(
+            MAX_WIDTH + GAP,
+        )));
         if numbers.contains(&at) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -52,8 +54,8 @@ pub(crate) fn with_numbers<const N: usize>(
     table.trim_fmt()
 }
 
-fn beginning(mut value: String) -> String {
-    if let Some((end, _)) = value.char_indices().nth(LOOKED_AT) {
+fn truncate(mut value: String) -> String {
+    if let Some((end, _)) = value.char_indices().nth(MAX_LAYOUT_CHARS) {
         value.truncate(end);
     }
     plain(&value).into_owned()
@@ -99,7 +101,11 @@ mod tests {
             let columns = |line: &str| line.chars().count();
             assert_eq!(lines.len(), 3, "{text}");
             assert!(lines[1].contains('…') && lines[1].ends_with('1'), "{text}");
-            assert_eq!(columns(lines[1]), usize::from(WIDEST + GAP) + 1, "{text}");
+            assert_eq!(
+                columns(lines[1]),
+                usize::from(MAX_WIDTH + GAP) + 1,
+                "{text}"
+            );
             assert_eq!(columns(lines[1]), columns(lines[2]), "{text}");
         }
     }

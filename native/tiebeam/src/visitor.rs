@@ -1,4 +1,4 @@
-//! The CLI's client node ("visitor"): a hidden, unregistered node that lives for one command, and
+//! The CLI's client node: a hidden, unregistered node that lives for one command, and
 //! takes its name from a small shared pool.
 
 use std::fmt;
@@ -23,7 +23,7 @@ use crate::failure::Failure;
 const NAMES: u32 = 32;
 
 /// Retry delay after finding all names in use.
-const CROWDED: Duration = Duration::from_millis(50);
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Maximum number of retries when the node closes the connection without a handshake status.
 const CLOSED_MAX: u32 = 3;
@@ -31,14 +31,14 @@ const CLOSED_MAX: u32 = 3;
 /// Keepalive ping interval. The target closes a connection that is silent for its `net_ticktime`,
 /// which is unknown here but at least a second. The client's own ticks only suit nodes with the
 /// same `net_ticktime`.
-const PING_PAUSE: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) struct Visitor {
+pub(crate) struct Client {
     node: Node,
     pings: JoinHandle<()>,
 }
 
-impl Visitor {
+impl Client {
     /// Starts a client node and connects it to `host`, with a timeout of `time` seconds.
     pub(crate) async fn to(
         host: &str,
@@ -46,21 +46,21 @@ impl Visitor {
         network: &NetworkArguments,
         time: u32,
     ) -> Result<Self, Failure> {
-        let host = NodeName::parse(host).map_err(Failure::mistake)?;
+        let host = NodeName::parse(host).map_err(Failure::usage)?;
         let cookie = cookie.read()?;
-        let mut taken = 0;
-        let visit = async {
+        let mut conflicts = 0;
+        let session = async {
             // Start at a random name, so that concurrent clients rarely collide.
             let mut number = rand::random_range(0..NAMES);
             let mut closed = 0;
             loop {
-                match Self::under(number, &host, &cookie, network).await? {
-                    Ok(visitor) => return Ok(visitor),
+                match Self::start_numbered(number, &host, &cookie, network).await? {
+                    Ok(client) => return Ok(client),
                     // Another client is connected or connecting under this name.
                     Err(ConnectError::Handshake {
                         failure: HandshakeFailure::Abandoned,
                         ..
-                    }) => taken += 1,
+                    }) => conflicts += 1,
                     // The node is replacing a connection with this name, or does not speak the
                     // protocol.
                     Err(ConnectError::Handshake {
@@ -70,16 +70,16 @@ impl Visitor {
                     Err(error) => return Err(error.into()),
                 }
                 number = (number + 1) % NAMES;
-                if taken > 0 && taken % NAMES == 0 {
-                    sleep(CROWDED).await;
+                if conflicts > 0 && conflicts % NAMES == 0 {
+                    sleep(NAME_RETRY_DELAY).await;
                 }
             }
         };
         let time = seconds(time);
-        match timeout(time, visit).await {
+        match timeout(time, session).await {
             Ok(visited) => visited,
-            Err(_) if taken > 0 => Err(Failure::new(format!(
-                "too many CLI connections to {host}: {taken} client names were in use within \
+            Err(_) if conflicts > 0 => Err(Failure::new(format!(
+                "too many CLI connections to {host}: {conflicts} client names were in use within \
                  {time:?}; stop other commands, such as tiebeam watch, or try again"
             ))),
             Err(_) => Err(CallError::Timeout(time).into()),
@@ -87,7 +87,7 @@ impl Visitor {
     }
 
     /// Starts a client node under one name from the pool, which may be in use.
-    async fn under(
+    async fn start_numbered(
         number: u32,
         host: &NodeName,
         cookie: &Cookie,
@@ -129,16 +129,16 @@ impl Visitor {
 /// Keeps the connection to a node alive while a command waits.
 async fn ping(node: Node, host: String) {
     loop {
-        sleep(PING_PAUSE).await;
+        sleep(PING_INTERVAL).await;
         // The command detects a lost node by itself.
-        let _ = node.ping(&host, PING_PAUSE).await;
+        let _ = node.ping(&host, PING_INTERVAL).await;
     }
 }
 
 /// Converts a node startup error. An invalid name or TLS file is a usage error.
 pub(crate) fn not_started(error: StartError) -> Failure {
     match error {
-        StartError::Name(_) | StartError::Tls(_) => Failure::mistake(error),
+        StartError::Name(_) | StartError::Tls(_) => Failure::usage(error),
         error => error.into(),
     }
 }

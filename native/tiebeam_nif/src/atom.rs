@@ -21,7 +21,7 @@ pub(crate) fn text(atom: Term<'_>) -> NifResult<String> {
 }
 
 /// Converts a string of at most 255 characters to an atom.
-pub(crate) fn of(env: Env<'_>, text: &str) -> NifResult<Atom> {
+pub(crate) fn from_str(env: Env<'_>, text: &str) -> NifResult<Atom> {
     if text.is_ascii() {
         return Atom::from_bytes(env, text.as_bytes());
     }

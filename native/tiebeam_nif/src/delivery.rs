@@ -15,9 +15,9 @@ mod atoms {
 
 type Bytes = Vec<u8>;
 
-pub(crate) struct Kept(Mutex<Outbox<Bytes, Bytes>>);
+pub(crate) struct StoredMessage(Mutex<Outbox<Bytes, Bytes>>);
 
-impl rustler::Resource for Kept {}
+impl rustler::Resource for StoredMessage {}
 
 pub(crate) struct Handled(Mutex<Inbox<Bytes>>);
 
@@ -49,8 +49,8 @@ enum ActionTerm<'a> {
 
 /// `outbox_new() :: outbox`
 #[rustler::nif]
-fn outbox_new() -> ResourceArc<Kept> {
-    ResourceArc::new(Kept(Mutex::default()))
+fn outbox_new() -> ResourceArc<StoredMessage> {
+    ResourceArc::new(StoredMessage(Mutex::default()))
 }
 
 /// `outbox_keep(outbox, now, target, copies, bytes, time) :: {:ok, message} | {:error, text}`
@@ -59,7 +59,7 @@ fn outbox_new() -> ResourceArc<Kept> {
 /// order.
 #[rustler::nif]
 fn outbox_keep(
-    outbox: ResourceArc<Kept>,
+    outbox: ResourceArc<StoredMessage>,
     now: u64,
     target: Binary<'_>,
     copies: Option<u32>,
@@ -69,18 +69,18 @@ fn outbox_keep(
     let (now, time) = (Instant::from_micros(now), Duration::from_millis(time));
     let target = target.as_slice().to_vec();
     let mut outbox = outbox.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let kept = match copies {
+    let enqueued = match copies {
         Some(copies) => outbox.keep(now, target, copies, bytes, time),
         None => outbox.keep_ordered(now, target, bytes, time),
     };
-    kept.map_err(|full| full.to_string())
+    enqueued.map_err(|full| full.to_string())
 }
 
 /// `outbox_step(outbox, now, event) :: {actions, deadline | nil}`. Times are microseconds.
 #[rustler::nif]
 fn outbox_step<'a>(
     env: Env<'a>,
-    outbox: ResourceArc<Kept>,
+    outbox: ResourceArc<StoredMessage>,
     now: u64,
     event: EventTerm<'a>,
 ) -> (Vec<ActionTerm<'a>>, Option<u64>) {

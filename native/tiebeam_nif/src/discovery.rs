@@ -46,13 +46,15 @@ fn discovery_found(
 fn discovery_dials(
     discovered: ResourceArc<Discovered>,
     now: u64,
-    room: usize,
+    capacity: usize,
     connected: Vec<String>,
 ) -> Vec<String> {
     let connected: BTreeSet<String> = connected.into_iter().collect();
     let is_connected = |name: &String| connected.contains(name);
     let now = Instant::from_micros(now);
-    discovered.candidates().next_dials(now, room, is_connected)
+    discovered
+        .candidates()
+        .next_dials(now, capacity, is_connected)
 }
 
 /// `discovery_reached(discovered, name) :: :ok`
@@ -83,8 +85,8 @@ fn discovery_is_news(discovered: ResourceArc<Discovered>, name: String, reason: 
 /// `discovery_pause(interval, failures, chance) :: pause`. Times are in milliseconds.
 #[rustler::nif]
 fn discovery_pause(interval: u64, failures: u32, chance: f64) -> u64 {
-    let pause = discovery::pause(Duration::from_millis(interval), failures, chance);
-    pause.as_micros() / 1000
+    let delay = discovery::pause(Duration::from_millis(interval), failures, chance);
+    delay.as_micros() / 1000
 }
 
 /// `discovery_full_names(name, search, ndots) :: names`

@@ -17,7 +17,7 @@ use rustler::sys::{ErlNifResourceDtor, ErlNifResourceFlags, ErlNifResourceTypeIn
 use rustler::{Env, Resource, ResourceArc, Term};
 
 use crate::Member;
-use crate::delivery::{Handled, Kept};
+use crate::delivery::{Handled, StoredMessage};
 use crate::discovery::Discovered;
 use crate::keeper::Slots;
 use crate::leadership::{Loaded, Pending};
@@ -83,7 +83,7 @@ fn is_current(value: Term<'_>) -> bool {
         || value.decode::<ResourceArc<Disk>>().is_ok()
         || value.decode::<ResourceArc<Slots>>().is_ok()
         || value.decode::<ResourceArc<Discovered>>().is_ok()
-        || value.decode::<ResourceArc<Kept>>().is_ok()
+        || value.decode::<ResourceArc<StoredMessage>>().is_ok()
         || value.decode::<ResourceArc<Handled>>().is_ok()
         || value.decode::<ResourceArc<PartitionResource>>().is_ok()
         || value.decode::<ResourceArc<ReplicaResource>>().is_ok()
@@ -113,7 +113,7 @@ fn open_types(env: Env<'_>) -> bool {
         loaded,
         pending,
         disk,
-        keeper,
+        reconciler,
         discovered,
         outbox,
         inbox,
@@ -124,9 +124,9 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<Loaded>(env, loaded)
         && open_type::<Pending>(env, pending)
         && open_type::<Disk>(env, disk)
-        && open_type::<Slots>(env, keeper)
+        && open_type::<Slots>(env, reconciler)
         && open_type::<Discovered>(env, discovered)
-        && open_type::<Kept>(env, outbox)
+        && open_type::<StoredMessage>(env, outbox)
         && open_type::<Handled>(env, inbox)
         && open_type::<PartitionResource>(env, partition)
         && open_type::<ReplicaResource>(env, replica)
@@ -148,7 +148,7 @@ fn take_over<T: Resource>(env: Env<'_>, name: &'static str) -> bool {
         dyncall: std::ptr::null(),
     };
     // SAFETY: `name` is NUL-terminated, and the VM copies the arguments.
-    let taken = unsafe {
+    let resource_type = unsafe {
         rustler::sys::enif_init_resource_type(
             env.as_c_arg(),
             name.as_ptr().cast(),
@@ -157,7 +157,7 @@ fn take_over<T: Resource>(env: Env<'_>, name: &'static str) -> bool {
             std::ptr::null_mut(),
         )
     };
-    !taken.is_null()
+    !resource_type.is_null()
 }
 
 /// Resource destructor, equivalent to rustler's.

@@ -71,7 +71,7 @@ enum EventTerm<'a> {
     Started(usize),
     Ended(usize),
     FollowerEnded,
-    Ordered(OrderTerm<'a>, u64),
+    Ordered(AdminRequestTerm<'a>, u64),
     HandOn(usize),
     Suspend(usize, u64),
     Resume(usize, u64),
@@ -88,7 +88,7 @@ enum RefusedTerm {
 }
 
 #[derive(NifTaggedEnum)]
-enum OrderTerm<'a> {
+enum AdminRequestTerm<'a> {
     Rebalance,
     Cordon,
     Uncordon,
@@ -169,12 +169,16 @@ fn keeper_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
         ),
         ..Settings::new(me, settings.name.as_slice().to_vec(), settings.slots)
     };
-    let mut keeper = Keeper::new(settings);
+    let mut reconciler = Keeper::new(settings);
     if is_supervising {
-        keeper = keeper.supervising();
+        reconciler = reconciler.supervising();
     }
-    let keeper = if is_eager { keeper.eager() } else { keeper };
-    Ok(ResourceArc::new(Slots(Mutex::new(keeper))))
+    let reconciler = if is_eager {
+        reconciler.eager()
+    } else {
+        reconciler
+    };
+    Ok(ResourceArc::new(Slots(Mutex::new(reconciler))))
 }
 
 /// The actions, the next deadline, and whether the next step may be long.
@@ -204,26 +208,26 @@ fn keeper_step_long<'a>(
 }
 
 fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifResult<Stepped<'a>> {
-    let mut keeper = slots
+    let mut reconciler = slots
         .0
         .lock()
         .map_err(|_| Error::RaiseAtom("panicked_before"))?;
     let mut actions = Vec::new();
     let now = Instant::from_micros(now);
     match event {
-        EventTerm::HandOn(slot) => keeper.hand_on(now, slot, &mut actions),
-        EventTerm::Suspend(slot, token) => keeper.suspend(now, slot, token, &mut actions),
-        EventTerm::Resume(slot, token) => keeper.resume(now, slot, token, &mut actions),
-        EventTerm::Decline(slot) => keeper.decline(now, slot, &mut actions),
-        EventTerm::Movable(slot) => keeper.movable(now, slot, &mut actions),
-        event => keeper.step(now, event_of(event)?, &mut actions),
+        EventTerm::HandOn(slot) => reconciler.hand_on(now, slot, &mut actions),
+        EventTerm::Suspend(slot, token) => reconciler.suspend(now, slot, token, &mut actions),
+        EventTerm::Resume(slot, token) => reconciler.resume(now, slot, token, &mut actions),
+        EventTerm::Decline(slot) => reconciler.decline(now, slot, &mut actions),
+        EventTerm::Movable(slot) => reconciler.movable(now, slot, &mut actions),
+        event => reconciler.step(now, event_of(event)?, &mut actions),
     }
     let actions = actions
         .into_iter()
-        .map(|action| action_term(env, &keeper, action));
-    let deadline = keeper.deadline().map(Instant::as_micros);
+        .map(|action| action_term(env, &reconciler, action));
+    let deadline = reconciler.deadline().map(Instant::as_micros);
     let actions = actions.collect::<NifResult<_>>()?;
-    Ok((actions, deadline, keeper.is_long()))
+    Ok((actions, deadline, reconciler.is_long()))
 }
 
 fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
@@ -248,13 +252,13 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
         }
         EventTerm::Published(known) => Event::Published(known),
         EventTerm::Granted(slot, token) => Event::Granted { slot, token },
-        EventTerm::Refused(slot, why) => {
-            let why = match why {
+        EventTerm::Refused(slot, reason) => {
+            let reason = match reason {
                 RefusedTerm::Held => Refused::Held,
                 RefusedTerm::Unanswered => Refused::Unanswered,
                 RefusedTerm::Denied => Refused::Denied,
             };
-            Event::Refused { slot, why }
+            Event::Refused { slot, why: reason }
         }
         EventTerm::GivenBack(slot, token, done) => Event::GivenBack { slot, token, done },
         EventTerm::Lost(slot, token) => Event::Lost { slot, token },
@@ -264,15 +268,17 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
         EventTerm::FollowerEnded => Event::FollowerEnded,
         EventTerm::Ordered(order, call) => {
             let order = match order {
-                OrderTerm::Rebalance => Order::Rebalance,
-                OrderTerm::Cordon => Order::Cordon(true),
-                OrderTerm::Uncordon => Order::Cordon(false),
-                OrderTerm::Drain => Order::Drain,
-                OrderTerm::Pin(slot) => Order::Pin(slot),
-                OrderTerm::Unpin(slot) => Order::Unpin(slot),
-                OrderTerm::Weight(weight) => Order::Weight(weight),
-                OrderTerm::StepDown(token) => Order::StepDown(token),
-                OrderTerm::Labels(pairs) => Order::Labels(labels(pairs).into_iter().collect()),
+                AdminRequestTerm::Rebalance => Order::Rebalance,
+                AdminRequestTerm::Cordon => Order::Cordon(true),
+                AdminRequestTerm::Uncordon => Order::Cordon(false),
+                AdminRequestTerm::Drain => Order::Drain,
+                AdminRequestTerm::Pin(slot) => Order::Pin(slot),
+                AdminRequestTerm::Unpin(slot) => Order::Unpin(slot),
+                AdminRequestTerm::Weight(weight) => Order::Weight(weight),
+                AdminRequestTerm::StepDown(token) => Order::StepDown(token),
+                AdminRequestTerm::Labels(pairs) => {
+                    Order::Labels(labels(pairs).into_iter().collect())
+                }
             };
             Event::Ordered { order, call }
         }
@@ -285,7 +291,7 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
     })
 }
 
-fn action_term<'a>(env: Env<'a>, keeper: &Keeper, action: Action) -> NifResult<ActionTerm<'a>> {
+fn action_term<'a>(env: Env<'a>, reconciler: &Keeper, action: Action) -> NifResult<ActionTerm<'a>> {
     let millis = |span: Duration| span.as_micros() / 1000;
     Ok(match action {
         Action::Look => ActionTerm::Look,
@@ -310,7 +316,7 @@ fn action_term<'a>(env: Env<'a>, keeper: &Keeper, action: Action) -> NifResult<A
         Action::Start { slot, token } => ActionTerm::Start(slot, token),
         Action::Release { slot, reason } => {
             let reason = match reason {
-                Reason::Rebalance if keeper.is_optional(slot) => ReasonTerm::Balance,
+                Reason::Rebalance if reconciler.is_optional(slot) => ReasonTerm::Balance,
                 Reason::Rebalance => ReasonTerm::Rebalance,
                 Reason::Drain => ReasonTerm::Drain,
                 Reason::StepDown => ReasonTerm::StepDown,
@@ -322,8 +328,8 @@ fn action_term<'a>(env: Env<'a>, keeper: &Keeper, action: Action) -> NifResult<A
         Action::Kill { slot, ending } => ActionTerm::Kill(slot, ending),
         Action::Follow(slots) => ActionTerm::Follow(slots.into_iter().collect()),
         Action::Answer { call, result } => {
-            let answer = result.err().map_or("ok", |why| why.as_str());
-            ActionTerm::Answer(call, rustler::Atom::from_str(env, answer)?)
+            let reply = result.err().map_or("ok", |reason| reason.as_str());
+            ActionTerm::Answer(call, rustler::Atom::from_str(env, reply)?)
         }
         Action::Warn(Warning::Unlike) => ActionTerm::WarnUnlike,
         Action::Warn(Warning::Denied(slot)) => ActionTerm::WarnDenied(slot),

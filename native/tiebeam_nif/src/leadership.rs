@@ -39,7 +39,7 @@ mod atoms {
 
 /// The Raft section of the cluster settings.
 #[derive(NifMap)]
-pub(crate) struct Part<'a> {
+pub(crate) struct RaftSettings<'a> {
     /// A list of nodes, or the expected count.
     voters: Term<'a>,
     profile: Atom,
@@ -53,8 +53,8 @@ pub(crate) struct Part<'a> {
     stored: Term<'a>,
 }
 
-impl Part<'_> {
-    pub(crate) const fn upkeep(&self) -> Upkeep {
+impl RaftSettings<'_> {
+    pub(crate) const fn maintenance(&self) -> Upkeep {
         Upkeep {
             replace_after: Duration::from_millis(self.replace_after),
             durable: self.durable,
@@ -244,11 +244,11 @@ fn command(term: Term<'_>) -> NifResult<Command> {
     })
 }
 
-fn optional<'a, T>(term: Term<'a>, some: fn(Term<'a>) -> NifResult<T>) -> NifResult<Option<T>> {
+fn optional<'a, T>(term: Term<'a>, decode: fn(Term<'a>) -> NifResult<T>) -> NifResult<Option<T>> {
     if atoms::nil() == term {
         Ok(None)
     } else {
-        some(term).map(Some)
+        decode(term).map(Some)
     }
 }
 
@@ -310,8 +310,8 @@ fn kind_atom(kind: Kind) -> Atom {
 }
 
 /// `{:leadership, answer}`
-pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
-    let answer = match answer {
+pub(crate) fn encode_reply<'a>(env: Env<'a>, reply: &Answer) -> NifResult<Term<'a>> {
+    let reply = match reply {
         Answer::Done(index) => (atoms::done(), index).encode(env),
         Answer::Differs { revision } => (atoms::differs(), revision).encode(env),
         Answer::Held { value, token } => {
@@ -330,18 +330,18 @@ pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
                 .collect();
             (atoms::values(), rows, more).encode(env)
         }
-        Answer::Holder(holding) => {
-            let holding = holding
+        Answer::Holder(holder) => {
+            let holder = holder
                 .as_ref()
                 .map(|Holding { token, value }| (token, binary(env, value)));
-            (atoms::holder(), holding).encode(env)
+            (atoms::holder(), holder).encode(env)
         }
-        Answer::Members(standings) => {
-            let standings: Vec<_> = standings
+        Answer::Members(statuses) => {
+            let statuses: Vec<_> = statuses
                 .iter()
-                .map(|standing| self::standing(env, standing))
+                .map(|status| self::member_status(env, status))
                 .collect::<NifResult<_>>()?;
-            (atoms::members(), standings).encode(env)
+            (atoms::members(), statuses).encode(env)
         }
         Answer::NoLeader => atoms::no_leader().encode(env),
         Answer::Unfounded(missing) => {
@@ -364,10 +364,10 @@ pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
             (atoms::full(), limit).encode(env)
         }
         Answer::NoMember(node) => (atoms::no_member(), node_atom(env, node)?).encode(env),
-        Answer::Refused(why) => (atoms::refused(), why).encode(env),
+        Answer::Refused(reason) => (atoms::refused(), reason).encode(env),
         Answer::Stopped => atoms::stopped().encode(env),
     };
-    Ok((atoms::leadership(), answer).encode(env))
+    Ok((atoms::leadership(), reply).encode(env))
 }
 
 /// `{revision, value}`
@@ -376,7 +376,7 @@ fn stored<'a>(env: Env<'a>, stored: &machine::Stored) -> (u64, Binary<'a>) {
 }
 
 #[derive(NifMap)]
-struct StandingMap {
+struct MemberStatusMap {
     node: Atom,
     member: u64,
     voter: bool,
@@ -384,13 +384,13 @@ struct StandingMap {
     matched: Option<u64>,
 }
 
-fn standing<'a>(env: Env<'a>, standing: &Standing) -> NifResult<Term<'a>> {
-    let fields = StandingMap {
-        node: node_atom(env, &standing.node)?,
-        member: standing.member.0,
-        voter: standing.voter,
-        heard: standing.heard,
-        matched: standing.matched,
+fn member_status<'a>(env: Env<'a>, status: &Standing) -> NifResult<Term<'a>> {
+    let fields = MemberStatusMap {
+        node: node_atom(env, &status.node)?,
+        member: status.member.0,
+        voter: status.voter,
+        heard: status.heard,
+        matched: status.matched,
     };
     Ok(fields.encode(env))
 }
@@ -422,9 +422,9 @@ pub(crate) fn claim_event<'a>(env: Env<'a>, event: &ClaimEvent) -> NifResult<Ter
 pub(crate) fn report<'a>(env: Env<'a>, report: &Report) -> NifResult<Term<'a>> {
     let report = match report {
         Report::Row(row) => (atoms::row(), self::row(env, row)).encode(env),
-        Report::Led(led) => {
-            let leader = led.leader.as_ref().map(|node| node_atom(env, node));
-            (atoms::led(), led.term, leader.transpose()?).encode(env)
+        Report::Led(leadership) => {
+            let leader = leadership.leader.as_ref().map(|node| node_atom(env, node));
+            (atoms::led(), leadership.term, leader.transpose()?).encode(env)
         }
         Report::Lease { term, until } => {
             (atoms::lease(), term, until.map(Instant::as_micros)).encode(env)
@@ -466,12 +466,12 @@ pub(crate) fn report<'a>(env: Env<'a>, report: &Report) -> NifResult<Term<'a>> {
             (atoms::old_copy(), node_atom(env, node)?, missing).encode(env)
         }
         Report::Stopped(stopped) => {
-            let why = match stopped {
+            let reason = match stopped {
                 Stopped::Fault(_) | Stopped::Unreadable(_) => atoms::fault(),
                 Stopped::Disk(_) => atoms::disk(),
                 Stopped::Left => atoms::left(),
             };
-            (atoms::stopped(), why, stopped.to_string()).encode(env)
+            (atoms::stopped(), reason, stopped.to_string()).encode(env)
         }
         Report::Condition(condition) => {
             let text = condition.to_string();
@@ -510,7 +510,7 @@ pub(crate) fn condition<'a>(env: Env<'a>, condition: Option<&Condition>) -> NifR
         }
         Some(Condition::NoReplica { limit }) => (atoms::no_replica(), limit).encode(env),
         Some(Condition::Foreign(nodes)) => (atoms::foreign(), self::nodes(env, nodes)?).encode(env),
-        Some(Condition::Stopped(why)) => (atoms::stopped(), why.to_string()).encode(env),
+        Some(Condition::Stopped(reason)) => (atoms::stopped(), reason.to_string()).encode(env),
     })
 }
 

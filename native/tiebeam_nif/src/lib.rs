@@ -40,7 +40,7 @@ use terms::{HealthMap, MetricsMap, Settings, Times};
 
 /// Time budget for starting events on a normal scheduler. The last event and encoding the result
 /// take up to twice as long, and a NIF call should return within a millisecond.
-const BRIEF: Duration = Duration::from_micros(150);
+const TIME_BUDGET: Duration = Duration::from_micros(150);
 
 /// A cluster, or `None` once closed.
 struct Member(Mutex<Option<Cluster>>);
@@ -77,7 +77,7 @@ fn set_wall_clock(member: ResourceArc<Member>, now: u64, micros: u64) -> NifResu
 /// `timing(profile) :: times`
 #[rustler::nif]
 fn timing(profile: Atom) -> NifResult<Times> {
-    Times::of(profile)
+    Times::from_profile(profile)
 }
 
 /// `now() :: microseconds`
@@ -114,12 +114,12 @@ fn step_briefly<'a>(
     now: u64,
     events: Vec<Term<'a>>,
 ) -> NifResult<Stepped<'a>> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let stepped = step_while(env, &member, now, events, |cluster, event| {
-        !event.is_long() && !cluster.is_long() && began.elapsed() < BRIEF
+        !event.is_long() && !cluster.is_long() && started_at.elapsed() < TIME_BUDGET
     });
     // By default, the VM charges a NIF call far less than it costs.
-    let percent = began.elapsed().as_micros() / 10;
+    let percent = started_at.elapsed().as_micros() / 10;
     consume_timeslice(env, percent.clamp(1, 100) as i32);
     stepped
 }
@@ -132,15 +132,15 @@ fn step_while<'a>(
     member: &Member,
     now: u64,
     mut events: Vec<Term<'a>>,
-    goes_on: impl Fn(&Cluster, &Event) -> bool,
+    should_continue: impl Fn(&Cluster, &Event) -> bool,
 ) -> NifResult<Stepped<'a>> {
     with(member, |cluster| {
         let (mut requested, mut handled) = (Requested::default(), 0);
         let now = tiebeam_core::Instant::from_micros(now);
-        let published = ready::Published::of(cluster);
+        let published = ready::Published::from_cluster(cluster);
         for &term in &events {
             if let Some(event) = requested.event(term)? {
-                if !goes_on(cluster, &event) {
+                if !should_continue(cluster, &event) {
                     break;
                 }
                 match event {
@@ -182,7 +182,7 @@ fn room(member: ResourceArc<Member>) -> NifResult<usize> {
 fn health<'a>(env: Env<'a>, member: ResourceArc<Member>) -> NifResult<HealthMap<'a>> {
     with(&member, |cluster| {
         let view = cluster.view();
-        HealthMap::of(env, view.health(), view.group().as_ref())
+        HealthMap::new(env, view.health(), view.group().as_ref())
     })
 }
 

@@ -65,16 +65,18 @@ type MovesTerm = (Option<u64>, Vec<usize>, bool);
 type TurnTerm = (Vec<usize>, Vec<usize>, Option<u64>, MovesTerm);
 
 /// The data that a [`View`] borrows.
-struct Seen<'a> {
+struct ViewData<'a> {
     name: Binary<'a>,
-    most: usize,
+    max_per_node: usize,
     policy: Policy,
     holders: Vec<Option<NodeName>>,
     participants: BTreeMap<NodeName, Participant>,
 }
 
-impl<'a> Seen<'a> {
-    fn of((name, most, policy, holders, participants): ViewTerm<'a>) -> NifResult<Self> {
+impl<'a> ViewData<'a> {
+    fn from_term(
+        (name, max_per_node, policy, holders, participants): ViewTerm<'a>,
+    ) -> NifResult<Self> {
         if holders.len() > MAX_SLOTS {
             return Err(Error::BadArg);
         }
@@ -82,7 +84,7 @@ impl<'a> Seen<'a> {
         let holder = |holder: Term<'_>| (!nil(&holder)).then(|| node_name(holder)).transpose();
         Ok(Self {
             name,
-            most,
+            max_per_node,
             policy: self::policy(policy)?,
             holders: holders.into_iter().map(holder).collect::<NifResult<_>>()?,
             participants: participants
@@ -96,7 +98,7 @@ impl<'a> Seen<'a> {
         View {
             task: Task {
                 name: self.name.as_slice(),
-                most: self.most,
+                most: self.max_per_node,
             },
             policy: &self.policy,
             holders: &self.holders,
@@ -115,18 +117,18 @@ fn turn(
     me: Term<'_>,
     now: u64,
     moves: MovesTerm,
-    by_hand: bool,
+    manual: bool,
 ) -> NifResult<TurnTerm> {
-    let seen = Seen::of(view)?;
-    let (last, under_way, ordered) = moves;
+    let seen = ViewData::from_term(view)?;
+    let (last, in_flight, requested) = moves;
     let moves = Moves {
         last: last.map(Instant::from_millis),
-        under_way: under_way.into_iter().collect(),
-        by_hand: ordered,
+        under_way: in_flight.into_iter().collect(),
+        by_hand: requested,
     };
     let turn = seen
         .view()
-        .turn(&node_name(me)?, Instant::from_millis(now), &moves, by_hand);
+        .turn(&node_name(me)?, Instant::from_millis(now), &moves, manual);
     let moves = (
         turn.moves.last.map(millis),
         turn.moves.under_way.into_iter().collect(),
@@ -138,7 +140,7 @@ fn turn(
 /// `unsettled(view) :: slots`
 #[rustler::nif(schedule = "DirtyCpu")]
 fn unsettled(view: ViewTerm<'_>) -> NifResult<usize> {
-    Ok(Seen::of(view)?.view().unsettled())
+    Ok(ViewData::from_term(view)?.view().unsettled())
 }
 
 /// `followers(view, slot, most) :: nodes`
@@ -147,16 +149,22 @@ fn followers<'a>(
     env: Env<'a>,
     view: ViewTerm<'a>,
     slot: usize,
-    most: usize,
+    max_per_node: usize,
 ) -> NifResult<Vec<Atom>> {
-    atoms_of(env, &Seen::of(view)?.view().followers(slot, most))
+    atoms_of(
+        env,
+        &ViewData::from_term(view)?
+            .view()
+            .followers(slot, max_per_node),
+    )
 }
 
 pub(crate) fn policy(term: PolicyTerm<'_>) -> NifResult<Policy> {
-    let (on, label, avoid, prefer, (threshold, max_concurrent, cooldown)) = term;
-    let on = on.map(|on| on.into_iter().map(node_name).collect::<NifResult<_>>());
+    let (allowed, label, avoid, prefer, (threshold, max_concurrent, cooldown)) = term;
+    let allowed =
+        allowed.map(|allowed| allowed.into_iter().map(node_name).collect::<NifResult<_>>());
     Ok(Policy {
-        on: on.transpose()?,
+        on: allowed.transpose()?,
         label: labels(label),
         avoid: labels(avoid),
         prefer: labels(prefer),

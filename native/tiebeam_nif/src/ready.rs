@@ -24,7 +24,7 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    pub(crate) fn of(cluster: &Cluster) -> Self {
+    pub(crate) fn from_cluster(cluster: &Cluster) -> Self {
         let view = cluster.view();
         Self {
             lease: view.session_lease(),
@@ -40,7 +40,7 @@ pub(crate) fn drain<'a>(
     before: Published,
     requested: &Requested<'a>,
 ) -> NifResult<Vec<Term<'a>>> {
-    let after = Published::of(cluster);
+    let after = Published::from_cluster(cluster);
     let mut list = terms(env, cluster.ready(), requested)?;
     if after.lease != before.lease {
         list.insert(0, leadership::session_lease(env, after.lease));
@@ -59,8 +59,8 @@ pub(crate) fn drain<'a>(
 
 fn terms<'a>(env: Env<'a>, ready: Ready, requested: &Requested<'a>) -> NifResult<Vec<Term<'a>>> {
     let mut list = Vec::new();
-    for question in &ready.questions {
-        list.push(match question {
+    for query in &ready.questions {
+        list.push(match query {
             Question::Sample { node } => (atoms::sample(), node_atom(env, node)?).encode(env),
             Question::Check { id, pid } => (atoms::check(), id, binary(env, pid)).encode(env),
         });
@@ -87,12 +87,12 @@ fn terms<'a>(env: Env<'a>, ready: Ready, requested: &Requested<'a>) -> NifResult
     for notice in &ready.notices {
         list.push((atoms::notify(), terms::notice(env, notice)?).encode(env));
     }
-    for (call, answer) in &ready.answers {
-        let term = || terms::answer(env, answer);
+    for (call, reply) in &ready.answers {
+        let term = || terms::encode_reply(env, reply);
         match requested.claimed(*call) {
             None => list.push((atoms::answer(), call.0, term()?).encode(env)),
             // The caller of a claim has already received `:ok`.
-            Some(_) if *answer == Answer::Registry(tiebeam_core::registry::Answer::Done) => {}
+            Some(_) if *reply == Answer::Registry(tiebeam_core::registry::Answer::Done) => {}
             Some(row) => list.push((atoms::unclaimed(), row, term()?).encode(env)),
         }
     }

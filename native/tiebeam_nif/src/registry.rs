@@ -128,8 +128,8 @@ pub(crate) fn keep(term: Term<'_>) -> NifResult<Keep> {
     }
 }
 
-pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
-    Ok(match answer {
+pub(crate) fn encode_reply<'a>(env: Env<'a>, reply: &Answer) -> NifResult<Term<'a>> {
+    Ok(match reply {
         Answer::Done => atoms::done().encode(env),
         Answer::Taken { pid, node } => {
             (atoms::taken(), binary(env, pid), node_atom(env, node)?).encode(env)
@@ -166,15 +166,15 @@ pub(crate) fn change<'a>(
         };
         Ok(row.map(|row| (tag, row).encode(env)))
     };
-    let gone = |tag: Atom, key: &Key, pid: &Arc<[u8]>, gone: &Gone| {
-        let why = match gone {
+    let removal = |tag: Atom, key: &Key, pid: &Arc<[u8]>, removal: &Gone| {
+        let reason = match removal {
             Gone::Unregistered => atoms::unregistered(),
             Gone::Exited => atoms::exited(),
             Gone::Lost => atoms::lost(),
             Gone::Missed => atoms::missed(),
         };
-        let gone = (tag, self::key(env, key)?, binary(env, pid), why);
-        Ok(is_name(key).then(|| gone.encode(env)))
+        let removal = (tag, self::key(env, key)?, binary(env, pid), reason);
+        Ok(is_name(key).then(|| removal.encode(env)))
     };
     match change {
         Change::Registered(entry) => match requested.call(entry) {
@@ -192,22 +192,22 @@ pub(crate) fn change<'a>(
         Change::Unregistered {
             key,
             pid,
-            gone: why,
-        } => gone(atoms::unregistered(), key, pid, why),
+            gone: reason,
+        } => removal(atoms::unregistered(), key, pid, reason),
         Change::Joined(entry) => row(atoms::joined(), entry),
         Change::Rejoined(entry) => row(atoms::rejoined(), entry),
         Change::Left {
             key,
             pid,
-            gone: why,
-        } => gone(atoms::left(), key, pid, why),
+            gone: reason,
+        } => removal(atoms::left(), key, pid, reason),
         Change::Purged {
             node,
             creation,
             departure,
             keys,
         } => {
-            let why = match departure {
+            let reason = match departure {
                 Departure::Down => atoms::down(),
                 Departure::Left => atoms::left(),
                 Departure::Restarted => atoms::restarted(),
@@ -218,14 +218,14 @@ pub(crate) fn change<'a>(
                 let Some(name) = decode(env, key.name()) else {
                     continue;
                 };
-                let scope = atom::of(env, key.scope())?;
+                let scope = atom::from_str(env, key.scope())?;
                 match key.member() {
                     None => names.push((scope, name)),
                     Some(pid) => memberships.extend(decode(env, pid).map(|pid| (scope, name, pid))),
                 }
             }
             let node = node_atom(env, node)?;
-            let purged = (atoms::purged(), node, creation, why, names, memberships);
+            let purged = (atoms::purged(), node, creation, reason, names, memberships);
             Ok(Some(purged.encode(env)))
         }
     }
@@ -237,13 +237,13 @@ pub(crate) fn lost<'a>(env: Env<'a>, loss: &Loss) -> NifResult<Term<'a>> {
         OnConflict::Notify => atoms::notify(),
         OnConflict::Standby => atoms::standby(),
     };
-    let kept = loss.kept.as_ref().map(|pid| binary(env, pid));
+    let winner = loss.kept.as_ref().map(|pid| binary(env, pid));
     let (scope, name) = key(env, &loss.key)?;
     Ok((
         atoms::lost(),
         (scope, name),
         binary(env, &loss.pid),
-        kept,
+        winner,
         on_conflict,
     )
         .encode(env))
@@ -276,7 +276,7 @@ fn decoded_row<'a>(env: Env<'a>, entry: &Entry) -> NifResult<Option<Term<'a>>> {
     let Some(((name, pid), meta)) = decoded else {
         return Ok(None);
     };
-    let scope = atom::of(env, entry.key.scope())?;
+    let scope = atom::from_str(env, entry.key.scope())?;
     let node = node_atom(env, &entry.node)?;
     Ok(Some(((scope, name), pid, meta, node).encode(env)))
 }
@@ -333,6 +333,6 @@ fn is_name(key: &Key) -> bool {
 
 /// A scope has at most 255 bytes, so it fits an atom.
 fn key<'a>(env: Env<'a>, key: &Key) -> NifResult<(Atom, Binary<'a>)> {
-    let scope = atom::of(env, key.scope())?;
+    let scope = atom::from_str(env, key.scope())?;
     Ok((scope, binary(env, key.name())))
 }

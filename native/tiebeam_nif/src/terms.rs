@@ -43,7 +43,7 @@ pub(crate) struct Settings<'a> {
     evict: bool,
     entries_per_scope: usize,
     timing: Times,
-    leadership: Option<leadership::Part<'a>>,
+    leadership: Option<leadership::RaftSettings<'a>>,
 }
 
 /// [`Timing`] in milliseconds, the resolution of BEAM timers.
@@ -64,7 +64,7 @@ pub(crate) struct Times {
 }
 
 impl Times {
-    pub(crate) fn of(profile: Atom) -> NifResult<Self> {
+    pub(crate) fn from_profile(profile: Atom) -> NifResult<Self> {
         let timing = if profile == atoms::lan() {
             Timing::lan()
         } else if profile == atoms::fast() {
@@ -132,7 +132,7 @@ impl Settings<'_> {
             upkeep: self
                 .leadership
                 .as_ref()
-                .map_or_else(Default::default, leadership::Part::upkeep),
+                .map_or_else(Default::default, leadership::RaftSettings::maintenance),
             leadership: self
                 .leadership
                 .map(|part| part.into_config(name))
@@ -169,8 +169,8 @@ pub(crate) fn short_event(term: Term<'_>) -> NifResult<Option<Event>> {
         let token = PersistToken(from.decode()?);
         Ok(Some(Event::Persisted { token }))
     } else if tag == atoms::unpersisted() {
-        let why = from.decode()?;
-        Ok(Some(Event::Unpersisted { why }))
+        let reason = from.decode()?;
+        Ok(Some(Event::Unpersisted { why: reason }))
     } else {
         Err(Error::BadArg)
     }
@@ -277,15 +277,14 @@ fn bytes_of(term: Term<'_>) -> NifResult<Vec<u8>> {
     Ok(term.decode::<Binary<'_>>()?.as_slice().to_vec())
 }
 
-/// Encodes the reply to a command.
-pub(crate) fn answer<'a>(env: Env<'a>, answer: &Answer) -> NifResult<Term<'a>> {
-    Ok(match answer {
+pub(crate) fn encode_reply<'a>(env: Env<'a>, reply: &Answer) -> NifResult<Term<'a>> {
+    Ok(match reply {
         Answer::Left => atoms::left().encode(env),
         Answer::Done => atoms::done().encode(env),
         Answer::TooLong { bytes, limit } => (atoms::too_long(), bytes, limit).encode(env),
         Answer::Busy { limit } => (atoms::busy(), limit).encode(env),
-        Answer::Registry(answer) => registry::answer(env, answer)?,
-        Answer::Leadership(answer) => leadership::answer(env, answer)?,
+        Answer::Registry(reply) => registry::encode_reply(env, reply)?,
+        Answer::Leadership(reply) => leadership::encode_reply(env, reply)?,
         Answer::NoGroup => atoms::no_group().encode(env),
     })
 }
@@ -382,7 +381,7 @@ pub(crate) struct HealthMap<'a> {
 }
 
 impl<'a> HealthMap<'a> {
-    pub(crate) fn of(env: Env<'a>, health: Health, group: Option<&Condition>) -> NifResult<Self> {
+    pub(crate) fn new(env: Env<'a>, health: Health, group: Option<&Condition>) -> NifResult<Self> {
         Ok(Self {
             multiplier: health.multiplier,
             stalls: health.stalls,
@@ -446,5 +445,5 @@ pub(crate) fn binary<'a>(env: Env<'a>, bytes: &[u8]) -> Binary<'a> {
 
 /// Every node name fits an atom: see `NodeName::parse`.
 pub(crate) fn node_atom(env: Env<'_>, name: &NodeName) -> NifResult<Atom> {
-    atom::of(env, name.as_str())
+    atom::from_str(env, name.as_str())
 }

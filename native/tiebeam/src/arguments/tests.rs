@@ -11,21 +11,21 @@ use super::*;
 fn texts() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut texts = vec![root.join("README.md"), root.join("native/README.md")];
-    for folder in ["docs", "examples", "lib", "native/tiebeam_node/src"] {
-        collect(&root.join(folder), &mut texts);
+    for dir in ["docs", "examples", "lib", "native/tiebeam_node/src"] {
+        collect(&root.join(dir), &mut texts);
     }
     texts
 }
 
-fn collect(folder: &Path, texts: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn collect(dir: &Path, texts: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         // Skip the `guide` symlink: its pages are read directly.
         if path.is_dir() && !path.is_symlink() {
             collect(&path, texts);
         } else if ["md", "yaml", "ex", "rs"]
             .iter()
-            .any(|end| path.extension().is_some_and(|found| found == *end))
+            .any(|suffix| path.extension().is_some_and(|found| found == *suffix))
         {
             texts.push(path);
         }
@@ -50,7 +50,7 @@ fn words(text: &str) -> Vec<String> {
 }
 
 /// Checks that the CLI accepts a command. Inline mentions may omit arguments and values.
-fn taken(words: &[String], in_a_sentence: bool) -> Result<(), clap::Error> {
+fn assert_accepted(words: &[String], is_inline: bool) -> Result<(), clap::Error> {
     let Err(error) = Arguments::try_parse_from(words) else {
         return Ok(());
     };
@@ -58,8 +58,8 @@ fn taken(words: &[String], in_a_sentence: bool) -> Result<(), clap::Error> {
         || error.get(ContextKind::InvalidValue) == Some(&ContextValue::String(String::new()));
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Ok(()),
-        ErrorKind::MissingRequiredArgument if in_a_sentence => Ok(()),
-        ErrorKind::InvalidValue if in_a_sentence && no_value() => Ok(()),
+        ErrorKind::MissingRequiredArgument if is_inline => Ok(()),
+        ErrorKind::InvalidValue if is_inline && no_value() => Ok(()),
         _ => Err(error),
     }
 }
@@ -77,27 +77,27 @@ fn lines() -> impl Iterator<Item = (String, String)> {
             .lines()
             .map(str::to_owned)
             .collect();
-        let place = move |(number, line)| (format!("{}:{}", path.display(), number + 1), line);
-        lines.into_iter().enumerate().map(place)
+        let location = move |(number, line)| (format!("{}:{}", path.display(), number + 1), line);
+        lines.into_iter().enumerate().map(location)
     })
 }
 
 #[test]
 fn the_program_takes_every_command_that_is_shown() {
     let mut seen = 0;
-    for (place, line) in lines() {
+    for (location, line) in lines() {
         for (at, _) in line.match_indices("tiebeam ") {
             let (before, command) = line.split_at(at);
-            let in_a_sentence = before.ends_with('`');
+            let is_inline = before.ends_with('`');
             let typed = ["", "$ ", "until ", "- "].contains(&before.trim_start());
             // `tiebeam (` is a label in a diagram, not a command.
-            if command.starts_with("tiebeam (") || !in_a_sentence && !typed {
+            if command.starts_with("tiebeam (") || !is_inline && !typed {
                 continue;
             }
             seen += 1;
             let command = words(command);
-            if let Err(error) = taken(&command, in_a_sentence) {
-                panic!("{place}: {line}\n{error}");
+            if let Err(error) = assert_accepted(&command, is_inline) {
+                panic!("{location}: {line}\n{error}");
             }
         }
     }
@@ -110,18 +110,18 @@ fn every_option_that_is_named_is_there() {
         .get_subcommands()
         .map(|command| command.get_name().to_owned())
         .collect();
-    for (place, line) in lines() {
+    for (location, line) in lines() {
         for (at, _) in line.match_indices("`--") {
             let option = &line[at + 1..];
             // Options of elixir and of a Rust service.
             if option.starts_with("--sname") || option.starts_with("--contract") {
                 continue;
             }
-            let there = subcommands.iter().any(|command| {
+            let exists = subcommands.iter().any(|command| {
                 let words = [vec!["tiebeam".to_owned(), command.clone()], words(option)].concat();
-                taken(&words, true).is_ok()
+                assert_accepted(&words, true).is_ok()
             });
-            assert!(there, "{place}: no command has such an option: {line}");
+            assert!(exists, "{location}: no command has such an option: {line}");
         }
     }
 }
@@ -130,7 +130,7 @@ fn every_option_that_is_named_is_there() {
 fn every_variable_that_is_named_is_there() {
     // Variables of the mix package, of `Tiebeam.Command` and of Kubernetes.
     let others = ["BUILD", "NIF", "NIF_FROM", "TOKEN", "PORT"];
-    let of_services = [
+    let service_variables = [
         "THREADS",
         "MAX_CALLS",
         "DRAIN_TIMEOUT",
@@ -145,7 +145,7 @@ fn every_variable_that_is_named_is_there() {
         .collect();
     let mut seen = 0;
     // Tests have variables of their own.
-    for (place, line) in lines().filter(|(place, _)| !place.contains(".rs:")) {
+    for (location, line) in lines().filter(|(location, _)| !location.contains(".rs:")) {
         for (at, start) in line.match_indices("TIEBEAM_") {
             let rest = &line[at + start.len()..];
             let end = rest.find(|next: char| !next.is_ascii_uppercase() && next != '_');
@@ -155,9 +155,10 @@ fn every_variable_that_is_named_is_there() {
             let is_prefix = name.is_empty() || rest[name.len()..].starts_with('*');
             let is_bound =
                 |bound: &&str| *bound == variable || is_prefix && bound.starts_with(&variable);
-            let there =
-                others.contains(&name) || of_services.contains(&name) || bound.iter().any(is_bound);
-            assert!(there, "{place}: there is no such variable: {line}");
+            let exists = others.contains(&name)
+                || service_variables.contains(&name)
+                || bound.iter().any(is_bound);
+            assert!(exists, "{location}: there is no such variable: {line}");
         }
     }
     assert!(seen > 10, "only {seen} variables were found");

@@ -23,7 +23,7 @@ const STDIO: &str = "-";
 pub(super) async fn export(arguments: &KvArguments) -> Result<(), Failure> {
     let path = file(arguments, "export")?;
     if path == STDIO && arguments.json {
-        return Err(Failure::mistake(
+        return Err(Failure::usage(
             "--json is not valid for an export to standard output",
         ));
     }
@@ -38,7 +38,7 @@ pub(super) async fn export(arguments: &KvArguments) -> Result<(), Failure> {
             ErrorKind::NotFound
             | ErrorKind::PermissionDenied
             | ErrorKind::IsADirectory
-            | ErrorKind::NotADirectory => Failure::mistake(message),
+            | ErrorKind::NotADirectory => Failure::usage(message),
             _ => Failure::new(message),
         }
     })?;
@@ -52,12 +52,12 @@ pub(super) async fn export(arguments: &KvArguments) -> Result<(), Failure> {
 pub(super) async fn import(arguments: &KvArguments) -> Result<(), Failure> {
     let path = file(arguments, "import")?;
     if arguments.local {
-        return Err(Failure::mistake(
+        return Err(Failure::usage(
             "--local is not valid for import, which needs the leader",
         ));
     }
     let backup = read(path)
-        .map_err(|error| Failure::mistake(format!("failed to read {}: {error}", path.display())))?;
+        .map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))?;
     let request = [Term::atom("kv"), Term::atom("import"), Term::binary(backup)];
     let reply = call(arguments, Term::tuple(request)).await?;
     let keys = reply.as_integer();
@@ -71,7 +71,7 @@ pub(super) async fn import(arguments: &KvArguments) -> Result<(), Failure> {
 fn file<'a>(arguments: &'a KvArguments, verb: &str) -> Result<&'a Path, Failure> {
     match (&arguments.key, &arguments.value) {
         (Some(file), None) => Ok(Path::new(file)),
-        _ => Err(Failure::mistake(format!(
+        _ => Err(Failure::usage(format!(
             "expected one file: kv NAME@HOST {verb} FILE"
         ))),
     }
@@ -81,12 +81,12 @@ fn file<'a>(arguments: &'a KvArguments, verb: &str) -> Result<&'a Path, Failure>
 async fn call(arguments: &KvArguments, request: Term) -> Result<Term, Failure> {
     let node = &arguments.member.node;
     let timeout = seconds(arguments.member.timeout).max(TIMEOUT);
-    let reply = member::ask_within(&arguments.member, request, timeout).await?;
+    let reply = member::call_with_timeout(&arguments.member, request, timeout).await?;
     match reply.as_tuple() {
         Some([ok, result]) if ok.is_atom("ok") => Ok(result.clone()),
         Some([error, reason]) if error.is_atom("error") => Err(match backup_error(reason) {
             Some(error @ (BackupError::Invalid | BackupError::Format(_))) => {
-                Failure::mistake(format!("{node}: {error}"))
+                Failure::usage(format!("{node}: {error}"))
             }
             Some(error) => Failure::new(format!("{node}: {error}")),
             None => refused(node, reason),

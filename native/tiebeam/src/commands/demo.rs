@@ -28,21 +28,20 @@ const RUST2: &str = "rust2@127.0.0.1";
 const ELIXIR: &str = "elixir@127.0.0.1";
 const VOTERS: [&str; 3] = [ELIXIR, RUST1, RUST2];
 
-/// Timeout for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for the whole demo.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(arguments: DemoArguments) -> Result<(), Failure> {
-    let ended = super::node::ended()?;
+    let shutdown = super::node::shutdown_signal()?;
     // The future owns the nodes, so dropping it always stops them.
     tokio::select! {
         result = timeout(DEADLINE, run_steps(arguments.package)) => match result {
             Ok(result) => result,
             Err(_) => Err(Failure::new(format!("the demo timed out after {DEADLINE:?}"))),
         },
-        signal = ended => Err(Failure::new(format!("the demo was interrupted by {signal}"))),
+        signal = shutdown => Err(Failure::new(format!("the demo was interrupted by {signal}"))),
     }
 }
 
@@ -103,8 +102,8 @@ impl Demo {
         };
         let cluster = node.cluster(settings).await?;
         let events = cluster.subscribe();
-        let ready = |name: &str, what: &str, after: Duration| {
-            let line = format!("{name:17} {what}, ready after {}", time(after));
+        let ready = |name: &str, description: &str, after: Duration| {
+            let line = format!("{name:17} {description}, ready after {}", time(after));
             page.check(&line, true, "")
         };
         ready(RUST1, "Rust, in this process", begin.elapsed())?;
@@ -115,16 +114,16 @@ impl Demo {
             voters,
         };
         let rust2 = child::rust(common, RUST2, RUST1).await?;
-        let what = format!("Rust, process {}", rust2.os_pid());
-        ready(RUST2, &what, rust2.after)?;
+        let description = format!("Rust, process {}", rust2.os_pid());
+        ready(RUST2, &description, rust2.after)?;
 
         let elixir = child::elixir(common, ELIXIR, RUST1, package).await?;
         match &elixir {
             Some(elixir) => {
-                let what = format!("{}, process {}", elixir.ready, elixir.os_pid());
-                ready(ELIXIR, &what, elixir.after)?;
+                let description = format!("{}, process {}", elixir.ready, elixir.os_pid());
+                ready(ELIXIR, &description, elixir.after)?;
             }
-            None => page.remark(
+            None => page.note(
                 "Elixir is not installed here, so only Rust nodes run. Install Elixir 1.14 or \
                  later for the full demo.",
             )?,
@@ -142,9 +141,9 @@ impl Demo {
     async fn connect(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("The BEAM sees the Rust nodes as ordinary nodes")?;
         if self.elixir_is_member {
-            page.remark("All three nodes are members of one cluster, and vote in its Raft group.")?;
+            page.note("All three nodes are members of one cluster, and vote in its Raft group.")?;
         } else {
-            page.remark("This Elixir node uses plain distribution, without Tiebeam.")?;
+            page.note("This Elixir node uses plain distribution, without Tiebeam.")?;
             let connect = format!("Enum.map([:\"{RUST1}\", :\"{RUST2}\"], &Node.connect/1)");
             self.show(page, &connect, "[true, true]").await?;
         }
@@ -162,8 +161,8 @@ impl Demo {
     async fn connect_without_elixir(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("Nodes connect")?;
         page.rust(&format!("node.ping(\"{RUST2}\", timeout).await?"))?;
-        let took = self.node.ping(RUST2, STEP_TIMEOUT).await?;
-        page.check(&time(took), true, "")?;
+        let elapsed = self.node.ping(RUST2, STEP_TIMEOUT).await?;
+        page.check(&time(elapsed), true, "")?;
         page.rust(&format!(
             "node.rpc(\"{RUST2}\", \"erlang\", \"nodes\", vec![], timeout).await?"
         ))?;
@@ -178,19 +177,19 @@ impl Demo {
 
     async fn elixir_calls_rust(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("Elixir calls Rust")?;
-        page.remark("A GenServer in Rust, with typed requests decoded by serde:")?;
+        page.note("A GenServer in Rust, with typed requests decoded by serde:")?;
         for (number, sum) in [("40", "40"), ("2", "42")] {
             let code = format!("GenServer.call({{:counter, :\"{RUST1}\"}}, {{:add, {number}}})");
             self.show(page, &code, sum).await?;
         }
-        page.remark("A Rust function:")?;
+        page.note("A Rust function:")?;
         let code = format!(":rpc.call(:\"{RUST1}\", :prices, :total, [[19, 5, 18]])");
         self.show(page, &code, "42").await
     }
 
     async fn rust_calls_elixir(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("Rust calls Elixir")?;
-        page.remark("A GenServer in Elixir:")?;
+        page.note("A GenServer in Elixir:")?;
         page.rust(&format!(
             "node.call((\"greeter\", \"{ELIXIR}\"), &Request::Greet(\"Rust\"), timeout).await?"
         ))?;
@@ -204,7 +203,7 @@ impl Demo {
             .await?;
         let expected = format!("Hello Rust at {RUST1}!");
         page.check(&format!("{greeting:?}"), greeting == expected, &expected)?;
-        page.remark("An Elixir function:")?;
+        page.note("An Elixir function:")?;
         page.rust(&format!(
             "node.rpc(\"{ELIXIR}\", \"Elixir.String\", \"upcase\", vec![Term::from(\"beam\")], \
              timeout).await?"
@@ -280,7 +279,7 @@ impl Demo {
         page.heading("A node is killed, and the others detect it")?;
         let pid = self.rust2.os_pid();
         let begin = Instant::now();
-        page.remark(&format!("kill -9 {pid}"))?;
+        page.note(&format!("kill -9 {pid}"))?;
         self.rust2.kill()?;
         page.rust("events.recv().await")?;
         let event = self.event().await?;

@@ -8,7 +8,7 @@ use crate::registry::{self, Row};
 use crate::visitor;
 
 pub(crate) async fn run(arguments: RegistryArguments) -> Result<(), Failure> {
-    let reply = registry::ask("groups", &arguments).await?;
+    let reply = registry::query("groups", &arguments).await?;
     let mut rows = Vec::new();
     for group in &reply {
         let Some([name, Term::List(members)]) = group.as_tuple() else {
@@ -16,7 +16,7 @@ pub(crate) async fn run(arguments: RegistryArguments) -> Result<(), Failure> {
         };
         for member in members {
             match member.as_tuple() {
-                Some([Term::Pid(pid), meta]) => rows.push(Row::of(name, pid, meta)),
+                Some([Term::Pid(pid), meta]) => rows.push(Row::new(name, pid, meta)),
                 _ => return Err(registry::unexpected(&arguments.member.node, member)),
             }
         }

@@ -43,18 +43,18 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
         ..
     } = arguments;
     let key = key.unwrap_or_default();
-    let reply = member::ask(&member, request).await?;
+    let reply = member::call(&member, request).await?;
     let node = member.node;
     let unexpected = || registry::unexpected(&node, &reply);
     if reply.is_atom("not_found") {
         return Err(Failure::new(format!("key {key:?} not found")));
     }
-    let answer = match reply.as_tuple() {
+    let reply = match reply.as_tuple() {
         Some([error, reason]) if error.is_atom("error") => return Err(refused(&node, reason)),
-        Some([ok, answer @ ..]) if ok.is_atom("ok") => answer,
+        Some([ok, reply @ ..]) if ok.is_atom("ok") => reply,
         _ => return Err(unexpected()),
     };
-    let text = match (action, answer) {
+    let text = match (action, reply) {
         (KvAction::Put | KvAction::Delete, [revision]) => {
             let revision = number(revision).ok_or_else(unexpected)?;
             match json {
@@ -71,7 +71,7 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
                 value: value.to_string(),
                 revision: number(revision).ok_or_else(unexpected)?,
             })?,
-            false => got(value, term, std::io::stdout().is_terminal()),
+            false => format_value(value, term, std::io::stdout().is_terminal()),
         },
         (KvAction::List, [Term::List(rows)]) => {
             let rows = rows.iter().map(|row| self::row(row, json, term));
@@ -96,7 +96,7 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
         (Some(key), _) => request.push(Term::binary(key)),
         (None, KvAction::List) => request.push(Term::binary("")),
         (None, _) => {
-            return Err(Failure::mistake(format!(
+            return Err(Failure::usage(format!(
                 "missing key; usage: kv NAME@HOST {verb} KEY"
             )));
         }
@@ -104,7 +104,7 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
     match (value, action) {
         (Some(value), KvAction::Put) if arguments.term => {
             let term = Term::parse(value).map_err(|error| {
-                Failure::mistake(format!(
+                Failure::usage(format!(
                     "failed to parse the value as an Erlang term: {error}"
                 ))
             })?;
@@ -112,17 +112,17 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
         }
         (Some(value), KvAction::Put) => request.push(Term::binary(value)),
         (None, KvAction::Put) => {
-            return Err(Failure::mistake(
+            return Err(Failure::usage(
                 "missing value; usage: kv NAME@HOST put KEY VALUE",
             ));
         }
-        (Some(_), _) => return Err(Failure::mistake(format!("{verb} takes no value"))),
+        (Some(_), _) => return Err(Failure::usage(format!("{verb} takes no value"))),
         (None, _) => {}
     }
     match action {
         KvAction::Get | KvAction::List if arguments.local => request.push(Term::atom("local")),
         _ if arguments.local => {
-            return Err(Failure::mistake(format!(
+            return Err(Failure::usage(format!(
                 "--local is not valid for {verb}, which needs the leader"
             )));
         }
@@ -133,7 +133,7 @@ fn request(arguments: &KvArguments, verb: &'static str) -> Result<Term, Failure>
 
 /// Converts an error reason into a message with a remedy.
 pub(super) fn refused(node: &str, reason: &Term) -> Failure {
-    let why = match reason.as_atom().map(|reason| reason.as_str()) {
+    let reason = match reason.as_atom().map(|reason| reason.as_str()) {
         Some("no_group") => {
             "no Raft group is configured; use a member started with --voters or --expect"
         }
@@ -151,13 +151,13 @@ pub(super) fn refused(node: &str, reason: &Term) -> Failure {
         Some("left") => "the node has left the cluster; use another member",
         Some("unknown_request") => "unsupported request; use a member that runs this release",
         _ => {
-            return match leader::trouble(reason) {
-                Some(why) => Failure::new(format!("{node}: {why}; nothing was done")),
+            return match leader::describe_problem(reason) {
+                Some(reason) => Failure::new(format!("{node}: {reason}; nothing was done")),
                 None => Failure::new(format!("{node} rejected the request: {reason}")),
             };
         }
     };
-    Failure::new(format!("{node}: {why}"))
+    Failure::new(format!("{node}: {reason}"))
 }
 
 fn number(term: &Term) -> Option<u64> {
@@ -172,16 +172,16 @@ fn row(row: &Term, json: bool, term: bool) -> Option<Row> {
     Some(Row {
         key: match text(key) {
             Some(key) if json => key.to_owned(),
-            _ => shown(key, false),
+            _ => format_cell(key, false),
         },
-        value: shown(value, json || term),
+        value: format_cell(value, json || term),
         revision: number(revision)?,
     })
 }
 
 /// Formats a table cell: strings without control characters verbatim, anything else in Erlang
 /// syntax.
-fn shown(value: &Term, term: bool) -> String {
+fn format_cell(value: &Term, term: bool) -> String {
     match text(value) {
         Some(text) if !term && !text.chars().any(char::is_control) => text.to_owned(),
         _ => value.to_string(),
@@ -190,13 +190,13 @@ fn shown(value: &Term, term: bool) -> String {
 
 /// Formats the result of `get`. A string is printed verbatim, unless a terminal would interpret its
 /// control characters.
-fn got(value: &Term, term: bool, terminal: bool) -> String {
-    let obeyed = |text: &str| {
+fn format_value(value: &Term, term: bool, terminal: bool) -> String {
+    let has_control_chars = |text: &str| {
         text.chars()
             .any(|c| c.is_control() && c != '\n' && c != '\t')
     };
     match text(value) {
-        Some(text) if !term && (!terminal || !obeyed(text)) => text.to_owned(),
+        Some(text) if !term && (!terminal || !has_control_chars(text)) => text.to_owned(),
         _ => value.to_string(),
     }
 }
@@ -230,8 +230,11 @@ mod tests {
              user:1  7         Alice\n\
              n       12        {a,<<1>>}"
         );
-        assert_eq!(shown(&Term::binary("a"), true), "<<\"a\">>");
-        assert_eq!(shown(&Term::binary("a\u{1b}[2J"), false), "<<\"a\\e[2J\">>");
+        assert_eq!(format_cell(&Term::binary("a"), true), "<<\"a\">>");
+        assert_eq!(
+            format_cell(&Term::binary("a\u{1b}[2J"), false),
+            "<<\"a\\e[2J\">>"
+        );
     }
 
     #[test]
@@ -245,10 +248,13 @@ mod tests {
     #[test]
     fn a_text_with_lines_is_got_as_it_was_put() {
         let lines = Term::binary("[a]\n\tb = 1\n");
-        assert_eq!(got(&lines, false, true), "[a]\n\tb = 1\n");
-        assert_eq!(got(&lines, true, true), "<<\"[a]\\n\\tb = 1\\n\">>");
+        assert_eq!(format_value(&lines, false, true), "[a]\n\tb = 1\n");
+        assert_eq!(
+            format_value(&lines, true, true),
+            "<<\"[a]\\n\\tb = 1\\n\">>"
+        );
         let clears = Term::binary("a\u{1b}[2J");
-        assert_eq!(got(&clears, false, false), "a\u{1b}[2J");
-        assert_eq!(got(&clears, false, true), "<<\"a\\e[2J\">>");
+        assert_eq!(format_value(&clears, false, false), "a\u{1b}[2J");
+        assert_eq!(format_value(&clears, false, true), "<<\"a\\e[2J\">>");
     }
 }

@@ -17,25 +17,28 @@ struct Led {
 
 pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     let MembersArguments { member, json } = arguments;
-    let reply = member::ask(&member, Term::atom("leader")).await?;
-    let Some(led) = read(&reply) else {
+    let reply = member::call(&member, Term::atom("leader")).await?;
+    let Some(leadership) = read(&reply) else {
         return Err(registry::unexpected(&member.node, &reply));
     };
     if json {
-        let known = led.is_some();
-        let (leader, term) = led.unzip();
+        let known = leadership.is_some();
+        let (leader, term) = leadership.unzip();
         visitor::print_json(&Led { leader, term })?;
-        return known.then_some(()).ok_or_else(Failure::answered);
+        return known.then_some(()).ok_or_else(Failure::silent);
     }
-    if let Some((leader, term)) = led {
+    if let Some((leader, term)) = leadership {
         return visitor::print(format_args!("{leader} (term {term})"));
     }
-    let health = member::ask(&member, Term::atom("health")).await?;
-    match group_of(&health).and_then(trouble) {
-        Some(why) => visitor::print(format_args!("none, as far as {} knows: {why}", member.node))?,
+    let health = member::call(&member, Term::atom("health")).await?;
+    match group_of(&health).and_then(describe_problem) {
+        Some(reason) => visitor::print(format_args!(
+            "none, as far as {} knows: {reason}",
+            member.node
+        ))?,
         None => visitor::print(format_args!("none, as far as {} knows", member.node))?,
     }
-    Err(Failure::answered())
+    Err(Failure::silent())
 }
 
 /// Extracts the Raft group condition from a health reply. Older releases do not report it.
@@ -47,8 +50,8 @@ fn group_of(health: &Term) -> Option<&Term> {
 }
 
 /// Describes a persistent Raft group problem, or returns `None` if there is none.
-pub(crate) fn trouble(condition: &Term) -> Option<String> {
-    let [tag, what] = condition.as_tuple()? else {
+pub(crate) fn describe_problem(condition: &Term) -> Option<String> {
+    let [tag, detail] = condition.as_tuple()? else {
         return None;
     };
     let nodes = |nodes: &Term| {
@@ -56,7 +59,7 @@ pub(crate) fn trouble(condition: &Term) -> Option<String> {
         let names: Vec<String> = names.map(ToString::to_string).collect();
         Some(names.join(", ").replace('\'', ""))
     };
-    match (tag.as_atom()?.as_str(), what) {
+    match (tag.as_atom()?.as_str(), detail) {
         ("not_founded", count) if count.as_integer().is_some() => Some(format!(
             "the Raft group is not bootstrapped yet: {count} more nodes are expected"
         )),
@@ -73,9 +76,9 @@ pub(crate) fn trouble(condition: &Term) -> Option<String> {
             "these nodes are in a separately bootstrapped Raft group: {}",
             nodes(foreign)?
         )),
-        ("stopped", why) => {
-            let why = String::from_utf8_lossy(why.as_binary()?.as_slice()).into_owned();
-            Some(format!("Raft has stopped on this node: {why}"))
+        ("stopped", reason) => {
+            let reason = String::from_utf8_lossy(reason.as_binary()?.as_slice()).into_owned();
+            Some(format!("Raft has stopped on this node: {reason}"))
         }
         _ => None,
     }
@@ -83,13 +86,13 @@ pub(crate) fn trouble(condition: &Term) -> Option<String> {
 
 /// Describes why an admin request failed. Returns `None` for request-specific reasons.
 pub(crate) fn refusal(reason: &Term) -> Option<String> {
-    let why = match reason.as_atom().map(|reason| reason.as_str()) {
+    let reason = match reason.as_atom().map(|reason| reason.as_str()) {
         Some("no_group") => "no leader: the cluster has no voters",
         Some("no_quorum") => "no leader: failed to reach a quorum of voters",
         Some("unknown_request") => "unsupported request; use a member that runs this release",
-        _ => return trouble(reason),
+        _ => return describe_problem(reason),
     };
-    Some(why.to_owned())
+    Some(reason.to_owned())
 }
 
 /// Parses the leader and its term from a reply. The outer `None` means a malformed reply.
@@ -112,7 +115,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_said_in_words() {
-        let said = |text: &str| trouble(&Term::parse(text).unwrap());
+        let describe = |text: &str| describe_problem(&Term::parse(text).unwrap());
         let cases = [
             ("{not_founded, ['b@h', 'c@h']}", "missing: b@h, c@h"),
             ("{not_founded, 2}", "2 more nodes"),
@@ -127,11 +130,11 @@ mod tests {
             ),
         ];
         for (condition, text) in cases {
-            let said = said(condition).expect(condition);
-            assert!(said.contains(text), "{said}");
+            let description = describe(condition).expect(condition);
+            assert!(description.contains(text), "{description}");
         }
-        for well in ["ok", "none", "no_leader", "{ok, 1}", "{not_founded, none}"] {
-            assert_eq!(said(well), None, "{well}");
+        for healthy in ["ok", "none", "no_leader", "{ok, 1}", "{not_founded, none}"] {
+            assert_eq!(describe(healthy), None, "{healthy}");
         }
     }
 

@@ -19,7 +19,7 @@ struct Row {
 
 pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     let MembersArguments { member, json } = arguments;
-    let reply = member::ask(&member, Term::atom("locks")).await?;
+    let reply = member::call(&member, Term::atom("locks")).await?;
     let rows = match &reply {
         Term::List(rows) => rows.iter().map(row).collect::<Option<Vec<_>>>(),
         _ => None,

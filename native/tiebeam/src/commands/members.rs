@@ -9,7 +9,7 @@ use crate::visitor;
 
 pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     let MembersArguments { member, json } = arguments;
-    let reply = member::ask(&member, Term::atom("members")).await?;
+    let reply = member::call(&member, Term::atom("members")).await?;
     let members: Vec<Member> = tiebeam_node::from_term(&reply)?;
     if json {
         return visitor::print_json(&members);

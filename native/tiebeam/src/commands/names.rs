@@ -8,11 +8,11 @@ use crate::registry::{self, Row};
 use crate::visitor;
 
 pub(crate) async fn run(arguments: RegistryArguments) -> Result<(), Failure> {
-    let reply = registry::ask("names", &arguments).await?;
+    let reply = registry::query("names", &arguments).await?;
     let mut rows = Vec::with_capacity(reply.len());
     for row in &reply {
         match row.as_tuple() {
-            Some([name, Term::Pid(pid), meta]) => rows.push(Row::of(name, pid, meta)),
+            Some([name, Term::Pid(pid), meta]) => rows.push(Row::new(name, pid, meta)),
             _ => return Err(registry::unexpected(&arguments.member.node, row)),
         }
     }

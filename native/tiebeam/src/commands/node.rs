@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::{fixture, service, visitor};
 
 pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
-    let name = NodeName::parse(&arguments.name).map_err(Failure::mistake)?;
+    let name = NodeName::parse(&arguments.name).map_err(Failure::usage)?;
     let peers = peers(&name, &arguments.join)?;
     let config = Config::new(name.as_str(), arguments.cookie.read()?)
         .hidden(arguments.hidden)
@@ -33,7 +33,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     if let Some(tls) = &mut config.tls {
         tls.require_client_certificate = arguments.tls_require_client_cert;
     }
-    let ended = ended()?;
+    let shutdown = shutdown_signal()?;
     let status = match arguments.http {
         Some(address) => Some(Server::bind(address).await?),
         None => None,
@@ -82,7 +82,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     }
     node.keep_connected(peers);
     ready(&node, status.as_ref(), arguments.json)?;
-    service::tell(service::READY);
+    service::notify(service::READY);
     let served = async {
         match status {
             Some(server) => {
@@ -104,11 +104,11 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         }
     };
     tokio::select! {
-        signal = ended => info!(signal, "leaving"),
+        signal = shutdown => info!(signal, "leaving"),
         () = stopped => info!("stopping at a peer's request"),
         never = served => match never {},
     }
-    service::tell(service::STOPPING);
+    service::notify(service::STOPPING);
     if let Some(cluster) = cluster {
         cluster.leave().await;
     }
@@ -122,10 +122,10 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
 fn peers(own: &NodeName, join: &[String]) -> Result<Vec<String>, Failure> {
     let mut peers = Vec::new();
     for peer in join {
-        let peer = NodeName::parse(peer).map_err(Failure::mistake)?;
+        let peer = NodeName::parse(peer).map_err(Failure::usage)?;
         if peer.form() != own.form() {
             let own = own.clone();
-            return Err(Failure::mistake(ConnectError::NameForm { peer, own }));
+            return Err(Failure::usage(ConnectError::NameForm { peer, own }));
         }
         if peer != *own {
             peers.push(peer.as_str().to_owned());
@@ -138,7 +138,7 @@ fn peers(own: &NodeName, join: &[String]) -> Result<Vec<String>, Failure> {
 fn no_member(error: ClusterError) -> Failure {
     match error {
         ClusterError::Name(_) | ClusterError::Config(_) | ClusterError::NothingToKeep => {
-            Failure::mistake(error)
+            Failure::usage(error)
         }
         error => error.into(),
     }
@@ -181,7 +181,7 @@ fn ready(node: &Node, status: Option<&Server>, json: bool) -> Result<(), Failure
 /// Returns a future that resolves to the name of the first shutdown signal. The handlers are
 /// installed immediately, not on the first poll.
 #[cfg(unix)]
-pub(crate) fn ended() -> Result<impl Future<Output = &'static str>, Failure> {
+pub(crate) fn shutdown_signal() -> Result<impl Future<Output = &'static str>, Failure> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -194,7 +194,7 @@ pub(crate) fn ended() -> Result<impl Future<Output = &'static str>, Failure> {
 }
 
 #[cfg(not(unix))]
-pub(crate) fn ended() -> Result<impl Future<Output = &'static str>, Failure> {
+pub(crate) fn shutdown_signal() -> Result<impl Future<Output = &'static str>, Failure> {
     Ok(async {
         match tokio::signal::ctrl_c().await {
             Ok(()) => "Ctrl-C",

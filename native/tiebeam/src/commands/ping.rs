@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::arguments::{PingArguments, seconds};
 use crate::failure::Failure;
-use crate::visitor::{self, Visitor};
+use crate::visitor::{self, Client};
 
 #[derive(Serialize)]
 struct Pong {
@@ -21,9 +21,9 @@ pub(crate) async fn run(arguments: PingArguments) -> Result<(), Failure> {
         timeout,
         json,
     } = arguments;
-    let visitor = Visitor::to(&node, &cookie, &network, timeout).await?;
-    let pong = visitor.node().ping(&node, seconds(timeout)).await;
-    visitor.leave().await;
+    let client = Client::to(&node, &cookie, &network, timeout).await?;
+    let pong = client.node().ping(&node, seconds(timeout)).await;
+    client.leave().await;
     let time = pong?;
     if json {
         let round_trip = time.as_micros().try_into().unwrap_or(u64::MAX);

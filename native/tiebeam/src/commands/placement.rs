@@ -9,33 +9,34 @@ use tiebeam_node::{Map, Node, OperatorError, Pid, Term};
 
 use crate::arguments::{
     LabelArguments, MemberArguments, MembersArguments, MoveArguments, NodeOrderArguments,
-    RebalanceArguments, TaskKind, WeightArguments, WhatArguments, seconds,
+    RebalanceArguments, TargetArguments, TaskKind, WeightArguments, seconds,
 };
 use crate::failure::Failure;
-use crate::visitor::{self, Visitor};
+use crate::visitor::{self, Client};
 use crate::{member, registry, table};
 
 /// A participant: one node's process in a ring or a pool.
 #[derive(Debug, Clone, PartialEq)]
-struct Part {
+struct Participant {
     kind: TaskKind,
     name: Term,
     pid: Pid,
     meta: Map,
 }
 
-impl Part {
-    fn said(&self, key: &'static str) -> Option<&Term> {
+impl Participant {
+    fn metadata(&self, key: &'static str) -> Option<&Term> {
         self.meta.get(&Term::atom(key))
     }
 
     fn is(&self, key: &'static str) -> bool {
-        self.said(key).is_some_and(|value| value.is_atom("true"))
+        self.metadata(key)
+            .is_some_and(|value| value.is_atom("true"))
     }
 
     fn labels(&self) -> BTreeMap<String, String> {
         let text = |term: &Term| Some(String::from_utf8_lossy(term.as_binary()?).into_owned());
-        let labels = self.said("labels").and_then(Term::as_map);
+        let labels = self.metadata("labels").and_then(Term::as_map);
         let pairs = labels.into_iter().flat_map(Map::iter);
         pairs
             .filter_map(|(key, value)| Some((text(key)?, text(value)?)))
@@ -43,7 +44,7 @@ impl Part {
     }
 
     fn pinned(&self) -> Vec<i64> {
-        let slots = self.said("pinned").and_then(Term::as_list);
+        let slots = self.metadata("pinned").and_then(Term::as_list);
         slots
             .unwrap_or_default()
             .iter()
@@ -68,19 +69,25 @@ impl Part {
 }
 
 /// Fetches the participants of all rings and pools from a member.
-async fn parts(member: &MemberArguments) -> Result<Vec<Part>, Failure> {
+async fn participants(member: &MemberArguments) -> Result<Vec<Participant>, Failure> {
     let request = Term::tuple([Term::atom("groups"), Term::atom("default")]);
-    let reply = member::ask(member, request).await?;
+    let reply = member::call(member, request).await?;
     let Term::List(groups) = &reply else {
         return Err(registry::unexpected(&member.node, &reply));
     };
-    let mut parts: Vec<Part> = groups.iter().flat_map(parts_of).collect();
-    parts.sort_by_key(|part| (part.kind, part.name.to_string(), part.node().to_owned()));
-    Ok(parts)
+    let mut participants: Vec<Participant> = groups.iter().flat_map(parts_of).collect();
+    participants.sort_by_key(|participant| {
+        (
+            participant.kind,
+            participant.name.to_string(),
+            participant.node().to_owned(),
+        )
+    });
+    Ok(participants)
 }
 
 /// Parses `{{tiebeam, Kind, Name}, [{Pid, Meta}]}`. Returns no participants for other groups.
-fn parts_of(group: &Term) -> Vec<Part> {
+fn parts_of(group: &Term) -> Vec<Participant> {
     let read = || {
         let [group, Term::List(members)] = group.as_tuple()? else {
             return None;
@@ -93,8 +100,8 @@ fn parts_of(group: &Term) -> Vec<Part> {
             "pool" if tiebeam.is_atom("tiebeam") => TaskKind::Pool,
             _ => return None,
         };
-        let part = |member: &Term| match member.as_tuple()? {
-            [Term::Pid(pid), Term::Map(meta)] => Some(Part {
+        let participant = |member: &Term| match member.as_tuple()? {
+            [Term::Pid(pid), Term::Map(meta)] => Some(Participant {
                 kind,
                 name: name.clone(),
                 pid: pid.clone(),
@@ -102,7 +109,7 @@ fn parts_of(group: &Term) -> Vec<Part> {
             }),
             _ => None,
         };
-        Some(members.iter().filter_map(part).collect())
+        Some(members.iter().filter_map(participant).collect())
     };
     read().unwrap_or_default()
 }
@@ -121,27 +128,29 @@ struct Row {
 }
 
 impl Row {
-    fn of(part: &Part) -> Self {
-        let weight = part.said("weight").and_then(Term::as_integer);
+    fn from_participant(participant: &Participant) -> Self {
+        let weight = participant.metadata("weight").and_then(Term::as_integer);
         Self {
-            name: part.name.to_string(),
-            node: part.node().to_owned(),
+            name: participant.name.to_string(),
+            node: participant.node().to_owned(),
             state: match () {
-                () if part.is("draining") => "draining",
-                () if part.is("cordoned") => "cordoned",
+                () if participant.is("draining") => "draining",
+                () if participant.is("cordoned") => "cordoned",
                 () => "open",
             },
             weight: weight.unwrap_or(100),
-            labels: part.labels(),
-            pinned: part.pinned(),
+            labels: participant.labels(),
+            pinned: participant.pinned(),
         }
     }
 }
 
 pub(crate) async fn list(kind: TaskKind, arguments: MembersArguments) -> Result<(), Failure> {
-    let parts = parts(&arguments.member).await?;
-    let of_kind = parts.iter().filter(|part| part.kind == kind);
-    let rows: Vec<Row> = of_kind.map(Row::of).collect();
+    let participants = participants(&arguments.member).await?;
+    let matching = participants
+        .iter()
+        .filter(|participant| participant.kind == kind);
+    let rows: Vec<Row> = matching.map(Row::from_participant).collect();
     if arguments.json {
         return visitor::print_json(&rows);
     }
@@ -193,9 +202,9 @@ impl fmt::Display for OrderResult {
 /// Sends admin requests and prints the participants that applied them. Fails with a list of those
 /// that did not. Requests within a step are concurrent, and the next step starts only after all of
 /// them succeed.
-async fn tell(
+async fn send_requests(
     member: &MemberArguments,
-    steps: impl IntoIterator<Item = Vec<(Part, Term)>>,
+    steps: impl IntoIterator<Item = Vec<(Participant, Term)>>,
     json: bool,
 ) -> Result<(), Failure> {
     let MemberArguments {
@@ -204,36 +213,36 @@ async fn tell(
         network,
         timeout,
     } = member;
-    let visitor = Visitor::to(node, cookie, network, *timeout).await?;
-    let (mut told, mut failures) = (Vec::new(), Vec::new());
-    for orders in steps {
-        let asked: Vec<_> = orders
+    let client = Client::to(node, cookie, network, *timeout).await?;
+    let (mut applied, mut failures) = (Vec::new(), Vec::new());
+    for requests in steps {
+        let calls: Vec<_> = requests
             .into_iter()
-            .map(|(part, order)| {
+            .map(|(participant, request)| {
                 let row = OrderResult {
-                    kind: part.kind,
-                    name: part.name.to_string(),
-                    node: part.node().to_owned(),
+                    kind: participant.kind,
+                    name: participant.name.to_string(),
+                    node: participant.node().to_owned(),
                 };
-                let answer = ask(visitor.node().clone(), part.pid, order, *timeout);
-                (row, tokio::spawn(answer))
+                let reply = call(client.node().clone(), participant.pid, request, *timeout);
+                (row, tokio::spawn(reply))
             })
             .collect();
-        for (row, answer) in asked {
-            match answer.await.unwrap_or_else(|error| Err(error.to_string())) {
-                Ok(()) => told.push(row),
-                Err(why) => failures.push(format!("{row}: {why}")),
+        for (row, reply) in calls {
+            match reply.await.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(()) => applied.push(row),
+                Err(reason) => failures.push(format!("{row}: {reason}")),
             }
         }
         if !failures.is_empty() {
             break;
         }
     }
-    visitor.leave().await;
+    client.leave().await;
     if json {
-        visitor::print_json(&told)?;
+        visitor::print_json(&applied)?;
     } else {
-        for row in &told {
+        for row in &applied {
             visitor::print(format_args!("{row}: ok"))?;
         }
     }
@@ -243,8 +252,8 @@ async fn tell(
     }
 }
 
-async fn ask(node: Node, pid: Pid, order: Term, timeout: u32) -> Result<(), String> {
-    match node.call_term(&pid, order, seconds(timeout)).await {
+async fn call(node: Node, pid: Pid, request: Term, timeout: u32) -> Result<(), String> {
+    match node.call_term(&pid, request, seconds(timeout)).await {
         Ok(reply) if reply.is_atom("ok") => Ok(()),
         Ok(reply) => Err(match reply.as_tuple() {
             Some([error, reason]) if error.is_atom("error") => refusal(reason),
@@ -271,59 +280,63 @@ fn refusal(reason: &Term) -> String {
 /// Whether an error is `{bad_request, {labels, Labels}}`.
 fn is_of_labels(reason: &Term) -> bool {
     let request = reason.as_tuple().and_then(<[Term]>::last);
-    let order = request.and_then(Term::as_tuple).and_then(<[Term]>::first);
-    order.is_some_and(|order| order.is_atom("labels"))
+    let request = request.and_then(Term::as_tuple).and_then(<[Term]>::first);
+    request.is_some_and(|request| request.is_atom("labels"))
 }
 
 /// Finds a node's participants, in one ring or pool or in all of them.
-async fn of_node(arguments: &NodeOrderArguments) -> Result<Vec<Part>, Failure> {
+async fn node_participants(arguments: &NodeOrderArguments) -> Result<Vec<Participant>, Failure> {
     let NodeOrderArguments {
         member, ring, pool, ..
     } = arguments;
-    let mut parts = parts(member).await?;
-    parts.retain(|part| {
-        let meant = match (part.kind, ring, pool) {
+    let mut participants = participants(member).await?;
+    participants.retain(|participant| {
+        let selected = match (participant.kind, ring, pool) {
             (_, None, None) => true,
             (TaskKind::Ring, Some(name), _) | (TaskKind::Pool, _, Some(name)) => {
-                part.is_called(name)
+                participant.is_called(name)
             }
             _ => false,
         };
-        meant && part.node() == member.node
+        selected && participant.node() == member.node
     });
-    match parts.is_empty() {
+    match participants.is_empty() {
         true => Err(Failure::new(format!(
             "no matching ring or pool on {}; see tiebeam rings and tiebeam pools",
             member.node
         ))),
-        false => Ok(parts),
+        false => Ok(participants),
     }
 }
 
 /// Sends a node the same admin request in each selected ring and pool.
-pub(crate) async fn order(
-    order: &'static str,
+pub(crate) async fn request_on_node(
+    request: &'static str,
     arguments: NodeOrderArguments,
 ) -> Result<(), Failure> {
-    let parts = of_node(&arguments).await?;
-    let orders = parts.into_iter().map(|part| (part, Term::atom(order)));
-    tell(&arguments.member, [orders.collect()], arguments.json).await
+    let participants = node_participants(&arguments).await?;
+    let requests = participants
+        .into_iter()
+        .map(|participant| (participant, Term::atom(request)));
+    send_requests(&arguments.member, [requests.collect()], arguments.json).await
 }
 
-pub(crate) async fn weigh(arguments: WeightArguments) -> Result<(), Failure> {
+pub(crate) async fn set_weight(arguments: WeightArguments) -> Result<(), Failure> {
     let WeightArguments { on, weight } = arguments;
-    let order = Term::tuple([Term::atom("weight"), Term::from(weight)]);
-    let parts = of_node(&on).await?;
-    let orders = parts.into_iter().map(|part| (part, order.clone()));
-    tell(&on.member, [orders.collect()], on.json).await
+    let request = Term::tuple([Term::atom("weight"), Term::from(weight)]);
+    let participants = node_participants(&on).await?;
+    let requests = participants
+        .into_iter()
+        .map(|participant| (participant, request.clone()));
+    send_requests(&on.member, [requests.collect()], on.json).await
 }
 
 /// Sets a label for `key=value` and removes it for `key-`. Other labels are unchanged.
 pub(crate) async fn label(arguments: LabelArguments) -> Result<(), Failure> {
     let LabelArguments { on, labels } = arguments;
-    let parts = of_node(&on).await?;
-    let orders = parts.into_iter().map(|part| {
-        let mut present = part.labels();
+    let participants = node_participants(&on).await?;
+    let requests = participants.into_iter().map(|participant| {
+        let mut present = participant.labels();
         for (key, value) in &labels {
             match value {
                 Some(value) => drop(present.insert(key.clone(), value.clone())),
@@ -334,32 +347,38 @@ pub(crate) async fn label(arguments: LabelArguments) -> Result<(), Failure> {
         for (key, value) in &present {
             map.insert(Term::binary(key), Term::binary(value));
         }
-        (part, Term::tuple([Term::atom("labels"), Term::from(map)]))
+        (
+            participant,
+            Term::tuple([Term::atom("labels"), Term::from(map)]),
+        )
     });
-    tell(&on.member, [orders.collect()], on.json).await
+    send_requests(&on.member, [requests.collect()], on.json).await
 }
 
 /// Finds the participants of one ring or pool.
-async fn of_task(member: &MemberArguments, what: &WhatArguments) -> Result<Vec<Part>, Failure> {
-    let WhatArguments { kind, name } = what;
-    let mut parts = parts(member).await?;
-    parts.retain(|part| part.kind == *kind && part.is_called(name));
-    match parts.is_empty() {
+async fn task_participants(
+    member: &MemberArguments,
+    target: &TargetArguments,
+) -> Result<Vec<Participant>, Failure> {
+    let TargetArguments { kind, name } = target;
+    let mut participants = participants(member).await?;
+    participants.retain(|participant| participant.kind == *kind && participant.is_called(name));
+    match participants.is_empty() {
         true => Err(Failure::new(format!(
             "{kind} {name} not found on {}; see tiebeam {kind}s",
             member.node
         ))),
-        false => Ok(parts),
+        false => Ok(participants),
     }
 }
 
 pub(crate) async fn rebalance(arguments: RebalanceArguments) -> Result<(), Failure> {
     let RebalanceArguments { member, what, json } = arguments;
-    let parts = of_task(&member, &what).await?;
-    let orders = parts
+    let participants = task_participants(&member, &what).await?;
+    let requests = participants
         .into_iter()
-        .map(|part| (part, Term::atom("rebalance")));
-    tell(&member, [orders.collect()], json).await
+        .map(|participant| (participant, Term::atom("rebalance")));
+    send_requests(&member, [requests.collect()], json).await
 }
 
 pub(crate) async fn relocate(arguments: MoveArguments) -> Result<(), Failure> {
@@ -370,21 +389,27 @@ pub(crate) async fn relocate(arguments: MoveArguments) -> Result<(), Failure> {
         to,
         json,
     } = arguments;
-    let parts = of_task(&member, &what).await?;
-    let Some(target) = parts.iter().find(|part| part.node() == to).cloned() else {
+    let participants = task_participants(&member, &what).await?;
+    let Some(target) = participants
+        .iter()
+        .find(|participant| participant.node() == to)
+        .cloned()
+    else {
         return Err(Failure::new(format!(
             "{to} is not a member of {} {}",
             what.kind, what.name
         )));
     };
-    let order = |verb: &'static str| Term::tuple([Term::atom(verb), Term::from(slot)]);
-    let elsewhere = parts
-        .into_iter()
-        .filter(|part| part.node() != to && part.pinned().contains(&i64::from(slot)));
-    let unpin = elsewhere.map(|part| (part, order("unpin"))).collect();
+    let request = |verb: &'static str| Term::tuple([Term::atom(verb), Term::from(slot)]);
+    let others = participants.into_iter().filter(|participant| {
+        participant.node() != to && participant.pinned().contains(&i64::from(slot))
+    });
+    let unpin = others
+        .map(|participant| (participant, request("unpin")))
+        .collect();
     // Pin the slot on the target before unpinning it elsewhere. While two nodes pin it, the current
     // owner keeps it.
-    tell(&member, [vec![(target, order("pin"))], unpin], json).await
+    send_requests(&member, [vec![(target, request("pin"))], unpin], json).await
 }
 
 #[cfg(test)]
@@ -397,8 +422,8 @@ mod tests {
                      cordoned => true, weight => 50, labels => #{<<\"zone\">> => <<\"a\">>}, \
                      pinned => [3, 300]}}, {#Pid<'b@h',1,0,1>, #{partitions => 12}}, \
                      {#Pid<'c@h',1,0,1>, nil}]}";
-        let parts = parts_of(&Term::parse(group).unwrap());
-        let rows: Vec<Row> = parts.iter().map(Row::of).collect();
+        let participants = parts_of(&Term::parse(group).unwrap());
+        let rows: Vec<Row> = participants.iter().map(Row::from_participant).collect();
         assert_eq!(
             table("RING", &rows),
             "RING         NODE  STATE     WEIGHT  LABELS  PINNED\n\
@@ -410,9 +435,9 @@ mod tests {
             r#"{"name":"<<\"users\">>","node":"a@h","state":"cordoned","weight":50,"labels":{"zone":"a"},"pinned":[3,300]}"#
         );
         for name in ["users", "<<\"users\">>"] {
-            assert!(parts[0].is_called(name));
+            assert!(participants[0].is_called(name));
         }
-        assert!(!parts[0].is_called("user"));
+        assert!(!participants[0].is_called("user"));
         for other in [
             "{workers, []}",
             "{{tiebeam, workers, a}, []}",

@@ -5,7 +5,7 @@ use tiebeam_node::{RpcError, Term};
 
 use crate::arguments::{RpcArguments, seconds};
 use crate::failure::Failure;
-use crate::visitor::{self, Visitor};
+use crate::visitor::{self, Client};
 
 #[derive(Serialize)]
 struct Answer {
@@ -22,8 +22,8 @@ pub(crate) async fn run(arguments: RpcArguments) -> Result<(), Failure> {
         timeout,
         ..
     } = &arguments;
-    let visitor = Visitor::to(node, cookie, network, *timeout).await?;
-    let value = visitor
+    let client = Client::to(node, cookie, network, *timeout).await?;
+    let value = client
         .node()
         .rpc(
             node,
@@ -33,7 +33,7 @@ pub(crate) async fn run(arguments: RpcArguments) -> Result<(), Failure> {
             seconds(*timeout),
         )
         .await;
-    visitor.leave().await;
+    client.leave().await;
     let value = value
         .map_err(|error| failure(error, &arguments.module))?
         .to_string();
@@ -60,10 +60,10 @@ fn failure(error: RpcError, module: &str) -> Failure {
 fn list(text: &str) -> Result<Vec<Term>, Failure> {
     match Term::parse(text) {
         Ok(Term::List(args)) => Ok(args),
-        Ok(term) => Err(Failure::mistake(format!(
+        Ok(term) => Err(Failure::usage(format!(
             "invalid arguments: {term} is not a list; write '[{term}]'"
         ))),
-        Err(error) => Err(Failure::mistake(format!(
+        Err(error) => Err(Failure::usage(format!(
             "failed to parse the arguments as an Erlang term: {error}"
         ))),
     }

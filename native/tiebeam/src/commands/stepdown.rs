@@ -20,12 +20,12 @@ pub(crate) async fn run(arguments: StepDownArguments) -> Result<(), Failure> {
     let request = match &to {
         None => Term::atom("step_down"),
         Some(to) => {
-            let to = NodeName::parse(to).map_err(Failure::mistake)?;
+            let to = NodeName::parse(to).map_err(Failure::usage)?;
             let to = Atom::new(to.as_str())?;
             Term::tuple([Term::atom("step_down"), Term::from(to)])
         }
     };
-    let reply = member::ask(&member, request).await?;
+    let reply = member::call(&member, request).await?;
     let unexpected = || registry::unexpected(&member.node, &reply);
     let term = match reply.as_tuple() {
         Some([ok, term]) if ok.is_atom("ok") => term.as_integer(),
@@ -48,7 +48,7 @@ fn refused(node: &str, reason: &Term) -> Failure {
     {
         return Failure::new(format!("{node}: {} is not a voter", to.as_str()));
     }
-    let why = leader::refusal(reason)
+    let reason = leader::refusal(reason)
         .unwrap_or_else(|| format!("failed to transfer leadership: {reason}"));
-    Failure::new(format!("{node}: {why}"))
+    Failure::new(format!("{node}: {reason}"))
 }

@@ -49,23 +49,23 @@ pub(crate) async fn run(arguments: VotersArguments) -> Result<(), Failure> {
         }
         _ => (Term::atom("voters"), String::new()),
     };
-    let reply = member::ask(&member, request).await?;
+    let reply = member::call(&member, request).await?;
     let unexpected = || registry::unexpected(&member.node, &reply);
-    let answer = match reply.as_tuple() {
-        Some([ok, answer]) if ok.is_atom("ok") => answer,
+    let reply = match reply.as_tuple() {
+        Some([ok, reply]) if ok.is_atom("ok") => reply,
         Some([error, reason]) if error.is_atom("error") => {
             return Err(refused(&member.node, reason));
         }
         _ => return Err(unexpected()),
     };
-    if let Some(entry) = answer.as_integer() {
+    if let Some(entry) = reply.as_integer() {
         let entry = u64::try_from(entry).map_err(|_| unexpected())?;
         return match json {
             true => visitor::print_json(&Done { entry }),
             false => visitor::print(format_args!("{done}")),
         };
     }
-    let mut rows: Vec<Row> = tiebeam_node::from_term(answer)?;
+    let mut rows: Vec<Row> = tiebeam_node::from_term(reply)?;
     rows.sort_by(|a, b| (b.voter, &a.node).cmp(&(a.voter, &b.node)));
     match json {
         true => visitor::print_json(&rows),
@@ -73,15 +73,15 @@ pub(crate) async fn run(arguments: VotersArguments) -> Result<(), Failure> {
     }
 }
 
-fn change(what: &'static str, node: &str) -> Result<Term, Failure> {
-    let node = NodeName::parse(node).map_err(Failure::mistake)?;
+fn change(operation: &'static str, node: &str) -> Result<Term, Failure> {
+    let node = NodeName::parse(node).map_err(Failure::usage)?;
     let node = Atom::new(node.as_str())?;
-    Ok(Term::tuple([Term::atom(what), Term::from(node)]))
+    Ok(Term::tuple([Term::atom(operation), Term::from(node)]))
 }
 
 /// Converts an error reason into a message with a remedy.
-fn refused(asked: &str, reason: &Term) -> Failure {
-    let why = match reason.as_tuple() {
+fn refused(target: &str, reason: &Term) -> Failure {
+    let reason = match reason.as_tuple() {
         Some([tag, Term::Atom(node)]) if tag.is_atom("no_member") => format!(
             "{} is not in the Raft group; start it with --voters and connect it",
             node.as_str()
@@ -95,17 +95,17 @@ fn refused(asked: &str, reason: &Term) -> Failure {
         _ => leader::refusal(reason)
             .unwrap_or_else(|| format!("failed to change the voters: {reason}")),
     };
-    Failure::new(format!("{asked}: {why}"))
+    Failure::new(format!("{target}: {reason}"))
 }
 
 fn table(rows: &[Row]) -> String {
     let cells = |row: &Row| {
-        let yes_or_no = |yes| if yes { "yes" } else { "no" }.to_owned();
+        let format_bool = |yes| if yes { "yes" } else { "no" }.to_owned();
         let unknown = || "-".to_owned();
         [
             row.node.clone(),
-            yes_or_no(row.voter),
-            row.heard.map_or_else(unknown, yes_or_no),
+            format_bool(row.voter),
+            row.heard.map_or_else(unknown, format_bool),
             row.matched.map_or_else(unknown, |entry| entry.to_string()),
         ]
     };

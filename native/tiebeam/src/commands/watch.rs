@@ -13,10 +13,10 @@ use tokio::time::{Instant, interval};
 
 use crate::arguments::{MemberArguments, WatchArguments, seconds};
 use crate::commands::leader;
-use crate::commands::node::ended;
+use crate::commands::node::shutdown_signal;
 use crate::failure::Failure;
 use crate::member::{self, Member, PROCESS};
-use crate::visitor::{self, Visitor};
+use crate::visitor::{self, Client};
 
 use event::Event;
 use page::Page;
@@ -26,38 +26,38 @@ use page::Page;
 const REFRESH: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(arguments: WatchArguments) -> Result<(), Failure> {
-    let ended = ended()?;
+    let shutdown = shutdown_signal()?;
     let MemberArguments {
         node,
         cookie,
         network,
         timeout,
     } = arguments.member;
-    let visitor = Visitor::to(&node, &cookie, &network, timeout).await?;
-    let process = visitor.node().spawn_anonymous()?;
+    let client = Client::to(&node, &cookie, &network, timeout).await?;
+    let process = client.node().spawn_anonymous()?;
     let watch = Watch {
         node,
         timeout: seconds(timeout),
         begin: Instant::now(),
-        left: arguments.count,
+        remaining: arguments.count,
         json: arguments.json,
-        led: (None, 0),
+        last_leader: (None, 0),
         process,
     };
     let result = tokio::select! {
         result = watch.run() => result,
-        _ = ended => Ok(()),
+        _ = shutdown => Ok(()),
     };
     // Stopping the client node also removes the subscription.
-    visitor.leave().await;
+    client.leave().await;
     result
 }
 
 /// Prints a newline on drop. In a small terminal the cursor is on a line of the live view, where
 /// the shell prompt would otherwise appear.
-struct EndOfPage;
+struct NewlineGuard;
 
-impl Drop for EndOfPage {
+impl Drop for NewlineGuard {
     fn drop(&mut self) {
         // If the terminal is gone, so is the prompt.
         let _ = std::io::stdout().write_all(b"\n");
@@ -78,19 +78,19 @@ struct Watch {
     timeout: Duration,
     begin: Instant,
     /// Number of events left to show, or `None` for no limit.
-    left: Option<u64>,
+    remaining: Option<u64>,
     /// Whether to print JSON.
     json: bool,
     /// The last leader shown, if any, and the latest term.
-    led: (Option<String>, u64),
+    last_leader: (Option<String>, u64),
     /// The process that subscribes to the events.
     process: Process,
 }
 
 impl Watch {
     async fn run(mut self) -> Result<(), Failure> {
-        let subscribe = |what| Term::tuple([Term::atom(what), Term::from(self.process.pid())]);
-        match self.ask(subscribe("subscribe")).await? {
+        let subscribe = |topic| Term::tuple([Term::atom(topic), Term::from(self.process.pid())]);
+        match self.request(subscribe("subscribe")).await? {
             Term::Atom(ok) if ok == "ok" => {}
             refusal => {
                 return Err(Failure::new(format!(
@@ -103,11 +103,11 @@ impl Watch {
         self.process.monitor((PROCESS, self.node.as_str()));
         // A BEAM node needs a separate subscription for leader events, which it rejects if there
         // are no voters.
-        self.ask(subscribe("subscribe_leader")).await?;
+        self.request(subscribe("subscribe_leader")).await?;
         // Read the members and the leader after subscribing, so that no event is missed.
         let members = self.members().await?;
         if let Some((leader, term)) = self.leader().await? {
-            self.led = (Some(leader), term);
+            self.last_leader = (Some(leader), term);
         }
         match std::io::stdout().is_terminal() && !self.json {
             true => self.page(members).await,
@@ -117,18 +117,18 @@ impl Watch {
 
     async fn lines(mut self, members: Vec<Member>) -> Result<(), Failure> {
         for member in members {
-            self.line(&Event::present(&member))?;
+            self.print_event(&Event::present(&member))?;
         }
-        if let (Some(leader), term) = &self.led {
-            self.line(&Event::leader(leader, *term))?;
+        if let (Some(leader), term) = &self.last_leader {
+            self.print_event(&Event::leader(leader, *term))?;
         }
         while let Some(event) = self.event().await? {
-            self.line(&Event::of(&event))?;
+            self.print_event(&Event::from_term(&event))?;
         }
         Ok(())
     }
 
-    fn line(&self, event: &Event) -> Result<(), Failure> {
+    fn print_event(&self, event: &Event) -> Result<(), Failure> {
         let elapsed = self.begin.elapsed();
         if self.json {
             let seconds = elapsed.as_secs_f64();
@@ -138,13 +138,15 @@ impl Watch {
     }
 
     async fn page(mut self, members: Vec<Member>) -> Result<(), Failure> {
-        let _end = EndOfPage;
+        let _end = NewlineGuard;
         let mut page = Page::new(&self.node, members);
         let mut refresh = interval(REFRESH);
         loop {
             tokio::select! {
                 event = self.event() => match event? {
-                    Some(event) => page.event(self.begin.elapsed(), Event::of(&event).to_string()),
+                    Some(event) => {
+                        page.event(self.begin.elapsed(), Event::from_term(&event).to_string())
+                    }
                     None => return Ok(()),
                 },
                 _ = refresh.tick() => self.refresh(&mut page).await?,
@@ -157,26 +159,26 @@ impl Watch {
     }
 
     async fn refresh(&self, page: &mut Page) -> Result<(), Failure> {
-        let asked = Instant::now();
-        let answers = async {
+        let requested_at = Instant::now();
+        let replies = async {
             let metrics = self.typed("metrics").await?;
             let health = self.typed("health").await?;
             let leader = self.leader().await?;
             Ok((self.members().await?, leader, health, metrics))
         };
-        match answers.await {
+        match replies.await {
             Ok((members, leader, health, metrics)) => {
-                page.answers(asked, members, leader, health, metrics);
+                page.update(requested_at, members, leader, health, metrics);
             }
-            Err(Unanswered::Late) => page.unanswered(),
-            Err(Unanswered::Failure(failure)) => return Err(failure),
+            Err(RequestError::Timeout) => page.unanswered(),
+            Err(RequestError::Failure(failure)) => return Err(failure),
         }
         Ok(())
     }
 
     /// Waits for the next event. Returns `None` once `--count` is reached.
     async fn event(&mut self) -> Result<Option<Term>, Failure> {
-        if self.left == Some(0) {
+        if self.remaining == Some(0) {
             return Ok(None);
         }
         loop {
@@ -184,8 +186,8 @@ impl Watch {
                 Some(Signal::Message(Term::Tuple(mut message)))
                     if message.len() == 3 && message[0].is_atom("tiebeam") =>
                 {
-                    if let Some(event) = message.pop().filter(|event| self.is_news(event)) {
-                        self.left = self.left.map(|left| left - 1);
+                    if let Some(event) = message.pop().filter(|event| self.is_new(event)) {
+                        self.remaining = self.remaining.map(|remaining| remaining - 1);
                         return Ok(Some(event));
                     }
                 }
@@ -205,32 +207,32 @@ impl Watch {
 
     /// Filters out duplicate and stale leader events. A member may report the same leader once per
     /// subscription.
-    fn is_news(&mut self, event: &Term) -> bool {
-        let Some((leader, term)) = event::led(event) else {
+    fn is_new(&mut self, event: &Term) -> bool {
+        let Some((leader, term)) = event::parse_leader(event) else {
             return true;
         };
-        let led = (leader.map(str::to_owned), term);
-        if term < self.led.1 || led == self.led {
+        let leadership = (leader.map(str::to_owned), term);
+        if term < self.last_leader.1 || leadership == self.last_leader {
             return false;
         }
-        self.led = led;
+        self.last_leader = leadership;
         true
     }
 
-    async fn members(&self) -> Result<Vec<Member>, Unanswered> {
+    async fn members(&self) -> Result<Vec<Member>, RequestError> {
         self.typed("members").await
     }
 
     /// Fetches the leader and its term, if known.
-    async fn leader(&self) -> Result<Option<(String, u64)>, Unanswered> {
-        let reply = self.ask(Term::atom("leader")).await?;
+    async fn leader(&self) -> Result<Option<(String, u64)>, RequestError> {
+        let reply = self.request(Term::atom("leader")).await?;
         Ok(leader::read(&reply).flatten())
     }
 
-    async fn typed<T: DeserializeOwned>(&self, request: &'static str) -> Result<T, Unanswered> {
-        let reply = self.ask(Term::atom(request)).await?;
+    async fn typed<T: DeserializeOwned>(&self, request: &'static str) -> Result<T, RequestError> {
+        let reply = self.request(Term::atom(request)).await?;
         tiebeam_node::from_term(&reply).map_err(|error| {
-            Unanswered::Failure(Failure::new(format!(
+            RequestError::Failure(Failure::new(format!(
                 "failed to decode the {request} reply from {}: {error}; use the CLI from that \
                  node's release",
                 self.node
@@ -238,28 +240,27 @@ impl Watch {
         })
     }
 
-    async fn ask(&self, request: Term) -> Result<Term, Unanswered> {
+    async fn request(&self, request: Term) -> Result<Term, RequestError> {
         let to = (PROCESS, self.node.as_str());
         let reply = self.process.node().call_term(to, request, self.timeout);
         reply.await.map_err(|error| match error {
-            CallError::Timeout(_) => Unanswered::Late,
-            error => Unanswered::Failure(member::failure(&self.node, error)),
+            CallError::Timeout(_) => RequestError::Timeout,
+            error => RequestError::Failure(member::failure(&self.node, error)),
         })
     }
 }
 
-/// Why a request got no reply.
-enum Unanswered {
+enum RequestError {
     /// The request timed out. The member may recover.
-    Late,
+    Timeout,
     Failure(Failure),
 }
 
-impl From<Unanswered> for Failure {
-    fn from(unanswered: Unanswered) -> Self {
+impl From<RequestError> for Failure {
+    fn from(unanswered: RequestError) -> Self {
         match unanswered {
-            Unanswered::Late => Self::new("the request timed out; try another member"),
-            Unanswered::Failure(failure) => failure,
+            RequestError::Timeout => Self::new("the request timed out; try another member"),
+            RequestError::Failure(failure) => failure,
         }
     }
 }

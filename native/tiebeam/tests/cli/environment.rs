@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use super::{Host, Running, assert_mistake, assert_pong, await_members, stdout};
+use super::{Host, Running, assert_pong, assert_usage_error, await_members, stdout};
 
 fn command(host: &Host, args: &[&str], variables: &[(&str, &str)]) -> Command {
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
@@ -45,17 +45,17 @@ fn what_is_typed_counts_for_more_than_a_variable() {
     let ping = |args: &[&str], variables: &[(&str, &str)]| {
         output(&host, &[&["ping", "a@127.0.0.1"], args].concat(), variables)
     };
-    let wrong = [("TIEBEAM_COOKIE", "wrong")];
-    let by_file = ping(&["--cookie-file", path], &wrong);
+    let wrong_cookie = [("TIEBEAM_COOKIE", "wrong")];
+    let by_file = ping(&["--cookie-file", path], &wrong_cookie);
     let by_option = ping(&["--cookie=secret"], &[("TIEBEAM_COOKIE_FILE", "/nowhere")]);
     std::fs::remove_file(&file).unwrap();
     assert_pong(&by_file);
     assert_pong(&by_option);
-    assert_pong(&ping(&["--cookie", "secret"], &wrong));
-    assert_eq!(ping(&[], &wrong).status.code(), Some(1));
+    assert_pong(&ping(&["--cookie", "secret"], &wrong_cookie));
+    assert_eq!(ping(&[], &wrong_cookie).status.code(), Some(1));
     let both = ping(&["--cookie", "secret", "--cookie-file", path], &[]);
     assert_eq!(both.status.code(), Some(2));
-    assert_mistake(
+    assert_usage_error(
         &ping(&[], &[("TIEBEAM_COOKIE_FILE", "/nowhere")]),
         &["/nowhere"],
     );

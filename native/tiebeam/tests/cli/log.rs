@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::ports::free_port;
-use super::{Host, Running, SOON, assert_fails, await_members};
+use super::{Host, Running, TIMEOUT, assert_fails, await_members};
 
 /// A temporary directory, removed on drop.
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     fn new(name: &str) -> Self {
         let name = format!("tiebeam_{name}_{}", std::process::id());
-        let folder = std::env::temp_dir().join(name);
-        fs::create_dir_all(&folder).unwrap();
-        Self(folder)
+        let dir = std::env::temp_dir().join(name);
+        fs::create_dir_all(&dir).unwrap();
+        Self(dir)
     }
 
     fn write(&self, name: &str, text: &str) -> String {
@@ -26,7 +26,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -40,7 +40,7 @@ fn await_line(log: &Path, text: &str) -> String {
         if let Some(line) = log.lines().find(|line| line.contains(text)) {
             return line.to_owned();
         }
-        assert!(start.elapsed() < SOON, "{log}");
+        assert!(start.elapsed() < TIMEOUT, "{log}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -49,8 +49,8 @@ fn await_line(log: &Path, text: &str) -> String {
 /// expected, so peers must not warn about it.
 #[test]
 fn the_first_greeting_of_a_restarted_node_is_no_warning() {
-    let (host, folder) = (Host::new(), Folder::new("restart"));
-    let (a, b, log) = ("a@127.0.0.1", "b@127.0.0.1", folder.0.join("log"));
+    let (host, dir) = (Host::new(), TempDir::new("restart"));
+    let (a, b, log) = ("a@127.0.0.1", "b@127.0.0.1", dir.0.join("log"));
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
     command
         .args(["node", "--name", a, "--cookie", "secret"])
@@ -69,23 +69,23 @@ fn the_first_greeting_of_a_restarted_node_is_no_warning() {
 /// Checks the trace log while secrets are used and rejected.
 #[test]
 fn no_secret_is_in_the_log() {
-    let (host, folder) = (Host::new(), Folder::new("secrets"));
-    let account = folder.0.display();
-    folder.write("token", "marked-token");
-    folder.write("namespace", "prod");
-    folder.write("ca.crt", "marked-ca");
-    let secret = folder.write("secret", "marked-gossip\n");
+    let (host, dir) = (Host::new(), TempDir::new("secrets"));
+    let account = dir.0.display();
+    dir.write("token", "marked-token");
+    dir.write("namespace", "prod");
+    dir.write("ca.crt", "marked-ca");
+    let secret = dir.write("secret", "marked-gossip\n");
     // Both ports belong to this test. The second one never responds.
     let gossip = std::iter::repeat_with(free_port)
         .find(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
         .unwrap();
     let api = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let nowhere = api.local_addr().unwrap().port();
+    let dead_port = api.local_addr().unwrap().port();
     let gossip = format!("gossip:{gossip}?interface=127.0.0.1&secret-file={secret}");
     let search = format!(
-        "k8s-api:app=a?interval=1&server=https://127.0.0.1:{nowhere}&service-account={account}"
+        "k8s-api:app=a?interval=1&server=https://127.0.0.1:{dead_port}&service-account={account}"
     );
-    let log = folder.0.join("log");
+    let log = dir.0.join("log");
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
     command
         .args(["node", "--name", "a@127.0.0.1"])

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use crate::ports::free_port;
 
 /// Timeout for operations that complete immediately on an idle machine.
-const SOON: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A set of nodes that share an epmd port.
 struct Host {
@@ -77,17 +77,17 @@ impl Host {
         Running::start(command)
     }
 
-    /// Reruns the CLI until it prints `wanted`. Panics on timeout.
-    fn until(&self, args: &[&str], wanted: &str) {
+    /// Reruns the CLI until it prints `expected`. Panics on timeout.
+    fn until(&self, args: &[&str], expected: &str) {
         let start = Instant::now();
         loop {
             let output = self.tiebeam(args);
-            if stdout(&output).trim_end() == wanted {
+            if stdout(&output).trim_end() == expected {
                 return;
             }
             assert!(
-                start.elapsed() < SOON,
-                "{args:?} prints {output:?}, not {wanted}"
+                start.elapsed() < TIMEOUT,
+                "{args:?} prints {output:?}, not {expected}"
             );
         }
     }
@@ -111,7 +111,7 @@ impl Running {
             let read = stdout.read_line(&mut line);
             sender.send(read.map(|_| (line, stdout)))
         });
-        let read = receiver.recv_timeout(SOON);
+        let read = receiver.recv_timeout(TIMEOUT);
         let Ok(Ok((ready, stdout))) = read else {
             let _ = child.kill();
             panic!("{command:?} is not ready: {read:?}");
@@ -141,7 +141,7 @@ impl Running {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(start.elapsed() < SOON, "the program does not end");
+            assert!(start.elapsed() < TIMEOUT, "the program does not end");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -153,20 +153,20 @@ impl Running {
         let mut stderr = self.child.stderr.take().unwrap();
         stderr.read_to_string(&mut text).unwrap();
         let lines = text.split_inclusive('\n');
-        lines.filter(|line| !is_about_busy_machine(line)).collect()
+        lines.filter(|line| !is_stall_warning(line)).collect()
     }
 
     /// Returns the first line of stderr that is not a stall warning.
     fn stderr_line(&mut self) -> String {
         let stderr = BufReader::new(self.child.stderr.take().unwrap());
         let mut lines = stderr.lines().map(Result::unwrap);
-        let line = lines.find(|line| !is_about_busy_machine(line));
+        let line = lines.find(|line| !is_stall_warning(line));
         line.unwrap_or_default()
     }
 }
 
 /// Whether the line is a stall warning, which any node may log under load.
-fn is_about_busy_machine(line: &str) -> bool {
+fn is_stall_warning(line: &str) -> bool {
     line.contains("node stalled for")
 }
 
@@ -189,7 +189,7 @@ fn assert_fails(output: &Output, parts: &[&str]) {
 
 /// Asserts a usage error, where nothing was attempted.
 #[track_caller]
-fn assert_mistake(output: &Output, parts: &[&str]) {
+fn assert_usage_error(output: &Output, parts: &[&str]) {
     assert_ends(output, 2, parts);
 }
 
@@ -298,7 +298,7 @@ fn a_node_finds_others_where_it_is_told_to_look() {
 #[test]
 fn a_node_that_cannot_look_as_it_is_told_to_says_what_to_write() {
     let host = Host::new();
-    for (spec, says) in [
+    for (spec, expected) in [
         (
             "mdns:app",
             "use static, epmd, hosts, dns, srv, k8s, k8s-api or gossip",
@@ -312,7 +312,7 @@ fn a_node_that_cannot_look_as_it_is_told_to_says_what_to_write() {
         let output = host.tiebeam(&[&node[..], &["--discover", spec]].concat());
         assert!(!output.status.success());
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(stderr.contains(says), "{stderr}");
+        assert!(stderr.contains(expected), "{stderr}");
     }
 }
 
@@ -329,7 +329,7 @@ fn a_hidden_node_is_not_among_the_nodes() {
         if stdout(&output).contains("'b@127.0.0.1'") {
             break;
         }
-        assert!(start.elapsed() < SOON, "{output:?}");
+        assert!(start.elapsed() < TIMEOUT, "{output:?}");
     }
     let output = host.tiebeam(&[&nodes[..4], &["--cookie", "secret"]].concat());
     assert_prints(&output, "[]");
@@ -412,14 +412,14 @@ fn a_node_that_cannot_start_says_why() {
         &node("a@127.0.0.1", &[]),
         &["'a'", "already registered", "another name"],
     );
-    assert_mistake(&node("a", &[]), &["'a'", "alive@host"]);
-    assert_mistake(&node("a b@127.0.0.1", &[]), &["offset 1", "letters"]);
+    assert_usage_error(&node("a", &[]), &["'a'", "alive@host"]);
+    assert_usage_error(&node("a b@127.0.0.1", &[]), &["offset 1", "letters"]);
     let join = ["--join", "b@short"];
-    assert_mistake(&node("c@127.0.0.1", &join), &["b@short", "-name", "-sname"]);
+    assert_usage_error(&node("c@127.0.0.1", &join), &["b@short", "-name", "-sname"]);
     let tls = ["--tls-ca", "/nonexistent/ca.pem"];
-    assert_mistake(&node("c@127.0.0.1", &tls), &["/nonexistent/ca.pem"]);
-    let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let port = taken.local_addr().unwrap().port().to_string();
+    assert_usage_error(&node("c@127.0.0.1", &tls), &["/nonexistent/ca.pem"]);
+    let occupied = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let port = occupied.local_addr().unwrap().port().to_string();
     assert_fails(
         &node("c@127.0.0.1", &["--port", &port]),
         &[&port, "in use", "another port"],
@@ -428,13 +428,13 @@ fn a_node_that_cannot_start_says_why() {
         &node("c@127.0.0.1", &["--epmd", "serve"]),
         &["epmd", &host.epmd.to_string(), "ERL_EPMD_PORT"],
     );
-    let nobody = Host::new();
+    let empty_host = Host::new();
     let client = ["node", "--name", "a@127.0.0.1", "--cookie", "c"];
     assert_fails(
-        &nobody.tiebeam(&[&client[..], &["--epmd", "client"]].concat()),
+        &empty_host.tiebeam(&[&client[..], &["--epmd", "client"]].concat()),
         &[
             "failed to reach epmd",
-            &nobody.epmd.to_string(),
+            &empty_host.epmd.to_string(),
             "epmd -daemon",
         ],
     );
@@ -446,11 +446,11 @@ fn a_node_without_a_cookie_says_where_to_put_one() {
     let name = ["node", "--name", "a@127.0.0.1"];
     let file = std::env::temp_dir().join(format!("tiebeam-no-cookie-{}", std::process::id()));
     let file = file.to_str().unwrap();
-    assert_mistake(
+    assert_usage_error(
         &host.tiebeam(&[&name[..], &["--cookie-file", file]].concat()),
         &[file, "No such file"],
     );
-    assert_mistake(
+    assert_usage_error(
         &host.tiebeam(&[&name[..], &["--cookie", ""]].concat()),
         &["cookie", "empty"],
     );
@@ -460,7 +460,7 @@ fn a_node_without_a_cookie_says_where_to_put_one() {
         .env("HOME", file)
         .env_remove("XDG_CONFIG_HOME");
     let output = command.output().unwrap();
-    assert_mistake(&output, &[".erlang.cookie", "--cookie"]);
+    assert_usage_error(&output, &[".erlang.cookie", "--cookie"]);
 }
 
 // ---- ping and rpc
@@ -513,8 +513,8 @@ fn what_is_printed_is_to_be_had_as_json() {
     command.args(["watch", "a@127.0.0.1", "--cookie", "secret", "--json"]);
     let event = Json::start(command).next();
     assert!(event["seconds"].is_f64(), "{event}");
-    let what = ["event", "node", "details"].map(|key| event[key].as_str().unwrap());
-    assert_eq!(what, ["alive", "a@127.0.0.1", "(rust)"]);
+    let fields = ["event", "node", "details"].map(|key| event[key].as_str().unwrap());
+    assert_eq!(fields, ["alive", "a@127.0.0.1", "(rust)"]);
 }
 
 /// A child process that prints JSON lines, killed on drop.
@@ -537,7 +537,7 @@ impl Json {
 
     #[track_caller]
     fn next(&mut self) -> serde_json::Value {
-        let line = self.lines.recv_timeout(SOON).unwrap();
+        let line = self.lines.recv_timeout(TIMEOUT).unwrap();
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"))
     }
 }
@@ -583,10 +583,10 @@ fn a_ping_without_an_answer_says_why() {
         &ping("a@host.invalid", "secret"),
         &["host.invalid", "failed to resolve host"],
     );
-    assert_mistake(&ping("a", "secret"), &["'a'", "alive@host"]);
-    let nobody = Host::new();
+    assert_usage_error(&ping("a", "secret"), &["'a'", "alive@host"]);
+    let empty_host = Host::new();
     assert_fails(
-        &nobody.tiebeam(&["ping", "a@127.0.0.1", "--cookie", "secret"]),
+        &empty_host.tiebeam(&["ping", "a@127.0.0.1", "--cookie", "secret"]),
         &["failed to reach epmd", "ERL_EPMD_PORT"],
     );
 }
@@ -639,8 +639,8 @@ fn a_call_without_a_value_says_why() {
         host.tiebeam(&[&call[..], &["--cookie", "secret", "--timeout", seconds]].concat())
     };
     let rpc = |module, function, args| rpc_within("20", module, function, args);
-    assert_mistake(&rpc("fixture", "add", "[1, 2"), &["offset 5", "end of"]);
-    assert_mistake(&rpc("fixture", "add", "{1, 2}"), &["list", "'[{1,2}]'"]);
+    assert_usage_error(&rpc("fixture", "add", "[1, 2"), &["offset 5", "end of"]);
+    assert_usage_error(&rpc("fixture", "add", "{1, 2}"), &["list", "'[{1,2}]'"]);
     assert_fails(
         &rpc("fixture", "add", "[1, a]"),
         &["badarith", "{fixture,add,2,[]}"],
@@ -705,8 +705,8 @@ fn members(output: &Output) -> Vec<(String, String, String)> {
 
 /// Waits until `node` lists exactly these Rust nodes, with these statuses.
 #[track_caller]
-fn await_members(host: &Host, node: &str, wanted: &[(&str, &str)]) {
-    let wanted: Vec<_> = wanted
+fn await_members(host: &Host, node: &str, expected: &[(&str, &str)]) {
+    let expected: Vec<_> = expected
         .iter()
         .map(|(node, status)| ((*node).into(), "rust".into(), (*status).into()))
         .collect();
@@ -714,12 +714,12 @@ fn await_members(host: &Host, node: &str, wanted: &[(&str, &str)]) {
     loop {
         let output = host.tiebeam(&["members", node, "--json", "--cookie", "secret"]);
         let members = members(&output);
-        if members == wanted {
+        if members == expected {
             return;
         }
         assert!(
-            start.elapsed() < SOON,
-            "{members:?}, not {wanted:?}: {output:?}"
+            start.elapsed() < TIMEOUT,
+            "{members:?}, not {expected:?}: {output:?}"
         );
     }
 }
@@ -759,8 +759,8 @@ fn members_know_who_comes_who_leaves_and_who_dies() {
     b.signal("-TERM");
     assert_eq!(b.wait(), Some(0));
     c.signal("-KILL");
-    let left = [(all[0], "alive"), (all[1], "left"), (all[2], "dead")];
-    await_members(&host, all[0], &left);
+    let after_leave = [(all[0], "alive"), (all[1], "left"), (all[2], "dead")];
+    await_members(&host, all[0], &after_leave);
 }
 
 /// `tiebeam watch`, line by line.
@@ -788,34 +788,34 @@ impl Watch {
 
     /// Waits for this line, ignoring its timestamp.
     #[track_caller]
-    fn until(&self, wanted: &str) {
-        self.until_one_of(&[wanted]);
+    fn until(&self, expected: &str) {
+        self.until_one_of(&[expected]);
     }
 
     /// Waits for an event with this prefix.
     #[track_caller]
-    fn until_begin(&self, wanted: &str) {
+    fn until_begin(&self, expected: &str) {
         loop {
-            let line = self.lines.recv_timeout(SOON);
-            let line = line.unwrap_or_else(|_| panic!("never printed: {wanted}"));
+            let line = self.lines.recv_timeout(TIMEOUT);
+            let line = line.unwrap_or_else(|_| panic!("never printed: {expected}"));
             let (_, event) = line.trim_start().split_once(' ').unwrap();
-            if event.starts_with(wanted) {
+            if event.starts_with(expected) {
                 return;
             }
         }
     }
 
     #[track_caller]
-    fn until_one_of(&self, wanted: &[&str]) {
+    fn until_one_of(&self, expected: &[&str]) {
         let mut others = Vec::new();
-        while let Ok(line) = self.lines.recv_timeout(SOON) {
+        while let Ok(line) = self.lines.recv_timeout(TIMEOUT) {
             let (_, event) = line.trim_start().split_once(' ').unwrap();
-            if wanted.contains(&event) {
+            if expected.contains(&event) {
                 return;
             }
             others.push(line);
         }
-        panic!("no {wanted:?} among {others:?}");
+        panic!("no {expected:?} among {others:?}");
     }
 }
 
@@ -844,7 +844,7 @@ fn a_watch_shows_who_is_there_and_what_happens() {
     counted.until("alive b@127.0.0.1 (rust)");
     b.signal("-TERM");
     // Exactly one event. Under load, it may be an unrelated one.
-    assert!(counted.lines.recv_timeout(SOON).is_ok(), "no event");
+    assert!(counted.lines.recv_timeout(TIMEOUT).is_ok(), "no event");
     assert!(counted.running.wait().unwrap().success());
     assert_eq!(counted.lines.iter().count(), 0);
     watch.until("left b@127.0.0.1 (rust)");
@@ -877,17 +877,18 @@ fn a_watch_of_a_node_that_is_no_member_says_so() {
 #[track_caller]
 fn assert_frozen_is_dead(host: &Host, survivors: [&str; 2], frozen: (&str, &Running), kind: &str) {
     let (name, node) = frozen;
-    let [here, up, down] = ["alive", "up", "down"].map(|what| format!("{what} {name} ({kind})"));
+    let [alive, up, down] =
+        ["alive", "up", "down"].map(|status| format!("{status} {name} ({kind})"));
     let watches = survivors.map(|survivor| Watch::start(host, &[survivor]));
     for watch in &watches {
-        watch.until_one_of(&[&here, &up]);
+        watch.until_one_of(&[&alive, &up]);
     }
     // Both are connected to it, so both have to reach a verdict.
     let pairs = [(survivors[0], survivors[1]), (survivors[1], survivors[0])];
-    let connected = |also: &str| {
+    let connected = |extra: &str| {
         for (survivor, other) in pairs {
-            let ask = ["rpc", survivor, "erlang", "nodes", "--cookie", "secret"];
-            host.until(&ask, &format!("['{other}'{also}]"));
+            let rpc_args = ["rpc", survivor, "erlang", "nodes", "--cookie", "secret"];
+            host.until(&rpc_args, &format!("['{other}'{extra}]"));
         }
     };
     connected(&format!(",'{name}'"));
@@ -930,7 +931,7 @@ fn a_frozen_plain_beam_node_is_declared_dead_and_returns_when_it_thaws() {
 }
 
 /// Calls a member over distribution, as a plain node would.
-fn ask(host: &Host, member: &str, request: &tiebeam_node::Term) -> tiebeam_node::Term {
+fn call(host: &Host, member: &str, request: &tiebeam_node::Term) -> tiebeam_node::Term {
     use tiebeam_node::{Config, Cookie, EpmdMode, Node};
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
@@ -939,7 +940,7 @@ fn ask(host: &Host, member: &str, request: &tiebeam_node::Term) -> tiebeam_node:
             .listen(Ipv4Addr::LOCALHOST.into())
             .epmd(EpmdMode::LookUpOnly, host.epmd);
         let node = Node::start(config).await.unwrap();
-        let reply = node.call_term(("tiebeam", member), request.clone(), SOON);
+        let reply = node.call_term(("tiebeam", member), request.clone(), TIMEOUT);
         let reply = reply.await.unwrap();
         node.stop().await;
         reply
@@ -967,7 +968,7 @@ fn names_and_groups_are_shown_until_their_node_is_killed() {
         format!("{{join, default, workers, {pid}}}"),
     ] {
         let request = tiebeam_node::Term::parse(&request).unwrap();
-        assert!(ask(&host, "b@127.0.0.1", &request).is_atom("ok"));
+        assert!(call(&host, "b@127.0.0.1", &request).is_atom("ok"));
     }
 
     let json = |name: &str, meta: &str| {
@@ -1027,8 +1028,8 @@ fn a_plain_beam_node_registers_at_one_member_and_asks_another() {
     let whereis = || "{whereis, default, <<\"db\">>}".to_owned();
     assert_eq!(call(b, whereis()), pid);
     let other = rpc("erlang", "whereis", "[kernel_sup]");
-    let taken = call(b, format!("{{register, default, <<\"db\">>, {other}}}"));
-    assert_eq!(taken, format!("{{error,{{taken,{pid}}}}}"));
+    let conflict = call(b, format!("{{register, default, <<\"db\">>, {other}}}"));
+    assert_eq!(conflict, format!("{{error,{{taken,{pid}}}}}"));
     let foreign = host.tiebeam(&[
         "rpc",
         a,
@@ -1091,18 +1092,18 @@ fn voters(host: &Host, directory: &Directory) -> Vec<Running> {
     names.iter().map(start).collect()
 }
 
-/// Waits for a leader other than `but`, and returns it.
-fn await_leader(host: &Host, node: &str, but: Option<&str>) -> String {
+/// Waits for a leader other than `except`, and returns it.
+fn await_leader(host: &Host, node: &str, except: Option<&str>) -> String {
     let start = Instant::now();
     loop {
         let output = host.tiebeam(&["leader", node, "--json", "--cookie", "secret"]);
-        let led: serde_json::Value = serde_json::from_str(stdout(&output)).unwrap();
-        match led["leader"].as_str() {
-            Some(leader) if Some(leader) != but => {
-                assert!(led["term"].as_u64().unwrap() > 0, "{led}");
+        let leadership: serde_json::Value = serde_json::from_str(stdout(&output)).unwrap();
+        match leadership["leader"].as_str() {
+            Some(leader) if Some(leader) != except => {
+                assert!(leadership["term"].as_u64().unwrap() > 0, "{leadership}");
                 return leader.to_owned();
             }
-            _ => assert!(start.elapsed() < 3 * SOON, "no leader: {led}"),
+            _ => assert!(start.elapsed() < 3 * TIMEOUT, "no leader: {leadership}"),
         }
     }
 }
@@ -1115,7 +1116,7 @@ fn succeeds(host: &Host, args: &[&str]) -> Output {
         if output.status.success() {
             return output;
         }
-        assert!(start.elapsed() < 3 * SOON, "{args:?}: {output:?}");
+        assert!(start.elapsed() < 3 * TIMEOUT, "{args:?}: {output:?}");
     }
 }
 
@@ -1155,10 +1156,10 @@ fn what_was_put_survives_the_leader_and_a_restart() {
     // Without a quorum, the write is not acknowledged and the CLI fails.
     let other = nodes.iter().position(|node| !node.ready.contains(survivor));
     nodes.swap_remove(other.unwrap()).signal("-KILL");
-    let lonely = host.tiebeam(&[
+    let no_quorum = host.tiebeam(&[
         "kv", survivor, "put", "user:4", "Dave", "--cookie", "secret",
     ]);
-    assert_eq!(lonely.status.code(), Some(1), "{lonely:?}");
+    assert_eq!(no_quorum.status.code(), Some(1), "{no_quorum:?}");
 
     nodes.clear();
     let _nodes = voters(&host, &directory);
@@ -1166,8 +1167,8 @@ fn what_was_put_survives_the_leader_and_a_restart() {
     let carol = succeeds(&host, &["kv", a, "get", "user:3"]);
     assert_eq!(stdout(&carol).trim_end(), "Carol");
     succeeds(&host, &["kv", c, "delete", "user:1"]);
-    let gone = host.tiebeam(&["kv", b, "get", "user:1", "--cookie", "secret"]);
-    assert_fails(&gone, &["key \"user:1\" not found"]);
+    let deleted = host.tiebeam(&["kv", b, "get", "user:1", "--cookie", "secret"]);
+    assert_fails(&deleted, &["key \"user:1\" not found"]);
 }
 
 /// A format width above 65,535 would panic.
@@ -1214,9 +1215,9 @@ fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
     while await_leader(&host, c, None) != other {
         // An election may be in progress, or the target may still be catching up.
         let output = host.tiebeam(&["stepdown", a, "--to", other, "--cookie", "secret"]);
-        assert!(start.elapsed() < 3 * SOON, "{output:?}");
+        assert!(start.elapsed() < 3 * TIMEOUT, "{output:?}");
     }
-    let nobody = host.tiebeam(&[
+    let missing = host.tiebeam(&[
         "stepdown",
         a,
         "--to",
@@ -1224,7 +1225,7 @@ fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
         "--cookie",
         "secret",
     ]);
-    assert_fails(&nobody, &["nobody@127.0.0.1 is not a voter"]);
+    assert_fails(&missing, &["nobody@127.0.0.1 is not a voter"]);
 
     // The fixture's rings report to a process. Use one that ignores the reports.
     let whereis = host.tiebeam(&[
@@ -1245,10 +1246,10 @@ fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
         let output = host.tiebeam(&["rings", c, "--json", "--cookie", "secret"]);
         serde_json::from_str(stdout(&output)).unwrap()
     };
-    let until = |what: &str, test: &dyn Fn(&serde_json::Value) -> bool| {
+    let until = |kind: &str, test: &dyn Fn(&serde_json::Value) -> bool| {
         let start = Instant::now();
         while !test(&rings()) {
-            assert!(start.elapsed() < 3 * SOON, "{what}: {}", rings());
+            assert!(start.elapsed() < 3 * TIMEOUT, "{kind}: {}", rings());
         }
     };
     until("both take part", &|rings| {
@@ -1274,11 +1275,11 @@ fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
         &json,
         &format!(r#"[{{"kind":"ring","name":"<<\"users\">>","node":"{b}"}}]"#),
     );
-    let says = serde_json::json!([
+    let expected = serde_json::json!([
         {"name": "<<\"users\">>", "node": a, "state": "open", "weight": 300, "labels": {}, "pinned": []},
         {"name": "<<\"users\">>", "node": b, "state": "cordoned", "weight": 100, "labels": {"zone": "b"}, "pinned": [2]},
     ]);
-    until("what they say", &|rings| *rings == says);
+    until("what they say", &|rings| *rings == expected);
     let moved = host.tiebeam(&[
         "move", c, "ring", "users", "3", "--to", b, "--cookie", "secret",
     ]);
@@ -1321,7 +1322,7 @@ fn a_node_without_voters_has_no_keys() {
         "--data-dir",
         "/nowhere",
     ];
-    assert_mistake(&host.tiebeam(&node), &["requires voters"]);
+    assert_usage_error(&host.tiebeam(&node), &["requires voters"]);
 }
 
 #[test]
@@ -1354,7 +1355,7 @@ fn assert_shows(output: &Output, parts: &[&str]) {
     let text = stdout(output);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let log = String::from_utf8_lossy(&output.stderr);
-    assert!(log.lines().all(is_about_busy_machine), "{output:?}");
+    assert!(log.lines().all(is_stall_warning), "{output:?}");
     assert!(!text.contains(['✗', '\x1b']), "{text}");
     for part in parts {
         assert!(text.contains(part), "no {part:?} in\n{text}");

@@ -1,6 +1,6 @@
 //! Admin requests to a node's rings and pools.
 
-use super::{Host, ask, stdout, succeeds};
+use super::{Host, call, stdout, succeeds};
 
 /// A node that is shutting down has no time to drain its rings sequentially.
 #[test]
@@ -15,10 +15,10 @@ fn a_ring_that_does_not_drain_keeps_no_other_from_it() {
         let pid = stdout(&pid).trim().to_owned();
         let join = format!("{{join, default, {{tiebeam, ring, {ring}}}, {pid}, #{{}}}}");
         let join = tiebeam_node::Term::parse(&join).unwrap();
-        assert!(ask(&host, a, &join).is_atom("ok"));
+        assert!(call(&host, a, &join).is_atom("ok"));
         if process == "sink" {
-            let take_part = format!("[users, 4, {pid}]");
-            succeeds(&host, &["rpc", a, "fixture", "take_part", &take_part]);
+            let join_args = format!("[users, 4, {pid}]");
+            succeeds(&host, &["rpc", a, "fixture", "take_part", &join_args]);
         }
     }
     let drain = ["drain", a, "--timeout", "3", "--cookie", "secret"];

@@ -4,7 +4,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-use super::{Host, Running, SOON};
+use super::{Host, Running, TIMEOUT};
 
 fn node(host: &Host, name: &str, cookie: &str, args: &[&str]) -> std::process::Command {
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
@@ -19,17 +19,17 @@ fn next(socket: &UnixDatagram) -> String {
     String::from_utf8(state[..length].to_vec()).unwrap()
 }
 
-fn assert_told(socket: &UnixDatagram, address: &str) {
-    socket.set_read_timeout(Some(SOON)).unwrap();
+fn assert_notified(socket: &UnixDatagram, address: &str) {
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let host = Host::new();
     let mut command = node(&host, "a@127.0.0.1", "secret", &[]);
     command.env("NOTIFY_SOCKET", address);
     let mut node = Running::start(command);
     assert_eq!(next(socket), "READY=1");
-    let early = Duration::from_millis(50);
-    socket.set_read_timeout(Some(early)).unwrap();
+    let short_timeout = Duration::from_millis(50);
+    socket.set_read_timeout(Some(short_timeout)).unwrap();
     assert!(socket.recv(&mut [0; 64]).is_err(), "it does not stop yet");
-    socket.set_read_timeout(Some(SOON)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     node.signal("-TERM");
     assert_eq!(next(socket), "STOPPING=1");
     assert_eq!(node.wait(), Some(0));
@@ -40,7 +40,7 @@ fn assert_told(socket: &UnixDatagram, address: &str) {
 fn systemd_is_told_when_a_node_is_ready_and_when_it_stops() {
     let path = std::env::temp_dir().join(format!("tiebeam-notify-{}", std::process::id()));
     let socket = UnixDatagram::bind(&path).unwrap();
-    assert_told(&socket, path.to_str().unwrap());
+    assert_notified(&socket, path.to_str().unwrap());
     std::fs::remove_file(path).unwrap();
 }
 
@@ -51,7 +51,7 @@ fn the_socket_of_systemd_may_have_no_file() {
     let name = format!("tiebeam-notify-{}", std::process::id());
     let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
     let socket = UnixDatagram::bind_addr(&address).unwrap();
-    assert_told(&socket, &format!("@{name}"));
+    assert_notified(&socket, &format!("@{name}"));
 }
 
 #[test]
@@ -75,10 +75,10 @@ fn logs_are_written_as_json() {
     let line = Running::start(node(&host, "b@127.0.0.1", "other", &join)).stderr_line();
     assert_eq!(json(&line)["level"], "WARN");
     assert!(line.contains("cookie"), "{line}");
-    let taken = node(&host, "a@127.0.0.1", "secret", &join[2..]).output();
-    let taken = taken.unwrap();
-    assert_eq!(taken.status.code(), Some(1));
-    let line = json(std::str::from_utf8(&taken.stderr).unwrap());
+    let conflict = node(&host, "a@127.0.0.1", "secret", &join[2..]).output();
+    let conflict = conflict.unwrap();
+    assert_eq!(conflict.status.code(), Some(1));
+    let line = json(std::str::from_utf8(&conflict.stderr).unwrap());
     assert_eq!(line["level"], "ERROR");
     let message = line["fields"]["message"].as_str().unwrap();
     assert!(message.contains("already registered"), "{message}");

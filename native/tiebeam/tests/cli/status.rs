@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::{Host, Running, SOON, assert_fails};
+use super::{Host, Running, TIMEOUT, assert_fails};
 
 /// Starts a node with a status page, and returns it with the page's address, `127.0.0.1:PORT`.
 fn with_page(host: &Host, name: &str, args: &[&str]) -> (Running, String) {
@@ -29,7 +29,7 @@ fn get(address: &str, path: &str) -> (String, String) {
 /// Like `get`, with a custom `Host` header.
 fn get_as(address: &str, path: &str, host: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
@@ -54,14 +54,14 @@ fn alive(status: &Value) -> usize {
 }
 
 #[track_caller]
-fn until(address: &str, what: impl Fn(&Value) -> bool) -> Value {
+fn until(address: &str, condition: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
         let status = status(address);
-        if what(&status) {
+        if condition(&status) {
             return status;
         }
-        assert!(start.elapsed() < SOON, "{status}");
+        assert!(start.elapsed() < TIMEOUT, "{status}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -75,8 +75,8 @@ fn a_node_tells_its_status_as_json() {
         &["--join", "a@127.0.0.1", "--profile", "fast"],
     );
     // Under load, local health may be degraded for a while.
-    let is_well = |status: &Value| status["cluster"]["health"]["trouble"].is_null();
-    let both = until(&page, |status| alive(status) == 2 && is_well(status));
+    let is_healthy = |status: &Value| status["cluster"]["health"]["trouble"].is_null();
+    let both = until(&page, |status| alive(status) == 2 && is_healthy(status));
     assert_eq!(both["node"], "a@127.0.0.1");
     assert_eq!(both["connected"][0], "b@127.0.0.1");
     assert_eq!(both["cluster"]["names"]["count"], 0);
@@ -94,8 +94,11 @@ fn a_node_tells_its_status_as_json() {
 fn a_page_shows_who_leads() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &["--voters", "a@127.0.0.1"]);
-    let led = until(&page, |status| status["cluster"]["leader"] == "a@127.0.0.1");
-    assert!(led["cluster"]["term"].as_u64() > Some(0), "{led}");
+    let with_leader = until(&page, |status| status["cluster"]["leader"] == "a@127.0.0.1");
+    assert!(
+        with_leader["cluster"]["term"].as_u64() > Some(0),
+        "{with_leader}"
+    );
     let (_, metrics) = get(&page, "/metrics");
     assert!(metrics.contains("\ntiebeam_led 1.0\n"), "{metrics}");
 }
@@ -124,8 +127,11 @@ fn a_node_is_ready_once_it_knows_of_a_leader() {
         "{body}"
     );
     // The status page reports the same reason.
-    let waits = status(&page)["waits"].to_string();
-    assert!(waits.contains("cannot find or reach"), "{waits}");
+    let unready_reason = status(&page)["waits"].to_string();
+    assert!(
+        unready_reason.contains("cannot find or reach"),
+        "{unready_reason}"
+    );
     assert!(get(&page, "/health").0.starts_with("HTTP/1.1 200 "));
 
     let join = [&["--join", "a@127.0.0.1"], &voters[..]].concat();
@@ -136,8 +142,8 @@ fn a_node_is_ready_once_it_knows_of_a_leader() {
 
     drop(b);
     until(&page, |status| {
-        let trouble = status["cluster"]["health"]["trouble"].as_str();
-        trouble.is_some_and(|why| why.contains("no majority") && why.contains("no leader"))
+        let problem = status["cluster"]["health"]["trouble"].as_str();
+        problem.is_some_and(|reason| reason.contains("no majority") && reason.contains("no leader"))
     });
     assert!(get(&page, "/ready").0.starts_with("HTTP/1.1 503 "));
 }
@@ -148,14 +154,14 @@ fn a_node_is_ready_once_it_knows_of_a_leader() {
 #[ignore = "full tier"]
 fn a_node_that_finds_nobody_is_ready_unless_it_fails_to_reach_somebody() {
     let host = Host::new();
-    let mut there = host.command(env!("CARGO_BIN_EXE_tiebeam"));
-    there.args(["node", "--name", "there@127.0.0.1", "--cookie", "other"]);
-    let _there = Running::start(there);
+    let mut remote = host.command(env!("CARGO_BIN_EXE_tiebeam"));
+    remote.args(["node", "--name", "there@127.0.0.1", "--cookie", "other"]);
+    let _remote = Running::start(remote);
     let lost = ["--expect", "2", "--join", "there@127.0.0.1"];
     let (_lost, lost) = with_page(&host, "lost@127.0.0.1", &lost);
-    let early = ["--expect", "2", "--join", "nobody@127.0.0.1"];
-    let (_early, early) = with_page(&host, "early@127.0.0.1", &early);
-    until(&early, |status| status["waits"].is_null());
+    let unready = ["--expect", "2", "--join", "nobody@127.0.0.1"];
+    let (_unready, unready) = with_page(&host, "early@127.0.0.1", &unready);
+    until(&unready, |status| status["waits"].is_null());
     let (head, body) = get(&lost, "/ready");
     assert!(head.starts_with("HTTP/1.1 503 "), "{head}");
     assert!(body.contains("reach another member"), "{body}");
@@ -235,7 +241,7 @@ fn what_is_not_there_is_said_to_be_not_there() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &[]);
     assert!(get(&page, "/nothing").0.starts_with("HTTP/1.1 404 "));
-    let taken = host.tiebeam(&[
+    let conflict = host.tiebeam(&[
         "node",
         "--name",
         "b@127.0.0.1",
@@ -244,5 +250,5 @@ fn what_is_not_there_is_said_to_be_not_there() {
         "--http",
         &page,
     ]);
-    assert_fails(&taken, &["failed to listen for HTTP on", &page]);
+    assert_fails(&conflict, &["failed to listen for HTTP on", &page]);
 }

@@ -24,8 +24,8 @@ fn commands_do_not_fill_the_atom_table_of_a_beam_node() {
     let host = Host::new();
     let _nodes = nodes(&host);
     let atoms = || -> u32 {
-        let ask = ["rpc", BEAM, "erlang", "system_info", "[atom_count]"];
-        let output = host.tiebeam(&[&ask[..], &["--cookie", "secret"]].concat());
+        let rpc_args = ["rpc", BEAM, "erlang", "system_info", "[atom_count]"];
+        let output = host.tiebeam(&[&rpc_args[..], &["--cookie", "secret"]].concat());
         stdout(&output).trim().parse().unwrap()
     };
     // The first command loads code.
@@ -34,8 +34,8 @@ fn commands_do_not_fill_the_atom_table_of_a_beam_node() {
     for _ in 0..80 {
         ping(&host, BEAM);
     }
-    let grown = atoms() - before;
-    assert!(grown <= 32, "{grown} atoms after 80 commands");
+    let growth = atoms() - before;
+    assert!(growth <= 32, "{growth} atoms after 80 commands");
 }
 
 /// Commands share a small pool of node names, and a node allows one connection per name.

@@ -19,16 +19,19 @@ fn voters_are_changed_by_hand_and_their_loss_is_overcome() {
     // A learner replaces a voter.
     succeeds(&host, &["voters", c, "--add", c]);
     succeeds(&host, &["voters", c, "--remove", b]);
-    let shown = succeeds(&host, &["voters", a, "--json"]);
-    let shown: serde_json::Value = serde_json::from_str(stdout(&shown)).unwrap();
+    let listing = succeeds(&host, &["voters", a, "--json"]);
+    let listing: serde_json::Value = serde_json::from_str(stdout(&listing)).unwrap();
     let votes = |node: &str| {
-        let mut rows = shown.as_array().unwrap().iter();
+        let mut rows = listing.as_array().unwrap().iter();
         rows.find(|row| row["node"] == node).unwrap()["voter"].clone()
     };
-    assert_eq!([a, b, c].map(votes), [true, false, true], "{shown}");
-    let stranger = "epmd@127.0.0.1";
-    let add = ["voters", a, "--add", stranger, "--cookie", "secret"];
-    assert_fails(&host.tiebeam(&add), &[stranger, "is not in the Raft group"]);
+    assert_eq!([a, b, c].map(votes), [true, false, true], "{listing}");
+    let unknown_node = "epmd@127.0.0.1";
+    let add = ["voters", a, "--add", unknown_node, "--cookie", "secret"];
+    assert_fails(
+        &host.tiebeam(&add),
+        &[unknown_node, "is not in the Raft group"],
+    );
 
     // Half of the voters are permanently lost. The survivor's data is readable locally, and seeds
     // the new Raft group.

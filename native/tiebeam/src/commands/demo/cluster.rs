@@ -45,7 +45,7 @@ impl Demo {
         let old_term = leader.term();
         let start = Instant::now();
         if let Some(elixir) = &mut self.elixir {
-            page.remark(&format!("kill -9 {}", elixir.os_pid()))?;
+            page.note(&format!("kill -9 {}", elixir.os_pid()))?;
             elixir.kill()?;
         }
         page.rust("cluster.leader().current()")?;
@@ -79,7 +79,7 @@ impl Demo {
     pub(super) async fn leave(&mut self, page: &mut Page) -> Result<(), Failure> {
         page.heading("A node leaves gracefully")?;
         let command = format!("kill -TERM {}", self.rust2.os_pid());
-        page.remark(&command)?;
+        page.note(&command)?;
         Command::new("sh").args(["-c", &command]).status().await?;
         page.rust("events.recv().await")?;
         let event = self.event().await?;

@@ -13,16 +13,16 @@ const CYAN: &str = "36";
 
 pub(super) struct Page {
     /// Colour is enabled in a terminal, unless `NO_COLOR` is set (<https://no-color.org>).
-    colours: bool,
+    color: bool,
     headings: usize,
     start: Instant,
 }
 
 impl Page {
     pub(super) fn new() -> Self {
-        let wanted = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        let color_allowed = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         Self {
-            colours: wanted && io::stdout().is_terminal(),
+            color: color_allowed && io::stdout().is_terminal(),
             headings: 0,
             start: Instant::now(),
         }
@@ -35,19 +35,18 @@ impl Page {
 
     /// Prints the title or the closing line.
     pub(super) fn title(&self, text: &str) -> io::Result<()> {
-        self.line(&self.painted(BOLD, text))
+        self.line(&self.colorize(BOLD, text))
     }
 
     /// Prints a numbered heading.
     pub(super) fn heading(&mut self, text: &str) -> io::Result<()> {
         self.headings += 1;
         let text = format!("{}. {text}", self.headings);
-        self.line(&format!("\n{}", self.painted(BOLD, &text)))
+        self.line(&format!("\n{}", self.colorize(BOLD, &text)))
     }
 
-    /// Prints a remark.
-    pub(super) fn remark(&self, text: &str) -> io::Result<()> {
-        self.line(&format!("   {}", self.painted(DIM, text)))
+    pub(super) fn note(&self, text: &str) -> io::Result<()> {
+        self.line(&format!("   {}", self.colorize(DIM, text)))
     }
 
     /// Prints Elixir code that is about to run on the BEAM.
@@ -65,8 +64,8 @@ impl Page {
             let prompt = if number == 0 { first } else { next };
             self.line(&format!(
                 "   {} {}",
-                self.painted(DIM, prompt),
-                self.painted(CYAN, line)
+                self.colorize(DIM, prompt),
+                self.colorize(CYAN, line)
             ))?;
         }
         Ok(())
@@ -74,11 +73,11 @@ impl Page {
 
     /// Prints a value, and fails if it is not the expected one.
     pub(super) fn check(&self, value: &str, passed: bool, expected: &str) -> Result<(), Failure> {
-        let (colour, mark) = match passed {
+        let (color, mark) = match passed {
             true => (GREEN, "✓"),
             false => (RED, "✗"),
         };
-        self.line(&format!("   {} {value}", self.painted(colour, mark)))?;
+        self.line(&format!("   {} {value}", self.colorize(color, mark)))?;
         match passed {
             true => Ok(()),
             false => Err(Failure::new(format!(
@@ -88,9 +87,9 @@ impl Page {
         }
     }
 
-    fn painted(&self, colour: &str, text: &str) -> String {
-        match self.colours {
-            true => format!("\x1b[{colour}m{text}\x1b[0m"),
+    fn colorize(&self, color: &str, text: &str) -> String {
+        match self.color {
+            true => format!("\x1b[{color}m{text}\x1b[0m"),
             false => text.to_owned(),
         }
     }

@@ -22,20 +22,20 @@ pub(super) struct Event {
 
 impl Event {
     /// Parses an event. Unknown events from a newer release are shown as raw terms.
-    pub(super) fn of(event: &Term) -> Self {
-        known(event).unwrap_or_else(|| Self::about_all("event", event))
+    pub(super) fn from_term(event: &Term) -> Self {
+        known(event).unwrap_or_else(|| Self::for_cluster("event", event))
     }
 
     /// Describes a member that is already listed when the watch starts.
     pub(super) fn present(member: &Member) -> Self {
-        Self::about(&member.status, &member.node, format!("({})", member.kind))
+        Self::for_node(&member.status, &member.node, format!("({})", member.kind))
     }
 
     pub(super) fn leader(leader: &str, term: u64) -> Self {
-        Self::about("leader", leader, format!("(term {term})"))
+        Self::for_node("leader", leader, format!("(term {term})"))
     }
 
-    fn about(event: &str, node: &str, details: impl fmt::Display) -> Self {
+    fn for_node(event: &str, node: &str, details: impl fmt::Display) -> Self {
         Self {
             event: event.to_owned(),
             node: Some(node.to_owned()),
@@ -43,7 +43,7 @@ impl Event {
         }
     }
 
-    fn about_all(event: &str, details: impl fmt::Display) -> Self {
+    fn for_cluster(event: &str, details: impl fmt::Display) -> Self {
         Self {
             event: event.to_owned(),
             node: None,
@@ -75,7 +75,7 @@ impl fmt::Display for Event {
 
 /// Parses the leader, if any, and the term from `{leader, Node, Term}`. Returns `None` for other
 /// events.
-pub(super) fn led(event: &Term) -> Option<(Option<&str>, u64)> {
+pub(super) fn parse_leader(event: &Term) -> Option<(Option<&str>, u64)> {
     match event.as_tuple()? {
         [tag, Term::Atom(node), term] if tag.is_atom("leader") => {
             let leader = Some(node.as_str()).filter(|node| *node != "nil");
@@ -100,35 +100,35 @@ fn known(event: &Term) -> Option<Event> {
                 ..
             } = member(1)?;
             match name(0)? {
-                "updated" => Event::about("updated", &node, format!("({kind}): {metadata}")),
-                change => Event::about(change, &node, format!("({kind})")),
+                "updated" => Event::for_node("updated", &node, format!("({kind}): {metadata}")),
+                change => Event::for_node(change, &node, format!("({kind})")),
             }
         }
-        "contested" => Event::about("contested", &member(0)?.node, name(1)?),
+        "contested" => Event::for_node("contested", &member(0)?.node, name(1)?),
         "conflict" => {
-            let kept = member(0)?;
-            let (kept, creation) = (kept.node, kept.creation);
+            let winner = member(0)?;
+            let (winner, creation) = (winner.node, winner.creation);
             let refused = number(1)?;
             let details = format!("creation {creation} is kept, {refused} refused");
-            Event::about("conflict", &kept, details)
+            Event::for_node("conflict", &winner, details)
         }
         "refused" => {
             let details = format!("it is in the cluster {}", bytes(1)?);
-            Event::about("refused", name(0)?, details)
+            Event::for_node("refused", name(0)?, details)
         }
-        "broadcast" => Event::about("broadcast", name(0)?, bytes(1)?),
-        "stalled" => Event::about_all("stalled", format!("{} ms", number(0)?)),
-        "health" => Event::about_all("health", number(0)?),
-        "leader" => match led(event)? {
-            (None, term) => Event::about_all("leader", format!("none (term {term})")),
+        "broadcast" => Event::for_node("broadcast", name(0)?, bytes(1)?),
+        "stalled" => Event::for_cluster("stalled", format!("{} ms", number(0)?)),
+        "health" => Event::for_cluster("health", number(0)?),
+        "leader" => match parse_leader(event)? {
+            (None, term) => Event::for_cluster("leader", format!("none (term {term})")),
             (Some(leader), term) => Event::leader(leader, term),
         },
         "group" => {
             let condition = details.first()?;
-            let trouble = leader::trouble(condition);
-            Event::about_all("group", trouble.unwrap_or_else(|| condition.to_string()))
+            let problem = leader::describe_problem(condition);
+            Event::for_cluster("group", problem.unwrap_or_else(|| condition.to_string()))
         }
-        "missed" => Event::about_all("missed", format!("{} events", number(0)?)),
+        "missed" => Event::for_cluster("missed", format!("{} events", number(0)?)),
         _ => return None,
     })
 }
@@ -168,14 +168,14 @@ mod tests {
             ("{member, up}", "{member,up}"),
         ] {
             let event = Term::parse(&event.replace('M', member)).unwrap();
-            assert_eq!(Event::of(&event).to_string(), line);
+            assert_eq!(Event::from_term(&event).to_string(), line);
         }
     }
 
     #[test]
     fn programs_get_the_node_by_itself() {
         let json = |event: &str| {
-            let event = Event::of(&Term::parse(event).unwrap());
+            let event = Event::from_term(&Term::parse(event).unwrap());
             serde_json::to_string(&event).unwrap()
         };
         assert_eq!(

@@ -51,7 +51,7 @@ pub(super) struct Page {
     /// Counter samples, with the time each was requested.
     metrics: VecDeque<(Instant, Metrics)>,
     events: VecDeque<String>,
-    late: bool,
+    timed_out: bool,
 }
 
 impl Page {
@@ -63,7 +63,7 @@ impl Page {
             health: None,
             metrics: VecDeque::new(),
             events: VecDeque::new(),
-            late: false,
+            timed_out: false,
         }
     }
 
@@ -74,26 +74,26 @@ impl Page {
         self.events.push_back(format!("{} {event}", stamp(at)));
     }
 
-    pub(super) fn answers(
+    pub(super) fn update(
         &mut self,
-        asked: Instant,
+        requested_at: Instant,
         members: Vec<Member>,
         leader: Option<(String, u64)>,
         health: Health,
         metrics: Metrics,
     ) {
-        self.late = false;
+        self.timed_out = false;
         self.members = members;
         self.leader = leader;
         self.health = Some(health);
         if self.metrics.len() == MAX_SAMPLES {
             self.metrics.pop_front();
         }
-        self.metrics.push_back((asked, metrics));
+        self.metrics.push_back((requested_at, metrics));
     }
 
     pub(super) fn unanswered(&mut self) {
-        self.late = true;
+        self.timed_out = true;
     }
 
     /// Redraws the view in place, clearing the rest of each line and everything below. Rows are
@@ -122,7 +122,7 @@ impl Page {
         if let Some((leader, term)) = &self.leader {
             let _ = writeln!(text, "leader {leader}, term {term}");
         }
-        if self.late {
+        if self.timed_out {
             let _ = writeln!(
                 text,
                 "The member is not responding; showing its last known state."
@@ -138,13 +138,14 @@ impl Page {
                 health.multiplier, health.stalls
             );
         }
-        if let (Some((then, before)), Some((now, metrics))) =
+        if let (Some((start, before)), Some((now, metrics))) =
             (self.metrics.front(), self.metrics.back())
             && self.metrics.len() > 1
         {
-            let seconds = (*now - *then).as_secs_f64().max(0.001);
-            let rate =
-                |of: fn(&Metrics) -> u64| of(metrics).saturating_sub(of(before)) as f64 / seconds;
+            let seconds = (*now - *start).as_secs_f64().max(0.001);
+            let rate = |counter: fn(&Metrics) -> u64| {
+                counter(metrics).saturating_sub(counter(before)) as f64 / seconds
+            };
             let _ = writeln!(
                 text,
                 "out {:.1}/s {:.0} B/s, in {:.1}/s {:.0} B/s, probes {:.1}/s",
@@ -166,14 +167,14 @@ impl Page {
                 metrics.contested
             );
         }
-        let mut shown: Vec<&Member> = self.members.iter().collect();
-        if shown.len() > MAX_ROWS {
-            shown.sort_by_key(|member| is_alive(member));
-            shown.truncate(MAX_ROWS);
+        let mut visible: Vec<&Member> = self.members.iter().collect();
+        if visible.len() > MAX_ROWS {
+            visible.sort_by_key(|member| is_alive(member));
+            visible.truncate(MAX_ROWS);
         }
-        let _ = writeln!(text, "\n{}", table(shown.iter().copied()));
-        if shown.len() < self.members.len() {
-            let _ = writeln!(text, "and {} more", self.members.len() - shown.len());
+        let _ = writeln!(text, "\n{}", table(visible.iter().copied()));
+        if visible.len() < self.members.len() {
+            let _ = writeln!(text, "and {} more", self.members.len() - visible.len());
         }
         text.push('\n');
         for event in &self.events {
@@ -232,10 +233,10 @@ mod tests {
         let mut page = Page::new("a@h", vec![member("a@h", "alive")]);
         let begin = Instant::now();
         let members = vec![member("a@h", "alive"), member("b@h", "dead")];
-        page.answers(begin, members.clone(), None, health(), metrics(10));
+        page.update(begin, members.clone(), None, health(), metrics(10));
         let later = begin + Duration::from_secs(2);
         let leader = Some(("a@h".to_owned(), 7));
-        page.answers(later, members, leader, health(), metrics(30));
+        page.update(later, members, leader, health(), metrics(30));
         page.event(Duration::from_millis(1500), "down b@h (rust)".to_owned());
         assert_eq!(
             page.text(Duration::from_secs(2)),
