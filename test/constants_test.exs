@@ -11,7 +11,7 @@ defmodule ConstantsTest do
     {"registry/name.ex", :max_scope_bytes, "core/src/registry", "MAX_SCOPE_BYTES"},
     {"registry/resolvers.ex", :timeout, "core/src/registry/command", "resolve_timeout"},
     {"kv.ex", :page_size, "core/src/leadership", "MAX_LIST"},
-    {"server.ex", :batch_delay, "core/src/leadership", "GATHER"},
+    {"server.ex", :batch_delay, "core/src/leadership", "MAX_BATCH_DELAY"},
     {"options.ex", :session_ttl, "core/src/leadership", {"MIN_TTL", "MAX_TTL"}},
     {"placement.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},
     {"placement/policy.ex", :max_slots, "core/src/placement", "MAX_SLOTS"},
@@ -25,9 +25,9 @@ defmodule ConstantsTest do
     {"state_machine/snapshot.ex", :max_bytes, "node/src/placement/machine/snapshot", "MAX_BYTES"},
     {"state_machine/snapshot.ex", :chunk_bytes, "node/src/placement/machine/snapshot",
      "PART_BYTES"},
-    {"outbox.ex", :default_retention, "node/src/cluster/delivery", "KEEP"},
+    {"outbox.ex", :default_retention, "node/src/cluster/delivery", "DEFAULT_RETENTION"},
     {"net/forwarder.ex", :max_bytes, "node/src/setup/config", "send_queue"},
-    {"net/diagnosis.ex", :epmd_unregister_delay, "node/src/transport", "FORGETTING"},
+    {"net/diagnosis.ex", :epmd_unregister_delay, "node/src/transport", "EPMD_RELEASE_DELAY"},
     {"table/readiness.ex", :dial_failure_ttl, "node/src/transport", {:microseconds, "MISSING"}}
   ]
 

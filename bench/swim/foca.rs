@@ -14,7 +14,7 @@ use foca::{Config, Foca, Identity, Notification, PostcardCodec, Runtime, Timer};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tiebeam_core::{Duration, Instant, Random};
-use tiebeam_sim::{Conditions, Fault, Lane, Plan, Told, World, node};
+use tiebeam_sim::{Conditions, Fault, Lane, Plan, RecordKind, World, node};
 
 /// Results of one run.
 #[derive(Debug, Default, Clone, Copy)]
@@ -131,7 +131,7 @@ fn tiebeam(seed: u64, count: usize, percent: u64, span: u64) -> Run {
     world.run_for(Duration::from_secs(20)).expect(unchecked);
     world.forget_records();
     world.run_for(Duration::from_secs(span)).expect(unchecked);
-    let tally = world.tally();
+    let counters = world.counters();
     let node_seconds = (count as u64 * span) as f64;
     let since = world.now();
     world
@@ -139,21 +139,21 @@ fn tiebeam(seed: u64, count: usize, percent: u64, span: u64) -> Run {
         .expect(unchecked);
     world.run_for(Duration::from_secs(120)).expect(unchecked);
     let mut known: Vec<Option<f64>> = vec![None; count];
-    for one in world.records() {
-        if one.of == count / 2
-            && one.at > since
-            && matches!(one.told, Told::Down | Told::Contested(_))
+    for record in world.records() {
+        if record.subject == count / 2
+            && record.at > since
+            && matches!(record.kind, RecordKind::Down | RecordKind::Contested(_))
         {
-            known[one.node].get_or_insert(seconds(one.at.since(since)));
+            known[record.node].get_or_insert(seconds(record.at.since(since)));
         }
     }
     known.remove(count / 2);
     Run {
         joined: joined.map(seconds),
-        wrong: tally.down_running + tally.contested_running,
+        wrong: counters.down_running + counters.contested_running,
         renewed: 0,
-        messages: tally.sent as f64 / node_seconds,
-        bytes: tally.sent_bytes as f64 / node_seconds,
+        messages: counters.sent as f64 / node_seconds,
+        bytes: counters.sent_bytes as f64 / node_seconds,
         first: known.iter().flatten().copied().min_by(f64::total_cmp),
         all: known
             .into_iter()

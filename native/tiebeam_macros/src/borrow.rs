@@ -41,7 +41,7 @@ fn referent(reference: &TypeReference) -> Result<Storage> {
     let is_static = reference
         .lifetime
         .as_ref()
-        .is_some_and(|it| it.ident == "static");
+        .is_some_and(|lifetime| lifetime.ident == "static");
     if is_static || reference.mutability.is_some() {
         let message = "an argument cannot be `&mut` or `&'static`; use `&T`, or an owned type";
         return Err(Error::new_spanned(reference, message));

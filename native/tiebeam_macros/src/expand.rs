@@ -174,8 +174,8 @@ fn describe_reply(ty: &Type) -> TokenStream {
     let error = match types::is_opaque(ty) {
         true => quote!(__tiebeam::Type::any()),
         false => {
-            let of = quote!(__tiebeam::Of::<<#ty as __tiebeam::Fallible>::Error>::TYPE);
-            quote!((&&#of).describe_error((&&#of).describe()))
+            let type_probe = quote!(__tiebeam::Of::<<#ty as __tiebeam::Fallible>::Error>::TYPE);
+            quote!((&&#type_probe).describe_error((&&#type_probe).describe()))
         }
     };
     quote!(__tiebeam::Type::result(#success, #error))

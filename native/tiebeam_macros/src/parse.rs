@@ -98,7 +98,10 @@ fn method(function: &ImplItemFn) -> Result<Method> {
         FnArg::Typed(typed) => Some(typed),
         FnArg::Receiver(_) => None,
     });
-    let cfgs = function.attrs.iter().filter(|it| it.path().is_ident("cfg"));
+    let cfgs = function
+        .attrs
+        .iter()
+        .filter(|attribute| attribute.path().is_ident("cfg"));
     Ok(Method {
         ident: signature.ident.clone(),
         docs: docs(&function.attrs),
@@ -118,7 +121,7 @@ fn check_signature(signature: &Signature) -> Result<()> {
     let arity = signature.inputs.len() - 1;
     if SPECIAL_FORMS
         .iter()
-        .any(|it| it.0 == name && it.1.contains(&arity))
+        .any(|attribute| attribute.0 == name && attribute.1.contains(&arity))
     {
         let message = format!("`{name}` is reserved in Elixir; rename the method");
         return reject(&signature.ident, &message);
@@ -166,10 +169,12 @@ fn argument((typed, position): (&PatType, usize)) -> Result<Argument> {
 
 /// Returns the lines of a doc comment. Each may be any expression, such as `include_str!`.
 fn docs(attributes: &[Attribute]) -> Vec<Expr> {
-    let lines = attributes.iter().filter_map(|it| match &it.meta {
-        Meta::NameValue(pair) if pair.path.is_ident("doc") => Some(pair.value.clone()),
-        _ => None,
-    });
+    let lines = attributes
+        .iter()
+        .filter_map(|attribute| match &attribute.meta {
+            Meta::NameValue(pair) if pair.path.is_ident("doc") => Some(pair.value.clone()),
+            _ => None,
+        });
     lines.collect()
 }
 

@@ -31,7 +31,8 @@ pub(crate) fn has_reference(ty: &Type) -> bool {
         Type::Tuple(tuple) => tuple.elems.iter().any(has_reference),
         Type::Path(path) if !is_named(ty, "Handle") => {
             let mut generics = path.path.segments.iter().flat_map(generics);
-            generics.any(|it| matches!(it, GenericArgument::Type(ty) if has_reference(ty)))
+            generics
+                .any(|segment| matches!(segment, GenericArgument::Type(ty) if has_reference(ty)))
         }
         _ => false,
     }
@@ -53,7 +54,7 @@ pub(crate) fn with_static_lifetimes(ty: &Type) -> Type {
     fn replace(tokens: TokenStream) -> TokenStream {
         let mut is_lifetime = false;
         let tokens = tokens.into_iter().map(|token| {
-            let is_quote = matches!(&token, TokenTree::Punct(it) if it.as_char() == '\'');
+            let is_quote = matches!(&token, TokenTree::Punct(segment) if segment.as_char() == '\'');
             match (std::mem::replace(&mut is_lifetime, is_quote), token) {
                 (true, token) => Ident::new("static", token.span()).into(),
                 (_, TokenTree::Group(group)) => {
@@ -119,7 +120,10 @@ fn named<'a>(ty: &'a Type, name: &str) -> Option<&'a PathSegment> {
     let Type::Path(path) = bare(ty) else {
         return None;
     };
-    path.path.segments.last().filter(|it| it.ident == name)
+    path.path
+        .segments
+        .last()
+        .filter(|segment| segment.ident == name)
 }
 
 fn item(bound: &PathSegment) -> Option<&Type> {
@@ -137,7 +141,11 @@ fn bound<'a>(ty: &'a Type, name: &str) -> Option<&'a PathSegment> {
         _ => return None,
     };
     bounds.iter().find_map(|bound| match bound {
-        TypeParamBound::Trait(bound) => bound.path.segments.last().filter(|it| it.ident == name),
+        TypeParamBound::Trait(bound) => bound
+            .path
+            .segments
+            .last()
+            .filter(|segment| segment.ident == name),
         _ => None,
     })
 }

@@ -95,7 +95,7 @@ use crate::cluster::driver::{
 };
 use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
 use crate::cluster::membership::event::MAX_EVENTS;
-use crate::cluster::membership::handle::{MAX_REQUESTS, SharedVitals, Vitals};
+use crate::cluster::membership::handle::{CoreStatus, MAX_REQUESTS, SharedStatus};
 use crate::cluster::membership::{ClusterConfig, ClusterError, ClusterHandle};
 use crate::cluster::registry::event::MAX_REGISTRY_EVENTS;
 use crate::cluster::registry::resolvers::{Resolvers, Verdicts};
@@ -154,7 +154,7 @@ impl Node {
     /// left.
     pub async fn cluster(&self, config: ClusterConfig) -> Result<ClusterHandle, ClusterError> {
         self.runtime().set_networked();
-        self.runtime().within(self.start_cluster(config)).await
+        self.runtime().in_context(self.start_cluster(config)).await
     }
 
     /// Spawns the cluster server, replacing a server of the same name that has left its cluster.
@@ -172,14 +172,14 @@ impl Node {
     /// Waits for a leaving node to give up its vote and release its claims, which takes 20
     /// seconds at most. If its server exited earlier, peers would treat the node as crashed.
     async fn wait_for_graceful_leave(&self, process: &Pid) {
-        let ask = || self.call_term(process, Term::atom("health"), DEFAULT_TIMEOUT);
-        while let Ok(health) = ask().await {
+        let request = || self.call_term(process, Term::atom("health"), DEFAULT_TIMEOUT);
+        while let Ok(health) = request().await {
             let group = health.as_map().and_then(|health| health.get_atom("group"));
-            let takes_part = group.is_some_and(|group| {
+            let is_participant = group.is_some_and(|group| {
                 let tag = group.as_tuple().and_then(<[Term]>::first);
                 !group.is_atom("none") && !tag.is_some_and(|tag| tag.is_atom("stopped"))
             });
-            if !takes_part {
+            if !is_participant {
                 return;
             }
             tokio::time::sleep(LEAVE_POLL).await;
@@ -239,7 +239,7 @@ impl Node {
             }
             Voters::Expect(count) => Some(group::Voters::Expect(count)),
         };
-        let takes_part = voters.is_some();
+        let is_participant = voters.is_some();
         let upkeep = group::Upkeep {
             replace_after: core_duration(replace_after),
             durable: data_dir.is_some(),
@@ -275,14 +275,14 @@ impl Node {
         .map_err(ClusterError::Config)?;
 
         let (members, watched) = watch::channel(Arc::from([]));
-        let vitals = SharedVitals::new(Vitals::of(&core));
+        let status = SharedStatus::new(CoreStatus::from_core(&core));
         let events = Publisher::new(MAX_EVENTS);
-        let (requests, asked) = mpsc::channel(MAX_REQUESTS);
+        let (requests, request_rx) = mpsc::channel(MAX_REQUESTS);
         let registry_events = Publisher::new(MAX_REGISTRY_EVENTS);
         let leaders = Publisher::new(MAX_LEADER_CHANGES);
         let leadership = leadership::Shared {
             node: self.clone(),
-            takes_part,
+            is_participant,
             replica: Arc::default(),
             requests: requests.clone(),
             clock: Clock::start(),
@@ -304,7 +304,7 @@ impl Node {
         };
         let handle = ClusterHandle {
             members: watched,
-            vitals: vitals.clone(),
+            status: status.clone(),
             events: events.subscriptions(),
             requests,
             registry: registry.clone(),
@@ -318,7 +318,7 @@ impl Node {
             registered,
             core,
             members: Members::new(members),
-            vitals,
+            status,
             event_subscribers: EventSubscribers::new(events, leaders),
             observations: Observations::default(),
             calls: Calls::default(),
@@ -345,7 +345,7 @@ impl Node {
             .flat_map(|event| connection_events(event, self));
         driver.step(connected.chain([Event::Woke]), &process);
         self.serve(process, |process| async move {
-            driver.run(process, asked).await;
+            driver.run(process, request_rx).await;
             Ok(())
         });
         Ok(handle)

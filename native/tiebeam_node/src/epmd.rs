@@ -29,14 +29,14 @@ pub(crate) use directory::Directory;
 use server::Server;
 
 /// Timeout for each epmd response, as in `erl_epmd.erl`.
-const ANSWER_TIME: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay between attempts to re-register after losing epmd, as in `erl_epmd.erl`.
 const RETRY: Duration = Duration::from_millis(2000);
 
 /// How long to wait for a taken name to be released, and the retry interval.
-const FREE_TIME: Duration = Duration::from_secs(1);
-const FREE_PAUSE: Duration = Duration::from_millis(20);
+const NAME_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// How a node uses epmd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -80,7 +80,7 @@ pub enum EpmdError {
     #[error(
         "epmd at {address} did not respond within {} s; check that the listener is epmd and that \
          it is not suspended",
-        ANSWER_TIME.as_secs()
+        REPLY_TIMEOUT.as_secs()
     )]
     Timeout {
         /// The epmd address.
@@ -154,7 +154,7 @@ impl Settings {
 pub(crate) struct Registration {
     creation: u32,
     stop: oneshot::Sender<()>,
-    keeper: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
 impl Registration {
@@ -167,11 +167,11 @@ impl Registration {
         }
         let (stream, creation) = establish(&settings, &entry, &mut server).await?;
         let (stop, stopped) = oneshot::channel();
-        let keeper = tokio::spawn(keep(settings, entry, stream, server, stopped));
+        let task = tokio::spawn(keep_registered(settings, entry, stream, server, stopped));
         Ok(Registration {
             creation,
             stop,
-            keeper,
+            task,
         })
     }
 
@@ -185,14 +185,14 @@ impl Registration {
     pub(crate) async fn stop(self) {
         // An error means that the task has already exited.
         let _ = self.stop.send(());
-        if let Err(error) = self.keeper.await {
+        if let Err(error) = self.task.await {
             tracing::error!(%error, "the epmd registration task failed");
         }
     }
 }
 
 /// Re-registers whenever the epmd connection closes, until stopped.
-async fn keep(
+async fn keep_registered(
     settings: Settings,
     entry: Entry,
     mut stream: TcpStream,
@@ -214,14 +214,14 @@ async fn keep(
         };
         tokio::select! {
             _ = &mut stopped => return log_shutdown(&entry, server.as_ref()),
-            () = end_of(&mut stream) => {}
+            () = wait_closed(&mut stream) => {}
             () = hidden => {}
         }
         tracing::warn!(
             port = settings.port,
             "epmd closed the registration; registering again"
         );
-        let mut told = false;
+        let mut logged = false;
         stream = loop {
             tokio::select! {
                 _ = &mut stopped => return,
@@ -230,12 +230,12 @@ async fn keep(
             match establish(&settings, &entry, &mut server).await {
                 // Keep the original creation, because pids held by other nodes contain it.
                 Ok((stream, _)) => break stream,
-                Err(error) if !told => {
+                Err(error) if !logged => {
                     tracing::warn!(
                         %error,
                         "failed to register with epmd; retrying every {RETRY:?}"
                     );
-                    told = true;
+                    logged = true;
                 }
                 Err(_) => {}
             }
@@ -278,7 +278,7 @@ fn log_shutdown(own: &Entry, server: Option<&Server>) {
 
 /// Completes when epmd closes the stream. epmd sends nothing on a registered stream; if it does,
 /// the bytes are ignored.
-async fn end_of(stream: &mut TcpStream) {
+async fn wait_closed(stream: &mut TcpStream) {
     let mut ignored = [0; 64];
     while matches!(stream.read(&mut ignored).await, Ok(length) if length > 0) {}
 }
@@ -319,11 +319,11 @@ async fn register_when_free(
     settings: &Settings,
     entry: &Entry,
 ) -> Result<(TcpStream, u32), EpmdError> {
-    let deadline = Instant::now() + FREE_TIME;
+    let deadline = Instant::now() + NAME_RELEASE_TIMEOUT;
     loop {
         match register_at_any(settings, entry).await {
             Err(EpmdError::NameTaken { .. }) if Instant::now() < deadline => {
-                sleep(FREE_PAUSE).await
+                sleep(NAME_RETRY_DELAY).await
             }
             outcome => return outcome,
         }
@@ -350,16 +350,16 @@ async fn register_at_any(
 async fn register(address: SocketAddr, entry: &Entry) -> Result<(TcpStream, u32), EpmdError> {
     let request = Request::Alive2(entry.clone()).encode();
     let exchange = async {
-        let mut stream = ask(address, &request).await?;
+        let mut stream = send_request(address, &request).await?;
         let mut received = Vec::with_capacity(8);
         loop {
             let length = stream
                 .read_buf(&mut received)
                 .await
                 .map_err(|source| unreachable_at(address, source))?;
-            let answer = Alive2Response::decode(&received)
+            let reply = Alive2Response::decode(&received)
                 .map_err(|source| EpmdError::Answer { address, source })?;
-            match answer {
+            match reply {
                 Some(Alive2Response::Ok { creation }) => return Ok((stream, creation)),
                 Some(Alive2Response::Error { .. }) => {
                     return Err(EpmdError::NameTaken {
@@ -375,7 +375,7 @@ async fn register(address: SocketAddr, entry: &Entry) -> Result<(TcpStream, u32)
             }
         }
     };
-    timeout(ANSWER_TIME, exchange)
+    timeout(REPLY_TIMEOUT, exchange)
         .await
         .unwrap_or(Err(EpmdError::Timeout { address }))
 }
@@ -386,8 +386,8 @@ async fn register(address: SocketAddr, entry: &Entry) -> Result<(TcpStream, u32)
 #[doc(alias = "lookup")]
 pub async fn look_up(address: SocketAddr, alive: &str) -> Result<Option<Entry>, EpmdError> {
     let request = Request::PortPlease2(alive.as_bytes().to_vec());
-    let answer = whole_answer(address, &request).await?;
-    match PortResponse::decode(&answer) {
+    let reply = read_response(address, &request).await?;
+    match PortResponse::decode(&reply) {
         Ok(PortResponse::Found(entry)) => Ok(Some(entry)),
         Ok(PortResponse::Unknown) => Ok(None),
         Err(source) => Err(EpmdError::Answer { address, source }),
@@ -398,37 +398,37 @@ pub async fn look_up(address: SocketAddr, alive: &str) -> Result<Option<Entry>, 
 ///
 /// Times out after 10 s. Cancel safe: lookups are stateless.
 pub async fn names(address: SocketAddr) -> Result<NamesResponse, EpmdError> {
-    let answer = whole_answer(address, &Request::Names).await?;
-    NamesResponse::decode(&answer).map_err(|source| EpmdError::Answer { address, source })
+    let reply = read_response(address, &Request::Names).await?;
+    NamesResponse::decode(&reply).map_err(|source| EpmdError::Answer { address, source })
 }
 
-async fn whole_answer(address: SocketAddr, request: &Request) -> Result<Vec<u8>, EpmdError> {
+async fn read_response(address: SocketAddr, request: &Request) -> Result<Vec<u8>, EpmdError> {
     let exchange = async {
-        let stream = ask(address, &request.encode()).await?;
-        let mut answer = Vec::new();
+        let stream = send_request(address, &request.encode()).await?;
+        let mut reply = Vec::new();
         stream
             .take(MAX_RESPONSE as u64 + 1)
-            .read_to_end(&mut answer)
+            .read_to_end(&mut reply)
             .await
             .map_err(|source| unreachable_at(address, source))?;
-        if answer.len() > MAX_RESPONSE {
+        if reply.len() > MAX_RESPONSE {
             let source = ResponseError::TooLong;
             return Err(EpmdError::Answer { address, source });
         }
-        Ok(answer)
+        Ok(reply)
     };
-    timeout(ANSWER_TIME, exchange)
+    timeout(REPLY_TIMEOUT, exchange)
         .await
         .unwrap_or(Err(EpmdError::Timeout { address }))
 }
 
-async fn ask(address: SocketAddr, request: &[u8]) -> Result<TcpStream, EpmdError> {
-    let asked = async {
+async fn send_request(address: SocketAddr, request: &[u8]) -> Result<TcpStream, EpmdError> {
+    let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(request).await?;
         Ok(stream)
     };
-    asked
+    exchange
         .await
         .map_err(|source| unreachable_at(address, source))
 }

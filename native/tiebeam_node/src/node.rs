@@ -84,9 +84,9 @@ impl Node {
         let runtime = Runtime::start().map_err(|error| StartError::Threads(Arc::new(error)))?;
         let runtime = Arc::new(runtime);
         let node = runtime
-            .within(Self::start_in(Arc::clone(&runtime), config))
+            .in_context(Self::start_in(Arc::clone(&runtime), config))
             .await?;
-        node.end_with_caller();
+        node.stop_with_runtime();
         Ok(node)
     }
 

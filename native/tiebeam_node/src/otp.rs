@@ -39,7 +39,7 @@ pub(crate) struct Mfa {
 
 impl Mfa {
     /// Parses the module, function and arguments of a request.
-    pub(crate) fn of(module: &Term, function: &Term, args: &Term) -> Result<Self, Exception> {
+    pub(crate) fn parse(module: &Term, function: &Term, args: &Term) -> Result<Self, Exception> {
         match (module, function, args) {
             (Term::Atom(module), Term::Atom(function), Term::List(args)) => Ok(Self {
                 module: module.clone(),

@@ -54,7 +54,7 @@ impl TestCluster {
         assert!((1..=26).contains(&size), "a test cluster has 1 to 26 nodes");
         let names: Vec<_> = ('a'..)
             .take(size)
-            .map(|it| format!("{it}@127.0.0.1"))
+            .map(|name| format!("{name}@127.0.0.1"))
             .collect();
         let mut links = Vec::new();
         for from in 0..size {

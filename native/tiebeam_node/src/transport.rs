@@ -41,16 +41,16 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-pub(crate) use contacts::{Blind, Contacts, Outcome};
+pub(crate) use contacts::{Contacts, DiscoveryPending, Outcome};
 pub use error::{ConnectError, StartError};
 pub use messages::HandshakeFailure;
 pub(crate) use tiebeam_wire::slot::ConnectionId;
 
 use crate::epmd::{Directory, EpmdMode, Registration, Settings};
-use crate::transport::tls::{Renewal, TlsConfig, TlsError, TlsStream};
+use crate::transport::tls::{ReloadingConfig, TlsConfig, TlsError, TlsStream};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::sync::Mutex;
-use crate::util::waiting_room::WaitingRoom;
+use crate::util::waiting_room::PendingSockets;
 pub(crate) use duplicate_names::DialReason;
 use duplicate_names::DuplicateNames;
 use messages::Handshaken;
@@ -78,7 +78,7 @@ pub(crate) const MAX_UNAUTHENTICATED_PER_ADDRESS: usize = 256;
 const MISSING: Duration = Duration::from_secs(120);
 
 /// Time allowed for epmd to notice that a node has exited. The BEAM side uses the same value.
-const FORGETTING: Duration = Duration::from_millis(500);
+const EPMD_RELEASE_DELAY: Duration = Duration::from_millis(500);
 
 /// Transport configuration. Not `Debug`, because it contains cookies.
 #[derive(Clone)]
@@ -101,7 +101,7 @@ pub(crate) struct TransportConfig {
     /// A fixed port for all other peers, which also bypasses epmd.
     pub(crate) common_port: Option<u16>,
     /// The peer at which this node yields to an already connected node with a duplicate name.
-    pub(crate) gives_way_at: Option<String>,
+    pub(crate) yield_at: Option<String>,
     /// If set, all connections use TLS.
     pub(crate) tls: Option<TlsConfig>,
     /// Timeout for each handshake step, normally [`SETUP_TIME`].
@@ -177,7 +177,7 @@ pub(crate) struct Listening {
     port: u16,
     creation: u32,
     registration: Option<Registration>,
-    tls: Option<Arc<Renewal>>,
+    tls: Option<Arc<ReloadingConfig>>,
 }
 
 /// Accepts and dials a node's connections. Cheap to clone.
@@ -190,10 +190,10 @@ struct Inner {
     config: TransportConfig,
     local: Local,
     port: u16,
-    tls: Option<Arc<Renewal>>,
+    tls: Option<Arc<ReloadingConfig>>,
     slots: Arc<Slots>,
     duplicate_names: DuplicateNames,
-    room: Arc<WaitingRoom>,
+    pending_sockets: Arc<PendingSockets>,
     hub: Arc<dyn DynHub>,
     registration: Mutex<Option<Registration>>,
     /// Coalesces epmd lookups of peers.
@@ -211,7 +211,7 @@ struct Inner {
 impl Transport {
     /// Binds the listener and registers with epmd, which determines the port and the creation.
     pub(crate) async fn start(config: TransportConfig) -> Result<Listening, StartError> {
-        let tls = config.tls.as_ref().map(Renewal::load).transpose()?;
+        let tls = config.tls.as_ref().map(ReloadingConfig::load).transpose()?;
         let is_found = config.epmd != EpmdMode::LookUpOnly;
         if is_found && tls.as_ref().is_some_and(|tls| !tls.accepts()) {
             return Err(TlsError::NoIdentity.into());
@@ -259,7 +259,7 @@ impl Transport {
     }
 
     /// Whether there may be running nodes that this node cannot reach or discover.
-    pub(crate) fn misses_others(&self) -> bool {
+    pub(crate) fn may_miss_nodes(&self) -> bool {
         self.inner.contacts.borrow().is_searching()
             || self
                 .inner
@@ -269,8 +269,8 @@ impl Transport {
     }
 
     /// Marks discovery as incomplete until the returned guard is dropped.
-    pub(crate) fn blind(&self) -> Blind {
-        Blind::new(&self.inner.contacts)
+    pub(crate) fn discovery_pending(&self) -> DiscoveryPending {
+        DiscoveryPending::new(&self.inner.contacts)
     }
 
     /// Subscribes to the status of discovery, and of the peers that this node keeps connected.
@@ -288,7 +288,7 @@ impl Transport {
         peer: &str,
         dial_reason: DialReason,
     ) -> Result<ConnectionId, ConnectError> {
-        if dial_reason != DialReason::Kept {
+        if dial_reason != DialReason::Reconnect {
             return self.connection(peer, dial_reason).await;
         }
         let contacts = &self.inner.contacts;
@@ -316,7 +316,7 @@ impl Transport {
                 if config.common_port.is_none()
                     && !config.addresses.contains_key(peer.as_str()) =>
             {
-                sleep(FORGETTING).await;
+                sleep(EPMD_RELEASE_DELAY).await;
                 !dial::locate(&self.inner, peer).await.contains(address)
             }
             _ => error.is_absence(),
@@ -332,7 +332,7 @@ impl Transport {
         let peer = dial::check_name(&inner.local.name, peer)?;
         // A background attempt yields to duplicate names where an explicit one would not, so an
         // explicit request that joined one retries once.
-        let mut asks_again = dial_reason == DialReason::Requested;
+        let mut should_retry = dial_reason == DialReason::Requested;
         loop {
             match inner.slots.connect(peer.as_str()) {
                 Connecting::Up(id) => return Ok(id),
@@ -348,8 +348,8 @@ impl Transport {
                         ));
                     }
                     match outcome.await {
-                        Ok(Err(error)) if joins && asks_again && error.is_abandonment() => {
-                            asks_again = false;
+                        Ok(Err(error)) if joins && should_retry && error.is_abandonment() => {
+                            should_retry = false;
                         }
                         Ok(outcome) => return outcome,
                         Err(_) => {}
@@ -372,7 +372,7 @@ impl Transport {
     /// [`Transport::connect`] no longer returns it. Optional. `by_peer` means that the peer closed
     /// it, and therefore knows that it is down.
     pub(crate) fn closing(&self, peer: &str, id: ConnectionId, by_peer: bool) {
-        self.inner.duplicate_names.ended(peer, by_peer);
+        self.inner.duplicate_names.on_closed(peer, by_peer);
         self.inner.slots.closing(peer, id);
     }
 
@@ -413,7 +413,7 @@ impl Listening {
         let inner = Arc::new(Inner {
             slots: Slots::new(&self.config.name),
             duplicate_names: DuplicateNames::default(),
-            room: WaitingRoom::new(
+            pending_sockets: PendingSockets::new(
                 self.config.max_unauthenticated,
                 self.config.max_unauthenticated_per_address,
             ),

@@ -166,7 +166,7 @@ impl<M: Serialize> ActorRef<M> {
     where
         M: 'a,
     {
-        BatchReport::of(messages.into_iter().map(|message| self.cast(message)))
+        BatchReport::from_results(messages.into_iter().map(|message| self.cast(message)))
     }
 
     /// Calls [`ActorRef::send`] for each message, continuing after failures.
@@ -174,7 +174,7 @@ impl<M: Serialize> ActorRef<M> {
     where
         M: 'a,
     {
-        BatchReport::of(messages.into_iter().map(|message| self.send(message)))
+        BatchReport::from_results(messages.into_iter().map(|message| self.send(message)))
     }
 }
 
@@ -209,7 +209,7 @@ pub struct BatchReport {
 }
 
 impl BatchReport {
-    fn of(results: impl Iterator<Item = Result<(), SendError>>) -> Self {
+    fn from_results(results: impl Iterator<Item = Result<(), SendError>>) -> Self {
         let mut report = Self::default();
         for (index, result) in results.enumerate() {
             match result {

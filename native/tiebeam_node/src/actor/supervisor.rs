@@ -21,7 +21,7 @@ use crate::resilience::Backoff;
 use driver::Driver;
 use machine::Settings;
 
-pub(crate) use driver::DROP_TIME;
+pub(crate) use driver::DROP_TIMEOUT;
 pub use handle::{ChildCounts, ChildError, ChildInfo, ChildStatus, SupervisorRef};
 pub(crate) use machine::{is_conflict, is_expected};
 pub use spec::{ChildId, ChildKind, ChildSpec, Restart, Shutdown, Strategy};

@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::actor::supervisor::{ChildSpec, Strategy, Supervisor, SupervisorRef};
 use crate::node::error::{CallError, SendError, SpawnError};
 use crate::node::gen_server::{Answer, Flow, GenServer};
-use crate::node::process::{Places, Process, ReplyTo, Signal};
+use crate::node::process::{Permits, Process, ReplyTo, Signal};
 use crate::node::{Node, Outcome, PendingRequest, WeakNode};
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
@@ -156,7 +156,7 @@ struct WorkerSlot {
     /// Whether the worker is handling a request.
     busy: Arc<AtomicBool>,
     /// The worker's in-flight concurrent calls.
-    beside: Places,
+    permits: Permits,
 }
 
 impl Shared {
@@ -170,15 +170,15 @@ impl Shared {
         let slot = self.slot(worker).clone()?;
         let waiting = slot.node.upgrade()?.mailbox_len(&slot.pid)?;
         let busy = usize::from(slot.busy.load(Ordering::Relaxed));
-        Some(waiting + busy + slot.beside.taken())
+        Some(waiting + busy + slot.permits.in_use())
     }
 
-    /// Chooses a worker, and calls `give` with its node and pid.
-    fn give<T>(&self, give: impl FnOnce(Node, Pid) -> T) -> Result<T, PoolError> {
+    /// Chooses a worker, and calls `send` with its node and pid.
+    fn dispatch<T>(&self, send: impl FnOnce(Node, Pid) -> T) -> Result<T, PoolError> {
         let mut balancer = self.balancer.lock();
         let limit = self.settings.queue.saturating_add(1);
         let chosen = balancer.choose(self.slots.len(), limit, |worker| self.load(worker));
-        let worker = chosen.map_err(|nobody| match nobody {
+        let worker = chosen.map_err(|error| match error {
             NoWorker::Busy => PoolError::Busy {
                 workers: self.slots.len(),
                 queue: self.settings.queue,
@@ -187,7 +187,7 @@ impl Shared {
         })?;
         let slot = self.slot(worker).clone().ok_or(PoolError::Down)?;
         let node = slot.node.upgrade().ok_or(PoolError::Down)?;
-        Ok(give(node, slot.pid))
+        Ok(send(node, slot.pid))
     }
 }
 
@@ -290,24 +290,28 @@ impl WorkerPool {
     {
         let deadline = deadline_in(timeout);
         let request = typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()));
-        let (node, question) = self.send_request(request.map_err(CallError::from)?, None)?;
+        let (node, query) = self.send_request(request.map_err(CallError::from)?, None)?;
         let _pace = node.runtime().pace_if_networked();
-        let reply = question.reply(deadline, timeout).await?;
+        let reply = query.reply(deadline, timeout).await?;
         drop(node);
         Ok(Node::read_reply(reply)?)
     }
 
-    /// Sends a request to a worker. `asks` is the original caller of a relayed call.
+    /// Sends a request to a worker. `requester` is the original caller of a relayed call.
     fn send_request(
         &self,
         request: Term,
-        asks: Option<&Pid>,
+        requester: Option<&Pid>,
     ) -> Result<(Node, PendingRequest), PoolError> {
-        self.0.give(|node, pid| {
+        self.0.dispatch(|node, pid| {
             let caller = node.router().caller_entry();
-            let question =
-                node.send_request(caller, asks.unwrap_or(&caller.pid), pid.into(), request)?;
-            Ok((node, question))
+            let query = node.send_request(
+                caller,
+                requester.unwrap_or(&caller.pid),
+                pid.into(),
+                request,
+            )?;
+            Ok((node, query))
         })?
     }
 
@@ -318,7 +322,7 @@ impl WorkerPool {
     }
 
     fn cast_term(&self, message: Term) -> Result<(), PoolError> {
-        let sent = self.0.give(|node, pid| node.cast_term(pid, message))?;
+        let sent = self.0.dispatch(|node, pid| node.cast_term(pid, message))?;
         Ok(sent.map_err(CallError::from)?)
     }
 }
@@ -348,11 +352,11 @@ async fn relay(pool: WorkerPool, mut process: Process) -> Result<(), Term> {
                     continue;
                 }
                 match pool.send_request(request, Some(from.pid())) {
-                    Ok((node, question)) => {
+                    Ok((node, query)) => {
                         let relays = node.runtime().relays().clone();
                         let replying = async move {
                             let outcome = tokio::select! {
-                                outcome = question.outcome() => outcome,
+                                outcome = query.outcome() => outcome,
                                 // Dropping the pending request propagates the cancellation to the
                                 // worker.
                                 () = from.closed() => return,
@@ -417,7 +421,7 @@ impl<S: GenServer> GenServer for Worker<S> {
             node: process.node().downgrade(),
             pid: process.pid().clone(),
             busy: Arc::clone(&self.busy),
-            beside: process.places().clone(),
+            permits: process.permits().clone(),
         });
         Ok(())
     }

@@ -45,13 +45,13 @@ impl Clock {
     /// # Cancel safety
     /// This method is cancel safe.
     pub(super) async fn sleep_until(self, at: Instant) {
-        let left = at.since(self.now()).as_micros();
-        if left == 0 {
+        let remaining = at.since(self.now()).as_micros();
+        if remaining == 0 {
             // Even an expired timer takes up to a millisecond, and the core may request a thousand
             // consecutive wake-ups.
             tokio::task::yield_now().await;
         } else {
-            tokio::time::sleep(Duration::from_micros(left)).await;
+            tokio::time::sleep(Duration::from_micros(remaining)).await;
         }
     }
 }

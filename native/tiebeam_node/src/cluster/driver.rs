@@ -39,7 +39,7 @@ use crate::cluster::driver::hosts::Hosts;
 use crate::cluster::driver::observations::Observations;
 use crate::cluster::driver::watched::Watched;
 use crate::cluster::leadership;
-use crate::cluster::membership::handle::{DriverRequest, SharedVitals, Vitals};
+use crate::cluster::membership::handle::{CoreStatus, DriverRequest, SharedStatus};
 use crate::cluster::registry::Shared;
 use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Verdicts;
@@ -61,7 +61,7 @@ pub(super) struct Driver {
     pub(super) registered: Atom,
     pub(super) core: Cluster,
     pub(super) members: Members,
-    pub(super) vitals: SharedVitals,
+    pub(super) status: SharedStatus,
     pub(super) event_subscribers: EventSubscribers,
     pub(super) observations: Observations,
     pub(super) calls: Calls,
@@ -95,7 +95,7 @@ impl Drop for Driver {
         }
         // The table is no longer updated, and a stale lookup result is worse than none.
         self.registry.table.clear();
-        self.leadership.replica.end();
+        self.leadership.replica.clear();
     }
 }
 
@@ -113,14 +113,14 @@ impl Driver {
                     None => return,
                 },
                 Some(request) = requests.recv() => self.requests(request, &mut requests, &process),
-                () = self.dials.ended() => {}
+                () = self.dials.join_next() => {}
                 () = self.contacts.changed(clock) => {
                     // The core must see new connections before it acts on the contacts.
                     self.signals(None, &mut process);
                     self.contacts.report(&self.node, &mut self.core, clock.now());
                 }
-                event = self.hosts.answered() => self.step([event], &process),
-                verdict = self.verdicts.given() => self.step([verdict], &process),
+                event = self.hosts.next_event() => self.step([event], &process),
+                verdict = self.verdicts.next_result() => self.step([verdict], &process),
                 written = self.writer.written() => self.written(written, &process),
                 // Handle queued signals before the timer: the core may be waiting for them.
                 () = sleep_until(clock, deadline) => self.signals(None, &mut process),
@@ -131,15 +131,15 @@ impl Driver {
     /// Steps the core once with a batch of signals, or with a wake-up if there are none.
     fn signals(&mut self, first: Option<Signal>, process: &mut Process) {
         let mut events = Vec::new();
-        for (signal, by) in batch(first, process) {
+        for (signal, peer) in batch(first, process) {
             match signal {
-                Signal::Message(message) => events.extend(self.message(&message, &by, process)),
+                Signal::Message(message) => events.extend(self.message(&message, &peer, process)),
                 Signal::Node(event) => events.extend(self.node_events(event)),
-                Signal::Call(call) => events.extend(self.call(call, &by, process)),
+                Signal::Call(call) => events.extend(self.call(call, &peer, process)),
                 Signal::Down {
                     reference, reason, ..
                 } => {
-                    events.extend(self.observations.ended(&reference, &reason));
+                    events.extend(self.observations.on_down(&reference, &reason));
                     self.event_subscribers.down(&reference);
                     events.extend(self.watched.down(&reference, process));
                 }
@@ -154,10 +154,10 @@ impl Driver {
 
     /// Converts `{'$tiebeam', Node, Bytes}` or a ping reply to a core event. Ignores other
     /// messages.
-    fn message(&mut self, message: &Term, by: &Atom, process: &Process) -> Option<Event> {
+    fn message(&mut self, message: &Term, peer: &Atom, process: &Process) -> Option<Event> {
         match message.as_tuple()? {
-            [Term::Reference(reference), _] => self.observations.answered(reference, process),
-            _ => peer_message(message, by),
+            [Term::Reference(reference), _] => self.observations.on_reply(reference, process),
+            _ => peer_message(message, peer),
         }
     }
 
@@ -209,20 +209,20 @@ impl Driver {
             self.core.diagnostics().iter().for_each(diagnostics::log);
             let ready = self.core.ready();
             // Update the health first, so that it is current when subscribers get an event.
-            self.vitals.set(Vitals::of(&self.core));
+            self.status.set(CoreStatus::from_core(&self.core));
             self.leadership.replica.publish(&self.core);
-            events = self.carry_out(now, ready, process);
+            events = self.execute(now, ready, process);
             self.notify_holders(process);
         }
     }
 
     /// Executes the core's effects in order. Returns the events that they produce synchronously.
-    fn carry_out(&mut self, now: Instant, ready: Ready, process: &Process) -> Vec<Event> {
+    fn execute(&mut self, now: Instant, ready: Ready, process: &Process) -> Vec<Event> {
         let mut events = Vec::new();
         // Update `members` before subscribers are notified.
         self.members.show(now, &ready.notices, &self.core);
-        for question in ready.questions {
-            events.push(self.answer(question, process));
+        for query in ready.questions {
+            events.push(self.handle_query(query, process));
         }
         for change in &ready.names {
             self.table(change);
@@ -242,22 +242,22 @@ impl Driver {
         for notice in ready.notices {
             self.notify(notice, process);
         }
-        for (call, answer) in ready.answers {
-            if answer == Answer::Left {
+        for (call, reply) in ready.answers {
+            if reply == Answer::Left {
                 // This node receives no more updates from peers.
                 self.registry.table.clear();
                 // A Raft replica that already stopped on a disk failure does not report the leave.
                 if self.leadership.replica.stopped.borrow().is_some() {
-                    self.leadership.replica.end();
+                    self.leadership.replica.clear();
                 }
             }
-            self.calls.answer(call, answer, &self.core);
+            self.calls.reply(call, reply, &self.core);
         }
         events
     }
 
-    fn answer(&mut self, question: Question, process: &Process) -> Event {
-        match question {
+    fn handle_query(&mut self, query: Question, process: &Process) -> Event {
+        match query {
             Question::Sample { node } => self.sampled(node),
             Question::Check { id, pid } => {
                 let pid = pid_of(&pid, &mut self.atoms);

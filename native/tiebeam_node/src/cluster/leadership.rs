@@ -21,7 +21,7 @@ use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::clock::Clock;
-use crate::cluster::leadership::replica::{News, Replica};
+use crate::cluster::leadership::replica::{LeaderUpdate, Replica};
 use crate::cluster::membership::handle::{DriverRequest, Requester};
 use crate::cluster::term;
 use crate::node::Node;
@@ -62,12 +62,12 @@ pub(super) const MAX_LEADER_CHANGES: usize = 64;
 pub(super) struct Shared {
     pub(super) node: Node,
     /// Whether this node was started with voters.
-    pub(super) takes_part: bool,
+    pub(super) is_participant: bool,
     pub(super) replica: Arc<Replica>,
     pub(super) requests: mpsc::Sender<DriverRequest>,
     /// The driver's clock.
     pub(super) clock: Clock,
-    pub(super) leaders: Subscriptions<News>,
+    pub(super) leaders: Subscriptions<LeaderUpdate>,
     pub(super) next_watch: Arc<AtomicU64>,
     pub(super) timeout: Duration,
     /// The options of this handle's writes.
@@ -76,13 +76,13 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Sends a read command to the driver and waits for the reply. Rejections become errors.
-    pub(super) async fn ask(&self, command: Command) -> Result<Answer, LeadershipError> {
+    pub(super) async fn request(&self, command: Command) -> Result<Answer, LeadershipError> {
         let _pace = pace();
-        let answered = self.send(command).await?;
-        granted(answered.await.map_err(|_| LeadershipError::Ended)?)
+        let reply_rx = self.send(command).await?;
+        granted(reply_rx.await.map_err(|_| LeadershipError::Ended)?)
     }
 
-    /// Sends a write command and returns the index in its reply; see [`Shared::ask`].
+    /// Sends a write command and returns the index in its reply; see [`Shared::request`].
     pub(super) async fn done(&self, command: Command) -> Result<u64, LeadershipError> {
         let _pace = pace();
         self.done_unpaced(command).await
@@ -90,9 +90,9 @@ impl Shared {
 
     /// Like [`Shared::done`], but lets a paused clock advance: a standby waits indefinitely.
     async fn done_unpaced(&self, command: Command) -> Result<u64, LeadershipError> {
-        let answered = self.send(command).await?;
+        let reply_rx = self.send(command).await?;
         // If the driver exits after receiving the command, the command may still have committed.
-        match granted(answered.await.map_err(|_| LeadershipError::Unknown)?)? {
+        match granted(reply_rx.await.map_err(|_| LeadershipError::Unknown)?)? {
             Answer::Done(index) => Ok(index),
             other => Err(unexpected(&other)),
         }
@@ -102,41 +102,41 @@ impl Shared {
         &self,
         command: Command,
     ) -> Result<oneshot::Receiver<tiebeam_core::Answer>, LeadershipError> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         let request = DriverRequest {
             command: tiebeam_core::Command::Leadership(group::Request {
                 command,
                 timeout: core_duration(self.timeout),
             }),
-            asked: match &self.options {
-                Some(options) => Requester::Write(answer, options.clone()),
-                None => Requester::Handle(answer),
+            requester: match &self.options {
+                Some(options) => Requester::Write(reply, options.clone()),
+                None => Requester::Handle(reply),
             },
         };
         self.requests
             .send(request)
             .await
             .map_err(|_| LeadershipError::Ended)?;
-        Ok(answered)
+        Ok(reply_rx)
     }
 
     /// Whether `pid` is a local process that has exited. Tables can still list it until the driver
     /// handles the exit.
-    pub(super) fn has_ended(&self, pid: &Pid) -> bool {
+    pub(super) fn has_exited(&self, pid: &Pid) -> bool {
         pid.node == *self.node.name() && !self.node.is_process_alive(pid)
     }
 }
 
 /// Handles a reply of the wrong type, which indicates a bug in the core.
-pub(super) fn unexpected(answer: &Answer) -> LeadershipError {
-    debug_assert!(false, "unexpected reply type: {answer:?}");
+pub(super) fn unexpected(reply: &Answer) -> LeadershipError {
+    debug_assert!(false, "unexpected reply type: {reply:?}");
     LeadershipError::Unknown
 }
 
 /// Returns a successful reply, and converts a rejection to an error.
-pub(super) fn granted(answer: tiebeam_core::Answer) -> Result<Answer, LeadershipError> {
-    let answer = match answer {
-        tiebeam_core::Answer::Leadership(answer) => answer,
+pub(super) fn granted(reply: tiebeam_core::Answer) -> Result<Answer, LeadershipError> {
+    let reply = match reply {
+        tiebeam_core::Answer::Leadership(reply) => reply,
         tiebeam_core::Answer::NoGroup => return Err(LeadershipError::NoGroup),
         tiebeam_core::Answer::Left => return Err(LeadershipError::Left),
         // The driver itself sends this reply if the process has exited.
@@ -145,12 +145,12 @@ pub(super) fn granted(answer: tiebeam_core::Answer) -> Result<Answer, Leadership
         | tiebeam_core::Answer::TooLong { .. }
         | tiebeam_core::Answer::Busy { .. } => return Err(LeadershipError::Ended),
     };
-    Err(match answer {
+    Err(match reply {
         Answer::Done(_)
         | Answer::Value(_)
         | Answer::Values { .. }
         | Answer::Holder(_)
-        | Answer::Members(_) => return Ok(answer),
+        | Answer::Members(_) => return Ok(reply),
         Answer::Differs { revision } => LeadershipError::Differs { revision },
         Answer::Held { value, token } => LeadershipError::Held {
             by: value
@@ -167,7 +167,7 @@ pub(super) fn granted(answer: tiebeam_core::Answer) -> Result<Answer, Leadership
         Answer::TooLong { part, bytes, limit } => LeadershipError::TooLong { part, bytes, limit },
         Answer::Full(limit) => LeadershipError::Full(limit),
         Answer::NoMember(node) => LeadershipError::NoMember(node),
-        Answer::Refused(why) => LeadershipError::Refused(why),
+        Answer::Refused(reason) => LeadershipError::Refused(reason),
         Answer::Stopped => LeadershipError::Stopped,
     })
 }
@@ -364,7 +364,7 @@ impl fmt::Display for LeadershipError {
                  voters and connect it first"
             ),
             Self::Node(error) => error.fmt(f),
-            Self::Refused(why) => f.write_str(why),
+            Self::Refused(reason) => f.write_str(reason),
             Self::Stopped => {
                 f.write_str("this node no longer participates in the Raft group; see its log")
             }

@@ -84,22 +84,22 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) async fn ask(&self, command: Command) -> Result<(), RegistryError> {
+    pub(super) async fn request(&self, command: Command) -> Result<(), RegistryError> {
         let _pace = pace();
-        let (answer, answered) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         let request = DriverRequest {
             command: tiebeam_core::Command::Registry(command),
-            asked: Requester::Handle(answer),
+            requester: Requester::Handle(reply),
         };
         self.requests
             .send(request)
             .await
             .map_err(|_| RegistryError::Ended)?;
-        done(answered.await.map_err(|_| RegistryError::Ended)?)
+        done(reply_rx.await.map_err(|_| RegistryError::Ended)?)
     }
 
     /// Encodes a pid, checking that it is local and alive.
-    pub(super) fn own(&self, pid: &Pid) -> Result<Arc<[u8]>, RegistryError> {
+    pub(super) fn encode_local_pid(&self, pid: &Pid) -> Result<Arc<[u8]>, RegistryError> {
         if pid.node != *self.node.name() {
             return Err(RegistryError::Elsewhere { pid: pid.clone() });
         }
@@ -119,9 +119,9 @@ impl Shared {
     }
 
     /// Whether lookups may return this process.
-    pub(super) fn shows(&self, pid: &Pid) -> bool {
+    pub(super) fn is_visible(&self, pid: &Pid) -> bool {
         let hidden = self.hide_suspects && self.is_suspect(pid);
-        !hidden && !self.leadership.has_ended(pid)
+        !hidden && !self.leadership.has_exited(pid)
     }
 
     fn is_suspect(&self, pid: &Pid) -> bool {
@@ -253,13 +253,13 @@ impl Registry {
         let command = Command::Register {
             scope: self.shared.scope.as_ref().to_owned(),
             name: name.bytes().clone(),
-            pid: self.shared.own(pid)?,
+            pid: self.shared.encode_local_pid(pid)?,
             meta: options.meta,
             on_conflict: options.on_conflict,
-            resolve: self.shared.resolvers.has(&self.shared.scope),
+            resolve: self.shared.resolvers.contains(&self.shared.scope),
             claimed: false,
         };
-        self.shared.ask(command).await
+        self.shared.request(command).await
     }
 
     /// Like [`Registry::register_with`], but retries for up to `timeout` while the name is taken.
@@ -277,20 +277,20 @@ impl Registry {
         let _pace = pace();
         let name = self.checked(name)?;
         let deadline = deadline_in(timeout);
-        let mut pauses = RETRY_BACKOFF.start();
+        let mut delays = RETRY_BACKOFF.start();
         loop {
             // Watch before the attempt to avoid missing a change after its reply.
             let watch = self.shared.table.watch(&self.shared.scope, &name);
             let refused = match self.register_with(&name, pid, options.clone()).await {
                 Err(RegistryError::Taken { pid, node }) => (pid, node),
-                answer => return answer,
+                reply => return reply,
             };
-            let given_way = watch.until(|| {
+            let released = watch.until(|| {
                 let holder = self.shared.table.pid(&self.shared.scope, &name);
                 (holder.as_ref() != Some(&refused.0)).then_some(())
             });
-            let next = deadline.min(tokio::time::Instant::now() + pauses.next_pause());
-            let changed = tokio::time::timeout_at(next, given_way).await.is_ok();
+            let next = deadline.min(tokio::time::Instant::now() + delays.next_pause());
+            let changed = tokio::time::timeout_at(next, released).await.is_ok();
             if !changed && next == deadline {
                 let (pid, node) = refused;
                 return Err(RegistryError::Taken { pid, node });
@@ -310,7 +310,7 @@ impl Registry {
             name: name.bytes().clone(),
             pid: None,
         };
-        self.shared.ask(command).await
+        self.shared.request(command).await
     }
 
     /// Replaces the metadata of a name registered on this node. The encoded size is limited to
@@ -329,7 +329,7 @@ impl Registry {
             name: name.bytes().clone(),
             meta: meta_bytes(meta)?,
         };
-        self.shared.ask(command).await
+        self.shared.request(command).await
     }
 
     /// Sets this scope's conflict resolver, for names registered on both sides of a netsplit. It
@@ -351,10 +351,10 @@ impl Registry {
         let name = name.into();
         if &*self.shared.scope == GLOBAL_SCOPE {
             let pid = self.shared.node.global().whereis(name.to_term())?;
-            return self.shared.shows(&pid).then_some(pid);
+            return self.shared.is_visible(&pid).then_some(pid);
         }
         let pid = self.shared.table.pid(&self.shared.scope, &name)?;
-        self.shared.shows(&pid).then_some(pid)
+        self.shared.is_visible(&pid).then_some(pid)
     }
 
     /// Returns the process registered under a name, with its node and metadata. Reads a local table
@@ -363,11 +363,13 @@ impl Registry {
         let name = name.into();
         if &*self.shared.scope == GLOBAL_SCOPE {
             let pid = self.shared.node.global().whereis(name.to_term())?;
-            let found = Registration::of_global(pid)?;
-            return self.shared.shows(&found.pid).then_some(found);
+            let found = Registration::from_global(pid)?;
+            return self.shared.is_visible(&found.pid).then_some(found);
         }
         let row = self.shared.table.name(&self.shared.scope, &name)?;
-        self.shared.shows(&row.pid).then(|| Registration::of(row))
+        self.shared
+            .is_visible(&row.pid)
+            .then(|| Registration::from_row(row))
     }
 
     /// Waits up to `timeout` for a name to be registered, returning immediately if it already is.
@@ -399,8 +401,8 @@ impl Registry {
                 Some(found) => Some(Ok(found)),
                 // Once the driver has exited, the table stays empty.
                 None => {
-                    let ended = self.shared.requests.is_closed();
-                    ended.then_some(Err(RegistryError::Ended))
+                    let is_closed = self.shared.requests.is_closed();
+                    is_closed.then_some(Err(RegistryError::Ended))
                 }
             });
             found.await
@@ -423,9 +425,9 @@ impl Registry {
                 .filter_map(|name| Name::from_term(name).ok())
                 .collect();
         }
-        self.shared
-            .table
-            .each_name(&self.shared.scope, |name, _| names.push(Name::of(name)));
+        self.shared.table.each_name(&self.shared.scope, |name, _| {
+            names.push(Name::from_bytes_unchecked(name))
+        });
         names
     }
 
@@ -442,17 +444,20 @@ impl Registry {
             self.shared
                 .table
                 .each_name(&self.shared.scope, |name, row| {
-                    entries.push((Name::of(name), Registration::of(row.clone())));
+                    entries.push((
+                        Name::from_bytes_unchecked(name),
+                        Registration::from_row(row.clone()),
+                    ));
                 });
-            entries.retain(|(_, found)| self.shared.shows(&found.pid));
+            entries.retain(|(_, found)| self.shared.is_visible(&found.pid));
         }
         entries.into_iter()
     }
 
     /// Returns all names of a process. Scans the whole local table without blocking.
     pub fn names_of(&self, pid: &Pid) -> Vec<Name> {
-        let of_pid = self.entries().filter(|(_, found)| found.pid == *pid);
-        of_pid.map(|(name, _)| name).collect()
+        let matching = self.entries().filter(|(_, found)| found.pid == *pid);
+        matching.map(|(name, _)| name).collect()
     }
 
     /// Returns the names whose metadata is a map with this tag in its `tags` list; see
@@ -474,7 +479,7 @@ impl Registry {
             .table
             .each_name(&self.shared.scope, |name, row| {
                 if row.node.as_str() == own {
-                    names.push(Name::of(name));
+                    names.push(Name::from_bytes_unchecked(name));
                 }
             });
         names

@@ -36,14 +36,14 @@ pub(super) fn member(member: &Member) -> Term {
 }
 
 /// Converts a Raft member to the map that `Tiebeam.Leader.members/2` returns.
-pub(super) fn standing(standing: &Standing) -> Term {
+pub(super) fn member_status(status: &Standing) -> Term {
     let nil = || Term::atom("nil");
     map([
-        ("node", node(&standing.node)),
-        ("member", Term::from(standing.member.0)),
-        ("voter", Term::from(standing.voter)),
-        ("heard", standing.heard.map_or_else(nil, Term::from)),
-        ("matched", standing.matched.map_or_else(nil, Term::from)),
+        ("node", node(&status.node)),
+        ("member", Term::from(status.member.0)),
+        ("voter", Term::from(status.voter)),
+        ("heard", status.heard.map_or_else(nil, Term::from)),
+        ("matched", status.matched.map_or_else(nil, Term::from)),
     ])
 }
 
@@ -69,7 +69,7 @@ fn condition(condition: &Condition) -> Term {
             "foreign",
             Term::list(nodes.iter().map(node).collect::<Vec<_>>()),
         ),
-        Condition::Stopped(why) => pair("stopped", Term::binary(why.to_string())),
+        Condition::Stopped(reason) => pair("stopped", Term::binary(reason.to_string())),
     }
 }
 
@@ -107,7 +107,8 @@ pub(super) fn metrics(metrics: Metrics) -> Term {
 
 /// Converts an event to the term in `{:tiebeam, cluster, event}`.
 pub(super) fn event(event: &ClusterEvent) -> Term {
-    let change = |change, who| Term::tuple([Term::atom("member"), Term::atom(change), member(who)]);
+    let change =
+        |change, subject| Term::tuple([Term::atom("member"), Term::atom(change), member(subject)]);
     match event {
         ClusterEvent::Up(member) => change("up", member),
         ClusterEvent::Suspect(member) => change("suspect", member),
@@ -116,11 +117,11 @@ pub(super) fn event(event: &ClusterEvent) -> Term {
         ClusterEvent::Down(member) => change("down", member),
         ClusterEvent::Left(member) => change("left", member),
         ClusterEvent::Contested {
-            member: who,
+            member: subject,
             reason,
         } => Term::tuple([
             Term::atom("contested"),
-            member(who),
+            member(subject),
             Term::atom(match reason {
                 Contest::Off => "off",
                 Contest::Minority => "minority",
@@ -133,12 +134,14 @@ pub(super) fn event(event: &ClusterEvent) -> Term {
         ClusterEvent::Conflict { kept, refused } => {
             Term::tuple([Term::atom("conflict"), member(kept), Term::from(*refused)])
         }
-        ClusterEvent::Refused { node: who, cluster } => {
-            Term::tuple([Term::atom("refused"), node(who), Term::binary(cluster)])
-        }
-        ClusterEvent::Stalled(late) => {
-            Term::tuple([Term::atom("stalled"), Term::from(late.as_millis() as u64)])
-        }
+        ClusterEvent::Refused {
+            node: subject,
+            cluster,
+        } => Term::tuple([Term::atom("refused"), node(subject), Term::binary(cluster)]),
+        ClusterEvent::Stalled(duration) => Term::tuple([
+            Term::atom("stalled"),
+            Term::from(duration.as_millis() as u64),
+        ]),
         ClusterEvent::Health { multiplier } => {
             Term::tuple([Term::atom("health"), Term::from(*multiplier)])
         }

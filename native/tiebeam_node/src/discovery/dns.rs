@@ -8,7 +8,7 @@ use crate::node::Node;
 #[derive(Clone, Debug)]
 pub struct Dns {
     query: String,
-    asking: DnsSettings,
+    settings: DnsSettings,
 }
 
 impl Dns {
@@ -17,7 +17,7 @@ impl Dns {
     pub fn new(query: impl Into<String>) -> Self {
         Self {
             query: query.into(),
-            asking: DnsSettings::default(),
+            settings: DnsSettings::default(),
         }
     }
 
@@ -30,9 +30,9 @@ impl Discovery for Dns {
     }
 
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
-        let basename = self.asking.basename(node);
+        let basename = self.settings.basename(node);
         let Answer { records, complete } = self
-            .asking
+            .settings
             .resolver
             .addresses(&self.query, Trust::Every)
             .await?;

@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 use super::epmd_hosts::NoEpmd;
 use super::{Discovery, DiscoveryError, Found, Search};
 use crate::node::Node;
-use crate::transport::{Blind, DialReason};
+use crate::transport::{DialReason, DiscoveryPending};
 use crate::util::panic::caught;
 use crate::util::time::{core_duration, std_duration};
 
@@ -33,21 +33,21 @@ const LISTEN: Duration = Duration::from_secs(1);
 /// Runs a search until the node stops or the future is dropped. The node counts as searching from
 /// this call on, so that it does not bootstrap a Raft group before the future is first polled.
 pub(super) fn run<D: Discovery>(node: Node, search: Search<D>) -> impl Future<Output = ()> {
-    let blind = node.transport().blind();
-    search_nodes(node, search, blind)
+    let pending = node.transport().discovery_pending();
+    search_nodes(node, search, pending)
 }
 
-async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, blind: Blind) {
-    let what = search.discovery.describe();
+async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, pending: DiscoveryPending) {
+    let label = search.discovery.describe();
     let interval = search
         .interval
         .unwrap_or_else(|| search.discovery.interval());
     let (results, received) = mpsc::channel(1);
     // Peers are unknown until the first result. A strategy with a zero interval may wait
     // indefinitely for that result.
-    let (blind, listening) = match interval.is_zero() {
-        true => (None, Some(blind)),
-        false => (Some(blind), None),
+    let (pending, listening) = match interval.is_zero() {
+        true => (None, Some(pending)),
+        false => (Some(pending), None),
     };
     let listen = async {
         sleep(LISTEN).await;
@@ -56,59 +56,59 @@ async fn search_nodes<D: Discovery>(node: Node, search: Search<D>, blind: Blind)
     };
     tokio::select! {
         () = listen => {}
-        () = look(&node, search.discovery, interval, &what, results) => {}
-        () = connect(&node, &what, search.disconnect_vanished, blind, received) => {}
+        () = poll_loop(&node, search.discovery, interval, &label, results) => {}
+        () = connect(&node, &label, search.disconnect_vanished, pending, received) => {}
     }
 }
 
 /// Polls the strategy in a loop, waiting for each result to be consumed.
-async fn look<D: Discovery>(
+async fn poll_loop<D: Discovery>(
     node: &Node,
     mut discovery: D,
     interval: Duration,
-    what: &str,
+    label: &str,
     results: mpsc::Sender<Result<Found, DiscoveryError>>,
 ) {
     let mut failures = 0_u32;
     // The last logged failure, used to suppress repeats.
-    let mut told = None;
+    let mut last_logged = None;
     loop {
         // Catch the call too: it may panic before returning a future.
         let found = caught(async { discovery.find(node).await }).await;
-        let found =
-            found.unwrap_or_else(|why| Err(format!("the strategy crashed with {why}").into()));
+        let found = found
+            .unwrap_or_else(|reason| Err(format!("the strategy crashed with {reason}").into()));
         match &found {
             Ok(found) => {
                 failures = 0;
-                told = None;
-                debug!(discovery = what, nodes = ?found.nodes, complete = found.complete, "found");
+                last_logged = None;
+                debug!(discovery = label, nodes = ?found.nodes, complete = found.complete, "found");
             }
             Err(error) => {
                 failures = failures.saturating_add(1);
                 let reason = error.to_string();
-                if told.as_ref() != Some(&reason) {
+                if last_logged.as_ref() != Some(&reason) {
                     warn!(
-                        discovery = what,
+                        discovery = label,
                         "node discovery failed, retrying: {reason}"
                     );
-                    told = Some(reason);
+                    last_logged = Some(reason);
                 }
             }
         }
         if results.send(found).await.is_err() {
             return;
         }
-        let pause = pause(core_duration(interval), failures, rand::random());
-        sleep(std_duration(pause)).await;
+        let delay = pause(core_duration(interval), failures, rand::random());
+        sleep(std_duration(delay)).await;
     }
 }
 
-/// Connects to discovered nodes. While `blind` is set, undiscovered peers may exist.
+/// Connects to discovered nodes. While `pending` is set, undiscovered peers may exist.
 async fn connect(
     node: &Node,
-    what: &str,
+    label: &str,
     disconnect_vanished: bool,
-    mut blind: Option<Blind>,
+    mut pending: Option<DiscoveryPending>,
     mut received: mpsc::Receiver<Result<Found, DiscoveryError>>,
 ) {
     let start = Instant::now();
@@ -117,36 +117,36 @@ async fn connect(
     let mut dials = JoinSet::<(NodeName, Result<(), String>)>::new();
     // Whether an invalid name was logged. Every result repeats them, so one warning is enough.
     let mut refused = false;
-    let mut answered = false;
+    let mut has_result = false;
     let mut last = BTreeSet::new();
     let mut redial = tokio::time::interval(REDIAL);
     redial.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         // A newly listed node may be unresponsive, which takes seconds to detect. Until then, this
         // node cannot assume that it is the first.
-        if answered && dials.is_empty() {
-            blind = None;
+        if has_result && dials.is_empty() {
+            pending = None;
         }
         tokio::select! {
             looked = received.recv() => match looked {
                 None => return,
-                Some(Err(error)) if error.is::<NoEpmd>() => answered = true,
+                Some(Err(error)) if error.is::<NoEpmd>() => has_result = true,
                 Some(Err(_)) => {
-                    answered = false;
-                    blind = blind.or_else(|| Some(node.transport().blind()));
+                    has_result = false;
+                    pending = pending.or_else(|| Some(node.transport().discovery_pending()));
                 }
                 Some(Ok(found)) => {
-                    answered = true;
-                    let nodes = names(found.nodes, what, &mut refused);
+                    has_result = true;
+                    let nodes = names(found.nodes, label, &mut refused);
                     let known = std::mem::replace(&mut last, nodes.iter().cloned().collect());
                     if !last.is_subset(&known) {
-                        blind = blind.or_else(|| Some(node.transport().blind()));
+                        pending = pending.or_else(|| Some(node.transport().discovery_pending()));
                     }
                     let vanished = candidates.found(nodes, found.complete);
                     if disconnect_vanished {
                         for name in vanished {
                             if node.disconnect(name.as_str()) {
-                                info!(discovery = what, node = %name, "vanished, disconnected");
+                                info!(discovery = label, node = %name, "vanished, disconnected");
                             }
                         }
                     }
@@ -156,14 +156,16 @@ async fn connect(
             Some(Ok((name, reached))) = dials.join_next() => {
                 match reached {
                     Ok(()) => {
-                        info!(discovery = what, node = %name, "connected");
+                        info!(discovery = label, node = %name, "connected");
                         candidates.reached(&name);
                     }
-                    Err(why) => {
+                    Err(reason) => {
                         candidates.failed(&name, now(), rand::random());
-                        match candidates.is_news(&name, &why) {
-                            true => warn!(discovery = what, "failed to connect, retrying: {why}"),
-                            false => debug!(discovery = what, "failed to connect: {why}"),
+                        match candidates.is_news(&name, &reason) {
+                            true => {
+                                warn!(discovery = label, "failed to connect, retrying: {reason}");
+                            }
+                            false => debug!(discovery = label, "failed to connect: {reason}"),
                         }
                     }
                 }
@@ -171,21 +173,22 @@ async fn connect(
             }
         }
         let connected = connected(node);
-        let room = MAX_DIALS.saturating_sub(dials.len());
-        for name in candidates.next_dials(now(), room, |name| connected.contains(name.as_str())) {
+        let capacity = MAX_DIALS.saturating_sub(dials.len());
+        for name in candidates.next_dials(now(), capacity, |name| connected.contains(name.as_str()))
+        {
             dials.spawn(dial(node.clone(), name));
         }
     }
 }
 
 /// Returns the valid node names. Logs the first invalid one, unless `refused` is already set.
-fn names(found: Vec<String>, what: &str, refused: &mut bool) -> Vec<NodeName> {
+fn names(found: Vec<String>, label: &str, refused: &mut bool) -> Vec<NodeName> {
     let mut names = Vec::with_capacity(found.len());
     for name in found {
         match NodeName::parse(&name) {
             Ok(name) => names.push(name),
             Err(error) if !*refused => {
-                warn!(discovery = what, "skipping invalid node names: {error}");
+                warn!(discovery = label, "skipping invalid node names: {error}");
                 *refused = true;
             }
             Err(_) => {}
@@ -196,9 +199,9 @@ fn names(found: Vec<String>, what: &str, refused: &mut bool) -> Vec<NodeName> {
 
 /// Connects to a node. A panic becomes an error, so that the dial does not stay pending forever.
 async fn dial(node: Node, name: NodeName) -> (NodeName, Result<(), String>) {
-    let reached = match caught(node.connect_for(name.as_str(), DialReason::Kept)).await {
+    let reached = match caught(node.connect_for(name.as_str(), DialReason::Reconnect)).await {
         Ok(reached) => reached.map_err(|error| error.to_string()),
-        Err(why) => Err(format!("the dial to '{name}' failed with {why}")),
+        Err(reason) => Err(format!("the dial to '{name}' failed with {reason}")),
     };
     (name, reached)
 }

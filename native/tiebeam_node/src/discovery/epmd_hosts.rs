@@ -72,35 +72,35 @@ impl Discovery for EpmdHosts {
 
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         let port = self.port.unwrap_or_else(|| node.epmd_port());
-        let mut asked = JoinSet::new();
+        let mut queries = JoinSet::new();
         for host in self.hosts.iter().cloned() {
-            asked.spawn(async move {
-                let answer = ask(&host, port).await;
-                (host, answer)
+            queries.spawn(async move {
+                let reply = list_names(&host, port).await;
+                (host, reply)
             });
         }
         let mut found = Found::all(Vec::<String>::new());
-        let (mut absence, mut failure) = (None, None);
-        for (host, answer) in asked.join_all().await {
-            match answer {
-                Ok(answer) => {
-                    let alive = answer.nodes.into_iter().map(|entry| entry.name);
-                    let meant = alive.filter(|alive| names::matches(&self.pattern, alive));
+        let (mut not_running, mut failure) = (None, None);
+        for (host, reply) in queries.join_all().await {
+            match reply {
+                Ok(reply) => {
+                    let alive = reply.nodes.into_iter().map(|entry| entry.name);
+                    let matching = alive.filter(|alive| names::matches(&self.pattern, alive));
                     found
                         .nodes
-                        .extend(meant.map(|alive| names::at_host(&alive, &host)));
+                        .extend(matching.map(|alive| names::at_host(&alive, &host)));
                 }
-                Err(error) if error.is::<NoEpmd>() => absence = Some(error),
+                Err(error) if error.is::<NoEpmd>() => not_running = Some(error),
                 Err(error) => failure = Some(error),
             }
         }
-        found.complete = absence.is_none() && failure.is_none();
+        found.complete = not_running.is_none() && failure.is_none();
         // A host that is down hides only its own nodes. If no peers were found at all, though, this
         // node may be the one cut off.
         if found.nodes.iter().any(|name| name != node.name().as_str()) {
             return Ok(found);
         }
-        match (failure, absence) {
+        match (failure, not_running) {
             (Some(error), _) => Err(error),
             (None, Some(error)) if found.nodes.is_empty() => Err(error),
             _ => Ok(found),
@@ -114,10 +114,10 @@ impl Discovery for EpmdHosts {
 #[error("{0}")]
 pub(super) struct NoEpmd(DiscoveryError);
 
-async fn ask(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
-    let no_address = |why: &str| format!("the host {host} has no address{why}");
-    let looked_up = timeout(SETUP_TIME, lookup_host((host, port))).await;
-    let addresses: Vec<SocketAddr> = looked_up
+async fn list_names(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
+    let no_address = |reason: &str| format!("the host {host} has no address{reason}");
+    let lookup = timeout(SETUP_TIME, lookup_host((host, port))).await;
+    let addresses: Vec<SocketAddr> = lookup
         .map_err(|_| format!("timed out resolving the host {host}"))?
         .map_err(|error| NoEpmd(no_address(&format!(": {error}")).into()))?
         .take(MAX_ADDRESSES)
@@ -125,7 +125,7 @@ async fn ask(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
     let mut failures = Vec::new();
     for address in addresses {
         match epmd::names(address).await {
-            Ok(answer) => return Ok(answer),
+            Ok(reply) => return Ok(reply),
             Err(error) => failures.push(error),
         }
     }

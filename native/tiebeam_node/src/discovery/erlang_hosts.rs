@@ -65,10 +65,10 @@ impl ErlangHosts {
         if let Some(path) = &self.path {
             return Ok(path.clone());
         }
-        let here = PathBuf::from(NAME);
-        let at_home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(NAME));
-        let mut places = [Some(here), at_home].into_iter().flatten();
-        places
+        let in_cwd = PathBuf::from(NAME);
+        let in_home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(NAME));
+        let mut paths = [Some(in_cwd), in_home].into_iter().flatten();
+        paths
             .find(|path| path.is_file())
             .ok_or_else(|| format!("no file {NAME} in the current directory or in HOME").into())
     }

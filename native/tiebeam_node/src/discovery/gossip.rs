@@ -22,7 +22,7 @@ pub const GOSSIP_PORT: u16 = 45892;
 pub const GOSSIP_ADDRESS: Ipv4Addr = Ipv4Addr::new(233, 252, 1, 32);
 
 /// Maximum heartbeat interval. As in libcluster, each interval is random, up to this value.
-const MAX_PAUSE: Duration = Duration::from_secs(5);
+const MAX_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum number of packets read per batch. The delay between batches bounds the cost of a packet
 /// flood.
@@ -207,7 +207,7 @@ impl Discovery for Gossip {
         let first = loop {
             tokio::select! {
                 () = sleep_until(open.next) => {
-                    open.next = Instant::now() + MAX_PAUSE.mul_f64(rand::random());
+                    open.next = Instant::now() + MAX_INTERVAL.mul_f64(rand::random());
                     let encryption = self.key.as_ref().map(|key| (key, rand::random()));
                     let packet = packet::write(node.name(), encryption);
                     self.send(&open.socket, &packet)

@@ -36,7 +36,7 @@ pub struct Kubernetes {
     namespace: Option<String>,
     domain: String,
     names: PodNames,
-    asking: DnsSettings,
+    settings: DnsSettings,
 }
 
 impl Kubernetes {
@@ -48,7 +48,7 @@ impl Kubernetes {
             namespace: None,
             domain: "cluster.local".to_owned(),
             names: PodNames::default(),
-            asking: DnsSettings::default(),
+            settings: DnsSettings::default(),
         }
     }
 
@@ -89,14 +89,14 @@ impl Discovery for Kubernetes {
     }
 
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
-        let basename = self.asking.basename(node);
+        let basename = self.settings.basename(node);
         // Without a namespace, the first candidate name is in the pod's own. Cluster DNS can
         // confirm that no pod there is ready, even if the host's name servers, which handle the
         // other candidates, do not respond.
         let query = self.query();
         if self.names == PodNames::Hostname {
             let Answer { records, complete } =
-                self.asking.resolver.targets(&query, Trust::First).await?;
+                self.settings.resolver.targets(&query, Trust::First).await?;
             let nodes = records.iter().map(|host| names::at_host(basename, host));
             return Ok(Found {
                 nodes: nodes.collect(),
@@ -107,8 +107,11 @@ impl Discovery for Kubernetes {
         if self.names == PodNames::Pod && namespace.is_none() {
             return Err("missing namespace, which pod DNS names include; set it".into());
         }
-        let Answer { records, complete } =
-            self.asking.resolver.addresses(&query, Trust::First).await?;
+        let Answer { records, complete } = self
+            .settings
+            .resolver
+            .addresses(&query, Trust::First)
+            .await?;
         let naming = naming(node, self.names, basename, &self.domain);
         let nodes = naming.at_addresses(records, namespace);
         Ok(Found { nodes, complete })

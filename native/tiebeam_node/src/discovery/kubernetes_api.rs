@@ -165,8 +165,8 @@ impl Discovery for KubernetesApi {
         let naming = kubernetes::naming(node, self.names, basename, &self.domain);
         let list = async |resource| -> Result<_, DiscoveryError> {
             let path = self.path(resource, &namespace);
-            let answer = client::get(&server, &path, &token, &authorities).await?;
-            Ok(naming.in_list(&Json::parse(&answer)?))
+            let reply = client::get(&server, &path, &token, &authorities).await?;
+            Ok(naming.in_list(&Json::parse(&reply)?))
         };
         let (nodes, complete) = match self.resource {
             Some(resource) => list(resource).await?,
@@ -186,9 +186,9 @@ impl Discovery for KubernetesApi {
 /// Reads and trims a service account file. The file is small, so a blocking read is acceptable.
 fn account(directory: &Path, file: &str) -> Result<String, DiscoveryError> {
     let path = directory.join(file);
-    let account = |wrong: &dyn std::fmt::Display| {
+    let account = |error: &dyn std::fmt::Display| {
         let path = path.display();
-        format!("failed to read the service account's {path}: {wrong}")
+        format!("failed to read the service account's {path}: {error}")
     };
     let text = text_file::read(&path).map_err(|error| account(&error))?;
     match text.trim() {
@@ -237,17 +237,17 @@ mod tests {
     /// A manually created file may have a byte-order mark and a trailing newline.
     #[test]
     fn the_files_of_an_account_are_read_as_they_are_saved() {
-        let folder = std::env::temp_dir().join(format!("tiebeam_account_{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let dir = std::env::temp_dir().join(format!("tiebeam_account_{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
         let read = |bytes: &[u8]| {
-            std::fs::write(folder.join("token"), bytes).unwrap();
-            account(&folder, "token").map_err(|error| error.to_string())
+            std::fs::write(dir.join("token"), bytes).unwrap();
+            account(&dir, "token").map_err(|error| error.to_string())
         };
         for same in ["ey.J", "ey.J\n", "\u{feff}ey.J\r\n", " ey.J \n"] {
             assert_eq!(read(same.as_bytes()), Ok("ey.J".to_owned()), "{same:?}");
         }
         assert!(read(b"\n").unwrap_err().contains("token: it is empty"));
-        std::fs::remove_dir_all(folder).unwrap();
+        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

@@ -32,7 +32,7 @@ mod tests {
     #[cfg(feature = "discovery")]
     #[test]
     fn addresses_are_written_as_otp_writes_them() {
-        for (given, written) in [
+        for (input, written) in [
             ("10.0.0.5", "10.0.0.5"),
             ("fd00::5", "fd00::5"),
             ("fdaa:0:1a2b:a7b:7b:0:a:2", "fdaa:0:1a2b:a7b:7b:0:a:2"),
@@ -46,7 +46,7 @@ mod tests {
             ("64:ff9b::1.2.3.4", "64:ff9b::102:304"),
             ("FD00:ABCD::F", "fd00:abcd::f"),
         ] {
-            let address = given.parse().unwrap();
+            let address = input.parse().unwrap();
             assert_eq!(at_address("app", address), format!("app@{written}"));
         }
     }

@@ -17,11 +17,11 @@ use super::DiscoveryError;
 use crate::node::Node;
 
 /// Timeout per query and name server, and the number of retries.
-const ANSWER_TIME: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRIES: usize = 1;
 
 /// Timeout for a whole lookup, across all servers and search domains.
-const TOTAL_TIME: Duration = Duration::from_secs(15);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The name servers to query. Defaults to the system's: on Unix, `/etc/resolv.conf` and its search
 /// domains, reread on every lookup. Nothing is cached and `/etc/hosts` is ignored, because the
@@ -44,18 +44,18 @@ impl DnsSettings {
     }
 }
 
-/// Generates the builder methods for a strategy's `asking` field.
+/// Generates the builder methods for a strategy's `settings` field.
 macro_rules! dns_settings {
     () => {
         /// Sets the part of node names before the `@`. Defaults to that of the local node.
         pub fn basename(mut self, basename: impl Into<String>) -> Self {
-            self.asking.basename = Some(basename.into());
+            self.settings.basename = Some(basename.into());
             self
         }
 
         /// Sets the name servers to query.
         pub fn resolver(mut self, resolver: Resolver) -> Self {
-            self.asking.resolver = resolver;
+            self.settings.resolver = resolver;
             self
         }
     };
@@ -115,7 +115,7 @@ impl Resolver {
         };
         // Validate the name itself, so that only overlong expansions are skipped below.
         name.into_name()?;
-        let (names, trust) = meanings(name, &domains, options.ndots, trust);
+        let (names, trust) = expansions(name, &domains, options.ndots, trust);
         let names = names.iter().filter_map(|name| {
             let mut name = name.into_name().ok()?;
             name.set_fqdn(true);
@@ -124,7 +124,7 @@ impl Resolver {
         let names = names.collect();
         options.cache_size = 0;
         options.use_hosts_file = ResolveHosts::Never;
-        options.timeout = ANSWER_TIME;
+        options.timeout = QUERY_TIMEOUT;
         options.attempts = RETRIES;
         let provider = TokioRuntimeProvider::default();
         let resolver = TokioResolver::builder_with_config(config, provider).with_options(options);
@@ -146,8 +146,8 @@ impl Resolver {
         };
         search(names, trust, |name| async move {
             let (v4, v6) = tokio::join!(
-                ask(resolver, &name, RecordType::A, address),
-                ask(resolver, &name, RecordType::AAAA, address)
+                query(resolver, &name, RecordType::A, address),
+                query(resolver, &name, RecordType::AAAA, address)
             );
             vec![v4, v6]
         })
@@ -167,14 +167,14 @@ impl Resolver {
             _ => None,
         };
         search(names, trust, |name| async move {
-            vec![ask(resolver, &name, RecordType::SRV, target).await]
+            vec![query(resolver, &name, RecordType::SRV, target).await]
         })
         .await
     }
 }
 
 /// Returns the FQDNs that `name` expands to, and the trust policy for their results.
-fn meanings(name: &str, search: &[String], ndots: usize, trust: Trust) -> (Vec<String>, Trust) {
+fn expansions(name: &str, search: &[String], ndots: usize, trust: Trust) -> (Vec<String>, Trust) {
     let names = full_names(name, search.iter().map(String::as_str), ndots);
     let trust = match names.first() {
         Some(first) if first == name => Trust::First,
@@ -183,31 +183,31 @@ fn meanings(name: &str, search: &[String], ndots: usize, trust: Trust) -> (Vec<S
     (names, trust)
 }
 
-/// Returns the records of the first name that has any. `ask` runs all queries for one name.
+/// Returns the records of the first name that has any. `request` runs all queries for one name.
 ///
 /// A failed query may hide records, so the records of a later name are then marked incomplete. If
 /// no later name has records, the failure is returned, subject to [`Trust`].
 async fn search<T, A>(
     names: Vec<Name>,
     trust: Trust,
-    ask: impl Fn(Name) -> A,
+    request: impl Fn(Name) -> A,
 ) -> Result<Answer<T>, DiscoveryError>
 where
     A: Future<Output = Vec<Result<Vec<T>, DiscoveryError>>>,
 {
-    let deadline = Instant::now() + TOTAL_TIME;
+    let deadline = Instant::now() + TOTAL_TIMEOUT;
     // The first failure, with the index of its name.
     let mut failure = None;
     for (at, name) in names.iter().enumerate() {
         let mut records = Vec::new();
-        let answers = timeout_at(deadline, ask(name.clone())).await;
-        let late = |_| {
+        let answers = timeout_at(deadline, request(name.clone())).await;
+        let timed_out = |_| {
             vec![Err(format!(
-                "DNS lookup of {name} timed out after {TOTAL_TIME:?}"
+                "DNS lookup of {name} timed out after {TOTAL_TIMEOUT:?}"
             )
             .into())]
         };
-        for answer in answers.unwrap_or_else(late) {
+        for answer in answers.unwrap_or_else(timed_out) {
             match answer {
                 Ok(found) => records.extend(found),
                 Err(error) => failure = failure.or(Some((at, error))),
@@ -228,7 +228,7 @@ where
 }
 
 /// Queries one record type. A negative response yields an empty list.
-async fn ask<T>(
+async fn query<T>(
     resolver: &TokioResolver,
     name: &Name,
     kind: RecordType,
@@ -258,24 +258,24 @@ mod tests {
     #[test]
     fn a_name_in_a_domain_of_the_search_list_comes_first_and_its_answer_counts() {
         let search = ["prod.svc.cluster.local.", "svc.cluster.local."].map(str::to_owned);
-        let meant = |name, ndots| {
-            let (names, trust) = meanings(name, &search, ndots, Trust::Every);
+        let expand = |name, ndots| {
+            let (names, trust) = expansions(name, &search, ndots, Trust::Every);
             (names[0].clone(), names.len(), trust)
         };
         let full = "app.prod.svc.cluster.local";
-        assert_eq!(meant(full, 5), (full.to_owned(), 3, Trust::First));
+        assert_eq!(expand(full, 5), (full.to_owned(), 3, Trust::First));
         let short = "app.prod.svc.cluster.local".to_owned();
-        assert_eq!(meant("app", 5), (short, 3, Trust::Every));
+        assert_eq!(expand("app", 5), (short, 3, Trust::Every));
         let other = "my-svc.cluster.local.prod.svc.cluster.local".to_owned();
-        assert_eq!(meant("my-svc.cluster.local", 5), (other, 3, Trust::Every));
+        assert_eq!(expand("my-svc.cluster.local", 5), (other, 3, Trust::Every));
         let first = "app.internal".to_owned();
-        assert_eq!(meant("app.internal", 1), (first, 3, Trust::First));
+        assert_eq!(expand("app.internal", 1), (first, 3, Trust::First));
     }
 
     /// A failure in one domain must be reported even if the next domain has no such name.
     #[tokio::test]
     async fn a_failure_in_one_domain_is_not_none() {
-        let look_with = async |trust, answers: &[(&str, Result<Vec<u8>, &'static str>)]| {
+        let lookup_with = async |trust, answers: &[(&str, Result<Vec<u8>, &'static str>)]| {
             let all = names(&answers.iter().map(|(name, _)| *name).collect::<Vec<_>>());
             let found = search(all.clone(), trust, |name| {
                 let at = all.iter().position(|known| *known == name).unwrap();
@@ -285,33 +285,33 @@ mod tests {
             let found = found.await.map_err(|error| error.to_string());
             found.map(|Answer { records, complete }| (records, complete))
         };
-        let look = async |answers: &[_]| look_with(Trust::Every, answers).await;
+        let lookup = async |answers: &[_]| lookup_with(Trust::Every, answers).await;
         let none = || Ok(Vec::new());
         assert_eq!(
-            look(&[("a.", none()), ("b.", none())]).await,
+            lookup(&[("a.", none()), ("b.", none())]).await,
             Ok((vec![], true))
         );
         assert_eq!(
-            look(&[("a.", Err("SERVFAIL")), ("b.", none())]).await,
+            lookup(&[("a.", Err("SERVFAIL")), ("b.", none())]).await,
             Err("SERVFAIL".to_owned())
         );
         assert_eq!(
-            look(&[("a.", Err("SERVFAIL")), ("b.", Ok(vec![1]))]).await,
+            lookup(&[("a.", Err("SERVFAIL")), ("b.", Ok(vec![1]))]).await,
             Ok((vec![1], false)),
             "what b has may be another's"
         );
         assert_eq!(
-            look(&[("a.", Ok(vec![1])), ("b.", Err("SERVFAIL"))]).await,
+            lookup(&[("a.", Ok(vec![1])), ("b.", Err("SERVFAIL"))]).await,
             Ok((vec![1], true)),
             "b is not asked"
         );
         // The pod's own domain has no ready pod yet, and the host's name servers do not respond.
         let first = [("a.", none()), ("b.", Err("SERVFAIL"))];
-        assert_eq!(look(&first).await, Err("SERVFAIL".to_owned()));
-        assert_eq!(look_with(Trust::First, &first).await, Ok((vec![], false)));
+        assert_eq!(lookup(&first).await, Err("SERVFAIL".to_owned()));
+        assert_eq!(lookup_with(Trust::First, &first).await, Ok((vec![], false)));
         let own = [("a.", Err("SERVFAIL")), ("b.", none())];
         assert_eq!(
-            look_with(Trust::First, &own).await,
+            lookup_with(Trust::First, &own).await,
             Err("SERVFAIL".to_owned())
         );
     }

@@ -113,27 +113,27 @@ impl FromStr for Spec {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (subject, options) = text.split_once('?').unwrap_or((text, ""));
-        let (kind, place) = match subject.split_once(':') {
-            Some((kind, place)) => (kind, Some(place)),
+        let (kind, target) = match subject.split_once(':') {
+            Some((kind, target)) => (kind, Some(target)),
             None => (subject, None),
         };
         let mut options = Options::parse(options)?;
-        let place_of = |what: &str| match place {
-            Some(place) if !place.is_empty() => Ok(place),
+        let require_target = |description: &str| match target {
+            Some(target) if !target.is_empty() => Ok(target),
             _ => Err(format!(
-                "missing target; expected a value such as {kind}:{what}"
+                "missing target; expected a value such as {kind}:{description}"
             )),
         };
         let kind = match kind {
             "static" => {
-                let names = place_of("app@host,app@other")?.split(',');
+                let names = require_target("app@host,app@other")?.split(',');
                 let names: Result<Vec<_>, _> = names
                     .map(|name| NodeName::parse(name).map(|name| name.as_str().to_owned()))
                     .collect();
                 Kind::Static(NodeList::new(names.map_err(|error| error.to_string())?))
             }
             "epmd" => {
-                let mut hosts = EpmdHosts::new(place_of("host,other")?.split(','));
+                let mut hosts = EpmdHosts::new(require_target("host,other")?.split(','));
                 if let Some(pattern) = options.take("name") {
                     hosts = hosts.matching(pattern);
                 }
@@ -144,7 +144,7 @@ impl FromStr for Spec {
             }
             "hosts" => {
                 let mut hosts = ErlangHosts::new();
-                if let Some(path) = place.filter(|path| !path.is_empty()) {
+                if let Some(path) = target.filter(|path| !path.is_empty()) {
                     hosts = hosts.file(path);
                 }
                 if let Some(pattern) = options.take("name") {
@@ -156,29 +156,29 @@ impl FromStr for Spec {
                 Kind::Hosts(hosts)
             }
             "dns" => {
-                let mut dns = Dns::new(place_of("app.internal")?);
+                let mut dns = Dns::new(require_target("app.internal")?);
                 if let Some(basename) = options.basename()? {
                     dns = dns.basename(basename);
                 }
                 Kind::Dns(dns.resolver(options.resolver()?))
             }
             "srv" => {
-                let mut srv = Srv::new(place_of("_app._tcp.example.org")?);
+                let mut srv = Srv::new(require_target("_app._tcp.example.org")?);
                 if let Some(basename) = options.basename()? {
                     srv = srv.basename(basename);
                 }
                 Kind::Srv(srv.resolver(options.resolver()?))
             }
-            "k8s" => Kind::Kubernetes(kubernetes(place_of("app-headless")?, &mut options)?),
+            "k8s" => Kind::Kubernetes(kubernetes(require_target("app-headless")?, &mut options)?),
             #[cfg(not(feature = "kubernetes"))]
             "k8s-api" => {
                 return Err("k8s-api requires the feature `kubernetes` of tiebeam_node".to_owned());
             }
             #[cfg(feature = "kubernetes")]
             "k8s-api" => {
-                Kind::KubernetesApi(kubernetes_api(place_of("app=my_app")?, &mut options)?)
+                Kind::KubernetesApi(kubernetes_api(require_target("app=my_app")?, &mut options)?)
             }
-            "gossip" => Kind::Gossip(gossip(place, &mut options)?),
+            "gossip" => Kind::Gossip(gossip(target, &mut options)?),
             _ => {
                 return Err(format!(
                     "unknown discovery strategy '{kind}'; use static, epmd, hosts, dns, srv, k8s, \
@@ -192,7 +192,7 @@ impl FromStr for Spec {
             interval = options.parsed::<u32>("interval", "a number of seconds")?;
             disconnect = options.parsed("disconnect", "true or false")?;
         }
-        options.none_left()?;
+        options.check_consumed()?;
         Ok(Self {
             kind,
             interval: interval.map(|seconds| Duration::from_secs(seconds.into())),
@@ -310,16 +310,16 @@ impl<'a> Options<'a> {
     }
 
     fn take(&mut self, key: &str) -> Option<&'a str> {
-        let at = self.0.iter().position(|(given, _)| *given == key)?;
+        let at = self.0.iter().position(|(name, _)| *name == key)?;
         Some(self.0.remove(at).1)
     }
 
-    fn parsed<T: FromStr>(&mut self, key: &str, what: &str) -> Result<Option<T>, String> {
+    fn parsed<T: FromStr>(&mut self, key: &str, description: &str) -> Result<Option<T>, String> {
         self.take(key)
             .map(|value| {
                 value
                     .parse()
-                    .map_err(|_| format!("{key}={value} is not {what}"))
+                    .map_err(|_| format!("{key}={value} is not {description}"))
             })
             .transpose()
     }
@@ -349,7 +349,7 @@ impl<'a> Options<'a> {
         Ok(server.map_or_else(Resolver::default, |server| Resolver::name_servers([server])))
     }
 
-    fn none_left(&self) -> Result<(), String> {
+    fn check_consumed(&self) -> Result<(), String> {
         match self.0.first() {
             None => Ok(()),
             Some((key, _)) => Err(format!(
@@ -396,7 +396,7 @@ mod tests {
     #[cfg(feature = "kubernetes")]
     #[test]
     fn an_error_says_what_to_write() {
-        for (text, says) in [
+        for (text, expected) in [
             ("", "static, epmd, hosts, dns, srv, k8s, k8s-api or gossip"),
             ("mdns:app", "unknown discovery strategy 'mdns'"),
             ("dns", "dns:app.internal"),
@@ -430,7 +430,7 @@ mod tests {
             ),
         ] {
             let error = text.parse::<Spec>().unwrap_err();
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
@@ -455,8 +455,8 @@ mod tests {
             }
             assert!(!format!("{discover:?}").contains("somepassword"));
         }
-        for (wrong, cause) in [(&b" \n"[..], "is empty"), (b"\xff\xfes\0", "UTF-8")] {
-            std::fs::write(&path, wrong).unwrap();
+        for (invalid, cause) in [(&b" \n"[..], "is empty"), (b"\xff\xfes\0", "UTF-8")] {
+            std::fs::write(&path, invalid).unwrap();
             let error = spec.parse::<Spec>().unwrap_err();
             assert!(error.contains(cause), "{error}");
         }

@@ -9,7 +9,7 @@ use crate::node::Node;
 #[derive(Clone, Debug)]
 pub struct Srv {
     query: String,
-    asking: DnsSettings,
+    settings: DnsSettings,
 }
 
 impl Srv {
@@ -18,7 +18,7 @@ impl Srv {
     pub fn new(query: impl Into<String>) -> Self {
         Self {
             query: query.into(),
-            asking: DnsSettings::default(),
+            settings: DnsSettings::default(),
         }
     }
 
@@ -31,9 +31,9 @@ impl Discovery for Srv {
     }
 
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
-        let basename = self.asking.basename(node);
+        let basename = self.settings.basename(node);
         let Answer { records, complete } = self
-            .asking
+            .settings
             .resolver
             .targets(&self.query, Trust::Every)
             .await?;

@@ -23,8 +23,7 @@ type Host = tokio::sync::Mutex<Option<List>>;
 
 #[derive(Debug)]
 struct List {
-    /// When the listing was requested.
-    asked: Instant,
+    requested_at: Instant,
     nodes: Vec<NameAndPort>,
 }
 
@@ -34,23 +33,28 @@ impl Directory {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(crate) async fn look_up(
+    pub(crate) async fn lookup(
         &self,
         address: SocketAddr,
         alive: &str,
     ) -> Result<Option<Entry>, EpmdError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let host = self.host(address);
         let mut list = match host.try_lock() {
-            Ok(_alone) => return look_up(address, alive).await,
+            Ok(_guard) => return look_up(address, alive).await,
             Err(_) => host.lock().await,
         };
         let nodes = match &mut *list {
-            Some(list) if list.asked >= began => &list.nodes,
+            Some(list) if list.requested_at >= started_at => &list.nodes,
             list => {
-                let asked = Instant::now();
+                let requested_at = Instant::now();
                 let nodes = names(address).await?.nodes;
-                &list.insert(List { asked, nodes }).nodes
+                &list
+                    .insert(List {
+                        requested_at,
+                        nodes,
+                    })
+                    .nodes
             }
         };
         // A listing has no protocol versions, so the handshake checks compatibility.

@@ -12,18 +12,18 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER_TIME, EpmdError, LOOPBACK, Settings, addresses, end_of};
+use super::{EpmdError, LOOPBACK, REPLY_TIMEOUT, Settings, addresses, wait_closed};
 use crate::transport::socket;
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::util::waiting_room::WaitingRoom;
+use crate::util::waiting_room::PendingSockets;
 
 /// Maximum number of sockets without a registration. A request takes one round trip, and each node
 /// sends one at a time, so this suffices for hundreds of nodes starting together.
-const MOST_WAITING: usize = 512;
+const MAX_PENDING: usize = 512;
 
 /// Maximum number of sockets without a registration per address, which leaves capacity for other
 /// hosts.
-const MOST_WAITING_PER_ADDRESS: usize = 256;
+const MAX_PENDING_PER_ADDRESS: usize = 256;
 
 /// A running epmd. Dropping it closes its port and all registrations.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(super) struct Server {
 struct Shared {
     registrations: Mutex<Registrations>,
     next_socket: AtomicU64,
-    room: Arc<WaitingRoom>,
+    pending: Arc<PendingSockets>,
 }
 
 impl Server {
@@ -70,7 +70,7 @@ impl Server {
         let shared = Arc::new(Shared {
             registrations: Mutex::new(Registrations::new(settings.port, first_creation())),
             next_socket: AtomicU64::new(0),
-            room: WaitingRoom::new(MOST_WAITING, MOST_WAITING_PER_ADDRESS),
+            pending: PendingSockets::new(MAX_PENDING, MAX_PENDING_PER_ADDRESS),
         });
         let mut tasks = JoinSet::new();
         for listener in listeners {
@@ -107,11 +107,11 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
                     let peer = peer.ip().to_canonical();
-                    sockets.spawn(answer(stream, peer, Instant::now(), Arc::clone(&shared)));
+                    sockets.spawn(serve_client(stream, peer, Instant::now(), Arc::clone(&shared)));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the embedded epmd failed to accept a connection");
-                    sleep(socket::ACCEPT_PAUSE).await;
+                    sleep(socket::ACCEPT_BACKOFF).await;
                 }
             },
             Some(_) = sockets.join_next() => {}
@@ -119,11 +119,11 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-async fn answer(mut stream: TcpStream, peer: IpAddr, since: Instant, shared: Arc<Shared>) {
-    let (place, evicted) = shared.room.enter(peer, since);
+async fn serve_client(mut stream: TcpStream, peer: IpAddr, since: Instant, shared: Arc<Shared>) {
+    let (permit, evicted) = shared.pending.enter(peer, since);
     let request = tokio::select! {
         () = evicted => return,
-        request = timeout(ANSWER_TIME, read_request(&mut stream)) => match request {
+        request = timeout(REPLY_TIMEOUT, read_request(&mut stream)) => match request {
             Ok(Ok(request)) => request,
             Ok(Err(error)) => {
                 tracing::debug!(%peer, %error, "the embedded epmd failed to read a request");
@@ -133,18 +133,18 @@ async fn answer(mut stream: TcpStream, peer: IpAddr, since: Instant, shared: Arc
         },
     };
     let socket = shared.next_socket.fetch_add(1, Ordering::Relaxed);
-    let answer = shared
+    let reply = shared
         .registrations()
         .answer(socket, peer.is_loopback(), request);
-    match answer {
+    match reply {
         Answer::Registered(bytes) => {
             let _registered = Registered {
                 shared: &shared,
                 socket,
             };
-            drop(place);
+            drop(permit);
             if stream.write_all(&bytes).await.is_ok() {
-                end_of(&mut stream).await;
+                wait_closed(&mut stream).await;
             }
         }
         Answer::Close(bytes) => {
@@ -152,7 +152,7 @@ async fn answer(mut stream: TcpStream, peer: IpAddr, since: Instant, shared: Arc
                 stream.write_all(&bytes).await?;
                 stream.shutdown().await
             };
-            if let Ok(Err(error)) = timeout(ANSWER_TIME, written).await {
+            if let Ok(Err(error)) = timeout(REPLY_TIMEOUT, written).await {
                 tracing::debug!(%peer, %error, "the embedded epmd failed to reply");
             }
         }

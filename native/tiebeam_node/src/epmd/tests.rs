@@ -54,18 +54,20 @@ async fn the_first_node_serves_and_the_others_use_it() {
     let found: Vec<_> = names.nodes.iter().map(|node| node.name.as_str()).collect();
     assert_eq!(found, ["a", "b"]);
 
-    let taken = start(EpmdMode::Auto, port, "b").await.unwrap_err();
-    assert!(matches!(taken, EpmdError::NameTaken { name } if name == "b"));
+    let conflict = start(EpmdMode::Auto, port, "b").await.unwrap_err();
+    assert!(matches!(conflict, EpmdError::NameTaken { name } if name == "b"));
     let served = start(EpmdMode::Serve, port, "c").await.unwrap_err();
     assert!(matches!(served, EpmdError::Serve { .. }));
 
     b.stop().await;
-    let gone = async {
+    let unregistered = async {
         while look_up(address, "b").await.unwrap().is_some() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(Duration::from_secs(10), gone).await.unwrap();
+    timeout(Duration::from_secs(10), unregistered)
+        .await
+        .unwrap();
     a.stop().await;
     let unreachable = look_up(address, "a").await.unwrap_err();
     assert!(matches!(unreachable, EpmdError::Unreachable { .. }));
@@ -81,12 +83,12 @@ async fn a_node_that_is_restarted_at_once_gets_its_name_again() {
     }
     // The old node stops only after the new one has tried to register.
     let b = start(EpmdMode::Client, port, "b").await.unwrap();
-    let ends = async {
-        sleep(FREE_TIME / 4).await;
+    let stop = async {
+        sleep(NAME_RELEASE_TIMEOUT / 4).await;
         b.stop().await;
     };
-    let (again, ()) = tokio::join!(start(EpmdMode::Client, port, "b"), ends);
-    assert!(again.is_ok(), "{again:?}");
+    let (restarted, ()) = tokio::join!(start(EpmdMode::Client, port, "b"), stop);
+    assert!(restarted.is_ok(), "{restarted:?}");
 }
 
 #[tokio::test]
@@ -139,16 +141,16 @@ async fn hostile_requests_cost_their_socket_only() {
     ] {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(bytes).await.unwrap();
-        let mut answer = Vec::new();
+        let mut reply = Vec::new();
         // A reset counts as EOF.
-        let _ = stream.read_to_end(&mut answer).await;
-        assert_eq!(answer, b"", "{}", bytes.escape_ascii());
+        let _ = stream.read_to_end(&mut reply).await;
+        assert_eq!(reply, b"", "{}", bytes.escape_ascii());
     }
     let mut killer = TcpStream::connect(address).await.unwrap();
     killer.write_all(b"\0\x01k").await.unwrap();
-    let mut answer = Vec::new();
-    killer.read_to_end(&mut answer).await.unwrap();
-    assert_eq!(answer, b"NO");
+    let mut reply = Vec::new();
+    killer.read_to_end(&mut reply).await.unwrap();
+    assert_eq!(reply, b"NO");
     let mut stalled = Vec::new();
     for _ in 0..400 {
         stalled.push(TcpStream::connect(address).await.unwrap());
@@ -193,8 +195,8 @@ async fn an_epmd_of_the_other_family_is_used() {
     }
     let port = free_port_at(&[HOST, LOOPBACK_V6]);
     // A bound socket that is not listening keeps this epmd from serving IPv6.
-    let taken = TcpSocket::new_v6().unwrap();
-    taken.bind(SocketAddr::new(LOOPBACK_V6, port)).unwrap();
+    let conflict = TcpSocket::new_v6().unwrap();
+    conflict.bind(SocketAddr::new(LOOPBACK_V6, port)).unwrap();
     let server = Server::start(&settings(EpmdMode::Serve, port)).unwrap();
     let client = Settings {
         listen: LOOPBACK_V6,
@@ -204,7 +206,7 @@ async fn an_epmd_of_the_other_family_is_used() {
     let found = look_up(SocketAddr::new(HOST, port), "a").await.unwrap();
     assert_eq!(found, Some(entry("a", 9)));
     registration.stop().await;
-    drop((server, taken));
+    drop((server, conflict));
 }
 
 /// A second loopback address stands in for the host's external address.
@@ -224,11 +226,11 @@ async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
             ..settings(EpmdMode::Auto, port)
         };
         let first = Registration::start(settings(serving), entry("a", 9)).await;
-        let later = settings(Ipv4Addr::new(127, 0, 0, 2).into());
-        let second = Registration::start(later.clone(), entry("b", 9)).await;
-        let address = SocketAddr::new(later.listen, port);
+        let other_settings = settings(Ipv4Addr::new(127, 0, 0, 2).into());
+        let second = Registration::start(other_settings.clone(), entry("b", 9)).await;
+        let address = SocketAddr::new(other_settings.listen, port);
         assert_eq!(
-            unserved_address(&later).await,
+            unserved_address(&other_settings).await,
             (!is_served).then_some(address)
         );
         assert_eq!(unserved_address(&settings(HOST)).await, None);
@@ -257,13 +259,13 @@ async fn look_ups_at_the_same_time_share_an_answer() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     // A mock epmd that counts requests.
-    let questions = tokio::spawn(async move {
+    let queries = tokio::spawn(async move {
         let mut registrations = Registrations::new(address.port(), 4);
         for name in 0..100 {
             let node = entry(&format!("n{name}"), 1000 + name);
             registrations.answer(u64::from(name), true, Request::Alive2(node));
         }
-        for questions in 1.. {
+        for queries in 1.. {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut prefix = [0; 2];
             stream.read_exact(&mut prefix).await.unwrap();
@@ -271,27 +273,27 @@ async fn look_ups_at_the_same_time_share_an_answer() {
             stream.read_exact(&mut body).await.unwrap();
             let request = Request::decode(&body).unwrap();
             if request == Request::Kill {
-                return questions - 1;
+                return queries - 1;
             }
-            let Answer::Close(answer) = registrations.answer(u64::MAX, true, request) else {
+            let Answer::Close(reply) = registrations.answer(u64::MAX, true, request) else {
                 panic!("this epmd takes no registrations");
             };
-            stream.write_all(&answer).await.unwrap();
+            stream.write_all(&reply).await.unwrap();
         }
         0
     });
     let directory = Arc::new(Directory::default());
-    let mut look_ups = tokio::task::JoinSet::new();
+    let mut lookups = tokio::task::JoinSet::new();
     for name in 0..101 {
         let directory = Arc::clone(&directory);
-        look_ups.spawn(async move {
-            let found = directory.look_up(address, &format!("n{name}")).await;
+        lookups.spawn(async move {
+            let found = directory.lookup(address, &format!("n{name}")).await;
             (name, found.unwrap().map(|node| node.port))
         });
     }
-    for (name, port) in look_ups.join_all().await {
+    for (name, port) in lookups.join_all().await {
         assert_eq!(port, (name < 100).then_some(1000 + name));
     }
-    whole_answer(address, &Request::Kill).await.unwrap();
-    assert_eq!(questions.await.unwrap(), 2);
+    read_response(address, &Request::Kill).await.unwrap();
+    assert_eq!(queries.await.unwrap(), 2);
 }

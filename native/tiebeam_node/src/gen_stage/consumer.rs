@@ -23,7 +23,7 @@ use crate::otp::notsup;
 use crate::term::message::FromTerm;
 
 /// Backoff before retrying a rejected request when the connection appears to have capacity.
-const PAUSE: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Which producer exits are errors for the consumer: GenStage's `:cancel` option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -136,10 +136,10 @@ pub struct Consumer<T> {
     handling: bool,
     cancelled: bool,
     /// The exit or cancellation reason.
-    ended: Option<Term>,
+    exit_reason: Option<Term>,
     /// The limit that a dropped batch exceeded.
     oversized: Option<String>,
-    of: PhantomData<fn() -> T>,
+    marker: PhantomData<fn() -> T>,
 }
 
 impl Node {
@@ -174,11 +174,11 @@ impl Node {
             events: Vec::new().into_iter(),
             handling: false,
             cancelled: false,
-            ended: None,
+            exit_reason: None,
             oversized: None,
-            of: PhantomData,
+            marker: PhantomData,
         };
-        consumer.tell([
+        consumer.send_request([
             Term::atom("subscribe"),
             Term::atom("nil"),
             options.to_term(),
@@ -202,10 +202,10 @@ impl<T: FromTerm> Consumer<T> {
     /// This method is cancel safe: dropping the future loses no events.
     pub async fn recv(&mut self) -> Result<Option<T>, StageError> {
         if std::mem::take(&mut self.handling)
-            && let Some(more) = self.demand.handled()
+            && let Some(demand) = self.demand.handled()
             && !self.cancelled
         {
-            self.ask(more);
+            self.ask(demand);
         }
         loop {
             self.send_requests();
@@ -219,27 +219,30 @@ impl<T: FromTerm> Consumer<T> {
             if let Some(limit) = &self.oversized {
                 return Err(StageError::Oversized(limit.clone()));
             }
-            if let Some(reason) = &self.ended {
-                return self.end(reason);
+            if let Some(reason) = &self.exit_reason {
+                return self.finish(reason);
             }
             let router = Arc::clone(self.process.node().router());
             let consumer = self.process.pid().clone();
-            let room = async {
+            let capacity = async {
                 if let Some(request) = self.requests.front() {
-                    router.room(&consumer, &self.producer, request).await;
+                    router
+                        .wait_for_capacity(&consumer, &self.producer, request)
+                        .await;
                 }
                 // While the connection is being established, there is no capacity to wait on.
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             };
             let signal = tokio::select! {
                 signal = self.process.recv() => signal,
-                () = room, if !self.requests.is_empty() => continue,
+                () = capacity, if !self.requests.is_empty() => continue,
             };
             match signal {
                 Some(signal) => self.handle(signal),
                 // The consumer's process was terminated externally.
                 None => {
-                    self.ended = Some(self.process.exit_reason().unwrap_or(Term::atom("killed")))
+                    self.exit_reason =
+                        Some(self.process.exit_reason().unwrap_or(Term::atom("killed")))
                 }
             }
         }
@@ -251,11 +254,11 @@ impl<T> Consumer<T> {
     /// `None`.
     pub fn cancel(&mut self) {
         if !std::mem::replace(&mut self.cancelled, true) {
-            self.tell([Term::atom("cancel"), Term::atom("normal")]);
+            self.send_request([Term::atom("cancel"), Term::atom("normal")]);
         }
     }
 
-    fn end(&self, reason: &Term) -> Result<Option<T>, StageError> {
+    fn finish(&self, reason: &Term) -> Result<Option<T>, StageError> {
         let allowed = match self.cancel {
             Cancel::Permanent => false,
             Cancel::Transient => is_expected(reason),
@@ -282,14 +285,14 @@ impl<T> Consumer<T> {
                 Some(message) if message.tag.as_reference() == Some(&self.tag) => {
                     match message.content {
                         Content::Events(events) => self.events = events.into_iter(),
-                        Content::Cancel(reason) => self.ended = Some(reason),
+                        Content::Cancel(reason) => self.exit_reason = Some(reason),
                     }
                 }
                 _ => {}
             },
             Signal::Down {
                 reference, reason, ..
-            } if reference == self.tag => self.ended = Some(reason),
+            } if reference == self.tag => self.exit_reason = Some(reason),
             Signal::Call(call) => {
                 // An error means that the caller is gone.
                 let _ = call.reply_term(notsup());
@@ -299,10 +302,10 @@ impl<T> Consumer<T> {
     }
 
     fn ask(&mut self, events: u64) {
-        self.tell([Term::atom("ask"), Term::from(events)]);
+        self.send_request([Term::atom("ask"), Term::from(events)]);
     }
 
-    fn tell(&mut self, request: impl Into<Vec<Term>>) {
+    fn send_request(&mut self, request: impl Into<Vec<Term>>) {
         let tag = Term::from(&self.tag);
         let request = to_producer(self.process.pid(), tag, request);
         self.requests.push_back(request);
@@ -318,7 +321,7 @@ impl<T> Consumer<T> {
                 Ok(()) | Err(SendError::NotRegistered(_)) => {}
                 Err(SendError::Busy { .. }) => return,
                 // Any other failure would leave both sides waiting for each other.
-                Err(error) => self.ended = Some(Term::from(error.to_string())),
+                Err(error) => self.exit_reason = Some(Term::from(error.to_string())),
             }
             self.requests.pop_front();
         }

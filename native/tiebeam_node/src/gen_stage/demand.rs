@@ -23,9 +23,9 @@ impl Demand {
         if self.pending > self.min {
             return None;
         }
-        let more = self.max - self.pending;
+        let demand = self.max - self.pending;
         self.pending = self.max;
-        Some(more)
+        Some(demand)
     }
 }
 
@@ -35,13 +35,13 @@ mod tests {
 
     #[test]
     fn a_consumer_asks_as_in_gen_stage() {
-        let asked = |min, max| {
+        let demands = |min, max| {
             let mut demand = Demand::new(min, max);
             (0..6).map(|_| demand.handled()).collect::<Vec<_>>()
         };
-        assert_eq!(asked(2, 4), [None, Some(2), None, Some(2), None, Some(2)]);
-        assert_eq!(asked(3, 4), [Some(1); 6]);
-        assert_eq!(asked(0, 3), [None, None, Some(3), None, None, Some(3)]);
-        assert_eq!(asked(0, 1), [Some(1); 6]);
+        assert_eq!(demands(2, 4), [None, Some(2), None, Some(2), None, Some(2)]);
+        assert_eq!(demands(3, 4), [Some(1); 6]);
+        assert_eq!(demands(0, 3), [None, None, Some(3), None, None, Some(3)]);
+        assert_eq!(demands(0, 1), [Some(1); 6]);
     }
 }

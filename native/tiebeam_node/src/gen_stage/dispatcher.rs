@@ -43,7 +43,7 @@ impl Dispatcher {
     }
 
     /// Adds to the demand of a subscription. Returns false if there is none with this tag.
-    pub(super) fn ask(&mut self, tag: &Term, count: u64) -> bool {
+    pub(super) fn add_demand(&mut self, tag: &Term, count: u64) -> bool {
         let Some(index) = self.find(tag) else {
             return false;
         };
@@ -128,9 +128,9 @@ mod tests {
         let mut dispatcher = dispatcher(3);
         assert!(dispatcher.next(10).is_none(), "nobody has asked");
         for (tag, count) in [(0, 2), (1, 5), (2, u64::MAX), (2, 5)] {
-            assert!(dispatcher.ask(&Term::from(tag), count));
+            assert!(dispatcher.add_demand(&Term::from(tag), count));
         }
-        assert!(!dispatcher.ask(&Term::from(3), 1));
+        assert!(!dispatcher.add_demand(&Term::from(3), 1));
         assert_eq!(dispatcher.next(10).unwrap().count, 10);
         dispatcher.cancel(&Term::from(2)).unwrap();
 

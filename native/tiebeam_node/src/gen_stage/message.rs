@@ -25,7 +25,7 @@ pub(super) struct ToProducer {
 pub(super) enum ConsumerRequest {
     Subscribe {
         /// The subscription to cancel first, and the reason.
-        instead_of: Option<(Term, Term)>,
+        replaces: Option<(Term, Term)>,
     },
     Ask(u64),
     Cancel(Term),
@@ -59,7 +59,7 @@ impl ToProducer {
             Err(request) => match <[Term; 3]>::try_from(request).ok()? {
                 [kind, current, _options] if kind.is_atom("subscribe") => {
                     ConsumerRequest::Subscribe {
-                        instead_of: pair(current),
+                        replaces: pair(current),
                     }
                 }
                 _ => return None,

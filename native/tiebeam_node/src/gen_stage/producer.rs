@@ -40,7 +40,7 @@ pub struct Producer<T: ?Sized> {
     process: Arc<Entry>,
     events: mpsc::Sender<Term>,
     readers: watch::Receiver<Readers>,
-    of: PhantomData<fn(&T)>,
+    marker: PhantomData<fn(&T)>,
 }
 
 /// The consumers' nodes, which may still have unread events. The producer's task drops the sender
@@ -59,15 +59,15 @@ impl Node {
     ) -> Result<Producer<T>, SpawnError> {
         let process = self.spawn(name)?;
         let (sender, events) = mpsc::channel(buffer.max(1));
-        let (reading, readers) = watch::channel(Readers::new());
+        let (readers_tx, readers) = watch::channel(Readers::new());
         let entry = Arc::clone(process.entry());
-        self.run(process, |process| serve(process, events, reading));
+        self.run(process, |process| serve(process, events, readers_tx));
         Ok(Producer {
             node: self.clone(),
             process: entry,
             events: sender,
             readers,
-            of: PhantomData,
+            marker: PhantomData,
         })
     }
 }
@@ -123,16 +123,16 @@ impl<T: ?Sized> Producer<T> {
         // sender. No process has this name, so the reply is immediate.
         let router = node.router();
         let readers = readers.borrow().clone().into_iter();
-        let asked: Vec<PendingRequest> = readers
+        let pending: Vec<PendingRequest> = readers
             .filter(|reader| router.connection(reader).is_some())
             .map(|reader| {
-                let question = PendingRequest::new(router, &process.pid, reader.clone());
-                question.monitor((Atom::of("undefined"), reader).into(), Urgency::Must);
-                question
+                let query = PendingRequest::new(router, &process.pid, reader.clone());
+                query.monitor((Atom::of("undefined"), reader).into(), Urgency::Required);
+                query
             })
             .collect();
-        for question in asked {
-            question.outcome().await;
+        for query in pending {
+            query.outcome().await;
         }
     }
 }
@@ -144,7 +144,7 @@ impl<T: ?Sized> Clone for Producer<T> {
             process: Arc::clone(&self.process),
             events: self.events.clone(),
             readers: self.readers.clone(),
-            of: PhantomData,
+            marker: PhantomData,
         }
     }
 }
@@ -192,7 +192,7 @@ async fn produce(
                 }
                 let (consumer, tag) = turn.take(batch.len());
                 let message = events(process.pid(), tag, batch);
-                if let Err(error) = tell(process, &consumer, message).await {
+                if let Err(error) = send_to_consumer(process, &consumer, message).await {
                     warn!(?consumer, "failed to send events to a consumer: {error}");
                 }
                 first = queue.try_recv().ok();
@@ -248,22 +248,22 @@ async fn handle(
         return;
     }
     // The subscriptions to cancel, with their reasons.
-    let mut ended: Vec<(Pid, Term, Term)> = Vec::new();
+    let mut closed: Vec<(Pid, Term, Term)> = Vec::new();
     let mut end = |tag: &Term, reason| {
         let Some(subscription) = dispatcher.cancel(tag) else {
             return false;
         };
         process.demonitor(&subscription.monitor);
-        ended.push((subscription.consumer, subscription.tag, reason));
+        closed.push((subscription.consumer, subscription.tag, reason));
         true
     };
     let known = match request {
-        ConsumerRequest::Subscribe { instead_of } => {
-            if let Some((other, reason)) = instead_of {
+        ConsumerRequest::Subscribe { replaces } => {
+            if let Some((other, reason)) = replaces {
                 end(&other, reason);
             }
             match dispatcher.refusal(&tag) {
-                Some(reason) => ended.push((consumer.clone(), tag.clone(), reason)),
+                Some(reason) => closed.push((consumer.clone(), tag.clone(), reason)),
                 None => {
                     let monitor = process.monitor(&consumer);
                     dispatcher.subscribe(consumer.clone(), tag.clone(), monitor);
@@ -276,15 +276,15 @@ async fn handle(
             }
             true
         }
-        ConsumerRequest::Ask(count) => dispatcher.ask(&tag, count),
+        ConsumerRequest::Ask(count) => dispatcher.add_demand(&tag, count),
         ConsumerRequest::Cancel(reason) => end(&tag, reason),
     };
     if !known {
-        ended.push((consumer, tag, Term::atom("unknown_subscription")));
+        closed.push((consumer, tag, Term::atom("unknown_subscription")));
     }
-    for (consumer, tag, reason) in ended {
+    for (consumer, tag, reason) in closed {
         let message = cancelled(process.pid(), tag, reason);
-        if let Err(error) = tell(process, &consumer, message).await {
+        if let Err(error) = send_to_consumer(process, &consumer, message).await {
             debug!(?consumer, "failed to send a cancellation: {error}");
         }
     }
@@ -293,8 +293,18 @@ async fn handle(
 /// Sends a message to a consumer once its connection has capacity. The message is enqueued even if
 /// other senders refill the queue first, because a consumer that misses events or a cancellation
 /// would wait forever.
-async fn tell(process: &Process, consumer: &Pid, message: Term) -> Result<(), SendError> {
+async fn send_to_consumer(
+    process: &Process,
+    consumer: &Pid,
+    message: Term,
+) -> Result<(), SendError> {
     let (router, to) = (process.node().router(), Destination::from(consumer));
-    router.room(process.pid(), &to, &message).await;
-    router.send_as(process.entry(), process.pid(), to, message, Urgency::Must)
+    router.wait_for_capacity(process.pid(), &to, &message).await;
+    router.send_as(
+        process.entry(),
+        process.pid(),
+        to,
+        message,
+        Urgency::Required,
+    )
 }

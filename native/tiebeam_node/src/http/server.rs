@@ -97,7 +97,7 @@ impl Server {
                 .serve_connection(stream, service.clone());
             oldest.push_back(connections.spawn(async move {
                 // An error means that the client disconnected or never sent a request.
-                let _ended = connection.await;
+                let _result = connection.await;
             }));
         }
     }
@@ -107,7 +107,7 @@ impl Server {
 /// name at this address and read the page as same-origin.
 async fn known(State(hosts): State<Arc<[String]>>, request: Request, next: Next) -> Response {
     let header = request.headers().get(header::HOST);
-    let named = match (request.uri().authority(), header) {
+    let requested_host = match (request.uri().authority(), header) {
         (Some(authority), _) => Some(authority.clone()),
         (None, Some(host)) => match Authority::try_from(host.as_bytes()) {
             Ok(authority) => Some(authority),
@@ -116,7 +116,7 @@ async fn known(State(hosts): State<Arc<[String]>>, request: Request, next: Next)
         // Browsers always send a host, so this client is not a browser.
         (None, None) => None,
     };
-    match named {
+    match requested_host {
         Some(authority) if !is_known(authority.host(), &hosts) => refusal(),
         _ => next.run(request).await,
     }
@@ -133,9 +133,9 @@ fn is_known(host: &str, hosts: &[String]) -> bool {
 }
 
 fn refusal() -> Response {
-    let why = "host name not allowed; open the page by IP address, or start the node with \
+    let reason = "host name not allowed; open the page by IP address, or start the node with \
                --http-host NAME or TIEBEAM_HTTP_HOST=NAME\n";
-    (StatusCode::MISDIRECTED_REQUEST, why).into_response()
+    (StatusCode::MISDIRECTED_REQUEST, reason).into_response()
 }
 
 #[cfg(test)]

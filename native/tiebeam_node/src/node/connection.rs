@@ -36,7 +36,7 @@ use crate::node::router::Router;
 use crate::transport::ConnectionId;
 use crate::util::sync::{Mutex, MutexGuard};
 pub(crate) use closing::Reason;
-use closing::{Ending, LAST_READ, LAST_WRITE, Writing, discard};
+use closing::{CloseGuard, LAST_READ, LAST_WRITE, Writing, discard};
 pub(crate) use direct::Direct;
 use outbox::{Outbox, Step};
 pub(crate) use outbox::{held, weight};
@@ -54,7 +54,7 @@ const TICK_MIN: Duration = Duration::from_millis(1);
 
 /// Maximum number of bytes that a sender writes inline. Sockets accept this much without blocking,
 /// and copying it takes microseconds.
-const AT_ONCE: usize = 16 << 10;
+const MAX_INLINE_BYTES: usize = 16 << 10;
 
 /// Maximum weight of an unfragmented message. Larger messages are split into fragments of this
 /// size, which are interleaved with other messages.
@@ -72,7 +72,7 @@ pub(crate) struct Connection {
     pub(crate) visible: bool,
     /// Whether this node is the hidden side. The hidden node's cluster driver sends the first
     /// message.
-    pub(crate) hides: bool,
+    pub(crate) is_hidden_side: bool,
     pub(crate) flags: Flags,
     send_buffer: usize,
     send_queue: usize,
@@ -84,7 +84,7 @@ pub(crate) struct Connection {
     read: AtomicU64,
     written: AtomicU64,
     closing: watch::Sender<Option<Reason>>,
-    ended: watch::Sender<bool>,
+    terminated: watch::Sender<bool>,
     /// The task that keeps the stream open after this node has closed its side.
     half_closed: Mutex<Option<JoinHandle<()>>>,
 }
@@ -121,19 +121,19 @@ pub(crate) enum Urgency {
     /// A process message, refused when the queue is full.
     Ordinary,
     /// A signal that must not be lost while the connection is up.
-    Must,
-    /// Like `Must`, but deferrable: sent with the next urgent signal, or after a short delay.
-    Late,
+    Required,
+    /// Like `Required`, but deferrable: sent with the next urgent signal, or after a short delay.
+    Deferred,
 }
 
 impl Urgency {
-    pub(crate) fn of(control: &Control) -> Self {
+    pub(crate) fn for_control(control: &Control) -> Self {
         match control {
             Control::Send { .. } | Control::RegSend { .. } | Control::AliasSend { .. } => {
                 Self::Ordinary
             }
-            Control::Demonitor { .. } => Self::Late,
-            _ => Self::Must,
+            Control::Demonitor { .. } => Self::Deferred,
+            _ => Self::Required,
         }
     }
 }
@@ -149,7 +149,7 @@ impl Connection {
         peer: Atom,
         creation: u32,
         visible: bool,
-        hides: bool,
+        is_hidden_side: bool,
         flags: Flags,
         config: &ConnectionConfig,
     ) -> Arc<Self> {
@@ -158,7 +158,7 @@ impl Connection {
             peer,
             creation,
             visible,
-            hides,
+            is_hidden_side,
             flags,
             send_buffer: config.send_buffer,
             send_queue: config.send_queue,
@@ -168,7 +168,7 @@ impl Connection {
             read: AtomicU64::new(0),
             written: AtomicU64::new(0),
             closing: watch::Sender::new(None),
-            ended: watch::Sender::new(false),
+            terminated: watch::Sender::new(false),
             half_closed: Mutex::new(None),
         })
     }
@@ -198,7 +198,7 @@ impl Connection {
             Urgency::Ordinary if queued > self.send_queue => {
                 return Err(Rejected::new(control, Refused::Busy { queued }));
             }
-            Urgency::Must | Urgency::Late if queued > 2 * self.send_queue => {
+            Urgency::Required | Urgency::Deferred if queued > 2 * self.send_queue => {
                 drop(outbox);
                 self.close(Reason::SendQueueFull(queued));
                 return Err(Rejected::new(control, Refused::Closed));
@@ -216,19 +216,19 @@ impl Connection {
     /// writes inline while the node and its peer alternate, as in sequential calls. Other messages
     /// go through the writer, which flushes everything queued.
     fn post(&self, mut outbox: MutexGuard<'_, Outbox>, urgency: Urgency) {
-        if urgency == Urgency::Late {
+        if urgency == Urgency::Deferred {
             if !outbox.urgent && !std::mem::replace(&mut outbox.lingers, true) {
                 drop(outbox);
                 self.wake.notify_one();
             }
             return;
         }
-        let takes_turns = outbox.takes_turns(self.read.load(Ordering::Relaxed));
+        let is_alternating = outbox.is_alternating(self.read.load(Ordering::Relaxed));
         let was_urgent = std::mem::replace(&mut outbox.urgent, true);
         if let Some(held) = &mut outbox.corked {
             *held += 1;
         } else if !was_urgent {
-            self.flush(outbox, takes_turns);
+            self.flush(outbox, is_alternating);
         }
     }
 
@@ -251,18 +251,20 @@ impl Connection {
     /// Otherwise leaves it to the writer.
     fn flush(&self, mut outbox: MutexGuard<'_, Outbox>, inline: bool) {
         if inline
-            && outbox.small().is_some_and(|bytes| bytes <= AT_ONCE)
-            && let Some(mut line) = outbox.load()
+            && outbox
+                .small()
+                .is_some_and(|bytes| bytes <= MAX_INLINE_BYTES)
+            && let Some(mut stream) = outbox.load()
         {
             drop(outbox);
             // After a partial or failed write, the writer task takes over.
-            let _ = line.poll_write(&mut Context::from_waker(Waker::noop()));
-            if self.put_back(line) {
+            let _ = stream.poll_write(&mut Context::from_waker(Waker::noop()));
+            if self.return_stream(stream) {
                 self.wake.notify_one();
             }
             return;
         }
-        let writes = outbox.line.is_none();
+        let writes = outbox.stream.is_none();
         drop(outbox);
         if !writes {
             self.wake.notify_one();
@@ -270,14 +272,14 @@ impl Connection {
     }
 
     /// Releases the stream after a write. Returns whether the writer has more work.
-    fn put_back(&self, line: WriteStream) -> bool {
+    fn return_stream(&self, stream: WriteStream) -> bool {
         let mut outbox = self.outbox();
-        let written = outbox.put_back(line);
-        let more = outbox.urgent || outbox.closed;
+        let written = outbox.return_stream(stream);
+        let has_more = outbox.urgent || outbox.closed;
         self.written.fetch_add(written as u64, Ordering::Relaxed);
         drop(outbox);
         self.drained.notify_waiters();
-        more
+        has_more
     }
 
     /// The number of bytes queued for writing.
@@ -287,8 +289,8 @@ impl Connection {
 
     /// The number of bytes queued ahead of a new small message. Excludes large messages from other
     /// processes, which it can overtake between fragments.
-    pub(crate) fn ahead(&self) -> usize {
-        self.outbox().ahead()
+    pub(crate) fn bytes_ahead(&self) -> usize {
+        self.outbox().bytes_ahead()
     }
 
     /// Total bytes received from the peer on this connection, including ticks. This does not grow
@@ -298,29 +300,29 @@ impl Connection {
     }
 
     /// Waits until the queue has capacity for this message from `sender`, or the connection closes.
-    pub(crate) async fn room(&self, sender: &Pid, message: &Term) {
-        self.drained_for(message, |weight| self.has_room(sender, weight))
+    pub(crate) async fn wait_for_capacity(&self, sender: &Pid, message: &Term) {
+        self.drained_for(message, |weight| self.has_capacity(sender, weight))
             .await;
     }
 
     /// Waits until `sender` can queue a spawn request with these arguments without overflowing the
     /// queue. Requests are never refused, so an overflow would close the connection.
-    pub(crate) async fn room_for_request(&self, sender: &Pid, args: &Term) {
-        self.drained_for(args, |weight| self.has_room_for_request(sender, weight))
+    pub(crate) async fn wait_for_request_capacity(&self, sender: &Pid, args: &Term) {
+        self.drained_for(args, |weight| self.has_request_capacity(sender, weight))
             .await;
     }
 
     /// Waits until the queue has capacity for the message, or until its turn comes.
-    async fn drained_for(&self, message: &Term, has_room: impl Fn(usize) -> bool) {
+    async fn drained_for(&self, message: &Term, has_capacity: impl Fn(usize) -> bool) {
         // Estimating the size is costly, and usually there is capacity for any size.
-        if has_room(usize::MAX) {
+        if has_capacity(usize::MAX) {
             return;
         }
         let weight = held(message);
         let turn = self.next_turn();
         loop {
             let drained = self.drained.notified();
-            if has_room(weight) || self.is_turn(turn, weight) {
+            if has_capacity(weight) || self.is_turn(turn, weight) {
                 return;
             }
             drained.await;
@@ -340,12 +342,11 @@ impl Connection {
         let outbox = self.outbox();
         // There may be many waiters. They must keep the buffer short for cluster messages, which do
         // not wait, and leave lanes free for large messages.
-        let passes = match weight > SMALL {
+        let fits = match weight > SMALL {
             true => outbox.has_free_lanes(),
-            false => outbox.ahead() <= 2 * self.send_buffer,
+            false => outbox.bytes_ahead() <= 2 * self.send_buffer,
         };
-        passes
-            && self.written.load(Ordering::Relaxed) >= turn
+        fits && self.written.load(Ordering::Relaxed) >= turn
             && outbox.counted().saturating_add(weight) <= self.max_large_bytes()
     }
 
@@ -356,33 +357,33 @@ impl Connection {
             .saturating_sub(self.send_buffer.saturating_mul(2))
     }
 
-    fn has_room(&self, sender: &Pid, weight: usize) -> bool {
+    fn has_capacity(&self, sender: &Pid, weight: usize) -> bool {
         let outbox = self.outbox();
         if outbox.closed {
             return true;
         }
         let counted = outbox.counted();
-        let with_this = counted.saturating_add(weight);
+        let new_total = counted.saturating_add(weight);
         if outbox.has_lane(sender) {
             // This message would queue behind the sender's large message, occupying capacity that
             // other senders need.
-            return with_this <= self.send_buffer;
+            return new_total <= self.send_buffer;
         }
         // A small message overtakes large ones from other processes, so it need not wait for them.
-        let passes = weight <= SMALL && outbox.ahead() <= self.send_buffer;
-        let most = self.send_queue.saturating_sub(self.send_buffer);
-        counted <= self.send_buffer || (passes && with_this <= most)
+        let fits = weight <= SMALL && outbox.bytes_ahead() <= self.send_buffer;
+        let max = self.send_queue.saturating_sub(self.send_buffer);
+        counted <= self.send_buffer || (fits && new_total <= max)
     }
 
     /// A request does not wait for a gap in its sender's large messages: the sender may represent
     /// the whole application, so there may never be one.
-    fn has_room_for_request(&self, sender: &Pid, weight: usize) -> bool {
-        let most = if weight > SMALL {
+    fn has_request_capacity(&self, sender: &Pid, weight: usize) -> bool {
+        let max = if weight > SMALL {
             self.max_large_bytes()
         } else {
             self.send_queue
         };
-        self.outbox().counted().saturating_add(weight) <= most || self.has_room(sender, weight)
+        self.outbox().counted().saturating_add(weight) <= max || self.has_capacity(sender, weight)
     }
 
     /// Waits until all bytes are written, or the connection closes.
@@ -415,28 +416,28 @@ impl Connection {
     {
         let mut decoder = FrameDecoder::new(self.flags, FrameLimits::default());
         decoder.push(leftover);
-        self.outbox().line = Some(WriteStream::new(writer));
-        let writing = tokio::spawn(Arc::clone(&self).write(Arc::clone(&router)));
-        let ticking = tokio::spawn(Arc::clone(&self).tick(net_ticktime));
+        self.outbox().stream = Some(WriteStream::new(writer));
+        let write_task = tokio::spawn(Arc::clone(&self).write(Arc::clone(&router)));
+        let tick_task = tokio::spawn(Arc::clone(&self).tick(net_ticktime));
         // The reader runs in its own task, so that a panic only closes this connection.
         let connection = Arc::clone(&self);
-        let reading = tokio::spawn(async move {
+        let read_task = tokio::spawn(async move {
             let reason = connection.read(&mut reader, direct, decoder, router).await;
             if reason == Reason::Disconnect {
                 *connection.half_closed() = Some(tokio::spawn(discard(reader)));
             }
             reason
         });
-        let reason = match reading.await {
+        let reason = match read_task.await {
             Ok(reason) => reason,
             Err(error) => Reason::Protocol(format!("the reader panicked: {error}")),
         };
         self.close(reason);
-        ticking.abort();
+        tick_task.abort();
         // Flush the data queued before a deliberate close, with a timeout in case the peer is not
         // reading.
-        let abort = writing.abort_handle();
-        if timeout(LAST_WRITE, writing).await.is_err() {
+        let abort = write_task.abort_handle();
+        if timeout(LAST_WRITE, write_task).await.is_err() {
             abort.abort();
         }
         let reason = self.closing.borrow().clone();
@@ -445,7 +446,7 @@ impl Connection {
 
     /// The writer task: writes everything that senders do not write inline.
     async fn write(self: Arc<Self>, router: Arc<Router>) {
-        let _ending = Ending(&self);
+        let _close_guard = CloseGuard(&self);
         let _writing = Writing(&self);
         let mut pacing = Pacing::new(Instant::now());
         loop {
@@ -455,8 +456,8 @@ impl Connection {
             };
             router.rejected(refused);
             match step {
-                Step::Write(mut line) => {
-                    if let Err(error) = poll_fn(|context| line.poll_write(context)).await {
+                Step::Write(mut stream) => {
+                    if let Err(error) = poll_fn(|context| stream.poll_write(context)).await {
                         debug!(peer = %self.peer, "failed to write: {error}");
                         // The peer may have closed after sending its last messages. Let the reader
                         // deliver them and finish.
@@ -464,9 +465,9 @@ impl Connection {
                         let _ = timeout(LAST_READ, closing.wait_for(Option::is_some)).await;
                         return self.close(Reason::Io(error.to_string()));
                     }
-                    let bytes = line.len();
-                    self.put_back(line);
-                    if pacing.pauses(Instant::now(), bytes, self.received()) {
+                    let bytes = stream.len();
+                    self.return_stream(stream);
+                    if pacing.should_pause(Instant::now(), bytes, self.received()) {
                         tokio::time::sleep(PAUSE).await;
                     }
                 }
@@ -475,8 +476,8 @@ impl Connection {
                     self.outbox().lingered();
                 }
                 Step::Wait => self.wake.notified().await,
-                Step::End(mut line) => {
-                    let _ = poll_fn(|context| line.poll_shutdown(context)).await;
+                Step::Shutdown(mut stream) => {
+                    let _ = poll_fn(|context| stream.poll_shutdown(context)).await;
                     return;
                 }
             }
@@ -486,7 +487,7 @@ impl Connection {
     /// Sends a tick every quarter of the tick time, and closes the connection if the peer is
     /// silent.
     async fn tick(self: Arc<Self>, net_ticktime: Duration) {
-        let _ending = Ending(&self);
+        let _close_guard = CloseGuard(&self);
         let mut interval = tokio::time::interval((net_ticktime / TICK_INTENSITY).max(TICK_MIN));
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         interval.tick().await;
@@ -512,7 +513,7 @@ impl Connection {
                     // Do not count the tick itself as traffic in the next interval, or every second
                     // tick would be skipped.
                     written_now += (outbox.buffer.len() - before) as u64;
-                    self.post(outbox, Urgency::Must);
+                    self.post(outbox, Urgency::Required);
                 }
             }
             (read, written) = (read_now, written_now);

@@ -13,7 +13,7 @@ use tracing::{debug, warn};
 
 use crate::node::Node;
 use crate::node::error::SpawnError;
-use crate::node::process::{CALLS, Process, ReplyTo, Signal, bad_reply, reply_to_of};
+use crate::node::process::{DEFAULT_CONCURRENCY, Process, ReplyTo, Signal, bad_reply, reply_to_of};
 use crate::node::runtime::may_block;
 use crate::term::message::FromTerm;
 use crate::term::typed;
@@ -88,7 +88,7 @@ pub trait GenServer: Send + 'static {
     /// Maximum number of calls that [`Process::answer_beside`] handles concurrently. Called once,
     /// before [`GenServer::init`].
     fn concurrent_calls(&self) -> usize {
-        CALLS
+        DEFAULT_CONCURRENCY
     }
 }
 
@@ -96,7 +96,7 @@ pub trait GenServer: Send + 'static {
 fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
     match signal {
         Signal::Cast(message) => match C::from_term(message) {
-            Err(misfit) => warn!(?server, "ignored a cast of an unexpected type: {misfit}"),
+            Err(error) => warn!(?server, "ignored a cast of an unexpected type: {error}"),
             Ok(_) => warn!(?server, "ignored a cast"),
         },
         Signal::Message(_) => {
@@ -285,7 +285,7 @@ async fn init_and_serve<S: GenServer>(
     startup: Startup,
 ) -> Result<(), Term> {
     process.entry().is_server.store(true, Ordering::Release);
-    process.set_places(server.concurrent_calls());
+    process.set_concurrency(server.concurrent_calls());
     if let Err(reason) = server.init(&process).await {
         startup.failed(reason.clone());
         return Err(reason);
@@ -301,12 +301,12 @@ async fn init_and_serve<S: GenServer>(
         // The node has already terminated the process and reported the reason.
         return Ok(());
     };
-    let answered = process.answered().await;
+    let joined = process.join_calls().await;
     let terminated = caught(server.terminate(&reason, &process)).await;
-    if let Some((from, answer)) = last {
-        reply(from, answer).await;
+    if let Some((from, response)) = last {
+        reply(from, response).await;
     }
-    answered.and(terminated)?;
+    joined.and(terminated)?;
     if reason.is_atom("normal") {
         Ok(())
     } else {
@@ -395,17 +395,17 @@ async fn handle<S: GenServer>(
             let (request, from) = call.into_parts();
             let request = match S::Call::from_term(&request) {
                 Ok(request) => request,
-                Err(misfit) => {
+                Err(error) => {
                     // Fail the call immediately instead of leaving the caller waiting.
-                    reply(from, misfit.to_reply()).await;
+                    reply(from, error.to_reply()).await;
                     return Flow::Continue;
                 }
             };
             match server.handle_call(request, &from, process).await {
-                Answer::Reply(answer) => reply(from, reply_term(&answer)).await,
+                Answer::Reply(response) => reply(from, reply_term(&response)).await,
                 Answer::Later => {}
-                Answer::ReplyAndStop(answer, reason) => {
-                    *last = Some((from, reply_term(&answer)));
+                Answer::ReplyAndStop(reply, reason) => {
+                    *last = Some((from, reply_term(&reply)));
                     return Flow::Stop(reason);
                 }
                 Answer::Stop(reason) => return Flow::Stop(reason),
@@ -456,7 +456,7 @@ pub(crate) async fn system(
     let from = from?;
     let ok = || Term::atom("ok");
     let mut end = None;
-    let answer = match request {
+    let response = match request {
         Term::Atom(request) => match request.as_str() {
             "get_state" => state,
             "get_status" => status(state, process, identity, *suspended),
@@ -476,7 +476,7 @@ pub(crate) async fn system(
         }
         request => unknown(request.clone()),
     };
-    reply(from, answer).await;
+    reply(from, response).await;
     end
 }
 

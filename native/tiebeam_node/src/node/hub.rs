@@ -113,15 +113,15 @@ impl Hub for NodeHub {
             let (peer, id) = (connection.peer.as_str(), connection.id);
             let by_peer = matches!(reason, Reason::Closed);
             node.transport().closing(peer, id, by_peer);
-            let told = catch_unwind(AssertUnwindSafe(|| {
+            let result = catch_unwind(AssertUnwindSafe(|| {
                 node.router().node_down(&connection, &reason);
             }));
-            if told.is_err() {
+            if result.is_err() {
                 error!(peer, "failed to notify all processes of a lost connection");
             }
             node.transport().down(peer, id);
             node.0.running.0.lock().remove(&id);
-            connection.set_ended();
+            connection.set_terminated();
         });
     }
 
@@ -132,7 +132,7 @@ impl Hub for NodeHub {
         let connection = node.0.running.0.lock().get(&id).map(Arc::clone);
         if let Some(connection) = connection {
             connection.close(Reason::Superseded);
-            connection.ended().await;
+            connection.terminated().await;
         }
     }
 }

@@ -16,45 +16,45 @@ use crate::node::router::{Outcome, Router};
 pub(crate) struct PendingRequest {
     router: Arc<Router>,
     pub(super) reference: Reference,
-    answer: oneshot::Receiver<Outcome>,
+    reply_rx: oneshot::Receiver<Outcome>,
     /// The monitor and the request are ordered with this process's messages.
     sender: Pid,
     /// The target node.
     node: Atom,
     /// Whether the reply has arrived, so that no waiter needs removing.
-    answered: bool,
+    replied: bool,
 }
 
 impl PendingRequest {
     /// Registers a request from `sender` to `node`. The message must be sent with its reference.
     pub(crate) fn new(router: &Arc<Router>, sender: &Pid, node: Atom) -> Self {
         let reference = router.make_reference();
-        let answer = router.wait(reference.clone());
+        let reply_rx = router.wait(reference.clone());
         Self {
             router: Arc::clone(router),
             reference,
-            answer,
+            reply_rx,
             sender: sender.clone(),
             node,
-            answered: false,
+            replied: false,
         }
     }
 
     /// Monitors the target process until the request is dropped.
-    pub(crate) fn monitor(&self, asked: Destination, urgency: Urgency) {
+    pub(crate) fn monitor(&self, destination: Destination, urgency: Urgency) {
         let (caller, reference) = (self.router.caller_entry(), self.reference.clone());
         self.router
-            .monitor_as(caller, &self.sender, asked, reference, urgency);
+            .monitor_as(caller, &self.sender, destination, reference, urgency);
     }
 
-    pub(super) async fn answer(
+    pub(super) async fn wait(
         mut self,
         deadline: Instant,
         timeout: Duration,
     ) -> Result<Outcome, CallError> {
-        match timeout_at(deadline, &mut self.answer).await {
+        match timeout_at(deadline, &mut self.reply_rx).await {
             Ok(Ok(outcome)) => {
-                self.answered = true;
+                self.replied = true;
                 Ok(outcome)
             }
             // The router only drops an unused sender when this node stops. The request was already
@@ -66,7 +66,7 @@ impl PendingRequest {
 
     /// Waits for the outcome without a timeout. Returns `None` if this node stops first.
     pub(crate) async fn outcome(mut self) -> Option<Outcome> {
-        (&mut self.answer).await.ok()
+        (&mut self.reply_rx).await.ok()
     }
 
     /// Waits for the reply to a call.
@@ -76,7 +76,7 @@ impl PendingRequest {
         timeout: Duration,
     ) -> Result<Term, CallError> {
         let node = self.node.clone();
-        match self.answer(deadline, timeout).await? {
+        match self.wait(deadline, timeout).await? {
             Outcome::Reply(reply) => Ok(reply),
             Outcome::Down(reason) => Err(down_error(reason, node)),
             Outcome::Refused(reason) => Err(CallError::Exit(reason.into())),
@@ -86,7 +86,7 @@ impl PendingRequest {
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        if !self.answered {
+        if !self.replied {
             self.router.forget(&self.reference);
             self.router.spawn_forgotten(&self.reference);
         }

@@ -30,8 +30,8 @@ use crate::node::{Node, NodeEvent};
 use crate::term::message::{FromTerm, Misfit};
 use crate::util::excerpt::Excerpt;
 
-use beside::Beside;
-pub(crate) use beside::{CALLS, Places};
+use beside::ConcurrentCalls;
+pub(crate) use beside::{DEFAULT_CONCURRENCY, Permits};
 pub use call::{Call, ReplyTo};
 pub(crate) use call::{alias_of, bad_reply, reply_destination, reply_to_of};
 pub(crate) use lease::{ProcessLease, await_lease, under_lease};
@@ -153,9 +153,9 @@ pub struct Process {
     entry: Arc<Entry>,
     receiver: mpsc::UnboundedReceiver<Item>,
     /// Calls being handled concurrently. They are dropped with the process.
-    beside: Beside,
+    concurrent_calls: ConcurrentCalls,
     /// The peer that delivered the last signal, if it was a remote message.
-    said_by: Option<Atom>,
+    last_peer: Option<Atom>,
     /// Whether the process exits when its task finishes, instead of on drop.
     managed: bool,
 }
@@ -171,8 +171,8 @@ impl Process {
             node,
             entry,
             receiver,
-            beside: Beside::default(),
-            said_by: None,
+            concurrent_calls: ConcurrentCalls::default(),
+            last_peer: None,
             managed,
         }
     }
@@ -192,14 +192,14 @@ impl Process {
     /// The node that delivered the last signal. Unlike node names inside a message, the sender
     /// cannot spoof it.
     pub(crate) fn origin(&self) -> &Atom {
-        self.said_by.as_ref().unwrap_or_else(|| self.node.name())
+        self.last_peer.as_ref().unwrap_or_else(|| self.node.name())
     }
 
     /// Converts a dequeued mailbox item to a signal.
     fn received(&mut self, mut item: Item) -> Option<Signal> {
-        self.entry.mailbox.taken(&item);
-        self.said_by = match &mut item {
-            Item::Message { by, .. } => by.take(),
+        self.entry.mailbox.on_dequeue(&item);
+        self.last_peer = match &mut item {
+            Item::Message { peer, .. } => peer.take(),
             _ => None,
         };
         signal(&self.node, &self.entry, item)
@@ -292,7 +292,7 @@ impl Process {
     ) -> Result<(), SendError> {
         let (to, message) = (to.into(), message.into());
         let router = self.node.router();
-        router.room(self.pid(), &to, &message).await;
+        router.wait_for_capacity(self.pid(), &to, &message).await;
         router.send(&self.entry, self.pid(), to, message)
     }
 

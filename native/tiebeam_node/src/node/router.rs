@@ -57,7 +57,7 @@ impl Routed {
     fn new(node: Atom, control: Control, payload: Option<Term>) -> Self {
         Self {
             node,
-            urgency: Urgency::of(&control),
+            urgency: Urgency::for_control(&control),
             control,
             payload,
             sender: None,
@@ -138,7 +138,7 @@ impl Router {
             serial: 0,
             creation,
         };
-        let caller = Entry::new(pid(1), Mailbox::nowhere(), pid(1));
+        let caller = Entry::new(pid(1), Mailbox::discarding(), pid(1));
         let router = Arc::new(Self {
             name: name.clone(),
             creation,
@@ -356,7 +356,7 @@ impl Router {
         let mut functions = self.functions.write();
         let lane = match functions.get(&key) {
             _ if is_builtin => Lane::DEFAULT,
-            Some(earlier) => earlier.lane,
+            Some(previous) => previous.lane,
             None => Lane(functions.len() + 1),
         };
         functions.insert(key, Function { body, lane });
@@ -388,7 +388,7 @@ impl Router {
         self.waiting.remove(reference);
     }
 
-    fn answer(&self, reference: &Reference, outcome: Outcome) -> bool {
+    fn complete_request(&self, reference: &Reference, outcome: Outcome) -> bool {
         match self.waiting.remove(reference) {
             // An error means that the caller stopped waiting, so the late reply is dropped.
             Some((_, sender)) => {
@@ -436,7 +436,8 @@ impl Router {
             sender,
             urgency,
         } = signal;
-        if let Err(rejected) = self.hand_over(&node, control, payload, sender.as_ref(), urgency) {
+        if let Err(rejected) = self.send_or_dial(&node, control, payload, sender.as_ref(), urgency)
+        {
             self.not_sent(*rejected, work);
         }
     }
@@ -461,8 +462,8 @@ impl Router {
                 }
             }
             (Refused::Stale, control) => self.unreachable(control, "noproc", work),
-            (Refused::Encode(why), control) => {
-                warn!("dropped a signal that failed to encode: {why}: {control:?}");
+            (Refused::Encode(reason), control) => {
+                warn!("dropped a signal that failed to encode: {reason}: {control:?}");
                 self.unreachable(control, "system_limit", work);
             }
             (Refused::Busy { .. } | Refused::Closed, control) => {
@@ -472,7 +473,7 @@ impl Router {
     }
 
     /// Enqueues a signal for a peer, dialing it if necessary.
-    fn hand_over(
+    fn send_or_dial(
         &self,
         node: &Atom,
         control: Control,
@@ -508,7 +509,7 @@ impl Router {
             return Err(Rejected::new(control, Refused::Closed));
         }
         // These signals are meaningless to a disconnected peer, so they do not trigger a dial.
-        let connects = !matches!(
+        let should_connect = !matches!(
             control,
             Control::Exit { .. }
                 | Control::Down { .. }
@@ -526,7 +527,7 @@ impl Router {
             urgency,
         };
         // `len` locks the table, so it must be called before locking the entry.
-        let crowded = self.peers.len() >= PEERS_MAX;
+        let is_full = self.peers.len() >= PEERS_MAX;
         match self.peers.entry(node.clone()) {
             Slot::Occupied(mut peer) => match peer.get_mut() {
                 Peer::Up(connection) => {
@@ -536,7 +537,7 @@ impl Router {
                 Peer::Connecting(backlog) => backlog.push(signal, &self.limits),
             },
             Slot::Vacant(slot) => {
-                let Some(dial) = self.dial.get().filter(|_| connects && !crowded) else {
+                let Some(dial) = self.dial.get().filter(|_| should_connect && !is_full) else {
                     return Err(Rejected::new(signal.control, Refused::Closed));
                 };
                 let mut backlog = Backlog::default();
@@ -550,7 +551,7 @@ impl Router {
 
     /// Responds to the sender as if the target had just exited or refused.
     fn unreachable(&self, control: Control, reason: &'static str, work: &mut VecDeque<Routed>) {
-        let answer = match control {
+        let reply = match control {
             Control::Link { from, to } => Control::Exit { from: to, to: from },
             Control::Monitor {
                 from,
@@ -566,7 +567,7 @@ impl Router {
             }
             _ => return,
         };
-        self.receive(answer, Some(Term::atom(reason)), None, work);
+        self.receive(reply, Some(Term::atom(reason)), None, work);
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) enum Running {
 
 impl Running {
     /// Cancels the task at its next `await`.
-    pub(crate) fn end(self) {
+    pub(crate) fn cancel(self) {
         match self {
             Self::Service(task) => task.abort(),
             Self::Work(task) => drop(task),
@@ -143,7 +143,7 @@ impl Runtime {
 
     /// Polls a future in the context of the service runtime, which then owns any tasks, sockets and
     /// timers that it creates.
-    pub(crate) async fn within<T>(&self, future: impl Future<Output = T>) -> T {
+    pub(crate) async fn in_context<T>(&self, future: impl Future<Output = T>) -> T {
         let _pace = pace();
         let mut future = pin!(future);
         poll_fn(|context| {
@@ -155,7 +155,7 @@ impl Runtime {
 
     /// Shuts down all services, and the schedulers once idle. Does not wait, because the caller may
     /// be one of these threads, or another that must not block.
-    pub(crate) fn end(&self) {
+    pub(crate) fn shut_down(&self) {
         self.schedulers.close();
         let services = self.services.lock().take();
         if let Some(services) = services {
@@ -166,6 +166,6 @@ impl Runtime {
 
 impl Drop for Runtime {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }

@@ -9,7 +9,7 @@ use crate::node::connection::Reason;
 use crate::node::{Node, WeakNode};
 
 /// Maximum time for peers to read queued data at shutdown.
-const FLUSH_TIME: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) async fn leave(&self) {
@@ -17,7 +17,7 @@ impl Node {
         self.transport().shutdown().await;
         // Include connections that just left the router, so that subscribers see every `nodedown`.
         let connections = self.0.running.all();
-        let deadline = Instant::now() + FLUSH_TIME;
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
         for connection in &connections {
             let _ = timeout_at(deadline, connection.flushed()).await;
         }
@@ -27,9 +27,9 @@ impl Node {
             connection.close(Reason::Disconnect);
         }
         for connection in &connections {
-            connection.ended().await;
+            connection.terminated().await;
         }
-        self.router().end_all();
+        self.router().terminate_all();
         // The application may exit next, which would reset the connections of peers with unread
         // data.
         for connection in &connections {
@@ -39,26 +39,26 @@ impl Node {
     }
 
     /// Stops the node when the runtime that started it shuts down, unless it has already stopped.
-    pub(super) fn end_with_caller(&self) {
-        let end = EndWithCaller(self.downgrade());
+    pub(super) fn stop_with_runtime(&self) {
+        let guard = StopGuard(self.downgrade());
         let mut stopped = self.0.stopped.subscribe();
         tokio::spawn(async move {
             // An error means that the node is gone.
             let _ = stopped.wait_for(|stopped| *stopped).await;
-            drop(end);
+            drop(guard);
         });
     }
 }
 
 /// A guard that stops the node when the runtime that started it drops its tasks.
-struct EndWithCaller(WeakNode);
+struct StopGuard(WeakNode);
 
-impl Drop for EndWithCaller {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         let Some(node) = self.0.upgrade() else { return };
         if node.router().begin_stop() {
-            node.router().end_all();
-            node.runtime().end();
+            node.router().terminate_all();
+            node.runtime().shut_down();
             node.0.stopped.send_replace(true);
         }
     }

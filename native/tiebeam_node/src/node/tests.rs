@@ -19,7 +19,7 @@ use crate::ports::free_port;
 use crate::setup::{Config, Cookie};
 use crate::transport::ConnectError;
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn start(name: &str, epmd: u16) -> Node {
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
@@ -28,9 +28,9 @@ async fn start(name: &str, epmd: u16) -> Node {
     Node::start(config).await.unwrap()
 }
 
-struct Parrot;
+struct EchoServer;
 
-impl GenServer for Parrot {
+impl GenServer for EchoServer {
     type Call = i64;
     type Cast = i64;
     type Reply = i64;
@@ -41,14 +41,14 @@ impl GenServer for Parrot {
 }
 
 /// Weak references to the parts of a node, which must all be freed eventually.
-struct Remains {
+struct WeakRefs {
     inner: Weak<Inner>,
     router: Weak<Router>,
     connections: Vec<Weak<Connection>>,
 }
 
-impl Remains {
-    fn of(node: &Node) -> Self {
+impl WeakRefs {
+    fn new(node: &Node) -> Self {
         Self {
             inner: Arc::downgrade(&node.0),
             router: Arc::downgrade(node.router()),
@@ -62,7 +62,7 @@ impl Remains {
     }
 
     /// Waits until all parts are freed. Aborted tasks are only dropped when next polled.
-    async fn gone(&self) {
+    async fn freed(&self) {
         let counts = || {
             let connections = self.connections.iter().map(Weak::strong_count).sum();
             [
@@ -71,12 +71,12 @@ impl Remains {
                 connections,
             ]
         };
-        let gone = async {
+        let removed = async {
             while counts() != [0; 3] {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        if tokio::time::timeout(SOON, gone).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, removed).await.is_err() {
             panic!("node, router, connections are still held: {:?}", counts());
         }
     }
@@ -89,7 +89,7 @@ async fn a_stopped_node_frees_everything() {
     let mut events = b.monitor_nodes();
     a.connect("b@127.0.0.1").await.unwrap();
     b.keep_connected(["a@127.0.0.1", "never@127.0.0.1"]);
-    b.start_server("parrot", Parrot).await.unwrap();
+    b.start_server("parrot", EchoServer).await.unwrap();
     // The exported function holds the node, and never returns.
     let held = b.clone();
     b.export("m", "wait", 0, move |_| {
@@ -123,22 +123,25 @@ async fn a_stopped_node_frees_everything() {
         )
         .await;
     assert!(matches!(call, Err(CallError::Timeout(_))), "{call:?}");
-    let echo: i64 = a.call(("parrot", "b@127.0.0.1"), &7, SOON).await.unwrap();
+    let echo: i64 = a
+        .call(("parrot", "b@127.0.0.1"), &7, TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(echo, 7);
 
-    let remains = Remains::of(&b);
-    assert_eq!(remains.connections.len(), 1);
+    let weak_refs = WeakRefs::new(&b);
+    assert_eq!(weak_refs.connections.len(), 1);
     b.stop().await;
     while let Some(event) = events.recv().await {
         drop(event);
     }
     drop(b);
-    remains.gone().await;
+    weak_refs.freed().await;
 
-    let remains = Remains::of(&a);
+    let weak_refs = WeakRefs::new(&a);
     a.stop().await;
     drop((a, by_spawn));
-    remains.gone().await;
+    weak_refs.freed().await;
 }
 
 #[tokio::test]
@@ -158,9 +161,9 @@ async fn a_stop_is_done_once_and_awaited_by_all() {
             }
         }
     };
-    let (node, mut process) = tokio::time::timeout(SOON, interrupted).await.unwrap();
+    let (node, mut process) = tokio::time::timeout(TIMEOUT, interrupted).await.unwrap();
     let stops = async { tokio::join!(node.stop(), node.stop()) };
-    tokio::time::timeout(SOON, stops)
+    tokio::time::timeout(TIMEOUT, stops)
         .await
         .expect("the stop goes on");
     assert!(process.recv().await.is_none());
@@ -193,12 +196,12 @@ async fn a_stop_ends_a_dial() {
     let dial = tokio::spawn(async move { dialling.connect("silent@127.0.0.1").await });
     let dialled = tokio::task::spawn_blocking(move || silent.accept().unwrap());
     let _stream = dialled.await.unwrap();
-    let remains = Remains::of(&node);
+    let weak_refs = WeakRefs::new(&node);
     node.stop().await;
     assert!(matches!(dial.await.unwrap(), Err(ConnectError::Stopped)));
     assert!(process.recv().await.is_none());
     drop((process, node));
-    remains.gone().await;
+    weak_refs.freed().await;
     registration.stop().await;
 }
 
@@ -209,9 +212,11 @@ async fn a_request_may_have_been_handled_if_it_was_sent_before_its_node_ended() 
     let router = node.router();
     let sent = PendingRequest::new(router, router.caller(), router.name().clone());
     node.stop().await;
-    let answer = sent.reply(tokio::time::Instant::now() + SOON, SOON).await;
-    assert!(matches!(answer, Err(CallError::NodeDown(_))), "{answer:?}");
-    let later = node.call::<_, ()>(process.pid(), &(), SOON).await;
+    let reply = sent
+        .reply(tokio::time::Instant::now() + TIMEOUT, TIMEOUT)
+        .await;
+    assert!(matches!(reply, Err(CallError::NodeDown(_))), "{reply:?}");
+    let later = node.call::<_, ()>(process.pid(), &(), TIMEOUT).await;
     let not_sent = matches!(later, Err(CallError::Send(SendError::Stopping)));
     assert!(not_sent, "{later:?}");
 }

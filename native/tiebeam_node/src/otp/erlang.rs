@@ -115,7 +115,7 @@ pub(super) fn export(node: &Node) {
             module,
             function,
             args,
-        } = super::Mfa::of(&args[0], &args[1], &args[2])?;
+        } = super::Mfa::parse(&args[0], &args[1], &args[2])?;
         node.run_function(process, module, function, args).await
     });
     node.export_process("erlang", "apply", 2, |process, Args(args)| async move {

@@ -17,7 +17,7 @@ pub(super) fn export(node: &Node) {
                 return Err(Exception::error(Term::atom("badarg")));
             };
             let (node, pid) = (process.node().clone(), process.pid().clone());
-            let result = match Mfa::of(module, function, args) {
+            let result = match Mfa::parse(module, function, args) {
                 Ok(Mfa {
                     module,
                     function,
@@ -30,7 +30,9 @@ pub(super) fn export(node: &Node) {
             // and close the connection.
             if let Some(caller) = reference.as_reference() {
                 let caller = Destination::Alias(caller.clone());
-                node.router().room(&pid, &caller, &reason).await;
+                node.router()
+                    .wait_for_capacity(&pid, &caller, &reason)
+                    .await;
             }
             Err(Exception::Exit(reason))
         },
@@ -48,7 +50,7 @@ pub(super) fn export(node: &Node) {
                 module,
                 function,
                 args,
-            } = Mfa::of(module, function, args)?;
+            } = Mfa::parse(module, function, args)?;
             node.run_function(process, module, function, args).await
         },
     );

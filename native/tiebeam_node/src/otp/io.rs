@@ -40,7 +40,7 @@ pub(super) fn start(node: &Node) {
                         let (node, sender) = (process.node().clone(), process.sender());
                         let origin = from.node.clone();
                         let serve = async move {
-                            let result = answer(&node, &from.node, &request).await;
+                            let result = handle_request(&node, &from.node, &request).await;
                             reply(&sender, &from, &reply_as, result);
                         };
                         queues.push(origin, serve).await;
@@ -53,11 +53,11 @@ pub(super) fn start(node: &Node) {
     });
 }
 
-fn reply(sender: &Sender, from: &Pid, reply_as: &Term, answer: Term) {
+fn reply(sender: &Sender, from: &Pid, reply_as: &Term, reply: Term) {
     // An error means that the caller or its node is down, so no process is waiting.
     let _ = sender.reply(
         from.into(),
-        Term::tuple([Term::atom("io_reply"), reply_as.clone(), answer]),
+        Term::tuple([Term::atom("io_reply"), reply_as.clone(), reply]),
     );
 }
 
@@ -65,7 +65,7 @@ fn error(reason: &'static str) -> Term {
     Term::tuple([Term::atom("error"), Term::atom(reason)])
 }
 
-async fn answer(node: &Node, origin: &Atom, request: &Term) -> Term {
+async fn handle_request(node: &Node, origin: &Atom, request: &Term) -> Term {
     let Term::Tuple(elements) = request else {
         return match request {
             // No terminal: no options and no geometry.
@@ -109,11 +109,11 @@ async fn answer(node: &Node, origin: &Atom, request: &Term) -> Term {
                 last = if nested {
                     error("request")
                 } else {
-                    Box::pin(answer(node, origin, request)).await
+                    Box::pin(handle_request(node, origin, request)).await
                 };
                 if last
                     .as_tuple()
-                    .is_some_and(|answer| answer.first().is_some_and(|kind| kind.is_atom("error")))
+                    .is_some_and(|reply| reply.first().is_some_and(|kind| kind.is_atom("error")))
                 {
                     break;
                 }

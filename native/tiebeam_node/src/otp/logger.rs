@@ -65,7 +65,7 @@ async fn report(node: &Node, origin: &Atom, message: &[Term], recent: &Mutex<Rec
     match message {
         // {log, Level, Format, Args, Meta} or {log, Level, StringOrReport, Meta}
         [Term::Atom(log), Term::Atom(level), rest @ ..] if *log == "log" && rest.len() >= 2 => {
-            let what = match rest {
+            let text = match rest {
                 [format, Term::List(args), _meta] => formatted(node, origin, format, args).await,
                 [Term::Tuple(string), ..] if string.len() == 2 && string[0].is_atom("string") => {
                     text::characters(&string[1]).unwrap_or_else(|| string[1].to_string())
@@ -73,8 +73,8 @@ async fn report(node: &Node, origin: &Atom, message: &[Term], recent: &Mutex<Rec
                 [report, ..] => report.to_string(),
                 [] => String::new(),
             };
-            if recent.lock().admit(what.trim_end(), Instant::now()) {
-                write(level.as_str(), &what);
+            if recent.lock().admit(text.trim_end(), Instant::now()) {
+                write(level.as_str(), &text);
             }
         }
         // {print, Format, Args}
@@ -94,13 +94,13 @@ async fn formatted(node: &Node, origin: &Atom, format: &Term, args: &[Term]) -> 
     text.unwrap_or_else(|| text::unformatted(format, args))
 }
 
-fn write(level: &str, what: &str) {
-    let what = what.trim_end();
+fn write(level: &str, text: &str) {
+    let text = text.trim_end();
     match level {
-        "emergency" | "alert" | "critical" | "error" => error!(target: "beam", "{what}"),
-        "warning" => warn!(target: "beam", "{what}"),
-        "notice" | "info" => info!(target: "beam", "{what}"),
-        _ => debug!(target: "beam", "{what}"),
+        "emergency" | "alert" | "critical" | "error" => error!(target: "beam", "{text}"),
+        "warning" => warn!(target: "beam", "{text}"),
+        "notice" | "info" => info!(target: "beam", "{text}"),
+        _ => debug!(target: "beam", "{text}"),
     }
 }
 
@@ -117,11 +117,11 @@ impl Recent {
     fn admit(&mut self, report: &str, now: Instant) -> bool {
         let report = &report[..report.floor_char_boundary(COMPARED_MAX)];
         self.reports.retain(|(at, _)| now - *at < ECHO_WINDOW);
-        let earlier = self.reports.iter().filter(|(_, earlier)| {
-            let start = &earlier[..earlier.floor_char_boundary(COMPARED_MAX / 2)];
-            report == earlier || (start.len() >= EMBEDDED_MIN && report.contains(start))
+        let previous = self.reports.iter().filter(|(_, previous)| {
+            let start = &previous[..previous.floor_char_boundary(COMPARED_MAX / 2)];
+            report == previous || (start.len() >= EMBEDDED_MIN && report.contains(start))
         });
-        if earlier.count() >= REPEATS_MAX {
+        if previous.count() >= REPEATS_MAX {
             if self.throttle.is_due("echo") {
                 warn!(
                     target: "beam",

@@ -14,7 +14,7 @@ pub(super) fn start(node: &Node) {
         while let Some(signal) = process.recv().await {
             // Other messages, such as `{Pid, {is_pending, Node}}`, are for the VM's own handshakes.
             if let Signal::Call(call) = signal {
-                let reply = answer(process.node(), call.request());
+                let reply = handle_request(process.node(), call.request());
                 // If the reply fails, the connection is about to close anyway.
                 let _ = call.reply_term(reply);
             }
@@ -23,7 +23,7 @@ pub(super) fn start(node: &Node) {
     });
 }
 
-fn answer(node: &Node, request: &Term) -> Term {
+fn handle_request(node: &Node, request: &Term) -> Term {
     match request {
         Term::Tuple(request) => match request
             .first()
@@ -77,41 +77,41 @@ mod tests {
             .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
             .epmd(EpmdMode::None, 0);
         let node = Node::start(config).await.unwrap();
-        let asks = Pid {
+        let caller = Pid {
             node: Atom::of("b@127.0.0.1"),
             id: 1,
             serial: 0,
             creation: 1,
         };
-        let (id, peer, flags) = (ConnectionId(1), asks.node.clone(), Flags::OFFERED);
+        let (id, peer, flags) = (ConnectionId(1), caller.node.clone(), Flags::OFFERED);
         let limits = ConnectionConfig {
             send_buffer: 0,
             send_queue: 1_000,
         };
         // This connection is never run, so everything sent stays in its queue.
-        let connection = Connection::new(id, peer, asks.creation, false, true, flags, &limits);
+        let connection = Connection::new(id, peer, caller.creation, false, true, flags, &limits);
         node.router().node_up(&connection);
-        while node.send(&asks, Term::atom("message")).is_ok() {}
+        while node.send(&caller, Term::atom("message")).is_ok() {}
         let queued = connection.queued();
 
-        let from = [Term::from(&asks), Term::from(&node.make_reference())];
-        let request = [Term::atom("is_auth"), Term::from(asks.node.clone())];
+        let from = [Term::from(&caller), Term::from(&node.make_reference())];
+        let request = [Term::atom("is_auth"), Term::from(caller.node.clone())];
         let call = [
             Term::atom("$gen_call"),
             Term::tuple(from),
             Term::tuple(request),
         ];
         let name = Atom::of("net_kernel");
-        let control = Control::RegSend { from: asks, name };
+        let control = Control::RegSend { from: caller, name };
         node.router()
             .incoming(&connection, control, Some(Term::tuple(call)))
             .unwrap();
-        let answered = async {
+        let replied = async {
             while connection.queued() == queued {
                 tokio::task::yield_now().await;
             }
         };
-        let answered = tokio::time::timeout(Duration::from_secs(10), answered).await;
-        assert!(answered.is_ok() && !connection.is_closing());
+        let replied = tokio::time::timeout(Duration::from_secs(10), replied).await;
+        assert!(replied.is_ok() && !connection.is_closing());
     }
 }

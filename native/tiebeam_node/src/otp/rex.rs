@@ -21,7 +21,7 @@ pub(super) fn start(node: &Node) {
                     if let [_, module, function, args, leader] = cast.as_slice() {
                         let node = process.node().clone();
                         let (mfa, leader) =
-                            (Mfa::of(module, function, args), leader.as_pid().cloned());
+                            (Mfa::parse(module, function, args), leader.as_pid().cloned());
                         tokio::spawn(async move { evaluate(&node, mfa, leader).await });
                     }
                 }
@@ -46,7 +46,7 @@ async fn handle_call(process: &Process, call: Call) {
         {
             (
                 *kind == "block_call",
-                Mfa::of(module, function, args),
+                Mfa::parse(module, function, args),
                 leader.as_pid().cloned(),
             )
         }
@@ -105,13 +105,15 @@ fn handle_message(process: &Process, from: Pid, request: Term) {
             );
         }
         [Term::Atom(kind), module, function, args, leader] if *kind == "call" => {
-            let (mfa, leader) = (Mfa::of(module, function, args), leader.as_pid().cloned());
+            let (mfa, leader) = (Mfa::parse(module, function, args), leader.as_pid().cloned());
             let (rex, to) = (process.sender(), from.into());
             tokio::spawn(async move {
                 let (result, _permit) = evaluate(&node, mfa, leader).await;
                 // Apply backpressure, because there may be many large results.
                 let reply = Term::tuple([Term::atom("rex"), result]);
-                node.router().room(rex.pid(), &to, &reply).await;
+                node.router()
+                    .wait_for_capacity(rex.pid(), &to, &reply)
+                    .await;
                 let _ = rex.reply(to, reply);
             });
         }

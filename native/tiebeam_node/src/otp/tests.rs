@@ -11,14 +11,14 @@ use tokio::time::timeout;
 
 use crate::epmd::EpmdMode;
 use crate::node::Node;
-use crate::node::connection::tests::Scene;
+use crate::node::connection::tests::Fixture;
 use crate::node::connection::{Connection, Urgency};
 use crate::node::gen_server::{Answer, GenServer};
 use crate::node::process::{Process, ReplyTo};
 use crate::node::router::SpawnOptions;
 use crate::setup::{Config, Cookie};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The send queue limit, in bytes. It exceeds the send buffer, at which paced senders wait.
 const QUEUE: usize = 16 << 20;
@@ -53,48 +53,50 @@ fn fill(connection: &Connection) {
 }
 
 /// Delivers a message from the peer to a local process.
-fn tell(scene: &Scene, name: &'static str, message: Term) {
+fn deliver(fixture: &Fixture, name: &'static str, message: Term) {
     let control = Control::RegSend {
-        from: scene.theirs(1),
+        from: fixture.theirs(1),
         name: Atom::of(name),
     };
-    let told = scene
+    let result = fixture
         .router
-        .incoming(&scene.connection, control, Some(message));
-    told.unwrap();
+        .incoming(&fixture.connection, control, Some(message));
+    result.unwrap();
 }
 
 /// Waits until a service has handled all earlier messages.
 async fn settle(node: &Node, service: &str) {
-    let answer = node.call_term(service, Term::atom("unknown"), SOON).await;
-    assert_eq!(answer.unwrap(), super::notsup());
+    let reply = node
+        .call_term(service, Term::atom("unknown"), TIMEOUT)
+        .await;
+    assert_eq!(reply.unwrap(), super::notsup());
 }
 
 #[tokio::test]
 async fn global_keeps_a_peer_that_is_slow_to_read() {
     let node = start().await;
-    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, fill);
+    let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, fill);
     settle(&node, "global_name_server").await;
-    assert!(!scene.connection.is_closing());
+    assert!(!fixture.connection.is_closing());
     // The peer resumes reading, and finds the hello.
-    let greeting = async {
+    let hello = async {
         loop {
-            if let (Control::RegSend { name, .. }, _) = scene.next().await
+            if let (Control::RegSend { name, .. }, _) = fixture.next().await
                 && name == "global_name_server"
             {
                 return;
             }
         }
     };
-    timeout(SOON, greeting).await.expect("a greeting of global");
+    timeout(TIMEOUT, hello).await.expect("a greeting of global");
     node.stop().await;
 }
 
 #[tokio::test]
 async fn each_request_of_a_peer_that_is_slow_to_read_is_answered() {
     let node = start().await;
-    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, fill);
-    let me = || Term::from(&scene.theirs(1));
+    let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, fill);
+    let me = || Term::from(&fixture.theirs(1));
     let [call, module, function] = ["call", "m", "f"].map(Term::atom);
     let requests = [
         (
@@ -123,35 +125,35 @@ async fn each_request_of_a_peer_that_is_slow_to_read_is_answered() {
         ),
     ];
     for (name, request) in requests {
-        tell(&scene, name, Term::Tuple(request));
+        deliver(&fixture, name, Term::Tuple(request));
     }
     settle(&node, "user").await;
     settle(&node, "rex").await;
     // The peer resumes reading.
-    let mut answers = Vec::new();
-    while answers.len() < 4 {
-        let (control, payload) = timeout(SOON, scene.next())
+    let mut replies = Vec::new();
+    while replies.len() < 4 {
+        let (control, payload) = timeout(TIMEOUT, fixture.next())
             .await
-            .unwrap_or_else(|_| panic!("only {answers:?}"));
-        if let (Control::Send { .. }, Some(Term::Tuple(answer))) = (control, payload) {
-            answers.push(answer[0].to_string());
+            .unwrap_or_else(|_| panic!("only {replies:?}"));
+        if let (Control::Send { .. }, Some(Term::Tuple(reply))) = (control, payload) {
+            replies.push(reply[0].to_string());
         }
     }
-    answers.sort();
-    assert_eq!(answers, ["features_reply", "io_reply", "rex", "rex"]);
+    replies.sort();
+    assert_eq!(replies, ["features_reply", "io_reply", "rex", "rex"]);
     node.stop().await;
 }
 
 #[tokio::test]
 async fn a_blocking_call_of_a_peer_that_is_slow_to_read_holds_up_nobody() {
     let node = start().await;
-    let scene = Scene::with(Arc::clone(node.router()), QUEUE, fill);
-    let me = Term::from(&scene.theirs(1));
+    let fixture = Fixture::with(Arc::clone(node.router()), QUEUE, fill);
+    let me = Term::from(&fixture.theirs(1));
     let [block_call, module, function] = ["block_call", "m", "f"].map(Term::atom);
     let request = Term::tuple([block_call, module, function, Term::list([]), me.clone()]);
-    let from = Term::tuple([me, Term::from(&scene.reference(1))]);
-    tell(
-        &scene,
+    let from = Term::tuple([me, Term::from(&fixture.reference(1))]);
+    deliver(
+        &fixture,
         "rex",
         Term::tuple([Term::atom("$gen_call"), from, request]),
     );
@@ -181,26 +183,26 @@ impl GenServer for Bytes {
 async fn a_server_whose_large_replies_wait_for_a_slow_peer_answers_others() {
     let node = start().await;
     node.start_server("bytes", Bytes).await.unwrap();
-    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
+    let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, |_| {});
     let sizes = [1 << 20, 1 << 19, 1];
     for size in sizes {
         let from = [
-            Term::from(&scene.theirs(1)),
-            Term::from(&scene.reference(1)),
+            Term::from(&fixture.theirs(1)),
+            Term::from(&fixture.reference(1)),
         ];
         let call = [
             Term::atom("$gen_call"),
             Term::tuple(from),
             Term::from(size as u64),
         ];
-        tell(&scene, "bytes", Term::tuple(call));
+        deliver(&fixture, "bytes", Term::tuple(call));
     }
-    let local = node.call_term("bytes", Term::from(3), SOON).await;
+    let local = node.call_term("bytes", Term::from(3), TIMEOUT).await;
     assert_eq!(local.unwrap(), Term::binary(vec![0; 3]));
     // The peer resumes reading.
     for size in sizes {
         let reply = loop {
-            if let (Control::Send { .. }, Some(Term::Tuple(reply))) = scene.next().await {
+            if let (Control::Send { .. }, Some(Term::Tuple(reply))) = fixture.next().await {
                 break reply;
             }
         };
@@ -216,8 +218,8 @@ async fn a_small_result_does_not_wait_for_large_messages_of_others() {
     node.export_process("m", "small", 0, |_, _| async {
         Ok(Term::binary(vec![0; SMALL]))
     });
-    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
-    let to = scene.theirs(1);
+    let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, |_| {});
+    let to = fixture.theirs(1);
     // Their fragments are interleaved, so the first arrives while the others are still mostly
     // queued.
     for megabytes in [2, 9, 9] {
@@ -225,17 +227,17 @@ async fn a_small_result_does_not_wait_for_large_messages_of_others() {
         let large = Term::binary(vec![0; megabytes << 20]);
         process.send(&to, large).unwrap();
     }
-    let before = scene.enqueued();
-    ask(&scene, 0, "small");
+    let before = fixture.enqueued();
+    call_as_peer(&fixture, 0, "small");
     // The function runs on another thread, so the peer reads only when the result is queued.
     let queued = async {
-        while scene.enqueued() < before + SMALL as u64 {
+        while fixture.enqueued() < before + SMALL as u64 {
             tokio::task::yield_now().await;
         }
     };
-    timeout(SOON, queued).await.expect("room for the result");
+    timeout(TIMEOUT, queued).await.expect("room for the result");
     loop {
-        match timeout(SOON, scene.next()).await.expect("the result") {
+        match timeout(TIMEOUT, fixture.next()).await.expect("the result") {
             (Control::Down { .. }, _) => break,
             (Control::Send { .. }, _) => panic!("a large message came first"),
             _ => {}
@@ -247,30 +249,32 @@ async fn a_small_result_does_not_wait_for_large_messages_of_others() {
 #[tokio::test]
 async fn many_requests_with_large_arguments_wait_for_a_peer_that_is_slow_to_read() {
     let node = start().await;
-    let scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
+    let fixture = Fixture::with(Arc::clone(node.router()), QUEUE, |_| {});
     let large = || vec![Term::binary(vec![0; 256 << 10])];
-    let mut asking = JoinSet::new();
-    let asked = Arc::new(AtomicUsize::new(0));
+    let mut callers = JoinSet::new();
+    let request_count = Arc::new(AtomicUsize::new(0));
     for _ in 0..200 {
-        let (node, asked) = (node.clone(), Arc::clone(&asked));
-        asking.spawn(async move {
+        let (node, request_count) = (node.clone(), Arc::clone(&request_count));
+        callers.spawn(async move {
             let parent = node.spawn_anonymous().unwrap();
             let spawned = parent.spawn_on("beam@h", ("m", "f"), large(), SpawnOptions::default());
-            let called = node.rpc("beam@h", "m", "f", large(), SOON);
-            asked.fetch_add(1, Ordering::Relaxed);
+            let called = node.rpc("beam@h", "m", "f", large(), TIMEOUT);
+            request_count.fetch_add(1, Ordering::Relaxed);
             let _ = tokio::join!(spawned, called);
         });
     }
     // All tasks run on this thread, each until it has to wait.
-    while asked.load(Ordering::Relaxed) < 200 {
+    while request_count.load(Ordering::Relaxed) < 200 {
         tokio::task::yield_now().await;
     }
-    assert!(!scene.connection.is_closing());
+    assert!(!fixture.connection.is_closing());
     // A small message from another process does not wait behind them.
-    let (other, small) = (scene.theirs(2), Term::atom("small"));
-    let room = scene.connection.room(&other, &small);
-    timeout(SOON, room).await.expect("room for a small message");
-    asking.shutdown().await;
+    let (other, small) = (fixture.theirs(2), Term::atom("small"));
+    let capacity = fixture.connection.wait_for_capacity(&other, &small);
+    timeout(TIMEOUT, capacity)
+        .await
+        .expect("room for a small message");
+    callers.shutdown().await;
     node.stop().await;
 }
 
@@ -281,8 +285,8 @@ async fn a_request_waits_for_no_message_that_is_sent_after_it() {
     for size in [0, 256 << 10] {
         let node = start().await;
         let parent = node.spawn_anonymous().unwrap();
-        let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
-        let to = scene.theirs(1);
+        let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, |_| {});
+        let to = fixture.theirs(1);
         let send = |from: &Pid| {
             let large = Term::binary(vec![0; 2 << 20]);
             let sent = match from == parent.pid() {
@@ -296,12 +300,12 @@ async fn a_request_waits_for_no_message_that_is_sent_after_it() {
             send(node.router().caller());
         }
         let args = || vec![Term::binary(vec![0; size])];
-        let called = node.rpc("beam@h", "m", "f", args(), SOON);
+        let called = node.rpc("beam@h", "m", "f", args(), TIMEOUT);
         let spawned = parent.spawn_on("beam@h", ("m", "f"), args(), SpawnOptions::default());
-        let reading = async {
+        let reader = async {
             let (mut read, mut requests) = (0, 0);
             while requests < 2 && read < 20 {
-                match scene.next().await.0 {
+                match fixture.next().await.0 {
                     Control::Send { from, .. } => {
                         read += 1;
                         send(&from.unwrap());
@@ -316,17 +320,17 @@ async fn a_request_waits_for_no_message_that_is_sent_after_it() {
             biased;
             called = called => panic!("{called:?}"),
             spawned = spawned => panic!("{spawned:?}"),
-            read = reading => assert_eq!(read, 6),
+            read = reader => assert_eq!(read, 6),
         }
         node.stop().await;
     }
 }
 
 /// Calls one of the node's functions as the peer.
-fn ask(scene: &Scene, call: u32, function: &'static str) {
-    let from = scene.theirs(1);
+fn call_as_peer(fixture: &Fixture, call: u32, function: &'static str) {
+    let from = fixture.theirs(1);
     let request = Control::SpawnRequest {
-        reference: scene.reference(2 * call),
+        reference: fixture.reference(2 * call),
         from: from.clone(),
         group_leader: from,
         module: Atom::of("erpc"),
@@ -334,13 +338,13 @@ fn ask(scene: &Scene, call: u32, function: &'static str) {
         arity: 4,
         options: Term::list([Term::atom("monitor")]),
     };
-    let result = Term::from(&scene.reference(2 * call + 1));
+    let result = Term::from(&fixture.reference(2 * call + 1));
     let [module, function] = ["m", function].map(Term::atom);
     let args = Term::list([result, module, function, Term::list([])]);
-    let asked = scene
+    let result = fixture
         .router
-        .incoming(&scene.connection, request, Some(args));
-    asked.unwrap();
+        .incoming(&fixture.connection, request, Some(args));
+    result.unwrap();
 }
 
 #[tokio::test]
@@ -356,20 +360,20 @@ async fn many_large_results_at_once_wait_for_a_peer_that_is_slow_to_read() {
             Ok(Term::binary(vec![0; 256 << 10]))
         }
     });
-    let mut scene = Scene::with(Arc::clone(node.router()), QUEUE, |_| {});
+    let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, |_| {});
     for call in 0..CALLS as u32 {
-        ask(&scene, call, "large");
+        call_as_peer(&fixture, call, "large");
     }
     let all = async {
         while returned.load(Ordering::Relaxed) < CALLS {
             tokio::task::yield_now().await;
         }
     };
-    timeout(SOON, all).await.expect("the end of all calls");
+    timeout(TIMEOUT, all).await.expect("the end of all calls");
     // The peer resumes reading.
     let mut results = 0;
     while results < CALLS {
-        if let (Control::Down { .. }, Some(reason)) = scene.next().await {
+        if let (Control::Down { .. }, Some(reason)) = fixture.next().await {
             assert!(
                 matches!(reason.as_tuple(), Some([_, class, Term::Binary(_)]) if class.is_atom("return"))
             );

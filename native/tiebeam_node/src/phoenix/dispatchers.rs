@@ -77,7 +77,7 @@ impl Dispatchers {
                 let (this, member) = (self.clone(), member.clone());
                 let (caller, pubsub) = (node.clone(), pubsub.clone());
                 node.runtime().serve(async move {
-                    let modules = look_up(&caller, &member.node, pubsub).await;
+                    let modules = lookup(&caller, &member.node, pubsub).await;
                     let modules = modules.unwrap_or_else(|error| {
                         debug!(peer = %member.node, "using Phoenix's standard dispatchers: {error}");
                         Modules::default()
@@ -101,7 +101,7 @@ impl Dispatchers {
     }
 }
 
-async fn look_up(node: &Node, peer: &Atom, pubsub: Atom) -> Result<Modules, RpcError> {
+async fn lookup(node: &Node, peer: &Atom, pubsub: Atom) -> Result<Modules, RpcError> {
     let call =
         |module, function, args| node.rpc(peer.as_str(), module, function, args, LOOKUP_TIMEOUT);
     let mut modules = Modules::default();
@@ -118,8 +118,8 @@ async fn look_up(node: &Node, peer: &Atom, pubsub: Atom) -> Result<Modules, RpcE
         modules.default = dispatcher.clone();
     }
     // A node may lack Phoenix, or have a version whose channels need no dispatcher.
-    let to_nobody = vec![Term::list([]), Term::atom("none"), Term::atom("nil")];
-    if let Err(RpcError::Error { reason, .. }) = call(CHANNELS, "dispatch", to_nobody).await
+    let no_subscribers = vec![Term::list([]), Term::atom("none"), Term::atom("nil")];
+    if let Err(RpcError::Error { reason, .. }) = call(CHANNELS, "dispatch", no_subscribers).await
         && reason.is_atom("undef")
     {
         modules.channels = modules.default.clone();

@@ -28,7 +28,7 @@ pub(super) struct Groups {
 impl Groups {
     /// Returns the groups of a pubsub, whose name is written as in Elixir: `MyApp.PubSub` for a
     /// module, `my_pubsub` for `:my_pubsub`.
-    pub(super) fn of(pubsub: &str) -> Result<Self, SpawnError> {
+    pub(super) fn new(pubsub: &str) -> Result<Self, SpawnError> {
         let module = pubsub.strip_prefix("Elixir.").unwrap_or(pubsub);
         let adapter = Atom::new(&format!("Elixir.{module}.Adapter"));
         let first = adapter.map_err(|error| SpawnError::Invalid(error.to_string()))?;
@@ -49,7 +49,7 @@ impl Groups {
     }
 
     /// Returns a group's name if it belongs to this pubsub.
-    pub(super) fn own<'a>(&self, group: &'a Term) -> Option<&'a Atom> {
+    pub(super) fn group_name<'a>(&self, group: &'a Term) -> Option<&'a Atom> {
         let group = group.as_atom()?;
         let part = group.as_str().strip_prefix(self.first.as_str())?;
         let number = part.strip_prefix('_').map(str::parse::<usize>);
@@ -70,7 +70,7 @@ mod tests {
             ("Elixir.MyApp.PubSub", "Elixir.MyApp.PubSub.Adapter"),
             ("my_pubsub", "Elixir.my_pubsub.Adapter"),
         ] {
-            let groups = Groups::of(pubsub).unwrap();
+            let groups = Groups::new(pubsub).unwrap();
             assert_eq!(groups.first().as_str(), first);
             for (part, own) in [
                 ("", true),
@@ -82,9 +82,9 @@ mod tests {
                 (".Adapter", false),
             ] {
                 let group = Term::from(Atom::new(&format!("{first}{part}")).unwrap());
-                assert_eq!(groups.own(&group).is_some(), own, "{group}");
+                assert_eq!(groups.group_name(&group).is_some(), own, "{group}");
             }
         }
-        assert!(Groups::of(&"x".repeat(250)).is_err());
+        assert!(Groups::new(&"x".repeat(250)).is_err());
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct Server {
 impl PubSubs {
     /// Returns the pubsub of this name. The first call starts it.
     pub(super) fn get(&self, node: &Node, pubsub: &str) -> Result<Arc<Server>, SpawnError> {
-        let groups = Groups::of(pubsub)?;
+        let groups = Groups::new(pubsub)?;
         let mut pubsubs = self.0.lock();
         if let Some(server) = pubsubs.get(groups.first())
             && server.process.is_alive()
@@ -67,8 +67,8 @@ impl Server {
         for group in existing.keys() {
             server.join(&pg, &process, group);
         }
-        let ends = Ends(Arc::clone(&server));
-        node.serve(process, |process| serve(ends, pg, process, events));
+        let guard = CloseGuard(Arc::clone(&server));
+        node.serve(process, |process| serve(guard, pg, process, events));
         Ok(server)
     }
 
@@ -82,14 +82,14 @@ impl Server {
     /// them.
     pub(super) fn has_joined_all(&self, pg: &Pg) -> bool {
         let groups = pg.settled_groups().into_iter();
-        let mut groups = groups.filter(|group| self.groups.own(group).is_some());
+        let mut groups = groups.filter(|group| self.groups.group_name(group).is_some());
         groups.all(|group| !pg.local_members(group).is_empty())
     }
 
     /// Joins a group if it belongs to the pubsub. A node with a larger pool introduces groups that
     /// no other node has joined yet.
     fn join(&self, pg: &Pg, process: &Process, group: &Term) {
-        let Some(name) = self.groups.own(group) else {
+        let Some(name) = self.groups.group_name(group) else {
             return;
         };
         if !pg.local_members(group.clone()).is_empty() {
@@ -107,16 +107,21 @@ impl Server {
 }
 
 /// Drop guard that closes the subscriptions when the process exits for any reason.
-struct Ends(Arc<Server>);
+struct CloseGuard(Arc<Server>);
 
-impl Drop for Ends {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.topics.close();
     }
 }
 
-async fn serve(ends: Ends, pg: Pg, mut process: Process, mut events: PgEvents) -> Result<(), Term> {
-    let server = &ends.0;
+async fn serve(
+    guard: CloseGuard,
+    pg: Pg,
+    mut process: Process,
+    mut events: PgEvents,
+) -> Result<(), Term> {
+    let server = &guard.0;
     server.track_members(&pg, process.node());
     loop {
         tokio::select! {

@@ -117,15 +117,15 @@ mod tests {
     #[tokio::test]
     async fn a_slow_subscriber_misses_messages_and_delays_nobody() {
         let topics = Topics::new();
-        let (mut slow, mut quick) = (topics.subscribe("prices"), topics.subscribe("prices"));
+        let (mut slow, mut fast) = (topics.subscribe("prices"), topics.subscribe("prices"));
         let topic = Binary::from("prices");
         for price in 0..MAX_WAITING as u64 + 5 {
             topics.dispatch(&topic, &Term::from(price));
-            assert_eq!(quick.recv().await, Some(Term::from(price)));
+            assert_eq!(fast.recv().await, Some(Term::from(price)));
         }
-        assert_eq!((slow.missed(), slow.missed(), quick.missed()), (5, 0, 0));
+        assert_eq!((slow.missed(), slow.missed(), fast.missed()), (5, 0, 0));
         assert_eq!(slow.recv().await, Some(Term::from(0)));
-        drop(quick);
+        drop(fast);
         topics.close();
         let mut read = 1;
         while slow.recv().await.is_some() {

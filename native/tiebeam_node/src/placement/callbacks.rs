@@ -19,7 +19,11 @@ use crate::util::panic::caught;
 /// The steps of a slot's work.
 pub(super) trait Callbacks: Send + Sync + 'static {
     /// Called when this node acquires the slot, and again after an error or panic.
-    fn own(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Result<(), Term>> + Send;
+    fn on_acquire(
+        &self,
+        slot: u32,
+        lease: &Arc<Lease>,
+    ) -> impl Future<Output = Result<(), Term>> + Send;
 
     /// Runs while the slot is owned. Returns only on failure, with the reason.
     fn hold(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Term> + Send {
@@ -39,8 +43,8 @@ pub(super) trait Callbacks: Send + Sync + 'static {
     }
 
     /// Called when the work fails, before it is retried here or elsewhere.
-    fn failed(&self, slot: u32, why: &Term) -> impl Future<Output = ()> + Send {
-        let _ = (slot, why);
+    fn failed(&self, slot: u32, reason: &Term) -> impl Future<Output = ()> + Send {
+        let _ = (slot, reason);
         async {}
     }
 
@@ -56,18 +60,20 @@ pub(super) async fn run<W: Callbacks>(
 ) -> Result<(), Term> {
     let (mut killed, mut calls) = (slot.control.clone(), task.node().runtime().jobs());
     let mut releasing = false;
-    let ended = tokio::select! {
+    let outcome = tokio::select! {
         biased;
         () = wait_for(&mut killed, |control| control.kill) => None,
-        ended = run_slot(work, &mut slot, &mut calls, task.handover, &mut releasing) => Some(ended),
+        outcome = run_slot(work, &mut slot, &mut calls, task.release_timeout, &mut releasing) => {
+            Some(outcome)
+        }
     };
-    end_calls(&mut slot.requests, &mut calls).await;
-    if ended.is_none() && !releasing {
+    cancel_calls(&mut slot.requests, &mut calls).await;
+    if outcome.is_none() && !releasing {
         // Only the work can stop what it started. No time is left, so poll it just once.
         let reason = killed.borrow().release.unwrap_or(ReleaseReason::Lost);
         let _ = timeout(Duration::ZERO, caught(work.release(slot.number(), reason))).await;
     }
-    ended.unwrap_or_else(|| Err(Term::atom("killed")))
+    outcome.unwrap_or_else(|| Err(Term::atom("killed")))
 }
 
 /// Runs a slot like [`run`], but cannot be killed. `releasing` becomes true when
@@ -76,7 +82,7 @@ async fn run_slot<W: Callbacks>(
     work: &Arc<W>,
     runner: &mut Slot,
     calls: &mut Jobs<()>,
-    handover: Duration,
+    release_timeout: Duration,
     releasing: &mut bool,
 ) -> Result<(), Term> {
     let slot = runner.number();
@@ -87,11 +93,11 @@ async fn run_slot<W: Callbacks>(
         ..
     } = runner;
     let lost = |control: RunnerControl| control.release == Some(ReleaseReason::Lost);
-    // A graceful release lets `own` finish.
+    // A graceful release lets `on_acquire` finish.
     tokio::select! {
         biased;
         () = wait_for(control, lost) => {}
-        owned = caught(work.own(slot, lease)) => owned.flatten()?,
+        owned = caught(work.on_acquire(slot, lease)) => owned.flatten()?,
     }
     let failed = {
         let mut held = std::pin::pin!(caught(work.hold(slot, lease)));
@@ -104,35 +110,35 @@ async fn run_slot<W: Callbacks>(
                     let (work, lease) = (Arc::clone(work), Arc::clone(lease));
                     calls.spawn(async move {
                         lease.valid().await;
-                        if let Err(why) = caught(work.request(slot, &lease, request)).await {
-                            warn!(slot, "a call failed: {why}");
+                        if let Err(reason) = caught(work.request(slot, &lease, request)).await {
+                            warn!(slot, "a call failed: {reason}");
                         }
                     });
                 }
-                why = &mut held => break Some(why.unwrap_or_else(|panic| panic)),
+                reason = &mut held => break Some(reason.unwrap_or_else(|panic| panic)),
             }
         }
     };
-    if let Some(why) = failed {
-        let _ = timeout(handover, caught(work.failed(slot, &why))).await;
-        return Err(why);
+    if let Some(reason) = failed {
+        let _ = timeout(release_timeout, caught(work.failed(slot, &reason))).await;
+        return Err(reason);
     }
     requests.close();
     let done = async { while calls.join_next().await.is_some() {} };
     tokio::select! {
         biased;
         () = wait_for(control, lost) => {}
-        _ = timeout(handover, done) => {}
+        _ = timeout(release_timeout, done) => {}
     }
-    end_calls(requests, calls).await;
+    cancel_calls(requests, calls).await;
     let reason = control.borrow().release.unwrap_or(ReleaseReason::Lost);
     *releasing = true;
-    let _ = timeout(handover, caught(work.release(slot, reason))).await;
+    let _ = timeout(release_timeout, caught(work.release(slot, reason))).await;
     Ok(())
 }
 
 /// Cancels in-flight calls and rejects queued ones, which their callers retry at the next owner.
-async fn end_calls(requests: &mut mpsc::Receiver<SlotRequest>, calls: &mut Jobs<()>) {
+async fn cancel_calls(requests: &mut mpsc::Receiver<SlotRequest>, calls: &mut Jobs<()>) {
     requests.close();
     calls.shutdown().await;
     while requests.try_recv().is_ok() {}

@@ -50,7 +50,7 @@ const RESTARTS: (usize, Duration) = (3, Duration::from_secs(5));
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Default for [`Ring::handover`], matching `:release_timeout` in Elixir.
-const HANDOVER: Duration = Duration::from_secs(10);
+const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Metadata key of participants that do not start children that a previous owner has reserved.
 const RESERVATIONS: &str = "reservations";
@@ -69,10 +69,10 @@ type Body = Box<dyn FnOnce(Process, Startup, Arc<Gate>) -> Running + Send>;
 
 type Running = Pin<Box<dyn Future<Output = Result<(), Term>> + Send>>;
 
-/// Returns the key prefix of a supervisor or one of its partitions. `what` is `child` or `handoff`.
-fn prefix(what: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
+/// Returns the key prefix of a supervisor or one of its partitions. `tag` is `child` or `handoff`.
+fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
     let partition = partition.map_or(String::new(), |partition| format!("{partition}/"));
-    let (begin, end) = (format!("tiebeam/{what}/"), format!("/{partition}"));
+    let (begin, end) = (format!("tiebeam/{tag}/"), format!("/{partition}"));
     [begin.as_bytes(), supervisor.bytes(), end.as_bytes()].concat()
 }
 
@@ -176,7 +176,9 @@ impl ClusterHandle {
     /// same name, so no other ring can use that name.
     pub fn dynamic_supervisor(&self, name: impl Into<Name>) -> DynamicSupervisor {
         let name = name.into();
-        let ring = self.ring(&name, PARTITIONS).handover(HANDOVER);
+        let ring = self
+            .ring(&name, PARTITIONS)
+            .handover(DEFAULT_RELEASE_TIMEOUT);
         DynamicSupervisor {
             settings: Settings {
                 task: ring.task.clone(),
@@ -323,10 +325,10 @@ impl DynamicSupervisor {
             .with_id(id.to_term())
             .map_err(ClusterChildError::Argument)?;
         let child = typed::to_term(&child).map_err(ClusterChildError::Argument)?;
-        let answer = self.call_owner(id, "start_child", child, timeout).await?;
-        match answer.as_tuple() {
+        let reply = self.call_owner(id, "start_child", child, timeout).await?;
+        match reply.as_tuple() {
             Some([ok, Term::Pid(pid)]) if ok.is_atom("ok") => Ok(pid.clone()),
-            answer => Err(ClusterChildError::of(answer)),
+            reply => Err(ClusterChildError::from_reply(reply)),
         }
     }
 
@@ -343,7 +345,7 @@ impl DynamicSupervisor {
             .await?
         {
             ok if ok.is_atom("ok") => Ok(()),
-            answer => Err(ClusterChildError::of(answer.as_tuple())),
+            reply => Err(ClusterChildError::from_reply(reply.as_tuple())),
         }
     }
 
@@ -351,13 +353,13 @@ impl DynamicSupervisor {
         &self,
         id: &Name,
         tag: &'static str,
-        about: Term,
+        argument: Term,
         timeout: Duration,
     ) -> Result<Term, ClusterChildError> {
-        let request = Term::tuple([Term::atom(tag), about]);
+        let request = Term::tuple([Term::atom(tag), argument]);
         let reply = self.ring.call_term(id, request, timeout).await?;
         match reply.as_tuple() {
-            Some([tag, answer]) if tag.is_atom("answer") => Ok(answer.clone()),
+            Some([tag, reply]) if tag.is_atom("answer") => Ok(reply.clone()),
             _ => Err(ClusterChildError::Child(ChildError::Start(reply))),
         }
     }
@@ -424,8 +426,8 @@ pub enum ClusterChildError {
 
 impl ClusterChildError {
     /// Parses an error reply from a BEAM or Rust node.
-    fn of(answer: Option<&[Term]>) -> Self {
-        let reason = match answer {
+    fn from_reply(reply: Option<&[Term]>) -> Self {
+        let reason = match reply {
             Some([error, reason]) if error.is_atom("error") => reason.clone(),
             other => Term::tuple(other.unwrap_or_default()),
         };

@@ -38,13 +38,16 @@ impl Task {
     pub(super) async fn register(&self, own: &Pid, token: u64) -> Result<Event, RegistryError> {
         let options = RegisterOptions::new().meta_term(&self.claim);
         let registry = self.cluster.registry();
-        let why = match registry.register_with(self.group(), own, options).await {
+        let reason = match registry.register_with(self.group(), own, options).await {
             Ok(()) => return Ok(Event::Granted { slot: 0, token }),
             Err(RegistryError::Taken { .. }) => Refused::Held,
             Err(RegistryError::Left | RegistryError::Ended) => Refused::Unanswered,
             Err(error) => return Err(error),
         };
-        Ok(Event::Refused { slot: 0, why })
+        Ok(Event::Refused {
+            slot: 0,
+            why: reason,
+        })
     }
 
     /// Releases the name. An error means that this node no longer holds it.

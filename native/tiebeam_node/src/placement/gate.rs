@@ -173,15 +173,15 @@ impl<S: GenServer> Gated<S> {
             let _ = from.clone().reply_without_lease(Term::atom("ok"));
             return match self.cast(call.request, process).await {
                 Flow::Continue => Answer::Later,
-                Flow::Stop(why) => Answer::Stop(why),
+                Flow::Stop(reason) => Answer::Stop(reason),
             };
         }
         let deadline = deadline_in(call.timeout);
-        let answer = self.call(call.request, from, process).await;
-        if matches!(answer, Answer::Later) {
+        let reply = self.call(call.request, from, process).await;
+        if matches!(reply, Answer::Later) {
             self.gate.defer(from, deadline);
         }
-        answer
+        reply
     }
 
     async fn call(
@@ -192,13 +192,15 @@ impl<S: GenServer> Gated<S> {
     ) -> Answer<Reply<S::Reply>> {
         let request = match S::Call::from_term(request) {
             Ok(request) => request,
-            Err(misfit) => return Answer::Reply(Reply::Gate(misfit.to_reply())),
+            Err(error) => return Answer::Reply(Reply::Gate(error.to_reply())),
         };
         match self.server.handle_call(request, from, process).await {
             Answer::Reply(reply) => Answer::Reply(Reply::Server(reply)),
-            Answer::ReplyAndStop(reply, why) => Answer::ReplyAndStop(Reply::Server(reply), why),
+            Answer::ReplyAndStop(reply, reason) => {
+                Answer::ReplyAndStop(Reply::Server(reply), reason)
+            }
             Answer::Later => Answer::Later,
-            Answer::Stop(why) => Answer::Stop(why),
+            Answer::Stop(reason) => Answer::Stop(reason),
         }
     }
 
@@ -237,9 +239,9 @@ impl<S: GenServer> GenServer for Gated<S> {
         process: &Process,
     ) -> Answer<Self::Reply> {
         self.begin_callback(process).await;
-        let answer = self.admit(message, from, process).await;
+        let reply = self.admit(message, from, process).await;
         self.is_idle = true;
-        answer
+        reply
     }
 
     async fn handle_cast(&mut self, message: S::Cast, process: &Process) -> Flow {

@@ -120,9 +120,9 @@ pub trait StateMachine: Serialize + DeserializeOwned + Send + 'static {
 pub struct Machine<M> {
     cluster: ClusterHandle,
     name: String,
-    every: u64,
+    snapshot_interval: u64,
     process: Option<String>,
-    of: std::marker::PhantomData<fn() -> M>,
+    marker: std::marker::PhantomData<fn() -> M>,
 }
 
 impl ClusterHandle {
@@ -132,9 +132,9 @@ impl ClusterHandle {
         Machine {
             cluster: self.clone(),
             name: name.into(),
-            every: DEFAULT_SNAPSHOT_EVERY,
+            snapshot_interval: DEFAULT_SNAPSHOT_EVERY,
             process: None,
-            of: std::marker::PhantomData,
+            marker: std::marker::PhantomData,
         }
     }
 }
@@ -144,7 +144,7 @@ impl<M: StateMachine> Machine<M> {
     /// Defaults to 1,000.
     #[must_use]
     pub fn snapshot_every(mut self, commands: u64) -> Self {
-        self.every = commands.max(1);
+        self.snapshot_interval = commands.max(1);
         self
     }
 
@@ -170,7 +170,7 @@ impl<M: StateMachine> Machine<M> {
                 "invalid state machine name: expected 1 to 255 bytes and no slash",
             ));
         }
-        if !self.cluster.claims().takes_part() {
+        if !self.cluster.claims().is_participant() {
             return Err(LeadershipError::NoGroup);
         }
         let node = self.cluster.node();
@@ -180,15 +180,15 @@ impl<M: StateMachine> Machine<M> {
             })?,
             None => node.spawn_anonymous()?,
         };
-        let (requests, asked) = mpsc::channel(MAX_WAITING);
+        let (requests, request_rx) = mpsc::channel(MAX_WAITING);
         let replica = Replica::new(
             self.cluster.kv(),
             self.name.clone(),
-            self.every,
+            self.snapshot_interval,
             Box::new(init),
             node.runtime(),
         );
-        let pid = node.run(process, |process| replica.run(process, asked));
+        let pid = node.run(process, |process| replica.run(process, request_rx));
         Ok(MachineHandle {
             pid,
             cluster: self.cluster.clone(),
@@ -202,7 +202,7 @@ impl<M> fmt::Debug for Machine<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Machine")
             .field("name", &self.name)
-            .field("every", &self.every)
+            .field("every", &self.snapshot_interval)
             .finish_non_exhaustive()
     }
 }
@@ -251,8 +251,8 @@ impl<M: StateMachine> MachineHandle<M> {
     pub async fn command(&self, command: &M::Command) -> Result<M::Reply, LeadershipError> {
         let bytes = tiebeam_wire::value::to_vec(command).map_err(LeadershipError::Value)?;
         let (reply, replied) = oneshot::channel();
-        let asked = ReplicaRequest::command(bytes, self.timeout, Caller::Handle(reply))?;
-        self.ask(asked, replied).await
+        let request = ReplicaRequest::command(bytes, self.timeout, Caller::Handle(reply))?;
+        self.request(request, replied).await
     }
 
     /// Reads the local state, which includes at least the commands acknowledged on this node. After
@@ -279,17 +279,17 @@ impl<M: StateMachine> MachineHandle<M> {
         consistency: Consistency,
         query: impl FnOnce(&M) -> R + Send + 'static,
     ) -> Result<R, LeadershipError> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         let query = Box::new(move |state: Result<&M, LeadershipError>| {
             // The caller may be gone.
-            let _ = answer.send(state.map(query));
+            let _ = reply.send(state.map(query));
         });
-        let asked = ReplicaRequest::Query {
+        let request = ReplicaRequest::Query {
             query,
             consistency,
             timeout: self.timeout,
         };
-        self.ask(asked, answered).await
+        self.request(request, reply_rx).await
     }
 
     /// Returns the replica's progress and state digest. Encodes the whole state.
@@ -297,10 +297,10 @@ impl<M: StateMachine> MachineHandle<M> {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn info(&self) -> Result<MachineInfo, LeadershipError> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         // The caller may be gone.
-        let inform = Box::new(move |info| drop(answer.send(info)));
-        self.ask(ReplicaRequest::Info(inform), answered).await
+        let callback = Box::new(move |info| drop(reply.send(info)));
+        self.request(ReplicaRequest::Info(callback), reply_rx).await
     }
 
     /// Stops this node's replica; the others keep running. A restarted replica resumes from the
@@ -316,21 +316,21 @@ impl<M: StateMachine> MachineHandle<M> {
         self.requests.closed().await;
     }
 
-    async fn ask<T>(
+    async fn request<T>(
         &self,
-        asked: ReplicaRequest<M>,
-        answered: oneshot::Receiver<Result<T, LeadershipError>>,
+        request: ReplicaRequest<M>,
+        reply_rx: oneshot::Receiver<Result<T, LeadershipError>>,
     ) -> Result<T, LeadershipError> {
         let _pace = pace();
-        let answer = async {
-            let sent = self.requests.send(asked).await;
+        let reply = async {
+            let sent = self.requests.send(request).await;
             sent.map_err(|_| LeadershipError::Ended)?;
-            answered.await.map_err(|_| LeadershipError::Ended)?
+            reply_rx.await.map_err(|_| LeadershipError::Ended)?
         };
         // The replica may be busy with commands whose callers have longer timeouts.
-        let late = deadline_in(self.timeout.saturating_add(MARGIN));
-        let answer = timeout_at(late, answer).await;
-        answer.unwrap_or(Err(LeadershipError::Unknown))
+        let deadline = deadline_in(self.timeout.saturating_add(MARGIN));
+        let reply = timeout_at(deadline, reply).await;
+        reply.unwrap_or(Err(LeadershipError::Unknown))
     }
 }
 

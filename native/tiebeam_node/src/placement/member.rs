@@ -40,33 +40,33 @@ impl Task {
         self.slot(self.slots)
             .check()
             .map_err(LeadershipError::Name)?;
-        if self.needs_claims() && !self.claims.takes_part() {
+        if self.needs_claims() && !self.claims.is_participant() {
             return Err(LeadershipError::NoGroup);
         }
         let node = self.node().clone();
         if !self.is_singleton() || self.is_eventual() {
             self.group().check().map_err(LeadershipError::Name)?;
-            let here = self.cluster.groups().local_members(self.group());
-            if let Some(other) = here.into_iter().next() {
+            let local = self.cluster.groups().local_members(self.group());
+            if let Some(other) = local.into_iter().next() {
                 return Err(LeadershipError::AlreadyStarted { pid: other.pid });
             }
         }
         let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
         let leaving = self.cluster.leaving()?;
         let (process, claimant) = (node.spawn_anonymous()?, node.spawn_anonymous()?);
-        let (commands, commanded) = mpsc::unbounded_channel();
+        let (commands, command_rx) = mpsc::unbounded_channel();
         let (moving, is_moving) = watch::channel(true);
         let cluster = self.cluster.clone();
-        let mut keeper = Keeper::new(self.keeper(own));
+        let mut reconciler = Keeper::new(self.reconciler_settings(own));
         if self.retains_claims && !self.is_singleton() {
-            keeper = keeper.supervising();
+            reconciler = reconciler.supervising();
         }
         let driver = Driver {
             // Callers wait while a partition has no owner.
-            keeper: if self.kind == "ring" {
-                keeper.eager()
+            reconciler: if self.kind == "ring" {
+                reconciler.eager()
             } else {
-                keeper
+                reconciler
             },
             origin: Instant::now(),
             work: Arc::new(work),
@@ -78,14 +78,14 @@ impl Task {
             calls: 0,
             registered: 0,
             followed: None,
-            why: Term::atom("normal"),
+            failure: Term::atom("normal"),
             failed: None,
-            ended: false,
+            stopped: false,
             leaving,
             moving,
             task: Arc::new(self),
         };
-        let pid = node.run(process, |process| driver.run(process, commanded));
+        let pid = node.run(process, |process| driver.run(process, command_rx));
         Ok(TaskMember {
             pid,
             cluster,
@@ -161,14 +161,14 @@ enum JobResult {
     Event(Event),
     Refused(usize, LeadershipError),
     NotRegistered(RegistryError),
-    Ended(RunnerId, Result<(), Term>),
+    Exited(RunnerId, Result<(), Term>),
     /// The job that reports followed slots has finished.
     Unfollowed,
 }
 
 struct Driver<W> {
     task: Arc<Task>,
-    keeper: Keeper,
+    reconciler: Keeper,
     /// Time origin of the slot reconciler.
     origin: Instant,
     work: Arc<W>,
@@ -188,10 +188,10 @@ struct Driver<W> {
     /// The slots that this node follows.
     followed: Option<watch::Sender<BTreeSet<u32>>>,
     /// Failure reason for the event being passed to the reconciler.
-    why: Term,
+    failure: Term,
     /// This process's exit reason.
     failed: Option<Term>,
-    ended: bool,
+    stopped: bool,
     /// The node leaves the cluster only after this is dropped.
     leaving: watch::Receiver<bool>,
     moving: watch::Sender<bool>,
@@ -207,7 +207,7 @@ impl<W: Work> Driver<W> {
         let (claims, work) = (self.task.claims.clone(), Arc::clone(&self.work));
         let mut background = std::pin::pin!(work.background());
         let (mut served, mut is_disk_stalled) = (true, false);
-        let mut news = self.task.cluster.placement_news();
+        let mut updates = self.task.cluster.placement_updates();
         if self.task.followers > 0 {
             let (follow, followed) = watch::channel(BTreeSet::new());
             self.followed = Some(follow);
@@ -218,8 +218,8 @@ impl<W: Work> Driver<W> {
             });
         }
         self.step(Event::Woke, &own).await;
-        while !self.ended {
-            let deadline = self.keeper.deadline();
+        while !self.stopped {
+            let deadline = self.reconciler.deadline();
             let due = deadline.map(|at| self.origin + Duration::from_micros(at.as_micros()));
             let event = tokio::select! {
                 biased;
@@ -229,7 +229,7 @@ impl<W: Work> Driver<W> {
                 },
                 // The cluster server exited and is never replaced for this handle, so lost claims
                 // are no longer reported.
-                () = claims.ended(), if served => {
+                () = claims.closed(), if served => {
                     served = false;
                     self.failed = Some(LeadershipError::Ended.reason());
                     if self.task.needs_claims() {
@@ -249,8 +249,8 @@ impl<W: Work> Driver<W> {
                     // Not a panic in a slot's work: those are caught.
                     Err(error) => return Err(Term::from(error.to_string())),
                 },
-                Some((order, caller)) = commands.recv() => {
-                    Some(self.submit_order(order, caller.map(Caller::Handle)))
+                Some((request, caller)) = commands.recv() => {
+                    Some(self.submit_admin_request(request, caller.map(Caller::Handle)))
                 }
                 Some((id, report)) = self.runners.reports.recv() => {
                     self.runner_reported(id, report, &own).await;
@@ -265,14 +265,14 @@ impl<W: Work> Driver<W> {
                     Some(signal) => self.receive(signal),
                     None => return Ok(()),
                 },
-                () = news.changed() => Some(Event::Changed),
+                () = updates.changed() => Some(Event::Changed),
             };
             if let Some(event) = event {
                 self.step(event, &own).await;
             }
             if !self.runners.has_detached() {
                 for action in std::mem::take(&mut self.final_actions) {
-                    self.carry_out(action, &own).await;
+                    self.execute(action, &own).await;
                 }
             }
         }
@@ -308,8 +308,10 @@ impl<W: Work> Driver<W> {
                     ..
                 }
         );
-        self.reconcile(own, |keeper, now, actions| keeper.step(now, event, actions))
-            .await;
+        self.reconcile(own, |reconciler, now, actions| {
+            reconciler.step(now, event, actions)
+        })
+        .await;
         // A release that is already under way must no longer wait for a quorum.
         if is_stop && self.task.retains_claims {
             self.runners.release_all(ReleaseReason::Drain);
@@ -323,21 +325,21 @@ impl<W: Work> Driver<W> {
         call: impl FnOnce(&mut Keeper, tiebeam_core::Instant, &mut Vec<Action>),
     ) {
         let (now, mut actions, mut events) = (self.now(), Vec::new(), VecDeque::new());
-        call(&mut self.keeper, now, &mut actions);
+        call(&mut self.reconciler, now, &mut actions);
         loop {
             for action in actions.drain(..) {
                 if matches!(action, Action::Withdraw) || !self.final_actions.is_empty() {
                     self.final_actions.push(action);
                 } else {
-                    events.extend(self.carry_out(action, own).await);
+                    events.extend(self.execute(action, own).await);
                 }
             }
             let Some(event) = events.pop_front() else {
                 break;
             };
-            self.keeper.step(self.now(), event, &mut actions);
+            self.reconciler.step(self.now(), event, &mut actions);
         }
-        let moving = self.keeper.is_moving() || self.runners.has_detached();
+        let moving = self.reconciler.is_moving() || self.runners.has_detached();
         self.moving
             .send_if_modified(|was| std::mem::replace(was, moving) != moving);
     }
@@ -346,7 +348,7 @@ impl<W: Work> Driver<W> {
         tiebeam_core::Instant::from_micros(self.origin.elapsed().as_micros() as u64)
     }
 
-    async fn carry_out(&mut self, action: Action, own: &Pid) -> Option<Event> {
+    async fn execute(&mut self, action: Action, own: &Pid) -> Option<Event> {
         match action {
             Action::Look => return Some(Event::Seen(self.task.seen())),
             Action::Publish(participant) => {
@@ -374,8 +376,8 @@ impl<W: Work> Driver<W> {
             Action::GiveBack { slot, token, wait } => {
                 let (claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
                 self.jobs.spawn(async move {
-                    let given_back = claims.release(&name, Token(token), std_duration(wait));
-                    let done = !given_back.await.is_err_and(|error| is_unanswered(&error));
+                    let released = claims.release(&name, Token(token), std_duration(wait));
+                    let done = !released.await.is_err_and(|error| is_unanswered(&error));
                     JobResult::Event(Event::GivenBack { slot, token, done })
                 });
             }
@@ -389,7 +391,7 @@ impl<W: Work> Driver<W> {
                 };
                 self.work.closed(slot as u32);
                 if let Some(runner) = self.runners.get(slot) {
-                    runner.release(reason, self.keeper.is_optional(slot));
+                    runner.release(reason, self.reconciler.is_optional(slot));
                 }
             }
             Action::Kill { slot, .. } => {
@@ -404,11 +406,11 @@ impl<W: Work> Driver<W> {
                 }
             }
             Action::Answer { call, result } => {
-                let error = |why| Term::tuple([Term::atom("error"), Term::atom(why)]);
+                let error = |reason| Term::tuple([Term::atom("error"), Term::atom(reason)]);
                 match self.callers.remove(&call) {
                     Some(Caller::Handle(caller)) => drop(caller.send(())),
                     Some(Caller::Process(caller)) => {
-                        let refused = result.err().map(|why| error(why.as_str()));
+                        let refused = result.err().map(|reason| error(reason.as_str()));
                         let _ = caller.reply_term(refused.unwrap_or_else(|| Term::atom("ok")));
                     }
                     None => {}
@@ -421,18 +423,18 @@ impl<W: Work> Driver<W> {
                 );
             }
             Action::Warn(Warning::Denied(slot)) => {
-                warn!(task = %self.task.group(), slot, "slot claim denied: {}", self.why);
+                warn!(task = %self.task.group(), slot, "slot claim denied: {}", self.failure);
             }
             Action::GiveUp => {
                 warn!(
                     task = %self.task.group(),
                     "restart limit exceeded, this node stops participating: {}",
-                    self.why
+                    self.failure
                 );
-                self.failed = Some(self.why.clone());
+                self.failed = Some(self.failure.clone());
             }
             Action::Withdraw => self.withdraw(own).await,
-            Action::End => self.ended = true,
+            Action::End => self.stopped = true,
         }
         None
     }
@@ -448,7 +450,7 @@ impl<W: Work> Driver<W> {
                 }
             };
             // Application code must not delay the exit forever.
-            let _ = timeout(self.task.handover, unfollowed).await;
+            let _ = timeout(self.task.release_timeout, unfollowed).await;
         }
         // If this fails, the process still leaves the group when it exits.
         let groups = self.task.cluster.groups();
@@ -457,7 +459,7 @@ impl<W: Work> Driver<W> {
 
     // ---- claims and runners
 
-    fn claim(&mut self, slot: usize, (wait, in_line): (Duration, bool), own: Pid) {
+    fn claim(&mut self, slot: usize, (wait, queued): (Duration, bool), own: Pid) {
         if self.task.is_eventual() {
             self.registered += 1;
             let (task, token) = (self.task.clone(), self.registered);
@@ -473,13 +475,13 @@ impl<W: Work> Driver<W> {
         }
         let (claimant, meta) = (self.claimant.pid().clone(), self.task.claim.clone());
         self.jobs.spawn(async move {
-            let wanted = ClaimRequest {
+            let request = ClaimRequest {
                 name: &name,
                 holder: (&own, meta),
                 ttl: None,
-                wait: in_line,
+                wait: queued,
             };
-            match claims.acquire(wanted, &claimant, wait).await {
+            match claims.acquire(request, &claimant, wait).await {
                 Ok(Token(token)) => JobResult::Event(Event::Granted { slot, token }),
                 Err(error) => JobResult::Refused(slot, error),
             }
@@ -496,9 +498,9 @@ impl<W: Work> Driver<W> {
         if let Some(runner) = self.runners.get(slot) {
             runner.lease.update(token);
         }
-        self.reconcile(own, |keeper, now, actions| match status {
-            ClaimStatus::Resumed => keeper.resume(now, slot, token.0, actions),
-            _ => keeper.suspend(now, slot, token.0, actions),
+        self.reconcile(own, |reconciler, now, actions| match status {
+            ClaimStatus::Resumed => reconciler.resume(now, slot, token.0, actions),
+            _ => reconciler.suspend(now, slot, token.0, actions),
         })
         .await;
         None
@@ -517,7 +519,7 @@ impl<W: Work> Driver<W> {
         let id = slot.id;
         let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.task)));
         self.jobs
-            .spawn(async move { JobResult::Ended(id, caught(runner).await.flatten()) });
+            .spawn(async move { JobResult::Exited(id, caught(runner).await.flatten()) });
     }
 
     async fn runner_reported(&mut self, id: RunnerId, report: Report, own: &Pid) {
@@ -528,11 +530,11 @@ impl<W: Work> Driver<W> {
         if matches!(report, Report::Detach) {
             self.runners.detach(id.slot);
         }
-        self.reconcile(own, |keeper, now, actions| match report {
-            Report::HandOn => keeper.hand_on(now, id.slot, actions),
-            Report::Decline => keeper.decline(now, id.slot, actions),
-            Report::Movable => keeper.movable(now, id.slot, actions),
-            Report::Detach => keeper.step(now, Event::Ended(id.slot), actions),
+        self.reconcile(own, |reconciler, now, actions| match report {
+            Report::Relocate => reconciler.hand_on(now, id.slot, actions),
+            Report::Decline => reconciler.decline(now, id.slot, actions),
+            Report::Movable => reconciler.movable(now, id.slot, actions),
+            Report::Detach => reconciler.step(now, Event::Ended(id.slot), actions),
         })
         .await;
     }
@@ -543,24 +545,24 @@ impl<W: Work> Driver<W> {
             JobResult::Event(event) => Some(event),
             JobResult::Refused(slot, error) => {
                 debug!(task = %self.task.group(), slot, "failed to claim slot: {error}");
-                self.why = error.reason();
-                let why = match error {
+                self.failure = error.reason();
+                let reason = match error {
                     LeadershipError::Held { .. } => Refused::Held,
                     error if is_unanswered(&error) => Refused::Unanswered,
                     _ => Refused::Denied,
                 };
-                Some(Event::Refused { slot, why })
+                Some(Event::Refused { slot, why: reason })
             }
             JobResult::NotRegistered(error) => {
-                self.why = Term::from(error.to_string());
-                let (slot, why) = (0, Refused::Denied);
-                Some(Event::Refused { slot, why })
+                self.failure = Term::from(error.to_string());
+                let (slot, reason) = (0, Refused::Denied);
+                Some(Event::Refused { slot, why: reason })
             }
-            JobResult::Ended(id, ended) => {
+            JobResult::Exited(id, result) => {
                 let slot = id.slot;
-                if let Err(why) = ended {
-                    warn!(task = %self.task.group(), slot, "slot failed: {why}");
-                    self.why = why;
+                if let Err(reason) = result {
+                    warn!(task = %self.task.group(), slot, "slot failed: {reason}");
+                    self.failure = reason;
                 }
                 Some(match self.runners.remove(id) {
                     true => Event::Ended(slot),
@@ -573,13 +575,13 @@ impl<W: Work> Driver<W> {
 
     // ---- requests
 
-    fn submit_order(&mut self, order: Order, caller: Option<Caller>) -> Event {
+    fn submit_admin_request(&mut self, request: Order, caller: Option<Caller>) -> Event {
         self.calls += 1;
         let call = self.calls;
-        let order = match order {
+        let order = match request {
             // The caller cannot know the node-local token.
             Order::StepDown(_) if self.task.is_eventual() => Order::StepDown(self.registered),
-            order => order,
+            request => request,
         };
         self.callers.extend(caller.map(|caller| (call, caller)));
         Event::Ordered { order, call }
@@ -595,9 +597,11 @@ impl<W: Work> Driver<W> {
             }
             Signal::Call(call) => {
                 let (request, from) = call.into_parts();
-                match self.work.order(&request) {
-                    Some(Ok(order)) => {
-                        return Some(self.submit_order(order, Some(Caller::Process(from))));
+                match self.work.parse_admin_request(&request) {
+                    Some(Ok(request)) => {
+                        return Some(
+                            self.submit_admin_request(request, Some(Caller::Process(from))),
+                        );
                     }
                     Some(Err(reply)) => {
                         // The caller may be gone.
@@ -619,9 +623,9 @@ impl<W: Work> Driver<W> {
     /// Forwards a request to its slot. On failure, returns the caller and the error reply.
     fn forward(&self, tag: &str, request: Term, from: Option<ReplyTo>) -> Option<(ReplyTo, Term)> {
         let parsed = match request.as_tuple() {
-            Some([of, slot, key, asked]) if of.is_atom(tag) => {
+            Some([kind, slot, key, payload]) if kind.is_atom(tag) => {
                 let slot = slot.as_integer().and_then(|slot| u32::try_from(slot).ok());
-                slot.map(|slot| (slot, key.clone(), asked.clone()))
+                slot.map(|slot| (slot, key.clone(), payload.clone()))
             }
             _ => None,
         };

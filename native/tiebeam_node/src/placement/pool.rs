@@ -130,7 +130,7 @@ impl ClusterPool {
     #[must_use]
     #[doc(alias = "anti_affinity")]
     pub fn away_from(mut self, name: impl Into<Name>) -> Self {
-        self.task.away_from = Some(name.into());
+        self.task.anti_affinity = Some(name.into());
         self
     }
 
@@ -140,8 +140,8 @@ impl ClusterPool {
     /// Defaults to five seconds.
     #[must_use]
     #[doc(alias = "release_timeout")]
-    pub fn handover(mut self, handover: Duration) -> Self {
-        self.task.handover = handover;
+    pub fn handover(mut self, release_timeout: Duration) -> Self {
+        self.task.release_timeout = release_timeout;
         self
     }
 
@@ -200,19 +200,19 @@ impl ClusterPool {
             let at = rand::random_range(..workers.len().max(1));
             workers.get(at).cloned()
         };
-        let of_node = |workers: &[Pid], node: &str| -> Vec<Pid> {
-            let of_node = workers.iter().filter(|worker| worker.node.as_str() == node);
-            of_node.cloned().collect()
+        let on_node = |workers: &[Pid], node: &str| -> Vec<Pid> {
+            let on_node = workers.iter().filter(|worker| worker.node.as_str() == node);
+            on_node.cloned().collect()
         };
         match route {
             Route::Any => random(&workers),
             Route::LocalFirst => {
-                let here = of_node(&workers, self.task.node().name().as_str());
-                random(&here).or_else(|| random(&workers))
+                let local = on_node(&workers, self.task.node().name().as_str());
+                random(&local).or_else(|| random(&workers))
             }
             Route::Leader => {
                 let (leader, _) = self.task.cluster.leader().current()?;
-                random(&of_node(&workers, leader.as_str()))
+                random(&on_node(&workers, leader.as_str()))
             }
             Route::Key(key) => {
                 let nodes = workers
@@ -390,7 +390,7 @@ where
     S: GenServer,
     F: Fn(Option<Token>) -> S + Send + Sync + 'static,
 {
-    async fn own(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
+    async fn on_acquire(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
         let token = lease.token();
         let (node, local) = (self.task.node(), self.task.sharing == Sharing::Local);
         let mut meta = Map::new();
@@ -398,10 +398,10 @@ where
             meta.insert(Term::atom("slot"), Term::from(slot));
             meta.insert(Term::atom("token"), Term::from(token.0));
         }
-        let why = |error: &dyn fmt::Display| Term::from(error.to_string());
+        let reason = |error: &dyn fmt::Display| Term::from(error.to_string());
         // Spawn first: otherwise a spawn failure would drop the server here, where its destructor
         // must not block.
-        let process = node.spawn_anonymous().map_err(|error| why(&error))?;
+        let process = node.spawn_anonymous().map_err(|error| reason(&error))?;
         let gate = Arc::default();
         let mut server = Gated::new((self.worker)((!local).then_some(token)), Arc::clone(&gate));
         server.has_replicas = !self.task.is_singleton();
@@ -415,7 +415,7 @@ where
             server,
             gate,
         };
-        started.wait().await.map_err(|error| why(&error))?;
+        started.wait().await.map_err(|error| reason(&error))?;
         let (groups, group) = (self.task.cluster.groups(), self.group.clone());
         let joined = groups
             .join_term(
@@ -424,7 +424,7 @@ where
                 &gate::publish(meta, worker.server.pid()),
             )
             .await;
-        joined.map_err(|error| why(&error))?;
+        joined.map_err(|error| reason(&error))?;
         self.running().insert(slot, worker);
         Ok(())
     }
@@ -452,7 +452,7 @@ where
             let groups = self.task.cluster.groups();
             // If this fails, the worker still leaves the group when it exits.
             let _ = groups.leave(&self.group, worker.server.pid()).await;
-            let plan = ReleasePlan::new(core_duration(self.task.handover));
+            let plan = ReleasePlan::new(core_duration(self.task.release_timeout));
             let drained = worker.gate.drain(&worker.node, worker.server.pid());
             let _ = timeout(std_duration(plan.replies), drained).await;
             // The `sys:terminate/2` message, which is handled after all earlier messages. It must

@@ -160,7 +160,7 @@ impl ClusterHandle {
         Ring {
             task: Task {
                 slots: partitions,
-                most: MAX_SLOTS,
+                max_per_node: MAX_SLOTS,
                 meta: vec![("partitions", Term::from(partitions))],
                 ..Task::new(self, "ring", name.into())
             },
@@ -183,8 +183,8 @@ impl Ring {
     /// [`RingHandler::on_release`]. Defaults to five seconds each.
     #[must_use]
     #[doc(alias = "release_timeout")]
-    pub fn handover(mut self, handover: Duration) -> Self {
-        self.task.handover = handover;
+    pub fn handover(mut self, release_timeout: Duration) -> Self {
+        self.task.release_timeout = release_timeout;
         self
     }
 
@@ -245,11 +245,11 @@ impl Ring {
     /// Returns the partitions last known to be owned by `node`, in order. Reads a local table
     /// without blocking.
     pub fn owned_by(&self, node: &str) -> Vec<u32> {
-        let owns = |partition: &u32| {
+        let is_owned = |partition: &u32| {
             let owner = self.owner(*partition);
             owner.is_some_and(|owner| owner.pid.node.as_str() == node)
         };
-        (0..self.task.slots).filter(owns).collect()
+        (0..self.task.slots).filter(is_owned).collect()
     }
 
     /// Calls a key's owner and returns its reply. If the partition is moving, waits up to `timeout`
@@ -298,16 +298,18 @@ impl Ring {
             key.to_term(),
             request,
         ]);
-        let mut pauses = LOOKUP_BACKOFF.start();
+        let mut delays = LOOKUP_BACKOFF.start();
         loop {
             if let Some(owner) = self.owner(partition) {
-                let left = deadline.saturating_duration_since(Instant::now());
+                let remaining = deadline.saturating_duration_since(Instant::now());
                 let node = self.task.node();
-                match node.call_term(&owner.pid, message.clone(), left).await {
+                match node.call_term(&owner.pid, message.clone(), remaining).await {
                     Ok(reply) => match refusal(&reply) {
                         Some(Refusal::NotOwner) => {}
                         Some(Refusal::Failed(text)) => return Err(RingError::Failed(text)),
-                        Some(Refusal::BadRequest(why)) => return Err(RingError::BadRequest(why)),
+                        Some(Refusal::BadRequest(reason)) => {
+                            return Err(RingError::BadRequest(reason));
+                        }
                         None => return Ok(reply),
                     },
                     // The request was not delivered, so it is safe to retry.
@@ -315,11 +317,11 @@ impl Ring {
                     Err(error) => return Err(error.into()),
                 }
             }
-            let pause = pauses.next_pause();
-            if Instant::now() + pause >= deadline {
+            let delay = delays.next_pause();
+            if Instant::now() + delay >= deadline {
                 return Err(RingError::NoOwner { partition });
             }
-            sleep(pause).await;
+            sleep(delay).await;
         }
     }
 
@@ -365,13 +367,13 @@ enum Refusal {
 
 /// Parses `{error, {not_owner, Node}}`, `{error, {failed, Text}}` or `{error, {bad_request, Why}}`.
 fn refusal(reply: &Term) -> Option<Refusal> {
-    let [error, Term::Tuple(why)] = reply.as_tuple()? else {
+    let [error, Term::Tuple(reason)] = reply.as_tuple()? else {
         return None;
     };
-    match why.as_slice() {
+    match reason.as_slice() {
         _ if !error.is_atom("error") => None,
         [tag, _] if tag.is_atom("not_owner") => Some(Refusal::NotOwner),
-        [tag, why] if tag.is_atom("bad_request") => Some(Refusal::BadRequest(why.clone())),
+        [tag, reason] if tag.is_atom("bad_request") => Some(Refusal::BadRequest(reason.clone())),
         [tag, Term::Binary(text)] if tag.is_atom("failed") => {
             let text = String::from_utf8_lossy(text.as_slice());
             Some(Refusal::Failed(text.into_owned()))
@@ -437,7 +439,11 @@ impl<H: RingHandler> Work for Partitions<H> {
 }
 
 impl<H: RingHandler> Callbacks for Partitions<H> {
-    fn own(&self, slot: u32, lease: &Arc<Lease>) -> impl Future<Output = Result<(), Term>> + Send {
+    fn on_acquire(
+        &self,
+        slot: u32,
+        lease: &Arc<Lease>,
+    ) -> impl Future<Output = Result<(), Term>> + Send {
         self.handler.on_own(slot, lease.token())
     }
 
@@ -453,25 +459,25 @@ impl<H: RingHandler> Callbacks for Partitions<H> {
         let expected = Name::try_from(key.clone());
         let expected = expected.map(|key| placement::partition(key.bytes(), self.partitions));
         let call = if expected == Ok(slot) {
-            H::Call::from_term(&request).map_err(|misfit| misfit.to_reply())
+            H::Call::from_term(&request).map_err(|error| error.to_reply())
         } else {
-            let why = format!(
+            let reason = format!(
                 "key {key} does not belong to partition {slot} of {}",
                 self.partitions
             );
-            let why = Term::tuple([Term::atom("bad_request"), Term::from(why)]);
-            Err(Term::tuple([Term::atom("error"), why]))
+            let reason = Term::tuple([Term::atom("bad_request"), Term::from(reason)]);
+            Err(Term::tuple([Term::atom("error"), reason]))
         };
         let reply = match (call, &from) {
             (Ok(call), Some(_)) => match caught(self.handler.handle_call(slot, key, call)).await {
                 Ok(reply) => {
                     typed::to_term(&reply).unwrap_or_else(|error| failed(error.to_string()))
                 }
-                Err(why) => failed(why.to_string()),
+                Err(reason) => failed(reason.to_string()),
             },
             (Ok(cast), None) => return self.handler.handle_cast(slot, key, cast).await,
-            (Err(why), Some(_)) => why,
-            (Err(why), None) => return debug!("ignored an invalid cast: {why}"),
+            (Err(reason), Some(_)) => reason,
+            (Err(reason), None) => return debug!("ignored an invalid cast: {reason}"),
         };
         if let Some(from) = from {
             lease.valid().await;

@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::lease::Lease;
 use super::request::SlotRequest;
-use super::settings::OrderTerm;
+use super::settings::AdminRequestTerm;
 use super::task::Task;
 use crate::node::Node;
 use crate::util::panic::caught;
@@ -60,7 +60,7 @@ pub(super) trait Work: Send + Sync + 'static {
 
     /// Parses a call as an admin request, or returns an immediate reply as `Err`. Returns `None` if
     /// the call is for a slot.
-    fn order(&self, request: &Term) -> Option<Result<Order, Term>> {
+    fn parse_admin_request(&self, request: &Term) -> Option<Result<Order, Term>> {
         Order::parse(request).map(Ok)
     }
 }
@@ -91,7 +91,7 @@ impl Slot {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Report {
     /// The slot is failing here, and should move to another node.
-    HandOn,
+    Relocate,
     /// The runner declines an optional release.
     Decline,
     /// The runner would now accept an optional release.
@@ -133,21 +133,21 @@ pub(super) async fn follow<W: Work>(
     let mut notified = BTreeSet::new();
     let mut last = false;
     loop {
-        let wanted = match last {
+        let desired = match last {
             true => BTreeSet::new(),
             false => followed.borrow_and_update().clone(),
         };
         let mut calls = node.runtime().jobs();
-        for slot in wanted.symmetric_difference(&notified).copied() {
-            let (work, follows) = (Arc::clone(&work), wanted.contains(&slot));
+        for slot in desired.symmetric_difference(&notified).copied() {
+            let (work, follows) = (Arc::clone(&work), desired.contains(&slot));
             calls.spawn(async move {
-                if let Err(why) = caught(work.follow(slot, follows)).await {
-                    warn!(slot, "follower callback failed: {why}");
+                if let Err(reason) = caught(work.follow(slot, follows)).await {
+                    warn!(slot, "follower callback failed: {reason}");
                 }
             });
         }
         while calls.join_next().await.is_some() {}
-        notified = wanted;
+        notified = desired;
         if last {
             return;
         }

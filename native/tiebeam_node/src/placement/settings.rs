@@ -20,7 +20,7 @@ use crate::util::time::core_duration;
 
 /// Admin request timeout. A request only updates the node's published metadata, and waits for
 /// nothing else.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long an admin request waits for a member to appear as a participant, since it may have just
 /// started.
@@ -33,7 +33,7 @@ const PARTICIPANT_POLL: Duration = Duration::from_millis(10);
 /// all nodes. By default, all participants can.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
-    on: Option<BTreeSet<NodeName>>,
+    nodes: Option<BTreeSet<NodeName>>,
     label: Vec<(Vec<u8>, Vec<u8>)>,
     avoid: Vec<(Vec<u8>, Vec<u8>)>,
     prefer: Vec<(Vec<u8>, Vec<u8>)>,
@@ -49,7 +49,7 @@ impl Placement {
     #[must_use]
     pub fn on(mut self, nodes: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         let nodes = nodes.into_iter();
-        self.on = Some(
+        self.nodes = Some(
             nodes
                 .filter_map(|node| NodeName::parse(node.as_ref()).ok())
                 .collect(),
@@ -80,7 +80,7 @@ impl Placement {
     }
 
     pub(super) fn apply_to(self, policy: &mut Policy) {
-        policy.on = self.on;
+        policy.on = self.nodes;
         policy.label = self.label;
         policy.avoid = self.avoid;
         policy.prefer = self.prefer;
@@ -152,14 +152,14 @@ impl Rebalance {
 
 /// Parses participant metadata. Missing or malformed values fall back to the default.
 pub(super) fn participant(meta: &Map) -> Participant {
-    let said = |key| meta.get(&Term::atom(key));
-    let is_true = |key| said(key).is_some_and(|value| value.is_atom("true"));
-    let weight = said("weight").and_then(weight_of);
-    let pinned = said("pinned").and_then(pins_of);
+    let field = |key| meta.get(&Term::atom(key));
+    let is_true = |key| field(key).is_some_and(|value| value.is_atom("true"));
+    let weight = field("weight").and_then(weight_of);
+    let pinned = field("pinned").and_then(pins_of);
     let default = Participant::default();
     Participant {
         weight: weight.unwrap_or(default.weight),
-        labels: said("labels").and_then(labels_of).unwrap_or_default(),
+        labels: field("labels").and_then(labels_of).unwrap_or_default(),
         draining: is_true("draining"),
         cordoned: is_true("cordoned"),
         pinned: pinned.unwrap_or_default(),
@@ -175,22 +175,22 @@ pub(super) fn describe(participant: &Participant, meta: &mut Map) {
         cordoned,
         pinned,
     } = participant;
-    let mut say = |key, value: Term| drop(meta.insert(Term::atom(key), value));
+    let mut put = |key, value: Term| drop(meta.insert(Term::atom(key), value));
     if *draining {
-        say("draining", Term::atom("true"));
+        put("draining", Term::atom("true"));
     }
     if *cordoned {
-        say("cordoned", Term::atom("true"));
+        put("cordoned", Term::atom("true"));
     }
     if *weight != Participant::default().weight {
-        say("weight", Term::from(*weight));
+        put("weight", Term::from(*weight));
     }
     if !labels.is_empty() {
-        say("labels", labels_term(labels));
+        put("labels", labels_term(labels));
     }
     if !pinned.is_empty() {
         let slots = pinned.iter().map(|slot| Term::from(*slot as u32));
-        say("pinned", Term::list(slots.collect::<Vec<_>>()));
+        put("pinned", Term::list(slots.collect::<Vec<_>>()));
     }
 }
 
@@ -228,17 +228,17 @@ fn labels_term(labels: &Labels) -> Term {
 // ---- admin requests
 
 /// Term encoding of admin requests, which any node can send to a participant.
-pub(super) trait OrderTerm: Sized {
+pub(super) trait AdminRequestTerm: Sized {
     /// Parses a request. Returns `None` if it is unknown or has an invalid argument.
     fn parse(request: &Term) -> Option<Self>;
 
     fn to_term(&self) -> Term;
 }
 
-impl OrderTerm for Order {
+impl AdminRequestTerm for Order {
     fn parse(request: &Term) -> Option<Self> {
-        if let Term::Atom(order) = request {
-            return match order.as_str() {
+        if let Term::Atom(request) = request {
+            return match request.as_str() {
                 "rebalance" => Some(Self::Rebalance),
                 "cordon" => Some(Self::Cordon(true)),
                 "uncordon" => Some(Self::Cordon(false)),
@@ -246,11 +246,11 @@ impl OrderTerm for Order {
                 _ => None,
             };
         }
-        let [Term::Atom(order), argument] = request.as_tuple()? else {
+        let [Term::Atom(request), argument] = request.as_tuple()? else {
             return None;
         };
         let slot = || usize::try_from(argument.as_integer()?).ok();
-        match order.as_str() {
+        match request.as_str() {
             "pin" => slot().map(Self::Pin),
             "unpin" => slot().map(Self::Unpin),
             "weight" => weight_of(argument).map(Self::Weight),
@@ -260,7 +260,7 @@ impl OrderTerm for Order {
     }
 
     fn to_term(&self) -> Term {
-        let with = |order, argument: Term| Term::tuple([Term::atom(order), argument]);
+        let with = |request, argument: Term| Term::tuple([Term::atom(request), argument]);
         match self {
             Self::Rebalance => Term::atom("rebalance"),
             Self::Cordon(true) => Term::atom("cordon"),
@@ -370,49 +370,50 @@ impl Operator {
     /// Once polled, the slot may be pinned even if the future is dropped. The same applies to the
     /// other admin requests.
     pub async fn move_to(&self, slot: u32, node: &str) -> Result<(), OperatorError> {
-        let target = self.of(node).await?;
+        let target = self.participant_on(node).await?;
         // Add the new pin before removing old ones, so that no third node gets the slot in between.
         // While two nodes pin it, the current owner keeps it.
-        self.order(&target.pid, &Order::Pin(slot as usize)).await?;
-        self.unpin_but(slot, Some(&target.pid)).await
+        self.send_request(&target.pid, &Order::Pin(slot as usize))
+            .await?;
+        self.unpin_except(slot, Some(&target.pid)).await
     }
 
     /// Unpins a slot, returning it to automatic placement.
     pub async fn unpin(&self, slot: u32) -> Result<(), OperatorError> {
-        self.unpin_but(slot, None).await
+        self.unpin_except(slot, None).await
     }
 
-    async fn unpin_but(&self, slot: u32, but: Option<&Pid>) -> Result<(), OperatorError> {
+    async fn unpin_except(&self, slot: u32, except: Option<&Pid>) -> Result<(), OperatorError> {
         // A failure on one node must not prevent the request from reaching the others.
-        let mut heard = Ok(());
+        let mut result = Ok(());
         for Participation { pid, participant } in self.task.participations() {
-            if Some(&pid) != but && participant.pinned.contains(&(slot as usize)) {
-                heard = heard.and(self.order(&pid, &Order::Unpin(slot as usize)).await);
+            if Some(&pid) != except && participant.pinned.contains(&(slot as usize)) {
+                result = result.and(self.send_request(&pid, &Order::Unpin(slot as usize)).await);
             }
         }
-        heard
+        result
     }
 
     /// Stops a node from taking new slots; it keeps those that it has.
     pub async fn cordon(&self, node: &str) -> Result<(), OperatorError> {
-        self.order_node(node, Order::Cordon(true)).await
+        self.request_on_node(node, Order::Cordon(true)).await
     }
 
     /// Lets a node take new slots again, after [`Operator::cordon`].
     pub async fn uncordon(&self, node: &str) -> Result<(), OperatorError> {
-        self.order_node(node, Order::Cordon(false)).await
+        self.request_on_node(node, Order::Cordon(false)).await
     }
 
     /// Gracefully releases all of a node's slots and stops its participant. Waits up to `timeout`
     /// for completion.
     pub async fn drain(&self, node: &str, timeout: Duration) -> Result<(), OperatorError> {
-        let pid = self.of(node).await?.pid;
+        let pid = self.participant_on(node).await?.pid;
         self.call_participant(&pid, &Order::Drain, timeout).await
     }
 
     /// Sets a node's relative weight, from 1 to 1,000. The default is 100.
     pub async fn weight(&self, node: &str, weight: u32) -> Result<(), OperatorError> {
-        self.order_node(node, Order::Weight(weight)).await
+        self.request_on_node(node, Order::Weight(weight)).await
     }
 
     /// Replaces the labels of a node.
@@ -426,25 +427,25 @@ impl Operator {
         if !Participant::are_labels(&labels) {
             return Err(OperatorError::Labels);
         }
-        self.order_node(node, Order::Labels(labels)).await
+        self.request_on_node(node, Order::Labels(labels)).await
     }
 
     /// Triggers an immediate rebalance on all nodes, ignoring the threshold and cooldown. Slots
     /// also move to preferred nodes.
     pub async fn rebalance(&self) -> Result<(), OperatorError> {
-        let mut heard = Ok(());
+        let mut result = Ok(());
         for Participation { pid, .. } in self.task.participations() {
-            heard = heard.and(self.order(&pid, &Order::Rebalance).await);
+            result = result.and(self.send_request(&pid, &Order::Rebalance).await);
         }
-        heard
+        result
     }
 
-    async fn of(&self, node: &str) -> Result<Participation, OperatorError> {
+    async fn participant_on(&self, node: &str) -> Result<Participation, OperatorError> {
         let find = || {
             let mut participations = self.task.participations().into_iter();
-            participations.find(|one| one.pid.node.as_str() == node)
+            participations.find(|entry| entry.pid.node.as_str() == node)
         };
-        let heard = async {
+        let visible = async {
             loop {
                 match find() {
                     None if self.task.cluster.member(node).is_some() => {
@@ -454,29 +455,29 @@ impl Operator {
                 }
             }
         };
-        let found = timeout(PARTICIPANT_TIMEOUT, heard)
+        let found = timeout(PARTICIPANT_TIMEOUT, visible)
             .await
             .unwrap_or_default();
         found.ok_or_else(|| OperatorError::TakesNoPart(node.to_owned()))
     }
 
-    async fn order_node(&self, node: &str, order: Order) -> Result<(), OperatorError> {
-        let pid = self.of(node).await?.pid;
-        self.order(&pid, &order).await
+    async fn request_on_node(&self, node: &str, request: Order) -> Result<(), OperatorError> {
+        let pid = self.participant_on(node).await?.pid;
+        self.send_request(&pid, &request).await
     }
 
-    async fn order(&self, pid: &Pid, order: &Order) -> Result<(), OperatorError> {
-        self.call_participant(pid, order, ORDER_TIMEOUT).await
+    async fn send_request(&self, pid: &Pid, request: &Order) -> Result<(), OperatorError> {
+        self.call_participant(pid, request, ADMIN_TIMEOUT).await
     }
 
     async fn call_participant(
         &self,
         pid: &Pid,
-        order: &Order,
+        request: &Order,
         timeout: Duration,
     ) -> Result<(), OperatorError> {
         let node = self.task.node();
-        let reply = node.call_term(pid, order.to_term(), timeout).await?;
+        let reply = node.call_term(pid, request.to_term(), timeout).await?;
         if reply.is_atom("ok") {
             return Ok(());
         }
@@ -498,11 +499,11 @@ impl fmt::Debug for Operator {
 }
 
 /// Clamps a partition or replica count to the valid range, with a warning if it was outside.
-pub(super) fn clamp_count(of: &str, wanted: u32) -> u32 {
-    let slots = wanted.clamp(1, MAX_SLOTS as u32);
-    if slots != wanted {
+pub(super) fn clamp_count(node: &str, requested: u32) -> u32 {
+    let slots = requested.clamp(1, MAX_SLOTS as u32);
+    if slots != requested {
         warn!(
-            "invalid slot count {wanted} for {of}, using {slots}; the valid range is 1 to \
+            "invalid slot count {requested} for {node}, using {slots}; the valid range is 1 to \
              {MAX_SLOTS}"
         );
     }
@@ -544,7 +545,7 @@ mod tests {
 
     #[test]
     fn what_a_node_says_of_itself_is_written_as_it_is_read() {
-        let says = Participant {
+        let expected = Participant {
             weight: 250,
             labels: Labels::from([(b"zone".to_vec(), b"a".to_vec())]),
             draining: true,
@@ -552,8 +553,8 @@ mod tests {
             pinned: BTreeSet::from([0, 7]),
         };
         let mut meta = Map::new();
-        describe(&says, &mut meta);
-        assert_eq!(participant(&meta), says);
+        describe(&expected, &mut meta);
+        assert_eq!(participant(&meta), expected);
         let mut meta = Map::new();
         describe(&Participant::default(), &mut meta);
         assert_eq!(meta, Map::new());
@@ -573,22 +574,22 @@ mod tests {
             let bytes = bytes.map(|at| u8::from_str_radix(&pair[0][at..at + 2], 16).unwrap());
             let bytes = bytes::Bytes::from(bytes.collect::<Vec<u8>>());
             // Metadata that is not a map is ignored.
-            let said = match tiebeam_wire::decode::decode(&bytes).unwrap() {
+            let decoded = match tiebeam_wire::decode::decode(&bytes).unwrap() {
                 Term::Map(meta) => participant(&meta),
                 _ => Participant::default(),
             };
             let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-            let labels = said.labels.iter();
+            let labels = decoded.labels.iter();
             let labels: Vec<String> = labels
                 .map(|(key, value)| format!("{}:{}", text(key), text(value)))
                 .collect();
-            let pinned: Vec<String> = said.pinned.iter().map(usize::to_string).collect();
+            let pinned: Vec<String> = decoded.pinned.iter().map(usize::to_string).collect();
             let read = format!(
                 "weight={} labels={} draining={} cordoned={} pinned={}",
-                said.weight,
+                decoded.weight,
                 labels.join(","),
-                said.draining,
-                said.cordoned,
+                decoded.draining,
+                decoded.cordoned,
                 pinned.join(",")
             );
             assert_eq!(read, pair[1], "{}", pair[0]);
@@ -607,8 +608,8 @@ mod tests {
             "{weight,1000}",
             "{labels,#{<<\"zone\">> => <<\"a\">>}}",
         ] {
-            let order = Order::parse(&Term::parse(text).unwrap()).unwrap();
-            assert_eq!(order.to_term().to_string(), text);
+            let request = Order::parse(&Term::parse(text).unwrap()).unwrap();
+            assert_eq!(request.to_term().to_string(), text);
         }
         for text in [
             "move",

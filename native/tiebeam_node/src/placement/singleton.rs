@@ -149,7 +149,7 @@ impl Singleton {
     /// After a lost claim the timeout is 50 ms, unless the singleton is [eventual](Self::eventual).
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.task.handover = grace;
+        self.task.release_timeout = grace;
         self
     }
 
@@ -194,7 +194,7 @@ impl Singleton {
             on_active,
             on_passive,
             active,
-            begun: AtomicBool::new(false),
+            is_active: AtomicBool::new(false),
         };
         Ok(Standby {
             member: self.task.clone().start(work)?,
@@ -329,7 +329,7 @@ struct SingletonWork<A, P> {
     on_passive: P,
     active: watch::Sender<Option<Token>>,
     /// Whether `on_active` was called without a matching `on_passive` yet.
-    begun: AtomicBool,
+    is_active: AtomicBool,
 }
 
 impl<A, P, PF> SingletonWork<A, P>
@@ -340,7 +340,7 @@ where
     async fn passive(&self, reason: PassiveReason) {
         debug!(singleton = %self.name, ?reason, "passive");
         self.active.send_replace(None);
-        if self.begun.swap(false, Ordering::Relaxed) {
+        if self.is_active.swap(false, Ordering::Relaxed) {
             (self.on_passive)(reason).await;
         }
     }
@@ -361,7 +361,7 @@ where
         self.active.send_replace(None);
     }
 
-    fn order(&self, request: &Term) -> Option<Result<Order, Term>> {
+    fn parse_admin_request(&self, request: &Term) -> Option<Result<Order, Term>> {
         parse_request(request, *self.active.borrow())
     }
 }
@@ -373,7 +373,7 @@ where
     AF: Future<Output = Result<(), Term>> + Send + 'static,
     PF: Future<Output = ()> + Send + 'static,
 {
-    async fn own(&self, _slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
+    async fn on_acquire(&self, _slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
         let token = lease.token();
         debug!(singleton = %self.name, %token, "active");
         self.active.send_replace(Some(token));
@@ -386,18 +386,18 @@ where
             return std::future::pending().await;
         }
         let work = under_lease(Some(lease.clone()), async {
-            self.begun.store(true, Ordering::Relaxed);
+            self.is_active.store(true, Ordering::Relaxed);
             (self.on_active)(lease.token()).await
         });
         tokio::select! {
             biased;
             never = publish_status(lease, &self.active) => match never {},
-            Err(why) = work => why,
+            Err(reason) = work => reason,
         }
     }
 
-    async fn failed(&self, _slot: u32, why: &Term) {
-        self.passive(PassiveReason::Failed(why.clone())).await;
+    async fn failed(&self, _slot: u32, reason: &Term) {
+        self.passive(PassiveReason::Failed(reason.clone())).await;
     }
 
     async fn release(&self, _slot: u32, reason: ReleaseReason) {

@@ -26,7 +26,7 @@ use crate::term::name::Name;
 use crate::util::time::core_duration;
 
 const DEFAULT_SETTLE: Duration = Duration::from_millis(500);
-const DEFAULT_HANDOVER: Duration = Duration::from_secs(5);
+const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The same defaults as those of Elixir's `Supervisor`.
 const DEFAULT_RESTARTS: (u32, Duration) = (3, Duration::from_secs(5));
@@ -42,11 +42,11 @@ pub(super) struct Task {
     pub(super) slots: u32,
     pub(super) sharing: Sharing,
     /// Anti-affinity: nodes that run the pool or singleton with this name get no slots.
-    pub(super) away_from: Option<Name>,
+    pub(super) anti_affinity: Option<Name>,
     /// Maximum number of slots per node.
-    pub(super) most: usize,
+    pub(super) max_per_node: usize,
     pub(super) settle: Duration,
-    pub(super) handover: Duration,
+    pub(super) release_timeout: Duration,
     /// Placement constraints and rebalancing policy.
     pub(super) policy: Policy,
     /// The initial weight, labels and state of this node.
@@ -81,10 +81,10 @@ impl Task {
             name,
             slots: 1,
             sharing: Sharing::Spread,
-            away_from: None,
-            most: 1,
+            anti_affinity: None,
+            max_per_node: 1,
             settle: DEFAULT_SETTLE,
-            handover: DEFAULT_HANDOVER,
+            release_timeout: DEFAULT_RELEASE_TIMEOUT,
             policy: Policy::default(),
             participant: Participant::default(),
             followers: 0,
@@ -144,31 +144,31 @@ impl Task {
 
     /// Returns the participating nodes and their processes, in no particular order.
     pub(super) fn participations(&self) -> Vec<Participation> {
-        let of = |(pid, meta): (Pid, Map)| Participation {
+        let to_participation = |(pid, meta): (Pid, Map)| Participation {
             pid,
             participant: participant(&meta),
         };
-        self.participant_metadata().map(of).collect()
+        self.participant_metadata().map(to_participation).collect()
     }
 
     /// Returns the participating nodes, and whether all of them have the same settings.
     pub(super) fn nodes(&self) -> (BTreeMap<NodeName, Participant>, bool) {
-        let (mut nodes, mut alike) = (BTreeMap::new(), true);
+        let (mut nodes, mut settings_match) = (BTreeMap::new(), true);
         for (pid, meta) in self.participant_metadata() {
-            let says = |(key, value): &(&'static str, Term)| {
-                let said = meta.get(&Term::atom(key));
-                said.is_none_or(|said| said == value)
+            let is_match = |(key, value): &(&'static str, Term)| {
+                let published = meta.get(&Term::atom(key));
+                published.is_none_or(|published| published == value)
             };
-            alike &= self.meta.iter().all(says);
+            settings_match &= self.meta.iter().all(is_match);
             if let Ok(node) = NodeName::parse(pid.node.as_str()) {
                 nodes.insert(node, participant(&meta));
             }
         }
-        if let Some(other) = &self.away_from {
+        if let Some(other) = &self.anti_affinity {
             let others = self.processes_of(other);
             nodes.retain(|node, _| others.iter().all(|pid| pid.node.as_str() != node.as_str()));
         }
-        (nodes, alike)
+        (nodes, settings_match)
     }
 
     /// Returns the workers of the pool with this name, and the holder of such a singleton.
@@ -211,9 +211,9 @@ impl Task {
     /// Reads the local tables for the slot reconciler.
     pub(super) fn seen(&self) -> Seen {
         let (participants, alike) = self.nodes();
-        let unable = match self.cluster.group_condition() {
+        let ineligible = match self.cluster.group_condition() {
             // Peers already know that this node has left, and it can no longer publish updates.
-            Some(Condition::Stopped(why)) => why != Stopped::Left,
+            Some(Condition::Stopped(reason)) => reason != Stopped::Left,
             Some(Condition::NoReplica { .. }) => true,
             _ => self.claims.is_disk_stalled(),
         };
@@ -225,7 +225,7 @@ impl Task {
                 true => !self.has_left(),
                 false => self.cluster.leader().current().is_some(),
             },
-            able: self.is_eventual() || !unable,
+            able: self.is_eventual() || !ineligible,
             alike,
         }
     }
@@ -245,13 +245,13 @@ impl Task {
     }
 
     /// Returns the slot reconciler settings for the node `me`.
-    pub(super) fn keeper(&self, me: NodeName) -> Settings {
+    pub(super) fn reconciler_settings(&self, me: NodeName) -> Settings {
         let name = self.task_name().bytes().to_vec();
         let (failures, period) = self.restarts;
         // One timeout for in-flight calls, and another for the work itself.
-        let release = core_duration(self.handover).times(2);
+        let release = core_duration(self.release_timeout).times(2);
         Settings {
-            most: self.most,
+            most: self.max_per_node,
             sharing: self.sharing,
             policy: self.policy.clone(),
             participant: self.participant.clone(),
@@ -283,7 +283,7 @@ impl Task {
         read(placement::View {
             task: placement::Task {
                 name: name.bytes(),
-                most: self.most,
+                most: self.max_per_node,
             },
             policy: &self.policy,
             holders,

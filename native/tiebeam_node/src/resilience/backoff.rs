@@ -57,28 +57,28 @@ pub enum Jitter {
 impl Backoff {
     /// Creates a backoff with no delay.
     pub const fn none() -> Self {
-        Self::of(Duration::ZERO, Duration::ZERO, Growth::Constant)
+        Self::with_growth(Duration::ZERO, Duration::ZERO, Growth::Constant)
     }
 
     /// Creates a backoff with a constant delay. It has no jitter unless set with
     /// [`Backoff::jitter`].
-    pub const fn constant(pause: Duration) -> Self {
-        Self::of(pause, pause, Growth::Constant)
+    pub const fn constant(delay: Duration) -> Self {
+        Self::with_growth(delay, delay, Growth::Constant)
     }
 
     /// Creates a backoff whose delay grows by `first` each time, up to `max`. It has no jitter
     /// unless set with [`Backoff::jitter`].
     pub const fn linear(first: Duration, max: Duration) -> Self {
-        Self::of(first, max, Growth::Linear)
+        Self::with_growth(first, max, Growth::Linear)
     }
 
     /// Creates a backoff whose delay doubles each time, up to `max`. It has no jitter unless set
     /// with [`Backoff::jitter`].
     pub const fn exponential(first: Duration, max: Duration) -> Self {
-        Self::of(first, max, Growth::Exponential)
+        Self::with_growth(first, max, Growth::Exponential)
     }
 
-    const fn of(first: Duration, max: Duration, growth: Growth) -> Self {
+    const fn with_growth(first: Duration, max: Duration, growth: Growth) -> Self {
         Self {
             first,
             max,
@@ -116,33 +116,33 @@ impl Backoff {
 
     /// The delay before retry number `count` (zero-based), without jitter.
     pub(crate) fn plain(&self, count: u32) -> Duration {
-        let pause = match self.growth {
+        let delay = match self.growth {
             Growth::Constant => self.first,
             Growth::Linear => self.first.saturating_mul(count.saturating_add(1)),
             Growth::Exponential => self
                 .first
                 .saturating_mul(1_u32.checked_shl(count).unwrap_or(u32::MAX)),
         };
-        pause.min(self.max)
+        delay.min(self.max)
     }
 
     /// The delay before retry number `count` (zero-based), given the previous delay `last`.
-    pub(crate) fn pause(&self, count: u32, last: Duration, random: &mut Random) -> Duration {
+    pub(crate) fn delay(&self, count: u32, last: Duration, random: &mut Random) -> Duration {
         let plain = self.plain(count);
         match self.jitter {
             Jitter::None => plain,
-            Jitter::Full => between(Duration::ZERO, plain, random),
-            Jitter::Equal => between(plain / 2, plain, random),
+            Jitter::Full => random_between(Duration::ZERO, plain, random),
+            Jitter::Equal => random_between(plain / 2, plain, random),
             Jitter::Decorrelated => {
                 let high = last.max(self.first).saturating_mul(3);
-                between(self.first, high, random).min(self.max)
+                random_between(self.first, high, random).min(self.max)
             }
         }
     }
 }
 
 /// Returns a random duration in `low..=high`.
-fn between(low: Duration, high: Duration, random: &mut Random) -> Duration {
+fn random_between(low: Duration, high: Duration, random: &mut Random) -> Duration {
     let span = u64::try_from(high.saturating_sub(low).as_nanos()).unwrap_or(u64::MAX - 1);
     low.saturating_add(Duration::from_nanos(random.below(span.saturating_add(1))))
 }
@@ -161,7 +161,7 @@ impl Pauses {
     /// Returns how long to wait before the next attempt.
     #[doc(alias = "next_delay")]
     pub fn next_pause(&mut self) -> Duration {
-        self.last = self.backoff.pause(self.count, self.last, &mut self.random);
+        self.last = self.backoff.delay(self.count, self.last, &mut self.random);
         self.count = self.count.saturating_add(1);
         self.last
     }
@@ -181,9 +181,9 @@ mod tests {
     const MAX: Duration = Duration::from_secs(2);
 
     fn millis(backoff: Backoff, count: usize) -> Vec<u128> {
-        let mut pauses = backoff.pauses(Random::from_seed(1));
+        let mut delays = backoff.pauses(Random::from_seed(1));
         (0..count)
-            .map(|_| pauses.next_pause().as_millis())
+            .map(|_| delays.next_pause().as_millis())
             .collect()
     }
 
@@ -216,10 +216,10 @@ mod tests {
         let backoff = Backoff::exponential(FIRST, MAX);
         let mut random = Random::from_seed(1);
         for count in [31, 32, 63, 64, u32::MAX] {
-            assert_eq!(backoff.pause(count, MAX, &mut random), MAX);
+            assert_eq!(backoff.delay(count, MAX, &mut random), MAX);
         }
         let long = Backoff::exponential(Duration::MAX, Duration::MAX).jitter(Jitter::Decorrelated);
-        assert!(long.pause(u32::MAX, Duration::MAX, &mut random) <= Duration::MAX);
+        assert!(long.delay(u32::MAX, Duration::MAX, &mut random) <= Duration::MAX);
     }
 
     #[test]
@@ -239,14 +239,14 @@ mod tests {
             for _ in 0..500 {
                 let mut last = Duration::ZERO;
                 for count in 0..8 {
-                    let whole = plain.pause(count, last, &mut random);
-                    let (low, high) = bounds(whole, last);
-                    let pause = plain.jitter(jitter).pause(count, last, &mut random);
-                    assert!(low <= pause && pause <= high, "{jitter:?}: {pause:?}");
-                    let share = (pause - low).as_secs_f64() / (high - low).as_secs_f64();
+                    let unjittered = plain.delay(count, last, &mut random);
+                    let (low, high) = bounds(unjittered, last);
+                    let delay = plain.jitter(jitter).delay(count, last, &mut random);
+                    assert!(low <= delay && delay <= high, "{jitter:?}: {delay:?}");
+                    let share = (delay - low).as_secs_f64() / (high - low).as_secs_f64();
                     lowest = lowest.min(share);
                     highest = highest.max(share);
-                    last = pause;
+                    last = delay;
                 }
             }
             assert!(lowest < 0.05 && highest > 0.95, "{jitter:?} is no chance");
@@ -257,10 +257,10 @@ mod tests {
     fn a_seed_decides_and_a_reset_begins_anew() {
         let backoff = Backoff::exponential(FIRST, MAX).jitter(Jitter::Full);
         assert_eq!(millis(backoff, 20), millis(backoff, 20));
-        let mut pauses = Backoff::exponential(FIRST, MAX).pauses(Random::from_seed(1));
-        assert_eq!(pauses.next_pause(), FIRST);
-        assert_eq!(pauses.next_pause(), FIRST * 2);
-        pauses.reset();
-        assert_eq!(pauses.next_pause(), FIRST);
+        let mut delays = Backoff::exponential(FIRST, MAX).pauses(Random::from_seed(1));
+        assert_eq!(delays.next_pause(), FIRST);
+        assert_eq!(delays.next_pause(), FIRST * 2);
+        delays.reset();
+        assert_eq!(delays.next_pause(), FIRST);
     }
 }

@@ -109,7 +109,7 @@ impl CircuitBreaker {
         };
         let result = call().await;
         let outage = result.as_ref().is_err_and(Failure::is_outage);
-        running.ended(!outage);
+        running.finish(!outage);
         result.map_err(BreakerError::Failed)
     }
 
@@ -142,11 +142,11 @@ struct Running<'a> {
 }
 
 impl Running<'_> {
-    fn ended(&mut self, well: bool) {
+    fn finish(&mut self, succeeded: bool) {
         let Some(permit) = self.permit.take() else {
             return;
         };
-        if well {
+        if succeeded {
             self.breaker.machine().succeeded(&permit);
         } else {
             let now = self.breaker.now();
@@ -158,7 +158,7 @@ impl Running<'_> {
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         if let Some(permit) = self.permit.take() {
-            self.breaker.machine().given_up(&permit);
+            self.breaker.machine().cancel(&permit);
         }
     }
 }
@@ -214,8 +214,8 @@ mod tests {
         let never = breaker.call(pending::<Result<(), CallError>>);
         let timeout = tokio::time::timeout(Duration::from_secs(1), never).await;
         assert!(timeout.is_err());
-        let tried = breaker.call(|| async { Ok::<_, CallError>(()) }).await;
-        assert_eq!(tried.ok(), Some(()));
+        let result = breaker.call(|| async { Ok::<_, CallError>(()) }).await;
+        assert_eq!(result.ok(), Some(()));
         assert_eq!(breaker.state(), BreakerState::Closed);
     }
 
@@ -241,14 +241,14 @@ mod tests {
             failures: 3,
             ..BreakerSettings::default()
         });
-        let mut asked = 0;
+        let mut calls = 0;
         let result: Result<(), _> = RetryPolicy::new(100)
             .run(|| {
-                asked += 1;
+                calls += 1;
                 breaker.call(|| async { Err(CallError::NoProcess) })
             })
             .await;
         assert!(matches!(result, Err(BreakerError::Open { .. })));
-        assert_eq!(asked, 4, "three failures, and the one that was not made");
+        assert_eq!(calls, 4, "three failures, and the one that was not made");
     }
 }

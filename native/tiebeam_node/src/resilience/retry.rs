@@ -98,8 +98,8 @@ impl RetryPolicy {
 
     /// Returns the delays between attempts, drawing jitter from `random`.
     pub fn pauses(&self, random: Random) -> impl Iterator<Item = Duration> {
-        let mut pauses = self.backoff.pauses(random);
-        (1..self.attempts).map(move |_| pauses.next_pause())
+        let mut delays = self.backoff.pauses(random);
+        (1..self.attempts).map(move |_| delays.next_pause())
     }
 
     /// Runs `attempt`, retrying while the error is [retryable](Failure::is_retryable) and attempts
@@ -128,11 +128,11 @@ impl RetryPolicy {
     where
         Fut: Future<Output = Result<T, E>>,
     {
-        let mut pauses = self.pauses(Random::from_seed(rand::random()));
+        let mut delays = self.pauses(Random::from_seed(rand::random()));
         loop {
             match attempt().await {
-                Err(error) if retryable(&error) => match pauses.next() {
-                    Some(pause) => tokio::time::sleep(pause).await,
+                Err(error) if retryable(&error) => match delays.next() {
+                    Some(delay) => tokio::time::sleep(delay).await,
                     None => return Err(error),
                 },
                 result => return result,
@@ -187,11 +187,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_pauses_are_those_of_the_back_off() {
-        let pause = Duration::from_millis(100);
-        let policy = RetryPolicy::new(4).backoff(Backoff::linear(pause, Duration::from_secs(1)));
+        let delay = Duration::from_millis(100);
+        let policy = RetryPolicy::new(4).backoff(Backoff::linear(delay, Duration::from_secs(1)));
         let start = Instant::now();
         assert_eq!(attempts(policy, CallError::NoProcess).await, 4);
-        assert_eq!(start.elapsed(), pause * (1 + 2 + 3));
+        assert_eq!(start.elapsed(), delay * (1 + 2 + 3));
     }
 
     #[test]
@@ -202,8 +202,8 @@ mod tests {
         };
         assert_eq!(RetryPolicy::none().pauses(Random::from_seed(1)).count(), 0);
         assert_eq!(total(RetryPolicy::default()), Duration::from_millis(300));
-        let (soon, late) = (RetryPolicy::aggressive(), RetryPolicy::conservative());
-        assert!(soon.attempts() > late.attempts());
-        assert!(total(soon) < total(late));
+        let (aggressive, conservative) = (RetryPolicy::aggressive(), RetryPolicy::conservative());
+        assert!(aggressive.attempts() > conservative.attempts());
+        assert!(total(aggressive) < total(conservative));
     }
 }

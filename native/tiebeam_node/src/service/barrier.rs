@@ -55,7 +55,7 @@ impl Barrier {
 
     async fn wait_for(&self, count: u64, node: &Node, owner: &Pid) {
         let mut synced = self.synced.subscribe();
-        while timeout(CHECK_INTERVAL, synced.wait_for(|it| *it >= count))
+        while timeout(CHECK_INTERVAL, synced.wait_for(|synced| *synced >= count))
             .await
             .is_err()
         {

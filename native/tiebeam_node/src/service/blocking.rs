@@ -11,7 +11,7 @@ use crate::node::runtime::may_block;
 
 /// Maximum typical duration of a method that runs on the scheduler: about what the two wakeups for
 /// a thread of the blocking pool cost.
-const QUICK: Duration = Duration::from_micros(50);
+const MAX_INLINE_DURATION: Duration = Duration::from_micros(50);
 
 /// Maximum duration that one call adds to the average, so that a method returns to the scheduler
 /// about twenty calls after an outlier.
@@ -71,13 +71,13 @@ pub(super) struct Average(AtomicU32);
 
 impl Default for Average {
     fn default() -> Self {
-        Self(AtomicU32::new(2 * QUICK.as_nanos() as u32))
+        Self(AtomicU32::new(2 * MAX_INLINE_DURATION.as_nanos() as u32))
     }
 }
 
 impl Average {
     pub(super) fn is_quick(&self) -> bool {
-        Duration::from_nanos(self.0.load(Ordering::Relaxed).into()) <= QUICK
+        Duration::from_nanos(self.0.load(Ordering::Relaxed).into()) <= MAX_INLINE_DURATION
     }
 
     /// Concurrent calls may lose an update, which only delays the switch.

@@ -44,7 +44,7 @@ impl<S> Definition<S> {
 
 impl<S> Method<S> {
     fn to_term(&self) -> Term {
-        let arguments = self.arguments.iter().cloned().map(named).collect();
+        let arguments = self.arguments.iter().cloned().map(field_term).collect();
         map([
             ("name", Term::atom(self.name)),
             ("doc", markdown(self.docs).into()),
@@ -111,7 +111,7 @@ impl Type {
     pub(super) fn fields(fields: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
         Self::tagged(
             "fields",
-            Term::List(fields.into_iter().map(named).collect()),
+            Term::List(fields.into_iter().map(field_term).collect()),
         )
     }
 
@@ -129,7 +129,7 @@ impl Type {
     }
 }
 
-fn named((name, ty): (&'static str, Type)) -> Term {
+fn field_term((name, ty): (&'static str, Type)) -> Term {
     Term::tuple([Term::atom(name), ty.0])
 }
 
@@ -140,6 +140,8 @@ fn map<const N: usize>(pairs: [(&'static str, Term); N]) -> Term {
 
 /// Joins the lines of a doc comment, without the space that follows `///`.
 fn markdown(lines: &[&str]) -> String {
-    let lines = lines.iter().map(|it| it.strip_prefix(' ').unwrap_or(it));
+    let lines = lines
+        .iter()
+        .map(|line| line.strip_prefix(' ').unwrap_or(line));
     lines.collect::<Vec<_>>().join("\n")
 }

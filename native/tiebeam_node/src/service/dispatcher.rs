@@ -109,7 +109,7 @@ pub(super) struct Admitted {
 
 impl Admitted {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let timed = self.timed.take().map(|it| (it, Instant::now()));
+        let timed = self.timed.take().map(|timed| (timed, Instant::now()));
         let poll = self.future.as_mut().poll(context);
         if let Some((capacity, start)) = timed {
             capacity.first_poll.record(start.elapsed());
@@ -225,7 +225,7 @@ impl<S: Interface> Dispatcher<S> {
         let sender = || Sender::new(responder.clone(), &self.schedulers, kind == "batches");
         let stream = (kind != "call").then(sender).map(Arc::new);
         self.route(function, arguments.len(), stream.is_some())
-            .and_then(|it| self.admit(it, arguments, request, stream, responder.clone()))
+            .and_then(|route| self.admit(route, arguments, request, stream, responder.clone()))
             .map_err(|failure| responder.fail(failure))
             .ok()
     }
@@ -281,7 +281,9 @@ impl<S: Interface> Dispatcher<S> {
 
     pub(super) fn remote_callers(&self) -> HashMap<CallId, Pid> {
         let calls = self.calls.lock();
-        let remote = calls.iter().filter(|it| matches!(it.0, CallId::Remote(_)));
+        let remote = calls
+            .iter()
+            .filter(|call| matches!(call.0, CallId::Remote(_)));
         remote
             .map(|(id, call)| (id.clone(), call.request.caller().clone()))
             .collect()
@@ -327,7 +329,9 @@ impl<S: Interface> Dispatcher<S> {
     fn route(&self, function: &str, arity: usize, is_stream: bool) -> Result<&Route<S>, Failure> {
         let route = self.routes.get(function);
         route
-            .filter(|it| it.method.arguments.len() == arity && it.method.is_stream == is_stream)
+            .filter(|value| {
+                value.method.arguments.len() == arity && value.method.is_stream == is_stream
+            })
             .ok_or(Failure::UndefinedFunction)
     }
 
@@ -357,7 +361,7 @@ impl<S: Interface> Dispatcher<S> {
         let call = Call {
             task: None,
             request: request.clone(),
-            stream: stream.clone().map(|it| (it, responder.clone())),
+            stream: stream.clone().map(|stream| (stream, responder.clone())),
             capacity: Arc::clone(capacity),
             slot: Arc::downgrade(&slot),
         };

@@ -66,7 +66,7 @@ pub(super) struct Settings {
 pub(super) struct Variables(HashMap<String, String>);
 
 impl Variables {
-    pub(super) fn of_process() -> Self {
+    pub(super) fn from_process() -> Self {
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.to_str()?.strip_prefix("TIEBEAM_")?.to_owned();
             (!value.is_empty()).then(|| (name, value.to_string_lossy().into_owned()))
@@ -268,7 +268,10 @@ fn count(text: &str) -> Result<usize, &'static str> {
 }
 
 fn seconds(text: &str) -> Result<Duration, &'static str> {
-    let seconds = text.parse().ok().filter(|it| (0.001..1e9).contains(it));
+    let seconds = text
+        .parse()
+        .ok()
+        .filter(|value| (0.001..1e9).contains(value));
     let time = seconds.map(Duration::from_secs_f64);
     time.ok_or("expected a positive number of seconds")
 }

@@ -74,7 +74,7 @@ impl<T: 'static> Deref for Handle<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        let _ = CURRENT.try_with(|it| it.handles().touch(&self.value));
+        let _ = CURRENT.try_with(|scope| scope.handles().touch(&self.value));
         self.value.get().expect("type was checked on creation")
     }
 }
@@ -87,7 +87,7 @@ impl<T> fmt::Debug for Handle<T> {
 
 impl<T> Serialize for Handle<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match CURRENT.try_with(|it| it.handles().encode(&self.value, self.id)) {
+        match CURRENT.try_with(|scope| scope.handles().encode(&self.value, self.id)) {
             Ok(Some(encoded)) => encoded.serialize(serializer),
             _ => Err(ser::Error::custom(
                 "a handle can only be sent in the reply of a service method",
@@ -100,7 +100,7 @@ impl<'de, T: 'static> Deserialize<'de> for Handle<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let key = Key::deserialize(deserializer)?;
         let value = CURRENT
-            .try_with(|it| it.handles().decode::<T>(key))
+            .try_with(|scope| scope.handles().decode::<T>(key))
             .map_err(|_| de::Error::custom("a handle can only be read in a service method"))?
             .map_err(|error| de::Error::custom(format!("bad handle: {}", Term::from(error))))?;
         Ok(Self {
@@ -161,6 +161,6 @@ impl From<HandleError> for Term {
 
 /// Removes the module paths from a type name.
 pub(super) fn short_name(name: &str) -> String {
-    let paths = name.split_inclusive(|it: char| !(it.is_alphanumeric() || "_:".contains(it)));
+    let paths = name.split_inclusive(|c: char| !(c.is_alphanumeric() || "_:".contains(c)));
     paths.filter_map(|path| path.rsplit(':').next()).collect()
 }

@@ -58,9 +58,11 @@ fn check_keys<T: DeserializeOwned>(term: &Term) -> Result<(), String> {
     let (Some(pairs), Some(fields)) = (term.as_list(), probe::fields::<T>()) else {
         return Ok(());
     };
-    let mut keys = pairs
-        .iter()
-        .filter_map(|it| it.as_atom().or_else(|| it.as_tuple()?.first()?.as_atom()));
+    let mut keys = pairs.iter().filter_map(|value| {
+        value
+            .as_atom()
+            .or_else(|| value.as_tuple()?.first()?.as_atom())
+    });
     match keys.find(|key| !fields.contains(&key.as_str())) {
         Some(key) => Err(format!(
             "unknown key :{key}; the keys are :{}",

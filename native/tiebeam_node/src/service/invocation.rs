@@ -165,7 +165,7 @@ impl Invocation {
         let mut stream = pin!(stream);
         let sender = self.stream.ok_or(Failure::UndefinedFunction)?;
         sender
-            .run(|cx| stream.as_mut().poll_next(cx).map(|it| it.map(&encode)))
+            .run(|cx| stream.as_mut().poll_next(cx).map(|item| item.map(&encode)))
             .await
     }
 }

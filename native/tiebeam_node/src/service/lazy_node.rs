@@ -60,7 +60,7 @@ impl LazyNode {
             let thread = thread::Builder::new().spawn_scoped(scope, start)?;
             thread
                 .join()
-                .unwrap_or_else(|it| std::panic::resume_unwind(it))
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         });
         started.map_err(|error| with_causes(&*error))
     }
@@ -69,7 +69,11 @@ impl LazyNode {
     pub(super) async fn start(&self) -> Result<&Node, InitError> {
         let node = Node::start(self.config.clone()?).await?;
         if let Some(parent) = &self.parent {
-            if let Err(error) = node.runtime().within(node.connect(parent.as_str())).await {
+            if let Err(error) = node
+                .runtime()
+                .in_context(node.connect(parent.as_str()))
+                .await
+            {
                 node.stop().await;
                 return Err(error.into());
             }

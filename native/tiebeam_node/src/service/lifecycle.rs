@@ -38,7 +38,7 @@ const VERSION_TAG: &str = "rust_service_v2";
 const RESTART_GRACE: Duration = Duration::from_secs(1);
 
 /// How long a stopping service still accepts calls, from callers that have just looked it up.
-const STRAGGLER_TIME: Duration = Duration::from_millis(100);
+const LATE_CALL_GRACE: Duration = Duration::from_millis(100);
 
 /// Maximum time for a supervised service to join the cluster of its parent.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -60,12 +60,12 @@ pub async fn run<S: Interface>(
 ) -> ExitCode {
     if std::env::args_os()
         .nth(1)
-        .is_some_and(|it| it == "--contract")
+        .is_some_and(|argument| argument == "--contract")
     {
         parent::report("contract", &S::definition().to_term());
         return ExitCode::SUCCESS;
     }
-    let variables = Variables::of_process();
+    let variables = Variables::from_process();
     if let Some(Err(error)) = variables.text("CHANNEL").map(Channel::open) {
         eprintln!("error: failed to connect to the supervisor: {error}");
         return ExitCode::FAILURE;
@@ -176,8 +176,10 @@ async fn join(node: &Node, settings: &Settings) -> Result<Option<ClusterHandle>,
         None => None,
     };
     if let (Some(cluster), Some(parent)) = (&cluster, &settings.parent) {
-        let joined =
-            cluster.wait_for(|all| all.iter().any(|it| it.node.as_str() == parent.as_str()));
+        let joined = cluster.wait_for(|all| {
+            all.iter()
+                .any(|member| member.node.as_str() == parent.as_str())
+        });
         let joined = timeout(JOIN_TIMEOUT, joined).await;
         joined.map_err(|_| format!("timed out joining the cluster of {parent}"))?;
     }
@@ -260,7 +262,7 @@ async fn accept_calls<S: Interface>(
         if let Err(error) = cluster.services().unregister(name, pid).await {
             warn!("failed to deregister the service: {error}");
         }
-        sleep(STRAGGLER_TIME).await;
+        sleep(LATE_CALL_GRACE).await;
     }
     // The service may also have exported functions and servers.
     let others = async {
@@ -327,7 +329,10 @@ async fn drain<S: Interface>(dispatcher: &Dispatcher<S>, reason: Stop, limit: Du
 async fn requested(stop: &watch::Sender<Option<Stop>>) -> Stop {
     let mut stop = stop.subscribe();
     let reason = stop.wait_for(Option::is_some).await;
-    reason.ok().and_then(|it| *it).unwrap_or(Stop::Shutdown)
+    reason
+        .ok()
+        .and_then(|reason| *reason)
+        .unwrap_or(Stop::Shutdown)
 }
 
 fn report(channel: &Channel, tag: &'static str, value: Term) {

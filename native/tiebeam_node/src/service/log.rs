@@ -45,13 +45,15 @@ pub fn logger_layer<S>() -> Option<impl Layer<S> + Send + Sync + use<S>>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    let is_supervised = Variables::of_process().is_supervised();
+    let is_supervised = Variables::from_process().is_supervised();
     is_supervised.then_some(LoggerLayer)
 }
 
 /// Installs the default subscriber, unless there is one, and logs panics through it.
 pub(super) fn start(variables: &Variables) {
-    let filter = std::env::var("RUST_LOG").ok().filter(|it| !it.is_empty());
+    let filter = std::env::var("RUST_LOG")
+        .ok()
+        .filter(|value| !value.is_empty());
     let filter = filter
         .as_deref()
         .unwrap_or(DEFAULT_FILTER)

@@ -130,7 +130,7 @@ impl<S: Interface> Receiver<S> {
         let mut callers = self.dispatcher.remote_callers();
         for (monitor, _) in self
             .monitors
-            .extract_if(|_, it| callers.remove(it).is_none())
+            .extract_if(|_, caller| callers.remove(caller).is_none())
         {
             process.demonitor(&monitor);
         }

@@ -66,7 +66,7 @@ impl Responder {
     }
 
     /// Sends a part of a stream.
-    pub(super) async fn part(&self, tag: &'static str, value: Term) -> Result<(), String> {
+    pub(super) async fn send_part(&self, tag: &'static str, value: Term) -> Result<(), String> {
         self.send(Kind::Items, tag, value, || ()).await
     }
 
@@ -86,7 +86,9 @@ impl Responder {
             Self::Remote(node, alias) => {
                 let (router, to) = (node.router(), alias.clone().into());
                 let message = message(alias, tag, value);
-                router.room(router.caller(), &to, &message).await;
+                router
+                    .wait_for_capacity(router.caller(), &to, &message)
+                    .await;
                 before_send();
                 send(node, alias, message)
             }
@@ -97,7 +99,7 @@ impl Responder {
 
 fn send(node: &Node, alias: &Reference, message: Term) -> Result<(), String> {
     node.send(alias.clone(), message)
-        .map_err(|it| it.to_string())
+        .map_err(|error| error.to_string())
 }
 
 fn message(id: impl Into<Term>, tag: &'static str, value: Term) -> Term {

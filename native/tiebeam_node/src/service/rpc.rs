@@ -139,7 +139,7 @@ async fn call<S: Interface>(
 fn caller(process: &Process) -> Pid {
     let state = process.entry().state();
     let watcher = state.watched_by.values().next();
-    watcher.map_or(process.pid(), |it| &it.0).clone()
+    watcher.map_or(process.pid(), |caller| &caller.0).clone()
 }
 
 /// Refusals have the same form as those of any exported function.

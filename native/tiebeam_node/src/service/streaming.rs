@@ -139,12 +139,12 @@ impl Sender {
             batches
                 .acquire()
                 .await
-                .map_err(|it| it.to_string())?
+                .map_err(|error| error.to_string())?
                 .forget();
-            return self.responder.part("items", Term::List(take())).await;
+            return self.responder.send_part("items", Term::List(take())).await;
         }
         for item in take() {
-            self.responder.part("item", item).await?;
+            self.responder.send_part("item", item).await?;
         }
         Ok(())
     }

@@ -35,17 +35,17 @@ impl Cookie {
             .ok_or(CookieError::NoHome)?;
         let xdg =
             std::env::var_os("XDG_CONFIG_HOME").map_or_else(|| home.join(".config"), PathBuf::from);
-        let places = [
+        let paths = [
             home.join(".erlang.cookie"),
             xdg.join("erlang/.erlang.cookie"),
         ];
-        match places.iter().find(|path| path.exists()) {
+        match paths.iter().find(|path| path.exists()) {
             Some(path) => {
                 check_permissions(path)?;
                 Self::from_file(path)
             }
             None => Err(CookieError::NotFound {
-                places: places.to_vec(),
+                places: paths.to_vec(),
             }),
         }
     }
@@ -402,7 +402,7 @@ impl Config {
             epmd_port: self.epmd_port,
             addresses: self.addresses.clone(),
             common_port: self.common_port,
-            gives_way_at: self.gives_way_at.clone(),
+            yield_at: self.gives_way_at.clone(),
             tls: self.tls.clone(),
             setup_time: self.net_setuptime,
             max_unauthenticated: MAX_UNAUTHENTICATED,
@@ -457,7 +457,7 @@ mod tests {
         ] {
             assert_eq!(read(bytes.as_bytes()), Ok(cookie.to_owned()), "{bytes:?}");
         }
-        for wrong in [
+        for invalid in [
             &b""[..],
             b"\n",
             b"secret\t\n",
@@ -466,7 +466,7 @@ mod tests {
             "s\u{e9}cret".as_bytes(),
             b"s\xe9cret",
         ] {
-            let error = read(wrong).unwrap_err();
+            let error = read(invalid).unwrap_err();
             assert!(matches!(error, CookieError::Characters { .. }), "{error}");
         }
         #[cfg(unix)]

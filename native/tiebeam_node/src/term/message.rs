@@ -153,18 +153,18 @@ impl<M: Message + DeserializeOwned> FromTerm for Versioned<M> {
         if got.version == M::VERSION {
             return typed::from_term(payload).map(Self).map_err(Misfit::Type);
         }
-        let mut lifted = payload.clone();
+        let mut upgraded = payload.clone();
         // Each migration advances the version, so the loop terminates.
         for version in got.version..M::VERSION {
             let Some(step) = M::MIGRATIONS.iter().find(|step| step.from == version) else {
                 return Err(refused(Some(got)));
             };
-            lifted = (step.with)(lifted).map_err(Misfit::Type)?;
+            upgraded = (step.with)(upgraded).map_err(Misfit::Type)?;
         }
         if got.version > M::VERSION {
             return Err(refused(Some(got)));
         }
-        typed::from_term(&lifted).map(Self).map_err(Misfit::Type)
+        typed::from_term(&upgraded).map(Self).map_err(Misfit::Type)
     }
 }
 
@@ -172,7 +172,7 @@ impl<M: Message + DeserializeOwned> FromTerm for Versioned<M> {
 fn opened(term: &Term) -> Option<(MessageVersion, &Term)> {
     match term.as_tuple()? {
         [Term::Atom(envelope), version @ .., payload] if *envelope == ENVELOPE => {
-            Some((MessageVersion::of(version)?, payload))
+            Some((MessageVersion::from_elements(version)?, payload))
         }
         _ => None,
     }
@@ -188,7 +188,7 @@ pub struct MessageVersion {
 }
 
 impl MessageVersion {
-    fn of(elements: &[Term]) -> Option<Self> {
+    fn from_elements(elements: &[Term]) -> Option<Self> {
         let [tag, version] = elements else {
             return None;
         };
@@ -231,7 +231,7 @@ impl VersionMismatch {
     }
 
     /// Parses a version mismatch error from a reply.
-    pub(crate) fn of_reply(reply: &Term) -> Option<Self> {
+    pub(crate) fn from_reply(reply: &Term) -> Option<Self> {
         let [Term::Atom(error), reason] = reply.as_tuple()? else {
             return None;
         };
@@ -242,8 +242,8 @@ impl VersionMismatch {
             return None;
         }
         Some(Self {
-            expected: MessageVersion::of(expected)?,
-            got: got.as_tuple().and_then(MessageVersion::of),
+            expected: MessageVersion::from_elements(expected)?,
+            got: got.as_tuple().and_then(MessageVersion::from_elements),
         })
     }
 }
@@ -274,7 +274,7 @@ pub enum Misfit {
 
 impl Misfit {
     /// Extracts the text of a `bad_request` error from a reply.
-    pub(crate) fn of_reply(reply: &Term) -> Option<String> {
+    pub(crate) fn from_reply(reply: &Term) -> Option<String> {
         match reply.as_tuple()? {
             [error, reason] if error.is_atom("error") => match reason.as_tuple()? {
                 [refused, text] if refused.is_atom("bad_request") => typed::from_term(text).ok(),
@@ -346,7 +346,7 @@ mod tests {
         Versioned::<Place>::from_term(&term).map(|versioned| versioned.0)
     }
 
-    fn tea(count: u32, zone: &str) -> Place {
+    fn tea_order(count: u32, zone: &str) -> Place {
         Place {
             item: "tea".to_owned(),
             count,
@@ -356,17 +356,17 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read() {
-        let place = tea(2, "there");
-        let term = typed::to_term(&Versioned(&place)).unwrap();
-        assert_eq!(Versioned::<Place>::from_term(&term), Ok(Versioned(place)));
+        let order = tea_order(2, "there");
+        let term = typed::to_term(&Versioned(&order)).unwrap();
+        assert_eq!(Versioned::<Place>::from_term(&term), Ok(Versioned(order)));
     }
 
     #[test]
     fn older_versions_are_lifted_step_by_step() {
         let one = read("{'$tiebeam_message', <<\"orders.place\">>, 1, <<\"tea\">>}");
-        assert_eq!(one, Ok(tea(1, "here")));
+        assert_eq!(one, Ok(tea_order(1, "here")));
         let two = read("{'$tiebeam_message', <<\"orders.place\">>, 2, {<<\"tea\">>, 5}}");
-        assert_eq!(two, Ok(tea(5, "here")));
+        assert_eq!(two, Ok(tea_order(5, "here")));
     }
 
     #[test]
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn what_is_not_understood_is_refused_with_both_versions() {
-        let place = |version| {
+        let order = |version| {
             Some(MessageVersion {
                 tag: "orders.place".to_owned(),
                 version,
@@ -390,12 +390,12 @@ mod tests {
         let cases = [
             (
                 "{'$tiebeam_message', <<\"orders.place\">>, 4, nil}".to_owned(),
-                place(4),
+                order(4),
             ),
             // No migration starts at a version that never existed.
             (
                 "{'$tiebeam_message', <<\"orders.place\">>, 0, nil}".to_owned(),
-                place(0),
+                order(0),
             ),
             (
                 cancel.to_string(),
@@ -418,10 +418,10 @@ mod tests {
             let Misfit::Version(mismatch) = &refused else {
                 panic!("{text}: {refused:?}");
             };
-            assert_eq!(Some(&mismatch.expected), place(3).as_ref());
+            assert_eq!(Some(&mismatch.expected), order(3).as_ref());
             assert_eq!(mismatch.got, got, "{text}");
             assert_eq!(
-                VersionMismatch::of_reply(&refused.to_reply()).as_ref(),
+                VersionMismatch::from_reply(&refused.to_reply()).as_ref(),
                 Some(mismatch),
                 "the caller reads what the server says"
             );
@@ -436,7 +436,10 @@ mod tests {
             "ok",
             "{ok, {'$tiebeam_version', {<<>>, 1}, nil}}",
         ] {
-            assert_eq!(VersionMismatch::of_reply(&Term::parse(text).unwrap()), None);
+            assert_eq!(
+                VersionMismatch::from_reply(&Term::parse(text).unwrap()),
+                None
+            );
         }
     }
 }

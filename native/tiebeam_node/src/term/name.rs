@@ -101,7 +101,7 @@ impl Name {
 
     /// Wraps bytes from the core without validation. They were either validated locally, or come
     /// from another node.
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+    pub(crate) fn from_bytes_unchecked(bytes: &[u8]) -> Self {
         Self(bytes.into())
     }
 

@@ -10,7 +10,7 @@ const MAX_PEERS: usize = 4096;
 /// The reachability of other nodes that may be running.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Contacts {
-    /// The number of live [`Blind`] guards.
+    /// The number of live [`DiscoveryPending`] guards.
     searches: usize,
     peers: BTreeMap<String, Outcome>,
 }
@@ -50,16 +50,16 @@ impl Contacts {
 
 /// A guard held while discovery has no result, meaning that there may be unknown nodes.
 #[must_use]
-pub(crate) struct Blind(watch::Sender<Contacts>);
+pub(crate) struct DiscoveryPending(watch::Sender<Contacts>);
 
-impl Blind {
+impl DiscoveryPending {
     pub(super) fn new(contacts: &watch::Sender<Contacts>) -> Self {
         contacts.send_modify(|contacts| contacts.searches += 1);
         Self(contacts.clone())
     }
 }
 
-impl Drop for Blind {
+impl Drop for DiscoveryPending {
     fn drop(&mut self) {
         self.0.send_modify(|contacts| contacts.searches -= 1);
     }

@@ -19,7 +19,7 @@ use crate::resilience::Backoff;
 const MAX_ADDRESSES: usize = 8;
 
 /// Initial retry delay after a `nok`. The peer's own connection normally arrives within it.
-const NOK_PAUSE: Duration = Duration::from_millis(100);
+const NOK_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Rejects names that cannot be dialed, before any lookup, as OTP does.
 pub(super) fn check_name(own: &NodeName, peer: &str) -> Result<NodeName, ConnectError> {
@@ -83,16 +83,16 @@ async fn dial(
         return Ok(handshaken);
     }
     let waited = inner.config.setup_time;
-    let asked_again = timeout(waited, async {
-        let mut pauses = Backoff::exponential(NOK_PAUSE, Duration::MAX).start();
+    let retried = timeout(waited, async {
+        let mut delays = Backoff::exponential(NOK_BACKOFF, Duration::MAX).start();
         loop {
-            sleep(pauses.next_pause()).await;
+            sleep(delays.next_pause()).await;
             if let Some(handshaken) = dial_once(inner, peer, attempt, dial_reason).await? {
                 return Ok(handshaken);
             }
         }
     });
-    asked_again.await.unwrap_or_else(|_| {
+    retried.await.unwrap_or_else(|_| {
         let peer = peer.clone();
         Err(ConnectError::Nok { peer, waited })
     })
@@ -138,17 +138,17 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
 ) -> Result<Option<Handshaken<S>>, HandshakeFailure> {
     let mut messages = Messages::new(stream, inner.width(), inner.config.setup_time);
-    let gives_way = inner.config.gives_way_at.as_deref() == Some(peer.as_str());
-    let (named, name) = send_name(inner.local.clone(), peer.clone());
+    let should_yield = inner.config.yield_at.as_deref() == Some(peer.as_str());
+    let (name_sent, name) = send_name(inner.local.clone(), peer.clone());
     messages.write(&[&name]).await?;
     let body = messages.read("status").await?;
-    let admitted = match named.status(&body)? {
+    let admitted = match name_sent.status(&body)? {
         Status::Ok(admitted) => admitted,
         // A node with a duplicate name is handshaking with the peer.
-        Status::Nok if gives_way => return Err(HandshakeFailure::Abandoned),
+        Status::Nok if should_yield => return Err(HandshakeFailure::Abandoned),
         Status::Nok => return Ok(None),
         Status::Alive(alive)
-            if !gives_way
+            if !should_yield
                 && inner
                     .duplicate_names
                     .may_replace(peer.as_str(), dial_reason)
@@ -198,11 +198,11 @@ async fn reach(inner: &Inner, peer: &NodeName) -> Result<TcpStream, ConnectError
     // The peer may not listen on all of its host's addresses, so use the first that works.
     let mut failures = Vec::new();
     for host in hosts(inner, peer).await? {
-        let tried = async {
+        let attempt = async {
             let port = port_of(inner, peer, host).await?;
             connect(inner, peer, SocketAddr::new(host.ip(), port)).await
         };
-        match tried.await {
+        match attempt.await {
             Ok(stream) => return Ok(stream),
             Err(error) => failures.push(error),
         }
@@ -218,7 +218,7 @@ async fn hosts(inner: &Inner, peer: &NodeName) -> Result<Vec<SocketAddr>, Connec
         return Err(ConnectError::NoAddress(peer.clone()));
     }
     let found = timeout(inner.config.setup_time, lookup_host((peer.host(), 0)));
-    let found = found.await.unwrap_or_else(|late| Err(late.into()));
+    let found = found.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     let mut hosts: Vec<_> = found
         .map_err(|source| ConnectError::Host {
             peer: peer.clone(),
@@ -235,11 +235,11 @@ async fn port_of(inner: &Inner, peer: &NodeName, host: SocketAddr) -> Result<u16
         return Ok(port);
     }
     let address = SocketAddr::new(host.ip(), inner.config.epmd_port);
-    let asked = timeout(
+    let lookup = timeout(
         inner.config.setup_time,
-        inner.epmds.look_up(address, peer.alive()),
+        inner.epmds.lookup(address, peer.alive()),
     );
-    let found = asked
+    let found = lookup
         .await
         .unwrap_or(Err(epmd::EpmdError::Timeout { address }));
     match found {
@@ -267,7 +267,7 @@ async fn connect(
 ) -> Result<TcpStream, ConnectError> {
     let connected = timeout(inner.config.setup_time, TcpStream::connect(address)).await;
     connected
-        .unwrap_or_else(|late| Err(late.into()))
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
         .map_err(|source| ConnectError::Unreachable {
             peer: peer.clone(),
             address,

@@ -16,11 +16,11 @@ use crate::util::sync::Mutex;
 
 /// How long to yield after the peer closed the connection. By then, the peer would have detected a
 /// dead host.
-const PATIENCE: Duration = Duration::from_secs(60);
+const YIELD_PERIOD: Duration = Duration::from_secs(60);
 
 /// How long to yield at a new peer, which may still hold a connection from an earlier instance
 /// whose host has just failed. Explicit requests do not wait for this.
-const FIRST_PATIENCE: Duration = Duration::from_secs(10);
+const INITIAL_YIELD_PERIOD: Duration = Duration::from_secs(10);
 
 /// Maximum number of tracked peers. Beyond it the table is cleared, which may cost the duplicate
 /// node its connection.
@@ -28,11 +28,11 @@ const MAX_PEERS: usize = 4096;
 
 /// Peers that may be connected to a node with a duplicate name.
 #[derive(Debug, Default)]
-pub(super) struct DuplicateNames(Mutex<HashMap<String, Patience>>);
+pub(super) struct DuplicateNames(Mutex<HashMap<String, YieldPeriod>>);
 
 /// How long this node yields at a peer.
 #[derive(Debug, Clone, Copy)]
-struct Patience {
+struct YieldPeriod {
     until: Instant,
     /// Whether explicit requests yield too.
     binds_all: bool,
@@ -44,42 +44,41 @@ pub(crate) enum DialReason {
     /// An explicit request from the application.
     Requested,
     /// A background attempt to keep the peer connected, which is retried.
-    Kept,
+    Reconnect,
 }
 
 impl DuplicateNames {
-    /// Records that the connection to `peer` closed.
-    pub(super) fn ended(&self, peer: &str, by_peer: bool) {
+    pub(super) fn on_closed(&self, peer: &str, by_peer: bool) {
         if by_peer {
-            self.give_way(peer, PATIENCE, true);
+            self.yield_for(peer, YIELD_PERIOD, true);
         } else {
             // The peer may not have seen the close yet, so allow the next connection to replace
             // this one.
-            self.give_way(peer, Duration::ZERO, true);
+            self.yield_for(peer, Duration::ZERO, true);
         }
     }
 
     /// Whether a new connection may replace the peer's existing connection to this node name.
     pub(super) fn may_replace(&self, peer: &str, dial_reason: DialReason) -> bool {
-        let patience = self.0.lock().get(peer).copied();
-        match patience {
-            Some(patience) if patience.until <= Instant::now() => true,
-            Some(patience) => dial_reason == DialReason::Requested && !patience.binds_all,
+        let period = self.0.lock().get(peer).copied();
+        match period {
+            Some(period) if period.until <= Instant::now() => true,
+            Some(period) => dial_reason == DialReason::Requested && !period.binds_all,
             None if dial_reason == DialReason::Requested => true,
             None => {
-                self.give_way(peer, FIRST_PATIENCE, false);
+                self.yield_for(peer, INITIAL_YIELD_PERIOD, false);
                 false
             }
         }
     }
 
-    fn give_way(&self, peer: &str, time: Duration, binds_all: bool) {
+    fn yield_for(&self, peer: &str, time: Duration, binds_all: bool) {
         let mut peers = self.0.lock();
         if peers.len() >= MAX_PEERS {
             peers.clear();
         }
         let until = Instant::now() + time;
-        peers.insert(peer.to_owned(), Patience { until, binds_all });
+        peers.insert(peer.to_owned(), YieldPeriod { until, binds_all });
     }
 }
 
@@ -90,23 +89,26 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_connection_of_another_node_is_left_alone_for_a_while() {
         let duplicate_names = DuplicateNames::default();
-        let may = |dial_reason| duplicate_names.may_replace("a@h", dial_reason);
-        assert!(may(DialReason::Requested), "as OTP has it");
-        assert!(!may(DialReason::Kept));
+        let may_replace = |dial_reason| duplicate_names.may_replace("a@h", dial_reason);
+        assert!(may_replace(DialReason::Requested), "as OTP has it");
+        assert!(!may_replace(DialReason::Reconnect));
         assert!(
-            may(DialReason::Requested),
+            may_replace(DialReason::Requested),
             "the node's own wish holds up no program"
         );
-        tokio::time::advance(FIRST_PATIENCE).await;
-        assert!(may(DialReason::Kept), "of an earlier life");
+        tokio::time::advance(INITIAL_YIELD_PERIOD).await;
+        assert!(may_replace(DialReason::Reconnect), "of an earlier life");
 
-        duplicate_names.ended("a@h", true);
-        tokio::time::advance(PATIENCE / 2).await;
-        assert!(!may(DialReason::Kept) && !may(DialReason::Requested));
-        tokio::time::advance(PATIENCE / 2).await;
-        assert!(may(DialReason::Kept));
+        duplicate_names.on_closed("a@h", true);
+        tokio::time::advance(YIELD_PERIOD / 2).await;
+        assert!(!may_replace(DialReason::Reconnect) && !may_replace(DialReason::Requested));
+        tokio::time::advance(YIELD_PERIOD / 2).await;
+        assert!(may_replace(DialReason::Reconnect));
 
-        duplicate_names.ended("a@h", false);
-        assert!(may(DialReason::Kept), "the peer may not know yet");
+        duplicate_names.on_closed("a@h", false);
+        assert!(
+            may_replace(DialReason::Reconnect),
+            "the peer may not know yet"
+        );
     }
 }

@@ -18,14 +18,14 @@ use super::messages::{Handshaken, Messages};
 use super::slots::{Admission, Attempt, Opening};
 use super::{HandshakeFailure, Inner, StartError, Stream, socket, total_setup_time};
 use crate::transport::tls::TlsFailure;
-use crate::util::waiting_room::Place;
+use crate::util::waiting_room::Permit;
 
 /// Maximum time to wait for a peer's previous connection to close. C nodes such as `erl_call` reuse
 /// one name for consecutive calls, and treat the status `alive` as a refusal.
 const LAST_END: Duration = Duration::from_millis(200);
 
 /// Polling interval while waiting for that connection to close.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Listens on the first free port of the range.
 pub(super) fn bind(ip: IpAddr, ports: RangeInclusive<u16>) -> Result<TcpListener, StartError> {
@@ -54,28 +54,38 @@ pub(super) async fn run(inner: Arc<Inner>, listener: TcpListener) {
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, peer)) => {
-                inner.spawn(answer(Arc::clone(&inner), stream, peer, Instant::now()))
-            }
+            Ok((stream, peer)) => inner.spawn(handle_connection(
+                Arc::clone(&inner),
+                stream,
+                peer,
+                Instant::now(),
+            )),
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
-                sleep(socket::ACCEPT_PAUSE).await;
+                sleep(socket::ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
-async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr, since: Instant) {
+async fn handle_connection(
+    inner: Arc<Inner>,
+    stream: TcpStream,
+    address: SocketAddr,
+    since: Instant,
+) {
     if let Err(error) = socket::configure(&stream) {
         tracing::debug!(%address, %error, "peer disconnected before the handshake");
         return;
     }
-    let (place, evicted) = inner.room.enter(address.ip().to_canonical(), since);
+    let (permit, evicted) = inner
+        .pending_sockets
+        .enter(address.ip().to_canonical(), since);
     let total = total_setup_time(inner.config.setup_time);
     let accepted = tokio::select! {
-        () = evicted => Err(Rejected::Crowded),
+        () = evicted => Err(Rejected::Evicted),
         () = inner.stopped() => Err(HandshakeFailure::Stopped.into()),
-        accepted = timeout(total, secure(&inner, stream, place)) => {
+        accepted = timeout(total, secure(&inner, stream, permit)) => {
             accepted.unwrap_or(Err(Rejected::TooSlow(total)))
         }
     };
@@ -94,11 +104,11 @@ async fn answer(inner: Arc<Inner>, stream: TcpStream, address: SocketAddr, since
 }
 
 /// Logs why a peer was refused. It may retry forever, so repeats are logged at debug level.
-fn refused(inner: &Inner, address: SocketAddr, why: &dyn fmt::Display) {
-    let text = format!("{}: {why}", address.ip());
+fn refused(inner: &Inner, address: SocketAddr, reason: &dyn fmt::Display) {
+    let text = format!("{}: {reason}", address.ip());
     match inner.refusals.lock().is_due(&text) {
-        true => tracing::warn!(%address, "connection refused: {why}"),
-        false => tracing::debug!(%address, "connection refused again: {why}"),
+        true => tracing::warn!(%address, "connection refused: {reason}"),
+        false => tracing::debug!(%address, "connection refused again: {reason}"),
     }
 }
 
@@ -111,22 +121,21 @@ pub(super) enum Rejected {
     Nok(NodeName),
     /// Another attempt to replace the connection is already in progress.
     Pending(NodeName),
-    /// The peer withdrew its attempt.
-    GaveUp,
+    Withdrawn,
     /// The handshake as a whole timed out.
     TooSlow(Duration),
     /// The socket was evicted by the limit on unauthenticated sockets.
-    Crowded,
+    Evicted,
 }
 
 /// Sets up TLS if it is enabled, then performs the handshake.
 async fn secure(
     inner: &Arc<Inner>,
     stream: TcpStream,
-    place: Place,
+    permit: Permit,
 ) -> Result<(Opening, Handshaken<Stream>), Rejected> {
     let Some(tls) = &inner.tls else {
-        let (opening, handshaken) = accept(inner, stream, place).await?;
+        let (opening, handshaken) = accept(inner, stream, permit).await?;
         return Ok((opening, handshaken.map(Stream::Tcp)));
     };
     let after = inner.config.setup_time;
@@ -138,7 +147,7 @@ async fn secure(
             return Err(HandshakeFailure::Timeout { awaited, after }.into());
         }
     };
-    let (opening, handshaken) = accept(inner, stream, place).await?;
+    let (opening, handshaken) = accept(inner, stream, permit).await?;
     Ok((
         opening,
         handshaken.map(|stream| Stream::Tls(Box::new(stream))),
@@ -149,28 +158,28 @@ async fn secure(
 pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     inner: &Arc<Inner>,
     stream: S,
-    place: Place,
+    permit: Permit,
 ) -> Result<(Opening, Handshaken<S>), Rejected> {
     let mut messages = Messages::new(stream, inner.width(), inner.config.setup_time);
     let body = messages.read("name").await?;
     let introduced = match receive_name(inner.local.clone(), &body) {
         Ok(introduced) => introduced,
         Err(error) => {
-            if let Some(farewell) = error.farewell() {
-                messages.write(&[farewell]).await?;
+            if let Some(rejection) = error.farewell() {
+                messages.write(&[rejection]).await?;
             }
             return Err(error.into());
         }
     };
     if let Peer::Named(peer) = introduced.peer() {
-        let ended = async {
+        let closed = async {
             while inner.slots.is_up(peer.as_str()) {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         // If the old connection is still up after that, the peer is asked whether it wants to
         // replace it.
-        let _ = timeout(LAST_END, ended).await;
+        let _ = timeout(LAST_END, closed).await;
     }
     let (attempt, status) = match introduced.peer() {
         Peer::Named(peer) => match inner.slots.incoming(peer.as_str()) {
@@ -194,7 +203,7 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let handshaken = tokio::select! {
         () = attempt.abandoned() => return Err(HandshakeFailure::Abandoned.into()),
-        finished = finish(inner, &attempt, introduced, status, messages, place) => finished?,
+        finished = finish(inner, &attempt, introduced, status, messages, permit) => finished?,
     };
     Ok((attempt.complete()?, handshaken))
 }
@@ -214,7 +223,7 @@ async fn finish<S: AsyncRead + AsyncWrite + Unpin>(
     introduced: Introduced,
     status: Status,
     mut messages: Messages<S>,
-    place: Place,
+    permit: Permit,
 ) -> Result<Handshaken<S>, Rejected> {
     let admitted = match status {
         Status::Ok | Status::OkSimultaneous => {
@@ -229,10 +238,10 @@ async fn finish<S: AsyncRead + AsyncWrite + Unpin>(
             admitted
         }
         Status::Alive => {
-            let (asked, status) = introduced.alive()?;
+            let (awaiting, status) = introduced.alive()?;
             messages.write(&[status]).await?;
             let body = messages.read("status reply").await?;
-            asked.reply(&body)?.ok_or(Rejected::GaveUp)?
+            awaiting.reply(&body)?.ok_or(Rejected::Withdrawn)?
         }
     };
     let (challenged, challenge) = admitted.challenge(rand::random());
@@ -241,7 +250,7 @@ async fn finish<S: AsyncRead + AsyncWrite + Unpin>(
     let cookie = inner.cookie(challenged.peer().as_str());
     let verified = challenged.reply(&body, cookie)?;
     // The peer is authenticated, so its socket can no longer be evicted.
-    drop(place);
+    drop(permit);
     if let TakeOver::Close(old) = attempt.take_over() {
         let peer = verified.peer().as_str();
         inner.supersede(attempt, peer, old).await;
@@ -277,11 +286,11 @@ impl fmt::Display for Rejected {
                     "another connection from '{peer}' is already being set up"
                 )
             }
-            Rejected::GaveUp => f.write_str("the peer withdrew its attempt"),
+            Rejected::Withdrawn => f.write_str("the peer withdrew its attempt"),
             Rejected::TooSlow(total) => {
                 write!(f, "the handshake took more than {} s", total.as_secs())
             }
-            Rejected::Crowded => f.write_str("too many pending handshakes, evicted the oldest"),
+            Rejected::Evicted => f.write_str("too many pending handshakes, evicted the oldest"),
         }
     }
 }

@@ -158,7 +158,7 @@ impl From<HandshakeError> for HandshakeFailure {
 
 impl From<io::Error> for HandshakeFailure {
     fn from(error: io::Error) -> HandshakeFailure {
-        match TlsFailure::of(&error) {
+        match TlsFailure::from_io_error(&error) {
             Some(failure) => HandshakeFailure::Tls(failure),
             None => HandshakeFailure::Io(Arc::new(error)),
         }

@@ -37,15 +37,15 @@ struct State {
     /// Closed connections whose nodedown is still being handled.
     closing: HashSet<ConnectionId>,
     /// Dynamic node names assigned to peers, by connection or attempt.
-    given: HashMap<ConnectionId, GivenName>,
+    assigned: HashMap<ConnectionId, DynamicName>,
     /// Released dynamic names, oldest first, with the creation for their next owner.
-    reusable: VecDeque<GivenName>,
+    reusable: VecDeque<DynamicName>,
     stopped: bool,
 }
 
 /// A dynamic node name assigned to a peer, and its creation.
 #[derive(Debug, Clone)]
-struct GivenName {
+struct DynamicName {
     name: NodeName,
     creation: u32,
 }
@@ -102,7 +102,7 @@ impl Slots {
                 waiters: HashMap::new(),
                 opening: HashSet::new(),
                 closing: HashSet::new(),
-                given: HashMap::new(),
+                assigned: HashMap::new(),
                 reusable: VecDeque::new(),
                 stopped: false,
             }),
@@ -164,21 +164,21 @@ impl Slots {
         let reusable = state
             .reusable
             .iter()
-            .position(|given| given.name.host() == host);
-        let given = match reusable.and_then(|at| state.reusable.remove(at)) {
-            Some(given) => given,
-            None => GivenName {
+            .position(|assigned| assigned.name.host() == host);
+        let assigned = match reusable.and_then(|at| state.reusable.remove(at)) {
+            Some(assigned) => assigned,
+            None => DynamicName {
                 name: NodeName::parse(format!("{}@{host}", base_36(random()))).ok()?,
                 creation: first_creation(random()),
             },
         };
         let id = state.draw();
-        let peer = given.name.as_str();
+        let peer = assigned.name.as_str();
         // Another peer may already be using this exact name, in which case this one has to retry.
         if state.table.is_free(peer) && state.table.incoming(peer, id) == Incoming::Ok {
             let attempt = self.attempt(&mut state, peer, id, false);
-            let (name, creation) = (given.name.clone(), given.creation);
-            state.given.insert(id, given);
+            let (name, creation) = (assigned.name.clone(), assigned.creation);
+            state.assigned.insert(id, assigned);
             return Some((name, creation, attempt));
         }
         None
@@ -214,7 +214,7 @@ impl Slots {
     pub(super) fn down(&self, peer: &str, connection: ConnectionId) {
         let mut state = self.state.lock();
         state.closing.remove(&connection);
-        state.take_back(connection);
+        state.release_name(connection);
         // If a replacement is in progress, the waiters keep waiting for it.
         if state.table.down(peer, connection) == Down::Freed {
             state.waiters.remove(peer);
@@ -285,12 +285,12 @@ impl State {
     }
 
     /// Releases a dynamic name for reuse with the next creation.
-    fn take_back(&mut self, id: ConnectionId) {
-        if let Some(GivenName { name, creation }) = self.given.remove(&id)
+    fn release_name(&mut self, id: ConnectionId) {
+        if let Some(DynamicName { name, creation }) = self.assigned.remove(&id)
             && self.reusable.len() < MAX_REUSED_NAMES
         {
             let creation = first_creation(u64::from(creation) + 1);
-            self.reusable.push_back(GivenName { name, creation });
+            self.reusable.push_back(DynamicName { name, creation });
         }
     }
 }
@@ -348,14 +348,14 @@ impl Attempt {
     /// Fails the attempt. Waiters receive the error if it was outgoing and no other attempt has
     /// taken over.
     pub(super) fn fail(mut self, error: ConnectError) {
-        self.end(error);
+        self.abort(error);
     }
 
-    fn end(&mut self, error: ConnectError) {
+    fn abort(&mut self, error: ConnectError) {
         self.done = true;
         let mut state = self.slots.state.lock();
         state.attempts.remove(&self.id);
-        state.take_back(self.id);
+        state.release_name(self.id);
         match state.table.failed(&self.peer, self.id) {
             Failed::Freed if self.dials => state.release(&self.peer, &Err(error)),
             // A failed incoming attempt does not mean that the peer is unreachable, so the waiters
@@ -372,7 +372,7 @@ impl Attempt {
 impl Drop for Attempt {
     fn drop(&mut self) {
         if !self.done {
-            self.end(ConnectError::handshake(
+            self.abort(ConnectError::handshake(
                 &self.peer,
                 HandshakeFailure::Abandoned,
             ));
@@ -406,7 +406,7 @@ impl Drop for Opening {
         }
         let mut state = self.slots.state.lock();
         state.opening.remove(&self.id);
-        state.take_back(self.id);
+        state.release_name(self.id);
         // If a replacement is pending, the waiters keep waiting for it.
         if let Down::Freed | Down::NotUp = state.table.down(&self.peer, self.id) {
             let abandoned = ConnectError::handshake(&self.peer, HandshakeFailure::Abandoned);

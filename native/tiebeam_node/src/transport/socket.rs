@@ -13,7 +13,7 @@ const BACKLOG: u32 = 1024;
 
 /// Delay after an accept error such as "too many open files", which an immediate retry would hit
 /// again.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Listens on `address`; port 0 selects a free port. Sets `SO_REUSEADDR`, so that a port can be
 /// rebound immediately. The IPv6 wildcard address also accepts IPv4, regardless of the OS default.

@@ -29,7 +29,7 @@ fn config(name: &str) -> TransportConfig {
         epmd_port: 0,
         addresses: HashMap::new(),
         common_port: None,
-        gives_way_at: None,
+        yield_at: None,
         tls: None,
         setup_time: SETUP_TIME,
         max_unauthenticated: MAX_UNAUTHENTICATED,
@@ -79,7 +79,7 @@ impl Recorder {
 
     /// Waits until there are `count` events.
     async fn await_events(&self, count: usize) -> Vec<Event> {
-        let happened = async {
+        let wait = async {
             loop {
                 let changed = self.changed.notified();
                 tokio::pin!(changed);
@@ -90,7 +90,7 @@ impl Recorder {
                 changed.await;
             }
         };
-        timeout(Duration::from_secs(20), happened)
+        timeout(Duration::from_secs(20), wait)
             .await
             .unwrap_or_else(|_| panic!("{count} events expected: {:?}", self.events()))
     }
@@ -125,23 +125,23 @@ async fn two_nodes(a: &str, b: &str) -> [(Transport, Arc<Recorder>); 2] {
 }
 
 /// A scripted peer on an in-memory stream.
-struct Stranger {
+struct FakePeer {
     stream: DuplexStream,
     accepted: tokio::task::JoinHandle<Result<ConnectionId, Rejected>>,
 }
 
-impl Stranger {
-    fn new(transport: &Transport) -> Stranger {
+impl FakePeer {
+    fn new(transport: &Transport) -> FakePeer {
         let (stream, ours) = duplex(4096);
         let inner = Arc::clone(&transport.inner);
         let accepted = tokio::spawn(async move {
-            let (place, _evicted) = inner.room.enter(HOST, std::time::Instant::now());
-            let (opening, _handshaken) = accept(&inner, ours, place).await?;
+            let (permit, _evicted) = inner.pending_sockets.enter(HOST, std::time::Instant::now());
+            let (opening, _handshaken) = accept(&inner, ours, permit).await?;
             let id = opening.id();
             opening.opened();
             Ok(id)
         });
-        Stranger { stream, accepted }
+        FakePeer { stream, accepted }
     }
 
     async fn send(&mut self, body: &[u8]) {
@@ -164,7 +164,7 @@ impl Stranger {
         body
     }
 
-    async fn prove(&mut self, cookie: &str, challenge: &[u8]) {
+    async fn send_digest(&mut self, cookie: &str, challenge: &[u8]) {
         let challenge = u32::from_be_bytes(challenge[9..13].try_into().unwrap());
         let mut body = vec![b'r', 0, 0, 0, 1];
         body.extend_from_slice(&tiebeam_wire::handshake::digest(cookie, challenge));
@@ -177,21 +177,21 @@ impl Stranger {
 async fn a_stalled_peer_is_dropped_after_the_setup_time_of_each_step() {
     let (transport, hub) = node(config("m@h")).await;
     for steps in 0..3 {
-        let mut stranger = Stranger::new(&transport);
+        let mut peer = FakePeer::new(&transport);
         tokio::time::sleep(Duration::from_secs(u64::from(steps > 0) * 5)).await;
         if steps > 0 {
-            stranger.send_name("a@h").await;
-            assert_eq!(stranger.receive().await, b"sok");
-            stranger.receive().await;
+            peer.send_name("a@h").await;
+            assert_eq!(peer.receive().await, b"sok");
+            peer.receive().await;
         }
         if steps > 1 {
             // Trickling bytes does not extend the timeout.
-            stranger.stream.write_all(&[0, 21, b'r']).await.unwrap();
+            peer.stream.write_all(&[0, 21, b'r']).await.unwrap();
             tokio::time::sleep(Duration::from_secs(6)).await;
-            stranger.stream.write_all(&[0]).await.unwrap();
+            peer.stream.write_all(&[0]).await.unwrap();
         }
         let before = Instant::now();
-        let rejected = stranger.accepted.await.unwrap().unwrap_err();
+        let rejected = peer.accepted.await.unwrap().unwrap_err();
         assert!(
             matches!(rejected, Rejected::Failed(HandshakeFailure::Timeout { .. })),
             "{rejected}"
@@ -240,15 +240,15 @@ async fn a_thousand_stalled_sockets_do_not_keep_a_node_out() {
 async fn another_cookie_frees_the_slot_and_the_right_one_gets_it() {
     let (transport, _) = node(config("m@h")).await;
     for (cookie, good) in [("wrong", false), ("ck", true)] {
-        let mut stranger = Stranger::new(&transport);
-        stranger.send_name("a@h").await;
-        assert_eq!(stranger.receive().await, b"sok");
-        let challenge = stranger.receive().await;
-        stranger.prove(cookie, &challenge).await;
+        let mut peer = FakePeer::new(&transport);
+        peer.send_name("a@h").await;
+        assert_eq!(peer.receive().await, b"sok");
+        let challenge = peer.receive().await;
+        peer.send_digest(cookie, &challenge).await;
         if good {
-            assert_eq!(stranger.receive().await[0], b'a');
+            assert_eq!(peer.receive().await[0], b'a');
         }
-        assert_eq!(stranger.accepted.await.unwrap().is_ok(), good);
+        assert_eq!(peer.accepted.await.unwrap().is_ok(), good);
         assert_eq!(transport.inner.slots.is_free("a@h"), !good);
     }
 }
@@ -259,12 +259,12 @@ async fn a_cookie_of_its_own_for_a_peer() {
     config.peer_cookies.insert("a@h".into(), "own".into());
     let (transport, _) = node(config).await;
     for (name, cookie) in [("a@h", "own"), ("b@h", "ck")] {
-        let mut stranger = Stranger::new(&transport);
-        stranger.send_name(name).await;
-        assert_eq!(stranger.receive().await, b"sok");
-        let challenge = stranger.receive().await;
-        stranger.prove(cookie, &challenge).await;
-        assert!(stranger.accepted.await.unwrap().is_ok(), "{name}");
+        let mut peer = FakePeer::new(&transport);
+        peer.send_name(name).await;
+        assert_eq!(peer.receive().await, b"sok");
+        let challenge = peer.receive().await;
+        peer.send_digest(cookie, &challenge).await;
+        assert!(peer.accepted.await.unwrap().is_ok(), "{name}");
     }
 }
 
@@ -274,31 +274,31 @@ async fn the_old_connection_is_down_before_the_new_one_is_acknowledged() {
     let (transport, hub) = node(config("m@h")).await;
     let mut ids = Vec::new();
     for round in 0..2 {
-        let mut stranger = Stranger::new(&transport);
-        stranger.send_name("a@h").await;
+        let mut peer = FakePeer::new(&transport);
+        peer.send_name("a@h").await;
         if round > 0 {
-            assert_eq!(stranger.receive().await, b"salive");
+            assert_eq!(peer.receive().await, b"salive");
             assert_eq!(hub.events(), []);
-            stranger.send(b"strue").await;
+            peer.send(b"strue").await;
         } else {
-            assert_eq!(stranger.receive().await, b"sok");
+            assert_eq!(peer.receive().await, b"sok");
         }
-        let challenge = stranger.receive().await;
-        stranger.prove("ck", &challenge).await;
-        assert_eq!(stranger.receive().await[0], b'a');
+        let challenge = peer.receive().await;
+        peer.send_digest("ck", &challenge).await;
+        assert_eq!(peer.receive().await[0], b'a');
         if round > 0 {
             // The acknowledgement has arrived, so the old connection is closed.
             assert_eq!(hub.events(), [Event::Superseded("a@h".into(), ids[0])]);
         }
-        ids.push(stranger.accepted.await.unwrap().unwrap());
+        ids.push(peer.accepted.await.unwrap().unwrap());
     }
     // `false` or a failure leaves the connection as it is.
-    for answer in [&b"sfalse"[..], b"smaybe"] {
-        let mut stranger = Stranger::new(&transport);
-        stranger.send_name("a@h").await;
-        assert_eq!(stranger.receive().await, b"salive");
-        stranger.send(answer).await;
-        assert!(stranger.accepted.await.unwrap().is_err());
+    for reply in [&b"sfalse"[..], b"smaybe"] {
+        let mut peer = FakePeer::new(&transport);
+        peer.send_name("a@h").await;
+        assert_eq!(peer.receive().await, b"salive");
+        peer.send(reply).await;
+        assert!(peer.accepted.await.unwrap().is_err());
     }
     assert_eq!(hub.events().len(), 1);
     assert_eq!(
@@ -313,28 +313,28 @@ async fn the_old_connection_is_down_before_the_new_one_is_acknowledged() {
 #[tokio::test(start_paused = true)]
 async fn peers_without_a_name_get_one_that_is_used_again_with_the_next_creation() {
     let (transport, _) = node(config("m@h")).await;
-    let mut given = Vec::new();
+    let mut assigned = Vec::new();
     for _ in 0..2 {
-        let mut stranger = Stranger::new(&transport);
+        let mut peer = FakePeer::new(&transport);
         let mut body = vec![b'N'];
         let flags = Flags::OFFERED_HIDDEN | Flags::NAME_ME;
         body.extend_from_slice(&flags.bits().to_be_bytes());
         body.extend_from_slice(b"\0\0\0\0\0\x02h2");
-        stranger.send(&body).await;
-        let status = stranger.receive().await;
+        peer.send(&body).await;
+        let status = peer.receive().await;
         assert_eq!(&status[..7], b"snamed:");
         let (name, creation) = status[9..].split_at(status.len() - 13);
         let name = String::from_utf8(name.to_vec()).unwrap();
         assert!(name.ends_with("@h2"), "{name}");
-        let challenge = stranger.receive().await;
-        stranger.prove("ck", &challenge).await;
-        let id = stranger.accepted.await.unwrap().unwrap();
+        let challenge = peer.receive().await;
+        peer.send_digest("ck", &challenge).await;
+        let id = peer.accepted.await.unwrap().unwrap();
         let creation = u32::from_be_bytes(creation.try_into().unwrap());
-        given.push((name.clone(), creation));
+        assigned.push((name.clone(), creation));
         transport.down(&name, id);
     }
-    assert_eq!(given[0].0, given[1].0);
-    assert_eq!(given[0].1 + 1, given[1].1);
+    assert_eq!(assigned[0].0, assigned[1].0);
+    assert_eq!(assigned[0].1 + 1, assigned[1].1);
 }
 
 #[tokio::test]
@@ -413,8 +413,8 @@ async fn nodes_that_dial_each_other_at_once_have_one_connection() {
 #[tokio::test]
 async fn reasons_why_there_is_no_connection() {
     let mut own = config("a@127.0.0.1");
-    let nobody_there = (HOST, free_port()).into();
-    own.addresses.insert("x@127.0.0.1".into(), nobody_there);
+    let closed_address = (HOST, free_port()).into();
+    own.addresses.insert("x@127.0.0.1".into(), closed_address);
     own.peer_cookies
         .insert("b@127.0.0.1".into(), "other".into());
     let (_b, _) = {
@@ -468,8 +468,8 @@ async fn reasons_why_there_is_no_connection() {
         ("b@h", true),
     ] {
         *a.inner.missed.lock() = None;
-        a.connect(peer, DialReason::Kept).await.unwrap_err();
-        assert_eq!(a.misses_others(), runs, "{peer}");
+        a.connect(peer, DialReason::Reconnect).await.unwrap_err();
+        assert_eq!(a.may_miss_nodes(), runs, "{peer}");
     }
     a.shutdown().await;
     assert!(matches!(reason("b@127.0.0.1").await, ConnectError::Stopped));
@@ -483,13 +483,13 @@ async fn reasons_of_epmd_and_of_names() {
     let mut other = own.clone();
     other.name = NodeName::parse("a@127.0.0.2").unwrap();
     let (a, _) = node(own).await;
-    let taken = Transport::start(other).await.unwrap_err();
+    let conflict = Transport::start(other).await.unwrap_err();
     assert!(matches!(
-        taken,
+        conflict,
         StartError::Epmd(crate::epmd::EpmdError::NameTaken { .. })
     ));
     // The error is readable when returned from `main`.
-    assert_eq!(format!("{taken:?}"), taken.to_string());
+    assert_eq!(format!("{conflict:?}"), conflict.to_string());
     let unknown = a
         .connect("b@127.0.0.1", DialReason::Requested)
         .await
@@ -521,13 +521,13 @@ async fn forgetful_epmd(port: u16, times: usize) -> u16 {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let own = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
-        for asked in 0.. {
+        for attempt in 0.. {
             let (mut stream, _) = listener.accept().await.unwrap();
             let length = stream.read_u16().await.unwrap();
             let mut name = vec![0; usize::from(length)];
             stream.read_exact(&mut name).await.unwrap();
             let name = &name[1..];
-            let answer = match asked < times {
+            let reply = match attempt < times {
                 true => [
                     &[119, 0][..],
                     &port.to_be_bytes(),
@@ -538,7 +538,7 @@ async fn forgetful_epmd(port: u16, times: usize) -> u16 {
                 .concat(),
                 false => vec![119, 1],
             };
-            stream.write_all(&answer).await.unwrap();
+            stream.write_all(&reply).await.unwrap();
         }
     });
     own
@@ -554,11 +554,11 @@ async fn a_peer_that_epmd_knows_is_missed_unless_epmd_forgets_it_soon() {
         own.epmd_port = forgetful_epmd(closed, times).await;
         let (a, _) = node(own).await;
         let error = a
-            .connect("b@127.0.0.1", DialReason::Kept)
+            .connect("b@127.0.0.1", DialReason::Reconnect)
             .await
             .unwrap_err();
         assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
-        assert_eq!(a.misses_others(), runs, "known {times} times");
+        assert_eq!(a.may_miss_nodes(), runs, "known {times} times");
         a.shutdown().await;
     }
 }
@@ -567,7 +567,7 @@ async fn a_peer_that_epmd_knows_is_missed_unless_epmd_forgets_it_soon() {
 async fn after_nok_the_connection_of_the_peer_is_awaited() {
     let names = ["a@127.0.0.1", "z@127.0.0.1"];
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
-    for (comes, setup_time) in [(true, SETUP_TIME), (false, Duration::from_millis(700))] {
+    for (peer_dials, setup_time) in [(true, SETUP_TIME), (false, Duration::from_millis(700))] {
         let mut own = config(names[0]);
         let address = listener.local_addr().unwrap();
         own.addresses.insert(names[1].into(), address);
@@ -582,12 +582,12 @@ async fn after_nok_the_connection_of_the_peer_is_awaited() {
         // The attempt has closed its socket, so it has read the `nok`.
         let mut name = Vec::new();
         dialled.read_to_end(&mut name).await.unwrap();
-        if comes {
-            let mut peer = Stranger::new(&a);
+        if peer_dials {
+            let mut peer = FakePeer::new(&a);
             peer.send_name(names[1]).await;
             assert_eq!(peer.receive().await, b"sok_simultaneous");
             let challenge = peer.receive().await;
-            peer.prove("ck", &challenge).await;
+            peer.send_digest("ck", &challenge).await;
             let id = peer.accepted.await.unwrap().unwrap();
             assert_eq!(connect.await.unwrap().unwrap(), id);
         } else {
@@ -622,14 +622,14 @@ async fn after_nok_this_node_asks_again() {
 #[tokio::test]
 async fn callers_do_not_fail_with_an_attempt_of_the_peer() {
     let [(a, _), (_z, _)] = two_nodes("a@127.0.0.1", "z@127.0.0.1").await;
-    let mut stranger = Stranger::new(&a);
-    stranger.send_name("z@127.0.0.1").await;
-    assert_eq!(stranger.receive().await, b"sok");
+    let mut peer = FakePeer::new(&a);
+    peer.send_name("z@127.0.0.1").await;
+    assert_eq!(peer.receive().await, b"sok");
     let connecting = a.connect("z@127.0.0.1", DialReason::Requested);
     tokio::pin!(connecting);
     // The caller waits for the attempt in progress.
     assert!(timeout(Duration::ZERO, &mut connecting).await.is_err());
-    drop(stranger);
+    drop(peer);
     connecting.await.unwrap();
 }
 
@@ -659,20 +659,20 @@ async fn a_connection_that_has_ended_is_given_to_nobody() {
 #[tokio::test]
 async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
     let (peer, hub) = node(config("m@127.0.0.1")).await;
-    let namesake = |gives_way: bool| {
+    let duplicate = |should_yield: bool| {
         let mut config = config("a@127.0.0.1");
         let address = SocketAddr::new(HOST, peer.port());
         config.addresses.insert("m@127.0.0.1".into(), address);
-        config.gives_way_at = gives_way.then(|| "m@127.0.0.1".into());
+        config.yield_at = should_yield.then(|| "m@127.0.0.1".into());
         config
     };
-    let (first, _) = node(namesake(true)).await;
+    let (first, _) = node(duplicate(true)).await;
     first
         .connect("m@127.0.0.1", DialReason::Requested)
         .await
         .unwrap();
     let up = hub.await_events(1).await;
-    let (second, _) = node(namesake(true)).await;
+    let (second, _) = node(duplicate(true)).await;
     let error = second
         .connect("m@127.0.0.1", DialReason::Requested)
         .await
@@ -689,7 +689,7 @@ async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
     );
     assert_eq!(hub.events(), up);
     // A node that does not yield is treated as a later instance of the first.
-    let (third, _) = node(namesake(false)).await;
+    let (third, _) = node(duplicate(false)).await;
     third
         .connect("m@127.0.0.1", DialReason::Requested)
         .await
@@ -709,20 +709,20 @@ async fn a_program_is_not_held_up_by_an_attempt_of_its_node_that_gives_way() {
     let address = listener.local_addr().unwrap();
     own.addresses.insert("z@127.0.0.1".into(), address);
     let (a, _) = node(own).await;
-    let mut kept = std::pin::pin!(a.connect("z@127.0.0.1", DialReason::Kept));
-    let mut asked = std::pin::pin!(a.connect("z@127.0.0.1", DialReason::Requested));
+    let mut background = std::pin::pin!(a.connect("z@127.0.0.1", DialReason::Reconnect));
+    let mut requested = std::pin::pin!(a.connect("z@127.0.0.1", DialReason::Requested));
     let mut dialled = tokio::select! {
         biased;
-        _ = &mut kept => panic!("no answer yet"),
-        _ = &mut asked => panic!("no answer yet"),
+        _ = &mut background => panic!("no answer yet"),
+        _ = &mut requested => panic!("no answer yet"),
         accepted = listener.accept() => accepted.unwrap().0,
     };
     dialled.write_all(b"\0\x06salive").await.unwrap();
     tokio::select! {
-        _ = &mut asked => panic!("the program gives up, too"),
-        again = listener.accept() => drop(again.unwrap()),
+        _ = &mut requested => panic!("the program gives up, too"),
+        retry = listener.accept() => drop(retry.unwrap()),
     }
-    assert!(kept.await.is_err());
+    assert!(background.await.is_err());
 }
 
 #[test]
@@ -770,8 +770,8 @@ fn of_the_failures_at_several_addresses_the_most_telling_one_counts() {
     for pair in ascending.windows(2) {
         for failures in [[&pair[0], &pair[1]], [&pair[1], &pair[0]]] {
             let failures = failures.into_iter().cloned().collect();
-            let told = ConnectError::most_relevant(failures).unwrap();
-            assert_eq!(told.to_string(), pair[1].to_string());
+            let reported = ConnectError::most_relevant(failures).unwrap();
+            assert_eq!(reported.to_string(), pair[1].to_string());
         }
     }
     assert!(ConnectError::most_relevant(Vec::new()).is_none());
@@ -784,7 +784,7 @@ async fn a_node_that_gives_way_does_not_wait_after_nok() {
     let mut own = config("a@127.0.0.1");
     let address = listener.local_addr().unwrap();
     own.addresses.insert("z@127.0.0.1".into(), address);
-    own.gives_way_at = Some("z@127.0.0.1".into());
+    own.yield_at = Some("z@127.0.0.1".into());
     let (a, _) = node(own).await;
     let connect =
         tokio::spawn(async move { a.connect("z@127.0.0.1", DialReason::Requested).await });

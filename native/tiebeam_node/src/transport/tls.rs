@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 #[cfg(not(feature = "tls"))]
 pub(crate) use absent::{Tls, TlsStream};
-pub(crate) use renewal::Renewal;
+pub(crate) use renewal::ReloadingConfig;
 #[cfg(feature = "tls")]
 pub(crate) use rustls::{Tls, TlsStream};
 
@@ -169,7 +169,7 @@ pub enum TlsFailure {
 impl TlsFailure {
     /// Extracts the TLS error from an I/O error, if it wraps one. Any read may fail this way,
     /// because a TLS 1.3 client only learns on its first read that its certificate was rejected.
-    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+    pub(crate) fn from_io_error(error: &io::Error) -> Option<Self> {
         let own = error.get_ref()?.downcast_ref::<Self>();
         own.cloned().or_else(|| Tls::failure(error))
     }

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 /// Minimum interval between identical messages: long enough to keep the log readable, and short
 /// enough to survive log rotation.
-const PAUSE: Duration = Duration::from_secs(600);
+const MIN_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum number of tracked messages. Beyond it, new messages are suppressed, so that peers cannot
 /// flood the log by varying their names.
-const TEXTS: usize = 256;
+const MAX_MESSAGES: usize = 256;
 
 /// The recently logged messages.
 #[derive(Debug, Default)]
@@ -22,8 +22,9 @@ impl LogThrottle {
     }
 
     fn is_due_at(&mut self, text: &str, now: Instant) -> bool {
-        self.0.retain(|_, said| now.duration_since(*said) < PAUSE);
-        let due = !self.0.contains_key(text) && self.0.len() < TEXTS;
+        self.0
+            .retain(|_, logged| now.duration_since(*logged) < MIN_INTERVAL);
+        let due = !self.0.contains_key(text) && self.0.len() < MAX_MESSAGES;
         if due {
             self.0.insert(text.to_owned(), now);
         }
@@ -39,14 +40,14 @@ mod tests {
     fn the_same_is_said_again_after_a_pause() {
         let (mut throttle, start) = (LogThrottle::default(), Instant::now());
         assert!(throttle.is_due_at("a", start) && throttle.is_due_at("b", start));
-        assert!(!throttle.is_due_at("a", start + PAUSE / 2));
-        assert!(throttle.is_due_at("a", start + PAUSE));
+        assert!(!throttle.is_due_at("a", start + MIN_INTERVAL / 2));
+        assert!(throttle.is_due_at("a", start + MIN_INTERVAL));
     }
 
     #[test]
     fn strangers_cannot_fill_the_log() {
         let (mut throttle, start) = (LogThrottle::default(), Instant::now());
-        let said = (0..10 * TEXTS).filter(|n| throttle.is_due_at(&n.to_string(), start));
-        assert_eq!(said.count(), TEXTS);
+        let logged = (0..10 * MAX_MESSAGES).filter(|n| throttle.is_due_at(&n.to_string(), start));
+        assert_eq!(logged.count(), MAX_MESSAGES);
     }
 }

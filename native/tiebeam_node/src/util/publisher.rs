@@ -18,16 +18,16 @@ pub(crate) struct Subscriptions<T>(Weak<Channel<T>>);
 #[derive(Debug)]
 struct Channel<T> {
     /// Maximum number of events buffered for a slow subscriber.
-    most: usize,
+    capacity: usize,
     sender: OnceLock<Sender<T>>,
 }
 
 impl<T: Clone> Publisher<T> {
-    /// Creates a publisher that buffers up to `most` events. A lagging subscriber receives the
+    /// Creates a publisher that buffers up to `capacity` events. A lagging subscriber receives the
     /// number of events that it missed.
-    pub(crate) fn new(most: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         let sender = OnceLock::new();
-        Self(Arc::new(Channel { most, sender }))
+        Self(Arc::new(Channel { capacity, sender }))
     }
 
     pub(crate) fn has_subscribers(&self) -> bool {
@@ -69,7 +69,7 @@ impl<T> Clone for Subscriptions<T> {
 
 impl<T: Clone> Channel<T> {
     fn subscribe(&self) -> Receiver<T> {
-        let sender = self.sender.get_or_init(|| Sender::new(self.most));
+        let sender = self.sender.get_or_init(|| Sender::new(self.capacity));
         sender.subscribe()
     }
 }

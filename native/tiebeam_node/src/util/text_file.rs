@@ -22,11 +22,11 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
 
 /// Decodes file contents as UTF-8. The error explains how to fix the encoding.
 pub(crate) fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let wrong = match bytes.as_slice() {
+    let problem = match bytes.as_slice() {
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => "it is in UTF-16: save it as UTF-8",
         _ => "it is not in UTF-8: save it as UTF-8",
     };
-    String::from_utf8(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, wrong))
+    String::from_utf8(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, problem))
 }
 
 #[cfg(test)]

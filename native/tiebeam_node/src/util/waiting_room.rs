@@ -15,11 +15,10 @@ use crate::util::sync::Mutex;
 
 /// The unauthenticated sockets, oldest first.
 #[derive(Debug)]
-pub(crate) struct WaitingRoom {
+pub(crate) struct PendingSockets {
     /// Maximum number of sockets.
-    most: usize,
-    /// Maximum number of sockets per address.
-    most_per_address: usize,
+    max: usize,
+    max_per_address: usize,
     waiting: Mutex<VecDeque<Waiting>>,
 }
 
@@ -33,16 +32,16 @@ struct Waiting {
 /// A guard for an admitted socket. Once it is dropped, the socket no longer counts and cannot be
 /// evicted.
 #[derive(Debug)]
-pub(crate) struct Place {
-    room: Arc<WaitingRoom>,
+pub(crate) struct Permit {
+    sockets: Arc<PendingSockets>,
     evicted: Arc<Notify>,
 }
 
-impl WaitingRoom {
-    pub(crate) fn new(most: usize, most_per_address: usize) -> Arc<WaitingRoom> {
-        Arc::new(WaitingRoom {
-            most: most.max(1),
-            most_per_address: most_per_address.max(1),
+impl PendingSockets {
+    pub(crate) fn new(max: usize, max_per_address: usize) -> Arc<PendingSockets> {
+        Arc::new(PendingSockets {
+            max: max.max(1),
+            max_per_address: max_per_address.max(1),
             waiting: Mutex::default(),
         })
     }
@@ -54,14 +53,14 @@ impl WaitingRoom {
         self: &Arc<Self>,
         address: IpAddr,
         accepted: Instant,
-    ) -> (Place, impl Future<Output = ()> + Send + 'static) {
+    ) -> (Permit, impl Future<Output = ()> + Send + 'static) {
         let evicted = Arc::new(Notify::new());
         let mut waiting = self.waiting.lock();
-        let from_there = |other: &Waiting| other.address == address;
-        if waiting.iter().filter(|other| from_there(other)).count() >= self.most_per_address {
-            let oldest = waiting.iter().position(from_there);
+        let same_address = |other: &Waiting| other.address == address;
+        if waiting.iter().filter(|other| same_address(other)).count() >= self.max_per_address {
+            let oldest = waiting.iter().position(same_address);
             Self::evict(&mut waiting, oldest);
-        } else if waiting.len() >= self.most {
+        } else if waiting.len() >= self.max {
             Self::evict(&mut waiting, Some(0));
         }
         let older = waiting.partition_point(|other| other.accepted <= accepted);
@@ -72,23 +71,23 @@ impl WaitingRoom {
         };
         waiting.insert(older, socket);
         drop(waiting);
-        let place = Place {
-            room: Arc::clone(self),
+        let permit = Permit {
+            sockets: Arc::clone(self),
             evicted: Arc::clone(&evicted),
         };
-        (place, async move { evicted.notified().await })
+        (permit, async move { evicted.notified().await })
     }
 
     fn evict(waiting: &mut VecDeque<Waiting>, at: Option<usize>) {
-        if let Some(gone) = at.and_then(|at| waiting.remove(at)) {
-            gone.evicted.notify_one();
+        if let Some(removed) = at.and_then(|at| waiting.remove(at)) {
+            removed.evicted.notify_one();
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut waiting = self.room.waiting.lock();
+        let mut waiting = self.sockets.waiting.lock();
         if let Some(at) = waiting
             .iter()
             .position(|other| Arc::ptr_eq(&other.evicted, &self.evicted))
@@ -111,18 +110,18 @@ mod tests {
 
     #[test]
     fn the_oldest_of_the_same_address_makes_room() {
-        let room = WaitingRoom::new(3, 2);
-        let enter = |address| room.enter(address, Instant::now());
+        let sockets = PendingSockets::new(3, 2);
+        let enter = |address| sockets.enter(address, Instant::now());
         let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
-        let (_place_b, evicted_b) = enter(b);
-        let (_place_1, evicted_1) = enter(a);
-        let (place_2, evicted_2) = enter(a);
-        let (_place_3, evicted_3) = enter(a);
+        let (_permit_b, evicted_b) = enter(b);
+        let (_permit_1, evicted_1) = enter(a);
+        let (permit_2, evicted_2) = enter(a);
+        let (_permit_3, evicted_3) = enter(a);
         assert!(is_evicted(evicted_1));
-        drop(place_2);
-        let (_place_4, evicted_4) = enter(a);
+        drop(permit_2);
+        let (_permit_4, evicted_4) = enter(a);
         assert!(!is_evicted(evicted_2), "it had left before");
-        let (_place_5, evicted_5) = enter("10.0.0.3".parse().unwrap());
+        let (_permit_5, evicted_5) = enter("10.0.0.3".parse().unwrap());
         assert!(
             is_evicted(evicted_b),
             "the oldest of all, when the room is full"
@@ -133,13 +132,13 @@ mod tests {
     /// A node dials just after a peer has stalled many sockets, but its task starts before theirs.
     #[test]
     fn the_newest_socket_stays_although_it_entered_first() {
-        let room = WaitingRoom::new(8, 2);
-        let (address, began) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
-        let enter = |second| room.enter(address, began + Duration::from_secs(second));
-        let (_place, node) = enter(5);
+        let sockets = PendingSockets::new(8, 2);
+        let (address, started_at) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
+        let enter = |second| sockets.enter(address, started_at + Duration::from_secs(second));
+        let (_permit, node) = enter(5);
         let stalled: Vec<_> = (0..5).map(enter).collect();
         assert!(!is_evicted(node));
-        let (_places, stalled): (Vec<_>, Vec<_>) = stalled.into_iter().unzip();
+        let (_permits, stalled): (Vec<_>, Vec<_>) = stalled.into_iter().unzip();
         let evicted: Vec<_> = stalled.into_iter().map(is_evicted).collect();
         assert_eq!(evicted, [true, true, true, true, false]);
     }

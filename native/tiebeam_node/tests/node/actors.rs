@@ -31,14 +31,14 @@ async fn start_node(name: &str, others: &[&Node]) -> Node {
     Node::start(config).await.unwrap()
 }
 
-/// Polls until `look` returns a value. Panics after the deadline.
-async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    tiebeam_node::testing::eventually(what, async || look()).await
+/// Polls until `poll` returns a value. Panics after the deadline.
+async fn eventually<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    tiebeam_node::testing::eventually(description, async || poll()).await
 }
 
-/// Waits until `name` is registered to a process other than `of`.
-async fn successor(node: &Node, name: &str, of: &Pid) -> Pid {
-    let other = || node.whereis(name).filter(|pid| pid != of);
+/// Waits until `name` is registered to a process other than `previous`.
+async fn successor(node: &Node, name: &str, previous: &Pid) -> Pid {
+    let other = || node.whereis(name).filter(|pid| pid != previous);
     eventually("a child is started again", other).await
 }
 

@@ -8,7 +8,7 @@ use tiebeam_node::{Config, ConnectError, Cookie, EpmdMode, Node};
 use crate::ports::free_port_at;
 use crate::skip::can_bind;
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const HOST_V6: IpAddr = IpAddr::V6(Ipv6Addr::LOCALHOST);
 
@@ -31,9 +31,9 @@ async fn a_map_of_addresses_takes_the_place_of_epmd() {
     // The static address overrides the host in the node name.
     let b = config("b@192.0.2.7", HOST).address("a@127.0.0.1", SocketAddr::new(HOST, a.port()));
     let b = Node::start(b).await.unwrap();
-    assert!(b.ping("a@127.0.0.1", SOON).await.is_ok());
+    assert!(b.ping("a@127.0.0.1", TIMEOUT).await.is_ok());
     // The accepting node reuses the same connection.
-    assert!(a.ping("b@192.0.2.7", SOON).await.is_ok());
+    assert!(a.ping("b@192.0.2.7", TIMEOUT).await.is_ok());
     let unknown = b.connect("c@127.0.0.1").await;
     assert!(
         matches!(unknown, Err(ConnectError::NoAddress(peer)) if peer.as_str() == "c@127.0.0.1")
@@ -56,11 +56,11 @@ async fn all_nodes_may_share_a_port() {
     let a = start("a@127.0.0.1", HOST).await;
     let b = start("b@127.0.0.2", other).await;
     assert_eq!((a.port(), b.port()), (port, port));
-    assert!(a.ping("b@127.0.0.2", SOON).await.is_ok());
+    assert!(a.ping("b@127.0.0.2", TIMEOUT).await.is_ok());
     // A host where no node listens.
-    let nobody = b.connect("c@127.0.0.3").await;
+    let missing = b.connect("c@127.0.0.3").await;
     assert!(
-        matches!(nobody, Err(ConnectError::Unreachable { address, .. }) if address.port() == port)
+        matches!(missing, Err(ConnectError::Unreachable { address, .. }) if address.port() == port)
     );
     stop([b, a]).await;
 }
@@ -77,11 +77,11 @@ async fn nodes_have_addresses_of_ipv6_in_their_names() {
     };
     let a = start("a@::1", HOST_V6).await;
     let b = start("b@::1", HOST_V6).await;
-    assert!(a.ping("b@::1", SOON).await.is_ok());
+    assert!(a.ping("b@::1", TIMEOUT).await.is_ok());
     assert_eq!(b.nodes(), [a.name().clone()]);
     // An IPv4 node registers with the same epmd, and connects using the host in the node name.
     let c = start("c@127.0.0.1", HOST).await;
-    assert!(c.ping("a@::1", SOON).await.is_ok());
+    assert!(c.ping("a@::1", TIMEOUT).await.is_ok());
     c.stop().await;
     stop([b, a]).await;
 }
@@ -97,7 +97,7 @@ async fn a_node_on_all_addresses_of_ipv6_is_reached_over_both_families() {
         let address = SocketAddr::new(host, a.port());
         let b = config("b@localhost", HOST).address("a@localhost", address);
         let b = Node::start(b).await.unwrap();
-        assert!(b.ping("a@localhost", SOON).await.is_ok(), "{host}");
+        assert!(b.ping("a@localhost", TIMEOUT).await.is_ok(), "{host}");
         b.stop().await;
     }
     a.stop().await;

@@ -13,16 +13,15 @@ use tiebeam_node::TlsConfig;
 /// A CA and the certificates that it has issued.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Authority {
     pub(crate) fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let folder =
-            std::env::temp_dir().join(format!("tiebeam_tls_{}_{number}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
+        let dir = std::env::temp_dir().join(format!("tiebeam_tls_{}_{number}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -30,24 +29,24 @@ impl Authority {
         let name = format!("authority {number}");
         params.distinguished_name.push(DnType::CommonName, name);
         let certificate = params.self_signed(&key).unwrap();
-        fs::write(folder.join("ca.pem"), certificate.pem()).unwrap();
-        fs::write(folder.join("ca.key"), key.serialize_pem()).unwrap();
+        fs::write(dir.join("ca.pem"), certificate.pem()).unwrap();
+        fs::write(dir.join("ca.key"), key.serialize_pem()).unwrap();
         Self {
             issuer: Issuer::new(params, key),
-            folder,
+            dir,
         }
     }
 
     /// Returns a config that presents the CA certificate as the node's own.
     #[allow(dead_code, reason = "not all tests that share this file need it")]
-    pub(crate) fn itself(&self) -> TlsConfig {
-        let file = |name| self.folder.join(name);
+    pub(crate) fn self_signed(&self) -> TlsConfig {
+        let file = |name| self.dir.join(name);
         self.trust().identity(file("ca.pem"), file("ca.key"))
     }
 
     /// Returns a config that trusts this CA and has no certificate.
     pub(crate) fn trust(&self) -> TlsConfig {
-        TlsConfig::new(self.folder.join("ca.pem"))
+        TlsConfig::new(self.dir.join("ca.pem"))
     }
 
     /// Returns a config that trusts this CA and has a certificate for `hosts`.
@@ -79,7 +78,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let file = |kind| self.folder.join(format!("{number}.{kind}"));
+        let file = |kind| self.dir.join(format!("{number}.{kind}"));
         fs::write(file("pem"), certificate.pem()).unwrap();
         fs::write(file("key"), key.serialize_pem()).unwrap();
         config.identity(file("pem"), file("key"))
@@ -89,6 +88,6 @@ impl Authority {
 impl Drop for Authority {
     fn drop(&mut self) {
         // Best effort: at worst, the files stay in the temporary directory.
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.dir);
     }
 }

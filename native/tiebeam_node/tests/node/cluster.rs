@@ -68,15 +68,15 @@ async fn until(cluster: &ClusterHandle, expected: &[(&str, Status)]) -> Arc<[Mem
     }
 }
 
-/// Waits for the first event that `wanted` accepts.
+/// Waits for the first event that `predicate` accepts.
 async fn event<T>(
     events: &mut ClusterEvents,
-    mut wanted: impl FnMut(&ClusterEvent) -> Option<T>,
+    mut predicate: impl FnMut(&ClusterEvent) -> Option<T>,
 ) -> T {
     let mut others = Vec::new();
     let found = async {
         while let Some(event) = events.recv().await {
-            match wanted(&event) {
+            match predicate(&event) {
                 Some(found) => return Some(found),
                 None => others.push(event),
             }
@@ -144,8 +144,8 @@ async fn three_nodes_find_each_other_through_one_seed_and_a_death_is_noticed() {
     });
     assert_eq!(down.await.as_str(), c_name);
 
-    let again = start("c", &[&a, &b]).await;
-    let on_c = again.cluster(settings().join([a_name])).await.unwrap();
+    let restarted = start("c", &[&a, &b]).await;
+    let on_c = restarted.cluster(settings().join([a_name])).await.unwrap();
     for cluster in [&on_a, &on_b, &on_c] {
         until(
             cluster,
@@ -157,8 +157,8 @@ async fn three_nodes_find_each_other_through_one_seed_and_a_death_is_noticed() {
         ClusterEvent::Up(member) => Some(member.creation),
         _ => None,
     });
-    assert_eq!(up.await, again.creation());
-    stop([a, b, again]).await;
+    assert_eq!(up.await, restarted.creation());
+    stop([a, b, restarted]).await;
 }
 
 #[tokio::test]
@@ -182,12 +182,12 @@ async fn who_leaves_has_left_and_may_join_again() {
     assert!(!on_b.has_ended());
     let before = on_b;
     let on_b = b.cluster(settings()).await.unwrap();
-    let ended = tokio::time::timeout(DEADLINE, async {
+    let exited = tokio::time::timeout(DEADLINE, async {
         while !before.has_ended() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
-    ended.await.unwrap();
+    exited.await.unwrap();
     assert_eq!(statuses(&before.members()), [(b_name, Left)]);
     until(&on_a, &[(a_name, Alive), (b_name, Alive)]).await;
     until(&on_b, &[(a_name, Alive), (b_name, Alive)]).await;
@@ -221,7 +221,7 @@ async fn another_cluster_is_refused_on_both_sides() {
 async fn any_process_asks_for_the_members_and_garbage_is_harmless() {
     let node = start("a", &[]).await;
     let cluster = node.cluster(settings()).await.unwrap();
-    let mut asker = node.spawn_anonymous().unwrap();
+    let mut caller = node.spawn_anonymous().unwrap();
     let garbage = [
         Term::atom("hello"),
         Term::tuple([
@@ -237,9 +237,9 @@ async fn any_process_asks_for_the_members_and_garbage_is_harmless() {
         Term::tuple([Term::atom("$gen_cast"), Term::atom("stop")]),
     ];
     for message in garbage {
-        asker.send("tiebeam", message).unwrap();
+        caller.send("tiebeam", message).unwrap();
     }
-    let Term::List(members) = ask(&mut asker, "members").await else {
+    let Term::List(members) = call(&mut caller, "members").await else {
         panic!("not a list")
     };
     let me = members[0].as_map().unwrap();
@@ -259,7 +259,7 @@ async fn any_process_asks_for_the_members_and_garbage_is_harmless() {
     // A stall raises the multiplier, and the health must recover afterwards.
     let healthy = async {
         loop {
-            let health = ask(&mut asker, "health").await;
+            let health = call(&mut caller, "health").await;
             if health.as_map().unwrap().get_atom("multiplier") == Some(&Term::from(1)) {
                 break;
             }
@@ -267,20 +267,20 @@ async fn any_process_asks_for_the_members_and_garbage_is_harmless() {
         }
     };
     tokio::time::timeout(DEADLINE, healthy).await.unwrap();
-    let metrics = ask(&mut asker, "metrics").await;
+    let metrics = call(&mut caller, "metrics").await;
     let ignored = metrics.as_map().unwrap().get_atom("ignored").unwrap();
     // The malformed message that claims to be from `x@y`.
     assert_eq!(ignored, &Term::from(1));
-    let told = async {
+    let reported = async {
         // The handle's metrics may be updated just after the reply.
         while cluster.metrics().ignored != 1 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, told).await.unwrap();
+    tokio::time::timeout(DEADLINE, reported).await.unwrap();
 
     let unknown = Term::tuple([Term::atom("error"), Term::atom("unknown_request")]);
-    assert_eq!(ask(&mut asker, "of_a_later_release").await, unknown);
+    assert_eq!(call(&mut caller, "of_a_later_release").await, unknown);
     assert_eq!(
         statuses(&cluster.members()),
         [("a@127.0.0.1", Status::Alive)]
@@ -289,15 +289,15 @@ async fn any_process_asks_for_the_members_and_garbage_is_harmless() {
 }
 
 /// `GenServer.call(:tiebeam, request)`.
-async fn ask(asker: &mut Process, request: &'static str) -> Term {
-    let from = Term::tuple([Term::from(asker.pid()), Term::atom("tag")]);
-    asker
+async fn call(caller: &mut Process, request: &'static str) -> Term {
+    let from = Term::tuple([Term::from(caller.pid()), Term::atom("tag")]);
+    caller
         .send(
             "tiebeam",
             Term::tuple([Term::atom("$gen_call"), from, Term::atom(request)]),
         )
         .unwrap();
-    match tokio::time::timeout(DEADLINE, asker.recv()).await.unwrap() {
+    match tokio::time::timeout(DEADLINE, caller.recv()).await.unwrap() {
         Some(Signal::Message(Term::Tuple(reply))) => reply[1].clone(),
         other => panic!("expected a reply, got {other:?}"),
     }
@@ -316,12 +316,12 @@ async fn settings_that_cannot_be_used_are_refused_and_leave_nothing_behind() {
     assert_eq!(node.whereis("tiebeam"), None);
 
     let first = node.cluster(settings()).await.unwrap();
-    let taken = node.cluster(settings()).await.unwrap_err();
+    let conflict = node.cluster(settings()).await.unwrap_err();
     assert!(
-        taken
+        conflict
             .to_string()
             .contains("the name tiebeam is already registered"),
-        "{taken}"
+        "{conflict}"
     );
     let second = node.cluster(settings().process("another")).await.unwrap();
     assert_eq!((first.members().len(), second.members().len()), (1, 1));
@@ -365,11 +365,11 @@ async fn a_member_tells_about_itself_and_says_something_to_all() {
     });
     assert_eq!(&*metadata.await, b"zone 2");
     on_a.broadcast("hello").await.unwrap();
-    let said = event(&mut at_b, |event| match event {
+    let reported = event(&mut at_b, |event| match event {
         ClusterEvent::Broadcast { from, bytes } => Some((from.clone(), bytes.clone())),
         _ => None,
     });
-    let (from, bytes) = said.await;
+    let (from, bytes) = reported.await;
     assert_eq!((from.as_str(), &*bytes), (a_name, &b"hello"[..]));
 
     let too_long = on_a.set_metadata(vec![0; MAX_METADATA_BYTES + 1]).await;
@@ -398,7 +398,7 @@ async fn a_member_tells_about_itself_and_says_something_to_all() {
 }
 
 /// Receives a subscriber's next member event, skipping other messages.
-async fn told(process: &mut Process) -> (String, String, String) {
+async fn next_member_event(process: &mut Process) -> (String, String, String) {
     loop {
         match tokio::time::timeout(DEADLINE, process.recv()).await {
             Ok(Some(Signal::Message(message))) => {
@@ -406,12 +406,12 @@ async fn told(process: &mut Process) -> (String, String, String) {
                     panic!("{message}")
                 };
                 assert!(tag.is_atom("tiebeam"), "{message}");
-                let [member, change, about] = event.as_tuple().unwrap() else {
+                let [member, change, subject] = event.as_tuple().unwrap() else {
                     continue;
                 };
                 if member.is_atom("member") {
                     let cluster = cluster.as_binary().unwrap().as_slice();
-                    let node = about.as_map().unwrap().get_atom("node").unwrap();
+                    let node = subject.as_map().unwrap().get_atom("node").unwrap();
                     return (
                         String::from_utf8(cluster.to_vec()).unwrap(),
                         change.as_atom().unwrap().to_string(),
@@ -440,8 +440,8 @@ async fn a_process_of_any_node_subscribes() {
         assert!(reply.await.unwrap().is_atom("ok"));
     }
     // Subscribing a pid on an unconnected node must not make the member dial it.
-    let stranger = b.spawn_anonymous().unwrap();
-    let refused = tool.call_term(member, request("subscribe", stranger.pid()), DEADLINE);
+    let outsider = b.spawn_anonymous().unwrap();
+    let refused = tool.call_term(member, request("subscribe", outsider.pid()), DEADLINE);
     let refusal = Term::tuple([Term::atom("error"), Term::atom("noconnection")]);
     assert_eq!(refused.await.unwrap(), refusal);
 
@@ -449,13 +449,13 @@ async fn a_process_of_any_node_subscribes() {
         .cluster(settings().cluster("blue").join([a_name]))
         .await
         .unwrap();
-    let told_of_b = |change: &str| ("blue".to_owned(), change.to_owned(), b_name.to_owned());
+    let event_for_b = |change: &str| ("blue".to_owned(), change.to_owned(), b_name.to_owned());
     for subscriber in [&mut watcher, &mut local] {
         loop {
-            let told = told(subscriber).await;
+            let reported = next_member_event(subscriber).await;
             // The tool's node is also reported, as a plain node.
-            if told.2 == b_name {
-                assert_eq!(told, told_of_b("up"));
+            if reported.2 == b_name {
+                assert_eq!(reported, event_for_b("up"));
                 break;
             }
         }
@@ -464,7 +464,7 @@ async fn a_process_of_any_node_subscribes() {
     assert!(reply.await.unwrap().is_atom("ok"));
     on_b.leave().await;
     loop {
-        if told(&mut local).await == told_of_b("left") {
+        if next_member_event(&mut local).await == event_for_b("left") {
             break;
         }
     }
@@ -560,12 +560,12 @@ async fn other_nodes_cannot_end_what_a_node_is_made_of() {
         "global_name_server",
     ] {
         let process = a.whereis(name).unwrap();
-        let stranger = b.spawn_anonymous().unwrap();
-        stranger.link(&process);
+        let outsider = b.spawn_anonymous().unwrap();
+        outsider.link(&process);
         for reason in ["kill", "shutdown", "normal"] {
-            stranger.send_exit(&process, Term::atom(reason));
+            outsider.send_exit(&process, Term::atom(reason));
         }
-        stranger.exit(Term::atom("crash"));
+        outsider.exit(Term::atom("crash"));
         own.push((name, process));
     }
     // The ping uses the same connection, so all earlier signals have arrived.
@@ -575,8 +575,8 @@ async fn other_nodes_cannot_end_what_a_node_is_made_of() {
     }
     assert!(!on_a.has_ended());
     on_a.set_metadata("still here").await.unwrap();
-    let told = on_b.wait_for(|members| &*members[0].metadata == b"still here");
-    tokio::time::timeout(DEADLINE, told).await.unwrap();
+    let reported = on_b.wait_for(|members| &*members[0].metadata == b"still here");
+    tokio::time::timeout(DEADLINE, reported).await.unwrap();
     stop([a, b]).await;
 }
 
@@ -588,34 +588,40 @@ async fn a_message_counts_as_said_by_the_node_that_sends_it() {
     let b = start("b", &[&a]).await;
     let on_a = a.cluster(settings()).await.unwrap();
     b.connect(a_name).await.unwrap();
-    let of_a = a.spawn_anonymous().unwrap();
-    on_a.registry().register("job", of_a.pid()).await.unwrap();
+    let process_a = a.spawn_anonymous().unwrap();
+    on_a.registry()
+        .register("job", process_a.pid())
+        .await
+        .unwrap();
 
     // A call that impersonates a process on a, to unregister its name.
-    let mut stranger = b.spawn_anonymous().unwrap();
-    let alias = Term::from(&stranger.alias());
+    let mut outsider = b.spawn_anonymous().unwrap();
+    let alias = Term::from(&outsider.alias());
     let tag = Term::cons(vec![Term::atom("alias")], alias);
-    let from = Term::tuple([Term::from(of_a.pid()), tag]);
+    let from = Term::tuple([Term::from(process_a.pid()), tag]);
     let scope = Term::atom("default");
     let request = Term::tuple([Term::atom("unregister"), scope, Term::binary("job")]);
     let call = Term::tuple([Term::atom("$gen_call"), from, request]);
-    stranger.send(("tiebeam", a_name), call.clone()).unwrap();
-    let answer = tokio::time::timeout(DEADLINE, stranger.recv()).await;
-    let Ok(Some(Signal::Message(answer))) = answer else {
-        panic!("{answer:?}");
+    outsider.send(("tiebeam", a_name), call.clone()).unwrap();
+    let reply = tokio::time::timeout(DEADLINE, outsider.recv()).await;
+    let Ok(Some(Signal::Message(reply))) = reply else {
+        panic!("{reply:?}");
     };
-    assert!(answer.to_string().contains("{error,"), "{answer}");
-    assert_eq!(on_a.registry().whereis("job").as_ref(), Some(of_a.pid()));
+    assert!(reply.to_string().contains("{error,"), "{reply}");
+    assert_eq!(
+        on_a.registry().whereis("job").as_ref(),
+        Some(process_a.pid())
+    );
 
     // Relaying through `rex` must not make it look local either.
-    let passed_on = Term::tuple([Term::atom("sbcast"), Term::atom("tiebeam"), call]);
-    let asked = Term::tuple([Term::from(stranger.pid()), passed_on]);
-    stranger.send(("rex", a_name), asked).unwrap();
-    let answer = tokio::time::timeout(DEADLINE, stranger.recv()).await;
-    let Ok(Some(Signal::Message(answer))) = answer else {
-        panic!("{answer:?}");
+    let forwarded = Term::tuple([Term::atom("sbcast"), Term::atom("tiebeam"), call]);
+    let request = Term::tuple([Term::from(outsider.pid()), forwarded]);
+    outsider.send(("rex", a_name), request).unwrap();
+    let reply = tokio::time::timeout(DEADLINE, outsider.recv()).await;
+    let Ok(Some(Signal::Message(reply))) = reply else {
+        panic!("{reply:?}");
     };
-    assert!(answer.to_string().contains("nonexisting_name"), "{answer}");
+    assert!(reply.to_string().contains("nonexisting_name"), "{reply}");
     stop([a, b]).await;
 }
 
@@ -665,7 +671,7 @@ async fn a_driver_that_has_ended_is_noticed_while_its_node_is_connected() {
 /// Bytes that each process sends in the busy connection test, and the message sizes. The number of
 /// small messages is capped.
 const TRANSFER: usize = 512 << 20;
-const PIECES: [usize; 3] = [100, 64 << 10, 32 << 20];
+const CHUNK_SIZES: [usize; 3] = [100, 64 << 10, 32 << 20];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "full tier"]
@@ -682,12 +688,12 @@ async fn alone_a_gigabyte_over_one_link_makes_nobody_dead() {
         until(cluster, &all).await;
     }
     let mut transfers = Vec::new();
-    for piece in PIECES {
+    for chunk_size in CHUNK_SIZES {
         let sender = a.spawn_anonymous().unwrap();
         let mut receiver = b.spawn_anonymous().unwrap();
         let to = receiver.pid().clone();
-        let count = (TRANSFER / piece).min(500_000);
-        let bytes = Term::from(tiebeam_node::Binary::from(vec![7; piece]));
+        let count = (TRANSFER / chunk_size).min(500_000);
+        let bytes = Term::from(tiebeam_node::Binary::from(vec![7; chunk_size]));
         tokio::spawn(async move {
             for _ in 0..count {
                 sender.send_paced(&to, bytes.clone()).await.unwrap();

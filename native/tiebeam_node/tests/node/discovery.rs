@@ -21,8 +21,7 @@ use crate::skip::{can_bind, skip};
 /// Long enough for a loaded machine; a test that passes never waits for it.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Polling interval.
-const OFTEN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
@@ -42,8 +41,8 @@ async fn start(name: &str, others: &[&Node]) -> Node {
     Node::start(config).await.unwrap()
 }
 
-async fn until(what: &str, mut test: impl FnMut() -> bool) {
-    tiebeam_node::testing::eventually(what, async || test()).await;
+async fn until(description: &str, mut test: impl FnMut() -> bool) {
+    tiebeam_node::testing::eventually(description, async || test()).await;
 }
 
 async fn until_connected(node: &Node, expected: &[&str]) {
@@ -53,8 +52,8 @@ async fn until_connected(node: &Node, expected: &[&str]) {
     .await;
 }
 
-fn often<D: Discovery>(discovery: D) -> Search<D> {
-    Search::new(discovery).interval(OFTEN)
+fn fast_search<D: Discovery>(discovery: D) -> Search<D> {
+    Search::new(discovery).interval(POLL_INTERVAL)
 }
 
 async fn stop<const N: usize>(nodes: [Node; N]) {
@@ -69,7 +68,7 @@ async fn a_list_of_nodes_is_kept_up_with() {
     let port = b.port();
     let a = start("a@127.0.0.1", &[&b]).await;
     let list = ["a@127.0.0.1", "b@127.0.0.1", "nobody@127.0.0.1", "no name"];
-    let _discovering = a.discover(often(NodeList::new(list)));
+    let _discovering = a.discover(fast_search(NodeList::new(list)));
     until_connected(&a, &["b@127.0.0.1"]).await;
     b.stop().await;
     until_connected(&a, &[]).await;
@@ -80,7 +79,7 @@ async fn a_list_of_nodes_is_kept_up_with() {
 
 #[tokio::test]
 async fn epmd_tells_which_nodes_run_on_a_host() {
-    let (port, nobody) = (free_port(), free_port());
+    let (port, closed_port) = (free_port(), free_port());
     let with_epmd = |name: &str| config(name).epmd(EpmdMode::Auto, port).connect_all(false);
     let a = Node::start(with_epmd("a@127.0.0.1")).await.unwrap();
     let b = Node::start(with_epmd("app1@127.0.0.1")).await.unwrap();
@@ -88,27 +87,27 @@ async fn epmd_tells_which_nodes_run_on_a_host() {
     let other = Node::start(with_epmd("shell@127.0.0.1")).await.unwrap();
     // Nothing listens on 127.0.0.9, which must not affect the results from other hosts.
     let hosts = EpmdHosts::new(["127.0.0.1", "127.0.0.9"]).matching("app*");
-    let mut looked = hosts.clone();
-    let mut found = looked.find(&a).await.unwrap();
+    let mut search = hosts.clone();
+    let mut found = search.find(&a).await.unwrap();
     found.nodes.sort();
     assert_eq!(found, Found::some(["app1@127.0.0.1", "app2@127.0.0.1"]));
-    let _discovering = a.discover(often(hosts));
+    let _discovering = a.discover(fast_search(hosts));
     until_connected(&a, &["app1@127.0.0.1", "app2@127.0.0.1"]).await;
     assert!(
-        looked.port(nobody).find(&a).await.is_err(),
+        search.port(closed_port).find(&a).await.is_err(),
         "no epmd anywhere"
     );
 
     // The same hosts in a file, which is read on every poll.
     let file = std::env::temp_dir().join(format!("tiebeam_hosts_{}", std::process::id()));
-    let mut looked = ErlangHosts::new().file(&file).matching("app*");
-    let error = looked.find(&a).await.unwrap_err().to_string();
+    let mut search = ErlangHosts::new().file(&file).matching("app*");
+    let error = search.find(&a).await.unwrap_err().to_string();
     assert!(error.contains("tiebeam_hosts_"), "{error}");
     std::fs::write(&file, "% No hosts yet.\n").unwrap();
     let none = Found::all(Vec::<String>::new());
-    assert_eq!(looked.find(&a).await.unwrap(), none);
+    assert_eq!(search.find(&a).await.unwrap(), none);
     std::fs::write(&file, "'127.0.0.1'.\n'127.0.0.9'.\n").unwrap();
-    let mut found = looked.find(&a).await.unwrap();
+    let mut found = search.find(&a).await.unwrap();
     found.nodes.sort();
     assert_eq!(found, Found::some(["app1@127.0.0.1", "app2@127.0.0.1"]));
     std::fs::remove_file(&file).unwrap();
@@ -128,7 +127,7 @@ async fn addresses_in_dns_are_names_of_nodes() {
     let d = start("app@192.0.2.4", &[&b, &c]).await;
     let a = start("app@192.0.2.1", &[&b, &c, &d]).await;
     // The basename defaults to the node's own.
-    let discovering = a.discover(often(Dns::new("app.internal").resolver(resolver)));
+    let discovering = a.discover(fast_search(Dns::new("app.internal").resolver(resolver)));
     until_connected(&a, &["app@192.0.2.2", "app@fd00::3"]).await;
     dns.set_addresses("app.internal", &["192.0.2.4"]);
     until_connected(&a, &["app@192.0.2.2", "app@192.0.2.4", "app@fd00::3"]).await;
@@ -164,7 +163,7 @@ async fn what_dns_answers_is_all_there_is_or_a_part_of_it_or_an_error() {
         "app.internal",
         &many.iter().map(String::as_str).collect::<Vec<_>>(),
     );
-    for _look in 1..=3 {
+    for _poll in 1..=3 {
         let found = addresses.find(&node).await.unwrap();
         assert_eq!((found.nodes.len(), found.complete), (1000, true));
     }
@@ -210,9 +209,9 @@ async fn pods_of_a_headless_service_are_named_in_three_ways() {
     dns.set_addresses(name, &["10.0.0.5", "fd00::5"]);
     let found = service.clone().find(&node).await.unwrap();
     assert_eq!(found, Found::all(["app@10.0.0.5"]));
-    let mut here = Kubernetes::new("here").basename("x").resolver(resolver);
-    assert_eq!(here.find(&node).await.unwrap(), Found::all(["x@10.0.0.7"]));
-    assert!(here.names(PodNames::Pod).find(&node).await.is_err());
+    let mut local = Kubernetes::new("here").basename("x").resolver(resolver);
+    assert_eq!(local.find(&node).await.unwrap(), Found::all(["x@10.0.0.7"]));
+    assert!(local.names(PodNames::Pod).find(&node).await.is_err());
     node.stop().await;
 }
 
@@ -223,22 +222,22 @@ async fn a_node_that_vanishes_from_dns_is_disconnected_only_if_told_so() {
     let resolver = Resolver::name_servers([dns.address()]);
     let b = start("app@192.0.2.2", &[]).await;
     let c = start("app@192.0.2.3", &[]).await;
-    let alone = |name: &str| {
+    let isolated = |name: &str| {
         let to = |node: &Node| SocketAddr::from((HOST, node.port()));
         let config = config(name).connect_all(false);
         config
             .address("app@192.0.2.2", to(&b))
             .address("app@192.0.2.3", to(&c))
     };
-    let strict = Node::start(alone("strict@192.0.2.1")).await.unwrap();
-    let lenient = Node::start(alone("lenient@192.0.2.1")).await.unwrap();
+    let strict = Node::start(isolated("strict@192.0.2.1")).await.unwrap();
+    let lenient = Node::start(isolated("lenient@192.0.2.1")).await.unwrap();
     let dns_of = || {
         Dns::new("app.internal")
             .basename("app")
             .resolver(resolver.clone())
     };
-    let _strict = strict.discover(often(dns_of()).disconnect_vanished(true));
-    let _lenient = lenient.discover(often(dns_of()));
+    let _strict = strict.discover(fast_search(dns_of()).disconnect_vanished(true));
+    let _lenient = lenient.discover(fast_search(dns_of()));
     for node in [&strict, &lenient] {
         until_connected(node, &["app@192.0.2.2", "app@192.0.2.3"]).await;
     }
@@ -269,21 +268,31 @@ async fn a_search_ends_with_its_handle_or_with_the_node() {
         let weak = Arc::downgrade(&held);
         (node.discover(Held(held)), weak)
     };
-    let (dropped, of_dropped) = search(&node);
-    let (detached, of_detached) = search(&node);
-    let (kept, of_kept) = search(&node);
+    let (dropped, dropped_polls) = search(&node);
+    let (detached, detached_polls) = search(&node);
+    let (retained, retained_polls) = search(&node);
     drop(dropped);
     detached.detach();
-    until("the dropped one is gone", || of_dropped.strong_count() == 0).await;
-    assert_eq!((of_detached.strong_count(), of_kept.strong_count()), (1, 1));
-    node.stop().await;
-    until("all are gone", || {
-        of_detached.strong_count() + of_kept.strong_count() == 0
+    until("the dropped one is gone", || {
+        dropped_polls.strong_count() == 0
     })
     .await;
-    let (_late, of_late) = search(&node);
-    assert_eq!(of_late.strong_count(), 0, "none on a node that has stopped");
-    drop(kept);
+    assert_eq!(
+        (detached_polls.strong_count(), retained_polls.strong_count()),
+        (1, 1)
+    );
+    node.stop().await;
+    until("all are gone", || {
+        detached_polls.strong_count() + retained_polls.strong_count() == 0
+    })
+    .await;
+    let (_late, late_polls) = search(&node);
+    assert_eq!(
+        late_polls.strong_count(),
+        0,
+        "none on a node that has stopped"
+    );
+    drop(retained);
 }
 
 /// Fails at first, then finds a node exactly once. Counts its polls.
@@ -311,10 +320,10 @@ async fn a_search_goes_on_after_a_panic_and_dials_known_nodes_while_it_fails() {
     let address = SocketAddr::from((HOST, port));
     let config_a = config("a@127.0.0.1").address("b@127.0.0.1", address);
     let a = Node::start(config_a).await.unwrap();
-    let looks = Arc::new(AtomicU32::new(0));
-    let _discovering = a.discover(often(Faulty(Arc::clone(&looks))));
+    let polls = Arc::new(AtomicU32::new(0));
+    let _discovering = a.discover(fast_search(Faulty(Arc::clone(&polls))));
     // The dial after the only successful poll fails, because the node is not running yet.
-    until("two looks have failed since", || looks.load(Relaxed) >= 4).await;
+    until("two looks have failed since", || polls.load(Relaxed) >= 4).await;
     let b = Node::start(config("b@127.0.0.1").port(port)).await.unwrap();
     until_connected(&a, &["b@127.0.0.1"]).await;
     stop([a, b]).await;
@@ -337,9 +346,9 @@ impl Discovery for FailsOnce {
 }
 
 /// Finds a node once notified.
-struct Late(Arc<Notify>);
+struct DelayedDiscovery(Arc<Notify>);
 
-impl Discovery for Late {
+impl Discovery for DelayedDiscovery {
     fn describe(&self) -> String {
         "late".to_owned()
     }
@@ -360,14 +369,15 @@ async fn a_node_that_dials_what_it_heard_of_is_not_the_first_one() {
     let silent = TcpListener::bind((HOST, 0)).await.unwrap();
     let own = config("a@127.0.0.1").address("silent@127.0.0.1", silent.local_addr().unwrap());
     let node = Node::start(own).await.unwrap();
-    let heard = Arc::new(Notify::new());
-    let _search = node.discover(Search::new(Late(Arc::clone(&heard))).interval(Duration::ZERO));
+    let notify = Arc::new(Notify::new());
+    let _search =
+        node.discover(Search::new(DelayedDiscovery(Arc::clone(&notify))).interval(Duration::ZERO));
     let cluster = node.cluster(ClusterConfig::lan().expect(2)).await.unwrap();
     until("it is ready", || {
         cluster.readiness() == Some(Readiness::Alone)
     })
     .await;
-    heard.notify_one();
+    notify.notify_one();
     let _dialled = silent.accept().await.unwrap();
     assert_eq!(cluster.readiness(), Some(Readiness::Founding));
     node.stop().await;
@@ -379,7 +389,7 @@ async fn a_node_that_dials_what_it_heard_of_is_not_the_first_one() {
 #[ignore = "full tier"]
 async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
     let port = free_port();
-    let nobody = || NodeList::new(Vec::<String>::new());
+    let empty_list = || NodeList::new(Vec::<String>::new());
     let held = || Held(Arc::default());
     let start = async |name: &str| start(name, &[]).await;
     let failing = start("failing@127.0.0.1").await;
@@ -387,7 +397,7 @@ async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
     let waiting =
         config("waiting@127.0.0.1").address("silent@127.0.0.1", silent.local_addr().unwrap());
     let waiting = Node::start(waiting).await.unwrap();
-    let answer = Arc::new(Notify::new());
+    let reply = Arc::new(Notify::new());
     let cut_off = config("cut_off@127.0.0.1").epmd(EpmdMode::Auto, port);
     let cut_off = Node::start(cut_off).await.unwrap();
     // Accepts connections but never responds.
@@ -396,49 +406,49 @@ async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
     let first = start("first@127.0.0.1").await;
     let later = start("later@127.0.0.1").await;
     let by_epmd = start("epmd@127.0.0.1").await;
-    let patient = start("patient@127.0.0.1").await;
+    let slow = start("patient@127.0.0.1").await;
     let _searches = [
-        failing.discover(often(Faulty(Arc::new(AtomicU32::new(2))))),
+        failing.discover(fast_search(Faulty(Arc::new(AtomicU32::new(2))))),
         // One strategy has returned, and the other is still pending.
-        waiting.discover(often(nobody())),
-        waiting.discover(often(Late(Arc::clone(&answer)))),
+        waiting.discover(fast_search(empty_list())),
+        waiting.discover(fast_search(DelayedDiscovery(Arc::clone(&reply)))),
         // It finds itself, but cannot list the nodes on the other host.
-        cut_off.discover(often(EpmdHosts::new(["127.0.0.1", "127.0.0.2"]))),
-        first.discover(often(nobody())),
-        later.discover(often(FailsOnce(false))),
+        cut_off.discover(fast_search(EpmdHosts::new(["127.0.0.1", "127.0.0.2"]))),
+        first.discover(fast_search(empty_list())),
+        later.discover(fast_search(FailsOnce(false))),
         // One host refuses the connection. The other does not resolve, like a pending pod.
-        by_epmd.discover(often(
+        by_epmd.discover(fast_search(
             EpmdHosts::new(["127.0.0.9", &"a".repeat(64)]).port(port),
         )),
         // A strategy with a zero interval blocks until it finds a node.
-        patient.discover(Search::new(held()).interval(Duration::ZERO)),
+        slow.discover(Search::new(held()).interval(Duration::ZERO)),
     ];
     let cluster = async |node: &Node| node.cluster(ClusterConfig::lan().expect(2)).await.unwrap();
-    let blind = [
+    let pending = [
         cluster(&failing).await,
         cluster(&waiting).await,
         cluster(&cut_off).await,
     ];
-    let alone = [
+    let isolated = [
         cluster(&first).await,
         cluster(&later).await,
         cluster(&by_epmd).await,
-        cluster(&patient).await,
+        cluster(&slow).await,
     ];
     until("the first ones are ready", || {
-        alone
+        isolated
             .iter()
             .all(|cluster| cluster.readiness() == Some(Readiness::Alone))
     })
     .await;
-    for cluster in &blind {
+    for cluster in &pending {
         assert_eq!(cluster.readiness(), Some(Readiness::Founding));
     }
     // The late result is a node that accepts the connection but never responds.
-    answer.notify_one();
+    reply.notify_one();
     let _dialled = silent.accept().await.unwrap();
-    assert_eq!(blind[1].readiness(), Some(Readiness::Founding));
-    stop([failing, waiting, cut_off, first, later, by_epmd, patient]).await;
+    assert_eq!(pending[1].readiness(), Some(Readiness::Founding));
+    stop([failing, waiting, cut_off, first, later, by_epmd, slow]).await;
     mute.abort();
 }
 
@@ -478,10 +488,10 @@ async fn nodes_that_gossip_with_the_same_secret_find_one_another() {
                 None => gossip,
             }
         };
-        let stranger = start("stranger@127.0.0.1", &[]).await;
-        let b = start("b@127.0.0.1", &[&stranger]).await;
-        let a = start("a@127.0.0.1", &[&b, &stranger]).await;
-        let _other = stranger.discover(gossip(Some("another")));
+        let unknown_node = start("stranger@127.0.0.1", &[]).await;
+        let b = start("b@127.0.0.1", &[&unknown_node]).await;
+        let a = start("a@127.0.0.1", &[&b, &unknown_node]).await;
+        let _other = unknown_node.discover(gossip(Some("another")));
         let _b = b.discover(gossip(secret));
         let _a = a.discover(gossip(secret));
         // Unrelated packets on the port are ignored.
@@ -491,8 +501,8 @@ async fn nodes_that_gossip_with_the_same_secret_find_one_another() {
         }
         until_connected(&a, &["b@127.0.0.1"]).await;
         until_connected(&b, &["a@127.0.0.1"]).await;
-        assert!(stranger.nodes().is_empty());
-        stop([a, b, stranger]).await;
+        assert!(unknown_node.nodes().is_empty());
+        stop([a, b, unknown_node]).await;
     }
 }
 
@@ -506,17 +516,17 @@ async fn a_broadcast_leaves_through_the_given_interface() {
     socket.set_reuse_address(true).unwrap();
     let any = SocketAddr::from(([0, 0, 0, 0], 0));
     socket.bind(&SockAddr::from(any)).unwrap();
-    let heard = std::net::UdpSocket::from(socket);
-    heard.set_nonblocking(true).unwrap();
-    let heard = tokio::net::UdpSocket::from_std(heard).unwrap();
-    let port = heard.local_addr().unwrap().port();
+    let listener = std::net::UdpSocket::from(socket);
+    listener.set_nonblocking(true).unwrap();
+    let listener = tokio::net::UdpSocket::from_std(listener).unwrap();
+    let port = listener.local_addr().unwrap().port();
 
     let node = start("a@127.0.0.1", &[]).await;
     let interface = Ipv4Addr::new(127, 0, 0, 2);
     let gossip = Gossip::new().port(port).interface(interface);
     let _gossip = node.discover(gossip.broadcast(Ipv4Addr::new(127, 255, 255, 255)));
     let mut packet = [0; 100];
-    let received = tokio::time::timeout(DEADLINE, heard.recv_from(&mut packet)).await;
+    let received = tokio::time::timeout(DEADLINE, listener.recv_from(&mut packet)).await;
     let (_length, from) = received.unwrap().unwrap();
     assert_eq!(from.ip(), interface);
     node.stop().await;

@@ -89,7 +89,7 @@ async fn serve_udp(socket: UdpSocket, zone: Arc<Mutex<Zone>>) {
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             continue;
         };
-        if let Some(answer) = answer(&buffer[..length], &zone.lock().unwrap(), true) {
+        if let Some(answer) = respond(&buffer[..length], &zone.lock().unwrap(), true) {
             let _ = socket.try_send_to(&answer, from);
         }
     }
@@ -104,7 +104,7 @@ async fn serve_tcp(listener: TcpListener, zone: Arc<Mutex<Zone>>) {
                 let length = stream.read_u16().await?;
                 let mut question = vec![0; length.into()];
                 stream.read_exact(&mut question).await?;
-                let answer = answer(&question, &zone.lock().unwrap(), false);
+                let answer = respond(&question, &zone.lock().unwrap(), false);
                 let answer = answer.ok_or(io::ErrorKind::InvalidData)?;
                 stream.write_u16(answer.len() as u16).await?;
                 stream.write_all(&answer).await?;
@@ -116,7 +116,7 @@ async fn serve_tcp(listener: TcpListener, zone: Arc<Mutex<Zone>>) {
 }
 
 /// Builds the response, or returns `None` for a malformed query.
-fn answer(packet: &[u8], zone: &Zone, udp: bool) -> Option<Vec<u8>> {
+fn respond(packet: &[u8], zone: &Zone, udp: bool) -> Option<Vec<u8>> {
     let (name, end) = name(packet, 12)?;
     let kind = u16::from_be_bytes(packet.get(end..end + 2)?.try_into().ok()?);
     let question = packet.get(12..end + 4)?;

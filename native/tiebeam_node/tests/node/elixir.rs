@@ -51,8 +51,8 @@ async fn message(process: &mut Process) -> Term {
 }
 
 /// Awaits a future. Panics after the deadline.
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    timeout(DEADLINE, what).await.expect("a result in time")
+async fn with_deadline<T>(future: impl Future<Output = T>) -> T {
+    timeout(DEADLINE, future).await.expect("a result in time")
 }
 
 fn term(text: &str) -> Term {

@@ -35,8 +35,8 @@ async fn start_with(name: &str, others: &[&Node], change: impl FnOnce(Config) ->
 }
 
 /// Polls until `test` returns true.
-async fn until(what: &str, mut test: impl FnMut() -> bool) {
-    tiebeam_node::testing::eventually(what, async || test()).await;
+async fn until(description: &str, mut test: impl FnMut() -> bool) {
+    tiebeam_node::testing::eventually(description, async || test()).await;
 }
 
 /// Starts three connected nodes. Each dials those started before it.
@@ -83,18 +83,18 @@ async fn a_name_is_one_on_all_nodes() {
         assert_eq!(node.global().whereis(Term::from("counter")), None);
     }
     let other = c.spawn_anonymous().unwrap();
-    let taken = c.global().register("counter", other.pid()).await;
-    assert!(matches!(taken, Err(GlobalError::NameTaken { pid, .. }) if pid == *process.pid()));
-    let named = b.global().register("second", process.pid()).await;
-    assert!(matches!(named, Err(GlobalError::ProcessNamed(name)) if name.is_atom("counter")));
+    let conflict = c.global().register("counter", other.pid()).await;
+    assert!(matches!(conflict, Err(GlobalError::NameTaken { pid, .. }) if pid == *process.pid()));
+    let second_name = b.global().register("second", process.pid()).await;
+    assert!(matches!(second_name, Err(GlobalError::ProcessNamed(name)) if name.is_atom("counter")));
 
     assert_eq!(c.global().send("counter", 5).unwrap(), *process.pid());
     assert!(matches!(
         next(&mut process).await,
         Signal::Message(Term::Integer(5))
     ));
-    let nobody = c.global().send("nobody", 5);
-    assert!(matches!(nobody, Err(GlobalError::NotRegistered(name)) if name.is_atom("nobody")));
+    let missing = c.global().send("nobody", 5);
+    assert!(matches!(missing, Err(GlobalError::NotRegistered(name)) if name.is_atom("nobody")));
 
     let any = GlobalName(Term::tuple([Term::from(1), Term::from("x")]));
     c.global().register(any.clone(), other.pid()).await.unwrap();
@@ -144,8 +144,8 @@ async fn a_name_goes_with_its_node() {
     })
     .await;
     assert_eq!(a.nodes(), [b.name().clone()], "the others stay together");
-    let ended = c.global().register("late", process.pid()).await;
-    assert!(matches!(ended, Err(GlobalError::Ended)), "{ended:?}");
+    let exited = c.global().register("late", process.pid()).await;
+    assert!(matches!(exited, Err(GlobalError::Ended)), "{exited:?}");
     stop([a, b]).await;
 }
 
@@ -159,51 +159,51 @@ async fn a_function_of_the_program_decides_a_conflict() {
             let [name, Term::Pid(one), Term::Pid(two)] = args.as_slice() else {
                 return Err(Exception::error(Term::atom("badarg")));
             };
-            let (keeps, loses) = if one.node > two.node {
+            let (winner, loser) = if one.node > two.node {
                 (one, two)
             } else {
                 (two, one)
             };
-            process.send(loses, name.clone()).unwrap();
-            Ok(Term::from(keeps))
+            process.send(loser, name.clone()).unwrap();
+            Ok(Term::from(winner))
         });
     }
     let resolver = || Resolver::Function {
         module: Atom::of("app"),
         function: Atom::of("resolve"),
     };
-    let mut of_a = a.spawn_anonymous().unwrap();
-    let of_b = b.spawn_anonymous().unwrap();
+    let mut on_a = a.spawn_anonymous().unwrap();
+    let on_b = b.spawn_anonymous().unwrap();
     a.global()
-        .register_with("name", of_a.pid(), resolver())
+        .register_with("name", on_a.pid(), resolver())
         .await
         .unwrap();
     b.global()
-        .register_with("name", of_b.pid(), resolver())
+        .register_with("name", on_b.pid(), resolver())
         .await
         .unwrap();
     let killed = a.spawn_anonymous().unwrap();
-    let stays = b.spawn_anonymous().unwrap();
+    let survivor = b.spawn_anonymous().unwrap();
     a.global().register("other", killed.pid()).await.unwrap();
     b.global()
-        .re_register_with("other", stays.pid(), Resolver::NotifyAll)
+        .re_register_with("other", survivor.pid(), Resolver::NotifyAll)
         .await
         .unwrap();
 
     b.connect("a@127.0.0.1").await.unwrap();
     a.global().sync().await.unwrap();
     b.global().sync().await.unwrap();
-    assert!(matches!(next(&mut of_a).await, Signal::Message(name) if name.is_atom("name")));
+    assert!(matches!(next(&mut on_a).await, Signal::Message(name) if name.is_atom("name")));
     // Node a may have seen the connection only after its `sync`. It resolves conflicts with its own
     // entry's resolver, which kills the greater pid for "other".
     until("both nodes know the decisions", || {
         [&a, &b].iter().all(|node| {
-            node.global().whereis("name").as_ref() == Some(of_b.pid())
+            node.global().whereis("name").as_ref() == Some(on_b.pid())
                 && node.global().whereis("other").as_ref() == Some(killed.pid())
         })
     })
     .await;
-    assert!(!b.is_process_alive(stays.pid()));
+    assert!(!b.is_process_alive(survivor.pid()));
     stop([a, b]).await;
 }
 
@@ -225,8 +225,8 @@ async fn a_lock_excludes_others_until_it_is_given_back_or_dropped() {
                 .unwrap()
                 .is_none()
         );
-        let another = node.global().set_lock("another", Some(0)).await.unwrap();
-        another.expect("it is free").del_lock().await.unwrap();
+        let other_lock = node.global().set_lock("another", Some(0)).await.unwrap();
+        other_lock.expect("it is free").del_lock().await.unwrap();
     }
     lock.del_lock().await.unwrap();
     let lock = b
@@ -245,15 +245,15 @@ async fn a_lock_excludes_others_until_it_is_given_back_or_dropped() {
         .unwrap();
 
     // Ten tasks on three nodes, one at a time.
-    let inside = Arc::new(AtomicU32::new(0));
+    let holders = Arc::new(AtomicU32::new(0));
     let mut tasks = Vec::new();
     for at in 0..10 {
-        let (node, inside) = ([&a, &b, &c][at % 3].clone(), Arc::clone(&inside));
+        let (node, holders) = ([&a, &b, &c][at % 3].clone(), Arc::clone(&holders));
         tasks.push(tokio::spawn(async move {
             let body = || async {
-                let count = inside.fetch_add(1, Ordering::SeqCst);
+                let count = holders.fetch_add(1, Ordering::SeqCst);
                 sleep(Duration::from_millis(2)).await;
-                inside.fetch_sub(1, Ordering::SeqCst);
+                holders.fetch_sub(1, Ordering::SeqCst);
                 count
             };
             node.global().trans("resource", None, body).await.unwrap()

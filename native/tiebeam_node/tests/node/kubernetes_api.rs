@@ -52,10 +52,10 @@ const PODS: &str = r#"
   {"metadata": {"name": "app-1", "namespace": "prod"}, "spec": {}, "status": {"phase": "Pending"}},
   {"metadata": {"name": "job", "namespace": "prod"}, "spec": {}, "status": {"phase": "Succeeded", "podIP": "10.0.0.8"}}]}"#;
 
-const OF_ENDPOINTS: &str = "/api/v1/namespaces/prod/endpoints?labelSelector=app%3Dmy_app";
-const OF_SLICES: &str =
+const ENDPOINTS_PATH: &str = "/api/v1/namespaces/prod/endpoints?labelSelector=app%3Dmy_app";
+const SLICES_PATH: &str =
     "/apis/discovery.k8s.io/v1/namespaces/prod/endpointslices?labelSelector=app%3Dmy_app";
-const OF_PODS: &str = "/api/v1/namespaces/prod/pods?labelSelector=app%3Dmy_app";
+const PODS_PATH: &str = "/api/v1/namespaces/prod/pods?labelSelector=app%3Dmy_app";
 
 /// Serves responses from a table to clients that present the token.
 #[derive(Clone, Default)]
@@ -63,8 +63,8 @@ struct Server(Arc<Mutex<HashMap<String, (u16, String)>>>);
 
 impl Server {
     fn set(&self, path: &str, status: u16, body: impl Into<String>) {
-        let mut answers = self.0.lock().unwrap();
-        answers.insert(path.to_owned(), (status, body.into()));
+        let mut replies = self.0.lock().unwrap();
+        replies.insert(path.to_owned(), (status, body.into()));
     }
 
     /// Listens with the certificate from `tls`, and returns the address.
@@ -108,19 +108,19 @@ impl Server {
         let head = String::from_utf8(head).unwrap();
         let path = head.split(' ').nth(1).unwrap();
         let known = head.contains(&format!("authorization: Bearer {TOKEN}\r\n"));
-        let answer = self.0.lock().unwrap().get(path).cloned();
-        let (status, body) = match answer {
+        let reply = self.0.lock().unwrap().get(path).cloned();
+        let (status, body) = match reply {
             _ if !known => (
                 401,
                 r#"{"kind": "Status", "message": "Unauthorized"}"#.to_owned(),
             ),
             None => (404, "404 page not found".to_owned()),
-            Some(answer) => answer,
+            Some(reply) => reply,
         };
         let length = body.len();
-        let answer = format!("HTTP/1.1 {status} x\r\ncontent-length: {length}\r\n\r\n{body}");
+        let reply = format!("HTTP/1.1 {status} x\r\ncontent-length: {length}\r\n\r\n{body}");
         // The client disconnects if the response is too large.
-        let _ = stream.write_all(answer.as_bytes()).await;
+        let _ = stream.write_all(reply.as_bytes()).await;
         let _ = stream.shutdown().await;
     }
 }
@@ -184,9 +184,9 @@ async fn endpoints_and_pods_are_names_of_nodes() {
     use PodNames::{Address, Hostname, Pod};
     let authority = Authority::new();
     let (node, server, _account, api) = pod(&authority).await;
-    server.set(OF_ENDPOINTS, 200, ENDPOINTS);
-    server.set(OF_SLICES, 200, SLICES);
-    server.set(OF_PODS, 200, PODS);
+    server.set(ENDPOINTS_PATH, 200, ENDPOINTS);
+    server.set(SLICES_PATH, 200, SLICES);
+    server.set(PODS_PATH, 200, PODS);
     let by_address = "x@10-0-0-5.prod.pod.cluster.local";
     let by_host = "x@app-0.app-headless.prod.svc.cluster.local";
     for (resource, names, expected) in [
@@ -213,7 +213,7 @@ async fn endpoints_and_pods_are_names_of_nodes() {
     v6.stop().await;
     // An empty list is a valid result.
     for empty in [r#"{"items": []}"#, r#"{"items": null}"#] {
-        server.set(OF_SLICES, 200, empty);
+        server.set(SLICES_PATH, 200, empty);
         let none = Found::all(Vec::<String>::new());
         assert_eq!(api.clone().find(&node).await.unwrap(), none);
     }
@@ -224,17 +224,17 @@ async fn endpoints_and_pods_are_names_of_nodes() {
 async fn endpoint_slices_are_listed_and_endpoints_where_the_role_has_these_alone() {
     let authority = Authority::new();
     let (node, server, _account, mut api) = pod(&authority).await;
-    server.set(OF_SLICES, 200, SLICES);
-    server.set(OF_ENDPOINTS, 200, ENDPOINTS);
+    server.set(SLICES_PATH, 200, SLICES);
+    server.set(ENDPOINTS_PATH, 200, ENDPOINTS);
     let slices = Found::all(["x@10.0.0.5", "x@10.0.0.6"]);
     assert_eq!(api.find(&node).await.unwrap(), slices);
     let forbidden = r#"{"kind": "Status", "message": "endpointslices is forbidden", "code": 403}"#;
-    server.set(OF_SLICES, 403, forbidden);
+    server.set(SLICES_PATH, 403, forbidden);
     let endpoints = Found::all(["x@10.0.0.5", "x@fd00::6"]);
     assert_eq!(api.find(&node).await.unwrap(), endpoints);
     let mut chosen = api.clone().resource(KubernetesResource::EndpointSlices);
     assert!(chosen.find(&node).await.is_err());
-    server.set(OF_ENDPOINTS, 403, "endpoints is forbidden");
+    server.set(ENDPOINTS_PATH, 403, "endpoints is forbidden");
     let error = api.find(&node).await.unwrap_err().to_string();
     assert!(error.contains("endpointslices is forbidden"), "{error}");
     node.stop().await;
@@ -253,7 +253,7 @@ async fn endpoints_that_were_cut_are_not_all() {
         let annotated = format!(
             r#"{named}, "annotations": {{"endpoints.kubernetes.io/over-capacity": "{state}"}}"#
         );
-        server.set(OF_ENDPOINTS, 200, ENDPOINTS.replace(named, &annotated));
+        server.set(ENDPOINTS_PATH, 200, ENDPOINTS.replace(named, &annotated));
         let found = api.find(&node).await.unwrap();
         assert_eq!(
             (found.nodes.len(), found.complete),
@@ -268,7 +268,7 @@ async fn endpoints_that_were_cut_are_not_all() {
 async fn the_server_may_be_behind_a_path() {
     let authority = Authority::new();
     let (node, server, account, _) = pod(&authority).await;
-    server.set(&format!("/k8s/clusters/c-1{OF_SLICES}"), 200, SLICES);
+    server.set(&format!("/k8s/clusters/c-1{SLICES_PATH}"), 200, SLICES);
     let address = server.start(&authority.member(&["127.0.0.1"])).await;
     for end in ["", "/"] {
         let mut api = KubernetesApi::new("app=my_app")
@@ -283,7 +283,7 @@ async fn the_server_may_be_behind_a_path() {
 async fn the_token_is_read_anew_at_each_look_and_shown_to_the_right_server_alone() {
     let authority = Authority::new();
     let (node, server, account, mut api) = pod(&authority).await;
-    server.set(OF_SLICES, 200, SLICES);
+    server.set(SLICES_PATH, 200, SLICES);
     account.write("token", "an old one");
     let error = api.find(&node).await.unwrap_err().to_string();
     assert!(
@@ -302,20 +302,20 @@ async fn the_token_is_read_anew_at_each_look_and_shown_to_the_right_server_alone
 async fn an_error_says_what_is_wrong() {
     let authority = Authority::new();
     let (node, server, account, mut api) = pod(&authority).await;
-    let says = async |api: &mut KubernetesApi, words: &str| {
+    let assert_error = async |api: &mut KubernetesApi, words: &str| {
         let error = api.find(&node).await.unwrap_err().to_string();
         assert!(error.contains(words), "{words}: {error}");
     };
-    says(&mut api, "404 page not found").await;
-    server.set(OF_SLICES, 200, "[");
-    says(&mut api, "invalid resource list").await;
-    server.set(OF_SLICES, 200, " ".repeat(17 * 1024 * 1024));
-    says(&mut api, "longer than 16777216 bytes").await;
+    assert_error(&mut api, "404 page not found").await;
+    server.set(SLICES_PATH, 200, "[");
+    assert_error(&mut api, "invalid resource list").await;
+    server.set(SLICES_PATH, 200, " ".repeat(17 * 1024 * 1024));
+    assert_error(&mut api, "longer than 16777216 bytes").await;
     let closed = format!("{HOST}:{}", free_port());
-    let elsewhere = format!("https://{closed}");
-    says(&mut api.clone().server(elsewhere), &closed).await;
-    says(&mut api.clone().namespace("other"), "404").await;
+    let closed_url = format!("https://{closed}");
+    assert_error(&mut api.clone().server(closed_url), &closed).await;
+    assert_error(&mut api.clone().namespace("other"), "404").await;
     std::fs::remove_file(account.0.join("namespace")).unwrap();
-    says(&mut api, "namespace").await;
+    assert_error(&mut api, "namespace").await;
     node.stop().await;
 }

@@ -40,10 +40,10 @@ fn settings() -> ClusterConfig {
     config
 }
 
-async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_deadline<T>(description: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(DEADLINE, future).await {
         Ok(value) => value,
-        Err(_) => panic!("did not come in time: {what}"),
+        Err(_) => panic!("did not come in time: {description}"),
     }
 }
 
@@ -63,7 +63,7 @@ impl Directory {
         Self(std::env::temp_dir().join(name))
     }
 
-    fn of(&self, node: &str) -> PathBuf {
+    fn node_dir(&self, node: &str) -> PathBuf {
         self.0.join(node)
     }
 }
@@ -74,20 +74,20 @@ impl Drop for Directory {
     }
 }
 
-struct Trio {
+struct Fixture {
     nodes: Vec<Node>,
     clusters: Vec<ClusterHandle>,
     kit: TestCluster,
 }
 
-impl Trio {
+impl Fixture {
     async fn start(directory: Option<&Directory>) -> Self {
         Self::start_with(&settings(), directory).await
     }
 
     async fn start_with(settings: &ClusterConfig, directory: Option<&Directory>) -> Self {
         let kit = TestCluster::start_with(3, |at, _| match directory {
-            Some(directory) => settings.clone().data_dir(directory.of(NAMES[at])),
+            Some(directory) => settings.clone().data_dir(directory.node_dir(NAMES[at])),
             None => settings.clone(),
         })
         .await;
@@ -102,12 +102,15 @@ impl Trio {
 
     /// Waits until a node holds the leader lease, and returns its index.
     async fn leader(&self) -> usize {
-        let of = |cluster: &ClusterHandle| cluster.leader().is_leader().is_some();
-        eventually("a node leads", async || self.clusters.iter().position(of)).await
+        let token_of = |cluster: &ClusterHandle| cluster.leader().is_leader().is_some();
+        eventually("a node leads", async || {
+            self.clusters.iter().position(token_of)
+        })
+        .await
     }
 
     /// Waits until this node holds the leader lease.
-    async fn leads(&self, at: usize) {
+    async fn await_lease(&self, at: usize) {
         let leader = self.clusters[at].leader();
         eventually("this node leads", async || leader.is_leader()).await;
     }
@@ -127,35 +130,37 @@ impl Trio {
 }
 
 /// Continuously polls which nodes claim leadership.
-struct Watchman {
+struct LeaderMonitor {
     stop: Arc<AtomicBool>,
     seen: Arc<Mutex<Vec<(usize, Token)>>>,
     thread: std::thread::JoinHandle<Option<String>>,
 }
 
-impl Watchman {
-    fn of(trio: &Trio) -> Self {
-        let leaders: Vec<Leader> = trio.clusters.iter().map(ClusterHandle::leader).collect();
+impl LeaderMonitor {
+    fn start(fixture: &Fixture) -> Self {
+        let leaders: Vec<Leader> = fixture.clusters.iter().map(ClusterHandle::leader).collect();
         let (stop, seen) = (
             Arc::new(AtomicBool::new(false)),
             Arc::new(Mutex::new(Vec::new())),
         );
-        let (stopped, saw) = (Arc::clone(&stop), Arc::clone(&seen));
+        let (stopped, observed) = (Arc::clone(&stop), Arc::clone(&seen));
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
                 for (at, leader) in leaders.iter().enumerate() {
                     let Some(token) = leader.is_leader() else {
                         continue;
                     };
-                    for (other, rival) in leaders.iter().enumerate() {
+                    for (other, competitor) in leaders.iter().enumerate() {
                         // If the first node leads both before and after this read, no other may
                         // lead in between.
-                        let rival = (other != at).then(|| rival.is_leader()).flatten();
-                        if rival.is_some() && leader.is_leader() == Some(token) {
-                            return Some(format!("{at} under {token}, {other} under {rival:?}"));
+                        let competitor = (other != at).then(|| competitor.is_leader()).flatten();
+                        if competitor.is_some() && leader.is_leader() == Some(token) {
+                            return Some(format!(
+                                "{at} under {token}, {other} under {competitor:?}"
+                            ));
                         }
                     }
-                    let mut seen = saw.lock().unwrap();
+                    let mut seen = observed.lock().unwrap();
                     if seen.last() != Some(&(at, token)) {
                         seen.push((at, token));
                     }
@@ -168,8 +173,8 @@ impl Watchman {
     }
 
     /// Waits until it has seen this many leaders, or two simultaneous ones.
-    async fn saw(&self, leaders: usize) {
-        within("what the watchman sees", async {
+    async fn await_leaders(&self, leaders: usize) {
+        with_deadline("what the watchman sees", async {
             while self.seen.lock().unwrap().len() < leaders && !self.thread.is_finished() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -193,7 +198,7 @@ impl Watchman {
 /// Retries a put until it is acknowledged.
 async fn put(cluster: &ClusterHandle, key: &str, value: i64) -> u64 {
     let kv = cluster.kv().timeout(Duration::from_secs(2));
-    within("an acknowledged write", async {
+    with_deadline("an acknowledged write", async {
         loop {
             match kv.put(key, &value).await {
                 Ok(revision) => return revision,
@@ -211,7 +216,7 @@ async fn put(cluster: &ClusterHandle, key: &str, value: i64) -> u64 {
 
 async fn get(cluster: &ClusterHandle, key: &str) -> Option<i64> {
     let kv = cluster.kv().timeout(Duration::from_secs(2));
-    within("a read", async {
+    with_deadline("a read", async {
         loop {
             match kv.get(key).await {
                 Ok(found) => return found.map(|found| found.value),
@@ -250,23 +255,23 @@ async fn a_lock_that_needs_one_process_too_many_is_refused_with_the_limit() {
         }
     };
     assert!(!held.is_empty() && held.len() < 20);
-    let said = refused.to_string();
+    let message = refused.to_string();
     assert!(
         matches!(refused, LeadershipError::Processes { limit: 20 }),
-        "{said}"
+        "{message}"
     );
-    assert!(said.contains("process limit of 20 reached"), "{said}");
+    assert!(message.contains("process limit of 20 reached"), "{message}");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_agree_on_a_leader_and_on_keys() {
-    let trio = Trio::start(None).await;
-    let at = trio.leader().await;
-    let [a, b, c] = [0, 1, 2].map(|at| &trio.clusters[at]);
+    let fixture = Fixture::start(None).await;
+    let at = fixture.leader().await;
+    let [a, b, c] = [0, 1, 2].map(|at| &fixture.clusters[at]);
     for cluster in [a, b, c] {
         let mut changes = cluster.leader().watch();
-        within("the leader", async {
+        with_deadline("the leader", async {
             loop {
                 let change = changes.recv().await.expect("a driver");
                 if change
@@ -299,8 +304,8 @@ async fn three_nodes_agree_on_a_leader_and_on_keys() {
         matches!(stale, Err(LeadershipError::Differs { revision }) if revision == second),
         "{stale:?}"
     );
-    let taken = a.kv().cas("user:1", Expected::Absent, &9).await;
-    assert!(matches!(taken, Err(LeadershipError::Differs { .. })));
+    let conflict = a.kv().cas("user:1", Expected::Absent, &9).await;
+    assert!(matches!(conflict, Err(LeadershipError::Differs { .. })));
     let eight = Expected::value(&8).unwrap();
     let third = a.kv().cas("user:1", eight, &9).await.unwrap();
     put(b, "user:2", 2).await;
@@ -342,7 +347,10 @@ async fn three_nodes_agree_on_a_leader_and_on_keys() {
 
     let mut seen = Vec::new();
     while seen.len() < 5 {
-        match within("a change", watch.recv()).await.expect("a driver") {
+        match with_deadline("a change", watch.recv())
+            .await
+            .expect("a driver")
+        {
             KvChange::Put(entry) => seen.push((entry.key_text().into_owned(), entry.value().ok())),
             KvChange::Deleted { key, .. } => {
                 seen.push((String::from_utf8(key).unwrap(), None::<i64>));
@@ -359,38 +367,38 @@ async fn three_nodes_agree_on_a_leader_and_on_keys() {
     ];
     assert_eq!(seen, expected.map(|(key, value)| (key.to_owned(), value)));
     assert!(third > second && second > first);
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_node_leads_when_the_leader_is_killed() {
-    let trio = Trio::start(None).await;
-    let first = trio.leader().await;
-    let watchman = Watchman::of(&trio);
-    let token = trio.clusters[first].leader().is_leader();
-    put(&trio.clusters[first], "k", 1).await;
-    watchman.saw(1).await;
-    trio.kill(first);
-    let other = &trio.clusters[(first + 1) % 3];
+    let fixture = Fixture::start(None).await;
+    let first = fixture.leader().await;
+    let monitor = LeaderMonitor::start(&fixture);
+    let token = fixture.clusters[first].leader().is_leader();
+    put(&fixture.clusters[first], "k", 1).await;
+    monitor.await_leaders(1).await;
+    fixture.kill(first);
+    let other = &fixture.clusters[(first + 1) % 3];
     assert_eq!(get(other, "k").await, Some(1));
     put(other, "k", 2).await;
-    let next = trio.leader().await;
+    let next = fixture.leader().await;
     assert_ne!(next, first);
-    assert!(trio.clusters[next].leader().is_leader() > token);
-    assert_eq!(trio.clusters[first].leader().is_leader(), None);
-    watchman.saw(2).await;
-    watchman.report();
-    trio.stop().await;
+    assert!(fixture.clusters[next].leader().is_leader() > token);
+    assert_eq!(fixture.clusters[first].leader().is_leader(), None);
+    monitor.await_leaders(2).await;
+    monitor.report();
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_over_and_work_that_needs_it_given_up() {
-    let trio = Trio::start(None).await;
-    let first = trio.leader().await;
-    let watchman = Watchman::of(&trio);
-    let leader = trio.clusters[first].leader();
+    let fixture = Fixture::start(None).await;
+    let first = fixture.leader().await;
+    let monitor = LeaderMonitor::start(&fixture);
+    let leader = fixture.clusters[first].leader();
     let to = (first + 1) % 3;
-    let (started, begun) = tokio::sync::oneshot::channel();
+    let (started, started_rx) = tokio::sync::oneshot::channel();
     let work = {
         let leader = leader.clone();
         tokio::spawn(async move {
@@ -401,38 +409,38 @@ async fn leadership_is_handed_over_and_work_that_needs_it_given_up() {
             leader.with_leadership(work).await
         })
     };
-    within("the work", begun).await.unwrap();
+    with_deadline("the work", started_rx).await.unwrap();
     let term = leader.step_down(Some(NAMES[to])).await.unwrap();
-    let lost = within("the end of the work", work).await.unwrap();
+    let lost = with_deadline("the end of the work", work).await.unwrap();
     assert!(matches!(lost, Err(LeadershipError::Lost)), "{lost:?}");
-    trio.leads(to).await;
-    assert_eq!(trio.clusters[to].leader().is_leader(), Some(Token(term)));
+    fixture.await_lease(to).await;
+    assert_eq!(fixture.clusters[to].leader().is_leader(), Some(Token(term)));
     let refused = leader.with_leadership(|_| async {}).await;
     assert!(
         matches!(refused, Err(LeadershipError::NotLeader { .. })),
         "{refused:?}"
     );
-    let leads = trio.clusters[to].leader();
-    let done = leads.with_leadership(|token| async move { token }).await;
+    let handle = fixture.clusters[to].leader();
+    let done = handle.with_leadership(|token| async move { token }).await;
     assert_eq!(done.unwrap(), Token(term));
     // A follower forwards the request to the leader.
-    let back = leader.step_down(Some(NAMES[first])).await.unwrap();
-    assert!(back > term);
-    trio.leads(first).await;
-    let nobody = leader.step_down(Some("nobody@127.0.0.1")).await;
-    assert!(nobody.is_err());
-    watchman.report();
-    trio.stop().await;
+    let transfer = leader.step_down(Some(NAMES[first])).await.unwrap();
+    assert!(transfer > term);
+    fixture.await_lease(first).await;
+    let missing = leader.step_down(Some("nobody@127.0.0.1")).await;
+    assert!(missing.is_err());
+    monitor.report();
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_is_on_disk() {
     let directory = Directory::new();
-    let trio = Trio::start(Some(&directory)).await;
+    let fixture = Fixture::start(Some(&directory)).await;
     let mut revision = 0;
     for number in 0..20 {
         revision = put(
-            &trio.clusters[number % 3],
+            &fixture.clusters[number % 3],
             &format!("k{number}"),
             number as i64,
         )
@@ -440,16 +448,16 @@ async fn what_was_acknowledged_is_on_disk() {
     }
     // All nodes crash simultaneously, without a graceful leave.
     for at in 0..3 {
-        trio.kill(at);
+        fixture.kill(at);
     }
-    trio.stop().await;
-    let trio = Trio::start(Some(&directory)).await;
+    fixture.stop().await;
+    let fixture = Fixture::start(Some(&directory)).await;
     for number in 0..20 {
-        let found = get(&trio.clusters[0], &format!("k{number}")).await;
+        let found = get(&fixture.clusters[0], &format!("k{number}")).await;
         assert_eq!(found, Some(number));
     }
-    assert!(put(&trio.clusters[1], "k0", 100).await > revision);
-    trio.stop().await;
+    assert!(put(&fixture.clusters[1], "k0", 100).await > revision);
+    fixture.stop().await;
 }
 
 /// Reporting a stale leader, possibly itself, would keep leader-only work running on this node
@@ -458,7 +466,9 @@ async fn what_was_acknowledged_is_on_disk() {
 async fn a_node_whose_disk_fails_knows_of_no_leader() {
     let directory = Directory::new();
     let node = start(NAMES[0]).await;
-    let config = ClusterConfig::lan().expect(1).data_dir(directory.of("a"));
+    let config = ClusterConfig::lan()
+        .expect(1)
+        .data_dir(directory.node_dir("a"));
     let cluster = node.cluster(config).await.unwrap();
     put(&cluster, "k", 1).await;
     let names = cluster.registry().strong();
@@ -466,23 +476,28 @@ async fn a_node_whose_disk_fails_knows_of_no_leader() {
     names.register("ledger", ledger.pid()).await.unwrap();
     let leader = cluster.leader();
     let mut changes = leader.watch();
-    let first = within("the leader", changes.recv()).await.unwrap();
+    let first = with_deadline("the leader", changes.recv()).await.unwrap();
     assert_eq!(first.leader.unwrap().as_str(), NAMES[0]);
     let mut keys = cluster.kv().watch("k").await.unwrap();
     let mut events = names.subscribe();
 
     // The log is rewritten after a few megabytes. A directory at the new path makes that fail.
-    std::fs::create_dir(directory.of("a").join("leadership.log.next")).unwrap();
+    std::fs::create_dir(directory.node_dir("a").join("leadership.log.next")).unwrap();
     let value = "x".repeat(100_000);
     while cluster.kv().put("k", &value).await.is_ok() {}
-    let last = within("the end of its part", changes.recv()).await.unwrap();
+    let last = with_deadline("the end of its part", changes.recv())
+        .await
+        .unwrap();
     assert_eq!((last.leader, last.term), (None, first.term));
     assert_eq!((leader.current(), leader.is_leader()), (None, None));
     let refused = cluster.kv().get::<String>("k").await;
     assert!(matches!(refused, Err(LeadershipError::Stopped)));
     // Watches and subscriptions are closed.
-    while within("the end of the watch", keys.recv()).await.is_some() {}
-    assert_eq!(within("the end", events.recv()).await, None);
+    while with_deadline("the end of the watch", keys.recv())
+        .await
+        .is_some()
+    {}
+    assert_eq!(with_deadline("the end", events.recv()).await, None);
     let refused = cluster.kv().watch("k").await;
     assert!(matches!(refused, Err(LeadershipError::Stopped)));
     // The node has lost its names, which other nodes may soon claim.
@@ -493,38 +508,38 @@ async fn a_node_whose_disk_fails_knows_of_no_leader() {
 /// Keys must not appear missing while a leaving node releases its claims.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_leaves_reads_its_own_copy_until_it_has_left() {
-    let trio = Trio::start(None).await;
-    put(&trio.clusters[0], "k", 1).await;
-    let leaves = trio.clusters[0].clone();
-    let ledger = trio.nodes[0].spawn_anonymous().unwrap();
-    let names = leaves.registry().strong();
+    let fixture = Fixture::start(None).await;
+    put(&fixture.clusters[0], "k", 1).await;
+    let leaver = fixture.clusters[0].clone();
+    let ledger = fixture.nodes[0].spawn_anonymous().unwrap();
+    let names = leaver.registry().strong();
     names.register("ledger", ledger.pid()).await.unwrap();
-    let copy = leaves.kv().consistency(Consistency::Local);
-    let left = tokio::spawn(async move { leaves.leave().await });
-    let refused = within("the end of the reads", async {
+    let copy = leaver.kv().consistency(Consistency::Local);
+    let leave = tokio::spawn(async move { leaver.leave().await });
+    let refused = with_deadline("the end of the reads", async {
         loop {
             match copy.get::<i64>("k").await {
                 Ok(found) => assert_eq!(found.expect("a value").value, 1),
-                Err(why) => return why,
+                Err(reason) => return reason,
             }
             tokio::task::yield_now().await;
         }
     })
     .await;
     assert!(matches!(refused, LeadershipError::Left), "{refused:?}");
-    left.await.unwrap();
-    trio.stop().await;
+    leave.await.unwrap();
+    fixture.stop().await;
 }
 
 /// Waits until the Raft group has these voters and learners.
-async fn consists(cluster: &ClusterHandle, voters: &[&str], learners: &[&str]) {
-    within("the members of the group", async {
+async fn await_members(cluster: &ClusterHandle, voters: &[&str], learners: &[&str]) {
+    with_deadline("the members of the group", async {
         loop {
-            let (votes, learns) = cluster.leader().composition();
+            let (actual_voters, actual_learners) = cluster.leader().composition();
             let equal = |nodes: &[NodeName], names: &[&str]| {
                 nodes.iter().map(NodeName::as_str).eq(names.iter().copied())
             };
-            if equal(&votes, voters) && equal(&learns, learners) {
+            if equal(&actual_voters, voters) && equal(&actual_learners, learners) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -537,14 +552,14 @@ const D: &str = "d@127.0.0.1";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fourth_node_learns_and_votes_when_it_is_told_to() {
-    let trio = Trio::start(None).await;
-    trio.leader().await;
-    put(&trio.clusters[0], "k", 1).await;
-    let node = Node::start(trio.kit.config(D)).await.unwrap();
+    let fixture = Fixture::start(None).await;
+    fixture.leader().await;
+    put(&fixture.clusters[0], "k", 1).await;
+    let node = Node::start(fixture.kit.config(D)).await.unwrap();
     let d = node.cluster(settings()).await.unwrap();
-    consists(&trio.clusters[0], &NAMES, &[D]).await;
+    await_members(&fixture.clusters[0], &NAMES, &[D]).await;
     let local = d.kv().consistency(Consistency::Local);
-    within("what was there before", async {
+    with_deadline("what was there before", async {
         while local.get::<i64>("k").await.unwrap().is_none() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -552,87 +567,94 @@ async fn a_fourth_node_learns_and_votes_when_it_is_told_to() {
     .await;
     // The new node is a learner, but it can write.
     put(&d, "k", 2).await;
-    assert_eq!(get(&trio.clusters[1], "k").await, Some(2));
+    assert_eq!(get(&fixture.clusters[1], "k").await, Some(2));
 
-    let leader = trio.clusters[0].leader().timeout(DEADLINE);
+    let leader = fixture.clusters[0].leader().timeout(DEADLINE);
     leader.add_voter(D).await.unwrap();
-    consists(&trio.clusters[1], &[NAMES[0], NAMES[1], NAMES[2], D], &[]).await;
+    await_members(
+        &fixture.clusters[1],
+        &[NAMES[0], NAMES[1], NAMES[2], D],
+        &[],
+    )
+    .await;
     let members = leader.members().await.unwrap();
     assert_eq!(members.iter().filter(|member| member.voter).count(), 4);
     leader.remove_voter(D).await.unwrap();
-    consists(&trio.clusters[1], &NAMES, &[D]).await;
-    let nobody = leader.add_voter("nobody@127.0.0.1").await;
+    await_members(&fixture.clusters[1], &NAMES, &[D]).await;
+    let missing = leader.add_voter("nobody@127.0.0.1").await;
     assert!(
-        matches!(nobody, Err(LeadershipError::NoMember(_))),
-        "{nobody:?}"
+        matches!(missing, Err(LeadershipError::NoMember(_))),
+        "{missing:?}"
     );
     node.stop().await;
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_node_of_a_group_founds_it_anew_with_what_it_has() {
     let directory = Directory::new();
-    let trio = Trio::start(Some(&directory)).await;
-    trio.leader().await;
-    let revision = put(&trio.clusters[0], "k", 1).await;
-    let last = trio.clusters[2].clone();
-    let has = last
+    let fixture = Fixture::start(Some(&directory)).await;
+    fixture.leader().await;
+    let revision = put(&fixture.clusters[0], "k", 1).await;
+    let last = fixture.clusters[2].clone();
+    let stored = last
         .kv()
         .timeout(DEADLINE)
         .consistency(Consistency::AtLeast(revision));
-    assert!(has.get::<i64>("k").await.unwrap().is_some());
-    trio.kill(0);
-    trio.kill(1);
+    assert!(stored.get::<i64>("k").await.unwrap().is_some());
+    fixture.kill(0);
+    fixture.kill(1);
     let short = last.kv().timeout(Duration::from_millis(500));
     assert!(short.put("k", &2).await.is_err());
     let leader = last.leader().timeout(DEADLINE);
     leader.force_new_cluster().await.unwrap();
-    consists(&last, &NAMES[2..], &[]).await;
+    await_members(&last, &NAMES[2..], &[]).await;
     assert_eq!(get(&last, "k").await, Some(1));
     assert!(put(&last, "k", 3).await > revision);
     // This also holds after a restart.
-    trio.kill(2);
-    trio.nodes[2].stop().await;
+    fixture.kill(2);
+    fixture.nodes[2].stop().await;
     let node = start(NAMES[2]).await;
-    let path = directory.of(NAMES[2]);
-    let again = node.cluster(settings().data_dir(path)).await.unwrap();
-    assert_eq!(get(&again, "k").await, Some(3));
+    let path = directory.node_dir(NAMES[2]);
+    let restarted = node.cluster(settings().data_dir(path)).await.unwrap();
+    assert_eq!(get(&restarted, "k").await, Some(3));
     node.stop().await;
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_has_one_node() {
     let directory = Directory::new();
     let a = start(NAMES[0]).await;
-    let of = |path: &Path| settings().data_dir(path);
-    let path = directory.of("a");
-    let cluster = a.cluster(of(&path)).await.unwrap();
+    let config_for = |path: &Path| settings().data_dir(path);
+    let path = directory.node_dir("a");
+    let cluster = a.cluster(config_for(&path)).await.unwrap();
     let b = start(NAMES[1]).await;
-    let error = b.cluster(of(&path)).await.unwrap_err();
+    let error = b.cluster(config_for(&path)).await.unwrap_err();
     let ClusterError::Store(error) = error else {
         panic!("{error}");
     };
     assert!(matches!(*error, StoreError::InUse { .. }), "{error}");
     drop(cluster);
     a.stop().await;
-    let error = b.cluster(of(&path)).await.unwrap_err();
+    let error = b.cluster(config_for(&path)).await.unwrap_err();
     let text = error.to_string();
     assert!(text.contains("belongs to a@127.0.0.1"), "{text}");
     let error = b.cluster(ClusterConfig::lan().data_dir(&path)).await;
     assert!(matches!(error, Err(ClusterError::NothingToKeep)));
     // The failed starts left nothing behind.
-    b.cluster(of(&directory.of("b"))).await.unwrap();
+    b.cluster(config_for(&directory.node_dir("b")))
+        .await
+        .unwrap();
     b.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_has_one_holder_and_goes_with_it() {
-    let trio = Trio::start(None).await;
-    trio.leader().await;
-    let [a, b, c] = [0, 1, 2].map(|at| trio.clusters[at].locks());
-    let lock = within("the lock", a.acquire("billing", None))
+    let fixture = Fixture::start(None).await;
+    fixture.leader().await;
+    let [a, b, c] = [0, 1, 2].map(|at| fixture.clusters[at].locks());
+    let lock = with_deadline("the lock", a.acquire("billing", None))
         .await
         .unwrap();
     let first = lock.token();
@@ -643,16 +665,16 @@ async fn a_lock_has_one_holder_and_goes_with_it() {
     );
     let holder = b.holder("billing").await.unwrap().expect("a holder");
     assert_eq!(holder.token, first);
-    assert_eq!(holder.pid.unwrap().node, *trio.nodes[0].name());
+    assert_eq!(holder.pid.unwrap().node, *fixture.nodes[0].name());
 
     // The waiter acquires the lock as soon as the guard is dropped.
     let waiting = tokio::spawn(async move { b.acquire("billing", None).await });
     drop(lock);
-    let mut lock = within("the lock", waiting).await.unwrap().unwrap();
+    let mut lock = with_deadline("the lock", waiting).await.unwrap().unwrap();
     assert!(lock.token() > first && lock.is_held());
     let second = lock.token();
     lock.release().await.unwrap();
-    let third = within(
+    let third = with_deadline(
         "the lock",
         c.with("billing", None, |token| async move { token }),
     )
@@ -665,29 +687,29 @@ async fn a_lock_has_one_holder_and_goes_with_it() {
     let ttl = Duration::from_secs(3);
     let mut short = a.acquire("short", Some(ttl)).await.unwrap();
     short.renew(ttl).await.unwrap();
-    within("the end of the lock", short.lost()).await;
+    with_deadline("the end of the lock", short.lost()).await;
     assert!(!short.is_held());
     assert!(matches!(
         short.renew(ttl).await,
         Err(LeadershipError::NotHeld)
     ));
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_cannot_reach_a_majority_is_told_that_its_locks_are_lost() {
     // Locks are lost when the session expires.
     let settings = settings().session(Duration::from_secs(3));
-    let trio = Trio::start_with(&settings, None).await;
-    let leader = trio.leader().await;
-    let locks = trio.clusters[leader].locks();
-    let mut lock = within("the lock", locks.acquire("billing", None))
+    let fixture = Fixture::start_with(&settings, None).await;
+    let leader = fixture.leader().await;
+    let locks = fixture.clusters[leader].locks();
+    let mut lock = with_deadline("the lock", locks.acquire("billing", None))
         .await
         .unwrap();
     for at in [1, 2].map(|step| (leader + step) % 3) {
-        trio.kill(at);
+        fixture.kill(at);
     }
-    within("the loss", lock.lost()).await;
+    with_deadline("the loss", lock.lost()).await;
     assert!(!lock.is_held());
     assert!(locks.held().is_empty());
     let short = locks.timeout(Duration::from_millis(300));
@@ -699,32 +721,32 @@ async fn who_cannot_reach_a_majority_is_told_that_its_locks_are_lost() {
         ),
         "{refused:?}"
     );
-    assert_eq!(trio.clusters[leader].leader().is_leader(), None);
-    trio.stop().await;
+    assert_eq!(fixture.clusters[leader].leader().is_leader(), None);
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_strong_name_has_one_process() {
-    let trio = Trio::start(None).await;
-    trio.leader().await;
-    let [a, b, _] = [0, 1, 2].map(|at| trio.clusters[at].registry().strong());
-    let ledger = trio.nodes[0].spawn_anonymous().unwrap();
-    let rival = trio.nodes[1].spawn_anonymous().unwrap();
+    let fixture = Fixture::start(None).await;
+    fixture.leader().await;
+    let [a, b, _] = [0, 1, 2].map(|at| fixture.clusters[at].registry().strong());
+    let ledger = fixture.nodes[0].spawn_anonymous().unwrap();
+    let competitor = fixture.nodes[1].spawn_anonymous().unwrap();
     let token = a.register_with("ledger", ledger.pid(), &6).await.unwrap();
     // The holder can register again with different metadata.
-    let again = a.register_with("ledger", ledger.pid(), &7).await;
-    assert_eq!(again.unwrap(), token);
-    let held = b.register("ledger", rival.pid()).await;
+    let repeated = a.register_with("ledger", ledger.pid(), &7).await;
+    assert_eq!(repeated.unwrap(), token);
+    let held = b.register("ledger", competitor.pid()).await;
     assert!(
         matches!(held, Err(LeadershipError::Held { .. })),
         "{held:?}"
     );
-    let elsewhere = b.register("ledger", ledger.pid()).await;
-    assert!(matches!(elsewhere, Err(LeadershipError::Elsewhere { .. })));
+    let not_local = b.register("ledger", ledger.pid()).await;
+    assert!(matches!(not_local, Err(LeadershipError::Elsewhere { .. })));
     let found = b.holder("ledger").await.unwrap().expect("a holder");
     assert_eq!((&found.pid, found.token), (ledger.pid(), token));
     assert_eq!(found.meta::<i64>().unwrap(), 7);
-    within("the name here", async {
+    with_deadline("the name here", async {
         while b.whereis("ledger").as_ref() != Some(ledger.pid()) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -733,9 +755,9 @@ async fn a_strong_name_has_one_process() {
 
     // The name is released when its process exits.
     drop(ledger);
-    let taken = within("the name", async {
+    let conflict = with_deadline("the name", async {
         loop {
-            match b.register("ledger", rival.pid()).await {
+            match b.register("ledger", competitor.pid()).await {
                 Ok(token) => return token,
                 Err(LeadershipError::Held { .. }) => {
                     tokio::time::sleep(Duration::from_millis(5)).await
@@ -745,51 +767,56 @@ async fn a_strong_name_has_one_process() {
         }
     })
     .await;
-    assert!(taken > token);
-    b.unregister("ledger", taken).await.unwrap();
+    assert!(conflict > token);
+    b.unregister("ledger", conflict).await.unwrap();
     assert_eq!(a.holder("ledger").await.unwrap(), None);
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strong_names_are_awaited_updated_and_told_of() {
-    let trio = Trio::start(None).await;
-    trio.leader().await;
-    let [a, b, _] = [0, 1, 2].map(|at| trio.clusters[at].registry().strong());
+    let fixture = Fixture::start(None).await;
+    fixture.leader().await;
+    let [a, b, _] = [0, 1, 2].map(|at| fixture.clusters[at].registry().strong());
     let mut events = b.subscribe();
-    let nobody = b.await_name("ledger", Duration::from_millis(10)).await;
-    assert_eq!(nobody.unwrap(), None);
+    let missing = b.await_name("ledger", Duration::from_millis(10)).await;
+    assert_eq!(missing.unwrap(), None);
     let awaited = tokio::spawn({
         let b = b.clone();
         async move { b.await_name("ledger", DEADLINE).await }
     });
-    let ledger = trio.nodes[0].spawn_anonymous().unwrap();
+    let ledger = fixture.nodes[0].spawn_anonymous().unwrap();
     let token = a.register_with("ledger", ledger.pid(), &1).await.unwrap();
-    let found = within("the name", awaited).await.unwrap().unwrap();
+    let found = with_deadline("the name", awaited).await.unwrap().unwrap();
     let found = found.expect("a process");
     assert_eq!((&found.pid, found.token), (ledger.pid(), token));
     // An unchanged registration emits no event.
-    let again = a.register_with("ledger", ledger.pid(), &1).await;
-    assert_eq!(again.unwrap(), token);
+    let repeated = a.register_with("ledger", ledger.pid(), &1).await;
+    assert_eq!(repeated.unwrap(), token);
 
     a.update_meta("ledger", &2).await.unwrap();
-    let mine = a.lookup("ledger").expect("a process");
-    assert_eq!((mine.token, mine.meta::<i64>().unwrap()), (token, 2));
-    let there = b.update_meta("ledger", &3).await;
-    let elsewhere = |there| {
+    let local = a.lookup("ledger").expect("a process");
+    assert_eq!((local.token, local.meta::<i64>().unwrap()), (token, 2));
+    let remote = b.update_meta("ledger", &3).await;
+    let not_local = |remote| {
         matches!(
-            there,
+            remote,
             Err(LeadershipError::Elsewhere { .. } | LeadershipError::NotHeld)
         )
     };
-    assert!(elsewhere(there));
+    assert!(not_local(remote));
     a.unregister("ledger", token).await.unwrap();
-    let gone = a.update_meta("ledger", &4).await;
-    assert!(matches!(gone, Err(LeadershipError::NotHeld)), "{gone:?}");
+    let removed = a.update_meta("ledger", &4).await;
+    assert!(
+        matches!(removed, Err(LeadershipError::NotHeld)),
+        "{removed:?}"
+    );
 
-    for (what, meta) in [("registered", 1), ("updated", 2), ("unregistered", 2)] {
-        let event = within(what, events.recv()).await.expect("a driver");
-        let (told, name, registration) = match event {
+    for (description, meta) in [("registered", 1), ("updated", 2), ("unregistered", 2)] {
+        let event = with_deadline(description, events.recv())
+            .await
+            .expect("a driver");
+        let (kind, name, registration) = match event {
             StrongEvent::Registered { name, registration } => ("registered", name, registration),
             StrongEvent::Updated { name, registration } => ("updated", name, registration),
             StrongEvent::Unregistered { name, registration } => {
@@ -797,12 +824,12 @@ async fn strong_names_are_awaited_updated_and_told_of() {
             }
             other => panic!("{other:?}"),
         };
-        assert_eq!((told, name), (what, Name::from("ledger")));
+        assert_eq!((kind, name), (description, Name::from("ledger")));
         assert_eq!(registration.meta::<i64>().unwrap(), meta);
         assert_eq!(registration.token, token);
     }
-    trio.stop().await;
-    assert_eq!(within("the end", events.recv()).await, None);
+    fixture.stop().await;
+    assert_eq!(with_deadline("the end", events.recv()).await, None);
 }
 
 /// A worker exits, and its successor immediately claims the same name and lock.
@@ -837,7 +864,7 @@ async fn the_claims_of_a_dead_process_are_free() {
 /// Kills and restarts the cluster process.
 async fn crash(node: &Node, config: ClusterConfig) -> ClusterHandle {
     node.send_exit(&node.whereis("tiebeam").unwrap(), Term::atom("kill"));
-    let again = within("the next one", async {
+    let restarted = with_deadline("the next one", async {
         loop {
             match node.cluster(config.clone()).await {
                 Ok(cluster) => return cluster,
@@ -850,8 +877,8 @@ async fn crash(node: &Node, config: ClusterConfig) -> ClusterHandle {
         }
     })
     .await;
-    put(&again, "k", 2).await;
-    again
+    put(&restarted, "k", 2).await;
+    restarted
 }
 
 /// The Raft group still maps the name to the process, but in a session that is no longer renewed.
@@ -861,15 +888,15 @@ async fn a_process_gets_its_name_anew_after_a_crash_of_the_cluster() {
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
-        .data_dir(directory.of("a"))
+        .data_dir(directory.node_dir("a"))
         .session(Duration::from_secs(1));
     let cluster = node.cluster(config.clone()).await.unwrap();
     put(&cluster, "k", 1).await;
     let ledger = node.spawn_anonymous().unwrap();
     let names = cluster.registry().strong();
     let token = names.register("ledger", ledger.pid()).await.unwrap();
-    let again = crash(&node, config).await;
-    let names = again.registry().strong().timeout(DEADLINE);
+    let restarted = crash(&node, config).await;
+    let names = restarted.registry().strong().timeout(DEADLINE);
     assert!(names.register("ledger", ledger.pid()).await.unwrap() > token);
     assert_eq!(names.whereis("ledger").as_ref(), Some(ledger.pid()));
     node.stop().await;
@@ -884,7 +911,7 @@ async fn a_lock_from_before_a_crash_of_the_node_is_held() {
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
-        .data_dir(directory.of("a"))
+        .data_dir(directory.node_dir("a"))
         .session(Duration::from_secs(10));
     let cluster = node.cluster(config.clone()).await.unwrap();
     put(&cluster, "k", 1).await;
@@ -899,7 +926,7 @@ async fn a_lock_from_before_a_crash_of_the_node_is_held() {
     let locks = cluster.locks().timeout(DEADLINE);
     let held = locks.try_acquire("job", None).await;
     assert!(
-        matches!(&held, Err(LeadershipError::Held { token: by, .. }) if *by == token),
+        matches!(&held, Err(LeadershipError::Held { token: sender, .. }) if *sender == token),
         "{held:?}"
     );
     // A blocking acquire succeeds once the session expires.
@@ -914,31 +941,31 @@ async fn a_lock_from_before_a_crash_of_the_cluster_is_held() {
     let directory = Directory::new();
     let config = ClusterConfig::fast()
         .voters([NAMES[0]])
-        .data_dir(directory.of("a"))
+        .data_dir(directory.node_dir("a"))
         .session(Duration::from_secs(10));
     let cluster = node.cluster(config.clone()).await.unwrap();
     put(&cluster, "k", 1).await;
     let lock = cluster.locks().acquire("job", None).await.unwrap();
     let token = lock.token();
-    let again = crash(&node, config).await;
+    let restarted = crash(&node, config).await;
     drop(lock);
-    let locks = again.locks().timeout(DEADLINE);
+    let locks = restarted.locks().timeout(DEADLINE);
     let held = locks.try_acquire("job", None).await;
     assert!(
-        matches!(&held, Err(LeadershipError::Held { token: by, .. }) if *by == token),
+        matches!(&held, Err(LeadershipError::Held { token: sender, .. }) if *sender == token),
         "{held:?}"
     );
     node.stop().await;
 }
 
-async fn ask(visitor: &Node, at: usize, request: &str) -> String {
+async fn call(client: &Node, at: usize, request: &str) -> String {
     let request = Term::parse(request).unwrap();
-    let reply = visitor.call_term(("tiebeam", NAMES[at]), request, DEADLINE);
+    let reply = client.call_term(("tiebeam", NAMES[at]), request, DEADLINE);
     reply.await.unwrap().to_string()
 }
 
-async fn told(process: &mut Process) -> String {
-    match within("an event", process.recv()).await {
+async fn next_event(process: &mut Process) -> String {
+    match with_deadline("an event", process.recv()).await {
         Some(Signal::Message(message)) => message.to_string(),
         other => panic!("{other:?}"),
     }
@@ -947,20 +974,20 @@ async fn told(process: &mut Process) -> String {
 /// As a plain BEAM node would: `GenServer.call({:tiebeam, node}, ...)`.
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_may_ask_a_member() {
-    let trio = Trio::start(None).await;
-    let leader = trio.leader().await;
+    let fixture = Fixture::start(None).await;
+    let leader = fixture.leader().await;
     let follower = (leader + 1) % 3;
-    let visitor = Node::start(trio.kit.config("visitor@127.0.0.1"))
+    let client = Node::start(fixture.kit.config("visitor@127.0.0.1"))
         .await
         .unwrap();
-    let (_, term) = trio.clusters[leader].leader().current().unwrap();
+    let (_, term) = fixture.clusters[leader].leader().current().unwrap();
     assert_eq!(
-        ask(&visitor, leader, "leader").await,
+        call(&client, leader, "leader").await,
         format!("{{ok,'{}',{term}}}", NAMES[leader])
     );
-    let mut follows = visitor.spawn_anonymous().unwrap();
+    let mut follows = client.spawn_anonymous().unwrap();
     let subscribe = Term::tuple([Term::atom("subscribe_leader"), Term::from(follows.pid())]);
-    let subscribed = visitor.call_term(("tiebeam", NAMES[follower]), subscribe, DEADLINE);
+    let subscribed = client.call_term(("tiebeam", NAMES[follower]), subscribe, DEADLINE);
     assert_eq!(subscribed.await.unwrap(), Term::atom("ok"));
     let event = |at: usize, term: u64| {
         format!(
@@ -969,63 +996,63 @@ async fn any_node_may_ask_a_member() {
         )
     };
     // The follower may not know the leader yet.
-    while told(&mut follows).await != event(leader, term) {}
+    while next_event(&mut follows).await != event(leader, term) {}
 
-    let revision = ask(&visitor, follower, "{kv, put, <<\"k\">>, {user, 1}}").await;
+    let revision = call(&client, follower, "{kv, put, <<\"k\">>, {user, 1}}").await;
     let revision = revision.trim_start_matches("{ok,").trim_end_matches('}');
     assert_eq!(
-        ask(&visitor, leader, "{kv, get, <<\"k\">>}").await,
+        call(&client, leader, "{kv, get, <<\"k\">>}").await,
         format!("{{ok,{{user,1}},{revision}}}")
     );
     assert_eq!(
-        ask(&visitor, leader, "{kv, list, <<>>}").await,
+        call(&client, leader, "{kv, list, <<>>}").await,
         format!("{{ok,[{{<<\"k\">>,{{user,1}},{revision}}}]}}")
     );
-    let deleted = ask(&visitor, leader, "{kv, delete, <<\"k\">>}").await;
+    let deleted = call(&client, leader, "{kv, delete, <<\"k\">>}").await;
     assert!(deleted.starts_with("{ok,"), "{deleted}");
     assert_eq!(
-        ask(&visitor, follower, "{kv, get, <<\"k\">>}").await,
+        call(&client, follower, "{kv, get, <<\"k\">>}").await,
         "not_found"
     );
-    let refused = ask(&visitor, follower, "{kv, get, k}").await;
+    let refused = call(&client, follower, "{kv, get, k}").await;
     assert!(refused.starts_with("{error,{invalid,"), "{refused}");
 
     // The `strong` scope behaves as on a BEAM node.
-    let registry = trio.clusters[leader].registry();
-    let ledger = trio.nodes[leader].spawn_anonymous().unwrap();
+    let registry = fixture.clusters[leader].registry();
+    let ledger = fixture.nodes[leader].spawn_anonymous().unwrap();
     let names = registry.strong();
     let registered = names.register_with("ledger", ledger.pid(), &7).await;
     registered.unwrap();
     let pid = Term::from(ledger.pid());
-    let found = ask(&visitor, leader, "{whereis, strong, <<\"ledger\">>}").await;
+    let found = call(&client, leader, "{whereis, strong, <<\"ledger\">>}").await;
     assert_eq!(found, pid.to_string());
-    let found = ask(&visitor, leader, "{lookup, strong, <<\"ledger\">>}").await;
+    let found = call(&client, leader, "{lookup, strong, <<\"ledger\">>}").await;
     assert_eq!(found, format!("{{{pid},7}}"));
-    let found = ask(&visitor, leader, "{names, strong}").await;
+    let found = call(&client, leader, "{names, strong}").await;
     assert_eq!(found, format!("[{{<<\"ledger\">>,{pid},7}}]"));
-    let refused = ask(&visitor, leader, "{unregister, strong, <<\"ledger\">>}").await;
+    let refused = call(&client, leader, "{unregister, strong, <<\"ledger\">>}").await;
     assert!(refused.starts_with("{error,{invalid,"), "{refused}");
     let weak = registry.scope("strong");
     let refused = weak.register("ledger", ledger.pid()).await;
     assert!(matches!(refused, Err(RegistryError::Strong)));
 
-    let lock = trio.clusters[leader]
+    let lock = fixture.clusters[leader]
         .locks()
         .acquire("l", None)
         .await
         .unwrap();
-    let locks = ask(&visitor, leader, "locks").await;
+    let locks = call(&client, leader, "locks").await;
     let expected = format!("[{{<<\"l\">>,{},", lock.token());
     assert!(
         locks.starts_with(&expected) && locks.ends_with(",nil}]"),
         "{locks}"
     );
 
-    let leads = trio.clusters[leader].leader();
-    let next = leads.step_down(Some(NAMES[follower])).await.unwrap();
-    while told(&mut follows).await != event(follower, next) {}
-    visitor.stop().await;
-    trio.stop().await;
+    let handle = fixture.clusters[leader].leader();
+    let next = handle.step_down(Some(NAMES[follower])).await.unwrap();
+    while next_event(&mut follows).await != event(follower, next) {}
+    client.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
@@ -1085,12 +1112,14 @@ async fn the_end_of_a_node_leaves_open_what_became_of_a_change() {
 async fn a_cluster_of_one_leads_itself() {
     let node = start(NAMES[0]).await;
     let directory = Directory::new();
-    let config = ClusterConfig::lan().expect(1).data_dir(directory.of("a"));
+    let config = ClusterConfig::lan()
+        .expect(1)
+        .data_dir(directory.node_dir("a"));
     let cluster = node.cluster(config.clone()).await.unwrap();
     let mut events = cluster.subscribe();
     let revision = put(&cluster, "k", 1).await;
     assert!(revision > 0);
-    within("the event", async {
+    with_deadline("the event", async {
         while !matches!(
             events.recv().await.expect("a driver"),
             ClusterEvent::Leader {
@@ -1101,15 +1130,19 @@ async fn a_cluster_of_one_leads_itself() {
     })
     .await;
     let mut changes = cluster.leader().watch();
-    let present = within("the leader", changes.recv()).await.unwrap();
+    let present = with_deadline("the leader", changes.recv()).await.unwrap();
     assert!(present.leader.is_some());
     cluster.leave().await;
-    let last = within("the end of its part", changes.recv()).await.unwrap();
+    let last = with_deadline("the end of its part", changes.recv())
+        .await
+        .unwrap();
     assert_eq!((last.leader, last.term), (None, present.term));
     let after = cluster.kv().put("k", &2).await;
     assert!(matches!(after, Err(LeadershipError::Left)), "{after:?}");
 
-    let again = within("its return", node.cluster(config)).await.unwrap();
-    assert_eq!(get(&again, "k").await, Some(1));
+    let restarted = with_deadline("its return", node.cluster(config))
+        .await
+        .unwrap();
+    assert_eq!(get(&restarted, "k").await, Some(1));
     node.stop().await;
 }

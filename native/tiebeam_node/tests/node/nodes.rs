@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::ports::free_port;
 
 /// Generous, because a panic's backtrace alone can take ten seconds under load.
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn config(name: &str, epmd: u16) -> Config {
     Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
@@ -38,7 +38,7 @@ async fn stop(nodes: (Node, Node)) {
 }
 
 async fn next(process: &mut Process) -> Signal {
-    timeout(SOON, process.recv())
+    timeout(TIMEOUT, process.recv())
         .await
         .expect("a signal in time")
         .expect("a living process")
@@ -97,10 +97,10 @@ async fn queued_bytes_counts_what_a_stalled_peer_has_not_read() {
     let port = b.port();
     let mut relay = Box::pin(async move {
         let (mut near, _) = listener.accept().await.unwrap();
-        let mut far = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
+        let mut remote = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
             .await
             .unwrap();
-        copy_bidirectional(&mut near, &mut far).await
+        copy_bidirectional(&mut near, &mut remote).await
     });
     assert_eq!(a.queued_bytes("b@127.0.0.1"), None);
     tokio::select! {
@@ -123,7 +123,7 @@ async fn queued_bytes_counts_what_a_stalled_peer_has_not_read() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(SOON, drained).await.unwrap();
+    timeout(TIMEOUT, drained).await.unwrap();
     stop((a, b)).await;
 }
 
@@ -132,10 +132,10 @@ async fn nodes_see_each_other_until_one_leaves() {
     let (a, b) = pair().await;
     assert_eq!(a.nodes(), [b.name().clone()]);
     let mut events = a.monitor_nodes();
-    assert!(a.ping("b@127.0.0.1", SOON).await.is_ok());
-    assert!(b.ping("a@127.0.0.1", SOON).await.is_ok());
+    assert!(a.ping("b@127.0.0.1", TIMEOUT).await.is_ok());
+    assert!(b.ping("a@127.0.0.1", TIMEOUT).await.is_ok());
     b.stop().await;
-    let event = timeout(SOON, events.recv()).await.unwrap().unwrap();
+    let event = timeout(TIMEOUT, events.recv()).await.unwrap().unwrap();
     assert!(matches!(event, NodeEvent::Down { node, visible: true, .. } if node == *b.name()));
     assert!(a.nodes().is_empty());
     a.stop().await;
@@ -147,7 +147,7 @@ async fn a_hidden_node_is_not_among_the_nodes() {
     let a = Node::start(config("a", epmd)).await.unwrap();
     let h = Node::start(config("h", epmd).hidden(true)).await.unwrap();
     h.connect("a@127.0.0.1").await.unwrap();
-    assert!(h.ping("a@127.0.0.1", SOON).await.is_ok());
+    assert!(h.ping("a@127.0.0.1", TIMEOUT).await.is_ok());
     assert!(a.nodes().is_empty());
     assert_eq!(a.hidden_nodes(), [h.name().clone()]);
     stop((a, h)).await;
@@ -161,20 +161,25 @@ async fn calls_and_casts_are_typed() {
     a.cast(to, &2).unwrap();
     // A message and a later call from one process arrive in order.
     assert_eq!(
-        a.call::<_, i64>(to, &Request::Add(3), SOON).await.unwrap(),
+        a.call::<_, i64>(to, &Request::Add(3), TIMEOUT)
+            .await
+            .unwrap(),
         6
     );
-    assert_eq!(a.call::<_, i64>(to, &Request::Get, SOON).await.unwrap(), 6);
-    let wrong = a.call::<_, String>(to, &Request::Get, SOON).await;
+    assert_eq!(
+        a.call::<_, i64>(to, &Request::Get, TIMEOUT).await.unwrap(),
+        6
+    );
+    let invalid = a.call::<_, String>(to, &Request::Get, TIMEOUT).await;
     assert!(
         matches!(
-            wrong,
+            invalid,
             Err(CallError::Reply {
                 reply: Term::Integer(6),
                 ..
             })
         ),
-        "{wrong:?}"
+        "{invalid:?}"
     );
     stop((a, b)).await;
 }
@@ -184,7 +189,7 @@ async fn a_request_of_another_type_is_answered_by_an_error() {
     let (a, b) = pair().await;
     b.start_server("counter", Counter(1)).await.unwrap();
     let reply = a
-        .call_term(("counter", "b@127.0.0.1"), Term::atom("nonsense"), SOON)
+        .call_term(("counter", "b@127.0.0.1"), Term::atom("nonsense"), TIMEOUT)
         .await
         .unwrap();
     let text = reply.to_string();
@@ -200,7 +205,7 @@ async fn a_panic_in_a_server_is_seen_by_its_caller() {
     let (a, b) = pair().await;
     b.start_server("counter", Counter(1)).await.unwrap();
     let result = a
-        .call::<_, i64>(("counter", "b@127.0.0.1"), &Request::Fail, SOON)
+        .call::<_, i64>(("counter", "b@127.0.0.1"), &Request::Fail, TIMEOUT)
         .await;
     let Err(CallError::Exit(reason)) = result else {
         panic!("{result:?}")
@@ -217,11 +222,11 @@ async fn a_panic_in_a_server_is_seen_by_its_caller() {
 async fn a_call_to_nobody_fails_at_once() {
     let (a, b) = pair().await;
     for to in [("nobody", "b@127.0.0.1"), ("nobody", "a@127.0.0.1")] {
-        let result = a.call_term(to, Term::atom("x"), SOON).await;
+        let result = a.call_term(to, Term::atom("x"), TIMEOUT).await;
         assert!(matches!(result, Err(CallError::NoProcess)), "{result:?}");
     }
     let result = a
-        .call_term(("nobody", "nowhere@127.0.0.1"), Term::atom("x"), SOON)
+        .call_term(("nobody", "nowhere@127.0.0.1"), Term::atom("x"), TIMEOUT)
         .await;
     assert!(matches!(result, Err(CallError::Connect(_))), "{result:?}");
     stop((a, b)).await;
@@ -240,7 +245,7 @@ async fn a_call_ends_with_its_node_and_with_its_time() {
     );
 
     let caller = a.clone();
-    let call = tokio::spawn(async move { caller.call_term(to, Term::atom("x"), SOON).await });
+    let call = tokio::spawn(async move { caller.call_term(to, Term::atom("x"), TIMEOUT).await });
     // The request has arrived once two signals are queued: the first call and this one.
     while b.mailbox_len(silent.pid()) != Some(2) {
         tokio::task::yield_now().await;
@@ -259,9 +264,9 @@ async fn a_node_that_stops_leaves_nobody_waiting() {
     let early = timeout(Duration::ZERO, &mut end).await;
     assert!(early.is_err(), "{early:?}");
     node.stop().await;
-    let reason = timeout(SOON, end).await.expect("an end");
+    let reason = timeout(TIMEOUT, end).await.expect("an end");
     assert_eq!(reason, Term::atom("shutdown"));
-    let after = timeout(SOON, node.wait_for_end(process.pid())).await;
+    let after = timeout(TIMEOUT, node.wait_for_end(process.pid())).await;
     assert_eq!(after.expect("an end"), Term::atom("noproc"));
 }
 
@@ -290,12 +295,12 @@ async fn functions_return_throw_exit_and_fail() {
             _ => panic!("a bug"),
         }
     });
-    let rpc = |function, args| a.rpc("b@127.0.0.1", "m", function, args, SOON);
+    let rpc = |function, args| a.rpc("b@127.0.0.1", "m", function, args, TIMEOUT);
     let sum = rpc("add", vec![Term::from(1), Term::from(2)])
         .await
         .unwrap();
     assert_eq!(sum, Term::from(3));
-    let raise = |how: &'static str| rpc("raise", vec![Term::from(how)]);
+    let raise = |mode: &'static str| rpc("raise", vec![Term::from(mode)]);
     assert!(matches!(raise("throw").await, Err(RpcError::Throw(t)) if t.is_atom("t")));
     assert!(matches!(raise("exit").await, Err(RpcError::Exit(e)) if e.is_atom("e")));
     assert!(matches!(
@@ -305,8 +310,11 @@ async fn functions_return_throw_exit_and_fail() {
     assert!(
         matches!(rpc("none", no_args()).await, Err(RpcError::Error { reason, .. }) if reason.is_atom("undef"))
     );
-    let wrong = rpc("add", vec![Term::from("a"), Term::from("b")]).await;
-    assert!(matches!(wrong, Err(RpcError::Error { .. })), "{wrong:?}");
+    let invalid = rpc("add", vec![Term::from("a"), Term::from("b")]).await;
+    assert!(
+        matches!(invalid, Err(RpcError::Error { .. })),
+        "{invalid:?}"
+    );
     stop((a, b)).await;
 }
 
@@ -320,7 +328,7 @@ async fn links_and_monitors_cross_nodes() {
     let by_pid = watcher.monitor(victim.pid());
     let by_name = watcher.monitor(("victim", "b@127.0.0.1"));
     // A reply to a later signal proves that the earlier ones have arrived.
-    assert!(a.ping("b@127.0.0.1", SOON).await.is_ok());
+    assert!(a.ping("b@127.0.0.1", TIMEOUT).await.is_ok());
     let pid = victim.pid().clone();
     victim.exit(Term::atom("boom"));
 
@@ -356,7 +364,7 @@ async fn an_unlinked_process_is_not_told() {
     watcher.link(victim.pid());
     watcher.unlink(victim.pid());
     let last = watcher.monitor(victim.pid());
-    assert!(a.ping("b@127.0.0.1", SOON).await.is_ok());
+    assert!(a.ping("b@127.0.0.1", TIMEOUT).await.is_ok());
     victim.exit(Term::atom("boom"));
     match next(&mut watcher).await {
         Signal::Down { reference, .. } => assert_eq!(reference, last),
@@ -448,7 +456,7 @@ async fn a_thread_can_be_a_process() {
         Some(Signal::Call(call)) => call.reply("from a thread").unwrap(),
         other => panic!("{other:?}"),
     });
-    let reply: String = b.call(&pid, &"hello", SOON).await.unwrap();
+    let reply: String = b.call(&pid, &"hello", TIMEOUT).await.unwrap();
     assert_eq!(reply, "from a thread");
     thread.join().unwrap();
     stop((a, b)).await;
@@ -463,11 +471,11 @@ async fn a_kept_connection_comes_back() {
     let mut incarnations = Vec::new();
     for _ in 0..2 {
         let b = Node::start(config("b", epmd)).await.unwrap();
-        let up = timeout(SOON, events.recv()).await.unwrap().unwrap();
+        let up = timeout(TIMEOUT, events.recv()).await.unwrap().unwrap();
         assert!(matches!(up, NodeEvent::Up { .. }), "{up:?}");
         incarnations.push(b.creation());
         b.stop().await;
-        let down = timeout(SOON, events.recv()).await.unwrap().unwrap();
+        let down = timeout(TIMEOUT, events.recv()).await.unwrap().unwrap();
         assert!(matches!(down, NodeEvent::Down { .. }), "{down:?}");
     }
     assert_ne!(incarnations[0], incarnations[1]);
@@ -478,37 +486,37 @@ async fn a_kept_connection_comes_back() {
 async fn sys_sees_a_server() {
     let (a, b) = pair().await;
     let server = b.start_server("counter", Counter(5)).await.unwrap();
-    let mut asker = a.spawn_anonymous().unwrap();
-    let mut ask = async |request: Term| {
+    let mut caller = a.spawn_anonymous().unwrap();
+    let mut call = async |request: Term| {
         let reference = a.make_reference();
-        let from = Term::tuple([Term::from(asker.pid()), Term::from(&reference)]);
-        asker
+        let from = Term::tuple([Term::from(caller.pid()), Term::from(&reference)]);
+        caller
             .send(&server, Term::tuple([Term::atom("system"), from, request]))
             .unwrap();
-        match next(&mut asker).await {
+        match next(&mut caller).await {
             Signal::Message(Term::Tuple(mut reply)) => reply.pop().unwrap(),
             other => panic!("{other:?}"),
         }
     };
     let state = Term::from(5);
-    assert_eq!(ask(Term::atom("get_state")).await, state);
-    assert!(ask(Term::atom("suspend")).await.is_atom("ok"));
+    assert_eq!(call(Term::atom("get_state")).await, state);
+    assert!(call(Term::atom("suspend")).await.is_atom("ok"));
     // Deferred while suspended, and handled after resuming.
     a.cast(&server, &1).unwrap();
-    assert_eq!(ask(Term::atom("get_state")).await, state);
-    assert!(ask(Term::atom("resume")).await.is_atom("ok"));
+    assert_eq!(call(Term::atom("get_state")).await, state);
+    assert!(call(Term::atom("resume")).await.is_atom("ok"));
     assert_eq!(
-        a.call::<_, i64>(&server, &Request::Get, SOON)
+        a.call::<_, i64>(&server, &Request::Get, TIMEOUT)
             .await
             .unwrap(),
         6
     );
     let terminate = Term::tuple([Term::atom("terminate"), Term::atom("shutdown")]);
-    assert!(ask(terminate).await.is_atom("ok"));
-    let gone = a.call::<_, i64>(&server, &Request::Get, SOON).await;
+    assert!(call(terminate).await.is_atom("ok"));
+    let after_exit = a.call::<_, i64>(&server, &Request::Get, TIMEOUT).await;
     assert!(
-        matches!(gone, Err(CallError::NoProcess | CallError::Exit(_))),
-        "{gone:?}"
+        matches!(after_exit, Err(CallError::NoProcess | CallError::Exit(_))),
+        "{after_exit:?}"
     );
     stop((a, b)).await;
 }
@@ -519,7 +527,7 @@ async fn a_taken_name_is_refused_by_epmd() {
     let a = Node::start(config("a", epmd)).await.unwrap();
     let error = Node::start(config("a", epmd)).await.unwrap_err();
     assert!(error.to_string().contains('a'), "{error}");
-    assert!(a.ping("a@127.0.0.1", SOON).await.is_ok());
+    assert!(a.ping("a@127.0.0.1", TIMEOUT).await.is_ok());
     a.stop().await;
 }
 
@@ -530,21 +538,21 @@ async fn whoever_hears_of_a_lost_connection_may_use_the_next_one_at_once() {
     let (a, b) = pair().await;
     let mut target = b.spawn("target").unwrap();
     let node = a.clone();
-    let (told, tell) = std::sync::mpsc::channel();
+    let (report_tx, report_rx) = std::sync::mpsc::channel();
     let watcher = std::thread::spawn(move || {
         let process = node.spawn_thread_process().unwrap();
         for round in 0..300 {
             process.monitor(("target", "b@127.0.0.1"));
             process.send(("target", "b@127.0.0.1"), round).unwrap();
-            told.send(()).unwrap();
-            match process.recv_timeout(SOON) {
+            report_tx.send(()).unwrap();
+            match process.recv_timeout(TIMEOUT) {
                 Ok(Some(Signal::Down { reason, .. })) if reason.is_atom("noconnection") => {}
                 other => panic!("round {round}: {other:?}"),
             }
         }
     });
     let mut last = -1;
-    while let Ok(()) = tokio::task::block_in_place(|| tell.recv_timeout(SOON)) {
+    while let Ok(()) = tokio::task::block_in_place(|| report_rx.recv_timeout(TIMEOUT)) {
         // The message proves that the connection is up again.
         match next(&mut target).await {
             Signal::Message(Term::Integer(round)) => assert_eq!(round, last + 1),
@@ -563,7 +571,7 @@ async fn whoever_hears_of_a_lost_connection_may_use_the_next_one_at_once() {
 async fn nodeups_and_nodedowns_alternate() {
     let (a, b) = pair().await;
     // The connection is up on both sides.
-    b.ping("a@127.0.0.1", SOON).await.unwrap();
+    b.ping("a@127.0.0.1", TIMEOUT).await.unwrap();
     let watch = |node: &Node, peer: &'static str| {
         let mut events = node.monitor_nodes();
         let mut up = node.nodes().iter().any(|node| *node == peer);
@@ -592,13 +600,16 @@ async fn nodeups_and_nodedowns_alternate() {
     };
     let churning = [churn(&a, "b@127.0.0.1"), churn(&b, "a@127.0.0.1")];
     for churn in churning {
-        timeout(SOON * 5, churn).await.expect("in time").unwrap();
+        timeout(TIMEOUT * 5, churn).await.expect("in time").unwrap();
     }
     a.connect("b@127.0.0.1").await.unwrap();
-    assert!(a.ping("b@127.0.0.1", SOON).await.is_ok());
+    assert!(a.ping("b@127.0.0.1", TIMEOUT).await.is_ok());
     stop((a, b)).await;
     for watch in watching {
-        let changes = timeout(SOON, watch).await.expect("the events end").unwrap();
+        let changes = timeout(TIMEOUT, watch)
+            .await
+            .expect("the events end")
+            .unwrap();
         assert!(changes > 100, "{changes}");
     }
 }
@@ -630,7 +641,7 @@ async fn calls_inside_calls_are_bounded() {
                 function.0,
                 function.1,
                 nest(function, &first, depth),
-                SOON,
+                TIMEOUT,
             )
         };
         let deep = call(500).await;
@@ -645,16 +656,16 @@ async fn calls_inside_calls_are_bounded() {
             assert_eq!(call(3).await.unwrap(), atom("b@127.0.0.1"));
         }
     }
-    assert!(a.ping("b@127.0.0.1", SOON).await.is_ok());
+    assert!(a.ping("b@127.0.0.1", TIMEOUT).await.is_ok());
     stop((a, b)).await;
 }
 
 /// A server whose replies fail to serialize. Reports its termination reason.
 struct Mute(std::sync::mpsc::Sender<Term>);
 
-struct Unspeakable;
+struct Unserializable;
 
-impl Serialize for Unspeakable {
+impl Serialize for Unserializable {
     fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
         Err(serde::ser::Error::custom("no words"))
     }
@@ -663,10 +674,10 @@ impl Serialize for Unspeakable {
 impl GenServer for Mute {
     type Call = Term;
     type Cast = Term;
-    type Reply = Unspeakable;
+    type Reply = Unserializable;
 
-    async fn handle_call(&mut self, _: Term, _: &ReplyTo, _: &Process) -> Answer<Unspeakable> {
-        Answer::Reply(Unspeakable)
+    async fn handle_call(&mut self, _: Term, _: &ReplyTo, _: &Process) -> Answer<Unserializable> {
+        Answer::Reply(Unserializable)
     }
 
     async fn handle_cast(&mut self, reason: Term, _: &Process) -> Flow {
@@ -681,10 +692,10 @@ impl GenServer for Mute {
 #[tokio::test]
 async fn a_reply_that_cannot_be_sent_is_an_error_at_once() {
     let (a, b) = pair().await;
-    let (ended, _end) = std::sync::mpsc::channel();
-    b.start_server("mute", Mute(ended)).await.unwrap();
+    let (exit_tx, _end) = std::sync::mpsc::channel();
+    b.start_server("mute", Mute(exit_tx)).await.unwrap();
     let to = ("mute", "b@127.0.0.1");
-    let reply = a.call_term(to, Term::atom("speak"), SOON).await.unwrap();
+    let reply = a.call_term(to, Term::atom("speak"), TIMEOUT).await.unwrap();
     assert!(
         reply.to_string().starts_with("{error,{bad_reply,"),
         "{reply}"
@@ -697,26 +708,26 @@ async fn a_server_terminates_by_its_own_decision_but_not_when_it_is_killed() {
     let (a, b) = pair().await;
     let mut watcher = a.spawn_anonymous().unwrap();
     // Returns the process's exit reason, and the reason that the server saw.
-    let mut end = async |how: &dyn Fn(&Node, &tiebeam_node::Pid)| {
-        let (ended, end) = std::sync::mpsc::channel();
-        let server = b.start_anonymous_server(Mute(ended)).await.unwrap();
+    let mut end = async |mode: &dyn Fn(&Node, &tiebeam_node::Pid)| {
+        let (exit_tx, end) = std::sync::mpsc::channel();
+        let server = b.start_anonymous_server(Mute(exit_tx)).await.unwrap();
         watcher.monitor(&server);
-        assert!(a.ping("b@127.0.0.1", SOON).await.is_ok());
-        how(&a, &server);
+        assert!(a.ping("b@127.0.0.1", TIMEOUT).await.is_ok());
+        mode(&a, &server);
         let Signal::Down { reason, .. } = next(&mut watcher).await else {
             panic!("a server ends")
         };
         // Fails once the server is dropped.
-        let heard = tokio::task::block_in_place(|| end.recv_timeout(SOON));
-        (reason, heard)
+        let received = tokio::task::block_in_place(|| end.recv_timeout(TIMEOUT));
+        (reason, received)
     };
-    let enough = Term::from("enough");
+    let stop_message = Term::from("enough");
     let decision = end(&|a, server| a.cast(server, "enough").unwrap()).await;
-    assert_eq!(decision, (enough.clone(), Ok(enough)));
+    assert_eq!(decision, (stop_message.clone(), Ok(stop_message)));
     for (signal, seen) in [("kill", "killed"), ("shutdown", "shutdown")] {
         let killed = end(&|a, server| a.send_exit(server, Term::atom(signal))).await;
-        let unheard = Err(std::sync::mpsc::RecvTimeoutError::Disconnected);
-        assert_eq!(killed, (Term::atom(seen), unheard));
+        let disconnected = Err(std::sync::mpsc::RecvTimeoutError::Disconnected);
+        assert_eq!(killed, (Term::atom(seen), disconnected));
     }
     stop((a, b)).await;
 }
@@ -767,12 +778,12 @@ async fn a_call_and_its_monitor_go_the_same_way() {
 
     // The call overtakes the node's large message, and the server sees that the caller is waiting.
     a.send(to, large.clone()).unwrap();
-    let answer = async {
+    let reply = async {
         let from = call().await;
         assert!(!from.is_closed());
         from.reply(&49).unwrap();
     };
-    let (reply, ()) = tokio::join!(process.call::<_, i64>(to, &7, SOON), answer);
+    let (reply, ()) = tokio::join!(process.call::<_, i64>(to, &7, TIMEOUT), reply);
     assert_eq!(reply.unwrap(), 49);
 
     // The call is queued behind its own process's message, and the server sees that it was
@@ -781,7 +792,7 @@ async fn a_call_and_its_monitor_go_the_same_way() {
     let reply = process.call::<_, i64>(to, &7, Duration::ZERO).await;
     assert!(matches!(reply, Err(CallError::Timeout(_))), "{reply:?}");
     let from = call().await;
-    timeout(SOON, from.closed())
+    timeout(TIMEOUT, from.closed())
         .await
         .expect("the end of the monitor");
     stop((a, b)).await;
@@ -810,8 +821,8 @@ async fn a_term_that_erlang_does_not_have_costs_only_its_own_message() {
     let monitor = caller.monitor(to);
     let sink = a.spawn_anonymous().unwrap();
     for behind_a_large_message in [false, true] {
-        let call = caller.call::<_, Term>(to, &7, SOON);
-        let answer = async {
+        let call = caller.call::<_, Term>(to, &7, TIMEOUT);
+        let reply = async {
             let Signal::Call(call) = next(&mut server).await else {
                 panic!("a call");
             };
@@ -823,7 +834,7 @@ async fn a_term_that_erlang_does_not_have_costs_only_its_own_message() {
                 assert!(matches!(call.reply(&f64::NAN), Err(SendError::Encode(_))));
             }
         };
-        let (reply, ()) = tokio::join!(call, answer);
+        let (reply, ()) = tokio::join!(call, reply);
         let reply = reply.unwrap().to_string();
         assert!(reply.starts_with("{error,{bad_reply,"), "{reply}");
     }
@@ -842,10 +853,12 @@ async fn a_term_that_erlang_does_not_have_costs_only_its_own_message() {
         caller.send(to, Term::binary(vec![0; bytes])).unwrap();
         let options = SpawnOptions::default();
         let spawning = caller.spawn_on("b@127.0.0.1", ("m", "f"), vec![mean()], options);
-        let refused = timeout(SOON, spawning).await.expect("an answer");
+        let refused = timeout(TIMEOUT, spawning).await.expect("an answer");
         assert!(matches!(refused, Err(SpawnError::Refused(reason)) if reason == "system_limit"));
     }
-    timeout(SOON, stop((a, b))).await.expect("the nodes stop");
+    timeout(TIMEOUT, stop((a, b)))
+        .await
+        .expect("the nodes stop");
 }
 
 #[tokio::test]
@@ -871,7 +884,7 @@ async fn large_messages_requests_and_replies_of_one_process_stay_in_order() {
     process
         .send(&server, Term::tuple([Term::atom("$gen_cast"), payload]))
         .unwrap();
-    let reply: String = process.call(&server, &0, SOON).await.unwrap();
+    let reply: String = process.call(&server, &0, TIMEOUT).await.unwrap();
     assert_eq!(reply, "");
     assert!(
         matches!(process.try_recv(), Some(Signal::Message(Term::Integer(n))) if n == large as i64)

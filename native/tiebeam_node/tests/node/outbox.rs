@@ -60,12 +60,12 @@ async fn a_message_waits_for_its_receiver_and_for_the_next_one_if_that_ends() {
 
     let mut second = receiver(&node, &cluster, "till").await;
     let call = call(&mut second).await;
-    let again = Delivery::<String>::from_term(call.request()).unwrap();
-    let (message, receipt) = inbox.open(again.clone());
+    let redelivered = Delivery::<String>::from_term(call.request()).unwrap();
+    let (message, receipt) = inbox.open(redelivered.clone());
     assert_eq!(message.as_deref(), Some("tea"));
     let reply = receipt.handled();
     assert_eq!(reply, Handled::Ok);
-    assert_eq!(inbox.open(again).0, None);
+    assert_eq!(inbox.open(redelivered).0, None);
     call.reply(&reply).unwrap();
     let delivered = tokio::time::timeout(DEADLINE, outbox.delivered());
     delivered.await.unwrap();
@@ -83,16 +83,16 @@ async fn a_message_waits_for_its_receiver_and_for_the_next_one_if_that_ends() {
 async fn messages_arrive_in_their_order() {
     let (node, cluster) = member().await;
     let outbox = cluster.start_outbox().unwrap();
-    let mut till = node.spawn_anonymous().unwrap();
+    let mut consumer = node.spawn_anonymous().unwrap();
     for number in 0..600 {
         if number == 300 {
             let registry = cluster.registry();
-            registry.register("till", till.pid()).await.unwrap();
+            registry.register("till", consumer.pid()).await.unwrap();
         }
         outbox.send("till", &number.to_string()).await.unwrap();
     }
     for number in 0..600 {
-        let message = handle(&mut till, &cluster).await;
+        let message = handle(&mut consumer, &cluster).await;
         assert_eq!(message, Some(number.to_string()));
     }
     node.stop().await;
@@ -104,19 +104,26 @@ async fn messages_outlive_the_part_of_their_node_in_the_cluster() {
     let outbox = cluster.start_outbox().unwrap();
     cluster.leave().await;
     outbox.send("till", "tea").await.unwrap();
-    let again = node.cluster(ClusterConfig::fast()).await.unwrap();
-    let mut till = receiver(&node, &again, "till").await;
+    let restarted = node.cluster(ClusterConfig::fast()).await.unwrap();
+    let mut consumer = receiver(&node, &restarted, "till").await;
 
     // The inbox deduplicates across the old and new cluster handles.
-    let first = call(&mut till).await;
+    let first = call(&mut consumer).await;
     let delivery = Delivery::<String>::from_term(first.request()).unwrap();
     let (message, receipt) = cluster.inbox().open(delivery.clone());
     assert_eq!(message.as_deref(), Some("tea"));
     first.reply(&receipt.handled()).unwrap();
-    assert_eq!(again.inbox().open(delivery).0, None);
+    assert_eq!(restarted.inbox().open(delivery).0, None);
 
-    again.groups().join("tills", till.pid()).await.unwrap();
+    restarted
+        .groups()
+        .join("tills", consumer.pid())
+        .await
+        .unwrap();
     assert_eq!(outbox.publish("tills", "milk").await, Ok(1));
-    assert_eq!(handle(&mut till, &again).await.as_deref(), Some("milk"));
+    assert_eq!(
+        handle(&mut consumer, &restarted).await.as_deref(),
+        Some("milk")
+    );
     node.stop().await;
 }

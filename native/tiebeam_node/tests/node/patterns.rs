@@ -55,16 +55,16 @@ fn settings(session: Duration) -> ClusterConfig {
     config
 }
 
-async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_deadline<T>(description: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(DEADLINE, future).await {
         Ok(value) => value,
-        Err(_) => panic!("did not come in time: {what}"),
+        Err(_) => panic!("did not come in time: {description}"),
     }
 }
 
-/// Polls until `look` returns a value.
-async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    testing::eventually(what, async || look()).await
+/// Polls until `poll` returns a value.
+async fn eventually<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    testing::eventually(description, async || poll()).await
 }
 
 /// Starts a node with static addresses for `others`.
@@ -80,13 +80,13 @@ async fn start(name: &str, others: &[(&str, u16)]) -> Node {
 }
 
 /// Three voters.
-struct Trio {
+struct Fixture {
     nodes: Vec<Node>,
     clusters: Vec<ClusterHandle>,
     kit: TestCluster,
 }
 
-impl Trio {
+impl Fixture {
     async fn start() -> Self {
         Self::with_session(LONG_SESSION).await
     }
@@ -123,8 +123,7 @@ impl Trio {
     }
 }
 
-/// Starts a single-node cluster.
-async fn alone() -> (Node, ClusterHandle) {
+async fn single_node() -> (Node, ClusterHandle) {
     let node = start(NAMES[0], &[]).await;
     let config = ClusterConfig::lan().expect(1).session(LONG_SESSION);
     let cluster = node.cluster(config).await.unwrap();

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::ports::free_port;
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn start(name: &str, epmd: u16) -> Node {
     let config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
@@ -42,13 +42,13 @@ async fn until(pg: &Pg, group: &str, mut members: Vec<Pid>) {
             now = pg.members(group);
         }
     };
-    if timeout(SOON, reached).await.is_err() {
+    if timeout(TIMEOUT, reached).await.is_err() {
         panic!("{group} has {:?}, not {members:?}", pg.members(group));
     }
 }
 
 async fn next(events: &mut PgEvents) -> PgEvent {
-    timeout(SOON, events.recv())
+    timeout(TIMEOUT, events.recv())
         .await
         .expect("an event in time")
         .expect("a node that runs")
@@ -130,9 +130,9 @@ async fn changes_are_told_from_the_moment_of_the_snapshot() {
     // From here on, b reports every change to a.
     b_pg.join("here", two.pid()).unwrap();
     until(&a_pg, "here", vec![two.pid().clone()]).await;
-    let (members, mut of_group) = a_pg.monitor("g");
+    let (members, mut group_events) = a_pg.monitor("g");
     assert_eq!(members, [one.pid().clone()]);
-    let (groups, mut of_scope) = a_pg.monitor_scope();
+    let (groups, mut scope_events) = a_pg.monitor_scope();
     assert_eq!(groups.get(&Term::from("g")), Some(&members));
 
     b_pg.join("other", two.pid()).unwrap();
@@ -142,28 +142,32 @@ async fn changes_are_told_from_the_moment_of_the_snapshot() {
         group: Term::from(group),
         pids: vec![pid.clone()],
     };
-    let joined = next(&mut of_group).await;
+    let joined = next(&mut group_events).await;
     let PgEvent::Join { group, pids } = joined else {
         panic!("{joined:?}");
     };
     assert_eq!((group, pids.len()), (Term::from("g"), 1));
-    let left = PgEvent::Leave {
+    let leave = PgEvent::Leave {
         group: Term::from("g"),
         pids: pids.clone(),
     };
-    assert_eq!(next(&mut of_group).await, left);
-    assert_eq!(next(&mut of_scope).await, join("other", &pids[0]));
-    assert_eq!(next(&mut of_scope).await, join("g", &pids[0]));
+    assert_eq!(next(&mut group_events).await, leave);
+    assert_eq!(next(&mut scope_events).await, join("other", &pids[0]));
+    assert_eq!(next(&mut scope_events).await, join("g", &pids[0]));
     // The three groups of a dead process, in any order.
-    let mut lefts = Vec::new();
+    let mut leaves = Vec::new();
     for _ in 0..3 {
-        lefts.push(next(&mut of_scope).await);
+        leaves.push(next(&mut scope_events).await);
     }
-    assert!(lefts.contains(&left), "{lefts:?}");
+    assert!(leaves.contains(&leave), "{leaves:?}");
 
     // The subscription closes when the node stops.
     a.stop().await;
-    while timeout(SOON, of_group.recv()).await.unwrap().is_some() {}
+    while timeout(TIMEOUT, group_events.recv())
+        .await
+        .unwrap()
+        .is_some()
+    {}
     b.stop().await;
 }
 
@@ -186,18 +190,18 @@ async fn a_slow_subscriber_is_told_that_it_missed_something() {
 async fn misuse_is_an_error_and_changes_nothing() {
     let (a, a_pg, b, b_pg) = pair().await;
     let (one, two) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
-    let strange = Err(PgError::NotLocal(two.pid().clone()));
-    assert_eq!(a_pg.join("g", two.pid()), strange);
-    assert_eq!(a_pg.leave("g", two.pid()), strange);
+    let unexpected = Err(PgError::NotLocal(two.pid().clone()));
+    assert_eq!(a_pg.join("g", two.pid()), unexpected);
+    assert_eq!(a_pg.leave("g", two.pid()), unexpected);
     let mixed = [one.pid().clone(), two.pid().clone()];
-    assert_eq!(a_pg.join_many("g", mixed), strange);
-    let earlier = Pid {
+    assert_eq!(a_pg.join_many("g", mixed), unexpected);
+    let stale_pid = Pid {
         creation: one.pid().creation ^ 1,
         ..one.pid().clone()
     };
     assert_eq!(
-        a_pg.join("g", &earlier),
-        Err(PgError::NotLocal(earlier.clone()))
+        a_pg.join("g", &stale_pid),
+        Err(PgError::NotLocal(stale_pid.clone()))
     );
     assert_eq!(a_pg.leave("g", one.pid()), Err(PgError::NotJoined));
     let deep = (0..300).fold(Term::list([]), |inner, _| Term::list([inner]));
@@ -282,7 +286,7 @@ async fn strange_messages_are_ignored_and_calls_are_answered() {
     until(&b_pg, "g", vec![one.pid().clone()]).await;
     let (before, to) = (b_pg.pid(), ("pg", "b@127.0.0.1"));
     let own = Term::from(a_pg.pid());
-    for strange in [
+    for unexpected in [
         Term::atom("hello"),
         Term::tuple([Term::atom("nodeup"), Term::atom("c@127.0.0.1")]),
         Term::tuple([
@@ -293,13 +297,16 @@ async fn strange_messages_are_ignored_and_calls_are_answered() {
         ]),
         Term::tuple([Term::atom("discover"), Term::atom("a@127.0.0.1")]),
     ] {
-        a.send(to, strange.clone()).unwrap();
-        a.cast_term(to, strange).unwrap();
+        a.send(to, unexpected.clone()).unwrap();
+        a.cast_term(to, unexpected).unwrap();
     }
     // A later release sends an extra element.
     let discover = Term::tuple([Term::atom("discover"), own, Term::from(2)]);
     a.send(to, discover).unwrap();
-    let reply = a.call_term(to, Term::atom("monitor"), SOON).await.unwrap();
+    let reply = a
+        .call_term(to, Term::atom("monitor"), TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(
         reply,
         Term::tuple([Term::atom("error"), Term::atom("notsup")])

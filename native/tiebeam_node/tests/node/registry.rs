@@ -37,7 +37,7 @@ fn settings() -> ClusterConfig {
 
 /// Long probe timeouts, so that load causes no suspicion, and a suspicion timeout that outlasts any
 /// test.
-fn patient() -> ClusterConfig {
+fn tolerant_config() -> ClusterConfig {
     let timing = Timing {
         greet_first: millis(50),
         greet_max: millis(400),
@@ -68,10 +68,10 @@ async fn start(name: &str, others: &[&Node]) -> Node {
     start_with(name, &others).await
 }
 
-async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_deadline<T>(description: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(DEADLINE, future).await {
         Ok(value) => value,
-        Err(_) => panic!("did not come in time: {what}"),
+        Err(_) => panic!("did not come in time: {description}"),
     }
 }
 
@@ -82,7 +82,9 @@ async fn seen(cluster: &ClusterHandle, statuses: &[(&str, Status)]) {
             .map(|member| (member.node.as_str(), member.status));
         seen.eq(statuses.iter().copied())
     });
-    within("the members", members).await.expect("a driver");
+    with_deadline("the members", members)
+        .await
+        .expect("a driver");
 }
 
 /// Starts a two-member cluster.
@@ -105,7 +107,7 @@ const A: &str = "a@127.0.0.1";
 const B: &str = "b@127.0.0.1";
 
 /// Waits until `name` is registered to `pid`.
-async fn has(names: &Registry, name: impl Into<Name>, pid: &Pid) {
+async fn await_registered(names: &Registry, name: impl Into<Name>, pid: &Pid) {
     settled(names, name, Some(pid)).await;
 }
 
@@ -123,26 +125,26 @@ async fn settled(names: &Registry, name: impl Into<Name>, pid: Option<&Pid>) {
             events.recv().await.expect("a driver");
         }
     };
-    within(&format!("{name} as {pid:?}"), reached).await;
+    with_deadline(&format!("{name} as {pid:?}"), reached).await;
 }
 
 async fn event<T>(
     events: &mut RegistryEvents,
-    mut wanted: impl FnMut(&RegistryEvent) -> Option<T>,
+    mut predicate: impl FnMut(&RegistryEvent) -> Option<T>,
 ) -> T {
     let found = async {
         loop {
             let event = events.recv().await.expect("a driver");
-            if let Some(found) = wanted(&event) {
+            if let Some(found) = predicate(&event) {
                 return found;
             }
         }
     };
-    within("an event", found).await
+    with_deadline("an event", found).await
 }
 
 async fn message(process: &mut Process) -> Term {
-    match within("a message", process.recv()).await {
+    match with_deadline("a message", process.recv()).await {
         Some(Signal::Message(message)) => message,
         other => panic!("expected a message, got {other:?}"),
     }
@@ -163,50 +165,51 @@ fn pids(members: &[Registration]) -> Vec<Pid> {
 #[tokio::test]
 async fn a_name_is_found_here_at_once_and_on_the_other_node_soon() {
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.registry(), on_b.registry());
+    let (local, remote) = (on_a.registry(), on_b.registry());
     let cache = a.spawn_anonymous().unwrap();
     let waiting = {
-        let there = there.clone();
-        tokio::spawn(async move { there.await_name("cache", DEADLINE).await })
+        let remote = remote.clone();
+        tokio::spawn(async move { remote.await_name("cache", DEADLINE).await })
     };
     let options = RegisterOptions::new().meta(&("zone", 1)).unwrap();
-    here.register_with("cache", cache.pid(), options)
+    local
+        .register_with("cache", cache.pid(), options)
         .await
         .unwrap();
-    assert_eq!(here.whereis("cache").as_ref(), Some(cache.pid()));
+    assert_eq!(local.whereis("cache").as_ref(), Some(cache.pid()));
     let found = waiting.await.unwrap().unwrap();
     assert_eq!((&found.pid, found.node.as_str()), (cache.pid(), A));
     assert_eq!(found.meta::<(String, u8)>().unwrap(), ("zone".into(), 1));
-    assert_eq!(there.lookup("cache"), Some(found));
+    assert_eq!(remote.lookup("cache"), Some(found));
     // Atoms are distinct from strings, and scopes are separate namespaces.
-    assert_eq!(there.whereis(Atom::of("cache")), None);
-    assert_eq!(there.scope("other").whereis("cache"), None);
+    assert_eq!(remote.whereis(Atom::of("cache")), None);
+    assert_eq!(remote.scope("other").whereis("cache"), None);
 
-    let mut events = there.subscribe();
-    here.update_meta("cache", &7).await.unwrap();
-    assert_eq!(here.lookup("cache").unwrap().meta::<u8>().unwrap(), 7);
+    let mut events = remote.subscribe();
+    local.update_meta("cache", &7).await.unwrap();
+    assert_eq!(local.lookup("cache").unwrap().meta::<u8>().unwrap(), 7);
     let updated = event(&mut events, |event| match event {
         RegistryEvent::Updated { name, .. } => Some(name.clone()),
         _ => None,
     });
     assert_eq!(updated.await, Name::from("cache"));
-    assert_eq!(there.lookup("cache").unwrap().meta::<u8>().unwrap(), 7);
-    assert_eq!((there.count(), there.names()), (1, vec!["cache".into()]));
+    assert_eq!(remote.lookup("cache").unwrap().meta::<u8>().unwrap(), 7);
+    assert_eq!((remote.count(), remote.names()), (1, vec!["cache".into()]));
     assert_eq!(
-        (here.local_names().len(), there.local_names().len()),
+        (local.local_names().len(), remote.local_names().len()),
         (1, 0)
     );
 
     // Only the registering node can unregister the name.
     assert!(matches!(
-        there.unregister("cache").await,
+        remote.unregister("cache").await,
         Err(RegistryError::Taken { .. })
     ));
-    here.unregister("cache").await.unwrap();
-    assert_eq!(here.whereis("cache"), None);
-    free(&there, "cache").await;
+    local.unregister("cache").await.unwrap();
+    assert_eq!(local.whereis("cache"), None);
+    free(&remote, "cache").await;
     assert!(matches!(
-        here.unregister("cache").await,
+        local.unregister("cache").await,
         Err(RegistryError::Unknown)
     ));
     stop([a, b]).await;
@@ -215,35 +218,35 @@ async fn a_name_is_found_here_at_once_and_on_the_other_node_soon() {
 #[tokio::test]
 async fn a_taken_name_is_refused_until_its_process_ends() {
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.registry(), on_b.registry());
+    let (local, remote) = (on_a.registry(), on_b.registry());
     let first = a.spawn_anonymous().unwrap();
     let second = b.spawn_anonymous().unwrap();
-    here.register("job", first.pid()).await.unwrap();
-    has(&there, "job", first.pid()).await;
-    match there.register("job", second.pid()).await {
+    local.register("job", first.pid()).await.unwrap();
+    await_registered(&remote, "job", first.pid()).await;
+    match remote.register("job", second.pid()).await {
         Err(RegistryError::Taken { pid, node }) => {
             assert_eq!((&pid, node.as_str()), (first.pid(), A));
         }
         other => panic!("expected Taken, got {other:?}"),
     }
-    let none = there
+    let none = remote
         .register_with_retry("job", second.pid(), RegisterOptions::new(), Duration::ZERO)
         .await;
     assert!(matches!(none, Err(RegistryError::Taken { .. })), "{none:?}");
 
     let retrying = {
-        let (there, pid) = (there.clone(), second.pid().clone());
+        let (remote, pid) = (remote.clone(), second.pid().clone());
         tokio::spawn(async move {
-            there
+            remote
                 .register_with_retry("job", &pid, RegisterOptions::new(), DEADLINE)
                 .await
         })
     };
-    let gone = here.whereis("job").unwrap();
+    let removed = local.whereis("job").unwrap();
     drop(first);
-    assert_eq!(here.whereis("job"), None, "{gone:?} has ended");
-    within("the retry", retrying).await.unwrap().unwrap();
-    has(&here, "job", second.pid()).await;
+    assert_eq!(local.whereis("job"), None, "{removed:?} has ended");
+    with_deadline("the retry", retrying).await.unwrap().unwrap();
+    await_registered(&local, "job", second.pid()).await;
     stop([a, b]).await;
 }
 
@@ -252,17 +255,17 @@ async fn a_taken_name_is_refused_until_its_process_ends() {
 #[tokio::test]
 async fn a_process_that_has_just_ended_is_in_nobodys_way() {
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.registry(), on_b.registry());
+    let (local, remote) = (on_a.registry(), on_b.registry());
     for _ in 0..50 {
         let first = a.spawn_anonymous().unwrap();
-        here.register("job", first.pid()).await.unwrap();
-        has(&there, "job", first.pid()).await;
+        local.register("job", first.pid()).await.unwrap();
+        await_registered(&remote, "job", first.pid()).await;
         drop(first);
         let second = b.spawn_anonymous().unwrap();
-        there.register("job", second.pid()).await.unwrap();
-        has(&here, "job", second.pid()).await;
+        remote.register("job", second.pid()).await.unwrap();
+        await_registered(&local, "job", second.pid()).await;
         drop(second);
-        free(&here, "job").await;
+        free(&local, "job").await;
     }
     stop([a, b]).await;
 }
@@ -270,38 +273,38 @@ async fn a_process_that_has_just_ended_is_in_nobodys_way() {
 #[tokio::test]
 async fn names_of_a_node_go_when_it_dies_or_leaves_and_no_others() {
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.registry(), on_b.registry());
-    let (kept, lost) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
-    here.register("kept", kept.pid()).await.unwrap();
+    let (local, remote) = (on_a.registry(), on_b.registry());
+    let (winner, lost) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
+    local.register("kept", winner.pid()).await.unwrap();
     for name in 0..100 {
-        there.register(name, lost.pid()).await.unwrap();
+        remote.register(name, lost.pid()).await.unwrap();
     }
     on_b.groups().join("group", lost.pid()).await.unwrap();
-    has(&here, 99, lost.pid()).await;
-    let mut events = here.subscribe();
+    await_registered(&local, 99, lost.pid()).await;
+    let mut events = local.subscribe();
     b.stop().await;
     let departure = event(&mut events, |event| match event {
         RegistryEvent::Purged { node, departure } if node.as_str() == B => Some(*departure),
         _ => None,
     });
     assert_eq!(departure.await, Departure::Down);
-    assert_eq!((here.count(), here.whereis(99)), (1, None));
+    assert_eq!((local.count(), local.whereis(99)), (1, None));
     assert!(on_a.groups().members("group").is_empty());
 
     let b = start("b", &[&a]).await;
     let on_b = b.cluster(settings().join([A])).await.unwrap();
-    let there = on_b.registry();
-    has(&there, "kept", kept.pid()).await;
+    let remote = on_b.registry();
+    await_registered(&remote, "kept", winner.pid()).await;
     let process = b.spawn_anonymous().unwrap();
-    there.register("back", process.pid()).await.unwrap();
-    has(&here, "back", process.pid()).await;
+    remote.register("back", process.pid()).await.unwrap();
+    await_registered(&local, "back", process.pid()).await;
     on_b.leave().await;
-    assert_eq!(there.count(), 0, "who has left knows nothing any more");
+    assert_eq!(remote.count(), 0, "who has left knows nothing any more");
     assert!(matches!(
-        there.register("late", process.pid()).await,
+        remote.register("late", process.pid()).await,
         Err(RegistryError::Left)
     ));
-    free(&here, "back").await;
+    free(&local, "back").await;
     stop([a, b]).await;
 }
 
@@ -310,7 +313,7 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
     let kit = TestCluster::start_with(2, |_, _| settings().join([A])).await;
     let [a, b] = [0, 1].map(|at| kit.node(at).clone());
     let [on_a, on_b] = [0, 1].map(|at| kit.handle(at).clone());
-    let (here, there) = (on_a.registry(), on_b.registry());
+    let (local, remote) = (on_a.registry(), on_b.registry());
     for cluster in [&on_a, &on_b] {
         seen(cluster, &[(A, Status::Alive), (B, Status::Alive)]).await;
     }
@@ -319,38 +322,38 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
     seen(&on_b, &[(A, Status::Dead), (B, Status::Alive)]).await;
 
     const NAMES: i32 = 1000;
-    let on = |node: &Node| node.spawn_anonymous().unwrap();
-    let (mut old, only_a, only_b) = (on(&a), on(&a), on(&b));
+    let spawn_on = |node: &Node| node.spawn_anonymous().unwrap();
+    let (mut old, only_a, only_b) = (spawn_on(&a), spawn_on(&a), spawn_on(&b));
     for name in 0..NAMES {
-        here.register(name, old.pid()).await.unwrap();
+        local.register(name, old.pid()).await.unwrap();
     }
-    here.register("only a", only_a.pid()).await.unwrap();
-    here.register("db", old.pid()).await.unwrap();
+    local.register("only a", only_a.pid()).await.unwrap();
+    local.register("db", old.pid()).await.unwrap();
     // Registrations on b are made later, so they are always younger.
     for name in 0..NAMES + 5 {
-        there
+        remote
             .register(("earlier", name), only_b.pid())
             .await
             .unwrap();
     }
-    let (mut notified, mut exiting, mut standby) = (on(&b), on(&b), on(&b));
+    let (mut notified, mut exiting, mut standby) = (spawn_on(&b), spawn_on(&b), spawn_on(&b));
     exiting.trap_exit(true);
     let with = |on_conflict| RegisterOptions::new().on_conflict(on_conflict);
     for name in 0..NAMES - 2 {
-        there.register(name, notified.pid()).await.unwrap();
+        remote.register(name, notified.pid()).await.unwrap();
     }
     let (exit_name, standby_name) = (NAMES - 2, NAMES - 1);
     let options = with(OnConflict::Exit);
-    there
+    remote
         .register_with(exit_name, exiting.pid(), options)
         .await
         .unwrap();
     let options = with(OnConflict::Standby);
-    there
+    remote
         .register_with(standby_name, standby.pid(), options)
         .await
         .unwrap();
-    there.register("only b", only_b.pid()).await.unwrap();
+    remote.register("only b", only_b.pid()).await.unwrap();
     // A single restart would exceed this supervisor's intensity.
     let idle = |mut process: Process| async move {
         while process.recv().await.is_some() {}
@@ -360,19 +363,19 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
     let supervisor = Supervisor::new(Strategy::OneForOne)
         .intensity(0, DEADLINE)
         .child(ChildSpec::process("sibling", idle))
-        .child(loser.registered_with(&there, "db", with(OnConflict::Exit)));
+        .child(loser.registered_with(&remote, "db", with(OnConflict::Exit)));
     let supervisor = supervisor.start(&b).await.unwrap();
     let sibling = supervisor.child("sibling").await.expect("a sibling");
 
     kit.heal().await;
-    for names in [&here, &there] {
-        has(names, "only a", only_a.pid()).await;
-        has(names, "only b", only_b.pid()).await;
+    for names in [&local, &remote] {
+        await_registered(names, "only a", only_a.pid()).await;
+        await_registered(names, "only b", only_b.pid()).await;
         for name in 0..NAMES {
-            has(names, name, old.pid()).await;
+            await_registered(names, name, old.pid()).await;
         }
     }
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for _ in 0..NAMES - 2 {
         let lost = message(&mut notified).await;
         let Some([tiebeam, cluster, event]) = lost.as_tuple() else {
@@ -380,26 +383,26 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
         };
         assert!(tiebeam.is_atom("tiebeam") && *cluster == Term::from("default"));
         match event.as_tuple() {
-            Some([lost, scope, name, Term::Pid(kept)]) => {
+            Some([lost, scope, name, Term::Pid(winner)]) => {
                 assert!(lost.is_atom("lost") && scope.is_atom("default"));
-                assert_eq!(kept, old.pid());
-                told.push(name.as_integer().unwrap());
+                assert_eq!(winner, old.pid());
+                reported.push(name.as_integer().unwrap());
             }
             other => panic!("{other:?}"),
         }
     }
-    told.sort_unstable();
-    assert_eq!(told, (0..i64::from(NAMES) - 2).collect::<Vec<_>>());
-    match within("the exit", exiting.recv()).await {
+    reported.sort_unstable();
+    assert_eq!(reported, (0..i64::from(NAMES) - 2).collect::<Vec<_>>());
+    match with_deadline("the exit", exiting.recv()).await {
         Some(Signal::Exit { reason, .. }) => {
-            let kept = Term::from(old.pid());
+            let winner = Term::from(old.pid());
             let name = Term::from(exit_name);
-            let conflict = Term::tuple([Term::atom("name_conflict"), name, kept]);
+            let conflict = Term::tuple([Term::atom("name_conflict"), name, winner]);
             assert_eq!(reason, Term::tuple([Term::atom("shutdown"), conflict]));
         }
         other => panic!("expected an exit, got {other:?}"),
     }
-    within("the end of the child", async {
+    with_deadline("the end of the child", async {
         while supervisor.child("loser").await.is_some() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -415,8 +418,8 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
 
     // The queued standby takes over.
     drop(old);
-    for names in [&here, &there] {
-        has(names, standby_name, standby.pid()).await;
+    for names in [&local, &remote] {
+        await_registered(names, standby_name, standby.pid()).await;
         free(names, 0).await;
     }
     let promoted = message(&mut standby).await.to_string();
@@ -433,8 +436,8 @@ async fn a_conflict_is_decided_once_by_who_asked_to_decide() {
     let b = start("b", &[&a]).await;
     let on_a = a.cluster(settings()).await.unwrap();
     let on_b = b.cluster(settings()).await.unwrap();
-    let (here, there) = (on_a.registry(), on_b.registry());
-    for names in [&here, &there] {
+    let (local, remote) = (on_a.registry(), on_b.registry());
+    for names in [&local, &remote] {
         names.resolve_with(|conflict| async move {
             let rank = |registration: &Registration| registration.meta::<u8>().unwrap();
             match conflict.name.to_term().as_integer() {
@@ -447,26 +450,27 @@ async fn a_conflict_is_decided_once_by_who_asked_to_decide() {
     }
     let (on_first, on_second) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
     let rank = |rank: u8| RegisterOptions::new().meta(&rank).unwrap();
-    let mut losses = [here.subscribe(), there.subscribe()];
+    let mut losses = [local.subscribe(), remote.subscribe()];
     for (name, first, second) in [(0, 1, 1), (1, 1, 2), (2, 1, 2), (3, 2, 1)] {
-        here.register_with(name, on_first.pid(), rank(first))
+        local
+            .register_with(name, on_first.pid(), rank(first))
             .await
             .unwrap();
-        there
+        remote
             .register(("earlier", name), on_second.pid())
             .await
             .unwrap();
-        there
+        remote
             .register_with(name, on_second.pid(), rank(second))
             .await
             .unwrap();
     }
     b.connect(A).await.unwrap();
-    for names in [&here, &there] {
+    for names in [&local, &remote] {
         free(names, 0).await;
-        has(names, 1, on_first.pid()).await;
-        has(names, 2, on_second.pid()).await;
-        has(names, 3, on_first.pid()).await;
+        await_registered(names, 1, on_first.pid()).await;
+        await_registered(names, 2, on_second.pid()).await;
+        await_registered(names, 3, on_first.pid()).await;
     }
     let lost = |event: &RegistryEvent| match event {
         RegistryEvent::Lost { name, .. } => Some(name.to_string()),
@@ -512,12 +516,12 @@ async fn a_subscription_can_be_for_one_name_or_a_prefix() {
 #[tokio::test]
 async fn members_of_a_group_get_what_is_published() {
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.groups(), on_b.groups());
+    let (local, remote) = (on_a.groups(), on_b.groups());
     let (mut first, mut second) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
-    let mut events = here.subscribe();
-    here.join("workers", first.pid()).await.unwrap();
-    here.join("workers", first.pid()).await.unwrap();
-    there
+    let mut events = local.subscribe();
+    local.join("workers", first.pid()).await.unwrap();
+    local.join("workers", first.pid()).await.unwrap();
+    remote
         .join_with("workers", second.pid(), &"fast")
         .await
         .unwrap();
@@ -529,30 +533,30 @@ async fn members_of_a_group_get_what_is_published() {
     assert_eq!(event(&mut events, joined).await, *second.pid());
     let mut both = vec![first.pid().clone(), second.pid().clone()];
     both.sort();
-    let members = here.members("workers");
+    let members = local.members("workers");
     assert_eq!(pids(&members), both);
     let other = members.iter().find(|member| member.pid == *second.pid());
     assert_eq!(other.unwrap().meta::<String>().unwrap(), "fast");
-    assert_eq!(pids(&here.local_members("workers")), [first.pid().clone()]);
-    assert_eq!(here.groups(), [Name::from("workers")]);
+    assert_eq!(pids(&local.local_members("workers")), [first.pid().clone()]);
+    assert_eq!(local.groups(), [Name::from("workers")]);
 
-    assert_eq!(here.publish("workers", Term::atom("work")), 2);
-    assert_eq!(here.publish("nobody", Term::atom("work")), 0);
+    assert_eq!(local.publish("workers", Term::atom("work")), 2);
+    assert_eq!(local.publish("nobody", Term::atom("work")), 0);
     for process in [&mut first, &mut second] {
         assert!(message(process).await.is_atom("work"));
     }
     // A process leaves by exiting, or explicitly.
     let pid = second.pid().clone();
     drop(second);
-    let left = |event: &RegistryEvent| match event {
+    let match_leave = |event: &RegistryEvent| match event {
         RegistryEvent::Left { pid, gone, .. } => Some((pid.clone(), *gone)),
         _ => None,
     };
-    assert_eq!(event(&mut events, left).await, (pid, Gone::Exited));
-    here.leave("workers", first.pid()).await.unwrap();
-    assert!(here.members("workers").is_empty() && here.groups().is_empty());
+    assert_eq!(event(&mut events, match_leave).await, (pid, Gone::Exited));
+    local.leave("workers", first.pid()).await.unwrap();
+    assert!(local.members("workers").is_empty() && local.groups().is_empty());
     assert!(matches!(
-        here.leave("workers", first.pid()).await,
+        local.leave("workers", first.pid()).await,
         Err(RegistryError::Unknown)
     ));
     stop([a, b]).await;
@@ -577,14 +581,14 @@ impl GenServer for Member {
 #[tokio::test]
 async fn a_group_is_asked_and_says_who_answered_what() {
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.groups(), on_b.groups());
+    let (local, remote) = (on_a.groups(), on_b.groups());
     let first = a.start_server("first", Member("first")).await.unwrap();
     let second = b.start_server("second", Member("second")).await.unwrap();
     let silent = b.spawn_anonymous().unwrap();
-    let mut events = here.subscribe();
-    here.join("workers", &first).await.unwrap();
-    there.join("workers", &second).await.unwrap();
-    there.join("workers", silent.pid()).await.unwrap();
+    let mut events = local.subscribe();
+    local.join("workers", &first).await.unwrap();
+    remote.join("workers", &second).await.unwrap();
+    remote.join("workers", silent.pid()).await.unwrap();
     let mut joined = 0;
     event(&mut events, |_| {
         joined += 1;
@@ -593,32 +597,32 @@ async fn a_group_is_asked_and_says_who_answered_what() {
     .await;
 
     // One member exits instead of replying.
-    let asked = here.call::<_, String>("workers", "name", DEADLINE);
-    let gone = silent.pid().clone();
-    let ends = async {
+    let result = local.call::<_, String>("workers", "name", DEADLINE);
+    let removed = silent.pid().clone();
+    let exit = async {
         let mut silent = silent;
         assert!(matches!(silent.recv().await, Some(Signal::Call(_))));
     };
-    let (answers, ()) = within("the answers", async { tokio::join!(asked, ends) }).await;
-    let answers = answers.unwrap();
-    let answer = |pid: &Pid| {
-        let found = answers.iter().find(|(member, _)| member == pid);
+    let (replies, ()) = with_deadline("the answers", async { tokio::join!(result, exit) }).await;
+    let replies = replies.unwrap();
+    let reply = |pid: &Pid| {
+        let found = replies.iter().find(|(member, _)| member == pid);
         &found.expect("one answer for each member").1
     };
-    assert_eq!(answers.len(), 3);
-    assert_eq!(answer(&first).as_ref().unwrap(), "first");
-    assert_eq!(answer(&second).as_ref().unwrap(), "second");
-    assert!(answer(&gone).is_err(), "{:?}", answer(&gone));
+    assert_eq!(replies.len(), 3);
+    assert_eq!(reply(&first).as_ref().unwrap(), "first");
+    assert_eq!(reply(&second).as_ref().unwrap(), "second");
+    assert!(reply(&removed).is_err(), "{:?}", reply(&removed));
 
     // A group that does not reply, and an empty group.
-    let asked = here.call::<_, String>("workers", "silence", Duration::from_millis(10));
-    let answers = within("the end", asked).await.unwrap();
-    assert!(answers.len() >= 2);
-    let timed_out = |answer: &Result<_, _>| matches!(answer, Err(CallError::Timeout(_)));
-    assert!(answers.iter().any(|(_, answer)| timed_out(answer)));
-    assert!(answers.iter().all(|(_, answer)| answer.is_err()));
-    let nobody = here.call::<_, String>("nobody", "name", DEADLINE).await;
-    assert!(nobody.unwrap().is_empty());
+    let result = local.call::<_, String>("workers", "silence", Duration::from_millis(10));
+    let replies = with_deadline("the end", result).await.unwrap();
+    assert!(replies.len() >= 2);
+    let timed_out = |reply: &Result<_, _>| matches!(reply, Err(CallError::Timeout(_)));
+    assert!(replies.iter().any(|(_, reply)| timed_out(reply)));
+    assert!(replies.iter().all(|(_, reply)| reply.is_err()));
+    let missing = local.call::<_, String>("nobody", "name", DEADLINE).await;
+    assert!(missing.unwrap().is_empty());
     stop([a, b]).await;
 }
 
@@ -703,7 +707,9 @@ async fn names_are_found_by_tag_and_by_process_and_filtered() {
 }
 
 async fn change(changes: &mut ServiceChanges) -> ServiceChange {
-    within("a change", changes.recv()).await.expect("a driver")
+    with_deadline("a change", changes.recv())
+        .await
+        .expect("a driver")
 }
 
 async fn up(changes: &mut ServiceChanges) -> Service {
@@ -715,16 +721,16 @@ async fn up(changes: &mut ServiceChanges) -> Service {
 
 #[tokio::test]
 async fn services_are_listed_by_name_and_tag_and_watched() {
-    let ([a, b], [on_a, on_b]) = pair_of(patient).await;
-    let (here, there) = (on_a.services(), on_b.services());
+    let ([a, b], [on_a, on_b]) = pair_of(tolerant_config).await;
+    let (local, remote) = (on_a.services(), on_b.services());
     let (api, web) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
     let options = || ServiceOptions::new().tags(["http", "json"]);
     let with_port = options().meta(&("port", 8080)).unwrap();
-    here.register("api", api.pid(), with_port).await.unwrap();
+    local.register("api", api.pid(), with_port).await.unwrap();
     let http = || ServiceFilter::alive().tag("http");
     // A watch reports the existing services, then each change.
-    let mut on_http = there.watch(http());
-    let mut on_json = here.watch(ServiceFilter::any().tag("json").name("web"));
+    let mut on_http = remote.watch(http());
+    let mut on_json = local.watch(ServiceFilter::any().tag("json").name("web"));
     let found = up(&mut on_http).await;
     assert_eq!((&found.name, &found.pid), (&"api".into(), api.pid()));
     assert_eq!(found.tags, ["http".into(), Name::from("json")]);
@@ -733,12 +739,12 @@ async fn services_are_listed_by_name_and_tag_and_watched() {
         ("port".to_owned(), 8080)
     );
     assert_eq!(found.status, Status::Alive);
-    assert_eq!(there.list(&http()), [found]);
+    assert_eq!(remote.list(&http()), [found]);
 
-    there.register("web", web.pid(), options()).await.unwrap();
+    remote.register("web", web.pid(), options()).await.unwrap();
     assert_eq!(up(&mut on_http).await.pid, *web.pid());
     assert_eq!(up(&mut on_json).await.pid, *web.pid());
-    let count = |filter| here.list(&filter).len();
+    let count = |filter| local.list(&filter).len();
     assert_eq!(count(http()), 2);
     assert_eq!(count(http().name("web")), 1);
     assert_eq!(count(http().name("db")), 0);
@@ -755,26 +761,26 @@ async fn services_are_listed_by_name_and_tag_and_watched() {
 
     // After a tag change, the service still matches one filter but not the other.
     let other = ServiceOptions::new().tag("http");
-    there.register("web", web.pid(), other).await.unwrap();
+    remote.register("web", web.pid(), other).await.unwrap();
     let changed = change(&mut on_http).await;
     assert!(matches!(&changed, ServiceChange::Changed(service) if service.tags.len() == 1));
     let down = change(&mut on_json).await;
     assert!(matches!(&down, ServiceChange::Down(service) if service.tags.len() == 2));
-    here.unregister("api", api.pid()).await.unwrap();
+    local.unregister("api", api.pid()).await.unwrap();
     let down = change(&mut on_http).await;
     assert!(matches!(&down, ServiceChange::Down(service) if service.pid == *api.pid()));
     drop(web);
     assert!(matches!(change(&mut on_http).await, ServiceChange::Down(_)));
-    assert!(there.list(&ServiceFilter::any()).is_empty());
+    assert!(remote.list(&ServiceFilter::any()).is_empty());
 
     let long = ServiceOptions::new().meta(&"x".repeat(5000)).unwrap();
-    let refused = here.register("api", api.pid(), long).await;
+    let refused = local.register("api", api.pid(), long).await;
     assert!(
         matches!(refused, Err(RegistryError::Limit(_))),
         "{refused:?}"
     );
     let none = ServiceOptions::new().meta(&Term::from(f64::NAN)).unwrap();
-    let refused = here.register("api", api.pid(), none).await;
+    let refused = local.register("api", api.pid(), none).await;
     assert!(
         matches!(refused, Err(RegistryError::Meta(_))),
         "{refused:?}"
@@ -786,7 +792,7 @@ async fn services_are_listed_by_name_and_tag_and_watched() {
 
 #[tokio::test]
 async fn what_runs_on_a_suspect_is_flagged_and_can_be_hidden() {
-    let kit = TestCluster::start_with(2, |_, _| patient().join([A])).await;
+    let kit = TestCluster::start_with(2, |_, _| tolerant_config().join([A])).await;
     let [a, b] = [0, 1].map(|at| kit.node(at).clone());
     let [on_a, on_b] = [0, 1].map(|at| kit.handle(at).clone());
     let api = b.spawn_anonymous().unwrap();
@@ -801,14 +807,14 @@ async fn what_runs_on_a_suspect_is_flagged_and_can_be_hidden() {
     assert_eq!(up(&mut alive).await, up(&mut any).await);
     let (groups, names) = (on_a.groups(), on_a.registry());
     names.await_name("api", DEADLINE).await.unwrap();
-    let shown = || {
+    let visible = || {
         let hiding = (groups.hide_suspects(), names.hide_suspects());
         let members = (groups.members("api").len(), hiding.0.members("api").len());
         let pids = (names.whereis("api"), hiding.1.whereis("api"));
         assert_eq!(hiding.1.lookup("api").map(|found| found.pid), pids.1);
         (members, pids.0.is_some(), pids.1.is_some())
     };
-    assert_eq!(shown(), ((1, 1), true, true));
+    assert_eq!(visible(), ((1, 1), true, true));
 
     kit.partition(&[0], &[1]).await;
     let changed = change(&mut any).await;
@@ -818,12 +824,12 @@ async fn what_runs_on_a_suspect_is_flagged_and_can_be_hidden() {
     assert!(matches!(change(&mut alive).await, ServiceChange::Down(_)));
     assert_eq!(services.list(&ServiceFilter::suspect()).len(), 1);
     assert!(services.list(&ServiceFilter::alive()).is_empty());
-    assert_eq!(shown(), ((1, 0), true, false));
+    assert_eq!(visible(), ((1, 0), true, false));
 
     kit.heal().await;
     assert_eq!(up(&mut alive).await.pid, *api.pid());
     assert!(matches!(change(&mut any).await, ServiceChange::Changed(_)));
-    assert_eq!(shown(), ((1, 1), true, true));
+    assert_eq!(visible(), ((1, 1), true, true));
     stop([b, a]).await;
 }
 
@@ -842,7 +848,7 @@ async fn bad_input_is_refused_with_the_limit_and_nothing_is_half_registered() {
         node: Atom::of("x@127.0.0.1"),
         ..process.pid().clone()
     };
-    let earlier = Pid {
+    let stale_pid = Pid {
         creation: a.creation() ^ 1,
         ..process.pid().clone()
     };
@@ -869,7 +875,7 @@ async fn bad_input_is_refused_with_the_limit_and_nothing_is_half_registered() {
         ),
         (&names, "name", &foreign, plain(), "not a local process"),
         (&names, "name", &dead, plain(), "has exited"),
-        (&names, "name", &earlier, plain(), "has exited"),
+        (&names, "name", &stale_pid, plain(), "has exited"),
         (
             &names.scope("global"),
             "name",
@@ -925,7 +931,7 @@ async fn a_name_is_read_back_by_who_registered_it_whatever_else_goes_on() {
         })
         .collect();
     for caller in callers {
-        within("a caller", caller).await.unwrap();
+        with_deadline("a caller", caller).await.unwrap();
     }
     stop([a, b]).await;
 }
@@ -934,13 +940,13 @@ async fn a_name_is_read_back_by_who_registered_it_whatever_else_goes_on() {
 async fn ten_thousand_names_are_seen_by_the_others_and_by_who_comes_later() {
     const NAMES: i32 = 10_000;
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.registry(), on_b.registry());
+    let (local, remote) = (on_a.registry(), on_b.registry());
     let process = a.spawn_anonymous().unwrap();
     for name in 0..NAMES {
-        here.register(name, process.pid()).await.unwrap();
+        local.register(name, process.pid()).await.unwrap();
     }
-    has(&there, NAMES - 1, process.pid()).await;
-    assert_eq!(there.count(), NAMES as usize);
+    await_registered(&remote, NAMES - 1, process.pid()).await;
+    assert_eq!(remote.count(), NAMES as usize);
     let c = start("c", &[&a, &b]).await;
     let on_c = c.cluster(settings().join([A])).await.unwrap();
     let mut events = on_c.registry().subscribe();
@@ -949,56 +955,56 @@ async fn ten_thousand_names_are_seen_by_the_others_and_by_who_comes_later() {
             events.recv().await.expect("a driver");
         }
     };
-    within("all names on c", complete).await;
+    with_deadline("all names on c", complete).await;
     drop(process);
     let names = on_c.registry();
     let mut events = names.subscribe();
-    let gone = async {
+    let removed = async {
         while names.count() > 0 {
             events.recv().await.expect("a driver");
         }
     };
-    within("the end of all names on c", gone).await;
+    with_deadline("the end of all names on c", removed).await;
     stop([a, b, c]).await;
 }
 
 #[tokio::test]
 async fn names_end_with_the_clusters_process_and_come_back_with_the_next() {
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.registry(), on_b.registry());
+    let (local, remote) = (on_a.registry(), on_b.registry());
     let (own, other) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
-    here.register("own", own.pid()).await.unwrap();
-    there.register("other", other.pid()).await.unwrap();
-    has(&here, "other", other.pid()).await;
-    has(&there, "own", own.pid()).await;
-    let mut events = here.subscribe();
+    local.register("own", own.pid()).await.unwrap();
+    remote.register("other", other.pid()).await.unwrap();
+    await_registered(&local, "other", other.pid()).await;
+    await_registered(&remote, "own", own.pid()).await;
+    let mut events = local.subscribe();
     let waiting = {
-        let here = here.clone();
-        tokio::spawn(async move { here.await_name("nobody", DEADLINE).await })
+        let local = local.clone();
+        tokio::spawn(async move { local.await_name("nobody", DEADLINE).await })
     };
     a.send_exit(&a.whereis("tiebeam").unwrap(), Term::atom("kill"));
-    let ended = async { while events.recv().await.is_some() {} };
-    within("the end of the driver", ended).await;
-    let waited = within("an answer", waiting).await.unwrap();
+    let closed = async { while events.recv().await.is_some() {} };
+    with_deadline("the end of the driver", closed).await;
+    let waited = with_deadline("an answer", waiting).await.unwrap();
     assert!(matches!(waited, Err(RegistryError::Ended)), "{waited:?}");
-    assert_eq!((here.count(), here.whereis("other")), (0, None));
+    assert_eq!((local.count(), local.whereis("other")), (0, None));
     assert!(matches!(
-        here.register("own", own.pid()).await,
+        local.register("own", own.pid()).await,
         Err(RegistryError::Ended)
     ));
 
-    let free_again = async {
+    let released = async {
         while a.whereis("tiebeam").is_some() {
             tokio::task::yield_now().await;
         }
     };
-    within("the end of the process", free_again).await;
+    with_deadline("the end of the process", released).await;
     let on_a = a.cluster(settings()).await.unwrap();
-    let here = on_a.registry();
-    has(&here, "other", other.pid()).await;
-    free(&there, "own").await;
-    here.register("own", own.pid()).await.unwrap();
-    has(&there, "own", own.pid()).await;
+    let local = on_a.registry();
+    await_registered(&local, "other", other.pid()).await;
+    free(&remote, "own").await;
+    local.register("own", own.pid()).await.unwrap();
+    await_registered(&remote, "own", own.pid()).await;
     stop([a, b]).await;
 }
 
@@ -1007,7 +1013,7 @@ async fn names_end_with_the_clusters_process_and_come_back_with_the_next() {
 async fn any_node_asks_and_registers_its_own_processes() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let plain = start("plain", &[&a]).await;
-    let ask = async |request: &str| {
+    let call = async |request: &str| {
         let request = Term::parse(request).unwrap();
         let reply = plain.call_term(("tiebeam", A), request, DEADLINE).await;
         reply.unwrap().to_string()
@@ -1019,18 +1025,18 @@ async fn any_node_asks_and_registers_its_own_processes() {
         let reply = plain.call_term(("tiebeam", A), request, DEADLINE).await;
         reply.unwrap()
     };
-    assert_eq!(ask("{whereis, default, <<\"db\">>}").await, "nil");
-    assert_eq!(ask("{lookup, default, <<\"db\">>}").await, "nil");
-    assert_eq!(ask("names").await, "[]");
-    assert_eq!(ask("{groups, default}").await, "[]");
-    assert_eq!(ask("{members, default, g}").await, "[]");
-    assert_eq!(ask("{unregister, default, db}").await, "{error,unknown}");
-    assert_eq!(ask("{whereis, default}").await, "nil");
-    assert_eq!(ask("{what, default, x}").await, "{error,unknown_request}");
-    assert_eq!(ask("{whereis, default, 1.5}").await, "nil");
-    let refused = ask(&format!("{{whereis, default, \"{}\"}}", "x".repeat(1024))).await;
+    assert_eq!(call("{whereis, default, <<\"db\">>}").await, "nil");
+    assert_eq!(call("{lookup, default, <<\"db\">>}").await, "nil");
+    assert_eq!(call("names").await, "[]");
+    assert_eq!(call("{groups, default}").await, "[]");
+    assert_eq!(call("{members, default, g}").await, "[]");
+    assert_eq!(call("{unregister, default, db}").await, "{error,unknown}");
+    assert_eq!(call("{whereis, default}").await, "nil");
+    assert_eq!(call("{what, default, x}").await, "{error,unknown_request}");
+    assert_eq!(call("{whereis, default, 1.5}").await, "nil");
+    let refused = call(&format!("{{whereis, default, \"{}\"}}", "x".repeat(1024))).await;
     assert!(refused.starts_with("{error,{invalid,"), "{refused}");
-    let refused = ask("{whereis, 7, x}").await;
+    let refused = call("{whereis, 7, x}").await;
     assert!(
         refused.contains("invalid scope: expected an atom"),
         "{refused}"
@@ -1061,9 +1067,9 @@ async fn any_node_asks_and_registers_its_own_processes() {
         Term::list([pid()])
     );
     // The name is visible cluster-wide, as registered on the member that was called.
-    let there = on_b.registry();
-    has(&there, "db", db.pid()).await;
-    assert_eq!(there.lookup("db").unwrap().node.as_str(), A);
+    let remote = on_b.registry();
+    await_registered(&remote, "db", db.pid()).await;
+    assert_eq!(remote.lookup("db").unwrap().node.as_str(), A);
 
     // A node cannot remove the names of another node's processes.
     let own = a.spawn_anonymous().unwrap();
@@ -1079,17 +1085,17 @@ async fn any_node_asks_and_registers_its_own_processes() {
         .register("third", third.pid())
         .await
         .unwrap();
-    has(&names, "third", third.pid()).await;
-    let taken = with("unregister", vec![scope(), Term::from("third")]).await;
-    assert!(taken.to_string().contains("taken"), "{taken}");
+    await_registered(&names, "third", third.pid()).await;
+    let conflict = with("unregister", vec![scope(), Term::from("third")]).await;
+    assert!(conflict.to_string().contains("taken"), "{conflict}");
     let ok = with("register", vec![Term::from("mine"), pid()]).await;
     assert!(ok.is_atom("ok"), "{ok}");
     let ok = with("unregister", vec![Term::from("mine")]).await;
     assert!(ok.is_atom("ok"), "{ok}");
 
-    let taken = with("register", vec![name(), Term::from(own.pid())]).await;
+    let conflict = with("register", vec![name(), Term::from(own.pid())]).await;
     let expected = Term::tuple([Term::atom("taken"), pid()]);
-    assert_eq!(taken, Term::tuple([Term::atom("error"), expected]));
+    assert_eq!(conflict, Term::tuple([Term::atom("error"), expected]));
     let refused = with("register", vec![Term::from(1), Term::from(third.pid())]).await;
     assert!(
         refused.to_string().contains("not a local process"),
@@ -1101,13 +1107,13 @@ async fn any_node_asks_and_registers_its_own_processes() {
     // The member that was called monitors the process.
     drop(db);
     free(&on_a.registry(), "db").await;
-    free(&there, "db").await;
+    free(&remote, "db").await;
     let other = plain.spawn_anonymous().unwrap();
     let ok = with("register", vec![name(), Term::from(other.pid())]).await;
     assert!(ok.is_atom("ok"), "{ok}");
-    has(&there, "db", other.pid()).await;
+    await_registered(&remote, "db", other.pid()).await;
     plain.stop().await;
-    free(&there, "db").await;
+    free(&remote, "db").await;
     stop([a, b]).await;
 }
 
@@ -1140,42 +1146,42 @@ async fn names_of_global_are_seen_in_a_scope_of_their_own() {
 #[tokio::test]
 async fn what_all_nodes_can_do_is_known_everywhere() {
     let ([a, b], [on_a, on_b]) = pair().await;
-    let (here, there) = (on_a.capabilities().version("1.4.0"), on_b.capabilities());
-    assert_eq!(here.of(A), None);
-    let first = here.announce(["orders.v2", "other"]).await.unwrap();
-    assert_eq!(here.nodes("orders.v2").len(), 1);
-    assert!(!here.everywhere("orders.v2"));
-    let missing = here.missing("orders.v2");
+    let (local, remote) = (on_a.capabilities().version("1.4.0"), on_b.capabilities());
+    assert_eq!(local.of(A), None);
+    let first = local.announce(["orders.v2", "other"]).await.unwrap();
+    assert_eq!(local.nodes("orders.v2").len(), 1);
+    assert!(!local.everywhere("orders.v2"));
+    let missing = local.missing("orders.v2");
     assert_eq!(
         missing.iter().map(|node| node.as_str()).collect::<Vec<_>>(),
         [B]
     );
 
-    let second = there.announce(["orders.v2"]).await.unwrap();
+    let second = remote.announce(["orders.v2"]).await.unwrap();
     let mut events = on_a.groups().subscribe();
     let open = async {
-        while !here.everywhere("orders.v2") {
+        while !local.everywhere("orders.v2") {
             events.recv().await.expect("a driver");
         }
     };
-    within("the gate", open).await;
-    let said = here.of(A).unwrap();
-    assert_eq!(said.version.as_deref(), Some("1.4.0"));
-    assert_eq!(said.tiebeam, env!("CARGO_PKG_VERSION"));
-    assert_eq!(said.capabilities.len(), 2);
-    assert!(!here.everywhere("other"));
+    with_deadline("the gate", open).await;
+    let announced = local.of(A).unwrap();
+    assert_eq!(announced.version.as_deref(), Some("1.4.0"));
+    assert_eq!(announced.tiebeam, env!("CARGO_PKG_VERSION"));
+    assert_eq!(announced.capabilities.len(), 2);
+    assert!(!local.everywhere("other"));
 
     // Announcements are independent of each other.
-    let more = here.announce(["more"]).await.unwrap();
-    assert_eq!(here.of(A).unwrap().capabilities.len(), 3);
+    let extra = local.announce(["more"]).await.unwrap();
+    assert_eq!(local.of(A).unwrap().capabilities.len(), 3);
     drop(first);
     let closed = async {
-        while here.everywhere("orders.v2") {
+        while local.everywhere("orders.v2") {
             events.recv().await.expect("a driver");
         }
     };
-    within("the gate that closes", closed).await;
-    assert!(here.of(A).unwrap().capabilities.contains("more"));
-    drop((second, more));
+    with_deadline("the gate that closes", closed).await;
+    assert!(local.of(A).unwrap().capabilities.contains("more"));
+    drop((second, extra));
     stop([a, b]).await;
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::ports::free_port;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Configures a node with a static port for itself and each peer.
 fn config(name: &str, ports: &[(&str, u16)]) -> Config {
@@ -73,18 +73,18 @@ async fn handlers_that_block_all_threads_delay_themselves_alone() {
     }
     b.start_server("other", Blocks(None)).await.unwrap();
     for number in 0..100 {
-        let answer: i64 = a
-            .call(("other", "b@127.0.0.1"), &number, SOON)
+        let reply: i64 = a
+            .call(("other", "b@127.0.0.1"), &number, TIMEOUT)
             .await
             .unwrap();
-        assert_eq!(answer, number);
-        a.ping("b@127.0.0.1", SOON).await.unwrap();
+        assert_eq!(reply, number);
+        a.ping("b@127.0.0.1", TIMEOUT).await.unwrap();
     }
     assert!(blocked.iter().all(|call| !call.is_finished()));
     drop(release);
     for (number, call) in blocked.into_iter().enumerate() {
-        let answer = timeout(SOON, call).await.expect("an answer in time");
-        assert_eq!(answer.unwrap().unwrap(), number as i64);
+        let reply = timeout(TIMEOUT, call).await.expect("an answer in time");
+        assert_eq!(reply.unwrap().unwrap(), number as i64);
     }
     b.stop().await;
     a.stop().await;
@@ -112,11 +112,11 @@ async fn a_node_whose_threads_are_all_blocked_takes_part_in_global() {
         });
     }
     for _ in 0..threads {
-        let blocked = timeout(SOON, blocked.recv()).await;
+        let blocked = timeout(TIMEOUT, blocked.recv()).await;
         blocked.expect("a thread for each process");
     }
     let process = a.spawn_anonymous().unwrap();
-    let registered = timeout(SOON, a.global().register("name", process.pid())).await;
+    let registered = timeout(TIMEOUT, a.global().register("name", process.pid())).await;
     registered.expect("an answer of both nodes").unwrap();
     drop(release);
     b.stop().await;
@@ -139,22 +139,22 @@ impl GenServer for Driven {
             self.0
                 .block_on(async { tokio::spawn(async move { number }).await })
         };
-        let answer = tokio::task::block_in_place(driver).unwrap();
-        Answer::ReplyAndStop(answer, Term::atom("normal"))
+        let reply = tokio::task::block_in_place(driver).unwrap();
+        Answer::ReplyAndStop(reply, Term::atom("normal"))
     }
 }
 
 #[test]
 fn a_process_may_use_a_driver_that_has_a_runtime_inside() {
-    for program in [one_thread(), Runtime::new().unwrap()] {
-        program.block_on(async {
+    for app_runtime in [one_thread(), Runtime::new().unwrap()] {
+        app_runtime.block_on(async {
             let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
             let driver = Driven(one_thread(), Arc::default());
             let server = node.start_server("driven", driver).await.unwrap();
             let mut watcher = node.spawn_anonymous().unwrap();
             watcher.monitor(&server);
-            assert_eq!(node.call::<_, i64>("driven", &7, SOON).await.unwrap(), 7);
-            match timeout(SOON, watcher.recv()).await.unwrap() {
+            assert_eq!(node.call::<_, i64>("driven", &7, TIMEOUT).await.unwrap(), 7);
+            match timeout(TIMEOUT, watcher.recv()).await.unwrap() {
                 Some(Signal::Down { reason, .. }) => assert_eq!(reason, Term::atom("normal")),
                 other => panic!("{other:?}"),
             }
@@ -165,8 +165,8 @@ fn a_process_may_use_a_driver_that_has_a_runtime_inside() {
 
 #[test]
 fn a_server_with_a_driver_inside_is_told_that_its_name_is_taken() {
-    for program in [one_thread(), Runtime::new().unwrap()] {
-        program.block_on(async {
+    for app_runtime in [one_thread(), Runtime::new().unwrap()] {
+        app_runtime.block_on(async {
             let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
             let start = |held| node.start_server("driven", Driven(one_thread(), held));
             start(Arc::default()).await.unwrap();
@@ -205,13 +205,13 @@ impl GenServer for Keeper {
 #[tokio::test]
 async fn a_process_that_a_server_keeps_ends_with_the_panic_of_the_server() {
     let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
-    let kept = node.spawn_anonymous().unwrap();
+    let retained = node.spawn_anonymous().unwrap();
     let mut watcher = node.spawn_anonymous().unwrap();
-    watcher.monitor(kept.pid());
+    watcher.monitor(retained.pid());
     // A second panic in the same server does not abort the application.
-    for kept in [None, Some(kept)] {
-        let server = node.start_anonymous_server(Keeper(kept)).await.unwrap();
-        match node.call::<_, ()>(&server, &(), SOON).await {
+    for retained in [None, Some(retained)] {
+        let server = node.start_anonymous_server(Keeper(retained)).await.unwrap();
+        match node.call::<_, ()>(&server, &(), TIMEOUT).await {
             Err(CallError::Exit(reason)) => {
                 let panic = [Term::atom("panic"), Term::from("as the test asked")];
                 assert_eq!(reason, Term::tuple(panic));
@@ -219,7 +219,7 @@ async fn a_process_that_a_server_keeps_ends_with_the_panic_of_the_server() {
             other => panic!("{other:?}"),
         }
     }
-    match timeout(SOON, watcher.recv()).await.unwrap() {
+    match timeout(TIMEOUT, watcher.recv()).await.unwrap() {
         Some(Signal::Down { reason, .. }) => assert_eq!(reason, Term::atom("panic")),
         other => panic!("{other:?}"),
     }
@@ -233,8 +233,8 @@ fn one_thread() -> Runtime {
 #[test]
 fn a_node_goes_on_while_its_program_does_something_else_and_ends_with_its_runtime() {
     let ports = ports(["busy", "other"]);
-    let program = one_thread();
-    let busy = program.block_on(async {
+    let app_runtime = one_thread();
+    let busy = app_runtime.block_on(async {
         let busy = Node::start(config("busy", &ports)).await.unwrap();
         busy.start_server("server", Blocks(None)).await.unwrap();
         busy
@@ -243,15 +243,17 @@ fn a_node_goes_on_while_its_program_does_something_else_and_ends_with_its_runtim
     one_thread().block_on(async {
         let other = Node::start(config("other", &ports)).await.unwrap();
         let mut events = other.monitor_nodes();
-        let answer: i64 = other
-            .call(("server", "busy@127.0.0.1"), &1, SOON)
+        let reply: i64 = other
+            .call(("server", "busy@127.0.0.1"), &1, TIMEOUT)
             .await
             .unwrap();
-        assert_eq!(answer, 1);
+        assert_eq!(reply, 1);
         // Drop the runtime as the application would, on a thread that may block.
-        std::thread::spawn(move || drop(program)).join().unwrap();
+        std::thread::spawn(move || drop(app_runtime))
+            .join()
+            .unwrap();
         let down = async { while !matches!(events.recv().await, Some(NodeEvent::Down { .. })) {} };
-        timeout(SOON, down).await.expect("the node ends");
+        timeout(TIMEOUT, down).await.expect("the node ends");
         assert!(busy.spawn_anonymous().is_err());
         other.stop().await;
         // Drop both nodes' last handles here, where blocking is not allowed.

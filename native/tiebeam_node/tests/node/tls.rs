@@ -18,7 +18,7 @@ use tokio_rustls::rustls::version::TLS12;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 fn config(name: &str) -> Config {
@@ -32,7 +32,7 @@ fn secured(name: &str, tls: TlsConfig) -> Config {
 }
 
 /// Starts a node with a static address for `peer`.
-async fn beside(peer: &Node, config: Config) -> Node {
+async fn start_with_peer(peer: &Node, config: Config) -> Node {
     let address = SocketAddr::new(HOST, peer.port());
     let config = config.address(peer.name().as_str(), address);
     Node::start(config).await.unwrap()
@@ -48,10 +48,10 @@ fn failure(outcome: Result<(), ConnectError>) -> HandshakeFailure {
 /// Returns the result of a connection from one node to another.
 async fn dialled(listens: Config, dials: Config) -> Result<(), ConnectError> {
     let server = Node::start(listens).await.unwrap();
-    let client = beside(&server, dials).await;
+    let client = start_with_peer(&server, dials).await;
     let outcome = client.connect("a@127.0.0.1").await;
     match outcome {
-        Ok(()) => assert!(client.ping("a@127.0.0.1", SOON).await.is_ok()),
+        Ok(()) => assert!(client.ping("a@127.0.0.1", TIMEOUT).await.is_ok()),
         Err(_) => assert!(server.nodes().is_empty() && server.hidden_nodes().is_empty()),
     }
     client.stop().await;
@@ -60,7 +60,7 @@ async fn dialled(listens: Config, dials: Config) -> Result<(), ConnectError> {
 }
 
 /// A client-only node needs no certificate.
-fn visitor(tls: TlsConfig) -> Config {
+fn client_config(tls: TlsConfig) -> Config {
     secured("b", tls).epmd(EpmdMode::LookUpOnly, 0).hidden(true)
 }
 
@@ -71,9 +71,9 @@ async fn messages_of_every_size_pass_in_both_directions() {
         .member(&["127.0.0.1"])
         .require_client_certificate(true);
     let a = Node::start(secured("a", tls.clone())).await.unwrap();
-    let b = beside(&a, secured("b", tls)).await;
+    let b = start_with_peer(&a, secured("b", tls)).await;
     // The reply proves that the connection is up on both sides.
-    b.ping("a@127.0.0.1", SOON).await.unwrap();
+    b.ping("a@127.0.0.1", TIMEOUT).await.unwrap();
     assert_eq!(a.nodes(), [b.name().clone()]);
     let (mut at_a, mut at_b) = (a.spawn("sizes").unwrap(), b.spawn("sizes").unwrap());
     // Covers frames that span TLS records and fragmented messages, in both directions concurrently.
@@ -83,7 +83,7 @@ async fn messages_of_every_size_pass_in_both_directions() {
         a.send(("sizes", "b@127.0.0.1"), term.clone()).unwrap();
         b.send(("sizes", "a@127.0.0.1"), term.clone()).unwrap();
         for process in [&mut at_a, &mut at_b] {
-            match timeout(SOON, process.recv()).await.unwrap() {
+            match timeout(TIMEOUT, process.recv()).await.unwrap() {
                 Some(Signal::Message(received)) => assert!(received == term, "{size} bytes"),
                 other => panic!("a message expected: {other:?}"),
             }
@@ -93,10 +93,10 @@ async fn messages_of_every_size_pass_in_both_directions() {
     let mut events = a.monitor_nodes();
     assert!(b.disconnect("a@127.0.0.1"));
     assert!(matches!(
-        timeout(SOON, events.recv()).await.unwrap(),
+        timeout(TIMEOUT, events.recv()).await.unwrap(),
         Some(NodeEvent::Down { node, .. }) if node == *b.name()
     ));
-    assert!(b.ping("a@127.0.0.1", SOON).await.is_ok());
+    assert!(b.ping("a@127.0.0.1", TIMEOUT).await.is_ok());
     b.stop().await;
     a.stop().await;
 }
@@ -107,8 +107,8 @@ async fn authorities_must_agree() {
     let hosts = &["127.0.0.1"];
     let listens = || secured("a", ours.member(hosts).require_client_certificate(true));
 
-    let trusts_nobody_here = secured("b", theirs.member(hosts));
-    let failed = failure(dialled(listens(), trusts_nobody_here).await);
+    let foreign_ca = secured("b", theirs.member(hosts));
+    let failed = failure(dialled(listens(), foreign_ca).await);
     let HandshakeFailure::Tls(TlsFailure::Certificate(reason)) = &failed else {
         panic!("{failed:?}");
     };
@@ -133,9 +133,13 @@ async fn a_certificate_of_the_one_who_dials_is_required_or_not() {
     let authority = Authority::new();
     let member = authority.member(&["127.0.0.1"]);
     let open = secured("a", member.clone());
-    assert!(dialled(open, visitor(authority.trust())).await.is_ok());
+    assert!(
+        dialled(open, client_config(authority.trust()))
+            .await
+            .is_ok()
+    );
     let closed = secured("a", member.require_client_certificate(true));
-    let failed = failure(dialled(closed, visitor(authority.trust())).await);
+    let failed = failure(dialled(closed, client_config(authority.trust())).await);
     let HandshakeFailure::Tls(TlsFailure::Alert(reason)) = &failed else {
         panic!("{failed:?}");
     };
@@ -145,28 +149,28 @@ async fn a_certificate_of_the_one_who_dials_is_required_or_not() {
 #[tokio::test]
 async fn the_host_is_looked_for_in_the_certificate_unless_told_not_to() {
     let authority = Authority::new();
-    let elsewhere = || secured("a", authority.member(&["other.example", "127.0.0.2"]));
+    let wrong_host = || secured("a", authority.member(&["other.example", "127.0.0.2"]));
     let member = authority.member(&["127.0.0.1"]);
-    let failed = failure(dialled(elsewhere(), secured("b", member.clone())).await);
+    let failed = failure(dialled(wrong_host(), secured("b", member.clone())).await);
     let HandshakeFailure::Tls(TlsFailure::Certificate(reason)) = &failed else {
         panic!("{failed:?}");
     };
     assert!(reason.contains("not valid for the host"), "{reason}");
-    let anywhere = secured("b", member.verify_host(false));
-    assert!(dialled(elsewhere(), anywhere.clone()).await.is_ok());
+    let unverified = secured("b", member.verify_host(false));
+    assert!(dialled(wrong_host(), unverified.clone()).await.is_ok());
 
     // The rest is still verified.
-    let stranger = Authority::new();
+    let other_authority = Authority::new();
     let failed = failure(
         dialled(
-            secured("a", stranger.member(&["127.0.0.1"])),
-            anywhere.clone(),
+            secured("a", other_authority.member(&["127.0.0.1"])),
+            unverified.clone(),
         )
         .await,
     );
     assert!(failed.to_string().contains("unknown issuer"), "{failed}");
     let old = authority.certify(authority.trust(), &["other.example"], 2020);
-    let failed = failure(dialled(secured("a", old), anywhere).await);
+    let failed = failure(dialled(secured("a", old), unverified).await);
     assert!(failed.to_string().contains("expired"), "{failed}");
 }
 
@@ -200,8 +204,8 @@ async fn a_cluster_is_all_inside_tls_or_all_outside() {
 #[tokio::test]
 async fn what_cannot_be_used_is_said_at_the_start() {
     let authority = Authority::new();
-    let whole = authority.member(&["127.0.0.1"]);
-    let (certificate, key) = whole.identity.clone().unwrap();
+    let combined = authority.member(&["127.0.0.1"]);
+    let (certificate, key) = combined.identity.clone().unwrap();
     let other_key = authority.member(&["127.0.0.1"]).identity.unwrap().1;
     let start = async |tls: TlsConfig| match Node::start(secured("a", tls)).await {
         Err(StartError::Tls(error)) => error,
@@ -225,8 +229,8 @@ async fn what_cannot_be_used_is_said_at_the_start() {
         ),
         "{no_key}"
     );
-    let apart = start(authority.trust().identity(&certificate, &other_key)).await;
-    assert!(matches!(apart, TlsError::Identity { .. }), "{apart}");
+    let separate = start(authority.trust().identity(&certificate, &other_key)).await;
+    assert!(matches!(separate, TlsError::Identity { .. }), "{separate}");
     let none = start(authority.trust()).await;
     assert!(matches!(none, TlsError::NoIdentity), "{none}");
 }
@@ -294,7 +298,7 @@ async fn renewed_certificates_count_for_new_connections() {
     let (certificate, key) = tls.identity.clone().unwrap();
     let a = Node::start(secured("a", tls)).await.unwrap();
     let trusts = async |authority: &Authority| {
-        let b = beside(&a, visitor(authority.trust())).await;
+        let b = start_with_peer(&a, client_config(authority.trust())).await;
         let connected = b.connect("a@127.0.0.1").await;
         b.stop().await;
         connected.is_ok()
@@ -360,7 +364,8 @@ async fn pem_files_are_read_as_people_save_them_and_no_key_is_printed() {
     // Two CA certificates, concatenated without a newline.
     std::fs::write(&key, &pem).unwrap();
     let other = Authority::new();
-    let [one, two] = [&authority, &other].map(|of| std::fs::read_to_string(of.trust().ca).unwrap());
+    let [one, two] =
+        [&authority, &other].map(|issuer| std::fs::read_to_string(issuer.trust().ca).unwrap());
     std::fs::write(&tls.ca, format!("{}{}", two.trim_end(), one.trim_end())).unwrap();
     let peer = other.member(&["127.0.0.1"]);
     let trusts_both = TlsConfig::new(&tls.ca).identity(certificate, &key);
@@ -382,7 +387,7 @@ async fn a_certificate_that_is_none_of_a_node_is_refused_with_its_cause() {
     let future = authority.certify_within(authority.trust(), &["127.0.0.1"], 3000..4000);
     let failed = failure(dialled(secured("a", future), dials()).await);
     assert!(failed.to_string().contains("not valid yet"), "{failed}");
-    let failed = failure(dialled(secured("a", authority.itself()), dials()).await);
+    let failed = failure(dialled(secured("a", authority.self_signed()), dials()).await);
     assert!(
         failed.to_string().contains("it is a CA certificate"),
         "{failed}"
@@ -416,14 +421,16 @@ async fn stalled_peers_leave_room_for_others() {
     let authority = Authority::new();
     let tls = authority.member(&["127.0.0.1"]);
     // Under load, the legitimate peer's handshake is also slow.
-    let patient = |name, tls| secured(name, tls).net_setuptime(SOON);
-    let a = Node::start(patient("a", tls.clone())).await.unwrap();
+    let with_long_timeout = |name, tls| secured(name, tls).net_setuptime(TIMEOUT);
+    let a = Node::start(with_long_timeout("a", tls.clone()))
+        .await
+        .unwrap();
     let mut stalled = Vec::new();
     for _ in 0..400 {
         stalled.push(TcpStream::connect((HOST, a.port())).await.unwrap());
     }
-    let b = beside(&a, patient("b", tls)).await;
-    b.ping("a@127.0.0.1", SOON).await.unwrap();
+    let b = start_with_peer(&a, with_long_timeout("b", tls)).await;
+    b.ping("a@127.0.0.1", TIMEOUT).await.unwrap();
     b.stop().await;
     a.stop().await;
 }

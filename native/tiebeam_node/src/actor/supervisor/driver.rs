@@ -15,7 +15,7 @@ use super::handle::{
     ChildCounts, ChildError, ChildInfo, ChildStatus, Command, Directory, MAX_COMMANDS, Outcome,
 };
 use super::machine::{
-    Action, Answer, CallId, ChildRequest, End, Event, Key, Machine, Rules, Settings, State,
+    Action, CallId, ChildRequest, Event, ExitCause, Key, Machine, Reply, Rules, Settings, State,
     is_expected,
 };
 use super::spec::{ChildKind, ChildSpec, Restart};
@@ -30,7 +30,7 @@ const MAX_WAITING: usize = 4096;
 /// How long to wait for an exited child's state to be dropped. A task is dropped as soon as it
 /// stops running, so only a child that blocks its thread takes longer. The supervisor then
 /// proceeds, and the next child may find a port in use.
-pub(crate) const DROP_TIME: Duration = Duration::from_secs(1);
+pub(crate) const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A child and its process.
 struct Child {
@@ -69,8 +69,7 @@ pub(super) struct Driver {
     name: Option<Atom>,
     /// The reason given in the stop request.
     stop_reason: Option<Term>,
-    /// The supervisor's exit reason.
-    ended: Option<Term>,
+    exit_reason: Option<Term>,
 }
 
 impl Driver {
@@ -114,7 +113,7 @@ impl Driver {
             name: startup.name.clone(),
             startup: Some(startup),
             stop_reason: None,
-            ended: None,
+            exit_reason: None,
             process,
         };
         let (commands, waiting) = mpsc::channel(MAX_COMMANDS);
@@ -131,7 +130,7 @@ impl Driver {
     async fn drive(&mut self, mut commands: mpsc::Receiver<Command>) -> Term {
         self.step(Event::Woke);
         loop {
-            if let Some(reason) = self.ended.take() {
+            if let Some(reason) = self.exit_reason.take() {
                 return reason;
             }
             let deadline = self
@@ -157,7 +156,7 @@ impl Driver {
                 Some(dropped) = self.dropping.join_next() => {
                     // These tasks neither panic nor are aborted.
                     if let Ok((key, reason)) = dropped {
-                        self.step(Event::Ended(key, reason));
+                        self.step(Event::Exited(key, reason));
                     }
                 }
                 () = sleep_until(deadline) => self.step(Event::Woke),
@@ -170,13 +169,13 @@ impl Driver {
             Signal::Exit { from, reason } if self.parent.as_ref() == Some(&from) => {
                 self.stop(reason);
             }
-            Signal::Exit { from, reason } => self.gone(&from, reason),
+            Signal::Exit { from, reason } => self.on_child_exit(&from, reason),
             // The monitor covers children that have unlinked themselves.
             Signal::Down {
                 target: Target::Pid(pid),
                 reason,
                 ..
-            } => self.gone(&pid, reason),
+            } => self.on_child_exit(&pid, reason),
             Signal::Call(call) => self.call(call),
             signal => {
                 let Some((from, request)) = gen_server::system_request(&signal) else {
@@ -211,7 +210,7 @@ impl Driver {
     }
 
     /// Handles a child's exit. Ignores other processes and exits that were already handled.
-    fn gone(&mut self, pid: &Pid, reason: Term) {
+    fn on_child_exit(&mut self, pid: &Pid, reason: Term) {
         let Some(key) = self.pids.remove(pid) else {
             return;
         };
@@ -227,13 +226,13 @@ impl Driver {
         };
         if matches!(dropped.try_recv(), Err(oneshot::error::TryRecvError::Empty)) {
             let dropping = async move {
-                let _ = timeout(DROP_TIME, dropped).await;
+                let _ = timeout(DROP_TIMEOUT, dropped).await;
                 (key, reason)
             };
             let relays = self.process.node().runtime().relays();
             self.dropping.spawn_on(dropping, relays);
         } else {
-            self.step(Event::Ended(key, reason));
+            self.step(Event::Exited(key, reason));
         }
     }
 
@@ -241,19 +240,19 @@ impl Driver {
 
     fn command(&mut self, command: Command) {
         match command {
-            Command::Start(spec, answer) => self.add(*spec, Requester::Handle(answer)),
-            Command::Terminate(id, answer) => {
-                self.ask(&id, ChildRequest::Terminate, Requester::Handle(answer));
+            Command::Start(spec, reply) => self.add(*spec, Requester::Handle(reply)),
+            Command::Terminate(id, reply) => {
+                self.submit(&id, ChildRequest::Terminate, Requester::Handle(reply));
             }
-            Command::Restart(id, answer) => {
-                self.ask(&id, ChildRequest::Restart, Requester::Handle(answer))
+            Command::Restart(id, reply) => {
+                self.submit(&id, ChildRequest::Restart, Requester::Handle(reply))
             }
-            Command::Delete(id, answer) => {
-                self.ask(&id, ChildRequest::Delete, Requester::Handle(answer))
+            Command::Delete(id, reply) => {
+                self.submit(&id, ChildRequest::Delete, Requester::Handle(reply))
             }
             // A send error only means that the caller stopped waiting.
-            Command::Which(answer) => drop(answer.send(self.list())),
-            Command::Count(answer) => drop(answer.send(self.counts())),
+            Command::WhichChildren(reply) => drop(reply.send(self.list())),
+            Command::Count(reply) => drop(reply.send(self.counts())),
             Command::Stop(reason) => self.stop(reason),
         }
     }
@@ -261,7 +260,7 @@ impl Driver {
     /// Handles the standard OTP supervisor calls.
     fn call(&mut self, call: Call) {
         let (request, from) = call.into_parts();
-        let answer = match &request {
+        let response = match &request {
             Term::Atom(request) => match request.as_str() {
                 "which_children" => Some(self.list_term()),
                 "count_children" => Some(counts_term(&self.counts())),
@@ -278,7 +277,7 @@ impl Driver {
                     if self.machine.waiting() >= MAX_WAITING {
                         return reply(from, error_term(Term::atom("system_limit")));
                     }
-                    return self.ask(id, request, Requester::Process(from));
+                    return self.submit(id, request, Requester::Process(from));
                 }
                 _ => None,
             },
@@ -286,7 +285,7 @@ impl Driver {
         };
         reply(
             from,
-            answer.unwrap_or_else(|| error_term(Term::atom("not_supported"))),
+            response.unwrap_or_else(|| error_term(Term::atom("not_supported"))),
         );
     }
 
@@ -296,16 +295,20 @@ impl Driver {
             .get(&spec.id)
             .and_then(|key| self.children.get(key))
         {
-            if !self.has_ended_for_good(child) {
+            if !self.has_exited_permanently(child) {
                 let error = match child.running() {
                     Some(pid) => ChildError::AlreadyStarted(pid),
                     None => ChildError::AlreadyPresent,
                 };
-                return answer(requester, Err(error));
+                return respond(requester, Err(error));
             }
             // Start the replacement only after the old child has been dropped and removed.
-            let (nobody, _) = oneshot::channel();
-            self.ask(&spec.id, ChildRequest::Terminate, Requester::Handle(nobody));
+            let (unused_tx, _) = oneshot::channel();
+            self.submit(
+                &spec.id,
+                ChildRequest::Terminate,
+                Requester::Handle(unused_tx),
+            );
         }
         let key = Key(self.next_key);
         self.next_key += 1;
@@ -317,16 +320,16 @@ impl Driver {
     }
 
     /// Whether this is a temporary child that has exited, even if its exit signal is still pending.
-    fn has_ended_for_good(&self, child: &Child) -> bool {
+    fn has_exited_permanently(&self, child: &Child) -> bool {
         let is_alive = |pid| self.process.node().is_process_alive(pid);
-        let has_ended = child.pid.as_ref().is_some_and(|pid| !is_alive(pid));
-        has_ended && child.spec.restart == Restart::Temporary
+        let has_exited = child.pid.as_ref().is_some_and(|pid| !is_alive(pid));
+        has_exited && child.spec.restart == Restart::Temporary
     }
 
-    fn ask(&mut self, id: &Term, request: fn(Key) -> ChildRequest, requester: Requester) {
+    fn submit(&mut self, id: &Term, request: fn(Key) -> ChildRequest, requester: Requester) {
         match self.ids.get(id) {
             Some(key) => self.handle_request(request(*key), requester),
-            None => answer(requester, Err(ChildError::NotFound)),
+            None => respond(requester, Err(ChildError::NotFound)),
         }
     }
 
@@ -334,13 +337,13 @@ impl Driver {
         let call = CallId(self.next_call);
         self.next_call += 1;
         self.calls.insert(call, requester);
-        self.step(Event::Asked(call, request));
+        self.step(Event::Request(call, request));
     }
 
     // ---- state machine
 
     fn step(&mut self, event: Event) {
-        if let Event::Ended(key, reason) = &event
+        if let Event::Exited(key, reason) = &event
             && self.stop_reason.is_none()
             && !is_expected(reason)
             && let Some(child) = self.children.get(key)
@@ -356,7 +359,7 @@ impl Driver {
         // A synchronous start failure becomes the next event.
         while let Some(event) = next.take() {
             // A stopping node terminates all processes and spawns no new ones.
-            if matches!(event, Event::Ended(..))
+            if matches!(event, Event::Exited(..))
                 && self.stop_reason.is_none()
                 && self.process.node().router().is_stopping()
             {
@@ -366,8 +369,8 @@ impl Driver {
             self.machine
                 .step(self.origin.elapsed(), event, &mut actions);
             for action in actions {
-                if let Some((key, reason)) = self.carry_out(action) {
-                    next = Some(Event::Ended(key, reason));
+                if let Some((key, reason)) = self.execute(action) {
+                    next = Some(Event::Exited(key, reason));
                 }
             }
         }
@@ -375,10 +378,10 @@ impl Driver {
 
     /// Executes an action. Returns the key and reason if a child failed to start; a start is always
     /// the last action of a step.
-    fn carry_out(&mut self, action: Action) -> Option<(Key, Term)> {
+    fn execute(&mut self, action: Action) -> Option<(Key, Term)> {
         match action {
             Action::Start(key) => return self.start(key).err().map(|reason| (key, reason)),
-            Action::Shut(key) => self.exit(key, "shutdown"),
+            Action::Shutdown(key) => self.exit(key, "shutdown"),
             Action::Kill(key) => self.exit(key, "kill"),
             Action::Forget(key) => {
                 // A replacement with the same id may already be queued.
@@ -388,9 +391,9 @@ impl Driver {
                     self.ids.remove(&child.spec.id);
                 }
             }
-            Action::Answer(call, outcome) => {
+            Action::Reply(call, outcome) => {
                 if let Some(requester) = self.calls.remove(&call) {
-                    answer(requester, self.outcome(outcome));
+                    respond(requester, self.outcome(outcome));
                 }
             }
             Action::Ready => {
@@ -398,23 +401,23 @@ impl Driver {
                     startup.started();
                 }
             }
-            Action::End(end) => self.end(end),
+            Action::Exit(end) => self.finish(end),
         }
         None
     }
 
-    fn end(&mut self, end: End) {
+    fn finish(&mut self, end: ExitCause) {
         let shutdown = || Term::atom("shutdown");
         let reason = match end {
-            End::Stopped => self.stop_reason.take().unwrap_or_else(shutdown),
-            End::Intensity => {
+            ExitCause::Stopped => self.stop_reason.take().unwrap_or_else(shutdown),
+            ExitCause::Intensity => {
                 error!(
                     supervisor = ?self.process.pid(),
                     "supervisor exceeded its restart intensity and is shutting down"
                 );
                 shutdown()
             }
-            End::Failed(key, reason) => {
+            ExitCause::Failed(key, reason) => {
                 let id = match self.children.get(&key) {
                     Some(child) => child.spec.id.clone(),
                     None => Term::atom("undefined"),
@@ -426,7 +429,7 @@ impl Driver {
         if let Some(startup) = self.startup.take() {
             startup.failed(reason.clone());
         }
-        self.ended = Some(reason);
+        self.exit_reason = Some(reason);
     }
 
     /// Spawns a child's process. Links it before it runs, so that its exit cannot be missed.
@@ -453,10 +456,10 @@ impl Driver {
         let (held, dropped) = oneshot::channel::<()>();
         let spec = &child.spec;
         node.run(process, |process| {
-            let living = spec.run(process, startup);
+            let future = spec.run(process, startup);
             async move {
                 let held = held;
-                let end = living.await;
+                let end = future.await;
                 drop(held);
                 end
             }
@@ -475,14 +478,14 @@ impl Driver {
         }
     }
 
-    fn outcome(&self, answer: Answer) -> Outcome {
-        match answer {
-            Answer::Done => Ok(None),
-            Answer::Started(key) => Ok(self.children.get(&key).and_then(|child| child.pid.clone())),
-            Answer::Failed(reason) => Err(ChildError::Start(reason)),
-            Answer::Running => Err(ChildError::Running),
-            Answer::Restarting => Err(ChildError::Restarting),
-            Answer::NotFound => Err(ChildError::NotFound),
+    fn outcome(&self, reply: Reply) -> Outcome {
+        match reply {
+            Reply::Done => Ok(None),
+            Reply::Started(key) => Ok(self.children.get(&key).and_then(|child| child.pid.clone())),
+            Reply::Failed(reason) => Err(ChildError::Start(reason)),
+            Reply::Running => Err(ChildError::Running),
+            Reply::Restarting => Err(ChildError::Restarting),
+            Reply::NotFound => Err(ChildError::NotFound),
         }
     }
 
@@ -574,10 +577,10 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-fn answer(requester: Requester, outcome: Outcome) {
+fn respond(requester: Requester, outcome: Outcome) {
     match requester {
         // A send error only means that the caller stopped waiting.
-        Requester::Handle(answer) => drop(answer.send(outcome)),
+        Requester::Handle(reply) => drop(reply.send(outcome)),
         Requester::Process(from) => {
             let term = match outcome {
                 Ok(None) => Term::atom("ok"),
@@ -601,7 +604,7 @@ fn error_term(reason: Term) -> Term {
 
 /// Returns the counts as `supervisor:count_children/1` does.
 fn counts_term(counts: &ChildCounts) -> Term {
-    let pair = |what, count: usize| Term::tuple([Term::atom(what), Term::from(count as u64)]);
+    let pair = |key, count: usize| Term::tuple([Term::atom(key), Term::from(count as u64)]);
     Term::list([
         pair("specs", counts.specs),
         pair("active", counts.active),

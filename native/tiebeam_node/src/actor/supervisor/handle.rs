@@ -21,7 +21,7 @@ pub(super) enum Command {
     Terminate(Term, oneshot::Sender<Outcome>),
     Restart(Term, oneshot::Sender<Outcome>),
     Delete(Term, oneshot::Sender<Outcome>),
-    Which(oneshot::Sender<Vec<ChildInfo>>),
+    WhichChildren(oneshot::Sender<Vec<ChildInfo>>),
     Count(oneshot::Sender<ChildCounts>),
     Stop(Term),
 }
@@ -47,7 +47,7 @@ impl Directory {
         self.0.get(pid).map(|commands| commands.clone())
     }
 
-    fn has(&self, pid: &Pid) -> bool {
+    fn has_child(&self, pid: &Pid) -> bool {
         self.0.contains_key(pid)
     }
 }
@@ -72,7 +72,7 @@ impl Node {
     pub fn supervisor(&self, name: &str) -> Option<SupervisorRef> {
         let pid = self.whereis(name)?;
         self.extension::<Directory>()
-            .has(&pid)
+            .has_child(&pid)
             .then(|| SupervisorRef::new(self.clone(), pid, Atom::new(name).ok()))
     }
 }
@@ -110,7 +110,8 @@ impl SupervisorRef {
     /// poll enqueues it unless the command channel is full.
     pub async fn start_child(&self, spec: ChildSpec) -> Result<Pid, ChildError> {
         let spec = Box::new(spec);
-        self.started(|answer| Command::Start(spec, answer)).await
+        self.started(|reply_tx| Command::Start(spec, reply_tx))
+            .await
     }
 
     /// Terminates a child according to its [`Shutdown`](crate::Shutdown). Its specification is kept
@@ -123,7 +124,9 @@ impl SupervisorRef {
     /// As for [`SupervisorRef::start_child`].
     pub async fn terminate_child(&self, id: impl Into<ChildId>) -> Result<(), ChildError> {
         let id = id.into().0;
-        let outcome = self.ask(|answer| Command::Terminate(id, answer)).await?;
+        let outcome = self
+            .call(|reply_tx| Command::Terminate(id, reply_tx))
+            .await?;
         outcome.map(drop)
     }
 
@@ -136,7 +139,8 @@ impl SupervisorRef {
     /// As for [`SupervisorRef::start_child`].
     pub async fn restart_child(&self, id: impl Into<ChildId>) -> Result<Pid, ChildError> {
         let id = id.into().0;
-        self.started(|answer| Command::Restart(id, answer)).await
+        self.started(|reply_tx| Command::Restart(id, reply_tx))
+            .await
     }
 
     /// Deletes the specification of a stopped child.
@@ -148,7 +152,7 @@ impl SupervisorRef {
     /// As for [`SupervisorRef::start_child`].
     pub async fn delete_child(&self, id: impl Into<ChildId>) -> Result<(), ChildError> {
         let id = id.into().0;
-        let outcome = self.ask(|answer| Command::Delete(id, answer)).await?;
+        let outcome = self.call(|reply_tx| Command::Delete(id, reply_tx)).await?;
         outcome.map(drop)
     }
 
@@ -160,7 +164,7 @@ impl SupervisorRef {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn which_children(&self) -> Result<Vec<ChildInfo>, ChildError> {
-        self.ask(Command::Which).await
+        self.call(Command::WhichChildren).await
     }
 
     /// Counts the children. Does not wait for restarts.
@@ -171,7 +175,7 @@ impl SupervisorRef {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn count_children(&self) -> Result<ChildCounts, ChildError> {
-        self.ask(Command::Count).await
+        self.call(Command::Count).await
     }
 
     /// Returns the pid of a running child.
@@ -209,21 +213,21 @@ impl SupervisorRef {
         command: impl FnOnce(oneshot::Sender<Outcome>) -> Command,
     ) -> Result<Pid, ChildError> {
         // A started child always has a pid.
-        self.ask(command).await??.ok_or(ChildError::Ended)
+        self.call(command).await??.ok_or(ChildError::Ended)
     }
 
-    async fn ask<T>(
+    async fn call<T>(
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, ChildError> {
         let commands = self.node.extension::<Directory>().get(&self.pid());
-        let (answer, answered) = oneshot::channel();
+        let (reply_tx, reply_rx) = oneshot::channel();
         commands
             .ok_or(ChildError::Ended)?
-            .send(command(answer))
+            .send(command(reply_tx))
             .await
             .map_err(|_| ChildError::Ended)?;
-        answered.await.map_err(|_| ChildError::Ended)
+        reply_rx.await.map_err(|_| ChildError::Ended)
     }
 }
 

@@ -47,8 +47,8 @@ pub(super) enum Event {
     /// The child that was being started is ready.
     Started(Key),
     /// A child exited with this reason, during or after startup.
-    Ended(Key, Term),
-    Asked(CallId, ChildRequest),
+    Exited(Key, Term),
+    Request(CallId, ChildRequest),
     /// The supervisor was asked to stop.
     Stop,
     Woke,
@@ -66,23 +66,23 @@ pub(super) enum ChildRequest {
 /// An action for the driver. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
-    /// Spawns a child's process; [`Event::Started`] or [`Event::Ended`] follows.
+    /// Spawns a child's process; [`Event::Started`] or [`Event::Exited`] follows.
     Start(Key),
-    /// Sends the exit signal `shutdown` to a child; [`Event::Ended`] follows.
-    Shut(Key),
-    /// Sends the exit signal `kill` to a child; [`Event::Ended`] follows.
+    /// Sends the exit signal `shutdown` to a child; [`Event::Exited`] follows.
+    Shutdown(Key),
+    /// Sends the exit signal `kill` to a child; [`Event::Exited`] follows.
     Kill(Key),
     /// Drops a child that the state machine has removed.
     Forget(Key),
-    Answer(CallId, Answer),
+    Reply(CallId, Reply),
     /// All initial children have started.
     Ready,
     /// Exits the supervisor. All children have exited.
-    End(End),
+    Exit(ExitCause),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Answer {
+pub(super) enum Reply {
     Done,
     Started(Key),
     /// The child exited during startup, with this reason.
@@ -92,9 +92,8 @@ pub(super) enum Answer {
     NotFound,
 }
 
-/// Why a supervisor exits.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum End {
+pub(super) enum ExitCause {
     /// The supervisor was asked to stop.
     Stopped,
     /// The restart intensity was exceeded.
@@ -113,7 +112,7 @@ pub(super) enum State {
     Starting,
     Up,
     /// Exited, with the exit event still queued.
-    Ended,
+    Exited,
 }
 
 #[derive(Debug)]
@@ -121,36 +120,36 @@ struct Child {
     rules: Rules,
     state: State,
     /// Start count, which identifies the current instance.
-    lives: u64,
+    generation: u64,
     /// When the child last became ready.
     since: Duration,
     /// Number of consecutive backoff delays.
-    pauses: u32,
-    pause: Duration,
+    backoff_count: u32,
+    delay: Duration,
     /// Deadline of the latest backoff delay.
     due: Duration,
 }
 
 #[derive(Debug)]
 enum Step {
-    Start(Key, Why),
+    Start(Key, StartCause),
     Stop(Key),
     /// Removes an exited child.
     Forget(Key),
     /// Schedules this child's restart group to start after the backoff delay.
     Arm(Key),
-    Answer(CallId, Answer),
+    Reply(CallId, Reply),
     Ready,
-    End(End),
+    Exit(ExitCause),
 }
 
 /// Why a child is being started, which determines how a failure is handled.
 #[derive(Clone, Copy, Debug)]
-enum Why {
+enum StartCause {
     First,
     Restart,
     Added(CallId),
-    Asked(CallId),
+    Requested(CallId),
     /// The child lost a name conflict, and restarts in case the name is free again. On failure it
     /// stays down.
     Conflict,
@@ -159,7 +158,7 @@ enum Why {
 /// The plan step in progress.
 #[derive(Debug)]
 enum Current {
-    Starting(Key, Why),
+    Starting(Key, StartCause),
     Stopping {
         key: Key,
         /// When to kill the child.
@@ -171,10 +170,10 @@ enum Current {
 #[derive(Debug)]
 enum Waiting {
     /// The child instance with this start count exited.
-    Ended(Key, u64, Term),
+    Exited(Key, u64, Term),
     /// A restart has failed.
-    Again(Key),
-    Asked(CallId, ChildRequest),
+    Retry(Key),
+    Request(CallId, ChildRequest),
 }
 
 /// The supervisor state machine. Times are monotonic offsets from an arbitrary origin.
@@ -190,7 +189,7 @@ pub(super) struct Machine {
     armed: BTreeSet<(Duration, Key)>,
     /// The times of restarts within the last period.
     restarts: VecDeque<Duration>,
-    ending: bool,
+    stopping: bool,
 }
 
 impl Machine {
@@ -209,11 +208,11 @@ impl Machine {
             waiting: VecDeque::new(),
             armed: BTreeSet::new(),
             restarts: VecDeque::new(),
-            ending: false,
+            stopping: false,
         };
         for (key, rules) in children {
             machine.add(key, rules);
-            machine.plan.push_back(Step::Start(key, Why::First));
+            machine.plan.push_back(Step::Start(key, StartCause::First));
         }
         machine.plan.push_back(Step::Ready);
         machine
@@ -223,10 +222,10 @@ impl Machine {
         let child = Child {
             rules,
             state: State::Down,
-            lives: 0,
+            generation: 0,
             since: Duration::ZERO,
-            pauses: 0,
-            pause: Duration::ZERO,
+            backoff_count: 0,
+            delay: Duration::ZERO,
             due: Duration::ZERO,
         };
         self.children.insert(key, child);
@@ -256,18 +255,18 @@ impl Machine {
     pub(super) fn step(&mut self, now: Duration, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Started(key) => self.started(key, now, actions),
-            Event::Ended(key, reason) => self.ended(key, reason, now, actions),
-            Event::Asked(call, request) => {
-                self.waiting.push_back(Waiting::Asked(call, request));
+            Event::Exited(key, reason) => self.on_exit(key, reason, now, actions),
+            Event::Request(call, request) => {
+                self.waiting.push_back(Waiting::Request(call, request));
             }
-            Event::Stop => self.end(End::Stopped, actions),
+            Event::Stop => self.shut_down(ExitCause::Stopped, actions),
             Event::Woke => {}
         }
         self.advance(now, actions);
     }
 
     fn started(&mut self, key: Key, now: Duration, actions: &mut Vec<Action>) {
-        let Some(Current::Starting(_, why)) = self.current.take_if(
+        let Some(Current::Starting(_, cause)) = self.current.take_if(
             |current| matches!(current, Current::Starting(starting, _) if *starting == key),
         ) else {
             return;
@@ -276,90 +275,96 @@ impl Machine {
             child.state = State::Up;
             child.since = now;
         }
-        if let Why::Added(call) | Why::Asked(call) = why {
-            actions.push(Action::Answer(call, Answer::Started(key)));
+        if let StartCause::Added(call) | StartCause::Requested(call) = cause {
+            actions.push(Action::Reply(call, Reply::Started(key)));
         }
     }
 
-    fn ended(&mut self, key: Key, reason: Term, now: Duration, actions: &mut Vec<Action>) {
+    fn on_exit(&mut self, key: Key, reason: Term, now: Duration, actions: &mut Vec<Action>) {
         match &self.current {
-            Some(Current::Starting(starting, why)) if *starting == key => {
-                let why = *why;
+            Some(Current::Starting(starting, cause)) if *starting == key => {
+                let cause = *cause;
                 self.current = None;
-                self.not_started(key, why, reason, actions);
+                self.not_started(key, cause, reason, actions);
             }
             Some(Current::Stopping { key: stopping, .. }) if *stopping == key => {
                 self.current = None;
                 self.set(key, State::Down);
             }
             _ => {
-                let longest = self.settings.backoff.longest();
+                let max_delay = self.settings.backoff.longest();
                 let Some(child) = self.children.get_mut(&key) else {
                     return;
                 };
                 if child.state != State::Up {
                     return;
                 }
-                child.state = State::Ended;
+                child.state = State::Exited;
                 // Reset the backoff once the child has run for the maximum delay.
-                if now.saturating_sub(child.since) >= longest {
-                    child.pauses = 0;
-                    child.pause = Duration::ZERO;
+                if now.saturating_sub(child.since) >= max_delay {
+                    child.backoff_count = 0;
+                    child.delay = Duration::ZERO;
                 }
-                let ended = Waiting::Ended(key, child.lives, reason);
-                self.waiting.push_back(ended);
+                let exited = Waiting::Exited(key, child.generation, reason);
+                self.waiting.push_back(exited);
             }
         }
     }
 
-    fn not_started(&mut self, key: Key, why: Why, reason: Term, actions: &mut Vec<Action>) {
-        match why {
-            Why::First => {
+    fn not_started(
+        &mut self,
+        key: Key,
+        cause: StartCause,
+        reason: Term,
+        actions: &mut Vec<Action>,
+    ) {
+        match cause {
+            StartCause::First => {
                 self.set(key, State::Down);
-                self.end(End::Failed(key, reason), actions);
+                self.shut_down(ExitCause::Failed(key, reason), actions);
             }
-            Why::Restart => {
+            StartCause::Restart => {
                 // The remaining starts of the plan must wait as well.
                 self.plan.clear();
                 self.set(key, State::Restarting);
-                self.waiting.push_back(Waiting::Again(key));
+                self.waiting.push_back(Waiting::Retry(key));
             }
-            Why::Added(call) => {
+            StartCause::Added(call) => {
                 self.children.remove(&key);
                 actions.push(Action::Forget(key));
-                actions.push(Action::Answer(call, Answer::Failed(reason)));
+                actions.push(Action::Reply(call, Reply::Failed(reason)));
             }
-            Why::Asked(call) => {
+            StartCause::Requested(call) => {
                 self.set(key, State::Down);
-                actions.push(Action::Answer(call, Answer::Failed(reason)));
+                actions.push(Action::Reply(call, Reply::Failed(reason)));
             }
-            Why::Conflict => self.set(key, State::Down),
+            StartCause::Conflict => self.set(key, State::Down),
         }
     }
 
     /// Abandons the plan and stops all children in reverse start order.
-    fn end(&mut self, end: End, actions: &mut Vec<Action>) {
-        if self.ending {
+    fn shut_down(&mut self, cause: ExitCause, actions: &mut Vec<Action>) {
+        if self.stopping {
             return;
         }
-        self.ending = true;
+        self.stopping = true;
         self.plan.clear();
         self.waiting.clear();
         self.armed.clear();
-        if let Some(Current::Starting(key, why)) = self
+        if let Some(Current::Starting(key, cause)) = self
             .current
             .take_if(|current| matches!(current, Current::Starting(..)))
         {
             // The child has a process, ready or not.
             self.set(key, State::Up);
-            if let Why::Added(call) | Why::Asked(call) = why {
+            if let StartCause::Added(call) | StartCause::Requested(call) = cause {
                 let reason = Term::atom("shutdown");
-                actions.push(Action::Answer(call, Answer::Failed(reason)));
+                actions.push(Action::Reply(call, Reply::Failed(reason)));
             }
         }
         let last_first = self.children.keys().rev();
         self.plan.extend(last_first.map(|key| Step::Stop(*key)));
-        self.plan.push_back(Step::End(end));
+        self.plan.push_back(Step::Exit(cause));
     }
 
     /// Executes the plan until a step has to wait.
@@ -376,7 +381,7 @@ impl Machine {
             }
             if let Some(step) = self.plan.pop_front() {
                 self.work(step, now, actions);
-            } else if self.ending {
+            } else if self.stopping {
                 return;
             } else if let Some(key) = self.due(now) {
                 self.plan_starts(key);
@@ -400,11 +405,11 @@ impl Machine {
 
     fn work(&mut self, step: Step, now: Duration, actions: &mut Vec<Action>) {
         match step {
-            Step::Start(key, why) => {
+            Step::Start(key, cause) => {
                 if let Some(child) = self.children.get_mut(&key) {
                     child.state = State::Starting;
-                    child.lives += 1;
-                    self.current = Some(Current::Starting(key, why));
+                    child.generation += 1;
+                    self.current = Some(Current::Starting(key, cause));
                     actions.push(Action::Start(key));
                 }
             }
@@ -425,11 +430,11 @@ impl Machine {
                         None
                     }
                     Shutdown::Timeout(timeout) => {
-                        actions.push(Action::Shut(key));
+                        actions.push(Action::Shutdown(key));
                         Some(now.saturating_add(timeout))
                     }
                     Shutdown::Infinity => {
-                        actions.push(Action::Shut(key));
+                        actions.push(Action::Shutdown(key));
                         None
                     }
                 };
@@ -440,10 +445,10 @@ impl Machine {
                 actions.push(Action::Forget(key));
             }
             Step::Arm(key) => {
-                let pause = self
+                let delay = self
                     .children
                     .get(&key)
-                    .map_or(Duration::ZERO, |child| child.pause);
+                    .map_or(Duration::ZERO, |child| child.delay);
                 for key in self.group(key) {
                     self.set(key, State::Restarting);
                 }
@@ -453,19 +458,19 @@ impl Machine {
                     Strategy::OneForAll => self.armed.clear(),
                     Strategy::RestForOne => self.armed.retain(|(_, armed)| *armed < key),
                 }
-                if pause.is_zero() {
+                if delay.is_zero() {
                     self.plan_starts(key);
                 } else if !self.is_awaited(key) {
-                    let due = now.saturating_add(pause);
+                    let due = now.saturating_add(delay);
                     self.armed.insert((due, key));
                     if let Some(child) = self.children.get_mut(&key) {
                         child.due = due;
                     }
                 }
             }
-            Step::Answer(call, answer) => actions.push(Action::Answer(call, answer)),
+            Step::Reply(call, reply) => actions.push(Action::Reply(call, reply)),
             Step::Ready => actions.push(Action::Ready),
-            Step::End(end) => actions.push(Action::End(end)),
+            Step::Exit(cause) => actions.push(Action::Exit(cause)),
         }
     }
 
@@ -495,19 +500,19 @@ impl Machine {
         }
         for key in self.group(key) {
             if self.state(key) == Some(State::Restarting) {
-                self.plan.push_back(Step::Start(key, Why::Restart));
+                self.plan.push_back(Step::Start(key, StartCause::Restart));
             }
         }
     }
 
     fn resume(&mut self, waiting: Waiting, now: Duration, actions: &mut Vec<Action>) {
         match waiting {
-            Waiting::Ended(key, life, reason) => {
+            Waiting::Exited(key, generation, reason) => {
                 let Some(child) = self.children.get_mut(&key) else {
                     return;
                 };
                 // The child may have restarted with its group since, and even exited again.
-                if child.state != State::Ended || child.lives != life {
+                if child.state != State::Exited || child.generation != generation {
                     return;
                 }
                 child.state = State::Down;
@@ -515,7 +520,7 @@ impl Machine {
                     // Many children can lose their names together when a netsplit heals. That must
                     // not count toward the restart intensity.
                     Restart::Permanent if is_conflict(&reason) => {
-                        self.plan.push_back(Step::Start(key, Why::Conflict));
+                        self.plan.push_back(Step::Start(key, StartCause::Conflict));
                     }
                     Restart::Permanent => self.restart(key, now, actions),
                     Restart::Transient if !is_expected(&reason) => self.restart(key, now, actions),
@@ -523,7 +528,7 @@ impl Machine {
                     Restart::Temporary => self.plan.push_back(Step::Forget(key)),
                 }
             }
-            Waiting::Again(key) => {
+            Waiting::Retry(key) => {
                 if self.state(key) == Some(State::Restarting) {
                     self.restart(key, now, actions);
                 } else {
@@ -532,7 +537,7 @@ impl Machine {
                     self.plan_starts(key);
                 }
             }
-            Waiting::Asked(call, request) => self.request(call, request, actions),
+            Waiting::Request(call, request) => self.request(call, request, actions),
         }
     }
 
@@ -547,27 +552,30 @@ impl Machine {
             self.add(key, rules);
         }
         let Some(child) = self.children.get(&key) else {
-            return actions.push(Action::Answer(call, Answer::NotFound));
+            return actions.push(Action::Reply(call, Reply::NotFound));
         };
         match (request, child.state) {
-            (ChildRequest::Add(..), _) => self.plan.push_back(Step::Start(key, Why::Added(call))),
+            (ChildRequest::Add(..), _) => self
+                .plan
+                .push_back(Step::Start(key, StartCause::Added(call))),
             (ChildRequest::Terminate(_), _) => {
                 self.plan.push_back(Step::Stop(key));
                 if child.rules.restart == Restart::Temporary {
                     self.plan.push_back(Step::Forget(key));
                 }
-                self.plan.push_back(Step::Answer(call, Answer::Done));
+                self.plan.push_back(Step::Reply(call, Reply::Done));
             }
             (ChildRequest::Restart(_), State::Down) => {
-                self.plan.push_back(Step::Start(key, Why::Asked(call)));
+                self.plan
+                    .push_back(Step::Start(key, StartCause::Requested(call)));
             }
             (ChildRequest::Delete(_), State::Down) => {
                 self.plan.push_back(Step::Forget(key));
-                self.plan.push_back(Step::Answer(call, Answer::Done));
+                self.plan.push_back(Step::Reply(call, Reply::Done));
             }
-            (_, State::Restarting) => actions.push(Action::Answer(call, Answer::Restarting)),
-            (_, State::Starting | State::Up | State::Ended) => {
-                actions.push(Action::Answer(call, Answer::Running));
+            (_, State::Restarting) => actions.push(Action::Reply(call, Reply::Restarting)),
+            (_, State::Starting | State::Up | State::Exited) => {
+                actions.push(Action::Reply(call, Reply::Running));
             }
         }
     }
@@ -575,12 +583,12 @@ impl Machine {
     /// Restarts a stopped child together with its restart group.
     fn restart(&mut self, key: Key, now: Duration, actions: &mut Vec<Action>) {
         if !self.may_restart(now) {
-            return self.end(End::Intensity, actions);
+            return self.shut_down(ExitCause::Intensity, actions);
         }
         if let Some(child) = self.children.get_mut(&key) {
             let backoff = self.settings.backoff;
-            child.pause = backoff.pause(child.pauses, child.pause, &mut self.random);
-            child.pauses = child.pauses.saturating_add(1);
+            child.delay = backoff.delay(child.backoff_count, child.delay, &mut self.random);
+            child.backoff_count = child.backoff_count.saturating_add(1);
         }
         // Temporary children are never restarted, so a group restart removes them.
         for other in self.group(key).into_iter().rev() {
@@ -646,11 +654,11 @@ pub(crate) fn is_expected(reason: &Term) -> bool {
 
 /// Whether this exit reason indicates a lost name: `{shutdown, {name_conflict, _, _}}`.
 pub(crate) fn is_conflict(reason: &Term) -> bool {
-    let why = match reason {
+    let cause = match reason {
         Term::Tuple(elements) if is_expected(reason) => elements[1].as_tuple(),
         _ => None,
     };
-    why.is_some_and(|why| why.len() == 3 && why[0].is_atom("name_conflict"))
+    cause.is_some_and(|cause| cause.len() == 3 && cause[0].is_atom("name_conflict"))
 }
 
 #[cfg(test)]

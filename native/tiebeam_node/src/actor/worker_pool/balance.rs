@@ -53,14 +53,14 @@ impl Balancer {
             Balance::RoundRobin | Balance::LeastLoaded => self.next,
             Balance::Random => self.random.below(workers as u64) as usize,
         };
-        let mut nobody = NoWorker::Down;
+        let mut error = NoWorker::Down;
         let mut best: Option<(usize, usize)> = None;
         for worker in (first..workers).chain(0..first.min(workers)) {
             let Some(load) = load(worker) else {
                 continue;
             };
-            nobody = NoWorker::Busy;
-            if load >= limit || best.is_some_and(|(least, _)| least <= load) {
+            error = NoWorker::Busy;
+            if load >= limit || best.is_some_and(|(min_load, _)| min_load <= load) {
                 continue;
             }
             best = Some((load, worker));
@@ -68,7 +68,7 @@ impl Balancer {
                 break;
             }
         }
-        let (_, chosen) = best.ok_or(nobody)?;
+        let (_, chosen) = best.ok_or(error)?;
         self.next = (chosen + 1) % workers;
         Ok(chosen)
     }

@@ -25,8 +25,7 @@ use crate::util::time::{core_duration, deadline_in, std_duration};
 /// Capacity of the outbox's request channel. Senders wait when it is full.
 const MAX_REQUESTS: usize = 256;
 
-/// Default message retention time.
-const KEEP: Duration = Duration::from_secs(3600);
+const DEFAULT_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Sends messages at least once: this node retains each until its receiver acknowledges it. Clones
 /// share the same outbox. Delivery continues after all handles are dropped, and after the node
@@ -51,7 +50,7 @@ const KEEP: Duration = Duration::from_secs(3600);
 /// # Guarantees
 ///
 /// - A message is handled at least once, provided that this node stays up and a receiver appears
-///   within [`Outbox::keep`]. Expired messages are logged.
+///   within [`Outbox::retention`]. Expired messages are logged.
 /// - It is deduplicated across successive holders of the name on one node. It may be handled twice
 ///   if the receiver exits while handling it, or if the name moves to another node before the
 ///   acknowledgement arrives. A process that loses the name has five seconds to reply before its
@@ -68,9 +67,9 @@ const KEEP: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct Outbox {
     requests: mpsc::Sender<Enqueue>,
-    kept: watch::Receiver<usize>,
+    pending: watch::Receiver<usize>,
     cluster: ClusterHandle,
-    keep: Duration,
+    retention: Duration,
 }
 
 /// A request to enqueue a message.
@@ -81,7 +80,7 @@ struct Enqueue {
     /// Encoded message size.
     bytes: usize,
     time: Duration,
-    taken: oneshot::Sender<Result<(), Full>>,
+    accepted: oneshot::Sender<Result<(), Full>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,7 +104,7 @@ impl ClusterHandle {
         // The process exits when the node stops.
         let process = self.node().spawn_anonymous()?;
         let (requests, requested) = mpsc::channel(MAX_REQUESTS);
-        let (keeps, kept) = watch::channel(0);
+        let (pending_tx, pending) = watch::channel(0);
         let driver = Driver {
             cluster: self.clone(),
             rules: delivery::Outbox::default(),
@@ -113,7 +112,7 @@ impl ClusterHandle {
             sender: rand::random(),
             messages: BTreeMap::new(),
             calls: JoinSet::new(),
-            keeps,
+            pending_tx,
         };
         self.node().serve(process, |process| async move {
             driver.run(requested).await;
@@ -122,9 +121,9 @@ impl ClusterHandle {
         });
         Ok(Outbox {
             requests,
-            kept,
+            pending,
             cluster: self.clone(),
-            keep: KEEP,
+            retention: DEFAULT_RETENTION,
         })
     }
 }
@@ -136,7 +135,7 @@ impl Outbox {
     #[doc(alias = "retention")]
     pub fn keep(&self, time: Duration) -> Self {
         Self {
-            keep: time,
+            retention: time,
             ..self.clone()
         }
     }
@@ -188,24 +187,24 @@ impl Outbox {
             return Err(OutboxError::Ended);
         }
         let encoded = tiebeam_wire::value::to_vec(message).map_err(OutboxError::Message)?;
-        let (taken, is_taken) = oneshot::channel();
+        let (accepted, accepted_rx) = oneshot::channel();
         let request = Enqueue {
             target,
             copies,
             message: typed::to_term(message).map_err(OutboxError::Message)?,
             bytes: encoded.len(),
-            time: self.keep,
-            taken,
+            time: self.retention,
+            accepted,
         };
         let sent = self.requests.send(request).await;
         sent.map_err(|_| OutboxError::Ended)?;
-        let taken = is_taken.await.map_err(|_| OutboxError::Ended)?;
-        taken.map_err(|Full| OutboxError::Full)
+        let accepted = accepted_rx.await.map_err(|_| OutboxError::Ended)?;
+        accepted.map_err(|Full| OutboxError::Full)
     }
 
     /// Returns the number of pending messages, without blocking. A message to a group counts once.
     pub fn count(&self) -> usize {
-        *self.kept.borrow()
+        *self.pending.borrow()
     }
 
     /// Waits until every message is acknowledged or has expired, or the node stops.
@@ -214,7 +213,7 @@ impl Outbox {
     /// This method is cancel safe.
     pub async fn delivered(&self) {
         // An error means that the node has stopped.
-        let _ = self.kept.clone().wait_for(|kept| *kept == 0).await;
+        let _ = self.pending.clone().wait_for(|pending| *pending == 0).await;
     }
 }
 
@@ -244,7 +243,7 @@ pub enum OutboxError {
     Ended,
 }
 
-struct Kept {
+struct StoredMessage {
     target: Target,
     message: Term,
     time: Duration,
@@ -258,10 +257,10 @@ struct Driver {
     origin: Instant,
     /// Sender id prefix. The id that receivers see also includes the copy's series.
     sender: [u8; 12],
-    messages: BTreeMap<u64, Kept>,
+    messages: BTreeMap<u64, StoredMessage>,
     /// One call per in-flight copy.
     calls: JoinSet<(u64, Result<Term, CallError>)>,
-    keeps: watch::Sender<usize>,
+    pending_tx: watch::Sender<usize>,
 }
 
 impl Driver {
@@ -279,14 +278,14 @@ impl Driver {
                     }
                 },
                 Some(called) = self.calls.join_next() => match called {
-                    Ok((copy, result)) => self.called(copy, result),
+                    Ok((copy, result)) => self.call_event(copy, result),
                     // The runtime is shutting down.
                     Err(_) => return,
                 },
                 () = sleep_until(due.unwrap_or(self.origin)), if due.is_some() => Event::Woke,
             };
             self.step(event);
-            self.keeps.send_replace(self.messages.len());
+            self.pending_tx.send_replace(self.messages.len());
         }
     }
 
@@ -298,25 +297,25 @@ impl Driver {
         let (now, time) = (self.now(), core_duration(request.time));
         let Enqueue { copies, bytes, .. } = request;
         let target = request.target.clone();
-        let kept = match target {
+        let enqueued = match target {
             Target::Name(_) => self.rules.keep_ordered(now, target, bytes, time),
             Target::Group(_) => self.rules.keep(now, target, copies, bytes, time),
         };
-        let taken = kept.map(|message| {
-            let kept = Kept {
+        let accepted = enqueued.map(|message| {
+            let stored = StoredMessage {
                 target: request.target,
                 message: request.message,
                 time: std_duration(time),
             };
-            self.messages.insert(message, kept);
-            self.keeps.send_replace(self.messages.len());
+            self.messages.insert(message, stored);
+            self.pending_tx.send_replace(self.messages.len());
         });
         // A send error means that the caller stopped waiting.
-        let _ = request.taken.send(taken);
+        let _ = request.accepted.send(accepted);
         Event::Woke
     }
 
-    fn called(&self, copy: u64, result: Result<Term, CallError>) -> Event<Target, Pid> {
+    fn call_event(&self, copy: u64, result: Result<Term, CallError>) -> Event<Target, Pid> {
         match result {
             Ok(reply) => {
                 if !reply.is_atom("ok") {
@@ -352,8 +351,10 @@ impl Driver {
                         message,
                         undelivered,
                     } => {
-                        let kept = self.messages.remove(&message);
-                        if let Some(Kept { target, .. }) = kept.filter(|_| undelivered > 0) {
+                        let stored = self.messages.remove(&message);
+                        if let Some(StoredMessage { target, .. }) =
+                            stored.filter(|_| undelivered > 0)
+                        {
                             error!(
                                 node = %self.cluster.node().name(),
                                 "failed to deliver a message to {target}: retention time expired"
@@ -379,12 +380,12 @@ impl Driver {
         };
         let node = self.cluster.node();
         let connected = [node.nodes(), node.hidden_nodes()].concat();
-        let here = |pid: &Pid| pid.node == *node.name() || connected.contains(&pid.node);
-        Vec::into_iter(pids).filter(here).collect()
+        let is_reachable = |pid: &Pid| pid.node == *node.name() || connected.contains(&pid.node);
+        Vec::into_iter(pids).filter(is_reachable).collect()
     }
 
     fn send(&mut self, copy: u64, message: u64, receiver: Pid, oldest: u64) {
-        let Some(Kept { message, time, .. }) = self.messages.get(&message) else {
+        let Some(StoredMessage { message, time, .. }) = self.messages.get(&message) else {
             return;
         };
         // Receivers treat each sequence number series as a separate sender.
@@ -398,9 +399,9 @@ impl Driver {
         let (node, time) = (self.cluster.node(), *time);
         let caller = node.router().caller_entry();
         // Send here to preserve ordering: the tasks that await the replies run in any order.
-        let asked = node.send_request(caller, &caller.pid, receiver.into(), request);
+        let request = node.send_request(caller, &caller.pid, receiver.into(), request);
         self.calls.spawn(async move {
-            let reply = async { asked?.reply(deadline_in(time), time).await };
+            let reply = async { request?.reply(deadline_in(time), time).await };
             (copy, reply.await)
         });
     }

@@ -19,9 +19,9 @@ pub(in crate::cluster) struct Calls {
 
 impl Calls {
     /// Adds a request.
-    pub(super) fn add(&mut self, asked: Requester) -> CallId {
+    pub(super) fn add(&mut self, requester: Requester) -> CallId {
         let call = self.without_reply();
-        self.waiting.insert(call, asked);
+        self.waiting.insert(call, requester);
         call
     }
 
@@ -39,32 +39,34 @@ impl Calls {
         }
     }
 
-    pub(super) fn answer(&mut self, call: CallId, answer: Answer, core: &Cluster) {
+    pub(super) fn reply(&mut self, call: CallId, response: Answer, core: &Cluster) {
         match self.waiting.remove(&call) {
-            Some(Requester::Export(waiting)) => drop(waiting.send((answer, core.view().export()))),
-            Some(asked) => reply(asked, answer),
+            Some(Requester::Export(waiting)) => {
+                drop(waiting.send((response, core.view().export())))
+            }
+            Some(requester) => reply(requester, response),
             None => {}
         }
     }
 }
 
 /// Sends a reply to the requester.
-pub(super) fn reply(asked: Requester, answer: Answer) {
-    match asked {
+pub(super) fn reply(requester: Requester, reply: Answer) {
+    match requester {
         // The caller may have stopped waiting.
         Requester::Handle(waiting)
         | Requester::Write(waiting, _)
-        | Requester::Watch(waiting, ..) => drop(waiting.send(answer)),
-        Requester::Export(waiting) => drop(waiting.send((answer, None))),
+        | Requester::Watch(waiting, ..) => drop(waiting.send(reply)),
+        Requester::Export(waiting) => drop(waiting.send((reply, None))),
         Requester::Process(reply_to) => {
-            let reply = match answer {
-                Answer::Leadership(_) | Answer::NoGroup => leadership_codec::answer(answer),
-                answer => registry_codec::answer(done(answer)),
+            let reply = match reply {
+                Answer::Leadership(_) | Answer::NoGroup => leadership_codec::encode_reply(reply),
+                reply => registry_codec::encode_reply(done(reply)),
             };
             if let Err(error) = reply_to.reply_term(reply) {
                 debug!("failed to send reply: {error}");
             }
         }
-        Requester::Nobody => {}
+        Requester::Discard => {}
     }
 }

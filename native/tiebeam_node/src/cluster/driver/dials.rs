@@ -18,7 +18,7 @@ const MAX_DIALS: usize = 256;
 
 /// How long a `join` node can be unreachable before a warning is logged. Nodes that start together
 /// need time to come up.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// In-flight dials, at most one per node.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(in crate::cluster) struct Dials {
     nodes: BTreeSet<Atom>,
     /// The `join` nodes, and when each became unreachable.
     join: BTreeMap<Atom, Option<Instant>>,
-    said: LogThrottle,
+    throttle: LogThrottle,
 }
 
 impl Dials {
@@ -49,7 +49,7 @@ impl Dials {
         let node = node.clone();
         self.tasks.spawn(async move {
             let failure = node
-                .connect_for(peer.as_str(), DialReason::Kept)
+                .connect_for(peer.as_str(), DialReason::Reconnect)
                 .await
                 .err();
             (peer, failure.map(|error| error.to_string()))
@@ -60,7 +60,7 @@ impl Dials {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(in crate::cluster) async fn ended(&mut self) {
+    pub(in crate::cluster) async fn join_next(&mut self) {
         let dialled: Result<_, JoinError> = match self.tasks.join_next().await {
             Some(dialled) => dialled,
             None => return pending().await,
@@ -82,18 +82,18 @@ impl Dials {
     /// debug level.
     fn log_failure(&mut self, peer: &Atom, failure: Option<String>) {
         let since = self.join.get_mut(peer);
-        let Some(why) = failure else {
+        let Some(reason) = failure else {
             if let Some(since) = since {
                 *since = None;
             }
             return;
         };
-        let lasts =
-            since.is_some_and(|since| since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE);
-        if lasts && self.said.is_due(&why) {
-            warn!("failed to connect to {peer} (listed in `join`), retrying: {why}");
+        let is_persistent = since
+            .is_some_and(|since| since.get_or_insert_with(Instant::now).elapsed() >= WARNING_DELAY);
+        if is_persistent && self.throttle.is_due(&reason) {
+            warn!("failed to connect to {peer} (listed in `join`), retrying: {reason}");
         } else {
-            debug!(%peer, "failed to connect to member: {why}");
+            debug!(%peer, "failed to connect to member: {reason}");
         }
     }
 }

@@ -19,9 +19,9 @@ use crate::cluster::membership::config::ClusterError;
 
 /// How long startup waits for another OS process to close the store, as it may be about to exit.
 #[cfg(feature = "store")]
-const PATIENCE: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 #[cfg(feature = "store")]
-const PATIENCE_STEP: Duration = Duration::from_millis(20);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Executes the core's disk writes in order.
 ///
@@ -74,12 +74,12 @@ impl Writer {
     ) -> Result<Opened, ClusterError> {
         // Opening reads and verifies several megabytes, so it runs on a blocking thread.
         let open = move || {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + LOCK_TIMEOUT;
             loop {
                 let fresh = || MemberId(rand::random());
                 match Store::open(&directory, &node, &cluster, fresh) {
                     Err(StoreError::InUse { .. }) if Instant::now() < deadline => {
-                        std::thread::sleep(PATIENCE_STEP);
+                        std::thread::sleep(LOCK_RETRY_DELAY);
                     }
                     opened => return opened,
                 }
@@ -135,14 +135,14 @@ impl Writer {
                 thread.next();
                 Event::Persisted { token }
             }
-            Some(Err(why)) => {
+            Some(Err(reason)) => {
                 thread.stop();
-                Event::Unpersisted { why }
+                Event::Unpersisted { why: reason }
             }
             None => {
                 thread.stop();
-                let why = "the Raft log writer thread exited".to_owned();
-                Event::Unpersisted { why }
+                let reason = "the Raft log writer thread exited".to_owned();
+                Event::Unpersisted { why: reason }
             }
         }
     }
@@ -241,7 +241,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_waits_for_the_disk_is_written_at_once_and_in_order() {
-        let (let_go, held) = std::sync::mpsc::channel::<()>();
+        let (release, held) = std::sync::mpsc::channel::<()>();
         let batches = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&batches);
         let thread = Thread::start(move |batch| {
@@ -253,12 +253,12 @@ mod tests {
         for number in 1..=5 {
             assert_eq!(writer.write(disk(number)), None);
         }
-        let_go.send(()).unwrap();
+        release.send(()).unwrap();
         assert_eq!(token(writer.written().await), 1);
         writer.write(disk(6));
-        let_go.send(()).unwrap();
+        release.send(()).unwrap();
         assert_eq!(token(writer.written().await), 5);
-        let_go.send(()).unwrap();
+        release.send(()).unwrap();
         assert_eq!(token(writer.written().await), 6);
         let nothing = tokio::time::timeout(Duration::from_millis(10), writer.written());
         assert!(nothing.await.is_err());
@@ -285,8 +285,8 @@ mod tests {
         writer.write(disk(2));
         assert_eq!(token(writer.written().await), 1);
         writer.write(disk(3));
-        let why = "the disk is full".to_owned();
-        assert_eq!(writer.written().await, Event::Unpersisted { why });
+        let reason = "the disk is full".to_owned();
+        assert_eq!(writer.written().await, Event::Unpersisted { why: reason });
         writer.write(disk(4));
         let nothing = tokio::time::timeout(Duration::from_millis(10), writer.written());
         assert!(nothing.await.is_err());

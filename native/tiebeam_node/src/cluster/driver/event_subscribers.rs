@@ -4,7 +4,7 @@ use tiebeam_core::leadership::group::Led;
 use tiebeam_wire::{Pid, Reference, Term};
 
 use crate::cluster::driver::subscribers::Subscribers;
-use crate::cluster::leadership::replica::News;
+use crate::cluster::leadership::replica::LeaderUpdate;
 use crate::cluster::membership::event::ClusterEvent;
 use crate::cluster::term;
 use crate::node::process::Process;
@@ -14,7 +14,7 @@ use crate::util::publisher::Publisher;
 pub(in crate::cluster) struct EventSubscribers {
     events: Publisher<ClusterEvent>,
     subscribers: Subscribers,
-    leaders: Publisher<News>,
+    leaders: Publisher<LeaderUpdate>,
     /// Processes subscribed to leader changes only.
     followers: Subscribers,
 }
@@ -22,7 +22,7 @@ pub(in crate::cluster) struct EventSubscribers {
 impl EventSubscribers {
     pub(in crate::cluster) fn new(
         events: Publisher<ClusterEvent>,
-        leaders: Publisher<News>,
+        leaders: Publisher<LeaderUpdate>,
     ) -> Self {
         Self {
             events,
@@ -46,13 +46,13 @@ impl EventSubscribers {
     pub(super) fn follow(
         &mut self,
         pid: &Pid,
-        led: &Led,
+        leadership: &Led,
         cluster: &str,
         process: &Process,
     ) -> Term {
         let reply = self.followers.add(pid, process);
-        let event = term::event(&leader_event(led));
-        self.followers.tell(pid, cluster, &event, process);
+        let event = term::event(&leader_event(leadership));
+        self.followers.notify(pid, cluster, &event, process);
         reply
     }
 
@@ -76,23 +76,27 @@ impl EventSubscribers {
         self.events.publish(event);
     }
 
-    /// Publishes a leader change.
-    pub(super) fn led(&mut self, news: News, cluster: &str, process: &Process) {
-        let told = leader_event(&news.led);
-        let event = term::event(&told);
+    pub(super) fn publish_leader(
+        &mut self,
+        update: LeaderUpdate,
+        cluster: &str,
+        process: &Process,
+    ) {
+        let message = leader_event(&update.leadership);
+        let event = term::event(&message);
         self.subscribers.publish(cluster, &event, process);
         // A process that subscribed to both gets the event once.
         let subscribed = |pid: &Pid| self.subscribers.contains(pid);
         self.followers
-            .publish_but(subscribed, cluster, &event, process);
-        self.events.publish(told);
-        self.leaders.publish(news);
+            .publish_except(subscribed, cluster, &event, process);
+        self.events.publish(message);
+        self.leaders.publish(update);
     }
 }
 
-fn leader_event(led: &Led) -> ClusterEvent {
+fn leader_event(leadership: &Led) -> ClusterEvent {
     ClusterEvent::Leader {
-        leader: led.leader.clone(),
-        term: led.term,
+        leader: leadership.leader.clone(),
+        term: leadership.term,
     }
 }

@@ -9,7 +9,7 @@ use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
 use crate::cluster::driver::remote::leadership_codec;
 use crate::cluster::leadership::kv::KvChange;
-use crate::cluster::leadership::replica::{Composition, Lease, News};
+use crate::cluster::leadership::replica::{Composition, LeaderUpdate, Lease};
 use crate::cluster::membership::event::ClusterEvent;
 use crate::node::process::Process;
 use crate::term::name::term_of;
@@ -21,7 +21,7 @@ impl Driver {
         let replica = &self.leadership.replica;
         match report {
             Report::Row(row) => replica.apply(row),
-            Report::Led(led) => self.led(led, process),
+            Report::Led(leadership) => self.on_leader_change(leadership, process),
             Report::Lease { term, until } => {
                 let lease = Lease { term, until };
                 replica.lease.send_replace(lease);
@@ -31,7 +31,7 @@ impl Driver {
                 if let Some(pid) = pid_of(&lost.pid, &mut self.atoms) {
                     let kind = leadership_codec::kind_term(lost.kind);
                     let (name, token) = (term_of(&lost.name), Term::from(lost.token));
-                    self.tell(&pid, [Term::atom("lost"), kind, name, token], process);
+                    self.send_event(&pid, [Term::atom("lost"), kind, name, token], process);
                 }
             }
             Report::Watched {
@@ -40,8 +40,8 @@ impl Driver {
                 stored,
                 revision,
             } => {
-                let change = KvChange::of(key, stored, revision);
-                if !self.watches.tell(watch, change) {
+                let change = KvChange::new(key, stored, revision);
+                if !self.watches.notify(watch, change) {
                     return Some(self.without_reply(group::Command::Unwatch { watch }));
                 }
             }
@@ -60,24 +60,26 @@ impl Driver {
                  acknowledged. It will catch up, but committed data may have been lost; never \
                  restore a voter's directory from an old copy"
             ),
-            Report::Stopped(why) => {
-                match &why {
-                    group::Stopped::Left => info!("{why}"),
-                    why => error!("this node no longer participates in the Raft group: {why}"),
+            Report::Stopped(reason) => {
+                match &reason {
+                    group::Stopped::Left => info!("{reason}"),
+                    reason => {
+                        error!("this node no longer participates in the Raft group: {reason}")
+                    }
                 }
-                let has_left = why == group::Stopped::Left;
+                let has_left = reason == group::Stopped::Left;
                 replica.lease.send_modify(|lease| lease.until = None);
-                replica.stopped.send_replace(Some(why));
-                self.watches.end();
+                replica.stopped.send_replace(Some(reason));
+                self.watches.close_all();
                 self.forget_leader(process);
                 // After a disk failure, the node is still a cluster member and can still look up
                 // the last known holders.
                 if has_left {
-                    self.leadership.replica.end();
+                    self.leadership.replica.clear();
                 }
             }
             Report::Condition(condition) => self.condition(condition, process),
-            // Handles read readiness from the vitals.
+            // Handles read readiness from the shared status.
             Report::Readiness(_) => {}
         }
         None
@@ -90,7 +92,7 @@ impl Driver {
                 let status = Term::atom(event.status.as_str());
                 let kind = leadership_codec::kind_term(event.kind);
                 let (name, token) = (term_of(&event.name), Term::from(event.token));
-                self.tell(&pid, [status, kind, name, token], process);
+                self.send_event(&pid, [status, kind, name, token], process);
             }
         }
     }
@@ -115,30 +117,31 @@ impl Driver {
                 "{condition}. Until then there is no leader, and keys and locks are unavailable. \
                  Each voter must be running, connected, and configured with the same voters"
             ),
-            trouble if trouble.is_trouble() => warn!("{trouble}"),
-            well => info!("{well}"),
+            problem if problem.is_trouble() => warn!("{problem}"),
+            healthy => info!("{healthy}"),
         }
-        let told = ClusterEvent::Group(condition);
+        let event = ClusterEvent::Group(condition);
         let cluster = self.core.view().cluster();
-        self.event_subscribers.publish(told, cluster, process);
+        self.event_subscribers.publish(event, cluster, process);
     }
 
     /// Reports the leader as unknown, since this node will not learn of the next one.
     fn forget_leader(&mut self, process: &Process) {
-        let Led { term, leader } = self.leadership.replica.led();
+        let Led { term, leader } = self.leadership.replica.leadership();
         if leader.is_some() {
-            self.led(Led { term, leader: None }, process);
+            self.on_leader_change(Led { term, leader: None }, process);
         }
     }
 
     /// Stores and publishes a leader change.
-    fn led(&mut self, led: Led, process: &Process) {
+    fn on_leader_change(&mut self, leadership: Led, process: &Process) {
         let replica = &self.leadership.replica;
-        let number = replica.news.borrow().number + 1;
-        let news = News { number, led };
+        let number = replica.leader_updates.borrow().number + 1;
+        let update = LeaderUpdate { number, leadership };
         // Update the replica before subscribers are notified.
-        replica.news.send_replace(news.clone());
+        replica.leader_updates.send_replace(update.clone());
         let cluster = self.core.view().cluster();
-        self.event_subscribers.led(news, cluster, process);
+        self.event_subscribers
+            .publish_leader(update, cluster, process);
     }
 }

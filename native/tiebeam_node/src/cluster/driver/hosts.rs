@@ -24,10 +24,9 @@ use tracing::warn;
 use crate::node::Node;
 
 /// Maximum number of concurrent lookups and probes, each of which uses a socket. The rest wait.
-const MAX_AT_A_TIME: usize = 64;
+const MAX_CONCURRENCY: usize = 64;
 
-/// Connect timeout of a probe.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of connections per probe. The OS still accepts connections for an exiting
 /// process, and resets them shortly after.
@@ -39,7 +38,7 @@ pub(in crate::cluster) struct Hosts {
     nodes: HashMap<NodeName, Known>,
     last_number: u64,
     tasks: JoinSet<Outcome>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
@@ -56,17 +55,17 @@ struct Known {
 struct Outcome {
     node: NodeName,
     number: u64,
-    found: Found,
+    result: TaskResult,
 }
 
 #[derive(Debug)]
-enum Found {
+enum TaskResult {
     Addresses(Vec<SocketAddr>),
-    Answer { creation: u32, answer: Answer },
+    Reply { creation: u32, reply: Reply },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Answer {
+enum Reply {
     Refusal,
     Connection,
     Silence,
@@ -78,7 +77,7 @@ impl Default for Hosts {
             nodes: HashMap::new(),
             last_number: 0,
             tasks: JoinSet::new(),
-            room: Arc::new(Semaphore::new(MAX_AT_A_TIME)),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENCY)),
         }
     }
 }
@@ -88,24 +87,24 @@ impl Hosts {
     pub(in crate::cluster) fn connected(&mut self, own: &Node, node: NodeName) {
         if self.nodes.len() >= MAX_PEERS {
             self.nodes.retain(|node, known| {
-                let kept = Atom::new(node.as_str())
+                let retained = Atom::new(node.as_str())
                     .is_ok_and(|node| own.router().connection(&node).is_some());
-                if !kept {
+                if !retained {
                     known.task.abort();
                 }
-                kept
+                retained
             });
         }
-        let (own, room, name) = (own.clone(), Arc::clone(&self.room), node.clone());
+        let (own, permits, name) = (own.clone(), Arc::clone(&self.permits), node.clone());
         self.start(node, Vec::new(), async move {
             // The semaphore is never closed, so this cannot fail.
-            let _place = room.acquire().await;
-            Found::Addresses(own.transport().locate(name.as_str()).await)
+            let _permit = permits.acquire().await;
+            TaskResult::Addresses(own.transport().locate(name.as_str()).await)
         });
     }
 
     /// Probes the host of a disconnected node. An accepted connection is watched for `linger`.
-    pub(in crate::cluster) fn ask(&mut self, node: NodeName, creation: u32, linger: Duration) {
+    pub(in crate::cluster) fn probe(&mut self, node: NodeName, creation: u32, linger: Duration) {
         let Some(known) = self.nodes.remove(&node) else {
             return;
         };
@@ -113,11 +112,11 @@ impl Hosts {
         if known.addresses.is_empty() {
             return;
         }
-        let (room, addresses) = (Arc::clone(&self.room), known.addresses.clone());
+        let (permits, addresses) = (Arc::clone(&self.permits), known.addresses.clone());
         self.start(node, known.addresses, async move {
-            let _place = room.acquire().await;
-            let answer = ask_once(&addresses, linger).await;
-            Found::Answer { creation, answer }
+            let _permit = permits.acquire().await;
+            let reply = probe_once(&addresses, linger).await;
+            TaskResult::Reply { creation, reply }
         });
     }
 
@@ -125,16 +124,16 @@ impl Hosts {
         &mut self,
         node: NodeName,
         addresses: Vec<SocketAddr>,
-        task: impl Future<Output = Found> + Send + 'static,
+        task: impl Future<Output = TaskResult> + Send + 'static,
     ) {
         self.last_number += 1;
         let (number, name) = (self.last_number, node.clone());
         let task = self.tasks.spawn(async move {
-            let found = task.await;
+            let result = task.await;
             Outcome {
                 node: name,
                 number,
-                found,
+                result,
             }
         });
         let known = Known {
@@ -142,8 +141,8 @@ impl Hosts {
             addresses,
             task,
         };
-        if let Some(earlier) = self.nodes.insert(node, known) {
-            earlier.task.abort();
+        if let Some(previous) = self.nodes.insert(node, known) {
+            previous.task.abort();
         }
     }
 
@@ -151,12 +150,12 @@ impl Hosts {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(in crate::cluster) async fn answered(&mut self) -> Event {
+    pub(in crate::cluster) async fn next_event(&mut self) -> Event {
         loop {
             let Outcome {
                 node,
                 number,
-                found,
+                result,
             } = match self.tasks.join_next().await {
                 None => return pending().await,
                 Some(Ok(outcome)) => outcome,
@@ -173,21 +172,21 @@ impl Hosts {
             else {
                 continue;
             };
-            let (creation, answer) = match found {
-                Found::Addresses(addresses) => {
+            let (creation, reply) = match result {
+                TaskResult::Addresses(addresses) => {
                     known.addresses = addresses;
                     continue;
                 }
-                Found::Answer { creation, answer } => (creation, answer),
+                TaskResult::Reply { creation, reply } => (creation, reply),
             };
             // Keep the addresses of an unresponsive host, which will be probed again.
-            if answer != Answer::Silence {
+            if reply != Reply::Silence {
                 self.nodes.remove(&node);
             }
-            return match answer {
-                Answer::Refusal => Event::Gone { node, creation },
-                Answer::Connection => Event::Reachable { node },
-                Answer::Silence => Event::Silent { node },
+            return match reply {
+                Reply::Refusal => Event::Gone { node, creation },
+                Reply::Connection => Event::Reachable { node },
+                Reply::Silence => Event::Silent { node },
             };
         }
     }
@@ -195,38 +194,38 @@ impl Hosts {
 
 /// Probes each of a node's addresses once. It may listen on only one, so a refusal counts only if
 /// no other address timed out.
-async fn ask_once(addresses: &[SocketAddr], linger: Duration) -> Answer {
-    let mut answers = Vec::new();
+async fn probe_once(addresses: &[SocketAddr], linger: Duration) -> Reply {
+    let mut replies = Vec::new();
     for &address in addresses {
-        match ask_address(address, linger).await {
-            Some(Answer::Connection) => return Answer::Connection,
-            answer => answers.extend(answer),
+        match probe_address(address, linger).await {
+            Some(Reply::Connection) => return Reply::Connection,
+            reply => replies.extend(reply),
         }
     }
-    match answers.first() {
-        Some(Answer::Refusal) if !answers.contains(&Answer::Silence) => Answer::Refusal,
-        _ => Answer::Silence,
+    match replies.first() {
+        Some(Reply::Refusal) if !replies.contains(&Reply::Silence) => Reply::Refusal,
+        _ => Reply::Silence,
     }
 }
 
 /// Probes one address. Returns `None` if there is no route, as is common for IPv6.
-async fn ask_address(address: SocketAddr, linger: Duration) -> Option<Answer> {
+async fn probe_address(address: SocketAddr, linger: Duration) -> Option<Reply> {
     for _ in 0..ATTEMPTS {
-        let mut stream = match timeout(ANSWER_TIME, TcpStream::connect(address)).await {
+        let mut stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-                return Some(Answer::Refusal);
+                return Some(Reply::Refusal);
             }
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionReset => continue,
             Ok(Err(error)) if error.kind() != ErrorKind::TimedOut => return None,
-            Ok(Err(_)) | Err(_) => return Some(Answer::Silence),
+            Ok(Err(_)) | Err(_) => return Some(Reply::Silence),
         };
-        let ends = timeout(linger, stream.read(&mut [0])).await;
-        if !matches!(ends, Ok(Ok(0) | Err(_))) {
-            return Some(Answer::Connection);
+        let closed = timeout(linger, stream.read(&mut [0])).await;
+        if !matches!(closed, Ok(Ok(0) | Err(_))) {
+            return Some(Reply::Connection);
         }
     }
-    Some(Answer::Connection)
+    Some(Reply::Connection)
 }
 
 #[cfg(test)]
@@ -239,23 +238,23 @@ mod tests {
     use crate::ports::free_port;
 
     /// Probes a node whose port stays open for 100 ms.
-    async fn answer_about_slow_end() -> Event {
+    async fn probe_slow_exit() -> Event {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let listener = TcpListener::bind(address).await.unwrap();
         let node = NodeName::parse("slow@127.0.0.1").unwrap();
         let mut hosts = Hosts::default();
         hosts.start(node.clone(), vec![address], pending());
-        hosts.ask(node, 7, Duration::from_millis(500));
+        hosts.probe(node, 7, Duration::from_millis(500));
         tokio::time::sleep(Duration::from_millis(100)).await;
         drop(listener);
-        hosts.answered().await
+        hosts.next_event().await
     }
 
     #[tokio::test]
     async fn a_process_that_is_slow_to_close_its_port_is_found_gone() {
         // Under load, the 100 ms sleep can outlast the probe.
         for _ in 0..20 {
-            if let Event::Gone { creation: 7, .. } = answer_about_slow_end().await {
+            if let Event::Gone { creation: 7, .. } = probe_slow_exit().await {
                 return;
             }
         }

@@ -24,7 +24,7 @@ impl Default for Lists {
 impl Lists {
     /// Replies with a list of names or groups.
     pub(super) fn names(&self, registry: Shared, scope: String, read: Read, call: Call) {
-        self.reply(call, async move { read.answer(&scope, registry) });
+        self.reply(call, async move { read.serve(&scope, registry) });
     }
 
     /// Replies with a list of keys, read in pages.

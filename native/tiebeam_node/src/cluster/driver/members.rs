@@ -10,15 +10,15 @@ const REFRESH: Duration = Duration::from_secs(1);
 
 /// The published member list.
 pub(in crate::cluster) struct Members {
-    shown: watch::Sender<Arc<[Member]>>,
-    /// When `shown` was set.
+    published: watch::Sender<Arc<[Member]>>,
+    /// When `published` was set.
     since: Instant,
 }
 
 impl Members {
-    pub(in crate::cluster) fn new(shown: watch::Sender<Arc<[Member]>>) -> Self {
+    pub(in crate::cluster) fn new(published: watch::Sender<Arc<[Member]>>) -> Self {
         Self {
-            shown,
+            published,
             since: Instant::ZERO,
         }
     }
@@ -45,10 +45,10 @@ impl Members {
         if changed || now.since(self.since) >= REFRESH {
             self.since = now;
             let members: Arc<[Member]> = core.view().members().cloned().collect();
-            self.shown.send_if_modified(|shown| {
-                let differs = *shown != members;
-                *shown = members;
-                differs
+            self.published.send_if_modified(|published| {
+                let changed = *published != members;
+                *published = members;
+                changed
             });
         }
     }

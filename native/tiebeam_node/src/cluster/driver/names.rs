@@ -14,9 +14,9 @@ impl Driver {
     pub(super) fn table(&mut self, change: &Change) {
         self.registry.table.apply(change, &mut self.atoms);
         if self.registry_events.has_subscribers()
-            && let Some(told) = KeyedEvent::change(change, &mut self.atoms)
+            && let Some(event) = KeyedEvent::change(change, &mut self.atoms)
         {
-            self.registry_events.publish(told);
+            self.registry_events.publish(event);
         }
     }
 
@@ -26,23 +26,23 @@ impl Driver {
         let Some(pid) = pid_of(&loss.pid, &mut self.atoms) else {
             return;
         };
-        let kept = loss.kept.as_ref();
-        let kept = kept.and_then(|kept| pid_of(kept, &mut self.atoms));
-        let kept = kept.map_or_else(|| Term::atom("nil"), Term::from);
+        let winner = loss.kept.as_ref();
+        let winner = winner.and_then(|winner| pid_of(winner, &mut self.atoms));
+        let winner = winner.map_or_else(|| Term::atom("nil"), Term::from);
         let name = term_of(loss.key.name());
         match loss.on_conflict {
             OnConflict::Exit => {
                 // Supervisors do not count this exit reason toward their restart intensity.
-                let why = Term::tuple([Term::atom("name_conflict"), name, kept]);
-                process.send_exit(&pid, Term::tuple([Term::atom("shutdown"), why]));
+                let reason = Term::tuple([Term::atom("name_conflict"), name, winner]);
+                process.send_exit(&pid, Term::tuple([Term::atom("shutdown"), reason]));
             }
             OnConflict::Notify | OnConflict::Standby => {
                 let scope = registry_codec::scope_term(loss.key.scope());
-                self.tell(&pid, [Term::atom("lost"), scope, name, kept], process);
+                self.send_event(&pid, [Term::atom("lost"), scope, name, winner], process);
             }
         }
-        if let Some(told) = KeyedEvent::lost(loss, &mut self.atoms) {
-            self.registry_events.publish(told);
+        if let Some(event) = KeyedEvent::lost(loss, &mut self.atoms) {
+            self.registry_events.publish(event);
         }
     }
 
@@ -50,10 +50,10 @@ impl Driver {
         if let Some(pid) = pid_of(pid, &mut self.atoms) {
             let scope = registry_codec::scope_term(key.scope());
             let event = [Term::atom("promoted"), scope, term_of(key.name())];
-            self.tell(&pid, event, process);
+            self.send_event(&pid, event, process);
         }
-        if let Some(told) = KeyedEvent::promoted(key, pid, &mut self.atoms) {
-            self.registry_events.publish(told);
+        if let Some(event) = KeyedEvent::promoted(key, pid, &mut self.atoms) {
+            self.registry_events.publish(event);
         }
     }
 }

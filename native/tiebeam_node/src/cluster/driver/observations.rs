@@ -33,7 +33,7 @@ struct Observation {
 impl Observations {
     /// Pings a node's kernel over the existing connection. `registered` is the name of its cluster
     /// server.
-    pub(in crate::cluster) fn ask(
+    pub(in crate::cluster) fn ping(
         &mut self,
         node: NodeName,
         registered: &Atom,
@@ -73,16 +73,16 @@ impl Observations {
 
     /// Converts a `DOWN` signal to an event. Returns `None` unless the monitor belongs to a ping
     /// and the reason is `noproc`.
-    pub(in crate::cluster) fn ended(&self, monitor: &Reference, reason: &Term) -> Option<Event> {
-        let asked = self.0.iter().find(|asked| asked.monitor == *monitor)?;
-        let node = asked.node.clone();
+    pub(in crate::cluster) fn on_down(&self, monitor: &Reference, reason: &Term) -> Option<Event> {
+        let ping = self.0.iter().find(|ping| ping.monitor == *monitor)?;
+        let node = ping.node.clone();
         reason
             .is_atom("noproc")
             .then_some(Event::NoProcess { node })
     }
 
     /// Converts `{Ref, Reply}` to an event. Returns `None` if no such ping is outstanding.
-    pub(in crate::cluster) fn answered(
+    pub(in crate::cluster) fn on_reply(
         &mut self,
         reference: &Reference,
         process: &Process,
@@ -90,7 +90,7 @@ impl Observations {
         let at = self
             .0
             .iter()
-            .position(|asked| asked.reference == *reference)?;
+            .position(|ping| ping.reference == *reference)?;
         let Observation {
             monitor,
             node,
@@ -103,6 +103,6 @@ impl Observations {
 
     /// Drops the pings to a disconnected node, whose replies can no longer arrive.
     pub(super) fn forget(&mut self, node: &NodeName) {
-        self.0.retain(|asked| asked.node != *node);
+        self.0.retain(|ping| ping.node != *node);
     }
 }

@@ -22,7 +22,7 @@ use registry_codec::RegistryRequest;
 
 impl Driver {
     /// Handles a call from any node. Returns an event if the request needs the core.
-    pub(super) fn call(&mut self, call: Call, by: &Atom, process: &Process) -> Option<Event> {
+    pub(super) fn call(&mut self, call: Call, peer: &Atom, process: &Process) -> Option<Event> {
         let view = self.core.view();
         let reply = match call.request() {
             Term::Atom(request) => match request.as_str() {
@@ -38,11 +38,13 @@ impl Driver {
                     "subscribe" => Some(self.event_subscribers.subscribe(pid, process)),
                     "unsubscribe" => Some(self.event_subscribers.unsubscribe(pid, process)),
                     "subscribe_leader" => {
-                        let led = self.leadership.replica.led();
-                        Some(
-                            self.event_subscribers
-                                .follow(pid, &led, view.cluster(), process),
-                        )
+                        let leadership = self.leadership.replica.leadership();
+                        Some(self.event_subscribers.follow(
+                            pid,
+                            &leadership,
+                            view.cluster(),
+                            process,
+                        ))
                     }
                     "unsubscribe_leader" => Some(self.event_subscribers.unfollow(pid, process)),
                     _ => None,
@@ -59,18 +61,18 @@ impl Driver {
                     return None;
                 }
                 Some(Ok(RegistryRequest::Read { scope, read })) => {
-                    read.answer(&scope, self.registry.clone())
+                    read.serve(&scope, self.registry.clone())
                 }
                 Some(Ok(RegistryRequest::Change { command, pid })) => {
-                    return self.change(command, &pid, call, by, process);
+                    return self.change(command, &pid, call, peer, process);
                 }
                 Some(Ok(RegistryRequest::Unregister { scope, name })) => {
-                    return self.unregister(scope, &name, call, by, process);
+                    return self.unregister(scope, &name, call, peer, process);
                 }
                 Some(Err(refusal)) => refusal,
                 None => match LeadershipRequest::parse(call.request()) {
                     Some(Ok(LeadershipRequest::Leader)) => {
-                        leadership_codec::leader(&self.leadership.replica.led())
+                        leadership_codec::leader(&self.leadership.replica.leadership())
                     }
                     Some(Ok(LeadershipRequest::Locks)) => {
                         leadership_codec::locks(&self.leadership.replica)
@@ -90,11 +92,11 @@ impl Driver {
                         self.lists.import(kv, backup, call);
                         return None;
                     }
-                    Some(Ok(LeadershipRequest::Ask(request))) => {
+                    Some(Ok(LeadershipRequest::Command(request))) => {
                         let (_, reply_to) = call.into_parts();
-                        let asked = Requester::Process(reply_to);
+                        let requester = Requester::Process(reply_to);
                         let command = Command::Leadership(request);
-                        return self.asked(DriverRequest { command, asked }, process);
+                        return self.request_event(DriverRequest { command, requester }, process);
                     }
                     Some(Err(refusal)) => refusal,
                     // An unknown request, possibly from a newer release, must not crash the driver.
@@ -121,12 +123,12 @@ impl Driver {
         let (_, reply_to) = call.into_parts();
         let refused = {
             let own = pid.node == *self.node.name();
-            let leaves = matches!(command, registry::Command::Leave { .. });
-            if leaves && pid.node != *node && node != self.node.name() {
-                Some(registry_codec::not_theirs(pid))
+            let is_leave = matches!(command, registry::Command::Leave { .. });
+            if is_leave && pid.node != *node && node != self.node.name() {
+                Some(registry_codec::not_owner_error(pid))
             } else if pid.node != *node && !own {
-                let elsewhere = RegistryError::Elsewhere { pid: pid.clone() };
-                Some(registry_codec::answer(Err(elsewhere)))
+                let not_local = RegistryError::Elsewhere { pid: pid.clone() };
+                Some(registry_codec::encode_reply(Err(not_local)))
             } else if !own && self.node.router().connection(&pid.node).is_none() {
                 // Monitoring would dial. A caller must not be able to trigger a dial by sending a
                 // pid.
@@ -143,11 +145,11 @@ impl Driver {
             return None;
         }
         if let registry::Command::Register { scope, resolve, .. } = &mut command {
-            *resolve = self.registry.resolvers.has(scope);
+            *resolve = self.registry.resolvers.contains(scope);
         }
         let command = Command::Registry(command);
-        let asked = Requester::Process(reply_to);
-        self.asked(DriverRequest { command, asked }, process)
+        let requester = Requester::Process(reply_to);
+        self.request_event(DriverRequest { command, requester }, process)
     }
 
     /// Unregisters a name on behalf of a caller. Among names registered through this node, a remote
@@ -165,7 +167,7 @@ impl Driver {
         let holder = self.registry.table.name(&scope, name);
         let theirs = |row: &Row| row.pid.node == *from || row.node.as_str() != me.as_str();
         if let Some(row) = holder.as_ref().filter(|row| from != me && !theirs(row)) {
-            if let Err(error) = reply_to.reply_term(registry_codec::not_theirs(&row.pid)) {
+            if let Err(error) = reply_to.reply_term(registry_codec::not_owner_error(&row.pid)) {
                 debug!("failed to send reply: {error}");
             }
             return None;
@@ -175,7 +177,7 @@ impl Driver {
             name: name.bytes().clone(),
             pid: holder.map(|row| pid_bytes(&row.pid)),
         });
-        let asked = Requester::Process(reply_to);
-        self.asked(DriverRequest { command, asked }, process)
+        let requester = Requester::Process(reply_to);
+        self.request_event(DriverRequest { command, requester }, process)
     }
 }

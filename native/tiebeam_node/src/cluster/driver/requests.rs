@@ -24,11 +24,11 @@ impl Driver {
     ) {
         let mut events = Vec::new();
         let mut next = Some(first);
-        let mut taken = 0;
+        let mut count = 0;
         while let Some(request) = next {
-            events.extend(self.asked(request, process));
-            taken += 1;
-            next = (taken < MAX_REQUESTS)
+            events.extend(self.request_event(request, process));
+            count += 1;
+            next = (count < MAX_REQUESTS)
                 .then(|| waiting.try_recv().ok())
                 .flatten();
         }
@@ -36,19 +36,19 @@ impl Driver {
     }
 
     /// Converts a request to a core event. Returns `None` if it has already been replied to.
-    pub(super) fn asked(
+    pub(super) fn request_event(
         &mut self,
-        DriverRequest { command, asked }: DriverRequest,
+        DriverRequest { command, requester }: DriverRequest,
         process: &Process,
     ) -> Option<Event> {
-        let asked = match (asked, &command) {
-            (Requester::Watch(answer, changes), Command::Leadership(request)) => {
+        let requester = match (requester, &command) {
+            (Requester::Watch(reply, changes), Command::Leadership(request)) => {
                 if let group::Command::Watch { watch, .. } = request.command {
                     self.watches.add(watch, changes);
                 }
-                Requester::Handle(answer)
+                Requester::Handle(reply)
             }
-            (asked, _) => asked,
+            (requester, _) => requester,
         };
         if let Command::Leadership(request) = &command
             && let group::Command::Unwatch { watch } = request.command
@@ -57,23 +57,23 @@ impl Driver {
         }
         if let Some(pid) = process_of(&command) {
             let Some(pid) = pid_of(pid, &mut self.atoms) else {
-                reply(asked, Answer::Registry(registry::Answer::Exited));
+                reply(requester, Answer::Registry(registry::Answer::Exited));
                 return None;
             };
             // The process may have exited since the request was sent. The monitor reports any later
             // exit.
             let own = pid.node == *self.node.name();
             if own && !self.node.is_process_alive(&pid) {
-                reply(asked, Answer::Registry(registry::Answer::Exited));
+                reply(requester, Answer::Registry(registry::Answer::Exited));
                 return None;
             }
             if !self.watched.add(&pid, process) {
                 let full = registry::Refusal::Full { limit: MAX_REMOTE };
-                reply(asked, Answer::Registry(registry::Answer::Refused(full)));
+                reply(requester, Answer::Registry(registry::Answer::Refused(full)));
                 return None;
             }
         }
-        let call = self.calls.add(asked);
+        let call = self.calls.add(requester);
         Some(Event::Asked { call, command })
     }
 }

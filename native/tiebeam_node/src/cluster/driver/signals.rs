@@ -23,7 +23,7 @@ pub(in crate::cluster) fn batch(
     process: &mut Process,
 ) -> Vec<(Signal, Atom)> {
     let mut batch = Vec::new();
-    let mut room = MAX_BATCH;
+    let mut budget = MAX_BATCH;
     let mut next = first.or_else(|| process.try_recv());
     while let Some(signal) = next {
         let bytes = match &signal {
@@ -34,20 +34,20 @@ pub(in crate::cluster) fn batch(
             .and_then(Term::as_binary)
             .map_or(0, |bytes| bytes.len());
         batch.push((signal, process.origin().clone()));
-        room = room.saturating_sub(1 + bytes / BATCH_BYTES);
-        next = (room > 0).then(|| process.try_recv()).flatten();
+        budget = budget.saturating_sub(1 + bytes / BATCH_BYTES);
+        next = (budget > 0).then(|| process.try_recv()).flatten();
     }
     batch
 }
 
 /// Parses a message from another member. The sender is the connection's peer, regardless of the
 /// name in the message.
-pub(in crate::cluster) fn peer_message(message: &Term, by: &Atom) -> Option<Event> {
+pub(in crate::cluster) fn peer_message(message: &Term, peer: &Atom) -> Option<Event> {
     match message.as_tuple()? {
         [Term::Atom(tag), Term::Atom(name), Term::Binary(bytes)] if *tag == TAG => {
             NodeName::parse(name.as_str()).ok()?;
             Some(Event::Received {
-                from: NodeName::parse(by.as_str()).ok()?,
+                from: NodeName::parse(peer.as_str()).ok()?,
                 bytes: bytes.as_slice().to_vec(),
             })
         }
@@ -68,7 +68,7 @@ pub(in crate::cluster) fn connection_events(event: NodeEvent, node: &Node) -> Ve
             visible,
         } => {
             let connection = node.router().connection(&peer);
-            let hides = connection.is_some_and(|connection| connection.hides);
+            let hides = connection.is_some_and(|connection| connection.is_hidden_side);
             let hidden = hides.then(|| Event::Hidden { from: name.clone() });
             let connected = Event::Connected { to: name, visible };
             [connected].into_iter().chain(hidden).collect()

@@ -60,11 +60,11 @@ impl Subscribers {
     /// Removes a process, if it has subscribed.
     pub(super) fn remove(&mut self, pid: &Pid, process: &Process) {
         self.0.retain(|subscriber| {
-            let stays = subscriber.pid != *pid;
-            if !stays {
+            let keep = subscriber.pid != *pid;
+            if !keep {
                 process.demonitor(&subscriber.monitor);
             }
-            stays
+            keep
         });
     }
 
@@ -76,11 +76,11 @@ impl Subscribers {
     /// Sends `{tiebeam, Cluster, Event}` to all subscribers. One behind a busy connection misses
     /// the event, and later receives `{missed, Count}`.
     pub(super) fn publish(&mut self, cluster: &str, event: &Term, process: &Process) {
-        self.publish_but(|_| false, cluster, event, process);
+        self.publish_except(|_| false, cluster, event, process);
     }
 
     /// Sends an event to all subscribers except those for which `skip` returns true.
-    pub(super) fn publish_but(
+    pub(super) fn publish_except(
         &mut self,
         skip: impl Fn(&Pid) -> bool,
         cluster: &str,
@@ -89,19 +89,19 @@ impl Subscribers {
     ) {
         for subscriber in &mut self.0 {
             if !skip(&subscriber.pid) {
-                subscriber.tell(cluster, event, process);
+                subscriber.notify(cluster, event, process);
             }
         }
     }
 
     /// Sends an event to one process, if it has subscribed.
-    pub(super) fn tell(&mut self, pid: &Pid, cluster: &str, event: &Term, process: &Process) {
-        self.publish_but(|other| other != pid, cluster, event, process);
+    pub(super) fn notify(&mut self, pid: &Pid, cluster: &str, event: &Term, process: &Process) {
+        self.publish_except(|other| other != pid, cluster, event, process);
     }
 }
 
 impl Subscriber {
-    fn tell(&mut self, cluster: &str, event: &Term, process: &Process) {
+    fn notify(&mut self, cluster: &str, event: &Term, process: &Process) {
         if self.missed > 0 {
             let missed = Term::tuple([Term::atom("missed"), Term::from(self.missed)]);
             if self.send(cluster, missed, process) {
@@ -129,8 +129,12 @@ impl Subscriber {
                 .send_at_once(process.entry(), &self.pid.node, control, Some(message));
         match sent {
             Ok(()) => true,
-            Err(NotSent::Busy { ahead }) => {
-                debug!(subscriber = ?self.pid, ahead, "dropped an event: connection is busy");
+            Err(NotSent::Busy { bytes_ahead }) => {
+                debug!(
+                    subscriber = ?self.pid,
+                    ahead = bytes_ahead,
+                    "dropped an event: connection is busy"
+                );
                 false
             }
             // The monitor is about to fire.

@@ -18,10 +18,10 @@ impl Driver {
         match task {
             Task::Observe { node, probe } => {
                 let registered = &self.registered;
-                let asked = self
+                let result = self
                     .observations
-                    .ask(node.clone(), registered, probe, process);
-                if let Err(error) = asked {
+                    .ping(node.clone(), registered, probe, process);
+                if let Err(error) = result {
                     debug!(%node, ?error, "failed to ping node");
                 }
             }
@@ -29,7 +29,7 @@ impl Driver {
                 node,
                 creation,
                 linger,
-            } => self.hosts.ask(node, creation, std_duration(linger)),
+            } => self.hosts.probe(node, creation, std_duration(linger)),
             Task::Evict { node } => {
                 info!(%node, "disconnecting dead member");
                 self.node.disconnect(node.as_str());
@@ -38,7 +38,7 @@ impl Driver {
             Task::Lost(loss) => self.lost(&loss, process),
             Task::Promoted { key, pid } => self.promoted(&key, &pid, process),
             Task::Resolve { id, older, younger } => {
-                let conflict = Conflict::of(&older, &younger);
+                let conflict = Conflict::new(&older, &younger);
                 let resolvers = &self.registry.resolvers;
                 let runtime = self.node.runtime();
                 self.verdicts
@@ -72,7 +72,7 @@ impl Driver {
             }
             _ => {}
         }
-        let Some(event) = ClusterEvent::of(notice) else {
+        let Some(event) = ClusterEvent::from_notice(notice) else {
             return;
         };
         let cluster = self.core.view().cluster();
@@ -96,8 +96,8 @@ impl Driver {
             Err(NotSent::NoConnection) => self.dials.start(&self.node, peer),
             // A probe queued behind megabytes of data would arrive too late to be useful, so treat
             // a busy connection as message loss.
-            Err(NotSent::Busy { ahead }) => {
-                debug!(%peer, ahead, "dropped a cluster message: connection is busy");
+            Err(NotSent::Busy { bytes_ahead }) => {
+                debug!(%peer, ahead = bytes_ahead, "dropped a cluster message: connection is busy");
             }
             Err(NotSent::Encode(reason)) => {
                 debug!(%peer, "failed to encode cluster message: {reason}");
@@ -130,7 +130,7 @@ impl Driver {
     }
 
     /// Sends `{tiebeam, Cluster, Event}` to a process that is registered here.
-    pub(super) fn tell(&self, pid: &Pid, event: impl Into<Vec<Term>>, process: &Process) {
+    pub(super) fn send_event(&self, pid: &Pid, event: impl Into<Vec<Term>>, process: &Process) {
         let cluster = Term::binary(self.core.view().cluster());
         let message = Term::tuple([Term::atom("tiebeam"), cluster, Term::tuple(event)]);
         if let Err(error) = process.send(pid, message) {

@@ -16,7 +16,7 @@ use crate::node::process::{Process, Signal};
 use crate::node::router::NotSent;
 use crate::setup::{Config, Cookie};
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(in crate::cluster) async fn start(name: &str, other: Option<&Node>) -> Node {
     let mut config = Config::new(format!("{name}@127.0.0.1"), Cookie::new("secret"))
@@ -32,14 +32,14 @@ pub(in crate::cluster) async fn start(name: &str, other: Option<&Node>) -> Node 
 }
 
 async fn message(process: &mut Process) -> Vec<Term> {
-    match tokio::time::timeout(SOON, process.recv()).await.unwrap() {
+    match tokio::time::timeout(TIMEOUT, process.recv()).await.unwrap() {
         Some(Signal::Message(Term::Tuple(elements))) => elements,
         other => panic!("expected a message, got {other:?}"),
     }
 }
 
 /// Receives the next ping reply.
-async fn answer(process: &mut Process) -> Reference {
+async fn next_reply(process: &mut Process) -> Reference {
     match message(process).await.as_slice() {
         [Term::Reference(reference), Term::Atom(yes)] if *yes == "yes" => reference.clone(),
         other => panic!("expected an answer, got {other:?}"),
@@ -50,10 +50,10 @@ async fn answer(process: &mut Process) -> Reference {
 fn a_member_speaks_for_itself_alone() {
     let bytes = Term::binary("words");
     let message = Term::tuple([Term::atom("$tiebeam"), Term::atom("c@h"), bytes]);
-    let said = peer_message(&message, &Atom::of("b@h"));
+    let decoded = peer_message(&message, &Atom::of("b@h"));
     let from = NodeName::parse("b@h").unwrap();
     let bytes = b"words".to_vec();
-    assert_eq!(said, Some(Event::Received { from, bytes }));
+    assert_eq!(decoded, Some(Event::Received { from, bytes }));
 }
 
 /// A node with a million names sends a thousand per message. Handling 64 such messages in one step
@@ -69,13 +69,16 @@ async fn long_messages_are_taken_a_few_at_a_time() {
             node.send(process.pid(), message.clone()).unwrap();
         }
     }
-    let mut taken = Vec::new();
+    let mut received = Vec::new();
     while node.mailbox_len(process.pid()) != Some(0) {
-        taken.push(batch(None, &mut process).len());
+        received.push(batch(None, &mut process).len());
     }
     // Short messages fill the first batch. The second mixes short and long ones.
-    assert_eq!(taken[0], 64);
-    assert!(taken[2..].iter().all(|count| *count <= 3), "{taken:?}");
+    assert_eq!(received[0], 64);
+    assert!(
+        received[2..].iter().all(|count| *count <= 3),
+        "{received:?}"
+    );
     node.stop().await;
 }
 
@@ -86,31 +89,31 @@ async fn the_kernel_of_a_connected_node_answers_and_no_other_is_asked() {
     let name = NodeName::parse("a@127.0.0.1").unwrap();
     let mut process = b.spawn_anonymous().unwrap();
     let mut observations = Observations::default();
-    let asked = observations.ask(name.clone(), &Atom::of("net_kernel"), 1, &process);
-    assert!(matches!(asked, Err(NotSent::NoConnection)), "{asked:?}");
+    let result = observations.ping(name.clone(), &Atom::of("net_kernel"), 1, &process);
+    assert!(matches!(result, Err(NotSent::NoConnection)), "{result:?}");
     assert!(b.nodes().is_empty());
 
     b.connect(name.as_str()).await.unwrap();
     observations
-        .ask(name.clone(), &Atom::of("net_kernel"), 2, &process)
+        .ping(name.clone(), &Atom::of("net_kernel"), 2, &process)
         .unwrap();
     observations
-        .ask(name.clone(), &Atom::of("net_kernel"), 3, &process)
+        .ping(name.clone(), &Atom::of("net_kernel"), 3, &process)
         .unwrap();
-    let second = answer(&mut process).await;
+    let second = next_reply(&mut process).await;
     let observed = |node: &NodeName, probe| Event::Observed {
         node: node.clone(),
         probe,
     };
     assert_eq!(
-        observations.answered(&second, &process),
+        observations.on_reply(&second, &process),
         Some(observed(&name, 2))
     );
-    assert_eq!(observations.answered(&second, &process), None);
+    assert_eq!(observations.on_reply(&second, &process), None);
     // A reply that arrives after a disconnect is ignored.
-    let third = answer(&mut process).await;
+    let third = next_reply(&mut process).await;
     observations.forget(&name);
-    assert_eq!(observations.answered(&third, &process), None);
+    assert_eq!(observations.on_reply(&third, &process), None);
     for node in [a, b] {
         node.stop().await;
     }
@@ -124,19 +127,19 @@ async fn questions_without_an_answer_are_forgotten_the_oldest_first() {
     let mut process = b.spawn_anonymous().unwrap();
     b.connect(name.as_str()).await.unwrap();
     let mut observations = Observations::default();
-    let questions = MAX_OBSERVATIONS as u64 + 1;
-    for probe in 0..questions {
+    let pings = MAX_OBSERVATIONS as u64 + 1;
+    for probe in 0..pings {
         observations
-            .ask(name.clone(), &Atom::of("net_kernel"), probe, &process)
+            .ping(name.clone(), &Atom::of("net_kernel"), probe, &process)
             .unwrap();
     }
-    let first = answer(&mut process).await;
-    assert_eq!(observations.answered(&first, &process), None);
-    for wanted in 1..questions {
-        let reference = answer(&mut process).await;
-        match observations.answered(&reference, &process) {
-            Some(Event::Observed { probe, .. }) => assert_eq!(probe, wanted),
-            other => panic!("expected the observation {wanted}, got {other:?}"),
+    let first = next_reply(&mut process).await;
+    assert_eq!(observations.on_reply(&first, &process), None);
+    for expected in 1..pings {
+        let reference = next_reply(&mut process).await;
+        match observations.on_reply(&reference, &process) {
+            Some(Event::Observed { probe, .. }) => assert_eq!(probe, expected),
+            other => panic!("expected the observation {expected}, got {other:?}"),
         }
     }
     for node in [a, b] {
@@ -165,7 +168,7 @@ async fn so_many_processes_subscribe_and_no_more() {
         format!("{{error,{{too_many_subscribers,{MAX_SUBSCRIBERS}}}}}")
     );
     drop(processes.pop());
-    match tokio::time::timeout(SOON, driver.recv()).await.unwrap() {
+    match tokio::time::timeout(TIMEOUT, driver.recv()).await.unwrap() {
         Some(Signal::Down { reference, .. }) => subscribers.down(&reference),
         other => panic!("expected the end of a subscriber, got {other:?}"),
     }
@@ -173,9 +176,9 @@ async fn so_many_processes_subscribe_and_no_more() {
 
     let event = Term::tuple([Term::atom("health"), Term::from(2)]);
     subscribers.publish("blue", &event, &driver);
-    let told = message(&mut last).await;
+    let reported = message(&mut last).await;
     assert_eq!(
-        Term::Tuple(told).to_string(),
+        Term::Tuple(reported).to_string(),
         "{tiebeam,<<\"blue\">>,{health,2}}"
     );
     subscribers.remove(last.pid(), &driver);
@@ -195,13 +198,13 @@ async fn a_machine_that_was_suspended_says_so() {
     let stalled = async {
         loop {
             match events.recv().await {
-                Some(ClusterEvent::Stalled(time)) if time > SOON => return time,
+                Some(ClusterEvent::Stalled(time)) if time > TIMEOUT => return time,
                 Some(_) => {}
                 None => panic!("the driver has ended"),
             }
         }
     };
-    let stalled = tokio::time::timeout(SOON, stalled).await.unwrap();
+    let stalled = tokio::time::timeout(TIMEOUT, stalled).await.unwrap();
     assert!(stalled > Duration::from_secs(50), "{stalled:?}");
     assert!(cluster.health().stalls > 0);
     node.stop().await;

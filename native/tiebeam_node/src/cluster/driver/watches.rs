@@ -22,21 +22,21 @@ impl Watches {
 
     /// Sends a change to the watcher, if any. Returns false if this closed the watch.
     #[must_use]
-    pub(super) fn tell(&mut self, watch: WatchId, change: KvChange) -> bool {
-        let stays = self
+    pub(super) fn notify(&mut self, watch: WatchId, change: KvChange) -> bool {
+        let is_open = self
             .0
             .get(&watch)
             .is_none_or(|changes| changes.send(change));
-        if !stays {
+        if !is_open {
             self.0.remove(&watch);
         }
-        stays
+        is_open
     }
 
     /// Closes the watches, because this node receives no more changes. Strict watches stay open:
     /// they belong to state machines, which would mistake the close for a gap, and which keep
     /// serving their current state.
-    pub(super) fn end(&mut self) {
+    pub(super) fn close_all(&mut self) {
         self.0.retain(|_, changes| changes.is_strict());
     }
 }

@@ -19,12 +19,12 @@ use crate::term::name::Name;
 use crate::util::time::{core_duration, deadline_in};
 
 /// Retry delay for a claim that appears free locally.
-const AGAIN: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Maximum wait for a lock whose holder has exited. The Raft group normally learns of the exit much
 /// sooner. If not, the lock predates a crash and is held until its session expires, which
 /// `try_acquire` should not wait for.
-const LEARNS: Duration = Duration::from_millis(500);
+const HOLDER_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Acquires a claim and returns its token. If the holder is a local process that has just exited,
 /// waits for the Raft group to learn of that.
@@ -36,21 +36,21 @@ pub(in crate::cluster) async fn acquire(
 ) -> Result<u64, LeadershipError> {
     let deadline = deadline_in(shared.timeout);
     loop {
-        let answer = until(shared, deadline).done_unpaced(command.clone()).await;
-        let Err(LeadershipError::Held { token, .. }) = answer else {
-            return answer;
+        let reply = until(shared, deadline).done_unpaced(command.clone()).await;
+        let Err(LeadershipError::Held { token, .. }) = reply else {
+            return reply;
         };
         let claim = shared.replica.claim(kind, name.bytes());
-        let stays = claim.is_some_and(|claim| {
+        let is_held = claim.is_some_and(|claim| {
             let holder = replica::holder(&claim.value);
-            claim.token == token.0 && holder.is_none_or(|(pid, _)| !shared.has_ended(&pid))
+            claim.token == token.0 && holder.is_none_or(|(pid, _)| !shared.has_exited(&pid))
         });
-        let patience = match kind {
-            Kind::Lock => deadline.min(Instant::now() + LEARNS),
+        let timeout = match kind {
+            Kind::Lock => deadline.min(Instant::now() + HOLDER_EXIT_TIMEOUT),
             Kind::Singleton | Kind::Name => deadline,
         };
-        if stays || !freed(shared, kind, name, token, patience).await {
-            return answer;
+        if is_held || !freed(shared, kind, name, token, timeout).await {
+            return reply;
         }
     }
 }
@@ -79,7 +79,7 @@ pub(super) async fn freed(
     let freed = async {
         if is_free() {
             // The claim was just released, or this node lost it and its peers do not know yet.
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
             return true;
         }
         let mut claimed = shared.replica.claimed.subscribe();
@@ -147,8 +147,8 @@ impl Claims {
     }
 
     /// Returns whether this node was started with voters.
-    pub(crate) fn takes_part(&self) -> bool {
-        self.shared.takes_part
+    pub(crate) fn is_participant(&self) -> bool {
+        self.shared.is_participant
     }
 
     /// Acquires a claim for `claimant`, which is notified if the claim is lost. The claim is
@@ -159,20 +159,26 @@ impl Claims {
     /// it.
     pub(crate) async fn acquire(
         &self,
-        wanted: ClaimRequest<'_>,
+        request: ClaimRequest<'_>,
         claimant: &Pid,
         timeout: Duration,
     ) -> Result<Token, LeadershipError> {
-        let (pid, meta) = wanted.holder;
+        let (pid, meta) = request.holder;
         let command = Command::Acquire {
             kind: self.kind,
-            name: wanted.name.bytes().to_vec(),
+            name: request.name.bytes().to_vec(),
             value: encoded(&Term::tuple([Term::from(pid), meta]))?,
-            ttl: wanted.ttl.map(core_duration),
+            ttl: request.ttl.map(core_duration),
             pid: pid_bytes(claimant),
-            wait: wanted.wait,
+            wait: request.wait,
         };
-        let granted = acquire(&self.within(timeout), self.kind, wanted.name, command).await;
+        let granted = acquire(
+            &self.with_timeout(timeout),
+            self.kind,
+            request.name,
+            command,
+        )
+        .await;
         granted.map(Token).map_err(|error| match error {
             // A standby treats a pending bootstrap like a missing quorum.
             LeadershipError::NotFounded(_) if self.kind == Kind::Singleton => {
@@ -216,7 +222,7 @@ impl Claims {
             name: name.bytes().to_vec(),
             token: token.0,
         };
-        self.within(timeout).done(command).await.map(drop)
+        self.with_timeout(timeout).done(command).await.map(drop)
     }
 
     /// Replaces the published holder of a claim and its metadata.
@@ -233,7 +239,7 @@ impl Claims {
             token: token.0,
             value: encoded(&Term::tuple([Term::from(pid), meta]))?,
         };
-        self.within(timeout).done(command).await.map(drop)
+        self.with_timeout(timeout).done(command).await.map(drop)
     }
 
     /// Renews a claim for `ttl` from now.
@@ -252,7 +258,7 @@ impl Claims {
         self.shared.done(command).await.map(drop)
     }
 
-    fn within(&self, timeout: Duration) -> Shared {
+    fn with_timeout(&self, timeout: Duration) -> Shared {
         Shared {
             timeout,
             ..self.shared.clone()
@@ -271,7 +277,7 @@ impl Claims {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn closed(&self) {
         self.shared.requests.closed().await;
     }
 }
@@ -389,13 +395,13 @@ impl ClaimGuard {
         // This process owns the claim. It exits when the guard is dropped, which releases the
         // claim.
         let claimant = claims.shared.node.spawn_anonymous()?;
-        let wanted = ClaimRequest {
+        let request = ClaimRequest {
             name: &name,
             holder: holder.unwrap_or_else(|| (claimant.pid(), Term::atom("nil"))),
             ttl,
             wait,
         };
-        let token = claims.acquire(wanted, claimant.pid(), timeout).await?;
+        let token = claims.acquire(request, claimant.pid(), timeout).await?;
         Ok(Self {
             claims,
             claimant,
@@ -425,7 +431,7 @@ impl ClaimGuard {
                     Some(signal) => self.held = !self.is_loss(&signal),
                     None => self.held = false,
                 },
-                () = self.claims.ended() => self.held = false,
+                () = self.claims.closed() => self.held = false,
             }
         }
     }

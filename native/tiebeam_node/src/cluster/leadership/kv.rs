@@ -178,9 +178,9 @@ impl Kv {
     /// that time out fail with [`LeadershipError::NoQuorum`] or [`LeadershipError::Unknown`].
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
-        let mut made = self.clone();
-        made.shared.timeout = timeout;
-        made
+        let mut handle = self.clone();
+        handle.shared.timeout = timeout;
+        handle
     }
 
     /// Returns a handle whose writes have these options.
@@ -286,7 +286,7 @@ impl Kv {
         expect: Expect,
     ) -> Result<u64, LeadershipError> {
         if self.follower == OnFollower::Error {
-            let leader = self.shared.replica.led().leader;
+            let leader = self.shared.replica.leadership().leader;
             let own = self.shared.node.name();
             if leader
                 .as_ref()
@@ -296,28 +296,34 @@ impl Kv {
             }
         }
         let started = Instant::now();
-        let mut answer = self.shared.done(command(expect.clone())).await;
+        let mut reply = self.shared.done(command(expect.clone())).await;
         let Expect::Value(expected) = expect else {
-            return answer;
+            return reply;
         };
         while let Err(LeadershipError::Differs {
             revision: seen @ 1..,
-        }) = answer
+        }) = reply
         {
-            let copy = self.rest(started).consistency(Consistency::AtLeast(seen));
+            let copy = self
+                .with_remaining_timeout(started)
+                .consistency(Consistency::AtLeast(seen));
             let stored = copy.stored(key).await?;
             let revision = stored.as_ref().map_or(0, |stored| stored.revision);
             if stored.is_none_or(|stored| term_of(&stored.value) != term_of(&expected)) {
                 return Err(LeadershipError::Differs { revision });
             }
             let command = command(Expect::Revision(revision));
-            answer = self.rest(started).shared.done(command).await;
+            reply = self
+                .with_remaining_timeout(started)
+                .shared
+                .done(command)
+                .await;
         }
-        answer
+        reply
     }
 
     /// Returns a handle with the remaining timeout of a call that began at `started`.
-    fn rest(&self, started: Instant) -> Self {
+    fn with_remaining_timeout(&self, started: Instant) -> Self {
         self.timeout(self.shared.timeout.saturating_sub(started.elapsed()))
     }
 
@@ -363,11 +369,11 @@ impl Kv {
     async fn stored(&self, key: &[u8]) -> Result<Option<Stored>, LeadershipError> {
         if self.read == Consistency::Local {
             let stored = self.shared.replica.key(key);
-            self.takes_part()?;
+            self.check_participant()?;
             return Ok(stored);
         }
         let (key, read) = (key.to_vec(), self.read.into());
-        match self.shared.ask(Command::Get { key, read }).await? {
+        match self.shared.request(Command::Get { key, read }).await? {
             Answer::Value(value) => Ok(value),
             other => Err(unexpected(&other)),
         }
@@ -381,10 +387,10 @@ impl Kv {
     /// This method is cancel safe.
     pub async fn list(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KvEntry>, LeadershipError> {
         let prefix = prefix.as_ref();
-        let entry = |(key, stored)| KvEntry::of(key, stored);
+        let entry = |(key, stored)| KvEntry::new(key, stored);
         if self.read == Consistency::Local {
             let rows = self.shared.replica.keys(prefix);
-            self.takes_part()?;
+            self.check_participant()?;
             return Ok(rows.into_iter().map(entry).collect());
         }
         let started = Instant::now();
@@ -396,7 +402,11 @@ impl Kv {
                 limit: MAX_LIST,
                 read: self.read.into(),
             };
-            let Answer::Values { rows, more } = self.rest(started).shared.ask(command).await?
+            let Answer::Values { rows, more } = self
+                .with_remaining_timeout(started)
+                .shared
+                .request(command)
+                .await?
             else {
                 return Err(LeadershipError::Unknown);
             };
@@ -411,8 +421,8 @@ impl Kv {
     /// Rejects a local read if this node is not in the Raft group, since the result would be empty
     /// or stale. Call it after the read, because the replica is cleared as soon as the node drops
     /// out.
-    fn takes_part(&self) -> Result<(), LeadershipError> {
-        if !self.shared.takes_part {
+    fn check_participant(&self) -> Result<(), LeadershipError> {
+        if !self.shared.is_participant {
             return Err(LeadershipError::NoGroup);
         }
         match &*self.shared.replica.stopped.borrow() {
@@ -444,7 +454,7 @@ impl Kv {
     ) -> Result<(KvChanges, u64), LeadershipError> {
         let watch = WatchId(self.shared.next_watch.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = watch_channel::channel(strict);
-        let (answer, answered) = tokio::sync::oneshot::channel();
+        let (reply, reply_rx) = tokio::sync::oneshot::channel();
         let request = handle::DriverRequest {
             command: tiebeam_core::Command::Leadership(Request {
                 command: Command::Watch {
@@ -453,7 +463,7 @@ impl Kv {
                 },
                 timeout: core_duration(self.shared.timeout),
             }),
-            asked: Requester::Watch(answer, sender),
+            requester: Requester::Watch(reply, sender),
         };
         // Create the guard first, so that dropping this future cancels the watch.
         let changes = KvChanges {
@@ -466,8 +476,8 @@ impl Kv {
             .send(request)
             .await
             .map_err(|_| LeadershipError::Ended)?;
-        let answer = answered.await.map_err(|_| LeadershipError::Ended)?;
-        match super::granted(answer)? {
+        let reply = reply_rx.await.map_err(|_| LeadershipError::Ended)?;
+        match super::granted(reply)? {
             Answer::Done(revision) => Ok((changes, revision)),
             other => Err(unexpected(&other)),
         }
@@ -503,7 +513,7 @@ pub struct KvEntry {
 }
 
 impl KvEntry {
-    fn of(key: Vec<u8>, stored: Stored) -> Self {
+    fn new(key: Vec<u8>, stored: Stored) -> Self {
         Self {
             key,
             revision: stored.revision,
@@ -561,9 +571,9 @@ pub enum KvChange {
 }
 
 impl KvChange {
-    pub(in crate::cluster) fn of(key: Vec<u8>, stored: Option<Stored>, revision: u64) -> Self {
+    pub(in crate::cluster) fn new(key: Vec<u8>, stored: Option<Stored>, revision: u64) -> Self {
         match stored {
-            Some(stored) => Self::Put(KvEntry::of(key, stored)),
+            Some(stored) => Self::Put(KvEntry::new(key, stored)),
             None => Self::Deleted { key, revision },
         }
     }
@@ -603,7 +613,7 @@ impl Drop for KvChanges {
                 command,
                 timeout: tiebeam_core::Duration::ZERO,
             }),
-            asked: Requester::Nobody,
+            requester: Requester::Discard,
         });
     }
 }

@@ -8,7 +8,7 @@ use tiebeam_core::NodeName;
 use tiebeam_core::leadership::group::{Answer, Command, Led, Standing};
 use tokio::sync::broadcast;
 
-use crate::cluster::leadership::replica::{Lease, News};
+use crate::cluster::leadership::replica::{LeaderUpdate, Lease};
 use crate::cluster::leadership::{LeadershipError, Shared, Token, unexpected};
 
 /// A handle to the cluster's Raft leadership. Use it to find the leader (always a voter), run
@@ -69,13 +69,13 @@ impl Leader {
 
     /// Returns the last known leader and its term. Reads a local table without blocking.
     pub fn current(&self) -> Option<(NodeName, u64)> {
-        let led = self.shared.replica.led();
-        Some((led.leader?, led.term))
+        let leadership = self.shared.replica.leadership();
+        Some((leadership.leader?, leadership.term))
     }
 
     /// Returns the latest known term. Reads a local table without blocking.
     pub fn term(&self) -> u64 {
-        self.shared.replica.led().term
+        self.shared.replica.leadership().term
     }
 
     /// Transfers leadership to the voter `to`, or with `None` to the voter that can take over
@@ -98,7 +98,7 @@ impl Leader {
         LeaderChanges {
             shared: self.shared.clone(),
             receiver,
-            told: None,
+            last_delivered: None,
         }
     }
 
@@ -118,7 +118,7 @@ impl Leader {
         let mut lease = self.shared.replica.lease.subscribe();
         let present = *lease.borrow_and_update();
         let Some(token) = self.held(present) else {
-            let leader = self.shared.replica.led().leader;
+            let leader = self.shared.replica.leadership().leader;
             return Err(LeadershipError::NotLeader { leader });
         };
         let lost = async {
@@ -157,7 +157,7 @@ impl Leader {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn members(&self) -> Result<Vec<Standing>, LeadershipError> {
-        match self.shared.ask(Command::Members).await? {
+        match self.shared.request(Command::Members).await? {
             Answer::Members(members) => Ok(members),
             other => Err(unexpected(&other)),
         }
@@ -226,9 +226,9 @@ impl From<Led> for LeaderChange {
 /// A subscription to leader changes, created by [`Leader::watch`].
 pub struct LeaderChanges {
     shared: Shared,
-    receiver: broadcast::Receiver<News>,
+    receiver: broadcast::Receiver<LeaderUpdate>,
     /// Sequence number of the last delivered change.
-    told: Option<u64>,
+    last_delivered: Option<u64>,
 }
 
 impl LeaderChanges {
@@ -240,19 +240,22 @@ impl LeaderChanges {
     /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<LeaderChange> {
         loop {
-            let present = || self.shared.replica.news.borrow().clone();
-            let news = match self.told {
+            let present = || self.shared.replica.leader_updates.borrow().clone();
+            let update = match self.last_delivered {
                 None => present(),
                 Some(_) => match self.receiver.recv().await {
-                    Ok(news) => news,
+                    Ok(update) => update,
                     Err(broadcast::error::RecvError::Lagged(_)) => present(),
                     Err(broadcast::error::RecvError::Closed) => return None,
                 },
             };
             // The subscription can repeat a change that was already read from the table.
-            if self.told.is_none_or(|told| told < news.number) {
-                self.told = Some(news.number);
-                return Some(news.led.into());
+            if self
+                .last_delivered
+                .is_none_or(|last_delivered| last_delivered < update.number)
+            {
+                self.last_delivered = Some(update.number);
+                return Some(update.leadership.into());
             }
         }
     }
@@ -261,7 +264,7 @@ impl LeaderChanges {
 impl fmt::Debug for LeaderChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LeaderChanges")
-            .field("told", &self.told)
+            .field("told", &self.last_delivered)
             .finish_non_exhaustive()
     }
 }

@@ -52,9 +52,9 @@ impl Locks {
     /// Returns a handle to the same locks with this call timeout. Defaults to five seconds.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
-        let mut made = self.clone();
-        made.shared.timeout = timeout;
-        made
+        let mut handle = self.clone();
+        handle.shared.timeout = timeout;
+        handle
     }
 
     /// Acquires a lock, waiting until it is free. The lock is held until the guard is dropped, or
@@ -141,11 +141,11 @@ impl Locks {
             name: name.bytes().to_vec(),
             read: Read::Linear,
         };
-        match self.shared.ask(command).await? {
-            Answer::Holder(holding) => Ok(holding.map(|holding| LockHolder {
+        match self.shared.request(command).await? {
+            Answer::Holder(holder) => Ok(holder.map(|holder| LockHolder {
                 name,
-                pid: replica::holder(&holding.value).map(|(pid, _)| pid),
-                token: Token(holding.token),
+                pid: replica::holder(&holder.value).map(|(pid, _)| pid),
+                token: Token(holder.token),
             })),
             other => Err(unexpected(&other)),
         }
@@ -156,7 +156,7 @@ impl Locks {
         let claims = self.shared.replica.claims().into_iter();
         let locks = claims.filter(|((kind, _), _)| *kind == Kind::Lock);
         let holder = |((_, name), claim): ((Kind, Vec<u8>), Claim)| LockHolder {
-            name: Name::of(&name),
+            name: Name::from_bytes_unchecked(&name),
             pid: replica::holder(&claim.value).map(|(pid, _)| pid),
             token: Token(claim.token),
         };

@@ -16,9 +16,9 @@ use crate::util::sync::RwLock;
 
 /// The last known leader, with a change sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cluster) struct News {
+pub(in crate::cluster) struct LeaderUpdate {
     pub(in crate::cluster) number: u64,
-    pub(in crate::cluster) led: Led,
+    pub(in crate::cluster) leadership: Led,
 }
 
 /// This node's leader lease.
@@ -40,7 +40,7 @@ pub(in crate::cluster) struct ClaimChange {
     pub(super) kind: Kind,
     pub(super) name: Vec<u8>,
     pub(super) claim: Claim,
-    pub(super) what: Changed,
+    pub(super) change: Changed,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(in crate::cluster) struct Replica {
     pub(in crate::cluster) changes: Publisher<ClaimChange>,
     /// Notified on every claim change.
     pub(in crate::cluster) claimed: watch::Sender<()>,
-    pub(in crate::cluster) news: watch::Sender<News>,
+    pub(in crate::cluster) leader_updates: watch::Sender<LeaderUpdate>,
     pub(in crate::cluster) lease: watch::Sender<Lease>,
     /// `None` once the replica has ended.
     pub(super) session: watch::Sender<Option<SessionLease>>,
@@ -76,7 +76,7 @@ pub(in crate::cluster) struct Replica {
 
 impl Default for Replica {
     fn default() -> Self {
-        let led = Led {
+        let leadership = Led {
             term: 0,
             leader: None,
         };
@@ -89,7 +89,10 @@ impl Default for Replica {
             claims: RwLock::default(),
             changes: Publisher::new(MAX_CLAIM_CHANGES),
             claimed: watch::Sender::default(),
-            news: watch::Sender::new(News { number: 0, led }),
+            leader_updates: watch::Sender::new(LeaderUpdate {
+                number: 0,
+                leadership,
+            }),
             lease: watch::Sender::new(lease),
             session: watch::Sender::new(Some(SessionLease::default())),
             disk_stalled: watch::Sender::default(),
@@ -118,18 +121,18 @@ impl Replica {
                 let key = (kind, name.clone());
                 let before = self.claims.write().insert(key, claim.clone());
                 let same = before.is_some_and(|before| before.token == claim.token);
-                let what = if same {
+                let change = if same {
                     Changed::Updated
                 } else {
                     Changed::Claimed
                 };
-                self.tell(kind, name, claim, what);
+                self.notify(kind, name, claim, change);
                 self.claimed.send_replace(());
             }
             Row::Freed { kind, name, claim } => {
                 // The name may have been claimed again in the same step.
                 self.forget_claim(kind, &name, claim.token);
-                self.tell(kind, name, claim, Changed::Freed);
+                self.notify(kind, name, claim, Changed::Freed);
             }
         }
     }
@@ -146,27 +149,28 @@ impl Replica {
         self.claimed.send_replace(());
     }
 
-    fn tell(&self, kind: Kind, name: Vec<u8>, claim: Claim, what: Changed) {
+    fn notify(&self, kind: Kind, name: Vec<u8>, claim: Claim, change: Changed) {
         let change = ClaimChange {
             kind,
             name,
             claim,
-            what,
+            change,
         };
         self.changes.publish(change);
     }
 
     /// Returns the last known leader and term without blocking.
-    pub(in crate::cluster) fn led(&self) -> Led {
-        self.news.borrow().led.clone()
+    pub(in crate::cluster) fn leadership(&self) -> Led {
+        self.leader_updates.borrow().leadership.clone()
     }
 
     /// Clears the replica when the node leaves or its driver exits: it is no longer the leader, and
     /// its data would go stale.
-    pub(in crate::cluster) fn end(&self) {
+    pub(in crate::cluster) fn clear(&self) {
         self.session.send_replace(None);
         self.lease.send_modify(|lease| lease.until = None);
-        self.news.send_modify(|news| news.led.leader = None);
+        self.leader_updates
+            .send_modify(|update| update.leadership.leader = None);
         self.keys.write().clear();
         self.claims.write().clear();
         self.claimed.send_replace(());

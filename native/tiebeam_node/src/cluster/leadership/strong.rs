@@ -57,9 +57,9 @@ impl StrongNames {
     /// Returns a handle to the same names with this call timeout. Defaults to five seconds.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
-        let mut made = self.clone();
-        made.shared.timeout = timeout;
-        made
+        let mut handle = self.clone();
+        handle.shared.timeout = timeout;
+        handle
     }
 
     /// Registers a local process under a name until it exits, and returns the fencing token. Fails
@@ -115,13 +115,13 @@ impl StrongNames {
         let deadline = deadline_in(self.shared.timeout);
         loop {
             let shared = claim::until(&self.shared, deadline);
-            let answer = claim::acquire(&shared, Kind::Name, &name, command.clone()).await;
-            let token = match &answer {
+            let reply = claim::acquire(&shared, Kind::Name, &name, command.clone()).await;
+            let token = match &reply {
                 Err(LeadershipError::Held {
                     by: Some(holder),
                     token,
                 }) if holder == pid => *token,
-                _ => return answer.map(Token),
+                _ => return reply.map(Token),
             };
             let update = Command::Update {
                 kind: Kind::Name,
@@ -136,7 +136,7 @@ impl StrongNames {
                 updated => return updated.map(|_| token),
             }
             if !claim::freed(&self.shared, Kind::Name, &name, token, deadline).await {
-                return answer.map(Token);
+                return reply.map(Token);
             }
         }
     }
@@ -242,8 +242,8 @@ impl StrongNames {
     /// without blocking.
     pub fn lookup(&self, name: impl Into<Name>) -> Option<StrongRegistration> {
         let claim = self.shared.replica.claim(Kind::Name, name.into().bytes())?;
-        let found = StrongRegistration::of(claim.token, &claim.value)?;
-        (!self.shared.has_ended(&found.pid)).then_some(found)
+        let found = StrongRegistration::decode(claim.token, &claim.value)?;
+        (!self.shared.has_exited(&found.pid)).then_some(found)
     }
 
     /// Queries the leader for a name's current holder. Returns `None` if it is unregistered.
@@ -261,10 +261,10 @@ impl StrongNames {
             name: name.bytes().to_vec(),
             read: Read::Linear,
         };
-        match self.shared.ask(command).await? {
-            Answer::Holder(holding) => {
-                Ok(holding
-                    .and_then(|holding| StrongRegistration::of(holding.token, &holding.value)))
+        match self.shared.request(command).await? {
+            Answer::Holder(holder) => {
+                Ok(holder
+                    .and_then(|holder| StrongRegistration::decode(holder.token, &holder.value)))
             }
             other => Err(unexpected(&other)),
         }
@@ -274,7 +274,9 @@ impl StrongNames {
     pub fn names(&self) -> Vec<Name> {
         let claims = self.shared.replica.claims().into_iter();
         let names = claims.filter(|((kind, _), _)| *kind == Kind::Name);
-        names.map(|((_, name), _)| Name::of(&name)).collect()
+        names
+            .map(|((_, name), _)| Name::from_bytes_unchecked(&name))
+            .collect()
     }
 }
 
@@ -328,22 +330,22 @@ impl StrongEvents {
     /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<StrongEvent> {
         loop {
-            let told = tokio::select! {
+            let change = tokio::select! {
                 biased;
-                told = self.changes.next() => told?,
+                change = self.changes.next() => change?,
                 _ = self.stopped.wait_for(Option::is_some) => return None,
             };
-            let change = match told {
+            let change = match change {
                 ClaimEvent::Changed(change) => change,
                 ClaimEvent::Missed(count) => return Some(StrongEvent::Missed(count)),
             };
-            let name = Name::of(&change.name);
+            let name = Name::from_bytes_unchecked(&change.name);
             let claim = change.claim;
             // Another node may have written a value that does not name a process.
-            let Some(registration) = StrongRegistration::of(claim.token, &claim.value) else {
+            let Some(registration) = StrongRegistration::decode(claim.token, &claim.value) else {
                 continue;
             };
-            return Some(match change.what {
+            return Some(match change.change {
                 Changed::Claimed => StrongEvent::Registered { name, registration },
                 Changed::Updated => StrongEvent::Updated { name, registration },
                 Changed::Freed => StrongEvent::Unregistered { name, registration },
@@ -369,7 +371,7 @@ pub struct StrongRegistration {
 }
 
 impl StrongRegistration {
-    fn of(token: u64, value: &[u8]) -> Option<Self> {
+    fn decode(token: u64, value: &[u8]) -> Option<Self> {
         let (pid, meta) = replica::holder(value)?;
         let token = Token(token);
         Some(Self { pid, token, meta })

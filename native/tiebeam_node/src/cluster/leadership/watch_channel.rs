@@ -93,25 +93,25 @@ mod tests {
     use super::*;
 
     fn change(revision: u64) -> KvChange {
-        KvChange::of(b"k".to_vec(), None, revision)
+        KvChange::new(b"k".to_vec(), None, revision)
     }
 
     #[test]
     fn a_slow_handle_hears_at_once_how_much_it_missed() {
         let (sender, mut receiver) = channel(false);
-        let most = MAX_CHANGES as u64;
-        for revision in 0..most + 5 {
+        let max = MAX_CHANGES as u64;
+        for revision in 0..max + 5 {
             assert!(sender.send(change(revision)));
         }
-        for revision in 0..most {
+        for revision in 0..max {
             assert_eq!(receiver.try_recv(), Ok(change(revision)));
         }
         // The channel has capacity again, but changes after the marker must be newer than all that
         // it covers.
-        for revision in 0..most + 5 {
+        for revision in 0..max + 5 {
             assert!(sender.send(change(revision)));
         }
-        assert_eq!(receiver.try_recv(), Ok(KvChange::Missed(most + 10)));
+        assert_eq!(receiver.try_recv(), Ok(KvChange::Missed(max + 10)));
         assert_eq!(receiver.try_recv(), Err(TryRecvError::Empty));
         assert!(sender.send(change(7)));
         assert_eq!(receiver.try_recv(), Ok(change(7)));

@@ -84,14 +84,14 @@ impl Capabilities {
         &self,
         capabilities: impl IntoIterator<Item = S>,
     ) -> Result<Announcement, RegistryError> {
-        let said = Announced {
+        let metadata = Announced {
             tiebeam: env!("CARGO_PKG_VERSION").to_owned(),
             version: self.version.clone(),
             capabilities: capabilities.into_iter().map(Into::into).collect(),
         };
         let node = self.cluster.node();
         let process = node.spawn_anonymous().map_err(|_| RegistryError::Ended)?;
-        let (kept, mut dropped) = watch::channel(());
+        let (guard, mut dropped) = watch::channel(());
         let pid = node.serve(process, |mut process| async move {
             loop {
                 tokio::select! {
@@ -101,10 +101,10 @@ impl Capabilities {
                 }
             }
         });
-        let announcement = Announcement { pid, _kept: kept };
+        let announcement = Announcement { pid, _guard: guard };
         let groups = self.cluster.groups();
         groups
-            .join_with(group(), &announcement.pid, &said)
+            .join_with(group(), &announcement.pid, &metadata)
             .await
             .map(|()| announcement)
     }
@@ -124,17 +124,17 @@ impl Capabilities {
     /// Returns the alive or suspect members running Tiebeam that lack a capability, sorted by name.
     pub fn missing(&self, capability: &str) -> Vec<NodeName> {
         let announced = self.announced();
-        let has = |node| {
+        let has_capability = |node| {
             announced
                 .get(node)
-                .is_some_and(|said| said.capabilities.contains(capability))
+                .is_some_and(|announcement| announcement.capabilities.contains(capability))
         };
         let members = self.cluster.members();
         members
             .iter()
             .filter(|member| member.kind != Kind::Plain)
             .filter(|member| matches!(member.status, Status::Alive | Status::Suspect))
-            .filter(|member| !has(&member.node))
+            .filter(|member| !has_capability(&member.node))
             .map(|member| member.node.clone())
             .collect()
     }
@@ -143,7 +143,7 @@ impl Capabilities {
     pub fn nodes(&self, capability: &str) -> Vec<NodeName> {
         let announced = self.announced().into_iter();
         announced
-            .filter(|(_, said)| said.capabilities.contains(capability))
+            .filter(|(_, announcement)| announcement.capabilities.contains(capability))
             .map(|(node, _)| node)
             .collect()
     }
@@ -152,13 +152,13 @@ impl Capabilities {
         let mut nodes: BTreeMap<NodeName, Announced> = BTreeMap::new();
         for member in self.cluster.groups().members(group()) {
             // Another application may have joined the group with arbitrary metadata.
-            let Ok(said) = member.meta::<Announced>() else {
+            let Ok(announcement) = member.meta::<Announced>() else {
                 continue;
             };
             let node = nodes.entry(member.node).or_default();
-            node.tiebeam = said.tiebeam;
-            node.version = said.version.or(node.version.take());
-            node.capabilities.extend(said.capabilities);
+            node.tiebeam = announcement.tiebeam;
+            node.version = announcement.version.or(node.version.take());
+            node.capabilities.extend(announcement.capabilities);
         }
         nodes
     }
@@ -181,7 +181,7 @@ impl fmt::Debug for Capabilities {
 #[must_use = "dropping an announcement withdraws it"]
 pub struct Announcement {
     pid: Pid,
-    _kept: watch::Sender<()>,
+    _guard: watch::Sender<()>,
 }
 
 impl fmt::Debug for Announcement {

@@ -86,7 +86,7 @@ pub enum ClusterEvent {
 
 impl ClusterEvent {
     /// Converts a core notice to an event. Returns `None` for internal notices.
-    pub(in crate::cluster) fn of(notice: Notice) -> Option<Self> {
+    pub(in crate::cluster) fn from_notice(notice: Notice) -> Option<Self> {
         Some(match notice {
             Notice::Up(member) => Self::Up(member),
             Notice::Suspect(member) => Self::Suspect(member),

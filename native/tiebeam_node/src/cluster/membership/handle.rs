@@ -13,7 +13,7 @@ use crate::cluster::leadership::claim::Claims;
 use crate::cluster::leadership::kv::Kv;
 use crate::cluster::leadership::leader::Leader;
 use crate::cluster::leadership::lock::Locks;
-use crate::cluster::leadership::replica::News;
+use crate::cluster::leadership::replica::LeaderUpdate;
 use crate::cluster::leadership::{self, LeadershipError, watch_channel};
 use crate::cluster::membership::event::{ClusterEvent, ClusterEvents};
 use crate::cluster::registry::{Groups, Registry, Services, Shared};
@@ -28,7 +28,7 @@ use crate::util::sync::Mutex;
 pub(in crate::cluster) const MAX_REQUESTS: usize = 256;
 
 /// How long a leaving node waits for others to take over. The core needs up to 20 s.
-const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(21);
+const LEAVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(21);
 
 /// A handle to the cluster, with access to members, names, groups, locks and keys. Clones share the
 /// same cluster. Dropping all handles does not leave it: the node stays a member until
@@ -36,7 +36,7 @@ const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(21);
 #[derive(Clone)]
 pub struct ClusterHandle {
     pub(in crate::cluster) members: watch::Receiver<Arc<[Member]>>,
-    pub(in crate::cluster) vitals: SharedVitals,
+    pub(in crate::cluster) status: SharedStatus,
     pub(in crate::cluster) events: Subscriptions<ClusterEvent>,
     pub(in crate::cluster) requests: mpsc::Sender<DriverRequest>,
     pub(in crate::cluster) registry: Shared,
@@ -49,13 +49,13 @@ pub struct ClusterHandle {
 }
 
 /// Notifies slot placement of claim, group and leader changes.
-pub(crate) struct PlacementNews {
+pub(crate) struct PlacementUpdates {
     claimed: watch::Receiver<()>,
     grouped: watch::Receiver<()>,
-    led: watch::Receiver<News>,
+    leader: watch::Receiver<LeaderUpdate>,
 }
 
-impl PlacementNews {
+impl PlacementUpdates {
     /// Waits for the next change. Stays pending once the driver has exited.
     ///
     /// # Cancel safety
@@ -64,7 +64,7 @@ impl PlacementNews {
         let changed = tokio::select! {
             changed = self.claimed.changed() => changed,
             changed = self.grouped.changed() => changed,
-            changed = self.led.changed() => changed,
+            changed = self.leader.changed() => changed,
         };
         if changed.is_err() {
             std::future::pending().await
@@ -75,7 +75,7 @@ impl PlacementNews {
 /// A request to the driver.
 pub(in crate::cluster) struct DriverRequest {
     pub(in crate::cluster) command: Command,
-    pub(in crate::cluster) asked: Requester,
+    pub(in crate::cluster) requester: Requester,
 }
 
 /// Where to send the reply.
@@ -90,21 +90,20 @@ pub(in crate::cluster) enum Requester {
     Export(oneshot::Sender<(Answer, Option<Vec<u8>>)>),
     /// A process on any node.
     Process(ReplyTo),
-    /// The reply is discarded.
-    Nobody,
+    Discard,
 }
 
 /// A snapshot of the core's status after its last step.
 #[derive(Clone, Debug)]
-pub(in crate::cluster) struct Vitals {
+pub(in crate::cluster) struct CoreStatus {
     pub(in crate::cluster) health: Health,
     pub(in crate::cluster) metrics: Metrics,
     pub(in crate::cluster) group: Option<Condition>,
     pub(super) readiness: Option<Readiness>,
 }
 
-impl Vitals {
-    pub(in crate::cluster) fn of(core: &Cluster) -> Self {
+impl CoreStatus {
+    pub(in crate::cluster) fn from_core(core: &Cluster) -> Self {
         let view = core.view();
         Self {
             health: view.health(),
@@ -115,22 +114,22 @@ impl Vitals {
     }
 }
 
-/// Vitals, written by the driver after each step and read by handles.
+/// Written by the driver after each step and read by handles.
 #[derive(Clone)]
-pub(in crate::cluster) struct SharedVitals(Arc<Mutex<Vitals>>);
+pub(in crate::cluster) struct SharedStatus(Arc<Mutex<CoreStatus>>);
 
-impl SharedVitals {
-    pub(in crate::cluster) fn new(vitals: Vitals) -> Self {
-        Self(Arc::new(Mutex::new(vitals)))
+impl SharedStatus {
+    pub(in crate::cluster) fn new(status: CoreStatus) -> Self {
+        Self(Arc::new(Mutex::new(status)))
     }
 
-    pub(in crate::cluster) fn set(&self, vitals: Vitals) {
-        *self.0.lock() = vitals;
+    pub(in crate::cluster) fn set(&self, status: CoreStatus) {
+        *self.0.lock() = status;
     }
 
-    fn get(&self) -> Vitals {
-        let vitals = self.0.lock();
-        vitals.clone()
+    fn get(&self) -> CoreStatus {
+        let status = self.0.lock();
+        status.clone()
     }
 }
 
@@ -174,7 +173,7 @@ impl ClusterHandle {
 
     /// Returns this node's local health. Does not block.
     pub fn health(&self) -> Health {
-        self.vitals.get().health
+        self.status.get().health
     }
 
     /// Returns the condition of the Raft group: whether it has a leader, which nodes bootstrap is
@@ -183,17 +182,17 @@ impl ClusterHandle {
     /// [`ClusterEvent::Group`](crate::ClusterEvent::Group).
     #[doc(alias = "raft_status")]
     pub fn group_condition(&self) -> Option<Condition> {
-        self.vitals.get().group
+        self.status.get().group
     }
 
     /// Returns whether this node has reached its intended Raft role, so that a rolling restart can
     /// proceed. Returns `None` if no voters are configured. Does not block.
     pub fn readiness(&self) -> Option<Readiness> {
-        let readiness = self.vitals.get().readiness;
+        let readiness = self.status.get().readiness;
         // If all dials fail, or discovery does, this may not be the first node: its cookie,
         // certificate or network may be misconfigured.
-        let misses = || self.node().transport().misses_others();
-        if readiness == Some(Readiness::Alone) && misses() {
+        let may_miss_nodes = || self.node().transport().may_miss_nodes();
+        if readiness == Some(Readiness::Alone) && may_miss_nodes() {
             return Some(Readiness::Founding);
         }
         readiness
@@ -201,15 +200,15 @@ impl ClusterHandle {
 
     /// Returns this node's counters since the cluster started on it. Does not block.
     pub fn metrics(&self) -> Metrics {
-        self.vitals.get().metrics
+        self.status.get().metrics
     }
 
     /// Subscribes to changes that affect slot placement.
-    pub(crate) fn placement_news(&self) -> PlacementNews {
-        PlacementNews {
+    pub(crate) fn placement_updates(&self) -> PlacementUpdates {
+        PlacementUpdates {
             claimed: self.leadership.replica.claimed.subscribe(),
             grouped: self.registry.table.grouped.subscribe(),
-            led: self.leadership.replica.news.subscribe(),
+            leader: self.leadership.replica.leader_updates.subscribe(),
         }
     }
 
@@ -239,8 +238,10 @@ impl ClusterHandle {
     /// new receiver would never be notified.
     pub(crate) fn leaving(&self) -> Result<watch::Receiver<bool>, LeadershipError> {
         let leaving = self.leaving.subscribe();
-        let leaves = *leaving.borrow();
-        (!leaves).then_some(leaving).ok_or(LeadershipError::Left)
+        let is_leaving = *leaving.borrow();
+        (!is_leaving)
+            .then_some(leaving)
+            .ok_or(LeadershipError::Left)
     }
 
     /// Returns the claims that singletons, rings and pools use.
@@ -311,35 +312,35 @@ impl ClusterHandle {
     pub async fn leave(&self) {
         let _pace = pace();
         let cluster = self.clone();
-        let left = async move { cluster.leave_in_order().await };
+        let leave = async move { cluster.leave_gracefully().await };
         // An error means that the node has stopped.
-        let _ = self.node().runtime().serve(left).await;
+        let _ = self.node().runtime().serve(leave).await;
     }
 
-    async fn leave_in_order(&self) {
+    async fn leave_gracefully(&self) {
         self.leaving.send_replace(true);
         self.leaving.closed().await;
         // If the driver has exited, this node is no longer a member anyway.
-        let left = self.command(Command::Leave).await;
-        if left == Err(CommandError::Left) && self.leadership.takes_part {
+        let leave = self.command(Command::Leave).await;
+        if leave == Err(CommandError::Left) && self.leadership.is_participant {
             let mut stopped = self.leadership.replica.stopped.subscribe();
-            let handed_over = stopped.wait_for(|stopped| stopped.is_some());
-            let _ = tokio::time::timeout(HAND_OVER, handed_over).await;
+            let handoff = stopped.wait_for(|stopped| stopped.is_some());
+            let _ = tokio::time::timeout(LEAVE_TIMEOUT, handoff).await;
         }
     }
 
     async fn command(&self, command: Command) -> Result<(), CommandError> {
         let _pace = pace();
-        let (answer, answered) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         let request = DriverRequest {
             command,
-            asked: Requester::Handle(answer),
+            requester: Requester::Handle(reply),
         };
         self.requests
             .send(request)
             .await
             .map_err(|_| CommandError::Ended)?;
-        match answered.await.map_err(|_| CommandError::Ended)? {
+        match reply_rx.await.map_err(|_| CommandError::Ended)? {
             // The other replies belong to other commands.
             Answer::Done | Answer::Registry(_) | Answer::Leadership(_) | Answer::NoGroup => Ok(()),
             Answer::Left => Err(CommandError::Left),

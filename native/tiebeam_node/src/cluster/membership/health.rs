@@ -62,8 +62,12 @@ impl ClusterHandle {
             return Err(HealthError::ClusterStopped);
         }
         let (health, group, members) = (self.health(), self.group_condition(), self.members());
-        let alive = || members.iter().filter(|it| it.status == Status::Alive);
-        let is_alive = |node: &str| alive().any(|it| it.node.as_str() == node);
+        let alive = || {
+            members
+                .iter()
+                .filter(|member| member.status == Status::Alive)
+        };
+        let is_alive = |node: &str| alive().any(|member| member.node.as_str() == node);
         let leader = self.leader().current();
         let mut node = Observation::default();
         node.multiplier = health.multiplier;

@@ -21,7 +21,7 @@ impl Node {
     pub fn prometheus(&self) -> String {
         let mut text = Exposition::default();
         text.node(self);
-        text.end()
+        text.finish()
     }
 }
 
@@ -35,7 +35,7 @@ impl ClusterHandle {
         let mut text = Exposition::default();
         text.node(self.node());
         text.cluster(self);
-        text.end()
+        text.finish()
     }
 }
 
@@ -86,8 +86,12 @@ impl Exposition {
         let leader = cluster.leader();
         let help = "Latest known Raft term";
         self.gauge("term", help, leader.term() as f64);
-        let led = leader.current().is_some();
-        self.gauge("led", "1 if a Raft leader is known, otherwise 0", flag(led));
+        let has_leader = leader.current().is_some();
+        self.gauge(
+            "led",
+            "1 if a Raft leader is known, otherwise 0",
+            flag(has_leader),
+        );
         let names = cluster.registry().count() as f64;
         self.gauge(
             "names",
@@ -173,7 +177,7 @@ impl Exposition {
         let _ = writeln!(self.0, "{line}");
     }
 
-    fn end(mut self) -> String {
+    fn finish(mut self) -> String {
         self.line("# EOF");
         self.0
     }

@@ -70,9 +70,9 @@ pub enum RegistryError {
 }
 
 /// Converts a core reply to a result.
-pub(in crate::cluster) fn done(answer: tiebeam_core::Answer) -> Result<(), RegistryError> {
-    match answer {
-        tiebeam_core::Answer::Registry(answer) => match answer {
+pub(in crate::cluster) fn done(reply: tiebeam_core::Answer) -> Result<(), RegistryError> {
+    match reply {
+        tiebeam_core::Answer::Registry(reply) => match reply {
             Answer::Done => Ok(()),
             Answer::Taken { pid, node } => Err(match pid_of(&pid, &mut Atoms::default()) {
                 Some(pid) => RegistryError::Taken { pid, node },

@@ -108,13 +108,13 @@ pub enum RegistryEvent {
 #[derive(Clone, Debug)]
 pub(in crate::cluster) struct KeyedEvent {
     /// The name or membership; `None` for a purge, which all subscribers get.
-    about: Option<Key>,
+    key: Option<Key>,
     event: RegistryEvent,
 }
 
 impl KeyedEvent {
     pub(in crate::cluster) fn change(change: &Change, atoms: &mut Atoms) -> Option<Self> {
-        let name = |key: &Key| Name::of(key.name());
+        let name = |key: &Key| Name::from_bytes_unchecked(key.name());
         let entry_of = |entry: &Entry, atoms: &mut Atoms| {
             Some((
                 entry.key.clone(),
@@ -156,7 +156,7 @@ impl KeyedEvent {
                 node, departure, ..
             } => {
                 return Some(Self {
-                    about: None,
+                    key: None,
                     event: RegistryEvent::Purged {
                         node: node.clone(),
                         departure: *departure,
@@ -165,28 +165,28 @@ impl KeyedEvent {
             }
         };
         Some(Self {
-            about: Some(key),
+            key: Some(key),
             event,
         })
     }
 
     pub(in crate::cluster) fn lost(loss: &Loss, atoms: &mut Atoms) -> Option<Self> {
-        let kept = loss.kept.as_ref();
+        let winner = loss.kept.as_ref();
         Some(Self {
-            about: Some(loss.key.clone()),
+            key: Some(loss.key.clone()),
             event: RegistryEvent::Lost {
-                name: Name::of(loss.key.name()),
+                name: Name::from_bytes_unchecked(loss.key.name()),
                 pid: pid_of(&loss.pid, atoms)?,
-                kept: kept.and_then(|kept| pid_of(kept, atoms)),
+                kept: winner.and_then(|winner| pid_of(winner, atoms)),
             },
         })
     }
 
     pub(in crate::cluster) fn promoted(key: &Key, pid: &[u8], atoms: &mut Atoms) -> Option<Self> {
         Some(Self {
-            about: Some(key.clone()),
+            key: Some(key.clone()),
             event: RegistryEvent::Promoted {
-                name: Name::of(key.name()),
+                name: Name::from_bytes_unchecked(key.name()),
                 pid: pid_of(pid, atoms)?,
             },
         })
@@ -200,7 +200,7 @@ impl KeyedEvent {
 pub struct RegistryEvents {
     receiver: broadcast::Receiver<KeyedEvent>,
     scope: Arc<str>,
-    what: What,
+    kind: What,
     filter: Filter,
 }
 
@@ -217,7 +217,7 @@ impl Filter {
         match self {
             Self::All => true,
             Self::Name(name) => **name.bytes() == *key.name(),
-            Self::Prefix(prefix) => Name::of(key.name()).starts_with(prefix),
+            Self::Prefix(prefix) => Name::from_bytes_unchecked(key.name()).starts_with(prefix),
         }
     }
 }
@@ -226,12 +226,12 @@ impl RegistryEvents {
     pub(in crate::cluster) fn new(
         receiver: broadcast::Receiver<KeyedEvent>,
         scope: Arc<str>,
-        what: What,
+        kind: What,
     ) -> Self {
         Self {
             receiver,
             scope,
-            what,
+            kind,
             filter: Filter::All,
         }
     }
@@ -268,13 +268,13 @@ impl RegistryEvents {
     pub async fn recv(&mut self) -> Option<RegistryEvent> {
         loop {
             match self.receiver.recv().await {
-                Ok(KeyedEvent { about, event }) => {
-                    let concerns = about.is_none_or(|key| {
-                        key.what() == self.what
+                Ok(KeyedEvent { key, event }) => {
+                    let is_relevant = key.is_none_or(|key| {
+                        key.what() == self.kind
                             && key.scope() == &*self.scope
                             && self.filter.accepts(&key)
                     });
-                    if concerns {
+                    if is_relevant {
                         return Some(event);
                     }
                 }

@@ -22,7 +22,7 @@ use crate::util::time::deadline_in;
 
 /// Maximum number of concurrent calls in one [`Groups::call`]. Each needs a task, and all replies
 /// may arrive together.
-const MAX_ASKED: usize = 1_000;
+const MAX_CONCURRENT_CALLS: usize = 1_000;
 
 /// Cluster-wide process groups in one scope. A process can join any number of groups, each once.
 /// Clones share the same groups.
@@ -117,10 +117,10 @@ impl Groups {
         let command = Command::Join {
             scope: self.shared.scope.as_ref().to_owned(),
             group: group.bytes().clone(),
-            pid: self.shared.own(pid)?,
+            pid: self.shared.encode_local_pid(pid)?,
             meta,
         };
-        self.shared.ask(command).await
+        self.shared.request(command).await
     }
 
     /// Removes a local process from a group.
@@ -135,7 +135,7 @@ impl Groups {
             group: group.bytes().clone(),
             pid: crate::cluster::codec::pid_bytes(pid),
         };
-        self.shared.ask(command).await
+        self.shared.request(command).await
     }
 
     /// Returns a group's members with their metadata, in no particular order. Reads a local table
@@ -144,8 +144,8 @@ impl Groups {
         let members = self.shared.table.members(&self.shared.scope, &group.into());
         members
             .into_iter()
-            .filter(|row| self.shared.shows(&row.pid))
-            .map(Registration::of)
+            .filter(|row| self.shared.is_visible(&row.pid))
+            .map(Registration::from_row)
             .collect()
     }
 
@@ -156,11 +156,11 @@ impl Groups {
         self.shared
             .table
             .each_group(&self.shared.scope, |group, members| {
-                let group = Name::of(group);
-                let rows = members.values().cloned().map(Registration::of);
+                let group = Name::from_bytes_unchecked(group);
+                let rows = members.values().cloned().map(Registration::from_row);
                 entries.extend(rows.map(|row| (group.clone(), row)));
             });
-        entries.retain(|(_, entry)| self.shared.shows(&entry.pid));
+        entries.retain(|(_, entry)| self.shared.is_visible(&entry.pid));
         entries
     }
 
@@ -177,7 +177,9 @@ impl Groups {
         let mut groups = Vec::new();
         self.shared
             .table
-            .each_group(&self.shared.scope, |group, _| groups.push(Name::of(group)));
+            .each_group(&self.shared.scope, |group, _| {
+                groups.push(Name::from_bytes_unchecked(group))
+            });
         groups
     }
 
@@ -224,22 +226,22 @@ impl Groups {
         let request =
             typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()))?;
         let members = self.members(group);
-        let mut answers = Vec::with_capacity(members.len());
+        let mut replies = Vec::with_capacity(members.len());
         let mut calls = JoinSet::new();
         for member in members {
-            if calls.len() >= MAX_ASKED {
-                answers.extend(calls.join_next().await.and_then(Result::ok));
+            if calls.len() >= MAX_CONCURRENT_CALLS {
+                replies.extend(calls.join_next().await.and_then(Result::ok));
             }
             let (node, request) = (self.shared.node.clone(), request.clone());
             calls.spawn(async move {
-                let left = deadline.saturating_duration_since(Instant::now());
-                let reply = node.call_term(&member.pid, request, left).await;
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                let reply = node.call_term(&member.pid, request, remaining).await;
                 (member.pid, reply)
             });
         }
-        answers.extend(calls.join_all().await);
+        replies.extend(calls.join_all().await);
         // Decoding runs the caller's code. A panic in one of the tasks would lose that reply.
-        let decoded = answers
+        let decoded = replies
             .into_iter()
             .map(|(pid, reply)| (pid, reply.and_then(Node::read_reply)));
         Ok(decoded.collect())

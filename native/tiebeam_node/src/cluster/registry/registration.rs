@@ -96,7 +96,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    pub(in crate::cluster) fn of(row: Row) -> Self {
+    pub(in crate::cluster) fn from_row(row: Row) -> Self {
         Self {
             pid: row.pid,
             node: row.node,
@@ -106,7 +106,7 @@ impl Registration {
 
     /// Builds the registration for a `global` name. Returns `None` if the pid has an invalid node
     /// name, as a fabricated pid may.
-    pub(super) fn of_global(pid: Pid) -> Option<Self> {
+    pub(super) fn from_global(pid: Pid) -> Option<Self> {
         Some(Self {
             node: NodeName::parse(pid.node.as_str()).ok()?,
             pid,

@@ -34,12 +34,13 @@ pub struct Conflict {
 }
 
 impl Conflict {
-    pub(in crate::cluster) fn of(older: &Entry, younger: &Entry) -> Option<Self> {
+    pub(in crate::cluster) fn new(older: &Entry, younger: &Entry) -> Option<Self> {
         let mut atoms = Atoms::default();
-        let mut registration = |entry| Row::of(entry, &mut atoms).map(Registration::of);
+        let mut registration =
+            |entry| Row::from_entry(entry, &mut atoms).map(Registration::from_row);
         Some(Self {
             scope: older.key.scope().to_owned(),
-            name: Name::of(older.key.name()),
+            name: Name::from_bytes_unchecked(older.key.name()),
             older: registration(older)?,
             younger: registration(younger)?,
         })
@@ -64,7 +65,7 @@ impl Resolvers {
     }
 
     /// Whether the scope has a resolver.
-    pub(in crate::cluster) fn has(&self, scope: &str) -> bool {
+    pub(in crate::cluster) fn contains(&self, scope: &str) -> bool {
         self.get(scope).is_some()
     }
 
@@ -131,7 +132,7 @@ impl Verdicts {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(in crate::cluster) async fn given(&mut self) -> Event {
+    pub(in crate::cluster) async fn next_result(&mut self) -> Event {
         loop {
             match self.0.join_next().await {
                 Some(Ok(event)) => return event,

@@ -120,8 +120,8 @@ impl Services {
             None => self.groups().entries(),
         };
         rows.into_iter()
-            .filter_map(|(name, entry)| Service::of(name, entry, members))
-            .filter(|service| filter.passes(service))
+            .filter_map(|(name, entry)| Service::from_registration(name, entry, members))
+            .filter(|service| filter.matches(service))
             .collect()
     }
 
@@ -211,7 +211,7 @@ pub struct ServiceFilter {
 }
 
 impl ServiceFilter {
-    fn of(status: Option<Status>) -> Self {
+    fn from_status(status: Option<Status>) -> Self {
         Self {
             name: None,
             tags: Vec::new(),
@@ -223,18 +223,18 @@ impl ServiceFilter {
     /// Accepts services whose node is alive. Excludes suspect nodes, which are unresponsive but may
     /// recover.
     pub fn alive() -> Self {
-        Self::of(Some(Status::Alive))
+        Self::from_status(Some(Status::Alive))
     }
 
     /// Accepts services whose node is suspect.
     pub fn suspect() -> Self {
-        Self::of(Some(Status::Suspect))
+        Self::from_status(Some(Status::Suspect))
     }
 
     /// Accepts services on both alive and suspect nodes; see [`Service::status`]. Services on dead
     /// or departed nodes are never listed.
     pub fn any() -> Self {
-        Self::of(None)
+        Self::from_status(None)
     }
 
     /// Accepts only services with this name.
@@ -259,7 +259,7 @@ impl ServiceFilter {
         self
     }
 
-    fn passes(&self, service: &Service) -> bool {
+    fn matches(&self, service: &Service) -> bool {
         self.name.as_ref().is_none_or(|name| *name == service.name)
             && self.status.is_none_or(|status| status == service.status)
             && self.tags.iter().all(|tag| service.tags.contains(tag))
@@ -293,7 +293,7 @@ pub struct Service {
 
 impl Service {
     /// Returns `None` if the node of the process is dead, has left, or is unknown.
-    fn of(name: Name, entry: Registration, members: &[Member]) -> Option<Self> {
+    fn from_registration(name: Name, entry: Registration, members: &[Member]) -> Option<Self> {
         // For a non-member node, use the status of the member that monitors the process.
         let status = status(members, entry.pid.node.as_str())
             .or_else(|| status(members, entry.node.as_str()))?;
@@ -380,12 +380,12 @@ impl ServiceChanges {
             // Skip queued events: the next table read covers them.
             let skipped = (0..MAX_REGISTRY_EVENTS).take_while(|_| self.rows.skip());
             let row = skipped.count() > 0 || row;
-            self.look(row);
+            self.refresh(row);
         }
     }
 
     /// Diffs the table against the services already reported.
-    fn look(&mut self, row: bool) {
+    fn refresh(&mut self, row: bool) {
         let members = Arc::clone(&self.members.borrow_and_update());
         let statuses: Vec<_> = members.iter().map(|member| member.status).collect();
         // Round-trip times change the member list every second, but only statuses matter here.
@@ -394,10 +394,10 @@ impl ServiceChanges {
         if same && !row {
             return;
         }
-        let mut gone: HashSet<_> = self.known.keys().cloned().collect();
+        let mut removed: HashSet<_> = self.known.keys().cloned().collect();
         for service in self.services.read(&members, &self.filter) {
             let key = (service.name.clone(), service.pid.clone());
-            gone.remove(&key);
+            removed.remove(&key);
             let change = match self.known.insert(key, service.clone()) {
                 Some(known) if known == service => continue,
                 Some(_) => ServiceChange::Changed(service),
@@ -405,8 +405,10 @@ impl ServiceChanges {
             };
             self.changes.push_back(change);
         }
-        let gone = gone.into_iter().filter_map(|key| self.known.remove(&key));
-        self.changes.extend(gone.map(ServiceChange::Down));
+        let removed = removed
+            .into_iter()
+            .filter_map(|key| self.known.remove(&key));
+        self.changes.extend(removed.map(ServiceChange::Down));
     }
 }
 
@@ -457,8 +459,8 @@ mod tests {
             ),
         ];
         for (filter, one, other) in filters {
-            assert_eq!(filter.passes(&api), one, "{filter:?}");
-            assert_eq!(filter.passes(&slow), other, "{filter:?}");
+            assert_eq!(filter.matches(&api), one, "{filter:?}");
+            assert_eq!(filter.matches(&slow), other, "{filter:?}");
         }
     }
 

@@ -33,12 +33,12 @@ pub(in crate::cluster) struct Row {
 struct Address(Key);
 
 /// A borrowed lookup key, which avoids building an `Address`.
-trait Place {
+trait LookupKey {
     fn scope(&self) -> &str;
     fn name(&self) -> &[u8];
 }
 
-impl Place for Address {
+impl LookupKey for Address {
     fn scope(&self) -> &str {
         self.0.scope()
     }
@@ -47,7 +47,7 @@ impl Place for Address {
     }
 }
 
-impl Place for (&str, &[u8]) {
+impl LookupKey for (&str, &[u8]) {
     fn scope(&self) -> &str {
         self.0
     }
@@ -56,34 +56,34 @@ impl Place for (&str, &[u8]) {
     }
 }
 
-impl Hash for dyn Place + '_ {
+impl Hash for dyn LookupKey + '_ {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // The parts are hashed without a separator; `eq` resolves the resulting collisions.
         state.write(self.scope().as_bytes());
         state.write(self.name());
     }
 }
-impl PartialEq for dyn Place + '_ {
+impl PartialEq for dyn LookupKey + '_ {
     fn eq(&self, other: &Self) -> bool {
         self.name() == other.name() && self.scope() == other.scope()
     }
 }
-impl Eq for dyn Place + '_ {}
+impl Eq for dyn LookupKey + '_ {}
 
 impl Hash for Address {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self as &dyn Place).hash(state);
+        (self as &dyn LookupKey).hash(state);
     }
 }
 impl PartialEq for Address {
     fn eq(&self, other: &Self) -> bool {
-        (self as &dyn Place) == (other as &dyn Place)
+        (self as &dyn LookupKey) == (other as &dyn LookupKey)
     }
 }
 impl Eq for Address {}
 
-impl<'a> Borrow<dyn Place + 'a> for Address {
-    fn borrow(&self) -> &(dyn Place + 'a) {
+impl<'a> Borrow<dyn LookupKey + 'a> for Address {
+    fn borrow(&self) -> &(dyn LookupKey + 'a) {
         self
     }
 }
@@ -124,22 +124,22 @@ pub(in crate::cluster) struct Table {
     /// Waiter count and notifier for each watched scope and name.
     waiting: Mutex<Waiting>,
     /// The length of `waiting`, so that the driver need not lock an empty map.
-    waited_for: AtomicUsize,
+    waiter_count: AtomicUsize,
 }
 
 impl Table {
     pub(in crate::cluster) fn name(&self, scope: &str, name: &Name) -> Option<Row> {
-        let place = (scope, &**name.bytes());
+        let lookup_key = (scope, &**name.bytes());
         self.names
-            .get(&place as &dyn Place)
+            .get(&lookup_key as &dyn LookupKey)
             .map(|row| row.value().clone())
     }
 
     /// Returns a name's holder, without its metadata.
     pub(super) fn pid(&self, scope: &str, name: &Name) -> Option<Pid> {
-        let place = (scope, &**name.bytes());
+        let lookup_key = (scope, &**name.bytes());
         self.names
-            .get(&place as &dyn Place)
+            .get(&lookup_key as &dyn LookupKey)
             .map(|row| row.pid.clone())
     }
 
@@ -153,52 +153,52 @@ impl Table {
         change(&mut self.counts.write());
     }
 
-    /// Calls `each` with each name of a scope, in no particular order. `each` must not use the
+    /// Calls `visit` with each name of a scope, in no particular order. `visit` must not use the
     /// table, which is locked meanwhile.
-    pub(in crate::cluster) fn each_name(&self, scope: &str, mut each: impl FnMut(&[u8], &Row)) {
+    pub(in crate::cluster) fn each_name(&self, scope: &str, mut visit: impl FnMut(&[u8], &Row)) {
         for row in &self.names {
             if row.key().0.scope() == scope {
-                each(row.key().0.name(), row.value());
+                visit(row.key().0.name(), row.value());
             }
         }
     }
 
     /// Like [`each_name`](Self::each_name), for all scopes.
-    pub(in crate::cluster) fn each_key(&self, mut each: impl FnMut(&Key, &Row)) {
+    pub(in crate::cluster) fn each_key(&self, mut visit: impl FnMut(&Key, &Row)) {
         for row in &self.names {
-            each(&row.key().0, row.value());
+            visit(&row.key().0, row.value());
         }
     }
 
     /// Like [`each_group`](Self::each_group), for all scopes.
     pub(in crate::cluster) fn each_group_key(
         &self,
-        mut each: impl FnMut(&Key, &HashMap<Pid, Row>),
+        mut visit: impl FnMut(&Key, &HashMap<Pid, Row>),
     ) {
         for group in &self.groups {
-            each(&group.key().0, group.value());
+            visit(&group.key().0, group.value());
         }
     }
 
     /// Returns the members of a group, in no particular order.
     pub(super) fn members(&self, scope: &str, group: &Name) -> Vec<Row> {
-        let place = (scope, &**group.bytes());
+        let lookup_key = (scope, &**group.bytes());
         self.groups
-            .get(&place as &dyn Place)
+            .get(&lookup_key as &dyn LookupKey)
             .map(|members| members.values().cloned().collect())
             .unwrap_or_default()
     }
 
-    /// Calls `each` with each group of a scope, in no particular order. `each` must not use the
+    /// Calls `visit` with each group of a scope, in no particular order. `visit` must not use the
     /// table, which is locked meanwhile.
     pub(in crate::cluster) fn each_group(
         &self,
         scope: &str,
-        mut each: impl FnMut(&[u8], &HashMap<Pid, Row>),
+        mut visit: impl FnMut(&[u8], &HashMap<Pid, Row>),
     ) {
         for group in &self.groups {
             if group.key().0.scope() == scope {
-                each(group.key().0.name(), group.value());
+                visit(group.key().0.name(), group.value());
             }
         }
     }
@@ -207,7 +207,7 @@ impl Table {
     pub(in crate::cluster) fn apply(&self, change: &Change, atoms: &mut Atoms) {
         match change {
             Change::Registered(entry) | Change::Updated(entry) | Change::Replaced { entry, .. } => {
-                match Row::of(entry, atoms) {
+                match Row::from_entry(entry, atoms) {
                     Some(row) => {
                         let known = self.names.insert(Address(entry.key.clone()), row);
                         if known.is_none() {
@@ -227,7 +227,7 @@ impl Table {
                 self.notify(key);
             }
             Change::Joined(entry) | Change::Rejoined(entry) => {
-                if let Some(row) = Row::of(entry, atoms) {
+                if let Some(row) = Row::from_entry(entry, atoms) {
                     self.groups
                         .entry(Address(entry.key.clone()))
                         .or_default()
@@ -253,16 +253,20 @@ impl Table {
                 keys,
                 ..
             } => {
-                let gone = |row: &Row| row.node == *node && row.creation == *creation;
+                let is_purged = |row: &Row| row.node == *node && row.creation == *creation;
                 for key in keys {
                     let address = Address(key.clone());
                     match key.member().map(|pid| pid_of(pid, atoms)) {
-                        None if self.names.remove_if(&address, |_, row| gone(row)).is_some() => {
+                        None if self
+                            .names
+                            .remove_if(&address, |_, row| is_purged(row))
+                            .is_some() =>
+                        {
                             self.counted(|counts| uncount(counts, key.scope()));
                         }
                         Some(Some(pid)) => {
                             if let Some(mut members) = self.groups.get_mut(&address)
-                                && members.get(&pid).is_some_and(gone)
+                                && members.get(&pid).is_some_and(is_purged)
                             {
                                 members.remove(&pid);
                             }
@@ -288,8 +292,8 @@ impl Table {
     }
 
     fn remove(&self, key: &Key) {
-        let place = (key.scope(), key.name());
-        if self.names.remove(&place as &dyn Place).is_some() {
+        let lookup_key = (key.scope(), key.name());
+        if self.names.remove(&lookup_key as &dyn LookupKey).is_some() {
             self.counted(|counts| uncount(counts, key.scope()));
         }
     }
@@ -300,11 +304,14 @@ impl Table {
 
     fn notify(&self, key: &Key) {
         // The row was written before this check, so a later waiter reads the new row.
-        if self.waited_for.load(Ordering::SeqCst) == 0 {
+        if self.waiter_count.load(Ordering::SeqCst) == 0 {
             return;
         }
-        let waited_for = (key.scope().to_owned(), Name::of(key.name()));
-        if let Some((_, notify)) = self.waiting().get(&waited_for) {
+        let wait_key = (
+            key.scope().to_owned(),
+            Name::from_bytes_unchecked(key.name()),
+        );
+        if let Some((_, notify)) = self.waiting().get(&wait_key) {
             notify.notify_waiters();
         }
     }
@@ -322,7 +329,7 @@ impl Table {
         let (count, notify) = waiting.entry(key.clone()).or_default();
         *count += 1;
         let notify = Arc::clone(notify);
-        self.waited_for.store(waiting.len(), Ordering::SeqCst);
+        self.waiter_count.store(waiting.len(), Ordering::SeqCst);
         Watch {
             table: self,
             key,
@@ -374,12 +381,14 @@ impl Drop for Watch<'_> {
                 waiting.remove(&self.key);
             }
         }
-        self.table.waited_for.store(waiting.len(), Ordering::SeqCst);
+        self.table
+            .waiter_count
+            .store(waiting.len(), Ordering::SeqCst);
     }
 }
 
 impl Row {
-    pub(in crate::cluster) fn of(entry: &Entry, atoms: &mut Atoms) -> Option<Self> {
+    pub(in crate::cluster) fn from_entry(entry: &Entry, atoms: &mut Atoms) -> Option<Self> {
         Some(Self {
             pid: pid_of(&entry.pid, atoms)?,
             meta: atoms.shared(&entry.meta),
@@ -455,26 +464,29 @@ mod tests {
     #[test]
     fn names_are_counted_by_scope_and_go_with_their_owner_alone() {
         let table = Table::default();
-        let of = |id| pid_bytes(&pid(id));
-        let of_a = changes(
+        let encoded_pid = |id| pid_bytes(&pid(id));
+        let on_a = changes(
             "a@h",
             [
-                register("s", "one", of(1)),
-                register("s", "one", of(1)),
-                register("s", "two", of(1)),
-                register("t", "one", of(2)),
+                register("s", "one", encoded_pid(1)),
+                register("s", "one", encoded_pid(1)),
+                register("s", "two", encoded_pid(1)),
+                register("t", "one", encoded_pid(2)),
                 join("g", &pid(1)),
             ],
         );
-        let of_b = changes("b@h", [register("s", "three", of(3)), join("g", &pid(3))]);
-        apply(&table, &of_a);
-        apply(&table, &of_b);
+        let on_b = changes(
+            "b@h",
+            [register("s", "three", encoded_pid(3)), join("g", &pid(3))],
+        );
+        apply(&table, &on_a);
+        apply(&table, &on_b);
         assert_eq!((table.count("s"), table.count("t")), (3, 1));
         assert_eq!(table.pid("s", &"one".into()), Some(pid(1)));
         assert_eq!(table.pid("t", &"one".into()), Some(pid(2)));
         assert_eq!(table.members("s", &"g".into()).len(), 2);
         // Names and memberships of other owners survive a purge.
-        let keys = of_a.iter().chain(&of_b).filter_map(|change| match change {
+        let keys = on_a.iter().chain(&on_b).filter_map(|change| match change {
             Change::Registered(entry) | Change::Joined(entry) => Some(entry.key.clone()),
             _ => None,
         });
@@ -492,7 +504,7 @@ mod tests {
         assert_eq!((table.count("s"), table.count("t")), (1, 0));
         let mut names = Vec::new();
         table.each_name("s", |name, row| {
-            names.push((Name::of(name), row.pid.clone()))
+            names.push((Name::from_bytes_unchecked(name), row.pid.clone()))
         });
         assert_eq!(names, [("three".into(), pid(3))]);
         assert_eq!(table.members("s", &"g".into())[0].pid, pid(3));
@@ -545,18 +557,18 @@ mod tests {
             }
         };
         let waiting: Vec<_> = (0..3).map(|_| tokio::spawn(wait("one"))).collect();
-        let given_up = tokio::time::timeout(Duration::ZERO, wait("two")).await;
-        assert!(given_up.is_err());
-        while table.waited_for.load(Ordering::SeqCst) == 0 {
+        let timed_out = tokio::time::timeout(Duration::ZERO, wait("two")).await;
+        assert!(timed_out.is_err());
+        while table.waiter_count.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
-        let of = pid_bytes(&pid(1));
-        apply(&table, &changes("a@h", [register("s", "one", of)]));
+        let encoded_pid = pid_bytes(&pid(1));
+        apply(&table, &changes("a@h", [register("s", "one", encoded_pid)]));
         for waiting in waiting {
             assert_eq!(waiting.await.unwrap(), pid(1));
         }
         assert_eq!(wait("one").await, pid(1));
-        assert_eq!(table.waited_for.load(Ordering::SeqCst), 0);
+        assert_eq!(table.waiter_count.load(Ordering::SeqCst), 0);
         assert!(table.waiting().is_empty());
     }
 }

@@ -91,12 +91,14 @@ impl Inventory {
         for (key, node) in internal {
             let name = term_of(key.name());
             match (key.scope(), name.as_tuple().unwrap_or_default()) {
-                (CHILDREN_SCOPE, [name, _id]) => shares.of("ring", name, &node).processes += 1,
+                (CHILDREN_SCOPE, [name, _id]) => {
+                    shares.share_mut("ring", name, &node).processes += 1
+                }
                 (DEFAULT_SCOPE, [_, kind, name]) if kind.is_atom("singleton") => {
                     singletons.push(Holder::new(name, &node, None));
                 }
                 (DEFAULT_SCOPE, [_, kind, name, _slot]) if kind.is_atom("ring") => {
-                    shares.of("ring", name, &node).slots += 1;
+                    shares.share_mut("ring", name, &node).slots += 1;
                 }
                 _ => {}
             }
@@ -107,9 +109,9 @@ impl Inventory {
                 continue;
             };
             if kind.is_atom("workers") {
-                shares.of("pool", name, &row.pid.node).processes += 1;
+                shares.share_mut("pool", name, &row.pid.node).processes += 1;
             } else if let Some(kind) = placed_kind(kind) {
-                shares.of(kind, name, &row.pid.node).state = state(&term_of(&row.meta));
+                shares.share_mut(kind, name, &row.pid.node).state = state(&term_of(&row.meta));
             }
         }
         for ((kind, name), claim) in cluster.leadership.replica.claims() {
@@ -124,7 +126,7 @@ impl Inventory {
                 (Kind::Lock, _) => locks.push(held()),
                 (Kind::Singleton, None) => singletons.push(held()),
                 (Kind::Singleton, Some((kind, name))) => {
-                    shares.of(kind, name, &pid.node).slots += 1;
+                    shares.share_mut(kind, name, &pid.node).slots += 1;
                 }
             }
         }
@@ -163,7 +165,7 @@ impl Placed {
 }
 
 impl Shares {
-    fn of(&mut self, kind: &'static str, name: &Term, node: &Atom) -> &mut Share {
+    fn share_mut(&mut self, kind: &'static str, name: &Term, node: &Atom) -> &mut Share {
         let shares = self.0.entry((kind, text(name))).or_default();
         let share = shares.entry(node.as_str().to_owned());
         share.or_insert_with_key(|node| Share {
@@ -208,7 +210,9 @@ fn is_reservation(lock: &Term) -> bool {
 }
 
 fn placed_kind(kind: &Term) -> Option<&'static str> {
-    ["ring", "pool"].into_iter().find(|it| kind.is_atom(it))
+    ["ring", "pool"]
+        .into_iter()
+        .find(|known| kind.is_atom(known))
 }
 
 /// Parses a slot's claim name, `{Kind, Name, Slot}`.

@@ -18,7 +18,7 @@ use super::super::DiscoveryError;
 use crate::transport::tls::{Tls, TlsConfig};
 
 /// Timeout for a whole request, including the connection setup.
-const TOTAL_TIME: Duration = Duration::from_secs(20);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Maximum response size in bytes, enough for about 2,000 pods. An endpoint list is a hundred times
 /// smaller.
@@ -55,18 +55,23 @@ pub(super) async fn get(
     token: &str,
     authorities: &Path,
 ) -> Result<Bytes, DiscoveryError> {
-    match timeout(TOTAL_TIME, ask(server, path, token, authorities)).await {
+    match timeout(
+        TOTAL_TIMEOUT,
+        send_request(server, path, token, authorities),
+    )
+    .await
+    {
         Ok(Err(error)) if !error.is::<Refused>() => Err(format!("{server}: {error}").into()),
-        Ok(answer) => answer,
+        Ok(reply) => reply,
         Err(_) => Err(format!(
             "{server}: request timed out after {} s",
-            TOTAL_TIME.as_secs()
+            TOTAL_TIMEOUT.as_secs()
         )
         .into()),
     }
 }
 
-async fn ask(
+async fn send_request(
     server: &Uri,
     path: &str,
     token: &str,
@@ -117,7 +122,7 @@ async fn ask(
     };
     tokio::select! {
         biased;
-        answer = exchange => answer,
+        reply = exchange => reply,
         // A connection that closes cleanly has already delivered everything that it received.
         error = async { match connection.await {
             Ok(()) => pending().await,

@@ -116,11 +116,11 @@ impl Node {
     }
 
     /// Sends a request on behalf of a process. The destination must be a local pid, or be on a
-    /// connected node. `asks` is the pid that the server sees as the caller.
+    /// connected node. `caller` is the pid that the server sees as the caller.
     pub(crate) fn send_request(
         &self,
         process: &Arc<Entry>,
-        asks: &Pid,
+        caller: &Pid,
         to: Destination,
         request: Term,
     ) -> Result<PendingRequest, CallError> {
@@ -129,13 +129,13 @@ impl Node {
             return Err(SendError::Stopping.into());
         }
         let pending = PendingRequest::new(router, &process.pid, self.node_of(&to));
-        pending.monitor(to.clone(), Urgency::Late);
+        pending.monitor(to.clone(), Urgency::Deferred);
         // The tag is an alias, so that a late reply is dropped.
         let tag = Term::Improper(Box::new(tiebeam_wire::Improper {
             elements: vec![Term::atom("alias")],
             tail: Term::from(&pending.reference),
         }));
-        let from = Term::tuple([Term::from(asks), tag]);
+        let from = Term::tuple([Term::from(caller), tag]);
         let message = Term::tuple([Term::atom("$gen_call"), from, request]);
         router.send_as(process, router.caller(), to, message, Urgency::Ordinary)?;
         Ok(pending)
@@ -152,14 +152,14 @@ impl Node {
 
     /// Decodes a reply, converting the error replies of Tiebeam servers to errors.
     pub(crate) fn read_reply<T: FromTerm>(reply: Term) -> Result<T, CallError> {
-        if let Some(mismatch) = VersionMismatch::of_reply(&reply) {
+        if let Some(mismatch) = VersionMismatch::from_reply(&reply) {
             return Err(CallError::Version(mismatch));
         }
         if drain::is_refusal(&reply) {
             return Err(CallError::Draining);
         }
-        T::from_term(&reply).map_err(|error| match Misfit::of_reply(&reply) {
-            Some(misfit) => CallError::BadRequest(misfit),
+        T::from_term(&reply).map_err(|error| match Misfit::from_reply(&reply) {
+            Some(error) => CallError::BadRequest(error),
             None => CallError::Reply {
                 reply,
                 reason: error.to_string(),

@@ -32,10 +32,10 @@ impl Node {
             .and_then(|node| self.router().connection(&node))
             .filter(|connection| connection.is_closing());
         if let Some(closing) = closing {
-            closing.ended().await;
+            closing.terminated().await;
         }
         let connecting = self.transport().connect(node, dial_reason);
-        self.runtime().within(connecting).await.map(drop)
+        self.runtime().in_context(connecting).await.map(drop)
     }
 
     /// Closes the connection to a node. Returns false if there is none.

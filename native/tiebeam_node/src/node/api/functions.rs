@@ -162,7 +162,7 @@ impl Node {
             }
         };
         let caller = match call.and(admission.permit.as_ref()) {
-            Some(_) => entry.state().watched_by.notice(&reference),
+            Some(_) => entry.state().watched_by.watch_removal(&reference),
             None => None,
         };
         if !is_erpc {

@@ -43,7 +43,9 @@ impl Node {
     ) -> Result<(), SendError> {
         let (to, message) = (to.into(), message.into());
         let router = self.router();
-        router.room(router.caller(), &to, &message).await;
+        router
+            .wait_for_capacity(router.caller(), &to, &message)
+            .await;
         self.send(to, message)
     }
 

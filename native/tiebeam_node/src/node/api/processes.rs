@@ -62,15 +62,15 @@ impl Node {
         let pid = entry.pid.clone();
         process.guard();
         process.set_managed();
-        let life = self.life(&entry, reason_of(body(process)));
-        let task = self.runtime().serve(life);
+        let task = self.process_task(&entry, reason_of(body(process)));
+        let task = self.runtime().serve(task);
         attach_task(&entry, Running::Service(task.abort_handle()));
         pid
     }
 
     /// Spawns the future of a process. Its output is the exit reason.
     fn run_entry(&self, entry: &Arc<Entry>, future: impl Future<Output = Term> + Send + 'static) {
-        let task = self.runtime().work(self.life(entry, future));
+        let task = self.runtime().work(self.process_task(entry, future));
         attach_task(entry, Running::Work(task));
     }
 
@@ -82,16 +82,16 @@ impl Node {
         Admission { lane, permit }: Admission,
         future: impl Future<Output = Term> + Send + 'static,
     ) {
-        let life = self.life(entry, future);
+        let task = self.process_task(entry, future);
         let task = self.runtime().work_in(lane, async move {
-            life.await;
+            task.await;
             drop(permit);
         });
         attach_task(entry, Running::Work(task));
     }
 
     /// Wraps the future of a process, so that the process exits when it completes or panics.
-    fn life(
+    fn process_task(
         &self,
         entry: &Arc<Entry>,
         future: impl Future<Output = Term> + Send + 'static,
@@ -144,7 +144,7 @@ impl Node {
     pub async fn wait_for_end(&self, pid: &Pid) -> Term {
         let router = self.router();
         let pending = PendingRequest::new(router, router.caller(), pid.node.clone());
-        pending.monitor(pid.into(), Urgency::Must);
+        pending.monitor(pid.into(), Urgency::Required);
         match pending.outcome().await {
             Some(Outcome::Down(reason)) => reason,
             // A monitor only ever yields `Down`, or nothing if this node stops.
@@ -170,8 +170,8 @@ impl Node {
 }
 
 /// Awaits the future of a process, and converts its result to an exit reason.
-async fn reason_of(life: impl Future<Output = Result<(), Term>>) -> Term {
-    match life.await {
+async fn reason_of(task: impl Future<Output = Result<(), Term>>) -> Term {
+    match task.await {
         Ok(()) => Term::atom("normal"),
         Err(reason) => reason,
     }
@@ -184,6 +184,6 @@ fn attach_task(entry: &Entry, task: Running) {
         state.task = Some(task);
     } else {
         drop(state);
-        task.end();
+        task.cancel();
     }
 }

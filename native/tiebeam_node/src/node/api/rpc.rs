@@ -157,12 +157,12 @@ impl Node {
         ]);
         // Spawn requests are never refused, so a burst of large ones would overflow the queue and
         // close the connection.
-        let room = router.room_for_request(router.caller(), &node, &args);
-        timeout_at(deadline, room)
+        let capacity = router.wait_for_request_capacity(router.caller(), &node, &args);
+        timeout_at(deadline, capacity)
             .await
             .map_err(|_| CallError::Timeout(timeout))?;
         let pending = PendingRequest::new(router, router.caller(), node.clone());
-        drop(router.spawn_asked(&pending.reference, node.clone(), router.caller_entry()));
+        drop(router.track_spawn_request(&pending.reference, node.clone(), router.caller_entry()));
         let control = Control::SpawnRequest {
             reference: pending.reference.clone(),
             from: router.caller().clone(),
@@ -173,7 +173,7 @@ impl Node {
             options: Term::list([Term::atom("monitor")]),
         };
         router.route(node.clone(), control, Some(args));
-        let reason = match pending.answer(deadline, timeout).await? {
+        let reason = match pending.wait(deadline, timeout).await? {
             Outcome::Down(reason) => reason,
             Outcome::Refused(reason) if reason == "noconnection" => {
                 return Err(CallError::NodeDown(node).into());
@@ -197,12 +197,12 @@ impl Node {
         let (node, module, function) = (name(node)?, name(module)?, name(function)?);
         let router = self.router();
         let reference = router.make_reference();
-        let mut wanted = Vec::new();
+        let mut requested = Vec::new();
         if options.link {
-            wanted.push(Term::atom("link"));
+            requested.push(Term::atom("link"));
         }
         if options.monitor {
-            wanted.push(Term::atom("monitor"));
+            requested.push(Term::atom("monitor"));
         }
         let control = Control::SpawnRequest {
             reference: reference.clone(),
@@ -211,13 +211,15 @@ impl Node {
             module,
             function,
             arity: args.len() as i64,
-            options: Term::List(wanted),
+            options: Term::List(requested),
         };
         let args = Term::List(args);
-        router.room_for_request(&parent.pid, &node, &args).await;
-        let answer = router.spawn_asked(&reference, node.clone(), parent);
+        router
+            .wait_for_request_capacity(&parent.pid, &node, &args)
+            .await;
+        let reply = router.track_spawn_request(&reference, node.clone(), parent);
         router.route(node.clone(), control, Some(args));
-        match answer.await {
+        match reply.await {
             Ok(Ok(child)) => Ok((child, options.monitor.then_some(reference))),
             Ok(Err(reason)) if reason == "noconnection" => Err(CallError::NodeDown(node).into()),
             Ok(Err(reason)) => Err(SpawnError::Refused(reason)),

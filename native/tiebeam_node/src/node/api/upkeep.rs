@@ -25,17 +25,17 @@ impl Node {
 }
 
 async fn keep_connected(node: Node, peer: String) {
-    let mut pauses = RECONNECT_BACKOFF.start();
+    let mut delays = RECONNECT_BACKOFF.start();
     // The last error logged, to suppress consecutive duplicates.
-    let mut told = None;
+    let mut last_logged = None;
     loop {
         // Subscribe before connecting, so that an immediate disconnect is not missed. A fresh
         // subscription per attempt skips the events from the backoff delay.
         let mut events = node.monitor_nodes();
-        match node.connect_for(&peer, DialReason::Kept).await {
+        match node.connect_for(&peer, DialReason::Reconnect).await {
             Ok(()) => {
                 let since = Instant::now();
-                told = None;
+                last_logged = None;
                 loop {
                     match events.recv().await {
                         Some(NodeEvent::Down { node: down, .. }) if down == peer.as_str() => break,
@@ -46,17 +46,17 @@ async fn keep_connected(node: Node, peer: String) {
                 // A short-lived connection counts as a failure: another node may be using this
                 // node's name.
                 if since.elapsed() > RECONNECT_BACKOFF.longest() {
-                    pauses.reset();
+                    delays.reset();
                 }
             }
             Err(error) => {
                 let reason = error.to_string();
-                if told.as_ref() != Some(&reason) {
+                if last_logged.as_ref() != Some(&reason) {
                     warn!(peer, "failed to connect, retrying: {reason}");
-                    told = Some(reason);
+                    last_logged = Some(reason);
                 }
             }
         }
-        tokio::time::sleep(pauses.next_pause()).await;
+        tokio::time::sleep(delays.next_pause()).await;
     }
 }

@@ -49,8 +49,8 @@ impl Reason {
 }
 
 impl Connection {
-    /// Starts closing the connection; [`Connection::ended`] waits for completion. The first reason
-    /// wins.
+    /// Starts closing the connection; [`Connection::terminated`] waits for completion. The first
+    /// reason wins.
     pub(crate) fn close(&self, reason: Reason) {
         {
             let mut outbox = self.outbox();
@@ -74,14 +74,14 @@ impl Connection {
     }
 
     /// Waits until the connection is closed and all processes have been notified.
-    pub(crate) async fn ended(&self) {
-        let mut ended = self.ended.subscribe();
+    pub(crate) async fn terminated(&self) {
+        let mut exited = self.terminated.subscribe();
         // The sender lives as long as self.
-        let _ = ended.wait_for(|ended| *ended).await;
+        let _ = exited.wait_for(|exited| *exited).await;
     }
 
-    pub(crate) fn set_ended(&self) {
-        self.ended.send_replace(true);
+    pub(crate) fn set_terminated(&self) {
+        self.terminated.send_replace(true);
     }
 
     /// After a local close, waits up to [`LAST_READ`] for the peer to close its side, which shows
@@ -110,9 +110,9 @@ pub(super) async fn discard(mut reader: impl AsyncRead + Unpin) {
 }
 
 /// Closes the connection when its writer or tick task exits for any reason, including a panic.
-pub(super) struct Ending<'a>(pub(super) &'a Connection);
+pub(super) struct CloseGuard<'a>(pub(super) &'a Connection);
 
-impl Drop for Ending<'_> {
+impl Drop for CloseGuard<'_> {
     fn drop(&mut self) {
         self.0
             .close(Reason::Io("a connection task exited".to_owned()));
@@ -125,6 +125,6 @@ pub(super) struct Writing<'a>(pub(super) &'a Connection);
 
 impl Drop for Writing<'_> {
     fn drop(&mut self) {
-        self.0.outbox().end();
+        self.0.outbox().drop_stream();
     }
 }

@@ -94,22 +94,22 @@ impl Direct {
             exchanges: self.exchanges.clone(),
             result: Ok(()),
         };
-        let lessor = Lessor(Arc::new(Lease {
+        let owner = LeaseOwner(Arc::new(Lease {
             reader: Mutex::new(Some(reader)),
             interrupt,
             returned: Notify::new(),
         }));
-        let lessee = Lessee {
-            lease: Arc::clone(&lessor.0),
+        let holder = LeaseHolder {
+            lease: Arc::clone(&owner.0),
             poll,
             events: Events::with_capacity(2),
             buffer: vec![0; MAX_READ],
             services: Handle::current(),
         };
-        if self.schedulers.install(Box::new(lessee)) {
-            lessor.supervise().await;
+        if self.schedulers.install(Box::new(holder)) {
+            owner.supervise().await;
         }
-        let reader = lessor.revoke().expect("only the lessor takes the reader");
+        let reader = owner.revoke().expect("only the lessor takes the reader");
         reader.result.map(|()| reader.decoder)
     }
 
@@ -122,9 +122,9 @@ impl Direct {
 }
 
 /// The reader task's side of a lease. Dropping it revokes the lease.
-struct Lessor(Arc<Lease>);
+struct LeaseOwner(Arc<Lease>);
 
-impl Lessor {
+impl LeaseOwner {
     /// Waits until the lease is returned, or a tick passes without an exchange.
     async fn supervise(&self) {
         let last = || Some(self.0.reader.lock().as_ref()?.exchanges.last());
@@ -146,14 +146,14 @@ impl Lessor {
     }
 }
 
-impl Drop for Lessor {
+impl Drop for LeaseOwner {
     fn drop(&mut self) {
         self.revoke();
     }
 }
 
 /// The schedulers' side of a lease. Dropping it returns the lease.
-struct Lessee {
+struct LeaseHolder {
     lease: Arc<Lease>,
     poll: mio::Poll,
     events: Events,
@@ -162,7 +162,7 @@ struct Lessee {
     services: Handle,
 }
 
-impl Poller for Lessee {
+impl Poller for LeaseHolder {
     fn poll(&mut self) -> bool {
         let reader = &self.lease.reader;
         if !reader.lock().as_mut().is_some_and(Reader::flush)
@@ -175,7 +175,7 @@ impl Poller for Lessee {
     }
 }
 
-impl Drop for Lessee {
+impl Drop for LeaseHolder {
     fn drop(&mut self) {
         self.lease.returned.notify_one();
     }

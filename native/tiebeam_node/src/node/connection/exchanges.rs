@@ -16,7 +16,7 @@ const MAX_GAP: Duration = Duration::from_millis(1);
 
 /// Maximum time per reply of quick handlers. The socket is not read meanwhile, so slower ones would
 /// lose more parallelism than they save.
-const QUICK: Duration = Duration::from_micros(100);
+const MAX_REPLY_TIME: Duration = Duration::from_micros(100);
 
 /// Number of consecutive slow exchanges that end a lease. A single one may have been preempted.
 const MAX_SLOW: u32 = 3;
@@ -70,7 +70,7 @@ impl Exchanges {
     /// keep the lease.
     pub(super) fn handled(&mut self, now: Instant, replies: u32) -> bool {
         if std::mem::take(&mut self.is_open) {
-            let is_quick = now - self.last <= QUICK * replies.max(1);
+            let is_quick = now - self.last <= MAX_REPLY_TIME * replies.max(1);
             self.slow = if is_quick { 0 } else { self.slow + 1 };
         }
         self.slow < MAX_SLOW
@@ -91,7 +91,7 @@ mod tests {
         for (gap, reply, expected) in [
             (MAX_GAP, 9, true),
             (2 * MAX_GAP, 9, false),
-            (QUICK, 0, false),
+            (MAX_REPLY_TIME, 0, false),
         ] {
             let start = Instant::now();
             let mut exchanges = Exchanges::new(start);
@@ -107,12 +107,12 @@ mod tests {
     fn only_consecutive_slow_handlers_end_a_lease() {
         let (mut now, mut written) = (Instant::now(), 0);
         let mut exchanges = Exchanges::new(now);
-        let kept = [2, 2, 1, 2, 2, 2].map(|time| {
+        let retained = [2, 2, 1, 2, 2, 2].map(|time| {
             written += 1;
             exchanges.record(now, written);
-            now += time * 5 * QUICK;
+            now += time * 5 * MAX_REPLY_TIME;
             exchanges.handled(now, 5)
         });
-        assert_eq!(kept, [true, true, true, true, true, false]);
+        assert_eq!(retained, [true, true, true, true, true, false]);
     }
 }

@@ -27,9 +27,9 @@ pub(super) struct Outbox {
     waiting: usize,
     pub(super) closed: bool,
     /// `None` while a write is in progress.
-    pub(super) line: Option<WriteStream>,
+    pub(super) stream: Option<WriteStream>,
     /// Whether the writer has exited and dropped the stream.
-    ended: bool,
+    writer_exited: bool,
     /// Whether there is data to write immediately. The current or already woken writer picks it up.
     pub(super) urgent: bool,
     /// Whether a delayed flush of non-urgent data is pending.
@@ -37,9 +37,9 @@ pub(super) struct Outbox {
     /// During a [direct read](super::direct), the number of messages held back until its end.
     pub(super) corked: Option<u32>,
     /// Total bytes received from the peer as of the last outgoing message.
-    heard: u64,
+    bytes_received: u64,
     /// Number of messages sent since data last arrived from the peer.
-    row: usize,
+    consecutive_sends: usize,
     /// Accepted messages that failed to encode when dequeued.
     pub(super) refused: Vec<Rejected>,
 }
@@ -54,7 +54,7 @@ pub(super) enum Step {
     /// Wait for a wakeup.
     Wait,
     /// Shut down the stream: the connection is closed and flushed.
-    End(WriteStream),
+    Shutdown(WriteStream),
 }
 
 /// A large message in flight, and later messages from the same sender.
@@ -62,7 +62,7 @@ pub(super) enum Step {
 struct Lane {
     from: Option<Pid>,
     large: LargeMessage,
-    then: VecDeque<Waiting>,
+    queued: VecDeque<Waiting>,
 }
 
 /// A message queued behind a large one from the same sender. It is encoded when dequeued, against
@@ -83,13 +83,13 @@ impl Outbox {
             lanes: VecDeque::new(),
             waiting: 0,
             closed: false,
-            line: None,
-            ended: false,
+            stream: None,
+            writer_exited: false,
             urgent: false,
             lingers: false,
             corked: None,
-            heard: 0,
-            row: 0,
+            bytes_received: 0,
+            consecutive_sends: 0,
             refused: Vec::new(),
         }
     }
@@ -100,22 +100,22 @@ impl Outbox {
         if !self.urgent {
             return None;
         }
-        let mut line = self.line.take()?;
-        if line.is_done() {
-            let chunk = line.next_chunk();
+        let mut stream = self.stream.take()?;
+        if stream.is_done() {
+            let chunk = stream.next_chunk();
             std::mem::swap(&mut self.buffer, chunk);
             self.turn(chunk);
             self.in_flight = chunk.len();
             self.urgent = !self.lanes.is_empty();
         }
-        Some(line)
+        Some(stream)
     }
 
     /// Releases the stream after a write. Returns the chunk size if it was fully written,
     /// otherwise 0.
-    pub(super) fn put_back(&mut self, line: WriteStream) -> usize {
-        let is_done = line.is_done();
-        self.line = (!self.ended).then_some(line);
+    pub(super) fn return_stream(&mut self, stream: WriteStream) -> usize {
+        let is_done = stream.is_done();
+        self.stream = (!self.writer_exited).then_some(stream);
         if is_done {
             std::mem::take(&mut self.in_flight)
         } else {
@@ -126,21 +126,21 @@ impl Outbox {
 
     /// Closes the stream by dropping it. If a sender is currently writing, it drops the stream
     /// afterwards.
-    pub(super) fn end(&mut self) {
-        self.ended = true;
-        self.line = None;
+    pub(super) fn drop_stream(&mut self) {
+        self.writer_exited = true;
+        self.stream = None;
     }
 
     /// Returns the writer's next action.
     pub(super) fn step(&mut self) -> Step {
-        if let Some(line) = self.load() {
-            return Step::Write(line);
+        if let Some(stream) = self.load() {
+            return Step::Write(stream);
         }
         if self.closed
             && !self.urgent
-            && let Some(line) = self.line.take()
+            && let Some(stream) = self.stream.take()
         {
-            return Step::End(line);
+            return Step::Shutdown(stream);
         }
         if self.lingers {
             Step::Linger
@@ -156,14 +156,14 @@ impl Outbox {
     }
 
     /// Records an urgent message. Returns whether this node and the peer are alternating single
-    /// messages. `heard` is the total number of bytes received from the peer.
-    pub(super) fn takes_turns(&mut self, heard: u64) -> bool {
-        if heard == self.heard {
-            self.row += 1;
+    /// messages. `bytes_received` is the total number of bytes received from the peer.
+    pub(super) fn is_alternating(&mut self, bytes_received: u64) -> bool {
+        if bytes_received == self.bytes_received {
+            self.consecutive_sends += 1;
             return false;
         }
-        self.heard = heard;
-        std::mem::replace(&mut self.row, 1) <= 1
+        self.bytes_received = bytes_received;
+        std::mem::replace(&mut self.consecutive_sends, 1) <= 1
     }
 
     /// The size of an inline write, in bytes, or `None` if large messages are in flight.
@@ -184,7 +184,7 @@ impl Outbox {
     }
 
     /// The number of bytes queued ahead of a small message from a process without a lane.
-    pub(super) fn ahead(&self) -> usize {
+    pub(super) fn bytes_ahead(&self) -> usize {
         self.buffer.len() + self.in_flight
     }
 
@@ -215,7 +215,7 @@ impl Outbox {
                 .find(|lane| lane.from.as_ref() == from)
             {
                 let weight = weight(payload.as_ref());
-                lane.then.push_back(Waiting {
+                lane.queued.push_back(Waiting {
                     control,
                     payload,
                     weight,
@@ -242,7 +242,7 @@ impl Outbox {
                 self.lanes.push_back(Lane {
                     from: sender.or(control.from()).cloned(),
                     large,
-                    then: VecDeque::new(),
+                    queued: VecDeque::new(),
                 });
                 Ok(())
             }
@@ -256,11 +256,11 @@ impl Outbox {
             return;
         };
         let before = lane.large.remaining();
-        let more = lane.large.next_fragment(out);
+        let has_more = lane.large.next_fragment(out);
         self.waiting = self
             .waiting
             .saturating_sub(before.saturating_sub(lane.large.remaining()));
-        if more {
+        if has_more {
             self.lanes.push_back(lane);
             return;
         }
@@ -270,7 +270,7 @@ impl Outbox {
             control,
             payload,
             weight,
-        }) = lane.then.pop_front()
+        }) = lane.queued.pop_front()
         {
             self.waiting = self.waiting.saturating_sub(weight);
             match encode(&mut self.encoder, &control, payload.as_ref(), out) {
@@ -280,12 +280,12 @@ impl Outbox {
                     self.lanes.push_back(Lane {
                         from: lane.from,
                         large,
-                        then: lane.then,
+                        queued: lane.queued,
                     });
                     break;
                 }
                 Err(refused) => {
-                    self.tell_caller(&control, payload.as_ref(), &refused, out);
+                    self.send_encode_error(&control, payload.as_ref(), &refused, out);
                     self.refused.push(Rejected { control, refused });
                 }
             }
@@ -294,7 +294,7 @@ impl Outbox {
 
     /// Sends an error in place of a reply that failed to encode. The server considers the reply
     /// sent, so the caller would otherwise keep waiting.
-    fn tell_caller(
+    fn send_encode_error(
         &mut self,
         control: &Control,
         payload: Option<&Term>,
@@ -303,10 +303,10 @@ impl Outbox {
     ) {
         if let (Control::AliasSend { .. }, Some(Term::Tuple(reply))) = (control, payload)
             && let [tag @ Term::Improper(_), _] = reply.as_slice()
-            && let Refused::Encode(why) = refused
+            && let Refused::Encode(reason) = refused
         {
-            let told = Term::tuple([tag.clone(), bad_reply(why)]);
-            let _ = self.encoder.encode(control, Some(&told), out);
+            let error_reply = Term::tuple([tag.clone(), bad_reply(reason)]);
+            let _ = self.encoder.encode(control, Some(&error_reply), out);
         }
     }
 }

@@ -24,7 +24,7 @@ const STREAM: Duration = Duration::from_millis(20);
 const RUN: u32 = 8;
 
 /// Maximum duration of [`RUN`] transfers that trigger a pause. At lower rates, wakeups cost little.
-const RUN_TIME: Duration = Duration::from_micros(250);
+const MAX_RUN_DURATION: Duration = Duration::from_micros(250);
 
 /// Size below which a transfer is small. A larger one (about 50 small messages) is already batched.
 const SMALL: usize = 4 << 10;
@@ -52,7 +52,7 @@ impl Pacing {
 
     /// Whether to pause after a transfer of `bytes`. `opposite` is the connection's total byte
     /// count in the other direction.
-    pub(super) fn pauses(&mut self, now: Instant, bytes: usize, opposite: u64) -> bool {
+    pub(super) fn should_pause(&mut self, now: Instant, bytes: usize, opposite: u64) -> bool {
         if opposite != self.opposite || now - self.last >= STREAM {
             *self = Self {
                 opposite,
@@ -73,7 +73,7 @@ impl Pacing {
             return false;
         }
         self.run = 0;
-        now - self.run_since <= RUN_TIME && now - self.stream_since >= STREAM
+        now - self.run_since <= MAX_RUN_DURATION && now - self.stream_since >= STREAM
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
     const MICROSECOND: Duration = Duration::from_micros(1);
 
     /// Simulates one-way reads of `read` bytes every `pace` for `time`, and counts the pauses.
-    fn pauses(
+    fn count_pauses(
         pacing: &mut Pacing,
         now: &mut Instant,
         pace: Duration,
@@ -95,7 +95,7 @@ mod tests {
         let mut pauses = 0;
         while *now < end {
             *now += pace;
-            pauses += usize::from(pacing.pauses(*now, read, 0));
+            pauses += usize::from(pacing.should_pause(*now, read, 0));
         }
         pauses
     }
@@ -105,22 +105,28 @@ mod tests {
         let mut now = Instant::now();
         let mut pacing = Pacing::new(now);
         let pace = 5 * MICROSECOND;
-        assert_eq!(pauses(&mut pacing, &mut now, pace, 71, STREAM - pace), 0);
+        assert_eq!(
+            count_pauses(&mut pacing, &mut now, pace, 71, STREAM - pace),
+            0
+        );
         let reads = 10 * RUN;
-        assert_eq!(pauses(&mut pacing, &mut now, pace, 71, reads * pace), 10);
+        assert_eq!(
+            count_pauses(&mut pacing, &mut now, pace, 71, reads * pace),
+            10
+        );
         // Messages that accumulated during a pause arrive in one large read; small reads follow.
         now += PAUSE;
-        assert!(!pacing.pauses(now, 10 * SMALL, 0));
-        assert_eq!(pauses(&mut pacing, &mut now, pace, 71, RUN * pace), 1);
+        assert!(!pacing.should_pause(now, 10 * SMALL, 0));
+        assert_eq!(count_pauses(&mut pacing, &mut now, pace, 71, RUN * pace), 1);
     }
 
     #[test]
     fn neither_a_slow_stream_nor_large_reads_are_paused() {
         let second = Duration::from_secs(1);
-        for (pace, read) in [(2 * RUN_TIME / RUN, 71), (5 * MICROSECOND, SMALL)] {
+        for (pace, read) in [(2 * MAX_RUN_DURATION / RUN, 71), (5 * MICROSECOND, SMALL)] {
             let mut now = Instant::now();
             let mut pacing = Pacing::new(now);
-            assert_eq!(pauses(&mut pacing, &mut now, pace, read, second), 0);
+            assert_eq!(count_pauses(&mut pacing, &mut now, pace, read, second), 0);
         }
     }
 
@@ -130,10 +136,10 @@ mod tests {
             let mut now = Instant::now();
             let mut pacing = Pacing::new(now);
             let pace = 5 * MICROSECOND;
-            assert!(pauses(&mut pacing, &mut now, pace, 71, 2 * STREAM) > 0);
-            assert!(!pacing.pauses(now, last, 0));
+            assert!(count_pauses(&mut pacing, &mut now, pace, 71, 2 * STREAM) > 0);
+            assert!(!pacing.should_pause(now, last, 0));
             now += Duration::from_secs(1);
-            assert_eq!(pauses(&mut pacing, &mut now, pace, 71, STREAM), 0);
+            assert_eq!(count_pauses(&mut pacing, &mut now, pace, 71, STREAM), 0);
         }
     }
 
@@ -144,7 +150,7 @@ mod tests {
         for read in 0..100_000 {
             now += 5 * MICROSECOND;
             // The node writes to the peer every 5 ms.
-            assert!(!pacing.pauses(now, 71, read / 1000));
+            assert!(!pacing.should_pause(now, 71, read / 1000));
         }
     }
 }

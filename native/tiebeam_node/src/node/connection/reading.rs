@@ -30,21 +30,24 @@ impl Connection {
     ) -> Reason {
         let mut closing = self.closing.subscribe();
         let mut pacing = Pacing::new(Instant::now());
-        let mut pause = false;
+        let mut should_pause = false;
         let mut delivered = 0;
         loop {
             let exchanges = direct.as_mut().map(|direct| &mut direct.exchanges);
             if let Err(violation) = self.deliver(&mut decoder, &router, exchanges) {
                 return self.violation(violation);
             }
-            if let Some(direct) = direct.as_mut().filter(|it| it.exchanges.are_rapid()) {
+            if let Some(direct) = direct
+                .as_mut()
+                .filter(|direct| direct.exchanges.are_rapid())
+            {
                 // Boxed, because most connections never need the space.
                 decoder = match Box::pin(direct.lease(self, &router, decoder)).await {
                     Ok(decoder) => decoder,
                     Err(violation) => return self.violation(violation),
                 };
             }
-            if pause {
+            if should_pause {
                 tokio::time::sleep(PAUSE).await;
             } else if delivered >= TURN {
                 tokio::task::yield_now().await;
@@ -63,7 +66,7 @@ impl Connection {
                     self.count_read(read);
                     delivered += read;
                     let written = self.written.load(Ordering::Relaxed);
-                    pause = pacing.pauses(Instant::now(), read, written);
+                    should_pause = pacing.should_pause(Instant::now(), read, written);
                 }
                 // TLS closed without `close_notify`: the peer was killed, or its implementation
                 // does not send one.

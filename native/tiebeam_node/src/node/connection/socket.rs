@@ -81,7 +81,9 @@ impl ReadHalf {
             return Err(ErrorKind::WouldBlock.into());
         }
         socket.stream = match replace(&mut socket.stream, Stream::Closed) {
-            Stream::Attached(it) => Stream::Detached(mio::net::TcpStream::from_std(it.into_std()?)),
+            Stream::Attached(stream) => {
+                Stream::Detached(mio::net::TcpStream::from_std(stream.into_std()?))
+            }
             other => other,
         };
         match &mut socket.stream {

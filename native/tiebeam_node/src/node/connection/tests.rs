@@ -31,7 +31,7 @@ use crate::setup::Limits;
 const TICK_TIME: Duration = Duration::from_secs(60);
 
 /// A node with one connection, whose other end is the test.
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) router: Arc<Router>,
     pub(crate) connection: Arc<Connection>,
     running: JoinHandle<Reason>,
@@ -50,12 +50,12 @@ fn limits() -> Limits {
     }
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         Self::after(4 << 20, |_| {})
     }
 
-    /// Creates a scene, and calls `before` with its router before the connection is up.
+    /// Creates a fixture, and calls `before` with its router before the connection is up.
     fn after(send_queue: usize, before: impl FnOnce(&Arc<Router>)) -> Self {
         let router = Router::new(Atom::of("rust@h"), 7, false, limits(), 1);
         router.set_dial(Box::new(|_| {}));
@@ -76,7 +76,7 @@ impl Scene {
         })
     }
 
-    /// Like [`Scene::with`]. `run` runs the connection on the node's end of the stream.
+    /// Like [`Fixture::with`]. `run` runs the connection on the node's end of the stream.
     fn run_by<F: Future<Output = Reason> + Send + 'static>(
         router: Arc<Router>,
         send_queue: usize,
@@ -180,8 +180,8 @@ fn noproc() -> Option<Term> {
 
 #[tokio::test(start_paused = true)]
 async fn a_monitor_on_nobody_is_answered_noproc() {
-    let mut scene = Scene::new();
-    let (from, reference) = (scene.theirs(1), scene.reference(1));
+    let mut fixture = Fixture::new();
+    let (from, reference) = (fixture.theirs(1), fixture.reference(1));
     for target in [
         Target::Name(Atom::of("nobody")),
         Target::Pid(Pid {
@@ -203,27 +203,27 @@ async fn a_monitor_on_nobody_is_answered_noproc() {
             target: target.clone(),
             reference: reference.clone(),
         };
-        scene.send(monitor, None).await;
+        fixture.send(monitor, None).await;
         let down = Control::Down {
             target,
             to: from.clone(),
             reference: reference.clone(),
         };
-        assert_eq!(scene.next().await, (down, noproc()));
+        assert_eq!(fixture.next().await, (down, noproc()));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_link_to_nobody_is_answered_by_an_exit() {
-    let mut scene = Scene::new();
-    let from = scene.theirs(1);
+    let mut fixture = Fixture::new();
+    let from = fixture.theirs(1);
     let to = Pid {
         node: Atom::of("rust@h"),
         id: 99,
         serial: 0,
         creation: 7,
     };
-    scene
+    fixture
         .send(
             Control::Link {
                 from: from.clone(),
@@ -233,15 +233,15 @@ async fn a_link_to_nobody_is_answered_by_an_exit() {
         )
         .await;
     assert_eq!(
-        scene.next().await,
+        fixture.next().await,
         (Control::Exit { from: to, to: from }, noproc())
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unlink_is_acknowledged_even_without_a_link() {
-    let mut scene = Scene::new();
-    let from = scene.theirs(1);
+    let mut fixture = Fixture::new();
+    let from = fixture.theirs(1);
     let to = Pid {
         node: Atom::of("rust@h"),
         id: 99,
@@ -253,20 +253,20 @@ async fn an_unlink_is_acknowledged_even_without_a_link() {
         from: from.clone(),
         to: to.clone(),
     };
-    scene.send(unlink, None).await;
+    fixture.send(unlink, None).await;
     let acknowledgement = Control::UnlinkIdAck {
         id: 5,
         from: to,
         to: from,
     };
-    assert_eq!(scene.next().await, (acknowledgement, None));
+    assert_eq!(fixture.next().await, (acknowledgement, None));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_death_tells_links_before_monitors() {
-    let mut scene = Scene::new();
-    let (entry, _receiver) = scene.process();
-    let (from, reference) = (scene.theirs(1), scene.reference(1));
+    let mut fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
+    let (from, reference) = (fixture.theirs(1), fixture.reference(1));
     let target = Target::Pid(entry.pid.clone());
     let link = Control::Link {
         from: from.clone(),
@@ -277,9 +277,9 @@ async fn a_death_tells_links_before_monitors() {
         target: target.clone(),
         reference: reference.clone(),
     };
-    scene.send(link, None).await;
-    scene.send(monitor, None).await;
-    scene
+    fixture.send(link, None).await;
+    fixture.send(monitor, None).await;
+    fixture
         .send(
             Control::Exit2 {
                 from: from.clone(),
@@ -288,21 +288,21 @@ async fn a_death_tells_links_before_monitors() {
             Some(Term::atom("why")),
         )
         .await;
-    let why = Some(Term::atom("why"));
+    let reason = Some(Term::atom("why"));
     let exit = Control::Exit {
         from: entry.pid.clone(),
         to: from.clone(),
     };
-    assert_eq!(scene.next().await, (exit, why.clone()));
+    assert_eq!(fixture.next().await, (exit, reason.clone()));
     assert_eq!(
-        scene.next().await,
+        fixture.next().await,
         (
             Control::Down {
                 target,
                 to: from,
                 reference
             },
-            why
+            reason
         )
     );
     assert!(!entry.is_alive());
@@ -310,18 +310,18 @@ async fn a_death_tells_links_before_monitors() {
 
 #[tokio::test(start_paused = true)]
 async fn kill_cannot_be_trapped_and_is_seen_as_killed() {
-    let mut scene = Scene::new();
-    let (entry, _receiver) = scene.process();
+    let mut fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
     entry.state().trap_exit = true;
-    let (from, reference) = (scene.theirs(1), scene.reference(1));
+    let (from, reference) = (fixture.theirs(1), fixture.reference(1));
     let target = Target::Pid(entry.pid.clone());
     let monitor = Control::Monitor {
         from: from.clone(),
         target,
         reference,
     };
-    scene.send(monitor, None).await;
-    scene
+    fixture.send(monitor, None).await;
+    fixture
         .send(
             Control::Exit2 {
                 from,
@@ -330,16 +330,16 @@ async fn kill_cannot_be_trapped_and_is_seen_as_killed() {
             Some(Term::atom("kill")),
         )
         .await;
-    assert_eq!(scene.next().await.1, Some(Term::atom("killed")));
+    assert_eq!(fixture.next().await.1, Some(Term::atom("killed")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn kill_over_a_link_is_an_ordinary_reason() {
-    let mut scene = Scene::new();
-    let (entry, mut receiver) = scene.process();
+    let mut fixture = Fixture::new();
+    let (entry, mut receiver) = fixture.process();
     entry.state().trap_exit = true;
-    let from = scene.theirs(1);
-    scene
+    let from = fixture.theirs(1);
+    fixture
         .send(
             Control::Link {
                 from: from.clone(),
@@ -352,22 +352,25 @@ async fn kill_over_a_link_is_an_ordinary_reason() {
         from: from.clone(),
         to: entry.pid.clone(),
     };
-    scene.send(exit, Some(Term::atom("kill"))).await;
-    match Scene::received(&mut receiver).await {
-        Item::Exit { from: by, reason } => assert_eq!((by, reason), (from, Term::atom("kill"))),
+    fixture.send(exit, Some(Term::atom("kill"))).await;
+    match Fixture::received(&mut receiver).await {
+        Item::Exit {
+            from: sender,
+            reason,
+        } => assert_eq!((sender, reason), (from, Term::atom("kill"))),
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_reply_to_a_spawn_comes_before_anything_of_the_child() {
-    let mut scene = Scene::new();
-    let router = Arc::clone(&scene.router);
-    scene.router.set_starter(Box::new(move |spawned| {
+    let mut fixture = Fixture::new();
+    let router = Arc::clone(&fixture.router);
+    fixture.router.set_starter(Box::new(move |spawned| {
         // The child exits as early as possible.
         router.exit(&spawned.entry, Term::atom("normal"));
     }));
-    let (from, reference) = (scene.theirs(1), scene.reference(1));
+    let (from, reference) = (fixture.theirs(1), fixture.reference(1));
     let request = Control::SpawnRequest {
         reference: reference.clone(),
         from: from.clone(),
@@ -377,25 +380,25 @@ async fn the_reply_to_a_spawn_comes_before_anything_of_the_child() {
         arity: 0,
         options: Term::list([Term::atom("link"), Term::atom("monitor")]),
     };
-    scene.send(request, Some(Term::list([]))).await;
+    fixture.send(request, Some(Term::list([]))).await;
     let Control::SpawnReply {
         linked: true,
         monitored: true,
         result: SpawnResult::Pid(child),
         ..
-    } = scene.next().await.0
+    } = fixture.next().await.0
     else {
         panic!("no reply first")
     };
     assert_eq!(
-        scene.next().await.0,
+        fixture.next().await.0,
         Control::Exit {
             from: child.clone(),
             to: from.clone()
         }
     );
     assert_eq!(
-        scene.next().await.0,
+        fixture.next().await.0,
         Control::Down {
             target: Target::Pid(child),
             to: from,
@@ -406,15 +409,15 @@ async fn the_reply_to_a_spawn_comes_before_anything_of_the_child() {
 
 #[tokio::test(start_paused = true)]
 async fn signals_in_the_name_of_another_node_close_the_connection() {
-    let mut scene = Scene::new();
-    let (entry, _receiver) = scene.process();
+    let mut fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
     let foreign = Pid {
         node: Atom::of("third@h"),
         id: 1,
         serial: 0,
         creation: 1,
     };
-    scene
+    fixture
         .send(
             Control::Link {
                 from: foreign,
@@ -423,33 +426,36 @@ async fn signals_in_the_name_of_another_node_close_the_connection() {
             None,
         )
         .await;
-    assert!(matches!(scene.running.await.unwrap(), Reason::Protocol(_)));
+    assert!(matches!(
+        fixture.running.await.unwrap(),
+        Reason::Protocol(_)
+    ));
 }
 
 #[tokio::test(start_paused = true)]
 async fn signals_to_an_earlier_incarnation_of_the_peer_are_not_sent() {
-    let mut scene = Scene::new();
-    let (entry, mut receiver) = scene.process();
+    let mut fixture = Fixture::new();
+    let (entry, mut receiver) = fixture.process();
     entry.state().trap_exit = true;
     let stale = Pid {
-        creation: scene.creation - 1,
-        ..scene.theirs(1)
+        creation: fixture.creation - 1,
+        ..fixture.theirs(1)
     };
-    scene.router.link(&entry, &stale);
-    match Scene::received(&mut receiver).await {
+    fixture.router.link(&entry, &stale);
+    match Fixture::received(&mut receiver).await {
         Item::Exit { from, reason } => {
             assert_eq!((from, reason), (stale.clone(), Term::atom("noproc")))
         }
         other => panic!("{other:?}"),
     }
-    scene.router.monitor(&entry, Destination::Pid(stale));
-    match Scene::received(&mut receiver).await {
+    fixture.router.monitor(&entry, Destination::Pid(stale));
+    match Fixture::received(&mut receiver).await {
         Item::Down { reason, .. } => assert_eq!(reason, Term::atom("noproc")),
         other => panic!("{other:?}"),
     }
     // The peer sees only what the process sends from here on.
-    let to = scene.theirs(2);
-    scene
+    let to = fixture.theirs(2);
+    fixture
         .router
         .send(
             &entry,
@@ -462,18 +468,18 @@ async fn signals_to_an_earlier_incarnation_of_the_peer_are_not_sent() {
         from: Some(entry.pid.clone()),
         to,
     };
-    assert_eq!(scene.next().await, (sent, Some(Term::atom("hello"))));
+    assert_eq!(fixture.next().await, (sent, Some(Term::atom("hello"))));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_connection_ticks_and_a_silent_peer_is_closed() {
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     let start = tokio::time::Instant::now();
     for quarter in 1..=3 {
-        assert_eq!(scene.frame().await, Frame::Tick);
+        assert_eq!(fixture.frame().await, Frame::Tick);
         assert_eq!(start.elapsed(), TICK_TIME / 4 * quarter);
     }
-    let reason = scene.running.await.unwrap();
+    let reason = fixture.running.await.unwrap();
     assert_eq!(reason, Reason::TickTimeout);
     let silent = start.elapsed();
     assert!(
@@ -484,66 +490,66 @@ async fn an_idle_connection_ticks_and_a_silent_peer_is_closed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_vanishes_is_closed_within_a_quarter_more_than_the_tick_time() {
-    for last_word in [1, 14] {
-        let mut scene = Scene::new();
-        tokio::time::sleep(TICK_TIME / 4 + Duration::from_secs(last_word)).await;
-        scene.stream.write_all(&[0; 4]).await.unwrap();
+    for last_activity in [1, 14] {
+        let mut fixture = Fixture::new();
+        tokio::time::sleep(TICK_TIME / 4 + Duration::from_secs(last_activity)).await;
+        fixture.stream.write_all(&[0; 4]).await.unwrap();
         let start = tokio::time::Instant::now();
-        assert_eq!(scene.running.await.unwrap(), Reason::TickTimeout);
+        assert_eq!(fixture.running.await.unwrap(), Reason::TickTimeout);
         let silent = start.elapsed();
         assert!(
             silent >= TICK_TIME && silent <= TICK_TIME * 5 / 4,
-            "{silent:?} after a last word {last_word} s into an interval"
+            "{silent:?} after a last word {last_activity} s into an interval"
         );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_tick_in_time_keeps_a_peer() {
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     for _ in 0..10 {
         tokio::time::sleep(TICK_TIME * 9 / 10).await;
-        scene.stream.write_all(&[0; 4]).await.unwrap();
+        fixture.stream.write_all(&[0; 4]).await.unwrap();
     }
-    assert!(!scene.running.is_finished());
+    assert!(!fixture.running.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_process_that_does_not_keep_up_ends_and_its_monitors_see_it() {
-    let mut scene = Scene::new();
-    let (entry, _receiver) = scene.process();
-    let (from, reference) = (scene.theirs(1), scene.reference(1));
+    let mut fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
+    let (from, reference) = (fixture.theirs(1), fixture.reference(1));
     let monitor = Control::Monitor {
         from: from.clone(),
         target: Target::Pid(entry.pid.clone()),
         reference,
     };
-    scene.send(monitor, None).await;
+    fixture.send(monitor, None).await;
     for _ in 0..=limits().mailbox {
         let message = Control::Send {
             from: Some(from.clone()),
             to: entry.pid.clone(),
         };
-        scene.send(message, Some(Term::atom("x"))).await;
+        fixture.send(message, Some(Term::atom("x"))).await;
     }
-    assert_eq!(scene.next().await.1, Some(Term::atom("mailbox_full")));
+    assert_eq!(fixture.next().await.1, Some(Term::atom("mailbox_full")));
 }
 
 /// Mailboxes also limit bytes. Otherwise a peer could exhaust the node's memory by sending large
 /// messages faster than they are read.
 #[tokio::test(start_paused = true)]
 async fn a_process_ends_of_large_messages_before_the_memory_does() {
-    let mut scene = Scene::new();
-    let (slow, _receiver) = scene.process();
-    let (own, _receiver) = scene.process();
+    let mut fixture = Fixture::new();
+    let (slow, _receiver) = fixture.process();
+    let (own, _receiver) = fixture.process();
     own.mailbox.guard();
-    let from = scene.theirs(1);
+    let from = fixture.theirs(1);
     let monitor = Control::Monitor {
         from: from.clone(),
         target: Target::Pid(slow.pid.clone()),
-        reference: scene.reference(1),
+        reference: fixture.reference(1),
     };
-    scene.send(monitor, None).await;
+    fixture.send(monitor, None).await;
     let large = Term::from("x".repeat(limits().mailbox_bytes / 4));
     for to in [&own, &slow] {
         for _ in 0..5 {
@@ -551,10 +557,10 @@ async fn a_process_ends_of_large_messages_before_the_memory_does() {
                 from: Some(from.clone()),
                 to: to.pid.clone(),
             };
-            scene.send(control, Some(large.clone())).await;
+            fixture.send(control, Some(large.clone())).await;
         }
     }
-    assert_eq!(scene.next().await.1, Some(Term::atom("mailbox_full")));
+    assert_eq!(fixture.next().await.1, Some(Term::atom("mailbox_full")));
     // A system process survives, and drops the messages that did not fit.
     assert!(own.is_alive());
     assert_eq!(own.mailbox.len(), 3);
@@ -562,23 +568,23 @@ async fn a_process_ends_of_large_messages_before_the_memory_does() {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_message_does_not_hold_up_other_senders() {
-    let mut scene = Scene::new();
-    let (slow, _keep_slow) = scene.process();
-    let (quick, _keep_quick) = scene.process();
-    let to = scene.theirs(1);
+    let mut fixture = Fixture::new();
+    let (slow, _keep_slow) = fixture.process();
+    let (fast, _keep_fast) = fixture.process();
+    let to = fixture.theirs(1);
     for (from, message) in [
         (&slow, Term::from(bytes::Bytes::from(vec![7u8; 2 << 20]))),
         (&slow, Term::atom("later")),
-        (&quick, Term::atom("quick")),
+        (&fast, Term::atom("quick")),
     ] {
-        scene
+        fixture
             .router
             .send(from, &from.pid, Destination::Pid(to.clone()), message)
             .unwrap();
     }
     let mut order = Vec::new();
     while order.len() < 3 {
-        let (_, payload) = scene.next().await;
+        let (_, payload) = fixture.next().await;
         order.push(match payload {
             Some(Term::Binary(binary)) => format!("{} bytes", binary.len()),
             Some(other) => other.to_string(),
@@ -591,52 +597,63 @@ async fn a_large_message_does_not_hold_up_other_senders() {
 /// The message exceeds even the queue limit for signals that must not be lost.
 #[tokio::test(start_paused = true)]
 async fn one_large_message_does_not_shut_others_out() {
-    let scene = Scene::new();
-    let ((slow, _a), (quick, _b)) = (scene.process(), scene.process());
-    let to = Destination::Pid(scene.theirs(1));
-    let send = |by: &Arc<Entry>, message| scene.router.send(by, &by.pid, to.clone(), message);
+    let fixture = Fixture::new();
+    let ((slow, _a), (fast, _b)) = (fixture.process(), fixture.process());
+    let to = Destination::Pid(fixture.theirs(1));
+    let send = |sender: &Arc<Entry>, message| {
+        fixture
+            .router
+            .send(sender, &sender.pid, to.clone(), message)
+    };
     send(&slow, Term::from(bytes::Bytes::from(vec![7u8; 9 << 20]))).unwrap();
     // The peer is not reading, so without capacity this would wait until the connection closes.
     let message = Term::atom("quick");
-    scene.connection.room(&quick.pid, &message).await;
-    send(&quick, message).unwrap();
-    scene.router.monitor(&quick, to.clone());
-    assert!(!scene.connection.is_closing());
+    fixture
+        .connection
+        .wait_for_capacity(&fast.pid, &message)
+        .await;
+    send(&fast, message).unwrap();
+    fixture.router.monitor(&fast, to.clone());
+    assert!(!fixture.connection.is_closing());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_process_that_sends_large_messages_leaves_room_for_others() {
-    let mut scene = Scene::after(64 << 20, |_| {});
-    let ((slow, _a), (quick, _b)) = (scene.process(), scene.process());
-    let to = Destination::Pid(scene.theirs(1));
+    let mut fixture = Fixture::after(64 << 20, |_| {});
+    let ((slow, _a), (fast, _b)) = (fixture.process(), fixture.process());
+    let to = Destination::Pid(fixture.theirs(1));
     let large = Term::from(bytes::Bytes::from(vec![7u8; 9 << 20]));
-    let router = Arc::clone(&scene.router);
-    let (of_slow, both) = (to.clone(), large.clone());
+    let router = Arc::clone(&fixture.router);
+    let (slow_target, both) = (to.clone(), large.clone());
     let mut sending = tokio::spawn(async move {
         for _ in 0..2 {
-            router.room(&slow.pid, &of_slow, &both).await;
-            let sent = router.send(&slow, &slow.pid, of_slow.clone(), both.clone());
+            router
+                .wait_for_capacity(&slow.pid, &slow_target, &both)
+                .await;
+            let sent = router.send(&slow, &slow.pid, slow_target.clone(), both.clone());
             sent.unwrap();
         }
     });
     // The peer is not reading, so the clock advances as soon as the sender waits for capacity.
     let second = Duration::from_secs(1);
-    let waits = tokio::time::timeout(second, &mut sending).await;
+    let blocked = tokio::time::timeout(second, &mut sending).await;
     let hundred_kilobytes = Term::from(bytes::Bytes::from(vec![7u8; 100 << 10]));
-    let room = scene.connection.room(&quick.pid, &hundred_kilobytes);
-    let has_room = tokio::time::timeout(second, room).await;
-    has_room.expect("room for another process");
-    let sent = scene
+    let capacity = fixture
+        .connection
+        .wait_for_capacity(&fast.pid, &hundred_kilobytes);
+    let has_capacity = tokio::time::timeout(second, capacity).await;
+    has_capacity.expect("room for another process");
+    let sent = fixture
         .router
-        .send(&quick, &quick.pid, to, Term::atom("quick"));
+        .send(&fast, &fast.pid, to, Term::atom("quick"));
     assert!(sent.is_ok(), "{sent:?}");
     assert!(
-        waits.is_err(),
+        blocked.is_err(),
         "the second message was sent behind the first"
     );
     let mut order = Vec::new();
     while order.len() < 3 {
-        order.push(scene.next().await.1);
+        order.push(fixture.next().await.1);
     }
     assert_eq!(
         order,
@@ -646,21 +663,21 @@ async fn a_process_that_sends_large_messages_leaves_room_for_others() {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_refuses_messages_and_says_how_full() {
-    let scene = Scene::new();
-    let (entry, _receiver) = scene.process();
-    let to = Destination::Pid(scene.theirs(1));
+    let fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
+    let to = Destination::Pid(fixture.theirs(1));
     let megabyte = Term::from(bytes::Bytes::from(vec![0u8; 1 << 20]));
     // The peer is not reading, so the 4 MiB queue fills.
-    let mut taken = 0;
+    let mut accepted = 0;
     let error = loop {
-        match scene
+        match fixture
             .router
             .send(&entry, &entry.pid, to.clone(), megabyte.clone())
         {
-            Ok(()) => taken += 1,
+            Ok(()) => accepted += 1,
             Err(error) => break error,
         }
-        assert!(taken < 10);
+        assert!(accepted < 10);
     };
     assert!(
         matches!(error, crate::SendError::Busy { queued, .. } if queued > 4 << 20),
@@ -670,29 +687,29 @@ async fn a_full_queue_refuses_messages_and_says_how_full() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_connection_is_told_in_order() {
-    let scene = Scene::new();
-    let mut events = scene.router.subscribe();
-    let (entry, mut receiver) = scene.process();
+    let fixture = Fixture::new();
+    let mut events = fixture.router.subscribe();
+    let (entry, mut receiver) = fixture.process();
     entry.state().trap_exit = true;
-    scene.router.link(&entry, &scene.theirs(1));
-    scene.router.monitor(
+    fixture.router.link(&entry, &fixture.theirs(1));
+    fixture.router.monitor(
         &entry,
         Destination::Name {
             name: Atom::of("n"),
             node: Atom::of("beam@h"),
         },
     );
-    scene
+    fixture
         .router
-        .monitor(&entry, Destination::Pid(scene.theirs(2)));
-    drop(scene.stream);
-    let reason = scene.running.await.unwrap();
-    scene.router.node_down(&scene.connection, &reason);
+        .monitor(&entry, Destination::Pid(fixture.theirs(2)));
+    drop(fixture.stream);
+    let reason = fixture.running.await.unwrap();
+    fixture.router.node_down(&fixture.connection, &reason);
 
     let noconnection = Term::atom("noconnection");
     let mut order = Vec::new();
     for _ in 0..3 {
-        order.push(match Scene::received(&mut receiver).await {
+        order.push(match Fixture::received(&mut receiver).await {
             Item::Exit { reason, .. } if reason == noconnection => "exit",
             Item::Down {
                 target: crate::Target::Pid(_),
@@ -712,7 +729,7 @@ async fn a_lost_connection_is_told_in_order() {
 }
 
 /// Feeds the node a signal whose payload exceeds a lowered decoder limit.
-fn refuse_large(scene: &Scene, control: &Control, payload: &Term) {
+fn refuse_large(fixture: &Fixture, control: &Control, payload: &Term) {
     let mut bytes = Vec::new();
     let encoded = FrameEncoder::new(Flags::OFFERED).encode(control, Some(payload), &mut bytes);
     let Ok(Encoded::Large(mut large)) = encoded else {
@@ -727,21 +744,21 @@ fn refuse_large(scene: &Scene, control: &Control, payload: &Term) {
     decoder.push(&bytes);
     assert_eq!(decoder.next().unwrap(), None);
     let message = decoder.oversized().expect("a message above the limit");
-    scene.router.refuse(&scene.connection, message);
+    fixture.router.refuse(&fixture.connection, message);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_caller_hears_of_a_reply_that_is_too_large() {
-    let scene = Scene::new();
-    let alias = scene.router.make_reference();
-    let mut answer = scene.router.wait(alias.clone());
+    let fixture = Fixture::new();
+    let alias = fixture.router.make_reference();
+    let mut response = fixture.router.wait(alias.clone());
     let reply = Control::AliasSend {
-        from: scene.theirs(1),
+        from: fixture.theirs(1),
         alias: alias.clone(),
     };
     let large = Term::from(bytes::Bytes::from(vec![7u8; 2 << 20]));
-    refuse_large(&scene, &reply, &Term::tuple([Term::from(&alias), large]));
-    match answer.try_recv() {
+    refuse_large(&fixture, &reply, &Term::tuple([Term::from(&alias), large]));
+    match response.try_recv() {
         Ok(Outcome::Down(reason)) => {
             let reason = reason.to_string();
             assert!(reason.starts_with("{system_limit,"), "{reason}");
@@ -752,11 +769,11 @@ async fn a_caller_hears_of_a_reply_that_is_too_large() {
 
 #[tokio::test(start_paused = true)]
 async fn a_function_whose_arguments_are_too_large_is_not_started() {
-    let mut scene = Scene::new();
-    scene
+    let mut fixture = Fixture::new();
+    fixture
         .router
         .set_starter(Box::new(|spawned| panic!("started with {}", spawned.args)));
-    let (from, reference) = (scene.theirs(1), scene.reference(1));
+    let (from, reference) = (fixture.theirs(1), fixture.reference(1));
     let request = Control::SpawnRequest {
         reference: reference.clone(),
         from: from.clone(),
@@ -767,7 +784,7 @@ async fn a_function_whose_arguments_are_too_large_is_not_started() {
         options: Term::list([Term::atom("monitor")]),
     };
     let large = Term::from(bytes::Bytes::from(vec![7u8; 2 << 20]));
-    refuse_large(&scene, &request, &Term::list([large]));
+    refuse_large(&fixture, &request, &Term::list([large]));
     let refused = Control::SpawnReply {
         reference,
         to: from,
@@ -775,56 +792,59 @@ async fn a_function_whose_arguments_are_too_large_is_not_started() {
         monitored: false,
         result: SpawnResult::Error(Atom::of("system_limit")),
     };
-    assert_eq!(scene.next().await.0, refused);
+    assert_eq!(fixture.next().await.0, refused);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_chain_of_links_dies_without_recursion() {
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let mut chain = Vec::new();
     for _ in 0..100_000 {
-        chain.push(scene.process());
+        chain.push(fixture.process());
     }
     for pair in chain.windows(2) {
-        scene.router.link(&pair[0].0, &pair[1].0.pid);
+        fixture.router.link(&pair[0].0, &pair[1].0.pid);
     }
-    scene.router.exit(&chain[0].0, Term::atom("boom"));
+    fixture.router.exit(&chain[0].0, Term::atom("boom"));
     assert!(chain.iter().all(|(entry, _)| !entry.is_alive()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn broken_bytes_cost_the_connection_and_nothing_else() {
-    let mut scene = Scene::new();
-    let (entry, _receiver) = scene.process();
-    scene
+    let mut fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
+    fixture
         .stream
         .write_all(&[0, 0, 0, 3, 131, 99, 99])
         .await
         .unwrap();
-    assert!(matches!(scene.running.await.unwrap(), Reason::Protocol(_)));
+    assert!(matches!(
+        fixture.running.await.unwrap(),
+        Reason::Protocol(_)
+    ));
     assert!(entry.is_alive());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_death_is_told_after_what_the_dead_have_sent() {
-    let mut scene = Scene::new();
-    let (entry, _receiver) = scene.process();
+    let mut fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
     let name = Atom::of("name");
-    scene.router.register(name.clone(), &entry).unwrap();
-    let (from, to) = (scene.theirs(1), scene.theirs(2));
+    fixture.router.register(name.clone(), &entry).unwrap();
+    let (from, to) = (fixture.theirs(1), fixture.theirs(2));
     let by_name = Control::Monitor {
         from: from.clone(),
         target: Target::Name(name.clone()),
-        reference: scene.reference(1),
+        reference: fixture.reference(1),
     };
-    scene.send(by_name, None).await;
+    fixture.send(by_name, None).await;
     let by_pid = Control::Monitor {
         from: from.clone(),
         target: Target::Pid(entry.pid.clone()),
-        reference: scene.reference(2),
+        reference: fixture.reference(2),
     };
-    scene.send(by_pid, None).await;
-    scene
+    fixture.send(by_pid, None).await;
+    fixture
         .send(
             Control::Link {
                 from,
@@ -837,14 +857,14 @@ async fn a_death_is_told_after_what_the_dead_have_sent() {
         tokio::task::yield_now().await;
     }
     let large = Term::from(bytes::Bytes::from(vec![7u8; 2 << 20]));
-    scene
+    fixture
         .router
         .send(&entry, &entry.pid, Destination::Pid(to), large)
         .unwrap();
-    scene.router.exit(&entry, Term::atom("done"));
+    fixture.router.exit(&entry, Term::atom("done"));
     let mut order = Vec::new();
     for _ in 0..4 {
-        order.push(scene.next().await.0.name());
+        order.push(fixture.next().await.0.name());
     }
     assert_eq!(order, ["Send", "Exit", "Down", "Down"]);
 }
@@ -857,8 +877,8 @@ async fn what_waited_for_the_connection_is_not_sent_to_an_earlier_incarnation() 
         serial: 0,
         creation: 8,
     };
-    let mut kept = None;
-    let mut scene = Scene::after(4 << 20, |router| {
+    let mut retained = None;
+    let mut fixture = Fixture::after(4 << 20, |router| {
         // The processes link, unlink and exit. A BEAM would close the connection for each of the
         // last two.
         let (dies, _receiver) = router.new_task_process().unwrap();
@@ -866,17 +886,17 @@ async fn what_waited_for_the_connection_is_not_sent_to_an_earlier_incarnation() 
         router.link(&dies, &stale(2));
         router.unlink(&dies, &stale(2));
         router.exit(&dies, Term::atom("normal"));
-        let (lives, receiver) = router.new_task_process().unwrap();
-        lives.state().trap_exit = true;
-        router.link(&lives, &stale(3));
-        router.monitor(&lives, Destination::Pid(stale(4)));
-        router.link(&lives, &stale(5));
-        router.unlink(&lives, &stale(5));
-        kept = Some((lives, receiver));
+        let (survivor, receiver) = router.new_task_process().unwrap();
+        survivor.state().trap_exit = true;
+        router.link(&survivor, &stale(3));
+        router.monitor(&survivor, Destination::Pid(stale(4)));
+        router.link(&survivor, &stale(5));
+        router.unlink(&survivor, &stale(5));
+        retained = Some((survivor, receiver));
     });
-    let (lives, mut receiver) = kept.unwrap();
+    let (survivor, mut receiver) = retained.unwrap();
     for _ in 0..2 {
-        match Scene::received(&mut receiver).await {
+        match Fixture::received(&mut receiver).await {
             Item::Exit { from, reason } if from == stale(3) => {
                 assert_eq!(reason, Term::atom("noproc"));
             }
@@ -884,27 +904,27 @@ async fn what_waited_for_the_connection_is_not_sent_to_an_earlier_incarnation() 
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(lives.state().links.len(), 0, "nobody will acknowledge");
-    let to = scene.theirs(1);
-    scene
+    assert_eq!(survivor.state().links.len(), 0, "nobody will acknowledge");
+    let to = fixture.theirs(1);
+    fixture
         .router
         .send(
-            &lives,
-            &lives.pid,
+            &survivor,
+            &survivor.pid,
             Destination::Pid(to),
             Term::atom("hello"),
         )
         .unwrap();
-    assert_eq!(scene.next().await.1, Some(Term::atom("hello")));
+    assert_eq!(fixture.next().await.1, Some(Term::atom("hello")));
 }
 
 /// Kills the process from another thread, as a connection's reader would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_death_while_linking_is_told_after_the_link() {
-    let mut scene = Scene::after(256 << 20, |_| {});
+    let mut fixture = Fixture::after(256 << 20, |_| {});
     let rounds: u32 = 2_000;
-    let router = Arc::clone(&scene.router);
-    let to = scene.theirs(1);
+    let router = Arc::clone(&fixture.router);
+    let to = fixture.theirs(1);
     let racing = tokio::task::spawn_blocking(move || {
         for _ in 0..rounds {
             let (entry, _receiver) = router.new_task_process().unwrap();
@@ -922,7 +942,7 @@ async fn a_death_while_linking_is_told_after_the_link() {
     });
     let (mut links, mut monitors) = (HashSet::new(), HashSet::new());
     loop {
-        match scene.next().await {
+        match fixture.next().await {
             (Control::Link { from, .. }, _) => assert!(links.insert(from)),
             (Control::Exit { from, .. }, _) => drop(links.remove(&from)),
             (Control::Monitor { reference, .. }, _) => assert!(monitors.insert(reference)),
@@ -938,20 +958,20 @@ async fn a_death_while_linking_is_told_after_the_link() {
 /// Kills the process from another thread, as a connection's reader would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nobody_gets_a_message_of_the_dead() {
-    let mut scene = Scene::after(256 << 20, |_| {});
-    let router = Arc::clone(&scene.router);
-    let to = scene.theirs(1);
+    let mut fixture = Fixture::after(256 << 20, |_| {});
+    let router = Arc::clone(&fixture.router);
+    let to = fixture.theirs(1);
     let racing = tokio::task::spawn_blocking(move || {
-        let (witness, mut seen) = router.new_task_process().unwrap();
-        witness.state().trap_exit = true;
+        let (observer, mut seen) = router.new_task_process().unwrap();
+        observer.state().trap_exit = true;
         for _ in 0..500 {
             let (entry, _receiver) = router.new_task_process().unwrap();
             router.link(&entry, &to);
-            router.link(&entry, &witness.pid);
+            router.link(&entry, &observer.pid);
             std::thread::scope(|scope| {
                 scope.spawn(|| router.exit(&entry, Term::atom("killed")));
                 for _ in 0..limits().mailbox / 2 {
-                    for pid in [&to, &witness.pid] {
+                    for pid in [&to, &observer.pid] {
                         let to = Destination::Pid(pid.clone());
                         let message = Term::from(&entry.pid);
                         router.send(&entry, &entry.pid, to, message).unwrap();
@@ -960,7 +980,7 @@ async fn nobody_gets_a_message_of_the_dead() {
             });
             let mut dead = false;
             while let Ok(item) = seen.try_recv() {
-                witness.mailbox.taken(&item);
+                observer.mailbox.on_dequeue(&item);
                 match item {
                     Item::Message { .. } => assert!(!dead, "a message of the dead"),
                     Item::Exit { .. } => dead = true,
@@ -976,7 +996,7 @@ async fn nobody_gets_a_message_of_the_dead() {
     });
     let mut dead = HashSet::new();
     loop {
-        match scene.next().await {
+        match fixture.next().await {
             (Control::Exit { from, .. }, _) => assert!(dead.insert(from)),
             (Control::Send { from, .. }, Some(Term::Pid(pid))) => {
                 assert_eq!(from, Some(pid.clone()));
@@ -993,37 +1013,37 @@ async fn nobody_gets_a_message_of_the_dead() {
 
 #[tokio::test(start_paused = true)]
 async fn signals_that_wait_behind_a_large_message_take_room() {
-    let scene = Scene::new();
-    let (entry, _receiver) = scene.process();
+    let fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
     let large = Term::from(bytes::Bytes::from(vec![7u8; 2 << 20]));
-    let to = Destination::Pid(scene.theirs(1));
-    scene.router.send(&entry, &entry.pid, to, large).unwrap();
+    let to = Destination::Pid(fixture.theirs(1));
+    fixture.router.send(&entry, &entry.pid, to, large).unwrap();
     // The peer does not read.
     for id in 0..200_000 {
-        scene
+        fixture
             .router
-            .monitor(&entry, Destination::Pid(scene.theirs(id)));
-        if scene.connection.is_closing() {
+            .monitor(&entry, Destination::Pid(fixture.theirs(id)));
+        if fixture.connection.is_closing() {
             return;
         }
     }
-    panic!("{} bytes are queued", scene.connection.queued());
+    panic!("{} bytes are queued", fixture.connection.queued());
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_exit_is_lost_among_many_large_ones() {
-    let mut scene = Scene::after(256 << 20, |_| {});
+    let mut fixture = Fixture::after(256 << 20, |_| {});
     let reason = Term::from(bytes::Bytes::from(vec![7u8; 70_000]));
     let deaths: u32 = 1_100;
     for id in 0..deaths {
-        let (entry, _receiver) = scene.process();
-        scene.router.link(&entry, &scene.theirs(id));
-        scene.router.exit(&entry, reason.clone());
+        let (entry, _receiver) = fixture.process();
+        fixture.router.link(&entry, &fixture.theirs(id));
+        fixture.router.exit(&entry, reason.clone());
     }
     let mut exits = 0;
     while exits < deaths {
-        if let (Control::Exit { .. }, Some(told)) = scene.next().await {
-            assert_eq!(told, reason);
+        if let (Control::Exit { .. }, Some(payload)) = fixture.next().await {
+            assert_eq!(payload, reason);
             exits += 1;
         }
     }
@@ -1032,7 +1052,7 @@ async fn no_exit_is_lost_among_many_large_ones() {
 #[tokio::test(start_paused = true)]
 async fn what_waits_for_a_connection_is_bounded_by_its_size() {
     let mut refused = None;
-    let mut scene = Scene::after(128 << 20, |router| {
+    let mut fixture = Fixture::after(128 << 20, |router| {
         let (entry, _receiver) = router.new_task_process().unwrap();
         let to = Destination::Pid(Pid {
             node: Atom::of("beam@h"),
@@ -1068,42 +1088,42 @@ async fn what_waits_for_a_connection_is_bounded_by_its_size() {
     // The queue limit is 128 MiB, excluding the largest message.
     assert_eq!(sent, 5);
     for _ in 0..sent {
-        assert_eq!(scene.next().await.0.name(), "Send");
+        assert_eq!(fixture.next().await.0.name(), "Send");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_process_bears_so_many_monitors() {
-    let mut scene = Scene::new();
-    let (entry, _receiver) = scene.process();
-    let (from, target) = (scene.theirs(1), Target::Pid(entry.pid.clone()));
+    let mut fixture = Fixture::new();
+    let (entry, _receiver) = fixture.process();
+    let (from, target) = (fixture.theirs(1), Target::Pid(entry.pid.clone()));
     for word in 0..=limits().relations as u32 {
         let monitor = Control::Monitor {
             from: from.clone(),
             target: target.clone(),
-            reference: scene.reference(word),
+            reference: fixture.reference(word),
         };
-        scene.send(monitor, None).await;
+        fixture.send(monitor, None).await;
     }
     let limit = Some(Term::atom("system_limit"));
-    assert_eq!(scene.next().await.1, limit);
+    assert_eq!(fixture.next().await.1, limit);
     let link = Control::Link {
         from,
         to: entry.pid.clone(),
     };
-    scene.send(link, None).await;
-    let (control, reason) = scene.next().await;
+    fixture.send(link, None).await;
+    let (control, reason) = fixture.next().await;
     assert_eq!((control.name(), reason), ("Exit", limit));
 }
 
 #[tokio::test]
 async fn the_monitors_of_a_lost_peer_are_removed_in_one_pass() {
-    let scene = Scene::new();
-    let mut kept = Vec::new();
+    let fixture = Fixture::new();
+    let mut retained = Vec::new();
     for id in 0..1_000u32 {
-        let (entry, receiver) = scene.process();
+        let (entry, receiver) = fixture.process();
         let name = Atom::new(&format!("name_{id}")).unwrap();
-        scene.router.register(name.clone(), &entry).unwrap();
+        fixture.router.register(name.clone(), &entry).unwrap();
         for word in 0..100 {
             let target = if word % 2 == 0 {
                 Target::Name(name.clone())
@@ -1111,28 +1131,30 @@ async fn the_monitors_of_a_lost_peer_are_removed_in_one_pass() {
                 Target::Pid(entry.pid.clone())
             };
             let monitor = Control::Monitor {
-                from: scene.theirs(id),
+                from: fixture.theirs(id),
                 target,
-                reference: scene.reference(id * 100 + word),
+                reference: fixture.reference(id * 100 + word),
             };
-            scene
+            fixture
                 .router
-                .incoming(&scene.connection, monitor, None)
+                .incoming(&fixture.connection, monitor, None)
                 .unwrap();
         }
-        scene
+        fixture
             .router
-            .monitor(&entry, Destination::Pid(scene.theirs(id)));
-        kept.push((entry, receiver));
+            .monitor(&entry, Destination::Pid(fixture.theirs(id)));
+        retained.push((entry, receiver));
     }
     VISITED.set(0);
-    scene.connection.close(Reason::Closed);
-    scene.router.node_down(&scene.connection, &Reason::Closed);
+    fixture.connection.close(Reason::Closed);
+    fixture
+        .router
+        .node_down(&fixture.connection, &Reason::Closed);
     assert_eq!(VISITED.get(), 100_000);
-    for (entry, receiver) in &mut kept {
+    for (entry, receiver) in &mut retained {
         assert_eq!(entry.state().watched_by.len(), 0);
         assert!(matches!(receiver.try_recv(), Ok(Item::Down { .. })));
         assert!(receiver.try_recv().is_err());
     }
-    assert_eq!(scene.router.monitored_names(), 0);
+    assert_eq!(fixture.router.monitored_names(), 0);
 }

@@ -54,8 +54,8 @@ impl WriteStream {
     /// Writes what is left of the chunk.
     pub(super) fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         while self.written < self.chunk.len() {
-            let left = &self.chunk[self.written..];
-            match ready!(self.stream.as_mut().poll_write(context, left))? {
+            let remaining = &self.chunk[self.written..];
+            match ready!(self.stream.as_mut().poll_write(context, remaining))? {
                 0 => return Poll::Ready(Err(Error::from(ErrorKind::WriteZero))),
                 written => self.written += written,
             }
@@ -74,7 +74,7 @@ impl WriteStream {
 
 impl fmt::Debug for WriteStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Line")
+        f.debug_struct("WriteStream")
             .field("left", &(self.chunk.len() - self.written))
             .finish_non_exhaustive()
     }

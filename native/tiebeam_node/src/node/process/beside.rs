@@ -13,25 +13,25 @@ use crate::node::runtime::Jobs;
 use crate::util::panic::caught;
 
 /// Default maximum number of concurrent calls per server.
-pub(crate) const CALLS: usize = 100;
+pub(crate) const DEFAULT_CONCURRENCY: usize = 100;
 
 /// The concurrent calls in progress. Dropping this cancels them.
 #[derive(Default)]
-pub(super) struct Beside {
-    places: OnceLock<Places>,
+pub(super) struct ConcurrentCalls {
+    permits: OnceLock<Permits>,
     /// `None` until the first call. An error is a panic that occurred while the server was
     /// stopping.
-    answering: Mutex<Option<Jobs<Result<(), Term>>>>,
+    running: Mutex<Option<Jobs<Result<(), Term>>>>,
 }
 
 /// The concurrency limit and its available permits.
 #[derive(Clone)]
-pub(crate) struct Places {
+pub(crate) struct Permits {
     limit: usize,
     free: Arc<Semaphore>,
 }
 
-impl Places {
+impl Permits {
     fn new(limit: usize) -> Self {
         let limit = limit.clamp(1, Semaphore::MAX_PERMITS);
         Self {
@@ -41,7 +41,7 @@ impl Places {
     }
 
     /// The number of calls in progress.
-    pub(crate) fn taken(&self) -> usize {
+    pub(crate) fn in_use(&self) -> usize {
         self.limit - self.free.available_permits()
     }
 }
@@ -88,21 +88,21 @@ impl Process {
     /// ```
     ///
     /// # Cancel safety
-    /// Dropping the future before it completes drops `answer`.
+    /// Dropping the future before it completes drops `future`.
     #[doc(alias = "reply_concurrently")]
-    pub async fn answer_beside<R, F>(&self, from: &ReplyTo, answer: F) -> Answer<R>
+    pub async fn answer_beside<R, F>(&self, from: &ReplyTo, future: F) -> Answer<R>
     where
         R: Serialize + Send + 'static,
         F: Future<Output = R> + Send + 'static,
     {
-        let free = Arc::clone(&self.places().free);
+        let free = Arc::clone(&self.permits().free);
         // This fails only when the server stops.
-        let place = Arc::clone(&free).acquire_owned().await.ok();
+        let permit = Arc::clone(&free).acquire_owned().await.ok();
         let (from, node, entry) = (from.clone(), self.node.clone(), Arc::clone(&self.entry));
-        let answering = async move {
-            let answered = match caught(answer).await {
-                Ok(answer) => {
-                    reply(from, reply_term(&answer)).await;
+        let task = async move {
+            let result = match caught(future).await {
+                Ok(future) => {
+                    reply(from, reply_term(&future)).await;
                     Ok(())
                 }
                 // A stopping server still replies to its other callers.
@@ -112,42 +112,46 @@ impl Process {
                     Ok(())
                 }
             };
-            drop(place);
-            answered
+            drop(permit);
+            result
         };
-        let mut jobs = self.beside.answering.lock().await;
+        let mut jobs = self.concurrent_calls.running.lock().await;
         let jobs = jobs.get_or_insert_with(|| self.node.runtime().jobs());
         // Reap finished jobs, so that they do not accumulate. The new call holds one of the taken
         // permits.
-        while jobs.len() >= self.places().taken() && jobs.join_next().await.is_some() {}
+        while jobs.len() >= self.permits().in_use() && jobs.join_next().await.is_some() {}
         match self.entry.lease.get().cloned() {
-            None => jobs.spawn(answering),
-            lease => jobs.spawn(under_lease(lease, answering)),
+            None => jobs.spawn(task),
+            lease => jobs.spawn(under_lease(lease, task)),
         }
         Answer::Later
     }
 
     /// Sets the concurrency limit, unless it is already set.
-    pub(crate) fn set_places(&self, calls: usize) {
-        self.beside.places.get_or_init(|| Places::new(calls));
+    pub(crate) fn set_concurrency(&self, calls: usize) {
+        self.concurrent_calls
+            .permits
+            .get_or_init(|| Permits::new(calls));
     }
 
     /// The permits for this process's concurrent calls.
-    pub(crate) fn places(&self) -> &Places {
-        self.beside.places.get_or_init(|| Places::new(CALLS))
+    pub(crate) fn permits(&self) -> &Permits {
+        self.concurrent_calls
+            .permits
+            .get_or_init(|| Permits::new(DEFAULT_CONCURRENCY))
     }
 
     /// Waits for all concurrent calls to finish before the process stops. Fails if one of them
     /// panics.
-    pub(crate) async fn answered(&self) -> Result<(), Term> {
-        self.places().free.close();
-        let mut answered = Ok(());
-        if let Some(jobs) = &mut *self.beside.answering.lock().await {
-            while let Some(ended) = jobs.join_next().await {
-                answered = answered.and(ended.unwrap_or(Ok(())));
+    pub(crate) async fn join_calls(&self) -> Result<(), Term> {
+        self.permits().free.close();
+        let mut result = Ok(());
+        if let Some(jobs) = &mut *self.concurrent_calls.running.lock().await {
+            while let Some(finished) = jobs.join_next().await {
+                result = result.and(finished.unwrap_or(Ok(())));
             }
         }
-        answered
+        result
     }
 }
 
@@ -162,13 +166,13 @@ mod tests {
     use crate::node::gen_server::GenServer;
     use crate::setup::{Config, Cookie};
 
-    const SOON: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// On `None`, replies and stops. Otherwise runs a concurrent call that waits until the server
     /// is stopping, then replies or panics as requested.
-    struct Leaves;
+    struct StoppingServer;
 
-    impl GenServer for Leaves {
+    impl GenServer for StoppingServer {
         type Call = Option<bool>;
         type Cast = ();
         type Reply = u8;
@@ -186,14 +190,14 @@ mod tests {
             let Some(panics) = panics else {
                 return Answer::ReplyAndStop(2, Term::atom("normal"));
             };
-            let free = Arc::clone(&process.places().free);
-            let answer = async move {
+            let free = Arc::clone(&process.permits().free);
+            let reply = async move {
                 // This call holds the only permit, so `acquire` returns only when the server stops.
                 assert!(free.acquire().await.is_err());
                 assert!(!panics, "as the test asked");
                 1
             };
-            process.answer_beside(from, answer).await
+            process.answer_beside(from, reply).await
         }
     }
 
@@ -202,13 +206,13 @@ mod tests {
         let config = Config::new("a@127.0.0.1", Cookie::new("secret")).epmd(EpmdMode::None, 0);
         let node = Node::start(config).await.unwrap();
         for panics in [false, true] {
-            let server = node.start_anonymous_server(Leaves).await.unwrap();
+            let server = node.start_anonymous_server(StoppingServer).await.unwrap();
             let requests = [Some(panics), None];
-            let call = |request| node.call::<_, u8>(&server, request, SOON);
-            let (beside, last) = tokio::join!(call(&requests[0]), call(&requests[1]));
+            let call = |request| node.call::<_, u8>(&server, request, TIMEOUT);
+            let (concurrent, last) = tokio::join!(call(&requests[0]), call(&requests[1]));
             assert_eq!(last.unwrap(), 2);
-            match beside {
-                Ok(answer) => assert_eq!((answer, panics), (1, false)),
+            match concurrent {
+                Ok(reply) => assert_eq!((reply, panics), (1, false)),
                 Err(CallError::Exit(reason)) => {
                     let panic = [Term::atom("panic"), Term::from("as the test asked")];
                     assert_eq!((reason, panics), (Term::tuple(panic), true));

@@ -121,10 +121,10 @@ impl ReplyTo {
         let Some(monitor) = self.monitor() else {
             return std::future::pending().await;
         };
-        let noticed = self.server.entry.state().watched_by.notice(monitor);
-        if let Some(mut noticed) = noticed {
+        let removal = self.server.entry.state().watched_by.watch_removal(monitor);
+        if let Some(mut removal) = removal {
             // The channel carries no values, and closes when the monitor is removed.
-            while noticed.changed().await.is_ok() {}
+            while removal.changed().await.is_ok() {}
         }
     }
 
@@ -142,8 +142,8 @@ impl ReplyTo {
             Err(error) => {
                 // Do not leave the caller waiting. If this fails too, return only the original
                 // error.
-                if let SendError::Encode(why) = &error {
-                    let _ = self.reply_term(bad_reply(why));
+                if let SendError::Encode(reason) = &error {
+                    let _ = self.reply_term(bad_reply(reason));
                 }
                 Err(error)
             }
@@ -176,7 +176,9 @@ impl ReplyTo {
     pub async fn reply_term_paced(self, reply: Term) -> Result<(), SendError> {
         let to = reply_destination(&self.tag, self.from.clone());
         let router = self.server.node.router();
-        router.room(self.server.pid(), &to, &reply).await;
+        router
+            .wait_for_capacity(self.server.pid(), &to, &reply)
+            .await;
         if let Some(lease) = self.server.entry.lease.get()
             && !lease.is_valid()
             && !lease.confirmed().await
@@ -192,8 +194,8 @@ impl ReplyTo {
         let is_remote = self.from.node != *self.server.node.name();
         let spare = is_remote.then(|| (to.clone(), self.tag.clone()));
         let sent = self.server.reply(to, Term::tuple([self.tag, reply]));
-        if let (Err(SendError::Encode(why)), Some((to, tag))) = (&sent, spare) {
-            let _ = self.server.reply(to, Term::tuple([tag, bad_reply(why)]));
+        if let (Err(SendError::Encode(reason)), Some((to, tag))) = (&sent, spare) {
+            let _ = self.server.reply(to, Term::tuple([tag, bad_reply(reason)]));
         }
         if let Some(permit) = &self.permit {
             permit.release();
@@ -212,8 +214,8 @@ impl fmt::Debug for ReplyTo {
 }
 
 /// The error that a caller gets instead of a reply that cannot be encoded.
-pub(crate) fn bad_reply(why: &str) -> Term {
-    let reason = Term::tuple([Term::atom("bad_reply"), Term::from(why)]);
+pub(crate) fn bad_reply(reason: &str) -> Term {
+    let reason = Term::tuple([Term::atom("bad_reply"), Term::from(reason)]);
     Term::tuple([Term::atom("error"), reason])
 }
 

@@ -101,14 +101,14 @@ impl Entry {
 
     /// Marks the process as exited, and returns the links, monitors and names to clean up. Returns
     /// `None` if it had already exited.
-    pub(crate) fn die(&self, reason: &Term) -> Option<Remains> {
+    pub(crate) fn mark_exited(&self, reason: &Term) -> Option<ExitCleanup> {
         let mut state = self.state();
         if state.exited.is_some() {
             return None;
         }
         state.exited = Some(reason.clone());
         self.dead.store(true, Ordering::Release);
-        let remains = Remains {
+        let cleanup = ExitCleanup {
             links: state.links.take(|_| true),
             watched_by: std::mem::take(&mut state.watched_by),
             monitoring: std::mem::take(&mut state.monitoring),
@@ -123,12 +123,12 @@ impl Entry {
         }
         // Wait for any send in progress.
         drop(self.sending.lock());
-        Some(remains)
+        Some(cleanup)
     }
 }
 
 /// The links, monitors and names of an exited process.
-pub(crate) struct Remains {
+pub(crate) struct ExitCleanup {
     pub(crate) links: Vec<Pid>,
     pub(crate) watched_by: Watchers,
     pub(crate) monitoring: HashMap<Reference, (Target, Atom), FastHash>,

@@ -87,8 +87,8 @@ impl Links {
     }
 
     /// Marks the links to matching pids as lost after a disconnect. Returns the pids of the active
-    /// links, each of which must be completed with [`Links::end_lost`]. Inactive links are dropped
-    /// silently, because their acknowledgement can no longer arrive.
+    /// links, each of which must be completed with [`Links::remove_lost`]. Inactive links are
+    /// dropped silently, because their acknowledgement can no longer arrive.
     pub(crate) fn lose(&mut self, test: impl Fn(&Pid) -> bool) -> Vec<Pid> {
         self.links
             .retain(|pid, link| !matches!(link, Link::Unlinking(_)) || !test(pid));
@@ -104,7 +104,7 @@ impl Links {
 
     /// Removes a lost link, and returns whether to notify the process. It may have unlinked in the
     /// meantime, or even relinked, in which case the link belongs to the next connection.
-    pub(crate) fn end_lost(&mut self, to: &Pid) -> bool {
+    pub(crate) fn remove_lost(&mut self, to: &Pid) -> bool {
         let lost = self.links.get(to) == Some(&Link::Lost);
         if lost {
             self.links.remove(to);
@@ -114,8 +114,9 @@ impl Links {
 
     /// Removes the links to matching pids, and returns those that were active.
     pub(crate) fn take(&mut self, mut test: impl FnMut(&Pid) -> bool) -> Vec<Pid> {
-        let gone: Vec<(Pid, Link)> = self.links.extract_if(|pid, _| test(pid)).collect();
-        gone.into_iter()
+        let removed: Vec<(Pid, Link)> = self.links.extract_if(|pid, _| test(pid)).collect();
+        removed
+            .into_iter()
             .filter(|(_, link)| *link == Link::Active)
             .map(|(pid, _)| pid)
             .collect()
@@ -210,9 +211,12 @@ mod tests {
             "it is still linked, and will hear of the loss"
         );
         assert_eq!(links.unlink(&pid(1)), None, "there is nobody to tell");
-        assert!(!links.end_lost(&pid(1)), "who has unlinked hears nothing");
+        assert!(
+            !links.remove_lost(&pid(1)),
+            "who has unlinked hears nothing"
+        );
         assert!(links.link(&pid(1)));
-        assert!(!links.end_lost(&pid(1)));
+        assert!(!links.remove_lost(&pid(1)));
         assert_eq!(links.active().count(), 1);
     }
 
@@ -222,7 +226,7 @@ mod tests {
         links.link(&pid(1));
         links.lose(|_| true);
         links.linked_by(pid(1));
-        assert!(!links.end_lost(&pid(1)));
+        assert!(!links.remove_lost(&pid(1)));
         assert_eq!(links.active().count(), 1);
     }
 
@@ -234,8 +238,8 @@ mod tests {
         links.unlink(&pid(2));
         assert_eq!(links.lose(|_| true), [pid(1)]);
         assert_eq!(links.lose(|_| true), []);
-        assert!(links.end_lost(&pid(1)));
-        assert!(!links.end_lost(&pid(1)));
+        assert!(links.remove_lost(&pid(1)));
+        assert!(!links.remove_lost(&pid(1)));
         assert_eq!(links.len(), 0);
     }
 

@@ -17,7 +17,7 @@ pub(crate) enum Item {
     Message {
         message: Term,
         /// The peer that delivered the message, or `None` if it is local.
-        by: Option<Atom>,
+        peer: Option<Atom>,
         /// The size of a remote message. Local messages count as 0, because the application
         /// controls them and their data may be shared.
         bytes: usize,
@@ -69,7 +69,7 @@ enum Queue {
     Thread(crossbeam_channel::Sender<Item>),
     /// Discards everything. Used by the node's caller process, whose replies are matched by
     /// reference earlier, so only late ones get here.
-    Nowhere,
+    Discard,
 }
 
 /// The mailbox was full, and the signal was dropped.
@@ -82,21 +82,20 @@ impl Mailbox {
     /// Creates a mailbox that a task reads.
     pub(crate) fn task(limits: &Limits) -> (Self, mpsc::UnboundedReceiver<Item>) {
         let (sender, receiver) = mpsc::unbounded_channel();
-        (Self::of(Queue::Task(sender), limits), receiver)
+        (Self::with_queue(Queue::Task(sender), limits), receiver)
     }
 
     /// Creates a mailbox that an OS thread reads.
     pub(crate) fn thread(limits: &Limits) -> (Self, crossbeam_channel::Receiver<Item>) {
         let (sender, receiver) = crossbeam_channel::unbounded();
-        (Self::of(Queue::Thread(sender), limits), receiver)
+        (Self::with_queue(Queue::Thread(sender), limits), receiver)
     }
 
-    /// Creates a mailbox that drops everything.
-    pub(crate) fn nowhere() -> Self {
-        Self::of(Queue::Nowhere, &Limits::default())
+    pub(crate) fn discarding() -> Self {
+        Self::with_queue(Queue::Discard, &Limits::default())
     }
 
-    fn of(queue: Queue, limits: &Limits) -> Self {
+    fn with_queue(queue: Queue, limits: &Limits) -> Self {
         Self {
             queue,
             len: AtomicUsize::new(0),
@@ -126,20 +125,20 @@ impl Mailbox {
 
     /// Enqueues a signal without blocking.
     pub(crate) fn push(&self, item: Item) -> Result<(), Full> {
-        if matches!(self.queue, Queue::Nowhere) {
+        if matches!(self.queue, Queue::Discard) {
             return Ok(());
         }
         let bytes = item.bytes();
         let long = self.len.fetch_add(1, Ordering::Relaxed) >= self.limit;
         // An empty mailbox accepts a message of any size.
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let heavy = bytes > 0 && before > 0 && before + bytes > self.bytes_limit;
+        let exceeds_bytes = bytes > 0 && before > 0 && before + bytes > self.bytes_limit;
         let bounded = match item {
             Item::Message { .. } => true,
             Item::Killed => false,
             _ => !self.is_guarded(),
         };
-        if bounded && (long || heavy) {
+        if bounded && (long || exceeds_bytes) {
             self.len.fetch_sub(1, Ordering::Relaxed);
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
             let first = !self.dropping.swap(true, Ordering::Relaxed);
@@ -149,13 +148,13 @@ impl Mailbox {
         match &self.queue {
             Queue::Task(sender) => drop(sender.send(item)),
             Queue::Thread(sender) => drop(sender.send(item)),
-            Queue::Nowhere => {}
+            Queue::Discard => {}
         }
         Ok(())
     }
 
     /// Updates the counters after the receiver dequeues a signal.
-    pub(crate) fn taken(&self, item: &Item) {
+    pub(crate) fn on_dequeue(&self, item: &Item) {
         let bytes = item.bytes();
         if bytes > 0 {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);

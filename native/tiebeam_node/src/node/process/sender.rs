@@ -85,7 +85,10 @@ impl Sender {
         message: &T,
     ) -> Result<(), SendError> {
         let (to, message) = (to.into(), encoded(message)?);
-        self.node.router().room(self.pid(), &to, &message).await;
+        self.node
+            .router()
+            .wait_for_capacity(self.pid(), &to, &message)
+            .await;
         self.send_term(to, message)
     }
 
@@ -128,7 +131,7 @@ impl Sender {
     /// because callers of kernel services wait without a timeout.
     pub(crate) fn reply(&self, to: Destination, reply: Term) -> Result<(), SendError> {
         let urgency = match self.entry.mailbox.is_guarded() {
-            true => Urgency::Must,
+            true => Urgency::Required,
             false => Urgency::Ordinary,
         };
         let router = self.node.router();

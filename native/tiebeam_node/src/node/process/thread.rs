@@ -43,7 +43,7 @@ impl ThreadProcess {
             return None;
         }
         let item = self.receiver.recv().ok()?;
-        self.entry.mailbox.taken(&item);
+        self.entry.mailbox.on_dequeue(&item);
         signal(&self.node, &self.entry, item)
     }
 
@@ -55,7 +55,7 @@ impl ThreadProcess {
         }
         match self.receiver.recv_timeout(timeout) {
             Ok(item) => {
-                self.entry.mailbox.taken(&item);
+                self.entry.mailbox.on_dequeue(&item);
                 Ok(signal(&self.node, &self.entry, item))
             }
             Err(RecvTimeoutError::Timeout) => Err(TimedOut),

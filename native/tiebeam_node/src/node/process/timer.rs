@@ -187,7 +187,11 @@ impl Queue {
 
     /// Fires a timer, unless it was cancelled or an earlier one was added meanwhile.
     fn fire(&mut self, id: u64, owner: &Sender) {
-        let first = self.deadlines.first().copied().filter(|it| it.1 == id);
+        let first = self
+            .deadlines
+            .first()
+            .copied()
+            .filter(|value| value.1 == id);
         let Some(mut timer) = first.and_then(|_| self.remove(id)) else {
             return;
         };
@@ -202,7 +206,10 @@ impl Queue {
             Err(error @ SendError::NotRegistered(_)) => debug!("dropped a timer message: {error}"),
             Err(error) => warn!(pid = ?owner.pid(), "dropped a timer message: {error}"),
         }
-        if let Some(next) = timer.period.and_then(|it| timer.deadline.checked_add(it)) {
+        if let Some(next) = timer
+            .period
+            .and_then(|value| timer.deadline.checked_add(value))
+        {
             timer.deadline = next;
             self.insert(id, timer);
         }

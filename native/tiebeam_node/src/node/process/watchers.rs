@@ -19,30 +19,31 @@ thread_local! {
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     monitors: HashMap<Reference, (Pid, Target), FastHash>,
-    /// Dropped with their monitor, which closes the receivers from [`Watchers::notice`]. Few
+    /// Dropped with their monitor, which closes the receivers from [`Watchers::watch_removal`]. Few
     /// monitors have one.
-    noticed: HashMap<Reference, watch::Sender<()>>,
+    removal_signals: HashMap<Reference, watch::Sender<()>>,
 }
 
 impl Watchers {
-    pub(crate) fn insert(&mut self, monitor: Reference, by: (Pid, Target)) {
-        self.monitors.insert(monitor, by);
+    pub(crate) fn insert(&mut self, monitor: Reference, watcher: (Pid, Target)) {
+        self.monitors.insert(monitor, watcher);
     }
 
     pub(crate) fn remove(&mut self, monitor: &Reference) {
         self.monitors.remove(monitor);
-        if !self.noticed.is_empty() {
-            self.noticed.remove(monitor);
+        if !self.removal_signals.is_empty() {
+            self.removal_signals.remove(monitor);
         }
     }
 
-    /// Keeps the monitors for which `keeps` returns true.
-    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&Reference, &mut (Pid, Target)) -> bool) {
+    /// Keeps the monitors for which `keep` returns true.
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&Reference, &mut (Pid, Target)) -> bool) {
         #[cfg(test)]
         VISITED.set(VISITED.get() + self.monitors.len());
-        self.monitors.retain(|monitor, by| keeps(monitor, by));
+        self.monitors
+            .retain(|monitor, watcher| keep(monitor, watcher));
         let monitors = &self.monitors;
-        self.noticed
+        self.removal_signals
             .retain(|monitor, _| monitors.contains_key(monitor));
     }
 
@@ -52,13 +53,13 @@ impl Watchers {
 
     /// Returns a channel that closes when the monitor is removed, or `None` if there is no such
     /// monitor.
-    pub(crate) fn notice(&mut self, monitor: &Reference) -> Option<watch::Receiver<()>> {
+    pub(crate) fn watch_removal(&mut self, monitor: &Reference) -> Option<watch::Receiver<()>> {
         if !self.contains(monitor) {
             return None;
         }
-        let noticed = self.noticed.entry(monitor.clone());
+        let removal_signals = self.removal_signals.entry(monitor.clone());
         Some(
-            noticed
+            removal_signals
                 .or_insert_with(|| watch::Sender::new(()))
                 .subscribe(),
         )
@@ -77,7 +78,7 @@ impl IntoIterator for Watchers {
     type Item = (Reference, (Pid, Target));
     type IntoIter = std::collections::hash_map::IntoIter<Reference, (Pid, Target)>;
 
-    /// Returns the monitors, and closes the receivers from [`Watchers::notice`].
+    /// Returns the monitors, and closes the receivers from [`Watchers::watch_removal`].
     fn into_iter(self) -> Self::IntoIter {
         self.monitors.into_iter()
     }

@@ -79,13 +79,13 @@ impl Lost {
             .retain(|_, (watcher, _)| watcher.node != *node);
         let links = state.links.lose(|pid| pid.node == *node).into_iter();
         self.links.extend(links.map(|pid| (Arc::clone(entry), pid)));
-        for (reference, (target, on)) in &state.monitoring {
-            if on == node {
-                let of_kind = match target {
+        for (reference, (target, target_node)) in &state.monitoring {
+            if target_node == node {
+                let monitors = match target {
                     Target::Pid(_) => &mut self.by_pid,
                     Target::Name(_) => &mut self.by_name,
                 };
-                of_kind.push((Arc::clone(entry), reference.clone()));
+                monitors.push((Arc::clone(entry), reference.clone()));
             }
         }
     }

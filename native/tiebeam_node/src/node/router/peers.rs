@@ -48,7 +48,7 @@ pub(super) struct Backlog {
 
 impl Backlog {
     pub(super) fn push(&mut self, signal: Routed, limits: &Limits) -> Result<(), Box<Rejected>> {
-        let most = match signal.control {
+        let max = match signal.control {
             Control::Exit { .. }
             | Control::Demonitor { .. }
             | Control::UnlinkId { .. }
@@ -56,8 +56,8 @@ impl Backlog {
             | Control::Unlink { .. } => 2 * limits.connecting,
             _ => limits.connecting,
         };
-        let is_end = most > limits.connecting;
-        if self.signals.len() >= most || (self.weight > limits.send_queue && !is_end) {
+        let is_end = max > limits.connecting;
+        if self.signals.len() >= max || (self.weight > limits.send_queue && !is_end) {
             let queued = self.signals.len();
             return Err(Rejected::new(signal.control, Refused::Busy { queued }));
         }
@@ -102,7 +102,7 @@ impl Router {
                     } in backlog.signals
                     {
                         let sender = sender.as_ref();
-                        let sent = connection.enqueue(control, payload, sender, Urgency::Must);
+                        let sent = connection.enqueue(control, payload, sender, Urgency::Required);
                         failed.extend(sent.err().map(|rejected| *rejected));
                     }
                 }
@@ -202,7 +202,7 @@ impl Router {
     /// Terminates all processes, pending requests and subscriptions after the last peer has
     /// disconnected. Also drops the exported functions, which may form a reference cycle with the
     /// node.
-    pub(crate) fn end_all(&self) {
+    pub(crate) fn terminate_all(&self) {
         let entries: Vec<_> = self
             .processes
             .iter()

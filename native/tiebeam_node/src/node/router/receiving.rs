@@ -11,7 +11,7 @@ use tracing::{debug, error, warn};
 
 use crate::node::connection::{Connection, Urgency, held};
 use crate::node::drain;
-use crate::node::process::entry::{Entry, OVERSIZED, Remains, State};
+use crate::node::process::entry::{Entry, ExitCleanup, OVERSIZED, State};
 use crate::node::process::mailbox::{Full, Item};
 use crate::node::process::{Target, alias_of, reply_destination};
 use crate::node::router::{Outcome, Routed, Router, spawn};
@@ -82,15 +82,15 @@ impl Router {
             limit,
             ..
         } = message;
-        let why = format!("more than {limit} {what}");
-        warn!(peer = %connection.peer, "dropped an oversized message with {why}: {control:?}");
-        let reason = Term::tuple([Term::atom("system_limit"), Term::binary(&why)]);
+        let cause = format!("more than {limit} {what}");
+        warn!(peer = %connection.peer, "dropped an oversized message with {cause}: {control:?}");
+        let reason = Term::tuple([Term::atom("system_limit"), Term::binary(&cause)]);
         let target = match control {
             Control::Send { to, .. } => {
                 if let Some(entry) = self.process(&to)
                     && entry.reports_oversized.load(Ordering::Relaxed)
                 {
-                    let notice = Term::tuple([Term::atom(OVERSIZED), Term::binary(&why)]);
+                    let notice = Term::tuple([Term::atom(OVERSIZED), Term::binary(&cause)]);
                     let control = Control::Send {
                         from: None,
                         to: to.clone(),
@@ -101,7 +101,7 @@ impl Router {
             }
             Control::RegSend { name, .. } => tiebeam_wire::control::Target::Name(name),
             Control::AliasSend { alias, .. } => {
-                self.answer(&alias, Outcome::Down(reason));
+                self.complete_request(&alias, Outcome::Down(reason));
                 return;
             }
             // A function cannot start without its arguments.
@@ -135,25 +135,25 @@ impl Router {
         self.route_all(work);
     }
 
-    /// Handles a signal addressed to this node. `by` is the peer that delivered it, or `None` if it
-    /// is local.
+    /// Handles a signal addressed to this node. `peer` is the peer that delivered it, or `None` if
+    /// it is local.
     pub(super) fn receive(
         &self,
         control: Control,
         payload: Option<Term>,
-        by: Option<&Atom>,
+        peer: Option<&Atom>,
         work: &mut VecDeque<Routed>,
     ) {
         // Signals of these kinds always have a payload; local senders pass it too.
         let payload = || payload.unwrap_or_else(|| Term::atom("undefined"));
         match control {
             Control::Send { .. } | Control::RegSend { .. } | Control::AliasSend { .. } => {
-                if let Some(full) = self.deliver(control, payload(), by) {
+                if let Some(full) = self.deliver(control, payload(), peer) {
                     self.overflow(&full, work);
                 }
             }
             Control::Link { from, to } => {
-                let refused = self.relate(self.process(&to), |_, state| {
+                let refused = self.attach(self.process(&to), |_, state| {
                     state.links.linked_by(from.clone());
                 });
                 if let Err(reason) = refused {
@@ -220,7 +220,7 @@ impl Router {
                     Target::Pid(pid) => self.process(pid),
                     Target::Name(name) => self.whereis(name),
                 };
-                let refused = self.relate(entry, |entry, state| {
+                let refused = self.attach(entry, |entry, state| {
                     if matches!(target, Target::Name(_)) {
                         self.by_name.insert(reference.clone(), Arc::clone(entry));
                     }
@@ -295,7 +295,7 @@ impl Router {
         &self,
         control: Control,
         message: Term,
-        by: Option<&Atom>,
+        peer: Option<&Atom>,
     ) -> Option<Arc<Entry>> {
         let entry = match control {
             Control::Send { to, .. } if to.id == self.caller.pid.id && to == self.caller.pid => {
@@ -326,7 +326,7 @@ impl Router {
                     _ => None,
                 };
                 if let Some(reply) = reply
-                    && self.answer(&alias, Outcome::Reply(reply))
+                    && self.complete_request(&alias, Outcome::Reply(reply))
                 {
                     return None;
                 }
@@ -336,7 +336,7 @@ impl Router {
         }?;
         let permit = match caller_of(&message) {
             Some((from, tag)) if entry.is_server.load(Ordering::Acquire) => {
-                let Some(permit) = self.gate.admit(by.is_some()) else {
+                let Some(permit) = self.gate.admit(peer.is_some()) else {
                     self.refuse_call(&entry, from, tag);
                     return None;
                 };
@@ -349,14 +349,14 @@ impl Router {
         let monitored = call_monitor(&message)
             .is_some_and(|monitor| entry.state().watched_by.contains(monitor));
         let item = Item::Message {
-            bytes: by.map_or(0, |_| held(&message)),
+            bytes: peer.map_or(0, |_| held(&message)),
             message,
-            by: by.cloned(),
+            peer: peer.cloned(),
             monitored,
             permit,
         };
-        let taken = entry.mailbox.push(item);
-        self.overflows(&entry, taken).then_some(entry)
+        let pushed = entry.mailbox.push(item);
+        self.overflows(&entry, pushed).then_some(entry)
     }
 
     /// Replies to a call that arrives while the node is draining, without waiting for the server.
@@ -370,7 +370,7 @@ impl Router {
     }
 
     /// Adds a link or monitor to a live process. The error is the exit reason to send back.
-    pub(super) fn relate(
+    pub(super) fn attach(
         &self,
         entry: Option<Arc<Entry>>,
         insert: impl FnOnce(&Arc<Entry>, &mut State),
@@ -402,7 +402,7 @@ impl Router {
             _ => None,
         };
         if let Some(reference) = reference {
-            self.answer(reference, Outcome::Reply(reply));
+            self.complete_request(reference, Outcome::Reply(reply));
         }
     }
 
@@ -418,7 +418,7 @@ impl Router {
             return;
         };
         if Arc::ptr_eq(entry, &self.caller) {
-            self.answer(reference, Outcome::Down(reason));
+            self.complete_request(reference, Outcome::Down(reason));
         } else {
             self.put(
                 entry,
@@ -453,7 +453,7 @@ impl Router {
         reason: Term,
         work: &mut VecDeque<Routed>,
     ) {
-        if entry.state().links.end_lost(&from) {
+        if entry.state().links.remove_lost(&from) {
             self.link_broken(entry, from, reason, work);
         }
     }
@@ -502,15 +502,15 @@ impl Router {
     }
 
     pub(super) fn put(&self, entry: &Arc<Entry>, item: Item, work: &mut VecDeque<Routed>) {
-        let taken = entry.mailbox.push(item);
-        if self.overflows(entry, taken) {
+        let pushed = entry.mailbox.push(item);
+        if self.overflows(entry, pushed) {
             self.overflow(entry, work);
         }
     }
 
     /// Whether the process must be terminated for mailbox overflow.
-    fn overflows(&self, entry: &Entry, taken: Result<(), Full>) -> bool {
-        let Err(Full { first }) = taken else {
+    fn overflows(&self, entry: &Entry, pushed: Result<(), Full>) -> bool {
+        let Err(Full { first }) = pushed else {
             return false;
         };
         let guarded = entry.mailbox.is_guarded();
@@ -533,14 +533,14 @@ impl Router {
         if Arc::ptr_eq(entry, &self.caller) && !self.is_stopping() {
             return;
         }
-        let Some(Remains {
+        let Some(ExitCleanup {
             links,
             watched_by,
             monitoring,
             names,
             aliases,
             task,
-        }) = entry.die(&reason)
+        }) = entry.mark_exited(&reason)
         else {
             return;
         };
@@ -591,7 +591,7 @@ impl Router {
         // Wake a waiting receiver. An error means that the receiver was dropped.
         let _ = entry.mailbox.push(Item::Killed);
         if let Some(task) = task {
-            task.end();
+            task.cancel();
         }
     }
 }

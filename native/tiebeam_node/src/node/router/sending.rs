@@ -14,8 +14,8 @@ use crate::node::process::{Destination, Target};
 use crate::node::router::{Routed, Router};
 
 /// Queue size, in multiples of the send buffer, above which a connection is busy for `nosuspend`
-/// sends. Paced senders ([`Router::room`]) fill about one buffer, which must not block such sends.
-/// Four megabytes take 40 ms at 1 Gbit/s.
+/// sends. Paced senders ([`Router::wait_for_capacity`]) fill about one buffer, which must not block
+/// such sends. Four megabytes take 40 ms at 1 Gbit/s.
 const BUSY_FACTOR: usize = 4;
 
 /// Why a `nosuspend` send failed.
@@ -24,7 +24,7 @@ pub(crate) enum NotSent {
     NoConnection,
     /// Too many bytes are queued ahead of the signal.
     Busy {
-        ahead: usize,
+        bytes_ahead: usize,
     },
     Encode(String),
 }
@@ -108,9 +108,9 @@ impl Router {
             return Err(SendError::Stopping);
         }
         let sender = Some(&sender.pid);
-        let taken = self.hand_over(&node, control, Some(message), sender, urgency);
+        let enqueued = self.send_or_dial(&node, control, Some(message), sender, urgency);
         drop(sending);
-        let Err(rejected) = taken else {
+        let Err(rejected) = enqueued else {
             return Ok(());
         };
         match rejected.refused {
@@ -134,25 +134,27 @@ impl Router {
             .connection(node)
             .filter(|connection| !connection.is_closing())
             .ok_or(NotSent::NoConnection)?;
-        let ahead = connection.ahead();
-        if ahead > BUSY_FACTOR * self.limits.send_buffer {
-            return Err(NotSent::Busy { ahead });
+        let bytes_ahead = connection.bytes_ahead();
+        if bytes_ahead > BUSY_FACTOR * self.limits.send_buffer {
+            return Err(NotSent::Busy { bytes_ahead });
         }
         let Some(sending) = sender.sending() else {
             return Ok(());
         };
-        let taken = connection.enqueue(control, payload, Some(&sender.pid), Urgency::Ordinary);
+        let enqueued = connection.enqueue(control, payload, Some(&sender.pid), Urgency::Ordinary);
         drop(sending);
-        match taken.map_err(|rejected| rejected.refused) {
+        match enqueued.map_err(|rejected| rejected.refused) {
             Ok(()) | Err(Refused::Stale) => Ok(()),
             Err(Refused::Closed) => Err(NotSent::NoConnection),
-            Err(Refused::Busy { queued }) => Err(NotSent::Busy { ahead: queued }),
+            Err(Refused::Busy { queued }) => Err(NotSent::Busy {
+                bytes_ahead: queued,
+            }),
             Err(Refused::Encode(reason)) => Err(NotSent::Encode(reason)),
         }
     }
 
     /// Waits until the destination's connection has capacity for this message from `sender`.
-    pub(crate) async fn room(&self, sender: &Pid, to: &Destination, message: &Term) {
+    pub(crate) async fn wait_for_capacity(&self, sender: &Pid, to: &Destination, message: &Term) {
         let node = match to {
             Destination::Pid(pid) => &pid.node,
             Destination::Name { node, .. } => node,
@@ -160,16 +162,16 @@ impl Router {
             Destination::Local(_) => return,
         };
         if let Some(connection) = self.connection(node) {
-            connection.room(sender, message).await;
+            connection.wait_for_capacity(sender, message).await;
         }
         // A tight send loop would otherwise starve the connection's writer.
         tokio::task::coop::consume_budget().await;
     }
 
     /// Waits until the connection to `node` has capacity for a spawn request with these arguments.
-    pub(crate) async fn room_for_request(&self, sender: &Pid, node: &Atom, args: &Term) {
+    pub(crate) async fn wait_for_request_capacity(&self, sender: &Pid, node: &Atom, args: &Term) {
         if let Some(connection) = self.connection(node) {
-            connection.room_for_request(sender, args).await;
+            connection.wait_for_request_capacity(sender, args).await;
         }
     }
 
@@ -217,12 +219,18 @@ impl Router {
 
     pub(crate) fn monitor(&self, entry: &Entry, target: Destination) -> Reference {
         let reference = self.make_reference();
-        self.monitor_as(entry, &entry.pid, target, reference.clone(), Urgency::Must);
+        self.monitor_as(
+            entry,
+            &entry.pid,
+            target,
+            reference.clone(),
+            Urgency::Required,
+        );
         reference
     }
 
     /// Monitors a target using an existing reference, ordered with the messages from `sender`. The
-    /// urgency may be `Late` if a message to the same node follows.
+    /// urgency may be `Deferred` if a message to the same node follows.
     pub(crate) fn monitor_as(
         &self,
         entry: &Entry,

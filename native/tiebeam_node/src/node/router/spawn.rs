@@ -126,7 +126,7 @@ impl Router {
     }
 
     /// Records an outgoing spawn request, so that its reply can be routed to the parent.
-    pub(crate) fn spawn_asked(
+    pub(crate) fn track_spawn_request(
         &self,
         reference: &Reference,
         node: Atom,
@@ -213,7 +213,7 @@ impl Router {
         {
             let _ = reply.send(Err(reason.clone()));
         }
-        self.answer(reference, Outcome::Refused(reason));
+        self.complete_request(reference, Outcome::Refused(reason));
     }
 
     pub(crate) fn spawn_forgotten(&self, reference: &Reference) {

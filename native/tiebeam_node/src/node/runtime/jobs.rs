@@ -28,7 +28,7 @@ impl<T: Send + 'static> Jobs<T> {
     pub(crate) fn spawn(&mut self, job: impl Future<Output = T> + Send + 'static) {
         let mut work = self.schedulers.spawn(job);
         let mut stop = self.stop.subscribe();
-        let waits = async move {
+        let task = async move {
             let stopped = async { stop.wait_for(|stop| *stop).await.map(drop) };
             let done = tokio::select! {
                 done = &mut work => Some(done),
@@ -39,7 +39,7 @@ impl<T: Send + 'static> Jobs<T> {
                 done => done,
             }
         };
-        self.waiting.spawn_on(waits, &self.services);
+        self.waiting.spawn_on(task, &self.services);
     }
 
     /// Waits for the next task to finish. Returns `None` if the set is empty, or an error if the

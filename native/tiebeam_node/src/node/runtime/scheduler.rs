@@ -36,7 +36,7 @@ pub(crate) type Work<T> = async_task::Task<T>;
 
 /// How long a process may hold its thread before queued tasks get another: longer than most polls,
 /// but too short for a person to notice.
-const PATIENCE: Duration = Duration::from_millis(10);
+const BLOCKING_THRESHOLD: Duration = Duration::from_millis(10);
 
 /// Maximum number of blocked threads, matching Tokio's blocking thread limit. Beyond it, processes
 /// have to wait.
@@ -61,8 +61,7 @@ struct Shared {
     queue: Mutex<Queue>,
     /// Wakes a scheduler when a task is queued.
     work: Condvar,
-    /// Wakes the watchdog.
-    look: Condvar,
+    wake_watchdog: Condvar,
 }
 
 #[derive(Default)]
@@ -78,7 +77,7 @@ struct Queue {
     /// Number of idle schedulers.
     idle: usize,
     /// Whether an idle scheduler was notified and has not woken yet.
-    called: bool,
+    notified: bool,
     /// Number of replaced schedulers that are still blocked.
     blocked: usize,
     /// Number of schedulers replaced in each of the last two checks. Temporarily raises the
@@ -100,8 +99,8 @@ struct Queue {
 
 /// The thread to wake after unlocking the queue. If woken earlier, it would only block on the lock.
 #[must_use]
-enum Called {
-    Nobody,
+enum WakeTarget {
+    None,
     Scheduler,
     Watch,
 }
@@ -137,7 +136,7 @@ impl Schedulers {
             count,
             queue: Mutex::default(),
             work: Condvar::new(),
-            look: Condvar::new(),
+            wake_watchdog: Condvar::new(),
         });
         shared.start(&mut shared.queue())?;
         let watch = Arc::clone(&shared);
@@ -197,12 +196,12 @@ impl Schedulers {
     pub(crate) fn close(&self) {
         self.0.queue().closed = true;
         self.0.work.notify_all();
-        self.0.look.notify_all();
+        self.0.wake_watchdog.notify_all();
     }
 
     /// Whether all threads have exited.
     #[cfg(test)]
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_terminated(&self) -> bool {
         Arc::strong_count(&self.0) == 1
     }
 }
@@ -237,7 +236,7 @@ impl Shared {
     }
 
     /// Whether the current thread is one of these schedulers.
-    fn is_here(self: &Arc<Self>) -> bool {
+    fn is_current(self: &Arc<Self>) -> bool {
         QUEUE.get() == Arc::as_ptr(self).addr()
     }
 
@@ -247,12 +246,12 @@ impl Shared {
         let mut queue = self.queue();
         // If a process wakes a task and no other is ready, the same scheduler runs it next, which
         // is cheaper than waking another. If the process blocks, the watchdog steps in.
-        let keeps = !queue.waiting.is_ready() && self.is_here();
+        let run_locally = !queue.waiting.is_ready() && self.is_current();
         if queue.waiting.is_idle() {
             queue.pacer.start(&self.runtime);
         }
         queue.waiting.push(lane, runnable);
-        let called = if keeps {
+        let called = if run_locally {
             queue.call_watch()
         } else {
             self.call(&mut queue)
@@ -263,17 +262,17 @@ impl Shared {
 
     /// Selects an idle scheduler to wake, or starts one. Each woken scheduler wakes the next in
     /// turn.
-    fn call(self: &Arc<Self>, queue: &mut Queue) -> Called {
-        if queue.called || !queue.waiting.is_ready() {
-            return Called::Nobody;
+    fn call(self: &Arc<Self>, queue: &mut Queue) -> WakeTarget {
+        if queue.notified || !queue.waiting.is_ready() {
+            return WakeTarget::None;
         }
         if queue.idle > 0 {
-            queue.called = true;
-            return Called::Scheduler;
+            queue.notified = true;
+            return WakeTarget::Scheduler;
         }
         if queue.schedulers.len() < self.capacity(queue) {
             match self.start(queue) {
-                Ok(()) => return Called::Nobody,
+                Ok(()) => return WakeTarget::None,
                 Err(error) => queue.refused = Some(error),
             }
         }
@@ -288,11 +287,11 @@ impl Shared {
     }
 
     /// Wakes the selected thread.
-    fn wake(&self, called: Called) {
+    fn wake(&self, called: WakeTarget) {
         match called {
-            Called::Nobody => {}
-            Called::Scheduler => self.work.notify_one(),
-            Called::Watch => self.look.notify_one(),
+            WakeTarget::None => {}
+            WakeTarget::Scheduler => self.work.notify_one(),
+            WakeTarget::Watch => self.wake_watchdog.notify_one(),
         }
     }
 
@@ -356,7 +355,7 @@ impl Shared {
                 queue.idle += 1;
                 queue = self.work.wait(queue);
                 queue.idle -= 1;
-                queue.called = false;
+                queue.notified = false;
             }
         } else {
             queue.blocked -= 1;
@@ -372,34 +371,34 @@ impl Shared {
     /// The watchdog loop.
     fn watch(self: Arc<Self>) {
         let mut queue = self.queue();
-        let mut complained = false;
-        let mut looked = 0;
+        let mut warned = false;
+        let mut last_seen = 0;
         while !queue.closed {
             if !queue.waiting.is_ready() {
-                complained = false;
+                warned = false;
                 queue.replaced = [0; 2];
                 if queue.schedulers.len() > self.capacity(&queue) {
                     // Let idle surplus schedulers exit.
                     self.work.notify_all();
                 }
                 // While tasks keep running, each of them could wake the watchdog again.
-                if queue.turns == looked {
+                if queue.turns == last_seen {
                     queue.watch_sleeps = true;
-                    queue = self.look.wait(queue);
+                    queue = self.wake_watchdog.wait(queue);
                     continue;
                 }
             }
-            looked = queue.turns;
-            queue = self.look.wait_timeout(queue, PATIENCE);
+            last_seen = queue.turns;
+            queue = self.wake_watchdog.wait_timeout(queue, BLOCKING_THRESHOLD);
             let blocked = queue.blocked;
             if queue.idle == 0 && queue.waiting.is_ready() {
-                queue.replace(looked);
+                queue.replace(last_seen);
             }
             queue.replaced = [queue.blocked - blocked, queue.replaced[0]];
             let called = self.call(&mut queue);
             self.wake(called);
             let (refused, full) = (queue.refused.take(), queue.blocked == MAX_BLOCKED);
-            if (refused.is_some() || full) && !std::mem::replace(&mut complained, true) {
+            if (refused.is_some() || full) && !std::mem::replace(&mut warned, true) {
                 drop(queue);
                 match refused {
                     Some(error) => error!(
@@ -418,11 +417,11 @@ impl Shared {
 
 impl Queue {
     /// Selects the watchdog for waking, because a task is queued while all schedulers are busy.
-    fn call_watch(&mut self) -> Called {
+    fn call_watch(&mut self) -> WakeTarget {
         if std::mem::take(&mut self.watch_sleeps) {
-            Called::Watch
+            WakeTarget::Watch
         } else {
-            Called::Nobody
+            WakeTarget::None
         }
     }
 
@@ -431,9 +430,9 @@ impl Queue {
     fn replace(&mut self, turns: u64) {
         let blocked = &mut self.blocked;
         self.schedulers.retain(|_, turn| {
-            let stays = *blocked == MAX_BLOCKED || turn.is_none_or(|turn| turn > turns);
-            *blocked += usize::from(!stays);
-            stays
+            let keep = *blocked == MAX_BLOCKED || turn.is_none_or(|turn| turn > turns);
+            *blocked += usize::from(!keep);
+            keep
         });
     }
 }

@@ -54,17 +54,17 @@ async fn nothing_is_forgotten_while_threads_are_blocked() {
 #[tokio::test]
 async fn what_a_task_sets_going_does_not_wait_for_it() {
     let schedulers = Schedulers::start(Handle::current(), 2).unwrap();
-    let (ask, asked) = oneshot::channel();
-    let (answer, answered) = mpsc::channel();
+    let (request_tx, request_rx) = oneshot::channel();
+    let (reply, reply_rx) = mpsc::channel();
     let other = schedulers.spawn(async move {
         // An error only means that no task is waiting for the reply.
-        let _ = answer.send(asked.await.is_ok());
+        let _ = reply.send(request_rx.await.is_ok());
     });
     let blocked = schedulers.spawn(async move {
         // Let the other task start waiting for the request.
         tokio::task::yield_now().await;
-        let _ = ask.send(());
-        answered.recv()
+        let _ = request_tx.send(());
+        reply_rx.recv()
     });
     assert_eq!(blocked.await, Ok(true));
     other.await;
@@ -73,12 +73,12 @@ async fn what_a_task_sets_going_does_not_wait_for_it() {
 #[test]
 fn a_task_finds_tokio() {
     // The application has a single thread, which is busy while the node runs.
-    let program = tokio::runtime::Builder::new_current_thread()
+    let app_runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
-    let of_program = program.handle().id();
-    program.block_on(async {
+    let app_runtime_id = app_runtime.handle().id();
+    app_runtime.block_on(async {
         let runtime = Runtime::start().unwrap();
         let work = runtime.work(async {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -89,9 +89,9 @@ fn a_task_finds_tokio() {
             dialled.await.unwrap().unwrap();
             Handle::current().id()
         });
-        assert_eq!(work.await, of_program);
-        let within = runtime.within(async { Handle::current().id() }).await;
-        assert_eq!(within, runtime.services().id());
+        assert_eq!(work.await, app_runtime_id);
+        let context_id = runtime.in_context(async { Handle::current().id() }).await;
+        assert_eq!(context_id, runtime.services().id());
         // The node is dropped here, where blocking is forbidden.
     });
 }
@@ -137,7 +137,7 @@ async fn threads_end_with_the_node() {
     // Tasks spawned after `close` still run.
     schedulers.spawn(async {}).await;
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
-    while !schedulers.is_over() {
+    while !schedulers.is_terminated() {
         assert!(std::time::Instant::now() < deadline, "threads are left");
         tokio::task::yield_now().await;
     }

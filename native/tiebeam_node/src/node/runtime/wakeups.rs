@@ -78,7 +78,7 @@ mod tests {
 
     /// Runs a test while a task waits on a mailbox. The test receives the mailbox, and a function
     /// that returns the task's wakeup count.
-    fn while_a_task_waits(test: impl FnOnce(mpsc::UnboundedSender<u8>, &dyn Fn() -> usize)) {
+    fn with_waiting_task(test: impl FnOnce(mpsc::UnboundedSender<u8>, &dyn Fn() -> usize)) {
         let (mailbox, mut receiver) = mpsc::unbounded_channel();
         let task = Arc::new(Task::default());
         let waker = Waker::from(Arc::clone(&task));
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_task_is_woken_once_after_all_messages_of_a_read() {
-        while_a_task_waits(|mailbox, wakeups| {
+        with_waiting_task(|mailbox, wakeups| {
             batch(|| {
                 (0..100).for_each(|message| mailbox.send(message).unwrap());
                 assert_eq!(wakeups(), 0);
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_message_of_another_thread_wakes_at_once() {
-        while_a_task_waits(|mailbox, wakeups| {
+        with_waiting_task(|mailbox, wakeups| {
             batch(|| {
                 std::thread::scope(|scope| drop(scope.spawn(|| mailbox.send(1).unwrap())));
                 assert_eq!(wakeups(), 1);
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_reader_that_panics_loses_no_wake_up() {
-        while_a_task_waits(|mailbox, wakeups| {
+        with_waiting_task(|mailbox, wakeups| {
             let read = || {
                 mailbox.send(1).unwrap();
                 std::panic::resume_unwind(Box::new(()));

@@ -25,15 +25,15 @@ const RUST: &str = "rust@127.0.0.1";
 const QUIET: Duration = Duration::from_secs(180);
 
 /// Retry interval for requests to the agent.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Number of workers kept alive on each node.
 const WORKERS: usize = 6;
 
 /// A seeded pseudorandom number generator (SplitMix64).
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -89,25 +89,25 @@ impl Drop for Beam {
 /// The state of a Rust worker. Mirrors the BEAM worker's state.
 struct Worker {
     process: Process,
-    boss: Pid,
+    coordinator: Pid,
     monitors: Vec<Reference>,
     fired: HashSet<Reference>,
     sent: HashMap<Pid, i64>,
-    got: HashMap<Pid, i64>,
-    gone: HashSet<Pid>,
+    received: HashMap<Pid, i64>,
+    exited: HashSet<Pid>,
 }
 
 impl Worker {
-    fn new(process: Process, boss: Pid) -> Self {
+    fn new(process: Process, coordinator: Pid) -> Self {
         process.trap_exit(true);
         Self {
             process,
-            boss,
+            coordinator,
             monitors: Vec::new(),
             fired: HashSet::new(),
             sent: HashMap::new(),
-            got: HashMap::new(),
-            gone: HashSet::new(),
+            received: HashMap::new(),
+            exited: HashSet::new(),
         }
     }
 
@@ -126,7 +126,7 @@ impl Worker {
                     _ => self.violation(format!("unexpected: {message}")),
                 },
                 Signal::Exit { reason, .. } if reason.is_atom("poke") => {}
-                Signal::Exit { from, reason } => self.gone(from, &reason),
+                Signal::Exit { from, reason } => self.on_exit(from, &reason),
                 Signal::Down {
                     reference,
                     target,
@@ -137,7 +137,7 @@ impl Worker {
                     }
                     self.monitors.retain(|other| *other != reference);
                     match target {
-                        Target::Pid(pid) => self.gone(pid, &reason),
+                        Target::Pid(pid) => self.on_exit(pid, &reason),
                         Target::Name(_) if reason.is_atom("noconnection") => self.violation(reason),
                         Target::Name(_) => {}
                     }
@@ -186,7 +186,7 @@ impl Worker {
                 self.process.node().unregister(name.as_str());
             }
             ("spawn", [Term::Atom(node)]) => {
-                let args = vec![Term::from(&self.boss), Term::atom("spawned")];
+                let args = vec![Term::from(&self.coordinator), Term::atom("spawned")];
                 let options = SpawnOptions {
                     link: true,
                     monitor: true,
@@ -208,39 +208,39 @@ impl Worker {
 
     /// Checks that messages arrive in order. Only a disconnect may cause gaps.
     fn receive(&mut self, from: &Pid, n: i64) {
-        let next = self.got.insert(from.clone(), n + 1).unwrap_or(0);
+        let next = self.received.insert(from.clone(), n + 1).unwrap_or(0);
         if n > next {
             self.violation(Term::tuple([Term::atom("lost"), Term::from(from)]));
         } else if n < next {
             self.violation(format!("disorder: {n} after {next} from {from}"));
         }
-        if self.gone.contains(from) {
+        if self.exited.contains(from) {
             self.violation(format!("a message after the death of {from}"));
         }
     }
 
-    fn gone(&mut self, who: Pid, reason: &Term) {
+    fn on_exit(&mut self, pid: Pid, reason: &Term) {
         if reason.is_atom("done") || reason.is_atom("killed") {
-            self.gone.insert(who);
+            self.exited.insert(pid);
         } else if reason.is_atom("noconnection") {
             self.violation(reason.clone());
         } else if !reason.is_atom("noproc") {
-            self.violation(format!("exit of {who}: {reason}"));
+            self.violation(format!("exit of {pid}: {reason}"));
         }
     }
 
-    fn violation(&self, what: impl Into<Term>) {
+    fn violation(&self, detail: impl Into<Term>) {
         let own = Term::from(self.process.pid());
-        let message = Term::tuple([Term::atom("violation"), own, what.into()]);
-        self.process.send(&self.boss, message).unwrap();
+        let message = Term::tuple([Term::atom("violation"), own, detail.into()]);
+        self.process.send(&self.coordinator, message).unwrap();
     }
 }
 
 /// The state of the test.
 struct Storm {
     node: Node,
-    boss: Process,
-    dice: Dice,
+    coordinator: Process,
+    rng: Rng,
     rust: Vec<Pid>,
     beam: Vec<Pid>,
     violations: Vec<String>,
@@ -279,7 +279,7 @@ fn pids(list: &Term) -> Vec<Pid> {
 impl Storm {
     /// Waits for a message, then drains the mailbox.
     async fn listen(&mut self) {
-        let mut signal = Some(self.boss.recv().await.expect("the boss lives"));
+        let mut signal = Some(self.coordinator.recv().await.expect("the boss lives"));
         while let Some(Signal::Message(message)) = signal {
             match message.as_tuple().unwrap() {
                 [tag, Term::Pid(pid)] if tag.is_atom("started") => {
@@ -290,13 +290,15 @@ impl Storm {
                     };
                     workers.push(pid.clone());
                 }
-                [tag, pid, what] if tag.is_atom("violation") => {
-                    let lost = what.is_atom("noconnection")
-                        || what.as_tuple().is_some_and(|what| what[0].is_atom("lost"));
+                [tag, pid, detail] if tag.is_atom("violation") => {
+                    let lost = detail.is_atom("noconnection")
+                        || detail
+                            .as_tuple()
+                            .is_some_and(|detail| detail[0].is_atom("lost"));
                     // A spawn failed because of a disconnect.
-                    let spawn = what.to_string().contains("lost before the reply");
+                    let spawn = detail.to_string().contains("lost before the reply");
                     if !(self.lossy && (lost || spawn)) {
-                        self.violations.push(format!("{pid}: {what}"));
+                        self.violations.push(format!("{pid}: {detail}"));
                     }
                 }
                 [
@@ -311,7 +313,7 @@ impl Storm {
                             Term::Pid(pid),
                             links,
                             Term::Integer(monitors),
-                            by,
+                            watcher,
                             Term::Integer(waiting),
                         ] = worker.as_tuple()?
                         else {
@@ -321,7 +323,7 @@ impl Storm {
                             pid: pid.clone(),
                             links: pids(links).into_iter().collect(),
                             monitors: *monitors,
-                            monitored_by: pids(by),
+                            monitored_by: pids(watcher),
                             waiting: *waiting,
                         })
                     });
@@ -334,7 +336,7 @@ impl Storm {
                 }
                 other => panic!("{other:?}"),
             }
-            signal = self.boss.try_recv();
+            signal = self.coordinator.try_recv();
         }
     }
 
@@ -343,30 +345,34 @@ impl Storm {
         let number = self.inspections;
         let request = Term::tuple([
             Term::atom("inspect"),
-            Term::from(self.boss.pid()),
+            Term::from(self.coordinator.pid()),
             Term::from(number),
         ]);
-        let mut asked = Instant::now();
-        self.boss.send(("agent", BEAM), request.clone()).unwrap();
+        let mut requested_at = Instant::now();
+        self.coordinator
+            .send(("agent", BEAM), request.clone())
+            .unwrap();
         loop {
             if let Some(inspected) = self.inspected.take_if(|seen| seen.number == number) {
                 return inspected;
             }
-            let heard = tokio::time::timeout(AGAIN, self.listen()).await;
+            let received = tokio::time::timeout(RETRY_INTERVAL, self.listen()).await;
             // The request may have been lost with the connection.
-            if heard.is_err() && asked.elapsed() > AGAIN {
-                asked = Instant::now();
-                self.boss.send(("agent", BEAM), request.clone()).unwrap();
+            if received.is_err() && requested_at.elapsed() > RETRY_INTERVAL {
+                requested_at = Instant::now();
+                self.coordinator
+                    .send(("agent", BEAM), request.clone())
+                    .unwrap();
             }
         }
     }
 
     fn start_rust(&mut self) {
         let process = self.node.spawn_anonymous().unwrap();
-        let boss = self.boss.pid().clone();
+        let coordinator = self.coordinator.pid().clone();
         let pid = self
             .node
-            .run(process, |process| Worker::new(process, boss).run());
+            .run(process, |process| Worker::new(process, coordinator).run());
         self.rust.push(pid);
     }
 
@@ -376,14 +382,15 @@ impl Storm {
         }
         let missing = WORKERS.saturating_sub(self.beam.len());
         for _ in 0..missing {
-            let request = Term::tuple([Term::atom("start"), Term::from(self.boss.pid())]);
-            self.boss.send(("agent", BEAM), request).unwrap();
+            let request = Term::tuple([Term::atom("start"), Term::from(self.coordinator.pid())]);
+            self.coordinator.send(("agent", BEAM), request).unwrap();
         }
         while self.beam.len() < WORKERS {
-            let heard = tokio::time::timeout(AGAIN, self.listen()).await;
-            if heard.is_err() {
-                let request = Term::tuple([Term::atom("start"), Term::from(self.boss.pid())]);
-                self.boss.send(("agent", BEAM), request).unwrap();
+            let received = tokio::time::timeout(RETRY_INTERVAL, self.listen()).await;
+            if received.is_err() {
+                let request =
+                    Term::tuple([Term::atom("start"), Term::from(self.coordinator.pid())]);
+                self.coordinator.send(("agent", BEAM), request).unwrap();
             }
         }
     }
@@ -396,16 +403,16 @@ impl Storm {
         } else {
             (&self.beam, &self.rust)
         };
-        let dice = &mut self.dice;
-        let worker = dice.one_of(own).clone();
-        let at = if dice.below(5) == 0 { own } else { others };
-        let target = dice.one_of(at).clone();
-        let name = Term::atom(["w1", "w2", "w3"][dice.below(3)]);
+        let rng = &mut self.rng;
+        let worker = rng.one_of(own).clone();
+        let at = if rng.below(5) == 0 { own } else { others };
+        let target = rng.one_of(at).clone();
+        let name = Term::atom(["w1", "w2", "w3"][rng.below(3)]);
         let node = Term::from(target.node.clone());
         let on_target = |op: &'static str| Term::tuple([Term::atom(op), Term::from(&target)]);
         let mut ops = Vec::new();
-        for _ in 0..=dice.below(6) {
-            ops.push(match dice.below(40) {
+        for _ in 0..=rng.below(6) {
+            ops.push(match rng.below(40) {
                 0..8 => on_target("link"),
                 8..15 => on_target("unlink"),
                 15..19 => on_target("monitor"),
@@ -415,7 +422,7 @@ impl Storm {
                 27..30 => Term::tuple([Term::atom("register"), name.clone()]),
                 30 => Term::tuple([Term::atom("unregister"), name.clone()]),
                 31..38 => {
-                    let size = *dice.one_of(&[0, 10, 1000, 70_000, 300_000]);
+                    let size = *rng.one_of(&[0, 10, 1000, 70_000, 300_000]);
                     let op = Term::atom("send");
                     Term::tuple([op, Term::from(&target), Term::from(size)])
                 }
@@ -423,14 +430,14 @@ impl Storm {
                 _ => on_target("kill"),
             });
         }
-        if dice.below(12) == 0 {
+        if rng.below(12) == 0 {
             ops.push(Term::atom("stop"));
         }
         (worker, ops)
     }
 
     /// Removes the workers that these operations kill or stop.
-    fn mourn(&mut self, worker: &Pid, ops: &[Term]) {
+    fn remove_killed(&mut self, worker: &Pid, ops: &[Term]) {
         for op in ops {
             let dead = match op.as_tuple() {
                 Some([kill, Term::Pid(target)]) if kill.is_atom("kill") => target,
@@ -446,7 +453,7 @@ impl Storm {
     async fn disagreements(&mut self) -> Vec<String> {
         let seen = self.inspect().await;
         let router = self.node.router();
-        let mut wrong = Vec::new();
+        let mut mismatches = Vec::new();
         let workers: BTreeMap<String, &BeamWorker> = seen
             .workers
             .iter()
@@ -459,15 +466,15 @@ impl Storm {
             .filter_map(|pid| router.process(pid))
         {
             let pid = &entry.pid;
-            if pid == self.boss.pid() || pid == router.caller() {
+            if pid == self.coordinator.pid() || pid == router.caller() {
                 continue;
             }
             let state = entry.state();
             if entry.mailbox.len() > 0 {
-                wrong.push(format!("{pid} has not read its mailbox"));
+                mismatches.push(format!("{pid} has not read its mailbox"));
             }
             if state.links.len() != state.links.active().count() {
-                wrong.push(format!("{pid} waits for an acknowledgement of its unlink"));
+                mismatches.push(format!("{pid} waits for an acknowledgement of its unlink"));
             }
             for other in state.links.active() {
                 let linked = if other.node == BEAM {
@@ -480,21 +487,27 @@ impl Storm {
                         .is_some_and(|other| other.state_links(pid))
                 };
                 if !linked {
-                    wrong.push(format!("{pid} is linked to {other}, which does not know"));
+                    mismatches.push(format!("{pid} is linked to {other}, which does not know"));
                 }
             }
             for worker in &seen.workers {
-                let here = state.links.active().any(|other| *other == worker.pid);
-                if worker.links.contains(pid) && !here {
+                let local = state.links.active().any(|other| *other == worker.pid);
+                if worker.links.contains(pid) && !local {
                     let worker = &worker.pid;
-                    wrong.push(format!("{worker} is linked to {pid}, which does not know"));
+                    mismatches.push(format!("{worker} is linked to {pid}, which does not know"));
                 }
             }
-            let ours = state.monitoring.values().filter(|(_, on)| *on == BEAM);
+            let ours = state
+                .monitoring
+                .values()
+                .filter(|(_, target_node)| *target_node == BEAM);
             let theirs = seen.workers.iter().flat_map(|worker| &worker.monitored_by);
-            let (ours, theirs) = (ours.count(), theirs.filter(|by| *by == pid).count());
+            let (ours, theirs) = (
+                ours.count(),
+                theirs.filter(|watcher| *watcher == pid).count(),
+            );
             if ours != theirs {
-                wrong.push(format!(
+                mismatches.push(format!(
                     "{pid} has {ours} monitors, the BEAM knows {theirs}"
                 ));
             }
@@ -503,7 +516,7 @@ impl Storm {
                     *watching.entry(watcher.clone()).or_default() += 1;
                     let known = workers.contains_key(&watcher.to_string());
                     if !known && !self.lossy {
-                        wrong.push(format!(
+                        mismatches.push(format!(
                             "{watcher} is dead and still watches {target:?} {pid}"
                         ));
                     }
@@ -512,19 +525,19 @@ impl Storm {
         }
         for worker in &seen.workers {
             if worker.waiting > 0 {
-                wrong.push(format!("{} has not read its mailbox", worker.pid));
+                mismatches.push(format!("{} has not read its mailbox", worker.pid));
             }
             let known = watching.remove(&worker.pid).unwrap_or(0);
             // OTP 25 can send a monitor created during a disconnect on the next connection, and
             // never send its demonitor. This leaves a harmless extra monitor on this node.
             if known < worker.monitors || (known > worker.monitors && !self.lossy) {
-                let (pid, has) = (&worker.pid, worker.monitors);
-                wrong.push(format!(
-                    "{pid} has {has} monitors, the Rust node knows {known}"
+                let (pid, actual) = (&worker.pid, worker.monitors);
+                mismatches.push(format!(
+                    "{pid} has {actual} monitors, the Rust node knows {known}"
                 ));
             }
         }
-        wrong
+        mismatches
     }
 
     /// Waits until `global` has synchronized the nodes. Until then it has temporary processes and
@@ -557,11 +570,11 @@ impl Storm {
     async fn quiet(&mut self) {
         let deadline = Instant::now() + QUIET;
         loop {
-            let wrong = self.disagreements().await;
-            if wrong.is_empty() {
+            let mismatches = self.disagreements().await;
+            if mismatches.is_empty() {
                 return;
             }
-            assert!(Instant::now() < deadline, "not quiet: {wrong:#?}");
+            assert!(Instant::now() < deadline, "not quiet: {mismatches:#?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -575,8 +588,8 @@ impl Entry {
     }
 }
 
-fn setting(name: &str, or: impl FnOnce() -> u64) -> u64 {
-    std::env::var(name).map_or_else(|_| or(), |text| text.parse().expect("a number"))
+fn setting(name: &str, default: impl FnOnce() -> u64) -> u64 {
+    std::env::var(name).map_or_else(|_| default(), |text| text.parse().expect("a number"))
 }
 
 async fn storm(lossy: bool) {
@@ -598,20 +611,20 @@ async fn storm(lossy: bool) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     node.export_process("storm", "worker", 2, |process, args| async move {
-        let boss = args.0[0].as_pid().unwrap().clone();
+        let coordinator = args.0[0].as_pid().unwrap().clone();
         let started = Term::tuple([Term::atom("started"), Term::from(process.pid())]);
-        let worker = Worker::new(process, boss);
-        worker.process.send(&worker.boss, started).unwrap();
+        let worker = Worker::new(process, coordinator);
+        worker.process.send(&worker.coordinator, started).unwrap();
         match worker.run().await {
             Ok(()) => Ok(Term::atom("ok")),
             Err(reason) => Err(Exception::Exit(reason)),
         }
     });
-    let boss = node.spawn_anonymous().unwrap();
+    let coordinator = node.spawn_anonymous().unwrap();
     let mut storm = Storm {
         node: node.clone(),
-        boss,
-        dice: Dice(seed),
+        coordinator,
+        rng: Rng(seed),
         rust: Vec::new(),
         beam: Vec::new(),
         violations: Vec::new(),
@@ -627,12 +640,12 @@ async fn storm(lossy: bool) {
 
     for step in 0..steps {
         storm.fill().await;
-        let from_rust = storm.dice.below(2) == 0;
+        let from_rust = storm.rng.below(2) == 0;
         let (worker, ops) = storm.ops(from_rust);
-        storm.mourn(&worker, &ops);
+        storm.remove_killed(&worker, &ops);
         let order = Term::tuple([Term::atom("do"), Term::List(ops)]);
-        storm.boss.send(&worker, order).unwrap();
-        if lossy && storm.dice.below(100) == 0 {
+        storm.coordinator.send(&worker, order).unwrap();
+        if lossy && storm.rng.below(100) == 0 {
             node.disconnect(BEAM);
         }
         if step % 500 == 499 {
@@ -643,7 +656,7 @@ async fn storm(lossy: bool) {
     storm.quiet().await;
 
     // Kill all workers, and check that nothing leaks.
-    let everybody: Vec<Pid> = storm
+    let all_workers: Vec<Pid> = storm
         .inspect()
         .await
         .workers
@@ -651,15 +664,14 @@ async fn storm(lossy: bool) {
         .map(|w| w.pid)
         .collect();
     let ours = node.processes();
-    for pid in everybody.iter().chain(&ours) {
-        let is_worker =
-            pid.node == BEAM
-                || !services.contains(pid)
-                    && storm.node.router().process(pid).is_some_and(|entry| {
-                        entry.state().trap_exit && entry.pid != *storm.boss.pid()
-                    });
+    for pid in all_workers.iter().chain(&ours) {
+        let is_worker = pid.node == BEAM
+            || !services.contains(pid)
+                && storm.node.router().process(pid).is_some_and(|entry| {
+                    entry.state().trap_exit && entry.pid != *storm.coordinator.pid()
+                });
         if is_worker {
-            storm.boss.send_exit(pid, Term::atom("kill"));
+            storm.coordinator.send_exit(pid, Term::atom("kill"));
         }
     }
     storm.quiet().await;
@@ -669,8 +681,8 @@ async fn storm(lossy: bool) {
         let counts = (node.processes().len(), after.processes.len());
         // One node's `global` monitors the other's for the duration of a call.
         let names = node.router().monitored_names();
-        let as_before = counts == (processes, before.processes.len()) && names == 0;
-        if as_before && after.workers.is_empty() {
+        let unchanged = counts == (processes, before.processes.len()) && names == 0;
+        if unchanged && after.workers.is_empty() {
             if !lossy {
                 assert_eq!(after.downs, before.downs, "the BEAM saw a nodedown");
                 assert!(
@@ -680,11 +692,11 @@ async fn storm(lossy: bool) {
             }
             break;
         }
-        let but = |these: &Inspection, those: &Inspection| -> Vec<String> {
-            let only = these
+        let difference = |left: &Inspection, right: &Inspection| -> Vec<String> {
+            let only = left
                 .processes
                 .iter()
-                .filter(|process| !those.processes.contains(process));
+                .filter(|process| !right.processes.contains(process));
             only.map(Term::to_string).collect()
         };
         assert!(
@@ -692,8 +704,8 @@ async fn storm(lossy: bool) {
             "{} processes instead of {processes}, {names} monitored names; \
              on the BEAM new: {:#?}, gone: {:#?}",
             counts.0,
-            but(&after, &before),
-            but(&before, &after)
+            difference(&after, &before),
+            difference(&before, &after)
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

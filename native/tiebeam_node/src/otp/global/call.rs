@@ -13,32 +13,30 @@ use super::messages::NameServerRequest;
 #[derive(Debug, Default)]
 pub(super) struct MultiCall {
     waiting: BTreeMap<CallId, Atom>,
-    answers: Vec<(Atom, Term)>,
+    replies: Vec<(Atom, Term)>,
 }
 
 impl MultiCall {
     /// Records the reply to a call, or `None` if the call failed.
-    pub(super) fn answered(&mut self, call: CallId, answer: Option<Term>) {
+    pub(super) fn on_reply(&mut self, call: CallId, reply: Option<Term>) {
         if let Some(node) = self.waiting.remove(&call) {
-            self.answers.extend(answer.map(|answer| (node, answer)));
+            self.replies.extend(reply.map(|reply| (node, reply)));
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Whether all replies are `true`.
     pub(super) fn all_true(&self) -> bool {
-        self.answers
-            .iter()
-            .all(|(_, answer)| answer.is_atom("true"))
+        self.replies.iter().all(|(_, reply)| reply.is_atom("true"))
     }
 
     /// The nodes that replied `true`.
     pub(super) fn granted(self) -> BTreeSet<Atom> {
-        let granted = self.answers.into_iter();
-        let granted = granted.filter(|(_, answer)| answer.is_atom("true"));
+        let granted = self.replies.into_iter();
+        let granted = granted.filter(|(_, reply)| reply.is_atom("true"));
         granted.map(|(node, _)| node).collect()
     }
 }
@@ -51,16 +49,16 @@ impl Machine {
         nodes: &BTreeSet<Atom>,
         request: &NameServerRequest,
     ) -> MultiCall {
-        let mut question = MultiCall::default();
+        let mut query = MultiCall::default();
         for node in nodes {
             if *node == self.config.node {
                 let caller = self.pid(from).clone();
-                let answer = self.serve(&caller, request);
-                question.answers.push((node.clone(), answer));
+                let reply = self.serve(&caller, request);
+                query.replies.push((node.clone(), reply));
                 continue;
             }
             let call = self.next_call();
-            question.waiting.insert(call, node.clone());
+            query.waiting.insert(call, node.clone());
             self.act(Action::Call {
                 call,
                 from,
@@ -69,6 +67,6 @@ impl Machine {
                 connect: !matches!(request, NameServerRequest::DelLock(_)),
             });
         }
-        question
+        query
     }
 }

@@ -29,7 +29,7 @@ pub(super) const NAME: &str = "global_name_server";
 const CHANGES_MAX: usize = 1024;
 
 /// Timeout for a conflict resolver. Shorter than the timeout of the peer's locker.
-const RESOLVE_TIME: Duration = Duration::from_secs(30);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval at which the supervisor checks the driver. Name server calls have no timeout, so if
 /// messages are queued and the driver makes no progress for two intervals, the supervisor kills it
@@ -49,14 +49,14 @@ pub(crate) fn start(node: &Node, options: Options) -> Arc<Shared> {
     functions::export(node);
     let requests = Arc::new(tokio::sync::Mutex::new(requests));
     match Driver::start(node, options, &shared, &requests) {
-        Ok(ended) => {
+        Ok(exited) => {
             let supervisor = Supervisor {
                 node: node.downgrade(),
                 options,
                 shared: Arc::clone(&shared),
                 requests,
             };
-            tokio::spawn(supervisor.run(ended));
+            tokio::spawn(supervisor.run(exited));
         }
         Err(error) => error!("failed to start global: {error}"),
     }
@@ -74,9 +74,9 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    async fn run(self, mut ended: oneshot::Receiver<()>) {
+    async fn run(self, mut exited: oneshot::Receiver<()>) {
         loop {
-            self.watch(&mut ended).await;
+            self.watch(&mut exited).await;
             let Some(node) = self.node.upgrade() else {
                 return;
             };
@@ -90,24 +90,24 @@ impl Supervisor {
             for connection in node.router().connections() {
                 if connection.visible {
                     connection.close(crate::node::connection::Reason::Disconnect);
-                    connection.ended().await;
+                    connection.terminated().await;
                 }
             }
             self.shared.clear();
             match Driver::start(&node, self.options, &self.shared, &self.requests) {
-                Ok(next) => ended = next,
+                Ok(next) => exited = next,
                 Err(error) => return error!("failed to restart global: {error}"),
             }
         }
     }
 
     /// Waits for the driver to exit, and kills it if it stalls.
-    async fn watch(&self, ended: &mut oneshot::Receiver<()>) {
+    async fn watch(&self, exited: &mut oneshot::Receiver<()>) {
         let mut stuck = 0;
         let mut steps = 0;
         loop {
             // The driver holds the sender until it is dropped.
-            if tokio::time::timeout(WATCHDOG_INTERVAL, &mut *ended)
+            if tokio::time::timeout(WATCHDOG_INTERVAL, &mut *exited)
                 .await
                 .is_ok()
             {
@@ -153,8 +153,8 @@ struct Driver {
     waiting: HashMap<Ticket, Waiting>,
     last_ticket: u64,
     /// The events from tasks that the driver has spawned.
-    found: mpsc::UnboundedReceiver<Event>,
-    finder: mpsc::UnboundedSender<Event>,
+    task_events: mpsc::UnboundedReceiver<Event>,
+    task_events_tx: mpsc::UnboundedSender<Event>,
     stopping: bool,
 }
 
@@ -195,9 +195,9 @@ impl Driver {
             creation: CREATION_BASE + extension + i64::from(node.creation()),
             seed: rand::random(),
         });
-        let (finder, found) = mpsc::unbounded_channel();
+        let (task_events_tx, task_events) = mpsc::unbounded_channel();
         let (shared, requests) = (Arc::clone(shared), Arc::clone(requests));
-        let (alive, ended) = oneshot::channel::<()>();
+        let (alive, exited) = oneshot::channel::<()>();
         let node = node.clone();
         node.clone().serve(name_server, |name_server| {
             let driver = Self {
@@ -213,8 +213,8 @@ impl Driver {
                 watched: HashMap::new(),
                 waiting: HashMap::new(),
                 last_ticket: 0,
-                found,
-                finder,
+                task_events,
+                task_events_tx,
                 stopping: false,
             };
             async move {
@@ -223,7 +223,7 @@ impl Driver {
                 Ok(())
             }
         });
-        Ok(ended)
+        Ok(exited)
     }
 
     async fn run(mut self, requests: Requests) {
@@ -243,13 +243,13 @@ impl Driver {
                     None => std::future::pending().await,
                 }
             };
-            let room = self.machine.waiting_changes() < CHANGES_MAX;
+            let has_capacity = self.machine.waiting_changes() < CHANGES_MAX;
             let input = tokio::select! {
                 signal = self.name_server.recv() => Input::Signal(Actor::NameServer, signal),
                 signal = self.locker.recv() => Input::Signal(Actor::Locker, signal),
                 signal = self.registrar.recv() => Input::Signal(Actor::Registrar, signal),
-                Some(event) = self.found.recv() => Input::Event(event),
-                Some(request) = requests.recv(), if room => Input::Request(request),
+                Some(event) = self.task_events.recv() => Input::Event(event),
+                Some(request) = requests.recv(), if has_capacity => Input::Request(request),
                 () = wake => Input::Woke,
             };
             let event = match input {
@@ -291,7 +291,7 @@ impl Driver {
                 let ticket = self.ticket(Waiting::Change(done));
                 Event::Change { ticket, change }
             }
-            HandleRequest::Sync(done) => Event::Asked {
+            HandleRequest::Sync(done) => Event::Request {
                 ticket: self.ticket(Waiting::Sync(done)),
                 from: self.name_server.pid().clone(),
                 request: NameServerRequest::Sync(self.node.nodes()),
@@ -312,8 +312,8 @@ impl Driver {
             }) => Some(Event::NodeDown(node)),
             Signal::Down { reference, .. } => {
                 if let Some((from, call)) = self.calls.remove(&reference) {
-                    let answer = None;
-                    return Some(Event::Answered { from, call, answer });
+                    let reply = None;
+                    return Some(Event::Reply { from, call, reply });
                 }
                 let watch = self.watched.remove(&reference)?;
                 self.watches.remove(&watch);
@@ -325,8 +325,8 @@ impl Driver {
                     return None;
                 }
                 let from = reply_to.pid().clone();
-                match NameServerRequest::of_term(request) {
-                    Ok(request) => Some(Event::Asked {
+                match NameServerRequest::from_term(request) {
+                    Ok(request) => Some(Event::Request {
                         ticket: self.ticket(Waiting::Caller(reply_to)),
                         from,
                         request,
@@ -338,7 +338,7 @@ impl Driver {
                     }
                 }
             }
-            Signal::Cast(cast) if actor == Actor::NameServer => match Message::of_cast(cast) {
+            Signal::Cast(cast) if actor == Actor::NameServer => match Message::from_cast(cast) {
                 Ok(message) => message.map(Event::Received),
                 Err(malformed) => {
                     warn!("unexpected cast to {NAME}: {malformed}");
@@ -358,10 +358,10 @@ impl Driver {
             let Term::Tuple(mut elements) = message else {
                 return None;
             };
-            let answer = elements.pop();
-            return Some(Event::Answered { from, call, answer });
+            let reply = elements.pop();
+            return Some(Event::Reply { from, call, reply });
         }
-        match (actor, Message::of_plain(message)) {
+        match (actor, Message::from_plain(message)) {
             (Actor::NameServer, Ok(message)) => Some(Event::Received(message)),
             (Actor::Locker, Ok(message)) => Some(Event::LockerReceived(message)),
             (Actor::Registrar, Ok(_)) => None,
@@ -425,7 +425,7 @@ impl Driver {
                 }
             }
             Action::Connect { node } => {
-                let (own, finder) = (self.node.clone(), self.finder.clone());
+                let (own, task_events_tx) = (self.node.clone(), self.task_events_tx.clone());
                 tokio::spawn(async move {
                     let result = own.connect(node.as_str()).await;
                     if let Err(error) = &result {
@@ -433,7 +433,7 @@ impl Driver {
                     }
                     let up = result.is_ok();
                     // The driver may have exited in the meantime.
-                    drop(finder.send(Event::Connected { node, up }));
+                    drop(task_events_tx.send(Event::Connected { node, up }));
                 });
             }
             Action::Disconnect { node } => {
@@ -444,17 +444,17 @@ impl Driver {
                 my_tag,
                 conflicts,
             } => {
-                let (own, finder) = (self.node.clone(), self.finder.clone());
+                let (own, task_events_tx) = (self.node.clone(), self.task_events_tx.clone());
                 tokio::spawn(async move {
                     let verdicts = resolve_all(&own, conflicts).await;
-                    drop(finder.send(Event::Resolved {
+                    drop(task_events_tx.send(Event::Resolved {
                         node,
                         my_tag,
                         verdicts,
                     }));
                 });
             }
-            Action::Named { name, pid } => self.shared.set_name(name, pid),
+            Action::NameChanged { name, pid } => self.shared.set_name(name, pid),
             Action::Locked { resource, held } => {
                 let held = held.map(|(requester, holders)| {
                     let holders = holders.into_iter();
@@ -475,7 +475,7 @@ impl Driver {
         let (router, entry) = (self.node.router(), self.process(from).entry());
         // The peer's name server waits for each of these messages, so a merely slow connection must
         // not refuse them.
-        let result = router.send_as(entry, &entry.pid, to.into(), message, Urgency::Must);
+        let result = router.send_as(entry, &entry.pid, to.into(), message, Urgency::Required);
         self.sent(result);
     }
 
@@ -506,8 +506,8 @@ impl Driver {
         connect: bool,
     ) {
         if !connect && !self.is_connected(&node) {
-            let answer = None;
-            drop(self.finder.send(Event::Answered { from, call, answer }));
+            let reply = None;
+            drop(self.task_events_tx.send(Event::Reply { from, call, reply }));
             return;
         }
         let to = (Atom::of(NAME), node);
@@ -534,11 +534,11 @@ async fn resolve_all(node: &Node, conflicts: Vec<Conflict>) -> Vec<Verdict> {
             Term::from(&ours.pid),
         ];
         let owner = ours.pid.node.as_str();
-        let answer = node
-            .rpc(owner, "global", "resolve_it", args, RESOLVE_TIME)
+        let reply = node
+            .rpc(owner, "global", "resolve_it", args, RESOLVE_TIMEOUT)
             .await;
-        verdicts.push(match answer {
-            Ok(value) => Verdict::Answered(value),
+        verdicts.push(match reply {
+            Ok(value) => Verdict::Replied(value),
             Err(error) => {
                 warn!(name = %ours.name, "failed to resolve a name conflict on {owner}: {error}");
                 Verdict::Failed

@@ -23,7 +23,7 @@ const REQUESTS_MAX: usize = 64;
 
 /// Retry delay when a name still belongs to an exited local process, whose `DOWN` the service is
 /// about to receive.
-const NEWS: Duration = Duration::from_millis(1);
+const DOWN_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// A request from a handle to the driver.
 #[derive(Debug)]
@@ -258,7 +258,9 @@ impl Global {
         loop {
             match self.change(Change::Register(entry.clone())).await? {
                 Outcome::Done => return Ok(()),
-                Outcome::NameTaken(pid) if self.has_ended(&pid) => tokio::time::sleep(NEWS).await,
+                Outcome::NameTaken(pid) if self.has_exited(&pid) => {
+                    tokio::time::sleep(DOWN_RETRY_DELAY).await
+                }
                 Outcome::NameTaken(pid) => return Err(GlobalError::NameTaken { name, pid }),
                 Outcome::ProcessNamed(name) => return Err(GlobalError::ProcessNamed(name)),
             }
@@ -296,12 +298,12 @@ impl Global {
             warn_if_confused("global name", &name, |name| names.contains_key(name));
             return None;
         };
-        (!self.has_ended(&pid)).then_some(pid)
+        (!self.has_exited(&pid)).then_some(pid)
     }
 
     /// Whether `pid` is a local process that has exited. The table is updated shortly after the
     /// exit.
-    fn has_ended(&self, pid: &Pid) -> bool {
+    fn has_exited(&self, pid: &Pid) -> bool {
         pid.node == *self.node.name() && !self.node.is_process_alive(pid)
     }
 
@@ -333,7 +335,7 @@ impl Global {
     pub async fn sync(&self) -> Result<(), GlobalError> {
         let _pace = pace();
         let (done, synced) = oneshot::channel();
-        self.ask(HandleRequest::Sync(done)).await?;
+        self.request(HandleRequest::Sync(done)).await?;
         synced.await.map_err(|_| GlobalError::Ended)
     }
 
@@ -354,19 +356,19 @@ impl Global {
         let mut nodes = self.node.nodes();
         nodes.push(self.node.name().clone());
         let mut lock = GlobalLock { process, id, nodes };
-        let mut times = 0;
+        let mut attempts = 0;
         loop {
             if lock.try_set(self.shared()).await? {
                 return Ok(Some(lock));
             }
-            if retries.is_some_and(|retries| times >= retries) {
+            if retries.is_some_and(|retries| attempts >= retries) {
                 return Ok(None);
             }
             // The backoff of `global:random_sleep/1`: the upper bound doubles from 250 ms to 8 s.
-            times = times.saturating_add(1);
-            let longest = 125 << times.min(6);
-            let pause = rand::random_range(1..=longest.min(8000));
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            attempts = attempts.saturating_add(1);
+            let max_delay = 125 << attempts.min(6);
+            let delay = rand::random_range(1..=max_delay.min(8000));
+            tokio::time::sleep(Duration::from_millis(delay)).await;
         }
     }
 
@@ -397,15 +399,15 @@ impl Global {
     async fn change(&self, change: Change) -> Result<Outcome, GlobalError> {
         let _pace = pace();
         let (done, changed) = oneshot::channel();
-        self.ask(HandleRequest::Change(change, done)).await?;
+        self.request(HandleRequest::Change(change, done)).await?;
         changed.await.map_err(|_| GlobalError::Ended)
     }
 
-    async fn ask(&self, asked: HandleRequest) -> Result<(), GlobalError> {
+    async fn request(&self, request: HandleRequest) -> Result<(), GlobalError> {
         if self.node.router().is_stopping() {
             return Err(GlobalError::Ended);
         }
-        let sent = self.shared().requests.send(asked).await;
+        let sent = self.shared().requests.send(request).await;
         sent.map_err(|_| GlobalError::Ended)
     }
 }
@@ -448,7 +450,7 @@ impl GlobalLock {
     pub async fn del_lock(mut self) -> Result<(), GlobalError> {
         let nodes = std::mem::take(&mut self.nodes);
         let request = NameServerRequest::DelLock(self.id.clone());
-        self.ask(nodes, &request).await.map(drop)
+        self.multi_call(nodes, &request).await.map(drop)
     }
 
     async fn try_set(&mut self, shared: &Shared) -> Result<bool, GlobalError> {
@@ -458,25 +460,25 @@ impl GlobalLock {
             return Ok(false);
         }
         let request = NameServerRequest::SetLock(self.id.clone());
-        let answers = self.ask(self.nodes.clone(), &request).await?;
-        if answers.iter().all(|(_, granted)| *granted) {
+        let replies = self.multi_call(self.nodes.clone(), &request).await?;
+        if replies.iter().all(|(_, granted)| *granted) {
             return Ok(true);
         }
-        let granted = answers.into_iter().filter(|(_, granted)| *granted);
+        let granted = replies.into_iter().filter(|(_, granted)| *granted);
         let granted = granted.map(|(node, _)| node).collect();
         let request = NameServerRequest::DelLock(self.id.clone());
-        self.ask(granted, &request).await?;
+        self.multi_call(granted, &request).await?;
         Ok(false)
     }
 
     /// Calls the name servers of `nodes`, and returns their replies. Nodes that are down cannot
     /// veto, and are omitted.
-    async fn ask(
+    async fn multi_call(
         &mut self,
         nodes: Vec<Atom>,
         request: &NameServerRequest,
     ) -> Result<Vec<(Atom, bool)>, GlobalError> {
-        let mut asked: Vec<(Reference, Atom)> = Vec::with_capacity(nodes.len());
+        let mut pending: Vec<(Reference, Atom)> = Vec::with_capacity(nodes.len());
         for node in nodes {
             let to = (Atom::of(NAME), node.clone());
             let reference = self.process.monitor(to.clone());
@@ -487,36 +489,36 @@ impl GlobalLock {
                 request.to_term(),
             ];
             match self.process.send(to, Term::tuple(call)) {
-                Ok(()) => asked.push((reference, node)),
+                Ok(()) => pending.push((reference, node)),
                 Err(error) => {
                     self.process.demonitor(&reference);
                     return Err(error.into());
                 }
             }
         }
-        let mut answers = Vec::with_capacity(asked.len());
-        while !asked.is_empty() {
+        let mut replies = Vec::with_capacity(pending.len());
+        while !pending.is_empty() {
             let Some(signal) = self.process.recv().await else {
                 return Err(GlobalError::Ended);
             };
-            let (reference, answer) = match signal {
+            let (reference, reply) = match signal {
                 Signal::Message(Term::Tuple(reply)) => match <[Term; 2]>::try_from(reply) {
-                    Ok([Term::Reference(tag), answer]) => (tag, Some(answer)),
+                    Ok([Term::Reference(tag), reply]) => (tag, Some(reply)),
                     _ => continue,
                 },
                 Signal::Down { reference, .. } => (reference, None),
                 _ => continue,
             };
-            let Some(at) = asked.iter().position(|(other, _)| *other == reference) else {
+            let Some(at) = pending.iter().position(|(other, _)| *other == reference) else {
                 continue;
             };
-            let (_, node) = asked.swap_remove(at);
-            if let Some(answer) = answer {
+            let (_, node) = pending.swap_remove(at);
+            if let Some(reply) = reply {
                 self.process.demonitor(&reference);
-                answers.push((node, answer.is_atom("true")));
+                replies.push((node, reply.is_atom("true")));
             }
         }
-        Ok(answers)
+        Ok(replies)
     }
 }
 

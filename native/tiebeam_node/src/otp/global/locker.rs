@@ -1,10 +1,10 @@
 //! The locker, which acquires the `global` lock in this partition for one session at a time.
 //!
 //! Both sides of a session use the same requester id, the sorted pids of both lockers, so nodes
-//! that belong to both partitions grant both requests. The partition's greatest node (the *boss*)
-//! is locked first: the locker that wins there will most likely win on the others. The initiating
-//! locker also locks the peer; otherwise the two partitions could deadlock. Source:
-//! `global:the_locker_message/2` and the functions after it.
+//! that belong to both partitions grant both requests. The partition's greatest node (the
+//! coordinator, `Boss` in OTP) is locked first: the locker that wins there will most likely win on
+//! the others. The initiating locker also locks the peer; otherwise the two partitions could
+//! deadlock. Source: `global:the_locker_message/2` and the functions after it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -28,10 +28,10 @@ const DELAY_MAX: Duration = Duration::from_millis(3000);
 
 /// How long to hold the lock for a stalled peer before probing its name server, and the timeout of
 /// that probe.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of messages queued while the locker is busy. Each peer accounts for one or two.
-const LETTERS_MAX: usize = 1 << 16;
+const MAX_QUEUED: usize = 1 << 16;
 
 /// A node waiting to be merged.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub(super) struct Peer {
     pub(super) locker: Pid,
     pub(super) version: i64,
     pub(super) my_tag: i64,
-    pub(super) his_tag: Term,
+    pub(super) peer_tag: Term,
 }
 
 /// A message to the locker.
@@ -77,19 +77,19 @@ pub(super) struct Finish {
 /// a thousand conflicts sequentially. OTP relies on ticks alone, but a live peer with a hung name
 /// server would then block registrations in the whole partition.
 #[derive(Debug)]
-enum Patience {
+enum Liveness {
     /// No probe is due before this deadline.
     Until(Instant),
     /// This call is probing its name server, which must reply by the deadline.
-    Asked(CallId, Instant),
+    Probing(CallId, Instant),
     /// The probe timed out, and the peer is being disconnected.
     Lost,
 }
 
-impl Patience {
+impl Liveness {
     fn deadline(&self) -> Option<Instant> {
         match self {
-            Self::Until(at) | Self::Asked(_, at) => Some(*at),
+            Self::Until(at) | Self::Probing(_, at) => Some(*at),
             Self::Lost => None,
         }
     }
@@ -102,11 +102,11 @@ enum Phase {
     Idle,
     Locking(Locking),
     /// This partition is locked and the peer was notified. Waiting for it to lock its own.
-    Asking {
+    AwaitingPeer {
         peer: Peer,
         id: LockId,
         nodes: BTreeSet<Atom>,
-        patience: Patience,
+        liveness: Liveness,
     },
     /// Both partitions are locked until the session is over.
     Holding {
@@ -114,51 +114,51 @@ enum Phase {
         my_tag: i64,
         id: LockId,
         nodes: BTreeSet<Atom>,
-        patience: Patience,
+        liveness: Liveness,
     },
-    /// The lock is being released, on the boss last, so that the next locker to win there also wins
-    /// on the rest.
+    /// The lock is being released, on the coordinator last, so that the next locker to win there
+    /// also wins on the rest.
     Unlocking {
         id: LockId,
-        boss: Option<Atom>,
+        coordinator: Option<Atom>,
         call: MultiCall,
     },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Role {
-    Beginning,
-    Answering,
+    Initiator,
+    Responder,
 }
 
-/// A lock acquisition in progress: first on the boss, then on this node (and the peer, if this side
-/// initiates), then on the rest of the partition.
+/// A lock acquisition in progress: first on the coordinator, then on this node (and the peer, if
+/// this side initiates), then on the rest of the partition.
 #[derive(Debug)]
 struct Locking {
     peer: Peer,
     role: Role,
     id: LockId,
     step: Step,
-    boss: Atom,
-    taken: BTreeSet<Atom>,
-    asked: BTreeSet<Atom>,
+    coordinator: Atom,
+    acquired: BTreeSet<Atom>,
+    requested: BTreeSet<Atom>,
     call: MultiCall,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
-    Boss,
+    Coordinator,
     Near,
     Known,
     /// A node refused, so the acquired locks are being released.
-    Back,
+    Rollback,
 }
 
 /// The locker's state; see the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Locker {
     peers: Vec<Peer>,
-    letters: VecDeque<LockerMessage>,
+    inbox: VecDeque<LockerMessage>,
     phase: Phase,
     /// When to initiate a merge with one of the peers.
     wake: Option<Instant>,
@@ -166,35 +166,39 @@ pub(super) struct Locker {
 }
 
 impl Locker {
-    pub(super) fn letter(&mut self, letter: LockerMessage) {
-        if self.letters.len() >= LETTERS_MAX && matches!(letter, LockerMessage::LockSet { .. }) {
+    pub(super) fn enqueue(&mut self, message: LockerMessage) {
+        if self.inbox.len() >= MAX_QUEUED && matches!(message, LockerMessage::LockSet { .. }) {
             // A locker that gets no reply is unblocked when its session ends.
             warn!(
-                limit = LETTERS_MAX,
+                limit = MAX_QUEUED,
                 "global locker queue is full, dropped a message"
             );
             return;
         }
-        self.letters.push_back(letter);
+        self.inbox.push_back(message);
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         match &self.phase {
             Phase::Idle => self.wake,
-            Phase::Asking { patience, .. } | Phase::Holding { patience, .. } => patience.deadline(),
+            Phase::AwaitingPeer { liveness, .. } | Phase::Holding { liveness, .. } => {
+                liveness.deadline()
+            }
             Phase::Locking(_) | Phase::Unlocking { .. } => None,
         }
     }
 
     /// Handles the reply to one of the locker's calls.
-    pub(super) fn answered(&mut self, now: Instant, call: CallId, answer: Option<Term>) {
+    pub(super) fn on_reply(&mut self, now: Instant, call: CallId, reply: Option<Term>) {
         match &mut self.phase {
-            Phase::Locking(Locking { call: question, .. })
-            | Phase::Unlocking { call: question, .. } => question.answered(call, answer),
-            Phase::Asking { patience, .. } | Phase::Holding { patience, .. } => {
-                let asked = matches!(patience, Patience::Asked(asked, _) if *asked == call);
-                if asked && answer.is_some() {
-                    *patience = Patience::Until(now + PATIENCE);
+            Phase::Locking(Locking { call: query, .. }) | Phase::Unlocking { call: query, .. } => {
+                query.on_reply(call, reply)
+            }
+            Phase::AwaitingPeer { liveness, .. } | Phase::Holding { liveness, .. } => {
+                let requested =
+                    matches!(liveness, Liveness::Probing(requested, _) if *requested == call);
+                if requested && reply.is_some() {
+                    *liveness = Liveness::Until(now + STALL_TIMEOUT);
                 }
             }
             Phase::Idle => {}
@@ -203,14 +207,14 @@ impl Locker {
 
     #[cfg(test)]
     pub(super) fn is_locking(&self) -> bool {
-        !matches!(self.phase, Phase::Idle) || !self.letters.is_empty()
+        !matches!(self.phase, Phase::Idle) || !self.inbox.is_empty()
     }
 
     fn find(&self, node: &Atom, my_tag: Option<&Term>) -> Option<&Peer> {
-        let is_it = |peer: &&Peer| {
+        let is_match = |peer: &&Peer| {
             peer.node == *node && my_tag.is_none_or(|tag| *tag == Term::from(peer.my_tag))
         };
-        self.peers.iter().find(is_it)
+        self.peers.iter().find(is_match)
     }
 
     fn forget(&mut self, node: &Atom, my_tag: &Term) {
@@ -228,20 +232,24 @@ impl Machine {
             let (phase, progress) = match phase {
                 Phase::Idle => self.idle(),
                 Phase::Locking(locking) => self.locking(locking),
-                Phase::Asking {
+                Phase::AwaitingPeer {
                     peer,
                     id,
                     nodes,
-                    patience,
-                } => self.asking(peer, id, nodes, patience),
+                    liveness,
+                } => self.await_peer(peer, id, nodes, liveness),
                 Phase::Holding {
                     node,
                     my_tag,
                     id,
                     nodes,
-                    patience,
-                } => self.holding(node, my_tag, id, nodes, patience),
-                Phase::Unlocking { id, boss, call } => self.unlocking(id, boss, call),
+                    liveness,
+                } => self.holding(node, my_tag, id, nodes, liveness),
+                Phase::Unlocking {
+                    id,
+                    coordinator,
+                    call,
+                } => self.unlocking(id, coordinator, call),
             };
             if matches!(phase, Phase::Idle) && !was_idle {
                 self.set_wake();
@@ -267,16 +275,16 @@ impl Machine {
     }
 
     fn idle(&mut self) -> (Phase, bool) {
-        if let Some(letter) = self.locker.letters.pop_front() {
-            return (self.letter(letter), true);
+        if let Some(message) = self.locker.inbox.pop_front() {
+            return (self.handle_locker_message(message), true);
         }
         if self.locker.wake.is_none_or(|wake| wake > self.now) {
             return (Phase::Idle, false);
         }
-        let (known, anew) = (&self.known, &self.anew);
+        let (known, resyncing) = (&self.known, &self.resyncing);
         self.locker
             .peers
-            .retain(|peer| !known.contains_key(&peer.node) || anew.contains(&peer.node));
+            .retain(|peer| !known.contains_key(&peer.node) || resyncing.contains(&peer.node));
         let free = self.locks.global().is_none();
         let count = self.locker.peers.len() as u64;
         if count == 0 || !free {
@@ -285,7 +293,7 @@ impl Machine {
         }
         let chosen = self.random.below(count) as usize;
         let peer = self.locker.peers[chosen].clone();
-        match self.start_locking(peer, Role::Beginning) {
+        match self.start_locking(peer, Role::Initiator) {
             Phase::Idle => {
                 self.set_wake();
                 (Phase::Idle, false)
@@ -294,8 +302,8 @@ impl Machine {
         }
     }
 
-    fn letter(&mut self, letter: LockerMessage) -> Phase {
-        match letter {
+    fn handle_locker_message(&mut self, message: LockerMessage) -> Phase {
+        match message {
             LockerMessage::Peer(peer) => {
                 self.locker.peers.push(peer);
                 self.set_wake();
@@ -307,14 +315,14 @@ impl Machine {
                 finish,
             } => {
                 self.locker.forget(&node, &my_tag);
-                self.tell_partition(finish);
+                self.notify_partition(finish);
                 Phase::Idle
             }
             // The reply to a withdrawn request.
             LockerMessage::LockSet { set: false, .. } => Phase::Idle,
             LockerMessage::LockSet { locker, my_tag, .. } => {
                 match self.locker.find(&locker.node, my_tag.as_ref()).cloned() {
-                    Some(peer) => self.start_locking(peer, Role::Answering),
+                    Some(peer) => self.start_locking(peer, Role::Responder),
                     None => {
                         let known = self.known_list();
                         let message = Message::no_session(&self.config.locker, known);
@@ -338,17 +346,17 @@ impl Machine {
             resource: Term::atom(GLOBAL),
             requester: Term::list(lockers.map(Term::from)),
         };
-        let boss = self.boss();
+        let coordinator = self.coordinator();
         // Only check the local lock for now. Acquiring it could block a locker that has already
-        // locked the boss.
-        let hopeless = boss != self.config.node && !self.locks.can_set(&id);
-        let (step, asked) = match hopeless {
-            true => (Step::Back, BTreeSet::new()),
-            false => (Step::Boss, BTreeSet::from([boss.clone()])),
+        // locked the coordinator.
+        let is_blocked = coordinator != self.config.node && !self.locks.can_set(&id);
+        let (step, requested) = match is_blocked {
+            true => (Step::Rollback, BTreeSet::new()),
+            false => (Step::Coordinator, BTreeSet::from([coordinator.clone()])),
         };
         let call = self.multi_call(
             Actor::Locker,
-            &asked,
+            &requested,
             &NameServerRequest::SetLock(id.clone()),
         );
         Phase::Locking(Locking {
@@ -356,62 +364,62 @@ impl Machine {
             role,
             id,
             step,
-            boss,
-            taken: BTreeSet::new(),
-            asked,
+            coordinator,
+            acquired: BTreeSet::new(),
+            requested,
             call,
         })
     }
 
     fn locking(&mut self, mut locking: Locking) -> (Phase, bool) {
-        if !locking.call.is_over() {
+        if !locking.call.is_complete() {
             return (Phase::Locking(locking), false);
         }
         let call = std::mem::take(&mut locking.call);
-        if locking.step == Step::Back {
+        if locking.step == Step::Rollback {
             return (self.not_locked(locking), true);
         }
         if !call.all_true() {
-            let mut back = call.granted();
-            back.append(&mut locking.taken);
-            return (self.step_back(locking, back), true);
+            let mut to_release = call.granted();
+            to_release.append(&mut locking.acquired);
+            return (self.step_back(locking, to_release), true);
         }
-        locking.taken.append(&mut locking.asked);
+        locking.acquired.append(&mut locking.requested);
         let (step, next) = match locking.step {
-            Step::Boss => {
+            Step::Coordinator => {
                 let mut near = BTreeSet::from([self.config.node.clone()]);
-                if locking.role == Role::Beginning {
+                if locking.role == Role::Initiator {
                     near.insert(locking.peer.node.clone());
                 }
                 (Step::Near, near)
             }
             Step::Near => (Step::Known, self.known.keys().cloned().collect()),
-            Step::Known | Step::Back => return (self.have_locked(locking), true),
+            Step::Known | Step::Rollback => return (self.have_locked(locking), true),
         };
         locking.step = step;
-        locking.asked = next;
-        locking.asked.remove(&locking.boss);
-        let contended = locking.asked.contains(&self.config.node)
-            && locking.asked.len() > 1
+        locking.requested = next;
+        locking.requested.remove(&locking.coordinator);
+        let contended = locking.requested.contains(&self.config.node)
+            && locking.requested.len() > 1
             && !self.locks.can_set(&locking.id);
         if contended {
-            let back = std::mem::take(&mut locking.taken);
-            return (self.step_back(locking, back), true);
+            let to_release = std::mem::take(&mut locking.acquired);
+            return (self.step_back(locking, to_release), true);
         }
         let request = NameServerRequest::SetLock(locking.id.clone());
-        locking.call = self.multi_call(Actor::Locker, &locking.asked, &request);
+        locking.call = self.multi_call(Actor::Locker, &locking.requested, &request);
         (Phase::Locking(locking), true)
     }
 
-    fn step_back(&mut self, mut locking: Locking, back: BTreeSet<Atom>) -> Phase {
-        locking.step = Step::Back;
+    fn step_back(&mut self, mut locking: Locking, to_release: BTreeSet<Atom>) -> Phase {
+        locking.step = Step::Rollback;
         let request = NameServerRequest::DelLock(locking.id.clone());
-        locking.call = self.multi_call(Actor::Locker, &back, &request);
+        locking.call = self.multi_call(Actor::Locker, &to_release, &request);
         Phase::Locking(locking)
     }
 
     fn not_locked(&mut self, locking: Locking) -> Phase {
-        if locking.role == Role::Answering {
+        if locking.role == Role::Responder {
             self.send_lock_set(&locking.peer, false);
         }
         self.locker.just_synced = false;
@@ -423,7 +431,7 @@ impl Machine {
             peer,
             role,
             id,
-            taken: mut nodes,
+            acquired: mut nodes,
             ..
         } = locking;
         nodes.insert(self.config.node.clone());
@@ -436,47 +444,47 @@ impl Machine {
             }
             return self.start_unlocking(id, nodes);
         }
-        let patience = Patience::Until(self.now + PATIENCE);
+        let liveness = Liveness::Until(self.now + STALL_TIMEOUT);
         self.send_lock_set(&peer, true);
         match role {
-            Role::Beginning => Phase::Asking {
+            Role::Initiator => Phase::AwaitingPeer {
                 peer,
                 id,
                 nodes,
-                patience,
+                liveness,
             },
-            Role::Answering => {
+            Role::Responder => {
                 self.locked(&peer.node, peer.my_tag, &id);
                 Phase::Holding {
                     node: peer.node,
                     my_tag: peer.my_tag,
                     id,
                     nodes,
-                    patience,
+                    liveness,
                 }
             }
         }
     }
 
     /// Waits for the peer's lock. Messages about other peers stay queued.
-    fn asking(
+    fn await_peer(
         &mut self,
         peer: Peer,
         id: LockId,
         nodes: BTreeSet<Atom>,
-        patience: Patience,
+        liveness: Liveness,
     ) -> (Phase, bool) {
         let tag = Term::from(peer.my_tag);
         let mut at = 0;
-        while let Some(letter) = self.locker.letters.get(at) {
-            match letter {
+        while let Some(message) = self.locker.inbox.get(at) {
+            match message {
                 LockerMessage::LockSet {
                     locker,
                     set,
                     my_tag,
                 } if locker.node == peer.node => {
                     let (set, current) = (*set, my_tag.as_ref().is_none_or(|t| *t == tag));
-                    self.locker.letters.remove(at);
+                    self.locker.inbox.remove(at);
                     if !current {
                         continue;
                     }
@@ -490,24 +498,24 @@ impl Machine {
                         my_tag: peer.my_tag,
                         id,
                         nodes,
-                        patience: Patience::Until(self.now + PATIENCE),
+                        liveness: Liveness::Until(self.now + STALL_TIMEOUT),
                     };
                     return (phase, true);
                 }
                 LockerMessage::Cancel { node, my_tag, .. }
                     if *node == peer.node && *my_tag == tag =>
                 {
-                    return (self.over(at, id, nodes), true);
+                    return (self.finish_session(at, id, nodes), true);
                 }
                 _ => at += 1,
             }
         }
-        let patience = self.lose_patience(&peer.node, patience);
-        let phase = Phase::Asking {
+        let liveness = self.check_liveness(&peer.node, liveness);
+        let phase = Phase::AwaitingPeer {
             peer,
             id,
             nodes,
-            patience,
+            liveness,
         };
         (phase, false)
     }
@@ -519,44 +527,47 @@ impl Machine {
         my_tag: i64,
         id: LockId,
         nodes: BTreeSet<Atom>,
-        patience: Patience,
+        liveness: Liveness,
     ) -> (Phase, bool) {
         let tag = Term::from(my_tag);
-        let over = self.locker.letters.iter().position(|letter| {
-            matches!(letter, LockerMessage::Cancel { node: n, my_tag: t, .. } if *n == node && *t == tag)
+        let finished = self.locker.inbox.iter().position(|message| {
+            matches!(
+                message,
+                LockerMessage::Cancel { node: n, my_tag: t, .. } if *n == node && *t == tag
+            )
         });
-        if let Some(at) = over {
+        if let Some(at) = finished {
             self.locker.just_synced = true;
-            return (self.over(at, id, nodes), true);
+            return (self.finish_session(at, id, nodes), true);
         }
-        let patience = self.lose_patience(&node, patience);
+        let liveness = self.check_liveness(&node, liveness);
         let phase = Phase::Holding {
             node,
             my_tag,
             id,
             nodes,
-            patience,
+            liveness,
         };
         (phase, false)
     }
 
     /// Completes the session named by the message at index `at`, and releases the lock.
-    fn over(&mut self, at: usize, id: LockId, nodes: BTreeSet<Atom>) -> Phase {
+    fn finish_session(&mut self, at: usize, id: LockId, nodes: BTreeSet<Atom>) -> Phase {
         if let Some(LockerMessage::Cancel {
             node,
             my_tag,
             finish,
-        }) = self.locker.letters.remove(at)
+        }) = self.locker.inbox.remove(at)
         {
             self.locker.forget(&node, &my_tag);
-            self.tell_partition(finish);
+            self.notify_partition(finish);
         }
         self.start_unlocking(id, nodes)
     }
 
-    fn lose_patience(&mut self, node: &Atom, patience: Patience) -> Patience {
-        match patience {
-            Patience::Until(at) if at <= self.now => {
+    fn check_liveness(&mut self, node: &Atom, liveness: Liveness) -> Liveness {
+        match liveness {
+            Liveness::Until(at) if at <= self.now => {
                 let call = self.next_call();
                 self.act(Action::Call {
                     call,
@@ -566,23 +577,23 @@ impl Machine {
                     request: NameServerRequest::GetProtocolVersion,
                     connect: false,
                 });
-                Patience::Asked(call, self.now + PATIENCE)
+                Liveness::Probing(call, self.now + STALL_TIMEOUT)
             }
-            Patience::Asked(_, at) if at <= self.now => {
+            Liveness::Probing(_, at) if at <= self.now => {
                 warn!(
-                    %node, waited = %PATIENCE,
+                    %node, waited = %STALL_TIMEOUT,
                     "unresponsive name server is blocking a partition merge, disconnecting its node"
                 );
                 self.act(Action::Disconnect { node: node.clone() });
-                Patience::Lost
+                Liveness::Lost
             }
-            patience => patience,
+            liveness => liveness,
         }
     }
 
     /// Announces the new nodes to the old partition. The locker sends this, so that it arrives
     /// before the lock is released.
-    fn tell_partition(&mut self, finish: Option<Finish>) {
+    fn notify_partition(&mut self, finish: Option<Finish>) {
         let Some(Finish { known, new_nodes }) = finish else {
             return;
         };
@@ -596,27 +607,43 @@ impl Machine {
     }
 
     fn start_unlocking(&mut self, id: LockId, mut nodes: BTreeSet<Atom>) -> Phase {
-        let boss = nodes.pop_last();
+        let coordinator = nodes.pop_last();
         let call = self.multi_call(
             Actor::Locker,
             &nodes,
             &NameServerRequest::DelLock(id.clone()),
         );
-        Phase::Unlocking { id, boss, call }
+        Phase::Unlocking {
+            id,
+            coordinator,
+            call,
+        }
     }
 
-    fn unlocking(&mut self, id: LockId, boss: Option<Atom>, call: MultiCall) -> (Phase, bool) {
-        if !call.is_over() {
-            return (Phase::Unlocking { id, boss, call }, false);
+    fn unlocking(
+        &mut self,
+        id: LockId,
+        coordinator: Option<Atom>,
+        call: MultiCall,
+    ) -> (Phase, bool) {
+        if !call.is_complete() {
+            return (
+                Phase::Unlocking {
+                    id,
+                    coordinator,
+                    call,
+                },
+                false,
+            );
         }
-        match boss {
-            Some(boss) => {
+        match coordinator {
+            Some(coordinator) => {
                 let request = NameServerRequest::DelLock(id.clone());
-                let call = self.multi_call(Actor::Locker, &BTreeSet::from([boss]), &request);
+                let call = self.multi_call(Actor::Locker, &BTreeSet::from([coordinator]), &request);
                 (
                     Phase::Unlocking {
                         id,
-                        boss: None,
+                        coordinator: None,
                         call,
                     },
                     true,
@@ -631,13 +658,13 @@ impl Machine {
             locker: self.config.locker.clone(),
             set,
             known: self.known_list(),
-            tag: (peer.version >= VERSION_VERIFY).then(|| peer.his_tag.clone()),
+            tag: (peer.version >= VERSION_VERIFY).then(|| peer.peer_tag.clone()),
         };
         self.send(Actor::Locker, &peer.node, message);
     }
 
     /// Returns the greatest node of the partition.
-    pub(super) fn boss(&self) -> Atom {
+    pub(super) fn coordinator(&self) -> Atom {
         let known = self.known.last_key_value().map(|(node, _)| node);
         known
             .map_or(&self.config.node, |known| known.max(&self.config.node))

@@ -88,7 +88,7 @@ impl Machine {
             holders: Vec::new(),
         });
         lock.holders.push((pid.clone(), watch));
-        self.tell_lock(&id.resource);
+        self.notify_lock(&id.resource);
         true
     }
 
@@ -126,10 +126,10 @@ impl Machine {
                 self.locks.global_lost = lost;
             }
         }
-        self.tell_lock(&resource);
+        self.notify_lock(&resource);
     }
 
-    fn tell_lock(&mut self, resource: &Term) {
+    fn notify_lock(&mut self, resource: &Term) {
         let lock = self.locks.by_resource.get(resource);
         let held = lock.map(|lock| (lock.requester.clone(), lock.holders.clone()));
         self.act(Action::Locked {

@@ -22,8 +22,8 @@ use super::session::{Hello, Resolved, Session};
 const DIALS_MAX: u32 = 6;
 
 /// Delay before the second dial. It doubles after each attempt.
-const DIAL_PAUSE: Duration = Duration::from_millis(100);
-const DIAL_PAUSE_MAX: Duration = Duration::from_millis(1600);
+const MIN_DIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_DIAL_BACKOFF: Duration = Duration::from_millis(1600);
 
 /// Maximum number of pending `sync` calls. Further calls are refused.
 const SYNCERS_MAX: usize = 10_000;
@@ -78,16 +78,16 @@ pub(crate) enum Event {
     /// A `lock_set` to the locker itself.
     LockerReceived(Message),
     /// A process called the name server.
-    Asked {
+    Request {
         ticket: Ticket,
         from: Pid,
         request: NameServerRequest,
     },
     /// The reply to an [`Action::Call`], or `None` if the node is down.
-    Answered {
+    Reply {
         from: Actor,
         call: CallId,
-        answer: Option<Term>,
+        reply: Option<Term>,
     },
     /// A monitored process exited or became unreachable.
     Down(Watch),
@@ -134,7 +134,7 @@ pub(crate) enum Action {
         /// locks.
         connect: bool,
     },
-    /// Replies to [`Event::Asked`].
+    /// Replies to [`Event::Request`].
     Reply {
         ticket: Ticket,
         reply: Term,
@@ -167,7 +167,7 @@ pub(crate) enum Action {
         conflicts: Vec<Conflict>,
     },
     /// A name was registered to this process, or unregistered.
-    Named {
+    NameChanged {
         name: Term,
         pid: Option<Pid>,
     },
@@ -188,9 +188,9 @@ struct Syncer {
 /// Attempts to connect to a node.
 #[derive(Debug)]
 pub(super) struct Dial {
-    times: u32,
+    attempts: u32,
     /// The time of the next attempt, or `None` while one is in progress.
-    again: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 /// `global` on one node.
@@ -209,11 +209,11 @@ pub(crate) struct Machine {
     pub(super) connected: BTreeSet<Atom>,
     pub(super) sessions: BTreeMap<Atom, Session>,
     /// Known nodes with which this node has completed a session.
-    pub(super) met: BTreeSet<Atom>,
+    pub(super) merged: BTreeSet<Atom>,
     /// Known nodes that started a new session, because they do not know this node.
-    pub(super) anew: BTreeSet<Atom>,
+    pub(super) resyncing: BTreeSet<Atom>,
     /// Hellos that arrived before their session started.
-    pub(super) early: BTreeMap<Atom, Hello>,
+    pub(super) early_hellos: BTreeMap<Atom, Hello>,
     /// Scheduled session restarts.
     pub(super) restarts: BTreeMap<Atom, Instant>,
     /// Removed nodes that are still connected.
@@ -246,9 +246,9 @@ impl Machine {
             synced: BTreeSet::new(),
             connected: BTreeSet::new(),
             sessions: BTreeMap::new(),
-            met: BTreeSet::new(),
-            anew: BTreeSet::new(),
-            early: BTreeMap::new(),
+            merged: BTreeSet::new(),
+            resyncing: BTreeSet::new(),
+            early_hellos: BTreeMap::new(),
             restarts: BTreeMap::new(),
             removing: BTreeSet::new(),
             dialling: BTreeMap::new(),
@@ -284,7 +284,7 @@ impl Machine {
             self.registrar.deadline(),
             self.rejoin.deadline(),
         ];
-        let dials = self.dialling.values().filter_map(|dial| dial.again);
+        let dials = self.dialling.values().filter_map(|dial| dial.retry_at);
         let restarts = self.restarts.values().copied();
         let deadlines = deadlines.into_iter().flatten();
         deadlines.chain(dials).chain(restarts).min()
@@ -317,14 +317,14 @@ impl Machine {
                 } = message
                 {
                     let my_tag = tag;
-                    self.locker.letter(LockerMessage::LockSet {
+                    self.locker.enqueue(LockerMessage::LockSet {
                         locker,
                         set,
                         my_tag,
                     });
                 }
             }
-            Event::Asked {
+            Event::Request {
                 ticket,
                 from,
                 request,
@@ -335,9 +335,9 @@ impl Machine {
                     self.act(Action::Reply { ticket, reply });
                 }
             },
-            Event::Answered { from, call, answer } => match from {
-                Actor::Locker => self.locker.answered(self.now, call, answer),
-                Actor::Registrar => self.registrar.answered(call, answer),
+            Event::Reply { from, call, reply } => match from {
+                Actor::Locker => self.locker.on_reply(self.now, call, reply),
+                Actor::Registrar => self.registrar.on_reply(call, reply),
                 // The name server makes no calls.
                 Actor::NameServer => {}
             },
@@ -379,10 +379,10 @@ impl Machine {
             // The peer's "his tag" is the tag of this side.
             Message::InitConnectAck {
                 node,
-                his_tag,
+                peer_tag,
                 my_tag,
-            } => self.acknowledged(&node, &his_tag, my_tag),
-            Message::CancelConnect { node, his_tag } => self.cancelled(&node, &his_tag),
+            } => self.acknowledged(&node, &peer_tag, my_tag),
+            Message::CancelConnect { node, peer_tag } => self.cancelled(&node, &peer_tag),
             Message::LockSet {
                 locker, set, tag, ..
             } => {
@@ -393,7 +393,7 @@ impl Machine {
                     (Some(_), _) => return,
                     (None, _) => None,
                 };
-                self.locker.letter(LockerMessage::LockSet {
+                self.locker.enqueue(LockerMessage::LockSet {
                     locker,
                     set,
                     my_tag,
@@ -475,23 +475,23 @@ impl Machine {
             return self.act(Action::Reply { ticket, reply });
         }
         self.syncers.push(Syncer { ticket, nodes });
-        self.answer_syncers();
+        self.reply_to_syncers();
     }
 
     pub(super) fn now_synced(&mut self, node: &Atom) {
         self.synced.insert(node.clone());
-        self.not_to_be_synced(node);
+        self.remove_from_syncers(node);
     }
 
     /// Stops pending `sync` calls from waiting for a node that is now synchronized or down.
-    pub(super) fn not_to_be_synced(&mut self, node: &Atom) {
+    pub(super) fn remove_from_syncers(&mut self, node: &Atom) {
         for syncer in &mut self.syncers {
             syncer.nodes.remove(node);
         }
-        self.answer_syncers();
+        self.reply_to_syncers();
     }
 
-    fn answer_syncers(&mut self) {
+    fn reply_to_syncers(&mut self) {
         let (done, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.syncers)
             .into_iter()
             .partition(|syncer| syncer.nodes.is_empty());
@@ -512,9 +512,10 @@ impl Machine {
         }
     }
 
-    fn dial(&mut self, node: &Atom, times: u32) {
-        let again = None;
-        self.dialling.insert(node.clone(), Dial { times, again });
+    fn dial(&mut self, node: &Atom, attempts: u32) {
+        let retry_at = None;
+        self.dialling
+            .insert(node.clone(), Dial { attempts, retry_at });
         self.act(Action::Connect { node: node.clone() });
     }
 
@@ -525,9 +526,9 @@ impl Machine {
         if up {
             self.dialling.remove(&node);
             self.send_in_sync(&node);
-        } else if dial.times < DIALS_MAX {
-            let pause = DIAL_PAUSE.doubled(dial.times - 1, DIAL_PAUSE_MAX);
-            dial.again = Some(self.now + pause);
+        } else if dial.attempts < DIALS_MAX {
+            let delay = MIN_DIAL_BACKOFF.doubled(dial.attempts - 1, MAX_DIAL_BACKOFF);
+            dial.retry_at = Some(self.now + delay);
         } else {
             // The node went down after the merge. No other node will report that.
             tracing::warn!(%node, "'global' failed to connect to a node in a merged partition");
@@ -536,15 +537,15 @@ impl Machine {
     }
 
     fn run_dials(&mut self) {
-        let due = |dial: &Dial| dial.again.is_some_and(|again| again <= self.now);
+        let due = |dial: &Dial| dial.retry_at.is_some_and(|retry_at| retry_at <= self.now);
         let due: Vec<(Atom, u32)> = self
             .dialling
             .iter()
             .filter(|(_, dial)| due(dial))
-            .map(|(node, dial)| (node.clone(), dial.times + 1))
+            .map(|(node, dial)| (node.clone(), dial.attempts + 1))
             .collect();
-        for (node, times) in due {
-            self.dial(&node, times);
+        for (node, attempts) in due {
+            self.dial(&node, attempts);
         }
     }
 

@@ -74,14 +74,14 @@ pub(crate) enum Message {
         node: Atom,
         locker: Pid,
     },
-    /// plain: "your tag is `his_tag`, mine is `my_tag`", as the sender sees it.
+    /// plain: "your tag is `peer_tag`, mine is `my_tag`", as the sender sees it.
     InitConnectAck {
         node: Atom,
-        his_tag: Term,
+        peer_tag: Term,
         my_tag: Term,
     },
     /// plain: cancels the session with this receiver tag.
-    CancelConnect { node: Atom, his_tag: Term },
+    CancelConnect { node: Atom, peer_tag: Term },
     /// cast: whether the sender's partition is locked. Untagged before version 8, and when sent
     /// directly between lockers.
     LockSet {
@@ -179,18 +179,18 @@ impl Message {
             }
             Self::InitConnectAck {
                 node,
-                his_tag,
+                peer_tag,
                 my_tag,
             } => Term::tuple([
                 Term::atom("init_connect_ack"),
                 name(node.clone()),
-                his_tag.clone(),
+                peer_tag.clone(),
                 my_tag.clone(),
             ]),
-            Self::CancelConnect { node, his_tag } => Term::tuple([
+            Self::CancelConnect { node, peer_tag } => Term::tuple([
                 Term::atom("cancel_connect"),
                 name(node.clone()),
-                his_tag.clone(),
+                peer_tag.clone(),
             ]),
             Self::LockSet {
                 locker,
@@ -281,7 +281,7 @@ impl Message {
 
     /// Decodes the content of `{'$gen_cast', Term}`. Returns `None` for obsolete messages from
     /// older protocol versions.
-    pub(crate) fn of_cast(term: Term) -> Decoded<Option<Self>> {
+    pub(crate) fn from_cast(term: Term) -> Decoded<Option<Self>> {
         let elements = tuple(term, "cast")?;
         let kind = kind(&elements)?;
         Ok(Some(match kind.as_str() {
@@ -348,23 +348,23 @@ impl Message {
     }
 
     /// Decodes a plain message to the name server or its locker.
-    pub(crate) fn of_plain(term: Term) -> Decoded<Self> {
+    pub(crate) fn from_plain(term: Term) -> Decoded<Self> {
         let elements = tuple(term, "message")?;
         let kind = kind(&elements)?;
         Ok(match kind.as_str() {
             "init_connect_ack" => {
-                let [_, node, his_tag, my_tag] = exactly(elements)?;
+                let [_, node, peer_tag, my_tag] = exactly(elements)?;
                 Self::InitConnectAck {
                     node: atom(node, "node")?,
-                    his_tag,
+                    peer_tag,
                     my_tag,
                 }
             }
             "cancel_connect" => {
-                let [_, node, his_tag] = exactly(elements)?;
+                let [_, node, peer_tag] = exactly(elements)?;
                 Self::CancelConnect {
                     node: atom(node, "node")?,
-                    his_tag,
+                    peer_tag,
                 }
             }
             "lost_connection" => {
@@ -409,7 +409,7 @@ impl Message {
 impl NameServerRequest {
     pub(crate) fn to_term(&self) -> Term {
         let id = |id: &LockId| Term::tuple([id.resource.clone(), id.requester.clone()]);
-        let named = |kind, entry: &NameEntry| {
+        let entry_fields = |kind, entry: &NameEntry| {
             vec![
                 Term::atom(kind),
                 entry.name.clone(),
@@ -420,9 +420,9 @@ impl NameServerRequest {
         match self {
             Self::SetLock(lock) => Term::tuple([Term::atom("set_lock"), id(lock)]),
             Self::DelLock(lock) => Term::tuple([Term::atom("del_lock"), id(lock)]),
-            Self::Register(entry) => Term::Tuple(named("register", entry)),
+            Self::Register(entry) => Term::Tuple(entry_fields("register", entry)),
             Self::RegisterExternal(entry, node) => {
-                let mut elements = named("register_ext", entry);
+                let mut elements = entry_fields("register_ext", entry);
                 elements.push(Term::from(node.clone()));
                 Term::Tuple(elements)
             }
@@ -439,7 +439,7 @@ impl NameServerRequest {
     }
 
     /// Decodes the request of a `gen_server` call.
-    pub(crate) fn of_term(term: Term) -> Decoded<Self> {
+    pub(crate) fn from_term(term: Term) -> Decoded<Self> {
         if let Term::Atom(request) = &term {
             return Ok(match request.as_str() {
                 "get_known" => Self::GetKnown,
@@ -480,9 +480,9 @@ impl NameServerRequest {
                 Self::Unregister(name)
             }
             "sync" => {
-                let [_, wanted] = exactly(elements)?;
-                let wanted = nodes(wanted)?;
-                Self::Sync(wanted.into_iter().map(|(node, _)| node).collect())
+                let [_, requested] = exactly(elements)?;
+                let requested = nodes(requested)?;
+                Self::Sync(requested.into_iter().map(|(node, _)| node).collect())
             }
             _ => return Err(malformed("request")),
         })
@@ -641,10 +641,10 @@ fn operations(term: Term) -> Decoded<Vec<Op>> {
     let op = |term| {
         let elements = tuple(term, "list of operations")?;
         let kind = kind(&elements)?;
-        let [_, what] = exactly(elements)?;
+        let [_, item] = exactly(elements)?;
         match kind.as_str() {
-            "insert" => entry(what).map(Op::Insert),
-            "delete" => Ok(Op::Delete(what)),
+            "insert" => entry(item).map(Op::Insert),
+            "delete" => Ok(Op::Delete(item)),
             _ => Err(malformed("list of operations")),
         }
     };

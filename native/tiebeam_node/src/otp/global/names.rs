@@ -46,7 +46,7 @@ impl Names {
     }
 
     /// Returns the names under which a process is registered.
-    pub(super) fn of(&self, pid: &Pid) -> &[Term] {
+    pub(super) fn by_pid(&self, pid: &Pid) -> &[Term] {
         self.by_pid.get(pid).map_or(&[], Vec::as_slice)
     }
 
@@ -120,12 +120,12 @@ impl Machine {
         if let Some(watch) = replaced {
             self.act(Action::Unwatch { watch });
         }
-        let stands = self.lock_still_set(authority);
-        if !stands {
+        let is_locked = self.is_lock_held(authority);
+        if !is_locked {
             // The lock holder went down before this change arrived, so the other nodes do not have
             // the name.
             if replaced.is_some() {
-                self.tell_name(entry.name, None);
+                self.notify_name(entry.name, None);
             }
             return;
         }
@@ -145,14 +145,14 @@ impl Machine {
             });
         }
         let watch = self.watch(&entry.pid);
-        self.tell_name(entry.name.clone(), Some(entry.pid.clone()));
+        self.notify_name(entry.name.clone(), Some(entry.pid.clone()));
         self.names.insert(entry, watch);
     }
 
     pub(super) fn remove_name(&mut self, name: &Term) {
         if let Some(watch) = self.names.remove(name) {
             self.act(Action::Unwatch { watch });
-            self.tell_name(name.clone(), None);
+            self.notify_name(name.clone(), None);
         }
     }
 
@@ -161,12 +161,12 @@ impl Machine {
     pub(super) fn name_down(&mut self, watch: Watch) {
         if let Some(name) = self.names.by_watch.get(&watch).cloned() {
             self.names.remove(&name);
-            self.tell_name(name, None);
+            self.notify_name(name, None);
         }
     }
 
     /// Applies the changes agreed in a merge. Source: `global:do_ops/5`.
-    pub(super) fn carry_out(
+    pub(super) fn apply_ops(
         &mut self,
         ops: &[Op],
         external: &[ExternalName],
@@ -189,13 +189,13 @@ impl Machine {
         }
     }
 
-    fn tell_name(&mut self, name: Term, pid: Option<Pid>) {
-        self.act(Action::Named { name, pid });
+    fn notify_name(&mut self, name: Term, pid: Option<Pid>) {
+        self.act(Action::NameChanged { name, pid });
     }
 
     /// Whether the lock under which a change was decided is still held. Source:
     /// `global:lock_still_set/3`.
-    fn lock_still_set(&self, authority: &Authority) -> bool {
+    fn is_lock_held(&self, authority: &Authority) -> bool {
         match (self.locks.global(), authority) {
             (Some(lock), Authority::Caller(pid)) => lock.is_held_by(pid),
             (Some(lock), Authority::Requester(requester)) => {
@@ -210,23 +210,23 @@ impl Machine {
     pub(super) fn settle(
         conflict: &Conflict,
         verdict: &Verdict,
-        here: &mut Vec<Op>,
-        there: &mut Vec<Op>,
+        local: &mut Vec<Op>,
+        remote: &mut Vec<Op>,
     ) {
         let Conflict { theirs, ours } = conflict;
         match verdict {
-            Verdict::Answered(Term::Pid(pid)) if *pid == theirs.pid => {
-                here.push(Op::Insert(theirs.clone()));
+            Verdict::Replied(Term::Pid(pid)) if *pid == theirs.pid => {
+                local.push(Op::Insert(theirs.clone()));
             }
-            Verdict::Answered(Term::Pid(pid)) if *pid == ours.pid => {
-                there.push(Op::Insert(ours.clone()));
+            Verdict::Replied(Term::Pid(pid)) if *pid == ours.pid => {
+                remote.push(Op::Insert(ours.clone()));
             }
-            Verdict::Answered(_) => {
-                here.push(Op::Delete(theirs.name.clone()));
-                there.push(Op::Delete(theirs.name.clone()));
+            Verdict::Replied(_) => {
+                local.push(Op::Delete(theirs.name.clone()));
+                remote.push(Op::Delete(theirs.name.clone()));
             }
             // The node of our process did not reply, so it is most likely down.
-            Verdict::Failed => here.push(Op::Insert(theirs.clone())),
+            Verdict::Failed => local.push(Op::Insert(theirs.clone())),
         }
     }
 }
@@ -241,6 +241,6 @@ pub(crate) struct Conflict {
 /// The result of `global:resolve_it/4` on the node of our process.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Verdict {
-    Answered(Term),
+    Replied(Term),
     Failed,
 }

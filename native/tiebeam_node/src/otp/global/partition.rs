@@ -16,16 +16,16 @@ use super::machine::{Action, Machine};
 use super::messages::{Message, VERSION_PARTITIONS};
 
 /// How long a report is kept for deduplication.
-const REMEMBERED: Duration = Duration::from_secs(3600);
+const DEDUP_WINDOW: Duration = Duration::from_secs(3600);
 
 /// Maximum number of reports kept, at one per ordered pair of nodes. Beyond it, the oldest is
 /// evicted.
 const REPORTS_MAX: usize = 1 << 16;
 
 /// The initial and maximum backoff between rejoin attempts, and how long to keep trying.
-const REJOIN_FIRST: Duration = Duration::from_secs(1);
-const REJOIN_MAX: Duration = Duration::from_secs(30);
-const REJOIN_FOR: Duration = Duration::from_secs(3600);
+const MIN_REJOIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_REJOIN_BACKOFF: Duration = Duration::from_secs(30);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The connections that other nodes, or this one, reported as lost.
 #[derive(Debug, Default)]
@@ -44,19 +44,13 @@ struct Report {
 
 impl Reports {
     /// Records a report, and returns whether it is new.
-    fn is_news(
-        &mut self,
-        pair: (Atom, Atom),
-        creation: Term,
-        operation: i64,
-        now: Instant,
-    ) -> bool {
+    fn is_new(&mut self, pair: (Atom, Atom), creation: Term, operation: i64, now: Instant) -> bool {
         let known = self.by_pair.get(&pair);
         if known.is_some_and(|known| known.creation == creation && operation <= known.operation) {
             return false;
         }
         self.by_pair
-            .retain(|_, report| now.since(report.at) < REMEMBERED);
+            .retain(|_, report| now.since(report.at) < DEDUP_WINDOW);
         if self.by_pair.len() >= REPORTS_MAX {
             let oldest = self.by_pair.iter().min_by_key(|(_, report)| report.at);
             if let Some(oldest) = oldest.map(|(pair, _)| pair.clone()) {
@@ -79,7 +73,7 @@ pub(super) struct Rejoin {
     /// Previously known nodes, and when each was lost.
     lost: BTreeMap<Atom, Instant>,
     next: Option<Instant>,
-    times: u32,
+    attempts: u32,
 }
 
 impl Rejoin {
@@ -88,7 +82,7 @@ impl Rejoin {
     }
 
     /// Stops the rejoin attempts, because a node is known again.
-    pub(super) fn found(&mut self, node: &Atom) {
+    pub(super) fn cancel_rejoin(&mut self, node: &Atom) {
         self.lost.remove(node);
         self.next = None;
     }
@@ -106,11 +100,11 @@ pub(super) enum Loss {
 impl Machine {
     /// Forgets a node. Source: `global:handle_nodedown/3`.
     pub(super) fn lose(&mut self, node: &Atom, loss: Loss) {
-        let greeted = self
+        let joining = self
             .sessions
             .get(node)
-            .is_some_and(|session| session.his.is_some());
-        let was_known = self.known.contains_key(node) || greeted;
+            .is_some_and(|session| session.peer_hello.is_some());
+        let was_known = self.known.contains_key(node) || joining;
         match loss {
             // Its nodedown arrives later, and must not be reported.
             Loss::Removed if self.connected.contains(node) => {
@@ -124,14 +118,14 @@ impl Machine {
             }
         }
         self.dialling.remove(node);
-        self.end_session(node);
+        self.cancel_session(node);
         self.known.remove(node);
-        self.met.remove(node);
+        self.merged.remove(node);
         self.synced.remove(node);
         if was_known && self.config.rejoin {
             self.rejoin.lost.insert(node.clone(), self.now);
         }
-        self.not_to_be_synced(node);
+        self.remove_from_syncers(node);
         self.plan_rejoin();
     }
 
@@ -146,7 +140,7 @@ impl Machine {
             operation: self.reports.operation,
             lost: lost.clone(),
         };
-        self.tell_all_but(lost, &report);
+        self.broadcast_except(lost, &report);
     }
 
     fn prevents_overlap(&self) -> bool {
@@ -154,12 +148,12 @@ impl Machine {
     }
 
     /// Sends a message to all other known or joining nodes except `except`, without connecting.
-    fn tell_all_but(&mut self, except: &Atom, message: &Message) {
-        let greeted = self.sessions.iter().filter_map(|(node, session)| {
-            let his = session.his.as_ref()?;
-            Some((node.clone(), his.version))
+    fn broadcast_except(&mut self, except: &Atom, message: &Message) {
+        let joining = self.sessions.iter().filter_map(|(node, session)| {
+            let hello = session.peer_hello.as_ref()?;
+            Some((node.clone(), hello.version))
         });
-        let all: BTreeMap<Atom, i64> = greeted.chain(self.known_list()).collect();
+        let all: BTreeMap<Atom, i64> = joining.chain(self.known_list()).collect();
         for (node, version) in all {
             if node != *except && version >= VERSION_PARTITIONS {
                 self.send_connected(&node, message.clone());
@@ -169,7 +163,7 @@ impl Machine {
 
     fn is_potentially_known(&self, node: &Atom) -> bool {
         let session = self.sessions.get(node);
-        self.known.contains_key(node) || session.is_some_and(|session| session.his.is_some())
+        self.known.contains_key(node) || session.is_some_and(|session| session.peer_hello.is_some())
     }
 
     /// Handles `lost_connection` from a peer.
@@ -186,7 +180,7 @@ impl Machine {
         let pair = (reporter.clone(), lost.clone());
         if !self
             .reports
-            .is_news(pair, creation.clone(), operation, self.now)
+            .is_new(pair, creation.clone(), operation, self.now)
         {
             return;
         }
@@ -196,7 +190,7 @@ impl Machine {
             operation,
             lost: lost.clone(),
         };
-        self.tell_all_but(&reporter, &report);
+        self.broadcast_except(&reporter, &report);
         // If this node is the lost one, all others remove it, and it removes only the reporter.
         let removed = match lost == self.config.node {
             true => reporter,
@@ -246,8 +240,8 @@ impl Machine {
     fn plan_rejoin(&mut self) {
         let rejoin = &mut self.rejoin;
         if self.known.is_empty() && !rejoin.lost.is_empty() && rejoin.next.is_none() {
-            rejoin.next = Some(self.now + self.random.jitter(REJOIN_FIRST));
-            rejoin.times = 0;
+            rejoin.next = Some(self.now + self.random.jitter(MIN_REJOIN_BACKOFF));
+            rejoin.attempts = 0;
         }
     }
 
@@ -259,16 +253,16 @@ impl Machine {
         }
         rejoin
             .lost
-            .retain(|_, since| now.since(*since) < REJOIN_FOR);
+            .retain(|_, since| now.since(*since) < REJOIN_TIMEOUT);
         let chosen = self.random.below(rejoin.lost.len() as u64) as usize;
         let Some(node) = rejoin.lost.keys().nth(chosen).cloned() else {
             info!("gave up trying to rejoin the cluster");
             rejoin.next = None;
             return;
         };
-        rejoin.times += 1;
-        let pause = REJOIN_FIRST.doubled(rejoin.times, REJOIN_MAX);
-        rejoin.next = Some(now + self.random.jitter(pause));
+        rejoin.attempts += 1;
+        let delay = MIN_REJOIN_BACKOFF.doubled(rejoin.attempts, MAX_REJOIN_BACKOFF);
+        rejoin.next = Some(now + self.random.jitter(delay));
         if !self.connected.contains(&node) {
             info!(%node, "trying to rejoin the cluster");
             self.act(Action::Connect { node });

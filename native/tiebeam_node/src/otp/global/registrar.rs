@@ -13,9 +13,9 @@ use super::locks::GLOBAL;
 use super::machine::{Action, Actor, CallId, Machine, Ticket};
 use super::messages::{LockId, NameEntry, NameServerRequest};
 
-/// Upper bound of the first lock retry delay. It doubles each time, up to `PAUSE_MAX`.
-const PAUSE_FIRST: Duration = Duration::from_millis(125);
-const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// Upper bound of the first lock retry delay. It doubles each time, up to `MAX_BACKOFF`.
+const MIN_BACKOFF: Duration = Duration::from_millis(125);
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
 
 /// A local change to the name table.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,25 +48,25 @@ enum Phase {
     #[default]
     Idle,
     /// Backing off, because another requester holds the lock.
-    Pausing {
+    Backoff {
         until: Instant,
-        times: u32,
+        attempts: u32,
     },
     /// Locking the greatest node first, as the locker does.
-    Boss {
+    Coordinator {
         known: BTreeSet<Atom>,
-        boss: Atom,
-        times: u32,
+        coordinator: Atom,
+        attempts: u32,
         call: MultiCall,
     },
     All {
         known: BTreeSet<Atom>,
-        boss: Atom,
-        times: u32,
+        coordinator: Atom,
+        attempts: u32,
         call: MultiCall,
     },
-    GivingBack {
-        times: u32,
+    Releasing {
+        attempts: u32,
         call: MultiCall,
     },
     Changing {
@@ -75,7 +75,7 @@ enum Phase {
         call: MultiCall,
     },
     Unlocking {
-        boss: Option<Atom>,
+        coordinator: Option<Atom>,
         outcome: Outcome,
         call: MultiCall,
     },
@@ -91,7 +91,7 @@ pub(super) struct Registrar {
 impl Registrar {
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self.phase {
-            Phase::Pausing { until, .. } => Some(until),
+            Phase::Backoff { until, .. } => Some(until),
             _ => None,
         }
     }
@@ -102,14 +102,14 @@ impl Registrar {
     }
 
     /// Handles the reply to one of the registrar's calls.
-    pub(super) fn answered(&mut self, call: CallId, answer: Option<Term>) {
+    pub(super) fn on_reply(&mut self, call: CallId, reply: Option<Term>) {
         match &mut self.phase {
-            Phase::Boss { call: question, .. }
-            | Phase::All { call: question, .. }
-            | Phase::GivingBack { call: question, .. }
-            | Phase::Changing { call: question, .. }
-            | Phase::Unlocking { call: question, .. } => question.answered(call, answer),
-            Phase::Idle | Phase::Pausing { .. } => {}
+            Phase::Coordinator { call: query, .. }
+            | Phase::All { call: query, .. }
+            | Phase::Releasing { call: query, .. }
+            | Phase::Changing { call: query, .. }
+            | Phase::Unlocking { call: query, .. } => query.on_reply(call, reply),
+            Phase::Idle | Phase::Backoff { .. } => {}
         }
     }
 }
@@ -146,49 +146,55 @@ impl Machine {
         match phase {
             Phase::Idle if self.registrar.jobs.is_empty() => (Phase::Idle, false),
             Phase::Idle => (self.try_lock(0), true),
-            Phase::Pausing { until, times } if self.now < until => {
-                (Phase::Pausing { until, times }, false)
+            Phase::Backoff { until, attempts } if self.now < until => {
+                (Phase::Backoff { until, attempts }, false)
             }
-            Phase::Pausing { times, .. } => (self.try_lock(times), true),
-            Phase::Boss { ref call, .. }
+            Phase::Backoff { attempts, .. } => (self.try_lock(attempts), true),
+            Phase::Coordinator { ref call, .. }
             | Phase::All { ref call, .. }
-            | Phase::GivingBack { ref call, .. }
+            | Phase::Releasing { ref call, .. }
             | Phase::Changing { ref call, .. }
             | Phase::Unlocking { ref call, .. }
-                if !call.is_over() =>
+                if !call.is_complete() =>
             {
                 (phase, false)
             }
-            Phase::Boss {
+            Phase::Coordinator {
                 known,
-                boss,
-                times,
+                coordinator,
+                attempts,
                 call,
-            } => (self.boss_answered(known, boss, times, &call), true),
+            } => (
+                self.on_coordinator_reply(known, coordinator, attempts, &call),
+                true,
+            ),
             Phase::All {
                 known,
-                boss,
-                times,
+                coordinator,
+                attempts,
                 call,
-            } => (self.all_answered(known, boss, times, call), true),
-            Phase::GivingBack { times, .. } => (self.pause(times), true),
+            } => (
+                self.on_all_replies(known, coordinator, attempts, call),
+                true,
+            ),
+            Phase::Releasing { attempts, .. } => (self.back_off(attempts), true),
             Phase::Changing { nodes, outcome, .. } => (self.unlock(nodes, outcome), true),
             Phase::Unlocking {
-                boss: Some(boss),
+                coordinator: Some(coordinator),
                 outcome,
                 ..
             } => {
                 let request = NameServerRequest::DelLock(self.registrar_lock());
-                let call = self.registrar_call(&BTreeSet::from([boss]), &request);
+                let call = self.registrar_call(&BTreeSet::from([coordinator]), &request);
                 let phase = Phase::Unlocking {
-                    boss: None,
+                    coordinator: None,
                     outcome,
                     call,
                 };
                 (phase, true)
             }
             Phase::Unlocking {
-                boss: None,
+                coordinator: None,
                 outcome,
                 ..
             } => {
@@ -200,61 +206,63 @@ impl Machine {
         }
     }
 
-    fn try_lock(&mut self, times: u32) -> Phase {
+    fn try_lock(&mut self, attempts: u32) -> Phase {
         let known: BTreeSet<Atom> = self.known.keys().cloned().collect();
-        let boss = self.boss();
+        let coordinator = self.coordinator();
         let request = NameServerRequest::SetLock(self.registrar_lock());
-        let call = self.registrar_call(&BTreeSet::from([boss.clone()]), &request);
-        Phase::Boss {
+        let call = self.registrar_call(&BTreeSet::from([coordinator.clone()]), &request);
+        Phase::Coordinator {
             known,
-            boss,
-            times,
+            coordinator,
+            attempts,
             call,
         }
     }
 
-    fn boss_answered(
+    fn on_coordinator_reply(
         &mut self,
         known: BTreeSet<Atom>,
-        boss: Atom,
-        times: u32,
+        coordinator: Atom,
+        attempts: u32,
         call: &MultiCall,
     ) -> Phase {
         if !call.all_true() {
-            return self.pause(times);
+            return self.back_off(attempts);
         }
         let lock = self.registrar_lock();
         let mut nodes = known.clone();
         nodes.insert(self.config.node.clone());
         if nodes.len() > 1 && !self.locks.can_set(&lock) {
-            let call =
-                self.registrar_call(&BTreeSet::from([boss]), &NameServerRequest::DelLock(lock));
-            return Phase::GivingBack { times, call };
+            let call = self.registrar_call(
+                &BTreeSet::from([coordinator]),
+                &NameServerRequest::DelLock(lock),
+            );
+            return Phase::Releasing { attempts, call };
         }
         let call = self.registrar_call(&nodes, &NameServerRequest::SetLock(lock));
         Phase::All {
             known,
-            boss,
-            times,
+            coordinator,
+            attempts,
             call,
         }
     }
 
-    fn all_answered(
+    fn on_all_replies(
         &mut self,
         known: BTreeSet<Atom>,
-        boss: Atom,
-        times: u32,
+        coordinator: Atom,
+        attempts: u32,
         call: MultiCall,
     ) -> Phase {
         let all_true = call.all_true();
-        let grown = self.known.keys().any(|node| !known.contains(node));
-        if !all_true || grown {
-            let mut back = call.granted();
-            back.insert(boss);
+        let has_new_nodes = self.known.keys().any(|node| !known.contains(node));
+        if !all_true || has_new_nodes {
+            let mut to_release = call.granted();
+            to_release.insert(coordinator);
             let request = NameServerRequest::DelLock(self.registrar_lock());
-            let call = self.registrar_call(&back, &request);
-            return Phase::GivingBack { times, call };
+            let call = self.registrar_call(&to_release, &request);
+            return Phase::Releasing { attempts, call };
         }
         let mut nodes = known;
         nodes.insert(self.config.node.clone());
@@ -267,7 +275,7 @@ impl Machine {
                     let outcome = Outcome::NameTaken(pid.clone());
                     return self.unlock(nodes, outcome);
                 }
-                if let Some(name) = self.names.of(&entry.pid).first() {
+                if let Some(name) = self.names.by_pid(&entry.pid).first() {
                     let outcome = Outcome::ProcessNamed(name.clone());
                     return self.unlock(nodes, outcome);
                 }
@@ -284,25 +292,25 @@ impl Machine {
         }
     }
 
-    /// Releases the lock, on the boss last.
+    /// Releases the lock, on the coordinator last.
     fn unlock(&mut self, mut nodes: BTreeSet<Atom>, outcome: Outcome) -> Phase {
-        let boss = nodes.pop_last();
+        let coordinator = nodes.pop_last();
         let request = NameServerRequest::DelLock(self.registrar_lock());
         let call = self.registrar_call(&nodes, &request);
         Phase::Unlocking {
-            boss,
+            coordinator,
             outcome,
             call,
         }
     }
 
     /// Backs off for a random time before retrying the lock. Source: `global:random_sleep/1`.
-    fn pause(&mut self, times: u32) -> Phase {
-        let longest = PAUSE_FIRST.doubled(times, PAUSE_MAX);
-        let pause = Duration::from_micros(1 + self.random.below(longest.as_micros()));
-        Phase::Pausing {
-            until: self.now + pause,
-            times: times.saturating_add(1),
+    fn back_off(&mut self, attempts: u32) -> Phase {
+        let max_delay = MIN_BACKOFF.doubled(attempts, MAX_BACKOFF);
+        let delay = Duration::from_micros(1 + self.random.below(max_delay.as_micros()));
+        Phase::Backoff {
+            until: self.now + delay,
+            attempts: attempts.saturating_add(1),
         }
     }
 }

@@ -38,18 +38,18 @@ pub enum Resolver {
 impl Resolver {
     /// Returns the fun that represents this resolver in the name tables.
     pub(super) fn to_term(&self) -> Term {
-        let of_global = |function| method(Atom::of("global"), Atom::of(function));
+        let global_fun = |function| method(Atom::of("global"), Atom::of(function));
         match self {
             Self::RandomExit => default_method(),
-            Self::RandomNotify => of_global("random_notify_name"),
-            Self::NotifyAll => of_global("notify_all_name"),
+            Self::RandomNotify => global_fun("random_notify_name"),
+            Self::NotifyAll => global_fun("notify_all_name"),
             Self::Function { module, function } => method(module.clone(), function.clone()),
         }
     }
 
     /// Converts a fun to a resolver. This node cannot run closures, which are BEAM code. A closure
     /// from the `global` module is OTP's default resolver, and all other closures fall back to it.
-    fn of_term(method: &Term) -> Self {
+    fn from_term(method: &Term) -> Self {
         match method {
             Term::Export(export) if export.module == "global" => match export.function.as_str() {
                 "random_notify_name" => Self::RandomNotify,
@@ -78,15 +78,15 @@ pub(super) fn export(node: &Node) {
             else {
                 return Err(Exception::error(Term::atom("badarg")));
             };
-            Ok(resolve(process, Resolver::of_term(&method), name, first, second).await)
+            Ok(resolve(process, Resolver::from_term(&method), name, first, second).await)
         },
     );
-    let named = [
+    let built_in = [
         ("random_exit_name", Resolver::RandomExit),
         ("random_notify_name", Resolver::RandomNotify),
         ("notify_all_name", Resolver::NotifyAll),
     ];
-    for (function, resolver) in named {
+    for (function, resolver) in built_in {
         node.export_process("global", function, 3, move |process, Args(args)| {
             let resolver = resolver.clone();
             async move {
@@ -113,20 +113,20 @@ async fn resolve(
         elements.extend(other.map(Term::from));
         Term::Tuple(elements)
     };
-    let (keeps, loses) = match first.node < second.node {
+    let (winner, loser) = match first.node < second.node {
         true => (&first, &second),
         false => (&second, &first),
     };
     // Send errors are ignored, because delivery is not guaranteed on the BEAM either.
     match resolver {
         Resolver::RandomExit => {
-            info!(%name, pid = ?loses, "global: name conflict, terminating");
-            process.send_exit(loses, Term::atom("kill"));
-            Term::from(keeps)
+            info!(%name, pid = ?loser, "global: name conflict, terminating");
+            process.send_exit(loser, Term::atom("kill"));
+            Term::from(winner)
         }
         Resolver::RandomNotify => {
-            let _ = process.send(loses, conflict(None));
-            Term::from(keeps)
+            let _ = process.send(loser, conflict(None));
+            Term::from(winner)
         }
         Resolver::NotifyAll => {
             let _ = process.send(&first, conflict(Some(&second)));
@@ -142,8 +142,8 @@ async fn resolve(
                 .is_none()
             {
                 info!(%module, %function, "resolver is not exported, killing one process instead");
-                process.send_exit(loses, Term::atom("kill"));
-                return Term::from(keeps);
+                process.send_exit(loser, Term::atom("kill"));
+                return Term::from(winner);
             }
             match caught(node.run_function(process, module, function, args)).await {
                 Ok(Ok(value) | Err(Exception::Throw(value))) => value,

@@ -37,7 +37,7 @@ const NODES_MAX: usize = 4096;
 
 /// Delay before restarting a session: longer than the message latency, and shorter than the
 /// lockers' delay.
-const RESTART_PAUSE: Duration = Duration::from_millis(100);
+const RESTART_DELAY: Duration = Duration::from_millis(100);
 
 /// An `init_connect`.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ pub(super) struct Session {
     /// Distinguishes this session from others with the same node.
     pub(super) my_tag: i64,
     /// The peer's hello, once received.
-    pub(super) his: Option<Hello>,
+    pub(super) peer_hello: Option<Hello>,
     /// The requester of the lock held in both partitions.
     requester: Option<Term>,
     /// The peer's names, once received.
@@ -79,7 +79,7 @@ impl Machine {
     /// Starts a session with a connected node by sending a hello. Source: `global:handle_nodeup/2`.
     pub(super) fn start_session(&mut self, node: &Atom) {
         self.restarts.remove(node);
-        let is_known = self.known.contains_key(node) && !self.anew.contains(node);
+        let is_known = self.known.contains_key(node) && !self.resyncing.contains(node);
         if is_known || self.sessions.contains_key(node) {
             return;
         }
@@ -87,7 +87,7 @@ impl Machine {
         let my_tag = self.last_tag;
         let session = Session {
             my_tag,
-            his: None,
+            peer_hello: None,
             requester: None,
             names: None,
             conflicts: None,
@@ -102,7 +102,7 @@ impl Machine {
             locker: self.config.locker.clone(),
         };
         self.send(Actor::NameServer, node, hello);
-        if let Some(hello) = self.early.remove(node) {
+        if let Some(hello) = self.early_hellos.remove(node) {
             self.hello(hello);
         }
     }
@@ -114,40 +114,40 @@ impl Machine {
             // The hello arrived before the local nodeup, or during the restart delay. Keep it only
             // if the node is connected.
             if self.connected.contains(&node) {
-                self.early.insert(node.clone(), hello);
+                self.early_hellos.insert(node.clone(), hello);
             }
             // The peer abandoned the session that this side completed, and is waiting for a hello.
-            if self.met.remove(&node) {
-                self.anew.insert(node.clone());
+            if self.merged.remove(&node) {
+                self.resyncing.insert(node.clone());
                 self.start_session(&node);
             }
             return;
         };
-        if session.his.is_some() {
-            return self.out_of_step(&hello);
+        if session.peer_hello.is_some() {
+            return self.on_duplicate_hello(&hello);
         }
-        let (version, his_tag, my_tag) = (hello.version, hello.tag.clone(), session.my_tag);
+        let (version, peer_tag, my_tag) = (hello.version, hello.tag.clone(), session.my_tag);
         let peer = Peer {
             node: node.clone(),
             locker: hello.locker.clone(),
             version: version.min(VERSION),
             my_tag,
-            his_tag: his_tag.clone(),
+            peer_tag: peer_tag.clone(),
         };
-        session.his = Some(hello);
+        session.peer_hello = Some(hello);
         if version >= VERSION_VERIFY {
             let ack = Message::InitConnectAck {
                 node: self.config.node.clone(),
-                his_tag,
+                peer_tag,
                 my_tag: Term::from(my_tag),
             };
             self.send_connected(&node, ack);
         }
-        self.locker.letter(LockerMessage::Peer(peer));
+        self.locker.enqueue(LockerMessage::Peer(peer));
     }
 
     /// Handles a second hello in the same session, which means that the peer restarted it.
-    fn out_of_step(&mut self, hello: &Hello) {
+    fn on_duplicate_hello(&mut self, hello: &Hello) {
         let node = &hello.node;
         if hello.version < VERSION_VERIFY {
             warn!(%node, "duplicate hello from a node on an older release, disconnecting it");
@@ -159,12 +159,12 @@ impl Machine {
 
     /// Restarts a session after a short delay.
     fn restart_session(&mut self, node: &Atom) {
-        let anew = self.anew.contains(node);
-        self.end_session(node);
-        if anew {
-            self.anew.insert(node.clone());
+        let resyncing = self.resyncing.contains(node);
+        self.cancel_session(node);
+        if resyncing {
+            self.resyncing.insert(node.clone());
         }
-        let at = self.now + self.random.jitter(RESTART_PAUSE);
+        let at = self.now + self.random.jitter(RESTART_DELAY);
         self.restarts.insert(node.clone(), at);
     }
 
@@ -177,18 +177,21 @@ impl Machine {
     }
 
     /// Handles `init_connect_ack`, which carries the peer's view of both tags.
-    pub(super) fn acknowledged(&mut self, node: &Atom, my_tag: &Term, his_tag: Term) {
+    pub(super) fn acknowledged(&mut self, node: &Atom, my_tag: &Term, peer_tag: Term) {
         let session = self.sessions.get(node);
-        let agreed = session.is_some_and(|session| {
+        let tags_match = session.is_some_and(|session| {
             Term::from(session.my_tag) == *my_tag
-                && session.his.as_ref().is_some_and(|his| his.tag == his_tag)
+                && session
+                    .peer_hello
+                    .as_ref()
+                    .is_some_and(|hello| hello.tag == peer_tag)
         });
         // During the restart delay, the message refers to the abandoned session.
-        if agreed || self.restarts.contains_key(node) {
+        if tags_match || self.restarts.contains_key(node) {
             return;
         }
         let ours = session.is_some();
-        self.send_cancel(node, his_tag);
+        self.send_cancel(node, peer_tag);
         if ours {
             self.restart_session(node);
         }
@@ -201,21 +204,21 @@ impl Machine {
         }
     }
 
-    fn send_cancel(&mut self, node: &Atom, his_tag: Term) {
+    fn send_cancel(&mut self, node: &Atom, peer_tag: Term) {
         let cancel = Message::CancelConnect {
             node: self.config.node.clone(),
-            his_tag,
+            peer_tag,
         };
         self.send_connected(node, cancel);
     }
 
     /// Drops a session and notifies the locker. Source: `global:cancel_locker/3`.
-    pub(super) fn end_session(&mut self, node: &Atom) -> Option<Session> {
-        self.early.remove(node);
-        self.anew.remove(node);
+    pub(super) fn cancel_session(&mut self, node: &Atom) -> Option<Session> {
+        self.early_hellos.remove(node);
+        self.resyncing.remove(node);
         self.restarts.remove(node);
         let session = self.sessions.remove(node)?;
-        self.locker.letter(LockerMessage::Cancel {
+        self.locker.enqueue(LockerMessage::Cancel {
             node: node.clone(),
             my_tag: Term::from(session.my_tag),
             finish: None,
@@ -231,7 +234,7 @@ impl Machine {
     }
 
     fn stale(&mut self, node: &Atom, my_tag: Term) {
-        self.locker.letter(LockerMessage::Cancel {
+        self.locker.enqueue(LockerMessage::Cancel {
             node: node.clone(),
             my_tag,
             finish: None,
@@ -245,13 +248,13 @@ impl Machine {
             return self.stale(node, tag);
         };
         session.requester = Some(id.requester.clone());
-        let Some(his_tag) = session.his.as_ref().map(|his| his.tag.clone()) else {
+        let Some(peer_tag) = session.peer_hello.as_ref().map(|hello| hello.tag.clone()) else {
             return self.stale(node, tag);
         };
         let exchange = Message::Exchange {
             node: self.config.node.clone(),
             names: self.names.all(),
-            tag: his_tag,
+            tag: peer_tag,
         };
         self.send(Actor::NameServer, node, exchange);
         self.compare(node);
@@ -315,26 +318,28 @@ impl Machine {
         let Some(conflicts) = session.conflicts.take() else {
             return;
         };
-        let (mut here, mut there) = (session.ops.take().unwrap_or_default(), Vec::new());
+        let (mut local, mut remote) = (session.ops.take().unwrap_or_default(), Vec::new());
         for (at, conflict) in conflicts.iter().enumerate() {
             let verdict = verdicts.get(at).unwrap_or(&Verdict::Failed);
-            Self::settle(conflict, verdict, &mut here, &mut there);
+            Self::settle(conflict, verdict, &mut local, &mut remote);
         }
-        self.decided(node, my_tag, here, there);
+        self.decided(node, my_tag, local, remote);
     }
 
     /// Sends the peer its changes, and stores the local ones.
-    fn decided(&mut self, node: &Atom, my_tag: i64, here: Vec<Op>, there: Vec<Op>) {
+    fn decided(&mut self, node: &Atom, my_tag: i64, local: Vec<Op>, remote: Vec<Op>) {
         let known = self.known_list();
         let Some(session) = self.session(node, &Term::from(my_tag)) else {
             return;
         };
-        session.ops = Some(here);
-        let Some(his) = &session.his else { return };
-        let (tag, version) = (his.tag.clone(), his.version);
+        session.ops = Some(local);
+        let Some(hello) = &session.peer_hello else {
+            return;
+        };
+        let (tag, version) = (hello.tag.clone(), hello.version);
         let resolved = Message::Resolved {
             node: self.config.node.clone(),
-            ops: there,
+            ops: remote,
             known,
             external: self.names.external().to_vec(),
             tag,
@@ -365,24 +370,24 @@ impl Machine {
         let Some(session) = self.sessions.remove(node) else {
             return;
         };
-        self.early.remove(node);
-        let (Some(mut ops), Some(resolved), Some(his)) =
-            (session.ops, session.resolved, session.his)
+        self.early_hellos.remove(node);
+        let (Some(mut ops), Some(resolved), Some(hello)) =
+            (session.ops, session.resolved, session.peer_hello)
         else {
             return;
         };
         ops.extend(resolved.ops);
         let requester = session.requester;
-        self.carry_out(&ops, &resolved.external, requester.as_ref());
+        self.apply_ops(&ops, &resolved.external, requester.as_ref());
         // The peer announces this side's nodes to its own partition.
         let theirs = resolved.known.into_iter();
         let theirs: Vec<NodeVersion> = theirs
             .filter(|(other, _)| *other != self.config.node && other != node)
             .collect();
         for (other, _) in &theirs {
-            self.end_session(other);
+            self.cancel_session(other);
         }
-        let mut nodes = vec![(node.clone(), his.version)];
+        let mut nodes = vec![(node.clone(), hello.version)];
         nodes.extend(theirs.iter().cloned());
         for (node, version) in &mut nodes {
             if *version == 0 {
@@ -394,10 +399,10 @@ impl Machine {
             ops,
             external: resolved.external,
             nodes: nodes.clone(),
-            version: his.version.min(VERSION),
+            version: hello.version.min(VERSION),
             requester,
         };
-        self.locker.letter(LockerMessage::Cancel {
+        self.locker.enqueue(LockerMessage::Cancel {
             node: node.clone(),
             my_tag: Term::from(session.my_tag),
             finish: Some(Finish {
@@ -406,8 +411,8 @@ impl Machine {
             }),
         });
         self.add_known(nodes);
-        self.anew.remove(node);
-        self.met.insert(node.clone());
+        self.resyncing.remove(node);
+        self.merged.insert(node.clone());
         for (other, _) in theirs {
             self.sync_with(&other);
         }
@@ -421,12 +426,12 @@ impl Machine {
         for node in self.add_known(new.nodes) {
             self.sync_with(&node);
         }
-        self.carry_out(&new.ops, &new.external, new.requester.as_ref());
+        self.apply_ops(&new.ops, &new.external, new.requester.as_ref());
     }
 
     /// Handles `in_sync` from a node in the other partition, which now knows this node.
     pub(super) fn in_sync(&mut self, node: &Atom) {
-        self.end_session(node);
+        self.cancel_session(node);
         self.now_synced(node);
     }
 
@@ -445,7 +450,7 @@ impl Machine {
                 }
                 None => {
                     self.known.insert(node.clone(), version);
-                    self.rejoin.found(&node);
+                    self.rejoin.cancel_rejoin(&node);
                     added.push(node);
                 }
             }
@@ -455,11 +460,13 @@ impl Machine {
 
     /// Returns the protocol version of a node, or 0 if it is unknown.
     pub(super) fn version_of(&self, node: &Atom) -> i64 {
-        let greeted = self
+        let peer_hello = self
             .sessions
             .get(node)
-            .and_then(|session| session.his.as_ref());
+            .and_then(|session| session.peer_hello.as_ref());
         let version = self.known.get(node).copied();
-        version.or(greeted.map(|his| his.version)).unwrap_or(0)
+        version
+            .or(peer_hello.map(|hello| hello.version))
+            .unwrap_or(0)
     }
 }

@@ -31,14 +31,14 @@ enum Packet {
     /// A message to a process.
     Direct(Pid, Term),
     Call(Actor, CallId, NameServerRequest),
-    Answer(Actor, CallId, Term),
+    Reply(Actor, CallId, Term),
     Monitor(Watch, Pid),
     Demonitor(Watch),
     Down(Watch),
 }
 
 #[derive(Debug)]
-enum Happening {
+enum SimEvent {
     /// A node handles an event, if it is still alive.
     Step(usize, Event),
     /// A packet arrives, if the link is still the one it was sent over.
@@ -86,7 +86,7 @@ struct Link {
     /// Whether each side still considers the link up.
     sides: [bool; 2],
     /// Whether the link has closed. Each side detects this after a delay.
-    ending: bool,
+    closing: bool,
 }
 
 struct Member {
@@ -102,7 +102,7 @@ struct Member {
     /// Packets queued until a link is up.
     queued: BTreeMap<usize, Vec<Packet>>,
     dialling: BTreeSet<usize>,
-    asked_to_connect: Vec<usize>,
+    connect_requests: Vec<usize>,
     last_ticket: u64,
     next_process: u32,
     woken_at: Option<u64>,
@@ -117,7 +117,7 @@ pub(super) struct World {
     links: BTreeMap<(usize, usize), Link>,
     last_link: u64,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
-    happenings: BTreeMap<u64, Happening>,
+    events: BTreeMap<u64, SimEvent>,
     sequence: u64,
     pub(super) trace: bool,
 }
@@ -134,7 +134,7 @@ impl World {
     pub(super) fn new(seed: u64, count: usize, rejoin: bool) -> Self {
         let mut random = Random::from_seed(seed);
         let mut names: Vec<usize> = (0..count).collect();
-        // The names are in random order, so that the boss is not always the same member.
+        // The names are in random order, so that the coordinator is not always the same member.
         for i in (1..count).rev() {
             names.swap(i, random.below(i as u64 + 1) as usize);
         }
@@ -167,7 +167,7 @@ impl World {
                 tickets: BTreeMap::new(),
                 queued: BTreeMap::new(),
                 dialling: BTreeSet::new(),
-                asked_to_connect: Vec::new(),
+                connect_requests: Vec::new(),
                 last_ticket: 0,
                 next_process: 100,
                 woken_at: None,
@@ -182,7 +182,7 @@ impl World {
             links: BTreeMap::new(),
             last_link: 0,
             queue: BinaryHeap::new(),
-            happenings: BTreeMap::new(),
+            events: BTreeMap::new(),
             sequence: 0,
             trace: std::env::var_os("TIEBEAM_TRACE").is_some(),
         }
@@ -201,13 +201,13 @@ impl World {
     }
 
     pub(super) fn fault(&mut self, at: u64, fault: Fault) {
-        self.schedule(at, Happening::Fault(fault));
+        self.schedule(at, SimEvent::Fault(fault));
     }
 
-    fn schedule(&mut self, at: u64, happening: Happening) {
+    fn schedule(&mut self, at: u64, event: SimEvent) {
         self.sequence += 1;
         self.queue.push(Reverse((at, self.sequence)));
-        self.happenings.insert(self.sequence, happening);
+        self.events.insert(self.sequence, event);
     }
 
     /// Advances virtual time to `until`.
@@ -218,17 +218,17 @@ impl World {
             }
             self.queue.pop();
             self.now = at;
-            if let Some(happening) = self.happenings.remove(&sequence) {
-                self.happen(happening);
+            if let Some(event) = self.events.remove(&sequence) {
+                self.handle_event(event);
             }
         }
         self.now = until;
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Step(at, event) => self.step(at, event),
-            Happening::Arrive {
+    fn handle_event(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Step(at, event) => self.step(at, event),
+            SimEvent::Arrive {
                 from,
                 to,
                 link,
@@ -240,10 +240,10 @@ impl World {
                     self.arrive(from, to, packet);
                 }
             }
-            Happening::LinkUp(a, b) => self.link_up(a, b),
-            Happening::SideDown { at, other, link } => self.side_down(at, other, link),
-            Happening::DialFailed(from, to) => self.dial_failed(from, to),
-            Happening::Resolve(at, node, my_tag, conflicts) => {
+            SimEvent::LinkUp(a, b) => self.link_up(a, b),
+            SimEvent::SideDown { at, other, link } => self.side_down(at, other, link),
+            SimEvent::DialFailed(from, to) => self.dial_failed(from, to),
+            SimEvent::Resolve(at, node, my_tag, conflicts) => {
                 let mut verdicts = Vec::new();
                 for Conflict { theirs, ours } in conflicts {
                     verdicts.push(self.resolve(at, &theirs.pid, &ours.pid));
@@ -255,7 +255,7 @@ impl World {
                 };
                 self.step(at, event);
             }
-            Happening::Fault(fault) => self.befall(fault),
+            SimEvent::Fault(fault) => self.inject(fault),
         }
     }
 
@@ -267,16 +267,16 @@ impl World {
         if owner != at && !self.has_link(at, owner) {
             return Verdict::Failed;
         }
-        let (keeps, loses) = match theirs.node < ours.node {
+        let (winner, loser) = match theirs.node < ours.node {
             true => (theirs, ours),
             false => (ours, theirs),
         };
-        let (keeps, loses) = (keeps.clone(), loses.clone());
-        self.kill_process(&loses);
-        Verdict::Answered(Term::from(keeps))
+        let (winner, loser) = (winner.clone(), loser.clone());
+        self.kill_process(&loser);
+        Verdict::Replied(Term::from(winner))
     }
 
-    fn befall(&mut self, fault: Fault) {
+    fn inject(&mut self, fault: Fault) {
         if self.trace {
             println!("{:>7} {fault:?}", self.now);
         }
@@ -311,10 +311,10 @@ impl World {
                 self.step(at, Event::Stopping);
                 self.drop_links(at);
             }
-            Fault::Cut(a, b) => self.end_link(a, b),
+            Fault::Cut(a, b) => self.close_link(a, b),
             Fault::KillNamed(name) => {
-                let named = |member: &Member| member.machine.names.pid(&name).cloned();
-                if let Some(pid) = self.members.iter().find_map(named) {
+                let has_name = |member: &Member| member.machine.names.pid(&name).cloned();
+                if let Some(pid) = self.members.iter().find_map(has_name) {
                     self.kill_process(&pid);
                 }
             }
@@ -335,7 +335,7 @@ impl World {
     fn drop_links(&mut self, at: usize) {
         for other in 0..self.members.len() {
             if other != at {
-                self.end_link(at, other);
+                self.close_link(at, other);
             }
         }
     }
@@ -349,13 +349,13 @@ impl World {
 
     fn dial(&mut self, from: usize, to: usize) {
         if from == to || self.has_link(from, to) {
-            return self.tell_connected(from, to, true);
+            return self.notify_connected(from, to, true);
         }
         if !self.members[from].dialling.insert(to) {
             return;
         }
         let at = self.now + 1 + self.random.below(10);
-        self.schedule(at, Happening::LinkUp(from, to));
+        self.schedule(at, SimEvent::LinkUp(from, to));
     }
 
     fn link_up(&mut self, a: usize, b: usize) {
@@ -363,16 +363,16 @@ impl World {
             return;
         }
         if !self.members[a].alive || !self.members[b].alive {
-            return self.schedule(self.now + 1, Happening::DialFailed(a, b));
+            return self.schedule(self.now + 1, SimEvent::DialFailed(a, b));
         }
         match self.links.get(&key(a, b)) {
-            Some(link) if link.sides == [true, true] && !link.ending => {
+            Some(link) if link.sides == [true, true] && !link.closing => {
                 self.members[a].dialling.remove(&b);
-                return self.tell_connected(a, b, true);
+                return self.notify_connected(a, b, true);
             }
             // One side still has the old link: its nodedown must come before the nodeup.
             Some(link) if link.sides != [false, false] => {
-                return self.schedule(self.now + 3, Happening::LinkUp(a, b));
+                return self.schedule(self.now + 3, SimEvent::LinkUp(a, b));
             }
             _ => {}
         }
@@ -381,7 +381,7 @@ impl World {
             number: self.last_link,
             last: [self.now; 2],
             sides: [true, true],
-            ending: false,
+            closing: false,
         };
         self.links.insert(key(a, b), link);
         for (at, other) in [(a, b), (b, a)] {
@@ -394,12 +394,12 @@ impl World {
         for (at, other) in [(a, b), (b, a)] {
             let up = Event::NodeUp(self.node(other).clone());
             let delay = self.random.below(3);
-            self.schedule(self.now + delay, Happening::Step(at, up));
+            self.schedule(self.now + delay, SimEvent::Step(at, up));
             if let Some(link) = self.links.get_mut(&key(a, b)) {
-                let towards = side(at, other);
-                link.last[towards] = link.last[towards].max(self.now + delay);
+                let direction = side(at, other);
+                link.last[direction] = link.last[direction].max(self.now + delay);
             }
-            self.tell_connected(at, other, true);
+            self.notify_connected(at, other, true);
         }
     }
 
@@ -409,10 +409,10 @@ impl World {
             let event = match packet {
                 Packet::Call(actor, call, _) => {
                     self.members[from].calls.remove(&call);
-                    Event::Answered {
+                    Event::Reply {
                         from: actor,
                         call,
-                        answer: None,
+                        reply: None,
                     }
                 }
                 Packet::Monitor(watch, _)
@@ -424,32 +424,32 @@ impl World {
             };
             self.step(from, event);
         }
-        self.tell_connected(from, to, false);
+        self.notify_connected(from, to, false);
     }
 
-    fn tell_connected(&mut self, at: usize, other: usize, up: bool) {
-        let waiting = &mut self.members[at].asked_to_connect;
-        if let Some(found) = waiting.iter().position(|&asked| asked == other) {
+    fn notify_connected(&mut self, at: usize, other: usize, up: bool) {
+        let waiting = &mut self.members[at].connect_requests;
+        if let Some(found) = waiting.iter().position(|&target| target == other) {
             waiting.remove(found);
             let node = self.node(other).clone();
             let event = Event::Connected { node, up };
-            self.schedule(self.now, Happening::Step(at, event));
+            self.schedule(self.now, SimEvent::Step(at, event));
         }
     }
 
     /// Closes a connection. Each side detects this after a delay.
-    fn end_link(&mut self, a: usize, b: usize) {
+    fn close_link(&mut self, a: usize, b: usize) {
         let Some(link) = self.links.get_mut(&key(a, b)) else {
             return;
         };
-        if link.ending {
+        if link.closing {
             return;
         }
-        link.ending = true;
+        link.closing = true;
         let number = link.number;
         for (at, other) in [(a, b), (b, a)] {
             let delay = 3 + self.random.below(LATENCY);
-            let down = Happening::SideDown {
+            let down = SimEvent::SideDown {
                 at,
                 other,
                 link: number,
@@ -492,8 +492,8 @@ impl World {
         }
         for (call, from) in unanswered {
             self.members[at].calls.remove(&call);
-            let answer = None;
-            self.step(at, Event::Answered { from, call, answer });
+            let reply = None;
+            self.step(at, Event::Reply { from, call, reply });
         }
         self.step(at, Event::NodeDown(node));
     }
@@ -519,16 +519,16 @@ impl World {
         let Some(link) = self.links.get_mut(&key(from, to)) else {
             return;
         };
-        if link.ending {
+        if link.closing {
             return;
         }
-        let towards = side(to, from);
-        let at = (self.now + latency).max(link.last[towards]);
-        link.last[towards] = at;
+        let direction = side(to, from);
+        let at = (self.now + latency).max(link.last[direction]);
+        link.last[direction] = at;
         let link = link.number;
         self.schedule(
             at,
-            Happening::Arrive {
+            SimEvent::Arrive {
                 from,
                 to,
                 link,
@@ -545,7 +545,7 @@ impl World {
             }
             Packet::Direct(pid, message) => {
                 assert_eq!(pid.id, LOCKER, "only lockers are sent to");
-                let message = Message::of_plain(message).expect("well formed");
+                let message = Message::from_plain(message).expect("well formed");
                 self.step(to, Event::LockerReceived(message));
             }
             Packet::Call(actor, call, request) => {
@@ -564,20 +564,20 @@ impl World {
                 member.tickets.insert(ticket, (from, actor, call));
                 // Round-trip the request through its encoding, because real nodes would drop one
                 // that fails to decode.
-                let request = NameServerRequest::of_term(request.to_term()).expect("well formed");
-                let event = Event::Asked {
+                let request = NameServerRequest::from_term(request.to_term()).expect("well formed");
+                let event = Event::Request {
                     ticket,
                     from: caller,
                     request,
                 };
                 self.step(to, event);
             }
-            Packet::Answer(actor, call, answer) => {
+            Packet::Reply(actor, call, reply) => {
                 if self.members[to].calls.remove(&call).is_some() {
-                    let event = Event::Answered {
+                    let event = Event::Reply {
                         from: actor,
                         call,
-                        answer: Some(answer),
+                        reply: Some(reply),
                     };
                     self.step(to, event);
                 }
@@ -607,15 +607,15 @@ impl World {
         if !self.members[at].processes.remove(&pid.id) {
             return;
         }
-        let (gone, kept) = std::mem::take(&mut self.members[at].watched)
+        let (removed, retained) = std::mem::take(&mut self.members[at].watched)
             .into_iter()
             .partition(|(_, _, watched)| watched == pid);
-        self.members[at].watched = kept;
-        let gone: Vec<(usize, Watch, Pid)> = gone;
-        for (watcher, watch, _) in gone {
+        self.members[at].watched = retained;
+        let removed: Vec<(usize, Watch, Pid)> = removed;
+        for (watcher, watch, _) in removed {
             if watcher == at {
                 if self.members[at].watching.remove(&watch).is_some() {
-                    self.schedule(self.now, Happening::Step(at, Event::Down(watch)));
+                    self.schedule(self.now, SimEvent::Step(at, Event::Down(watch)));
                 }
             } else {
                 self.transmit(at, watcher, Packet::Down(watch));
@@ -642,7 +642,7 @@ impl World {
             let wake = deadline.max(self.now);
             if self.members[at].woken_at != Some(wake) {
                 self.members[at].woken_at = Some(wake);
-                self.schedule(wake, Happening::Step(at, Event::Woke));
+                self.schedule(wake, SimEvent::Step(at, Event::Woke));
             }
         }
     }
@@ -675,16 +675,16 @@ impl World {
             } => {
                 let to = self.index(&node).expect("known");
                 if !connect && !self.has_link(at, to) {
-                    let answer = None;
-                    let event = Event::Answered { from, call, answer };
-                    return self.schedule(self.now, Happening::Step(at, event));
+                    let reply = None;
+                    let event = Event::Reply { from, call, reply };
+                    return self.schedule(self.now, SimEvent::Step(at, event));
                 }
                 self.members[at].calls.insert(call, (from, to));
                 self.post(at, to, Packet::Call(from, call, request));
             }
             Action::Reply { ticket, reply } => {
                 if let Some((caller, actor, call)) = self.members[at].tickets.remove(&ticket) {
-                    self.transmit(at, caller, Packet::Answer(actor, call, reply));
+                    self.transmit(at, caller, Packet::Reply(actor, call, reply));
                 }
             }
             Action::Changed { outcome, .. } => self.members[at].outcomes.push(outcome),
@@ -700,7 +700,7 @@ impl World {
                     self.members[at].watched.push((at, watch, pid));
                 } else {
                     self.members[at].watching.remove(&watch);
-                    self.schedule(self.now, Happening::Step(at, Event::Down(watch)));
+                    self.schedule(self.now, SimEvent::Step(at, Event::Down(watch)));
                 }
             }
             Action::Unwatch { watch } => {
@@ -720,12 +720,12 @@ impl World {
             }
             Action::Connect { node } => {
                 let to = self.index(&node).expect("known");
-                self.members[at].asked_to_connect.push(to);
+                self.members[at].connect_requests.push(to);
                 self.dial(at, to);
             }
             Action::Disconnect { node } => {
                 if let Some(to) = self.index(&node) {
-                    self.end_link(at, to);
+                    self.close_link(at, to);
                 }
             }
             Action::Resolve {
@@ -733,24 +733,24 @@ impl World {
                 my_tag,
                 conflicts,
             } => {
-                let when = self.now + 1 + self.random.below(2 * LATENCY);
-                self.schedule(when, Happening::Resolve(at, node, my_tag, conflicts));
+                let time = self.now + 1 + self.random.below(2 * LATENCY);
+                self.schedule(time, SimEvent::Resolve(at, node, my_tag, conflicts));
             }
-            Action::Named { .. } | Action::Locked { .. } => {}
+            Action::NameChanged { .. } | Action::Locked { .. } => {}
         }
     }
 
     // ---- invariants after the cluster has settled
 
     /// Asserts that no live node holds or awaits a lock.
-    pub(super) fn assert_no_locks(&self, told: &str) {
+    pub(super) fn assert_no_locks(&self, context: &str) {
         for member in self.members.iter().filter(|member| member.alive) {
             let machine = &member.machine;
             let (node, locks, locker) = (&machine.config.node, &machine.locks, &machine.locker);
-            assert!(locks.is_empty(), "{told}: {node} has locks: {locks:?}");
-            assert!(!locker.is_locking(), "{told}: {node} locks: {locker:?}");
+            assert!(locks.is_empty(), "{context}: {node} has locks: {locks:?}");
+            assert!(!locker.is_locking(), "{context}: {node} locks: {locker:?}");
             let waiting = machine.waiting_changes();
-            assert_eq!(waiting, 0, "{told}: {node} has changes to make");
+            assert_eq!(waiting, 0, "{context}: {node} has changes to make");
         }
     }
 
@@ -765,21 +765,21 @@ impl World {
     }
 
     /// Asserts that every live node is idle, with no locks, sessions or pending work.
-    pub(super) fn assert_at_rest(&self, told: &str) {
-        self.assert_no_locks(told);
+    pub(super) fn assert_at_rest(&self, context: &str) {
+        self.assert_no_locks(context);
         for member in self.members.iter().filter(|member| member.alive) {
             let machine = &member.machine;
             let (node, sessions) = (&machine.config.node, &machine.sessions);
             assert!(
                 sessions.is_empty(),
-                "{told}: {node} has sessions: {sessions:?}"
+                "{context}: {node} has sessions: {sessions:?}"
             );
         }
     }
 
     /// Returns the partitions of live nodes. Asserts that the nodes in each know exactly each
     /// other, and have the same names.
-    pub(super) fn groups(&self, told: &str) -> Vec<BTreeSet<usize>> {
+    pub(super) fn groups(&self, context: &str) -> Vec<BTreeSet<usize>> {
         let mut groups: Vec<BTreeSet<usize>> = Vec::new();
         for at in (0..self.members.len()).filter(|&at| self.members[at].alive) {
             let known = self.members[at].machine.known.keys();
@@ -788,7 +788,7 @@ impl World {
             for &other in &group {
                 assert!(
                     other == at || self.has_link(at, other),
-                    "{told}: {} knows {} without a connection",
+                    "{context}: {} knows {} without a connection",
                     self.node(at),
                     self.node(other)
                 );
@@ -796,19 +796,19 @@ impl World {
             for other in (0..self.members.len()).filter(|other| !group.contains(other)) {
                 assert!(
                     !self.has_link(at, other),
-                    "{told}: {} is connected with {}, which it does not know",
+                    "{context}: {} is connected with {}, which it does not know",
                     self.node(at),
                     self.node(other)
                 );
             }
             match groups.iter().find(|other| other.contains(&at)) {
-                Some(other) => assert_eq!(*other, group, "{told}: partitions overlap"),
+                Some(other) => assert_eq!(*other, group, "{context}: partitions overlap"),
                 None => groups.push(group),
             }
         }
         let total: usize = groups.iter().map(BTreeSet::len).sum();
         let alive = self.members.iter().filter(|member| member.alive).count();
-        assert_eq!(total, alive, "{told}: partitions overlap: {groups:?}");
+        assert_eq!(total, alive, "{context}: partitions overlap: {groups:?}");
         for group in &groups {
             let mut tables = group.iter().map(|&at| (at, self.names(at)));
             let (_, first) = tables.next().expect("not empty");
@@ -816,7 +816,7 @@ impl World {
                 assert_eq!(
                     first,
                     table,
-                    "{told}: the names on {} differ",
+                    "{context}: the names on {} differ",
                     self.node(at)
                 );
             }
@@ -824,7 +824,7 @@ impl World {
                 let owner = self.index(&pid.node).expect("a node of this world");
                 assert!(
                     group.contains(&owner) && self.members[owner].processes.contains(&pid.id),
-                    "{told}: {name} is the name of a dead process"
+                    "{context}: {name} is the name of a dead process"
                 );
             }
         }
@@ -849,8 +849,10 @@ fn message_of(term: Term) -> Message {
     match term {
         Term::Tuple(mut elements) if elements[0].is_atom("$gen_cast") => {
             let cast = elements.pop().expect("a cast has two elements");
-            Message::of_cast(cast).expect("well formed").expect("known")
+            Message::from_cast(cast)
+                .expect("well formed")
+                .expect("known")
         }
-        plain => Message::of_plain(plain).expect("well formed"),
+        plain => Message::from_plain(plain).expect("well formed"),
     }
 }

@@ -33,31 +33,31 @@ fn name(text: &str) -> Term {
 }
 
 /// Schedules dials that connect all nodes, at random times.
-fn dial_all(world: &mut World, count: usize, within: u64) {
+fn dial_all(world: &mut World, count: usize, window: u64) {
     for at in 1..count {
         let to = world.below(at as u64) as usize;
-        let when = world.below(within);
+        let time = world.below(window);
         let (from, to) = if world.below(2) == 0 {
             (at, to)
         } else {
             (to, at)
         };
-        world.fault(when, Fault::Dial(from, to));
+        world.fault(time, Fault::Dial(from, to));
     }
     // Further dials, like those of nodes with a list of peers.
     for _ in 0..count {
         let (from, to) = (world.below(count as u64), world.below(count as u64));
-        let when = world.below(within);
-        world.fault(when, Fault::Dial(from as usize, to as usize));
+        let at = world.below(window);
+        world.fault(at, Fault::Dial(from as usize, to as usize));
     }
 }
 
-fn register_some(world: &mut World, count: usize, within: u64) {
+fn register_some(world: &mut World, count: usize, window: u64) {
     for at in 0..count {
         world.fault(0, Fault::Register(at, name(&format!("own {at}"))));
         world.fault(0, Fault::Register(at, name("same for all")));
-        let when = world.below(within);
-        world.fault(when, Fault::Register(at, name(&format!("late {at}"))));
+        let time = world.below(window);
+        world.fault(time, Fault::Register(at, name(&format!("late {at}"))));
     }
 }
 
@@ -76,19 +76,19 @@ fn two_nodes_share_their_names() {
 
 #[test]
 fn nodes_that_dial_each_other_at_once_become_one_mesh_with_one_table() {
-    seeds(400, |seed, told| {
+    seeds(400, |seed, context| {
         let count = 2 + (seed % 6) as usize;
         let mut world = World::new(seed, count, false);
         register_some(&mut world, count, 3000);
         dial_all(&mut world, count, 60);
         world.run(SETTLED);
-        world.assert_at_rest(told);
-        assert_eq!(world.groups(told).len(), 1, "{told}");
+        world.assert_at_rest(context);
+        assert_eq!(world.groups(context).len(), 1, "{context}");
         // Exactly one of the processes with the conflicting name survives.
         assert_eq!(
             world.names(0).len(),
             2 * count + 1,
-            "{told}: {:?}",
+            "{context}: {:?}",
             world.names(0)
         );
     });
@@ -96,7 +96,7 @@ fn nodes_that_dial_each_other_at_once_become_one_mesh_with_one_table() {
 
 #[test]
 fn two_clusters_that_meet_become_one() {
-    seeds(200, |seed, told| {
+    seeds(200, |seed, context| {
         let count = 4 + (seed % 4) as usize;
         let half = count / 2;
         let mut world = World::new(seed, count, false);
@@ -104,25 +104,25 @@ fn two_clusters_that_meet_become_one() {
         for at in 1..count {
             let first = if at < half { 0 } else { half };
             if at != first {
-                let when = world.below(50);
-                world.fault(when, Fault::Dial(at, first));
+                let time = world.below(50);
+                world.fault(time, Fault::Dial(at, first));
             }
         }
         world.run(20_000);
-        world.assert_at_rest(told);
-        let groups = world.groups(told);
-        assert_eq!(groups.len(), 2, "{told}");
+        world.assert_at_rest(context);
+        let groups = world.groups(context);
+        assert_eq!(groups.len(), 2, "{context}");
         // Several pairs connect concurrently.
         let now = world.now;
         for _ in 0..1 + world.below(3) {
             let (a, b) = (world.below(half as u64), world.below((count - half) as u64));
-            let when = now + world.below(20);
-            world.fault(when, Fault::Dial(a as usize, half + b as usize));
+            let at = now + world.below(20);
+            world.fault(at, Fault::Dial(a as usize, half + b as usize));
         }
         world.run(now + SETTLED);
-        world.assert_at_rest(told);
-        assert_eq!(world.groups(told).len(), 1, "{told}");
-        assert_eq!(world.names(0).len(), 2 * count + 1, "{told}");
+        world.assert_at_rest(context);
+        assert_eq!(world.groups(context).len(), 1, "{context}");
+        assert_eq!(world.names(0).len(), 2 * count + 1, "{context}");
     });
 }
 
@@ -133,21 +133,21 @@ fn two_clusters_that_meet_become_one() {
 #[test]
 fn a_node_that_dies_while_partitions_are_joined_leaves_no_lock() {
     let gaps = Cell::new(0);
-    let runs = seeds(400, |seed, told| {
+    let runs = seeds(400, |seed, context| {
         let count = 3 + (seed % 4) as usize;
         let mut world = World::new(seed, count, false);
         register_some(&mut world, count, 3000);
         dial_all(&mut world, count, 60);
         let dies = world.below(count as u64) as usize;
-        let when = 150 + world.below(1500);
-        world.fault(when, Fault::Kill(dies));
+        let at = 150 + world.below(1500);
+        world.fault(at, Fault::Kill(dies));
         world.run(SETTLED);
-        world.assert_no_locks(told);
+        world.assert_no_locks(context);
         if world.half_known() {
             gaps.set(gaps.get() + 1);
         } else {
-            world.assert_at_rest(told);
-            world.groups(told);
+            world.assert_at_rest(context);
+            world.groups(context);
         }
     });
     let gaps: u64 = gaps.get();
@@ -160,25 +160,25 @@ fn a_node_that_dies_while_partitions_are_joined_leaves_no_lock() {
 
 #[test]
 fn nodes_that_a_late_hello_puts_out_of_step_know_each_other_in_the_end() {
-    seeds(400, |seed, told| {
+    seeds(400, |seed, context| {
         let count = 2 + (seed % 3) as usize;
         let mut world = World::new(seed, count, false);
         register_some(&mut world, count, 3000);
         dial_all(&mut world, count, 60);
         for _ in 0..1 + world.below(4) {
             let (from, to) = (world.below(count as u64), world.below(count as u64));
-            let when = 10 + world.below(1000);
-            world.fault(when, Fault::LateHello(from as usize, to as usize));
+            let at = 10 + world.below(1000);
+            world.fault(at, Fault::LateHello(from as usize, to as usize));
         }
         world.run(SETTLED);
-        world.assert_at_rest(told);
-        assert_eq!(world.groups(told).len(), 1, "{told}");
+        world.assert_at_rest(context);
+        assert_eq!(world.groups(context).len(), 1, "{context}");
     });
 }
 
 #[test]
 fn a_node_that_stops_in_order_leaves_the_others_together() {
-    seeds(200, |seed, told| {
+    seeds(200, |seed, context| {
         let count = 3 + (seed % 4) as usize;
         let mut world = World::new(seed, count, false);
         register_some(&mut world, count, 3000);
@@ -187,36 +187,36 @@ fn a_node_that_stops_in_order_leaves_the_others_together() {
         let stops = world.below(count as u64) as usize;
         world.fault(30_000, Fault::Stop(stops));
         world.run(30_000 + SETTLED);
-        world.assert_at_rest(told);
-        let groups = world.groups(told);
+        world.assert_at_rest(context);
+        let groups = world.groups(context);
         let others: BTreeSet<usize> = (0..count).filter(|&at| at != stops).collect();
-        assert!(groups.contains(&others), "{told}: {groups:?}");
+        assert!(groups.contains(&others), "{context}: {groups:?}");
     });
 }
 
 #[test]
 fn a_cut_never_leaves_overlapping_partitions() {
-    seeds(400, |seed, told| {
+    seeds(400, |seed, context| {
         let count = 3 + (seed % 4) as usize;
         let mut world = World::new(seed, count, false);
         register_some(&mut world, count, 3000);
         dial_all(&mut world, count, 60);
         world.run(30_000);
-        assert_eq!(world.groups(told).len(), 1, "{told}");
+        assert_eq!(world.groups(context).len(), 1, "{context}");
         for _ in 0..1 + world.below(2) {
             let (a, b) = (world.below(count as u64), world.below(count as u64));
-            let when = 30_000 + world.below(100);
-            world.fault(when, Fault::Cut(a as usize, b as usize));
+            let at = 30_000 + world.below(100);
+            world.fault(at, Fault::Cut(a as usize, b as usize));
         }
         world.run(30_000 + SETTLED);
-        world.assert_at_rest(told);
-        world.groups(told);
+        world.assert_at_rest(context);
+        world.groups(context);
     });
 }
 
 #[test]
 fn nodes_that_look_for_their_cluster_find_it_again() {
-    seeds(200, |seed, told| {
+    seeds(200, |seed, context| {
         let count = 3 + (seed % 4) as usize;
         let mut world = World::new(seed, count, true);
         register_some(&mut world, count, 3000);
@@ -226,36 +226,36 @@ fn nodes_that_look_for_their_cluster_find_it_again() {
         let b = (a + 1 + world.below(count as u64 - 1) as usize) % count;
         world.fault(30_000, Fault::Cut(a, b));
         world.run(30_000 + 5 * SETTLED);
-        world.assert_at_rest(told);
+        world.assert_at_rest(context);
         // Both ends of the cut were alone at first, and each has found another node.
-        let groups = world.groups(told);
+        let groups = world.groups(context);
         assert!(
             groups.iter().all(|group| group.len() > 1),
-            "{told}: {groups:?}"
+            "{context}: {groups:?}"
         );
     });
 }
 
 #[test]
 fn a_name_goes_with_its_process_everywhere() {
-    seeds(50, |seed, told| {
+    seeds(50, |seed, context| {
         let count = 2 + (seed % 4) as usize;
         let mut world = World::new(seed, count, false);
         register_some(&mut world, count, 3000);
         dial_all(&mut world, count, 60);
         // The processes exit during or after the merge.
-        for (own, by) in [("own 0", 600), ("own 1", 20_000)] {
-            let when = world.below(by);
-            world.fault(when, Fault::KillNamed(name(own)));
+        for (own, deadline) in [("own 0", 600), ("own 1", 20_000)] {
+            let at = world.below(deadline);
+            world.fault(at, Fault::KillNamed(name(own)));
         }
         world.run(SETTLED);
-        world.assert_at_rest(told);
-        assert_eq!(world.groups(told).len(), 1, "{told}");
-        let left = world
+        world.assert_at_rest(context);
+        assert_eq!(world.groups(context).len(), 1, "{context}");
+        let remaining = world
             .names(0)
             .into_keys()
             .filter(|name| name.contains("own"))
             .count();
-        assert_eq!(left, count - 2, "{told}: {:?}", world.names(0));
+        assert_eq!(remaining, count - 2, "{context}: {:?}", world.names(0));
     });
 }

@@ -38,32 +38,30 @@ pub(in crate::otp) fn export(node: &Node) {
             );
         }
     };
-    export("get_members", 1, |asked| {
-        let ScopeCall { pg, mut args, .. } = asked;
+    export("get_members", 1, |call| {
+        let ScopeCall { pg, mut args, .. } = call;
         let members = pg.map(|pg| pg.members(args.remove(0)));
         Ok(pids_term(members.unwrap_or_default()))
     });
-    export("get_local_members", 1, |asked| {
-        let ScopeCall { pg, mut args, .. } = asked;
+    export("get_local_members", 1, |call| {
+        let ScopeCall { pg, mut args, .. } = call;
         let members = pg.map(|pg| pg.local_members(args.remove(0)));
         Ok(pids_term(members.unwrap_or_default()))
     });
-    export("which_groups", 0, |asked| {
-        Ok(Term::from(asked.pg.ok_or_else(badarg)?.groups()))
+    export("which_groups", 0, |call| {
+        Ok(Term::from(call.pg.ok_or_else(badarg)?.groups()))
     });
-    export("which_local_groups", 0, |asked| {
-        Ok(Term::from(asked.pg.ok_or_else(badarg)?.local_groups()))
+    export("which_local_groups", 0, |call| {
+        Ok(Term::from(call.pg.ok_or_else(badarg)?.local_groups()))
     });
-    export("join", 2, |asked| {
-        change(asked, "join_local", Pg::join_many)
-    });
-    export("leave", 2, |asked| {
-        change(asked, "leave_local", Pg::leave_many)
+    export("join", 2, |call| change(call, "join_local", Pg::join_many));
+    export("leave", 2, |call| {
+        change(call, "leave_local", Pg::leave_many)
     });
 }
 
 fn change(
-    asked: ScopeCall,
+    call: ScopeCall,
     request: &'static str,
     change: fn(&Pg, Term, Vec<Pid>) -> Result<(), PgError>,
 ) -> Result<Term, Exception> {
@@ -71,7 +69,7 @@ fn change(
         pg,
         scope,
         mut args,
-    } = asked;
+    } = call;
     let (members, group) = (args.remove(1), args.remove(0));
     let pids: Option<Vec<Pid>> = match &members {
         Term::List(list) => list.iter().map(|pid| pid.as_pid().cloned()).collect(),

@@ -42,13 +42,13 @@ impl Members {
     }
 
     /// Returns the occurrences that `other` does not have.
-    pub(super) fn without(&self, other: &Self) -> Vec<Pid> {
-        let mut more = Vec::new();
+    pub(super) fn difference(&self, other: &Self) -> Vec<Pid> {
+        let mut extra = Vec::new();
         for (pid, times) in &self.times {
             let others = other.times.get(pid).copied().unwrap_or_default();
-            more.extend(std::iter::repeat_n(pid, times.saturating_sub(others)).cloned());
+            extra.extend(std::iter::repeat_n(pid, times.saturating_sub(others)).cloned());
         }
-        more
+        extra
     }
 }
 
@@ -90,11 +90,11 @@ mod tests {
 
     #[test]
     fn a_difference_counts_occurrences() {
-        let twice: Members = [pid(1), pid(1), pid(2)].into_iter().collect();
+        let duplicate: Members = [pid(1), pid(1), pid(2)].into_iter().collect();
         let once: Members = [pid(1), pid(3)].into_iter().collect();
-        let mut more = twice.without(&once);
-        more.sort();
-        assert_eq!(more, [pid(1), pid(2)]);
-        assert_eq!(once.without(&twice), [pid(3)]);
+        let mut extra = duplicate.difference(&once);
+        extra.sort();
+        assert_eq!(extra, [pid(1), pid(2)]);
+        assert_eq!(once.difference(&duplicate), [pid(3)]);
     }
 }

@@ -249,7 +249,7 @@ mod tests {
             tail: term(3),
         }));
         let cast = |content| Term::tuple([Term::atom("$gen_cast"), content]);
-        for strange in [
+        for unexpected in [
             Term::atom("discover"),
             Term::tuple([]),
             Term::tuple([Term::atom("discover")]),
@@ -291,7 +291,7 @@ mod tests {
                 Term::list([Term::atom("g")]),
             ])),
         ] {
-            assert_eq!(read(strange.clone()), None, "{strange:?}");
+            assert_eq!(read(unexpected.clone()), None, "{unexpected:?}");
         }
     }
 }

@@ -91,7 +91,7 @@ pub(super) enum Change {
 #[derive(Debug)]
 pub(super) struct Scope {
     /// The scope's own process.
-    own: Pid,
+    pid: Pid,
     /// The local processes, with their join count per group.
     local: BTreeMap<Pid, HashMap<Term, usize>>,
     /// Total number of memberships in `local`.
@@ -114,7 +114,7 @@ struct Peer {
 impl Scope {
     pub(super) fn new(own: Pid) -> Self {
         Self {
-            own,
+            pid: own,
             local: BTreeMap::new(),
             memberships: 0,
             peers: BTreeMap::new(),
@@ -122,7 +122,7 @@ impl Scope {
     }
 
     /// Returns the remaining capacity for local memberships.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         MEMBERSHIPS_MAX.saturating_sub(self.memberships)
     }
 
@@ -132,31 +132,31 @@ impl Scope {
         match event {
             Event::NodeUp(node) => actions.push(Action::Discover(node)),
             Event::NodeDown(node) => {
-                let of_node = |pid: &Pid| pid.node == node;
+                let is_on_node = |pid: &Pid| pid.node == node;
                 let lost: Vec<Pid> = self
                     .peers
                     .keys()
-                    .filter(|pid| of_node(pid))
+                    .filter(|pid| is_on_node(pid))
                     .cloned()
                     .collect();
                 for pid in lost {
                     if let Some(peer) = self.peers.remove(&pid) {
                         actions.push(Action::Demonitor(pid));
-                        peer.gone(&mut actions);
+                        peer.remove_all(&mut actions);
                     }
                 }
             }
             Event::Received(message) => self.received(message, &mut actions),
             Event::Down(pid) => match self.peers.remove(&pid) {
-                Some(peer) => peer.gone(&mut actions),
+                Some(peer) => peer.remove_all(&mut actions),
                 None => self.died(&pid, &mut actions),
             },
             Event::Join { group, pids } => self.join(group, pids, &mut actions),
             Event::Leave { group, pids } => self.leave(group, pids, &mut actions),
             Event::Restarted(own) => {
-                self.own = own;
+                self.pid = own;
                 for (_, peer) in std::mem::take(&mut self.peers) {
-                    peer.gone(&mut actions);
+                    peer.remove_all(&mut actions);
                 }
                 actions.extend(self.local.keys().cloned().map(Action::Monitor));
             }
@@ -182,7 +182,7 @@ impl Scope {
             group: group.clone(),
             pids: pids.clone(),
         }));
-        let peer = self.own.clone();
+        let peer = self.pid.clone();
         self.announce(Message::Join { peer, group, pids }, actions);
     }
 
@@ -214,7 +214,7 @@ impl Scope {
             pids: left.clone(),
         }));
         let message = Message::Leave {
-            peer: self.own.clone(),
+            peer: self.pid.clone(),
             pids: left,
             groups: vec![group],
         };
@@ -235,7 +235,7 @@ impl Scope {
         }
         self.memberships -= groups.len();
         let message = Message::Leave {
-            peer: self.own.clone(),
+            peer: self.pid.clone(),
             pids: vec![pid.clone()],
             groups,
         };
@@ -260,7 +260,7 @@ impl Scope {
         }
         let groups = groups.into_iter();
         Message::Sync {
-            peer: self.own.clone(),
+            peer: self.pid.clone(),
             groups: groups.map(|(group, pids)| (group.clone(), pids)).collect(),
         }
     }
@@ -268,7 +268,7 @@ impl Scope {
     // ---- peers
 
     fn received(&mut self, message: Message, actions: &mut Vec<Action>) {
-        if message.peer().node == self.own.node {
+        if message.peer().node == self.pid.node {
             return;
         }
         match message {
@@ -277,13 +277,13 @@ impl Scope {
                 actions.push(Action::Send { to: peer, message });
             }
             Message::Discover(peer) => {
-                if self.meet(&peer, actions) {
-                    let message = Message::Discover(self.own.clone());
+                if self.add_peer(&peer, actions) {
+                    let message = Message::Discover(self.pid.clone());
                     actions.push(Action::Send { to: peer, message });
                 }
             }
             Message::Sync { peer, groups } => {
-                if !self.peers.contains_key(&peer) && !self.meet(&peer, actions) {
+                if !self.peers.contains_key(&peer) && !self.add_peer(&peer, actions) {
                     return;
                 }
                 if let Some(known) = self.peers.get_mut(&peer) {
@@ -305,7 +305,7 @@ impl Scope {
     }
 
     /// Adds a peer, monitors it, and sends it a sync. Returns `false` at the peer limit.
-    fn meet(&mut self, pid: &Pid, actions: &mut Vec<Action>) -> bool {
+    fn add_peer(&mut self, pid: &Pid, actions: &mut Vec<Action>) -> bool {
         if self.peers.len() >= PEERS_MAX {
             warn!(peer = ?pid, limit = PEERS_MAX, "too many peers in a pg scope, ignored one");
             return false;
@@ -332,7 +332,7 @@ impl Peer {
         }
         for (group, members) in &self.groups {
             let before = old.remove(group).unwrap_or_default();
-            let (joined, left) = (members.without(&before), before.without(members));
+            let (joined, left) = (members.difference(&before), before.difference(members));
             if !joined.is_empty() {
                 let group = group.clone();
                 let pids = joined;
@@ -380,8 +380,8 @@ impl Peer {
     /// the count.
     fn admitted(&mut self, own: &Pid, mut pids: Vec<Pid>) -> Vec<Pid> {
         pids.retain(|pid| pid.node == own.node);
-        let room = PEER_MEMBERSHIPS_MAX - self.memberships;
-        if pids.len() > room {
+        let capacity = PEER_MEMBERSHIPS_MAX - self.memberships;
+        if pids.len() > capacity {
             if !self.cut {
                 warn!(
                     peer = ?own, limit = PEER_MEMBERSHIPS_MAX,
@@ -389,13 +389,13 @@ impl Peer {
                 );
                 self.cut = true;
             }
-            pids.truncate(room);
+            pids.truncate(capacity);
         }
         self.memberships += pids.len();
         pids
     }
 
-    fn gone(self, actions: &mut Vec<Action>) {
+    fn remove_all(self, actions: &mut Vec<Action>) {
         all_leave(self.groups, actions);
     }
 }

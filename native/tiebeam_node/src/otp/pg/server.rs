@@ -110,7 +110,7 @@ impl Server {
     pub(super) fn join(&self, group: Term, pids: Vec<Pid>) -> Result<(), PgError> {
         self.check(&pids)?;
         let mut state = self.running()?;
-        if pids.len() > state.scope.room() {
+        if pids.len() > state.scope.capacity() {
             return Err(PgError::Limit(MEMBERSHIPS_MAX));
         }
         self.step(&mut state, Event::Join { group, pids });
@@ -264,7 +264,12 @@ impl State {
             return;
         };
         let sender = Some(&self.process.pid);
-        let sent = connection.enqueue(control, Some(message.into_term()), sender, Urgency::Must);
+        let sent = connection.enqueue(
+            control,
+            Some(message.into_term()),
+            sender,
+            Urgency::Required,
+        );
         if let Err(rejected) = sent
             && !matches!(rejected.refused, Refused::Closed)
         {

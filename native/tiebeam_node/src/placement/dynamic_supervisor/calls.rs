@@ -105,24 +105,24 @@ impl DynamicSupervisor {
     /// Locates a child's process. Every request that this sends is safe to retry.
     async fn find(&self, id: &Name, until: Instant) -> Result<Option<Target>, ClusterChildError> {
         let node = self.settings.node();
-        let named = self.settings.names().lookup((&self.settings.name, id));
-        if let Some(target) = named.map(Target::from)
+        let registered = self.settings.names().lookup((&self.settings.name, id));
+        if let Some(target) = registered.map(Target::from)
             && (target.pid.node == *node.name()
                 || node.router().connection(&target.pid.node).is_some())
         {
             return Ok(Some(target));
         }
-        let left = || until.saturating_duration_since(Instant::now());
-        let timeout = left().min(LOCATE_TIMEOUT);
+        let remaining = || until.saturating_duration_since(Instant::now());
+        let timeout = remaining().min(LOCATE_TIMEOUT);
         let error = match self
             .call_owner(id, "locate", Term::atom("nil"), timeout)
             .await
         {
-            Ok(answer) => match answer.as_tuple() {
+            Ok(reply) => match reply.as_tuple() {
                 Some([_ok, Term::Pid(pid), meta]) => {
                     return Ok(Some(Target::new(pid.clone(), meta)));
                 }
-                Some(error) => ClusterChildError::of(Some(error)),
+                Some(error) => ClusterChildError::from_reply(Some(error)),
                 None => return Ok(None),
             },
             Err(error @ ClusterChildError::Ring(RingError::BadRequest(_))) => error,
@@ -132,7 +132,7 @@ impl DynamicSupervisor {
         match (&self.on_demand, error) {
             (None, error @ ClusterChildError::Child(ChildError::NotFound)) => Err(error),
             (None, _) => Ok(None),
-            (Some(child), _) => match self.start_within(id, child.clone(), left()).await {
+            (Some(child), _) => match self.start_within(id, child.clone(), remaining()).await {
                 Err(error) if !is_transient(&error) => Err(error),
                 _ => Ok(None),
             },
@@ -145,8 +145,8 @@ fn is_transient(error: &ClusterChildError) -> bool {
     match error {
         ClusterChildError::Child(ChildError::AlreadyStarted(_) | ChildError::AlreadyPresent)
         | ClusterChildError::Ring(_) => true,
-        ClusterChildError::Child(ChildError::Start(why)) => {
-            why.is_atom("no_quorum") || why.is_atom("unknown")
+        ClusterChildError::Child(ChildError::Start(reason)) => {
+            reason.is_atom("no_quorum") || reason.is_atom("unknown")
         }
         _ => false,
     }

@@ -142,7 +142,10 @@ mod tests {
     #[test]
     fn a_child_may_take_any_time_to_end() {
         let child = ClusterChild::new("lamp", &()).shutdown(Shutdown::Timeout(Duration::MAX));
-        let longest = Shutdown::Timeout(Duration::from_millis(i64::MAX as u64));
-        assert_eq!(child.with_id(Term::from(1)).unwrap().shutdown(), longest);
+        let max_timeout = Shutdown::Timeout(Duration::from_millis(i64::MAX as u64));
+        assert_eq!(
+            child.with_id(Term::from(1)).unwrap().shutdown(),
+            max_timeout
+        );
     }
 }

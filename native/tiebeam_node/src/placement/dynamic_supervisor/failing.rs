@@ -69,7 +69,7 @@ impl FailingEntry {
     pub(super) fn new(settings: &Settings, id: &[u8]) -> Self {
         let (reason, mut reasons) = watch::channel(String::new());
         let (node, registry) = (settings.node().clone(), registry(settings));
-        let name = Name::from((&settings.name, Name::of(id)));
+        let name = Name::from((&settings.name, Name::from_bytes_unchecked(id)));
         let publisher = async move {
             // The entry disappears with this process. After an error, the next failure retries.
             let mut holder = None;

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::child::Child;
 use super::partitions::Partitions;
 use super::{Body, Factory, REGISTER_TIMEOUT, RETRY_DELAY};
-use crate::actor::supervisor::{DROP_TIME, Shutdown, is_conflict, is_expected};
+use crate::actor::supervisor::{DROP_TIMEOUT, Shutdown, is_conflict, is_expected};
 use crate::cluster::registry::{OnConflict, RegisterOptions};
 use crate::node::gen_server::{Started, Startup};
 use crate::node::process::{Process, Signal};
@@ -202,7 +202,7 @@ impl Shared {
         }
         // A child that traps exits would outlive a killed parent.
         self.server.kill();
-        let has_returned = matches!(timeout(DROP_TIME, dropped).await, Ok(Ok(())));
+        let has_returned = matches!(timeout(DROP_TIMEOUT, dropped).await, Ok(Ok(())));
         if let Some(state) = self.gate.take_final_state() {
             self.hand_off(state);
         }
@@ -304,7 +304,7 @@ impl Shared {
         let (settings, pid) = (&self.context.partitions.settings, self.server.pid());
         let (names, name) = (
             settings.names(),
-            Name::from((&settings.name, Name::of(&self.id))),
+            Name::from((&settings.name, Name::from_bytes_unchecked(&self.id))),
         );
         let options = RegisterOptions::new()
             .meta_term(&gate::publish(Map::new(), pid))

@@ -111,8 +111,8 @@ impl Driver {
                     None => return Err(Term::atom("killed")),
                 },
                 result = wait_for(self.store_call.as_mut()) => self.store_event(result),
-                Some((event, why)) = self.outcomes.recv() => {
-                    reason = why;
+                Some((event, cause)) = self.outcomes.recv() => {
+                    reason = cause;
                     event
                 }
                 Ok(()) = imports.changed() => Event::Changed(None),
@@ -182,11 +182,11 @@ impl Driver {
         let mut effects = Vec::new();
         self.machine.handle(now, event, &mut effects);
         for effect in effects {
-            self.carry_out(effect, reason);
+            self.execute(effect, reason);
         }
     }
 
-    fn carry_out(&mut self, effect: Effect, reason: Option<&Term>) {
+    fn execute(&mut self, effect: Effect, reason: Option<&Term>) {
         match effect {
             Effect::Store(request) => self.call_store(request),
             Effect::Start {
@@ -217,7 +217,7 @@ impl Driver {
                 self.requests.reply(request, &id, &reply, pid, reason);
             }
             Effect::Notify(id, notice) => self.notify(&id, notice, reason),
-            Effect::HandOn => self.reports.push_back(Report::HandOn),
+            Effect::HandOn => self.reports.push_back(Report::Relocate),
             Effect::Decline => self.reports.push_back(Report::Decline),
             Effect::Movable => self.reports.push_back(Report::Movable),
             Effect::Detach => self.reports.push_back(Report::Detach),
@@ -281,11 +281,11 @@ impl Driver {
                 return entry.set_reason(reason.unwrap_or(&Term::atom("unknown")));
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
-            Notice::HandingOn => Cause::HandingOn,
+            Notice::HandingOn => Cause::Relocating,
             Notice::GaveUp => Cause::GaveUp {
                 is_deleted: settings.delete_failing,
             },
-            Notice::TemporaryEnded => Cause::TemporaryEnded,
+            Notice::TemporaryEnded => Cause::TemporaryExited,
             Notice::NotDeleted => Cause::NotDeleted,
             Notice::StateDropped(cause) => Cause::StateDropped(cause),
             other => return debug_assert!(false, "unhandled notice: {other:?}"),

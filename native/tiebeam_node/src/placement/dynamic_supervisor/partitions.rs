@@ -76,7 +76,7 @@ impl Partitions {
     pub(super) fn new_machine(&self) -> partition::Partition {
         let (restarts, period) = self.settings.restarts;
         let limits = Limits::new(restarts, core_duration(period));
-        let timeout = core_duration(self.settings.task.handover);
+        let timeout = core_duration(self.settings.task.release_timeout);
         let mut settings =
             partition::Settings::new(self.me.clone(), limits, timeout, rand::random());
         settings.delete_failing = self.settings.delete_failing;
@@ -86,7 +86,7 @@ impl Partitions {
     /// Whether a local child may be stopping in order to move.
     pub(super) fn is_moving_children(&self) -> bool {
         let last_drain = *self.last_drain.lock();
-        last_drain.is_some_and(|at| at.elapsed() < self.settings.task.handover)
+        last_drain.is_some_and(|at| at.elapsed() < self.settings.task.release_timeout)
     }
 
     /// Reads the other participants from the local tables.

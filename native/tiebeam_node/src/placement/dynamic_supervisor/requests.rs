@@ -96,7 +96,7 @@ fn parse(
     let (Some(id), Some([Term::Atom(tag), argument])) = (id, term.as_tuple()) else {
         return Err(tagged_error("bad_request", term));
     };
-    let may_be = |pid| {
+    let is_current = |pid| {
         instances
             .get(&id)
             .is_none_or(|instance| instance.server().pid() == pid)
@@ -107,7 +107,7 @@ fn parse(
             Request::Start(spec.map_err(|invalid| error(Term::from(invalid.to_string())))?)
         }
         ("terminate_child", any) if any.is_atom("nil") => Request::Terminate,
-        ("terminate_child", Term::Pid(pid)) if may_be(pid) => Request::TerminateProcess,
+        ("terminate_child", Term::Pid(pid)) if is_current(pid) => Request::TerminateProcess,
         ("terminate_child", _) => return Err(error(Term::atom("not_found"))),
         ("locate", _) => Request::Locate,
         _ => return Err(tagged_error("bad_request", term)),

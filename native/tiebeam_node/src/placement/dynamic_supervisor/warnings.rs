@@ -26,9 +26,9 @@ const MAX_REASON_BYTES: usize = 500;
 pub(super) enum Cause {
     Crashed,
     Failing,
-    HandingOn,
+    Relocating,
     GaveUp { is_deleted: bool },
-    TemporaryEnded,
+    TemporaryExited,
     NotDeleted,
     StateDropped(DropCause),
 }
@@ -38,10 +38,10 @@ impl Cause {
         match self {
             Self::Crashed => "children exited abnormally",
             Self::Failing => "children failed on this node, retrying with backoff",
-            Self::HandingOn => "failed to run children; moving their partitions to another node",
+            Self::Relocating => "failed to run children; moving their partitions to another node",
             Self::GaveUp { is_deleted: true } => "gave up on failing children and deleted them",
             Self::GaveUp { .. } => "gave up on moving failing children, retrying with backoff",
-            Self::TemporaryEnded => "deleted temporary children that had no state to move with",
+            Self::TemporaryExited => "deleted temporary children that had no state to move with",
             Self::NotDeleted => "failed to delete finished children in time; they may start again",
             Self::StateDropped(cause) => match cause {
                 DropCause::HandoffFailed => "dropped handoff states that are invalid",
@@ -90,8 +90,12 @@ impl Warnings {
         *count += 1;
         if examples.len() < MAX_EXAMPLES {
             examples.push(match reason {
-                Some(reason) => format!("{} ({})", Name::of(id), reason_text(reason)),
-                None => Name::of(id).to_string(),
+                Some(reason) => format!(
+                    "{} ({})",
+                    Name::from_bytes_unchecked(id),
+                    reason_text(reason)
+                ),
+                None => Name::from_bytes_unchecked(id).to_string(),
             });
         }
     }

@@ -94,9 +94,9 @@ where
     let mut attempt = 0_u32;
     loop {
         let target = find().await?;
-        let left = deadline.saturating_duration_since(Instant::now());
-        if let Some(target) = target.filter(|_| attempt == 0 || !left.is_zero()) {
-            match deliver(node, target, kind, request.clone(), left).await {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if let Some(target) = target.filter(|_| attempt == 0 || !remaining.is_zero()) {
+            match deliver(node, target, kind, request.clone(), remaining).await {
                 Ok(reply) => return Ok(Some(reply)),
                 Err((failure, _)) if failure.is_retryable() => {}
                 Err((_, error)) => return Err(error.into()),
@@ -151,7 +151,7 @@ async fn deliver(
 }
 
 fn is_draining(reply: &Term) -> bool {
-    tagged(reply, "error").is_some_and(|why| tagged(why, "draining").is_some())
+    tagged(reply, "error").is_some_and(|reason| tagged(reason, "draining").is_some())
 }
 
 /// Classifies a call error. `exit` is the classification to use if the callee exited.
@@ -163,7 +163,7 @@ fn classify(error: CallError, exit: CallFailure) -> (CallFailure, CallError) {
         CallError::Exit(reason) if tagged(reason, "system_limit").is_some() => CallFailure::Exited,
         CallError::Exit(reason) => {
             // A gate on the BEAM wraps its server's reason.
-            let wrapped = tagged(reason, "shutdown").and_then(|why| tagged(why, "exited"));
+            let wrapped = tagged(reason, "shutdown").and_then(|reason| tagged(reason, "exited"));
             return (exit, CallError::Exit(wrapped.unwrap_or(reason).clone()));
         }
         _ => CallFailure::Disconnected,

@@ -85,8 +85,8 @@ impl<M: StateMachine> Batches<M> {
                 .iter()
                 .map(|command| command.bytes.len())
                 .sum::<usize>();
-            let late = batch.extract_if(.., |command| command.until <= now);
-            for command in late {
+            let expired = batch.extract_if(.., |command| command.until <= now);
+            for command in expired {
                 command.caller.reply(Err(LeadershipError::NoQuorum));
             }
             let Some(until) = batch.iter().map(|command| command.until).max() else {
@@ -115,11 +115,11 @@ impl<M: StateMachine> Batches<M> {
     }
 
     /// Records that a batch write completed or failed. Callers still without a reply get the error
-    /// `why`.
-    pub(super) fn ended(&mut self, key: &[u8], why: &LeadershipError) {
+    /// `reason`.
+    pub(super) fn complete(&mut self, key: &[u8], reason: &LeadershipError) {
         self.in_flight -= 1;
         for caller in self.sent.remove(key).unwrap_or_default() {
-            caller.reply(Err(why.clone()));
+            caller.reply(Err(reason.clone()));
         }
     }
 }

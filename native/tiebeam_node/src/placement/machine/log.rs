@@ -69,7 +69,7 @@ impl Snapshot {
         ])
     }
 
-    fn of(at: u64, value: &Term) -> Option<Self> {
+    fn decode(at: u64, value: &Term) -> Option<Self> {
         let [version, revision, count, id, parts, bytes, digest] = value.as_tuple()? else {
             return None;
         };
@@ -104,7 +104,7 @@ impl Record {
     ///
     /// # Errors
     /// The snapshot was written by another version.
-    pub(super) fn of(
+    pub(super) fn decode(
         prefix: &str,
         key: &[u8],
         value: &Term,
@@ -112,7 +112,7 @@ impl Record {
     ) -> Result<Option<Self>, String> {
         let rest = key.strip_prefix(prefix.as_bytes()).unwrap_or_default();
         if rest == b"snapshot" {
-            let snapshot = Snapshot::of(revision, value);
+            let snapshot = Snapshot::decode(revision, value);
             let snapshot = snapshot
                 .ok_or_else(|| format!("unsupported state machine snapshot version: {value}"));
             return snapshot.map(|snapshot| Some(Self::Snapshot(snapshot)));
@@ -131,7 +131,7 @@ impl Record {
 /// The latest snapshot covers commands missing from the batches, so the replica must restore from
 /// it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Behind;
+pub(super) struct MissingCommands;
 
 /// The local state differed from the snapshot after the same number of commands.
 #[derive(Debug, PartialEq, Eq)]
@@ -140,7 +140,7 @@ pub(super) struct Diverged;
 /// This node's position in the command log; see the [module](self).
 #[derive(Debug, Clone)]
 pub(super) struct Log {
-    every: u64,
+    snapshot_interval: u64,
     pub(super) snapshot: Option<Snapshot>,
     /// The revision of the last batch that was applied.
     pub(super) revision: u64,
@@ -150,9 +150,9 @@ pub(super) struct Log {
     since: u64,
     bytes: usize,
     /// Command bytes between the last two checkpoints.
-    reached: usize,
+    interval_bytes: usize,
     /// Checkpoints not yet covered by a snapshot.
-    points: Vec<Mark>,
+    checkpoints: Vec<Mark>,
 }
 
 /// A checkpoint.
@@ -166,16 +166,16 @@ struct Mark {
 }
 
 impl Log {
-    pub(super) fn new(every: u64, snapshot: Option<Snapshot>) -> Self {
+    pub(super) fn new(snapshot_interval: u64, snapshot: Option<Snapshot>) -> Self {
         Self {
-            every,
+            snapshot_interval,
             revision: snapshot.as_ref().map_or(0, |snapshot| snapshot.revision),
             count: snapshot.as_ref().map_or(0, |snapshot| snapshot.count),
             snapshot,
             since: 0,
             bytes: 0,
-            reached: 0,
-            points: Vec::new(),
+            interval_bytes: 0,
+            checkpoints: Vec::new(),
         }
     }
 
@@ -184,13 +184,13 @@ impl Log {
         &self,
         batches: Vec<Batch<C>>,
         snapshot: Option<&Snapshot>,
-    ) -> Result<Vec<Batch<C>>, Behind> {
+    ) -> Result<Vec<Batch<C>>, MissingCommands> {
         let mut batches = batches;
         batches.retain(|batch| batch.revision > self.revision);
         batches.sort_by_key(|batch| batch.revision);
         batches.dedup_by_key(|batch| batch.revision);
-        let whole = snapshot.is_none_or(|snapshot| self.covers(&batches, snapshot));
-        whole.then_some(batches).ok_or(Behind)
+        let complete = snapshot.is_none_or(|snapshot| self.covers(&batches, snapshot));
+        complete.then_some(batches).ok_or(MissingCommands)
     }
 
     /// Whether every command in the snapshot is already applied or in `batches`.
@@ -199,14 +199,15 @@ impl Log {
             return true;
         }
         if snapshot.revision > self.revision {
-            let told = batches
+            let received = batches
                 .iter()
                 .filter(|batch| batch.revision <= snapshot.revision);
-            let told: usize = told.map(|batch| batch.commands.len()).sum();
-            return self.count + told as u64 == snapshot.count;
+            let received: usize = received.map(|batch| batch.commands.len()).sum();
+            return self.count + received as u64 == snapshot.count;
         }
-        let mut points = self.points.iter();
-        points.any(|point| (point.revision, point.count) == (snapshot.revision, snapshot.count))
+        let mut checkpoints = self.checkpoints.iter();
+        checkpoints
+            .any(|point| (point.revision, point.count) == (snapshot.revision, snapshot.count))
     }
 
     fn is_new(&self, snapshot: &Snapshot) -> bool {
@@ -220,26 +221,26 @@ impl Log {
         self.count += commands as u64;
         self.since += commands as u64;
         self.bytes += bytes + OVERHEAD;
-        let point = self.since >= self.every || self.bytes >= POINT_BYTES;
+        let point = self.since >= self.snapshot_interval || self.bytes >= POINT_BYTES;
         if point {
-            self.end_interval();
+            self.add_checkpoint();
         }
         point
     }
 
     /// Places a checkpoint after the last batch.
-    pub(super) fn end_interval(&mut self) {
+    pub(super) fn add_checkpoint(&mut self) {
         self.since = 0;
-        self.reached = std::mem::take(&mut self.bytes);
+        self.interval_bytes = std::mem::take(&mut self.bytes);
     }
 
     /// Records the state digest at the checkpoint just reached.
     pub(super) fn point(&mut self, digest: Digest) {
-        self.points.push(Mark {
+        self.checkpoints.push(Mark {
             revision: self.revision,
             count: self.count,
             digest,
-            bytes: self.reached,
+            bytes: self.interval_bytes,
         });
     }
 
@@ -248,12 +249,13 @@ impl Log {
         if !self.is_new(&snapshot) {
             return Ok(());
         }
-        let mut points = self.points.iter();
-        let own = points.find(|point| point.count == snapshot.count);
+        let mut checkpoints = self.checkpoints.iter();
+        let own = checkpoints.find(|point| point.count == snapshot.count);
         if own.is_some_and(|point| point.digest != snapshot.digest) {
             return Err(Diverged);
         }
-        self.points.retain(|point| point.count > snapshot.count);
+        self.checkpoints
+            .retain(|point| point.count > snapshot.count);
         self.snapshot = Some(snapshot);
         Ok(())
     }
@@ -266,22 +268,27 @@ impl Log {
     /// Whether a full log accepts a command that changes the size of an oversized state. Small
     /// steps may double the log, and there is always room for the step that makes the state fit.
     pub(super) fn accepts(&self, from: usize, to: usize, max: usize) -> bool {
-        let has_room = self.uncovered() < 2 * MAX_BYTES;
+        let has_capacity = self.uncovered() < 2 * MAX_BYTES;
         if from > max {
-            to <= max || (to < from && has_room)
+            to <= max || (to < from && has_capacity)
         } else {
             // The state fits again, and its snapshot is being written.
-            to <= max && has_room
+            to <= max && has_capacity
         }
     }
 
     /// Whether the snapshot covers all checkpoints.
     pub(super) fn is_compacted(&self) -> bool {
-        self.points.is_empty()
+        self.checkpoints.is_empty()
     }
 
     fn uncovered(&self) -> usize {
-        self.bytes + self.points.iter().map(|point| point.bytes).sum::<usize>()
+        self.bytes
+            + self
+                .checkpoints
+                .iter()
+                .map(|point| point.bytes)
+                .sum::<usize>()
     }
 
     /// Returns the number of commands covered by the latest snapshot.
@@ -329,8 +336,8 @@ mod tests {
             }
         }
         match (words[0], &numbers[..]) {
-            ("new", &[every]) => {
-                *log = Log::new(every as u64, latest);
+            ("new", &[snapshot_interval]) => {
+                *log = Log::new(snapshot_interval as u64, latest);
                 "ok".into()
             }
             ("next", []) => match log.next(batches, latest.as_ref()) {
@@ -338,7 +345,7 @@ mod tests {
                     let revisions: Vec<u64> = next.iter().map(|batch| batch.revision).collect();
                     format!("{revisions:?}")
                 }
-                Err(Behind) => "behind".into(),
+                Err(MissingCommands) => "behind".into(),
             },
             ("apply", &[bytes, digest]) => {
                 if !log.applied(batches[0].revision, batches[0].commands.len(), bytes) {
@@ -348,7 +355,7 @@ mod tests {
                 "checkpoint".into()
             }
             ("checkpoint", &[digest]) => {
-                log.end_interval();
+                log.add_checkpoint();
                 log.point([digest.try_into().unwrap(); 16]);
                 "ok".into()
             }
@@ -371,14 +378,14 @@ mod tests {
 
     #[test]
     fn what_is_at_a_key_is_read_and_written_as_terms() {
-        let kept = snapshot(9, 6, 4);
+        let retained = snapshot(9, 6, 4);
         let (prefix, _) = prefixes("bank");
         let read = |key: &str, value: &Term| {
-            Record::of(&prefix, format!("{prefix}{key}").as_bytes(), value, 9)
+            Record::decode(&prefix, format!("{prefix}{key}").as_bytes(), value, 9)
         };
         assert!(matches!(
-            read("snapshot", &kept.to_term()),
-            Ok(Some(Record::Snapshot(read))) if read == kept
+            read("snapshot", &retained.to_term()),
+            Ok(Some(Record::Snapshot(read))) if read == retained
         ));
         assert!(read("snapshot", &Term::from(1)).is_err());
         assert!(matches!(

@@ -35,7 +35,7 @@ enum JobResult {
     /// A batch was written, or failed.
     Batch(Vec<u8>, Result<u64, LeadershipError>),
     /// A barrier completed: all changes known to the driver have arrived.
-    Told,
+    Synced,
     /// A query's read barrier completed.
     Read(u64, Consistency, Result<(), LeadershipError>),
     /// A snapshot was written, or failed.
@@ -46,14 +46,14 @@ pub(super) struct Replica<M: StateMachine> {
     kv: Kv,
     name: String,
     prefix: String,
-    every: u64,
+    snapshot_interval: u64,
     init: Box<dyn Fn() -> M + Send>,
     /// The state, or `None` before initialization.
     state: Option<M>,
     log: Log,
-    told: Vec<Record>,
+    received: Vec<Record>,
     batches: Batches<M>,
-    asking: bool,
+    barrier_pending: bool,
     queries: HashMap<u64, Query<M>>,
     next_query: u64,
     /// Whether the replica may still lack commands acknowledged before this node restarted.
@@ -70,7 +70,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn new(
         kv: Kv,
         name: String,
-        every: u64,
+        snapshot_interval: u64,
         init: Box<dyn Fn() -> M + Send>,
         runtime: &Runtime,
     ) -> Self {
@@ -78,14 +78,14 @@ impl<M: StateMachine> Replica<M> {
         Self {
             kv,
             name,
-            every,
+            snapshot_interval,
             init,
             state: None,
-            log: Log::new(every, None),
-            told: Vec::new(),
+            log: Log::new(snapshot_interval, None),
+            received: Vec::new(),
             batches: Batches::new(&prefix),
             prefix,
-            asking: false,
+            barrier_pending: false,
             queries: HashMap::new(),
             next_query: 0,
             fresh: true,
@@ -100,7 +100,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) async fn run(
         mut self,
         mut process: Process,
-        mut asked: mpsc::Receiver<ReplicaRequest<M>>,
+        mut requests: mpsc::Receiver<ReplicaRequest<M>>,
     ) -> Result<(), Term> {
         let mut changes = self.begin().await?;
         // Catch up now, so that the first query need not wait. On failure, queries issue their own
@@ -122,8 +122,8 @@ impl<M: StateMachine> Replica<M> {
                     None => changes = self.begin().await?,
                 },
                 Some(done) = self.work.join_next() => {
-                    let whole = self.drain(&mut changes)?;
-                    if !whole || !self.catch_up()? {
+                    let complete = self.drain(&mut changes)?;
+                    if !complete || !self.catch_up()? {
                         changes = self.begin().await?;
                     }
                     match done {
@@ -131,14 +131,14 @@ impl<M: StateMachine> Replica<M> {
                         Err(panic) => return Err(Term::from(panic.to_string())),
                     }
                 }
-                request = asked.recv(), if open => match request {
+                request = requests.recv(), if open => match request {
                     Some(request) => self.handle_request(request),
                     // No handle is left, but other processes may still send requests.
                     None => open = false,
                 },
                 signal = process.recv() => match signal {
                     Some(Signal::Call(call)) => {
-                        if let Some(request) = ReplicaRequest::of_call(call) {
+                        if let Some(request) = ReplicaRequest::from_call(call) {
                             self.handle_request(request);
                         }
                     }
@@ -159,34 +159,34 @@ impl<M: StateMachine> Replica<M> {
     /// watch starts, so the list covers earlier changes. Starts over if a newer snapshot arrives
     /// meanwhile.
     async fn begin(&mut self) -> Result<KvChanges, Term> {
-        let here = self.kv.consistency(Consistency::Local);
-        let wrong = |error: LeadershipError| error.reason();
+        let local = self.kv.consistency(Consistency::Local);
+        let to_reason = |error: LeadershipError| error.reason();
         loop {
             let watch = self.kv.watch_from(self.prefix.as_bytes(), true).await;
-            let (mut changes, since) = watch.map_err(wrong)?;
-            let mut told = Vec::new();
-            for entry in here.list(&self.prefix).await.map_err(wrong)? {
+            let (mut changes, since) = watch.map_err(to_reason)?;
+            let mut records = Vec::new();
+            for entry in local.list(&self.prefix).await.map_err(to_reason)? {
                 if entry.revision <= since {
                     let value = entry.value_term();
                     let value = value.map_err(|error| Term::from(error.to_string()))?;
-                    told.extend(self.parse(&entry.key, &value, entry.revision)?);
+                    records.extend(self.parse(&entry.key, &value, entry.revision)?);
                 }
             }
-            let latest = latest(&told);
+            let latest = latest(&records);
             let state = match &latest {
-                Some(latest) => snapshot::read(&here, &self.name, latest)
+                Some(latest) => snapshot::read(&local, &self.name, latest)
                     .await
-                    .map_err(wrong)?,
+                    .map_err(to_reason)?,
                 None => None,
             };
-            barrier(&self.kv, &self.prefix).await.map_err(wrong)?;
-            self.told = told;
-            let known = self.told.len();
-            let whole = self.drain(&mut changes)?;
-            let newer = self.told[known..]
+            barrier(&self.kv, &self.prefix).await.map_err(to_reason)?;
+            self.received = records;
+            let known = self.received.len();
+            let complete = self.drain(&mut changes)?;
+            let newer = self.received[known..]
                 .iter()
-                .any(|told| matches!(told, Record::Snapshot(_)));
-            if !whole || newer {
+                .any(|record| matches!(record, Record::Snapshot(_)));
+            if !complete || newer {
                 continue;
             }
             self.state = Some(match (&latest, state) {
@@ -204,7 +204,7 @@ impl<M: StateMachine> Replica<M> {
                     ]));
                 }
             });
-            self.log = Log::new(self.every, latest);
+            self.log = Log::new(self.snapshot_interval, latest);
             (self.point, self.takeover, self.oversized) = (None, None, None);
             if !self.catch_up()? {
                 continue;
@@ -214,29 +214,29 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn parse(&self, key: &[u8], value: &Term, revision: u64) -> Result<Option<Record>, Term> {
-        Record::of(&self.prefix, key, value, revision).map_err(|why| {
-            error!(machine = %self.name, "{why}");
-            Term::from(why)
+        Record::decode(&self.prefix, key, value, revision).map_err(|reason| {
+            error!(machine = %self.name, "{reason}");
+            Term::from(reason)
         })
     }
 
     /// Handles a watch event.
     fn handle_change(&mut self, change: KvChange) -> Result<(), Term> {
-        let Some(told) = self.take(change)? else {
+        let Some(record) = self.take(change)? else {
             return Ok(());
         };
         // The reply to a local batch follows immediately, and serves as the barrier.
-        let own = match &told {
+        let own = match &record {
             Record::Batch { key, .. } => self.batches.is_own(key),
             Record::Snapshot(_) => false,
         };
-        self.told.push(told);
-        if !own && !std::mem::replace(&mut self.asking, true) {
+        self.received.push(record);
+        if !own && !std::mem::replace(&mut self.barrier_pending, true) {
             let (kv, prefix) = (self.kv.clone(), self.prefix.clone());
             self.work.spawn(async move {
                 // An error means that the driver exited, which also closes the watch.
                 let _ = barrier(&kv, &prefix).await;
-                JobResult::Told
+                JobResult::Synced
             });
         }
         Ok(())
@@ -257,8 +257,8 @@ impl<M: StateMachine> Replica<M> {
         loop {
             match changes.try_recv() {
                 Ok(change) => {
-                    let told = self.take(change)?;
-                    self.told.extend(told);
+                    let record = self.take(change)?;
+                    self.received.extend(record);
                 }
                 Err(TryRecvError::Empty) => return Ok(true),
                 Err(TryRecvError::Disconnected) => return Ok(false),
@@ -268,28 +268,28 @@ impl<M: StateMachine> Replica<M> {
 
     /// Applies the changes that have arrived. Returns false if some commands are missing.
     fn catch_up(&mut self) -> Result<bool, Term> {
-        if self.told.is_empty() {
+        if self.received.is_empty() {
             return Ok(true);
         }
-        let told = std::mem::take(&mut self.told);
-        let latest = latest(&told);
+        let records = std::mem::take(&mut self.received);
+        let latest = latest(&records);
         let mut batches = Vec::new();
-        for told in told {
+        for record in records {
             if let Record::Batch {
                 key,
                 bytes,
                 revision,
-            } = told
+            } = record
                 && revision > self.log.revision
             {
                 let bytes = bytes.as_slice();
-                let commands = tiebeam_wire::value::from_bytes(bytes).map_err(|why| {
-                    self.poisoned(revision, &why.to_string());
+                let commands = tiebeam_wire::value::from_bytes(bytes).map_err(|reason| {
+                    self.poisoned(revision, &reason.to_string());
                     let revision = Term::from(revision);
                     Term::tuple([
                         Term::atom("bad_command"),
                         revision,
-                        Term::from(why.to_string()),
+                        Term::from(reason.to_string()),
                     ])
                 })?;
                 batches.push(Batch {
@@ -330,11 +330,11 @@ impl<M: StateMachine> Replica<M> {
         Ok(true)
     }
 
-    fn poisoned(&self, revision: u64, why: &str) {
+    fn poisoned(&self, revision: u64, reason: &str) {
         error!(
             machine = %self.name,
-            "failed to apply the command at revision {revision}: {why}; the state machine stops on \
-             every node until its code can handle the command"
+            "failed to apply the command at revision {revision}: {reason}; the state machine \
+             stops on every node until its code can handle the command"
         );
     }
 
@@ -396,7 +396,7 @@ impl<M: StateMachine> Replica<M> {
             let bytes = state_bytes(state)?;
             self.oversized = Some(Arc::clone(&bytes));
             if self.point.is_none() && bytes.len() <= MAX_BYTES {
-                self.log.end_interval();
+                self.log.add_checkpoint();
                 self.checkpoint(bytes, is_own);
             }
         } else if self.log.is_compacted() {
@@ -431,28 +431,28 @@ impl<M: StateMachine> Replica<M> {
 
     fn arm(&mut self) {
         if self.point.is_some() && self.takeover.is_none() {
-            let more = rand::rng().random_range(Duration::ZERO..SNAPSHOT_TAKEOVER_DELAY);
-            self.takeover = Some(Instant::now() + SNAPSHOT_TAKEOVER_DELAY + more);
+            let jitter = rand::rng().random_range(Duration::ZERO..SNAPSHOT_TAKEOVER_DELAY);
+            self.takeover = Some(Instant::now() + SNAPSHOT_TAKEOVER_DELAY + jitter);
         }
     }
 
     fn job_finished(&mut self, done: JobResult) {
         match done {
-            JobResult::Told => {
-                self.asking = false;
+            JobResult::Synced => {
+                self.barrier_pending = false;
             }
             // A written batch arrives before this reply. It was either applied and its callers
             // replied to, or absorbed through a snapshot, without replies.
-            JobResult::Batch(key, answer) => {
-                let why = answer.err().unwrap_or(LeadershipError::Unknown);
-                self.batches.ended(&key, &why);
+            JobResult::Batch(key, reply) => {
+                let reason = reply.err().unwrap_or(LeadershipError::Unknown);
+                self.batches.complete(&key, &reason);
             }
             JobResult::Read(number, consistency, result) => {
                 if consistency == Consistency::Linearizable && result.is_ok() {
                     self.fresh = false;
                 }
                 if let Some(query) = self.queries.remove(&number) {
-                    self.answer(query, result);
+                    self.reply(query, result);
                 }
             }
             JobResult::Written(result) => {
@@ -460,10 +460,10 @@ impl<M: StateMachine> Replica<M> {
                 match result {
                     // `Differs` means that another node won the race.
                     Ok(()) | Err(LeadershipError::Differs { .. }) => {}
-                    Err(why) => {
+                    Err(reason) => {
                         warn!(
                             machine = %self.name,
-                            "failed to write a snapshot, will retry: {why}"
+                            "failed to write a snapshot, will retry: {reason}"
                         );
                     }
                 }
@@ -471,11 +471,11 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn answer(&self, query: Query<M>, result: Result<(), LeadershipError>) {
+    fn reply(&self, query: Query<M>, result: Result<(), LeadershipError>) {
         let state = match (result, &self.state) {
             (Ok(()), Some(state)) => Ok(state),
             (Ok(()), None) => Err(LeadershipError::Ended),
-            (Err(why), _) => Err(why),
+            (Err(reason), _) => Err(reason),
         };
         // A panicking query must not crash the replica. Its caller gets `LeadershipError::Ended`.
         if catch_unwind(AssertUnwindSafe(|| query(state))).is_err() {
@@ -483,8 +483,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn handle_request(&mut self, asked: ReplicaRequest<M>) {
-        match asked {
+    fn handle_request(&mut self, request: ReplicaRequest<M>) {
+        match request {
             ReplicaRequest::Command(command) => {
                 let limit = self.log.full().filter(|_| !self.shrinks(&command));
                 self.batches.add(command, limit);
@@ -493,7 +493,7 @@ impl<M: StateMachine> Replica<M> {
                 query,
                 consistency: Consistency::Local,
                 ..
-            } if !self.fresh => self.answer(query, Ok(())),
+            } if !self.fresh => self.reply(query, Ok(())),
             ReplicaRequest::Query {
                 query,
                 consistency,
@@ -506,7 +506,7 @@ impl<M: StateMachine> Replica<M> {
                 let number = self.read(consistency, timeout);
                 self.queries.insert(number, query);
             }
-            ReplicaRequest::Info(inform) => inform(self.info()),
+            ReplicaRequest::Info(callback) => callback(self.info()),
         }
     }
 
@@ -541,8 +541,8 @@ impl<M: StateMachine> Replica<M> {
         while let Some(Outgoing { key, value, until }) = self.batches.next(now) {
             let kv = self.kv.timeout(until - now);
             self.work.spawn(async move {
-                let answer = kv.put_term(&key, &value).await;
-                JobResult::Batch(key, answer)
+                let reply = kv.put_term(&key, &value).await;
+                JobResult::Batch(key, reply)
             });
         }
     }
@@ -555,8 +555,8 @@ async fn barrier(kv: &Kv, prefix: &str) -> Result<(), LeadershipError> {
     Ok(())
 }
 
-fn latest(told: &[Record]) -> Option<Snapshot> {
-    let snapshots = told.iter().filter_map(|told| match told {
+fn latest(records: &[Record]) -> Option<Snapshot> {
+    let snapshots = records.iter().filter_map(|records| match records {
         Record::Snapshot(snapshot) => Some(snapshot),
         Record::Batch { .. } => None,
     });

@@ -27,9 +27,9 @@ impl<M: StateMachine> Caller<M> {
             Self::Process(from) => {
                 let encoded = |reply| match typed::to_term(&reply) {
                     Ok(term) => ok(term),
-                    Err(why) => invalid(&why.to_string()),
+                    Err(reason) => invalid(&reason.to_string()),
                 };
-                answer(from, reply.map(encoded));
+                send_reply(from, reply.map(encoded));
             }
         }
     }
@@ -80,10 +80,10 @@ impl<M: StateMachine> ReplicaRequest<M> {
     }
 
     /// Parses a call from another process. Replies to invalid requests immediately.
-    pub(super) fn of_call(call: Call) -> Option<Self> {
+    pub(super) fn from_call(call: Call) -> Option<Self> {
         let (request, from) = call.into_parts();
         match Self::read(&request, from.clone()) {
-            Ok(asked) => Some(asked),
+            Ok(request) => Some(request),
             Err(refusal) => {
                 // The caller may be gone.
                 let _ = from.reply_term(refusal);
@@ -106,12 +106,12 @@ impl<M: StateMachine> ReplicaRequest<M> {
             }
             [tag, query, consistency, time] if tag.is_atom("query") => {
                 let query = query.clone();
-                let ask = move |state: &M| {
-                    let answer = state.handle_query(&query);
-                    answer.map_or_else(|| invalid("unknown query"), ok)
+                let run_query = move |state: &M| {
+                    let reply = state.handle_query(&query);
+                    reply.map_or_else(|| invalid("unknown query"), ok)
                 };
                 Ok(Self::Query {
-                    query: Box::new(move |state| answer(from, state.map(ask))),
+                    query: Box::new(move |state| send_reply(from, state.map(run_query))),
                     consistency: if consistency.is_atom("local") {
                         Consistency::Local
                     } else {
@@ -121,24 +121,24 @@ impl<M: StateMachine> ReplicaRequest<M> {
                 })
             }
             _ if request.is_atom("info") => Ok(Self::Info(Box::new(move |info| {
-                answer(from, info.map(|info| info.to_term()));
+                send_reply(from, info.map(|info| info.to_term()));
             }))),
             _ => Err(invalid("unknown request")),
         }
     }
 }
 
-fn answer(to: ReplyTo, answer: Result<Term, LeadershipError>) {
+fn send_reply(to: ReplyTo, reply: Result<Term, LeadershipError>) {
     // The caller may be gone.
-    let _ = to.reply_term(answer.unwrap_or_else(|error| refused(&error)));
+    let _ = to.reply_term(reply.unwrap_or_else(|error| refused(&error)));
 }
 
 fn ok(term: Term) -> Term {
     Term::tuple([Term::atom("ok"), term])
 }
 
-fn invalid(why: &str) -> Term {
-    let reason = Term::tuple([Term::atom("invalid"), Term::from(why)]);
+fn invalid(reason: &str) -> Term {
+    let reason = Term::tuple([Term::atom("invalid"), Term::from(reason)]);
     Term::tuple([Term::atom("error"), reason])
 }
 

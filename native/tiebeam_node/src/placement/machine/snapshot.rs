@@ -76,7 +76,7 @@ pub(super) async fn write(
             let others = keys(&kv, &parts, at).await?;
             let others = others
                 .into_iter()
-                .filter(|(key, of)| *of < at && !key.starts_with(own.as_bytes()));
+                .filter(|(key, revision)| *revision < at && !key.starts_with(own.as_bytes()));
             delete(&kv, others.map(|(key, _)| key).collect()).await
         }
         Err(error) => {
@@ -115,12 +115,12 @@ async fn all<F>(work: impl Iterator<Item = F>) -> Result<(), LeadershipError>
 where
     F: Future<Output = Result<(), LeadershipError>> + Send + 'static,
 {
-    let room = Arc::new(Semaphore::new(IN_FLIGHT));
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT));
     let mut tasks = JoinSet::new();
     for future in work {
-        let room = Arc::clone(&room);
+        let permits = Arc::clone(&permits);
         tasks.spawn(async move {
-            let _turn = room.acquire().await;
+            let _turn = permits.acquire().await;
             future.await
         });
     }
@@ -137,8 +137,8 @@ pub(super) async fn read(
     snapshot: &Snapshot,
 ) -> Result<Option<Vec<u8>>, LeadershipError> {
     let (_, parts) = prefixes(name);
-    let here = kv.consistency(Consistency::Local);
-    let rows = here.list(format!("{parts}{}/", snapshot.id)).await?;
+    let local = kv.consistency(Consistency::Local);
+    let rows = local.list(format!("{parts}{}/", snapshot.id)).await?;
     let mut bytes = Vec::new();
     for row in &rows {
         match row.value_term() {
@@ -146,8 +146,8 @@ pub(super) async fn read(
             _ => return Ok(None),
         }
     }
-    let whole = rows.len() as u64 == snapshot.parts && digest(&bytes) == snapshot.digest;
-    Ok(whole.then_some(bytes))
+    let complete = rows.len() as u64 == snapshot.parts && digest(&bytes) == snapshot.digest;
+    Ok(complete.then_some(bytes))
 }
 
 /// Returns the digest of a state.

@@ -147,14 +147,14 @@ impl<W: Callbacks> Work for ServerWork<W> {
         self.status.send_replace(None);
     }
 
-    fn order(&self, request: &Term) -> Option<Result<Order, Term>> {
+    fn parse_admin_request(&self, request: &Term) -> Option<Result<Order, Term>> {
         parse_request(request, *self.status.borrow())
     }
 }
 
 impl<W: Callbacks> Callbacks for ServerWork<W> {
-    async fn own(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
-        self.workers.own(slot, lease).await?;
+    async fn on_acquire(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
+        self.workers.on_acquire(slot, lease).await?;
         self.status.send_replace(lease.current());
         Ok(())
     }

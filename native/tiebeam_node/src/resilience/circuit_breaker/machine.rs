@@ -115,7 +115,7 @@ impl Machine {
     }
 
     /// Releases a cancelled call, which says nothing about the peer's health.
-    pub(super) fn given_up(&mut self, permit: &Permit) {
+    pub(super) fn cancel(&mut self, permit: &Permit) {
         if permit.epoch == self.epoch
             && let State::HalfOpen { running, .. } = &mut self.state
         {
@@ -172,7 +172,7 @@ mod tests {
                 },
                 ["succeed", call, _] => machine.succeeded(&permits[call]),
                 ["fail", call, _] => machine.failed(&permits[call], time),
-                ["cancel", call, _] => machine.given_up(&permits[call]),
+                ["cancel", call, _] => machine.cancel(&permits[call]),
                 _ => panic!("invalid operation: {words:?}"),
             }
             match machine.state(time) {
@@ -202,18 +202,18 @@ mod tests {
                             assert_ne!(before, BreakerState::Open, "{context}");
                             running.push((permit, machine.state(now)));
                         }
-                        Err(pause) => {
+                        Err(delay) => {
                             assert_ne!(before, BreakerState::Closed, "{context}");
-                            assert!(pause <= SETTINGS.pause, "{context}");
+                            assert!(delay <= SETTINGS.pause, "{context}");
                         }
                     },
-                    what if !running.is_empty() => {
-                        let which = random.below(running.len() as u64) as usize;
-                        let (permit, _) = running.swap_remove(which);
-                        match what {
+                    choice if !running.is_empty() => {
+                        let index = random.below(running.len() as u64) as usize;
+                        let (permit, _) = running.swap_remove(index);
+                        match choice {
                             2 => machine.succeeded(&permit),
                             3 => machine.failed(&permit, now),
-                            _ => machine.given_up(&permit),
+                            _ => machine.cancel(&permit),
                         }
                     }
                     _ => {}

@@ -105,7 +105,7 @@ impl Dropper {
     /// shuts down starts no more threads.
     pub(super) async fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
-        let _ = self.pending.subscribe().wait_for(|it| *it == 0).await;
+        let _ = self.pending.subscribe().wait_for(|count| *count == 0).await;
     }
 
     fn push(self: Arc<Self>, id: QueueId, job: Box<dyn Send>) {

@@ -100,7 +100,9 @@ impl Scope {
             tokio::time::sleep(UNWIND_TIME).await;
         }
         values.retain(has_panicked);
-        values.iter().for_each(|it| self.table.close_value(it));
+        values
+            .iter()
+            .for_each(|value| self.table.close_value(value));
         // A concurrent call may have closed the handle, and its value may be gone.
         !values.is_empty() || !arguments.iter().all(|id| self.table.is_open(*id))
     }
@@ -111,7 +113,7 @@ impl Scope {
         if self.last_used.load(Ordering::Relaxed) != address {
             self.last_used.store(address, Ordering::Relaxed);
             let used = &mut self.state.lock().used;
-            if used.iter().all(|it| it.as_ptr().addr() != address) {
+            if used.iter().all(|value| value.as_ptr().addr() != address) {
                 used.truncate(MAX_USED - 1);
                 used.push_front(Arc::downgrade(value));
             }

@@ -108,7 +108,7 @@ impl Table {
         let table = Arc::clone(self);
         let close_batch = move || {
             let closed =
-                table.close_many(|it| ids(&it.by_owner, owner).take(CLOSE_BATCH).collect());
+                table.close_many(|entry| ids(&entry.by_owner, owner).take(CLOSE_BATCH).collect());
             closed.len() == CLOSE_BATCH
         };
         if close_batch() {
@@ -127,7 +127,9 @@ impl Table {
             .iter()
             .filter_map(on_node)
             .collect();
-        owners.into_iter().for_each(|it| self.owner_exited(it));
+        owners
+            .into_iter()
+            .for_each(|entry| self.owner_exited(entry));
     }
 
     /// Closes the handles that a call opened, except for those in its first `received` items.
@@ -138,7 +140,12 @@ impl Table {
             for id in &opened {
                 state.by_call.remove(&(call, *id));
             }
-            opened.retain(|id| state.entries.get(id).is_some_and(|it| it.item >= received));
+            opened.retain(|id| {
+                state
+                    .entries
+                    .get(id)
+                    .is_some_and(|entry| entry.item >= received)
+            });
             opened
         });
     }
@@ -232,8 +239,8 @@ impl Table {
             let entries = state
                 .entries
                 .iter()
-                .filter(|it| Arc::ptr_eq(&it.1.value, value));
-            entries.map(|it| *it.0).collect()
+                .filter(|entry| Arc::ptr_eq(&entry.1.value, value));
+            entries.map(|entry| *entry.0).collect()
         });
     }
 
@@ -250,7 +257,7 @@ impl Table {
         let id = self.id(key)?;
         let entry = state.entries.get_mut(&id);
         entry
-            .filter(|it| state.owners.contains_key(&it.owner))
+            .filter(|entry| state.owners.contains_key(&entry.owner))
             .ok_or(HandleError::Closed)
     }
 
@@ -336,7 +343,7 @@ mod tests {
         table.close_unreceived(&CallId::Local(1), 2);
         table.close_unreceived(&CallId::Local(1), 0);
         assert_eq!(
-            keys.map(|it| table.get(it).is_ok()),
+            keys.map(|entry| table.get(entry).is_ok()),
             [true, true, false, true]
         );
         table.close(keys[0]).unwrap();

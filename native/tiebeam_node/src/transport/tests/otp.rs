@@ -52,11 +52,11 @@ impl Erl {
             stdin,
             stdout,
         };
-        assert_eq!(erl.line(), "started");
+        assert_eq!(erl.read_line(), "started");
         erl
     }
 
-    fn line(&mut self) -> String {
+    fn read_line(&mut self) -> String {
         let mut line = String::new();
         self.stdout.read_line(&mut line).unwrap();
         line.trim_end().to_owned()
@@ -66,7 +66,7 @@ impl Erl {
     fn eval(&mut self, expression: &str) -> String {
         tokio::task::block_in_place(|| {
             writeln!(self.stdin, "{}", expression.replace('\n', " ")).unwrap();
-            self.line()
+            self.read_line()
         })
     }
 
@@ -310,19 +310,19 @@ async fn the_epmd_of_otp_may_die() {
     };
     let mut daemon = start().expect("epmd is installed");
     let registered = async || {
-        let answer = async {
+        let reply = async {
             while !matches!(epmd::look_up(address, "a").await, Ok(Some(_))) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(Duration::from_secs(20), answer).await.is_ok()
+        timeout(Duration::from_secs(20), reply).await.is_ok()
     };
-    let answers = async {
+    let replies = async {
         while epmd::names(address).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(Duration::from_secs(20), answers).await.unwrap();
+    timeout(Duration::from_secs(20), replies).await.unwrap();
     let mut config = with_epmd("a@127.0.0.1", port);
     config.epmd = EpmdMode::Client;
     let (transport, _) = node(config).await;
@@ -331,9 +331,9 @@ async fn the_epmd_of_otp_may_die() {
     daemon.kill().unwrap();
     daemon.wait().unwrap();
     let mut daemon = start().unwrap();
-    let back = registered().await;
+    let recovered = registered().await;
     daemon.kill().unwrap();
     daemon.wait().unwrap();
-    assert!(back, "registered again");
+    assert!(recovered, "registered again");
     assert_eq!(transport.inner.local.creation, creation);
 }

@@ -41,13 +41,13 @@ fn read(path: &Path) -> Result<String, TlsError> {
         ErrorKind::InvalidData => damaged(path, &format!("{error}, or convert it from DER")),
         _ => damaged(path, &error.to_string()),
     })?;
-    sections(&text).map_err(|why| damaged(path, why))
+    sections(&text).map_err(|reason| damaged(path, reason))
 }
 
-fn damaged(path: &Path, why: &str) -> TlsError {
+fn damaged(path: &Path, reason: &str) -> TlsError {
     TlsError::Read {
         path: path.to_owned(),
-        reason: why.to_owned(),
+        reason: reason.to_owned(),
     }
 }
 
@@ -69,13 +69,13 @@ fn unreadable(path: &Path, wanted: &'static str, error: &PemError) -> TlsError {
 fn sections(text: &str) -> Result<String, &'static str> {
     let text = text.replace("\\r", "").replace("\\n", "\n");
     let mut sections = String::new();
-    let mut pieces = text.split(DASHES);
-    while let Some(piece) = pieces.next() {
-        let Some(kind) = piece.strip_prefix("BEGIN ") else {
+    let mut parts = text.split(DASHES);
+    while let Some(part) = parts.next() {
+        let Some(kind) = part.strip_prefix("BEGIN ") else {
             continue;
         };
-        let body = pieces.next().unwrap_or_default();
-        if pieces.next().and_then(|end| end.strip_prefix("END ")) != Some(kind) {
+        let body = parts.next().unwrap_or_default();
+        if parts.next().and_then(|end| end.strip_prefix("END ")) != Some(kind) {
             return Err("a section has no matching END marker");
         }
         // OpenSSL's legacy format marks an encrypted key with this header instead of a label.

@@ -9,7 +9,7 @@ use super::{Tls, TlsConfig, TlsError};
 use crate::util::sync::{Mutex, MutexGuard};
 
 /// A TLS configuration that reloads when its files change.
-pub(crate) struct Renewal {
+pub(crate) struct ReloadingConfig {
     config: TlsConfig,
     present: Mutex<Present>,
 }
@@ -28,7 +28,7 @@ struct Stamp {
     inode: u64,
 }
 
-impl Renewal {
+impl ReloadingConfig {
     /// Reads the files.
     pub(crate) fn load(config: &TlsConfig) -> Result<Self, TlsError> {
         // Take the stamps first, so that a file modified during loading is reloaded.
@@ -48,13 +48,13 @@ impl Renewal {
     /// Returns the configuration for a new connection, reloading changed files. Keeps the old
     /// configuration while they are invalid.
     pub(crate) async fn current(self: &Arc<Self>) -> Arc<Tls> {
-        let renewal = Arc::clone(self);
+        let config = Arc::clone(self);
         // A slow disk must not block a thread that serves connections.
-        let looked = tokio::task::spawn_blocking(move || renewal.look()).await;
-        looked.unwrap_or_else(|_| Arc::clone(&self.present().tls))
+        let reloaded = tokio::task::spawn_blocking(move || config.reload_if_changed()).await;
+        reloaded.unwrap_or_else(|_| Arc::clone(&self.present().tls))
     }
 
-    fn look(&self) -> Arc<Tls> {
+    fn reload_if_changed(&self) -> Arc<Tls> {
         let mut present = self.present();
         let files = stamps(&self.config);
         if files != present.files {

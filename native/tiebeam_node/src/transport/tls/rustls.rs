@@ -36,7 +36,9 @@ impl Tls {
         // Do not install a process-wide default: the application may use rustls with another
         // provider.
         let mut provider = ring::default_provider();
-        provider.cipher_suites.sort_by_key(wears_out);
+        provider
+            .cipher_suites
+            .sort_by_key(has_confidentiality_limit);
         let provider = Arc::new(provider);
         let roots = Arc::new(authorities(&config.ca)?);
         let authority = |reason: &dyn fmt::Display| TlsError::Authority {
@@ -66,9 +68,9 @@ impl Tls {
                 };
                 let chain = certificates(certificate)?;
                 let secret = secret(key)?;
-                if let Some(why) = own_fault(&verifier.webpki, &chain) {
+                if let Some(reason) = own_fault(&verifier.webpki, &chain) {
                     let certificate = certificate.display();
-                    warn!("peers will refuse this node's certificate in {certificate}: {why}");
+                    warn!("peers will refuse this node's certificate in {certificate}: {reason}");
                 }
                 let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
                     .with_safe_default_protocol_versions()
@@ -117,7 +119,7 @@ impl Tls {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|InvalidDnsNameError| TlsFailure::Host(host.to_owned()))?;
         let secured = self.connector.connect(name, stream).await;
-        Ok(secured.map_err(ended)?.into())
+        Ok(secured.map_err(map_closed)?.into())
     }
 
     /// Performs the server handshake.
@@ -126,14 +128,14 @@ impl Tls {
         stream: S,
     ) -> Result<TlsStream<S>, io::Error> {
         match &self.acceptor {
-            Some(acceptor) => Ok(acceptor.accept(stream).await.map_err(ended)?.into()),
+            Some(acceptor) => Ok(acceptor.accept(stream).await.map_err(map_closed)?.into()),
             None => Err(io::ErrorKind::ConnectionRefused.into()),
         }
     }
 }
 
 /// Converts errors that indicate a closed stream to [`TlsFailure::Closed`].
-fn ended(error: io::Error) -> io::Error {
+fn map_closed(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset
@@ -145,7 +147,7 @@ fn ended(error: io::Error) -> io::Error {
 /// Whether a suite has a confidentiality limit that a connection could reach. TLS 1.3 updates its
 /// keys, but with TLS 1.2 rustls closes the connection at the limit: 2^24 records for AES, which a
 /// busy node writes within hours.
-fn wears_out(suite: &SupportedCipherSuite) -> bool {
+fn has_confidentiality_limit(suite: &SupportedCipherSuite) -> bool {
     matches!(suite, SupportedCipherSuite::Tls12(suite) if suite.common.confidentiality_limit < u64::MAX)
 }
 
@@ -298,7 +300,7 @@ fn certificate_fault(error: &CertificateError) -> String {
 }
 
 fn alert_meaning(alert: AlertDescription) -> String {
-    let meaning = match alert {
+    let explanation = match alert {
         AlertDescription::UnknownCA => "it does not trust the issuer of this node's certificate",
         AlertDescription::CertificateRequired => {
             "it requires a certificate, and this node has none"
@@ -316,5 +318,5 @@ fn alert_meaning(alert: AlertDescription) -> String {
         AlertDescription::ProtocolVersion => "it speaks neither TLS 1.2 nor TLS 1.3",
         _ => return format!("{alert:?}"),
     };
-    format!("{alert:?}: {meaning}")
+    format!("{alert:?}: {explanation}")
 }

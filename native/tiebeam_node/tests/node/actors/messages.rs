@@ -167,12 +167,12 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
     // A cast has no caller to notify, so the server receives the undecoded message.
     new.cast(&newer).unwrap();
     old.cast(&Versioned(OldOrder("tea".to_owned()))).unwrap();
-    let mut asker = client.spawn_anonymous().unwrap();
+    let mut caller = client.spawn_anonymous().unwrap();
     let tag = client.make_reference();
-    let from = Term::tuple([Term::from(asker.pid()), Term::from(&tag)]);
+    let from = Term::tuple([Term::from(caller.pid()), Term::from(&tag)]);
     let request = Term::tuple([Term::atom("system"), from, Term::atom("get_state")]);
-    asker.send(&pid, request).unwrap();
-    let (_, reply): (Term, Term) = asker.receive(DEADLINE).await.unwrap();
+    caller.send(&pid, request).unwrap();
+    let (_, reply): (Term, Term) = caller.receive(DEADLINE).await.unwrap();
     // 5, 1 and 5 from calls (including the one with the mismatched reply), and 1 from a cast.
     assert_eq!(reply, term("{12, 1}"));
     assert!(shop.is_process_alive(&pid));
@@ -184,18 +184,18 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
 async fn a_process_receives_what_it_waits_for() {
     let node = start_node("receiver", &[]).await;
     let mut process = node.spawn("receiver").unwrap();
-    let soon = Duration::from_millis(20);
-    let nothing = process.receive::<i64>(soon).await;
-    assert!(matches!(nothing, Err(ReceiveError::Timeout(after)) if after == soon));
+    let short_timeout = Duration::from_millis(20);
+    let nothing = process.receive::<i64>(short_timeout).await;
+    assert!(matches!(nothing, Err(ReceiveError::Timeout(after)) if after == short_timeout));
 
     let actor: ActorRef<i64> = node.actor("receiver");
     actor.send(&7).unwrap();
     assert_eq!(process.receive::<i64>(DEADLINE).await.unwrap(), 7);
 
     node.send("receiver", Term::atom("seven")).unwrap();
-    let misfit = process.receive::<i64>(DEADLINE).await;
-    let Err(ReceiveError::Misfit { message, misfit }) = misfit else {
-        panic!("{misfit:?}");
+    let error = process.receive::<i64>(DEADLINE).await;
+    let Err(ReceiveError::Misfit { message, misfit }) = error else {
+        panic!("{error:?}");
     };
     assert!(message.is_atom("seven") && matches!(misfit, Misfit::Type(_)));
 
@@ -204,8 +204,8 @@ async fn a_process_receives_what_it_waits_for() {
     assert!(matches!(other, Err(ReceiveError::Other(Signal::Cast(_)))));
 
     node.send_exit(process.pid(), Term::atom("kill"));
-    let ended = process.receive::<i64>(DEADLINE).await;
-    assert!(matches!(ended, Err(ReceiveError::Ended)));
+    let exited = process.receive::<i64>(DEADLINE).await;
+    assert!(matches!(exited, Err(ReceiveError::Ended)));
     node.stop().await;
 }
 

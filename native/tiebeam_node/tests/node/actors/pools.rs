@@ -45,20 +45,20 @@ impl GenServer for Worker {
     type Cast = Ask;
     type Reply = Pid;
 
-    async fn handle_call(&mut self, ask: Ask, _: &ReplyTo, process: &Process) -> Answer<Pid> {
-        self.wait(ask).await;
+    async fn handle_call(&mut self, request: Ask, _: &ReplyTo, process: &Process) -> Answer<Pid> {
+        self.wait(request).await;
         Answer::Reply(process.pid().clone())
     }
 
-    async fn handle_cast(&mut self, ask: Ask, _: &Process) -> Flow {
-        self.wait(ask).await;
+    async fn handle_cast(&mut self, request: Ask, _: &Process) -> Flow {
+        self.wait(request).await;
         Flow::Continue
     }
 }
 
 impl Worker {
-    async fn wait(&self, ask: Ask) {
-        if let Ask::Wait = ask {
+    async fn wait(&self, request: Ask) {
+        if let Ask::Wait = request {
             self.0.pass().await;
         }
     }
@@ -76,12 +76,12 @@ fn pool(settings: PoolSettings) -> (WorkerPool, Arc<Gate>) {
     (WorkerPool::new(settings, worker), gate)
 }
 
-async fn who(pool: &WorkerPool) -> Pid {
+async fn worker_pid(pool: &WorkerPool) -> Pid {
     pool.call(&Ask::Who, DEADLINE).await.unwrap()
 }
 
 /// Spawns a call that blocks on the gate.
-fn waits(pool: &WorkerPool) -> tokio::task::JoinHandle<Result<Pid, PoolError>> {
+fn spawn_blocked_call(pool: &WorkerPool) -> tokio::task::JoinHandle<Result<Pid, PoolError>> {
     let pool = pool.clone();
     tokio::spawn(async move { pool.call(&Ask::Wait, DEADLINE).await })
 }
@@ -94,7 +94,7 @@ async fn requests_are_spread() {
         let supervisor = pool.start(&node).await.unwrap();
         let mut counts: HashMap<Pid, usize> = HashMap::new();
         for _ in 0..400 {
-            *counts.entry(who(&pool).await).or_default() += 1;
+            *counts.entry(worker_pid(&pool).await).or_default() += 1;
         }
         assert_eq!(counts.len(), 4);
         let mut workers = pool.workers();
@@ -125,12 +125,12 @@ async fn the_least_loaded_worker_is_the_one_that_does_nothing() {
     pool.start(&node).await.unwrap();
     let mut busy = Vec::new();
     for count in 1..=2 {
-        busy.push(waits(&pool));
+        busy.push(spawn_blocked_call(&pool));
         gate.reached(count).await;
     }
-    let idle = who(&pool).await;
+    let idle = worker_pid(&pool).await;
     for _ in 0..20 {
-        assert_eq!(who(&pool).await, idle);
+        assert_eq!(worker_pid(&pool).await, idle);
     }
     gate.permits.add_permits(2);
     for call in busy {
@@ -144,10 +144,10 @@ async fn a_full_pool_says_so_at_once() {
     let node = start_node("full", &[]).await;
     let (pool, gate) = pool(PoolSettings::new(2).queue(3).named("pool"));
     pool.start(&node).await.unwrap();
-    let mut calls = vec![waits(&pool), waits(&pool)];
+    let mut calls = vec![spawn_blocked_call(&pool), spawn_blocked_call(&pool)];
     gate.reached(2).await;
     // From here on, no worker reads its mailbox.
-    calls.extend((0..6).map(|_| waits(&pool)));
+    calls.extend((0..6).map(|_| spawn_blocked_call(&pool)));
     let workers = pool.workers();
     eventually("six requests wait", || {
         let waiting = workers.iter().filter_map(|pid| node.mailbox_len(pid));
@@ -178,7 +178,7 @@ async fn a_full_pool_says_so_at_once() {
     for call in calls {
         call.await.unwrap().unwrap();
     }
-    who(&pool).await;
+    worker_pid(&pool).await;
     node.stop().await;
 }
 
@@ -190,7 +190,7 @@ async fn a_worker_that_was_restarted_takes_its_place() {
     let supervisor = Supervisor::new(Strategy::OneForOne).child(tree);
     let supervisor = supervisor.start(&node).await.unwrap();
     let before = pool.workers();
-    let waiting = waits(&pool);
+    let waiting = spawn_blocked_call(&pool);
     gate.reached(1).await;
     for pid in &before {
         node.send_exit(pid, Term::atom("kill"));
@@ -203,11 +203,11 @@ async fn a_worker_that_was_restarted_takes_its_place() {
     let both = || Some(pool.workers()).filter(|workers| workers.len() == 2);
     let after = eventually("both are back", both).await;
     assert!(before.iter().all(|pid| !after.contains(pid)));
-    let mut asked = [who(&pool).await, who(&pool).await];
-    asked.sort();
+    let mut responders = [worker_pid(&pool).await, worker_pid(&pool).await];
+    responders.sort();
     let mut workers = pool.workers();
     workers.sort();
-    assert_eq!(asked.as_slice(), workers, "each is asked again");
+    assert_eq!(responders.as_slice(), workers, "each is asked again");
     supervisor.stop().await;
     node.stop().await;
 }

@@ -30,16 +30,16 @@ fn supervisor() -> Supervisor {
 /// Calls until `stop` is set, and returns the number of replies. A failed call was either not
 /// handled, or interrupted by a kill.
 async fn calls(actor: ActorRef<Request>, stop: Arc<AtomicBool>) -> usize {
-    let mut answered = 0;
+    let mut replies = 0;
     while !stop.load(Ordering::Relaxed) {
         match actor.call::<Pid>(&Request::Who, DEADLINE).await {
-            Ok(_) => answered += 1,
+            Ok(_) => replies += 1,
             Err(CallError::NoProcess) => tokio::task::yield_now().await,
             Err(CallError::Exit(reason)) if reason.is_atom("killed") => {}
             Err(error) => panic!("{error}"),
         }
     }
-    answered
+    replies
 }
 
 /// Repeatedly kills the actor's current process during concurrent calls.
@@ -87,23 +87,31 @@ async fn a_reference_by_local_name_outlives_a_thousand_kills() {
 async fn a_reference_by_cluster_name_outlives_a_thousand_kills() {
     let node = start_node("killed", &[]).await;
     let other = start_node("other", &[&node]).await;
-    let here = node.cluster(ClusterConfig::fast()).await.unwrap();
+    let local = node.cluster(ClusterConfig::fast()).await.unwrap();
     let join = ClusterConfig::fast().join(["killed@127.0.0.1"]);
-    let there = other.cluster(join).await.unwrap();
-    let names: Registry = here.registry();
+    let remote = other.cluster(join).await.unwrap();
+    let names: Registry = local.registry();
     let starts = Arc::default();
     let child = counted(&starts).registered(&names, "counter");
     let supervisor = supervisor().child(child).start(&node).await.unwrap();
-    let far = there.registry();
-    far.await_name("counter", DEADLINE).await.unwrap();
+    let remote_registry = remote.registry();
+    remote_registry
+        .await_name("counter", DEADLINE)
+        .await
+        .unwrap();
     let local: ActorRef<Request> = names.actor("counter");
-    kill_while_called(&node, &local, &[local.clone(), far.actor("counter")]).await;
+    kill_while_called(
+        &node,
+        &local,
+        &[local.clone(), remote_registry.actor("counter")],
+    )
+    .await;
     assert_eq!(starts.load(Ordering::SeqCst), KILLS + 1);
 
     supervisor.stop().await;
     assert_eq!(local.whereis(), None);
-    let gone = || far.whereis("counter").is_none().then_some(());
-    eventually("the name goes with the supervisor", gone).await;
+    let removed = || remote_registry.whereis("counter").is_none().then_some(());
+    eventually("the name goes with the supervisor", removed).await;
     other.stop().await;
     node.stop().await;
 }
@@ -122,10 +130,10 @@ async fn a_supervised_service_is_listed_before_its_supervisor_goes_on() {
         .service(&services, "counter", http.clone())
         .service(&services, "sum", ServiceOptions::new());
     // The services that the next child finds at each start.
-    let (seen, mut seeing) = tokio::sync::mpsc::unbounded_channel();
-    let look = services.clone();
+    let (seen, mut seen_rx) = tokio::sync::mpsc::unbounded_channel();
+    let lookup = services.clone();
     let next = ChildSpec::process("next", move |mut process| {
-        let listed = look.list(&ServiceFilter::alive());
+        let listed = lookup.list(&ServiceFilter::alive());
         seen.send(listed).expect("the test reads it");
         async move {
             while process.recv().await.is_some() {}
@@ -138,7 +146,9 @@ async fn a_supervised_service_is_listed_before_its_supervisor_goes_on() {
         .child(next);
     let supervisor = supervisor.start(&node).await.unwrap();
     for _ in 0..20 {
-        let listed = tokio::time::timeout(DEADLINE, seeing.recv()).await.unwrap();
+        let listed = tokio::time::timeout(DEADLINE, seen_rx.recv())
+            .await
+            .unwrap();
         let listed = listed.expect("a next child");
         let pid = &listed[0].pid;
         assert_eq!(listed.len(), 2, "{listed:?}");
@@ -147,8 +157,8 @@ async fn a_supervised_service_is_listed_before_its_supervisor_goes_on() {
         assert_eq!(served.unwrap(), *pid);
         node.send_exit(pid, Term::atom("kill"));
     }
-    let again = || (services.list(&all).len() == 2).then_some(());
-    eventually("it is there again", again).await;
+    let restarted = || (services.list(&all).len() == 2).then_some(());
+    eventually("it is there again", restarted).await;
     supervisor.stop().await;
     assert!(services.list(&all).is_empty());
 
@@ -206,8 +216,8 @@ async fn a_server_with_a_taken_name_is_not_started() {
     };
     let expected = Term::tuple([Term::atom("already_started"), Term::from(&first)]);
     assert_eq!(reason, expected);
-    let ended = || (node.processes().len() == processes).then_some(());
-    eventually("the second process ends", ended).await;
+    let exited = || (node.processes().len() == processes).then_some(());
+    eventually("the second process ends", exited).await;
     assert_eq!(names.whereis("counter"), Some(first.clone()));
 
     // The same applies under a supervisor. The name is released when its process exits.

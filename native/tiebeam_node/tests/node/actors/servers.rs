@@ -67,41 +67,46 @@ async fn parts_arrive_before_the_reply() {
 }
 
 /// Reports each caller to the test, and again when it abandons the call.
-struct Patient(mpsc::UnboundedSender<(Pid, bool)>);
+struct CallerReporter(mpsc::UnboundedSender<(Pid, bool)>);
 
-impl GenServer for Patient {
+impl GenServer for CallerReporter {
     type Call = ();
     type Cast = ();
     type Reply = ();
 
     async fn handle_call(&mut self, (): (), from: &ReplyTo, process: &Process) -> Answer<()> {
-        let tell = self.0.clone();
-        tell.send((from.pid().clone(), from.is_closed())).unwrap();
+        let report_tx = self.0.clone();
+        report_tx
+            .send((from.pid().clone(), from.is_closed()))
+            .unwrap();
         let waiting = from.clone();
         process
             .answer_beside(from, async move {
                 waiting.closed().await;
-                tell.send((waiting.pid().clone(), waiting.is_closed()))
+                report_tx
+                    .send((waiting.pid().clone(), waiting.is_closed()))
                     .unwrap();
             })
             .await
     }
 }
 
-async fn told(told: &mut mpsc::UnboundedReceiver<(Pid, bool)>) -> (Pid, bool) {
-    let told = tokio::time::timeout(DEADLINE, told.recv()).await;
-    told.expect("the server says so in time").unwrap()
+async fn next_report(reports: &mut mpsc::UnboundedReceiver<(Pid, bool)>) -> (Pid, bool) {
+    let reports = tokio::time::timeout(DEADLINE, reports.recv()).await;
+    reports.expect("the server says so in time").unwrap()
 }
 
 #[tokio::test]
 async fn a_caller_that_gave_up_is_known() {
     let a = start_node("patient_a", &[]).await;
     let b = start_node("patient_b", &[&a]).await;
-    let (sender, mut heard) = mpsc::unbounded_channel();
+    let (sender, mut reports) = mpsc::unbounded_channel();
     let server = sender.clone();
-    a.start_server("patient", Patient(server)).await.unwrap();
+    a.start_server("patient", CallerReporter(server))
+        .await
+        .unwrap();
     let pool = PoolSettings::new(2).named("pool");
-    let pool = WorkerPool::new(pool, move || Patient(sender.clone()));
+    let pool = WorkerPool::new(pool, move || CallerReporter(sender.clone()));
     pool.start(&a).await.unwrap();
 
     // The calls time out. The timeout is long enough for delivery under load, so run them
@@ -116,7 +121,7 @@ async fn a_caller_that_gave_up_is_known() {
     }
     let mut waiting = Vec::new();
     for _ in 0..2 * calls.len() {
-        match told(&mut heard).await {
+        match next_report(&mut reports).await {
             (caller, false) => waiting.push(caller),
             (caller, true) => {
                 let at = waiting.iter().position(|other| *other == caller);
@@ -135,13 +140,13 @@ async fn a_caller_that_gave_up_is_known() {
             let to = (name, "patient_a@127.0.0.1");
             let process = node.spawn_anonymous().unwrap();
             let pid = process.pid().clone();
-            let asking = node.run(process, move |process| async move {
+            let caller_task = node.run(process, move |process| async move {
                 process.call::<_, ()>(to, &(), DEADLINE).await.unwrap();
                 Ok(())
             });
-            let (caller, _) = told(&mut heard).await;
-            node.send_exit(&asking, Term::atom("kill"));
-            assert_eq!(told(&mut heard).await, (caller, true));
+            let (caller, _) = next_report(&mut reports).await;
+            node.send_exit(&caller_task, Term::atom("kill"));
+            assert_eq!(next_report(&mut reports).await, (caller, true));
             drop(pid);
         }
     }
@@ -156,7 +161,7 @@ async fn a_call_that_is_passed_on_is_answered() {
     let pool = WorkerPool::new(PoolSettings::new(1).named("pool"), Counter::default);
     pool.start(&node).await.unwrap();
     let mut front = node.spawn("front").unwrap();
-    let passes_on = async {
+    let forward = async {
         let Signal::Call(call) = next(&mut front).await else {
             panic!("no call");
         };
@@ -165,7 +170,7 @@ async fn a_call_that_is_passed_on_is_answered() {
         front.send("pool", Term::tuple(call)).unwrap();
     };
     let add = Request::Add(3);
-    let (sum, ()) = tokio::join!(node.call::<_, i64>("front", &add, DEADLINE), passes_on);
+    let (sum, ()) = tokio::join!(node.call::<_, i64>("front", &add, DEADLINE), forward);
     assert_eq!(sum.unwrap(), 3);
     node.stop().await;
 }
@@ -174,7 +179,7 @@ async fn a_call_that_is_passed_on_is_answered() {
 struct Gated {
     gate: Arc<Semaphore>,
     running: Arc<AtomicUsize>,
-    ended: Arc<AtomicUsize>,
+    finished: Arc<AtomicUsize>,
 }
 
 impl GenServer for Gated {
@@ -188,14 +193,14 @@ impl GenServer for Gated {
 
     async fn handle_call(&mut self, number: i64, from: &ReplyTo, process: &Process) -> Answer<i64> {
         let (gate, running) = (Arc::clone(&self.gate), Arc::clone(&self.running));
-        let answer = async move {
+        let reply = async move {
             running.fetch_add(1, Ordering::SeqCst);
             assert!(number >= 0, "as the test asked");
             gate.acquire().await.unwrap().forget();
             running.fetch_sub(1, Ordering::SeqCst);
             number * 2
         };
-        process.answer_beside(from, answer).await
+        process.answer_beside(from, reply).await
     }
 
     async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
@@ -203,26 +208,26 @@ impl GenServer for Gated {
     }
 
     async fn terminate(&mut self, _: &Term, _: &Process) {
-        self.ended
+        self.finished
             .store(self.running.load(Ordering::SeqCst) + 1, Ordering::SeqCst);
     }
 }
 
 fn gated() -> (Gated, Arc<Semaphore>, Arc<AtomicUsize>, Arc<AtomicUsize>) {
     let (gate, running) = (Arc::new(Semaphore::new(0)), Arc::default());
-    let ended = Arc::default();
+    let finished = Arc::default();
     let server = Gated {
         gate: Arc::clone(&gate),
         running: Arc::clone(&running),
-        ended: Arc::clone(&ended),
+        finished: Arc::clone(&finished),
     };
-    (server, gate, running, ended)
+    (server, gate, running, finished)
 }
 
 #[tokio::test]
 async fn calls_are_answered_beside_each_other_up_to_a_limit() {
     let node = start_node("beside", &[]).await;
-    let (server, gate, running, ended) = gated();
+    let (server, gate, running, finished) = gated();
     let pid = node.start_server("gated", server).await.unwrap();
     let calls: Vec<_> = (0..5)
         .map(|number| {
@@ -248,8 +253,8 @@ async fn calls_are_answered_beside_each_other_up_to_a_limit() {
         assert_eq!(call.await.unwrap().unwrap(), 2 * number as i64);
     }
     assert!(node.wait_for_end(&pid).await.as_atom().is_some());
-    let ended = ended.load(Ordering::SeqCst);
-    assert_eq!(ended, 1, "none ran when it ended");
+    let finished = finished.load(Ordering::SeqCst);
+    assert_eq!(finished, 1, "none ran when it ended");
     node.stop().await;
 }
 
@@ -268,9 +273,9 @@ async fn a_panic_beside_a_server_ends_it() {
 }
 
 /// Reports that it is being dropped, then panics.
-struct Fragile(Option<oneshot::Sender<()>>);
+struct PanicOnDrop(Option<oneshot::Sender<()>>);
 
-impl Drop for Fragile {
+impl Drop for PanicOnDrop {
     fn drop(&mut self) {
         let _ = self.0.take().map(|dropped| dropped.send(()));
         panic!("as the test asked");
@@ -283,12 +288,12 @@ async fn a_killed_process_whose_values_panic_ends_alone() {
     node.start_server("counter", Counter::default())
         .await
         .unwrap();
-    let (tell, dropped) = oneshot::channel();
-    let fragile = Fragile(Some(tell));
+    let (report_tx, dropped) = oneshot::channel();
+    let guard = PanicOnDrop(Some(report_tx));
     let process = node.spawn_anonymous().unwrap();
     let (holds, held) = oneshot::channel();
     let pid = node.run(process, |_| async move {
-        let _fragile = fragile;
+        let _guard = guard;
         holds.send(()).unwrap();
         std::future::pending().await
     });
@@ -404,16 +409,16 @@ async fn a_call_in_the_name_of_an_ended_process_fails_at_once() {
 }
 
 /// Calls itself by pid, by name, and by name and node.
-struct Selfish;
+struct SelfCaller;
 
-impl GenServer for Selfish {
+impl GenServer for SelfCaller {
     type Call = u8;
     type Cast = ();
     type Reply = bool;
 
-    async fn handle_call(&mut self, way: u8, _: &ReplyTo, process: &Process) -> Answer<bool> {
+    async fn handle_call(&mut self, mode: u8, _: &ReplyTo, process: &Process) -> Answer<bool> {
         let node = process.node();
-        let answer: Result<bool, CallError> = match way {
+        let reply: Result<bool, CallError> = match mode {
             0 => process.call(process.pid(), &1, DEADLINE).await,
             1 => node.call("selfish", &0, DEADLINE).await,
             2 => {
@@ -422,17 +427,17 @@ impl GenServer for Selfish {
             }
             _ => process.sender().call(process.pid(), &0, DEADLINE).await,
         };
-        Answer::Reply(matches!(answer, Err(CallError::CallingSelf)))
+        Answer::Reply(matches!(reply, Err(CallError::CallingSelf)))
     }
 }
 
 #[tokio::test]
 async fn a_server_that_calls_itself_fails_at_once() {
     let node = start_node("selfish", &[]).await;
-    node.start_server("selfish", Selfish).await.unwrap();
-    for way in 0..4 {
+    node.start_server("selfish", SelfCaller).await.unwrap();
+    for mode in 0..4 {
         assert!(
-            node.call::<_, bool>("selfish", &way, DEADLINE)
+            node.call::<_, bool>("selfish", &mode, DEADLINE)
                 .await
                 .unwrap()
         );

@@ -59,19 +59,19 @@ async fn each_strategy_restarts_its_group() {
 }
 
 /// Records its start and termination.
-struct Diary {
+struct Recorder {
     name: &'static str,
-    pages: Arc<Mutex<Vec<String>>>,
+    events: Arc<Mutex<Vec<String>>>,
 }
 
-impl Diary {
-    fn write(&self, what: &str) {
-        let mut pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
-        pages.push(format!("{} {what}", self.name));
+impl Recorder {
+    fn write(&self, description: &str) {
+        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        events.push(format!("{} {description}", self.name));
     }
 }
 
-impl GenServer for Diary {
+impl GenServer for Recorder {
     type Call = ();
     type Cast = ();
     type Reply = ();
@@ -97,21 +97,21 @@ impl GenServer for Diary {
 #[tokio::test(flavor = "multi_thread")]
 async fn children_start_in_order_and_end_in_reverse_also_in_nested_trees() {
     let node = start_node("order", &[]).await;
-    let pages: Arc<Mutex<Vec<String>>> = Arc::default();
-    let diary = |name: &'static str| {
-        let pages = Arc::clone(&pages);
-        ChildSpec::server(name, move || Diary {
+    let events: Arc<Mutex<Vec<String>>> = Arc::default();
+    let recorder = |name: &'static str| {
+        let events = Arc::clone(&events);
+        ChildSpec::server(name, move || Recorder {
             name,
-            pages: Arc::clone(&pages),
+            events: Arc::clone(&events),
         })
     };
     let inner = Supervisor::new(Strategy::OneForOne)
-        .child(diary("inner 1"))
-        .child(diary("inner 2"));
+        .child(recorder("inner 1"))
+        .child(recorder("inner 2"));
     let supervisor = Supervisor::new(Strategy::OneForOne)
-        .child(diary("first"))
+        .child(recorder("first"))
         .child(ChildSpec::supervisor("inner", inner))
-        .child(diary("last"));
+        .child(recorder("last"));
     let supervisor = supervisor.start(&node).await.unwrap();
     let counts = ChildCounts {
         specs: 3,
@@ -122,7 +122,7 @@ async fn children_start_in_order_and_end_in_reverse_also_in_nested_trees() {
     assert_eq!(supervisor.count_children().await, Ok(counts));
     supervisor.stop().await;
     assert_eq!(
-        *pages.lock().unwrap(),
+        *events.lock().unwrap(),
         [
             "first starts",
             "inner 1 starts",
@@ -175,10 +175,10 @@ async fn a_child_that_does_not_start_undoes_the_supervisor() {
         "{shutdown, {failed_to_start_child, panics, {panic, <<\"as the test asked\">>}}}";
     assert_eq!(reason, term(expected));
 
-    let twice = Supervisor::new(Strategy::OneForOne)
+    let duplicate = Supervisor::new(Strategy::OneForOne)
         .child(counter("one"))
         .child(counter("one"));
-    let Err(SpawnError::Init(reason)) = twice.start(&node).await else {
+    let Err(SpawnError::Init(reason)) = duplicate.start(&node).await else {
         panic!("it started");
     };
     assert_eq!(reason, term("{start_spec, {duplicate_child_name, one}}"));
@@ -189,15 +189,15 @@ async fn a_child_that_does_not_start_undoes_the_supervisor() {
 #[tokio::test(flavor = "multi_thread")]
 async fn others_see_why_a_supervisor_ends() {
     let node = start_node("reasons", &[]).await;
-    let mut witness = node.spawn_anonymous().unwrap();
-    witness.trap_exit(true);
+    let mut observer = node.spawn_anonymous().unwrap();
+    observer.trap_exit(true);
     let tree = Supervisor::new(Strategy::OneForOne)
         .intensity(1, Duration::from_secs(60))
         .child(counter("worker"));
-    let reason_of = async |witness: &mut Process, supervisor: &Pid| {
+    let reason_of = async |observer: &mut Process, supervisor: &Pid| {
         let (mut exit, mut down) = (None, None);
         while exit.is_none() || down.is_none() {
-            match next(witness).await {
+            match next(observer).await {
                 Signal::Exit { from, reason } if from == *supervisor => exit = Some(reason),
                 Signal::Down { reason, .. } => down = Some(reason),
                 other => panic!("{other:?}"),
@@ -210,41 +210,41 @@ async fn others_see_why_a_supervisor_ends() {
 
     // Too many restarts.
     let supervisor = tree.start(&node).await.unwrap();
-    witness.link(&supervisor.pid());
-    witness.monitor(supervisor.pid());
+    observer.link(&supervisor.pid());
+    observer.monitor(supervisor.pid());
     let first = killed(&node, "worker").await;
     let second = successor(&node, "worker", &first).await;
     node.send_exit(&second, Term::atom("kill"));
-    let reason = reason_of(&mut witness, &supervisor.pid()).await;
+    let reason = reason_of(&mut observer, &supervisor.pid()).await;
     assert_eq!(reason, term("shutdown"));
 
     // Killed.
     let supervisor = tree.start(&node).await.unwrap();
-    witness.link(&supervisor.pid());
-    witness.monitor(supervisor.pid());
+    observer.link(&supervisor.pid());
+    observer.monitor(supervisor.pid());
     node.send_exit(&supervisor.pid(), Term::atom("kill"));
-    let reason = reason_of(&mut witness, &supervisor.pid()).await;
+    let reason = reason_of(&mut observer, &supervisor.pid()).await;
     assert_eq!(reason, term("killed"));
 
     // When its parent exits, it exits with the same reason.
     let parent = node.spawn_anonymous().unwrap();
     let supervisor = tree.start_linked(&parent).await.unwrap();
-    witness.link(&supervisor.pid());
-    witness.monitor(supervisor.pid());
+    observer.link(&supervisor.pid());
+    observer.monitor(supervisor.pid());
     parent.exit(term("{shutdown, moved}"));
-    let reason = reason_of(&mut witness, &supervisor.pid()).await;
+    let reason = reason_of(&mut observer, &supervisor.pid()).await;
     assert_eq!(reason, term("{shutdown, moved}"));
 
     // It traps exits, so `exit/2` from other processes does not stop it.
     let supervisor = tree.start(&node).await.unwrap();
-    witness.link(&supervisor.pid());
-    witness.monitor(supervisor.pid());
-    witness.send_exit(&supervisor.pid(), Term::atom("shutdown"));
+    observer.link(&supervisor.pid());
+    observer.monitor(supervisor.pid());
+    observer.send_exit(&supervisor.pid(), Term::atom("shutdown"));
     assert_eq!(supervisor.count_children().await.unwrap().active, 1);
 
     // `Supervisor.stop`.
     supervisor.stop().await;
-    let reason = reason_of(&mut witness, &supervisor.pid()).await;
+    let reason = reason_of(&mut observer, &supervisor.pid()).await;
     assert_eq!(reason, term("shutdown"));
     assert_eq!(supervisor.which_children().await, Err(ChildError::Ended));
     node.stop().await;
@@ -267,16 +267,16 @@ async fn a_supervisor_that_gives_up_is_restarted_by_the_one_above() {
         node.whereis("b").unwrap(),
     );
     node.send_exit(&a, Term::atom("kill"));
-    let again = successor(&node, "inner", &inner).await;
+    let restarted = successor(&node, "inner", &inner).await;
     successor(&node, "a", &a).await;
     successor(&node, "b", &b).await;
-    assert_eq!(handle.pid(), again, "by its name it is the same");
+    assert_eq!(handle.pid(), restarted, "by its name it is the same");
     eventually("the inner one is ready", || node.supervisor("inner")).await;
     let info = outer.which_children().await.unwrap();
     assert_eq!(info.len(), 1);
     assert_eq!(info[0].id, ChildId::from("inner").0);
     assert_eq!(info[0].kind, ChildKind::Supervisor);
-    assert_eq!(info[0].status, ChildStatus::Running(again));
+    assert_eq!(info[0].status, ChildStatus::Running(restarted));
     outer.stop().await;
     for name in ["inner", "a", "b"] {
         assert_eq!(node.whereis(name), None);
@@ -320,8 +320,8 @@ async fn children_come_and_go() {
     }
     assert_eq!(supervisor.count_children().await.unwrap().active, 100);
     let seven = supervisor.child(("session", 7)).await.unwrap();
-    let again = supervisor.start_child(spec(7)).await;
-    assert_eq!(again, Err(ChildError::AlreadyStarted(seven)));
+    let restarted = supervisor.start_child(spec(7)).await;
+    assert_eq!(restarted, Err(ChildError::AlreadyStarted(seven)));
     supervisor.terminate_child(("session", 7)).await.unwrap();
     assert_eq!(
         supervisor.terminate_child(("session", 7)).await,
@@ -340,12 +340,12 @@ async fn children_come_and_go() {
     assert_ne!(restarted, permanent);
     supervisor.terminate_child(("session", 200)).await.unwrap();
     supervisor.delete_child(("session", 200)).await.unwrap();
-    let gone = Err(ChildError::NotFound);
-    assert_eq!(supervisor.delete_child(("session", 200)).await, gone);
+    let not_found = Err(ChildError::NotFound);
+    assert_eq!(supervisor.delete_child(("session", 200)).await, not_found);
 
-    let taken = node.spawn("taken").unwrap();
+    let conflict = node.spawn("taken").unwrap();
     let refused = supervisor.start_child(counter("taken")).await;
-    let reason = Term::tuple([Term::atom("already_started"), Term::from(taken.pid())]);
+    let reason = Term::tuple([Term::atom("already_started"), Term::from(conflict.pid())]);
     assert_eq!(refused, Err(ChildError::Start(reason)));
     assert_eq!(supervisor.count_children().await.unwrap().specs, 99);
     supervisor.stop().await;
@@ -397,8 +397,8 @@ async fn transient_and_temporary_children_may_be_done() {
     let temporary = ChildSpec::process("once", |_| async { Err(Term::atom("failed")) });
     let temporary = temporary.restart(Restart::Temporary);
     supervisor.start_child(temporary).await.unwrap();
-    let gone = is("once", None);
-    tokio::time::timeout(DEADLINE, gone).await.unwrap();
+    let not_found = is("once", None);
+    tokio::time::timeout(DEADLINE, not_found).await.unwrap();
     node.stop().await;
 }
 
@@ -418,12 +418,12 @@ async fn a_child_that_does_not_end_in_time_is_killed() {
         .await
         .unwrap();
     let pid = supervisor.child("stubborn").await.unwrap();
-    let mut witness = node.spawn_anonymous().unwrap();
-    witness.monitor(&pid);
+    let mut observer = node.spawn_anonymous().unwrap();
+    observer.monitor(&pid);
     let start = Instant::now();
     supervisor.terminate_child("stubborn").await.unwrap();
     assert!(start.elapsed() >= timeout);
-    let Signal::Down { reason, .. } = next(&mut witness).await else {
+    let Signal::Down { reason, .. } = next(&mut observer).await else {
         panic!("no down");
     };
     assert_eq!(reason, term("killed"));
@@ -456,9 +456,9 @@ async fn a_child_that_unlinks_itself_is_restarted() {
     let supervisor = Supervisor::new(Strategy::OneForOne).child(spec.named("loner"));
     let supervisor = supervisor.start(&node).await.unwrap();
     *parent.lock().unwrap() = Some(supervisor.pid());
-    let loner = node.whereis("loner").unwrap();
+    let unlinked = node.whereis("loner").unwrap();
     node.send("loner", Term::atom("go")).unwrap();
-    successor(&node, "loner", &loner).await;
+    successor(&node, "loner", &unlinked).await;
     eventually("the second start", || {
         (starts.load(Ordering::SeqCst) == 2).then_some(())
     })
@@ -469,9 +469,9 @@ async fn a_child_that_unlinks_itself_is_restarted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pauses_are_kept() {
     let node = start_node("pauses", &[]).await;
-    let pause = Duration::from_millis(100);
+    let delay = Duration::from_millis(100);
     let supervisor = Supervisor::new(Strategy::OneForOne)
-        .backoff(Backoff::constant(pause))
+        .backoff(Backoff::constant(delay))
         .child(counter("slow"))
         .start(&node)
         .await
@@ -482,7 +482,7 @@ async fn pauses_are_kept() {
     let status = supervisor.which_children().await.unwrap();
     assert_ne!(status[0].status, ChildStatus::Down);
     successor(&node, "slow", &pid).await;
-    assert!(start.elapsed() >= pause);
+    assert!(start.elapsed() >= delay);
     node.stop().await;
 }
 
@@ -576,7 +576,7 @@ async fn other_nodes_ask_in_otps_words() {
         .child(inner);
     let supervisor = supervisor.start(&node).await.unwrap();
     let to = ("sup", "asked@127.0.0.1");
-    let ask = async |request: &str| beam.call_term(to, term(request), DEADLINE).await.unwrap();
+    let call = async |request: &str| beam.call_term(to, term(request), DEADLINE).await.unwrap();
 
     let a = node.whereis("a").unwrap();
     let inner = supervisor.child("inner").await.unwrap();
@@ -585,27 +585,27 @@ async fn other_nodes_ask_in_otps_words() {
         Term::tuple([id, Term::from(pid), kind, Term::atom("dynamic")])
     };
     assert_eq!(
-        ask("which_children").await,
+        call("which_children").await,
         Term::list([
             entry("inner", &inner, "supervisor"),
             entry("a", &a, "worker")
         ])
     );
     assert_eq!(
-        ask("count_children").await,
+        call("count_children").await,
         term("[{specs,2},{active,2},{supervisors,1},{workers,1}]")
     );
-    assert_eq!(ask("{terminate_child, a}").await, term("ok"));
+    assert_eq!(call("{terminate_child, a}").await, term("ok"));
     assert_eq!(
-        ask("{terminate_child, b}").await,
+        call("{terminate_child, b}").await,
         term("{error, not_found}")
     );
-    let restarted = ask("{restart_child, a}").await;
+    let restarted = call("{restart_child, a}").await;
     let pid = Term::from(node.whereis("a").unwrap());
     assert_eq!(restarted, Term::tuple([Term::atom("ok"), pid]));
-    assert_eq!(ask("{delete_child, a}").await, term("{error, running}"));
+    assert_eq!(call("{delete_child, a}").await, term("{error, running}"));
     for unknown in ["{start_child, x}", "hello", "{hello, 1, 2}"] {
-        assert_eq!(ask(unknown).await, term("{error, not_supported}"));
+        assert_eq!(call(unknown).await, term("{error, not_supported}"));
     }
     supervised_by_name(&node).await;
     supervisor.stop().await;

@@ -5,7 +5,7 @@ use tiebeam_node::{Atom, CallError, RpcError, Term};
 use tracing::Level;
 
 use super::beam::{Beam, NAME};
-use super::{DEADLINE, soon};
+use super::{DEADLINE, with_deadline};
 use crate::logs;
 
 #[tokio::test]
@@ -30,13 +30,13 @@ async fn arguments_and_results_are_typed() {
         .apply::<Atom>(NAME, "erlang", "node", (), DEADLINE);
     assert_eq!(node.await.unwrap(), NAME);
 
-    let wrong = beam
+    let invalid = beam
         .node
         .apply::<u8>(NAME, "erlang", "abs", (300,), DEADLINE)
         .await;
     assert!(
-        matches!(wrong, Err(RpcError::Call(CallError::Reply { .. }))),
-        "{wrong:?}"
+        matches!(invalid, Err(RpcError::Call(CallError::Reply { .. }))),
+        "{invalid:?}"
     );
     let unprefixed = beam
         .node
@@ -110,6 +110,6 @@ async fn a_forwarded_log_event_does_not_come_back() {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
-    soon(reported).await;
+    with_deadline(reported).await;
     assert_eq!(logs::containing(Level::ERROR, "forwarded to"), [""; 0]);
 }

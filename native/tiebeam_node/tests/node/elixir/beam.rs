@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tiebeam_node::{Node, Term};
 
-use super::{DEADLINE, free_port, soon, start, term};
+use super::{DEADLINE, free_port, start, term, with_deadline};
 
 pub(crate) const NAME: &str = "beam@127.0.0.1";
 
@@ -80,7 +80,7 @@ impl Beam {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        soon(started).await;
+        with_deadline(started).await;
         beam
     }
 

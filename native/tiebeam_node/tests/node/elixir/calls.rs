@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use super::beam::Beam;
-use super::{DEADLINE, config, free_port, pair, soon, start, term};
+use super::{DEADLINE, config, free_port, pair, start, term, with_deadline};
 
 /// Reports that it has started, then waits for a permit.
 #[derive(Clone)]
@@ -50,11 +50,11 @@ impl GenServer for Slow {
 
     async fn handle_call(&mut self, (): (), from: &ReplyTo, process: &Process) -> Answer<i64> {
         let slow = self.clone();
-        let answer = async move {
+        let reply = async move {
             slow.run().await;
             1
         };
-        process.answer_beside(from, answer).await
+        process.answer_beside(from, reply).await
     }
 }
 
@@ -72,7 +72,7 @@ async fn a_drain_lets_running_calls_finish_and_refuses_new_ones() {
         |> Enum.map(&Task.async/1) |> Task.await_many(:infinity)"#;
     let stop = async {
         for _ in 0..3 {
-            soon(starts.recv()).await;
+            with_deadline(starts.recv()).await;
         }
         assert_eq!(other.drain(Duration::ZERO).await.unwrap_err().running, 3);
         assert!(other.is_draining());
@@ -124,7 +124,7 @@ async fn a_function_is_cancelled_when_its_caller_gives_up() {
     slow.export(&beam.node);
     beam.eval("Process.register(spawn(:rpc, :call, [rust, :slow, :run, []]), :caller)")
         .await;
-    soon(starts.recv()).await;
+    with_deadline(starts.recv()).await;
     beam.eval("Process.exit(Process.whereis(:caller), :kill)")
         .await;
     // This caller outlives its timeout.
@@ -145,7 +145,7 @@ async fn a_function_is_cancelled_when_its_caller_gives_up() {
             > 1
         {}
     };
-    soon(only_the_cast).await;
+    with_deadline(only_the_cast).await;
     slow.permits.add_permits(1);
     beam.node.drain(DEADLINE).await.unwrap();
     assert_eq!(slow.permits.available_permits(), 0);
@@ -187,7 +187,7 @@ async fn a_function_that_blocks_is_overloaded_alone() {
     is_locked.await.unwrap();
     (0..THREADS).for_each(|_| drop(calls.spawn(call("long"))));
     for _ in 0..THREADS {
-        soon(starts.recv()).await;
+        with_deadline(starts.recv()).await;
     }
     (0..=THREADS).for_each(|_| drop(calls.spawn(call("long"))));
 

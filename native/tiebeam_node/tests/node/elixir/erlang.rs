@@ -9,7 +9,7 @@ use tiebeam_node::{Atom, Term, from_term, to_term};
 use tracing::Level;
 
 use super::beam::{Beam, NAME};
-use super::{DEADLINE, free_port, soon, start, term};
+use super::{DEADLINE, free_port, start, term, with_deadline};
 use crate::logs;
 
 type DateTime = ((u16, u8, u8), (u8, u8, u8));
@@ -89,7 +89,7 @@ async fn log_report_keeps_its_format() {
     let beam = Beam::start().await;
     beam.eval(":logger.error(~c'register 0x~.16B', [255])")
         .await;
-    soon(async {
+    with_deadline(async {
         while logs::containing(Level::ERROR, "register 0xFF").is_empty() {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
@@ -119,7 +119,7 @@ async fn decode_errors_are_short_and_start_with_path() {
     let producer = node.gen_stage_producer::<Term>("stage", 1).unwrap();
     let consumer = node.gen_stage_consumer::<Vec<u8>>("stage", SubscribeOptions::new());
     producer.send(&rows()).await.unwrap();
-    check(soon(consumer.unwrap().recv()).await);
+    check(with_deadline(consumer.unwrap().recv()).await);
 }
 
 #[tokio::test]

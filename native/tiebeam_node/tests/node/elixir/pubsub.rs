@@ -6,7 +6,7 @@ use tiebeam_node::phoenix::{Broadcast, PubSubError};
 use tiebeam_node::{Atom, PgEvent, Process, SpawnError, Term, from_term};
 
 use super::beam::Beam;
-use super::{DEADLINE, free_port, message, pair, soon, start, term};
+use super::{DEADLINE, free_port, message, pair, start, term, with_deadline};
 
 const ADAPTER: &str = "Elixir.MyApp.PubSub.Adapter";
 
@@ -20,9 +20,9 @@ struct Price {
 async fn a_node_sends_and_takes_what_the_adapter_does() {
     let (a, b) = pair().await;
     let pubsub = a.phoenix_pubsub("MyApp.PubSub").unwrap();
-    let alone = pubsub.wait_for_node(Duration::ZERO).await.unwrap_err();
+    let isolated = pubsub.wait_for_node(Duration::ZERO).await.unwrap_err();
     assert_eq!(
-        alone.to_string(),
+        isolated.to_string(),
         "no connected node runs MyApp.PubSub; connect to the node, and check that its \
          application starts `{Phoenix.PubSub, name: MyApp.PubSub}`"
     );
@@ -46,7 +46,10 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
     assert_eq!(pubsub.broadcast("prices", &(Atom::of("price"), 320)), Ok(1));
     let sent = "{forward_to_local, <<\"prices\">>, {price, 320}, 'Elixir.Phoenix.PubSub'}";
     assert_eq!(message(&mut first).await, term(sent));
-    assert_eq!(soon(prices.recv()).await, Some(term("{price, 320}")));
+    assert_eq!(
+        with_deadline(prices.recv()).await,
+        Some(term("{price, 320}"))
+    );
 
     let event = Price { pence: 320 };
     assert_eq!(pubsub.broadcast_event("room:1", "price", &event), Ok(1));
@@ -57,7 +60,7 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
     assert_eq!(message(&mut first).await, term(sent));
 
     pubsub.local_broadcast("prices", &1).unwrap();
-    assert_eq!(soon(prices.recv()).await, Some(Term::from(1)));
+    assert_eq!(with_deadline(prices.recv()).await, Some(Term::from(1)));
     pubsub
         .with_dispatcher(Atom::of("Elixir.MyApp.Dispatcher"))
         .direct_broadcast("b@127.0.0.1", "prices", &2)
@@ -75,7 +78,7 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
     let name = Atom::new(&format!("{ADAPTER}_2")).unwrap();
     let (mut members, mut joins) = groups.monitor(name.clone());
     while !members.iter().any(|pid| pid.node == *a.name()) {
-        match soon(joins.recv()).await {
+        match with_deadline(joins.recv()).await {
             Some(PgEvent::Join { pids, .. }) => members = pids,
             other => panic!("{other:?}"),
         }
@@ -89,13 +92,13 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
             .send((name.clone(), a.name().clone()), term(text))
             .unwrap();
     }
-    assert_eq!(soon(prices.recv()).await, Some(Term::from(6)));
+    assert_eq!(with_deadline(prices.recv()).await, Some(Term::from(6)));
     assert!(matches!(
         b.phoenix_pubsub("MyApp.PubSub"),
         Err(SpawnError::NameTaken(_))
     ));
     a.stop().await;
-    assert_eq!(soon(prices.recv()).await, None);
+    assert_eq!(with_deadline(prices.recv()).await, None);
     b.stop().await;
 }
 
@@ -125,15 +128,16 @@ async fn a_node_is_in_all_parts_of_a_pool_once_it_has_waited_for_it() {
 #[tokio::test]
 async fn rust_nodes_share_a_pubsub_without_any_beam() {
     let (a, b) = pair().await;
-    let (here, there) = (
+    let (local, remote) = (
         a.phoenix_pubsub("my_pubsub").unwrap(),
         b.phoenix_pubsub("my_pubsub").unwrap(),
     );
-    here.wait_for_node(DEADLINE).await.unwrap();
-    let mut rooms = there.subscribe("room:1");
-    here.broadcast_event("room:1", "price", &Price { pence: 1 })
+    local.wait_for_node(DEADLINE).await.unwrap();
+    let mut rooms = remote.subscribe("room:1");
+    local
+        .broadcast_event("room:1", "price", &Price { pence: 1 })
         .unwrap();
-    let event: Broadcast<Price> = from_term(&soon(rooms.recv()).await.unwrap()).unwrap();
+    let event: Broadcast<Price> = from_term(&with_deadline(rooms.recv()).await.unwrap()).unwrap();
     assert_eq!((event.event.as_str(), event.payload.pence), ("price", 1));
     a.stop().await;
     b.stop().await;
@@ -162,7 +166,10 @@ async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
         // The BEAM's subscriber starts just after its pubsub.
         while beam.node.mailbox_len(probe.pid()) == Some(0) {
             pubsub.broadcast("prices", "ready?").unwrap();
-            assert_eq!(soon(prices.recv()).await, Some(Term::from("ready?")));
+            assert_eq!(
+                with_deadline(prices.recv()).await,
+                Some(Term::from("ready?"))
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         pubsub.broadcast("prices", &(Atom::of("price"), 1)).unwrap();
@@ -170,7 +177,7 @@ async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
         direct.unwrap();
         while message(&mut probe).await != term("{price, 1}") {}
         assert_eq!(message(&mut probe).await, Term::from(2));
-        assert_eq!(soon(prices.recv()).await, Some(term("{price, 1}")));
+        assert_eq!(with_deadline(prices.recv()).await, Some(term("{price, 1}")));
 
         // The node joins the remaining shards as it discovers them.
         let joined = "Enum.all?(:pg.which_groups(Phoenix.PubSub), &(length(:pg.get_members(Phoenix.PubSub, &1)) == 2))";
@@ -182,7 +189,7 @@ async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
         beam.eval(&broadcast).await;
         let mut numbers = Vec::new();
         while numbers.len() < 51 {
-            numbers.push(from_term::<i64>(&soon(prices.recv()).await.unwrap()).unwrap());
+            numbers.push(from_term::<i64>(&with_deadline(prices.recv()).await.unwrap()).unwrap());
         }
         numbers.sort_unstable();
         assert_eq!(numbers, (1..=51).collect::<Vec<_>>());

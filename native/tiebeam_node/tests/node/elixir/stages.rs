@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
 use super::beam::Beam;
-use super::{config, free_port, message, pair, soon, start, term};
+use super::{config, free_port, message, pair, start, term, with_deadline};
 
 /// Builds a message in GenStage's documented format: `{Kind, {From, Tag}, Content}`.
 fn stage_message(kind: &'static str, from: &Pid, tag: &Term, content: &str) -> Term {
@@ -46,7 +46,7 @@ async fn a_producer_sends_what_is_asked_for_and_waits_then() {
 
     let mut consumer = b.spawn_anonymous().unwrap();
     let pid = consumer.pid().clone();
-    let tell = |tag: &Term, request: &str| {
+    let send = |tag: &Term, request: &str| {
         let message = stage_message("$gen_producer", &pid, tag, request);
         b.send(("orders", "a@127.0.0.1"), message).unwrap();
     };
@@ -55,31 +55,31 @@ async fn a_producer_sends_what_is_asked_for_and_waits_then() {
         stage_message("$gen_consumer", orders.pid(), tag, &content)
     };
     let (one, two) = (Term::atom("one"), Term::from(2));
-    tell(&one, "{ask, 1}");
+    send(&one, "{ask, 1}");
     let unknown = cancelled(&one, "unknown_subscription");
     assert_eq!(message(&mut consumer).await, unknown);
 
-    tell(&one, "{subscribe, nil, [{max_demand, 3}]}");
-    tell(&one, "{ask, 3}");
+    send(&one, "{subscribe, nil, [{max_demand, 3}]}");
+    send(&one, "{ask, 3}");
     assert_eq!(events(&mut consumer, 3).await, [0, 1, 2]);
-    tell(&one, "{ask, 4}");
+    send(&one, "{ask, 4}");
     assert_eq!(events(&mut consumer, 4).await, [3, 4, 5, 6]);
     // The reply follows all earlier messages, which proves that the producer did not exceed demand.
-    tell(&one, "{subscribe, nil, []}");
-    let twice = cancelled(&one, "duplicated_subscription");
-    assert_eq!(message(&mut consumer).await, twice);
+    send(&one, "{subscribe, nil, []}");
+    let duplicate = cancelled(&one, "duplicated_subscription");
+    assert_eq!(message(&mut consumer).await, duplicate);
     // Five events wait in the buffer, and the producer holds the next one.
     assert!(sent.load(Ordering::Relaxed) <= 7 + 5 + 1);
 
     // A new subscription replaces the first.
-    tell(&two, "{subscribe, {one, moved}, []}");
+    send(&two, "{subscribe, {one, moved}, []}");
     assert_eq!(message(&mut consumer).await, cancelled(&one, "moved"));
     consumer.monitor(orders.pid());
-    tell(&two, "{ask, 1000}");
+    send(&two, "{ask, 1000}");
     assert_eq!(events(&mut consumer, 23).await, (7..30).collect::<Vec<_>>());
     sending.await.unwrap();
-    soon(orders.finish()).await;
-    match soon(consumer.recv()).await {
+    with_deadline(orders.finish()).await;
+    match with_deadline(consumer.recv()).await {
         Some(Signal::Down { reason, .. }) => assert_eq!(reason, Term::atom("normal")),
         other => panic!("{other:?}"),
     }
@@ -123,29 +123,32 @@ async fn a_consumer_asks_for_more_as_the_program_reads() {
     let (_, (consumer, tag), request) = subscribed;
     let options = "[{max_demand, 4}, {min_demand, 2}, {cancel, permanent}, {partition, 1}]";
     assert_eq!(request, term(&format!("{{subscribe, nil, {options}}}")));
-    let asked = |request| stage_message("$gen_producer", &consumer, &tag, request);
-    assert_eq!(message(&mut counter).await, asked("{ask, 4}"));
+    let request_message = |request| stage_message("$gen_producer", &consumer, &tag, request);
+    assert_eq!(message(&mut counter).await, request_message("{ask, 4}"));
 
-    let tell = |counter: &Process, content| {
+    let send = |counter: &Process, content| {
         let message = stage_message("$gen_consumer", counter.pid(), &tag, content);
         counter.send(&consumer, message).unwrap();
     };
-    tell(&counter, "[0, 1]");
-    tell(&counter, "[two, 3]");
-    assert_eq!(soon(numbers.recv()).await, Ok(Some(0)));
-    assert_eq!(soon(numbers.recv()).await, Ok(Some(1)));
+    send(&counter, "[0, 1]");
+    send(&counter, "[two, 3]");
+    assert_eq!(with_deadline(numbers.recv()).await, Ok(Some(0)));
+    assert_eq!(with_deadline(numbers.recv()).await, Ok(Some(1)));
     assert_eq!(counter.try_recv().map(drop), None, "one event is handled");
-    let other = soon(numbers.recv()).await;
+    let other = with_deadline(numbers.recv()).await;
     assert!(matches!(other, Err(StageError::Misfit { .. })), "{other:?}");
-    assert_eq!(message(&mut counter).await, asked("{ask, 2}"));
-    assert_eq!(soon(numbers.recv()).await, Ok(Some(3)));
+    assert_eq!(message(&mut counter).await, request_message("{ask, 2}"));
+    assert_eq!(with_deadline(numbers.recv()).await, Ok(Some(3)));
 
     numbers.cancel();
-    assert_eq!(message(&mut counter).await, asked("{cancel, normal}"));
-    tell(&counter, "[4]");
-    tell(&counter, "{cancel, normal}");
-    assert_eq!(soon(numbers.recv()).await, Ok(Some(4)));
-    assert_eq!(soon(numbers.recv()).await, Ok(None));
+    assert_eq!(
+        message(&mut counter).await,
+        request_message("{cancel, normal}")
+    );
+    send(&counter, "[4]");
+    send(&counter, "{cancel, normal}");
+    assert_eq!(with_deadline(numbers.recv()).await, Ok(Some(4)));
+    assert_eq!(with_deadline(numbers.recv()).await, Ok(None));
 
     a.stop().await;
     b.stop().await;
@@ -178,16 +181,24 @@ async fn the_end_of_a_producer_is_an_error_if_its_consumer_says_so() {
         } else {
             Ok(None)
         };
-        assert_eq!(soon(numbers.recv()).await, end, "{cancel:?}, {reason}");
-        assert_eq!(soon(numbers.recv()).await, end, "{cancel:?}, {reason}");
+        assert_eq!(
+            with_deadline(numbers.recv()).await,
+            end,
+            "{cancel:?}, {reason}"
+        );
+        assert_eq!(
+            with_deadline(numbers.recv()).await,
+            end,
+            "{cancel:?}, {reason}"
+        );
     }
     let mut numbers = subscribe(&a, Cancel::Permanent, 10).unwrap();
-    let absent = soon(numbers.recv()).await.unwrap_err();
+    let absent = with_deadline(numbers.recv()).await.unwrap_err();
     let text = "no such producer; start it first, and check its name";
     assert_eq!(absent.to_string(), text);
-    let wrong = subscribe(&a, Cancel::Permanent, 0).unwrap_err();
+    let invalid = subscribe(&a, Cancel::Permanent, 0).unwrap_err();
     let text = "min_demand (0) must be below max_demand (0)";
-    assert_eq!(wrong.to_string(), text);
+    assert_eq!(invalid.to_string(), text);
     a.stop().await;
     b.stop().await;
 }
@@ -207,7 +218,7 @@ async fn package_gen_stage_and_rust_stages_feed_each_other() {
         }
         orders.finish().await;
     };
-    let (sum, ()) = tokio::join!(sum, soon(send));
+    let (sum, ()) = tokio::join!(sum, with_deadline(send));
     assert_eq!(sum, Term::from(500_500));
 
     // Elixir to Rust.
@@ -225,7 +236,7 @@ async fn package_gen_stage_and_rust_stages_feed_each_other() {
     let counter = ("counter", "beam@127.0.0.1");
     let mut numbers: Consumer<i64> = beam.node.gen_stage_consumer(counter, options).unwrap();
     let mut sum = 0;
-    while let Some(number) = soon(numbers.recv()).await.unwrap() {
+    while let Some(number) = with_deadline(numbers.recv()).await.unwrap() {
         sum += number;
     }
     assert_eq!(sum, 500_500);
@@ -268,7 +279,7 @@ async fn package_a_consumer_in_elixir_outlives_its_producer() {
         assert_eq!(message(&mut shop).await, Term::from(id));
         beam.node.send_exit(orders.pid(), Term::atom("kill"));
         let end = StageError::Ended(Term::atom("killed"));
-        while soon(orders.send(&9)).await != Err(end.clone()) {}
+        while with_deadline(orders.send(&9)).await != Err(end.clone()) {}
     }
     beam.node.stop().await;
 }
@@ -301,7 +312,7 @@ async fn package_broadway_takes_events_from_rust() {
         }
         orders.finish().await;
     };
-    soon(send).await;
+    with_deadline(send).await;
     let mut ids = Vec::new();
     while ids.len() < 100 {
         ids.push(from_term::<i64>(&message(&mut probe).await).unwrap());
@@ -363,16 +374,16 @@ async fn a_consumer_reads_the_last_events_of_a_producer_on_its_own_node() {
     for id in 0..10 {
         orders.send(&id).await.unwrap();
     }
-    soon(orders.finish()).await;
+    with_deadline(orders.finish()).await;
     for id in 0..10 {
-        assert_eq!(soon(numbers.recv()).await, Ok(Some(id)));
+        assert_eq!(with_deadline(numbers.recv()).await, Ok(Some(id)));
     }
-    assert_eq!(soon(numbers.recv()).await, Ok(None));
+    assert_eq!(with_deadline(numbers.recv()).await, Ok(None));
 
     // The node stops before this event is consumed.
     let orders: Producer<u64> = a.gen_stage_producer("orders", 1).unwrap();
     orders.send(&10).await.unwrap();
-    soon(async { tokio::join!(orders.finish(), a.stop()) }).await;
+    with_deadline(async { tokio::join!(orders.finish(), a.stop()) }).await;
     b.stop().await;
 }
 
@@ -388,7 +399,7 @@ async fn many_large_events_are_sent_in_several_messages() {
     let from = ("pages", "a@127.0.0.1");
     let mut read: Consumer<Binary> = b.gen_stage_consumer(from, SubscribeOptions::new()).unwrap();
     for _ in 0..300 {
-        assert!(soon(read.recv()).await.unwrap().is_some());
+        assert!(with_deadline(read.recv()).await.unwrap().is_some());
     }
     a.stop().await;
     b.stop().await;
@@ -400,8 +411,8 @@ async fn a_program_may_end_as_soon_as_its_producer_has_finished() {
     let epmd = free_port();
     let b = start("b", epmd).await;
     let (ready, started) = oneshot::channel();
-    let program = thread::spawn(move || {
-        let program = async {
+    let app = thread::spawn(move || {
+        let app = async {
             let a = start("a", epmd).await;
             let pages: Producer<Binary> = a.gen_stage_producer("pages", 4).unwrap();
             ready.send(()).unwrap();
@@ -411,20 +422,20 @@ async fn a_program_may_end_as_soon_as_its_producer_has_finished() {
             }
             pages.finish().await;
         };
-        Runtime::new().unwrap().block_on(program);
+        Runtime::new().unwrap().block_on(app);
     });
-    soon(started).await.unwrap();
+    with_deadline(started).await.unwrap();
     let (from, options) = (
         ("pages", "a@127.0.0.1"),
         SubscribeOptions::new().cancel(Cancel::Transient),
     );
     let mut read: Consumer<Binary> = b.gen_stage_consumer(from, options).unwrap();
     for _ in 0..4 {
-        assert!(soon(read.recv()).await.unwrap().is_some());
+        assert!(with_deadline(read.recv()).await.unwrap().is_some());
     }
     // The producer exited normally before its node stopped.
-    assert_eq!(soon(read.recv()).await, Ok(None));
-    program.join().unwrap();
+    assert_eq!(with_deadline(read.recv()).await, Ok(None));
+    app.join().unwrap();
     b.stop().await;
 }
 
@@ -444,11 +455,11 @@ async fn a_consumer_asks_for_more_once_there_is_room() {
     let options = SubscribeOptions::new().max_demand(1);
     let from = ("numbers", "b@127.0.0.1");
     let mut read: Consumer<u64> = a.gen_stage_consumer(from, options).unwrap();
-    assert_eq!(soon(read.recv()).await, Ok(Some(0)));
+    assert_eq!(with_deadline(read.recv()).await, Ok(Some(0)));
     let _sink = b.spawn("sink").unwrap();
     let page = Binary::from(vec![0; 16 << 20]);
     a.send(("sink", "b@127.0.0.1"), page).unwrap();
-    assert_eq!(soon(read.recv()).await, Ok(Some(1)));
+    assert_eq!(with_deadline(read.recv()).await, Ok(Some(1)));
     a.stop().await;
     b.stop().await;
 }
@@ -474,10 +485,10 @@ async fn oversized_batch_fails_the_consumer() {
             )
             .unwrap();
     }
-    assert_eq!(soon(blobs.recv()).await.unwrap().unwrap().len(), 1);
+    assert_eq!(with_deadline(blobs.recv()).await.unwrap().unwrap().len(), 1);
     for _ in 0..2 {
         assert!(matches!(
-            soon(blobs.recv()).await,
+            with_deadline(blobs.recv()).await,
             Err(StageError::Oversized(_))
         ));
     }

@@ -9,7 +9,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_child_is_listed_and_recovers_without_disturbing_its_sibling() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (supervisor, control) = probes(&cluster, "outage");
     let supervisor = supervisor.restarts(0, Duration::from_millis(20));
     supervisor.start().unwrap();
@@ -41,7 +41,7 @@ async fn a_failing_child_is_listed_and_recovers_without_disturbing_its_sibling()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_that_was_given_up_on_can_be_replaced() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (supervisor, _) = probes(&cluster, "replaced");
     let member = supervisor
         .clone()
@@ -58,7 +58,7 @@ async fn a_child_that_was_given_up_on_can_be_replaced() {
     let listed = eventually("the failure", || supervisor.failing_children().pop()).await;
     assert!(listed.reason.contains("no_factory"), "{listed:?}");
 
-    within("the replacement", async {
+    with_deadline("the replacement", async {
         while supervisor
             .start_child(0, ClusterChild::new("stateful", &(7, "")))
             .await
@@ -75,7 +75,7 @@ async fn a_child_that_was_given_up_on_can_be_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn imported_children_start() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (supervisor, _) = probes(&cluster, "imported");
     supervisor.start().unwrap();
     add(&supervisor, 0, "stateful", Restart::Permanent).await;

@@ -12,24 +12,24 @@ use super::*;
 const SHORT_SESSION: Duration = Duration::from_secs(2);
 
 /// Isolates the last node until its session has expired.
-async fn expire(trio: &Trio, supervisor: &str) {
-    let ring = trio.clusters[0].ring(supervisor, 256);
+async fn expire(fixture: &Fixture, supervisor: &str) {
+    let ring = fixture.clusters[0].ring(supervisor, 256);
     until("the claims", || ring.owned_by(NAMES[2]).len() == 256).await;
-    trio.cut().await;
+    fixture.cut().await;
     until("the expiry", || ring.owned_by(NAMES[2]).is_empty()).await;
 }
 
 /// Blocks the children 1 to 3, each in another way, and unblocks them once their lease is invalid.
 /// Returns these calls, which must not be acknowledged, and one to child 0 that is not admitted.
 async fn suspend_during_calls(
-    trio: &Trio,
+    fixture: &Fixture,
     name: &str,
 ) -> (
     DynamicSupervisor,
     u64,
     Vec<JoinHandle<Result<u64, tiebeam_node::ClusterChildError>>>,
 ) {
-    let (supervisor, control) = probes(&trio.clusters[2], name);
+    let (supervisor, control) = probes(&fixture.clusters[2], name);
     supervisor.start().unwrap();
     for id in 0..4 {
         add(&supervisor, id, "stateful", Restart::Transient).await;
@@ -45,7 +45,7 @@ async fn suspend_during_calls(
         .map(|(id, request)| spawn_call(&supervisor, id, request))
         .collect();
     control.await_blocked(3).await;
-    expire(trio, name).await;
+    expire(fixture, name).await;
 
     control.unblock();
     // Only the spawned task continues.
@@ -53,7 +53,7 @@ async fn suspend_during_calls(
     calls.push(spawn_call(&supervisor, 0, Request::Increment));
     let pid = supervisor.whereis(0).unwrap();
     until("the queued call", || {
-        trio.nodes[2].mailbox_len(&pid) == Some(1)
+        fixture.nodes[2].mailbox_len(&pid) == Some(1)
     })
     .await;
     assert!(!calls.iter().any(JoinHandle::is_finished));
@@ -63,33 +63,33 @@ async fn suspend_during_calls(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn suspended_children_resume_with_their_states_and_calls() {
-    let trio = Trio::with_session(SHORT_SESSION).await;
-    let (supervisor, token, calls) = suspend_during_calls(&trio, "resumed").await;
-    trio.heal().await;
+    let fixture = Fixture::with_session(SHORT_SESSION).await;
+    let (supervisor, token, calls) = suspend_during_calls(&fixture, "resumed").await;
+    fixture.heal().await;
     for (call, expected) in calls.into_iter().zip([0, 0, 0, 2]) {
         assert_eq!(call.await.unwrap().unwrap(), expected);
     }
     assert!(call(&supervisor, 0, Request::Token).await > token);
     // Writes are fenced with the new token.
     supervisor.terminate_child(0).await.unwrap();
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn a_former_owner_acknowledges_nothing_and_its_queued_calls_move() {
     crate::logs::capture();
-    let trio = Trio::with_session(SHORT_SESSION).await;
-    let (_, token, mut calls) = suspend_during_calls(&trio, "superseded").await;
-    let (successor, _) = probes(&trio.clusters[0], "superseded");
+    let fixture = Fixture::with_session(SHORT_SESSION).await;
+    let (_, token, mut calls) = suspend_during_calls(&fixture, "superseded").await;
+    let (successor, _) = probes(&fixture.clusters[0], "superseded");
     successor.start().unwrap();
-    let ring = trio.clusters[0].ring("superseded", 256);
+    let ring = fixture.clusters[0].ring("superseded", 256);
     until("the takeover", || ring.owned().len() == 256).await;
     assert!(call(&successor, 0, Request::Token).await > token);
     for count in 1..=5 {
         assert_eq!(increment(&successor, 0).await, count);
     }
-    trio.heal().await;
+    fixture.heal().await;
     assert_eq!(calls.pop().unwrap().await.unwrap().unwrap(), 6);
     for call in calls {
         call.await.unwrap().unwrap_err();
@@ -106,58 +106,58 @@ async fn a_former_owner_acknowledges_nothing_and_its_queued_calls_move() {
             .any(is_loss)
     })
     .await;
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn a_former_owner_cannot_delete_a_child() {
-    let trio = Trio::with_session(SESSION).await;
-    let (former, _) = probes(&trio.clusters[2], "fenced");
-    former.start().unwrap();
-    add(&former, 0, "stateful", Restart::Permanent).await;
-    trio.cut().await;
-    let (successor, _) = probes(&trio.clusters[0], "fenced");
+    let fixture = Fixture::with_session(SESSION).await;
+    let (previous, _) = probes(&fixture.clusters[2], "fenced");
+    previous.start().unwrap();
+    add(&previous, 0, "stateful", Restart::Permanent).await;
+    fixture.cut().await;
+    let (successor, _) = probes(&fixture.clusters[0], "fenced");
     let take_over = async {
         successor.start().unwrap();
         until("the takeover", || {
-            trio.clusters[0].ring("fenced", 256).owns(0)
+            fixture.clusters[0].ring("fenced", 256).owns(0)
         })
         .await;
         assert_eq!(increment(&successor, 0).await, 1);
-        trio.heal().await;
+        fixture.heal().await;
     };
-    tokio::join!(former.terminate_child(0), take_over)
+    tokio::join!(previous.terminate_child(0), take_over)
         .0
         .unwrap_err();
-    trio.clusters[2].kv().put("barrier", &()).await.unwrap();
+    fixture.clusters[2].kv().put("barrier", &()).await.unwrap();
     assert_eq!(successor.children().await.unwrap().len(), 1);
     assert_eq!(increment(&successor, 0).await, 2);
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn unsuspendable_children_are_killed_and_restart_with_their_states() {
-    let trio = Trio::with_session(SHORT_SESSION).await;
-    let (supervisor, _) = probes(&trio.clusters[2], "killed");
+    let fixture = Fixture::with_session(SHORT_SESSION).await;
+    let (supervisor, _) = probes(&fixture.clusters[2], "killed");
     supervisor.start().unwrap();
     add(&supervisor, 0, "unsuspendable", Restart::Transient).await;
     add(&supervisor, 1, "stateful", Restart::Temporary).await;
     call(&supervisor, 1, Request::LinkHelper).await;
-    expire(&trio, "killed").await;
+    expire(&fixture, "killed").await;
     assert_eq!([0, 1].map(|id| supervisor.whereis(id)), [None, None]);
-    trio.heal().await;
+    fixture.heal().await;
     for id in [0, 1] {
         assert_eq!(increment(&supervisor, id).await, 2);
     }
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn a_suspendable_singleton_resumes_unless_another_node_was_active() {
-    let trio = Trio::with_session(SHORT_SESSION).await;
+    let fixture = Fixture::with_session(SHORT_SESSION).await;
     let (ticks, reasons) = (Arc::new(AtomicUsize::new(0)), History::default());
     let (counted, recorded) = (Arc::clone(&ticks), Arc::clone(&reasons));
     let on_active = move |_| {
@@ -173,36 +173,36 @@ async fn a_suspendable_singleton_resumes_unless_another_node_was_active() {
         recorded.lock().unwrap().push(reason);
         async {}
     };
-    let singleton = trio.clusters[2].singleton("db").suspendable();
+    let singleton = fixture.clusters[2].singleton("db").suspendable();
     let standby = singleton.start(on_active, on_passive).unwrap();
-    let other = trio.clusters[0].singleton("db");
+    let other = fixture.clusters[0].singleton("db");
     let suspend = async || {
         let before = ticks.load(SeqCst);
         until("the work", || {
             ticks.load(SeqCst) > before && other.active().is_some()
         })
         .await;
-        trio.cut().await;
+        fixture.cut().await;
         until("the suspension", || standby.is_active().is_none()).await;
         let suspended = ticks.load(SeqCst);
         until("the expiry", || other.active().is_none()).await;
         assert_eq!(ticks.load(SeqCst), suspended);
         suspended
     };
-    let first = within("the claim", standby.wait_until_active()).await;
+    let first = with_deadline("the claim", standby.wait_until_active()).await;
     suspend().await;
-    trio.heal().await;
-    assert!(within("the resumption", standby.wait_until_active()).await > first);
+    fixture.heal().await;
+    assert!(with_deadline("the resumption", standby.wait_until_active()).await > first);
 
     let suspended = suspend().await;
     assert_eq!(*reasons.lock().unwrap(), []);
     let successor = other.start(|_| async { Ok(()) }, |_| async {}).unwrap();
-    within("the takeover", successor.wait_until_active()).await;
-    trio.heal().await;
+    with_deadline("the takeover", successor.wait_until_active()).await;
+    fixture.heal().await;
     until("the loss", || {
         *reasons.lock().unwrap() == [PassiveReason::Lost]
     })
     .await;
     assert_eq!(ticks.load(SeqCst), suspended);
-    trio.stop().await;
+    fixture.stop().await;
 }

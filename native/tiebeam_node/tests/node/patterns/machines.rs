@@ -44,8 +44,8 @@ fn counters(cluster: &ClusterHandle) -> MachineHandle<Counters> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snapshot() {
-    let trio = Trio::start().await;
-    let mut machines: Vec<_> = trio.clusters.iter().map(counters).collect();
+    let fixture = Fixture::start().await;
+    let mut machines: Vec<_> = fixture.clusters.iter().map(counters).collect();
     let add = |name: &str| Count::Add(name.to_owned(), 1);
 
     // Concurrent callers on all nodes.
@@ -61,7 +61,7 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
             });
         }
     }
-    while let Some(done) = within("the callers", callers.join_next()).await {
+    while let Some(done) = with_deadline("the callers", callers.join_next()).await {
         done.unwrap();
     }
     let linear = Consistency::Linearizable;
@@ -72,24 +72,25 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
 
     // A stopped replica catches up from a snapshot.
     machines[2].stop().await;
-    let gone = machines[2].query(|state| state.done).await;
-    assert!(matches!(gone, Err(LeadershipError::Ended)));
+    let stopped = machines[2].query(|state| state.done).await;
+    assert!(matches!(stopped, Err(LeadershipError::Ended)));
     for _ in 0..60 {
         machines[0].command(&add("late")).await.unwrap();
     }
-    machines[2] = counters(&trio.clusters[2]);
+    machines[2] = counters(&fixture.clusters[2]);
     let late = machines[2]
         .query_with(linear, |state| state.counters["late"])
         .await;
     assert_eq!(late.unwrap(), 60);
-    within("the same state", async {
+    with_deadline("the same state", async {
         loop {
             let mut infos = Vec::new();
             for machine in &machines {
                 infos.push(machine.info().await.unwrap());
             }
-            let is_whole = |info: &MachineInfo| info.snapshot > Some(150) && info.commands == 210;
-            if infos.iter().all(is_whole) {
+            let is_complete =
+                |info: &MachineInfo| info.snapshot > Some(150) && info.commands == 210;
+            if infos.iter().all(is_complete) {
                 assert!(infos.iter().all(|info| info.digest == infos[0].digest));
                 return;
             }
@@ -99,7 +100,9 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
     .await;
 
     // The first query on a new node waits until it has caught up.
-    let new = Node::start(trio.kit.config("d@127.0.0.1")).await.unwrap();
+    let new = Node::start(fixture.kit.config("d@127.0.0.1"))
+        .await
+        .unwrap();
     let machine = counters(&new.cluster(settings(LONG_SESSION)).await.unwrap());
     let done = machine.query(|state| state.done).await;
     assert_eq!(done.unwrap(), 210);
@@ -112,38 +115,40 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
         Err(LeadershipError::Ended | LeadershipError::Unknown)
     ));
     for (at, machine) in machines.iter().enumerate() {
-        within("its end", trio.nodes[at].wait_for_end(machine.pid())).await;
+        with_deadline("its end", fixture.nodes[at].wait_for_end(machine.pid())).await;
     }
-    let again = counters(&trio.clusters[1]);
-    within("its end", trio.nodes[1].wait_for_end(again.pid())).await;
-    trio.stop().await;
+    let restarted = counters(&fixture.clusters[1]);
+    with_deadline("its end", fixture.nodes[1].wait_for_end(restarted.pid())).await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_does_not_wait_as_long_as_those_before_it() {
-    let trio = Trio::start().await;
-    let patient = counters(&trio.clusters[2]);
-    let hasty = patient.timeout(Duration::from_millis(200));
+    let fixture = Fixture::start().await;
+    let long_timeout = counters(&fixture.clusters[2]);
+    let short_timeout = long_timeout.timeout(Duration::from_millis(200));
     let add = Count::Add("a".to_owned(), 1);
-    within("the machine", patient.command(&add)).await.unwrap();
-    trio.cut().await;
+    with_deadline("the machine", long_timeout.command(&add))
+        .await
+        .unwrap();
+    fixture.cut().await;
     // There are at most four batches at a time.
     let before = async {
         tokio::join!(
-            patient.command(&add),
-            patient.command(&add),
-            patient.command(&add),
-            patient.command(&add),
+            long_timeout.command(&add),
+            long_timeout.command(&add),
+            long_timeout.command(&add),
+            long_timeout.command(&add),
         )
     };
     tokio::select! {
         biased;
-        answers = before => panic!("these come first: {answers:?}"),
-        answer = hasty.command(&add) => {
-            assert!(matches!(answer, Err(LeadershipError::Unknown)), "{answer:?}");
+        replies = before => panic!("these come first: {replies:?}"),
+        reply = short_timeout.command(&add) => {
+            assert!(matches!(reply, Err(LeadershipError::Unknown)), "{reply:?}");
         }
     }
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test]
@@ -173,9 +178,9 @@ impl StateMachine for Pages {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn an_oversized_machine_shrinks_in_steps_and_recovers() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let start = |at: usize| {
-        let machine = trio.clusters[at].machine("pages").start(Pages::default);
+        let machine = fixture.clusters[at].machine("pages").start(Pages::default);
         machine.unwrap().timeout(DEADLINE)
     };
     let (first, page) = (start(0), "x".repeat(100 * 1024));
@@ -194,7 +199,7 @@ async fn an_oversized_machine_shrinks_in_steps_and_recovers() {
         second.command(&(count, String::new())).await.unwrap();
     }
     for machine in [first, second] {
-        within("a snapshot", async {
+        with_deadline("a snapshot", async {
             while machine.info().await.unwrap().snapshot.is_none() {
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }

@@ -13,7 +13,7 @@ use super::*;
 
 /// Fault injection for one node.
 struct Host {
-    is_sick: AtomicBool,
+    is_faulty: AtomicBool,
     is_slow: AtomicBool,
     starts: AtomicUsize,
     /// Slow starts and blocked counters wait for this to close.
@@ -34,7 +34,7 @@ impl GenServer for Counter {
         if is_slow {
             let _ = self.1.blocked.acquire().await;
         }
-        match self.1.is_sick.load(SeqCst) {
+        match self.1.is_faulty.load(SeqCst) {
             true => Err(Term::atom("no_database")),
             false => Ok(()),
         }
@@ -71,7 +71,7 @@ impl GenServer for Counter {
 
 fn host() -> Arc<Host> {
     Arc::new(Host {
-        is_sick: AtomicBool::new(false),
+        is_faulty: AtomicBool::new(false),
         is_slow: AtomicBool::new(false),
         starts: AtomicUsize::new(0),
         blocked: Semaphore::new(0),
@@ -80,11 +80,11 @@ fn host() -> Arc<Host> {
 
 fn counters(cluster: &ClusterHandle, name: &str) -> (DynamicSupervisor, Arc<Host>) {
     let host = host();
-    let of_children = Arc::clone(&host);
+    let child_host = Arc::clone(&host);
     let counters = cluster
         .dynamic_supervisor(name)
         .ring(|ring| ring.settle(Duration::from_millis(20)))
-        .factory("counter", move |n| Counter(n, Arc::clone(&of_children)))
+        .factory("counter", move |n| Counter(n, Arc::clone(&child_host)))
         .handoff("counter");
     (counters.on_demand(counter()), host)
 }
@@ -105,8 +105,8 @@ async fn await_starts(host: &Host, count: usize) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn a_deploy_fails_no_call_and_handles_none_twice() {
-    let trio = Trio::start().await;
-    let all: Vec<_> = (trio.clusters.iter().map(|at| counters(at, "n").0)).collect();
+    let fixture = Fixture::start().await;
+    let all: Vec<_> = (fixture.clusters.iter().map(|at| counters(at, "n").0)).collect();
     let members: Vec<_> = all.iter().map(|at| at.start().unwrap()).collect();
     let done = Arc::new(AtomicBool::new(false));
     let callers = (0..20).map(|id| {
@@ -119,33 +119,33 @@ async fn a_deploy_fails_no_call_and_handles_none_twice() {
         })
     });
     let callers: Vec<_> = callers.collect();
-    let ring = trio.clusters[0].ring("n", 256);
+    let ring = fixture.clusters[0].ring("n", 256);
     for (at, member) in members.iter().enumerate() {
         let has_share = || (ring.owned_by(NAMES[at]).len() >= 85).then_some(());
         eventually("its share", has_share).await;
-        within("the drain", member.drain()).await;
+        with_deadline("the drain", member.drain()).await;
         all[at].start().unwrap();
     }
     done.store(true, SeqCst);
     for caller in callers {
-        within("the caller", caller).await.unwrap();
+        with_deadline("the caller", caller).await.unwrap();
     }
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn a_node_that_cannot_start_children_hands_them_on_with_their_states() {
     crate::logs::capture();
-    let trio = Trio::start().await;
-    let (healthy, _) = counters(&trio.clusters[0], "on_a_sick_node");
+    let fixture = Fixture::start().await;
+    let (healthy, _) = counters(&fixture.clusters[0], "on_a_sick_node");
     healthy.start().unwrap();
     for id in 0..20 {
         assert_eq!(call(&healthy, id, "up").await, 1);
     }
-    let (sick, host) = counters(&trio.clusters[1], "on_a_sick_node");
-    host.is_sick.store(true, SeqCst);
-    sick.restarts(0, DEADLINE).start().unwrap();
+    let (faulty, host) = counters(&fixture.clusters[1], "on_a_sick_node");
+    host.is_faulty.store(true, SeqCst);
+    faulty.restarts(0, DEADLINE).start().unwrap();
     await_starts(&host, 1).await;
     for id in 0..20 {
         assert_eq!(call(&healthy, id, "get").await, 1);
@@ -157,30 +157,30 @@ async fn a_node_that_cannot_start_children_hands_them_on_with_their_states() {
             .find(|text| text.contains("no_database"))
     })
     .await;
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_survives_failed_starts_and_the_loss_of_its_receiver() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (counters, host) = counters(&cluster, "n");
     let member = counters.start().unwrap();
     assert_eq!(call(&counters, 1, "up").await, 1);
     member.drain().await;
-    host.is_sick.store(true, SeqCst);
+    host.is_faulty.store(true, SeqCst);
     let member = counters.start().unwrap();
     await_starts(&host, 3).await;
     node.send_exit(member.pid(), Term::atom("kill"));
     node.wait_for_end(member.pid()).await;
     eventually("another member", || counters.start().ok()).await;
-    host.is_sick.store(false, SeqCst);
+    host.is_faulty.store(false, SeqCst);
     assert_eq!(call(&counters, 1, "get").await, 1);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_starts_are_limited_and_block_no_child_that_is_called() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (counters, host) = counters(&cluster, "n");
     let member = counters.start().unwrap();
     let ring = cluster.ring("n", 256);
@@ -202,7 +202,7 @@ async fn slow_starts_are_limited_and_block_no_child_that_is_called() {
         let counters = counters.clone();
         calls.spawn(async move { call(&counters, id, "up").await });
     }
-    within("the queued child", calls.join_next()).await;
+    with_deadline("the queued child", calls.join_next()).await;
     host.blocked.close();
     assert_eq!(calls.join_all().await, [1; 16]);
     node.stop().await;
@@ -210,7 +210,7 @@ async fn slow_starts_are_limited_and_block_no_child_that_is_called() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_is_retried_exactly_when_it_was_not_handled() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (counters, host) = counters(&cluster, "n");
     counters.start().unwrap();
     assert_eq!(call(&counters, 1, "up").await, 1);
@@ -235,15 +235,15 @@ async fn a_call_is_retried_exactly_when_it_was_not_handled() {
         unknown,
         Err(ClusterChildError::Child(ChildError::NotFound))
     ));
-    let nobody = cluster.dynamic_supervisor("nobody");
-    let late = nobody.cast(2, "idle", Duration::from_millis(10)).await;
+    let missing = cluster.dynamic_supervisor("nobody");
+    let late = missing.cast(2, "idle", Duration::from_millis(10)).await;
     assert!(matches!(late, Err(ClusterChildError::Unavailable)));
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_waits_for_deferred_replies() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (counters, host) = counters(&cluster, "n");
     let member = counters.start().unwrap();
     let drain = async {
@@ -262,10 +262,10 @@ async fn a_move_waits_for_deferred_replies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_in_the_mailbox_of_a_pool_worker_goes_to_the_next_one() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (pool, host) = (cluster.pool("p"), host());
-    let of_workers = Arc::clone(&host);
-    pool.start(move |_| Counter(0, Arc::clone(&of_workers)))
+    let worker_host = Arc::clone(&host);
+    pool.start(move |_| Counter(0, Arc::clone(&worker_host)))
         .unwrap();
     let pid = eventually("the worker", || pool.workers().pop()).await;
     node.cast(&pid, "idle").unwrap();

@@ -40,19 +40,19 @@ impl RingHandler for Follower {
 }
 
 /// Returns the partitions that each node owns.
-fn owned(trio: &Trio, at: usize) -> Vec<Vec<u32>> {
-    let ring = ring(trio, at);
+fn owned(fixture: &Fixture, at: usize) -> Vec<Vec<u32>> {
+    let ring = ring(fixture, at);
     NAMES.iter().map(|name| ring.owned_by(name)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let followed = Arc::default();
     let start = |at: usize| {
         let followed = Arc::clone(&followed);
         let fails = false;
-        let ring = ring(&trio, at).label("zone", "z").followers(1);
+        let ring = ring(&fixture, at).label("zone", "z").followers(1);
         let handler = Follower {
             fails,
             at,
@@ -61,22 +61,24 @@ async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
         ring.start(handler).unwrap()
     };
     eventually("they are members", || {
-        (trio.clusters[2].members().len() == 3).then_some(())
+        (fixture.clusters[2].members().len() == 3).then_some(())
     })
     .await;
     let [a, b] = [start(0), start(1)];
     // Callers need not wait for the participant's start to propagate.
     for (at, node) in [(0, NAMES[0]), (2, NAMES[1])] {
-        let operator = ring(&trio, at).operator();
+        let operator = ring(&fixture, at).operator();
         operator.weight(node, 100).await.unwrap();
     }
-    spread(&trio, &[0, 1], 6).await;
+    spread(&fixture, &[0, 1], 6).await;
     // From a node that is not a participant.
-    let operator = ring(&trio, 2).operator();
+    let operator = ring(&fixture, 2).operator();
     let [on_a, on_b, on_c] = NAMES;
     let labels = |at: usize| {
         let participants = operator.participants();
-        participants.get(at).map(|one| one.participant.labels.len())
+        participants
+            .get(at)
+            .map(|entry| entry.participant.labels.len())
     };
     eventually("both are known", || (labels(1) == Some(1)).then_some(())).await;
     operator.weight(on_a, 200).await.unwrap();
@@ -84,15 +86,18 @@ async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
         .labels(on_b, [("zone", "y"), ("disk", "ssd")])
         .await
         .unwrap();
-    let counts = || owned(&trio, 2).iter().map(Vec::len).collect::<Vec<_>>();
+    let counts = || owned(&fixture, 2).iter().map(Vec::len).collect::<Vec<_>>();
     eventually("twice as many", || (counts() == [8, 4, 0]).then_some(())).await;
     eventually("labels", || (labels(1) == Some(2)).then_some(())).await;
 
     // Each node follows the other's partitions.
     let expected = || -> BTreeSet<(u32, usize)> {
-        let owned = owned(&trio, 2);
-        let by_other = |(at, of): (usize, &Vec<u32>)| -> Vec<(u32, usize)> {
-            of.iter().map(|partition| (*partition, 1 - at)).collect()
+        let owned = owned(&fixture, 2);
+        let by_other = |(at, partitions): (usize, &Vec<u32>)| -> Vec<(u32, usize)> {
+            partitions
+                .iter()
+                .map(|partition| (*partition, 1 - at))
+                .collect()
         };
         owned[..2].iter().enumerate().flat_map(by_other).collect()
     };
@@ -100,16 +105,16 @@ async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
         (*followed.lock().unwrap() == expected()).then_some(())
     })
     .await;
-    let asked = ring(&trio, 2).followers(1);
-    let partition = owned(&trio, 2)[0][0];
-    assert_eq!(asked.followers_of(partition)[0].as_str(), on_b);
+    let handle = ring(&fixture, 2).followers(1);
+    let partition = owned(&fixture, 2)[0][0];
+    assert_eq!(handle.followers_of(partition)[0].as_str(), on_b);
 
     // The node keeps its partitions, and gets no new ones.
     operator.cordon(on_b).await.unwrap();
-    let before = owned(&trio, 2)[1].clone();
+    let before = owned(&fixture, 2)[1].clone();
     let refused = operator.move_to(partition, on_b).await;
     assert!(
-        matches!(&refused, Err(OperatorError::Refused(why)) if why.is_atom("cordoned")),
+        matches!(&refused, Err(OperatorError::Refused(reason)) if reason.is_atom("cordoned")),
         "{refused:?}"
     );
     let c = start(2);
@@ -119,51 +124,55 @@ async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
         (!moves).then_some(())
     })
     .await;
-    assert_eq!(owned(&trio, 2)[1], before);
+    assert_eq!(owned(&fixture, 2)[1], before);
 
     // Move a partition manually, then move it back.
     for (at, node) in [(2, on_c), (0, on_a)] {
         operator.move_to(partition, node).await.unwrap();
         eventually("it is there", || {
-            owned(&trio, 1)[at].contains(&partition).then_some(())
+            owned(&fixture, 1)[at].contains(&partition).then_some(())
         })
         .await;
     }
     operator.unpin(partition).await.unwrap();
-    let pinned = |one: &Participation| !one.participant.pinned.is_empty();
+    let pinned = |entry: &Participation| !entry.participant.pinned.is_empty();
     eventually("no pins", || {
         (!operator.participants().iter().any(pinned)).then_some(())
     })
     .await;
-    let nowhere = operator.move_to(12, on_a).await;
+    let result = operator.move_to(12, on_a).await;
     assert!(
-        matches!(&nowhere, Err(OperatorError::Refused(why)) if why.is_atom("no_such_slot")),
-        "{nowhere:?}"
+        matches!(&result, Err(OperatorError::Refused(reason)) if reason.is_atom("no_such_slot")),
+        "{result:?}"
     );
     operator.uncordon(on_b).await.unwrap();
     operator.rebalance().await.unwrap();
     operator.drain(on_b, DEADLINE).await.unwrap();
-    within("the end of the member", trio.nodes[1].wait_for_end(b.pid())).await;
+    with_deadline(
+        "the end of the member",
+        fixture.nodes[1].wait_for_end(b.pid()),
+    )
+    .await;
     eventually("the others have it all", || {
         let counts = counts();
         let two = operator.participants().len() == 2;
         (two && counts[1] == 0 && counts.iter().sum::<usize>() == 12).then_some(())
     })
     .await;
-    let gone = operator.cordon(on_b).await;
+    let removed = operator.cordon(on_b).await;
     assert!(
-        matches!(gone, Err(OperatorError::TakesNoPart(_))),
-        "{gone:?}"
+        matches!(removed, Err(OperatorError::TakesNoPart(_))),
+        "{removed:?}"
     );
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_fails_too_often_takes_no_part_any_more() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let start = |at: usize, fails: bool| {
         let followed = Arc::default();
-        let ring = ring(&trio, at).restarts(0, DEADLINE);
+        let ring = ring(&fixture, at).restarts(0, DEADLINE);
         ring.start(Follower {
             fails,
             at,
@@ -172,8 +181,8 @@ async fn who_fails_too_often_takes_no_part_any_more() {
         .unwrap()
     };
     let broken = start(0, true);
-    within("its end", trio.nodes[0].wait_for_end(broken.pid())).await;
-    let _whole = start(1, false);
-    spread(&trio, &[1], 12).await;
-    trio.stop().await;
+    with_deadline("its end", fixture.nodes[0].wait_for_end(broken.pid())).await;
+    let _member = start(1, false);
+    spread(&fixture, &[1], 12).await;
+    fixture.stop().await;
 }

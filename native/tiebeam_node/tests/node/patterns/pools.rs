@@ -13,14 +13,14 @@ use super::*;
 /// Blocks calls until released.
 struct Gate {
     permits: Semaphore,
-    begun: AtomicUsize,
+    started: AtomicUsize,
 }
 
 impl Gate {
     fn new() -> Arc<Self> {
         Arc::new(Self {
             permits: Semaphore::new(0),
-            begun: AtomicUsize::new(0),
+            started: AtomicUsize::new(0),
         })
     }
 }
@@ -35,15 +35,15 @@ impl GenServer for Adder {
 
     async fn handle_call(&mut self, n: i64, _: &ReplyTo, _: &Process) -> Answer<(usize, i64)> {
         if n == 0 {
-            self.1.begun.fetch_add(1, Ordering::SeqCst);
+            self.1.started.fetch_add(1, Ordering::SeqCst);
             self.1.permits.acquire().await.unwrap().forget();
         }
         Answer::Reply((self.0, n + 1))
     }
 }
 
-fn pool(trio: &Trio, at: usize) -> ClusterPool {
-    trio.clusters[at]
+fn pool(fixture: &Fixture, at: usize) -> ClusterPool {
+    fixture.clusters[at]
         .pool("sums")
         .settle(Duration::from_millis(300))
 }
@@ -54,46 +54,47 @@ fn work_at(pool: &ClusterPool, at: usize, gate: &Arc<Gate>) -> ClusterPoolMember
 }
 
 /// Waits until each of `nodes` sees `count` workers, and returns their locations.
-async fn workers(trio: &Trio, nodes: &[usize], count: usize) -> Vec<usize> {
+async fn workers(fixture: &Fixture, nodes: &[usize], count: usize) -> Vec<usize> {
     eventually("the workers", || {
         let seen = |at: usize| {
-            let of = |worker: &Pid| NAMES.iter().position(|name| *name == worker.node.as_str());
-            let workers = pool(trio, at).workers();
-            let mut seen: Vec<usize> = workers.iter().filter_map(of).collect();
+            let node_index =
+                |worker: &Pid| NAMES.iter().position(|name| *name == worker.node.as_str());
+            let workers = pool(fixture, at).workers();
+            let mut seen: Vec<usize> = workers.iter().filter_map(node_index).collect();
             seen.sort_unstable();
             seen
         };
         let first = seen(nodes[0]);
-        let agreed = nodes.iter().all(|at| seen(*at) == first);
-        (agreed && first.len() == count).then_some(first)
+        let converged = nodes.iter().all(|at| seen(*at) == first);
+        (converged && first.len() == count).then_some(first)
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let leader = eventually("a leader", || {
-        let (leader, _) = trio.clusters[0].leader().current()?;
+        let (leader, _) = fixture.clusters[0].leader().current()?;
         NAMES.iter().position(|name| *name == leader.as_str())
     })
     .await;
-    let soon = Duration::from_millis(100);
-    let nobody = pool(&trio, 0)
-        .call::<i64, (usize, i64)>(Route::Any, &1, soon)
+    let short_timeout = Duration::from_millis(100);
+    let missing = pool(&fixture, 0)
+        .call::<i64, (usize, i64)>(Route::Any, &1, short_timeout)
         .await;
-    assert!(matches!(nobody, Err(RouteError::NoWorker)), "{nobody:?}");
+    assert!(matches!(missing, Err(RouteError::NoWorker)), "{missing:?}");
     let gate = Gate::new();
-    let part = |at: usize| work_at(&pool(&trio, at).handover(DEADLINE), at, &gate);
+    let part = |at: usize| work_at(&pool(&fixture, at).handover(DEADLINE), at, &gate);
     let mut members: Vec<_> = (0..3).map(part).collect();
-    assert_eq!(workers(&trio, &[0, 1, 2], 3).await, [0, 1, 2]);
-    assert_eq!(pool(&trio, 1).members().len(), 3);
+    assert_eq!(workers(&fixture, &[0, 1, 2], 3).await, [0, 1, 2]);
+    assert_eq!(pool(&fixture, 1).members().len(), 3);
 
-    let mut of_keys = Vec::new();
+    let mut across_keys = Vec::new();
     for at in 0..3 {
-        let pool = pool(&trio, at);
+        let pool = pool(&fixture, at);
         eventually("the leader", || {
-            let (known, _) = trio.clusters[at].leader().current()?;
+            let (known, _) = fixture.clusters[at].leader().current()?;
             (known.as_str() == NAMES[leader]).then_some(())
         })
         .await;
@@ -101,11 +102,11 @@ async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
         assert_eq!(call(Route::Any).await.unwrap().1, 2);
         assert_eq!(call(Route::LocalFirst).await.unwrap().0, at);
         assert_eq!(call(Route::Leader).await.unwrap().0, leader);
-        let mut of_key = Vec::new();
+        let mut same_key = Vec::new();
         for key in 0..16 {
-            of_key.push(call(Route::key(key)).await.unwrap().0);
+            same_key.push(call(Route::key(key)).await.unwrap().0);
         }
-        of_keys.push(of_key);
+        across_keys.push(same_key);
         let all = pool
             .call_all::<i64, (usize, i64)>(&1, DEADLINE)
             .await
@@ -116,69 +117,72 @@ async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
         assert!(pool.cast(Route::Any, &()).unwrap());
     }
     assert!(
-        of_keys[0] == of_keys[1] && of_keys[1] == of_keys[2],
-        "{of_keys:?}"
+        across_keys[0] == across_keys[1] && across_keys[1] == across_keys[2],
+        "{across_keys:?}"
     );
-    assert!((0..3).all(|at| of_keys[0].contains(&at)), "{of_keys:?}");
+    assert!(
+        (0..3).all(|at| across_keys[0].contains(&at)),
+        "{across_keys:?}"
+    );
 
     // A killed worker is restarted.
-    let here = pool(&trio, 0)
+    let local = pool(&fixture, 0)
         .workers()
         .into_iter()
         .find(|worker| worker.node.as_str() == NAMES[0]);
-    let here = here.unwrap();
-    trio.nodes[0].send_exit(&here, Term::atom("kill"));
+    let local = local.unwrap();
+    fixture.nodes[0].send_exit(&local, Term::atom("kill"));
     eventually("another worker", || {
-        let workers = pool(&trio, 0).workers();
-        (workers.len() == 3 && !workers.contains(&here)).then_some(())
+        let workers = pool(&fixture, 0).workers();
+        (workers.len() == 3 && !workers.contains(&local)).then_some(())
     })
     .await;
 
     // The worker drains its mailbox before it exits.
-    let worker = pool(&trio, 2)
+    let worker = pool(&fixture, 2)
         .workers()
         .into_iter()
         .find(|worker| worker.node.as_str() == NAMES[2]);
     let worker = worker.unwrap();
     let calls = [0, 0].map(|n: i64| {
-        let (node, worker) = (trio.nodes[2].clone(), worker.clone());
+        let (node, worker) = (fixture.nodes[2].clone(), worker.clone());
         tokio::spawn(async move { node.call::<i64, (usize, i64)>(&worker, &n, DEADLINE).await })
     });
     // One call is in progress, and one is queued.
     eventually("two calls", || {
-        let waits = trio.nodes[2].mailbox_len(&worker) == Some(1);
-        (waits && gate.begun.load(Ordering::SeqCst) == 1).then_some(())
+        let is_queued = fixture.nodes[2].mailbox_len(&worker) == Some(1);
+        (is_queued && gate.started.load(Ordering::SeqCst) == 1).then_some(())
     })
     .await;
     let member = members.pop().unwrap();
     let drained = tokio::spawn(async move { member.drain().await });
-    assert_eq!(workers(&trio, &[0, 1, 2], 2).await, [0, 1]);
-    assert!(trio.nodes[2].is_process_alive(&worker));
+    assert_eq!(workers(&fixture, &[0, 1, 2], 2).await, [0, 1]);
+    assert!(fixture.nodes[2].is_process_alive(&worker));
     gate.permits.add_permits(2);
     for call in calls {
         assert_eq!(call.await.unwrap().unwrap(), (2, 1));
     }
-    within("the end", drained).await.unwrap();
-    assert!(!trio.nodes[2].is_process_alive(&worker));
+    with_deadline("the end", drained).await.unwrap();
+    assert!(!fixture.nodes[2].is_process_alive(&worker));
 
     // Killing the pool member also kills its worker.
-    trio.nodes[1].send_exit(members[1].pid(), Term::atom("kill"));
-    assert_eq!(workers(&trio, &[0, 1, 2], 1).await, [0]);
-    trio.stop().await;
+    fixture.nodes[1].send_exit(members[1].pid(), Term::atom("kill"));
+    assert_eq!(workers(&fixture, &[0, 1, 2], 1).await, [0]);
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_are_on_different_nodes_and_are_replaced() {
-    let trio = Trio::start().await;
-    let on = |at: usize| pool(&trio, at).replicas(2);
+    let fixture = Fixture::start().await;
+    let pool_on = |at: usize| pool(&fixture, at).replicas(2);
     let gate = Gate::new();
-    let members: Vec<_> = (0..3).map(|at| work_at(&on(at), at, &gate)).collect();
-    let first = workers(&trio, &[0, 1, 2], 2).await;
+    let members: Vec<_> = (0..3).map(|at| work_at(&pool_on(at), at, &gate)).collect();
+    let first = workers(&fixture, &[0, 1, 2], 2).await;
     assert_ne!(first[0], first[1]);
     // Anti-affinity: avoid the first pool's nodes.
     let others: Vec<_> = (0..3)
         .map(|at| {
-            let other = trio.clusters[at]
+            let other = fixture.clusters[at]
                 .pool("other")
                 .replicas(3)
                 .away_from("sums");
@@ -187,40 +191,40 @@ async fn replicas_are_on_different_nodes_and_are_replaced() {
         .collect();
     let free = 3 - first[0] - first[1];
     let other = eventually("the other pool", || {
-        trio.clusters[0].pool("other").workers().pop()
+        fixture.clusters[0].pool("other").workers().pop()
     });
     assert_eq!(other.await.node.as_str(), NAMES[free]);
 
-    within("the end", members[first[0]].drain()).await;
+    with_deadline("the end", members[first[0]].drain()).await;
     let second = eventually("the next worker", || {
-        let workers = pool(&trio, 0).workers();
-        let is_at = |at: usize| {
+        let workers = pool(&fixture, 0).workers();
+        let runs_on = |at: usize| {
             workers
                 .iter()
                 .any(|worker| worker.node.as_str() == NAMES[at])
         };
-        (workers.len() == 2 && is_at(free) && is_at(first[1])).then_some(workers)
+        (workers.len() == 2 && runs_on(free) && runs_on(first[1])).then_some(workers)
     })
     .await;
     assert_eq!(second.len(), 2);
     // The other pool makes room.
     eventually("the other pool", || {
-        let workers = trio.clusters[0].pool("other").workers();
+        let workers = fixture.clusters[0].pool("other").workers();
         let at = workers.first()?.node.as_str() == NAMES[first[0]];
         (workers.len() == 1 && at).then_some(())
     })
     .await;
     drop(others);
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_is_where_its_labels_say() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let gate = Gate::new();
-    let place = Placement::new().label("disk", "ssd").avoid("zone", "b");
+    let placement = Placement::new().label("disk", "ssd").avoid("zone", "b");
     let labelled = |at: usize, disk: &str, zone: &str| {
-        let pool = pool(&trio, at).replicas(3).placement(place.clone());
+        let pool = pool(&fixture, at).replicas(3).placement(placement.clone());
         pool.label("disk", disk).label("zone", zone)
     };
     let pools = [
@@ -231,7 +235,7 @@ async fn a_pool_is_where_its_labels_say() {
     for (at, pool) in pools.iter().enumerate() {
         work_at(pool, at, &gate);
     }
-    assert_eq!(workers(&trio, &[0, 1, 2], 1).await, [0]);
+    assert_eq!(workers(&fixture, &[0, 1, 2], 1).await, [0]);
     eventually("where it may be", || {
         let members = pools[2].members();
         (members.len() == 1 && members[0].as_str() == NAMES[0]).then_some(())
@@ -242,39 +246,39 @@ async fn a_pool_is_where_its_labels_say() {
         .labels(NAMES[1], [("disk", "ssd")])
         .await
         .unwrap();
-    assert_eq!(workers(&trio, &[0, 1, 2], 2).await, [0, 1]);
-    trio.stop().await;
+    assert_eq!(workers(&fixture, &[0, 1, 2], 2).await, [0, 1]);
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_that_has_no_time_to_end_does_not_outlive_its_claim() {
     const MOVES: usize = 6;
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let gate = Gate::new();
-    let on = |at: usize| pool(&trio, at).replicas(1).handover(Duration::ZERO);
+    let pool_on = |at: usize| pool(&fixture, at).replicas(1).handover(Duration::ZERO);
     for at in 0..3 {
-        work_at(&on(at), at, &gate);
+        work_at(&pool_on(at), at, &gate);
     }
-    let first = workers(&trio, &[0, 1, 2], 1).await[0];
+    let first = workers(&fixture, &[0, 1, 2], 1).await[0];
     for at in first..first + MOVES {
         let (old, new) = (at % 3, (at + 1) % 3);
         let worker_at = |at: usize| {
-            let workers = pool(&trio, at).workers().into_iter();
-            let is_there = |worker: &Pid| worker.node.as_str() == NAMES[at];
-            workers.filter(is_there).last()
+            let workers = pool(&fixture, at).workers().into_iter();
+            let is_on_node = |worker: &Pid| worker.node.as_str() == NAMES[at];
+            workers.filter(is_on_node).last()
         };
         let worker = worker_at(old).unwrap();
-        let moved = on(0).operator().move_to(0, NAMES[new]).await;
+        let moved = pool_on(0).operator().move_to(0, NAMES[new]).await;
         moved.unwrap();
         eventually("the next worker", || worker_at(new)).await;
-        assert!(!trio.nodes[old].is_process_alive(&worker));
+        assert!(!fixture.nodes[old].is_process_alive(&worker));
     }
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_avoids_the_node_of_a_singleton() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let settle = Duration::from_millis(20);
     let pool = cluster
         .pool("cache")

@@ -176,8 +176,8 @@ pub(super) fn siblings<const N: usize>(cluster: &ClusterHandle) -> [u32; N] {
     std::array::from_fn(|_| ids.next().unwrap())
 }
 
-pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    eventually(what, || holds().then_some(())).await;
+pub(super) async fn until(description: &str, mut holds: impl FnMut() -> bool) {
+    eventually(description, || holds().then_some(())).await;
 }
 
 /// A server that does nothing.

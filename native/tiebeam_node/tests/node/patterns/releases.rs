@@ -13,19 +13,19 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_child_delays_no_sibling_and_can_call_it() {
-    let trio = Trio::start().await;
-    let nodes = [0, 1].map(|at| probes(&trio.clusters[at], "busy"));
+    let fixture = Fixture::start().await;
+    let nodes = [0, 1].map(|at| probes(&fixture.clusters[at], "busy"));
     let members = nodes
         .each_ref()
         .map(|(supervisor, _)| supervisor.start().unwrap());
-    for cluster in &trio.clusters[..2] {
+    for cluster in &fixture.clusters[..2] {
         until("an even spread", || {
             cluster.ring("busy", 256).owned().len() == 128
         })
         .await;
     }
-    let [busy, idle] = siblings(&trio.clusters[0]);
-    let from = usize::from(trio.clusters[1].ring("busy", 256).owns(busy));
+    let [busy, idle] = siblings(&fixture.clusters[0]);
+    let from = usize::from(fixture.clusters[1].ring("busy", 256).owns(busy));
     let (supervisor, control) = &nodes[from];
     for id in [busy, idle] {
         add(supervisor, id, "stateful", Restart::Permanent).await;
@@ -47,22 +47,22 @@ async fn a_busy_child_delays_no_sibling_and_can_call_it() {
     control.unblock();
     assert_eq!(nested.await.unwrap().unwrap(), 3);
     assert_eq!(queued.await.unwrap().unwrap(), 2);
-    within("the drain", drain).await.unwrap();
-    trio.stop().await;
+    with_deadline("the drain", drain).await.unwrap();
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_ends_no_temporary_child_and_a_drain_logs_those_it_ends() {
     crate::logs::capture();
-    let trio = Trio::start().await;
-    let [first, second] = [0, 1].map(|at| probes(&trio.clusters[at], "temporaries").0);
+    let fixture = Fixture::start().await;
+    let [first, second] = [0, 1].map(|at| probes(&fixture.clusters[at], "temporaries").0);
     let member = first.start().unwrap();
     for id in 0..10 {
         add(&first, id, "stateless", Restart::Temporary).await;
         add(&first, id + 10, "stateful", Restart::Temporary).await;
     }
     second.start().unwrap();
-    let ring = trio.clusters[1].ring("temporaries", 256);
+    let ring = fixture.clusters[1].ring("temporaries", 256);
     until("an even spread", || {
         ring.owned().len() == 128 && !member.is_rebalancing()
     })
@@ -70,7 +70,7 @@ async fn a_join_ends_no_temporary_child_and_a_drain_logs_those_it_ends() {
     for id in 0..20 {
         assert_eq!(increment(&first, id).await, 2);
     }
-    within("the drain", member.drain()).await;
+    with_deadline("the drain", member.drain()).await;
     for id in 10..20 {
         assert_eq!(increment(&second, id).await, 3);
     }
@@ -80,12 +80,12 @@ async fn a_join_ends_no_temporary_child_and_a_drain_logs_those_it_ends() {
         matches!(&warnings[..], [one] if one.contains("count: 10")),
         "{warnings:?}"
     );
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transient_child_survives_the_move_of_a_linked_one() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (supervisor, control) = probes(&cluster, "linked");
     let member = supervisor.start().unwrap();
     for id in 0..2 {
@@ -94,7 +94,7 @@ async fn a_transient_child_survives_the_move_of_a_linked_one() {
     call(&supervisor, 0, Request::LinkChild(1)).await;
     let _blocked = spawn_call(&supervisor, 0, Request::Block);
     control.await_blocked(1).await;
-    within("the drain", member.drain()).await;
+    with_deadline("the drain", member.drain()).await;
     assert_eq!(supervisor.children().await.unwrap().len(), 2);
     node.stop().await;
 }
@@ -102,14 +102,14 @@ async fn a_transient_child_survives_the_move_of_a_linked_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_states_are_counted_in_one_warning() {
     crate::logs::capture();
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (supervisor, _) = probes(&cluster, "oversized_states");
     let member = supervisor.start().unwrap();
     for id in 0..8 {
         add(&supervisor, id, "stateful", Restart::Permanent).await;
         call(&supervisor, id, Request::Pad(200_000)).await;
     }
-    within("the drain", member.drain()).await;
+    with_deadline("the drain", member.drain()).await;
     let warnings = crate::logs::containing(Level::WARN, "oversized_states");
     let is_complete = |text: &str| text.contains("count: 8") && text.contains("exceeds");
     assert!(
@@ -123,10 +123,10 @@ async fn dropped_states_are_counted_in_one_warning() {
 async fn join_and_leave(name: &str, children: u32, state_bytes: usize) {
     const CALLERS: u32 = 32;
     crate::logs::capture();
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let with_default_timeout = |ring: tiebeam_node::Ring| ring.handover(Duration::from_secs(10));
     let [first, second] = [0, 1].map(|at| {
-        probes(&trio.clusters[at], name)
+        probes(&fixture.clusters[at], name)
             .0
             .ring(with_default_timeout)
     });
@@ -140,12 +140,12 @@ async fn join_and_leave(name: &str, children: u32, state_bytes: usize) {
     }))
     .await;
     second.start().unwrap();
-    let ring = trio.clusters[1].ring(name, 256);
+    let ring = fixture.clusters[1].ring(name, 256);
     until("an even spread", || {
         ring.owned().len() == 128 && !member.is_rebalancing()
     })
     .await;
-    trio.clusters[0].leave().await;
+    fixture.clusters[0].leave().await;
     let warnings = crate::logs::containing(Level::WARN, name);
     assert!(warnings.is_empty(), "{warnings:#?}");
     join_all((0..CALLERS).map(async |caller| {
@@ -154,7 +154,7 @@ async fn join_and_leave(name: &str, children: u32, state_bytes: usize) {
         }
     }))
     .await;
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,7 +171,7 @@ async fn alone_many_children_keep_their_states() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drains_fail_no_start_or_termination() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (supervisor, _) = probes(&cluster, "churn");
     let (is_done, mut callers) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
     for id in 1..=8 {
@@ -187,7 +187,7 @@ async fn drains_fail_no_start_or_termination() {
         let member = supervisor.start().unwrap();
         add(&supervisor, 0, "stateful", Restart::Permanent).await;
         supervisor.terminate_child(0).await.unwrap();
-        within("the drain", member.drain()).await;
+        with_deadline("the drain", member.drain()).await;
     }
     is_done.store(true, SeqCst);
     supervisor.start().unwrap();
@@ -217,12 +217,12 @@ impl RingHandler for Hung {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_ring_call_gets_a_reply() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let ring = cluster.ring("hung", 1).handover(Duration::from_millis(20));
     let called = Arc::new(Notify::new());
     let member = ring.start(Hung(Arc::clone(&called))).unwrap();
     let drain = async {
-        within("the call", called.notified()).await;
+        with_deadline("the call", called.notified()).await;
         member.drain().await;
     };
     let (reply, ()) = tokio::join!(ring.call::<_, ()>(0, &(), DEADLINE), drain);

@@ -44,21 +44,21 @@ impl RingHandler for Counter {
 
 const PARTITIONS: u32 = 12;
 
-pub(crate) fn ring(trio: &Trio, at: usize) -> Ring {
-    let ring = trio.clusters[at].ring("users", PARTITIONS);
+pub(crate) fn ring(fixture: &Fixture, at: usize) -> Ring {
+    let ring = fixture.clusters[at].ring("users", PARTITIONS);
     ring.settle(Duration::from_millis(300))
 }
 
-fn take_part(trio: &Trio, at: usize, history: &History<Moved>) -> RingMember {
+fn join_ring(fixture: &Fixture, at: usize, history: &History<Moved>) -> RingMember {
     let history = Arc::clone(history);
-    ring(trio, at).start(Counter { at, history }).unwrap()
+    ring(fixture, at).start(Counter { at, history }).unwrap()
 }
 
-/// Waits until `nodes` all see `each` partitions per node, and returns each partition's owner.
-pub(crate) async fn spread(trio: &Trio, nodes: &[usize], each: usize) -> Vec<usize> {
+/// Waits until `nodes` all see `per_node` partitions per node, and returns each partition's owner.
+pub(crate) async fn spread(fixture: &Fixture, nodes: &[usize], per_node: usize) -> Vec<usize> {
     eventually("an even spread", || {
         let owners = |at: usize| -> Option<Vec<usize>> {
-            let ring = ring(trio, at);
+            let ring = ring(fixture, at);
             let owner = |partition| {
                 let owner = ring.owner(partition)?;
                 NAMES
@@ -69,26 +69,28 @@ pub(crate) async fn spread(trio: &Trio, nodes: &[usize], each: usize) -> Vec<usi
         };
         let first = owners(nodes[0])?;
         let count = |node: &usize| first.iter().filter(|owner| *owner == node).count();
-        let even = nodes.iter().all(|node| count(node) == each);
-        let agreed = nodes
+        let even = nodes.iter().all(|node| count(node) == per_node);
+        let converged = nodes
             .iter()
             .all(|node| owners(*node).as_ref() == Some(&first));
-        (even && agreed).then_some(first)
+        (even && converged).then_some(first)
     })
     .await
 }
 
 /// Waits until each partition's latest event is from its owner.
-async fn told(history: &History<Moved>, owners: &[usize]) {
+async fn await_owner_events(history: &History<Moved>, owners: &[usize]) {
     eventually("what is told of the partitions", || {
         let history = history.lock().unwrap();
-        let told = |partition: usize| {
+        let is_reported = |partition: usize| {
             let last = history.iter().rev().find(|moved| match moved {
-                Moved::Owned(_, of, _) | Moved::Released(_, of, _) => *of as usize == partition,
+                Moved::Owned(_, slot, _) | Moved::Released(_, slot, _) => {
+                    *slot as usize == partition
+                }
             });
             matches!(last, Some(Moved::Owned(at, ..)) if *at == owners[partition])
         };
-        (0..owners.len()).all(told).then_some(())
+        (0..owners.len()).all(is_reported).then_some(())
     })
     .await;
 }
@@ -100,12 +102,12 @@ fn check_ring(history: &History<Moved>) {
         let (mut owner, mut latest) = (None, None);
         for moved in history.iter() {
             match *moved {
-                Moved::Owned(at, of, token) if of == partition => {
+                Moved::Owned(at, slot, token) if slot == partition => {
                     assert_eq!(owner, None, "{partition}: {history:?}");
                     assert!(Some(token) > latest, "{partition}: {history:?}");
                     (owner, latest) = (Some(at), Some(token));
                 }
-                Moved::Released(at, of, _) if of == partition => {
+                Moved::Released(at, slot, _) if slot == partition => {
                     assert_eq!(owner, Some(at), "{partition}: {history:?}");
                     owner = None;
                 }
@@ -116,10 +118,10 @@ fn check_ring(history: &History<Moved>) {
 }
 
 /// Asserts that calls from any node reach the owner of the key's partition.
-async fn check_calls(trio: &Trio, nodes: &[usize], owners: &[usize]) {
+async fn check_calls(fixture: &Fixture, nodes: &[usize], owners: &[usize]) {
     for number in 0..20 {
         for &at in nodes {
-            let ring = ring(trio, at);
+            let ring = ring(fixture, at);
             let key = ("user", number);
             let owner = owners[ring.partition_for(key) as usize];
             assert_eq!(ring.node_for(key).unwrap().as_str(), NAMES[owner]);
@@ -132,12 +134,12 @@ async fn check_calls(trio: &Trio, nodes: &[usize], owners: &[usize]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let history = History::default();
-    let first = take_part(&trio, 0, &history);
-    let owners = spread(&trio, &[0], 12).await;
-    told(&history, &owners).await;
-    let second = ring(&trio, 0).start(Counter {
+    let first = join_ring(&fixture, 0, &history);
+    let owners = spread(&fixture, &[0], 12).await;
+    await_owner_events(&history, &owners).await;
+    let second = ring(&fixture, 0).start(Counter {
         at: 0,
         history: Arc::clone(&history),
     });
@@ -146,13 +148,16 @@ async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
         "{second:?}"
     );
 
-    let _b = take_part(&trio, 1, &history);
-    let c = take_part(&trio, 2, &history);
-    let three = spread(&trio, &[0, 1, 2], 4).await;
-    told(&history, &three).await;
-    check_calls(&trio, &[0, 1, 2], &three).await;
-    assert_eq!(ring(&trio, 1).owned().len(), 4);
-    assert_eq!(ring(&trio, 1).owned(), ring(&trio, 0).owned_by(NAMES[1]));
+    let _b = join_ring(&fixture, 1, &history);
+    let c = join_ring(&fixture, 2, &history);
+    let three = spread(&fixture, &[0, 1, 2], 4).await;
+    await_owner_events(&history, &three).await;
+    check_calls(&fixture, &[0, 1, 2], &three).await;
+    assert_eq!(ring(&fixture, 1).owned().len(), 4);
+    assert_eq!(
+        ring(&fixture, 1).owned(),
+        ring(&fixture, 0).owned_by(NAMES[1])
+    );
     eventually("rest", || (!first.is_rebalancing()).then_some(())).await;
     // The ring is already balanced.
     let moves = history.lock().unwrap().len();
@@ -160,21 +165,21 @@ async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
     assert_eq!(history.lock().unwrap().len(), moves);
 
     // A drained node's partitions are redistributed, and no others move.
-    within("the end", c.drain()).await;
-    assert!(!trio.nodes[2].is_process_alive(c.pid()));
-    let two = spread(&trio, &[0, 1], 6).await;
+    with_deadline("the end", c.drain()).await;
+    assert!(!fixture.nodes[2].is_process_alive(c.pid()));
+    let two = spread(&fixture, &[0, 1], 6).await;
     for (was, is) in three.iter().zip(&two) {
         assert!(was == is || *was == 2, "{three:?} {two:?}");
     }
-    told(&history, &two).await;
+    await_owner_events(&history, &two).await;
     // Non-participants can also call the ring.
     eventually("the owners", || {
-        let seen = (0..PARTITIONS).filter_map(|partition| ring(&trio, 2).owner(partition));
+        let seen = (0..PARTITIONS).filter_map(|partition| ring(&fixture, 2).owner(partition));
         (seen.count() == 12).then_some(())
     })
     .await;
-    check_calls(&trio, &[0, 1], &two).await;
-    let reply: (usize, i64) = ring(&trio, 2).call("k", &1, DEADLINE).await.unwrap();
+    check_calls(&fixture, &[0, 1], &two).await;
+    let reply: (usize, i64) = ring(&fixture, 2).call("k", &1, DEADLINE).await.unwrap();
     assert_eq!(reply.1, 2);
     check_ring(&history);
     let reasons = history.lock().unwrap().clone();
@@ -185,28 +190,28 @@ async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
     }));
 
     // The node rejoins and regains its share.
-    let _c = take_part(&trio, 2, &history);
-    let three = spread(&trio, &[0, 1, 2], 4).await;
+    let _c = join_ring(&fixture, 2, &history);
+    let three = spread(&fixture, &[0, 1, 2], 4).await;
     assert!(
         two.iter()
             .zip(&three)
             .all(|(was, is)| was == is || *is == 2)
     );
-    told(&history, &three).await;
+    await_owner_events(&history, &three).await;
     check_ring(&history);
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_of_a_node_that_is_cut_off_are_released_before_others_own_them() {
-    let trio = Trio::with_session(SESSION).await;
+    let fixture = Fixture::with_session(SESSION).await;
     let history = History::default();
-    let _members: Vec<_> = (0..3).map(|at| take_part(&trio, at, &history)).collect();
-    let three = spread(&trio, &[0, 1, 2], 4).await;
-    told(&history, &three).await;
-    trio.cut().await;
-    let two = spread(&trio, &[0, 1], 6).await;
-    told(&history, &two).await;
+    let _members: Vec<_> = (0..3).map(|at| join_ring(&fixture, at, &history)).collect();
+    let three = spread(&fixture, &[0, 1, 2], 4).await;
+    await_owner_events(&history, &three).await;
+    fixture.cut().await;
+    let two = spread(&fixture, &[0, 1], 6).await;
+    await_owner_events(&history, &two).await;
     for (was, is) in three.iter().zip(&two) {
         assert!(was == is || *was == 2, "{three:?} {two:?}");
     }
@@ -218,25 +223,27 @@ async fn partitions_of_a_node_that_is_cut_off_are_released_before_others_own_the
         .filter(|moved| matches!(moved, Moved::Released(2, _, ReleaseReason::Lost)))
         .count();
     assert_eq!(lost, 4);
-    check_calls(&trio, &[0, 1], &two).await;
-    trio.stop().await;
+    check_calls(&fixture, &[0, 1], &two).await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_that_nobody_can_answer_are_refused() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let history = History::default();
-    let soon = Duration::from_millis(200);
-    let nobody = ring(&trio, 0).call::<i64, i64>("k", &1, soon).await;
+    let short_timeout = Duration::from_millis(200);
+    let missing = ring(&fixture, 0)
+        .call::<i64, i64>("k", &1, short_timeout)
+        .await;
     assert!(
-        matches!(nobody, Err(RingError::NoOwner { .. })),
-        "{nobody:?}"
+        matches!(missing, Err(RingError::NoOwner { .. })),
+        "{missing:?}"
     );
-    let member = take_part(&trio, 0, &history);
-    let owners = spread(&trio, &[0], 12).await;
-    told(&history, &owners).await;
-    let ask = |request: Vec<Term>| {
-        let node = &trio.nodes[1];
+    let member = join_ring(&fixture, 0, &history);
+    let owners = spread(&fixture, &[0], 12).await;
+    await_owner_events(&history, &owners).await;
+    let call = |request: Vec<Term>| {
+        let node = &fixture.nodes[1];
         let pid = member.pid().clone();
         async move {
             let reply = node.call_term(pid, Term::Tuple(request), DEADLINE).await;
@@ -244,7 +251,7 @@ async fn requests_that_nobody_can_answer_are_refused() {
         }
     };
     let key = Term::binary("k");
-    let partition = i64::from(ring(&trio, 0).partition_for("k"));
+    let partition = i64::from(ring(&fixture, 0).partition_for("k"));
     let request = |partition: i64, request: Term| {
         vec![
             Term::atom("ring_call"),
@@ -253,34 +260,31 @@ async fn requests_that_nobody_can_answer_are_refused() {
             request,
         ]
     };
-    let good = ask(request(partition, Term::from(1))).await;
+    let good = call(request(partition, Term::from(1))).await;
     assert_eq!(good, "{0,2}");
-    let other = ask(request((partition + 1) % 12, Term::from(1))).await;
+    let other = call(request((partition + 1) % 12, Term::from(1))).await;
     assert!(other.contains("does not belong to partition"), "{other}");
-    let none = ask(request(12, Term::from(1))).await;
+    let none = call(request(12, Term::from(1))).await;
     assert_eq!(none, "{error,{not_owner,nil}}");
-    let unknown = ask(vec![Term::atom("hello")]).await;
+    let unknown = call(vec![Term::atom("hello")]).await;
     assert_eq!(unknown, "{error,{bad_request,{hello}}}");
-    let misfit: Result<Term, _> = ring(&trio, 1).call("k", "text", DEADLINE).await;
-    assert!(
-        matches!(misfit, Err(RingError::BadRequest(_))),
-        "{misfit:?}"
-    );
+    let error: Result<Term, _> = ring(&fixture, 1).call("k", "text", DEADLINE).await;
+    assert!(matches!(error, Err(RingError::BadRequest(_))), "{error:?}");
     // A panic only fails its own call.
-    let asker = ring(&trio, 1);
-    let panicked = asker.call::<i64, i64>("k", &-1, DEADLINE).await;
+    let caller = ring(&fixture, 1);
+    let panicked = caller.call::<i64, i64>("k", &-1, DEADLINE).await;
     assert!(
         matches!(&panicked, Err(RingError::Failed(text)) if text.contains("on purpose")),
         "{panicked:?}"
     );
-    let reply: (usize, i64) = ring(&trio, 1).call("k", &1, DEADLINE).await.unwrap();
+    let reply: (usize, i64) = ring(&fixture, 1).call("k", &1, DEADLINE).await.unwrap();
     assert_eq!(reply, (0, 2));
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 /// Reports that it is acquiring a partition, then waits for a permit to finish.
 struct Opening {
-    begun: Arc<Semaphore>,
+    started: Arc<Semaphore>,
     opened: Arc<Semaphore>,
 }
 
@@ -289,7 +293,7 @@ impl RingHandler for Opening {
     type Reply = u32;
 
     async fn on_own(&self, _partition: u32, _token: Token) -> Result<(), Term> {
-        self.begun.add_permits(1);
+        self.started.add_permits(1);
         self.opened.acquire().await.unwrap().forget();
         Ok(())
     }
@@ -303,45 +307,45 @@ impl RingHandler for Opening {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_wait_for_a_partition_that_has_no_room_for_them() {
-    const ROOM: u32 = 1024;
-    let (node, cluster) = alone().await;
+    const CAPACITY: u32 = 1024;
+    let (node, cluster) = single_node().await;
     let ring = cluster.ring("users", 1);
-    let [begun, opened] = [(); 2].map(|()| Arc::new(Semaphore::new(0)));
+    let [started, opened] = [(); 2].map(|()| Arc::new(Semaphore::new(0)));
     let handler = Opening {
-        begun: Arc::clone(&begun),
+        started: Arc::clone(&started),
         opened: Arc::clone(&opened),
     };
     let member = ring.start(handler).unwrap();
-    within("its partition", begun.acquire())
+    with_deadline("its partition", started.acquire())
         .await
         .unwrap()
         .forget();
 
     let mut calls = tokio::task::JoinSet::new();
-    for number in 0..=ROOM {
+    for number in 0..=CAPACITY {
         let (node, owner) = (node.clone(), member.pid().clone());
         let key = Term::binary("k");
         let call = [Term::atom("ring_call"), Term::from(0), key, number.into()];
         calls.spawn(async move { node.call_term(&owner, Term::tuple(call), DEADLINE).await });
     }
-    let refused = within("the call too many", calls.join_next()).await;
+    let refused = with_deadline("the call too many", calls.join_next()).await;
     let refused = refused.unwrap().unwrap().unwrap();
     assert_eq!(refused.to_string(), "{error,{not_owner,nil}}");
 
-    let late = ring.call::<_, u32>("k", &ROOM, DEADLINE);
+    let late = ring.call::<_, u32>("k", &CAPACITY, DEADLINE);
     let open = async { opened.add_permits(1) };
     let (reply, ()) = tokio::join!(late, open);
-    assert_eq!(reply.unwrap(), ROOM);
+    assert_eq!(reply.unwrap(), CAPACITY);
     node.stop().await;
 }
 
 /// Records whether it is following, and delays its node's graceful leave until it gets a permit.
-struct Lingerer {
+struct SlowFollower {
     follows: History<bool>,
     permits: Arc<Semaphore>,
 }
 
-impl RingHandler for Lingerer {
+impl RingHandler for SlowFollower {
     type Call = ();
     type Reply = ();
 
@@ -365,25 +369,25 @@ impl RingHandler for Lingerer {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_that_arrives_during_the_last_goodbye_is_refused() {
-    let trio = Trio::start().await;
-    let ring = |at: usize| trio.clusters[at].ring("one", 1).followers(1);
+    let fixture = Fixture::start().await;
+    let ring = |at: usize| fixture.clusters[at].ring("one", 1).followers(1);
     let history = History::default();
     let _owner = ring(0).start(Counter { at: 0, history }).unwrap();
     eventually("an owner", || ring(1).owner(0)).await;
     let (follows, permits) = (History::default(), Arc::new(Semaphore::new(0)));
-    let lingerer = Lingerer {
+    let follower = SlowFollower {
         follows: Arc::clone(&follows),
         permits: Arc::clone(&permits),
     };
-    let member = ring(1).start(lingerer).unwrap();
-    let last = |said: bool| (follows.lock().unwrap().last() == Some(&said)).then_some(());
+    let member = ring(1).start(follower).unwrap();
+    let last = |expected: bool| (follows.lock().unwrap().last() == Some(&expected)).then_some(());
     eventually("a follower", || last(true)).await;
 
     let late = async {
         eventually("its goodbye", || last(false)).await;
         let key = Term::atom("key");
         let request = Term::tuple([Term::atom("ring_call"), Term::from(0), key.clone(), key]);
-        let call = trio.nodes[1].call_term(member.pid(), request, DEADLINE);
+        let call = fixture.nodes[1].call_term(member.pid(), request, DEADLINE);
         tokio::join!(call, async { permits.add_permits(1) }).0
     };
     let ((), reply) = tokio::join!(member.drain(), late);

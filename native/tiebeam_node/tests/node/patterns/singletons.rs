@@ -11,8 +11,7 @@ use super::*;
 #[derive(Debug, Clone, PartialEq)]
 enum Event {
     Active(usize, Token),
-    /// The work was dropped.
-    Ended(usize, Token),
+    Dropped(usize, Token),
     Passive(usize, PassiveReason),
 }
 
@@ -20,15 +19,15 @@ struct Work(usize, Token, History<Event>);
 
 impl Drop for Work {
     fn drop(&mut self) {
-        self.2.lock().unwrap().push(Event::Ended(self.0, self.1));
+        self.2.lock().unwrap().push(Event::Dropped(self.0, self.1));
     }
 }
 
 /// Starts a standby on a node, and records its events.
-fn stand_by(singleton: &Singleton, at: usize, history: &History<Event>) -> Standby {
-    let (of_active, of_passive) = (Arc::clone(history), Arc::clone(history));
+fn start_standby(singleton: &Singleton, at: usize, history: &History<Event>) -> Standby {
+    let (active_history, passive_history) = (Arc::clone(history), Arc::clone(history));
     let on_active = move |token| {
-        let history = Arc::clone(&of_active);
+        let history = Arc::clone(&active_history);
         async move {
             history.lock().unwrap().push(Event::Active(at, token));
             let _work = Work(at, token, history);
@@ -36,7 +35,7 @@ fn stand_by(singleton: &Singleton, at: usize, history: &History<Event>) -> Stand
         }
     };
     let on_passive = move |reason| {
-        let history = Arc::clone(&of_passive);
+        let history = Arc::clone(&passive_history);
         async move {
             history.lock().unwrap().push(Event::Passive(at, reason));
         }
@@ -67,11 +66,11 @@ fn check(history: &History<Event>) {
         assert!(Some(token) > latest, "tokens grow: {history:?}");
         latest = Some(token);
         if let Some(event) = events.get(1) {
-            assert_eq!(*event, Event::Ended(at, token), "{history:?}");
+            assert_eq!(*event, Event::Dropped(at, token), "{history:?}");
         }
         if let Some(event) = events.get(2) {
             assert!(
-                matches!(event, Event::Passive(who, _) if *who == at),
+                matches!(event, Event::Passive(member, _) if *member == at),
                 "{history:?}"
             );
         }
@@ -80,37 +79,41 @@ fn check(history: &History<Event>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_singleton_is_active_on_one_node_at_a_time() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let history = History::default();
-    let on = |at: usize| {
-        let cluster: &ClusterHandle = &trio.clusters[at];
+    let singleton_on = |at: usize| {
+        let cluster: &ClusterHandle = &fixture.clusters[at];
         cluster.singleton("db").meta(&at).unwrap()
     };
     let mut standbys = Vec::new();
     for at in 0..3 {
-        standbys.push(stand_by(&on(at), at, &history));
+        standbys.push(start_standby(&singleton_on(at), at, &history));
     }
     let (first, token) = next_active(&history, None).await;
     assert_eq!(standbys[first].wait_until_active().await, Some(token));
     for at in 0..3 {
-        let active = eventually("the active node", || on(at).active()).await;
+        let active = eventually("the active node", || singleton_on(at).active()).await;
         assert_eq!((&active.pid, active.token), (standbys[first].pid(), token));
         assert_eq!(active.meta, Term::from(first as i64));
     }
 
     // A graceful step-down, requested from another node. The old node defers to others for a while.
-    let other = on((first + 1) % 3);
-    assert!(within("the end", other.step_down(DEADLINE)).await.unwrap());
+    let other = singleton_on((first + 1) % 3);
+    assert!(
+        with_deadline("the end", other.step_down(DEADLINE))
+            .await
+            .unwrap()
+    );
     let (second, token) = next_active(&history, Some(token)).await;
     assert_ne!(second, first);
 
-    within("the end", standbys[second].stop()).await;
-    assert!(!trio.nodes[second].is_process_alive(standbys[second].pid()));
+    with_deadline("the end", standbys[second].stop()).await;
+    assert!(!fixture.nodes[second].is_process_alive(standbys[second].pid()));
     let (third, token) = next_active(&history, Some(token)).await;
     assert_ne!(third, second);
 
     // Its node leaves.
-    within("the node to leave", trio.clusters[third].leave()).await;
+    with_deadline("the node to leave", fixture.clusters[third].leave()).await;
     let (fourth, _) = next_active(&history, Some(token)).await;
     assert!(fourth != third && fourth != second);
     check(&history);
@@ -125,60 +128,65 @@ async fn a_singleton_is_active_on_one_node_at_a_time() {
         PassiveReason::Shutdown,
     ];
     assert_eq!(reasons.collect::<Vec<_>>(), expected);
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 /// A late starter would miss the leave notification, and the node would wait for it forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_starts_on_a_node_that_leaves() {
-    let (node, cluster) = alone().await;
-    let (ends, may_end) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
-    let (passive, go_on) = (Arc::clone(&ends), Arc::clone(&may_end));
+    let (node, cluster) = single_node().await;
+    let (stopping, may_stop) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
+    let (passive, resume) = (Arc::clone(&stopping), Arc::clone(&may_stop));
     let on_passive = move |_| {
-        let (passive, go_on) = (Arc::clone(&passive), Arc::clone(&go_on));
+        let (passive, resume) = (Arc::clone(&passive), Arc::clone(&resume));
         async move {
             passive.add_permits(1);
-            go_on.acquire().await.unwrap().forget();
+            resume.acquire().await.unwrap().forget();
         }
     };
     // A node becomes active just before its work starts, and `on_passive` only follows started
     // work.
-    let (begins, mut begun) = watch::channel(false);
+    let (start_signal, mut started) = watch::channel(false);
     let on_active = move |_| {
-        begins.send_replace(true);
+        start_signal.send_replace(true);
         pending()
     };
     let first = cluster.singleton("first");
     first.start(on_active, on_passive).unwrap();
-    within("the work", begun.changed()).await.unwrap();
-    let leaves = cluster.clone();
-    let left = tokio::spawn(async move { leaves.leave().await });
-    within("its end", ends.acquire()).await.unwrap().forget();
+    with_deadline("the work", started.changed()).await.unwrap();
+    let leaver = cluster.clone();
+    let leave = tokio::spawn(async move { leaver.leave().await });
+    with_deadline("its end", stopping.acquire())
+        .await
+        .unwrap()
+        .forget();
     let second = cluster.singleton("second");
     let second = second.start(|_| pending(), |_| async {});
-    may_end.add_permits(1);
-    within("the node to leave", left).await.unwrap();
+    may_stop.add_permits(1);
+    with_deadline("the node to leave", leave).await.unwrap();
     assert!(matches!(second, Err(LeadershipError::Left)), "{second:?}");
 
-    let again = node.cluster(ClusterConfig::lan().expect(1)).await.unwrap();
-    let third = again.singleton("first");
+    let restarted = node.cluster(ClusterConfig::lan().expect(1)).await.unwrap();
+    let third = restarted.singleton("first");
     let third = third.start(|_| pending(), |_| async {}).unwrap();
-    let active = within("the work", third.wait_until_active()).await;
+    let active = with_deadline("the work", third.wait_until_active()).await;
     assert!(active.is_some());
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_active_node_that_is_cut_off_is_passive_before_another_is_active() {
-    let trio = Trio::with_session(SESSION).await;
+    let fixture = Fixture::with_session(SESSION).await;
     let history = History::default();
-    let on = |at: usize| trio.clusters[at].singleton("db");
+    let singleton_on = |at: usize| fixture.clusters[at].singleton("db");
     // The node stays on standby after the handle is dropped.
-    drop(stand_by(&on(2), 2, &history));
+    drop(start_standby(&singleton_on(2), 2, &history));
     let (first, token) = next_active(&history, None).await;
     assert_eq!(first, 2);
-    let mut standbys: Vec<_> = (0..2).map(|at| stand_by(&on(at), at, &history)).collect();
-    trio.cut().await;
+    let mut standbys: Vec<_> = (0..2)
+        .map(|at| start_standby(&singleton_on(at), at, &history))
+        .collect();
+    fixture.cut().await;
     let (second, token) = next_active(&history, Some(token)).await;
     assert_eq!(
         history.lock().unwrap()[2],
@@ -187,9 +195,9 @@ async fn an_active_node_that_is_cut_off_is_passive_before_another_is_active() {
     check(&history);
 
     // Without the cluster process, a lost claim would go unreported, so the standby also exits.
-    trio.kill(second);
+    fixture.kill(second);
     let standby = standbys.remove(second);
-    let reason = within("its end", trio.nodes[second].wait_for_end(standby.pid())).await;
+    let reason = with_deadline("its end", fixture.nodes[second].wait_for_end(standby.pid())).await;
     assert!(!reason.is_atom("normal"), "{reason}");
     eventually("the end of the work", || {
         let history = history.lock().unwrap();
@@ -199,41 +207,41 @@ async fn an_active_node_that_is_cut_off_is_passive_before_another_is_active() {
     .await;
     assert_ne!(standby.is_active(), Some(token));
     check(&history);
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn work_that_holds_its_thread_for_too_long_is_told_that_it_is_passive() {
-    let trio = Trio::with_session(SESSION).await;
+    let fixture = Fixture::with_session(SESSION).await;
     let history = History::default();
     let (holds, held) = std::sync::mpsc::channel::<()>();
-    let (begun, held) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(held)));
-    let begins = Arc::clone(&begun);
+    let (started, held) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(held)));
+    let start_signal = Arc::clone(&started);
     let on_active = move |_| {
-        let (held, begun) = (Arc::clone(&held), Arc::clone(&begins));
+        let (held, started) = (Arc::clone(&held), Arc::clone(&start_signal));
         async move {
-            begun.store(true, Ordering::SeqCst);
+            started.store(true, Ordering::SeqCst);
             // Returns when the sender is dropped.
             let _ = held.lock().unwrap().recv();
             std::future::pending().await
         }
     };
-    let of_passive = Arc::clone(&history);
+    let passive_history = Arc::clone(&history);
     let on_passive = move |reason| {
-        let history = Arc::clone(&of_passive);
+        let history = Arc::clone(&passive_history);
         async move { history.lock().unwrap().push(Event::Passive(2, reason)) }
     };
-    let cut_off = trio.clusters[2].singleton("db");
+    let cut_off = fixture.clusters[2].singleton("db");
     cut_off.start(on_active, on_passive).unwrap();
-    eventually("the work", || begun.load(Ordering::SeqCst).then_some(())).await;
-    trio.cut().await;
-    stand_by(&trio.clusters[0].singleton("db"), 0, &history);
+    eventually("the work", || started.load(Ordering::SeqCst).then_some(())).await;
+    fixture.cut().await;
+    start_standby(&fixture.clusters[0].singleton("db"), 0, &history);
     next_active(&history, None).await;
     drop(holds);
     let lost = Event::Passive(2, PassiveReason::Lost);
-    let is_told = || history.lock().unwrap().contains(&lost).then_some(());
-    eventually("it is told", is_told).await;
-    trio.stop().await;
+    let is_notified = || history.lock().unwrap().contains(&lost).then_some(());
+    eventually("it is told", is_notified).await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,7 +253,7 @@ async fn without_voters_each_side_has_a_singleton_until_they_meet() {
     for (at, node) in [&a, &b].into_iter().enumerate() {
         let cluster = node.cluster(ClusterConfig::fast()).await.unwrap();
         let singleton = cluster.singleton("db").eventual().meta(&at).unwrap();
-        standbys.push(stand_by(
+        standbys.push(start_standby(
             &singleton.settle(Duration::from_millis(100)),
             at,
             &history,
@@ -254,11 +262,14 @@ async fn without_voters_each_side_has_a_singleton_until_they_meet() {
     }
     let singleton = |at: usize| clusters[at].singleton("db").eventual();
     for standby in &standbys {
-        let active = within("both are active", standby.wait_until_active());
+        let active = with_deadline("both are active", standby.wait_until_active());
         assert_eq!(active.await, Some(Token(0)));
     }
-    let again = singleton(0).start(|_| async { Ok(()) }, |_| async {});
-    assert!(matches!(again, Err(LeadershipError::AlreadyStarted { .. })));
+    let restarted = singleton(0).start(|_| async { Ok(()) }, |_| async {});
+    assert!(matches!(
+        restarted,
+        Err(LeadershipError::AlreadyStarted { .. })
+    ));
 
     // One node stops its work gracefully, and sees the other as active.
     b.connect(NAMES[0]).await.unwrap();
@@ -270,39 +281,46 @@ async fn without_voters_each_side_has_a_singleton_until_they_meet() {
         })
     })
     .await;
-    let kept = 1 - other;
+    let survivor = 1 - other;
     for at in 0..2 {
-        let is_kept = |found: &SingletonHolder| found.pid == *standbys[kept].pid();
-        let found = eventually("the same node", || singleton(at).active().filter(is_kept)).await;
-        assert_eq!(found.meta, Term::from(kept as i64));
+        let is_survivor = |found: &SingletonHolder| found.pid == *standbys[survivor].pid();
+        let found = eventually("the same node", || {
+            singleton(at).active().filter(is_survivor)
+        })
+        .await;
+        assert_eq!(found.meta, Term::from(survivor as i64));
     }
-    assert_eq!(standbys[kept].is_active(), Some(Token(0)));
+    assert_eq!(standbys[survivor].is_active(), Some(Token(0)));
 
     // It stays on standby, and later takes over.
     assert!(standbys[other].is_active().is_none());
-    let asked = singleton(other);
-    assert!(within("the end", asked.step_down(DEADLINE)).await.unwrap());
+    let handle = singleton(other);
+    assert!(
+        with_deadline("the end", handle.step_down(DEADLINE))
+            .await
+            .unwrap()
+    );
     let expected = [
-        Event::Ended(kept, Token(0)),
-        Event::Passive(kept, PassiveReason::StepDown),
+        Event::Dropped(survivor, Token(0)),
+        Event::Passive(survivor, PassiveReason::StepDown),
         Event::Active(other, Token(0)),
     ];
-    let happened = || history.lock().unwrap().ends_with(&expected).then_some(());
-    eventually("the other node", happened).await;
+    let is_recorded = || history.lock().unwrap().ends_with(&expected).then_some(());
+    eventually("the other node", is_recorded).await;
     a.stop().await;
     b.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn work_that_fails_is_tried_elsewhere() {
-    let trio = Trio::start().await;
+    let fixture = Fixture::start().await;
     let history: History<(usize, &str)> = History::default();
     let mut standbys = Vec::new();
-    for (at, cluster) in trio.clusters.iter().enumerate() {
+    for (at, cluster) in fixture.clusters.iter().enumerate() {
         let singleton = cluster.singleton("db").cooldown(DEADLINE);
-        let of_active = Arc::clone(&history);
+        let active_history = Arc::clone(&history);
         let on_active = move |_| {
-            let history = Arc::clone(&of_active);
+            let history = Arc::clone(&active_history);
             async move {
                 let failed = history.lock().unwrap().len();
                 match failed {
@@ -315,16 +333,16 @@ async fn work_that_fails_is_tried_elsewhere() {
                 }
             }
         };
-        let of_passive = Arc::clone(&history);
+        let passive_history = Arc::clone(&history);
         let on_passive = move |reason| {
-            let history = Arc::clone(&of_passive);
+            let history = Arc::clone(&passive_history);
             async move {
-                let why = match reason {
-                    PassiveReason::Failed(why) if why.is_atom("no_disk") => "error",
+                let reason = match reason {
+                    PassiveReason::Failed(reason) if reason.is_atom("no_disk") => "error",
                     PassiveReason::Failed(_) => "panic",
                     _ => "other",
                 };
-                history.lock().unwrap().push((at, why));
+                history.lock().unwrap().push((at, reason));
             }
         };
         standbys.push(singleton.start(on_active, on_passive).unwrap());
@@ -335,29 +353,32 @@ async fn work_that_fails_is_tried_elsewhere() {
     })
     .await;
     assert_eq!(
-        history.iter().map(|(_, what)| *what).collect::<Vec<_>>(),
+        history
+            .iter()
+            .map(|(_, description)| *description)
+            .collect::<Vec<_>>(),
         ["error", "panic", "active"]
     );
     // Work that returns leaves its node active.
     let last = &standbys[history[2].0];
-    let token = within("the active node", last.wait_until_active()).await;
+    let token = with_deadline("the active node", last.wait_until_active()).await;
     assert!(token.is_some());
     let mut nodes: Vec<usize> = history.iter().map(|(at, _)| *at).collect();
     nodes.sort_unstable();
     assert_eq!(nodes, [0, 1, 2]);
 
     // A killed standby also releases its claim.
-    let singleton = trio.clusters[0].singleton("db");
-    trio.nodes[history[2].0].send_exit(last.pid(), Term::atom("kill"));
+    let singleton = fixture.clusters[0].singleton("db");
+    fixture.nodes[history[2].0].send_exit(last.pid(), Term::atom("kill"));
     eventually("nobody", || singleton.active().is_none().then_some(())).await;
     assert!(!singleton.step_down(DEADLINE).await.unwrap());
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 /// A BEAM cannot represent non-finite floats.
 #[tokio::test]
 async fn values_that_no_node_can_read_are_refused() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let value = Term::tuple([Term::from(f64::NAN)]);
     let refused = cluster.kv().put_term("k", &value).await;
     assert!(

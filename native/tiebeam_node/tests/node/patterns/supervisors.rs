@@ -13,40 +13,49 @@ use super::*;
 
 /// A child that records whether it is running, and detects concurrent copies. Hands off its use
 /// count.
-struct Lamp {
+struct Device {
     name: String,
     uses: u32,
-    lamps: Arc<Lamps>,
+    tracker: Arc<DeviceTracker>,
 }
 
 #[derive(Default)]
-struct Lamps {
-    on: Mutex<BTreeSet<String>>,
-    twice: AtomicUsize,
+struct DeviceTracker {
+    running: Mutex<BTreeSet<String>>,
+    duplicates: AtomicUsize,
 }
 
-impl Lamp {
-    fn new((name, uses): (String, u32), lamps: Arc<Lamps>) -> Self {
-        if !lamps.on.lock().unwrap().insert(name.clone()) {
-            lamps.twice.fetch_add(1, Ordering::Relaxed);
+impl Device {
+    fn new((name, uses): (String, u32), tracker: Arc<DeviceTracker>) -> Self {
+        if !tracker.running.lock().unwrap().insert(name.clone()) {
+            tracker.duplicates.fetch_add(1, Ordering::Relaxed);
         }
-        Self { name, uses, lamps }
+        Self {
+            name,
+            uses,
+            tracker,
+        }
     }
 }
 
-impl Drop for Lamp {
+impl Drop for Device {
     fn drop(&mut self) {
-        self.lamps.on.lock().unwrap().remove(&self.name);
+        self.tracker.running.lock().unwrap().remove(&self.name);
     }
 }
 
-impl GenServer for Lamp {
+impl GenServer for Device {
     type Call = bool;
     type Cast = ();
     type Reply = (String, u32);
 
-    async fn handle_call(&mut self, works: bool, _: &ReplyTo, _: &Process) -> Answer<Self::Reply> {
-        assert!(works, "on purpose");
+    async fn handle_call(
+        &mut self,
+        succeeds: bool,
+        _: &ReplyTo,
+        _: &Process,
+    ) -> Answer<Self::Reply> {
+        assert!(succeeds, "on purpose");
         self.uses += 1;
         Answer::Reply((self.name.clone(), self.uses))
     }
@@ -58,14 +67,14 @@ impl GenServer for Lamp {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_order() {
-    let trio = Trio::start().await;
-    let lamps = Arc::new(Lamps::default());
-    let devices: Vec<_> = trio
+    let fixture = Fixture::start().await;
+    let tracker = Arc::new(DeviceTracker::default());
+    let devices: Vec<_> = fixture
         .clusters
         .iter()
         .map(|cluster| {
-            let lamps = Arc::clone(&lamps);
-            let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+            let tracker = Arc::clone(&tracker);
+            let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
             cluster
                 .dynamic_supervisor("devices")
                 .delete_on_give_up()
@@ -77,34 +86,34 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
         .iter()
         .map(|devices| devices.start().unwrap())
         .collect();
-    let name = |lamp: usize| format!("lamp:{lamp}");
+    let name = |device: usize| format!("lamp:{device}");
 
     // Any node can start children, and all nodes can look them up.
-    for lamp in 0..30 {
-        let child = ClusterChild::new("lamp", &(name(lamp), 0));
-        devices[lamp % 3]
-            .start_child(name(lamp), child)
+    for device in 0..30 {
+        let child = ClusterChild::new("lamp", &(name(device), 0));
+        devices[device % 3]
+            .start_child(name(device), child)
             .await
             .unwrap();
     }
-    let hosts = |found_by: usize| {
-        let pids = (0..30).map(|lamp| devices[found_by].whereis(name(lamp)));
+    let hosts = |observer: usize| {
+        let pids = (0..30).map(|device| devices[observer].whereis(name(device)));
         pids.map(|pid| Some(pid?.node.as_str().to_owned()))
             .collect::<Option<BTreeSet<String>>>()
     };
     for at in 0..3 {
-        let everywhere = || (hosts(at)?.len() == 3).then_some(());
-        eventually("children on all nodes", everywhere).await;
+        let on_all_nodes = || (hosts(at)?.len() == 3).then_some(());
+        eventually("children on all nodes", on_all_nodes).await;
     }
 
     // Invalid requests are rejected without side effects.
-    let lamp = |factory: &str| ClusterChild::new(factory, &("lamp:0", 0));
-    let taken = devices[1].start_child("lamp:0", lamp("lamp")).await;
+    let device = |factory: &str| ClusterChild::new(factory, &("lamp:0", 0));
+    let conflict = devices[1].start_child("lamp:0", device("lamp")).await;
     assert!(matches!(
-        taken,
+        conflict,
         Err(ClusterChildError::Child(ChildError::AlreadyStarted(pid))) if Some(&pid) == devices[1].whereis("lamp:0").as_ref()
     ));
-    let unknown = devices[1].start_child("fan", lamp("fan")).await;
+    let unknown = devices[1].start_child("fan", device("fan")).await;
     assert!(matches!(unknown, Err(ClusterChildError::NoFactory(_))));
     let unreadable = devices[1]
         .start_child("fan", ClusterChild::new("lamp", &7))
@@ -114,24 +123,24 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
         Err(ClusterChildError::Child(ChildError::Start(_)))
     ));
     devices[2].terminate_child("lamp:29").await.unwrap();
-    let gone = devices[2].terminate_child("lamp:29").await;
+    let removed = devices[2].terminate_child("lamp:29").await;
     assert!(matches!(
-        gone,
+        removed,
         Err(ClusterChildError::Child(ChildError::NotFound))
     ));
     assert_eq!(devices[0].children().await.unwrap().len(), 29);
 
     // A failed child is restarted. The supervisor gives up on one that keeps failing.
     let broken = devices[0].whereis("lamp:1").unwrap();
-    let failed = trio.nodes[0]
+    let failed = fixture.nodes[0]
         .call::<_, (String, u32)>(&broken, &false, DEADLINE)
         .await;
     assert!(failed.is_err());
-    let again = || devices[0].whereis("lamp:1").filter(|pid| *pid != broken);
-    let mut pid = eventually("another process", again).await;
-    within("the end of the child", async {
+    let restarted = || devices[0].whereis("lamp:1").filter(|pid| *pid != broken);
+    let mut pid = eventually("another process", restarted).await;
+    with_deadline("the end of the child", async {
         while devices[0].children().await.unwrap().len() == 29 {
-            let _ = trio.nodes[0]
+            let _ = fixture.nodes[0]
                 .call::<_, (String, u32)>(&pid, &false, DEADLINE)
                 .await;
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -141,20 +150,20 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
     .await;
 
     // When a node leaves, its children move to the others with their state.
-    for lamp in (2..29).chain([0]) {
-        let pid = devices[0].whereis(name(lamp)).unwrap();
-        let answer: Result<(String, u32), _> = trio.nodes[0].call(&pid, &true, DEADLINE).await;
-        assert_eq!(answer.unwrap(), (name(lamp), 1));
+    for device in (2..29).chain([0]) {
+        let pid = devices[0].whereis(name(device)).unwrap();
+        let reply: Result<(String, u32), _> = fixture.nodes[0].call(&pid, &true, DEADLINE).await;
+        assert_eq!(reply.unwrap(), (name(device), 1));
     }
-    within("the drain", members[2].drain()).await;
-    within("the children on the other nodes", async {
-        for lamp in (2..29).chain([0]) {
+    with_deadline("the drain", members[2].drain()).await;
+    with_deadline("the children on the other nodes", async {
+        for device in (2..29).chain([0]) {
             loop {
-                let pid = devices[0].whereis(name(lamp));
+                let pid = devices[0].whereis(name(device));
                 if let Some(pid) = pid.filter(|pid| pid.node.as_str() != NAMES[2]) {
-                    let answer: Result<(String, u32), _> =
-                        trio.nodes[1].call(&pid, &true, DEADLINE).await;
-                    assert_eq!(answer.unwrap(), (name(lamp), 2));
+                    let reply: Result<(String, u32), _> =
+                        fixture.nodes[1].call(&pid, &true, DEADLINE).await;
+                    assert_eq!(reply.unwrap(), (name(device), 2));
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -162,9 +171,9 @@ async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_orde
         }
     })
     .await;
-    assert_eq!(lamps.on.lock().unwrap().len(), 28);
-    assert_eq!(lamps.twice.load(Ordering::Relaxed), 0);
-    trio.stop().await;
+    assert_eq!(tracker.running.lock().unwrap().len(), 28);
+    assert_eq!(tracker.duplicates.load(Ordering::Relaxed), 0);
+    fixture.stop().await;
 }
 
 /// Blocks its thread for a while on request.
@@ -190,7 +199,7 @@ impl GenServer for Busy {
 /// not count as further failures, or the supervisor would give up on the child.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_that_is_killed_while_it_computes_has_died_once() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let computes = Arc::new(Semaphore::new(0));
     let make = {
         let computes = Arc::clone(&computes);
@@ -202,11 +211,11 @@ async fn a_child_that_is_killed_while_it_computes_has_died_once() {
         .factory("busy", make);
     devices.start().unwrap();
     let child = ClusterChild::new("busy", &());
-    let pid = within("the child", devices.start_child("x", child)).await;
+    let pid = with_deadline("the child", devices.start_child("x", child)).await;
     let pid = pid.unwrap();
     node.cast(&pid, &()).unwrap();
-    let begun = within("the work", computes.acquire()).await;
-    begun.unwrap().forget();
+    let started = with_deadline("the work", computes.acquire()).await;
+    started.unwrap().forget();
     node.send_exit(&pid, Term::atom("kill"));
     let next = || devices.whereis("x").filter(|next| *next != pid);
     eventually("the next process", next).await;
@@ -215,9 +224,9 @@ async fn a_child_that_is_killed_while_it_computes_has_died_once() {
 }
 
 /// Traps exits, and never returns from a cast.
-struct Stubborn(Arc<Semaphore>);
+struct HangingChild(Arc<Semaphore>);
 
-impl GenServer for Stubborn {
+impl GenServer for HangingChild {
     type Call = ();
     type Cast = ();
     type Reply = ();
@@ -239,20 +248,23 @@ impl GenServer for Stubborn {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_child_outlives_its_partition() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let hangs = Arc::new(Semaphore::new(0));
-    let of_child = Arc::clone(&hangs);
+    let shared = Arc::clone(&hangs);
     let devices = cluster
         .dynamic_supervisor("devices")
         .ring(|ring| ring.handover(Duration::from_millis(100)))
-        .factory("stubborn", move |(): ()| Stubborn(Arc::clone(&of_child)));
+        .factory("stubborn", move |(): ()| HangingChild(Arc::clone(&shared)));
     let member = devices.start().unwrap();
     let child = ClusterChild::new("stubborn", &());
-    let pid = within("the child", devices.start_child("x", child)).await;
+    let pid = with_deadline("the child", devices.start_child("x", child)).await;
     let pid = pid.unwrap();
     node.cast(&pid, &()).unwrap();
-    within("the cast", hangs.acquire()).await.unwrap().forget();
-    within("the drain", member.drain()).await;
+    with_deadline("the cast", hangs.acquire())
+        .await
+        .unwrap()
+        .forget();
+    with_deadline("the drain", member.drain()).await;
     assert!(!node.is_process_alive(&pid));
     node.stop().await;
 }
@@ -278,21 +290,21 @@ impl GenServer for Unready {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_child_that_is_still_starting_outlives_its_partition() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (starts, mut started) = mpsc::unbounded_channel();
     let devices = cluster
         .dynamic_supervisor("devices")
         .ring(|ring| ring.handover(Duration::from_millis(100)))
         .factory("unready", move |(): ()| Unready(starts.clone()));
     let member = devices.start().unwrap();
-    let asks = tokio::spawn(async move {
+    let caller = tokio::spawn(async move {
         let child = ClusterChild::new("unready", &());
         devices.start_child("x", child).await
     });
-    let pid = within("the child", started.recv()).await.unwrap();
-    within("the drain", member.drain()).await;
+    let pid = with_deadline("the child", started.recv()).await.unwrap();
+    with_deadline("the drain", member.drain()).await;
     assert!(!node.is_process_alive(&pid));
-    asks.abort();
+    caller.abort();
     node.stop().await;
 }
 
@@ -331,22 +343,22 @@ impl GenServer for Job {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_short_job_runs_once_and_again_only_if_it_failed() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let runs = Arc::default();
-    let of_jobs = Arc::clone(&runs);
+    let job_runs = Arc::clone(&runs);
     let make = move |(id, failures): (String, usize)| Job {
         id,
         failures,
-        runs: Arc::clone(&of_jobs),
+        runs: Arc::clone(&job_runs),
     };
     let jobs = cluster.dynamic_supervisor("jobs").factory("job", make);
     jobs.start().unwrap();
     for (id, failures) in [("good", 0), ("bad", 1)] {
         let job = ClusterChild::new("job", &(id, failures)).restart(Restart::Transient);
-        let started = within("the job", jobs.start_child(id, job)).await;
+        let started = with_deadline("the job", jobs.start_child(id, job)).await;
         started.unwrap();
     }
-    within("the end of both", async {
+    with_deadline("the end of both", async {
         while !jobs.children().await.unwrap().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -359,33 +371,33 @@ async fn a_short_job_runs_once_and_again_only_if_it_failed() {
 
 /// Returns a server's parent, using the `:sys.get_status` request.
 async fn parent(node: &Node, server: &Pid) -> Pid {
-    let mut asker = node.spawn_anonymous().unwrap();
-    let from = Term::tuple([Term::from(asker.pid()), Term::atom("answer")]);
+    let mut caller = node.spawn_anonymous().unwrap();
+    let from = Term::tuple([Term::from(caller.pid()), Term::atom("answer")]);
     let request = [Term::atom("system"), from, Term::atom("get_status")];
     node.send(server, Term::tuple(request)).unwrap();
-    let answer = within("the status", asker.recv()).await;
-    if let Some(Signal::Message(answer)) = &answer
-        && let Some([_, status]) = answer.as_tuple()
-        && let Some([.., Term::List(about)]) = status.as_tuple()
-        && let [_, _, Term::Pid(parent), ..] = about.as_slice()
+    let reply = with_deadline("the status", caller.recv()).await;
+    if let Some(Signal::Message(reply)) = &reply
+        && let Some([_, status]) = reply.as_tuple()
+        && let Some([.., Term::List(details)]) = status.as_tuple()
+        && let [_, _, Term::Pid(parent), ..] = details.as_slice()
     {
         return parent.clone();
     }
-    panic!("not a status: {answer:?}");
+    panic!("not a status: {reply:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn children_outlive_their_supervisor() {
-    let (node, cluster) = alone().await;
-    let lamps = Arc::new(Lamps::default());
-    let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+    let (node, cluster) = single_node().await;
+    let tracker = Arc::new(DeviceTracker::default());
+    let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
     let devices = cluster
         .dynamic_supervisor("devices")
         .restarts(0, DEADLINE)
         .factory("lamp", make);
     devices.start().unwrap();
     let child = ClusterChild::new("lamp", &("x", 0));
-    let pid = within("the child", devices.start_child("x", child)).await;
+    let pid = with_deadline("the child", devices.start_child("x", child)).await;
     let pid = pid.unwrap();
     let supervisor = parent(&node, &pid).await;
     node.send_exit(&supervisor, Term::atom("kill"));
@@ -406,17 +418,17 @@ async fn children_outlive_a_node_that_stops() {
         let node = start(NAMES[0], &[]).await;
         let config = ClusterConfig::lan().expect(1).data_dir(&directory);
         let cluster = node.cluster(config).await.unwrap();
-        let lamps = Arc::new(Lamps::default());
-        let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+        let tracker = Arc::new(DeviceTracker::default());
+        let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
         let devices = cluster.dynamic_supervisor("devices").factory("lamp", make);
         devices.start().unwrap();
         (node, devices)
     };
     let (node, devices) = begin().await;
-    for lamp in 0..CHILDREN {
-        let child = ClusterChild::new("lamp", &(lamp.to_string(), 0)).restart(Restart::Transient);
-        let started = devices.start_child(lamp.to_string(), child);
-        within("the child", started).await.unwrap();
+    for device in 0..CHILDREN {
+        let child = ClusterChild::new("lamp", &(device.to_string(), 0)).restart(Restart::Transient);
+        let started = devices.start_child(device.to_string(), child);
+        with_deadline("the child", started).await.unwrap();
     }
     // Extra processes prolong the node's shutdown.
     let others: Vec<_> = (0..20_000)
@@ -425,8 +437,8 @@ async fn children_outlive_a_node_that_stops() {
     node.stop().await;
     drop(others);
     let (node, devices) = begin().await;
-    for lamp in 0..CHILDREN {
-        let runs = || devices.whereis(lamp.to_string());
+    for device in 0..CHILDREN {
+        let runs = || devices.whereis(device.to_string());
         eventually("the child", runs).await;
     }
     node.stop().await;
@@ -464,13 +476,13 @@ impl GenServer for Slow {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let (starts, second) = (Arc::default(), Arc::new(Semaphore::new(0)));
-    let made = (Arc::clone(&starts), Arc::clone(&second));
+    let shared = (Arc::clone(&starts), Arc::clone(&second));
     let make = move |uses: u32| Slow {
         uses,
-        starts: Arc::clone(&made.0),
-        second: Arc::clone(&made.1),
+        starts: Arc::clone(&shared.0),
+        second: Arc::clone(&shared.1),
     };
     let devices = cluster
         .dynamic_supervisor("devices")
@@ -478,12 +490,12 @@ async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
         .handoff("slow");
     let member = devices.start().unwrap();
     let started = devices.start_child("x", ClusterChild::new("slow", &0));
-    let pid = within("the child", started).await.unwrap();
+    let pid = with_deadline("the child", started).await.unwrap();
     assert_eq!(node.call::<_, u32>(&pid, &(), DEADLINE).await.unwrap(), 1);
     member.drain().await;
     let member = devices.start().unwrap();
-    let begun = || (starts.load(Ordering::SeqCst) == 2).then_some(());
-    eventually("the second start", begun).await;
+    let started = || (starts.load(Ordering::SeqCst) == 2).then_some(());
+    eventually("the second start", started).await;
     member.drain().await;
     second.close();
     devices.start().unwrap();
@@ -493,9 +505,9 @@ async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
 }
 
 /// A counter that takes two seconds per cast.
-struct Dawdler(u32);
+struct SlowCounter(u32);
 
-impl GenServer for Dawdler {
+impl GenServer for SlowCounter {
     type Call = ();
     type Cast = ();
     type Reply = u32;
@@ -517,14 +529,14 @@ impl GenServer for Dawdler {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_child_keeps_its_state() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let devices = cluster
         .dynamic_supervisor("devices")
-        .factory("busy", Dawdler)
+        .factory("busy", SlowCounter)
         .handoff("busy");
     let member = devices.start().unwrap();
     let started = devices.start_child("x", ClusterChild::new("busy", &0));
-    let pid = within("the child", started).await.unwrap();
+    let pid = with_deadline("the child", started).await.unwrap();
     node.cast(&pid, &()).unwrap();
     member.drain().await;
     devices.start().unwrap();
@@ -537,23 +549,23 @@ async fn a_busy_child_keeps_its_state() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
 async fn a_child_that_was_not_stored_is_not_reported_as_started() {
-    let trio = Trio::with_session(SESSION).await;
-    let lamps = Arc::new(Lamps::default());
-    let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
-    let devices = trio.clusters[2].dynamic_supervisor("devices");
+    let fixture = Fixture::with_session(SESSION).await;
+    let tracker = Arc::new(DeviceTracker::default());
+    let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
+    let devices = fixture.clusters[2].dynamic_supervisor("devices");
     let devices = devices.factory("lamp", make);
     devices.start().unwrap();
     let start = || devices.start_child("x", ClusterChild::new("lamp", &("x", 0)));
-    within("the child", start()).await.unwrap();
-    let ring = trio.clusters[0].ring("devices", 256);
+    with_deadline("the child", start()).await.unwrap();
+    let ring = fixture.clusters[0].ring("devices", 256);
     eventually("the owner", || ring.node_for("x")).await;
-    let ended = devices.terminate_child("x");
-    within("its end", ended).await.unwrap();
-    trio.cut().await;
+    let terminated = devices.terminate_child("x");
+    with_deadline("its end", terminated).await.unwrap();
+    fixture.cut().await;
     let (first, second) = (start(), start());
     let heal = async {
         eventually("the expiry", || ring.node_for("x").is_none().then_some(())).await;
-        trio.heal().await;
+        fixture.heal().await;
     };
     let mut both = std::pin::pin!(futures_util::future::select(
         Box::pin(first),
@@ -563,11 +575,11 @@ async fn a_child_that_was_not_stored_is_not_reported_as_started() {
         reply = &mut both => panic!("a reply without a quorum: {:?}", reply.factor_first().0),
         () = heal => {}
     }
-    let (first, second) = within("a reply", both).await.factor_first();
-    let replies = [first, within("the other reply", second).await];
+    let (first, second) = with_deadline("a reply", both).await.factor_first();
+    let replies = [first, with_deadline("the other reply", second).await];
     assert_eq!(replies.iter().flatten().count(), 1, "{replies:?}");
     assert_eq!(devices.children().await.unwrap().len(), 1);
-    trio.stop().await;
+    fixture.stop().await;
 }
 
 /// Returns two ids in the same partition.
@@ -588,8 +600,8 @@ impl GenServer for Waiting {
     type Reply = ();
 
     async fn init(&mut self, _: &Process) -> Result<(), Term> {
-        let [begun, may_start] = &*self.0;
-        begun.add_permits(1);
+        let [started, may_start] = &*self.0;
+        started.add_permits(1);
         may_start.acquire().await.unwrap().forget();
         Ok(())
     }
@@ -601,12 +613,12 @@ impl GenServer for Waiting {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_that_is_terminated_while_it_starts_is_gone() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let gates = Arc::new([Semaphore::new(0), Semaphore::new(0)]);
-    let of_child = Arc::clone(&gates);
+    let shared = Arc::clone(&gates);
     let devices = cluster
         .dynamic_supervisor("devices")
-        .factory("waiting", move |(): ()| Waiting(Arc::clone(&of_child)));
+        .factory("waiting", move |(): ()| Waiting(Arc::clone(&shared)));
     devices.start().unwrap();
     let [id, other] = neighbours(&cluster);
     let starting = {
@@ -614,24 +626,24 @@ async fn a_child_that_is_terminated_while_it_starts_is_gone() {
         let child = ClusterChild::new("waiting", &());
         tokio::spawn(async move { devices.start_child(id, child).await })
     };
-    let begun = within("the start", gates[0].acquire()).await;
-    begun.unwrap().forget();
-    let ending = {
+    let started = with_deadline("the start", gates[0].acquire()).await;
+    started.unwrap().forget();
+    let stopping = {
         let (devices, id) = (devices.clone(), id.clone());
         tokio::spawn(async move { devices.terminate_child(id).await })
     };
     // Once these return, the earlier request is in progress.
     for _ in 0..10 {
-        let none = within("the answer", devices.terminate_child(other.as_str())).await;
+        let none = with_deadline("the answer", devices.terminate_child(other.as_str())).await;
         assert!(none.is_err());
         cluster.kv().put("a key", &()).await.unwrap();
     }
     gates[1].add_permits(1);
-    within("the end of the start", starting)
+    with_deadline("the end of the start", starting)
         .await
         .unwrap()
         .unwrap();
-    within("the end", ending).await.unwrap().unwrap();
+    with_deadline("the end", stopping).await.unwrap().unwrap();
     assert_eq!(devices.children().await.unwrap(), []);
     assert_eq!(devices.whereis(id), None);
     node.stop().await;
@@ -639,21 +651,21 @@ async fn a_child_that_is_terminated_while_it_starts_is_gone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_that_has_ended_may_be_started_again_at_once() {
-    let (node, cluster) = alone().await;
+    let (node, cluster) = single_node().await;
     let runs = Arc::default();
-    let of_jobs = Arc::clone(&runs);
+    let job_runs = Arc::clone(&runs);
     let make = move |(id, failures): (String, usize)| Job {
         id,
         failures,
-        runs: Arc::clone(&of_jobs),
+        runs: Arc::clone(&job_runs),
     };
     let jobs = cluster.dynamic_supervisor("jobs").factory("job", make);
     jobs.start().unwrap();
     for restart in [Restart::Temporary, Restart::Transient] {
         for _ in 0..50 {
             let job = ClusterChild::new("job", &("x", 0)).restart(restart);
-            let pid = within("the job", jobs.start_child("x", job)).await;
-            within("its end", node.wait_for_end(&pid.unwrap())).await;
+            let pid = with_deadline("the job", jobs.start_child("x", job)).await;
+            with_deadline("its end", node.wait_for_end(&pid.unwrap())).await;
         }
     }
     assert_eq!(runs.lock().unwrap()["x"], 100);
@@ -662,18 +674,18 @@ async fn a_job_that_has_ended_may_be_started_again_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_states_of_children_that_are_gone_are_handed_over() {
-    let (node, cluster) = alone().await;
-    let lamps = Arc::new(Lamps::default());
-    let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+    let (node, cluster) = single_node().await;
+    let tracker = Arc::new(DeviceTracker::default());
+    let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
     let devices = cluster
         .dynamic_supervisor("devices")
         .factory("lamp", make)
         .handoff("lamp");
     let kv = cluster.kv();
-    let handed_over = async || kv.list("tiebeam/handoff/").await.unwrap().len();
+    let handoff_count = async || kv.list("tiebeam/handoff/").await.unwrap().len();
     let member = devices.start().unwrap();
     let start = || devices.start_child("x", ClusterChild::new("lamp", &("x", 0)));
-    let pid = within("the child", start()).await.unwrap();
+    let pid = with_deadline("the child", start()).await.unwrap();
     let uses = async |pid| {
         node.call::<_, (String, u32)>(pid, &true, DEADLINE)
             .await
@@ -682,25 +694,28 @@ async fn no_states_of_children_that_are_gone_are_handed_over() {
     };
     assert_eq!(uses(pid).await, 1);
     member.drain().await;
-    assert_eq!(handed_over().await, 1);
+    assert_eq!(handoff_count().await, 1);
 
     // A handoff state whose child no longer exists.
     for child in kv.list("tiebeam/child/").await.unwrap() {
         kv.delete(&child.key).await.unwrap();
     }
     let member = devices.start().unwrap();
-    assert_eq!(uses(within("the child", start()).await.unwrap()).await, 1);
+    assert_eq!(
+        uses(with_deadline("the child", start()).await.unwrap()).await,
+        1
+    );
     devices.terminate_child("x").await.unwrap();
     member.drain().await;
-    assert_eq!(handed_over().await, 0);
+    assert_eq!(handoff_count().await, 0);
     node.stop().await;
 }
 
 /// Traps exits, and blocks in its first cast until the test releases it.
-struct Worker(String, Arc<Works>);
+struct Worker(String, Arc<WorkGates>);
 
-struct Works {
-    begun: Semaphore,
+struct WorkGates {
+    started: Semaphore,
     done: Semaphore,
     /// The workers that had time to clean up.
     clean: Mutex<Vec<String>>,
@@ -721,7 +736,7 @@ impl GenServer for Worker {
     }
 
     async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
-        self.1.begun.add_permits(1);
+        self.1.started.add_permits(1);
         self.1.done.acquire().await.unwrap().forget();
         Flow::Stop(Term::atom("normal"))
     }
@@ -735,70 +750,70 @@ impl GenServer for Worker {
 async fn workers(
     node: &Node,
     cluster: &ClusterHandle,
-) -> (DynamicSupervisor, TaskMember, Pid, Arc<Works>) {
-    let works = Arc::new(Works {
-        begun: Semaphore::new(0),
+) -> (DynamicSupervisor, TaskMember, Pid, Arc<WorkGates>) {
+    let gates = Arc::new(WorkGates {
+        started: Semaphore::new(0),
         done: Semaphore::new(0),
         clean: Mutex::default(),
     });
-    let of_workers = Arc::clone(&works);
+    let worker_gates = Arc::clone(&gates);
     let devices = cluster
         .dynamic_supervisor("devices")
         .ring(|ring| ring.handover(DEADLINE))
-        .factory("worker", move |id| Worker(id, Arc::clone(&of_workers)));
+        .factory("worker", move |id| Worker(id, Arc::clone(&worker_gates)));
     let member = devices.start().unwrap();
     let mut pids = Vec::new();
     for id in neighbours(cluster) {
         let child = ClusterChild::new("worker", &id).restart(Restart::Transient);
         let child = child.shutdown(Shutdown::Infinity);
-        let started = within("the child", devices.start_child(id, child)).await;
+        let started = with_deadline("the child", devices.start_child(id, child)).await;
         pids.push(started.unwrap());
     }
     let busy = pids.pop().unwrap();
     node.cast(&busy, &()).unwrap();
-    let begun = within("the work", works.begun.acquire()).await;
-    begun.unwrap().forget();
-    (devices, member, busy, works)
+    let started = with_deadline("the work", gates.started.acquire()).await;
+    started.unwrap().forget();
+    (devices, member, busy, gates)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_that_hangs_leaves_the_others_time_to_clean_up() {
-    let (node, cluster) = alone().await;
-    let (_, member, _, works) = workers(&node, &cluster).await;
+    let (node, cluster) = single_node().await;
+    let (_, member, _, gates) = workers(&node, &cluster).await;
     let drained = tokio::spawn(async move { member.drain().await });
     let [other, _] = neighbours(&cluster);
-    let is_clean = || works.clean.lock().unwrap().contains(&other).then_some(());
+    let is_clean = || gates.clean.lock().unwrap().contains(&other).then_some(());
     eventually("the end of the other", is_clean).await;
-    works.done.add_permits(1);
-    within("the drain", drained).await.unwrap();
+    gates.done.add_permits(1);
+    with_deadline("the drain", drained).await.unwrap();
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_that_is_done_while_its_partition_moves_does_not_run_again() {
-    let (node, cluster) = alone().await;
-    let (devices, member, busy, works) = workers(&node, &cluster).await;
+    let (node, cluster) = single_node().await;
+    let (devices, member, busy, gates) = workers(&node, &cluster).await;
     let drained = tokio::spawn(async move { member.drain().await });
-    let is_told = || node.mailbox_len(&busy).filter(|signals| *signals > 0);
-    eventually("the order to end", is_told).await;
-    works.done.add_permits(1);
-    within("the drain", drained).await.unwrap();
+    let is_notified = || node.mailbox_len(&busy).filter(|signals| *signals > 0);
+    eventually("the order to end", is_notified).await;
+    gates.done.add_permits(1);
+    with_deadline("the drain", drained).await.unwrap();
     let [moves, _] = neighbours(&cluster);
-    let left = devices.children().await.unwrap();
-    assert_eq!(left, [(moves.into(), None)]);
+    let remaining = devices.children().await.unwrap();
+    assert_eq!(remaining, [(moves.into(), None)]);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn children_keep_their_states_when_their_node_leaves() {
-    let trio = Trio::start().await;
-    let lamps = Arc::new(Lamps::default());
-    let devices: Vec<_> = trio
+    let fixture = Fixture::start().await;
+    let tracker = Arc::new(DeviceTracker::default());
+    let devices: Vec<_> = fixture
         .clusters
         .iter()
         .map(|cluster| {
-            let lamps = Arc::clone(&lamps);
-            let make = move |about: (String, u32)| Lamp::new(about, Arc::clone(&lamps));
+            let tracker = Arc::clone(&tracker);
+            let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
             cluster
                 .dynamic_supervisor("devices")
                 .factory("lamp", make)
@@ -808,26 +823,26 @@ async fn children_keep_their_states_when_their_node_leaves() {
     for devices in &devices {
         devices.start().unwrap();
     }
-    let ring = trio.clusters[0].ring("devices", 256);
+    let ring = fixture.clusters[0].ring("devices", 256);
     let has_share = |name: &str| ring.owned_by(name).len() >= 256 / 3;
     let is_even = || NAMES.into_iter().all(has_share).then_some(());
     eventually("an even spread", is_even).await;
     let child = ClusterChild::new("lamp", &("x", 0));
-    let pid = within("the child", devices[0].start_child("x", child)).await;
+    let pid = with_deadline("the child", devices[0].start_child("x", child)).await;
     let pid = pid.unwrap();
     let is_host = |name: &&str| pid.node.as_str() == *name;
     let host = NAMES.iter().position(is_host).unwrap();
     let uses = async |pid: &Pid| {
-        let answer = trio.nodes[host].call::<_, (String, u32)>(pid, &true, DEADLINE);
-        answer.await.unwrap().1
+        let reply = fixture.nodes[host].call::<_, (String, u32)>(pid, &true, DEADLINE);
+        reply.await.unwrap().1
     };
     assert_eq!(uses(&pid).await, 1);
-    within("the node to leave", trio.clusters[host].leave()).await;
+    with_deadline("the node to leave", fixture.clusters[host].leave()).await;
     let next = || {
         devices[(host + 1) % 3]
             .whereis("x")
             .filter(|next| *next != pid)
     };
     assert_eq!(uses(&eventually("the child", next).await).await, 2);
-    trio.stop().await;
+    fixture.stop().await;
 }

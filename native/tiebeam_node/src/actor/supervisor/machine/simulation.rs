@@ -17,7 +17,7 @@ use crate::resilience::Jitter;
 struct Alive {
     ready: bool,
     /// Whether the process was sent an exit signal.
-    shut: bool,
+    signalled: bool,
 }
 
 /// A supervisor with its child processes and pending requests.
@@ -31,14 +31,14 @@ struct World {
     /// Children added to the state machine and not yet removed.
     specs: BTreeMap<Key, Rules>,
     /// Children allowed to be down, because they were terminated on request or completed.
-    excused: BTreeSet<Key>,
+    may_be_down: BTreeSet<Key>,
     next_key: u64,
     next_call: u64,
     unanswered: BTreeMap<CallId, ChildRequest>,
     /// The last child started and (next field) the last child stopped in the current plan.
     last_start: Option<Key>,
-    last_shut: Option<Key>,
-    ended: Option<End>,
+    last_signalled: Option<Key>,
+    exited: Option<ExitCause>,
     /// Times of unrequested exits.
     crashes: Vec<Duration>,
     counts: Counts,
@@ -49,9 +49,9 @@ struct World {
 struct Counts {
     crashes: usize,
     kills: usize,
-    answers: usize,
+    replies: usize,
     failed_starts: usize,
-    ends: usize,
+    exits: usize,
     settled: usize,
 }
 
@@ -94,13 +94,13 @@ impl World {
             verbose,
             alive: BTreeMap::new(),
             specs,
-            excused: BTreeSet::new(),
+            may_be_down: BTreeSet::new(),
             next_key: count,
             next_call: 0,
             unanswered: BTreeMap::new(),
             last_start: None,
-            last_shut: None,
-            ended: None,
+            last_signalled: None,
+            exited: None,
             crashes: Vec::new(),
             counts: Counts::default(),
         };
@@ -118,18 +118,18 @@ impl World {
             if self.verbose {
                 println!("    {action:?}");
             }
-            self.told(action);
+            self.on_action(action);
         }
     }
 
-    fn told(&mut self, action: Action) {
-        assert!(self.ended.is_none(), "nothing is done after the end");
+    fn on_action(&mut self, action: Action) {
+        assert!(self.exited.is_none(), "nothing is done after the end");
         match action {
             Action::Start(key) => {
                 assert!(self.specs.contains_key(&key), "only children are started");
                 let process = Alive {
                     ready: false,
-                    shut: false,
+                    signalled: false,
                 };
                 assert!(
                     self.alive.insert(key, process).is_none(),
@@ -138,33 +138,33 @@ impl World {
                 let unready = self.alive.values().filter(|process| !process.ready);
                 assert_eq!(unready.count(), 1, "one child is started at a time");
                 if self.settings.strategy != Strategy::OneForOne {
-                    let asked = |request: &ChildRequest| *request == ChildRequest::Restart(key);
-                    if self.unanswered.values().any(asked) {
-                        self.another_plan();
+                    let is_match = |request: &ChildRequest| *request == ChildRequest::Restart(key);
+                    if self.unanswered.values().any(is_match) {
+                        self.reset_plan();
                     }
                     let before = self.last_start.replace(key);
                     assert!(before < Some(key), "a group is started in order");
                 }
-                self.last_shut = None;
-                self.excused.remove(&key);
+                self.last_signalled = None;
+                self.may_be_down.remove(&key);
             }
-            Action::Shut(key) => {
+            Action::Shutdown(key) => {
                 let process = self.alive.get_mut(&key).expect("only who runs is ended");
-                assert!(!process.shut, "nobody is told twice");
-                process.shut = true;
-                let shut = self.alive.values().filter(|process| process.shut);
-                assert_eq!(shut.count(), 1, "one child is ended at a time");
-                self.ends_in_order(key);
+                assert!(!process.signalled, "nobody is told twice");
+                process.signalled = true;
+                let signalled = self.alive.values().filter(|process| process.signalled);
+                assert_eq!(signalled.count(), 1, "one child is ended at a time");
+                self.check_stop_order(key);
             }
             Action::Kill(key) => {
                 self.counts.kills += 1;
                 assert!(self.alive.contains_key(&key), "only who runs is ended");
-                let shut = self.alive.get_mut(&key).is_some_and(|process| {
+                let signalled = self.alive.get_mut(&key).is_some_and(|process| {
                     // A child that ignored `shutdown` gets a second signal.
-                    std::mem::replace(&mut process.shut, true)
+                    std::mem::replace(&mut process.signalled, true)
                 });
-                if !shut {
-                    self.ends_in_order(key);
+                if !signalled {
+                    self.check_stop_order(key);
                 }
             }
             Action::Forget(key) => {
@@ -172,30 +172,30 @@ impl World {
                 self.specs
                     .remove(&key)
                     .expect("children are forgotten once");
-                self.excused.remove(&key);
+                self.may_be_down.remove(&key);
             }
-            Action::Answer(call, answer) => {
-                self.counts.answers += 1;
-                self.another_plan();
+            Action::Reply(call, reply) => {
+                self.counts.replies += 1;
+                self.reset_plan();
                 let request = self.unanswered.remove(&call).expect("one answer a request");
-                match (request, answer) {
-                    (ChildRequest::Terminate(key), Answer::Done) => {
+                match (request, reply) {
+                    (ChildRequest::Terminate(key), Reply::Done) => {
                         assert!(!self.alive.contains_key(&key), "it has ended");
-                        self.excused.insert(key);
+                        self.may_be_down.insert(key);
                     }
-                    (ChildRequest::Restart(key), Answer::Failed(_)) => {
-                        self.excused.insert(key);
+                    (ChildRequest::Restart(key), Reply::Failed(_)) => {
+                        self.may_be_down.insert(key);
                     }
-                    (ChildRequest::Delete(key), Answer::Done) => {
+                    (ChildRequest::Delete(key), Reply::Done) => {
                         assert!(!self.specs.contains_key(&key), "it is forgotten");
                     }
                     _ => {}
                 }
             }
             Action::Ready => {}
-            Action::End(end) => {
+            Action::Exit(end) => {
                 assert!(self.alive.is_empty(), "no child outlives its supervisor");
-                if end == End::Intensity {
+                if end == ExitCause::Intensity {
                     let recent = self.crashes.iter().rev();
                     let recent = recent
                         .take_while(|at| self.now.saturating_sub(**at) <= self.settings.period * 2);
@@ -204,14 +204,14 @@ impl World {
                         "it gives up after too many restarts only"
                     );
                 }
-                self.counts.ends += 1;
-                self.ended = Some(end);
+                self.counts.exits += 1;
+                self.exited = Some(end);
             }
         }
     }
 
-    fn ends_in_order(&mut self, key: Key) {
-        let before = self.last_shut.replace(key);
+    fn check_stop_order(&mut self, key: Key) {
+        let before = self.last_signalled.replace(key);
         assert!(
             before.is_none_or(|before| before > key),
             "the last one is ended first"
@@ -220,9 +220,9 @@ impl World {
     }
 
     /// Resets the ordering checks for a new plan.
-    fn another_plan(&mut self) {
+    fn reset_plan(&mut self) {
         self.last_start = None;
-        self.last_shut = None;
+        self.last_signalled = None;
     }
 
     /// Applies one random event.
@@ -231,7 +231,7 @@ impl World {
         let alive: Vec<Key> = self.alive.keys().copied().collect();
         let specs: Vec<Key> = self.specs.keys().copied().collect();
         match self.random.below(12) {
-            0..=3 => self.obey(),
+            0..=3 => self.complete_pending(),
             4..=6 => self.step(Event::Woke),
             7..=8 if !alive.is_empty() => {
                 let key = alive[self.random.below(alive.len() as u64) as usize];
@@ -242,7 +242,7 @@ impl World {
                 self.next_key += 1;
                 let rules = any_rules(&mut self.random);
                 self.specs.insert(key, rules);
-                self.ask(ChildRequest::Add(key, rules));
+                self.request(ChildRequest::Add(key, rules));
             }
             10..=11 if !specs.is_empty() => {
                 let key = specs[self.random.below(specs.len() as u64) as usize];
@@ -251,24 +251,24 @@ impl World {
                     1 => ChildRequest::Restart(key),
                     _ => ChildRequest::Delete(key),
                 };
-                self.ask(request);
+                self.request(request);
             }
             _ => {}
         }
     }
 
-    fn ask(&mut self, request: ChildRequest) {
+    fn request(&mut self, request: ChildRequest) {
         let call = CallId(self.next_call);
         self.next_call += 1;
         self.unanswered.insert(call, request);
-        self.step(Event::Asked(call, request));
+        self.step(Event::Request(call, request));
     }
 
     /// Exits a process, spontaneously unless it was sent an exit signal.
     fn dies(&mut self, key: Key) {
         let process = self.alive.remove(&key).expect("it runs");
         let abnormal = self.random.below(3) > 0;
-        let reason = Term::atom(if process.shut {
+        let reason = Term::atom(if process.signalled {
             "shutdown"
         } else if abnormal {
             "crash"
@@ -278,8 +278,8 @@ impl World {
         if !process.ready {
             self.counts.failed_starts += 1;
         }
-        if !process.shut {
-            self.another_plan();
+        if !process.signalled {
+            self.reset_plan();
             self.counts.crashes += 1;
             self.crashes.push(self.now);
         }
@@ -288,18 +288,18 @@ impl World {
             .get(&key)
             .is_some_and(|rules| rules.restart == Restart::Transient);
         if process.ready && transient && !abnormal {
-            self.excused.insert(key);
+            self.may_be_down.insert(key);
         }
-        self.step(Event::Ended(key, reason));
+        self.step(Event::Exited(key, reason));
     }
 
     /// Completes one pending start or shutdown. Starts occasionally fail.
-    fn obey(&mut self) {
-        let told = self
+    fn complete_pending(&mut self) {
+        let signalled = self
             .alive
             .iter()
-            .find(|(_, process)| process.shut || !process.ready);
-        let Some((key, process)) = told.map(|(key, process)| (*key, process.shut)) else {
+            .find(|(_, process)| process.signalled || !process.ready);
+        let Some((key, process)) = signalled.map(|(key, process)| (*key, process.signalled)) else {
             return;
         };
         if process || self.random.below(8) == 0 {
@@ -313,15 +313,15 @@ impl World {
     /// Runs without further failures until the supervisor is idle.
     fn settle(&mut self) {
         for _ in 0..10_000 {
-            if self.ended.is_some() {
+            if self.exited.is_some() {
                 return;
             }
-            let told = self
+            let signalled = self
                 .alive
                 .iter()
-                .find(|(_, process)| process.shut || !process.ready)
-                .map(|(key, process)| (*key, process.shut));
-            match told {
+                .find(|(_, process)| process.signalled || !process.ready)
+                .map(|(key, process)| (*key, process.signalled));
+            match signalled {
                 Some((key, true)) => self.dies(key),
                 Some((key, false)) => {
                     if let Some(process) = self.alive.get_mut(&key) {
@@ -354,7 +354,7 @@ impl World {
             let expected = if runs { State::Up } else { State::Down };
             assert_eq!(state, Some(expected), "{key:?}");
             assert!(
-                runs || self.excused.contains(key),
+                runs || self.may_be_down.contains(key),
                 "{key:?} ({:?}) is down without a reason",
                 rules.restart
             );
@@ -394,17 +394,17 @@ fn run(seed: u64, verbose: bool) -> Counts {
     let mut world = World::new(seed, verbose);
     for round in 0..3 {
         for _ in 0..100 {
-            if world.ended.is_none() {
+            if world.exited.is_none() {
                 world.anything();
             }
         }
-        if round == 2 && world.ended.is_none() {
-            world.another_plan();
+        if round == 2 && world.exited.is_none() {
+            world.reset_plan();
             world.step(Event::Stop);
         }
         world.settle();
     }
-    assert!(world.ended.is_some(), "it ends when it is told to");
+    assert!(world.exited.is_some(), "it ends when it is told to");
     world.counts
 }
 
@@ -422,18 +422,18 @@ fn many_seeds_keep_every_property() {
         };
         total.crashes += counts.crashes;
         total.kills += counts.kills;
-        total.answers += counts.answers;
+        total.replies += counts.replies;
         total.failed_starts += counts.failed_starts;
-        total.ends += counts.ends;
+        total.exits += counts.exits;
         total.settled += counts.settled;
     }
     // Check that the runs exercised the properties.
     assert!(total.crashes > 10_000, "{total:?}");
     assert!(total.kills > 1_000, "{total:?}");
-    assert!(total.answers > 10_000, "{total:?}");
+    assert!(total.replies > 10_000, "{total:?}");
     assert!(total.failed_starts > 1_000, "{total:?}");
     assert!(total.settled > 1_000, "{total:?}");
-    assert_eq!(total.ends, 3_000, "{total:?}");
+    assert_eq!(total.exits, 3_000, "{total:?}");
 }
 
 #[test]

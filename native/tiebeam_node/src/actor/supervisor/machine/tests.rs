@@ -5,13 +5,12 @@ use crate::resilience::Jitter;
 
 /// A state machine, its action trace, and simulated children that are well-behaved unless listed
 /// below.
-struct Bench {
+struct Harness {
     machine: Machine,
     now: Duration,
     /// Children that fail to start while they are listed here.
     broken: Vec<u64>,
-    /// Children that ignore `shutdown`.
-    stubborn: Vec<u64>,
+    ignores_shutdown: Vec<u64>,
     trace: Vec<String>,
     next: u64,
 }
@@ -36,7 +35,7 @@ fn reason(reason: &'static str) -> Term {
     Term::parse(reason).unwrap()
 }
 
-impl Bench {
+impl Harness {
     fn new(settings: Settings, children: &[Restart]) -> Self {
         Self::with(settings, children, &[])
     }
@@ -46,23 +45,23 @@ impl Bench {
             .map(Key)
             .zip(children.iter().map(|restart| rules(*restart)));
         let machine = Machine::new(settings, keyed, Random::from_seed(1));
-        let mut bench = Self {
+        let mut harness = Self {
             machine,
             now: Duration::ZERO,
             broken: broken.to_vec(),
-            stubborn: Vec::new(),
+            ignores_shutdown: Vec::new(),
             trace: Vec::new(),
             next: children.len() as u64,
         };
-        bench.event(Event::Woke);
-        bench
+        harness.event(Event::Woke);
+        harness
     }
 
     /// Creates a supervisor with three permanent children.
     fn three(strategy: Strategy) -> Self {
-        let mut bench = Self::new(settings(strategy), &[Restart::Permanent; 3]);
-        assert_eq!(bench.told(), "start 0, start 1, start 2, ready");
-        bench
+        let mut harness = Self::new(settings(strategy), &[Restart::Permanent; 3]);
+        assert_eq!(harness.take_actions(), "start 0, start 1, start 2, ready");
+        harness
     }
 
     fn event(&mut self, event: Event) {
@@ -73,35 +72,35 @@ impl Bench {
             for action in actions {
                 self.trace.push(match &action {
                     Action::Start(key) => format!("start {}", key.0),
-                    Action::Shut(key) => format!("shut {}", key.0),
+                    Action::Shutdown(key) => format!("shut {}", key.0),
                     Action::Kill(key) => format!("kill {}", key.0),
                     Action::Forget(key) => format!("forget {}", key.0),
-                    Action::Answer(call, answer) => format!("answer {} {answer:?}", call.0),
+                    Action::Reply(call, reply) => format!("answer {} {reply:?}", call.0),
                     Action::Ready => "ready".to_owned(),
-                    Action::End(end) => format!("end {end:?}"),
+                    Action::Exit(end) => format!("end {end:?}"),
                 });
                 match action {
                     Action::Start(key) if self.broken.contains(&key.0) => {
-                        events.push_back(Event::Ended(key, reason("broken")));
+                        events.push_back(Event::Exited(key, reason("broken")));
                     }
                     Action::Start(key) => events.push_back(Event::Started(key)),
-                    Action::Shut(key) if !self.stubborn.contains(&key.0) => {
-                        events.push_back(Event::Ended(key, reason("shutdown")));
+                    Action::Shutdown(key) if !self.ignores_shutdown.contains(&key.0) => {
+                        events.push_back(Event::Exited(key, reason("shutdown")));
                     }
-                    Action::Kill(key) => events.push_back(Event::Ended(key, reason("killed"))),
+                    Action::Kill(key) => events.push_back(Event::Exited(key, reason("killed"))),
                     _ => {}
                 }
             }
         }
     }
 
-    fn ends(&mut self, key: u64, why: &'static str) {
-        self.event(Event::Ended(Key(key), reason(why)));
+    fn exit(&mut self, key: u64, cause: &'static str) {
+        self.event(Event::Exited(Key(key), reason(cause)));
     }
 
-    fn asks(&mut self, request: ChildRequest) -> String {
-        self.event(Event::Asked(CallId(7), request));
-        self.told()
+    fn request(&mut self, request: ChildRequest) -> String {
+        self.event(Event::Request(CallId(7), request));
+        self.take_actions()
     }
 
     fn after(&mut self, millis: u64) {
@@ -110,7 +109,7 @@ impl Bench {
     }
 
     /// Returns the actions since the last call.
-    fn told(&mut self) -> String {
+    fn take_actions(&mut self) -> String {
         std::mem::take(&mut self.trace).join(", ")
     }
 }
@@ -125,9 +124,9 @@ fn each_strategy_restarts_its_group_in_order() {
             "shut 2, shut 0, start 0, start 1, start 2",
         ),
     ] {
-        let mut bench = Bench::three(strategy);
-        bench.ends(1, "crash");
-        assert_eq!(bench.told(), expected, "{strategy:?}");
+        let mut harness = Harness::three(strategy);
+        harness.exit(1, "crash");
+        assert_eq!(harness.take_actions(), expected, "{strategy:?}");
     }
 }
 
@@ -141,17 +140,21 @@ fn who_is_restarted_is_a_matter_of_the_reason() {
         "{shutdown, done, twice}",
         "{panic, <<>>}",
     ];
-    for why in expected.iter().chain(&abnormal) {
-        let wrong = abnormal.contains(why);
-        for (restart, told) in [
+    for reason in expected.iter().chain(&abnormal) {
+        let is_abnormal = abnormal.contains(reason);
+        for (restart, expected) in [
             (Permanent, "start 0"),
-            (Transient, if wrong { "start 0" } else { "" }),
+            (Transient, if is_abnormal { "start 0" } else { "" }),
             (Temporary, "forget 0"),
         ] {
-            let mut bench = Bench::new(settings(Strategy::OneForOne), &[restart]);
-            bench.told();
-            bench.ends(0, why);
-            assert_eq!(bench.told(), told, "{restart:?} ends for {why}");
+            let mut harness = Harness::new(settings(Strategy::OneForOne), &[restart]);
+            harness.take_actions();
+            harness.exit(0, reason);
+            assert_eq!(
+                harness.take_actions(),
+                expected,
+                "{restart:?} ends for {reason}"
+            );
         }
     }
 }
@@ -159,15 +162,15 @@ fn who_is_restarted_is_a_matter_of_the_reason() {
 #[test]
 fn temporary_children_end_with_their_group_and_the_others_start_again() {
     use Restart::{Permanent, Temporary, Transient};
-    let mut bench = Bench::new(
+    let mut harness = Harness::new(
         settings(Strategy::OneForAll),
         &[Transient, Temporary, Permanent],
     );
-    bench.ends(0, "normal");
-    bench.told();
-    bench.ends(2, "crash");
+    harness.exit(0, "normal");
+    harness.take_actions();
+    harness.exit(2, "crash");
     assert_eq!(
-        bench.told(),
+        harness.take_actions(),
         "shut 1, forget 1, start 0, start 2",
         "one that has done its work is of the group, too"
     );
@@ -175,27 +178,27 @@ fn temporary_children_end_with_their_group_and_the_others_start_again() {
 
 #[test]
 fn one_restart_too_many_within_the_period_is_the_end() {
-    let mut bench = Bench::three(Strategy::OneForOne);
+    let mut harness = Harness::three(Strategy::OneForOne);
     for _ in 0..3 {
-        bench.ends(1, "crash");
-        bench.after(1_500);
+        harness.exit(1, "crash");
+        harness.after(1_500);
     }
-    assert_eq!(bench.told(), "start 1, start 1, start 1");
+    assert_eq!(harness.take_actions(), "start 1, start 1, start 1");
     // The first restart was 4.5 seconds ago.
-    bench.ends(0, "crash");
-    assert_eq!(bench.told(), "shut 2, shut 1, end Intensity");
-    bench.ends(1, "crash");
-    bench.after(10_000);
-    assert_eq!(bench.told(), "", "it is over");
+    harness.exit(0, "crash");
+    assert_eq!(harness.take_actions(), "shut 2, shut 1, end Intensity");
+    harness.exit(1, "crash");
+    harness.after(10_000);
+    assert_eq!(harness.take_actions(), "", "it is over");
 }
 
 #[test]
 fn restarts_of_long_ago_do_not_count() {
-    let mut bench = Bench::three(Strategy::OneForOne);
+    let mut harness = Harness::three(Strategy::OneForOne);
     for _ in 0..50 {
-        bench.ends(1, "crash");
-        assert_eq!(bench.told(), "start 1");
-        bench.after(2_000);
+        harness.exit(1, "crash");
+        assert_eq!(harness.take_actions(), "start 1");
+        harness.after(2_000);
     }
 }
 
@@ -205,29 +208,29 @@ fn an_intensity_of_zero_bears_no_restart() {
         intensity: 0,
         ..settings(Strategy::OneForOne)
     };
-    let mut bench = Bench::new(settings, &[Restart::Permanent]);
-    bench.told();
-    bench.ends(0, "crash");
-    assert_eq!(bench.told(), "end Intensity");
+    let mut harness = Harness::new(settings, &[Restart::Permanent]);
+    harness.take_actions();
+    harness.exit(0, "crash");
+    assert_eq!(harness.take_actions(), "end Intensity");
 }
 
 #[test]
 fn a_first_child_that_does_not_start_undoes_those_before() {
     let three = [Restart::Permanent; 3];
-    let mut bench = Bench::with(settings(Strategy::OneForOne), &three, &[2]);
+    let mut harness = Harness::with(settings(Strategy::OneForOne), &three, &[2]);
     assert_eq!(
-        bench.told(),
+        harness.take_actions(),
         "start 0, start 1, start 2, shut 1, shut 0, end Failed(Key(2), broken)"
     );
 }
 
 #[test]
 fn a_restart_that_fails_counts_and_is_tried_again() {
-    let mut bench = Bench::three(Strategy::RestForOne);
-    bench.broken = vec![1];
-    bench.ends(1, "crash");
+    let mut harness = Harness::three(Strategy::RestForOne);
+    harness.broken = vec![1];
+    harness.exit(1, "crash");
     assert_eq!(
-        bench.told(),
+        harness.take_actions(),
         "shut 2, start 1, start 1, start 1, shut 0, end Intensity",
         "three restarts, and one too many"
     );
@@ -235,24 +238,24 @@ fn a_restart_that_fails_counts_and_is_tried_again() {
 
 #[test]
 fn children_that_wait_for_one_before_them_are_started_with_it() {
-    let pause = Duration::from_secs(1);
+    let delay = Duration::from_secs(1);
     let settings = Settings {
-        backoff: Backoff::constant(pause),
+        backoff: Backoff::constant(delay),
         ..settings(Strategy::RestForOne)
     };
-    let mut bench = Bench::new(settings, &[Restart::Permanent; 3]);
-    bench.told();
-    bench.broken = vec![1];
-    bench.ends(1, "crash");
-    assert_eq!(bench.told(), "shut 2");
-    bench.after(1_000);
-    assert_eq!(bench.told(), "start 1");
-    assert_eq!(bench.machine.state(Key(2)), Some(State::Restarting));
-    bench.broken.clear();
-    bench.after(999);
-    assert_eq!(bench.told(), "");
-    bench.after(1);
-    assert_eq!(bench.told(), "start 1, start 2");
+    let mut harness = Harness::new(settings, &[Restart::Permanent; 3]);
+    harness.take_actions();
+    harness.broken = vec![1];
+    harness.exit(1, "crash");
+    assert_eq!(harness.take_actions(), "shut 2");
+    harness.after(1_000);
+    assert_eq!(harness.take_actions(), "start 1");
+    assert_eq!(harness.machine.state(Key(2)), Some(State::Restarting));
+    harness.broken.clear();
+    harness.after(999);
+    assert_eq!(harness.take_actions(), "");
+    harness.after(1);
+    assert_eq!(harness.take_actions(), "start 1, start 2");
 }
 
 #[test]
@@ -263,38 +266,38 @@ fn pauses_grow_and_begin_anew_after_a_good_while() {
         backoff: backoff.jitter(Jitter::None),
         ..settings(Strategy::OneForOne)
     };
-    let mut bench = Bench::new(settings, &[Restart::Permanent; 2]);
-    bench.told();
-    for pause in [100, 200, 400, 400] {
-        bench.ends(0, "crash");
-        let left = bench.machine.deadline().unwrap() - bench.now;
-        assert_eq!(left, Duration::from_millis(pause));
+    let mut harness = Harness::new(settings, &[Restart::Permanent; 2]);
+    harness.take_actions();
+    for delay in [100, 200, 400, 400] {
+        harness.exit(0, "crash");
+        let remaining = harness.machine.deadline().unwrap() - harness.now;
+        assert_eq!(remaining, Duration::from_millis(delay));
         // Other children are handled meanwhile, each with its own backoff.
-        assert_eq!(bench.told(), "");
-        bench.after(pause);
-        assert_eq!(bench.told(), "start 0");
+        assert_eq!(harness.take_actions(), "");
+        harness.after(delay);
+        assert_eq!(harness.take_actions(), "start 0");
     }
-    bench.ends(1, "crash");
-    let left = bench.machine.deadline().unwrap() - bench.now;
-    assert_eq!(left, Duration::from_millis(100));
-    bench.after(100);
-    assert_eq!(bench.told(), "start 1");
-    bench.after(400);
-    bench.ends(0, "crash");
-    let left = bench.machine.deadline().unwrap() - bench.now;
-    assert_eq!(left, Duration::from_millis(100));
+    harness.exit(1, "crash");
+    let remaining = harness.machine.deadline().unwrap() - harness.now;
+    assert_eq!(remaining, Duration::from_millis(100));
+    harness.after(100);
+    assert_eq!(harness.take_actions(), "start 1");
+    harness.after(400);
+    harness.exit(0, "crash");
+    let remaining = harness.machine.deadline().unwrap() - harness.now;
+    assert_eq!(remaining, Duration::from_millis(100));
 }
 
 #[test]
 fn a_child_that_does_not_end_in_time_is_killed() {
-    let mut bench = Bench::three(Strategy::OneForOne);
-    bench.stubborn = vec![1];
-    bench.event(Event::Stop);
-    assert_eq!(bench.told(), "shut 2, shut 1");
-    bench.after(4_999);
-    assert_eq!(bench.told(), "");
-    bench.after(1);
-    assert_eq!(bench.told(), "kill 1, shut 0, end Stopped");
+    let mut harness = Harness::three(Strategy::OneForOne);
+    harness.ignores_shutdown = vec![1];
+    harness.event(Event::Stop);
+    assert_eq!(harness.take_actions(), "shut 2, shut 1");
+    harness.after(4_999);
+    assert_eq!(harness.take_actions(), "");
+    harness.after(1);
+    assert_eq!(harness.take_actions(), "kill 1, shut 0, end Stopped");
 }
 
 #[test]
@@ -315,29 +318,29 @@ fn brutal_is_at_once_and_infinity_is_for_ever() {
             },
         ),
     ];
-    let mut bench = Bench::new(settings(Strategy::OneForOne), &[]);
-    bench.machine = Machine::new(settings(Strategy::OneForOne), keyed, Random::from_seed(1));
-    bench.event(Event::Woke);
-    bench.told();
-    bench.stubborn = vec![0];
-    bench.event(Event::Stop);
-    assert_eq!(bench.told(), "kill 1, shut 0");
-    bench.after(1_000_000_000);
-    assert_eq!(bench.told(), "");
-    bench.ends(0, "shutdown");
-    assert_eq!(bench.told(), "end Stopped");
+    let mut harness = Harness::new(settings(Strategy::OneForOne), &[]);
+    harness.machine = Machine::new(settings(Strategy::OneForOne), keyed, Random::from_seed(1));
+    harness.event(Event::Woke);
+    harness.take_actions();
+    harness.ignores_shutdown = vec![0];
+    harness.event(Event::Stop);
+    assert_eq!(harness.take_actions(), "kill 1, shut 0");
+    harness.after(1_000_000_000);
+    assert_eq!(harness.take_actions(), "");
+    harness.exit(0, "shutdown");
+    assert_eq!(harness.take_actions(), "end Stopped");
 }
 
 #[test]
 fn what_ends_while_its_group_is_stopped_is_started_once() {
-    let mut bench = Bench::three(Strategy::OneForAll);
-    bench.stubborn = vec![2];
-    bench.ends(1, "crash");
-    bench.ends(0, "crash");
-    assert_eq!(bench.told(), "shut 2");
-    bench.ends(2, "shutdown");
+    let mut harness = Harness::three(Strategy::OneForAll);
+    harness.ignores_shutdown = vec![2];
+    harness.exit(1, "crash");
+    harness.exit(0, "crash");
+    assert_eq!(harness.take_actions(), "shut 2");
+    harness.exit(2, "shutdown");
     assert_eq!(
-        bench.told(),
+        harness.take_actions(),
         "start 0, start 1, start 2",
         "and not once more"
     );
@@ -345,23 +348,32 @@ fn what_ends_while_its_group_is_stopped_is_started_once() {
 
 #[test]
 fn children_come_and_go_by_request() {
-    let mut bench = Bench::three(Strategy::OneForOne);
-    let key = Key(bench.next);
-    let added = bench.asks(ChildRequest::Add(key, rules(Restart::Transient)));
+    let mut harness = Harness::three(Strategy::OneForOne);
+    let key = Key(harness.next);
+    let added = harness.request(ChildRequest::Add(key, rules(Restart::Transient)));
     assert_eq!(added, "start 3, answer 7 Started(Key(3))");
-    assert_eq!(bench.asks(ChildRequest::Restart(key)), "answer 7 Running");
-    assert_eq!(bench.asks(ChildRequest::Delete(key)), "answer 7 Running");
     assert_eq!(
-        bench.asks(ChildRequest::Terminate(key)),
+        harness.request(ChildRequest::Restart(key)),
+        "answer 7 Running"
+    );
+    assert_eq!(
+        harness.request(ChildRequest::Delete(key)),
+        "answer 7 Running"
+    );
+    assert_eq!(
+        harness.request(ChildRequest::Terminate(key)),
         "shut 3, answer 7 Done"
     );
-    assert_eq!(bench.asks(ChildRequest::Terminate(key)), "answer 7 Done");
-    let restarted = bench.asks(ChildRequest::Restart(key));
-    assert_eq!(restarted, "start 3, answer 7 Started(Key(3))");
-    bench.ends(3, "normal");
-    assert_eq!(bench.machine.state(key), Some(State::Down));
     assert_eq!(
-        bench.asks(ChildRequest::Delete(key)),
+        harness.request(ChildRequest::Terminate(key)),
+        "answer 7 Done"
+    );
+    let restarted = harness.request(ChildRequest::Restart(key));
+    assert_eq!(restarted, "start 3, answer 7 Started(Key(3))");
+    harness.exit(3, "normal");
+    assert_eq!(harness.machine.state(key), Some(State::Down));
+    assert_eq!(
+        harness.request(ChildRequest::Delete(key)),
         "forget 3, answer 7 Done"
     );
     for request in [
@@ -369,28 +381,28 @@ fn children_come_and_go_by_request() {
         ChildRequest::Restart,
         ChildRequest::Delete,
     ] {
-        assert_eq!(bench.asks(request(key)), "answer 7 NotFound");
+        assert_eq!(harness.request(request(key)), "answer 7 NotFound");
     }
 }
 
 #[test]
 fn a_child_that_is_asked_for_and_does_not_start_is_answered() {
-    let mut bench = Bench::three(Strategy::OneForOne);
-    bench.broken = vec![1, 3];
-    let added = bench.asks(ChildRequest::Add(Key(3), rules(Restart::Permanent)));
+    let mut harness = Harness::three(Strategy::OneForOne);
+    harness.broken = vec![1, 3];
+    let added = harness.request(ChildRequest::Add(Key(3), rules(Restart::Permanent)));
     assert_eq!(added, "start 3, forget 3, answer 7 Failed(broken)");
-    bench.asks(ChildRequest::Terminate(Key(1)));
-    let restarted = bench.asks(ChildRequest::Restart(Key(1)));
+    harness.request(ChildRequest::Terminate(Key(1)));
+    let restarted = harness.request(ChildRequest::Restart(Key(1)));
     assert_eq!(restarted, "start 1, answer 7 Failed(broken)");
-    assert_eq!(bench.machine.state(Key(1)), Some(State::Down));
+    assert_eq!(harness.machine.state(Key(1)), Some(State::Down));
 }
 
 #[test]
 fn a_temporary_child_that_is_terminated_is_forgotten() {
-    let mut bench = Bench::new(settings(Strategy::OneForOne), &[Restart::Temporary]);
-    bench.told();
+    let mut harness = Harness::new(settings(Strategy::OneForOne), &[Restart::Temporary]);
+    harness.take_actions();
     assert_eq!(
-        bench.asks(ChildRequest::Terminate(Key(0))),
+        harness.request(ChildRequest::Terminate(Key(0))),
         "shut 0, forget 0, answer 7 Done"
     );
 }
@@ -401,21 +413,24 @@ fn a_child_that_waits_for_its_restart_can_be_terminated() {
         backoff: Backoff::constant(Duration::from_secs(1)),
         ..settings(Strategy::OneForOne)
     };
-    let mut bench = Bench::new(settings, &[Restart::Permanent]);
-    bench.ends(0, "crash");
-    bench.told();
+    let mut harness = Harness::new(settings, &[Restart::Permanent]);
+    harness.exit(0, "crash");
+    harness.take_actions();
     assert_eq!(
-        bench.asks(ChildRequest::Restart(Key(0))),
+        harness.request(ChildRequest::Restart(Key(0))),
         "answer 7 Restarting"
     );
     assert_eq!(
-        bench.asks(ChildRequest::Delete(Key(0))),
+        harness.request(ChildRequest::Delete(Key(0))),
         "answer 7 Restarting"
     );
-    assert_eq!(bench.asks(ChildRequest::Terminate(Key(0))), "answer 7 Done");
-    bench.after(10_000);
-    assert_eq!(bench.told(), "");
-    assert_eq!(bench.machine.deadline(), None);
+    assert_eq!(
+        harness.request(ChildRequest::Terminate(Key(0))),
+        "answer 7 Done"
+    );
+    harness.after(10_000);
+    assert_eq!(harness.take_actions(), "");
+    assert_eq!(harness.machine.deadline(), None);
 }
 
 /// Stopping a supervisor also terminates a child that is still starting.
@@ -430,17 +445,17 @@ fn the_end_does_not_wait_for_a_start() {
     let started_late = Event::Started(Key(1));
     machine.step(Duration::ZERO, started_late, &mut actions);
     for key in [1, 0] {
-        let ended = Event::Ended(Key(key), reason("shutdown"));
-        machine.step(Duration::ZERO, ended, &mut actions);
+        let exited = Event::Exited(Key(key), reason("shutdown"));
+        machine.step(Duration::ZERO, exited, &mut actions);
     }
     assert_eq!(
         actions,
         [
             Action::Start(Key(0)),
             Action::Start(Key(1)),
-            Action::Shut(Key(1)),
-            Action::Shut(Key(0)),
-            Action::End(End::Stopped),
+            Action::Shutdown(Key(1)),
+            Action::Shutdown(Key(0)),
+            Action::Exit(ExitCause::Stopped),
         ]
     );
 }
@@ -448,24 +463,24 @@ fn the_end_does_not_wait_for_a_start() {
 #[test]
 fn children_that_lost_their_names_use_up_no_restarts() {
     let conflict = "{shutdown,{name_conflict,db,nil}}";
-    let mut bench = Bench::three(Strategy::OneForAll);
+    let mut harness = Harness::three(Strategy::OneForAll);
     for _ in 0..10 {
-        bench.ends(1, conflict);
-        assert_eq!(bench.told(), "start 1");
+        harness.exit(1, conflict);
+        assert_eq!(harness.take_actions(), "start 1");
     }
     // The child cannot run without its name, and stays down until a request starts it.
-    bench.broken = vec![1];
-    bench.ends(1, conflict);
-    assert_eq!(bench.told(), "start 1");
-    assert_eq!(bench.machine.state(Key(1)), Some(State::Down));
-    bench.broken.clear();
+    harness.broken = vec![1];
+    harness.exit(1, conflict);
+    assert_eq!(harness.take_actions(), "start 1");
+    assert_eq!(harness.machine.state(Key(1)), Some(State::Down));
+    harness.broken.clear();
     assert_eq!(
-        bench.asks(ChildRequest::Restart(Key(1))),
+        harness.request(ChildRequest::Restart(Key(1))),
         "start 1, answer 7 Started(Key(1))"
     );
 
-    let mut bench = Bench::new(settings(Strategy::OneForOne), &[Restart::Transient]);
-    assert_eq!(bench.told(), "start 0, ready");
-    bench.ends(0, conflict);
-    assert_eq!(bench.told(), "");
+    let mut harness = Harness::new(settings(Strategy::OneForOne), &[Restart::Transient]);
+    assert_eq!(harness.take_actions(), "start 0, ready");
+    harness.exit(0, conflict);
+    assert_eq!(harness.take_actions(), "");
 }

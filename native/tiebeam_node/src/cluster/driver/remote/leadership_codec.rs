@@ -32,7 +32,7 @@ pub(super) enum LeadershipRequest {
     /// Imports this backup.
     Import(Binary),
     /// A command for the core.
-    Ask(Request),
+    Command(Request),
 }
 
 impl LeadershipRequest {
@@ -42,10 +42,10 @@ impl LeadershipRequest {
         let Term::Tuple(elements) = request else {
             return match request.as_atom()?.as_str() {
                 "leader" => Some(Ok(Self::Leader)),
-                "step_down" => Some(Ok(Self::ask(Command::StepDown { to: None }))),
+                "step_down" => Some(Ok(Self::command(Command::StepDown { to: None }))),
                 "locks" => Some(Ok(Self::Locks)),
-                "voters" => Some(Ok(Self::ask(Command::Members))),
-                "force_new_cluster" => Some(Ok(Self::ask(Command::ForceNewGroup))),
+                "voters" => Some(Ok(Self::command(Command::Members))),
+                "force_new_cluster" => Some(Ok(Self::command(Command::ForceNewGroup))),
                 _ => None,
             };
         };
@@ -60,7 +60,7 @@ impl LeadershipRequest {
                 _ => return None,
             };
             let node = NodeName::parse(node.as_str()).map_err(|error| invalid(error.to_string()));
-            return Some(node.map(|node| Self::ask(command(node))));
+            return Some(node.map(|node| Self::command(command(node))));
         }
         let [Term::Atom(tag), Term::Atom(verb), arguments @ ..] = elements.as_slice() else {
             return None;
@@ -97,12 +97,12 @@ impl LeadershipRequest {
             }
             _ => return None,
         };
-        Some(command.map(Self::ask))
+        Some(command.map(Self::command))
     }
 
-    fn ask(command: Command) -> Self {
+    fn command(command: Command) -> Self {
         let timeout = core_duration(TIMEOUT);
-        Self::Ask(Request { command, timeout })
+        Self::Command(Request { command, timeout })
     }
 }
 
@@ -114,12 +114,12 @@ fn bytes(key: &Term) -> Result<Vec<u8>, Term> {
 }
 
 /// Returns `{ok, Node, Term}`, or `none`.
-pub(in crate::cluster::driver) fn leader(led: &Led) -> Term {
-    match &led.leader {
+pub(in crate::cluster::driver) fn leader(leadership: &Led) -> Term {
+    match &leadership.leader {
         Some(_) => Term::tuple([
             Term::atom("ok"),
-            node_term(led.leader.as_ref()),
-            Term::from(led.term),
+            node_term(leadership.leader.as_ref()),
+            Term::from(leadership.term),
         ]),
         None => Term::atom("none"),
     }
@@ -168,9 +168,8 @@ pub(in crate::cluster::driver) fn result(result: Result<Term, Term>) -> Term {
     }
 }
 
-/// Encodes the reply to a command.
-pub(in crate::cluster::driver) fn answer(answer: tiebeam_core::Answer) -> Term {
-    match granted(answer) {
+pub(in crate::cluster::driver) fn encode_reply(reply: tiebeam_core::Answer) -> Term {
+    match granted(reply) {
         Ok(Answer::Done(index)) => Term::tuple([Term::atom("ok"), Term::from(index)]),
         Ok(Answer::Value(None)) => Term::atom("not_found"),
         Ok(Answer::Value(Some(stored))) => {
@@ -178,7 +177,7 @@ pub(in crate::cluster::driver) fn answer(answer: tiebeam_core::Answer) -> Term {
             Term::tuple([Term::atom("ok"), value, revision])
         }
         Ok(Answer::Members(members)) => {
-            let members = members.iter().map(term::standing).collect::<Vec<_>>();
+            let members = members.iter().map(term::member_status).collect::<Vec<_>>();
             Term::tuple([Term::atom("ok"), Term::list(members)])
         }
         // The other replies belong to commands that cannot be sent remotely.
@@ -201,8 +200,8 @@ mod tests {
 
     use super::*;
 
-    fn told(given: group::Answer) -> String {
-        answer(tiebeam_core::Answer::Leadership(given)).to_string()
+    fn encoded(input: group::Answer) -> String {
+        encode_reply(tiebeam_core::Answer::Leadership(input)).to_string()
     }
 
     #[test]
@@ -219,11 +218,11 @@ mod tests {
             (Answer::Unknown, "{error,unknown}"),
             (Answer::Differs { revision: 3 }, "{error,{differs,3}}"),
         ];
-        for (given, text) in cases {
-            assert_eq!(told(given), text);
+        for (input, text) in cases {
+            assert_eq!(encoded(input), text);
         }
         assert_eq!(
-            answer(tiebeam_core::Answer::NoGroup).to_string(),
+            encode_reply(tiebeam_core::Answer::NoGroup).to_string(),
             "{error,no_group}"
         );
     }
@@ -251,7 +250,7 @@ mod tests {
             "force_new_cluster",
         ] {
             assert!(
-                matches!(parse(text), Some(Ok(LeadershipRequest::Ask(_)))),
+                matches!(parse(text), Some(Ok(LeadershipRequest::Command(_)))),
                 "{text}"
             );
         }

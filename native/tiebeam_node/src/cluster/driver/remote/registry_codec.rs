@@ -46,17 +46,17 @@ impl RegistryRequest {
         let default = Term::atom(DEFAULT_SCOPE);
         // Two request forms can have the same arity. The pid's position distinguishes them:
         // metadata follows it.
-        let question = match (verb.as_str(), arguments) {
+        let query = match (verb.as_str(), arguments) {
             ("names", []) => read(&default, Ok(Read::Names)),
             ("names", [scope]) => read(scope, Ok(Read::Names)),
             ("groups", []) => read(&default, Ok(Read::Groups)),
             ("groups", [scope]) => read(scope, Ok(Read::Groups)),
-            ("whereis", [name]) => read(&default, named(name, Read::Whereis)),
-            ("whereis", [scope, name]) => read(scope, named(name, Read::Whereis)),
-            ("lookup", [name]) => read(&default, named(name, Read::Lookup)),
-            ("lookup", [scope, name]) => read(scope, named(name, Read::Lookup)),
-            ("members", [group]) => read(&default, named(group, Read::Members)),
-            ("members", [scope, group]) => read(scope, named(group, Read::Members)),
+            ("whereis", [name]) => read(&default, parse_name(name, Read::Whereis)),
+            ("whereis", [scope, name]) => read(scope, parse_name(name, Read::Whereis)),
+            ("lookup", [name]) => read(&default, parse_name(name, Read::Lookup)),
+            ("lookup", [scope, name]) => read(scope, parse_name(name, Read::Lookup)),
+            ("members", [group]) => read(&default, parse_name(group, Read::Members)),
+            ("members", [scope, group]) => read(scope, parse_name(group, Read::Members)),
             ("register", [name, Term::Pid(pid)]) => register(&default, name, pid, None),
             ("register", [scope, name, Term::Pid(pid)]) => register(scope, name, pid, None),
             ("register", [scope, name, Term::Pid(pid), meta]) => {
@@ -71,15 +71,15 @@ impl RegistryRequest {
             ("leave", [scope, group, Term::Pid(pid)]) => leave(scope, group, pid),
             _ => return None,
         };
-        Some(question)
+        Some(query)
     }
 }
 
 impl Read {
     /// Serves the read from the local tables. Listing names or groups is linear in the table size.
-    pub(in crate::cluster::driver) fn answer(self, scope: &str, shared: Shared) -> Term {
+    pub(in crate::cluster::driver) fn serve(self, scope: &str, shared: Shared) -> Term {
         if scope == STRONG_SCOPE {
-            return self.answer_strong(&Registry::new(shared).strong());
+            return self.serve_strong(&Registry::new(shared).strong());
         }
         let shared = Shared {
             scope: scope.into(),
@@ -107,7 +107,7 @@ impl Read {
             Self::Names => {
                 let mut rows = Vec::new();
                 shared.table.each_name(scope, |name, row| {
-                    rows.push(triple(term_of(name), Registration::of(row.clone())));
+                    rows.push(triple(term_of(name), Registration::from_row(row.clone())));
                 });
                 Term::list(rows)
             }
@@ -115,7 +115,8 @@ impl Read {
                 let mut rows = Vec::new();
                 shared.table.each_group(scope, |group, members| {
                     let members = members.values().cloned();
-                    let members: Vec<Term> = members.map(Registration::of).map(pair).collect();
+                    let members: Vec<Term> =
+                        members.map(Registration::from_row).map(pair).collect();
                     rows.push(Term::tuple([term_of(group), Term::list(members)]));
                 });
                 Term::list(rows)
@@ -123,7 +124,7 @@ impl Read {
         }
     }
 
-    fn answer_strong(self, names: &StrongNames) -> Term {
+    fn serve_strong(self, names: &StrongNames) -> Term {
         let nil = || Term::atom("nil");
         let found = |name: &Name| {
             let found = names.lookup(name)?;
@@ -176,7 +177,7 @@ fn read(scope: &Term, read: Result<Read, Term>) -> Result<RegistryRequest, Term>
     Ok(RegistryRequest::Read { scope, read: read? })
 }
 
-fn named(name: &Term, read: fn(Name) -> Read) -> Result<Read, Term> {
+fn parse_name(name: &Term, read: fn(Name) -> Read) -> Result<Read, Term> {
     name_of(name).map(read)
 }
 
@@ -265,7 +266,7 @@ fn meta_of(meta: Option<&Term>) -> Arc<[u8]> {
 }
 
 /// The error for an attempt to remove names or memberships of another node's processes.
-pub(super) fn not_theirs(pid: &Pid) -> Term {
+pub(super) fn not_owner_error(pid: &Pid) -> Term {
     invalid(format!(
         "not permitted: {pid:?} runs on {}; only that node can remove its names and memberships",
         pid.node
@@ -274,12 +275,11 @@ pub(super) fn not_theirs(pid: &Pid) -> Term {
 
 /// Builds `{error, {invalid, Text}}`, where the text describes the problem and any limit.
 pub(in crate::cluster::driver) fn invalid(text: String) -> Term {
-    let why = Term::tuple([Term::atom("invalid"), Term::from(text)]);
-    Term::tuple([Term::atom("error"), why])
+    let reason = Term::tuple([Term::atom("invalid"), Term::from(text)]);
+    Term::tuple([Term::atom("error"), reason])
 }
 
-/// Encodes the reply to a command.
-pub(in crate::cluster::driver) fn answer(result: Result<(), RegistryError>) -> Term {
+pub(in crate::cluster::driver) fn encode_reply(result: Result<(), RegistryError>) -> Term {
     let error = |reason| Term::tuple([Term::atom("error"), reason]);
     match result {
         Ok(()) => Term::atom("ok"),

@@ -66,12 +66,12 @@ impl Kv {
                 command: Command::Get { key, read },
                 timeout: core_duration(self.shared.timeout),
             }),
-            asked: Requester::Export(sender),
+            requester: Requester::Export(sender),
         };
         let sent = self.shared.requests.send(request).await;
         sent.map_err(|_| LeadershipError::Ended)?;
-        let (answer, backup) = receiver.await.map_err(|_| LeadershipError::Ended)?;
-        granted(answer)?;
+        let (reply, backup) = receiver.await.map_err(|_| LeadershipError::Ended)?;
+        granted(reply)?;
         backup.ok_or(LeadershipError::NoQuorum)
     }
 

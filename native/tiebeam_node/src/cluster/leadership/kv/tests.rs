@@ -16,16 +16,16 @@ async fn the_pages_of_a_list_share_one_timeout() {
     let cluster = node.cluster(ClusterConfig::lan()).await.unwrap();
     let mut kv = cluster.kv();
     // The test stands in for the driver, and replies slowly.
-    let (requests, mut asked) = mpsc::channel(1);
+    let (requests, mut request_rx) = mpsc::channel(1);
     kv.shared.requests = requests;
     let pages = async {
         let mut timeouts = Vec::new();
         for more in [true, true, false] {
-            let request = asked.recv().await.unwrap();
+            let request = request_rx.recv().await.unwrap();
             let tiebeam_core::Command::Leadership(Request { timeout, .. }) = request.command else {
                 panic!("a question for the group");
             };
-            let Requester::Handle(answer) = request.asked else {
+            let Requester::Handle(reply) = request.requester else {
                 panic!("a question of a handle");
             };
             timeouts.push(timeout);
@@ -36,7 +36,7 @@ async fn the_pages_of_a_list_share_one_timeout() {
             };
             let rows = vec![(b"key".to_vec(), stored)];
             let page = tiebeam_core::Answer::Leadership(Answer::Values { rows, more });
-            answer.send(page).unwrap();
+            reply.send(page).unwrap();
         }
         timeouts
     };

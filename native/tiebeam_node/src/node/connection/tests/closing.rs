@@ -14,10 +14,10 @@ const TICK: [u8; 4] = [0; 4];
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_peer_may_write_until_it_has_read_the_end() {
-    let mut scene = Scene::new();
-    scene.connection.close(Reason::Disconnect);
+    let mut fixture = Fixture::new();
+    fixture.connection.close(Reason::Disconnect);
     let start = Instant::now();
-    assert_eq!(scene.running.await.unwrap(), Reason::Disconnect);
+    assert_eq!(fixture.running.await.unwrap(), Reason::Disconnect);
     assert_eq!(
         start.elapsed(),
         Duration::ZERO,
@@ -25,22 +25,22 @@ async fn a_slow_peer_may_write_until_it_has_read_the_end() {
     );
 
     sleep(LAST_READ / 2).await;
-    scene.stream.write_all(&TICK).await.unwrap();
-    assert_eq!(scene.stream.read(&mut [0]).await.unwrap(), 0);
-    drop(scene.stream);
-    scene.connection.closed_by_peer().await;
+    fixture.stream.write_all(&TICK).await.unwrap();
+    assert_eq!(fixture.stream.read(&mut [0]).await.unwrap(), 0);
+    drop(fixture.stream);
+    fixture.connection.closed_by_peer().await;
     assert_eq!(start.elapsed(), LAST_READ / 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_never_closes_its_side_is_given_up() {
-    let mut scene = Scene::new();
-    scene.connection.close(Reason::Disconnect);
+    let mut fixture = Fixture::new();
+    fixture.connection.close(Reason::Disconnect);
     let start = Instant::now();
-    scene.running.await.unwrap();
-    scene.connection.closed_by_peer().await;
+    fixture.running.await.unwrap();
+    fixture.connection.closed_by_peer().await;
     assert_eq!(start.elapsed(), LAST_READ);
-    assert!(scene.stream.write_all(&TICK).await.is_err());
+    assert!(fixture.stream.write_all(&TICK).await.is_err());
 }
 
 /// The write half of a socket whose peer has closed.
@@ -62,20 +62,22 @@ impl AsyncWrite for Broken {
 
 #[tokio::test(start_paused = true)]
 async fn the_last_message_of_a_peer_arrives_although_a_write_has_failed() {
-    let mut scene = Scene::new();
-    let (process, mut mailbox) = scene.process();
+    let mut fixture = Fixture::new();
+    let (process, mut mailbox) = fixture.process();
     // The connection installs its stream when it starts running.
     tokio::task::yield_now().await;
-    scene.connection.outbox().line = Some(WriteStream::new(Broken));
+    fixture.connection.outbox().stream = Some(WriteStream::new(Broken));
     // The first tick is the write that fails.
     sleep(TICK_TIME / 4 + LAST_READ / 2).await;
 
-    let farewell = Control::Send {
-        from: Some(scene.theirs(1)),
+    let last_message = Control::Send {
+        from: Some(fixture.theirs(1)),
         to: process.pid.clone(),
     };
-    scene.send(farewell, Some(Term::atom("farewell"))).await;
-    drop(scene.stream);
-    assert_eq!(scene.running.await.unwrap(), Reason::Closed);
+    fixture
+        .send(last_message, Some(Term::atom("farewell")))
+        .await;
+    drop(fixture.stream);
+    assert_eq!(fixture.running.await.unwrap(), Reason::Closed);
     assert!(mailbox.try_recv().is_ok());
 }

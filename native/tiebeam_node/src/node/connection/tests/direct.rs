@@ -12,7 +12,7 @@ use crate::node::connection::{Direct, socket};
 use crate::node::runtime::{Schedulers, Work};
 
 struct Leased {
-    scene: Scene,
+    fixture: Fixture,
     schedulers: Schedulers,
     processes: Vec<Work<()>>,
     echo: Pid,
@@ -26,27 +26,27 @@ impl Leased {
         let (frozen, thawed) = blocking::channel();
         spawn_blocking(move || thawed.recv());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut far = TcpStream::connect(listener.local_addr().unwrap())
+        let mut remote = TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
         let (reader, writer) = socket::split(listener.accept().await.unwrap().0);
         let schedulers = Schedulers::start(Handle::current(), 1).unwrap();
         let direct = Some(Direct::new(reader.clone(), schedulers.clone()));
         let router = Router::new(Atom::of("rust@h"), 7, false, Limits::default(), 1);
-        let scene = Scene::run_by(
+        let fixture = Fixture::run_by(
             router,
             64 << 20,
             |_| {},
             |connection, router, mut pipe| {
                 tokio::spawn(
-                    async move { tokio::io::copy_bidirectional(&mut pipe, &mut far).await },
+                    async move { tokio::io::copy_bidirectional(&mut pipe, &mut remote).await },
                 );
                 connection.run(reader, writer, direct, &[], TICK_TIME, router)
             },
         );
         let mut leased = Self {
-            echo: scene.theirs(1),
-            scene,
+            echo: fixture.theirs(1),
+            fixture,
             schedulers,
             processes: Vec::new(),
             _frozen: frozen,
@@ -58,9 +58,9 @@ impl Leased {
 
     /// Starts a process that replies to each message.
     fn serve(&mut self, handle: impl Fn(Term) -> Term + Send + 'static) -> Pid {
-        let (entry, mut mailbox) = self.scene.process();
-        let (pid, to) = (entry.pid.clone(), self.scene.theirs(1));
-        let router = Arc::clone(&self.scene.router);
+        let (entry, mut mailbox) = self.fixture.process();
+        let (pid, to) = (entry.pid.clone(), self.fixture.theirs(1));
+        let router = Arc::clone(&self.fixture.router);
         self.processes.push(self.schedulers.spawn(async move {
             while let Some(Item::Message { message, .. }) = mailbox.recv().await {
                 let to = Destination::Pid(to.clone());
@@ -73,8 +73,8 @@ impl Leased {
     }
 
     async fn send(&mut self, to: Pid, message: Term) {
-        let from = Some(self.scene.theirs(1));
-        self.scene
+        let from = Some(self.fixture.theirs(1));
+        self.fixture
             .send(Control::Send { from, to }, Some(message))
             .await;
     }
@@ -84,7 +84,7 @@ impl Leased {
             self.send(self.echo.clone(), message.clone()).await;
         }
         for message in messages {
-            assert_eq!(self.scene.next().await.1.as_ref(), Some(message));
+            assert_eq!(self.fixture.next().await.1.as_ref(), Some(message));
         }
     }
 
@@ -128,7 +128,7 @@ async fn a_reply_may_exceed_the_socket_buffer() {
     let large = || Term::binary(vec![7; 32 << 20]);
     let server = leased.serve(move |_| large());
     leased.send(server, 0.into()).await;
-    assert!(leased.scene.next().await.1 == Some(large()));
+    assert!(leased.fixture.next().await.1 == Some(large()));
     leased.assert_echoes(&[1.into()]).await;
 }
 
@@ -146,7 +146,7 @@ async fn a_handler_that_blocks_delays_only_itself() {
     leased.pass_ticks().await;
     leased.assert_echoes(&[1.into()]).await;
     release.send(2.into()).unwrap();
-    assert_eq!(leased.scene.next().await.1, Some(2.into()));
+    assert_eq!(leased.fixture.next().await.1, Some(2.into()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,24 +173,24 @@ async fn an_idle_connection_has_no_lease() {
 #[tokio::test(start_paused = true)]
 async fn a_leased_connection_closes_for_the_usual_reasons() {
     let mut leased = Leased::new().await;
-    leased.scene.stream.shutdown().await.unwrap();
-    assert_eq!((&mut leased.scene.running).await.unwrap(), Reason::Closed);
+    leased.fixture.stream.shutdown().await.unwrap();
+    assert_eq!((&mut leased.fixture.running).await.unwrap(), Reason::Closed);
 
     let mut leased = Leased::new().await;
     leased
-        .scene
+        .fixture
         .stream
         .write_all(&[0, 0, 0, 1, 0])
         .await
         .unwrap();
-    let reason = (&mut leased.scene.running).await.unwrap();
+    let reason = (&mut leased.fixture.running).await.unwrap();
     assert!(matches!(reason, Reason::Protocol(_)), "{reason:?}");
 
     let mut leased = Leased::new().await;
-    leased.scene.connection.close(Reason::Disconnect);
+    leased.fixture.connection.close(Reason::Disconnect);
     leased.pass_ticks().await;
     assert_eq!(
-        (&mut leased.scene.running).await.unwrap(),
+        (&mut leased.fixture.running).await.unwrap(),
         Reason::Disconnect
     );
 }

@@ -7,28 +7,30 @@ use super::*;
 
 const QUEUE: usize = 64 << 20;
 
-fn of_size(bytes: usize) -> Term {
+fn payload_of_size(bytes: usize) -> Term {
     Term::from(Bytes::from(vec![7; bytes]))
 }
 
-impl Scene {
+impl Fixture {
     /// Spawns `count` processes that send requests or ordinary messages of this size forever.
     fn senders(&self, count: usize, bytes: usize, requests: bool) -> JoinSet<()> {
         let mut senders = JoinSet::new();
         for _ in 0..count {
-            let (by, mailbox) = self.process();
+            let (entry, mailbox) = self.process();
             let (router, connection) = (Arc::clone(&self.router), Arc::clone(&self.connection));
             let to = Destination::Pid(self.theirs(1));
-            let message = of_size(bytes);
+            let message = payload_of_size(bytes);
             senders.spawn(async move {
                 let _mailbox = mailbox;
                 loop {
                     if requests {
-                        connection.room_for_request(&by.pid, &message).await;
+                        connection
+                            .wait_for_request_capacity(&entry.pid, &message)
+                            .await;
                     } else {
-                        connection.room(&by.pid, &message).await;
+                        connection.wait_for_capacity(&entry.pid, &message).await;
                     }
-                    let sent = router.send(&by, &by.pid, to.clone(), message.clone());
+                    let sent = router.send(&entry, &entry.pid, to.clone(), message.clone());
                     sent.unwrap();
                     yield_now().await;
                 }
@@ -39,15 +41,15 @@ impl Scene {
 
     /// Reads other senders' messages until `sender` has capacity for `bytes`. Returns the number
     /// read.
-    async fn read_until_room(&mut self, sender: &Pid, bytes: usize) -> usize {
+    async fn read_until_capacity(&mut self, sender: &Pid, bytes: usize) -> usize {
         let connection = Arc::clone(&self.connection);
-        let message = of_size(bytes);
-        let mut room = std::pin::pin!(connection.room(sender, &message));
+        let message = payload_of_size(bytes);
+        let mut capacity = std::pin::pin!(connection.wait_for_capacity(sender, &message));
         let mut read = 0;
         loop {
             tokio::select! {
                 biased;
-                () = &mut room => return read,
+                () = &mut capacity => return read,
                 _ = self.next() => read += 1,
             }
             assert!(read < 1_000, "no room, although the peer reads");
@@ -58,19 +60,24 @@ impl Scene {
 /// One task of a process sends a file in chunks, while another sends a report.
 #[tokio::test(start_paused = true)]
 async fn a_large_message_has_its_turn_among_many_of_its_own_process() {
-    let mut scene = Scene::after(QUEUE, |_| {});
-    let (sender, _mailbox) = scene.process();
-    let (router, to) = (Arc::clone(&scene.router), Destination::Pid(scene.theirs(1)));
-    let by = Arc::clone(&sender);
+    let mut fixture = Fixture::after(QUEUE, |_| {});
+    let (sender, _mailbox) = fixture.process();
+    let (router, to) = (
+        Arc::clone(&fixture.router),
+        Destination::Pid(fixture.theirs(1)),
+    );
+    let entry = Arc::clone(&sender);
     let file = tokio::spawn(async move {
-        let part = of_size(200 << 10);
+        let part = payload_of_size(200 << 10);
         loop {
-            router.room(&by.pid, &to, &part).await;
-            router.send(&by, &by.pid, to.clone(), part.clone()).unwrap();
+            router.wait_for_capacity(&entry.pid, &to, &part).await;
+            router
+                .send(&entry, &entry.pid, to.clone(), part.clone())
+                .unwrap();
         }
     });
-    scene.next().await;
-    let read = scene.read_until_room(&sender.pid, 3 << 20).await;
+    fixture.next().await;
+    let read = fixture.read_until_capacity(&sender.pid, 3 << 20).await;
     assert!(read > 0, "the test must make the report wait");
     file.abort();
 }
@@ -78,23 +85,23 @@ async fn a_large_message_has_its_turn_among_many_of_its_own_process() {
 /// Cluster messages never wait, and are only sent if few bytes are queued ahead of them.
 #[tokio::test(start_paused = true)]
 async fn many_that_wait_leave_room_for_messages_that_do_not() {
-    let mut scene = Scene::after(QUEUE, |_| {});
-    let _sending = scene.senders(1_000, 10 << 10, false);
+    let mut fixture = Fixture::after(QUEUE, |_| {});
+    let _sending = fixture.senders(1_000, 10 << 10, false);
     for _ in 0..3_000 {
-        scene.next().await;
-        let ahead = scene.connection.ahead();
-        assert!(ahead <= 4 << 20, "{ahead} bytes are ahead");
+        fixture.next().await;
+        let bytes_ahead = fixture.connection.bytes_ahead();
+        assert!(bytes_ahead <= 4 << 20, "{bytes_ahead} bytes are ahead");
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "full tier"]
 async fn many_large_messages_that_wait_are_not_refused() {
-    let mut scene = Scene::after(256 << 20, |_| {});
+    let mut fixture = Fixture::after(256 << 20, |_| {});
     // A sender panics if its message is refused.
-    let mut sending = scene.senders(1_100, 100 << 10, false);
+    let mut sending = fixture.senders(1_100, 100 << 10, false);
     for _ in 0..1_100 {
-        scene.next().await;
+        fixture.next().await;
     }
     assert!(sending.try_join_next().is_none());
 }
@@ -102,17 +109,17 @@ async fn many_large_messages_that_wait_are_not_refused() {
 /// Requests may fill the queue further than messages do.
 #[tokio::test(start_paused = true)]
 async fn a_message_has_its_turn_among_many_large_requests() {
-    let mut scene = Scene::after(QUEUE, |_| {});
-    let (answering, _mailbox) = scene.process();
-    let _asking = scene.senders(8, 500 << 10, true);
+    let mut fixture = Fixture::after(QUEUE, |_| {});
+    let (responder, _mailbox) = fixture.process();
+    let _requesters = fixture.senders(8, 500 << 10, true);
     // A message that does not fit alongside them must not block others.
-    let (dumping, _mailbox) = scene.process();
-    let connection = Arc::clone(&scene.connection);
+    let (dumping, _mailbox) = fixture.process();
+    let connection = Arc::clone(&fixture.connection);
     let _dump = tokio::spawn(async move {
-        let dump = of_size(QUEUE - (3 << 20));
-        connection.room(&dumping.pid, &dump).await;
+        let dump = payload_of_size(QUEUE - (3 << 20));
+        connection.wait_for_capacity(&dumping.pid, &dump).await;
     });
-    scene.next().await;
-    let read = scene.read_until_room(&answering.pid, 100 << 10).await;
+    fixture.next().await;
+    let read = fixture.read_until_capacity(&responder.pid, 100 << 10).await;
     assert!(read > 0, "the test must make the answer wait");
 }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use super::*;
 use crate::node::connection::LINGER;
 
-impl Scene {
+impl Fixture {
     /// Reads the frames written so far, without yielding to other tasks.
     fn frames_so_far(&mut self) -> Vec<Frame> {
         let mut bytes = vec![0; 64 << 10];
@@ -22,7 +22,7 @@ impl Scene {
     }
 
     /// Sends a message to a local process and waits for its delivery.
-    async fn say(&mut self, to: &Entry, mailbox: &mut mpsc::UnboundedReceiver<Item>) {
+    async fn deliver(&mut self, to: &Entry, mailbox: &mut mpsc::UnboundedReceiver<Item>) {
         let to = to.pid.clone();
         let control = Control::Send { from: None, to };
         self.send(control, Some(Term::atom("hello"))).await;
@@ -30,9 +30,11 @@ impl Scene {
     }
 
     /// Sends a message from a local process to the peer.
-    fn answer(&self, by: &Arc<Entry>, answer: impl Into<Term>) {
+    fn reply(&self, sender: &Arc<Entry>, reply: impl Into<Term>) {
         let to = Destination::Pid(self.theirs(1));
-        self.router.send(by, &by.pid, to, answer.into()).unwrap();
+        self.router
+            .send(sender, &sender.pid, to, reply.into())
+            .unwrap();
     }
 }
 
@@ -46,78 +48,78 @@ fn payloads(frames: Vec<Frame>) -> Vec<Term> {
 
 #[tokio::test(start_paused = true)]
 async fn who_answers_writes_and_messages_in_a_row_go_together() {
-    let mut scene = Scene::new();
-    let (entry, mut mailbox) = scene.process();
+    let mut fixture = Fixture::new();
+    let (entry, mut mailbox) = fixture.process();
     for _ in 0..2 {
         for number in 0..3 {
-            scene.say(&entry, &mut mailbox).await;
-            scene.answer(&entry, number);
-            assert_eq!(payloads(scene.frames_so_far()), [Term::from(number)]);
+            fixture.deliver(&entry, &mut mailbox).await;
+            fixture.reply(&entry, number);
+            assert_eq!(payloads(fixture.frames_so_far()), [Term::from(number)]);
         }
         for round in 0..3 {
-            scene.say(&entry, &mut mailbox).await;
+            fixture.deliver(&entry, &mut mailbox).await;
             for number in 0..10 {
-                scene.answer(&entry, number);
+                fixture.reply(&entry, number);
             }
             // The first message of the first round still looks like a single reply.
-            let at_once = payloads(scene.frames_so_far());
-            assert_eq!(at_once.len(), usize::from(round == 0));
-            for number in at_once.len()..10 {
-                assert_eq!(scene.next().await.1, Some(Term::from(number as i64)));
+            let immediate = payloads(fixture.frames_so_far());
+            assert_eq!(immediate.len(), usize::from(round == 0));
+            for number in immediate.len()..10 {
+                assert_eq!(fixture.next().await.1, Some(Term::from(number as i64)));
             }
         }
         // One more message ends the burst.
-        scene.say(&entry, &mut mailbox).await;
-        scene.answer(&entry, 0);
-        scene.next().await;
+        fixture.deliver(&entry, &mut mailbox).await;
+        fixture.reply(&entry, 0);
+        fixture.next().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_writer_goes_on_where_the_stream_took_no_more() {
-    let mut scene = Scene::new();
-    let (entry, mut mailbox) = scene.process();
+    let mut fixture = Fixture::new();
+    let (entry, mut mailbox) = fixture.process();
     // The stream buffers four of these and part of a fifth.
-    let answer = |number: u8| Term::binary(vec![number; 15_000]);
+    let reply = |number: u8| Term::binary(vec![number; 15_000]);
     for number in 0..10 {
-        scene.say(&entry, &mut mailbox).await;
-        scene.answer(&entry, answer(number));
+        fixture.deliver(&entry, &mut mailbox).await;
+        fixture.reply(&entry, reply(number));
     }
     for number in 0..10 {
-        assert_eq!(scene.next().await.1, Some(answer(number)));
+        assert_eq!(fixture.next().await.1, Some(reply(number)));
     }
-    scene.connection.flushed().await;
-    assert_eq!(scene.connection.queued(), 0);
+    fixture.connection.flushed().await;
+    assert_eq!(fixture.connection.queued(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_monitor_goes_with_the_next_message_or_a_moment_later() {
-    let mut scene = Scene::new();
-    let (entry, mut mailbox) = scene.process();
-    let theirs = scene.theirs(1);
-    let mut ended = async |scene: &mut Scene| {
-        let reference = scene
+    let mut fixture = Fixture::new();
+    let (entry, mut mailbox) = fixture.process();
+    let theirs = fixture.theirs(1);
+    let mut exited = async |fixture: &mut Fixture| {
+        let reference = fixture
             .router
             .monitor(&entry, Destination::Pid(theirs.clone()));
-        assert!(matches!(scene.next().await.0, Control::Monitor { .. }));
-        scene.say(&entry, &mut mailbox).await;
-        scene.router.demonitor(&entry, &reference);
-        assert_eq!(scene.frames_so_far(), []);
+        assert!(matches!(fixture.next().await.0, Control::Monitor { .. }));
+        fixture.deliver(&entry, &mut mailbox).await;
+        fixture.router.demonitor(&entry, &reference);
+        assert_eq!(fixture.frames_so_far(), []);
     };
-    ended(&mut scene).await;
-    scene.answer(&entry, 1);
-    let together = scene.frames_so_far();
-    assert_eq!(together.len(), 2);
+    exited(&mut fixture).await;
+    fixture.reply(&entry, 1);
+    let batched = fixture.frames_so_far();
+    assert_eq!(batched.len(), 2);
     assert!(matches!(
-        together[0],
+        batched[0],
         Frame::Message {
             control: Control::Demonitor { .. },
             ..
         }
     ));
 
-    ended(&mut scene).await;
+    exited(&mut fixture).await;
     let before = tokio::time::Instant::now();
-    assert!(matches!(scene.next().await.0, Control::Demonitor { .. }));
+    assert!(matches!(fixture.next().await.0, Control::Demonitor { .. }));
     assert!(before.elapsed() <= LINGER + Duration::from_millis(1));
 }

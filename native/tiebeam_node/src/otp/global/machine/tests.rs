@@ -77,14 +77,14 @@ impl Script {
 
     fn plain(&mut self, text: &str) -> &mut Self {
         let text = text.replace("#T", &self.my_tag.to_string());
-        let message = Message::of_plain(term(&text)).expect("well formed");
+        let message = Message::from_plain(term(&text)).expect("well formed");
         self.event(Event::Received(message))
     }
 
     /// In the text, `#T` stands for the local session tag.
     fn cast(&mut self, text: &str) -> &mut Self {
         let text = text.replace("#T", &self.my_tag.to_string());
-        let message = Message::of_cast(term(&text)).expect("well formed");
+        let message = Message::from_cast(term(&text)).expect("well formed");
         self.event(Event::Received(message.expect("of this protocol")))
     }
 
@@ -93,10 +93,10 @@ impl Script {
         self.event(Event::Woke)
     }
 
-    fn ask(&mut self, from: &str, request: &str) -> Term {
-        let request = NameServerRequest::of_term(term(request)).expect("well formed");
+    fn request(&mut self, from: &str, request: &str) -> Term {
+        let request = NameServerRequest::from_term(term(request)).expect("well formed");
         let (ticket, from) = (Ticket(9), pid(from));
-        self.event(Event::Asked {
+        self.event(Event::Request {
             ticket,
             from,
             request,
@@ -148,23 +148,22 @@ impl Script {
 
     /// Replies to the only pending call.
     #[track_caller]
-    fn answer(&mut self, request: &str, answer: Option<&str>) -> &mut Self {
+    fn reply(&mut self, request: &str, reply: Option<&str>) -> &mut Self {
         let calls = self.calls();
-        let [(call, from, made)] = calls.as_slice() else {
+        let [(call, from, actual)] = calls.as_slice() else {
             panic!("expected a call of {request}, got {calls:?}")
         };
-        assert_eq!(made, request);
-        self.event(Event::Answered {
+        assert_eq!(actual, request);
+        self.event(Event::Reply {
             from: *from,
             call: *call,
-            answer: answer.map(term),
+            reply: reply.map(term),
         })
     }
 
-    /// Exchanges both hellos.
-    fn greeted(&mut self) -> &mut Self {
+    fn exchange_hellos(&mut self) -> &mut Self {
         self.event(Event::NodeUp(b()));
-        self.note_tag();
+        self.record_tag();
         self.cast(&hello_of_b(-5))
     }
 
@@ -177,7 +176,7 @@ impl Script {
             .count()
     }
 
-    fn note_tag(&mut self) {
+    fn record_tag(&mut self) {
         for hello in self.sent("b@h") {
             if let Some([kind, version, ..]) = hello.as_tuple()
                 && kind.is_atom("init_connect")
@@ -189,9 +188,9 @@ impl Script {
     }
 
     /// Acquires the lock on this side, and notifies the peer.
-    fn asking(&mut self) -> &mut Self {
+    fn acquire_lock(&mut self) -> &mut Self {
         let lock = format!("b@h {{set_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}");
-        self.greeted().after(200).answer(&lock, Some("true"))
+        self.exchange_hellos().after(200).reply(&lock, Some("true"))
     }
 
     fn del_lock() -> String {
@@ -200,11 +199,11 @@ impl Script {
 
     /// Merges the two nodes into one cluster.
     fn joined(&mut self) -> &mut Self {
-        self.asking()
+        self.acquire_lock()
             .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"));
         self.cast("{exchange,b@h,[],[],#T}");
         self.cast("{resolved,b@h,[],[],unused,[],#T}");
-        self.answer(&Self::del_lock(), Some("true"));
+        self.reply(&Self::del_lock(), Some("true"));
         assert!(self.machine.locks.is_empty() && self.machine.sessions.is_empty());
         self
     }
@@ -240,7 +239,7 @@ fn two_nodes_meet() {
         outcome: Outcome::Done
     }));
 
-    script.event(Event::NodeUp(b())).note_tag();
+    script.event(Event::NodeUp(b())).record_tag();
     let hello =
         format!("{{init_connect,{{8,#T}},a@h,{{locker,no_longer_a_pid,#{{}},{LOCKER_A}}}}}");
     script.expect_sent("b@h", &[&hello]);
@@ -257,7 +256,7 @@ fn two_nodes_meet() {
     let lock = format!("{{global,[{LOCKER_A},{LOCKER_B}]}}");
     script
         .after(1)
-        .answer(&format!("b@h {{set_lock,{lock}}}"), Some("true"))
+        .reply(&format!("b@h {{set_lock,{lock}}}"), Some("true"))
         .expect_sent("b@h", &[&format!("{{lock_set,{LOCKER_A},true,[],-5}}")])
         .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
         .expect_sent(
@@ -272,10 +271,10 @@ fn two_nodes_meet() {
         |action| matches!(action, Action::Watch { pid: p, .. } if *p == pid("#Pid<b@h,9,0,1>")),
     );
     assert!(watched, "{:?}", script.actions);
-    script.answer(&format!("b@h {{del_lock,{lock}}}"), Some("true"));
+    script.reply(&format!("b@h {{del_lock,{lock}}}"), Some("true"));
     assert!(script.machine.locks.is_empty());
     assert_eq!(script.machine.names.all().len(), 2);
-    assert_eq!(script.ask(REGISTRAR_B, "get_synced"), term("[b@h]"));
+    assert_eq!(script.request(REGISTRAR_B, "get_synced"), term("[b@h]"));
 }
 
 /// A node outside the session learns of the new node while the lock is held.
@@ -285,7 +284,7 @@ fn a_third_node_learns_of_a_new_one() {
     script.joined();
     let lock = "{global,[#Pid<b@h,64,0,1>,#Pid<c@h,64,0,1>]}";
     assert_eq!(
-        script.ask(LOCKER_B, &format!("{{set_lock,{lock}}}")),
+        script.request(LOCKER_B, &format!("{{set_lock,{lock}}}")),
         term("true")
     );
     script.cast(&format!(
@@ -306,7 +305,7 @@ fn a_third_node_learns_of_a_new_one() {
         .event(Event::NodeUp(Atom::of("c@h")))
         .expect_sent("c@h", &[]);
     script.cast("{in_sync,c@h,true}");
-    assert_eq!(script.ask(LOCKER_B, "get_synced"), term("[b@h,c@h]"));
+    assert_eq!(script.request(LOCKER_B, "get_synced"), term("[b@h,c@h]"));
 }
 
 #[test]
@@ -363,14 +362,14 @@ fn names_come_in_only_under_the_lock_that_they_were_agreed_under() {
     assert!(has_name(&script), "no lock, and none was lost");
 
     let mut script = Script::new();
-    script.ask(LOCKER_B, "{set_lock,{global,other}}");
+    script.request(LOCKER_B, "{set_lock,{global,other}}");
     script.cast(&insert("one"));
     assert!(!has_name(&script), "another lock");
     script.cast(&insert("other"));
     assert!(has_name(&script), "the same lock");
 
     let mut script = Script::new();
-    script.ask(LOCKER_B, "{set_lock,{global,one}}");
+    script.request(LOCKER_B, "{set_lock,{global,one}}");
     let watch = script.actions.iter().find_map(|action| match action {
         Action::Watch { watch, .. } => Some(*watch),
         _ => None,
@@ -384,27 +383,39 @@ fn names_come_in_only_under_the_lock_that_they_were_agreed_under() {
 fn a_registration_counts_only_for_a_holder_of_the_lock() {
     let mut script = Script::new();
     let register = "{register,n,#Pid<b@h,9,0,1>,fun m:f/3}";
-    script.ask(LOCKER_B, &format!("{{set_lock,{{global,{LOCKER_B}}}}}"));
+    script.request(LOCKER_B, &format!("{{set_lock,{{global,{LOCKER_B}}}}}"));
     // A late message, whose sender has lost the lock since.
-    assert_eq!(script.ask(REGISTRAR_B, register), term("yes"));
+    assert_eq!(script.request(REGISTRAR_B, register), term("yes"));
     assert_eq!(script.machine.names.pid(&Term::atom("n")), None);
-    assert_eq!(script.ask(LOCKER_B, register), term("yes"));
+    assert_eq!(script.request(LOCKER_B, register), term("yes"));
     assert!(script.machine.names.pid(&Term::atom("n")).is_some());
-    assert_eq!(script.ask(LOCKER_B, "{unregister,n}"), term("ok"));
+    assert_eq!(script.request(LOCKER_B, "{unregister,n}"), term("ok"));
     assert_eq!(script.machine.names.pid(&Term::atom("n")), None);
 }
 
 #[test]
 fn a_lock_is_shared_by_those_with_the_same_requester_and_freed_by_the_last() {
     let mut script = Script::new();
-    assert_eq!(script.ask(LOCKER_B, "{set_lock,{r,x}}"), term("true"));
-    assert_eq!(script.ask(LOCKER_B, "{set_lock,{r,x}}"), term("true"));
-    assert_eq!(script.ask(REGISTRAR_B, "{set_lock,{r,x}}"), term("true"));
-    assert_eq!(script.ask(REGISTRAR_B, "{set_lock,{r,y}}"), term("false"));
-    assert_eq!(script.ask(LOCKER_B, "{del_lock,{r,y}}"), term("true"));
-    assert_eq!(script.ask(LOCKER_B, "{del_lock,{r,x}}"), term("true"));
-    assert_eq!(script.ask(REGISTRAR_B, "{set_lock,{r,y}}"), term("false"));
-    assert_eq!(script.ask(REGISTRAR_B, "{del_lock,{r,x}}"), term("true"));
+    assert_eq!(script.request(LOCKER_B, "{set_lock,{r,x}}"), term("true"));
+    assert_eq!(script.request(LOCKER_B, "{set_lock,{r,x}}"), term("true"));
+    assert_eq!(
+        script.request(REGISTRAR_B, "{set_lock,{r,x}}"),
+        term("true")
+    );
+    assert_eq!(
+        script.request(REGISTRAR_B, "{set_lock,{r,y}}"),
+        term("false")
+    );
+    assert_eq!(script.request(LOCKER_B, "{del_lock,{r,y}}"), term("true"));
+    assert_eq!(script.request(LOCKER_B, "{del_lock,{r,x}}"), term("true"));
+    assert_eq!(
+        script.request(REGISTRAR_B, "{set_lock,{r,y}}"),
+        term("false")
+    );
+    assert_eq!(
+        script.request(REGISTRAR_B, "{del_lock,{r,x}}"),
+        term("true")
+    );
     assert!(script.machine.locks.is_empty());
 }
 
@@ -412,7 +423,7 @@ fn a_lock_is_shared_by_those_with_the_same_requester_and_freed_by_the_last() {
 #[test]
 fn a_locker_without_a_session_is_refused() {
     let mut script = Script::new();
-    script.greeted();
+    script.exchange_hellos();
     script.cast("{in_sync,b@h,true}");
     script.event(Event::LockerReceived(Message::LockSet {
         locker: pid(LOCKER_B),
@@ -434,7 +445,7 @@ fn a_locker_without_a_session_is_refused() {
 #[test]
 fn a_refusal_to_the_locker_itself_frees_the_lock() {
     let mut script = Script::new();
-    script.asking();
+    script.acquire_lock();
     assert!(!script.machine.locks.is_empty());
     script.event(Event::LockerReceived(Message::LockSet {
         locker: pid(LOCKER_B),
@@ -442,11 +453,11 @@ fn a_refusal_to_the_locker_itself_frees_the_lock() {
         known: Vec::new(),
         tag: None,
     }));
-    script.answer(&Script::del_lock(), Some("true"));
+    script.reply(&Script::del_lock(), Some("true"));
     assert!(script.machine.locks.is_empty());
     // The lock is retried.
     let lock = format!("b@h {{set_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}");
-    script.after(200).answer(&lock, Some("true"));
+    script.after(200).reply(&lock, Some("true"));
     assert!(!script.machine.locks.is_empty());
 }
 
@@ -454,13 +465,16 @@ fn a_refusal_to_the_locker_itself_frees_the_lock() {
 fn a_refused_lock_is_given_back_and_tried_again() {
     let mut script = Script::new();
     let lock = format!("b@h {{set_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}");
-    script.greeted().after(200).answer(&lock, Some("false"));
+    script
+        .exchange_hellos()
+        .after(200)
+        .reply(&lock, Some("false"));
     assert!(
         script.machine.locks.is_empty(),
         "this node is the boss of one"
     );
     script.expect_sent("b@h", &[]);
-    script.after(200).answer(&lock, None);
+    script.after(200).reply(&lock, None);
     // A node that is down cannot veto; its nodedown follows.
     script.event(Event::NodeDown(b()));
     assert!(script.machine.locks.is_empty());
@@ -470,7 +484,7 @@ fn a_refused_lock_is_given_back_and_tried_again() {
 fn a_peer_that_begins_is_answered() {
     let mut script = Script::new();
     script
-        .greeted()
+        .exchange_hellos()
         .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
         .expect_sent(
             "b@h",
@@ -492,16 +506,16 @@ fn a_peer_that_begins_is_answered() {
 fn a_peer_whose_session_is_over_is_refused() {
     let lock = format!("b@h {{set_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}");
     let mut script = Script::new();
-    script.greeted().after(200);
+    script.exchange_hellos().after(200);
     let calls = script.calls();
     assert_eq!(calls[0].2, lock);
     script.cast("{in_sync,b@h,true}");
     let (call, from) = (calls[0].0, Actor::Locker);
-    let answer = Some(term("true"));
+    let reply = Some(term("true"));
     script
-        .event(Event::Answered { from, call, answer })
+        .event(Event::Reply { from, call, reply })
         .expect_sent("b@h", &[&format!("{{lock_set,{LOCKER_A},false,[],-5}}")]);
-    script.answer(&Script::del_lock(), Some("true"));
+    script.reply(&Script::del_lock(), Some("true"));
     assert!(script.machine.locks.is_empty());
     assert!(!script.machine.locker.is_locking());
 }
@@ -509,7 +523,7 @@ fn a_peer_whose_session_is_over_is_refused() {
 #[test]
 fn messages_of_earlier_sessions_are_ignored() {
     let mut script = Script::new();
-    script.greeted();
+    script.exchange_hellos();
     for text in [
         "{exchange,b@h,[],[],1}",
         "{resolved,b@h,[{insert,{n,#Pid<b@h,9,0,1>,fun m:f/3}}],[{c@h,8}],unused,[],1}",
@@ -527,7 +541,7 @@ fn messages_of_earlier_sessions_are_ignored() {
 #[test]
 fn a_second_hello_starts_both_sides_anew() {
     let mut script = Script::new();
-    script.greeted();
+    script.exchange_hellos();
     let before = script.my_tag;
     script.cast(&hello_of_b(-4));
     script.expect_sent("b@h", &["{cancel_connect,a@h,-4}"]);
@@ -538,7 +552,7 @@ fn a_second_hello_starts_both_sides_anew() {
     script.plain(&format!("{{cancel_connect,b@h,{before}}}"));
     script.expect_sent("b@h", &[]);
     script.after(100);
-    script.note_tag();
+    script.record_tag();
     assert_ne!(script.my_tag, before);
     let hello =
         format!("{{init_connect,{{8,#T}},a@h,{{locker,no_longer_a_pid,#{{}},{LOCKER_A}}}}}");
@@ -550,7 +564,7 @@ fn a_second_hello_starts_both_sides_anew() {
 #[test]
 fn nodes_that_cancel_each_other_do_not_go_on_with_it() {
     let mut script = Script::new();
-    script.greeted();
+    script.exchange_hellos();
     let mut hellos = 0;
     for tag in 0..100 {
         script.cast(&hello_of_b(tag));
@@ -559,7 +573,7 @@ fn nodes_that_cancel_each_other_do_not_go_on_with_it() {
         hellos += script.hellos();
         script.after(1);
         hellos += script.hellos();
-        script.note_tag();
+        script.record_tag();
     }
     assert!(hellos <= 2, "{hellos} hellos within 100 ms");
 }
@@ -567,7 +581,7 @@ fn nodes_that_cancel_each_other_do_not_go_on_with_it() {
 #[test]
 fn a_node_that_goes_while_a_session_is_to_begin_anew_is_not_greeted() {
     let mut script = Script::new();
-    script.greeted();
+    script.exchange_hellos();
     script.cast(&hello_of_b(-4));
     script.event(Event::NodeDown(b()));
     script.after(1000).expect_sent("b@h", &[]);
@@ -577,7 +591,7 @@ fn a_node_that_goes_while_a_session_is_to_begin_anew_is_not_greeted() {
 #[test]
 fn an_acknowledgement_of_another_session_starts_anew() {
     let mut script = Script::new();
-    script.greeted();
+    script.exchange_hellos();
     script
         .plain("{init_connect_ack,b@h,1,-5}")
         .expect_sent("b@h", &["{cancel_connect,a@h,-5}"]);
@@ -589,22 +603,25 @@ fn an_acknowledgement_of_another_session_starts_anew() {
 fn strangers_are_not_remembered() {
     let mut script = Script::new();
     script.cast("{init_connect,{8,1},x@h,{locker,no_longer_a_pid,#{},#Pid<x@h,64,0,1>}}");
-    assert!(script.machine.early.is_empty());
+    assert!(script.machine.early_hellos.is_empty());
 }
 
 #[test]
 fn without_connect_all_nobody_is_greeted() {
     let mut script = Script::with(|settings| settings.connect_all = false);
-    script.greeted().after(10_000).expect_sent("b@h", &[]);
+    script
+        .exchange_hellos()
+        .after(10_000)
+        .expect_sent("b@h", &[]);
     assert!(script.machine.sessions.is_empty());
     script.event(Event::NodeDown(b())).expect_sent("b@h", &[]);
-    assert!(script.machine.early.is_empty());
+    assert!(script.machine.early_hellos.is_empty());
 }
 
 #[test]
 fn a_peer_that_does_not_go_on_is_disconnected() {
     let mut script = Script::new();
-    script.asking();
+    script.acquire_lock();
     script.after(30_000).after(29_999);
     assert!(!script.disconnects());
     script.after(1);
@@ -617,7 +634,7 @@ fn a_peer_that_does_not_go_on_is_disconnected() {
     // The timeout also applies when both sides hold the lock.
     let mut script = Script::new();
     script
-        .greeted()
+        .exchange_hellos()
         .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
         .after(30_000)
         .after(30_000);
@@ -632,14 +649,14 @@ fn a_peer_whose_name_server_answers_is_waited_for() {
     let ticket = Ticket(1);
     script.event(Event::Change { ticket, change });
     script
-        .asking()
+        .acquire_lock()
         .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
         .cast("{exchange,b@h,[{n,#Pid<b@h,9,0,1>,fun m:f/3}],[],#T}")
         .cast("{resolved,b@h,[],[],unused,[],#T}");
     for _ in 0..3 {
         script.after(30_000);
         assert!(!script.disconnects());
-        script.answer("b@h get_protocol_version", Some("8"));
+        script.reply("b@h get_protocol_version", Some("8"));
     }
     script.event(Event::Resolved {
         node: b(),
@@ -660,34 +677,34 @@ fn conflicts_are_decided_by_the_smaller_node() {
     let entry = |process: &str| format!("{{insert,{{n,{process},fun global:random_exit_name/3}}}}");
     let cases = [
         (
-            Verdict::Answered(Term::from(&ours.pid)),
+            Verdict::Replied(Term::from(&ours.pid)),
             entry("#Pid<a@h,9,0,1>"),
             Some(&ours.pid),
         ),
         (
-            Verdict::Answered(Term::from(&theirs.pid)),
+            Verdict::Replied(Term::from(&theirs.pid)),
             String::new(),
             Some(&theirs.pid),
         ),
         (
-            Verdict::Answered(Term::atom("none")),
+            Verdict::Replied(Term::atom("none")),
             "{delete,n}".to_owned(),
             None,
         ),
         (
-            Verdict::Answered(term("{'EXIT',undef}")),
+            Verdict::Replied(term("{'EXIT',undef}")),
             "{delete,n}".to_owned(),
             None,
         ),
         (Verdict::Failed, String::new(), Some(&theirs.pid)),
     ];
-    for (verdict, told, left) in cases {
+    for (verdict, expected, remaining) in cases {
         let mut script = Script::new();
         let change = Change::Register(ours.clone());
         let ticket = Ticket(1);
         script.event(Event::Change { ticket, change });
         script
-            .asking()
+            .acquire_lock()
             .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
             .cast("{exchange,b@h,[{n,#Pid<b@h,9,0,1>,fun global:random_exit_name/3}],[],#T}");
         let resolve = Action::Resolve {
@@ -708,9 +725,9 @@ fn conflicts_are_decided_by_the_smaller_node() {
         let sent = script.sent("b@h");
         assert_eq!(
             sent[0],
-            term(&format!("{{resolved,a@h,[{told}],[],unused,[],-5}}"))
+            term(&format!("{{resolved,a@h,[{expected}],[],unused,[],-5}}"))
         );
-        assert_eq!(script.machine.names.pid(&Term::atom("n")), left);
+        assert_eq!(script.machine.names.pid(&Term::atom("n")), remaining);
     }
 }
 
@@ -725,7 +742,7 @@ fn the_greater_node_leaves_the_decision_to_the_other() {
     let ticket = Ticket(1);
     script.event(Event::Change { ticket, change });
     script
-        .greeted()
+        .exchange_hellos()
         .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
         .cast("{exchange,b@h,[{n,#Pid<b@h,9,0,1>,fun m:f/3}],[],#T}")
         .expect_sent("b@h", &["{resolved,c@h,[],[],unused,[],-5}"]);
@@ -740,22 +757,22 @@ fn the_greater_node_leaves_the_decision_to_the_other() {
 fn a_change_waits_for_the_lock_and_takes_its_turn() {
     let mut script = Script::new();
     script.joined();
-    script.ask(LOCKER_B, "{set_lock,{global,x}}");
+    script.request(LOCKER_B, "{set_lock,{global,x}}");
     let change = Change::Register(name("n", "#Pid<a@h,9,0,1>"));
     let ticket = Ticket(4);
     script.event(Event::Change { ticket, change });
     let lock = "{global,#Pid<a@h,3,0,1>}";
     // The greatest node grants the lock; this one does not.
-    let boss = format!("b@h {{set_lock,{lock}}}");
-    script.answer(&boss, Some("true"));
-    script.answer(&format!("b@h {{del_lock,{lock}}}"), Some("true"));
+    let coordinator = format!("b@h {{set_lock,{lock}}}");
+    script.reply(&coordinator, Some("true"));
+    script.reply(&format!("b@h {{del_lock,{lock}}}"), Some("true"));
     assert!(script.calls().is_empty());
-    script.ask(LOCKER_B, "{del_lock,{global,x}}");
-    script.after(126).answer(&boss, Some("true"));
-    script.answer(&boss, Some("true"));
+    script.request(LOCKER_B, "{del_lock,{global,x}}");
+    script.after(126).reply(&coordinator, Some("true"));
+    script.reply(&coordinator, Some("true"));
     let register = "b@h {register,n,#Pid<a@h,9,0,1>,fun global:random_exit_name/3}";
-    script.answer(register, Some("yes"));
-    script.answer(&format!("b@h {{del_lock,{lock}}}"), Some("true"));
+    script.reply(register, Some("yes"));
+    script.reply(&format!("b@h {{del_lock,{lock}}}"), Some("true"));
     let outcome = Outcome::Done;
     assert!(
         script
@@ -781,8 +798,8 @@ fn a_lost_connection_is_reported_once_and_removes_the_lost() {
     // `d@h` speaks a version without these messages.
     script.expect_sent("d@h", &[]);
     assert_eq!(script.known(), ["b@h", "d@h"]);
-    for again in [1, 0] {
-        script.plain(&format!("{{lost_connection,b@h,5,{again},c@h}}"));
+    for retry in [1, 0] {
+        script.plain(&format!("{{lost_connection,b@h,5,{retry},c@h}}"));
         assert!(script.actions.is_empty());
     }
     // This node requested that disconnect, so it does not report the loss.
@@ -874,10 +891,10 @@ fn a_node_that_is_alone_looks_for_its_cluster() {
 #[test]
 fn sync_waits_for_all_that_are_connected() {
     let mut script = Script::new();
-    script.greeted();
+    script.exchange_hellos();
     let ticket = Ticket(3);
     let nodes = vec![b(), Atom::of("x@h"), Atom::of("a@h")];
-    let ask = Event::Asked {
+    let event = Event::Request {
         ticket,
         from: pid(LOCKER_B),
         request: NameServerRequest::Sync(nodes),
@@ -886,15 +903,15 @@ fn sync_waits_for_all_that_are_connected() {
         ticket,
         reply: Term::atom("ok"),
     };
-    script.event(ask.clone());
+    script.event(event.clone());
     assert!(!script.actions.contains(&done));
     script.cast("{in_sync,b@h,true}");
     assert!(script.actions.contains(&done));
-    script.event(ask.clone());
+    script.event(event.clone());
     assert!(script.actions.contains(&done), "at once");
     // `sync` stops waiting for a node that disconnects.
     script.event(Event::NodeDown(b()));
-    script.event(Event::NodeUp(b())).event(ask);
+    script.event(Event::NodeUp(b())).event(event);
     assert!(!script.actions.contains(&done));
     script.event(Event::NodeDown(b()));
     assert!(script.actions.contains(&done));
@@ -905,7 +922,7 @@ fn sync_waits_for_all_that_are_connected() {
 fn sync_waits_for_a_node_whose_nodeup_is_still_to_come() {
     let mut script = Script::new();
     let ticket = Ticket(3);
-    let ask = Event::Asked {
+    let event = Event::Request {
         ticket,
         from: script.machine.config.name_server.clone(),
         request: NameServerRequest::Sync(vec![b()]),
@@ -914,12 +931,12 @@ fn sync_waits_for_a_node_whose_nodeup_is_still_to_come() {
         ticket,
         reply: Term::atom("ok"),
     };
-    script.event(ask.clone());
+    script.event(event.clone());
     assert!(!script.actions.contains(&done));
-    script.greeted().cast("{in_sync,b@h,true}");
+    script.exchange_hellos().cast("{in_sync,b@h,true}");
     assert!(script.actions.contains(&done));
     // The node disconnects before its nodeup is handled.
-    script.event(Event::NodeDown(b())).event(ask);
+    script.event(Event::NodeDown(b())).event(event);
     assert!(!script.actions.contains(&done));
     script.event(Event::NodeDown(b()));
     assert!(script.actions.contains(&done));
@@ -929,16 +946,16 @@ fn sync_waits_for_a_node_whose_nodeup_is_still_to_come() {
 fn names_of_other_kinds_of_nodes_are_passed_on() {
     let mut script = Script::new();
     let external = "{register_ext,n,#Pid<c@h,9,0,1>,fun m:f/3,b@h}";
-    assert_eq!(script.ask(LOCKER_B, external), term("yes"));
-    let names = script.ask(LOCKER_B, "get_names_ext");
+    assert_eq!(script.request(LOCKER_B, external), term("yes"));
+    let names = script.request(LOCKER_B, "get_names_ext");
     assert_eq!(names, term("[{n,#Pid<c@h,9,0,1>,b@h}]"));
-    script.ask(LOCKER_B, "{unregister,n}");
-    assert_eq!(script.ask(LOCKER_B, "get_names_ext"), term("[]"));
+    script.request(LOCKER_B, "{unregister,n}");
+    assert_eq!(script.request(LOCKER_B, "get_names_ext"), term("[]"));
     let resolved = Op::Insert(NameEntry {
         method: term("fun m:f/3"),
         ..name("n", "#Pid<c@h,9,0,1>")
     });
-    script.machine.carry_out(
+    script.machine.apply_ops(
         &[resolved],
         &[super::super::messages::ExternalName {
             name: Term::atom("n"),
@@ -947,5 +964,5 @@ fn names_of_other_kinds_of_nodes_are_passed_on() {
         }],
         None,
     );
-    assert_eq!(script.ask(LOCKER_B, "get_names_ext"), names);
+    assert_eq!(script.request(LOCKER_B, "get_names_ext"), names);
 }

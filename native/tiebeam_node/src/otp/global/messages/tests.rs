@@ -5,7 +5,7 @@ fn term(text: &str) -> Term {
 }
 
 fn cast_of(text: &str) -> Message {
-    let message = Message::of_cast(term(text)).expect("well formed");
+    let message = Message::from_cast(term(text)).expect("well formed");
     message.expect("of this protocol")
 }
 
@@ -40,7 +40,7 @@ fn casts_are_read_and_written_as_otp_does() {
 #[test]
 fn plain_messages_are_read_and_written_as_otp_does() {
     for text in PLAIN {
-        let message = Message::of_plain(term(text)).expect("well formed");
+        let message = Message::from_plain(term(text)).expect("well formed");
         let written = match message {
             Message::LockSet { locker, known, .. } => Message::no_session(&locker, known),
             message => message.to_term(VERSION),
@@ -79,7 +79,7 @@ fn nodes_before_version_7_know_no_versions() {
 #[test]
 fn messages_of_the_past_mean_nothing() {
     for text in ["{async_del_name,n,#Pid<a@h,1,0,1>}", "{async_del_lock,r,p}"] {
-        assert_eq!(Message::of_cast(term(text)), Ok(None));
+        assert_eq!(Message::from_cast(term(text)), Ok(None));
     }
 }
 
@@ -105,7 +105,7 @@ fn what_is_not_quite_a_message_is_none() {
         "{in_sync,1,true}",
     ];
     for text in casts {
-        assert!(Message::of_cast(term(text)).is_err(), "{text}");
+        assert!(Message::from_cast(term(text)).is_err(), "{text}");
     }
     let plain = [
         "known",
@@ -114,7 +114,7 @@ fn what_is_not_quite_a_message_is_none() {
         "{init_connect_ack,1,2,3}",
     ];
     for text in plain {
-        assert!(Message::of_plain(term(text)).is_err(), "{text}");
+        assert!(Message::from_plain(term(text)).is_err(), "{text}");
     }
 }
 
@@ -144,7 +144,7 @@ fn requests_are_read_and_written_as_otp_does() {
         "{sync,[a@h,b@h]}",
     ];
     for text in requests {
-        let request = NameServerRequest::of_term(term(text)).expect("well formed");
+        let request = NameServerRequest::from_term(term(text)).expect("well formed");
         assert_eq!(request.to_term(), term(text));
     }
     let none = [
@@ -156,6 +156,6 @@ fn requests_are_read_and_written_as_otp_does() {
         "{unregister}",
     ];
     for text in none {
-        assert!(NameServerRequest::of_term(term(text)).is_err(), "{text}");
+        assert!(NameServerRequest::from_term(term(text)).is_err(), "{text}");
     }
 }

@@ -43,7 +43,7 @@ fn a_cluster_agrees_when_it_is_quiet_and_no_otp_scope_ends_by_what_was_said() {
         Err(_) if std::env::var_os("TIEBEAM_FULL").is_some() => 0..SEEDS,
         Err(_) => 0..SEEDS / 10,
     };
-    let mut seen = Seen::default();
+    let mut seen = Counts::default();
     for seed in seeds.clone() {
         if let Err(broken) = run(seed, &mut seen) {
             panic!(
@@ -54,7 +54,7 @@ fn a_cluster_agrees_when_it_is_quiet_and_no_otp_scope_ends_by_what_was_said() {
     }
     if seeds.end - seeds.start == SEEDS {
         // The test proves nothing if these events were too rare.
-        let Seen {
+        let Counts {
             leaves,
             cuts,
             restarts,
@@ -69,7 +69,7 @@ fn a_cluster_agrees_when_it_is_quiet_and_no_otp_scope_ends_by_what_was_said() {
 
 /// Event counts across all runs.
 #[derive(Debug, Default)]
-struct Seen {
+struct Counts {
     /// Leaves that OTP scopes received from Rust scopes.
     leaves: usize,
     cuts: usize,
@@ -78,7 +78,7 @@ struct Seen {
     stale: usize,
 }
 
-fn run(seed: u64, seen: &mut Seen) -> Result<(), String> {
+fn run(seed: u64, seen: &mut Counts) -> Result<(), String> {
     let mut world = World::new(seed);
     for _ in 0..PHASES {
         for _ in 0..STEPS_PER_PHASE {
@@ -140,7 +140,7 @@ struct Link {
     number: usize,
     open: bool,
     up: [bool; 2],
-    under_way: [VecDeque<Wire>; 2],
+    in_flight: [VecDeque<Wire>; 2],
 }
 
 struct World {
@@ -201,12 +201,12 @@ impl World {
         self.random.below(bound as u64) as usize
     }
 
-    fn anything(&mut self, seen: &mut Seen) -> Result<(), String> {
+    fn anything(&mut self, seen: &mut Counts) -> Result<(), String> {
         let node = self.below(NODES);
         match self.below(100) {
             0..=14 => self.join(node),
             15..=29 => self.leave(node),
-            30..=33 => self.die(node),
+            30..=33 => self.crash(node),
             34 if self.below(4) == 0 => self.restart(node, seen),
             35..=39 => {
                 let pair = self.pair();
@@ -239,7 +239,7 @@ impl World {
     }
 
     /// Runs until no messages are in flight.
-    fn quiet(&mut self, seen: &mut Seen) -> Result<(), String> {
+    fn quiet(&mut self, seen: &mut Counts) -> Result<(), String> {
         for _ in 0..QUIET_STEPS_MAX {
             let links: Vec<_> = self.links.keys().copied().collect();
             for pair in &links {
@@ -250,7 +250,7 @@ impl World {
             let mut busy: Vec<(usize, Option<(usize, usize)>)> = Vec::new();
             for (pair, link) in &self.links {
                 for side in [0, 1] {
-                    if link.up[1 - side] && !link.under_way[side].is_empty() {
+                    if link.up[1 - side] && !link.in_flight[side].is_empty() {
                         busy.push((side, Some(*pair)));
                     }
                 }
@@ -281,7 +281,7 @@ impl World {
         }
         link.number += 1;
         link.open = true;
-        link.under_way = Default::default();
+        link.in_flight = Default::default();
         self.up(pair, first);
     }
 
@@ -291,7 +291,7 @@ impl World {
         self.nodes[own].mailbox.push_back(Signal::NodeUp(peer));
     }
 
-    fn cut(&mut self, pair: (usize, usize), seen: &mut Seen) {
+    fn cut(&mut self, pair: (usize, usize), seen: &mut Counts) {
         seen.cuts += usize::from(self.links[&pair].open);
         self.cut_unseen(pair);
     }
@@ -303,7 +303,7 @@ impl World {
             link.open = false;
             // Some messages may have arrived already.
             for (direction, keep) in keep.into_iter().enumerate() {
-                link.under_way[direction].truncate(keep);
+                link.in_flight[direction].truncate(keep);
             }
         }
     }
@@ -317,7 +317,7 @@ impl World {
             }
             return;
         }
-        link.under_way[1 - side].clear();
+        link.in_flight[1 - side].clear();
         if !std::mem::take(&mut link.up[side]) {
             return;
         }
@@ -336,7 +336,7 @@ impl World {
         let link = self.links.get_mut(&pair).expect("a pair");
         if link.up[side] {
             if link.open {
-                link.under_way[side].push_back(wire);
+                link.in_flight[side].push_back(wire);
             }
         } else if let Wire::Monitor { target, .. } = wire {
             self.nodes[from].monitors.remove(&target);
@@ -350,7 +350,7 @@ impl World {
         if !link.up[1 - side] {
             return;
         }
-        let Some(wire) = link.under_way[side].pop_front() else {
+        let Some(wire) = link.in_flight[side].pop_front() else {
             return;
         };
         let node = &mut self.nodes[to];
@@ -436,11 +436,11 @@ impl World {
         }
         match &mut node.kind {
             Kind::Rust(scope, _) => {
-                let stranger = Pid {
+                let unknown_pid = Pid {
                     id: 1 << 20,
                     ..pid.clone()
                 };
-                let pids = vec![pid, stranger];
+                let pids = vec![pid, unknown_pid];
                 let actions = scope.step(Event::Leave { group, pids });
                 self.act(at, actions);
             }
@@ -451,7 +451,7 @@ impl World {
         }
     }
 
-    fn die(&mut self, at: usize) {
+    fn crash(&mut self, at: usize) {
         let count = self.nodes[at].alive.len();
         if count == 0 {
             return;
@@ -468,7 +468,7 @@ impl World {
     }
 
     /// Restarts the scope's process.
-    fn restart(&mut self, at: usize, seen: &mut Seen) {
+    fn restart(&mut self, at: usize, seen: &mut Counts) {
         seen.restarts += 1;
         let node = &mut self.nodes[at];
         let old = node.pid.clone();
@@ -531,7 +531,7 @@ impl World {
     }
 
     /// Lets a scope handle the next signal in its mailbox.
-    fn read(&mut self, at: usize, seen: &mut Seen) -> Result<(), String> {
+    fn read(&mut self, at: usize, seen: &mut Counts) -> Result<(), String> {
         let Some(signal) = self.nodes[at].mailbox.pop_front() else {
             return Ok(());
         };
@@ -583,7 +583,7 @@ impl World {
             }
             Kind::Otp(otp) => {
                 if from < RUST {
-                    well_formed(&message)?;
+                    validate(&message)?;
                     let leave = message.as_tuple().is_some_and(|m| m[0].is_atom("leave"));
                     seen.leaves += usize::from(leave);
                 }
@@ -605,7 +605,7 @@ impl World {
     }
 
     /// Changes connections between two actions of a scope, because the network runs concurrently.
-    fn meanwhile(&mut self) {
+    fn interleave(&mut self) {
         for _ in 0..self.below(3) {
             let (pair, side) = (self.pair(), self.below(2));
             match self.below(40) {
@@ -622,7 +622,7 @@ impl World {
     fn act(&mut self, at: usize, actions: Vec<Action>) {
         let own = self.nodes[at].pid.clone();
         for action in actions {
-            self.meanwhile();
+            self.interleave();
             match action {
                 Action::Discover(node) => {
                     let discover = Message::Discover(own.clone()).into_term();
@@ -650,10 +650,10 @@ impl World {
                         let (Change::Join { group, pids } | Change::Leave { group, pids }) =
                             &change;
                         let members: Members = table.members(group).cloned().collect();
-                        let named: Members = pids.iter().cloned().collect();
-                        let strangers = named.without(&members);
+                        let listed: Members = pids.iter().cloned().collect();
+                        let non_members = listed.difference(&members);
                         let leave = matches!(change, Change::Leave { .. });
-                        if pids.is_empty() || leave && !strangers.is_empty() {
+                        if pids.is_empty() || leave && !non_members.is_empty() {
                             self.broken = Some(format!("{own:?} tells its readers of {change:?}"));
                         }
                         table.apply(change);
@@ -763,7 +763,7 @@ fn decode(message: Term) -> Option<Message> {
 
 /// Checks a Rust scope's message for defects that would not crash OTP immediately, but cause harm
 /// later.
-fn well_formed(message: &Term) -> Result<(), String> {
+fn validate(message: &Term) -> Result<(), String> {
     let decoded = decode(message.clone()).ok_or_else(|| format!("not a message: {message}"))?;
     let own = decoded.peer().node.clone();
     let members = |pids: &[Pid]| !pids.is_empty() && pids.iter().all(|pid| pid.node == own);

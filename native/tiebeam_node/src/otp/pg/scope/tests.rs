@@ -1,6 +1,6 @@
 use super::*;
 
-fn on(node: &'static str, id: u32) -> Pid {
+fn pid_on(node: &'static str, id: u32) -> Pid {
     Pid {
         node: Atom::of(node),
         id,
@@ -10,13 +10,13 @@ fn on(node: &'static str, id: u32) -> Pid {
 }
 
 /// A local pid. Id 1 is the scope's process.
-fn own(id: u32) -> Pid {
-    on("a@h", id)
+fn local_pid(id: u32) -> Pid {
+    pid_on("a@h", id)
 }
 
 /// A pid on the peer's node. Id 1 is the scope's process.
 fn peer(id: u32) -> Pid {
-    on("b@h", id)
+    pid_on("b@h", id)
 }
 
 fn group(name: &'static str) -> Term {
@@ -74,7 +74,7 @@ fn to_peer(message: Message) -> Action {
 
 fn own_sync(groups: impl IntoIterator<Item = (&'static str, Vec<Pid>)>) -> Action {
     to_peer(Message::Sync {
-        peer: own(1),
+        peer: local_pid(1),
         groups: groups
             .into_iter()
             .map(|(name, pids)| (group(name), pids))
@@ -84,7 +84,7 @@ fn own_sync(groups: impl IntoIterator<Item = (&'static str, Vec<Pid>)>) -> Actio
 
 /// A scope with one synced peer.
 fn with_peer() -> Scope {
-    let mut scope = Scope::new(own(1));
+    let mut scope = Scope::new(local_pid(1));
     scope.step(discover());
     scope.step(sync([]));
     scope
@@ -92,7 +92,7 @@ fn with_peer() -> Scope {
 
 #[test]
 fn a_node_that_comes_up_is_asked() {
-    let mut scope = Scope::new(own(1));
+    let mut scope = Scope::new(local_pid(1));
     assert_eq!(
         scope.step(Event::NodeUp(Atom::of("b@h"))),
         [Action::Discover(Atom::of("b@h"))]
@@ -101,15 +101,15 @@ fn a_node_that_comes_up_is_asked() {
 
 #[test]
 fn a_new_peer_is_monitored_told_all_and_asked_and_a_known_one_is_told_all_again() {
-    let mut scope = Scope::new(own(1));
-    scope.step(join("g", [own(2), own(2)]));
-    let all = own_sync([("g", vec![own(2), own(2)])]);
+    let mut scope = Scope::new(local_pid(1));
+    scope.step(join("g", [local_pid(2), local_pid(2)]));
+    let all = own_sync([("g", vec![local_pid(2), local_pid(2)])]);
     assert_eq!(
         scope.step(discover()),
         [
             Action::Monitor(peer(1)),
             all.clone(),
-            to_peer(Message::Discover(own(1)))
+            to_peer(Message::Discover(local_pid(1)))
         ]
     );
     assert_eq!(scope.step(discover()), [all]);
@@ -117,24 +117,24 @@ fn a_new_peer_is_monitored_told_all_and_asked_and_a_known_one_is_told_all_again(
 
 #[test]
 fn a_peer_that_tells_its_groups_unasked_is_told_ours_before_any_join_or_leave() {
-    let mut scope = Scope::new(own(1));
-    scope.step(join("g", [own(2)]));
+    let mut scope = Scope::new(local_pid(1));
+    scope.step(join("g", [local_pid(2)]));
     assert_eq!(
         scope.step(sync([("g", vec![peer(2)])])),
         [
             Action::Monitor(peer(1)),
-            own_sync([("g", vec![own(2)])]),
+            own_sync([("g", vec![local_pid(2)])]),
             joined("g", [peer(2)])
         ]
     );
     assert_eq!(scope.step(sync([("g", vec![peer(2)])])), []);
     let leave_message = to_peer(Message::Leave {
-        peer: own(1),
-        pids: vec![own(2)],
+        peer: local_pid(1),
+        pids: vec![local_pid(2)],
         groups: vec![group("g")],
     });
     assert_eq!(
-        scope.step(leave("g", [own(2)])).last(),
+        scope.step(leave("g", [local_pid(2)])).last(),
         Some(&leave_message)
     );
 }
@@ -142,7 +142,7 @@ fn a_peer_that_tells_its_groups_unasked_is_told_ours_before_any_join_or_leave() 
 #[test]
 fn what_is_known_of_a_peer_ends_with_the_connection() {
     let mut scope = with_peer();
-    scope.step(join("g", [own(2)]));
+    scope.step(join("g", [local_pid(2)]));
     scope.step(sync([("g", vec![peer(2)])]));
     assert_eq!(
         scope.step(Event::NodeDown(Atom::of("b@h"))),
@@ -150,8 +150,8 @@ fn what_is_known_of_a_peer_ends_with_the_connection() {
     );
     // The peer may know this scope again by now, but none of its groups.
     assert_eq!(
-        scope.step(leave("g", [own(2)])),
-        [Action::Demonitor(own(2)), left("g", [own(2)])]
+        scope.step(leave("g", [local_pid(2)])),
+        [Action::Demonitor(local_pid(2)), left("g", [local_pid(2)])]
     );
     assert_eq!(scope.step(Event::NodeDown(Atom::of("c@h"))), []);
     assert_eq!(scope.step(Event::Down(peer(1))), []);
@@ -162,58 +162,58 @@ fn a_process_joins_twice_and_leaves_twice() {
     let mut scope = with_peer();
     let join_message = |pids: Vec<Pid>| {
         to_peer(Message::Join {
-            peer: own(1),
+            peer: local_pid(1),
             group: group("g"),
             pids,
         })
     };
     let leave_message = |pids: Vec<Pid>| {
         to_peer(Message::Leave {
-            peer: own(1),
+            peer: local_pid(1),
             pids,
             groups: vec![group("g")],
         })
     };
     assert_eq!(
-        scope.step(join("g", [own(2)])),
+        scope.step(join("g", [local_pid(2)])),
         [
-            Action::Monitor(own(2)),
-            joined("g", [own(2)]),
-            join_message(vec![own(2)])
+            Action::Monitor(local_pid(2)),
+            joined("g", [local_pid(2)]),
+            join_message(vec![local_pid(2)])
         ]
     );
     assert_eq!(
-        scope.step(join("g", [own(2), own(3)])),
+        scope.step(join("g", [local_pid(2), local_pid(3)])),
         [
-            Action::Monitor(own(3)),
-            joined("g", [own(2), own(3)]),
-            join_message(vec![own(2), own(3)])
+            Action::Monitor(local_pid(3)),
+            joined("g", [local_pid(2), local_pid(3)]),
+            join_message(vec![local_pid(2), local_pid(3)])
         ]
     );
     assert_eq!(
-        scope.step(leave("g", [own(2)])),
-        [left("g", [own(2)]), leave_message(vec![own(2)])]
+        scope.step(leave("g", [local_pid(2)])),
+        [left("g", [local_pid(2)]), leave_message(vec![local_pid(2)])]
     );
     // Only members leave.
     assert_eq!(
-        scope.step(leave("g", [own(2), own(2), own(9)])),
+        scope.step(leave("g", [local_pid(2), local_pid(2), local_pid(9)])),
         [
-            Action::Demonitor(own(2)),
-            left("g", [own(2)]),
-            leave_message(vec![own(2)])
+            Action::Demonitor(local_pid(2)),
+            left("g", [local_pid(2)]),
+            leave_message(vec![local_pid(2)])
         ]
     );
-    assert_eq!(scope.step(leave("g", [own(2)])), []);
-    assert_eq!(scope.step(leave("never", [own(3)])), []);
+    assert_eq!(scope.step(leave("g", [local_pid(2)])), []);
+    assert_eq!(scope.step(leave("never", [local_pid(3)])), []);
     assert_eq!(scope.step(join("g", [])), []);
 }
 
 #[test]
 fn a_death_is_one_leave_with_all_groups() {
     let mut scope = with_peer();
-    scope.step(join("g", [own(2), own(2)]));
-    scope.step(join("h", [own(2), own(3)]));
-    let mut actions = scope.step(Event::Down(own(2)));
+    scope.step(join("g", [local_pid(2), local_pid(2)]));
+    scope.step(join("h", [local_pid(2), local_pid(3)]));
+    let mut actions = scope.step(Event::Down(local_pid(2)));
     let Some(Action::Send {
         to,
         message: Message::Leave { peer, pids, groups },
@@ -221,13 +221,16 @@ fn a_death_is_one_leave_with_all_groups() {
     else {
         panic!("the last action is a leave: {actions:?}");
     };
-    assert_eq!((to, peer, pids), (self::peer(1), own(1), vec![own(2)]));
+    assert_eq!(
+        (to, peer, pids),
+        (self::peer(1), local_pid(1), vec![local_pid(2)])
+    );
     let count = |name| groups.iter().filter(|other| **other == group(name)).count();
     assert_eq!((groups.len(), count("g"), count("h")), (3, 2, 1));
-    assert!(actions.contains(&left("g", [own(2), own(2)])));
-    assert!(actions.contains(&left("h", [own(2)])));
-    assert_eq!(scope.step(Event::Down(own(2))), []);
-    assert_eq!(scope.room(), MEMBERSHIPS_MAX - 1);
+    assert!(actions.contains(&left("g", [local_pid(2), local_pid(2)])));
+    assert!(actions.contains(&left("h", [local_pid(2)])));
+    assert_eq!(scope.step(Event::Down(local_pid(2))), []);
+    assert_eq!(scope.capacity(), MEMBERSHIPS_MAX - 1);
 }
 
 #[test]
@@ -290,33 +293,36 @@ fn a_sync_replaces_what_was_known() {
 fn a_node_speaks_for_its_own_processes_only() {
     let mut scope = with_peer();
     assert_eq!(
-        scope.step(sync([("g", vec![own(2), on("c@h", 2), peer(2)])])),
+        scope.step(sync([("g", vec![local_pid(2), pid_on("c@h", 2), peer(2)])])),
         [joined("g", [peer(2)])]
     );
     // A node is not its own peer.
-    assert_eq!(scope.step(Event::Received(Message::Discover(own(7)))), []);
+    assert_eq!(
+        scope.step(Event::Received(Message::Discover(local_pid(7)))),
+        []
+    );
 }
 
 #[test]
 fn a_new_process_of_the_scope_keeps_this_nodes_members_and_starts_anew_with_the_peers() {
     let mut scope = with_peer();
-    scope.step(join("g", [own(2)]));
+    scope.step(join("g", [local_pid(2)]));
     scope.step(sync([("g", vec![peer(2)])]));
     assert_eq!(
-        scope.step(Event::Restarted(own(9))),
-        [left("g", [peer(2)]), Action::Monitor(own(2))]
+        scope.step(Event::Restarted(local_pid(9))),
+        [left("g", [peer(2)]), Action::Monitor(local_pid(2))]
     );
     let actions = scope.step(discover());
     let all = Message::Sync {
-        peer: own(9),
-        groups: vec![(group("g"), vec![own(2)])],
+        peer: local_pid(9),
+        groups: vec![(group("g"), vec![local_pid(2)])],
     };
     assert_eq!(
         actions,
         [
             Action::Monitor(peer(1)),
             to_peer(all),
-            to_peer(Message::Discover(own(9)))
+            to_peer(Message::Discover(local_pid(9)))
         ]
     );
 }

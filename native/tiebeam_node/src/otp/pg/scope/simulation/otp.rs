@@ -24,14 +24,14 @@ type Row = (Vec<Pid>, Vec<Pid>);
 
 #[derive(Debug)]
 pub(super) struct Otp {
-    own: Pid,
+    pid: Pid,
     local: BTreeMap<Pid, Vec<Term>>,
     remote: BTreeMap<Pid, HashMap<Term, Vec<Pid>>>,
     table: HashMap<Term, Row>,
 }
 
-fn badarg(what: &Term) -> Crash {
-    Crash(format!("badarg: {what}"))
+fn badarg(subject: &Term) -> Crash {
+    Crash(format!("badarg: {subject}"))
 }
 
 /// Removes pids from a list, like `List -- Pids`.
@@ -53,9 +53,9 @@ fn pids(term: &Term) -> Result<Vec<Pid>, Crash> {
 }
 
 impl Otp {
-    pub(super) fn new(own: Pid) -> Self {
+    pub(super) fn new(pid: Pid) -> Self {
         Self {
-            own,
+            pid,
             local: BTreeMap::new(),
             remote: BTreeMap::new(),
             table: HashMap::new(),
@@ -121,15 +121,15 @@ impl Otp {
         let pairs = groups
             .into_iter()
             .map(|(group, pids)| Term::tuple([group.clone(), Term::from(pids)]));
-        let own = Term::from(&self.own);
+        let pid = Term::from(&self.pid);
         let pairs = Term::from(pairs.collect::<Vec<_>>());
-        let sync = Term::tuple([Term::atom("sync"), own.clone(), pairs]);
+        let sync = Term::tuple([Term::atom("sync"), pid.clone(), pairs]);
         let cast = Term::tuple([Term::atom("$gen_cast"), sync]);
         let mut effects = vec![Effect::Send(peer.clone(), cast)];
         if !self.remote.contains_key(peer) {
             self.remote.insert(peer.clone(), HashMap::new());
             effects.push(Effect::Monitor(peer.clone()));
-            let discover = Term::tuple([Term::atom("discover"), own]);
+            let discover = Term::tuple([Term::atom("discover"), pid]);
             effects.push(Effect::Send(peer.clone(), discover));
         }
         effects
@@ -214,7 +214,9 @@ impl Otp {
             self.local_left(group, pid);
         }
         let groups = Term::from(groups);
-        self.tell(["leave"], |own| vec![own, Term::from(pid), groups.clone()])
+        self.broadcast(["leave"], |scope_pid| {
+            vec![scope_pid, Term::from(pid), groups.clone()]
+        })
     }
 
     pub(super) fn join(&mut self, group: &Term, members: &[Pid]) -> Vec<Effect> {
@@ -230,7 +232,7 @@ impl Otp {
             local.push(pid.clone());
         }
         let pids = Term::from(members.iter().map(Term::from).collect::<Vec<_>>());
-        effects.extend(self.tell(["join"], |own| vec![own, group.clone(), pids.clone()]));
+        effects.extend(self.broadcast(["join"], |pid| vec![pid, group.clone(), pids.clone()]));
         effects
     }
 
@@ -247,7 +249,9 @@ impl Otp {
         }
         self.local_left(group, pid);
         let groups = Term::list([group.clone()]);
-        self.tell(["leave"], |own| vec![own, Term::from(pid), groups.clone()])
+        self.broadcast(["leave"], |scope_pid| {
+            vec![scope_pid, Term::from(pid), groups.clone()]
+        })
     }
 
     fn local_left(&mut self, group: &Term, pid: &Pid) {
@@ -263,10 +267,10 @@ impl Otp {
 
     /// Sends a message to all known peers, including those that have not been synced yet. This is
     /// the race in OTP.
-    fn tell(&self, [tag]: [&'static str; 1], rest: impl Fn(Term) -> Vec<Term>) -> Vec<Effect> {
+    fn broadcast(&self, [tag]: [&'static str; 1], rest: impl Fn(Term) -> Vec<Term>) -> Vec<Effect> {
         let message = || {
             let mut elements = vec![Term::atom(tag)];
-            elements.extend(rest(Term::from(&self.own)));
+            elements.extend(rest(Term::from(&self.pid)));
             Term::tuple(elements)
         };
         let peers = self.remote.keys();
