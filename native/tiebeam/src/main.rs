@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_does_not_wait_for_the_system() {
+    fn exit_ignores_blocked_threads() {
         let (reply_tx, reply_rx) = mpsc::channel::<()>();
         let runtime = Runtime::new().unwrap();
         let result = finish(runtime, async {

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_read_and_shown() {
+    fn member_decodes_and_prints() {
         let member = read(
             "#{'__struct__' => 'Elixir.Tiebeam.Member', node => a@h, kind => rust, status => \
              alive, creation => 7, incarnation => 2, metadata => <<\"zone\\n1\">>, round_trip => \
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_and_what_is_no_text_has_a_form_of_its_own() {
+    fn missing_and_binary_fields_are_printable() {
         let member = read(
             "#{node => a@h, kind => plain, status => dead, creation => 7, incarnation => 2, \
              metadata => <<255, 0>>, round_trip => nil}",

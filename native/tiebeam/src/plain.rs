@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_stays_in_its_line() {
+    fn control_characters_are_escaped() {
         assert_eq!(plain("木 \"a\" 'b' \\n"), "木 \"a\" 'b' \\n");
         assert_eq!(
             plain("a\nERROR b\u{1b}[2J\u{9b}\u{202e}"),

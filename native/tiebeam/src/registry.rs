@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_shown_in_columns_and_in_json() {
+    fn rows_print_as_table_and_json() {
         let row = |name: &str, meta: &str| Row {
             name: name.to_owned(),
             node: "a@h".to_owned(),

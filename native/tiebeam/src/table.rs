@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_as_wide_as_what_is_in_them() {
+    fn columns_fit_their_content() {
         assert_eq!(table(["KEY", "VALUE"], rows(&[])), "KEY  VALUE");
         let cells = [["user:1", "7", "木 x"], ["n", "12", ""]];
         assert_eq!(
@@ -83,7 +83,7 @@ mod tests {
 
     /// A name from another node must not control the terminal, or add a line to the table.
     #[test]
-    fn what_others_chose_stays_in_its_cell() {
+    fn untrusted_text_stays_in_its_cell() {
         let cells = [["a\u{1b}[2J\nb  alive", "1"]];
         assert_eq!(
             table(["NAME", "N"], rows(&cells)),
@@ -93,7 +93,7 @@ mod tests {
 
     /// A width beyond 65,535 in a format string would panic.
     #[test]
-    fn a_long_value_is_cut_and_the_columns_behind_it_stay_in_place() {
+    fn long_values_are_truncated() {
         for long in ["x".repeat(100_000), "two words ".repeat(10_000)] {
             let cells = [[long.as_str(), "1"], ["short", "2"]];
             let text = table(["VALUE", "N"], rows(&cells));

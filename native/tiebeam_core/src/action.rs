@@ -254,7 +254,7 @@ mod tests {
 
     /// An application on the deprecated API performs no host checks.
     #[test]
-    fn a_lost_member_is_declared_dead_without_its_host() {
+    fn deprecated_api_detects_death_without_host_checks() {
         let [a, b] = ["a@h", "b@h"].map(|name| NodeName::parse(name).unwrap());
         let cluster =
             |name: &NodeName| Cluster::new(Config::new(name.clone(), 1, Kind::Rust)).unwrap();
@@ -295,7 +295,7 @@ mod tests {
 
     /// A driver may be interrupted between two actions.
     #[test]
-    fn the_table_changes_before_the_answer() {
+    fn table_update_precedes_reply() {
         let node = NodeName::parse("a@h").unwrap();
         let mut cluster = Cluster::new(Config::new(node, 1, Kind::Rust)).unwrap();
         let mut actions = vec![];

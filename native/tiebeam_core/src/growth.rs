@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_growth_of_a_long_queue_is_announced_and_most_steps_are_short() {
+    fn large_queue_growth_is_predicted() {
         let (mut queue, mut long) = (VecDeque::new(), 0);
         for element in 0..100_000 {
             let (due, before) = (is_due(&queue), queue.capacity());

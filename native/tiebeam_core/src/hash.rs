@@ -51,7 +51,7 @@ mod tests {
 
     /// Appendix A of the paper: key 00..0f, message 00..0e.
     #[test]
-    fn the_published_hash() {
+    fn hash_matches_reference_vectors() {
         let message: Vec<u8> = (0..15).collect();
         let (k0, k1) = (0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908);
         assert_eq!(siphash_keyed(k0, k1, &message), 0xa129_ca61_49be_45e5);

@@ -104,7 +104,7 @@ mod tests {
     use alloc::string::ToString;
 
     #[test]
-    fn names_have_a_host() {
+    fn node_name_requires_host() {
         for good in ["a@b", "nonode@nohost", "rust@127.0.0.1", "a@ÿ", "a@b@c"] {
             assert_eq!(NodeName::parse(good).unwrap().as_str(), good);
         }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_counts_characters_as_atoms_do() {
+    fn name_limit_counts_characters() {
         let name = |chars: usize| "é".repeat(chars - 2) + "@h";
         assert!(NodeName::parse(&name(MAX_NODE_NAME_CHARS)).is_ok());
         let error = NodeName::parse(&name(MAX_NODE_NAME_CHARS + 1)).unwrap_err();

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_published_sequence_for_seed_zero() {
+    fn seed_zero_matches_reference_sequence() {
         let mut random = Random::from_seed(0);
         assert_eq!(random.bits(), 0xE220_A839_7B1D_CDAF);
         assert_eq!(random.bits(), 0x6E78_9E6A_A1B9_65F4);

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_due_once_at_its_last_deadline() {
+    fn timer_fires_once_at_last_set_deadline() {
         let mut timers = Timers::new();
         timers.set('a', at(5));
         timers.set('a', at(9));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn hasten_never_delays() {
+    fn set_if_earlier_never_delays() {
         let mut timers = Timers::new();
         timers.set_if_earlier('a', at(5));
         timers.set_if_earlier('a', at(9));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_comes_first_and_ties_by_key() {
+    fn timers_order_by_deadline_then_key() {
         let mut timers = Timers::new();
         for (key, millis) in [('c', 1), ('b', 2), ('a', 2)] {
             timers.set(key, at(millis));

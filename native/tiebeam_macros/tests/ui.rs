@@ -3,6 +3,6 @@
 
 #[test]
 #[ignore = "full tier"]
-fn misuse_is_explained() {
+fn misuse_gives_helpful_compile_errors() {
     trybuild::TestCases::new().compile_fail("tests/ui/*.rs");
 }

@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exponential_spans_have_their_mean_and_their_median() {
+    fn exponential_delays_match_mean_and_median() {
         let mut random = Random::from_seed(1);
         let mean = Duration::from_millis(100);
         let mut samples: Vec<u64> = (0..20_000)
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn bursts_lose_their_share_and_come_in_runs() {
+    fn burst_loss_matches_rate_and_clusters() {
         let burst = Burst {
             good: Duration::from_millis(900),
             bad: Duration::from_millis(100),

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn records_round_trip() {
         for vote in [None, Some(MemberId(u64::MAX))] {
             let state = HardState { term: 5, vote };
             assert_eq!(read_hard(&hard_state(&state)), Ok(state));
@@ -295,7 +295,7 @@ mod tests {
     /// Other releases read this format, so these bytes must not change without a new format
     /// version.
     #[test]
-    fn the_format_is_this() {
+    fn record_matches_golden_bytes() {
         let state = HardState {
             term: 5,
             vote: Some(MemberId(258)),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_none() {
+    fn truncated_record_is_rejected() {
         let record = bootstrap(&Founding {
             group: 77,
             configuration: joint(),

@@ -228,14 +228,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_text_is_the_same_atom() {
+    fn equal_text_is_same_atom() {
         let built: String = ["no", "de"].concat();
         assert_eq!(Atom::new(&built).unwrap(), Atom::of("node"));
         assert_ne!(Atom::of("node"), Atom::of("nodes"));
     }
 
     #[test]
-    fn texts_that_share_most_bytes_are_different_atoms() {
+    fn similar_texts_are_distinct_atoms() {
         let texts = [
             "",
             "a",
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_counts_characters_not_bytes() {
+    fn limit_counts_characters_not_bytes() {
         let emoji = "😀".repeat(255);
         assert_eq!(emoji.len(), 1020);
         assert_eq!(Atom::new(&emoji).unwrap().as_str(), emoji);
@@ -278,13 +278,13 @@ mod tests {
     }
 
     #[test]
-    fn a_counted_atom_equals_the_interned_one() {
+    fn counted_atom_equals_interned_one() {
         let counted = Atom("counted".into());
         assert_eq!(counted, Atom::of("counted"));
     }
 
     #[test]
-    fn the_order_is_that_of_bytes() {
+    fn atoms_order_bytewise() {
         assert!(Atom::of("B@h") < Atom::of("a@h"));
         assert!(Atom::of("a@h") < Atom::of("z@h"));
     }

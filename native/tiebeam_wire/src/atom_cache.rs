@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn an_atom_is_defined_once() {
+    fn atom_is_defined_once() {
         let mut cache = grown();
         let atoms = [atom("one"), atom("two"), atom("one")];
         let (header, terms) = packet(&mut cache, &atoms);
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn long_atoms_make_all_new_lengths_long() {
+    fn long_atom_widens_all_length_fields() {
         let mut cache = grown();
         let atoms = [atom("short"), atom(&"\u{1f600}".repeat(255))];
         let (header, _) = packet(&mut cache, &atoms);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_atoms_with_one_slot_the_second_is_inline() {
+    fn slot_collision_inlines_second_atom() {
         let (mut sender, mut receiver) = (SenderCache::new(), ReceiverCache::new());
         let (a, b) = colliding();
         for atoms in [
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slots_grow_with_the_atoms() {
+    fn slots_grow_with_atoms() {
         let (mut sender, mut receiver) = (SenderCache::new(), ReceiverCache::new());
         let atoms: Vec<Atom> = (0..1600).map(|n| atom(&format!("of_1600_{n}"))).collect();
         for _ in 0..10 {
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn the_256th_atom_of_a_packet_is_inline() {
+    fn atoms_beyond_header_limit_are_inlined() {
         let (mut sender, mut receiver) = (grown(), ReceiverCache::new());
         let atoms: Vec<Atom> = (0..600).map(|n| atom(&format!("of_600_{n}"))).collect();
         let (header, terms) = packet(&mut sender, &atoms);
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_that_was_given_up_defines_nothing() {
+    fn abandoned_packet_defines_no_atoms() {
         let mut cache = SenderCache::new();
         let atoms = [atom("given_up")];
         cache.begin();
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_detached_header_may_be_sent_at_any_time() {
+    fn detached_header_is_order_independent() {
         let atoms: Vec<Atom> = (0..300).map(|n| atom(&format!("of_300_{n}"))).collect();
         // The detached header arrives late, early and twice: neither its meaning nor that of later
         // headers changes.
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_packets_wraps() {
+    fn packet_counter_wraps() {
         let mut cache = SenderCache::new();
         let atoms = [atom("first"), atom("second")];
         packet(&mut cache, &atoms);
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_headers_are_refused() {
+    fn malformed_headers_are_rejected() {
         let new_atom: &[u8] = &[1, 8, 5, 2, b'o', b'k'];
         assert_eq!(
             receive(&mut ReceiverCache::new(), new_atom),

@@ -230,7 +230,7 @@ mod tests {
 
     /// The values that OTP sends and requires.
     #[test]
-    fn words_of_otp() {
+    fn flag_values_match_otp() {
         assert_eq!(Flags::OFFERED.bits(), 0x2d07df7fbd, "OTP 28, visible");
         assert_eq!(
             Flags::OFFERED.without(Flags::ALTACT_SIG).bits(),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn digest_stands_for_the_flags_of_otp_25() {
+    fn digest_implies_otp_25_flags() {
         let peer = Flags::MANDATORY_25_DIGEST;
         assert!(peer.missing(Flags::MANDATORY_25).is_empty());
         assert_eq!(peer.missing(Flags::MANDATORY_26), ["UNLINK_ID", "V4_NC"]);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_bits_of_the_peer_are_not_negotiated() {
+    fn unknown_flags_are_not_negotiated() {
         let peer = Flags::from_bits(u64::MAX);
         assert_eq!(Flags::OFFERED.negotiate(peer), Flags::OFFERED);
     }

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_are_printed_as_erlang_prints_them() {
+    fn display_matches_erlang() {
         for text in [
             "{ok,[1,2],<<\"x\">>,#{a => 1},'Quoted Atom',\"str\",97,255,1500.0,<<1,2:4>>}",
             "[]",
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn every_spelling_of_erlang_is_read() {
+    fn alternative_erlang_syntax_parses() {
         for (text, same) in [
             (" { ok , [ 1 , 2 ] } . % done", "{ok,[1,2]}"),
             ("% a comment\n[\n  a, % another\n  b\n]", "[a,b]"),
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_says_where_and_what() {
+    fn parse_error_has_offset_and_expectation() {
         for (text, at, expected) in [
             ("", 0, "a term"),
             ("{ok", 3, "`,` or `}`"),

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_both_families() {
+    fn address_option_parses_ipv4_and_ipv6() {
         for (text, name, port) in [
             ("b@127.0.0.1=127.0.0.1:9100", "b@127.0.0.1", 9100),
             ("b@::1=[::1]:1", "b@::1", 1),

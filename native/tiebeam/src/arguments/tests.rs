@@ -83,7 +83,7 @@ fn lines() -> impl Iterator<Item = (String, String)> {
 }
 
 #[test]
-fn the_program_takes_every_command_that_is_shown() {
+fn documented_commands_parse() {
     let mut seen = 0;
     for (location, line) in lines() {
         for (at, _) in line.match_indices("tiebeam ") {
@@ -105,7 +105,7 @@ fn the_program_takes_every_command_that_is_shown() {
 }
 
 #[test]
-fn every_option_that_is_named_is_there() {
+fn documented_options_exist() {
     let subcommands: Vec<_> = Arguments::command()
         .get_subcommands()
         .map(|command| command.get_name().to_owned())
@@ -127,7 +127,7 @@ fn every_option_that_is_named_is_there() {
 }
 
 #[test]
-fn every_variable_that_is_named_is_there() {
+fn documented_variables_exist() {
     // Variables of the mix package, of `Tiebeam.Command` and of Kubernetes.
     let others = ["BUILD", "NIF", "NIF_FROM", "TOKEN", "PORT"];
     let service_variables = [
@@ -165,7 +165,7 @@ fn every_variable_that_is_named_is_there() {
 }
 
 #[test]
-fn every_list_option_takes_commas() {
+fn list_options_accept_commas() {
     let command = Arguments::command();
     let arguments = command
         .get_subcommands()
@@ -181,7 +181,7 @@ fn every_list_option_takes_commas() {
 }
 
 #[test]
-fn commas_separate_discoveries_unless_they_belong_to_one() {
+fn discovery_list_keeps_commas_within_specs() {
     for specs in [
         &["dns:a", "srv:b?interval=1", "gossip", "hosts"][..],
         &["static:a@h,b@h", "epmd:h,gossip", "gossip:45892"],

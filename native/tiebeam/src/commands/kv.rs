@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_shown_in_columns() {
+    fn keys_print_as_table() {
         let rows = Term::parse("[{<<\"user:1\">>, <<\"Alice\">>, 7}, {<<\"n\">>, {a, <<1>>}, 12}]");
         let Ok(Term::List(rows)) = rows else {
             panic!("a list");
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_keys_as_they_were_put() {
+    fn json_output_preserves_keys() {
         let listed = Term::parse("{<<\"a\\tb\">>, <<\"c\\td\">>, 7}").unwrap();
         let row = row(&listed, true, false).unwrap();
         assert_eq!(row.key, "a\tb");
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_with_lines_is_got_as_it_was_put() {
+    fn get_preserves_multiline_values() {
         let lines = Term::binary("[a]\n\tb = 1\n");
         assert_eq!(format_value(&lines, false, true), "[a]\n\tb = 1\n");
         assert_eq!(

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_said_in_words() {
+    fn leadership_errors_are_readable() {
         let describe = |text: &str| describe_problem(&Term::parse(text).unwrap());
         let cases = [
             ("{not_founded, ['b@h', 'c@h']}", "missing: b@h, c@h"),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_read() {
+    fn leader_reply_decodes() {
         let read = |text| read(&Term::parse(text).unwrap());
         assert_eq!(read("none"), Some(None));
         assert_eq!(read("{ok, a@h, 7}"), Some(Some(("a@h".to_owned(), 7))));

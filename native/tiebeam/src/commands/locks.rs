@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locks_are_shown_in_columns() {
+    fn locks_print_as_table() {
         let lock = Row {
             name: "<<\"billing\">>".to_owned(),
             token: 17,

@@ -417,7 +417,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_read_from_groups_and_shown() {
+    fn placement_groups_print_as_table() {
         let group = "{{tiebeam, ring, <<\"users\">>}, [{#Pid<'a@h',1,0,1>, #{partitions => 12, \
                      cordoned => true, weight => 50, labels => #{<<\"zone\">> => <<\"a\">>}, \
                      pinned => [3, 300]}}, {#Pid<'b@h',1,0,1>, #{partitions => 12}}, \

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_of_the_group_are_shown_in_columns() {
+    fn raft_members_print_as_table() {
         let reply = Term::parse(
             "[#{node => a@h, member => 7, voter => true, heard => true, matched => 12}, #{node => \
              b@h, member => 9, voter => false, heard => nil, matched => nil}]",

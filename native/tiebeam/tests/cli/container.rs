@@ -46,7 +46,7 @@ fn compiled_files(checkout: &Path) -> BTreeSet<PathBuf> {
 }
 
 #[test]
-fn the_image_is_built_from_all_files_of_the_program() {
+fn image_includes_all_cli_sources() {
     let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let checkout = checkout.canonicalize().unwrap();
     let rules = fs::read_to_string(checkout.join(".dockerignore")).unwrap();

@@ -15,7 +15,7 @@ fn output(host: &Host, args: &[&str], variables: &[(&str, &str)]) -> Output {
 }
 
 #[test]
-fn a_node_is_configured_by_its_environment() {
+fn environment_configures_node() {
     let host = Host::new();
     let _a = host.node("a@127.0.0.1", &["--metadata", "first"]);
     let variables = [
@@ -36,7 +36,7 @@ fn a_node_is_configured_by_its_environment() {
 
 /// Arguments also override variables for mutually exclusive options.
 #[test]
-fn what_is_typed_counts_for_more_than_a_variable() {
+fn flags_override_environment() {
     let host = Host::new();
     let _a = host.node("a@127.0.0.1", &[]);
     let file = std::env::temp_dir().join(format!("tiebeam-cookie-{}", std::process::id()));
@@ -68,7 +68,7 @@ fn what_is_typed_counts_for_more_than_a_variable() {
 }
 
 #[test]
-fn help_names_the_variables_and_not_their_values() {
+fn help_hides_variable_values() {
     let host = Host::new();
     for args in [["node", "--help"], ["ping", "--help"], ["node", "-h"]] {
         let help = output(&host, &args, &[("TIEBEAM_COOKIE", "hunter2")]);

@@ -48,7 +48,7 @@ fn await_line(log: &Path, text: &str) -> String {
 /// A restarted node's first hello carries the incarnation at which it was declared dead. This is
 /// expected, so peers must not warn about it.
 #[test]
-fn the_first_greeting_of_a_restarted_node_is_no_warning() {
+fn restart_hello_logs_no_warning() {
     let (host, dir) = (Host::new(), TempDir::new("restart"));
     let (a, b, log) = ("a@127.0.0.1", "b@127.0.0.1", dir.0.join("log"));
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
@@ -68,7 +68,7 @@ fn the_first_greeting_of_a_restarted_node_is_no_warning() {
 
 /// Checks the trace log while secrets are used and rejected.
 #[test]
-fn no_secret_is_in_the_log() {
+fn log_omits_secrets() {
     let (host, dir) = (Host::new(), TempDir::new("secrets"));
     let account = dir.0.display();
     dir.write("token", "marked-token");
@@ -111,7 +111,7 @@ fn no_secret_is_in_the_log() {
 
 /// A peer's cluster name is untrusted, and must be escaped in the log.
 #[test]
-fn a_text_of_another_node_begins_no_line_of_the_log() {
+fn remote_text_cannot_forge_log_lines() {
     let host = Host::new();
     let mut a = host.node("a@127.0.0.1", &[]);
     let forged = "blue\n2026-01-01T00:00:00Z ERROR all is lost\u{1b}[2J";

@@ -217,7 +217,7 @@ fn assert_prints(output: &Output, line: &str) {
 // ---- node
 
 #[test]
-fn a_node_says_where_it_listens_and_leaves_when_it_is_told_to() {
+fn node_prints_address_and_stops_gracefully() {
     for signal in ["-TERM", "-INT"] {
         let host = Host::new();
         let mut node = host.node("a@127.0.0.1", &[]);
@@ -238,7 +238,7 @@ fn a_node_says_where_it_listens_and_leaves_when_it_is_told_to() {
 }
 
 #[test]
-fn a_node_listens_where_it_is_told_to() {
+fn node_binds_configured_address() {
     let host = Host::new();
     let port = free_port();
     let node = host.node("a@127.0.0.1", &["--port", &port.to_string()]);
@@ -250,7 +250,7 @@ fn a_node_listens_where_it_is_told_to() {
 }
 
 #[test]
-fn a_node_joins_others_also_those_that_start_later() {
+fn join_retries_late_peers() {
     let host = Host::new();
     let _first = host.node("a@127.0.0.1", &["--join", "b@127.0.0.1"]);
     let _second = host.node("b@127.0.0.1", &[]);
@@ -268,7 +268,7 @@ fn a_node_joins_others_also_those_that_start_later() {
 }
 
 #[test]
-fn one_command_line_serves_all_hosts() {
+fn join_list_may_include_self() {
     let host = Host::new();
     let join = ["--join", "a@127.0.0.1", "--join", "b@127.0.0.1"];
     let _nodes = ["a@127.0.0.1", "b@127.0.0.1"].map(|name| host.node(name, &join));
@@ -277,7 +277,7 @@ fn one_command_line_serves_all_hosts() {
 }
 
 #[test]
-fn a_node_finds_others_where_it_is_told_to_look() {
+fn discover_option_finds_peers() {
     let host = Host::new();
     let _first = host.node(
         "a@127.0.0.1",
@@ -296,7 +296,7 @@ fn a_node_finds_others_where_it_is_told_to_look() {
 }
 
 #[test]
-fn a_node_that_cannot_look_as_it_is_told_to_says_what_to_write() {
+fn invalid_discovery_spec_prints_hint() {
     let host = Host::new();
     for (spec, expected) in [
         (
@@ -317,7 +317,7 @@ fn a_node_that_cannot_look_as_it_is_told_to_says_what_to_write() {
 }
 
 #[test]
-fn a_hidden_node_is_not_among_the_nodes() {
+fn hidden_node_is_unlisted() {
     let host = Host::new();
     let _first = host.node("a@127.0.0.1", &[]);
     let _second = host.node("b@127.0.0.1", &["--hidden", "--join", "a@127.0.0.1"]);
@@ -336,7 +336,7 @@ fn a_hidden_node_is_not_among_the_nodes() {
 }
 
 #[test]
-fn a_node_runs_without_epmd() {
+fn node_runs_without_epmd() {
     let host = Host::new();
     let port = free_port().to_string();
     let _node = host.node("a@127.0.0.1", &["--epmd", "none", "--port", &port]);
@@ -344,7 +344,7 @@ fn a_node_runs_without_epmd() {
 }
 
 #[test]
-fn nodes_without_epmd_are_found_by_their_port() {
+fn nodes_connect_by_port_without_epmd() {
     let host = Host::new();
     let port = free_port().to_string();
     let _node = host.node("a@127.0.0.1", &["--common-port", &port]);
@@ -366,7 +366,7 @@ fn nodes_without_epmd_are_found_by_their_port() {
 }
 
 #[test]
-fn a_node_that_refuses_the_cookie_is_named_in_the_log() {
+fn cookie_mismatch_logs_peer_name() {
     let host = Host::new();
     let _first = host.node("a@127.0.0.1", &[]);
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
@@ -386,7 +386,7 @@ fn a_node_that_refuses_the_cookie_is_named_in_the_log() {
 }
 
 #[test]
-fn a_node_stops_when_another_one_calls_the_fixture_to() {
+fn fixture_call_stops_node() {
     let host = Host::new();
     let mut node = host.node("a@127.0.0.1", &["--fixture"]);
     let output = host.tiebeam(&[
@@ -402,7 +402,7 @@ fn a_node_stops_when_another_one_calls_the_fixture_to() {
 }
 
 #[test]
-fn a_node_that_cannot_start_says_why() {
+fn startup_failure_reports_reason() {
     let host = Host::new();
     let _first = host.node("a@127.0.0.1", &[]);
     let node = |name, args: &[&str]| {
@@ -441,7 +441,7 @@ fn a_node_that_cannot_start_says_why() {
 }
 
 #[test]
-fn a_node_without_a_cookie_says_where_to_put_one() {
+fn missing_cookie_prints_hint() {
     let host = Host::new();
     let name = ["node", "--name", "a@127.0.0.1"];
     let file = std::env::temp_dir().join(format!("tiebeam-no-cookie-{}", std::process::id()));
@@ -477,7 +477,7 @@ fn assert_pong(output: &Output) {
 }
 
 #[test]
-fn a_node_answers_a_ping() {
+fn ping_reaches_node() {
     let host = Host::new();
     let _node = host.node("a@127.0.0.1", &[]);
     assert_pong(&host.tiebeam(&["ping", "a@127.0.0.1", "--cookie", "secret"]));
@@ -485,7 +485,7 @@ fn a_node_answers_a_ping() {
 
 /// Every command that prints data supports `--json`.
 #[test]
-fn what_is_printed_is_to_be_had_as_json() {
+fn commands_support_json_output() {
     let host = Host::new();
     let mut command = host.command(env!("CARGO_BIN_EXE_tiebeam"));
     command.args(["node", "--name", "a@127.0.0.1", "--cookie", "secret"]);
@@ -550,7 +550,7 @@ impl Drop for Json {
 }
 
 #[test]
-fn a_shell_can_complete_commands_and_options() {
+fn completions_cover_commands_and_options() {
     for shell in ["bash", "zsh", "fish"] {
         let output = Host::new().tiebeam(&["completions", shell]);
         assert!(output.status.success(), "{output:?}");
@@ -560,14 +560,14 @@ fn a_shell_can_complete_commands_and_options() {
 }
 
 #[test]
-fn a_node_with_a_short_name_answers_a_ping() {
+fn ping_reaches_short_name() {
     let host = Host::new();
     let _node = host.node("a@localhost", &[]);
     assert_pong(&host.tiebeam(&["ping", "a@localhost", "--cookie", "secret"]));
 }
 
 #[test]
-fn a_ping_without_an_answer_says_why() {
+fn failed_ping_reports_reason() {
     let host = Host::new();
     let _node = host.node("a@127.0.0.1", &[]);
     let ping = |node, cookie| host.tiebeam(&["ping", node, "--cookie", cookie]);
@@ -592,7 +592,7 @@ fn a_ping_without_an_answer_says_why() {
 }
 
 #[test]
-fn a_ping_of_a_node_that_hangs_ends_in_time() {
+fn ping_of_hung_node_times_out() {
     let host = Host::new();
     let node = host.node("a@127.0.0.1", &[]);
     // Freeze a node that does not serve epmd, or the lookup would hang too.
@@ -611,7 +611,7 @@ fn a_ping_of_a_node_that_hangs_ends_in_time() {
 }
 
 #[test]
-fn the_value_of_a_call_is_printed_in_erlang_syntax() {
+fn rpc_prints_erlang_syntax() {
     let host = Host::new();
     let _node = host.node("a@127.0.0.1", &["--fixture"]);
     let rpc = |module, function, args| {
@@ -631,7 +631,7 @@ fn the_value_of_a_call_is_printed_in_erlang_syntax() {
 }
 
 #[test]
-fn a_call_without_a_value_says_why() {
+fn failed_rpc_reports_reason() {
     let host = Host::new();
     let _node = host.node("a@127.0.0.1", &["--fixture"]);
     let rpc_within = |seconds, module, function, args| {
@@ -656,7 +656,7 @@ fn a_call_without_a_value_says_why() {
 }
 
 #[test]
-fn a_beam_node_answers() {
+fn commands_reach_beam_node() {
     let host = Host::new();
     let _epmd = host.node("epmd@127.0.0.1", &[]);
     let _beam = host.beam("beam@127.0.0.1");
@@ -725,7 +725,7 @@ fn await_members(host: &Host, node: &str, expected: &[(&str, &str)]) {
 }
 
 #[test]
-fn members_know_who_comes_who_leaves_and_who_dies() {
+fn members_tracks_joins_leaves_and_crashes() {
     let host = Host::new();
     let fast = ["--profile", "fast", "--join"];
     let _a = host.node("a@127.0.0.1", &fast[..2]);
@@ -827,7 +827,7 @@ impl Drop for Watch {
 }
 
 #[test]
-fn a_watch_shows_who_is_there_and_what_happens() {
+fn watch_prints_members_and_events() {
     let host = Host::new();
     let mut a = host.node("a@127.0.0.1", &["--profile", "fast"]);
     let watch = Watch::start(&host, &["a@127.0.0.1"]);
@@ -863,7 +863,7 @@ fn a_watch_shows_who_is_there_and_what_happens() {
 }
 
 #[test]
-fn a_watch_of_a_node_that_is_no_member_says_so() {
+fn watch_rejects_non_member() {
     let host = Host::new();
     let _node = host.node("a@127.0.0.1", &["--no-cluster"]);
     assert_fails(
@@ -904,7 +904,7 @@ fn assert_frozen_is_dead(host: &Host, survivors: [&str; 2], frozen: (&str, &Runn
 }
 
 #[test]
-fn a_frozen_rust_node_is_declared_dead_and_returns_when_it_thaws() {
+fn frozen_rust_node_dies_and_rejoins() {
     let host = Host::new();
     let join = ["--profile", "fast", "--join", "a@127.0.0.1"];
     let _a = host.node("a@127.0.0.1", &join[..2]);
@@ -915,7 +915,7 @@ fn a_frozen_rust_node_is_declared_dead_and_returns_when_it_thaws() {
 }
 
 #[test]
-fn a_frozen_plain_beam_node_is_declared_dead_and_returns_when_it_thaws() {
+fn frozen_plain_node_dies_and_rejoins() {
     let host = Host::new();
     let join = ["--profile", "fast", "--join", "a@127.0.0.1"];
     let _a = host.node("a@127.0.0.1", &join[..2]);
@@ -948,7 +948,7 @@ fn call(host: &Host, member: &str, request: &tiebeam_node::Term) -> tiebeam_node
 }
 
 #[test]
-fn names_and_groups_are_shown_until_their_node_is_killed() {
+fn registrations_disappear_with_killed_node() {
     let host = Host::new();
     let fast = ["--profile", "fast", "--join", "a@127.0.0.1"];
     let a = "a@127.0.0.1";
@@ -996,7 +996,7 @@ fn names_and_groups_are_shown_until_their_node_is_killed() {
 
 /// A node without Tiebeam can register through any member, which then monitors the process.
 #[test]
-fn a_plain_beam_node_registers_at_one_member_and_asks_another() {
+fn plain_node_registration_replicates() {
     let host = Host::new();
     let fast = ["--profile", "fast", "--join", "a@127.0.0.1"];
     let (a, b, p) = ("a@127.0.0.1", "b@127.0.0.1", "p@127.0.0.1");
@@ -1121,7 +1121,7 @@ fn succeeds(host: &Host, args: &[&str]) -> Output {
 }
 
 #[test]
-fn what_was_put_survives_the_leader_and_a_restart() {
+fn keys_survive_failover_and_restart() {
     let (host, directory) = (Host::new(), Directory::new());
     // Serves epmd, and outlives the others.
     let _epmd = host.node("epmd@127.0.0.1", &["--no-cluster"]);
@@ -1173,7 +1173,7 @@ fn what_was_put_survives_the_leader_and_a_restart() {
 
 /// A format width above 65,535 would panic.
 #[test]
-fn a_large_value_is_cut_in_the_table_and_whole_in_json() {
+fn large_value_is_truncated_except_in_json() {
     let host = Host::new();
     let a = "a@127.0.0.1";
     let _a = host.node(a, &["--voters", a]);
@@ -1193,7 +1193,7 @@ fn a_large_value_is_cut_in_the_table_and_whole_in_json() {
 }
 
 #[test]
-fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
+fn operator_transfers_leadership_and_moves_partitions() {
     let (host, directory) = (Host::new(), Directory::new());
     // Serves epmd, and outlives the others.
     let _epmd = host.node("epmd@127.0.0.1", &["--no-cluster"]);
@@ -1302,7 +1302,7 @@ fn leadership_is_handed_over_and_partitions_are_placed_by_hand() {
 }
 
 #[test]
-fn a_node_without_voters_has_no_keys() {
+fn kv_requires_voters() {
     let host = Host::new();
     let _a = host.node("a@127.0.0.1", &[]);
     let leader = host.tiebeam(&["leader", "a@127.0.0.1", "--cookie", "secret"]);
@@ -1326,7 +1326,7 @@ fn a_node_without_voters_has_no_keys() {
 }
 
 #[test]
-fn a_node_that_is_no_member_says_so() {
+fn commands_reject_non_member() {
     let host = Host::new();
     let _node = host.node("a@127.0.0.1", &["--no-cluster"]);
     assert_fails(
@@ -1336,7 +1336,7 @@ fn a_node_that_is_no_member_says_so() {
 }
 
 #[test]
-fn nodes_of_two_clusters_are_no_members_of_one_another() {
+fn different_clusters_stay_separate() {
     let host = Host::new();
     let _a = host.node("a@127.0.0.1", &[]);
     let join = ["--cluster", "blue", "--join", "a@127.0.0.1"];
@@ -1363,7 +1363,7 @@ fn assert_shows(output: &Output, parts: &[&str]) {
 }
 
 #[test]
-fn the_demo_shows_rust_nodes_where_there_is_no_elixir() {
+fn demo_runs_without_elixir() {
     let mut command = Host::new().command(env!("CARGO_BIN_EXE_tiebeam"));
     let output = command.arg("demo").env("PATH", "").output().unwrap();
     assert_shows(
@@ -1378,7 +1378,7 @@ fn the_demo_shows_rust_nodes_where_there_is_no_elixir() {
 }
 
 #[test]
-fn the_demo_shows_rust_nodes_with_a_plain_elixir_node() {
+fn demo_includes_plain_elixir_node() {
     assert_shows(
         &Host::new().tiebeam(&["demo"]),
         &[

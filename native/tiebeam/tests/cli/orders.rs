@@ -4,7 +4,7 @@ use super::{Host, call, stdout, succeeds};
 
 /// A node that is shutting down has no time to drain its rings sequentially.
 #[test]
-fn a_ring_that_does_not_drain_keeps_no_other_from_it() {
+fn stuck_ring_does_not_block_drain() {
     let host = Host::new();
     let a = "a@127.0.0.1";
     let _a = host.node(a, &["--fixture", "--voters", a]);

@@ -37,7 +37,7 @@ fn assert_notified(socket: &UnixDatagram, address: &str) {
 }
 
 #[test]
-fn systemd_is_told_when_a_node_is_ready_and_when_it_stops() {
+fn systemd_receives_ready_and_stopping() {
     let path = std::env::temp_dir().join(format!("tiebeam-notify-{}", std::process::id()));
     let socket = UnixDatagram::bind(&path).unwrap();
     assert_notified(&socket, path.to_str().unwrap());
@@ -46,7 +46,7 @@ fn systemd_is_told_when_a_node_is_ready_and_when_it_stops() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn the_socket_of_systemd_may_have_no_file() {
+fn notify_socket_may_be_abstract() {
     use std::os::linux::net::SocketAddrExt;
     let name = format!("tiebeam-notify-{}", std::process::id());
     let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
@@ -55,7 +55,7 @@ fn the_socket_of_systemd_may_have_no_file() {
 }
 
 #[test]
-fn a_service_manager_that_is_gone_keeps_no_node_from_running() {
+fn missing_service_manager_is_ignored() {
     let host = Host::new();
     let mut command = node(&host, "a@127.0.0.1", "secret", &[]);
     command.env("NOTIFY_SOCKET", "/nonexistent/notify");

@@ -67,7 +67,7 @@ fn until(address: &str, condition: impl Fn(&Value) -> bool) -> Value {
 }
 
 #[test]
-fn a_node_tells_its_status_as_json() {
+fn status_endpoint_returns_json() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &["--profile", "fast"]);
     let b = host.node(
@@ -91,7 +91,7 @@ fn a_node_tells_its_status_as_json() {
 }
 
 #[test]
-fn a_page_shows_who_leads() {
+fn status_page_shows_leader() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &["--voters", "a@127.0.0.1"]);
     let with_leader = until(&page, |status| status["cluster"]["leader"] == "a@127.0.0.1");
@@ -104,7 +104,7 @@ fn a_page_shows_who_leads() {
 }
 
 #[test]
-fn a_node_without_a_cluster_has_a_status_too() {
+fn status_works_without_cluster() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &["--no-cluster"]);
     assert_eq!(status(&page)["cluster"], Value::Null);
@@ -115,7 +115,7 @@ fn a_node_without_a_cluster_has_a_status_too() {
 
 /// If voters are configured, a load balancer must not route to a node until there is a leader.
 #[test]
-fn a_node_is_ready_once_it_knows_of_a_leader() {
+fn readiness_requires_known_leader() {
     let host = Host::new();
     let voters = ["--voters", "a@127.0.0.1,b@127.0.0.1"];
     let (_a, page) = with_page(&host, "a@127.0.0.1", &voters);
@@ -152,7 +152,7 @@ fn a_node_is_ready_once_it_knows_of_a_leader() {
 /// not count as the first node, or a rollout would go on to break the next one.
 #[test]
 #[ignore = "full tier"]
-fn a_node_that_finds_nobody_is_ready_unless_it_fails_to_reach_somebody() {
+fn lone_node_is_ready_unless_dials_fail() {
     let host = Host::new();
     let mut remote = host.command(env!("CARGO_BIN_EXE_tiebeam"));
     remote.args(["node", "--name", "there@127.0.0.1", "--cookie", "other"]);
@@ -169,7 +169,7 @@ fn a_node_that_finds_nobody_is_ready_unless_it_fails_to_reach_somebody() {
 
 /// OpenMetrics format: a type per metric, a `_total` suffix on counters, and an EOF marker.
 #[test]
-fn metrics_are_those_of_prometheus() {
+fn metrics_use_prometheus_format() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &[]);
     let (head, body) = get(&page, "/metrics");
@@ -195,7 +195,7 @@ fn metrics_are_those_of_prometheus() {
 
 /// Guards against DNS rebinding: a site whose name resolves to this address cannot read the page.
 #[test]
-fn a_page_answers_to_names_of_its_node_only() {
+fn status_page_rejects_unknown_hosts() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &["--http-host", "status.example.org"]);
     for path in ["/", "/status", "/names", "/page.js"] {
@@ -219,7 +219,7 @@ fn a_page_answers_to_names_of_its_node_only() {
 
 /// Idle connections must not exhaust file descriptors, which would block pings and `/health`.
 #[test]
-fn idle_connections_do_not_make_a_node_unreachable() {
+fn idle_connections_do_not_block_requests() {
     let host = Host::new();
     let (a, page) = with_page(&host, "a@127.0.0.1", &[]);
     let idle: Vec<_> = (0..300)
@@ -237,7 +237,7 @@ fn idle_connections_do_not_make_a_node_unreachable() {
 }
 
 #[test]
-fn what_is_not_there_is_said_to_be_not_there() {
+fn unknown_path_returns_not_found() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &[]);
     assert!(get(&page, "/nothing").0.starts_with("HTTP/1.1 404 "));

@@ -20,7 +20,7 @@ fn ping(host: &Host, node: &str) {
 /// Monitoring may poll every few seconds for months, and a BEAM never frees node name atoms.
 #[test]
 #[ignore = "full tier"]
-fn commands_do_not_fill_the_atom_table_of_a_beam_node() {
+fn commands_reuse_node_name_atoms() {
     let host = Host::new();
     let _nodes = nodes(&host);
     let atoms = || -> u32 {
@@ -40,7 +40,7 @@ fn commands_do_not_fill_the_atom_table_of_a_beam_node() {
 
 /// Commands share a small pool of node names, and a node allows one connection per name.
 #[test]
-fn commands_at_the_same_time_do_not_end_one_another() {
+fn concurrent_commands_do_not_conflict() {
     let host = Host::new();
     let _nodes = nodes(&host);
     let watches = [(); 4].map(|()| Watch::start(&host, &[RUST]));
@@ -63,7 +63,7 @@ fn commands_at_the_same_time_do_not_end_one_another() {
 
 /// The node closes a connection that is idle for its tick time, which the user need not know.
 #[test]
-fn a_command_waits_for_longer_than_a_node_bears_silence() {
+fn command_outlasts_tick_timeout() {
     let host = Host::new();
     let _node = host.node(RUST, &["--fixture", "--net-ticktime", "2"]);
     let sleep = ["rpc", RUST, "fixture", "sleep", "[3500]"];
@@ -74,7 +74,7 @@ fn a_command_waits_for_longer_than_a_node_bears_silence() {
 }
 
 #[test]
-fn a_handshake_is_given_up_after_the_setup_time() {
+fn handshake_times_out_after_setup_time() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("{RUST}={}", silent.local_addr().unwrap());
     let ping = ["ping", RUST, "--cookie", "secret", "--address", &address];

@@ -3,7 +3,7 @@
 use super::{Host, assert_fails, await_leader, stdout, succeeds};
 
 #[test]
-fn voters_are_changed_by_hand_and_their_loss_is_overcome() {
+fn operator_changes_voters_and_recovers_quorum() {
     let host = Host::new();
     // Serves epmd, and outlives the others.
     let _epmd = host.node("epmd@127.0.0.1", &["--no-cluster"]);

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_lower_end_skips_the_backoff() {
+    fn only_lower_end_skips_backoff() {
         assert!(redials("b", "+a +c -c -a +a -a +a .. -a", "a"));
         assert!(redials("b", "+a +c -a -c +a -a", "a"));
         assert!(!redials("c", "+a +b -b -a +a -a", "a"));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn stable_connections_that_close_together_are_redialled_once() {
+    fn simultaneously_closed_connections_are_redialled_once() {
         assert!(redials("c", "+a +b .. -b -a", "a"));
         assert!(!redials("c", "+a +b .. -b -a +a -a", "a"));
     }

@@ -91,7 +91,7 @@ fn connect(a: &mut Cluster, b: &mut Cluster) -> [Ready; 2] {
 
 /// A driver offloads long steps, so it must know about them in advance.
 #[test]
-fn many_names_of_a_departed_node_go_in_a_step_of_their_own() {
+fn large_purge_runs_in_separate_step() {
     let (mut a, mut b) = (cluster("a@h", Kind::Rust), cluster("b@h", Kind::Beam));
     for number in 0..=super::FEW_ENTRIES {
         step(&mut a, 1, register(&format!("{number}"), "p1"));
@@ -120,7 +120,7 @@ fn many_names_of_a_departed_node_go_in_a_step_of_their_own() {
 }
 
 #[test]
-fn a_name_reaches_the_other_members_and_goes_with_its_node() {
+fn name_replicates_and_leaves_with_its_node() {
     let (mut a, mut b) = (cluster("a@h", Kind::Rust), cluster("b@h", Kind::Beam));
     let local = step(&mut a, 1, register("before", "p1"));
     assert!(matches!(&local.names[..], [Change::Registered(_)]));
@@ -163,7 +163,7 @@ fn a_name_reaches_the_other_members_and_goes_with_its_node() {
 }
 
 #[test]
-fn bytes_that_are_no_message_of_the_registry_are_ignored_with_the_reason() {
+fn invalid_registry_message_is_ignored() {
     let mut a = cluster("a@h", Kind::Rust);
     let ignored = step(
         &mut a,
@@ -368,7 +368,7 @@ impl Net {
 /// Membership and registry together: both sides of a netsplit register conflicting and distinct
 /// names.
 #[test]
-fn after_a_split_every_name_has_one_process_and_none_is_missing() {
+fn names_are_unique_after_partition_heals() {
     const NAMES: u64 = 50;
     let mut net = Net::new();
     let nodes: Vec<NodeName> = net.clusters.keys().cloned().collect();
@@ -422,7 +422,7 @@ fn after_a_split_every_name_has_one_process_and_none_is_missing() {
 /// Membership and Raft together: the nodes connect and elect a leader, which transfers leadership
 /// when it leaves.
 #[test]
-fn a_leader_that_leaves_the_cluster_hands_over() {
+fn leaving_leader_transfers_leadership() {
     let voters: Vec<NodeName> = (0..3).map(|number| name(&format!("n{number}@h"))).collect();
     let mut net = Net::with_voters(voters);
     let leader_of = |net: &Net| {

@@ -35,7 +35,7 @@ fn step(
 }
 
 #[test]
-fn a_copy_goes_to_the_successor_of_its_receiver_and_to_nobody_twice() {
+fn message_reaches_replacement_receiver_once() {
     let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
     outbox.keep(now, "group", 2, 1, LONG).unwrap();
     let sent = step(&mut outbox, now, Event::Woke, &[7, 8]);
@@ -54,7 +54,7 @@ fn a_copy_goes_to_the_successor_of_its_receiver_and_to_nobody_twice() {
 /// The backlog exceeds one step's budget. The receiver appears between lookups, and then another
 /// message is sent.
 #[test]
-fn messages_that_wait_keep_their_order() {
+fn queued_messages_stay_ordered() {
     let (mut outbox, mut now) = (Outbox::default(), Instant::ZERO);
     const WAITING: u64 = 1200;
     for _ in 0..WAITING {
@@ -76,7 +76,7 @@ fn messages_that_wait_keep_their_order() {
 
 /// Each message to the group has a copy for a member that never returns.
 #[test]
-fn a_copy_that_nobody_can_take_holds_up_no_other() {
+fn undeliverable_message_blocks_no_others() {
     let (mut outbox, mut now) = (Outbox::default(), Instant::ZERO);
     for message in 0..2000 {
         outbox.keep(now, "group", 2, 1, LONG).unwrap();
@@ -87,7 +87,7 @@ fn a_copy_that_nobody_can_take_holds_up_no_other() {
 }
 
 #[test]
-fn a_message_is_given_up_after_its_time() {
+fn message_expires_after_retention() {
     let mut outbox = Outbox::<&str, u32>::default();
     let message = outbox.keep(Instant::ZERO, "nobody", 3, 1, LONG).unwrap();
     let mut actions = Actions::new();
@@ -104,7 +104,7 @@ fn a_message_is_given_up_after_its_time() {
 }
 
 #[test]
-fn a_full_outbox_refuses_until_a_message_is_delivered() {
+fn full_outbox_rejects_until_delivery() {
     let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
     for _ in 0..MAX_KEPT {
         outbox.keep(now, "name", 1, 1, LONG).unwrap();
@@ -150,7 +150,7 @@ fn send_many(outbox: &mut Outbox<&'static str, u32>, now: Instant) -> Vec<u64> {
 }
 
 #[test]
-fn a_message_without_a_receiver_stops_no_others_and_waits() {
+fn message_without_receiver_waits_without_blocking() {
     let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
     outbox.keep(now, "nobody yet", 1, 1, LONG).unwrap();
     assert_eq!(send_many(&mut outbox, now), []);
@@ -163,7 +163,7 @@ fn a_message_without_a_receiver_stops_no_others_and_waits() {
 /// The call fails before or after the other messages are sent. Their receivers share a node with
 /// this message's next receiver.
 #[test]
-fn a_message_whose_receiver_is_slow_or_gone_stops_no_others_and_is_handled_once() {
+fn slow_receiver_causes_no_blocking_or_duplicates() {
     for (exited, handled) in [(true, true), (true, false), (false, true), (false, false)] {
         let (mut outbox, now) = (Outbox::default(), Instant::ZERO);
         let mut inbox = Inbox::default();
@@ -200,7 +200,7 @@ fn a_message_whose_receiver_is_slow_or_gone_stops_no_others_and_is_handled_once(
 }
 
 #[test]
-fn an_inbox_remembers_no_more_than_a_sender_keeps() {
+fn inbox_history_is_bounded_by_retention() {
     let mut inbox = Inbox::default();
     for copy in 0..3 * MAX_KEPT {
         assert!(inbox.is_new("sender", copy, 0));
@@ -215,7 +215,7 @@ fn an_inbox_remembers_no_more_than_a_sender_keeps() {
 /// Calls fail before or after their message is handled, and receivers restart on the same node.
 /// Each copy is handled exactly once.
 #[test]
-fn each_copy_is_handled_once_whatever_fails() {
+fn messages_are_handled_once_under_faults() {
     for seed in 0..200 {
         let mut random = Random::from_seed(seed);
         let mut outbox = Outbox::default();
@@ -280,7 +280,7 @@ fn two_in_flight() -> Outbox<&'static str, u32> {
 }
 
 #[test]
-fn ordered_messages_wait_for_earlier_ones_when_the_name_moves() {
+fn order_survives_name_move() {
     let mut outbox = two_in_flight();
     // The new holder is visible before the failures, which arrive in any order.
     assert_eq!(run_until(&mut outbox, 10, 8), []);
@@ -292,7 +292,7 @@ fn ordered_messages_wait_for_earlier_ones_when_the_name_moves() {
 }
 
 #[test]
-fn replies_of_the_previous_holder_release_later_messages() {
+fn previous_holder_replies_release_later_messages() {
     let mut outbox = two_in_flight();
     assert_eq!(run_until(&mut outbox, 10, 8), []);
     for copy in [0, 1] {
@@ -303,14 +303,14 @@ fn replies_of_the_previous_holder_release_later_messages() {
 }
 
 #[test]
-fn messages_to_a_hung_holder_go_to_the_new_one_in_order() {
+fn hung_holder_fails_over_in_order() {
     let mut outbox = two_in_flight();
     assert_eq!(run_until(&mut outbox, 4999, 8), []);
     assert_eq!(run_until(&mut outbox, 5000, 8), [(0, 8), (1, 8), (2, 8)]);
 }
 
 #[test]
-fn a_message_that_crashes_its_receiver_stops_blocking_later_ones() {
+fn poison_message_stops_blocking_queue() {
     let mut outbox = two_in_flight();
     let (mut holder, mut handled) = (7, Vec::new());
     let mut sent = Vec::from([(0, 7), (1, 7)]);

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_dialled_once_at_a_time_and_not_while_it_is_connected() {
+    fn dials_are_deduplicated() {
         let mut candidates = Candidates::default();
         candidates.found(names(&["a@h", "b@h"]), true);
         assert_eq!(
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_not_reached_rests_and_those_that_failed_less_come_first() {
+    fn failed_candidates_back_off_and_rank_last() {
         let mut candidates = Candidates::default();
         candidates.found(names(&["a@h", "b@h"]), true);
         assert_eq!(
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_connects_by_itself_has_a_clean_record() {
+    fn incoming_connection_resets_failures() {
         let mut candidates = Candidates::default();
         candidates.found(names(&["a@h"]), true);
         for failures in 1..=9 {
@@ -279,7 +279,7 @@ mod tests {
 
     /// A starting node first has no epmd, and only later rejects the cookie.
     #[test]
-    fn each_reason_is_told_once_in_a_row() {
+    fn repeated_failure_reason_is_reported_once() {
         let mut candidates = Candidates::default();
         let node = name("a@h");
         candidates.found(names(&["a@h"]), true);
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_not_found_any_more_is_not_dialled() {
+    fn vanished_candidate_is_not_dialled() {
         let mut candidates = Candidates::default();
         candidates.found(names(&["a@h"]), true);
         candidates.found(names(&["b@h"]), false);
@@ -305,7 +305,7 @@ mod tests {
 
     /// A transient empty DNS response made libcluster disconnect the whole cluster.
     #[test]
-    fn only_complete_answers_that_have_others_make_a_node_vanish() {
+    fn only_complete_nonempty_results_remove_candidates() {
         let mut candidates = Candidates::default();
         candidates.found(names(&["a@h", "b@h"]), true);
         for _ in 0..10 {
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_remembered_up_to_a_limit_the_freshest_ones() {
+    fn candidate_limit_evicts_oldest() {
         let fake_names =
             |range: Range<usize>| range.map(|n| name(&format!("n{n}@h"))).collect::<Vec<_>>();
         let mut candidates = Candidates::default();

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn looks_keep_their_interval_and_slow_down_while_they_fail() {
+    fn failed_lookups_back_off() {
         let delays = |interval, failures| pause(interval, failures, 0.5);
         assert_eq!(delays(seconds(5), 0), seconds(5));
         assert_eq!(delays(seconds(5), 1), seconds(5));
@@ -66,13 +66,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_not_reached_is_dialled_ever_less() {
+    fn failed_dials_back_off() {
         let delays = [1, 2, 3, 4, 5, 6, 7].map(|failures| redial(failures, 0.5));
         assert_eq!(delays, [1, 2, 4, 8, 16, 30, 30].map(seconds));
     }
 
     #[test]
-    fn chance_moves_a_pause_by_a_quarter_either_way() {
+    fn jitter_stays_within_a_quarter() {
         assert_eq!(pause(seconds(4), 0, 0.0), seconds(3));
         assert_eq!(pause(seconds(4), 0, 1.0), seconds(5));
         assert_eq!(redial(1, 7.0), redial(1, 1.0));

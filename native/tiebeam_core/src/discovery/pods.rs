@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_with_two_addresses_are_named_by_one() {
+    fn dual_stack_pod_gets_one_name() {
         let names_for =
             |local_address, addresses| node_names(PodNames::Address, "", local_address, addresses);
         assert_eq!(names_for(Some(V4), &[V4, V6]), ["app@10.0.0.5"]);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_a_host_may_have_the_address_of_a_pod() {
+    fn hostname_may_embed_pod_address() {
         for (host, address) in [
             (V4, Some(V4)),
             (V6, Some(V6)),

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_asked_for_in_the_domains_of_the_search_list() {
+    fn lookup_tries_search_domains() {
         let domains = ["prod.svc.cluster.local", "svc.cluster.local.", ".", ""];
         let full = |name, ndots| full_names(name, domains, ndots).join(" ");
         let app = "app.prod.svc.cluster.local app.svc.cluster.local";

@@ -471,13 +471,13 @@ mod tests {
     }
 
     #[test]
-    fn older_members_read_the_same_bytes() {
+    fn encoding_is_backward_compatible() {
         let vectors = include_str!("../../vectors/raft.txt");
         assert_unchanged(vectors, samples().iter().map(encode));
     }
 
     #[test]
-    fn a_heartbeat_in_bytes() {
+    fn heartbeat_matches_golden_bytes() {
         let entries = vec![];
         let heartbeat = Message::Append {
             round: 9,
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_and_extended_messages_are_refused() {
+    fn truncated_and_padded_messages_are_rejected() {
         for packet in samples() {
             let mut bytes = encode(&packet);
             for end in 0..bytes.len() {
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_allocates_nothing_that_the_bytes_do_not_hold() {
+    fn forged_count_allocates_nothing() {
         let entries = vec![];
         let heartbeat = Message::Append {
             round: 9,
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_message_is_within_the_limit() {
+    fn largest_message_fits_limit() {
         let members = |from: u64, count: u64| (from..from + count).map(MemberId);
         let long = |member: MemberId| {
             let name = alloc::format!("{}@{}", member.0 + 100, "ÿ".repeat(251));
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_snapshot_is_within_what_was_announced() {
+    fn snapshot_chunk_must_fit_announced_size() {
         let chunk = |total, offset| {
             let bytes = vec![7; 3];
             let configuration = None;
@@ -615,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_belongs_to_a_member() {
+    fn node_entry_requires_member() {
         let configuration = Configuration::new([MemberId(1)], []).unwrap();
         let mut bytes = Vec::new();
         put_configuration(&mut bytes, &configuration);

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_is_committed_when_more_than_half_have_it() {
+    fn commit_index_requires_majority() {
         let mutations = Mutations::NONE;
         let three = Configuration::new(ids(&[1, 2, 3]), []).unwrap();
         assert_eq!(
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joint_configuration_needs_both_majorities() {
+    fn joint_configuration_needs_both_majorities() {
         let joint = Configuration::joint(ids(&[3, 4, 5]), ids(&[1, 2, 3]), []).unwrap();
         let mutations = Mutations::NONE;
         assert!(!joint.majority(mutations, &NONE, |member| member.0 >= 3));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn when_half_of_an_even_number_is_lost_for_good_all_others_agree() {
+    fn even_group_survives_losing_half_permanently() {
         let lost = |numbers: &[u64]| ids(numbers).into_iter().collect::<BTreeSet<_>>();
         let mutations = Mutations::NONE;
         let two = Configuration::new(ids(&[1, 2]), []).unwrap();
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_configuration_is_rejected() {
         let error = |voters: Vec<MemberId>, learners: Vec<MemberId>| {
             Configuration::new(voters, learners).unwrap_err()
         };

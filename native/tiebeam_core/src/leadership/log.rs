@@ -325,14 +325,14 @@ mod tests {
     }
 
     #[test]
-    fn the_later_term_wins_then_the_longer_log() {
+    fn logs_compare_by_term_then_length() {
         let log = log(&[1, 1, 3]);
         assert!(log.is_covered_by(3, 3) && log.is_covered_by(1, 4) && log.is_covered_by(4, 3));
         assert!(!log.is_covered_by(9, 2) && !log.is_covered_by(2, 3));
     }
 
     #[test]
-    fn a_write_of_what_was_truncated_meanwhile_persists_nothing_of_it() {
+    fn stale_write_persists_no_truncated_entries() {
         let mut log = log(&[1]);
         log.push(entry(2, 1));
         log.push(entry(3, 1));
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_configuration_is_no_longer_in_force() {
+    fn truncation_reverts_configuration() {
         let mut log = log(&[1]);
         let two = Configuration::new([MemberId(1), MemberId(2)], []).unwrap();
         let payload = Payload::Configuration(two.clone());
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_bounded_and_never_empty() {
+    fn batch_is_bounded_and_never_empty() {
         let mut log = log(&[]);
         for index in 1..=4 {
             let payload = Payload::Command(Arc::from(vec![0; MAX_BATCH_BYTES - 1]));
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn agreement_is_searched_a_term_at_a_time() {
+    fn conflict_search_skips_whole_terms() {
         let log = log(&[1, 1, 1, 4, 4]);
         assert_eq!(log.possible_agreement(9, 4), (5, 4));
         assert_eq!(log.possible_agreement(5, 3), (3, 1));

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejection_in_a_pipeline_returns_to_what_is_known() {
+    fn pipeline_rejection_resets_to_match_index() {
         let mut progress = Progress::new(10);
         progress.accepted(5, 1);
         assert_eq!(progress.next, 11);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_goes_back_by_the_hint_but_not_behind_what_matched() {
+    fn rejection_hint_stops_at_match_index() {
         let mut progress = Progress::new(10);
         assert!(
             !progress.rejected(9, 1),
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(progress.next, 3, "each rejection goes back by one at least");
     }
     #[test]
-    fn what_was_confirmed_is_doubted_only_by_what_was_asked_later() {
+    fn only_later_rounds_reset_match_index() {
         let mut progress = Progress::new(10);
         progress.accepted(10, 7);
         assert_eq!(

@@ -107,7 +107,7 @@ mod tests {
 
     /// Lifeguard, section 3.1: a saturating counter.
     #[test]
-    fn the_multiplier_saturates_at_both_ends() {
+    fn multiplier_saturates_at_both_ends() {
         let mut health = LocalHealth::new();
         assert!(!health.change(-1));
         assert!(health.change(3));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_is_noticed_above_ten_percent_of_messages() {
+    fn loss_above_ten_percent_is_detected() {
         let lossy_at = |one_in: u32| {
             let mut health = LocalHealth::new();
             (0..400)

@@ -112,7 +112,7 @@ mod tests {
     /// SWIM, section 4.2, with memberlist's rule for dead members. Each update beats those before
     /// it.
     #[test]
-    fn the_order_of_updates() {
+    fn updates_follow_precedence_order() {
         let order = [
             Update {
                 kind: Kind::Plain,
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outcome_does_not_depend_on_the_order_of_arrival() {
+    fn merge_is_order_independent() {
         let seed = 0x51C;
         let mut random = Random::from_seed(seed);
         for round in 0..2000 {

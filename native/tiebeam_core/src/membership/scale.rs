@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logarithms_are_right_to_a_thousandth() {
+    fn logarithm_is_accurate_to_a_thousandth() {
         for n in [1_u32, 2, 3, 10, 50, 200, 1000, 4096, u32::MAX] {
             let expected = f64::from(n).log2();
             let got = log2(n) as f64 / f64::from(1 << 20);
@@ -80,7 +80,7 @@ mod tests {
     /// HashiCorp's table for its LAN profile: 4 s up to 10 members, 6.8 s at 50, 9.2 s at 200, 12 s
     /// at 1000.
     #[test]
-    fn a_suspicion_lasts_as_long_as_in_memberlist() {
+    fn suspicion_timeout_matches_memberlist() {
         let secs =
             |members| suspicion_min(4, members, Duration::from_secs(1)).as_micros() as f64 / 1e6;
         for (members, expected) in [(1, 4.0), (10, 4.0), (50, 6.8), (200, 9.2), (1000, 12.0)] {
@@ -99,7 +99,7 @@ mod tests {
     /// Lifeguard, section 3.2, with K = 3: the first confirmation takes half of the span, the third
     /// all that is left.
     #[test]
-    fn confirmations_shorten_along_a_logarithm() {
+    fn confirmations_shorten_timeout_logarithmically() {
         let (min, max) = (Duration::from_secs(4), Duration::from_secs(24));
         let secs = |confirmed| suspicion_timeout(min, max, confirmed, 3).as_micros() / 1000;
         assert_eq!(secs(0), 24_000);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_are_passed_on_more_often_in_large_clusters() {
+    fn retransmits_scale_with_cluster_size() {
         assert_eq!(
             [1, 9, 10, 99, 100].map(|n| retransmits(4, n)),
             [4, 4, 8, 8, 12]
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_exchanged_less_often_in_large_clusters() {
+    fn sync_interval_scales_with_cluster_size() {
         let secs =
             |members| sync_interval(Duration::from_secs(30), members).as_micros() / 1_000_000;
         assert_eq!(

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn independent_confirmations_hasten_the_deadline_to_the_minimum() {
+    fn independent_confirmations_shorten_deadline_to_minimum() {
         let mut suspicion = suspicion();
         assert_eq!(suspicion.deadline(), Instant::from_millis(25_000));
         assert!(!suspicion.confirm(name("a@h")), "the first accuser again");
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_this_node_counts_for_nothing() {
+    fn local_stall_extends_deadline() {
         let mut suspicion = suspicion();
         suspicion.postpone(
             Instant::from_millis(10_000),

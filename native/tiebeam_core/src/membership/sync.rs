@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn what_many_ask_for_is_sent_at_a_bounded_rate() {
+    fn sync_replies_are_rate_limited() {
         let size = MAX_TABLE_BYTES as u64;
         let mut budget = Budget::full();
         assert_eq!(messages(&mut budget, 0, 1), TABLE_BURST_BYTES / size);
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn all_who_wait_are_served_in_turn() {
+    fn sync_requests_are_served_in_order() {
         let sending = || Sending {
             parts: 0,
             requested: 0,

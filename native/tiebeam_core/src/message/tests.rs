@@ -116,7 +116,7 @@ fn samples() -> Vec<Message> {
 }
 
 #[test]
-fn gossip_byte_by_byte() {
+fn gossip_matches_golden_bytes() {
     let expected = [
         &[1, 9][..],
         &[0xAA, 0xBB, 0xCC, 0xDD, 1, 2, 3, 4, 0, 0, 0, 0, 0, 0, 0, 5],
@@ -152,7 +152,7 @@ fn gossip_byte_by_byte() {
 }
 
 #[test]
-fn a_hello_byte_by_byte() {
+fn hello_matches_golden_bytes() {
     let expected = [
         &[
             1, 1, 0xAA, 0xBB, 0xCC, 0xDD, 1, 2, 3, 4, 0, 0, 0, 0, 0, 0, 0, 5,
@@ -173,20 +173,20 @@ fn a_hello_byte_by_byte() {
 
 /// Fowler, Noll and Vo's own test vectors for FNV-1a, 32 bits.
 #[test]
-fn the_digest_of_a_cluster_is_fnv_1a() {
+fn cluster_digest_is_fnv_1a() {
     assert_eq!(cluster_digest(""), 0x811C_9DC5);
     assert_eq!(cluster_digest("a"), 0xE40C_292C);
     assert_eq!(cluster_digest("foobar"), 0xBF9C_F968);
 }
 
 #[test]
-fn older_nodes_read_the_same_bytes() {
+fn encoding_is_backward_compatible() {
     let vectors = include_str!("../../vectors/membership.txt");
     assert_unchanged(vectors, samples().iter().map(encode));
 }
 
 #[test]
-fn messages_know_their_size() {
+fn size_matches_encoded_length() {
     for message in samples() {
         assert_eq!(encode(&message).len(), message.size(), "{message:?}");
     }
@@ -195,7 +195,7 @@ fn messages_know_their_size() {
 /// Even with maximum-length names and metadata, each small message fits the largest update or
 /// broadcast.
 #[test]
-fn the_longest_names_and_metadata_fit_a_datagram() {
+fn largest_update_fits_datagram() {
     let long = name(&("ÿ".repeat(250) + "@host"));
     let metadata = Some(Metadata {
         version: 0,
@@ -241,7 +241,7 @@ fn the_longest_names_and_metadata_fit_a_datagram() {
 }
 
 #[test]
-fn a_message_cut_anywhere_is_refused_at_its_end() {
+fn truncated_message_is_rejected() {
     for message in samples() {
         let bytes = encode(&message);
         for cut in 0..bytes.len() {
@@ -252,7 +252,7 @@ fn a_message_cut_anywhere_is_refused_at_its_end() {
 }
 
 #[test]
-fn bytes_behind_the_end_are_refused() {
+fn trailing_bytes_are_rejected() {
     for message in samples() {
         let mut bytes = encode(&message);
         bytes.push(0);
@@ -265,7 +265,7 @@ fn bytes_behind_the_end_are_refused() {
 }
 
 #[test]
-fn a_blob_above_its_limit_is_refused_before_it_is_read() {
+fn oversized_blob_is_rejected_early() {
     let mut bytes = encode(&samples()[0]);
     let at = bytes.windows(4).position(|four| four == b"meta").unwrap() - 2;
     bytes[at..at + 2].copy_from_slice(&513_u16.to_be_bytes());
@@ -278,7 +278,7 @@ fn a_blob_above_its_limit_is_refused_before_it_is_read() {
 }
 
 #[test]
-fn a_count_promises_nothing() {
+fn forged_count_is_rejected() {
     let mut bytes = encode(&message(Body::Gossip));
     let count = bytes.len() - 3;
     bytes[count..].fill(0xFF);
@@ -286,7 +286,7 @@ fn a_count_promises_nothing() {
 }
 
 #[test]
-fn another_version_says_what_to_do() {
+fn version_mismatch_error_has_hint() {
     let error = decode(&[2, 1]).unwrap_err().to_string();
     assert_eq!(
         error,

@@ -224,7 +224,7 @@ fn any_policy(random: &mut Random) -> Policy {
 }
 
 #[test]
-fn all_nodes_come_to_rest_and_nothing_is_where_it_may_not_be() {
+fn placement_converges_within_constraints() {
     always(|random| {
         let mut world = World::any(random);
         world.policy = any_policy(random);
@@ -261,7 +261,7 @@ fn all_nodes_come_to_rest_and_nothing_is_where_it_may_not_be() {
 }
 
 #[test]
-fn shares_are_as_the_weights_say_within_one_slot() {
+fn shares_follow_weights() {
     always(|random| {
         let slots = 1 + random.below(400) as usize;
         let mut world = World::new(slots, slots);
@@ -286,7 +286,7 @@ fn shares_are_as_the_weights_say_within_one_slot() {
 }
 
 #[test]
-fn nobody_gives_up_slots_and_takes_others() {
+fn nodes_never_both_release_and_acquire() {
     always(|random| {
         let mut world = World::any(random);
         world.settle(random);
@@ -306,7 +306,7 @@ fn nobody_gives_up_slots_and_takes_others() {
 }
 
 #[test]
-fn pinned_slots_come_to_their_node_and_stay() {
+fn pinned_slots_stay_on_their_node() {
     always(|random| {
         let mut world = World::any(random);
         world.settle(random);
@@ -355,7 +355,7 @@ fn pinned_slots_come_to_their_node_and_stay() {
 }
 
 #[test]
-fn a_cordoned_node_keeps_what_it_has_and_gets_nothing_new() {
+fn cordoned_node_keeps_but_gains_no_slots() {
     always(|random| {
         let mut world = World::any(random);
         world.settle(random);
@@ -382,7 +382,7 @@ fn a_cordoned_node_keeps_what_it_has_and_gets_nothing_new() {
 }
 
 #[test]
-fn nothing_moves_within_the_threshold_but_by_hand() {
+fn threshold_suppresses_automatic_moves() {
     always(|random| {
         let threshold = 2 + random.below(6) as usize;
         let mut world = World::new(20 + random.below(100) as usize, usize::MAX);
@@ -423,7 +423,7 @@ fn nothing_moves_within_the_threshold_but_by_hand() {
 }
 
 #[test]
-fn no_more_move_at_a_time_than_may_and_moves_are_apart() {
+fn moves_respect_concurrency_and_interval() {
     always(|random| {
         let max_per_node = 1 + random.below(5) as usize;
         let cooldown = Duration::from_millis(1 + random.below(1_000));
@@ -469,7 +469,7 @@ fn no_more_move_at_a_time_than_may_and_moves_are_apart() {
 }
 
 #[test]
-fn an_order_to_rebalance_goes_on_until_it_is_done() {
+fn requested_rebalance_runs_to_completion() {
     always(|random| {
         let mut world = World::new(60, 60);
         world.policy.rebalance = Rebalance {

@@ -53,7 +53,7 @@ const RING: Task<'static> = Task {
 };
 
 #[test]
-fn twelve_over_three_is_four_each_and_the_survivors_keep_their_own() {
+fn slots_spread_evenly_and_survivors_keep_theirs() {
     let mut holders = vec![None; 12];
     let three = nodes(1..=3);
     settle(RING, &mut holders, &three);
@@ -71,7 +71,7 @@ fn twelve_over_three_is_four_each_and_the_survivors_keep_their_own() {
 }
 
 #[test]
-fn who_joins_takes_its_share_and_nothing_else_moves() {
+fn join_moves_only_its_share() {
     for n in 2..=9 {
         let mut holders = vec![None; 256];
         settle(RING, &mut holders, &nodes(1..n));
@@ -85,7 +85,7 @@ fn who_joins_takes_its_share_and_nothing_else_moves() {
 }
 
 #[test]
-fn replicas_are_on_different_nodes_and_wait_for_more_of_them() {
+fn replicas_require_distinct_nodes() {
     let pool = Task {
         name: b"pool",
         most: 1,
@@ -100,7 +100,7 @@ fn replicas_are_on_different_nodes_and_wait_for_more_of_them() {
 }
 
 #[test]
-fn who_may_not_have_slots_lets_go_of_them() {
+fn ineligible_node_releases_slots() {
     let mut holders = vec![None; 8];
     settle(RING, &mut holders, &nodes(1..=2));
     let local = counts(&holders, &nodes([1]))[0];
@@ -109,7 +109,7 @@ fn who_may_not_have_slots_lets_go_of_them() {
 }
 
 #[test]
-fn nodes_that_come_and_go_always_come_to_an_even_spread() {
+fn churn_converges_to_even_spread() {
     let seed = 20;
     println!("seed {seed}");
     let mut random = Random::from_seed(seed);
@@ -134,7 +134,7 @@ fn nodes_that_come_and_go_always_come_to_an_even_spread() {
 }
 
 #[test]
-fn keys_spread_evenly_and_move_only_with_their_node() {
+fn key_hashing_is_even_and_consistent() {
     let mut count = [0; 16];
     let keys = || (0..16_000_u32).map(u32::to_be_bytes);
     keys().for_each(|key| count[partition(&key, 16) as usize] += 1);
@@ -154,7 +154,7 @@ fn keys_spread_evenly_and_move_only_with_their_node() {
 /// Golden values, because other releases and languages must agree. Computed with another SipHash
 /// implementation.
 #[test]
-fn hashes_are_the_same_for_ever() {
+fn hashes_are_stable() {
     assert_eq!(partition(b"", 256), 30);
     assert_eq!(partition(b"user:1", 256), 35);
     assert_eq!(score(b"user:1", &node(1)), 0x70c7_228a_99c6_ea5b);

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_follow_from_what_is_there_and_not_from_how_it_came() {
+    fn digests_are_history_independent() {
         let mut random = Random::from_seed(3);
         let (mut one, mut two) = (Items::default(), Items::default());
         for n in 0..500 {

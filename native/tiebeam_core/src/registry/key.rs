@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_tells_its_parts() {
+    fn key_exposes_its_parts() {
         let name = Key::name_in("default", b"cache");
         assert_eq!(
             (name.what(), name.scope(), name.name()),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_key_are_refused() {
+    fn invalid_key_is_rejected() {
         let long = Key::name_in("s", &[7; MAX_NAME_BYTES + 1]);
         for bad in [
             &[][..],

@@ -79,7 +79,7 @@ mod tests {
     use alloc::format;
 
     #[test]
-    fn the_oldest_operations_are_forgotten() {
+    fn oldest_operations_are_evicted() {
         let mut log = Log::new(MAX_LOG);
         assert_eq!(log.after(0).map(Iterator::count), Some(0));
         for n in 0..MAX_LOG + 10 {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_bounded_too() {
+    fn log_size_is_bounded() {
         let mut log = Log::new(MAX_LOG);
         let long = [7; 1000];
         for _ in 0..20_000 {

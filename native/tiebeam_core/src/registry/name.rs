@@ -415,7 +415,7 @@ mod tests {
     ];
 
     #[test]
-    fn names_of_otp_are_names() {
+    fn otp_encoded_names_are_valid() {
         for (term, bytes) in OTP_VECTORS.iter().chain(OTHER_KINDS) {
             assert_eq!(check(bytes), Ok(()), "{term}");
             for cut in 0..bytes.len() {
@@ -477,7 +477,7 @@ mod tests {
     ];
 
     #[test]
-    fn terms_without_a_canonical_encoding_are_refused_with_the_reason() {
+    fn terms_without_canonical_encoding_are_rejected() {
         let infinity = [&[131, 70][..], &f64::INFINITY.to_be_bytes()].concat();
         for (bytes, reason) in [
             (&[131, 112, 0, 0, 0, 0][..], "an anonymous function"),
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_of_a_name_are_refused() {
+    fn noncanonical_encodings_are_rejected() {
         for bytes in [
             &[131, 98, 0, 0, 0, 7][..],
             &[131, 98, 0, 0, 0, 255],
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_and_length_have_limits() {
+    fn depth_and_length_are_bounded() {
         let nested = |depth: usize| [&[131][..], &[104, 1].repeat(depth), &[106]].concat();
         assert_eq!(check(&nested(MAX_NAME_DEPTH)), Ok(()));
         let error = check(&nested(MAX_NAME_DEPTH + 1)).unwrap_err();
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_the_bytes_the_answer_is_an_answer() {
+    fn arbitrary_bytes_never_panic() {
         let seed = 0x7133;
         let mut random = Random::from_seed(seed);
         let mut good = 0;

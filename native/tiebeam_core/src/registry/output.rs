@@ -92,7 +92,7 @@ mod tests {
 
     /// An application that predates [`Ready`] passes a vector, and performs the effects in order.
     #[test]
-    fn a_vector_gets_the_table_before_the_answer() {
+    fn table_update_precedes_reply() {
         let mut registry = Registry::new(Config {
             node: NodeName::parse("a@h").unwrap(),
             creation: 1,

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parts_of_a_range_are_the_range() {
+    fn subranges_cover_range() {
         for range in [(0, 256), (5, 1000), (0, BUCKET_SPAN - 1), (0, u64::MAX)] {
             let mut parts: Vec<_> = split(range).unwrap().collect();
             parts.reverse();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_is_of_the_whole_table() {
+    fn comparison_covers_whole_table() {
         for fresh in [true, false] {
             let mut ranges = Comparison::new(1, fresh).todo;
             ranges.reverse();

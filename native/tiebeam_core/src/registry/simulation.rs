@@ -869,7 +869,7 @@ fn run(seed: u64, verbose: bool) -> Counts {
 }
 
 #[test]
-fn many_seeds_keep_every_property() {
+fn invariants_hold_for_many_seeds() {
     const SEEDS: u64 = 320;
     const THREADS: u64 = 4;
     let mut counts = Counts::default();

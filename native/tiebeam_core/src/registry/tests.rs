@@ -118,7 +118,7 @@ fn operations(from: u64, head: u64, operations: Vec<Operation>) -> Message {
 }
 
 #[test]
-fn what_is_asked_in_one_turn_is_sent_in_one_message() {
+fn operations_in_one_step_are_batched() {
     let mut a = Node::new("a@h", Limits::default());
     a.up("b@h");
     for number in 0..100 {
@@ -135,7 +135,7 @@ fn what_is_asked_in_one_turn_is_sent_in_one_message() {
 }
 
 #[test]
-fn a_process_that_ended_is_not_in_the_way_of_its_successor() {
+fn exited_process_frees_name_for_successor() {
     let mut a = Node::new("a@h", Limits::default());
     a.register("n", "old");
     let out = a.register("n", "new");
@@ -154,7 +154,7 @@ fn a_process_that_ended_is_not_in_the_way_of_its_successor() {
 }
 
 #[test]
-fn the_owner_of_a_taken_name_is_asked_for_a_time() {
+fn taken_name_queries_owner_with_timeout() {
     let mut a = Node::new("a@h", Limits::default());
     a.up("b@h");
     let key = Key::name_in("s", b"n");
@@ -187,7 +187,7 @@ fn the_owner_of_a_taken_name_is_asked_for_a_time() {
 
 /// A remote registration may race with a caller that claims the same name in the driver's table.
 #[test]
-fn a_claim_that_crossed_a_registration_is_a_conflict() {
+fn concurrent_claim_and_registration_conflict() {
     let claim = |name: &str, pid: &str| {
         let mut command = registration(name, pid);
         if let Command::Register { claimed, .. } = &mut command {
@@ -222,7 +222,7 @@ fn a_claim_that_crossed_a_registration_is_a_conflict() {
 }
 
 #[test]
-fn there_is_room_for_what_is_said() {
+fn capacity_tracks_registrations() {
     let limits = Limits {
         entries_per_scope: 10,
         ..Limits::default()
@@ -240,7 +240,7 @@ fn there_is_room_for_what_is_said() {
 }
 
 #[test]
-fn a_registration_that_ended_in_an_owners_history_costs_nobody_a_name() {
+fn replayed_dead_registration_evicts_no_name() {
     let mut a = Node::new("a@h", Limits::default());
     a.register("m", "mine");
     a.register("n", "mine");
@@ -264,7 +264,7 @@ fn a_registration_that_ended_in_an_owners_history_costs_nobody_a_name() {
 /// Two nodes register a name before they connect. One has run for a day and registered many names;
 /// the other has just started.
 #[test]
-fn a_node_that_started_a_moment_ago_takes_no_name() {
+fn new_node_cannot_steal_names() {
     const DAY: u64 = 86_400_000_000;
     let started = |node: &str, at: u64| {
         let mut node = Node::new(node, Limits::default());
@@ -305,7 +305,7 @@ fn a_node_that_started_a_moment_ago_takes_no_name() {
 
 /// The wall clock is corrected while the node runs.
 #[test]
-fn a_registration_is_as_old_as_the_wall_clock_at_its_time_says() {
+fn registration_age_uses_wall_clock() {
     const DAY: u64 = 86_400_000_000;
     let mut a = Node::new("a@h", Limits::default());
     a.registry.set_wall_clock(Instant::ZERO, DAY);
@@ -322,7 +322,7 @@ fn a_registration_is_as_old_as_the_wall_clock_at_its_time_says() {
 
 /// A process of a plain node joined the group through two members.
 #[test]
-fn a_membership_lasts_while_one_node_answers_for_it() {
+fn group_membership_lasts_while_any_node_holds_it() {
     let mut a = Node::new("a@h", Limits::default());
     let key = Key::member_of("s", b"g", b"p");
     let put = |node: &str| vec![Operation::Put(key.clone(), item(node, 1))];
@@ -348,7 +348,7 @@ fn a_membership_lasts_while_one_node_answers_for_it() {
 /// The first member's name is a prefix of the name of the process's plain node. In a pid, the node
 /// name is length-prefixed.
 #[test]
-fn a_membership_lasts_though_the_node_of_its_process_has_a_similar_name() {
+fn group_membership_ignores_similar_node_names() {
     let mut a = Node::new("a@h", Limits::default());
     let key = Key::member_of("s", b"g", b"\x05b@h10");
     for node in ["b@h", "c@h"] {
@@ -362,7 +362,7 @@ fn a_membership_lasts_though_the_node_of_its_process_has_a_similar_name() {
 }
 
 #[test]
-fn limits_are_named_and_nothing_is_half_registered() {
+fn limit_errors_are_specific_and_atomic() {
     let mut a = Node::new(
         "a@h",
         Limits {
@@ -432,7 +432,7 @@ fn limits_are_named_and_nothing_is_half_registered() {
 }
 
 #[test]
-fn a_process_takes_all_it_has_with_it_a_bounded_number_at_a_time() {
+fn exit_cleanup_runs_in_bounded_batches() {
     let limits = Limits {
         work_per_step: 10,
         ..Limits::default()
@@ -462,7 +462,7 @@ fn a_process_takes_all_it_has_with_it_a_bounded_number_at_a_time() {
 }
 
 #[test]
-fn an_earlier_registry_of_a_node_does_not_come_back() {
+fn stale_registry_instance_is_ignored() {
     let mut a = Node::new("a@h", Limits::default());
     a.up("b@h");
     let key = |name: &str| Key::name_in("s", name.as_bytes());
@@ -488,7 +488,7 @@ fn an_earlier_registry_of_a_node_does_not_come_back() {
 }
 
 #[test]
-fn no_peer_can_bring_the_clock_to_its_end() {
+fn peer_cannot_exhaust_clock() {
     let mut a = Node::new("a@h", Limits::default());
     a.up("b@h");
     let put = Operation::Put(Key::name_in("s", b"n"), item("p", MAX_NUMBER));
@@ -504,7 +504,7 @@ fn no_peer_can_bring_the_clock_to_its_end() {
 /// An empty peer receives a large table in bounded messages at its own pace, interleaved with new
 /// operations.
 #[test]
-fn a_large_table_comes_in_chunks_and_live_operations_pass_it() {
+fn live_operations_overtake_chunked_sync() {
     let limits = Limits {
         log: 100,
         ..Limits::default()
@@ -552,7 +552,7 @@ fn a_large_table_comes_in_chunks_and_live_operations_pass_it() {
 /// A peer may send any valid messages in any order: nothing panics, the state stays consistent, and
 /// this node loses its own names only by conflicts that it reports.
 #[test]
-fn a_peer_that_says_anything_breaks_nothing() {
+fn arbitrary_peer_messages_are_harmless() {
     for seed in 0..200 {
         let mut random = Random::from_seed(seed);
         let limits = Limits {

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_that_refuses_at_one_address_has_no_epmd() {
+    fn refused_address_means_no_epmd() {
         let failed = |kinds: &[io::ErrorKind]| {
             let failures = kinds.iter().map(|kind| EpmdError::Unreachable {
                 address: SocketAddr::from(([127, 0, 0, 1], 4369)),

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_an_atom_or_a_text() {
+    fn hosts_parse_from_atoms_and_strings() {
         let terms =
             Term::consult("'h1.example'.\n\"h2\".\n<<\"h3\">>.\nh4.\n5.\n''.\n{h6}.").unwrap();
         let hosts: Vec<_> = terms.iter().filter_map(host).collect();
@@ -148,7 +148,7 @@ mod tests {
     /// The comments on the inputs show what `file:consult/1` returns on OTP 25. `db1.example.org.`
     /// must not be read as three hosts.
     #[test]
-    fn a_file_is_read_as_otp_reads_it_or_refused_with_its_cause() {
+    fn hosts_file_parsing_matches_otp() {
         let path = std::env::temp_dir().join(format!("tiebeam_hosts_{}", std::process::id()));
         let hosts = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();

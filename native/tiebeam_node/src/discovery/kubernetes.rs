@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_asked_for_by_its_full_name_where_the_namespace_is_known() {
+    fn namespace_qualifies_service_name() {
         assert_eq!(Kubernetes::new("app").query(), "app");
         let service = Kubernetes::new("app").namespace("prod");
         assert_eq!(service.query(), "app.prod.svc.cluster.local.");

@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_resource_has_its_place() {
+    fn resources_map_to_api_paths() {
         use KubernetesResource::{EndpointSlices, Endpoints, Pods};
         let api = KubernetesApi::new("app=a,tier in (b)");
         assert_eq!(
@@ -236,7 +236,7 @@ mod tests {
 
     /// A manually created file may have a byte-order mark and a trailing newline.
     #[test]
-    fn the_files_of_an_account_are_read_as_they_are_saved() {
+    fn service_account_files_parse() {
         let dir = std::env::temp_dir().join(format!("tiebeam_account_{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let read = |bytes: &[u8]| {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_asked_without_tls() {
+    fn api_requests_require_tls() {
         let server = |server: &str| KubernetesApi::new("a").server(server).address();
         assert!(server("https://10.96.0.1:443").is_ok() && server("https://[fd00::1]").is_ok());
         for refused in [

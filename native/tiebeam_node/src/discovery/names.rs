@@ -31,7 +31,7 @@ mod tests {
     /// The expected strings are the output of `inet:ntoa/1` on OTP 25.
     #[cfg(feature = "discovery")]
     #[test]
-    fn addresses_are_written_as_otp_writes_them() {
+    fn address_format_matches_otp() {
         for (input, written) in [
             ("10.0.0.5", "10.0.0.5"),
             ("fd00::5", "fd00::5"),
@@ -52,13 +52,13 @@ mod tests {
     }
 
     #[test]
-    fn hosts_lose_the_dot_of_the_root() {
+    fn trailing_dot_is_stripped() {
         assert_eq!(at_host("app", "a.example."), "app@a.example");
         assert_eq!(at_host("app", "a.example"), "app@a.example");
     }
 
     #[test]
-    fn a_pattern_is_a_name_or_the_beginning_of_one() {
+    fn pattern_matches_name_or_prefix() {
         assert!(matches("app", "app") && !matches("app", "app1") && !matches("app", "ap"));
         assert!(matches("app*", "app") && matches("app*", "app1") && !matches("app*", "ap"));
         assert!(matches("*", "anything"));

@@ -256,7 +256,7 @@ mod tests {
     /// FQDNs are usually written without the trailing dot. In a pod, such a name has too few dots
     /// (`ndots`) to be tried unexpanded first.
     #[test]
-    fn a_name_in_a_domain_of_the_search_list_comes_first_and_its_answer_counts() {
+    fn search_domain_result_takes_precedence() {
         let search = ["prod.svc.cluster.local.", "svc.cluster.local."].map(str::to_owned);
         let expand = |name, ndots| {
             let (names, trust) = expansions(name, &search, ndots, Trust::Every);
@@ -274,7 +274,7 @@ mod tests {
 
     /// A failure in one domain must be reported even if the next domain has no such name.
     #[tokio::test]
-    async fn a_failure_in_one_domain_is_not_none() {
+    async fn domain_failure_is_not_empty_result() {
         let lookup_with = async |trust, answers: &[(&str, Result<Vec<u8>, &'static str>)]| {
             let all = names(&answers.iter().map(|(name, _)| *name).collect::<Vec<_>>());
             let found = search(all.clone(), trust, |name| {

@@ -365,7 +365,7 @@ mod tests {
 
     #[cfg(feature = "kubernetes")]
     #[test]
-    fn all_kinds_are_understood() {
+    fn all_strategies_parse() {
         for text in [
             "static:a@h,b@h",
             "epmd:h1,h2",
@@ -395,7 +395,7 @@ mod tests {
 
     #[cfg(feature = "kubernetes")]
     #[test]
-    fn an_error_says_what_to_write() {
+    fn invalid_spec_error_has_hint() {
         for (text, expected) in [
             ("", "static, epmd, hosts, dns, srv, k8s, k8s-api or gossip"),
             ("mdns:app", "unknown discovery strategy 'mdns'"),
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_read_from_its_file_and_not_printed() {
+    fn secret_file_is_read_and_redacted() {
         let path = std::env::temp_dir().join(format!("tiebeam-secret-{}", std::process::id()));
         let spec = format!("gossip?secret-file={}", path.display());
         // Variants produced by different editors and platforms.

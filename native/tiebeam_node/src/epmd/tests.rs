@@ -41,7 +41,7 @@ async fn await_registered(address: SocketAddr, name: &str) {
 }
 
 #[tokio::test]
-async fn the_first_node_serves_and_the_others_use_it() {
+async fn first_node_serves_epmd() {
     let port = free_port();
     let address = SocketAddr::new(HOST, port);
     let a = start(EpmdMode::Auto, port, "a").await.unwrap();
@@ -74,7 +74,7 @@ async fn the_first_node_serves_and_the_others_use_it() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_restarted_at_once_gets_its_name_again() {
+async fn restarted_node_reregisters_immediately() {
     let port = free_port();
     let _epmd = start(EpmdMode::Auto, port, "a").await.unwrap();
     for _ in 0..50 {
@@ -92,14 +92,14 @@ async fn a_node_that_is_restarted_at_once_gets_its_name_again() {
 }
 
 #[tokio::test]
-async fn a_client_needs_an_epmd() {
+async fn client_mode_requires_epmd() {
     let port = free_port();
     let error = start(EpmdMode::Client, port, "a").await.unwrap_err();
     assert!(matches!(error, EpmdError::Unreachable { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn nodes_that_start_together_agree_who_serves() {
+async fn concurrent_starts_elect_one_server() {
     let port = free_port();
     let (a, b, c) = tokio::join!(
         start(EpmdMode::Auto, port, "a"),
@@ -112,7 +112,7 @@ async fn nodes_that_start_together_agree_who_serves() {
 }
 
 #[tokio::test]
-async fn when_the_serving_node_ends_the_others_take_over() {
+async fn embedded_server_fails_over() {
     let port = free_port();
     let address = SocketAddr::new(HOST, port);
     let a = start(EpmdMode::Auto, port, "a").await.unwrap();
@@ -127,7 +127,7 @@ async fn when_the_serving_node_ends_the_others_take_over() {
 }
 
 #[tokio::test]
-async fn hostile_requests_cost_their_socket_only() {
+async fn malformed_request_closes_only_its_socket() {
     let port = free_port();
     let address = SocketAddr::new(HOST, port);
     let _a = start(EpmdMode::Serve, port, "a").await.unwrap();
@@ -159,7 +159,7 @@ async fn hostile_requests_cost_their_socket_only() {
 }
 
 #[tokio::test]
-async fn nodes_of_both_families_share_an_epmd() {
+async fn ipv4_and_ipv6_nodes_share_epmd() {
     if !can_bind(LOOPBACK_V6) {
         return;
     }
@@ -189,7 +189,7 @@ async fn nodes_of_both_families_share_an_epmd() {
 }
 
 #[tokio::test]
-async fn an_epmd_of_the_other_family_is_used() {
+async fn client_falls_back_to_other_address_family() {
     if !can_bind(LOOPBACK_V6) {
         return;
     }
@@ -211,7 +211,7 @@ async fn an_epmd_of_the_other_family_is_used() {
 
 /// A second loopback address stands in for the host's external address.
 #[tokio::test]
-async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
+async fn unreachable_epmd_address_is_detected() {
     if !can_bind([127, 0, 0, 2]) {
         return;
     }
@@ -241,7 +241,7 @@ async fn a_node_learns_that_others_ask_for_it_where_no_epmd_answers() {
 
 /// Without a request, OTP's epmd logs "got partial packet only" whenever a node starts.
 #[tokio::test]
-async fn the_check_for_an_epmd_sends_it_a_request() {
+async fn epmd_check_sends_request() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let settings = settings(EpmdMode::Client, listener.local_addr().unwrap().port());
     let epmd = async {
@@ -255,7 +255,7 @@ async fn the_check_for_an_epmd_sends_it_a_request() {
 }
 
 #[tokio::test]
-async fn look_ups_at_the_same_time_share_an_answer() {
+async fn concurrent_lookups_are_coalesced() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     // A mock epmd that counts requests.

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_consumer_asks_as_in_gen_stage() {
+    fn demand_matches_gen_stage() {
         let demands = |min, max| {
             let mut demand = Demand::new(min, max);
             (0..6).map(|_| demand.handled()).collect::<Vec<_>>()

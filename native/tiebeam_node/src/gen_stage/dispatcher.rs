@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_demand_is_met_first() {
+    fn highest_demand_is_met_first() {
         let mut dispatcher = dispatcher(3);
         assert!(dispatcher.next(10).is_none(), "nobody has asked");
         for (tag, count) in [(0, 2), (1, 5), (2, u64::MAX), (2, 5)] {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn subscriptions_are_refused_at_the_limit() {
+    fn subscriptions_are_rejected_at_limit() {
         let mut dispatcher = dispatcher(MAX_SUBSCRIPTIONS as u32);
         let refusal = dispatcher.refusal(&Term::atom("new")).unwrap();
         assert_eq!(refusal.to_string(), "{too_many_subscriptions,1000}");

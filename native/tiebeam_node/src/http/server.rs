@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_shown_under_names_of_its_node() {
+    fn host_check_accepts_node_names() {
         let hosts = ["db1.example.org".to_owned()];
         for host in [
             "127.0.0.1",

@@ -83,7 +83,7 @@ impl WeakRefs {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_node_frees_everything() {
+async fn stopped_node_frees_everything() {
     let epmd = free_port();
     let (a, b) = (start("a", epmd).await, start("b", epmd).await);
     let mut events = b.monitor_nodes();
@@ -145,7 +145,7 @@ async fn a_stopped_node_frees_everything() {
 }
 
 #[tokio::test]
-async fn a_stop_is_done_once_and_awaited_by_all() {
+async fn concurrent_stops_await_one_shutdown() {
     // Drop the first `stop` future after one poll. Retry if it completed in that poll.
     let interrupted = async {
         loop {
@@ -174,7 +174,7 @@ async fn a_stop_is_done_once_and_awaited_by_all() {
 }
 
 #[tokio::test]
-async fn a_stop_ends_a_dial() {
+async fn stop_cancels_dial() {
     let epmd = free_port();
     let node = start("a", epmd).await;
     // The peer accepts connections, but never responds.
@@ -206,7 +206,7 @@ async fn a_stop_ends_a_dial() {
 }
 
 #[tokio::test]
-async fn a_request_may_have_been_handled_if_it_was_sent_before_its_node_ended() {
+async fn node_stop_leaves_sent_request_indeterminate() {
     let node = start("a", free_port()).await;
     let process = node.spawn_anonymous().unwrap();
     let router = node.router();

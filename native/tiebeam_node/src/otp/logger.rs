@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_echo_dies_out_and_other_reports_pass() {
+    fn only_echoed_reports_are_suppressed() {
         let (mut recent, now) = (Recent::default(), Instant::now());
         let echoes = (0..1000).map(|round| "[rust] ".repeat(round) + "the disk is full");
         assert_eq!(

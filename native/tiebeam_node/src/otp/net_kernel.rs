@@ -72,7 +72,7 @@ mod tests {
 
     /// `net_adm:ping/1` waits without a timeout.
     #[tokio::test]
-    async fn a_ping_is_answered_while_messages_are_refused() {
+    async fn ping_succeeds_on_busy_connection() {
         let config = Config::new("a@127.0.0.1", Cookie::new("secret"))
             .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
             .epmd(EpmdMode::None, 0);

@@ -73,7 +73,7 @@ async fn settle(node: &Node, service: &str) {
 }
 
 #[tokio::test]
-async fn global_keeps_a_peer_that_is_slow_to_read() {
+async fn global_keeps_slow_peer() {
     let node = start().await;
     let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, fill);
     settle(&node, "global_name_server").await;
@@ -93,7 +93,7 @@ async fn global_keeps_a_peer_that_is_slow_to_read() {
 }
 
 #[tokio::test]
-async fn each_request_of_a_peer_that_is_slow_to_read_is_answered() {
+async fn slow_peer_gets_every_reply() {
     let node = start().await;
     let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, fill);
     let me = || Term::from(&fixture.theirs(1));
@@ -145,7 +145,7 @@ async fn each_request_of_a_peer_that_is_slow_to_read_is_answered() {
 }
 
 #[tokio::test]
-async fn a_blocking_call_of_a_peer_that_is_slow_to_read_holds_up_nobody() {
+async fn slow_peer_block_call_delays_no_others() {
     let node = start().await;
     let fixture = Fixture::with(Arc::clone(node.router()), QUEUE, fill);
     let me = Term::from(&fixture.theirs(1));
@@ -180,7 +180,7 @@ impl GenServer for Bytes {
 }
 
 #[tokio::test]
-async fn a_server_whose_large_replies_wait_for_a_slow_peer_answers_others() {
+async fn queued_large_replies_do_not_block_server() {
     let node = start().await;
     node.start_server("bytes", Bytes).await.unwrap();
     let mut fixture = Fixture::with(Arc::clone(node.router()), QUEUE, |_| {});
@@ -212,7 +212,7 @@ async fn a_server_whose_large_replies_wait_for_a_slow_peer_answers_others() {
 }
 
 #[tokio::test]
-async fn a_small_result_does_not_wait_for_large_messages_of_others() {
+async fn small_result_overtakes_large_messages() {
     const SMALL: usize = 2_000;
     let node = start().await;
     node.export_process("m", "small", 0, |_, _| async {
@@ -247,7 +247,7 @@ async fn a_small_result_does_not_wait_for_large_messages_of_others() {
 }
 
 #[tokio::test]
-async fn many_requests_with_large_arguments_wait_for_a_peer_that_is_slow_to_read() {
+async fn large_requests_wait_for_slow_peer() {
     let node = start().await;
     let fixture = Fixture::with(Arc::clone(node.router()), QUEUE, |_| {});
     let large = || vec![Term::binary(vec![0; 256 << 10])];
@@ -281,7 +281,7 @@ async fn many_requests_with_large_arguments_wait_for_a_peer_that_is_slow_to_read
 /// Two senders each keep three large messages in flight, by sending another whenever the peer reads
 /// one.
 #[tokio::test]
-async fn a_request_waits_for_no_message_that_is_sent_after_it() {
+async fn later_messages_do_not_delay_request() {
     for size in [0, 256 << 10] {
         let node = start().await;
         let parent = node.spawn_anonymous().unwrap();
@@ -348,7 +348,7 @@ fn call_as_peer(fixture: &Fixture, call: u32, function: &'static str) {
 }
 
 #[tokio::test]
-async fn many_large_results_at_once_wait_for_a_peer_that_is_slow_to_read() {
+async fn large_results_wait_for_slow_peer() {
     const CALLS: usize = 200;
     let node = start().await;
     let returned = Arc::new(AtomicUsize::new(0));

@@ -64,7 +64,7 @@ mod tests {
 
     /// The names match Phoenix.PubSub 2.2 with a pool size of 3, and Phoenix.PubSub 2.0.
     #[test]
-    fn groups_have_the_names_of_the_adapter() {
+    fn group_names_match_adapter() {
         for (pubsub, first) in [
             ("MyApp.PubSub", "Elixir.MyApp.PubSub.Adapter"),
             ("Elixir.MyApp.PubSub", "Elixir.MyApp.PubSub.Adapter"),

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_messages_forward_nothing() {
+    fn unknown_messages_are_not_forwarded() {
         for text in [
             "{forward_to_local, topic, 1, 'Elixir.Phoenix.PubSub'}",
             "{forward_to_local, <<\"topic\">>, 1}",

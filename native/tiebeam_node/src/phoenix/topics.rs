@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_slow_subscriber_misses_messages_and_delays_nobody() {
+    async fn slow_subscriber_lags_without_blocking() {
         let topics = Topics::new();
         let (mut slow, mut fast) = (topics.subscribe("prices"), topics.subscribe("prices"));
         let topic = Binary::from("prices");
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_is_forgotten_with_its_last_subscriber() {
+    fn last_unsubscribe_removes_topic() {
         let topics = Topics::new();
         let (one, two) = (topics.subscribe("prices"), topics.subscribe("prices"));
         drop(one);

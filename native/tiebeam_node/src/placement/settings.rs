@@ -544,7 +544,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_says_of_itself_is_written_as_it_is_read() {
+    fn node_settings_round_trip() {
         let expected = Participant {
             weight: 250,
             labels: Labels::from([(b"zone".to_vec(), b"a".to_vec())]),
@@ -562,7 +562,7 @@ mod tests {
 
     /// The BEAM tests use the same vectors.
     #[test]
-    fn what_others_say_is_read_as_on_the_beam() {
+    fn peer_settings_decode_as_in_elixir() {
         let text = include_str!("../../tests/vectors/placement.txt");
         let lines = text
             .lines()
@@ -597,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_are_written_as_they_are_read() {
+    fn admin_requests_round_trip() {
         for text in [
             "rebalance",
             "cordon",

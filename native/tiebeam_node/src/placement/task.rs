@@ -318,7 +318,7 @@ mod tests {
     /// If a node is not `able`, its reconciler republishes its metadata, retrying every 100 ms
     /// until that succeeds.
     #[tokio::test]
-    async fn a_node_that_has_left_is_not_described_anew() {
+    async fn departed_node_is_not_republished() {
         let config = Config::new("a@127.0.0.1", Cookie::new("secret"))
             .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
             .epmd(EpmdMode::None, 0);

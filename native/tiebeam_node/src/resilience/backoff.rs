@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn each_growth_without_jitter() {
+    fn delays_follow_growth_strategy() {
         assert_eq!(millis(Backoff::none(), 3), [0, 0, 0]);
         assert_eq!(millis(Backoff::constant(FIRST), 3), [100, 100, 100]);
         assert_eq!(
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_of_attempts_overflows() {
+    fn large_attempt_counts_do_not_overflow() {
         let backoff = Backoff::exponential(FIRST, MAX);
         let mut random = Random::from_seed(1);
         for count in [31, 32, 63, 64, u32::MAX] {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn every_jitter_stays_within_its_bounds_and_uses_them() {
+    fn jitter_spans_its_bounds() {
         type Bounds = fn(Duration, Duration) -> (Duration, Duration);
         let cases: [(Jitter, Bounds); 3] = [
             (Jitter::Full, |plain, _| (Duration::ZERO, plain)),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_decides_and_a_reset_begins_anew() {
+    fn seeded_backoff_repeats_and_resets() {
         let backoff = Backoff::exponential(FIRST, MAX).jitter(Jitter::Full);
         assert_eq!(millis(backoff, 20), millis(backoff, 20));
         let mut delays = Backoff::exponential(FIRST, MAX).pauses(Random::from_seed(1));

@@ -203,7 +203,7 @@ mod tests {
     use crate::resilience::RetryPolicy;
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_is_dropped_gives_its_turn_back() {
+    async fn dropped_call_releases_trial_permit() {
         let breaker = CircuitBreaker::new(BreakerSettings {
             failures: 1,
             ..BreakerSettings::default()
@@ -221,7 +221,7 @@ mod tests {
 
     /// A reply that fails to decode still shows that the peer is up.
     #[tokio::test]
-    async fn what_is_the_callers_own_fault_opens_nothing() {
+    async fn caller_errors_do_not_open_breaker() {
         let breaker = CircuitBreaker::new(BreakerSettings {
             failures: 1,
             ..BreakerSettings::default()
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn retries_end_when_it_opens() {
+    async fn open_breaker_stops_retries() {
         let breaker = CircuitBreaker::new(BreakerSettings {
             failures: 3,
             ..BreakerSettings::default()

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_what_was_not_handled_is_tried_again() {
+    async fn only_unhandled_requests_are_retried() {
         let policy = RetryPolicy::new(4);
         assert_eq!(attempts(policy, CallError::NoProcess).await, 4);
         let handled = CallError::Timeout(Duration::from_secs(1));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_pauses_are_those_of_the_back_off() {
+    async fn delays_follow_backoff() {
         let delay = Duration::from_millis(100);
         let policy = RetryPolicy::new(4).backoff(Backoff::linear(delay, Duration::from_secs(1)));
         let start = Instant::now();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ready_made_policies_differ_as_they_say() {
+    fn preset_policies_match_documentation() {
         let total = |policy: RetryPolicy| -> Duration {
             let backoff = policy.backoff.jitter(Jitter::None);
             policy.backoff(backoff).pauses(Random::from_seed(1)).sum()

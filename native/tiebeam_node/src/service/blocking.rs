@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_method_runs_on_the_scheduler_only_while_it_is_quick() {
+    async fn only_fast_methods_run_on_scheduler() {
         let (runtime, threads) = (Runtime::start().unwrap(), Threads::new(1));
         assert!(!runs_inline(&runtime, &threads).await);
         (0..30).for_each(|_| threads.average.record(Duration::ZERO));

@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_variables_of_the_cli() {
+    fn service_reads_cli_variables() {
         let settings = settings(&[
             ("JOIN", "app@127.0.0.1, billing@127.0.0.1"),
             ("COMMON_PORT", "9100"),
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_variable() {
+    fn error_names_variable() {
         for (name, value) in [
             ("NAME", "billing"),
             ("JOIN", "a@127.0.0.1,b"),

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_packet_is_an_error() {
+    fn truncated_packet_is_error() {
         let bytes = packet().0;
         assert!((1..bytes.len()).all(|end| read(&bytes[..end]).is_err()));
     }

@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_and_terms() {
+    fn containers_and_terms_map_to_typespecs() {
         assert_type::<BTreeMap<String, Vec<f64>>>("{map, [string, {list, float}]}");
         assert_type::<(i8, bool, Option<Atom>, Pid)>(
             "{tuple, [integer, boolean, {union, [atom, {literal, nil}]}, pid]}",

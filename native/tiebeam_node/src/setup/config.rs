@@ -424,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_on_loopback_listens_there_alone() {
+    fn loopback_name_binds_only_loopback() {
         let expected = [
             ("a@127.0.0.1", "127.0.0.1"),
             ("a@::1", "::1"),
@@ -441,7 +441,7 @@ mod tests {
 
     /// OTP strips spaces only after a line break, so a trailing space is part of the cookie.
     #[test]
-    fn a_cookie_file_holds_what_otp_reads_in_it() {
+    fn cookie_file_parsing_matches_otp() {
         let path = std::env::temp_dir().join(format!("tiebeam_cookie_{}", std::process::id()));
         let read = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_what_a_beam_reads_and_writes() {
+    fn envelope_matches_elixir() {
         let message = Correlated::with_id("abc", "tea");
         let term = typed::to_term(&message).unwrap();
         let text = "{'$tiebeam_correlated', <<\"abc\">>, <<\"tea\">>}";
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_id_it_is_the_plain_message() {
+    fn missing_id_omits_envelope() {
         let plain = read("<<\"tea\">>");
         assert_eq!((plain.id(), plain.message.as_str()), (None, "tea"));
         assert_eq!(typed::to_term(&plain).unwrap(), Term::from("tea"));
@@ -152,7 +152,7 @@ mod tests {
 
     /// An invalid id from a peer does not reach the log, and the message is still read.
     #[test]
-    fn an_id_that_is_none_is_left_out() {
+    fn invalid_id_is_omitted() {
         let long = "a".repeat(MAX_ID_BYTES + 1);
         for id in ["<<>>", "17", "<<255>>", &format!("<<\"{long}\">>")] {
             let read = read(&format!("{{'$tiebeam_correlated', {id}, <<\"tea\">>}}"));

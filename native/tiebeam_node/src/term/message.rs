@@ -355,14 +355,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn versioned_message_round_trips() {
         let order = tea_order(2, "there");
         let term = typed::to_term(&Versioned(&order)).unwrap();
         assert_eq!(Versioned::<Place>::from_term(&term), Ok(Versioned(order)));
     }
 
     #[test]
-    fn older_versions_are_lifted_step_by_step() {
+    fn old_versions_migrate_stepwise() {
         let one = read("{'$tiebeam_message', <<\"orders.place\">>, 1, <<\"tea\">>}");
         assert_eq!(one, Ok(tea_order(1, "here")));
         let two = read("{'$tiebeam_message', <<\"orders.place\">>, 2, {<<\"tea\">>, 5}}");
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_fails_says_why() {
+    fn failed_migration_reports_reason() {
         let bad = read("{'$tiebeam_message', <<\"orders.place\">>, 2, {<<\"tea\">>, many}}");
         let Err(Misfit::Type(error)) = bad else {
             panic!("{bad:?}");
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused_with_both_versions() {
+    fn mismatch_reports_both_versions() {
         let order = |version| {
             Some(MessageVersion {
                 tag: "orders.place".to_owned(),
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn other_errors_are_no_refusals() {
+    fn other_errors_are_not_version_mismatches() {
         for text in [
             "{error, taken}",
             "{error, {bad_request, <<>>}}",

@@ -287,7 +287,7 @@ mod tests {
 
     /// Generated on OTP 25 with `term_to_binary(Name, [{minor_version, 2}])`.
     #[test]
-    fn names_are_encoded_as_otp_does() {
+    fn name_encoding_matches_otp() {
         let cases: [(Name, &[u8]); 6] = [
             (Name::from("ca"), &[131, 109, 0, 0, 0, 2, 99, 97]),
             (Name::from(Atom::of("foo")), &[131, 119, 3, 102, 111, 111]),
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn any_term_has_the_encoding_that_elixir_writes() {
+    fn term_encoding_matches_elixir() {
         let bytes = |hex: &str| -> Vec<u8> {
             let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
             (0..hex.len()).step_by(2).map(byte).collect()
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_has_whole_bytes_or_elements_of_the_same_kind() {
+    fn prefix_matches_whole_bytes_or_elements() {
         let large = Name::from_term(&Term::tuple(vec![Term::from(1); 256])).unwrap();
         for (name, prefix, expected) in [
             (Name::from("room"), Name::from(""), true),
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_read_back() {
+    fn string_name_round_trips() {
         for text in ["", "ca", "日本"] {
             assert_eq!(Name::from(text).as_str(), Some(text));
         }
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_that_are_no_names_are_refused_with_the_reason() {
+    fn invalid_names_are_rejected() {
         let cases = [
             (Term::tuple([Term::from(f64::NAN)]), "not finite"),
             (

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_connection_of_another_node_is_left_alone_for_a_while() {
+    async fn duplicate_name_defers_connection_takeover() {
         let duplicate_names = DuplicateNames::default();
         let may_replace = |dial_reason| duplicate_names.may_replace("a@h", dial_reason);
         assert!(may_replace(DialReason::Requested), "as OTP has it");

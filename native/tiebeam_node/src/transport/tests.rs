@@ -174,7 +174,7 @@ impl FakePeer {
 
 /// A peer may stall at three points, each with its own timeout.
 #[tokio::test(start_paused = true)]
-async fn a_stalled_peer_is_dropped_after_the_setup_time_of_each_step() {
+async fn each_handshake_step_times_out() {
     let (transport, hub) = node(config("m@h")).await;
     for steps in 0..3 {
         let mut peer = FakePeer::new(&transport);
@@ -207,7 +207,7 @@ async fn a_stalled_peer_is_dropped_after_the_setup_time_of_each_step() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_setup_time_is_not_cut_short_by_the_limit_of_a_whole_handshake() {
+async fn long_setup_time_extends_handshake_limit() {
     let silent = std::net::TcpListener::bind((HOST, 0)).unwrap();
     let mut own = config("a@127.0.0.1");
     own.setup_time = Duration::from_secs(60);
@@ -223,7 +223,7 @@ async fn a_long_setup_time_is_not_cut_short_by_the_limit_of_a_whole_handshake() 
 }
 
 #[tokio::test]
-async fn a_thousand_stalled_sockets_do_not_keep_a_node_out() {
+async fn stalled_sockets_do_not_block_peers() {
     let [(a, _), (b, hub)] = two_nodes("a@127.0.0.1", "b@127.0.0.1").await;
     let mut stalled = Vec::new();
     for _ in 0..1000 {
@@ -237,7 +237,7 @@ async fn a_thousand_stalled_sockets_do_not_keep_a_node_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_cookie_frees_the_slot_and_the_right_one_gets_it() {
+async fn wrong_cookie_frees_slot() {
     let (transport, _) = node(config("m@h")).await;
     for (cookie, good) in [("wrong", false), ("ck", true)] {
         let mut peer = FakePeer::new(&transport);
@@ -254,7 +254,7 @@ async fn another_cookie_frees_the_slot_and_the_right_one_gets_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cookie_of_its_own_for_a_peer() {
+async fn per_peer_cookie_is_used() {
     let mut config = config("m@h");
     config.peer_cookies.insert("a@h".into(), "own".into());
     let (transport, _) = node(config).await;
@@ -270,7 +270,7 @@ async fn a_cookie_of_its_own_for_a_peer() {
 
 /// The peer dials again, because it restarted or considers the connection dead.
 #[tokio::test(start_paused = true)]
-async fn the_old_connection_is_down_before_the_new_one_is_acknowledged() {
+async fn old_connection_closes_before_new_ack() {
     let (transport, hub) = node(config("m@h")).await;
     let mut ids = Vec::new();
     for round in 0..2 {
@@ -311,7 +311,7 @@ async fn the_old_connection_is_down_before_the_new_one_is_acknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn peers_without_a_name_get_one_that_is_used_again_with_the_next_creation() {
+async fn dynamic_names_are_reused_with_new_creation() {
     let (transport, _) = node(config("m@h")).await;
     let mut assigned = Vec::new();
     for _ in 0..2 {
@@ -338,7 +338,7 @@ async fn peers_without_a_name_get_one_that_is_used_again_with_the_next_creation(
 }
 
 #[tokio::test]
-async fn both_sides_get_the_same_connection_and_the_bytes_behind_the_handshake() {
+async fn handshake_preserves_trailing_bytes() {
     let [(a, hub_a), (b, hub_b)] = two_nodes("a@127.0.0.1", "b@127.0.0.1").await;
     let id = a
         .connect("b@127.0.0.1", DialReason::Requested)
@@ -375,7 +375,7 @@ async fn both_sides_get_the_same_connection_and_the_bytes_behind_the_handshake()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_dial_each_other_at_once_have_one_connection() {
+async fn simultaneous_dials_yield_one_connection() {
     for round in 0..100 {
         let names = ["a@127.0.0.1", "z@127.0.0.1"];
         let [(a, hub_a), (z, hub_z)] = two_nodes(names[0], names[1]).await;
@@ -411,7 +411,7 @@ async fn nodes_that_dial_each_other_at_once_have_one_connection() {
 }
 
 #[tokio::test]
-async fn reasons_why_there_is_no_connection() {
+async fn connect_failures_report_reason() {
     let mut own = config("a@127.0.0.1");
     let closed_address = (HOST, free_port()).into();
     own.addresses.insert("x@127.0.0.1".into(), closed_address);
@@ -476,7 +476,7 @@ async fn reasons_why_there_is_no_connection() {
 }
 
 #[tokio::test]
-async fn reasons_of_epmd_and_of_names() {
+async fn epmd_and_name_failures_report_reason() {
     let mut own = config("a@127.0.0.1");
     own.epmd = EpmdMode::Auto;
     own.epmd_port = free_port();
@@ -546,7 +546,7 @@ async fn forgetful_epmd(port: u16, times: usize) -> u16 {
 
 /// Simulates a host whose epmd port is published, but whose distribution port is not.
 #[tokio::test]
-async fn a_peer_that_epmd_knows_is_missed_unless_epmd_forgets_it_soon() {
+async fn registered_unreachable_peer_counts_as_missing() {
     let closed = free_port();
     for (times, runs) in [(usize::MAX, true), (1, false)] {
         let mut own = config("a@127.0.0.1");
@@ -564,7 +564,7 @@ async fn a_peer_that_epmd_knows_is_missed_unless_epmd_forgets_it_soon() {
 }
 
 #[tokio::test]
-async fn after_nok_the_connection_of_the_peer_is_awaited() {
+async fn nok_awaits_incoming_connection() {
     let names = ["a@127.0.0.1", "z@127.0.0.1"];
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     for (peer_dials, setup_time) in [(true, SETUP_TIME), (false, Duration::from_millis(700))] {
@@ -601,7 +601,7 @@ async fn after_nok_the_connection_of_the_peer_is_awaited() {
 
 /// The peer dials simultaneously but cannot reach this node, so only this node can connect.
 #[tokio::test]
-async fn after_nok_this_node_asks_again() {
+async fn nok_retries_dial() {
     let (z, _) = node(config("z@127.0.0.1")).await;
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let mut own = config("a@127.0.0.1");
@@ -620,7 +620,7 @@ async fn after_nok_this_node_asks_again() {
 
 /// A client claims the peer's name and disconnects. This node can still connect to the real peer.
 #[tokio::test]
-async fn callers_do_not_fail_with_an_attempt_of_the_peer() {
+async fn failed_incoming_attempt_spares_callers() {
     let [(a, _), (_z, _)] = two_nodes("a@127.0.0.1", "z@127.0.0.1").await;
     let mut peer = FakePeer::new(&a);
     peer.send_name("z@127.0.0.1").await;
@@ -635,7 +635,7 @@ async fn callers_do_not_fail_with_an_attempt_of_the_peer() {
 
 /// A connection may close before its nodeup completes. Later callers must not receive it.
 #[tokio::test]
-async fn a_connection_that_has_ended_is_given_to_nobody() {
+async fn closed_connection_is_never_returned() {
     let slots = Slots::new(&NodeName::parse("a@127.0.0.1").unwrap());
     let dial = || match slots.connect("z@127.0.0.1") {
         Connecting::Wait(outcome, Some(attempt)) => (outcome, attempt),
@@ -657,7 +657,7 @@ async fn a_connection_that_has_ended_is_given_to_nobody() {
 /// Short-lived clients share a pool of names to limit atom table growth on BEAM nodes, and must not
 /// displace each other.
 #[tokio::test]
-async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
+async fn yielding_dial_spares_duplicate_name_connection() {
     let (peer, hub) = node(config("m@127.0.0.1")).await;
     let duplicate = |should_yield: bool| {
         let mut config = config("a@127.0.0.1");
@@ -703,7 +703,7 @@ async fn a_node_that_gives_way_leaves_the_connection_of_its_namesake() {
 /// A restarted node reconnects in the background. Explicit requests need not wait until those
 /// attempts may replace old connections.
 #[tokio::test]
-async fn a_program_is_not_held_up_by_an_attempt_of_its_node_that_gives_way() {
+async fn explicit_connect_bypasses_yielding_dial() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let mut own = config("a@127.0.0.1");
     let address = listener.local_addr().unwrap();
@@ -726,7 +726,7 @@ async fn a_program_is_not_held_up_by_an_attempt_of_its_node_that_gives_way() {
 }
 
 #[test]
-fn silent_name_servers_do_not_say_that_a_node_is_absent() {
+fn dns_timeout_does_not_imply_absence() {
     let error = |kind: std::io::ErrorKind| ConnectError::Host {
         peer: NodeName::parse("b@h").unwrap(),
         source: Arc::new(kind.into()),
@@ -737,7 +737,7 @@ fn silent_name_servers_do_not_say_that_a_node_is_absent() {
 
 /// An unroutable IPv6 address must not mask the error from the IPv4 address.
 #[test]
-fn of_the_failures_at_several_addresses_the_most_telling_one_counts() {
+fn most_specific_address_error_wins() {
     let peer = || NodeName::parse("b@h").unwrap();
     let address = SocketAddr::from((HOST, 4369));
     let unreachable = |kind: std::io::ErrorKind| ConnectError::Unreachable {
@@ -779,7 +779,7 @@ fn of_the_failures_at_several_addresses_the_most_telling_one_counts() {
 
 /// The peer is handshaking with a node with a duplicate name, so it will not dial.
 #[tokio::test]
-async fn a_node_that_gives_way_does_not_wait_after_nok() {
+async fn yielding_dial_does_not_wait_after_nok() {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let mut own = config("a@127.0.0.1");
     let address = listener.local_addr().unwrap();

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_again_after_a_pause() {
+    fn message_repeats_after_interval() {
         let (mut throttle, start) = (LogThrottle::default(), Instant::now());
         assert!(throttle.is_due_at("a", start) && throttle.is_due_at("b", start));
         assert!(!throttle.is_due_at("a", start + MIN_INTERVAL / 2));
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_cannot_fill_the_log() {
+    fn distinct_messages_are_bounded() {
         let (mut throttle, start) = (LogThrottle::default(), Instant::now());
         let logged = (0..10 * MAX_MESSAGES).filter(|n| throttle.is_due_at(&n.to_string(), start));
         assert_eq!(logged.count(), MAX_MESSAGES);

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locks_stay_usable_after_a_panic() {
+    fn locks_stay_usable_after_panic() {
         let (mutex, rw_lock) = (Mutex::new(1), RwLock::new(2));
         let panicked = catch_unwind(|| {
             let _guards = (mutex.lock(), rw_lock.write());

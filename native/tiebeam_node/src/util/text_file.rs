@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_encoding_that_is_not_read_is_named() {
+    fn unsupported_encoding_is_reported() {
         let error = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err().to_string();
         assert!(error(b"\xff\xfea\0").contains("UTF-16"));
         assert!(error(b"caf\xe9").contains("not in UTF-8"));

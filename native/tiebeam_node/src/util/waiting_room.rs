@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_of_the_same_address_makes_room() {
+    fn oldest_socket_of_same_address_is_evicted() {
         let sockets = PendingSockets::new(3, 2);
         let enter = |address| sockets.enter(address, Instant::now());
         let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
@@ -131,7 +131,7 @@ mod tests {
 
     /// A node dials just after a peer has stalled many sockets, but its task starts before theirs.
     #[test]
-    fn the_newest_socket_stays_although_it_entered_first() {
+    fn newest_socket_is_never_evicted() {
         let sockets = PendingSockets::new(8, 2);
         let (address, started_at) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
         let enter = |second| sockets.enter(address, started_at + Duration::from_secs(second));

@@ -25,7 +25,7 @@ async fn stop(nodes: [Node; 2]) {
 }
 
 #[tokio::test]
-async fn a_map_of_addresses_takes_the_place_of_epmd() {
+async fn static_addresses_replace_epmd() {
     let a = Node::start(config("a@127.0.0.1", HOST)).await.unwrap();
     assert!(a.creation() > 3, "no creation that an epmd could give");
     // The static address overrides the host in the node name.
@@ -42,7 +42,7 @@ async fn a_map_of_addresses_takes_the_place_of_epmd() {
 }
 
 #[tokio::test]
-async fn all_nodes_may_share_a_port() {
+async fn all_nodes_may_share_port() {
     let other = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
     if !can_bind(other) {
         return;
@@ -66,7 +66,7 @@ async fn all_nodes_may_share_a_port() {
 }
 
 #[tokio::test]
-async fn nodes_have_addresses_of_ipv6_in_their_names() {
+async fn node_names_accept_ipv6_addresses() {
     if !can_bind(HOST_V6) {
         return;
     }
@@ -87,7 +87,7 @@ async fn nodes_have_addresses_of_ipv6_in_their_names() {
 }
 
 #[tokio::test]
-async fn a_node_on_all_addresses_of_ipv6_is_reached_over_both_families() {
+async fn ipv6_wildcard_listener_is_dual_stack() {
     if !can_bind(HOST_V6) {
         return;
     }

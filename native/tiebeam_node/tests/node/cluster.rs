@@ -97,7 +97,7 @@ async fn stop<const N: usize>(nodes: [Node; N]) {
 }
 
 #[tokio::test]
-async fn a_node_alone_is_a_cluster_of_one() {
+async fn lone_node_forms_cluster() {
     let node = start("alone", &[]).await;
     let cluster = node.cluster(ClusterConfig::default()).await.unwrap();
     let members = cluster.members();
@@ -115,7 +115,7 @@ async fn a_node_alone_is_a_cluster_of_one() {
 }
 
 #[tokio::test]
-async fn three_nodes_find_each_other_through_one_seed_and_a_death_is_noticed() {
+async fn nodes_join_through_seed_and_detect_crash() {
     use Status::{Alive, Dead};
     let (a_name, b_name, c_name) = ("a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1");
     let a = start("a", &[]).await;
@@ -162,7 +162,7 @@ async fn three_nodes_find_each_other_through_one_seed_and_a_death_is_noticed() {
 }
 
 #[tokio::test]
-async fn who_leaves_has_left_and_may_join_again() {
+async fn departed_node_can_rejoin() {
     use Status::{Alive, Left};
     let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
     let a = start("a", &[]).await;
@@ -195,7 +195,7 @@ async fn who_leaves_has_left_and_may_join_again() {
 }
 
 #[tokio::test]
-async fn another_cluster_is_refused_on_both_sides() {
+async fn foreign_cluster_is_rejected_mutually() {
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
     let on_a = a.cluster(settings()).await.unwrap();
@@ -218,7 +218,7 @@ async fn another_cluster_is_refused_on_both_sides() {
 }
 
 #[tokio::test]
-async fn any_process_asks_for_the_members_and_garbage_is_harmless() {
+async fn members_request_works_despite_garbage() {
     let node = start("a", &[]).await;
     let cluster = node.cluster(settings()).await.unwrap();
     let mut caller = node.spawn_anonymous().unwrap();
@@ -304,7 +304,7 @@ async fn call(caller: &mut Process, request: &'static str) -> Term {
 }
 
 #[tokio::test]
-async fn settings_that_cannot_be_used_are_refused_and_leave_nothing_behind() {
+async fn invalid_settings_fail_without_leaks() {
     let node = start("a", &[]).await;
     let join = node.cluster(settings().join(["seed"])).await.unwrap_err();
     assert_eq!(
@@ -329,7 +329,7 @@ async fn settings_that_cannot_be_used_are_refused_and_leave_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_subscription_ends_with_the_node() {
+async fn node_stop_closes_subscription() {
     let node = start("a", &[]).await;
     let cluster = node.cluster(settings()).await.unwrap();
     let mut events = cluster.subscribe();
@@ -343,7 +343,7 @@ async fn a_subscription_ends_with_the_node() {
 }
 
 #[tokio::test]
-async fn a_member_tells_about_itself_and_says_something_to_all() {
+async fn metadata_and_broadcasts_propagate() {
     let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
@@ -425,7 +425,7 @@ async fn next_member_event(process: &mut Process) -> (String, String, String) {
 }
 
 #[tokio::test]
-async fn a_process_of_any_node_subscribes() {
+async fn remote_process_can_subscribe() {
     let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
@@ -477,7 +477,7 @@ async fn a_process_of_any_node_subscribes() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_cluster_is_observed_and_known_dead_when_its_kernel_is() {
+async fn plain_node_liveness_follows_net_kernel() {
     let (a_name, b_name, plain) = ("a@127.0.0.1", "b@127.0.0.1", "plain@127.0.0.1");
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
@@ -508,7 +508,7 @@ async fn a_node_without_a_cluster_is_observed_and_known_dead_when_its_kernel_is(
 
 /// A hidden node may be a tool, so it must send the first hello, whichever side dialled.
 #[tokio::test]
-async fn hidden_nodes_are_members_whoever_dials_them() {
+async fn hidden_nodes_join_in_either_direction() {
     let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
     let a = start("a", &[]).await;
     let b = start_as("b", &[&a], true).await;
@@ -541,7 +541,7 @@ async fn hidden_nodes_are_members_whoever_dials_them() {
 
 /// A remote process that links to `tiebeam` and exits must not take the node out of the cluster.
 #[tokio::test]
-async fn other_nodes_cannot_end_what_a_node_is_made_of() {
+async fn peers_cannot_kill_system_processes() {
     let (a_name, b_name) = ("a@127.0.0.1", "b@127.0.0.1");
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
@@ -582,7 +582,7 @@ async fn other_nodes_cannot_end_what_a_node_is_made_of() {
 
 /// A peer with the cookie can put any name in a message, so the connection identifies the sender.
 #[tokio::test]
-async fn a_message_counts_as_said_by_the_node_that_sends_it() {
+async fn messages_are_attributed_to_their_connection() {
     let a_name = "a@127.0.0.1";
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
@@ -626,7 +626,7 @@ async fn a_message_counts_as_said_by_the_node_that_sends_it() {
 }
 
 #[tokio::test]
-async fn a_driver_that_has_ended_is_noticed_while_its_node_is_connected() {
+async fn driver_exit_is_detected_while_connected() {
     let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
@@ -675,7 +675,7 @@ const CHUNK_SIZES: [usize; 3] = [100, 64 << 10, 32 << 20];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "full tier"]
-async fn alone_a_gigabyte_over_one_link_makes_nobody_dead() {
+async fn alone_bulk_transfer_causes_no_false_deaths() {
     let names = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;

@@ -63,7 +63,7 @@ async fn stop<const N: usize>(nodes: [Node; N]) {
 }
 
 #[tokio::test]
-async fn a_list_of_nodes_is_kept_up_with() {
+async fn static_list_stays_connected() {
     let b = start("b@127.0.0.1", &[]).await;
     let port = b.port();
     let a = start("a@127.0.0.1", &[&b]).await;
@@ -78,7 +78,7 @@ async fn a_list_of_nodes_is_kept_up_with() {
 }
 
 #[tokio::test]
-async fn epmd_tells_which_nodes_run_on_a_host() {
+async fn epmd_discovery_lists_host_nodes() {
     let (port, closed_port) = (free_port(), free_port());
     let with_epmd = |name: &str| config(name).epmd(EpmdMode::Auto, port).connect_all(false);
     let a = Node::start(with_epmd("a@127.0.0.1")).await.unwrap();
@@ -115,7 +115,7 @@ async fn epmd_tells_which_nodes_run_on_a_host() {
 }
 
 #[tokio::test]
-async fn addresses_in_dns_are_names_of_nodes() {
+async fn dns_addresses_become_node_names() {
     let dns = DnsServer::start().await;
     dns.set_addresses(
         "app.internal",
@@ -136,7 +136,7 @@ async fn addresses_in_dns_are_names_of_nodes() {
 }
 
 #[tokio::test]
-async fn what_dns_answers_is_all_there_is_or_a_part_of_it_or_an_error() {
+async fn dns_results_are_complete_partial_or_failed() {
     let dns = DnsServer::start().await;
     let node = start("app@192.0.2.1", &[]).await;
     let resolver = Resolver::name_servers([dns.address()]);
@@ -177,7 +177,7 @@ async fn what_dns_answers_is_all_there_is_or_a_part_of_it_or_an_error() {
 }
 
 #[tokio::test]
-async fn pods_of_a_headless_service_are_named_in_three_ways() {
+async fn headless_service_supports_three_naming_modes() {
     let dns = DnsServer::start().await;
     let name = "app-headless.prod.svc.cluster.local";
     dns.set_addresses(name, &["10.0.0.5", "10.0.0.6"]);
@@ -216,7 +216,7 @@ async fn pods_of_a_headless_service_are_named_in_three_ways() {
 }
 
 #[tokio::test]
-async fn a_node_that_vanishes_from_dns_is_disconnected_only_if_told_so() {
+async fn disconnecting_vanished_nodes_is_opt_in() {
     let dns = DnsServer::start().await;
     dns.set_addresses("app.internal", &["192.0.2.2", "192.0.2.3"]);
     let resolver = Resolver::name_servers([dns.address()]);
@@ -261,7 +261,7 @@ impl Discovery for Held {
 }
 
 #[tokio::test]
-async fn a_search_ends_with_its_handle_or_with_the_node() {
+async fn discovery_stops_with_handle_or_node() {
     let node = start("a@127.0.0.1", &[]).await;
     let search = |node: &Node| -> (_, Weak<()>) {
         let held = Arc::new(());
@@ -315,7 +315,7 @@ impl Discovery for Faulty {
 }
 
 #[tokio::test]
-async fn a_search_goes_on_after_a_panic_and_dials_known_nodes_while_it_fails() {
+async fn discovery_survives_panics_and_failures() {
     let port = free_port();
     let address = SocketAddr::from((HOST, port));
     let config_a = config("a@127.0.0.1").address("b@127.0.0.1", address);
@@ -362,7 +362,7 @@ impl Discovery for DelayedDiscovery {
 /// A strategy with a zero interval blocks until it finds a node, which may be unresponsive.
 #[tokio::test]
 #[ignore = "full tier"]
-async fn a_node_that_dials_what_it_heard_of_is_not_the_first_one() {
+async fn pending_discovery_dial_blocks_readiness() {
     if !can_bind([127, 0, 0, 2]) {
         return;
     }
@@ -387,7 +387,7 @@ async fn a_node_that_dials_what_it_heard_of_is_not_the_first_one() {
 /// new cluster.
 #[tokio::test]
 #[ignore = "full tier"]
-async fn a_node_that_cannot_look_for_others_is_not_the_first_one() {
+async fn failing_discovery_blocks_readiness() {
     let port = free_port();
     let empty_list = || NodeList::new(Vec::<String>::new());
     let held = || Held(Arc::default());
@@ -476,7 +476,7 @@ fn gossip_port() -> Option<u16> {
 }
 
 #[tokio::test]
-async fn nodes_that_gossip_with_the_same_secret_find_one_another() {
+async fn gossip_connects_nodes_with_same_secret() {
     // Either setting selects the interface.
     let settings: [fn(Gossip, Ipv4Addr) -> Gossip; 2] = [Gossip::interface, Gossip::listen];
     for (secret, at) in [None, Some("somepassword")].into_iter().zip(settings) {
@@ -508,7 +508,7 @@ async fn nodes_that_gossip_with_the_same_secret_find_one_another() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_broadcast_leaves_through_the_given_interface() {
+async fn broadcast_uses_configured_interface() {
     if !can_bind([127, 0, 0, 2]) {
         return;
     }

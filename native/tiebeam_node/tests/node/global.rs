@@ -70,7 +70,7 @@ async fn next(process: &mut Process) -> Signal {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_is_one_on_all_nodes() {
+async fn name_is_unique_across_nodes() {
     let [a, b, c] = three().await;
     let mut process = a.spawn_anonymous().unwrap();
     a.global().register("counter", process.pid()).await.unwrap();
@@ -123,7 +123,7 @@ async fn a_name_is_one_on_all_nodes() {
 
 /// A worker exits, and its successor immediately registers the same name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_name_of_a_dead_process_is_free() {
+async fn process_exit_frees_name() {
     let node = start("a", &[]).await;
     for _ in 0..100 {
         let worker = node.spawn_anonymous().unwrap();
@@ -134,7 +134,7 @@ async fn the_name_of_a_dead_process_is_free() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_goes_with_its_node() {
+async fn nodedown_frees_names() {
     let [a, b, c] = three().await;
     let process = c.spawn_anonymous().unwrap();
     a.global().register("of_c", process.pid()).await.unwrap();
@@ -150,7 +150,7 @@ async fn a_name_goes_with_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_function_of_the_program_decides_a_conflict() {
+async fn custom_resolver_decides_conflict() {
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
     for node in [&a, &b] {
@@ -208,7 +208,7 @@ async fn a_function_of_the_program_decides_a_conflict() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_excludes_others_until_it_is_given_back_or_dropped() {
+async fn lock_excludes_until_released_or_dropped() {
     let [a, b, c] = three().await;
     let lock = a
         .global()
@@ -267,7 +267,7 @@ async fn a_lock_excludes_others_until_it_is_given_back_or_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_that_is_killed_frees_its_peers_and_begins_anew() {
+async fn killed_server_releases_peers_and_restarts() {
     let [a, b, c] = three().await;
     let process = a.spawn_anonymous().unwrap();
     a.global().register("of_a", process.pid()).await.unwrap();
@@ -302,7 +302,7 @@ async fn a_service_that_is_killed_frees_its_peers_and_begins_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_left_alone_finds_its_cluster_again() {
+async fn isolated_node_rejoins() {
     let a = start("a", &[]).await;
     let b = start_with("b", &[&a], |config| config.rejoin(true)).await;
     b.connect("a@127.0.0.1").await.unwrap();
@@ -316,7 +316,7 @@ async fn a_node_that_was_left_alone_finds_its_cluster_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_without_connect_all_keep_their_names_to_themselves() {
+async fn disabled_connect_all_keeps_names_local() {
     let a = start_with("a", &[], |config| config.connect_all(false)).await;
     let b = start("b", &[&a]).await;
     let hidden = start_with("c", &[&a, &b], |config| config.hidden(true)).await;

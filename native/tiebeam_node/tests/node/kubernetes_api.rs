@@ -179,7 +179,7 @@ async fn pod(authority: &Authority) -> (Node, Server, Account, KubernetesApi) {
 }
 
 #[tokio::test]
-async fn endpoints_and_pods_are_names_of_nodes() {
+async fn endpoints_and_pods_become_node_names() {
     use KubernetesResource::{EndpointSlices, Endpoints, Pods};
     use PodNames::{Address, Hostname, Pod};
     let authority = Authority::new();
@@ -221,7 +221,7 @@ async fn endpoints_and_pods_are_names_of_nodes() {
 }
 
 #[tokio::test]
-async fn endpoint_slices_are_listed_and_endpoints_where_the_role_has_these_alone() {
+async fn forbidden_slices_fall_back_to_endpoints() {
     let authority = Authority::new();
     let (node, server, _account, mut api) = pod(&authority).await;
     server.set(SLICES_PATH, 200, SLICES);
@@ -242,7 +242,7 @@ async fn endpoint_slices_are_listed_and_endpoints_where_the_role_has_these_alone
 
 /// A truncated list is incomplete, so live nodes missing from it must not be disconnected.
 #[tokio::test]
-async fn endpoints_that_were_cut_are_not_all() {
+async fn truncated_endpoint_list_is_incomplete() {
     let authority = Authority::new();
     let (node, server, _account, api) = pod(&authority).await;
     let mut api = api.resource(KubernetesResource::Endpoints);
@@ -265,7 +265,7 @@ async fn endpoints_that_were_cut_are_not_all() {
 }
 
 #[tokio::test]
-async fn the_server_may_be_behind_a_path() {
+async fn server_url_may_have_path_prefix() {
     let authority = Authority::new();
     let (node, server, account, _) = pod(&authority).await;
     server.set(&format!("/k8s/clusters/c-1{SLICES_PATH}"), 200, SLICES);
@@ -280,7 +280,7 @@ async fn the_server_may_be_behind_a_path() {
 }
 
 #[tokio::test]
-async fn the_token_is_read_anew_at_each_look_and_shown_to_the_right_server_alone() {
+async fn token_reloads_and_requires_trusted_server() {
     let authority = Authority::new();
     let (node, server, account, mut api) = pod(&authority).await;
     server.set(SLICES_PATH, 200, SLICES);
@@ -299,7 +299,7 @@ async fn the_token_is_read_anew_at_each_look_and_shown_to_the_right_server_alone
 }
 
 #[tokio::test]
-async fn an_error_says_what_is_wrong() {
+async fn api_errors_report_cause() {
     let authority = Authority::new();
     let (node, server, account, mut api) = pod(&authority).await;
     let assert_error = async |api: &mut KubernetesApi, words: &str| {

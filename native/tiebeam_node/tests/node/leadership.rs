@@ -234,7 +234,7 @@ async fn get(cluster: &ClusterHandle, key: &str) -> Option<i64> {
 
 /// Reaching the process limit must not be reported as an exit of the cluster server.
 #[tokio::test]
-async fn a_lock_that_needs_one_process_too_many_is_refused_with_the_limit() {
+async fn lock_fails_at_process_limit() {
     let mut config = Config::new("a@127.0.0.1", Cookie::new("secret"))
         .listen(IpAddr::V4(Ipv4Addr::LOCALHOST))
         .epmd(EpmdMode::None, 0);
@@ -265,7 +265,7 @@ async fn a_lock_that_needs_one_process_too_many_is_refused_with_the_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_agree_on_a_leader_and_on_keys() {
+async fn nodes_agree_on_leader_and_keys() {
     let fixture = Fixture::start(None).await;
     let at = fixture.leader().await;
     let [a, b, c] = [0, 1, 2].map(|at| &fixture.clusters[at]);
@@ -371,7 +371,7 @@ async fn three_nodes_agree_on_a_leader_and_on_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_node_leads_when_the_leader_is_killed() {
+async fn killed_leader_fails_over() {
     let fixture = Fixture::start(None).await;
     let first = fixture.leader().await;
     let monitor = LeaderMonitor::start(&fixture);
@@ -392,7 +392,7 @@ async fn another_node_leads_when_the_leader_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_handed_over_and_work_that_needs_it_given_up() {
+async fn leadership_transfer_cancels_leader_work() {
     let fixture = Fixture::start(None).await;
     let first = fixture.leader().await;
     let monitor = LeaderMonitor::start(&fixture);
@@ -434,7 +434,7 @@ async fn leadership_is_handed_over_and_work_that_needs_it_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_on_disk() {
+async fn acknowledged_writes_are_durable() {
     let directory = Directory::new();
     let fixture = Fixture::start(Some(&directory)).await;
     let mut revision = 0;
@@ -463,7 +463,7 @@ async fn what_was_acknowledged_is_on_disk() {
 /// Reporting a stale leader, possibly itself, would keep leader-only work running on this node
 /// while another node leads.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_fails_knows_of_no_leader() {
+async fn disk_failure_clears_known_leader() {
     let directory = Directory::new();
     let node = start(NAMES[0]).await;
     let config = ClusterConfig::lan()
@@ -507,7 +507,7 @@ async fn a_node_whose_disk_fails_knows_of_no_leader() {
 
 /// Keys must not appear missing while a leaving node releases its claims.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_leaves_reads_its_own_copy_until_it_has_left() {
+async fn leaving_node_serves_local_reads() {
     let fixture = Fixture::start(None).await;
     put(&fixture.clusters[0], "k", 1).await;
     let leaver = fixture.clusters[0].clone();
@@ -551,7 +551,7 @@ async fn await_members(cluster: &ClusterHandle, voters: &[&str], learners: &[&st
 const D: &str = "d@127.0.0.1";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fourth_node_learns_and_votes_when_it_is_told_to() {
+async fn learner_is_promoted_on_request() {
     let fixture = Fixture::start(None).await;
     fixture.leader().await;
     put(&fixture.clusters[0], "k", 1).await;
@@ -591,7 +591,7 @@ async fn a_fourth_node_learns_and_votes_when_it_is_told_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_node_of_a_group_founds_it_anew_with_what_it_has() {
+async fn last_survivor_forces_bootstrap() {
     let directory = Directory::new();
     let fixture = Fixture::start(Some(&directory)).await;
     fixture.leader().await;
@@ -623,7 +623,7 @@ async fn the_last_node_of_a_group_founds_it_anew_with_what_it_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_has_one_node() {
+async fn data_directory_is_exclusive() {
     let directory = Directory::new();
     let a = start(NAMES[0]).await;
     let config_for = |path: &Path| settings().data_dir(path);
@@ -650,7 +650,7 @@ async fn a_directory_has_one_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_has_one_holder_and_goes_with_it() {
+async fn lock_is_exclusive_and_released_on_exit() {
     let fixture = Fixture::start(None).await;
     fixture.leader().await;
     let [a, b, c] = [0, 1, 2].map(|at| fixture.clusters[at].locks());
@@ -697,7 +697,7 @@ async fn a_lock_has_one_holder_and_goes_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_cannot_reach_a_majority_is_told_that_its_locks_are_lost() {
+async fn minority_holder_is_notified_of_lock_loss() {
     // Locks are lost when the session expires.
     let settings = settings().session(Duration::from_secs(3));
     let fixture = Fixture::start_with(&settings, None).await;
@@ -726,7 +726,7 @@ async fn who_cannot_reach_a_majority_is_told_that_its_locks_are_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_strong_name_has_one_process() {
+async fn strong_name_is_unique() {
     let fixture = Fixture::start(None).await;
     fixture.leader().await;
     let [a, b, _] = [0, 1, 2].map(|at| fixture.clusters[at].registry().strong());
@@ -774,7 +774,7 @@ async fn a_strong_name_has_one_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strong_names_are_awaited_updated_and_told_of() {
+async fn strong_names_support_await_update_and_subscribe() {
     let fixture = Fixture::start(None).await;
     fixture.leader().await;
     let [a, b, _] = [0, 1, 2].map(|at| fixture.clusters[at].registry().strong());
@@ -834,7 +834,7 @@ async fn strong_names_are_awaited_updated_and_told_of() {
 
 /// A worker exits, and its successor immediately claims the same name and lock.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_claims_of_a_dead_process_are_free() {
+async fn process_exit_releases_claims() {
     let node = start(NAMES[0]).await;
     // An unreleased claim would outlast every timeout below.
     let config = ClusterConfig::fast()
@@ -883,7 +883,7 @@ async fn crash(node: &Node, config: ClusterConfig) -> ClusterHandle {
 
 /// The Raft group still maps the name to the process, but in a session that is no longer renewed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_gets_its_name_anew_after_a_crash_of_the_cluster() {
+async fn name_is_reacquired_after_cluster_crash() {
     let node = start(NAMES[0]).await;
     let directory = Directory::new();
     let config = ClusterConfig::fast()
@@ -906,7 +906,7 @@ async fn a_process_gets_its_name_anew_after_a_crash_of_the_cluster() {
 /// wait for that.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn a_lock_from_before_a_crash_of_the_node_is_held() {
+async fn lock_stays_held_after_node_crash() {
     let node = start(NAMES[0]).await;
     let directory = Directory::new();
     let config = ClusterConfig::fast()
@@ -936,7 +936,7 @@ async fn a_lock_from_before_a_crash_of_the_node_is_held() {
 
 /// As above, but only the cluster process crashes, and the task that held the lock has exited.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_from_before_a_crash_of_the_cluster_is_held() {
+async fn lock_stays_held_after_cluster_crash() {
     let node = start(NAMES[0]).await;
     let directory = Directory::new();
     let config = ClusterConfig::fast()
@@ -973,7 +973,7 @@ async fn next_event(process: &mut Process) -> String {
 
 /// As a plain BEAM node would: `GenServer.call({:tiebeam, node}, ...)`.
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_may_ask_a_member() {
+async fn member_serves_remote_requests() {
     let fixture = Fixture::start(None).await;
     let leader = fixture.leader().await;
     let follower = (leader + 1) % 3;
@@ -1056,7 +1056,7 @@ async fn any_node_may_ask_a_member() {
 }
 
 #[tokio::test]
-async fn a_node_without_voters_says_so() {
+async fn requests_fail_without_voters() {
     let node = start(NAMES[0]).await;
     let cluster = node.cluster(ClusterConfig::lan()).await.unwrap();
     assert_eq!(cluster.group_condition(), None);
@@ -1071,7 +1071,7 @@ async fn a_node_without_voters_says_so() {
 }
 
 #[tokio::test]
-async fn who_is_missing_before_a_group_is_founded_is_said() {
+async fn bootstrap_reports_missing_voters() {
     let node = start(NAMES[0]).await;
     let cluster = node.cluster(settings()).await.unwrap();
     let missing = MissingVoters::Voters(Vec::from(
@@ -1096,7 +1096,7 @@ async fn who_is_missing_before_a_group_is_founded_is_said() {
 
 /// The change may have committed before this node stopped.
 #[tokio::test]
-async fn the_end_of_a_node_leaves_open_what_became_of_a_change() {
+async fn node_stop_makes_write_outcome_unknown() {
     let node = start(NAMES[0]).await;
     let cluster = node.cluster(settings()).await.unwrap();
     let kv = cluster.kv().timeout(DEADLINE);
@@ -1109,7 +1109,7 @@ async fn the_end_of_a_node_leaves_open_what_became_of_a_change() {
 
 /// A single voter is its own quorum.
 #[tokio::test]
-async fn a_cluster_of_one_leads_itself() {
+async fn single_node_elects_itself() {
     let node = start(NAMES[0]).await;
     let directory = Directory::new();
     let config = ClusterConfig::lan()

@@ -85,7 +85,7 @@ impl GenServer for Counter {
 }
 
 #[tokio::test]
-async fn queued_bytes_counts_what_a_stalled_peer_has_not_read() {
+async fn queued_bytes_tracks_stalled_peer() {
     let epmd = free_port();
     let b = Node::start(config("b", epmd)).await.unwrap();
     // A relay between the nodes, which stalls while it is not polled.
@@ -128,7 +128,7 @@ async fn queued_bytes_counts_what_a_stalled_peer_has_not_read() {
 }
 
 #[tokio::test]
-async fn nodes_see_each_other_until_one_leaves() {
+async fn node_list_tracks_connections() {
     let (a, b) = pair().await;
     assert_eq!(a.nodes(), [b.name().clone()]);
     let mut events = a.monitor_nodes();
@@ -142,7 +142,7 @@ async fn nodes_see_each_other_until_one_leaves() {
 }
 
 #[tokio::test]
-async fn a_hidden_node_is_not_among_the_nodes() {
+async fn hidden_node_is_unlisted() {
     let epmd = free_port();
     let a = Node::start(config("a", epmd)).await.unwrap();
     let h = Node::start(config("h", epmd).hidden(true)).await.unwrap();
@@ -185,7 +185,7 @@ async fn calls_and_casts_are_typed() {
 }
 
 #[tokio::test]
-async fn a_request_of_another_type_is_answered_by_an_error() {
+async fn mistyped_request_returns_error() {
     let (a, b) = pair().await;
     b.start_server("counter", Counter(1)).await.unwrap();
     let reply = a
@@ -201,7 +201,7 @@ async fn a_request_of_another_type_is_answered_by_an_error() {
 }
 
 #[tokio::test]
-async fn a_panic_in_a_server_is_seen_by_its_caller() {
+async fn server_panic_reaches_caller() {
     let (a, b) = pair().await;
     b.start_server("counter", Counter(1)).await.unwrap();
     let result = a
@@ -219,7 +219,7 @@ async fn a_panic_in_a_server_is_seen_by_its_caller() {
 }
 
 #[tokio::test]
-async fn a_call_to_nobody_fails_at_once() {
+async fn call_to_missing_process_fails_immediately() {
     let (a, b) = pair().await;
     for to in [("nobody", "b@127.0.0.1"), ("nobody", "a@127.0.0.1")] {
         let result = a.call_term(to, Term::atom("x"), TIMEOUT).await;
@@ -233,7 +233,7 @@ async fn a_call_to_nobody_fails_at_once() {
 }
 
 #[tokio::test]
-async fn a_call_ends_with_its_node_and_with_its_time() {
+async fn call_fails_on_nodedown_or_timeout() {
     let (a, b) = pair().await;
     let silent = b.spawn("silent").unwrap();
     let to = ("silent", "b@127.0.0.1");
@@ -257,7 +257,7 @@ async fn a_call_ends_with_its_node_and_with_its_time() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_leaves_nobody_waiting() {
+async fn node_stop_wakes_all_waiters() {
     let node = Node::start(config("a", free_port())).await.unwrap();
     let process = node.spawn_anonymous().unwrap();
     let mut end = std::pin::pin!(node.wait_for_end(process.pid()));
@@ -271,7 +271,7 @@ async fn a_node_that_stops_leaves_nobody_waiting() {
 }
 
 #[tokio::test]
-async fn a_call_may_have_no_time_limit() {
+async fn call_timeout_may_be_infinite() {
     let node = Node::start(config("a", free_port())).await.unwrap();
     let none = Duration::MAX;
     let call = node.call::<_, i64>("nobody", &1, none).await;
@@ -356,7 +356,7 @@ async fn links_and_monitors_cross_nodes() {
 }
 
 #[tokio::test]
-async fn an_unlinked_process_is_not_told() {
+async fn unlinked_process_gets_no_exit() {
     let (a, b) = pair().await;
     let mut watcher = a.spawn_anonymous().unwrap();
     watcher.trap_exit(true);
@@ -374,7 +374,7 @@ async fn an_unlinked_process_is_not_told() {
 }
 
 #[tokio::test]
-async fn a_function_can_be_spawned_on_another_node() {
+async fn remote_spawn_runs_function() {
     let (a, b) = pair().await;
     b.export_process("m", "wait", 0, |mut process, _args| async move {
         match process.recv().await {
@@ -409,7 +409,7 @@ async fn a_function_can_be_spawned_on_another_node() {
 }
 
 #[tokio::test]
-async fn a_message_to_a_node_that_is_not_connected_connects() {
+async fn send_connects_automatically() {
     let epmd = free_port();
     let a = Node::start(config("a", epmd)).await.unwrap();
     let b = Node::start(config("b", epmd)).await.unwrap();
@@ -424,7 +424,7 @@ async fn a_message_to_a_node_that_is_not_connected_connects() {
 }
 
 #[tokio::test]
-async fn a_name_has_one_process_and_is_free_after_its_death() {
+async fn name_is_unique_and_freed_on_exit() {
     let (a, b) = pair().await;
     let first = a.spawn("name").unwrap();
     assert!(matches!(a.spawn("name"), Err(SpawnError::NameTaken(_))));
@@ -434,7 +434,7 @@ async fn a_name_has_one_process_and_is_free_after_its_death() {
 }
 
 #[tokio::test]
-async fn an_alias_is_an_address_until_it_ends() {
+async fn alias_receives_until_deactivated() {
     let (a, b) = pair().await;
     let mut process = a.spawn_anonymous().unwrap();
     let alias = process.alias();
@@ -448,7 +448,7 @@ async fn an_alias_is_an_address_until_it_ends() {
 }
 
 #[tokio::test]
-async fn a_thread_can_be_a_process() {
+async fn thread_can_be_process() {
     let (a, b) = pair().await;
     let process = a.spawn_thread_process().unwrap();
     let pid = process.pid().clone();
@@ -463,7 +463,7 @@ async fn a_thread_can_be_a_process() {
 }
 
 #[tokio::test]
-async fn a_kept_connection_comes_back() {
+async fn kept_connection_reconnects() {
     let epmd = free_port();
     let a = Node::start(config("a", epmd)).await.unwrap();
     let mut events = a.monitor_nodes();
@@ -483,7 +483,7 @@ async fn a_kept_connection_comes_back() {
 }
 
 #[tokio::test]
-async fn sys_sees_a_server() {
+async fn server_handles_sys_messages() {
     let (a, b) = pair().await;
     let server = b.start_server("counter", Counter(5)).await.unwrap();
     let mut caller = a.spawn_anonymous().unwrap();
@@ -522,7 +522,7 @@ async fn sys_sees_a_server() {
 }
 
 #[tokio::test]
-async fn a_taken_name_is_refused_by_epmd() {
+async fn epmd_rejects_duplicate_name() {
     let epmd = free_port();
     let a = Node::start(config("a", epmd)).await.unwrap();
     let error = Node::start(config("a", epmd)).await.unwrap_err();
@@ -534,7 +534,7 @@ async fn a_taken_name_is_refused_by_epmd() {
 /// The race between a disconnect and the end of its nodedown handling is narrow, so run many rounds
 /// on multiple threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn whoever_hears_of_a_lost_connection_may_use_the_next_one_at_once() {
+async fn nodedown_handler_can_reconnect_immediately() {
     let (a, b) = pair().await;
     let mut target = b.spawn("target").unwrap();
     let node = a.clone();
@@ -615,7 +615,7 @@ async fn nodeups_and_nodedowns_alternate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_inside_calls_are_bounded() {
+async fn nested_calls_are_bounded() {
     let (a, b) = pair().await;
     let atom = Term::atom;
     let nest = |(module, function): (&'static str, &'static str), first: &[Term], depth| {
@@ -690,7 +690,7 @@ impl GenServer for Mute {
 }
 
 #[tokio::test]
-async fn a_reply_that_cannot_be_sent_is_an_error_at_once() {
+async fn unencodable_reply_fails_immediately() {
     let (a, b) = pair().await;
     let (exit_tx, _end) = std::sync::mpsc::channel();
     b.start_server("mute", Mute(exit_tx)).await.unwrap();
@@ -704,7 +704,7 @@ async fn a_reply_that_cannot_be_sent_is_an_error_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_terminates_by_its_own_decision_but_not_when_it_is_killed() {
+async fn terminate_runs_on_stop_but_not_kill() {
     let (a, b) = pair().await;
     let mut watcher = a.spawn_anonymous().unwrap();
     // Returns the process's exit reason, and the reason that the server saw.
@@ -764,7 +764,7 @@ impl GenServer for Large {
 
 /// A large message only delays later messages from the same sender.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_and_its_monitor_go_the_same_way() {
+async fn call_and_its_monitor_stay_ordered() {
     let (a, b) = pair().await;
     let mut server = b.spawn("server").unwrap();
     let to = ("server", "b@127.0.0.1");
@@ -800,7 +800,7 @@ async fn a_call_and_its_monitor_go_the_same_way() {
 
 /// `sum / count` with a count of 0 is non-finite, which Erlang cannot represent.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_term_that_erlang_does_not_have_costs_only_its_own_message() {
+async fn unencodable_term_fails_only_its_message() {
     let epmd = free_port();
     let a = Node::start(config("a", epmd)).await.unwrap();
     let b = Node::start(config("b", epmd)).await.unwrap();
@@ -862,7 +862,7 @@ async fn a_term_that_erlang_does_not_have_costs_only_its_own_message() {
 }
 
 #[tokio::test]
-async fn large_messages_requests_and_replies_of_one_process_stay_in_order() {
+async fn large_signals_stay_ordered_per_process() {
     let (a, b) = pair().await;
     let server = b.start_anonymous_server(Large).await.unwrap();
     let mut process = a.spawn_anonymous().unwrap();

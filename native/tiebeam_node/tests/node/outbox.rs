@@ -44,7 +44,7 @@ async fn call(process: &mut Process) -> Call {
 }
 
 #[tokio::test]
-async fn a_message_waits_for_its_receiver_and_for_the_next_one_if_that_ends() {
+async fn message_waits_for_live_receiver() {
     let (node, cluster) = member().await;
     let (outbox, inbox) = (cluster.start_outbox().unwrap(), cluster.inbox());
     let none = outbox.send("till", &Term::from(f64::NAN)).await;
@@ -99,7 +99,7 @@ async fn messages_arrive_in_their_order() {
 }
 
 #[tokio::test]
-async fn messages_outlive_the_part_of_their_node_in_the_cluster() {
+async fn messages_survive_cluster_restart() {
     let (node, cluster) = member().await;
     let outbox = cluster.start_outbox().unwrap();
     cluster.leave().await;

@@ -55,7 +55,7 @@ async fn next(events: &mut PgEvents) -> PgEvent {
 }
 
 #[tokio::test]
-async fn groups_are_shared() {
+async fn groups_replicate_across_nodes() {
     let (a, a_pg, b, b_pg) = pair().await;
     let (one, two) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
     a_pg.join("g", one.pid()).unwrap();
@@ -83,7 +83,7 @@ async fn groups_are_shared() {
 }
 
 #[tokio::test]
-async fn what_was_there_before_the_connection_is_merged_and_vanishes_with_it() {
+async fn groups_merge_on_connect_and_purge_on_disconnect() {
     let epmd = free_port();
     let (a, b) = (start("a", epmd).await, start("b", epmd).await);
     let (a_pg, b_pg) = (a.pg().unwrap(), b.pg().unwrap());
@@ -104,7 +104,7 @@ async fn what_was_there_before_the_connection_is_merged_and_vanishes_with_it() {
 }
 
 #[tokio::test]
-async fn scopes_know_nothing_of_each_other_and_may_start_later() {
+async fn scopes_are_independent_and_may_start_late() {
     let (a, a_pg, b, _) = pair().await;
     let one = a.spawn_anonymous().unwrap();
     let chat = a.pg_scope("chat").unwrap();
@@ -123,7 +123,7 @@ async fn scopes_know_nothing_of_each_other_and_may_start_later() {
 }
 
 #[tokio::test]
-async fn changes_are_told_from_the_moment_of_the_snapshot() {
+async fn monitor_reports_changes_since_snapshot() {
     let (a, a_pg, b, b_pg) = pair().await;
     let (one, two) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
     a_pg.join("g", one.pid()).unwrap();
@@ -172,7 +172,7 @@ async fn changes_are_told_from_the_moment_of_the_snapshot() {
 }
 
 #[tokio::test]
-async fn a_slow_subscriber_is_told_that_it_missed_something() {
+async fn slow_subscriber_gets_lag_event() {
     let node = start("a", free_port()).await;
     let pg = node.pg().unwrap();
     let one = node.spawn_anonymous().unwrap();
@@ -187,7 +187,7 @@ async fn a_slow_subscriber_is_told_that_it_missed_something() {
 }
 
 #[tokio::test]
-async fn misuse_is_an_error_and_changes_nothing() {
+async fn misuse_is_error_and_changes_nothing() {
     let (a, a_pg, b, b_pg) = pair().await;
     let (one, two) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
     let unexpected = Err(PgError::NotLocal(two.pid().clone()));
@@ -253,7 +253,7 @@ async fn misuse_is_an_error_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_scope_whose_process_is_killed_starts_anew_with_its_members() {
+async fn killed_scope_restarts_with_members() {
     let (a, a_pg, b, b_pg) = pair().await;
     let (one, two) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
     a_pg.join("g", one.pid()).unwrap();
@@ -279,7 +279,7 @@ async fn a_scope_whose_process_is_killed_starts_anew_with_its_members() {
 }
 
 #[tokio::test]
-async fn strange_messages_are_ignored_and_calls_are_answered() {
+async fn scope_tolerates_unknown_messages_and_calls() {
     let (a, a_pg, b, b_pg) = pair().await;
     let one = a.spawn_anonymous().unwrap();
     a_pg.join("g", one.pid()).unwrap();

@@ -163,7 +163,7 @@ fn pids(members: &[Registration]) -> Vec<Pid> {
 }
 
 #[tokio::test]
-async fn a_name_is_found_here_at_once_and_on_the_other_node_soon() {
+async fn name_resolves_locally_then_replicates() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.registry(), on_b.registry());
     let cache = a.spawn_anonymous().unwrap();
@@ -216,7 +216,7 @@ async fn a_name_is_found_here_at_once_and_on_the_other_node_soon() {
 }
 
 #[tokio::test]
-async fn a_taken_name_is_refused_until_its_process_ends() {
+async fn taken_name_is_rejected_until_exit() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.registry(), on_b.registry());
     let first = a.spawn_anonymous().unwrap();
@@ -253,7 +253,7 @@ async fn a_taken_name_is_refused_until_its_process_ends() {
 /// The successor registers before the exit has propagated, so the registry checks with the holder's
 /// node.
 #[tokio::test]
-async fn a_process_that_has_just_ended_is_in_nobodys_way() {
+async fn exited_process_frees_name_immediately() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.registry(), on_b.registry());
     for _ in 0..50 {
@@ -271,7 +271,7 @@ async fn a_process_that_has_just_ended_is_in_nobodys_way() {
 }
 
 #[tokio::test]
-async fn names_of_a_node_go_when_it_dies_or_leaves_and_no_others() {
+async fn node_departure_removes_only_its_names() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.registry(), on_b.registry());
     let (winner, lost) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
@@ -309,7 +309,7 @@ async fn names_of_a_node_go_when_it_dies_or_leaves_and_no_others() {
 }
 
 #[tokio::test]
-async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
+async fn older_registration_wins_after_partition() {
     let kit = TestCluster::start_with(2, |_, _| settings().join([A])).await;
     let [a, b] = [0, 1].map(|at| kit.node(at).clone());
     let [on_a, on_b] = [0, 1].map(|at| kit.handle(at).clone());
@@ -431,7 +431,7 @@ async fn after_a_cut_the_older_registration_stays_and_nothing_else_is_lost() {
 }
 
 #[tokio::test]
-async fn a_conflict_is_decided_once_by_who_asked_to_decide() {
+async fn custom_resolver_runs_once_per_conflict() {
     let a = start("a", &[]).await;
     let b = start("b", &[&a]).await;
     let on_a = a.cluster(settings()).await.unwrap();
@@ -488,7 +488,7 @@ async fn a_conflict_is_decided_once_by_who_asked_to_decide() {
 }
 
 #[tokio::test]
-async fn a_subscription_can_be_for_one_name_or_a_prefix() {
+async fn subscription_filters_by_name_or_prefix() {
     let node = start("a", &[]).await;
     let cluster = node.cluster(settings()).await.unwrap();
     let (names, process) = (cluster.registry(), node.spawn_anonymous().unwrap());
@@ -514,7 +514,7 @@ async fn a_subscription_can_be_for_one_name_or_a_prefix() {
 }
 
 #[tokio::test]
-async fn members_of_a_group_get_what_is_published() {
+async fn publish_reaches_group_members() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.groups(), on_b.groups());
     let (mut first, mut second) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
@@ -579,7 +579,7 @@ impl GenServer for Member {
 }
 
 #[tokio::test]
-async fn a_group_is_asked_and_says_who_answered_what() {
+async fn group_call_returns_per_member_replies() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.groups(), on_b.groups());
     let first = a.start_server("first", Member("first")).await.unwrap();
@@ -627,7 +627,7 @@ async fn a_group_is_asked_and_says_who_answered_what() {
 }
 
 #[tokio::test]
-async fn a_decoder_panic_reaches_the_caller_of_a_group_of_any_size() {
+async fn decoder_panic_reaches_group_caller() {
     static PANICS: AtomicBool = AtomicBool::new(false);
 
     #[derive(Debug, serde::Deserialize)]
@@ -661,7 +661,7 @@ async fn a_decoder_panic_reaches_the_caller_of_a_group_of_any_size() {
 }
 
 #[tokio::test]
-async fn names_are_found_by_tag_and_by_process_and_filtered() {
+async fn names_filter_by_tag_and_process() {
     let a = start("a", &[]).await;
     let names = a.cluster(settings()).await.unwrap().registry();
     let (one, other) = (a.spawn_anonymous().unwrap(), a.spawn_anonymous().unwrap());
@@ -720,7 +720,7 @@ async fn up(changes: &mut ServiceChanges) -> Service {
 }
 
 #[tokio::test]
-async fn services_are_listed_by_name_and_tag_and_watched() {
+async fn services_can_be_listed_and_watched() {
     let ([a, b], [on_a, on_b]) = pair_of(tolerant_config).await;
     let (local, remote) = (on_a.services(), on_b.services());
     let (api, web) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
@@ -791,7 +791,7 @@ async fn services_are_listed_by_name_and_tag_and_watched() {
 }
 
 #[tokio::test]
-async fn what_runs_on_a_suspect_is_flagged_and_can_be_hidden() {
+async fn suspect_entries_are_flagged_or_hidden() {
     let kit = TestCluster::start_with(2, |_, _| tolerant_config().join([A])).await;
     let [a, b] = [0, 1].map(|at| kit.node(at).clone());
     let [on_a, on_b] = [0, 1].map(|at| kit.handle(at).clone());
@@ -834,7 +834,7 @@ async fn what_runs_on_a_suspect_is_flagged_and_can_be_hidden() {
 }
 
 #[tokio::test]
-async fn bad_input_is_refused_with_the_limit_and_nothing_is_half_registered() {
+async fn invalid_registration_fails_atomically() {
     let a = start("a", &[]).await;
     let limits = RegistryLimits {
         entries_per_scope: 2,
@@ -908,7 +908,7 @@ async fn bad_input_is_refused_with_the_limit_and_nothing_is_half_registered() {
 }
 
 #[tokio::test]
-async fn a_name_is_read_back_by_who_registered_it_whatever_else_goes_on() {
+async fn registrant_reads_own_writes_under_load() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let callers: Vec<_> = (0..16)
         .map(|caller| {
@@ -937,7 +937,7 @@ async fn a_name_is_read_back_by_who_registered_it_whatever_else_goes_on() {
 }
 
 #[tokio::test]
-async fn ten_thousand_names_are_seen_by_the_others_and_by_who_comes_later() {
+async fn many_names_reach_current_and_late_members() {
     const NAMES: i32 = 10_000;
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.registry(), on_b.registry());
@@ -969,7 +969,7 @@ async fn ten_thousand_names_are_seen_by_the_others_and_by_who_comes_later() {
 }
 
 #[tokio::test]
-async fn names_end_with_the_clusters_process_and_come_back_with_the_next() {
+async fn names_return_after_cluster_restart() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.registry(), on_b.registry());
     let (own, other) = (a.spawn_anonymous().unwrap(), b.spawn_anonymous().unwrap());
@@ -1010,7 +1010,7 @@ async fn names_end_with_the_clusters_process_and_come_back_with_the_next() {
 
 /// A plain node calls a member, like `GenServer.call({:tiebeam, node}, request)` on a BEAM.
 #[tokio::test]
-async fn any_node_asks_and_registers_its_own_processes() {
+async fn plain_node_queries_and_registers_remotely() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let plain = start("plain", &[&a]).await;
     let call = async |request: &str| {
@@ -1118,7 +1118,7 @@ async fn any_node_asks_and_registers_its_own_processes() {
 }
 
 #[tokio::test]
-async fn names_of_global_are_seen_in_a_scope_of_their_own() {
+async fn global_names_appear_as_scope() {
     let a = start("a", &[]).await;
     let cluster = a.cluster(settings()).await.unwrap();
     let names = cluster.registry().scope("global");
@@ -1144,7 +1144,7 @@ async fn names_of_global_are_seen_in_a_scope_of_their_own() {
 /// A rolling upgrade: the gate opens once the last node announces the capability, and reacts to
 /// departures and withdrawals.
 #[tokio::test]
-async fn what_all_nodes_can_do_is_known_everywhere() {
+async fn capabilities_propagate_to_all_nodes() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.capabilities().version("1.4.0"), on_b.capabilities());
     assert_eq!(local.of(A), None);

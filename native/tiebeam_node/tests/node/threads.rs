@@ -54,7 +54,7 @@ impl GenServer for Blocks {
 }
 
 #[tokio::test]
-async fn handlers_that_block_all_threads_delay_themselves_alone() {
+async fn blocking_handlers_delay_only_themselves() {
     let ports = ports(["a", "b"]);
     let a = Node::start(config("a", &ports)).await.unwrap();
     let b = Node::start(config("b", &ports)).await.unwrap();
@@ -92,7 +92,7 @@ async fn handlers_that_block_all_threads_delay_themselves_alone() {
 
 /// Registering a global name locks all nodes, so one unresponsive node would block the cluster.
 #[tokio::test]
-async fn a_node_whose_threads_are_all_blocked_takes_part_in_global() {
+async fn global_works_with_all_threads_blocked() {
     let ports = ports(["a", "b"]);
     let a = Node::start(config("a", &ports)).await.unwrap();
     let b = Node::start(config("b", &ports)).await.unwrap();
@@ -145,7 +145,7 @@ impl GenServer for Driven {
 }
 
 #[test]
-fn a_process_may_use_a_driver_that_has_a_runtime_inside() {
+fn process_may_use_nested_runtime() {
     for app_runtime in [one_thread(), Runtime::new().unwrap()] {
         app_runtime.block_on(async {
             let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
@@ -164,7 +164,7 @@ fn a_process_may_use_a_driver_that_has_a_runtime_inside() {
 }
 
 #[test]
-fn a_server_with_a_driver_inside_is_told_that_its_name_is_taken() {
+fn nested_runtime_server_reports_taken_name() {
     for app_runtime in [one_thread(), Runtime::new().unwrap()] {
         app_runtime.block_on(async {
             let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
@@ -203,7 +203,7 @@ impl GenServer for Keeper {
 }
 
 #[tokio::test]
-async fn a_process_that_a_server_keeps_ends_with_the_panic_of_the_server() {
+async fn server_panic_exits_owned_process() {
     let node = Node::start(config("a", &ports(["a", "b"]))).await.unwrap();
     let retained = node.spawn_anonymous().unwrap();
     let mut watcher = node.spawn_anonymous().unwrap();
@@ -231,7 +231,7 @@ fn one_thread() -> Runtime {
 }
 
 #[test]
-fn a_node_goes_on_while_its_program_does_something_else_and_ends_with_its_runtime() {
+fn node_runs_independently_until_runtime_shutdown() {
     let ports = ports(["busy", "other"]);
     let app_runtime = one_thread();
     let busy = app_runtime.block_on(async {

@@ -65,7 +65,7 @@ fn client_config(tls: TlsConfig) -> Config {
 }
 
 #[tokio::test]
-async fn messages_of_every_size_pass_in_both_directions() {
+async fn messages_of_all_sizes_round_trip() {
     let authority = Authority::new();
     let tls = authority
         .member(&["127.0.0.1"])
@@ -102,7 +102,7 @@ async fn messages_of_every_size_pass_in_both_directions() {
 }
 
 #[tokio::test]
-async fn authorities_must_agree() {
+async fn untrusted_authority_is_rejected() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let hosts = &["127.0.0.1"];
     let listens = || secured("a", ours.member(hosts).require_client_certificate(true));
@@ -129,7 +129,7 @@ async fn authorities_must_agree() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_one_who_dials_is_required_or_not() {
+async fn client_certificate_requirement_is_configurable() {
     let authority = Authority::new();
     let member = authority.member(&["127.0.0.1"]);
     let open = secured("a", member.clone());
@@ -147,7 +147,7 @@ async fn a_certificate_of_the_one_who_dials_is_required_or_not() {
 }
 
 #[tokio::test]
-async fn the_host_is_looked_for_in_the_certificate_unless_told_not_to() {
+async fn hostname_verification_is_on_by_default() {
     let authority = Authority::new();
     let wrong_host = || secured("a", authority.member(&["other.example", "127.0.0.2"]));
     let member = authority.member(&["127.0.0.1"]);
@@ -175,7 +175,7 @@ async fn the_host_is_looked_for_in_the_certificate_unless_told_not_to() {
 }
 
 #[tokio::test]
-async fn the_host_of_one_who_dials_is_not_looked_for() {
+async fn client_hostname_is_not_verified() {
     let authority = Authority::new();
     let listens = authority
         .member(&["127.0.0.1"])
@@ -189,7 +189,7 @@ async fn the_host_of_one_who_dials_is_not_looked_for() {
 }
 
 #[tokio::test]
-async fn a_cluster_is_all_inside_tls_or_all_outside() {
+async fn tls_and_plaintext_nodes_cannot_connect() {
     let authority = Authority::new();
     let member = || authority.member(&["127.0.0.1"]);
     let failed = failure(dialled(config("a"), secured("b", member())).await);
@@ -202,7 +202,7 @@ async fn a_cluster_is_all_inside_tls_or_all_outside() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_used_is_said_at_the_start() {
+async fn invalid_tls_config_fails_startup() {
     let authority = Authority::new();
     let combined = authority.member(&["127.0.0.1"]);
     let (certificate, key) = combined.identity.clone().unwrap();
@@ -237,7 +237,7 @@ async fn what_cannot_be_used_is_said_at_the_start() {
 
 /// With TLS 1.2, rustls closes a connection at the cipher suite's confidentiality limit.
 #[tokio::test]
-async fn the_keys_of_tls_1_2_do_not_wear_out() {
+async fn tls12_cipher_has_no_record_limit() {
     let authority = Authority::new();
     let tls = authority.member(&["127.0.0.1"]);
     let (certificate, key) = tls.identity.clone().unwrap();
@@ -292,7 +292,7 @@ async fn the_keys_of_tls_1_2_do_not_wear_out() {
 
 /// Certificates are rotated every few weeks, in several steps, on running nodes.
 #[tokio::test]
-async fn renewed_certificates_count_for_new_connections() {
+async fn new_connections_use_renewed_certificates() {
     let (old, new) = (Authority::new(), Authority::new());
     let tls = old.member(&["127.0.0.1"]);
     let (certificate, key) = tls.identity.clone().unwrap();
@@ -315,7 +315,7 @@ async fn renewed_certificates_count_for_new_connections() {
 
 /// PEM data can lose its newlines in environment variables. Errors must not leak the key.
 #[tokio::test]
-async fn pem_files_are_read_as_people_save_them_and_no_key_is_printed() {
+async fn pem_parsing_is_lenient_and_redacts_keys() {
     let authority = Authority::new();
     let tls = authority.member(&["127.0.0.1"]);
     let (certificate, key) = tls.identity.clone().unwrap();
@@ -381,7 +381,7 @@ async fn pem_files_are_read_as_people_save_them_and_no_key_is_printed() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_none_of_a_node_is_refused_with_its_cause() {
+async fn unsuitable_certificate_reports_cause() {
     let authority = Authority::new();
     let dials = || secured("b", authority.member(&["127.0.0.1"]));
     let future = authority.certify_within(authority.trust(), &["127.0.0.1"], 3000..4000);
@@ -396,7 +396,7 @@ async fn a_certificate_that_is_none_of_a_node_is_refused_with_its_cause() {
 
 #[tokio::test]
 #[ignore = "full tier"]
-async fn peers_that_stall_in_the_tls_handshake_are_dropped() {
+async fn stalled_tls_handshake_times_out() {
     let authority = Authority::new();
     let tls = authority.member(&["127.0.0.1"]);
     let a = Node::start(secured("a", tls)).await.unwrap();
@@ -417,7 +417,7 @@ async fn peers_that_stall_in_the_tls_handshake_are_dropped() {
 }
 
 #[tokio::test]
-async fn stalled_peers_leave_room_for_others() {
+async fn stalled_handshakes_do_not_block_peers() {
     let authority = Authority::new();
     let tls = authority.member(&["127.0.0.1"]);
     // Under load, the legitimate peer's handshake is also slow.

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn stories_that_make_sense() {
+    fn valid_event_sequences_pass() {
         let (first, second) = (member(1, 0), member(2, 0));
         observe(&[
             Notice::Up(first.clone()),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn stories_that_do_not() {
+    fn invalid_event_sequences_fail() {
         let (first, second) = (member(1, 5), member(2, 0));
         for history in [
             vec![Notice::Down(first.clone())],

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_sees_what_was_put_before_it() {
+    fn read_observes_earlier_write() {
         let put = call(Operation::Put(1), 0, Some((5, Outcome::Done)));
         let read = |invoked_at, value| {
             call(
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_may_happen_at_any_time_or_never() {
+    fn unknown_outcome_may_apply_late_or_never() {
         let put = call(Operation::Put(1), 0, None);
         let read = |invoked_at, value| {
             call(
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_swaps_of_one_value_one_fails() {
+    fn only_one_competing_swap_succeeds() {
         let swap = |new, swapped| {
             let operation = Operation::Cas { expected: 0, new };
             call(operation, 0, Some((9, Outcome::Swapped(swapped))))

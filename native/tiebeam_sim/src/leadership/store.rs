@@ -162,7 +162,7 @@ impl Store {
 }
 
 #[test]
-fn a_store_comes_back_from_its_snapshot() {
+fn store_restores_from_snapshot() {
     let mut store = Store::default();
     for (number, operation) in [
         Operation::Put(7),

@@ -74,7 +74,7 @@ fn check_targeted_faults(members: usize) {
 }
 
 #[test]
-fn a_few_worlds_of_each_kind_keep_every_property() {
+fn invariants_hold_for_each_profile() {
     let kinds = [
         Plan::random,
         Plan::elections,
@@ -93,20 +93,20 @@ fn a_few_worlds_of_each_kind_keep_every_property() {
 
 #[test]
 #[ignore = "full tier"]
-fn three_members_withstand_what_is_aimed_at_them() {
+fn three_members_survive_targeted_faults() {
     check_targeted_faults(3);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn five_members_withstand_what_is_aimed_at_them() {
+fn five_members_survive_targeted_faults() {
     check_targeted_faults(5);
 }
 
 /// The leader detects a member restored from a stale disk, and the member catches up.
 #[test]
 #[ignore = "full tier"]
-fn disks_are_put_back_from_old_copies() {
+fn group_survives_disk_rollbacks() {
     for members in [3, 5] {
         let counters = check_properties_in::<Replica>(Plan::copies, members);
         assert!(counters.restored > seeds(), "{counters:?}");
@@ -148,7 +148,7 @@ fn assert_change_coverage(counters: &Counters) {
 /// Election worlds are cheap: a thousand run in seconds.
 #[test]
 #[ignore = "full tier"]
-fn a_thousand_worlds_of_elections_keep_every_property() {
+fn invariants_hold_across_many_elections() {
     for members in [3, 5] {
         let counters = check_properties_in_all::<Replica>(Plan::elections, members, 1000);
         assert!(
@@ -161,7 +161,7 @@ fn a_thousand_worlds_of_elections_keep_every_property() {
 /// Leaders fail soon after their election, so many logs end in uncommitted entries.
 #[test]
 #[ignore = "full tier"]
-fn short_reigns_keep_every_property() {
+fn invariants_hold_under_leader_churn() {
     for members in [3, 4, 5] {
         let counters = check_properties_in_all::<Replica>(Plan::churn, members, 100);
         assert!(counters.targeted > 100, "{members} members: {counters:?}");
@@ -170,20 +170,20 @@ fn short_reigns_keep_every_property() {
 
 #[test]
 #[ignore = "full tier"]
-fn three_members_keep_every_property() {
+fn invariants_hold_with_three_members() {
     check_properties::<Replica>(3);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn five_members_keep_every_property() {
+fn invariants_hold_with_five_members() {
     check_properties::<Replica>(5);
 }
 
 #[cfg(feature = "judge")]
 #[test]
 #[ignore = "full tier"]
-fn the_judge_keeps_every_property() {
+fn invariants_hold_for_reference_implementation() {
     for kind in [Plan::random, Plan::changing, Plan::targeted] {
         let (violation, counters) =
             run_seeds::<ReferenceEngine>(0, seeds(), 2, |seed| kind(seed, 3));
@@ -203,7 +203,7 @@ fn the_judge_keeps_every_property() {
 /// Here the member does start, and the checks detect the damage.
 #[test]
 #[ignore = "full tier"]
-fn a_disk_that_forgets_what_it_synced_is_noticed() {
+fn lost_synced_writes_are_detected() {
     let (violation, _) = run_seeds::<Replica>(0, seeds(), 2, |seed| Plan {
         data_loss_rate: 600,
         ..Plan::random(seed, 3)
@@ -218,7 +218,7 @@ fn a_disk_that_forgets_what_it_synced_is_noticed() {
 }
 
 #[test]
-fn a_seed_decides_everything() {
+fn seed_determines_run() {
     let trace = |seed| {
         let mut world = World::<Replica>::new(Plan::random(seed, 3));
         world.run().unwrap();
@@ -230,7 +230,7 @@ fn a_seed_decides_everything() {
 
 /// Failover time on a fault-free network with LAN settings: election timeouts of 200 to 400 ms.
 #[test]
-fn a_group_is_not_long_without_a_leader() {
+fn leaderless_periods_are_short() {
     let count = 40;
     for (end, limit) in [
         (FailoverCause::Killed, 800),

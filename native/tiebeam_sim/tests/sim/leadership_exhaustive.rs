@@ -464,7 +464,7 @@ fn logs_are_safe() {
 
 #[test]
 #[ignore = "full tier"]
-fn changes_of_members_are_safe() {
+fn membership_changes_are_safe() {
     explore("members", changes(2, 1), 12);
 }
 
@@ -479,18 +479,18 @@ fn depth(events: usize) -> usize {
 
 #[test]
 #[ignore = "takes minutes and gigabytes"]
-fn manual_elections_are_safe_further() {
+fn manual_elections_are_safe_with_wider_bounds() {
     explore("elections", elections(3, 1, true), depth(12));
 }
 
 #[test]
 #[ignore = "takes minutes and gigabytes"]
-fn manual_logs_are_safe_further() {
+fn manual_logs_are_safe_with_wider_bounds() {
     explore("logs", logs(3, 2, true), depth(11));
 }
 
 #[test]
 #[ignore = "takes minutes and gigabytes"]
-fn manual_changes_of_members_are_safe_further() {
+fn manual_membership_is_safe_with_wider_bounds() {
     explore("members", changes(3, 2), depth(11));
 }

@@ -49,7 +49,7 @@ fn run(mutation: Option<Mutation>, kind: Kind, members: usize, seed: u64) -> Res
 }
 
 #[test]
-fn every_rule_is_missed_when_it_is_off() {
+fn every_mutant_is_caught() {
     let mut unneeded = Vec::new();
     for &(mutation, kind, members, seed) in CAUGHT {
         let baseline = run(None, kind, members, seed);
@@ -72,7 +72,7 @@ fn every_rule_is_missed_when_it_is_off() {
 }
 
 #[test]
-fn every_rule_has_a_seed() {
+fn every_mutant_has_pinned_seed() {
     for mutation in Mutation::ENGINE {
         assert!(
             CAUGHT.iter().any(|caught| caught.0 == mutation),

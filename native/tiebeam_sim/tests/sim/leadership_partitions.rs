@@ -39,7 +39,7 @@ fn served(world: &mut World<Replica>) -> u64 {
 
 /// A system that elects by connectivity would have two leaders for all ten seconds.
 #[test]
-fn a_leader_cut_off_from_four_is_replaced_once_and_steps_down() {
+fn isolated_leader_is_replaced_once() {
     for seed in 0..seeds() {
         let (mut world, leader, others) = with_leader(seed, 5);
         let elections = world.counters().elections;
@@ -64,7 +64,7 @@ fn a_leader_cut_off_from_four_is_replaced_once_and_steps_down() {
 }
 
 #[test]
-fn a_leader_with_a_majority_stays() {
+fn leader_with_majority_stays() {
     for seed in 0..seeds() {
         let (mut world, leader, others) = with_leader(seed, 5);
         let elections = world.counters().elections;
@@ -86,7 +86,7 @@ fn a_leader_with_a_majority_stays() {
 }
 
 #[test]
-fn a_leader_that_cannot_send_or_cannot_hear_is_replaced() {
+fn one_way_partition_replaces_leader() {
     for seed in 0..seeds() {
         for inbound in [false, true] {
             let (mut world, leader, others) = with_leader(seed, 3);
@@ -106,7 +106,7 @@ fn a_leader_that_cannot_send_or_cannot_hear_is_replaced() {
 /// The leader is cut off from one follower, and the third member reaches both. No further election
 /// follows.
 #[test]
-fn a_chain_is_served_by_whoever_leads() {
+fn chain_topology_makes_progress() {
     for seed in 0..seeds() {
         let (mut world, leader, others) = with_leader(seed, 3);
         let elections = world.counters().elections;
@@ -124,7 +124,7 @@ fn a_chain_is_served_by_whoever_leads() {
 /// Star topology: only one of five members, a follower, reaches the others. It is elected, although
 /// all others have lost their quorum.
 #[test]
-fn the_one_that_hears_everybody_is_elected() {
+fn fully_connected_member_is_elected() {
     for seed in 0..seeds() {
         let (mut world, _, others) = with_leader(seed, 5);
         let hub = others[0];
@@ -141,7 +141,7 @@ fn the_one_that_hears_everybody_is_elected() {
 /// A member with flapping links starts no election: its pre-vote (9.6) fails, because the others
 /// still hear from the leader.
 #[test]
-fn a_member_whose_links_flap_raises_no_terms() {
+fn flapping_member_raises_no_terms() {
     for seed in 0..seeds() {
         let (mut world, leader, others) = with_leader(seed, 5);
         let (elections, term, flaps) = (world.counters().elections, world.leader_term(), others[0]);
@@ -171,7 +171,7 @@ fn a_member_whose_links_flap_raises_no_terms() {
 /// A member that was removed during a partition, and does not know it, causes no disruption on its
 /// return (4.2.3).
 #[test]
-fn a_removed_member_that_does_not_know_raises_no_terms() {
+fn unaware_removed_member_raises_no_terms() {
     for seed in 0..seeds() {
         let (mut world, leader, others) = with_leader(seed, 3);
         let (elections, term, removed) =

@@ -353,7 +353,7 @@ fn replay(text: &str) -> String {
 }
 
 #[test]
-fn scenes_go_as_they_are_told() {
+fn transcripts_match_expected_output() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts");
     let mut count = 0;
     let mut files: Vec<_> = std::fs::read_dir(&directory)

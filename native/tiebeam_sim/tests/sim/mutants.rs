@@ -56,7 +56,7 @@ fn configure(mutation: Option<Mutation>) -> ConfigHook {
 }
 
 #[test]
-fn every_rule_is_missed_when_it_is_off() {
+fn every_mutant_is_caught() {
     std::thread::scope(|scope| {
         for &(mutation, scenario, seed) in CAUGHT {
             scope.spawn(move || {
@@ -74,7 +74,7 @@ fn every_rule_is_missed_when_it_is_off() {
 }
 
 #[test]
-fn every_rule_has_a_story() {
+fn every_mutant_has_scenario() {
     for mutation in Mutation::ALL {
         assert!(
             CAUGHT.iter().any(|caught| caught.0 == mutation),

@@ -76,18 +76,18 @@ fn violated_rule(mutant: Mutant, seed: u64) -> Option<Rule> {
 }
 
 #[test]
-fn a_few_seeds_satisfy_every_rule() {
+fn invariants_hold_for_few_seeds() {
     check_seeds(160);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn many_seeds_satisfy_every_rule() {
+fn invariants_hold_for_many_seeds() {
     check_seeds(3_000);
 }
 
 #[test]
-fn a_seed_determines_its_run() {
+fn seed_determines_its_run() {
     assert_eq!(run_seeds(8, 4), run_seeds(8, 4));
 }
 

@@ -27,7 +27,7 @@ fn breaks(mutation: Option<Mutation>, seed: u64) -> bool {
 }
 
 #[test]
-fn a_few_random_worlds_keep_every_property() {
+fn invariants_hold_for_few_seeds() {
     let (violation, counters) = run_seeds(0, 40, |_| {});
     assert_eq!(violation, [""; 0]);
     assert!(
@@ -38,7 +38,7 @@ fn a_few_random_worlds_keep_every_property() {
 
 #[test]
 #[ignore = "full tier"]
-fn slots_have_one_runner_and_come_to_rest() {
+fn slots_are_exclusive_and_converge() {
     let (violation, counters) = run_seeds(0, WORLDS, |_| {});
     assert!(
         violation.is_empty(),
@@ -69,7 +69,7 @@ fn slots_have_one_runner_and_come_to_rest() {
 }
 
 #[test]
-fn every_rule_is_missed_when_it_is_off() {
+fn every_mutant_is_caught() {
     assert_eq!(CAUGHT.map(|(mutation, _)| mutation), Mutation::ALL);
     for (mutation, seed) in CAUGHT {
         assert!(!breaks(None, seed), "seed {seed} breaks with all rules");

@@ -37,14 +37,14 @@ fn alive(world: &World, node: &NodeName) -> Vec<NodeName> {
 }
 
 #[test]
-fn ten_nodes_find_each_other_through_two_seeds_within_seconds() {
+fn ten_nodes_converge_through_two_seeds() {
     let mut world = World::new(Plan::quiet(1, 10));
     world.run_until(at(10)).unwrap();
     world.check_agreement().unwrap();
 }
 
 #[test]
-fn a_restart_is_down_then_up_exactly_once_for_everybody() {
+fn restart_emits_one_down_then_up() {
     for downtime in [
         Duration::ZERO,
         Duration::from_millis(5),
@@ -81,7 +81,7 @@ fn a_restart_is_down_then_up_exactly_once_for_everybody() {
 }
 
 #[test]
-fn a_partition_heals_by_itself() {
+fn partition_heals_by_itself() {
     let mut world = settled(5);
     let sides = ([0, 1].map(node), [2, 3, 4].map(node));
     for a in &sides.0 {
@@ -103,7 +103,7 @@ fn a_partition_heals_by_itself() {
 }
 
 #[test]
-fn a_renewed_core_is_no_restart() {
+fn core_reset_is_not_node_restart() {
     let mut world = settled(4);
     world.apply(Fault::Renew(node(2))).unwrap();
     world
@@ -139,7 +139,7 @@ fn two_clusters_on_one_mesh_stay_apart() {
 }
 
 #[test]
-fn garbage_is_noticed_and_harmless() {
+fn garbage_is_reported_and_harmless() {
     let mut world = settled(3);
     for _ in 0..100 {
         world

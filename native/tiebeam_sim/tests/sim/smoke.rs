@@ -3,7 +3,7 @@
 use tiebeam_sim::{Plan, World};
 
 #[test]
-fn a_few_random_worlds_keep_every_property() {
+fn invariants_hold_for_few_seeds() {
     let (violation, counters) = tiebeam_sim::run_seeds(0, 16);
     assert_eq!(violation, [""; 0]);
     assert!(counters.core.deaths > 0, "{counters:#?}");
@@ -12,7 +12,7 @@ fn a_few_random_worlds_keep_every_property() {
 /// The events that the properties cover must occur, or the runs are vacuous.
 #[test]
 #[ignore = "full tier"]
-fn random_worlds_are_eventful_and_keep_every_property() {
+fn invariants_hold_in_eventful_runs() {
     let (violation, counters) = tiebeam_sim::run_seeds(0, 256);
     assert!(
         violation.is_empty(),
@@ -60,7 +60,7 @@ fn random_worlds_are_eventful_and_keep_every_property() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn seed_determines_run() {
     let run = |seed| {
         let mut world = World::new(Plan::random(seed));
         let outcome = world.run();

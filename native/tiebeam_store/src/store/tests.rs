@@ -120,7 +120,7 @@ impl Drop for Directory {
 }
 
 #[test]
-fn what_was_written_is_there_after_a_start() {
+fn writes_survive_reopen() {
     let directory = Directory::new();
     let mut opened = directory.open().unwrap();
     assert_eq!(opened.member, MemberId(5));
@@ -183,7 +183,7 @@ fn entries_replace_purge_and_truncate_in_that_order() {
 }
 
 #[test]
-fn a_store_is_open_once() {
+fn second_open_is_rejected() {
     let directory = Directory::new();
     let opened = directory.open().unwrap();
     let error = directory.open().unwrap_err();
@@ -194,7 +194,7 @@ fn a_store_is_open_once() {
 
 /// A forked child shares its parent's open files until it calls `exec`.
 #[test]
-fn a_closed_store_opens_while_a_copy_of_its_file_is_open() {
+fn store_reopens_despite_duplicated_descriptor() {
     let directory = Directory::new();
     let storage = crate::place::Directory::open(&directory.0).unwrap();
     let _copy = storage.legacy().unwrap();
@@ -203,7 +203,7 @@ fn a_closed_store_opens_while_a_copy_of_its_file_is_open() {
 }
 
 #[test]
-fn a_store_belongs_to_a_node_and_a_cluster() {
+fn store_rejects_other_node_or_cluster() {
     let directory = Directory::new();
     drop(directory.open().unwrap());
     let others = [("b@h", "default"), ("a@h", "other")];
@@ -218,7 +218,7 @@ fn a_store_belongs_to_a_node_and_a_cluster() {
 }
 
 #[test]
-fn a_later_format_is_refused() {
+fn newer_format_is_rejected() {
     let directory = Directory::new();
     drop(directory.open().unwrap());
     let file = crate::place::Directory::open(&directory.0).unwrap();
@@ -233,7 +233,7 @@ fn a_later_format_is_refused() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_made_is_named() {
+fn directory_error_includes_path() {
     let directory = Directory::new();
     std::fs::write(&directory.0, b"a file").unwrap();
     let error = directory.open().unwrap_err();
@@ -247,7 +247,7 @@ fn a_directory_that_cannot_be_made_is_named() {
 
 /// F12: the store writes nothing after a failed write, and earlier writes survive.
 #[test]
-fn after_a_failed_sync_nothing_is_written() {
+fn failed_sync_stops_writes() {
     let disk = FakeDisk::new(Vec::new());
     let mut store = disk.open().unwrap().store;
     store.write(&appended(voted(1), entries(1..5, 1))).unwrap();
@@ -271,7 +271,7 @@ fn after_a_failed_sync_nothing_is_written() {
 /// After a failed sync, the page cache still serves the unwritten bytes until power is lost. The
 /// next process must not assume that they are durable.
 #[test]
-fn what_was_not_synced_before_a_restart_is_written_again() {
+fn unsynced_data_is_rewritten_on_restart() {
     let disk = FakeDisk::new(Vec::new());
     let mut store = disk.open().unwrap().store;
     store.write(&appended(voted(1), entries(1..5, 1))).unwrap();
@@ -292,7 +292,7 @@ fn what_was_not_synced_before_a_restart_is_written_again() {
 }
 
 #[test]
-fn a_full_disk_stops_the_store() {
+fn full_disk_stops_store() {
     let disk = FakeDisk::new(Vec::new());
     let mut store = disk.open().unwrap().store;
     let capacity = disk.log().len() as u64 + 1_000_000;
@@ -317,7 +317,7 @@ fn a_full_disk_stops_the_store() {
 /// F9, F10: power fails at every write and sync, with any subset of the unsynced data on disk.
 /// Acknowledged writes survive, and every write is atomic.
 #[test]
-fn a_cut_of_the_power_leaves_what_was_acknowledged() {
+fn power_loss_keeps_acknowledged_writes() {
     for seed in 0..100 {
         let mut random = Random::from_seed(seed);
         let disk = FakeDisk::new(Vec::new());
@@ -352,7 +352,7 @@ fn a_cut_of_the_power_leaves_what_was_acknowledged() {
 /// A snapshot starts a new file. After a power failure at any point, either the old or the new file
 /// is intact.
 #[test]
-fn a_cut_of_the_power_leaves_the_old_file_or_the_new_one() {
+fn file_replacement_is_atomic_under_power_loss() {
     let mut renewed = 0;
     for seed in 0..100 {
         let mut random = Random::from_seed(seed);
@@ -396,7 +396,7 @@ fn a_cut_of_the_power_leaves_the_old_file_or_the_new_one() {
 /// A large snapshot is written incrementally with later writes. After a power failure at any point,
 /// all data is in the log or the snapshot.
 #[test]
-fn a_long_snapshot_holds_no_write_up() {
+fn large_snapshot_does_not_block_writes() {
     let mut random = Random::from_seed(5);
     let disk = FakeDisk::new(Vec::new());
     let mut store = disk.open().unwrap().store;
@@ -442,7 +442,7 @@ fn a_long_snapshot_holds_no_write_up() {
 }
 
 #[test]
-fn a_snapshot_begins_a_new_file_that_only_its_owner_reads() {
+fn snapshot_starts_new_private_file() {
     let directory = Directory::new();
     let mut store = directory.open().unwrap().store;
     store
@@ -485,7 +485,7 @@ fn legacy_fixture(name: &str) -> Vec<u8> {
 /// A new release migrates the data on its first start. A power failure at any point loses none of
 /// it.
 #[test]
-fn a_cut_of_the_power_during_an_upgrade_loses_nothing() {
+fn upgrade_survives_power_loss() {
     for name in ["1-group.redb.gz", "2-group.redb.gz"] {
         let legacy = legacy_fixture(name);
         let expected = FakeDisk::new(legacy.clone()).open().unwrap().stored;
@@ -534,7 +534,7 @@ fn killed() -> (FakeDisk, Restored) {
 
 /// F11: corruption is rejected even in the last write, so the store never rolls back.
 #[test]
-fn a_flipped_bit_is_refused() {
+fn flipped_bit_is_rejected() {
     let (disk, _) = killed();
     let bytes = disk.log();
     for bit in (0..bytes.len() * 8).step_by(13) {
@@ -548,7 +548,7 @@ fn a_flipped_bit_is_refused() {
 /// One bit in the legacy file's header selects the latest commit. Flipping it would roll back one
 /// commit.
 #[test]
-fn a_flipped_bit_in_the_head_of_an_earlier_file_is_mended() {
+fn legacy_header_bit_flip_is_repaired() {
     const NUMBERS: TableDefinition<'_, u64, u64> = TableDefinition::new("numbers");
     let open = |disk: &FakeDisk| {
         let file = RedundantHeader::new(disk.file(0)).unwrap();
@@ -582,7 +582,7 @@ fn a_flipped_bit_in_the_head_of_an_earlier_file_is_mended() {
 
 /// F10: a log truncated at any offset is rejected.
 #[test]
-fn a_shortened_log_is_refused() {
+fn truncated_log_is_rejected() {
     let (disk, _) = killed();
     let bytes = disk.log();
     for at in (0..bytes.len()).step_by(177).chain([bytes.len() - 1]) {
@@ -596,7 +596,7 @@ fn a_shortened_log_is_refused() {
 
 /// A torn write is dropped, and the next write replaces it.
 #[test]
-fn an_unfinished_write_leaves_no_trace() {
+fn torn_write_is_discarded() {
     let (disk, expected) = killed();
     for rest in [&b"\0"[..], &[0; 4096], &[0xff; 100]] {
         let after_crash = disk.with_log([&disk.log(), rest].concat());

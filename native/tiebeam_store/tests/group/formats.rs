@@ -147,7 +147,7 @@ fn assert_group_restored(directory: &Directory) {
 }
 
 #[test]
-fn the_records_of_every_format_are_read() {
+fn records_of_every_format_decode() {
     for format in 1..=LATEST {
         let directory = directory(format, "records");
         let opened = directory.open();
@@ -157,7 +157,7 @@ fn the_records_of_every_format_are_read() {
 }
 
 #[test]
-fn a_group_of_every_format_goes_on() {
+fn group_resumes_from_every_format() {
     for format in 1..=LATEST {
         let directory = directory(format, "group");
         assert_group_restored(&directory);
@@ -168,7 +168,7 @@ fn a_group_of_every_format_goes_on() {
 
 #[test]
 #[ignore = "writes the files of the present format"]
-fn manual_write_the_files_of_this_format() {
+fn manual_write_format_fixtures() {
     let directory = Directory::new();
     let Stored { founding, restored } = records(LATEST);
     let disk = Disk {

@@ -18,7 +18,7 @@ const VALUE_BYTES: usize = 100_000;
 /// The child process, which prints each completed write until it is killed.
 #[test]
 #[ignore = "runs until it is killed, for the test below"]
-fn manual_writes_until_it_is_killed() {
+fn manual_write_until_killed() {
     let Some(path) = std::env::var_os(VARIABLE) else {
         return;
     };
@@ -41,7 +41,7 @@ fn start(directory: &Directory) -> Child {
     let this = std::env::current_exe().unwrap();
     Command::new(this)
         .args(["--ignored", "--exact", "--nocapture"])
-        .arg("kills::manual_writes_until_it_is_killed")
+        .arg("kills::manual_write_until_killed")
         .env(VARIABLE, &directory.0)
         .stdout(Stdio::piped())
         .spawn()
@@ -49,7 +49,7 @@ fn start(directory: &Directory) -> Child {
 }
 
 #[test]
-fn whoever_is_killed_leaves_what_was_acknowledged() {
+fn acknowledged_writes_survive_kill() {
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
     let mut random = Random::from_seed(seed);

@@ -47,7 +47,7 @@ fn peak_disk_usage(length: u64) -> u64 {
 }
 
 #[test]
-fn what_is_overwritten_takes_no_space() {
+fn overwritten_data_is_reclaimed() {
     for length in [500, 2_100, 70_000] {
         let peak = peak_disk_usage(length);
         println!("values of {length} bytes: {} MiB", peak / MIB);

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decimals_are_printed_as_elixir_prints_them() {
+    fn decimal_display_matches_elixir() {
         for (sign, coefficient, exponent, expected) in [
             (1, "0", 0, "0"),
             (1, "123", 0, "123"),

@@ -8,7 +8,7 @@ fn entry(name: &str, port: u16) -> Entry {
 
 /// OTP 25.2.3 sends these bytes when it registers `a`.
 #[test]
-fn registration_of_otp() {
+fn registration_request_matches_otp() {
     let body = b"\x78\x81\x05\x4d\x00\x00\x06\x00\x05\x00\x01\x61\x00\x00";
     let expected = Entry {
         lowest: 5,
@@ -24,7 +24,7 @@ fn registration_of_otp() {
 }
 
 #[test]
-fn answers_to_a_registration() {
+fn registration_responses_match_otp() {
     let ok = Alive2Response::Ok {
         creation: 0x6b00_d2d8,
     };
@@ -52,7 +52,7 @@ fn answers_to_a_registration() {
 
 /// The lookup response of OTP's epmd for a node registered with an extra field.
 #[test]
-fn look_up() {
+fn port_lookup_matches_otp() {
     let bytes = b"\x77\x00\x15\xb3\x4d\x00\x00\x06\x00\x06\x00\x03\x66\x6f\x6f\x00\x05hello";
     let found = PortResponse::Found(Entry {
         extra: b"hello".to_vec(),
@@ -73,7 +73,7 @@ fn look_up() {
 }
 
 #[test]
-fn names() {
+fn names_request_matches_otp() {
     let reply = NamesResponse::decode(b"\0\0\x11\x11name a at port 9\nname b c at port 10\n");
     let node = |name: &str, port| NameAndPort {
         name: name.into(),
@@ -93,7 +93,7 @@ fn names() {
 }
 
 #[test]
-fn bad_requests() {
+fn malformed_requests_are_rejected() {
     assert_eq!(Request::length([0, 0]), Err(RequestError::Empty));
     assert_eq!(
         Request::length([0xff, 0xff]),
@@ -121,7 +121,7 @@ fn register(table: &mut Registrations, socket: u64, entry: Entry) -> Alive2Respo
 }
 
 #[test]
-fn a_name_is_registered_once_and_gets_a_new_creation_each_time() {
+fn registration_is_exclusive_with_fresh_creation() {
     let mut table = Registrations::new(4369, 100);
     assert_eq!(
         register(&mut table, 1, entry("a", 9)),
@@ -148,7 +148,7 @@ fn a_name_is_registered_once_and_gets_a_new_creation_each_time() {
 }
 
 #[test]
-fn creations_that_old_nodes_use_are_skipped() {
+fn legacy_creations_are_skipped() {
     let mut table = Registrations::new(4369, u32::MAX);
     assert_eq!(
         register(&mut table, 1, entry("a", 9)),
@@ -166,7 +166,7 @@ fn creations_that_old_nodes_use_are_skipped() {
 }
 
 #[test]
-fn strangers_may_only_look_up() {
+fn remote_clients_may_only_look_up() {
     let mut table = Registrations::new(4369, 100);
     let closed = Answer::Close(Vec::new());
     let request = Request::Alive2(entry("a", 9));
@@ -182,7 +182,7 @@ fn strangers_may_only_look_up() {
 }
 
 #[test]
-fn lists_for_people() {
+fn names_and_dump_list_registrations() {
     let mut table = Registrations::new(4369, 100);
     register(&mut table, 7, entry("b", 10));
     register(&mut table, 8, entry("a", 9));

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_may_arrive_one_by_one_and_the_rest_is_kept() {
+    fn partial_reads_reassemble_and_keep_remainder() {
         for width in [Width::Plain, Width::Tls] {
             let mut stream = Vec::new();
             width.frame(b"sok", &mut stream);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_giant_length_is_refused_before_its_bytes_arrive() {
+    fn oversized_length_is_rejected_early() {
         let mut frames = HandshakeFrames::new(Width::Plain);
         frames.buffer().extend_from_slice(&[0xff, 0xff]);
         assert_eq!(frames.next_body(), Err(FrameTooLong { length: 65535 }));

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_and_forms() {
+    fn node_names_parse_into_parts() {
         for (name, alive, host, form) in [
             ("a@127.0.0.1", "a", "127.0.0.1", NameForm::Long),
             ("a-b_1@host", "a-b_1", "host", NameForm::Short),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn invalid_node_names_are_rejected() {
         let form = |name: &str| matches!(NodeName::parse(name), Err(NameError::Form { .. }));
         assert!(form(""));
         assert!(form("a"));

@@ -43,7 +43,7 @@ fn send_name_body(flags: Flags, creation: u32, name: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn digests_of_otp() {
+fn digests_match_otp() {
     assert_eq!(
         digest("ck", 0x25a1_43b6).to_vec(),
         hex("2761bc5683496a4d63e90ac116d415e7")
@@ -56,7 +56,7 @@ fn digests_of_otp() {
 
 /// The expected digest is `erlang:md5([233, "123"])` in OTP 25, for the cookie `é`.
 #[test]
-fn a_cookie_beyond_ascii_is_latin_1() {
+fn non_ascii_cookie_is_latin1() {
     assert_eq!(
         digest("\u{e9}", 123).to_vec(),
         hex("e8896a04bb34e77235b2340a9b52faa6")
@@ -64,7 +64,7 @@ fn a_cookie_beyond_ascii_is_latin_1() {
 }
 
 #[test]
-fn initiator_says_what_otp_said() {
+fn initiator_matches_otp_capture() {
     let (state, body) = send_name(local("b@127.0.0.1", 0xfb35_f027), name("a@127.0.0.1"));
     assert_eq!(body, hex(captured::SEND_NAME));
     let Ok(Status::Ok(state)) = state.status(&hex(captured::STATUS)) else {
@@ -82,7 +82,7 @@ fn initiator_says_what_otp_said() {
 }
 
 #[test]
-fn acceptor_says_what_otp_said() {
+fn acceptor_matches_otp_capture() {
     let introduced =
         receive_name(local("a@127.0.0.1", 0xfb35_ea5d), &hex(captured::SEND_NAME)).unwrap();
     assert_eq!(introduced.peer(), &Peer::Named(name("b@127.0.0.1")));
@@ -98,7 +98,7 @@ fn acceptor_says_what_otp_said() {
 }
 
 #[test]
-fn every_status_as_initiator() {
+fn initiator_handles_every_status() {
     let state = || send_name(local("b@h", 4), name("a@h")).0;
     assert!(matches!(
         state().status(b"sok_simultaneous"),
@@ -140,7 +140,7 @@ fn every_status_as_initiator() {
 }
 
 #[test]
-fn alive_as_acceptor() {
+fn acceptor_handles_alive_status() {
     let awaiting = || {
         let body = send_name_body(OTP_25, 7, b"b@h");
         let (state, status) = receive_name(local("a@h", 4), &body)
@@ -160,7 +160,7 @@ fn alive_as_acceptor() {
 
 /// OTP gave `named:` 0017 "12ZB3AOQZA9CD@127.0.0.1" 0fac9b34.
 #[test]
-fn a_peer_that_asks_for_a_name_gets_one_and_is_hidden() {
+fn dynamic_name_peer_is_hidden() {
     let flags = OTP_25 | Flags::NAME_ME;
     let body = send_name_body(flags, 0, b"127.0.0.1");
     let introduced = receive_name(local("a@127.0.0.1", 4), &body).unwrap();
@@ -197,7 +197,7 @@ fn a_peer_that_asks_for_a_name_gets_one_and_is_hidden() {
 }
 
 #[test]
-fn fields_that_later_versions_append_are_ignored() {
+fn trailing_fields_are_ignored() {
     let mut body = send_name_body(OTP_25, 7, b"b@h");
     body.extend_from_slice(b"more");
     assert!(receive_name(local("a@h", 4), &body).is_ok());
@@ -216,7 +216,7 @@ fn fields_that_later_versions_append_are_ignored() {
 }
 
 #[test]
-fn names_are_judged_as_otp_judges_them() {
+fn name_validation_matches_otp() {
     for (peer, rejection) in [
         (&b"a.b@h"[..], Some(&b"snok"[..])),
         (b"nobody", Some(b"snok")),
@@ -230,7 +230,7 @@ fn names_are_judged_as_otp_judges_them() {
 }
 
 #[test]
-fn missing_flags_are_answered_with_not_allowed_and_named() {
+fn missing_flags_return_not_allowed() {
     let flags = OTP_25.without(Flags::MANDATORY_25_DIGEST | Flags::MAP_TAG);
     let body = send_name_body(flags, 7, b"b@h");
     let error = receive_name(local("a@h", 4), &body).unwrap_err();
@@ -247,7 +247,7 @@ fn missing_flags_are_answered_with_not_allowed_and_named() {
 }
 
 #[test]
-fn version_5_is_refused_by_name() {
+fn version_5_is_rejected_explicitly() {
     let body = hex("6e00050037f7bd614068");
     assert_eq!(
         receive_name(local("b@h", 4), &body).unwrap_err(),
@@ -256,7 +256,7 @@ fn version_5_is_refused_by_name() {
 }
 
 #[test]
-fn another_cookie_is_seen_by_both_sides() {
+fn cookie_mismatch_fails_both_sides() {
     let (initiator, body) = send_name(local("b@h", 7), name("a@h"));
     let introduced = receive_name(local("a@h", 4), &body).unwrap();
     let (admitted, status) = introduced.ok(false).unwrap();
@@ -278,7 +278,7 @@ fn another_cookie_is_seen_by_both_sides() {
 }
 
 #[test]
-fn another_node_behind_the_port_is_refused() {
+fn unexpected_peer_name_is_rejected() {
     let Ok(Status::Ok(state)) = send_name(local("b@h", 7), name("c@h")).0.status(b"sok") else {
         panic!("ok expected");
     };
@@ -295,7 +295,7 @@ fn another_node_behind_the_port_is_refused() {
 }
 
 #[test]
-fn every_cut_of_every_message_is_an_error() {
+fn truncated_messages_are_rejected() {
     let send = hex(captured::SEND_NAME);
     for cut in 0..send.len() {
         assert!(

@@ -29,7 +29,7 @@ fn tables(name: &str, peer: &str) -> [(&'static str, SlotTable); 4] {
 }
 
 #[test]
-fn outgoing_rows() {
+fn outgoing_transitions_match_table() {
     for (state, mut table) in tables("m@h", "a@h") {
         let (outcome, is_owner) = match state {
             "none" => (Outgoing::Dial, true),
@@ -42,7 +42,7 @@ fn outgoing_rows() {
 }
 
 #[test]
-fn incoming_rows() {
+fn incoming_transitions_match_table() {
     // `Z@h` is less than `a@h` is less than `m@h` is less than `z@h`.
     for (peer, on_pending) in [
         ("a@h", Incoming::Nok),
@@ -69,7 +69,7 @@ fn incoming_rows() {
 }
 
 #[test]
-fn only_the_owner_completes_or_fails() {
+fn only_owner_completes_or_fails() {
     for (state, table) in tables("m@h", "z@h") {
         for attempt in [X, Y, Z] {
             let mut completed = table.clone();
@@ -96,7 +96,7 @@ fn only_the_owner_completes_or_fails() {
 }
 
 #[test]
-fn down_rows() {
+fn down_transitions_match_table() {
     for (state, table) in tables("m@h", "z@h") {
         for connection in [X, Y, Z] {
             let mut table = table.clone();
@@ -115,7 +115,7 @@ fn down_rows() {
 }
 
 #[test]
-fn a_new_connection_replaces_the_old_one() {
+fn new_connection_replaces_old_one() {
     let mut table = SlotTable::new("m@h");
     assert_eq!(table.incoming("a@h", X), Incoming::Ok);
     assert_eq!(table.completed("a@h", X), Completed::Up);
@@ -137,7 +137,7 @@ fn a_new_connection_replaces_the_old_one() {
 
 /// After `nok` the attempt keeps the slot without a socket, and the peer's own connection takes it.
 #[test]
-fn after_nok_the_connection_of_the_peer_takes_the_slot() {
+fn incoming_connection_takes_slot_after_nok() {
     let (mut small, mut large) = (SlotTable::new("a@h"), SlotTable::new("z@h"));
     assert_eq!(small.outgoing("z@h", X), Outgoing::Dial);
     assert_eq!(large.outgoing("a@h", Y), Outgoing::Dial);
@@ -491,7 +491,7 @@ fn explore(start: World) -> Result<(), String> {
 }
 
 #[test]
-fn two_nodes_that_dial_each_other_end_with_one_connection() {
+fn simultaneous_dials_yield_one_connection() {
     for dials in [[1, 0], [0, 1], [1, 1], [2, 1], [1, 2], [2, 2], [3, 3]] {
         explore(World::new(dials, Rules::Otp)).unwrap();
     }
@@ -499,7 +499,7 @@ fn two_nodes_that_dial_each_other_end_with_one_connection() {
 
 /// One node was killed and restarted while the other still believes that it is connected.
 #[test]
-fn a_restarted_node_gets_its_connection() {
+fn restarted_node_reconnects() {
     for stale_at in 0..2 {
         // The restarted node dials at least once: the other node may not notice that it has to.
         for others in 0..3 {
@@ -512,7 +512,7 @@ fn a_restarted_node_gets_its_connection() {
 
 /// The explorer finds the effects of the two classic mistakes.
 #[test]
-fn the_classic_mistakes_are_found() {
+fn known_mutants_are_caught() {
     let violation = explore(World::new([1, 1], Rules::NokIsAFailure)).unwrap_err();
     assert!(violation.starts_with("a caller got"), "{violation}");
     let violation = explore(World::new([1, 1], Rules::AliveIsAlwaysTrue)).unwrap_err();

@@ -32,7 +32,7 @@ const ECHO: &str = "
     halt().";
 
 #[test]
-fn a_beam_agrees_on_random_terms() {
+fn random_terms_round_trip_through_beam() {
     let mut runner = TestRunner::new(random(1));
     let terms: Vec<Term> = (0..TERMS)
         .map(|_| any_term().new_tree(&mut runner).unwrap().current())

@@ -117,7 +117,7 @@ fn always_refused<T: DeserializeOwned + PartialEq + Debug>(text: &str) {
 }
 
 #[test]
-fn types_without_a_name_read_any_struct() {
+fn unnamed_types_read_any_struct() {
     let created = struct_text("Created", "id => 7");
     always_read(&created, term(&created));
     always_read(
@@ -133,7 +133,7 @@ fn types_without_a_name_read_any_struct() {
 }
 
 #[test]
-fn a_shadowed_variant_of_an_untagged_enum_is_an_error() {
+fn shadowed_untagged_variant_is_rejected() {
     #[derive(Deserialize, Debug, PartialEq)]
     #[serde(untagged)]
     enum Event {
@@ -168,7 +168,7 @@ fn a_shadowed_variant_of_an_untagged_enum_is_an_error() {
 }
 
 #[test]
-fn enums_can_choose_by_the_full_name() {
+fn enums_dispatch_on_full_module_name() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(tag = "__struct__")]
     enum Tagged {
@@ -202,7 +202,7 @@ fn enums_can_choose_by_the_full_name() {
 }
 
 #[test]
-fn a_struct_with_flattened_fields_keeps_its_name() {
+fn struct_with_flatten_keeps_its_module() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(tag = "__struct__", rename = "Elixir.MyApp.Order")]
     struct Order {
@@ -230,7 +230,7 @@ fn a_struct_with_flattened_fields_keeps_its_name() {
 }
 
 #[test]
-fn a_declared_struct_field_is_checked_and_written_once() {
+fn struct_field_is_checked_and_written_once() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(rename = "Elixir.MyApp.User")]
     struct User {
@@ -245,14 +245,14 @@ fn a_declared_struct_field_is_checked_and_written_once() {
 }
 
 #[test]
-fn strings_from_outside_do_not_become_structs() {
+fn untrusted_strings_never_become_structs() {
     let json = serde_json::json!({"__struct__": "Elixir.File.Stream"});
     let expected = term("#{<<\"__struct__\">> => <<\"Elixir.File.Stream\">>}");
     assert_eq!(to_term(&json).unwrap(), expected);
 }
 
 #[test]
-fn skipped_fields_of_a_struct_are_nil() {
+fn skipped_fields_of_struct_are_nil() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(rename = "Elixir.MyApp.Post")]
     struct Post {
@@ -278,7 +278,7 @@ fn skipped_fields_of_a_struct_are_nil() {
 }
 
 #[test]
-fn numbers_that_do_not_fit_are_refused() {
+fn out_of_range_numbers_are_rejected() {
     for text in ["1.0e300", "-3.5e38", "1.0e-300", "9007199254740993"] {
         always_refused::<f32>(text);
     }
@@ -297,7 +297,7 @@ fn numbers_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn errors_have_the_path_to_the_field() {
+fn errors_include_field_path() {
     let input = term("#{value => [#{value => 1.0}, #{value => 1.0e300}]}");
     let error = from_term::<Holder<Vec<Holder<f32>>>>(&input).unwrap_err();
     assert_eq!(error.path(), "value[1].value");
@@ -308,7 +308,7 @@ fn errors_have_the_path_to_the_field() {
 }
 
 #[test]
-fn a_binary_reads_iodata() {
+fn binary_reads_iodata() {
     always_read(
         "[<<\"a\">>, 98, [[], \"c\", [<<255>>]]]",
         Binary::from(&b"abc\xff"[..]),

@@ -22,7 +22,7 @@ fn erl(text: &str) -> Term {
 }
 
 #[test]
-fn each_refusal_towards_raw_term() {
+fn unsupported_terms_fail_raw_conversion() {
     for (text, what) in [
         ("{fun m:f/1}", "an external function"),
         (
@@ -52,7 +52,7 @@ fn nesting_is_bounded() {
 }
 
 #[test]
-fn each_refusal_towards_term() {
+fn invalid_raw_terms_fail_conversion() {
     let atom = || Box::new(RawTerm::SmallAtom("a".into()));
     let nil = || Box::new(RawTerm::Nil);
     let deep = (0..200).fold(RawTerm::Nil, |inner, _| RawTerm::List(vec![inner]));
@@ -119,7 +119,7 @@ fn each_refusal_towards_term() {
 }
 
 #[test]
-fn old_tags_become_the_terms_that_they_mean() {
+fn legacy_tags_are_normalized() {
     let node = || Box::new(RawTerm::AtomDeprecated("a@h".into()));
     for (raw, text) in [
         (RawTerm::AtomDeprecated("a".into()), "a"),
@@ -163,7 +163,7 @@ fn cross_check(name: &str, bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn a_second_opinion_on_the_terms_of_otp() {
+fn decoders_agree_on_otp_terms() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors/terms");
     let mut matches = 0;
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -182,7 +182,7 @@ fn a_second_opinion_on_the_terms_of_otp() {
 
 proptest! {
     #[test]
-    fn any_term_passes_both_ways_or_is_refused(term in any_term()) {
+    fn conversion_round_trips_or_fails(term in any_term()) {
         let has_no_equal = contains(&term, &|term| match term {
             Term::Export(_) => true,
             Term::Port(port) => port.id >= 1 << 28,
@@ -196,7 +196,7 @@ proptest! {
     }
 
     #[test]
-    fn a_second_opinion_on_any_term(term in any_term()) {
+    fn decoders_agree_on_random_terms(term in any_term()) {
         cross_check("random", &bytes_of(&term));
     }
 }

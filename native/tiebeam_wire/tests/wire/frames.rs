@@ -203,7 +203,7 @@ fn reference_decode(control: &Term, payload: Option<Term>) -> Frame {
 }
 
 #[test]
-fn what_a_real_node_sent_is_read() {
+fn captured_frames_decode() {
     let mut operations = BTreeMap::new();
     for session in golden() {
         let expected: Vec<Frame> = session
@@ -246,7 +246,7 @@ fn what_a_real_node_sent_is_read() {
 
 /// Without an atom cache a message has one encoding: ours equals OTP's, byte for byte.
 #[test]
-fn what_a_real_node_sent_is_written_the_same() {
+fn captured_frames_reencode_identically() {
     for session in golden() {
         if session.flags.contains(Flags::DIST_HDR_ATOM_CACHE) {
             continue;
@@ -302,7 +302,7 @@ fn what_a_real_node_sent_is_written_the_same() {
 }
 
 #[test]
-fn what_is_written_is_read_under_all_flags() {
+fn frames_round_trip_under_all_flags() {
     let choices = [
         Flags::DIST_HDR_ATOM_CACHE,
         Flags::FRAGMENTS,
@@ -433,7 +433,7 @@ fn altact_signals_are_read_with_all_flags() {
 }
 
 #[test]
-fn trace_tokens_are_dropped_in_every_operation_that_has_one() {
+fn trace_tokens_are_dropped() {
     let (a, b) = (Term::from(pid("a@h", 1)), Term::from(pid("b@h", 2)));
     let r = Term::from(reference(3));
     let name = Term::atom("name");
@@ -515,7 +515,7 @@ fn refused(flags: Flags, packets: &[&[u8]]) -> FrameErrorKind {
 }
 
 #[test]
-fn control_tuples_that_a_beam_refuses_are_refused() {
+fn invalid_control_tuples_are_rejected() {
     let (a, b) = (Term::from(pid("a@h", 1)), Term::from(pid("b@h", 2)));
     let r = Term::from(reference(3));
     let operation = |tuple: Vec<Term>| read_control(&Term::tuple(tuple), Some(&Term::atom("x")));
@@ -577,7 +577,7 @@ fn control_tuples_that_a_beam_refuses_are_refused() {
 }
 
 #[test]
-fn a_payload_is_there_iff_the_operation_has_one() {
+fn payload_presence_must_match_operation() {
     let send = [
         &b"\x70\x83\x68\x03\x61\x16"[..],
         &b"\x58\x77\x01a\0\0\0\x01\0\0\0\0\0\0\0\x01"[..],
@@ -611,7 +611,7 @@ fn a_payload_is_there_iff_the_operation_has_one() {
 }
 
 #[test]
-fn heads_must_be_those_of_the_negotiated_flags() {
+fn headers_must_match_negotiated_flags() {
     let pass_through = b"\x70\x83\x68\x03\x61\x01X";
     let header = b"\x83\x44\0\x68\x03\x61\x01X";
     let start = b"\x83\x45\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01\0\x68\x03\x61\x01X";
@@ -639,7 +639,7 @@ fn heads_must_be_those_of_the_negotiated_flags() {
 }
 
 #[test]
-fn the_atom_cache_is_refused_unless_negotiated() {
+fn atom_cache_is_rejected_unless_negotiated() {
     let defines = b"\x83\x44\x01\x08\x00\x01a";
     assert_eq!(
         refused(Flags::FRAGMENTS, &[defines]),
@@ -648,7 +648,7 @@ fn the_atom_cache_is_refused_unless_negotiated() {
 }
 
 #[test]
-fn an_empty_slot_is_refused() {
+fn empty_cache_slot_is_rejected() {
     let flags = Flags::DIST_HDR_ATOM_CACHE;
     let error = read(flags, &[b"\x83\x44\x01\x03\x07\x52\x00"]).unwrap_err();
     assert_eq!(error.kind, FrameErrorKind::EmptySlot { slot: 3 * 256 + 7 });
@@ -660,7 +660,7 @@ fn an_empty_slot_is_refused() {
 }
 
 #[test]
-fn an_error_is_final() {
+fn decoder_error_is_permanent() {
     let mut decoder = FrameDecoder::new(Flags::NONE, FrameLimits::default());
     let mut bytes = Vec::new();
     FrameEncoder::tick(&mut bytes);
@@ -675,7 +675,7 @@ fn an_error_is_final() {
 }
 
 #[test]
-fn frames_beyond_the_limit_are_refused_by_their_length_alone() {
+fn oversized_frame_is_rejected_by_length() {
     let limits = FrameLimits {
         frame: 1000,
         ..FrameLimits::default()
@@ -706,7 +706,7 @@ fn claimed_lengths_reserve_nothing() {
 /// A read must not copy all received bytes of a packet again: with such copies a packet of 64 MiB
 /// takes 14 seconds.
 #[test]
-fn a_long_packet_is_not_copied_at_each_read() {
+fn partial_reads_do_not_copy_packet() {
     const LENGTH: usize = 16 << 20;
     let mut decoder = FrameDecoder::new(Flags::OFFERED, FrameLimits::default());
     // A tick comes before the packet.
@@ -726,7 +726,7 @@ fn a_long_packet_is_not_copied_at_each_read() {
 }
 
 #[test]
-fn a_long_binary_is_a_view_of_the_frame() {
+fn large_binary_is_zero_copy() {
     let flags = Flags::NONE;
     let control = Control::Send {
         from: None,
@@ -748,7 +748,7 @@ fn a_long_binary_is_a_view_of_the_frame() {
 }
 
 #[test]
-fn misuse_leaves_no_trace() {
+fn failed_encode_leaves_state_unchanged() {
     let mut encoder = FrameEncoder::new(Flags::OFFERED);
     let mut out = Vec::new();
     let link = Control::Link {
@@ -845,7 +845,7 @@ fn large_messages_arrive_whole() {
 }
 
 #[test]
-fn a_large_message_is_cut_as_otp_cuts() {
+fn fragmentation_matches_otp() {
     let flags = Flags::FRAGMENTS;
     let mut encoder = FrameEncoder::new(flags);
     let control = Control::Send {
@@ -876,7 +876,7 @@ fn a_large_message_is_cut_as_otp_cuts() {
 
 /// A control tuple is never split, however long.
 #[test]
-fn a_long_control_tuple_is_in_the_first_fragment() {
+fn first_fragment_holds_whole_control_tuple() {
     let flags = Flags::OFFERED;
     let control = Control::SpawnRequest {
         reference: reference(1),
@@ -897,7 +897,7 @@ fn a_long_control_tuple_is_in_the_first_fragment() {
 
 /// A message without a payload has no part that can be split.
 #[test]
-fn a_long_reason_in_the_control_tuple_is_not_split() {
+fn inline_exit_reason_is_not_fragmented() {
     let flags = Flags::OFFERED.without(Flags::EXIT_PAYLOAD);
     let control = Control::Exit {
         from: pid("a@h", 1),
@@ -970,12 +970,12 @@ mod fragments {
     }
 
     #[test]
-    fn one_is_complete() {
+    fn single_fragment_completes_message() {
         assert_eq!(payloads(&[start(9, 1, b"\x61\x07")]), [Term::from(7)]);
     }
 
     #[test]
-    fn sequences_interleave_and_arrive_in_the_order_of_their_ends() {
+    fn interleaved_sequences_arrive_in_completion_order() {
         let got = payloads(&[
             start(1, 3, b"\x6d\0\0"),
             start(2, 2, b"\x61"),
@@ -992,7 +992,7 @@ mod fragments {
     }
 
     #[test]
-    fn wrong_counts_are_refused() {
+    fn wrong_fragment_counts_are_rejected() {
         assert_eq!(
             error_reason(&[start(1, 0, b"\x61\x07")]),
             "the count must be at least 1"
@@ -1022,7 +1022,7 @@ mod fragments {
     }
 
     #[test]
-    fn the_payload_must_be_complete_at_the_last_fragment() {
+    fn incomplete_final_fragment_is_rejected() {
         assert_eq!(
             refused(
                 FLAGS,
@@ -1037,7 +1037,7 @@ mod fragments {
     }
 
     #[test]
-    fn limits_hold() {
+    fn fragment_limits_are_enforced() {
         let limits = FrameLimits {
             sequences: 3,
             message: 3000,
@@ -1112,7 +1112,7 @@ mod fragments {
 
     /// The start packet's atoms apply to all fragments, even if other packets change the cache.
     #[test]
-    fn references_are_to_the_header_of_the_start() {
+    fn fragments_use_first_atom_cache_header() {
         let flags = Flags::FRAGMENTS | Flags::DIST_HDR_ATOM_CACHE;
         let begin = [
             b"\x83\x45",
@@ -1140,7 +1140,7 @@ mod fragments {
 /// Consecutive packets with the same prefix decode it once, but an intervening packet may redefine
 /// an atom.
 #[test]
-fn packets_that_begin_alike_mean_what_the_atom_cache_says_when_they_come() {
+fn repeated_prefix_uses_current_atom_cache() {
     const SEND: &[u8] = b"\x68\x03\x61\x02\x77\0\x58\x52\x00\0\0\0\x01\0\0\0\0\0\0\0\x01";
     let flags = Flags::FRAGMENTS | Flags::DIST_HDR_ATOM_CACHE;
     let define = |atom: &[u8]| [b"\x83\x44\x01\x08\x05\x03", atom, SEND, b"\x52\x00"].concat();
@@ -1190,7 +1190,7 @@ fn packets_that_begin_alike_mean_what_the_atom_cache_says_when_they_come() {
 
 /// This packet comes from a connection of two real nodes, annotated like the example in the manual.
 #[test]
-fn an_annotated_header_is_read() {
+fn annotated_header_is_read() {
     let packet = [
         &b"\x83\x44\x04\x8f\xdc\x00"[..],
         b"\x97\x0bb@127.0.0.1",
@@ -1220,7 +1220,7 @@ fn an_annotated_header_is_read() {
 }
 
 #[test]
-fn a_gigabyte_is_refused_and_64_megabytes_are_not() {
+fn default_limit_rejects_only_huge_messages() {
     let flags = Flags::OFFERED;
     let control = Control::RegSend {
         from: pid("a@h", 1),
@@ -1266,7 +1266,7 @@ fn a_gigabyte_is_refused_and_64_megabytes_are_not() {
 
 /// Containers beyond the element limit stay encoded, with every atom inlined.
 #[test]
-fn many_atoms_are_one_message_and_too_many_cost_nothing_else() {
+fn excess_atoms_drop_only_their_message() {
     let (me, monitor) = (pid("a@h", 1), reference(1));
     let control = Control::RegSend {
         from: me.clone(),
@@ -1299,7 +1299,7 @@ fn many_atoms_are_one_message_and_too_many_cost_nothing_else() {
 
 /// A BEAM does not fragment a message that it encodes during connection setup.
 #[test]
-fn a_packet_beyond_the_limit_is_dropped_and_its_caller_known() {
+fn oversized_packet_reports_its_caller() {
     let (me, to) = (pid("a@h", 1), pid("b@h", 2));
     let reference = reference(1);
     let tag = Term::Improper(Box::new(Improper {
@@ -1343,7 +1343,7 @@ fn a_packet_beyond_the_limit_is_dropped_and_its_caller_known() {
 }
 
 #[test]
-fn manifest_terms_are_read_by_the_term_decoder() {
+fn manifest_terms_decode() {
     // The golden sessions are only as good as the terms they are compared with.
     for session in golden() {
         for message in &session.messages {

@@ -204,7 +204,7 @@ proptest! {
     #![proptest_config(random(300))]
 
     #[test]
-    fn messages_survive(
+    fn messages_round_trip(
         flags in flags(),
         messages in prop::collection::vec(message(), 1..40),
         cuts in prop::collection::vec(any::<Index>(), 0..20),
@@ -302,7 +302,7 @@ proptest! {
 
     /// Sends five times as many atoms as there are slots, twice, in random order.
     #[test]
-    fn ten_thousand_atoms_share_the_slots(
+    fn ten_thousand_atoms_share_slots(
         order in Just((0..10_000u16).collect::<Vec<_>>()).prop_shuffle(),
         again in Just((0..10_000u16).collect::<Vec<_>>()).prop_shuffle(),
         sizes in prop::collection::vec(1..300usize, 40),

@@ -135,7 +135,7 @@ fn read(flags: Flags, bytes: &[u8], chunk_size: usize) {
 }
 
 #[test]
-fn the_streams_are_good_before_they_are_broken() {
+fn undamaged_streams_decode() {
     for (flags, bytes) in streams() {
         let mut decoder = FrameDecoder::new(flags, FrameLimits::default());
         decoder.push(&bytes);
@@ -146,7 +146,7 @@ fn the_streams_are_good_before_they_are_broken() {
 /// Truncates small streams at every offset, and sets each byte to several values.
 #[test]
 #[ignore = "full tier"]
-fn small_streams_survive_every_damage_of_one_byte() {
+fn single_byte_corruption_never_panics() {
     for (flags, bytes) in streams() {
         let packets = packets(&bytes);
         // This subset covers most message types, except large messages.
@@ -171,7 +171,7 @@ proptest! {
     #![proptest_config(random(400))]
 
     #[test]
-    fn damaged_streams_end_in_an_error_or_wait(
+    fn corrupt_streams_fail_or_wait(
         stream in any::<Index>(),
         damages in prop::collection::vec(damage(), 1..4),
         keep_lengths in any::<bool>(),
@@ -198,7 +198,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_ends_in_an_error_or_waits(
+    fn random_bytes_fail_or_wait(
         noise in prop::collection::vec(any::<u8>(), 0..300),
         head in prop::sample::select(vec![
             vec![],

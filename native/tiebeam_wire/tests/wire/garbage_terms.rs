@@ -98,7 +98,7 @@ fn written(term: &Term) -> Vec<u8> {
 }
 
 #[test]
-fn cut_anywhere() {
+fn truncation_never_panics() {
     for (name, bytes) in seeds() {
         if name.starts_with("reject_") || name == "trailing_bytes.etf" {
             continue;
@@ -110,7 +110,7 @@ fn cut_anywhere() {
 }
 
 #[test]
-fn flip_any_bit() {
+fn bit_flips_never_panic() {
     for (_, mut bytes) in seeds() {
         // Long seeds repeat themselves: their head and their end are enough.
         let all = bytes.len();
@@ -125,7 +125,7 @@ fn flip_any_bit() {
 }
 
 #[test]
-fn repeat_and_join() {
+fn spliced_input_never_panics() {
     let seeds = seeds();
     for ((_, one), (_, two)) in seeds.iter().zip(seeds.iter().skip(1)) {
         assert!(check(&[&one[..], one].concat()).is_err());
@@ -146,7 +146,7 @@ const WRAPPERS: [(&[u8], &[u8]); 6] = [
 ];
 
 #[test]
-fn nest_to_any_depth() {
+fn deep_nesting_never_overflows() {
     for (before, after) in WRAPPERS {
         for depth in [1, 2, 511, 512, 513, 2000, 200_000] {
             let bytes = [
@@ -169,7 +169,7 @@ fn nest_to_any_depth() {
 }
 
 #[test]
-fn what_breaks_other_decoders() {
+fn known_hostile_inputs_are_handled() {
     let huge = [255, 255, 255, 255];
     let mut deflate = ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
     deflate.write_all(&vec![0; 100 << 20]).unwrap();
@@ -250,7 +250,7 @@ fn what_breaks_other_decoders() {
 }
 
 #[test]
-fn nested_containers_cannot_claim_the_same_bytes_again() {
+fn nested_lengths_cannot_amplify_allocation() {
     // Each of a thousand tuples claims as many elements as bytes follow it: in all, 25 million
     // elements.
     let mut bytes = vec![131];
@@ -262,7 +262,7 @@ fn nested_containers_cannot_claim_the_same_bytes_again() {
 }
 
 #[test]
-fn many_keys_that_differ_only_at_the_end_take_linear_time() {
+fn similar_keys_decode_in_linear_time() {
     // 20,000 keys of 100 bytes. Pairwise comparison would process 20 GB.
     let mut bytes = vec![131, 116];
     bytes.extend(20_000u32.to_be_bytes());
@@ -277,13 +277,13 @@ fn many_keys_that_differ_only_at_the_end_take_linear_time() {
 
 proptest! {
     #[test]
-    fn random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = check(&[&[131][..], &bytes].concat());
     }
 
     /// Input biased towards tags and small numbers reaches deeper than uniform bytes.
     #[test]
-    fn random_tags(
+    fn random_tags_never_panic(
         bytes in prop::collection::vec(
             prop_oneof![
                 prop::sample::select(&[

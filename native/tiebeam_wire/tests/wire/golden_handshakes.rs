@@ -107,7 +107,7 @@ fn presented(body: &[u8], creation: usize) -> Local {
 }
 
 #[test]
-fn a_node_that_dials_says_what_was_said() {
+fn initiator_matches_captures() {
     let mut sessions = 0;
     for handshake in recorded() {
         // Our initiator always has a name.
@@ -148,7 +148,7 @@ fn a_node_that_dials_says_what_was_said() {
 }
 
 #[test]
-fn a_node_that_is_dialled_says_what_was_said() {
+fn acceptor_matches_captures() {
     let mut sessions = 0;
     for handshake in recorded() {
         let description = &handshake.name;

@@ -75,7 +75,7 @@ fn is_wide_port(term: &Term, canonical: &[u8]) -> bool {
 }
 
 #[test]
-fn every_term_of_otp_is_read_and_written_as_otp_writes_it() {
+fn otp_terms_reencode_identically() {
     let mut count = 0;
     for vector in vectors().iter().filter(|vector| vector.kind != "reject") {
         let term = read(vector);
@@ -94,7 +94,7 @@ fn every_term_of_otp_is_read_and_written_as_otp_writes_it() {
 }
 
 #[test]
-fn every_term_of_otp_is_the_term_that_its_text_says() {
+fn otp_terms_match_their_text() {
     let (mut closures, mut records) = (0, 0);
     for vector in vectors().iter().filter(|vector| vector.kind != "reject") {
         let term = read(vector);
@@ -121,7 +121,7 @@ fn every_term_of_otp_is_the_term_that_its_text_says() {
 }
 
 #[test]
-fn what_otp_refuses_is_refused() {
+fn invalid_otp_vectors_are_rejected() {
     let mut count = 0;
     for vector in vectors().iter().filter(|vector| vector.kind == "reject") {
         let read = decode(&vector.bytes);
@@ -132,7 +132,7 @@ fn what_otp_refuses_is_refused() {
 }
 
 #[test]
-fn every_term_of_otp_can_be_kept_as_bytes() {
+fn otp_terms_can_stay_opaque() {
     let keep_all = Limits {
         depth: 0,
         terms: 0,

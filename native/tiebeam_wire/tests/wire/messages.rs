@@ -52,7 +52,7 @@ fn writes<T: Serialize>(value: &T, name: &str) {
 }
 
 #[test]
-fn maps_with_any_keys() {
+fn maps_accept_any_key_type() {
     let map = HashMap::from([("id".to_owned(), 1), ("color".to_owned(), 2)]);
     assert_eq!(read::<HashMap<String, i32>>("atom_keys"), map);
     assert_eq!(read::<HashMap<String, i32>>("string_keys"), map);
@@ -84,7 +84,7 @@ struct Look {
 }
 
 #[test]
-fn flattened_structs() {
+fn flattened_structs_match_elixir() {
     let item = Item {
         id: 1,
         more: BTreeMap::from([("color".to_owned(), 2)]),
@@ -119,7 +119,7 @@ enum Command {
 }
 
 #[test]
-fn enums() {
+fn enums_match_elixir() {
     let login = Tagged::Login { name: "Ada".into() };
     assert_eq!(read::<Tagged>("tag_atom"), login);
     assert_eq!(read::<Tagged>("tag_string"), login);
@@ -134,7 +134,7 @@ fn enums() {
 }
 
 #[test]
-fn results() {
+fn results_map_to_tagged_tuples() {
     assert_eq!(read::<Result<i32, String>>("result_ok"), Ok(5));
     assert_eq!(read::<Result<(), String>>("result_ok_alone"), Ok(()));
     assert_eq!(
@@ -147,7 +147,7 @@ fn results() {
 }
 
 #[test]
-fn structs_of_elixir() {
+fn elixir_structs_map_to_rust_structs() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(rename = "Elixir.MyApp.User")]
     struct User {
@@ -163,7 +163,7 @@ fn structs_of_elixir() {
 }
 
 #[test]
-fn sets() {
+fn map_sets_decode_as_collections() {
     let set = BTreeSet::from([1, 2, 3]);
     assert_eq!(read::<BTreeSet<i32>>("map_set"), set);
     assert_eq!(read::<BTreeSet<i32>>("map_set_empty"), BTreeSet::new());
@@ -174,7 +174,7 @@ fn sets() {
 }
 
 #[test]
-fn keyword_lists() {
+fn keyword_lists_decode_as_maps() {
     #[derive(Deserialize, Debug, PartialEq)]
     struct Options {
         name: String,
@@ -199,7 +199,7 @@ fn keyword_lists() {
 }
 
 #[test]
-fn ip_addresses() {
+fn inet_tuples_map_to_ip_addresses() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(transparent)]
     struct Inet(#[serde(with = "tiebeam_wire::value::inet")] IpAddr);
@@ -230,7 +230,7 @@ fn ip_addresses() {
 }
 
 #[test]
-fn strings() {
+fn strings_match_elixir() {
     assert_eq!(read::<String>("string"), "héllo");
     assert_eq!(read::<String>("charlist"), "héllo");
     assert_eq!(read::<String>("atom"), "hello");
@@ -249,7 +249,7 @@ fn strings() {
 }
 
 #[test]
-fn bytes() {
+fn bytes_match_elixir() {
     assert_eq!(read::<Binary>("binary"), Binary::from(vec![1, 2, 255]));
     assert_eq!(read::<Vec<u8>>("binary"), [1, 2, 255]);
     assert_eq!(read::<Vec<u8>>("bytes"), [1, 2, 255]);
@@ -258,7 +258,7 @@ fn bytes() {
 }
 
 #[test]
-fn dates_and_decimals() {
+fn dates_and_decimals_match_elixir() {
     for (name, text) in [
         ("date", "2024-02-29"),
         ("time", "08:05:00.120"),

@@ -100,7 +100,7 @@ fn parse<T: Data>(pairs: &str) -> T {
 }
 
 #[test]
-fn a_struct_tag_is_exact_in_every_mode() {
+fn struct_tag_is_exact_in_every_mode() {
     fn check<T: Data>() {
         let value: T = parse(A_USER);
         assert_eq!(
@@ -125,7 +125,7 @@ fn a_struct_tag_is_exact_in_every_mode() {
 }
 
 #[test]
-fn struct_tags_select_the_variant_of_an_untagged_enum() {
+fn struct_tags_select_untagged_variant() {
     let fails = |outcome: &Outcome| !outcome.reads || !outcome.writes;
     // The later variant is named after the module, but its tag differs.
     let first = Either::<Person, User<B>>::Left(parse(A_USER));
@@ -136,7 +136,7 @@ fn struct_tags_select_the_variant_of_an_untagged_enum() {
 }
 
 #[test]
-fn an_identifier_need_not_match_the_module() {
+fn identifier_need_not_match_module() {
     assert_eq!(
         modes(&Renamed { id: 7 }, A_USER, |outcome| !outcome.reads),
         NONE
@@ -149,7 +149,7 @@ fn an_identifier_need_not_match_the_module() {
 
 /// Pins the limit that docs/messages.md describes.
 #[test]
-fn a_rename_applies_only_where_serde_passes_it_on() {
+fn rename_is_lost_behind_buffers() {
     let value = Renamed { id: 7 };
     assert_eq!(
         modes(&value, A_USER, |outcome| !outcome.writes),
@@ -162,7 +162,7 @@ fn a_rename_applies_only_where_serde_passes_it_on() {
 }
 
 #[test]
-fn an_untagged_enum_can_dispatch_on_shape() {
+fn untagged_enum_can_dispatch_on_shape() {
     data! {
         struct Admin { id: u64, level: u8 }
         struct Guest { id: String }
@@ -176,14 +176,14 @@ fn an_untagged_enum_can_dispatch_on_shape() {
 }
 
 #[test]
-fn a_buffer_can_hold_any_number_of_structs() {
+fn buffer_holds_any_number_of_structs() {
     let pairs: Vec<_> = (0..300).map(|i| format!("k{i} => #{{{A_USER}}}")).collect();
     let users: Flat<BTreeMap<Atom, Renamed>> = parse(&pairs.join(", "));
     assert_eq!(users.v.len(), 300);
 }
 
 #[test]
-fn nil_is_read_as_the_default_outside_buffers() {
+fn nil_reads_as_default_outside_buffers() {
     data! {
         struct Post {
             __struct__: A,

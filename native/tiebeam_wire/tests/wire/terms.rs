@@ -31,7 +31,7 @@ fn erl(text: &str) -> Term {
 }
 
 #[test]
-fn old_and_long_forms_mean_the_same_as_what_is_written() {
+fn legacy_encodings_decode_to_same_terms() {
     let node = b"\x77\x03a@h";
     let with_node = |head: &[u8], tail: &[u8]| [head, node, tail].concat();
     let cases: &[(&[u8], &str)] = &[
@@ -76,7 +76,7 @@ fn old_and_long_forms_mean_the_same_as_what_is_written() {
 }
 
 #[test]
-fn what_otp_refuses_is_refused() {
+fn malformed_terms_are_rejected() {
     use DecodeErrorKind as Kind;
     assert_eq!(refusal(b""), Kind::Truncated);
     assert_eq!(refusal(b"\x82\x6a"), Kind::Version(130));
@@ -98,7 +98,7 @@ fn what_otp_refuses_is_refused() {
 }
 
 #[test]
-fn a_map_keeps_keys_that_are_equal_but_not_the_same() {
+fn map_keys_use_strict_equality() {
     let map = erl("#{1 => a, 1.0 => b, 0.0 => c, -0.0 => d, \"\" => e, <<>> => f}");
     let Term::Map(pairs) = read(&bytes_of(&map)) else {
         panic!("not a map")
@@ -108,7 +108,7 @@ fn a_map_keeps_keys_that_are_equal_but_not_the_same() {
 }
 
 #[test]
-fn closures_are_equal_whoever_made_them() {
+fn closure_equality_ignores_creator() {
     let fun = |node: &str, free: u8| {
         let mut bytes = vec![131, 112, 0, 0, 0, 0, 1];
         bytes.extend([7; 16]);
@@ -129,7 +129,7 @@ fn closures_are_equal_whoever_made_them() {
 }
 
 #[test]
-fn many_equal_keys_are_found_too() {
+fn large_map_detects_duplicate_keys() {
     let mut bytes = vec![131, 116, 0, 0, 4, 1];
     for key in (0..1024i64).chain([500]) {
         tiebeam_wire::encode::write_integer(key, &mut bytes);
@@ -148,7 +148,7 @@ fn compressed(term: &[u8], declared: u32) -> Vec<u8> {
 }
 
 #[test]
-fn a_compressed_term_is_inflated_to_what_it_declares_and_no_further() {
+fn inflation_stops_at_declared_size() {
     let zeros = [&b"\x6d\0\x10\0\0"[..], &vec![0; 1 << 20]].concat();
     let declared = zeros.len() as u32;
     let good = compressed(&zeros, declared);
@@ -183,7 +183,7 @@ fn a_compressed_term_is_inflated_to_what_it_declares_and_no_further() {
 }
 
 #[test]
-fn what_follows_a_compressed_term_is_read_next() {
+fn decoding_continues_after_compressed_term() {
     let mut bytes = compressed(b"\x61\x05", 2);
     bytes.extend(b"\x83\x61\x06");
     let (bytes, limits) = (Bytes::from(bytes), Limits::default());
@@ -196,7 +196,7 @@ fn what_follows_a_compressed_term_is_read_next() {
 }
 
 #[test]
-fn a_long_binary_is_a_view_of_the_packet() {
+fn large_binary_is_zero_copy() {
     let packet = Bytes::from(bytes_of(&Term::tuple([Term::binary([7; 100])])));
     let term = decode(&packet).unwrap();
     let binary = term.as_tuple().unwrap()[0].as_binary().unwrap();
@@ -215,7 +215,7 @@ fn nested(levels: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_million_levels_are_kept_and_sent_on_unchanged() {
+fn deeply_nested_term_round_trips() {
     let bytes = Bytes::from(nested(1_000_000));
     let term = decode(&bytes).unwrap();
     let mut inner = &term;
@@ -231,7 +231,7 @@ fn a_million_levels_are_kept_and_sent_on_unchanged() {
 }
 
 #[test]
-fn the_deepest_terms_can_be_walked_on_a_small_stack() {
+fn maximum_depth_fits_small_stack() {
     let levels = Limits::default().depth;
     let list = Bytes::from(nested(levels + 1));
     let mut map = vec![131];
@@ -256,7 +256,7 @@ fn the_deepest_terms_can_be_walked_on_a_small_stack() {
 }
 
 #[test]
-fn a_chain_of_tails_is_one_list() {
+fn chained_tails_flatten_to_one_list() {
     // [1|[2|[3|...]]], written link by link.
     let mut bytes = vec![131];
     for i in 0..10_000i64 {
@@ -280,7 +280,7 @@ fn a_chain_of_tails_is_one_list() {
 }
 
 #[test]
-fn more_elements_than_the_limit_are_kept_as_bytes() {
+fn excess_elements_stay_opaque() {
     let limits = Limits {
         terms: 1000,
         ..Limits::default()
@@ -307,7 +307,7 @@ fn more_elements_than_the_limit_are_kept_as_bytes() {
 }
 
 #[test]
-fn an_integer_beyond_the_limit_is_kept_as_bytes() {
+fn oversized_integer_stays_opaque() {
     let len = Limits::default().integer + 1;
     let bytes = [
         &[131, 111][..],
@@ -322,7 +322,7 @@ fn an_integer_beyond_the_limit_is_kept_as_bytes() {
 }
 
 #[test]
-fn native_records_and_node_local_terms_are_kept_as_bytes() {
+fn native_records_and_local_terms_stay_opaque() {
     // A record m:r with the fields x and y, made by OTP 29: number of fields, exported, module,
     // name, names, values.
     let record =
@@ -351,7 +351,7 @@ fn native_records_and_node_local_terms_are_kept_as_bytes() {
 }
 
 #[test]
-fn opaque_terms_get_atoms_in_place_of_references_to_the_header() {
+fn opaque_terms_inline_cached_atoms() {
     let atoms = [Atom::of("m"), Atom::of("longer")];
     // {m, fun with size 0 and the environment [{longer}, fun with the environment [m]], <<1>>}, all
     // atoms cached.
@@ -405,7 +405,7 @@ fn opaque_terms_get_atoms_in_place_of_references_to_the_header() {
 }
 
 #[test]
-fn keys_within_keys_are_decoded_up_to_a_limit_and_never_take_long() {
+fn nested_keys_decode_in_bounded_time() {
     // The term is #{#{... => 2, x => 1} => 2, x => 1}: with exponential comparison this test would
     // never end.
     let nest = |levels: usize, swap: bool| {
@@ -435,7 +435,7 @@ fn is_closure_in(term: &Term) -> bool {
 
 proptest! {
     #[test]
-    fn any_term_survives_the_wire(term in any_term()) {
+    fn terms_round_trip(term in any_term()) {
         let bytes = Bytes::from(bytes_of(&term));
         let read = decode(&bytes).unwrap();
         prop_assert_eq!(&read, &term);
@@ -443,7 +443,7 @@ proptest! {
     }
 
     #[test]
-    fn any_term_survives_the_wire_within_narrow_limits(
+    fn terms_round_trip_under_tight_limits(
         term in any_term(), depth in 0usize..4, terms in 0usize..20,
     ) {
         let bytes = Bytes::from(bytes_of(&term));
@@ -452,7 +452,7 @@ proptest! {
     }
 
     #[test]
-    fn any_term_survives_text(term in any_term().prop_filter("no closure", |term| !is_closure_in(term))) {
+    fn terms_round_trip_through_text(term in any_term().prop_filter("no closure", |term| !is_closure_in(term))) {
         let text = term.to_string();
         let read = Term::parse(&text);
         prop_assert_eq!(read.as_ref(), Ok(&term), "{}", text);

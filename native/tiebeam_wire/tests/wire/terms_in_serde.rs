@@ -88,7 +88,7 @@ fn any_map() -> impl Strategy<Value = Term> {
 
 proptest! {
     #[test]
-    fn in_fields(one in any_term(), two in any_term()) {
+    fn term_fields_round_trip(one in any_term(), two in any_term()) {
         assert_round_trip(&one)?;
         assert_round_trip(&(one.clone(), Payload(two.clone()), vec![one.clone()]))?;
         assert_round_trip(&BTreeMap::from([("one", one), ("two", two)]).into_iter()
@@ -96,19 +96,19 @@ proptest! {
     }
 
     #[test]
-    fn flattened(id in any::<u32>(), rest in prop::collection::btree_map("[a-z]{3,5}", any_term(), 0..5)) {
+    fn terms_round_trip_inside_flatten(id in any::<u32>(), rest in prop::collection::btree_map("[a-z]{3,5}", any_term(), 0..5)) {
         assert_round_trip(&Flattened { id, rest })?;
     }
 
     #[test]
-    fn flattened_itself(id in any::<u32>(), rest in any_map()) {
+    fn flattened_term_round_trips(id in any::<u32>(), rest in any_map()) {
         let value = FlattenedTerm { id, rest };
         prop_assume!(value.rest.as_map().unwrap().get_atom("id").is_none());
         assert_round_trip(&value)?;
     }
 
     #[test]
-    fn tagged(name in "\\PC{0,8}", terms in prop::collection::vec(any_term(), 3..6)) {
+    fn terms_round_trip_inside_tagged_enum(name in "\\PC{0,8}", terms in prop::collection::vec(any_term(), 3..6)) {
         assert_round_trip(&Tagged::Event {
             name,
             payload: terms[0].clone(),
@@ -123,20 +123,20 @@ proptest! {
     }
 
     #[test]
-    fn tagged_itself(fields in any_map()) {
+    fn tagged_term_round_trips(fields in any_map()) {
         prop_assume!(fields.as_map().unwrap().get_atom("type").is_none());
         assert_round_trip(&Tagged::Fields(fields))?;
     }
 
     #[test]
-    fn untagged(first in any_term(), second in any_term()) {
+    fn terms_round_trip_inside_untagged_enum(first in any_term(), second in any_term()) {
         assert_round_trip(&Untagged::Other(first.clone()))?;
         assert_round_trip(&Untagged::Named { first, second: Payload(second) })?;
     }
 }
 
 #[test]
-fn a_string_stays_a_string() {
+fn string_stays_string() {
     let read: Flattened = from_term(&erl(
         "#{id => 1,a => <<\"{admin,true}\">>,b => <<\"42\">>,c => admin,d => {admin,true},e => [1,2],f => 42}",
     ))
@@ -155,7 +155,7 @@ fn a_string_stays_a_string() {
 
 /// A `Term` field does not affect its siblings behind `tag`.
 #[test]
-fn terms_take_nothing_from_their_neighbours() {
+fn term_field_does_not_affect_siblings() {
     #[derive(Deserialize, Debug, PartialEq)]
     #[serde(tag = "type", rename_all = "snake_case")]
     enum Message {
@@ -211,7 +211,7 @@ fn terms_take_nothing_from_their_neighbours() {
 
 /// With `unbuffered` a field is read as if serde had no buffer.
 #[test]
-fn fields_can_be_read_without_a_buffer() {
+fn unbuffered_fields_read_original_term() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(tag = "type", rename_all = "snake_case")]
     enum Message {
@@ -277,7 +277,7 @@ fn variants_are_tried_in_order() {
 }
 
 #[test]
-fn parts_of_terms_come_back_behind_a_tag() {
+fn term_components_round_trip_behind_tag() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     #[serde(tag = "type")]
     enum Message {
@@ -301,7 +301,7 @@ mod other_formats {
     use super::*;
 
     #[test]
-    fn a_term_in_json_is_text() {
+    fn term_in_json_is_text() {
         let value = Flattened {
             id: 1,
             rest: BTreeMap::from([("a".into(), erl("{admin,[<<\"x\">>,#Pid<a@h,1,2,3>]}"))]),
@@ -319,7 +319,7 @@ mod other_formats {
     }
 
     #[test]
-    fn a_term_in_another_binary_format_is_bytes() {
+    fn other_binary_formats_encode_terms_as_bytes() {
         let value = (erl("{admin,[1.5,'A b']}"), Binary::from("b"), Atom::of("c"));
         let bytes = postcard::to_allocvec(&value).unwrap();
         assert_eq!(
@@ -329,7 +329,7 @@ mod other_formats {
     }
 
     #[test]
-    fn a_binary_in_json_comes_back() {
+    fn binary_round_trips_through_json() {
         let json = serde_json::to_string(&Binary::from(vec![1, 255])).unwrap();
         assert_eq!(
             serde_json::from_str::<Binary>(&json).unwrap(),
@@ -340,7 +340,7 @@ mod other_formats {
 
 /// Deserialization is reentrant.
 #[test]
-fn reading_inside_of_reading() {
+fn deserialization_is_reentrant() {
     #[derive(Debug, PartialEq)]
     struct Boxed(Term);
     impl<'de> Deserialize<'de> for Boxed {

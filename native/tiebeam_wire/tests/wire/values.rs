@@ -74,7 +74,7 @@ struct Age(u8);
 struct Point(i32, i32);
 
 #[test]
-fn the_table_row_by_row() {
+fn type_mapping_matches_documentation() {
     same(true, "true");
     same(false, "false");
     same(-5i8, "-5");
@@ -135,7 +135,7 @@ fn the_table_row_by_row() {
 }
 
 #[test]
-fn what_else_is_read() {
+fn alternative_forms_decode() {
     assert_eq!(read::<f64>("1"), 1.0);
     assert_eq!(read::<char>("97"), 'a');
     assert_eq!(read::<char>("\"a\""), 'a');
@@ -188,7 +188,7 @@ fn what_else_is_read() {
 
 /// `"42"` sent instead of `[42]` must not be read as the character codes 52 and 50.
 #[test]
-fn a_text_is_no_list_of_other_things_than_bytes() {
+fn binary_decodes_only_as_byte_list() {
     #[derive(Deserialize, Debug, PartialEq)]
     struct Age(u8);
 
@@ -214,7 +214,7 @@ fn a_text_is_no_list_of_other_things_than_bytes() {
 }
 
 #[test]
-fn any_value_is_read_by_what_it_is() {
+fn deserialize_any_follows_term_type() {
     #[derive(Deserialize, Debug, PartialEq)]
     #[serde(untagged)]
     enum Any {
@@ -268,7 +268,7 @@ fn strings_and_bytes_are_borrowed() {
 }
 
 #[test]
-fn terms_can_be_parts_of_values() {
+fn values_can_embed_terms() {
     #[derive(Serialize, Deserialize, Debug, PartialEq)]
     struct Call {
         from: Pid,
@@ -300,7 +300,7 @@ fn terms_can_be_parts_of_values() {
 }
 
 #[test]
-fn the_atoms_of_a_packet_are_resolved() {
+fn cached_atoms_are_resolved() {
     let atoms = [Atom::of("rect"), Atom::of("width"), Atom::of("height")];
     let bytes =
         Bytes::from_static(b"\x68\x02\x52\0\x74\0\0\0\x02\x52\x01\x61\x05\x52\x02\x61\x06\x6a");
@@ -319,7 +319,7 @@ fn the_atoms_of_a_packet_are_resolved() {
 }
 
 #[test]
-fn an_error_says_where() {
+fn errors_include_path() {
     assert_eq!(
         refusal::<Plain>("#{id => 1,name => <<\"a\">>,tags => [<<\"x\">>,{}]}"),
         "tags[1]: invalid type: a tuple, expected a string"
@@ -391,7 +391,7 @@ fn an_error_says_where() {
 }
 
 #[test]
-fn after_an_error_nothing_is_written() {
+fn failed_encode_writes_nothing() {
     let mut out = vec![7];
     value::encode_into(&(1, f64::INFINITY), &mut out).unwrap_err();
     value::encode_into(&(1, Term::from(f64::NAN)), &mut out).unwrap_err();
@@ -421,7 +421,7 @@ fn nesting_is_bounded() {
 }
 
 #[test]
-fn values_that_otp_wrote() {
+fn otp_encoded_values_decode() {
     // term_to_binary(#{name => <<"Ada">>, age => 36, langs => ["en", <<"fr">>], at => {1.5, -2}, ok
     // => true}).
     let bytes = b"\x83\x74\0\0\0\x05\x64\0\x03age\x61\x24\x64\0\x02at\x68\x02\x46\x3f\xf8\0\0\0\0\0\0\x62\xff\xff\xff\xfe\
@@ -473,7 +473,7 @@ type Mixed = (
 
 proptest! {
     #[test]
-    fn any_shape_survives(shape in any_shape()) {
+    fn random_shapes_round_trip(shape in any_shape()) {
         let bytes = to_vec(&shape).unwrap();
         prop_assert_eq!(from_bytes::<Shape>(&bytes).unwrap(), shape);
         // The bytes equal those of the term.
@@ -484,7 +484,7 @@ proptest! {
     }
 
     #[test]
-    fn any_mixture_survives(value in any::<Mixed>()) {
+    fn mixed_values_round_trip(value in any::<Mixed>()) {
         let bytes = to_vec(&value).unwrap();
         prop_assert_eq!(from_bytes::<Mixed>(&bytes).unwrap(), value);
         let term = decode(&Bytes::from(bytes.clone())).unwrap();
@@ -494,7 +494,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_an_error_or_a_value(
+    fn garbage_never_panics(
         bytes in prop::collection::vec(prop_oneof![97u8..121, 0u8..4, Just(106u8)], 0..200),
     ) {
         let bytes = [&[131][..], &bytes].concat();

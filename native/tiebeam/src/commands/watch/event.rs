@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_event_is_a_line() {
+    fn events_print_on_one_line() {
         let member = "#{node => b@h, kind => rust, status => alive, creation => 7, incarnation => \
                       2, metadata => <<\"blue\">>, round_trip => nil}";
         for (event, line) in [
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_get_the_node_by_itself() {
+    fn json_event_has_node_field() {
         let json = |event: &str| {
             let event = Event::from_term(&Term::parse(event).unwrap());
             serde_json::to_string(&event).unwrap()

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_members_rates_and_the_last_events() {
+    fn page_shows_members_rates_and_events() {
         let mut page = Page::new("a@h", vec![member("a@h", "alive")]);
         let begin = Instant::now();
         let members = vec![member("a@h", "alive"), member("b@h", "dead")];
@@ -257,7 +257,7 @@ mod tests {
 
     /// A newline or a wrapped line in the last row would scroll the terminal.
     #[test]
-    fn a_page_moves_no_line_of_the_terminal() {
+    fn page_fits_terminal() {
         let page = Page::new("a@h", vec![member("a@h", "alive")]).draw(Duration::ZERO);
         let top = "a@h: 1 of 1 members alive; watched for 0 s";
         assert!(page.starts_with(&format!("\x1b[?7l\x1b[1;1H{top}\x1b[K\x1b[2;1H")));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_cluster_shows_first_who_is_not_alive() {
+    fn large_cluster_lists_unhealthy_members_first() {
         let mut members: Vec<Member> = (0..100)
             .map(|n| member(&format!("n{n:03}@h"), "alive"))
             .collect();

@@ -71,7 +71,7 @@ mod tests {
     use crate::identity::NodeName;
 
     #[test]
-    fn a_burst_is_counted_and_hides_no_other_topic() {
+    fn burst_is_suppressed_per_topic() {
         let mut limit = RateLimit::default();
         let up = Activity::MemberUp(NodeName::parse("a@h").unwrap());
         for _ in 0..100 {

@@ -29,7 +29,7 @@ fn lines(world: &mut World, node: &str, prefix: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_start_and_a_graceful_leave_cause_no_warning() {
+fn start_and_leave_log_no_warning() {
     let mut world = three_voters();
     assert_eq!(lines(&mut world, "a@h", "leader").len(), 1);
     let (call, command) = (CallId(1), Command::Leave);
@@ -44,7 +44,7 @@ fn a_start_and_a_graceful_leave_cause_no_warning() {
 }
 
 #[test]
-fn a_lost_quorum_is_logged_once_by_leader_and_followers() {
+fn quorum_loss_is_logged_once() {
     for survivor in NODES {
         let mut world = three_voters();
         let others = NODES.into_iter().filter(|node| *node != survivor);
@@ -64,7 +64,7 @@ fn a_lost_quorum_is_logged_once_by_leader_and_followers() {
 }
 
 #[test]
-fn a_failover_is_no_lost_quorum() {
+fn failover_logs_no_quorum_loss() {
     for (failed, other) in [("a@h", "b@h"), ("b@h", "c@h"), ("c@h", "a@h")] {
         let mut world = three_voters();
         world.node(failed).frozen = true;
@@ -111,7 +111,7 @@ fn duplicate_warnings(creations: &[u32]) -> usize {
 }
 
 #[test]
-fn two_nodes_with_one_name_are_logged_once_and_restarts_are_not() {
+fn duplicate_node_name_is_logged_once() {
     assert_eq!(duplicate_warnings(&[7, 9, 7, 9, 7, 9]), 1);
     assert_eq!(duplicate_warnings(&[7, 7, 8, 8, 9, 10]), 0);
 }

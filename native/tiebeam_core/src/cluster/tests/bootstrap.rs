@@ -37,14 +37,14 @@ fn assert_joins(mut world: World, nodes: &[&str], thaw: impl FnOnce(&mut World))
 }
 
 #[test]
-fn waits_for_a_silent_seed() {
+fn bootstrap_waits_for_silent_seed() {
     let mut world = frozen_cluster();
     world.start("new@h", 1, &["old@h"]);
     assert_joins(world, &["new@h"], |world| world.dial("new@h", "old@h"));
 }
 
 #[test]
-fn waits_for_discovery_and_for_the_nodes_that_it_finds() {
+fn bootstrap_waits_for_discovered_nodes() {
     for contact in [Contact::Searching(true), Contact::Found(name("old@h"))] {
         let mut world = frozen_cluster();
         world.start("new@h", 1, &[]);
@@ -63,7 +63,7 @@ fn silent_discovery_delays_bootstrap_for_30_seconds() {
 }
 
 #[test]
-fn waits_for_a_connected_node_that_does_not_reply() {
+fn bootstrap_waits_for_unresponsive_peer() {
     let mut world = frozen_cluster();
     world.start("new@h", 1, &[]);
     world.node("old@h").frozen = false;
@@ -73,7 +73,7 @@ fn waits_for_a_connected_node_that_does_not_reply() {
 }
 
 #[test]
-fn one_new_node_that_knows_the_cluster_holds_back_the_others() {
+fn known_cluster_prevents_second_bootstrap() {
     let mut world = frozen_cluster();
     world.start("c@h", 2, &["old@h"]);
     world.start("a@h", 2, &["c@h"]);
@@ -109,7 +109,7 @@ fn many_nodes_bootstrap_one_group_promptly() {
 }
 
 #[test]
-fn one_of_many_nodes_holds_back_the_others() {
+fn one_node_defers_large_bootstrap() {
     with_many_nodes(|nodes, voters| {
         let mut world = frozen_cluster();
         let (last, others) = nodes.split_last().unwrap();
@@ -122,7 +122,7 @@ fn one_of_many_nodes_holds_back_the_others() {
 }
 
 #[test]
-fn finds_the_group_through_a_seed_that_takes_no_part_in_it() {
+fn non_raft_seed_reveals_existing_group() {
     let mut world = frozen_cluster();
     world.node("old@h").frozen = false;
     world.start("client@h", 0, &["old@h"]);
@@ -140,7 +140,7 @@ fn converge(mut world: World, nodes: &[&str]) -> bool {
 }
 
 #[test]
-fn joins_a_group_at_any_stage_of_its_bootstrap() {
+fn node_joins_at_any_bootstrap_stage() {
     let (low, high) = (["a@h", "b@h", "c@h"], ["x@h", "y@h", "z@h"]);
     for (old, new) in [(low, high), (high, low)] {
         for (expect, disk_latency) in [(1, 0), (1, 40), (2, 40), (3, 0), (3, 40)] {
@@ -162,7 +162,7 @@ fn joins_a_group_at_any_stage_of_its_bootstrap() {
 }
 
 #[test]
-fn a_new_node_replaces_a_voter_that_died_during_the_bootstrap() {
+fn voter_lost_during_bootstrap_is_replaced() {
     let old = ["b@h", "c@h", "d@h"];
     for new in ["a@h", "z@h"] {
         for delay in (0..150).step_by(10) {
@@ -181,7 +181,7 @@ fn a_new_node_replaces_a_voter_that_died_during_the_bootstrap() {
 }
 
 #[test]
-fn either_node_may_freeze_at_any_stage_of_the_first_contact() {
+fn first_contact_survives_freeze() {
     for (old, new) in [("a@h", "z@h"), ("z@h", "a@h")] {
         for frozen in [old, new] {
             for delay in (0..40).step_by(5) {
@@ -204,7 +204,7 @@ fn either_node_may_freeze_at_any_stage_of_the_first_contact() {
 }
 
 #[test]
-fn a_first_start_is_brief_beside_a_member_without_raft() {
+fn non_raft_member_does_not_delay_bootstrap() {
     let mut world = World::default();
     world.start("client@h", 0, &[]);
     world.start("new@h", 1, &["client@h"]);
@@ -213,7 +213,7 @@ fn a_first_start_is_brief_beside_a_member_without_raft() {
 }
 
 #[test]
-fn a_first_start_does_not_wait_for_nodes_that_run_no_tiebeam_or_not_at_all() {
+fn bootstrap_ignores_plain_and_absent_nodes() {
     let mut world = World::default();
     world.add("plain@h", None);
     let nodes = ["a@h", "b@h", "c@h"];
@@ -226,7 +226,7 @@ fn a_first_start_does_not_wait_for_nodes_that_run_no_tiebeam_or_not_at_all() {
 }
 
 #[test]
-fn the_wait_is_bounded_and_logged_and_a_foreign_group_makes_nodes_unready() {
+fn wait_is_bounded_and_foreign_group_blocks_readiness() {
     let mut world = frozen_cluster();
     world.start("new@h", 1, &["old@h"]);
     let elapsed = world.await_ready(&["new@h"]);

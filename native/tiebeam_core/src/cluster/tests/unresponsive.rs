@@ -58,7 +58,7 @@ fn await_hidden(world: &mut World, hung: &str, limit: u64) -> u64 {
 }
 
 #[test]
-fn names_are_hidden_when_the_session_expires() {
+fn session_expiry_hides_names() {
     // Each node in turn, so one is the leader, at each phase of the probes and keep-alives.
     for hung in NODES {
         for phase in (500..2500).step_by(250) {
@@ -76,7 +76,7 @@ fn names_are_hidden_when_the_session_expires() {
 }
 
 #[test]
-fn a_thawed_node_does_not_take_names_from_the_work_that_replaced_its_own() {
+fn thawed_node_cannot_reclaim_replaced_names() {
     let mut world = cluster(3, "c@h");
     claim(&mut world, "c@h");
     world.send("c@h", register("other", "survivor"));
@@ -106,7 +106,7 @@ fn a_thawed_node_does_not_take_names_from_the_work_that_replaced_its_own() {
 }
 
 #[test]
-fn without_claims_names_are_hidden_when_the_suspicion_times_out() {
+fn suspicion_timeout_hides_names_without_claims() {
     for expect in [0, 3] {
         let mut world = cluster(expect, "c@h");
         world.node("c@h").frozen = true;
@@ -121,7 +121,7 @@ fn without_claims_names_are_hidden_when_the_suspicion_times_out() {
 }
 
 #[test]
-fn a_short_pause_hides_nothing() {
+fn short_pause_hides_nothing() {
     let mut world = cluster(3, "c@h");
     claim(&mut world, "c@h");
     world.run(500);

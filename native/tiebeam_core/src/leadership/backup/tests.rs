@@ -23,7 +23,7 @@ fn put(key: &str, value: &[u8]) -> Put {
 }
 
 #[test]
-fn a_repeated_import_writes_only_what_is_missing() {
+fn repeated_import_writes_only_missing_keys() {
     let saved = backup(&[(7, "a", b"1"), (8, "b", b"2")]);
     let planned = plan(&saved, &backup(&[(2, "a", b"1"), (3, "own", b"3")])).unwrap();
     assert_eq!(planned.unordered, [put("b", b"2")]);
@@ -31,7 +31,7 @@ fn a_repeated_import_writes_only_what_is_missing() {
 }
 
 #[test]
-fn an_import_overwrites_nothing_and_never_mixes_the_commands_of_state_machines() {
+fn import_never_overwrites_or_mixes_commands() {
     let saved = backup(&[(7, "a", b"1"), (8, "tiebeam/machine/m/c/x/1", b"2")]);
     for key in ["a", "tiebeam/machine/m/c/y/1"] {
         let refused = plan(&saved, &backup(&[(2, key, b"other")]));
@@ -40,7 +40,7 @@ fn an_import_overwrites_nothing_and_never_mixes_the_commands_of_state_machines()
 }
 
 #[test]
-fn state_machines_keep_the_order_of_their_commands_under_new_revisions() {
+fn import_preserves_command_order() {
     let small: &[u8] = &[97, 200];
     let big: &[u8] = &[110, 5, 0, 0, 0, 0, 0, 1];
     for (encoded, at) in [(small, 200), (&[98, 0, 0, 1, 0], 256), (big, 1 << 32)] {
@@ -72,7 +72,7 @@ fn handed_off_states_keep_their_order() {
 }
 
 #[test]
-fn a_truncated_damaged_or_later_backup_is_refused() {
+fn corrupt_or_newer_backup_is_rejected() {
     let (saved, empty) = (backup(&[(7, "key", b"value")]), backup(&[]));
     for at in 0..saved.len() {
         let mut damaged = saved.clone();

@@ -418,13 +418,13 @@ mod tests {
     }
 
     #[test]
-    fn older_nodes_read_the_same_bytes() {
+    fn encoding_is_backward_compatible() {
         let vectors = include_str!("../../../vectors/group.txt");
         assert_unchanged(vectors, messages().into_iter().map(bytes_of));
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn messages_round_trip() {
         for message in messages() {
             let envelope = Envelope {
                 cluster: 5,
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_end_too_early_are_refused() {
+    fn truncated_messages_are_rejected() {
         for message in messages() {
             let open = matches!(message, Message::Packet { .. } | Message::Propose { .. });
             let description = format!("{message:?}");
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_any_kind_break_nothing() {
+    fn arbitrary_bytes_never_panic() {
         let (mut random, all) = (Random::from_seed(1), messages());
         for _ in 0..20_000 {
             let sample = &all[random.below(all.len() as u64) as usize];
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founding_that_names_a_node_twice_is_refused() {
+    fn bootstrap_rejects_duplicate_nodes() {
         let mut bytes = bytes_of(Message::Prepare(record()));
         let at = bytes.windows(3).position(|part| part == b"a@h").unwrap();
         bytes[at] = b'b';

@@ -85,7 +85,7 @@ fn acquire(kind: Kind, name: &str, ttl: Option<u64>) -> Operation {
 }
 
 #[test]
-fn a_value_has_the_revision_of_its_entry() {
+fn revision_equals_entry_index() {
     let mut harness = Harness::new();
     let session = harness.open();
     assert_eq!(
@@ -146,7 +146,7 @@ fn a_value_has_the_revision_of_its_entry() {
 }
 
 #[test]
-fn keys_are_listed_by_their_beginning() {
+fn keys_are_listed_by_prefix() {
     let mut harness = Harness::new();
     let session = harness.open();
     for key in ["b", "a/2", "a/1", "a", "a/3"] {
@@ -165,7 +165,7 @@ fn keys_are_listed_by_their_beginning() {
 }
 
 #[test]
-fn a_repeated_command_is_answered_and_not_done() {
+fn duplicate_command_is_not_reapplied() {
     let mut harness = Harness::new();
     let session = harness.open();
     let first = harness.command(session, put("a", "1", Expect::Anything));
@@ -188,7 +188,7 @@ fn a_repeated_command_is_answered_and_not_done() {
 }
 
 #[test]
-fn requests_under_way_are_bounded() {
+fn pending_requests_are_bounded() {
     let mut harness = Harness::new();
     let session = harness.open();
     for _ in 0..MAX_OUTSTANDING {
@@ -207,7 +207,7 @@ fn requests_under_way_are_bounded() {
 }
 
 #[test]
-fn a_lock_is_held_by_one_under_growing_tokens() {
+fn lock_is_exclusive_with_increasing_tokens() {
     let mut harness = Harness::new();
     let (a, b) = (harness.open(), harness.open());
     let Reply::Done(first) = harness.run(a, acquire(Kind::Lock, "x", Some(5000))) else {
@@ -250,7 +250,7 @@ fn a_lock_is_held_by_one_under_growing_tokens() {
 }
 
 #[test]
-fn the_same_value_is_no_change_of_a_claim() {
+fn identical_claim_value_is_noop() {
     let mut harness = Harness::new();
     let session = harness.open();
     let Reply::Done(token) = harness.run(session, acquire(Kind::Name, "x", None)) else {
@@ -273,7 +273,7 @@ fn the_same_value_is_no_change_of_a_claim() {
 }
 
 #[test]
-fn a_lock_ends_with_its_time_at_the_same_entry_for_all() {
+fn lock_expiry_is_deterministic() {
     let mut harness = Harness::new();
     let (a, b) = (harness.open(), harness.open());
     let Reply::Done(token) = harness.run(a, acquire(Kind::Lock, "x", Some(5000))) else {
@@ -312,7 +312,7 @@ fn a_lock_ends_with_its_time_at_the_same_entry_for_all() {
 }
 
 #[test]
-fn what_a_session_holds_ends_with_it() {
+fn session_end_releases_claims() {
     let mut harness = Harness::new();
     let (a, b) = (harness.open(), harness.open());
     harness.run(a, acquire(Kind::Singleton, "db", None));
@@ -337,7 +337,7 @@ fn what_a_session_holds_ends_with_it() {
 }
 
 #[test]
-fn time_never_goes_back() {
+fn time_is_monotonic() {
     let mut harness = Harness::new();
     let session = harness.open();
     harness.pass(5000);
@@ -349,7 +349,7 @@ fn time_never_goes_back() {
 }
 
 #[test]
-fn a_new_leader_counts_on_from_the_time_of_the_machine() {
+fn new_leader_resumes_machine_time() {
     let stamp = Stamp::new(Instant::from_millis(7000), Instant::from_millis(100));
     assert_eq!(
         stamp.at(Instant::from_millis(100)),
@@ -370,7 +370,7 @@ fn a_new_leader_counts_on_from_the_time_of_the_machine() {
 }
 
 #[test]
-fn watches_hear_of_their_prefix_alone() {
+fn watches_filter_by_prefix() {
     let mut watches = Watches::default();
     assert!(watches.insert(WatchId(1), b"a/".to_vec()));
     assert!(watches.insert(WatchId(2), Vec::new()));
@@ -398,7 +398,7 @@ fn watches_hear_of_their_prefix_alone() {
 }
 
 #[test]
-fn what_is_too_long_is_refused_before_it_is_proposed() {
+fn oversized_command_is_rejected_before_proposal() {
     let mut harness = Harness::new();
     let long = "x".repeat(MAX_VALUE_BYTES + 1);
     let command = harness.command(SessionId(1), put("a", &long, Expect::Anything));
@@ -428,7 +428,7 @@ fn what_is_too_long_is_refused_before_it_is_proposed() {
 }
 
 #[test]
-fn a_full_store_refuses_and_a_replacement_counts_once() {
+fn full_store_rejects_growth_but_allows_replacement() {
     let mut harness = Harness::new();
     let session = harness.open();
     let value = "x".repeat(MAX_VALUE_BYTES);
@@ -457,7 +457,7 @@ fn a_full_store_refuses_and_a_replacement_counts_once() {
 
 /// For arbitrary command bytes, all members must reach the same state, and none may panic.
 #[test]
-fn any_bytes_are_applied_the_same_everywhere() {
+fn arbitrary_commands_apply_deterministically() {
     let mut random = Random::from_seed(3);
     let mut harness = Harness::new();
     let mut replica = Machine::new();
@@ -617,7 +617,7 @@ fn operations() -> Vec<Operation> {
 }
 
 #[test]
-fn older_members_apply_the_same_commands() {
+fn commands_are_backward_compatible() {
     let encoded = |operation| Command {
         session: SessionId(2),
         number: 3,
@@ -632,7 +632,7 @@ fn older_members_apply_the_same_commands() {
 }
 
 #[test]
-fn snapshots_of_older_members_are_read() {
+fn legacy_snapshots_decode() {
     for bytes in values(include_str!("../../../vectors/machines.txt")) {
         let machine = Machine::decode(&bytes).unwrap();
         assert!(!machine.store().is_empty() && machine.claims().count() > 0);
@@ -641,7 +641,7 @@ fn snapshots_of_older_members_are_read() {
 }
 
 #[test]
-fn a_machine_in_bytes_is_the_same_machine() {
+fn snapshot_round_trips() {
     for seed in 0..50 {
         let mut harness = populated(seed);
         let bytes = harness.machine.encode();
@@ -660,7 +660,7 @@ fn a_machine_in_bytes_is_the_same_machine() {
 }
 
 #[test]
-fn bytes_that_are_no_machine_are_refused() {
+fn invalid_snapshot_is_rejected() {
     let bytes = populated(7).machine.encode();
     for end in 0..bytes.len() {
         assert!(Machine::decode(&bytes[..end]).is_err(), "{end}");

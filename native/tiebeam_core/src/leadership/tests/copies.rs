@@ -33,7 +33,7 @@ fn copied(id: u64) -> (Group, Restored) {
 }
 
 #[test]
-pub(super) fn whoever_runs_on_an_old_copy_is_noticed_and_learns_anew() {
+pub(super) fn disk_rollback_is_detected_and_repaired() {
     let (mut group, copy) = copied(3);
     restore_copy(&mut group, 3, copy);
     group.pass(200);
@@ -49,7 +49,7 @@ pub(super) fn whoever_runs_on_an_old_copy_is_noticed_and_learns_anew() {
 }
 
 #[test]
-fn an_old_copy_that_needs_a_snapshot_gets_it() {
+fn restored_old_disk_receives_snapshot() {
     let (mut group, copy) = copied(3);
     group.compact(1);
     restore_copy(&mut group, 3, copy);
@@ -59,7 +59,7 @@ fn an_old_copy_that_needs_a_snapshot_gets_it() {
 }
 
 #[test]
-fn whoever_returns_with_all_it_had_is_not_suspected() {
+fn intact_restart_is_not_flagged() {
     let (mut group, _) = copied(3);
     for round in 0..20 {
         // The entry in flight at the crash was never acknowledged.
@@ -77,7 +77,7 @@ fn whoever_returns_with_all_it_had_is_not_suspected() {
 /// 3 elect a leader without it. Only member 1 still has the entry, and reports the conflict on
 /// every start.
 #[test]
-pub(super) fn whoever_still_has_what_others_lost_says_so_after_a_start() {
+pub(super) fn restarted_member_reports_entries_others_lost() {
     let mut group = Group::with_leader(3);
     let copy = group.disks[&2].clone();
     group.isolate(3);

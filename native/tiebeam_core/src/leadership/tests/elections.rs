@@ -7,7 +7,7 @@ use crate::leadership::message::{Cause, Message};
 use crate::leadership::{Effect, HardState, MemberId, Role};
 
 #[test]
-fn a_group_elects_one_leader_and_keeps_it() {
+fn group_elects_stable_leader() {
     for count in [1, 2, 3, 5] {
         let mut group = Group::new(count);
         group.pass(2000);
@@ -25,7 +25,7 @@ fn a_group_elects_one_leader_and_keeps_it() {
 }
 
 #[test]
-pub(super) fn a_vote_is_on_disk_before_it_is_sent() {
+pub(super) fn vote_is_persisted_before_reply() {
     let mut group = Group::new(3);
     group.slow.insert(2);
     group.isolate(3);
@@ -48,7 +48,7 @@ pub(super) fn a_vote_is_on_disk_before_it_is_sent() {
 }
 
 #[test]
-fn a_candidate_does_not_count_its_own_vote_before_it_is_on_disk() {
+fn self_vote_counts_only_once_persisted() {
     let mut group = Group::new(1);
     group.slow.insert(1);
     group.elect(1);
@@ -58,7 +58,7 @@ fn a_candidate_does_not_count_its_own_vote_before_it_is_on_disk() {
 }
 
 #[test]
-pub(super) fn nobody_votes_twice_in_a_term_not_even_after_a_restart() {
+pub(super) fn one_vote_per_term_survives_restart() {
     let mut group = Group::new(5);
     let poll = || Message::RequestVote {
         pre: false,
@@ -90,7 +90,7 @@ pub(super) fn nobody_votes_twice_in_a_term_not_even_after_a_restart() {
 }
 
 #[test]
-fn who_lacks_a_committed_entry_is_not_elected() {
+fn stale_candidate_is_not_elected() {
     let mut group = Group::with_leader(3);
     group.isolate(3);
     group.propose(1, "a").unwrap();
@@ -106,7 +106,7 @@ fn who_lacks_a_committed_entry_is_not_elected() {
 }
 
 #[test]
-fn a_member_that_was_cut_off_does_not_raise_terms() {
+fn isolated_member_keeps_its_term() {
     let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.isolate(3);
@@ -119,7 +119,7 @@ fn a_member_that_was_cut_off_does_not_raise_terms() {
 }
 
 #[test]
-fn whoever_hears_a_leader_does_not_vote() {
+fn follower_with_live_leader_denies_votes() {
     let mut group = Group::with_leader(3);
     group.cut.extend([(1, 3)]);
     group.pass(5000);
@@ -131,7 +131,7 @@ fn whoever_hears_a_leader_does_not_vote() {
 }
 
 #[test]
-fn a_leader_without_a_majority_gives_up() {
+fn leader_without_quorum_steps_down() {
     let mut group = Group::with_leader(5);
     group.isolate(1);
     group.pass(199 + 50);
@@ -144,7 +144,7 @@ fn a_leader_without_a_majority_gives_up() {
 }
 
 #[test]
-fn a_leader_that_hears_nobody_gives_up_though_all_hear_it() {
+fn send_only_leader_steps_down() {
     let mut group = Group::with_leader(3);
     group.cut.extend([(2, 1), (3, 1)]);
     group.pass(2000);
@@ -159,7 +159,7 @@ fn a_leader_that_hears_nobody_gives_up_though_all_hear_it() {
 }
 
 #[test]
-fn a_hint_that_the_leader_is_gone_makes_an_election_at_once() {
+fn leader_down_hint_triggers_election() {
     let mut group = Group::with_leader(3);
     group.crash(1);
     let now = group.now;
@@ -176,7 +176,7 @@ fn a_hint_that_the_leader_is_gone_makes_an_election_at_once() {
 }
 
 #[test]
-fn a_hint_to_one_voter_alone_changes_no_leader() {
+fn single_hint_keeps_leader() {
     let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.replica(3).forget(MemberId(1));
@@ -185,7 +185,7 @@ fn a_hint_to_one_voter_alone_changes_no_leader() {
 }
 
 #[test]
-fn a_leader_of_an_earlier_term_learns_of_the_later_one() {
+fn stale_leader_learns_newer_term() {
     let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.deliver(

@@ -5,7 +5,7 @@ use crate::leadership::message::Message;
 use crate::leadership::{Consensus, MemberId, Role};
 
 #[test]
-fn a_leader_has_a_token_while_a_majority_confirms_it() {
+fn token_requires_quorum_confirmation() {
     let mut group = Group::with_leader(3);
     assert_eq!(group.token(1), Some(group.term(1)));
     assert_eq!((group.token(2), group.token(3)), (None, None));
@@ -20,7 +20,7 @@ fn a_leader_has_a_token_while_a_majority_confirms_it() {
 }
 
 #[test]
-fn a_lease_counts_from_the_sending() {
+fn lease_starts_at_send_time() {
     let mut group = Group::with_leader(3);
     group.sent.clear();
     group.pass(50);
@@ -41,7 +41,7 @@ fn a_lease_counts_from_the_sending() {
 /// Rounds restart in each term, and a member may lead in several terms. A reply to a message from
 /// its earlier term must not count for a round of this one.
 #[test]
-fn an_answer_to_an_earlier_term_renews_no_lease() {
+fn stale_term_reply_renews_no_lease() {
     let mut group = Group::with_leader(3);
     let old_term = group.term(1);
     for (from, to) in [(1, 2), (2, 1)] {
@@ -79,7 +79,7 @@ fn an_answer_to_an_earlier_term_renews_no_lease() {
 }
 
 #[test]
-fn a_winner_by_silence_has_a_token_at_once() {
+fn timeout_election_grants_token_immediately() {
     let mut group = Group::with_leader(3);
     group.isolate(1);
     group.stall(200);
@@ -92,7 +92,7 @@ fn a_winner_by_silence_has_a_token_at_once() {
 }
 
 #[test]
-fn a_winner_by_a_hint_waits_for_the_old_lease() {
+fn hinted_election_waits_for_old_lease() {
     let mut group = Group::with_leader(3);
     group.isolate(1);
     for id in [2, 3] {
@@ -111,7 +111,7 @@ fn a_winner_by_a_hint_waits_for_the_old_lease() {
 }
 
 #[test]
-pub(super) fn a_voter_that_started_anew_keeps_what_its_last_life_confirmed() {
+pub(super) fn restarted_voter_honors_earlier_lease() {
     let mut group = Group::with_leader(3);
     group.isolate(1);
     group.crash(2);
@@ -131,7 +131,7 @@ pub(super) fn a_voter_that_started_anew_keeps_what_its_last_life_confirmed() {
 }
 
 #[test]
-fn tokens_grow() {
+fn tokens_increase_monotonically() {
     let mut group = Group::with_leader(3);
     let first = group.token(1).unwrap();
     group.isolate(1);
@@ -141,7 +141,7 @@ fn tokens_grow() {
 }
 
 #[test]
-fn an_order_to_stand_that_released_no_lease_makes_the_winner_wait() {
+fn transfer_without_release_waits_for_lease() {
     let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.deliver(1, 2, term, Message::TimeoutNow { released: false });

@@ -12,7 +12,7 @@ use crate::leadership::{
 use crate::time::Instant;
 
 #[test]
-fn what_is_proposed_is_applied_everywhere_in_one_order() {
+fn proposals_apply_in_same_order_everywhere() {
     let mut group = Group::with_leader(3);
     let request = group.propose(1, "a").unwrap();
     group.propose(1, "b").unwrap();
@@ -24,7 +24,7 @@ fn what_is_proposed_is_applied_everywhere_in_one_order() {
 }
 
 #[test]
-fn proposals_that_come_together_travel_together() {
+fn concurrent_proposals_share_one_append() {
     let mut group = Group::with_leader(3);
     group.sent.clear();
     for _ in 0..100 {
@@ -40,7 +40,7 @@ fn proposals_that_come_together_travel_together() {
 }
 
 #[test]
-fn a_busy_leader_gathers_what_is_proposed() {
+fn busy_leader_batches_proposals() {
     let mut group = Group::with_leader(3);
     group.slow.extend([2, 3]);
     group.sent.clear();
@@ -76,7 +76,7 @@ fn a_busy_leader_gathers_what_is_proposed() {
 /// The leader uses the new configuration for quorums immediately, so it must not exist only in that
 /// leader's memory.
 #[test]
-fn a_busy_leader_sends_a_change_of_the_members_at_once() {
+fn configuration_change_bypasses_batching() {
     let mut group = Group::with_leader(3);
     group.slow.extend([2, 3]);
     for text in ["a", "b"] {
@@ -96,7 +96,7 @@ fn a_busy_leader_sends_a_change_of_the_members_at_once() {
 }
 
 #[test]
-fn a_follower_does_not_say_that_it_has_what_is_not_on_disk() {
+fn follower_acknowledges_only_persisted_entries() {
     let mut group = Group::with_leader(3);
     group.isolate(3);
     group.slow.insert(2);
@@ -109,7 +109,7 @@ fn a_follower_does_not_say_that_it_has_what_is_not_on_disk() {
 }
 
 #[test]
-fn a_leader_may_commit_before_its_own_disk_is_done() {
+fn leader_may_commit_before_local_sync() {
     let mut group = Group::with_leader(3);
     group.slow.insert(1);
     group.propose(1, "a").unwrap();
@@ -125,7 +125,7 @@ fn a_leader_may_commit_before_its_own_disk_is_done() {
 
 /// Its write queue would grow without bound.
 #[test]
-fn a_leader_whose_disk_stands_still_hands_over() {
+fn disk_stall_transfers_leadership() {
     let mut group = Group::with_leader(3);
     group.slow.insert(1);
     group.propose(1, "a").unwrap();
@@ -146,7 +146,7 @@ fn a_leader_whose_disk_stands_still_hands_over() {
 
 /// The others committed without its disk until one of them failed. Now they need its vote.
 #[test]
-fn a_leader_whose_disk_stands_still_stays_if_the_others_need_its_vote() {
+fn stalled_leader_stays_when_vote_is_needed() {
     for (lost, stalled) in [(Some(3), None), (None, Some(3))] {
         let mut group = Group::with_leader(3);
         group.slow.insert(1);
@@ -161,7 +161,7 @@ fn a_leader_whose_disk_stands_still_stays_if_the_others_need_its_vote() {
 }
 
 #[test]
-fn a_leader_whose_disk_is_needed_stays() {
+fn stalled_leader_stays_when_disk_is_needed() {
     let mut group = Group::with_leader(3);
     group.isolate(3);
     group.slow.insert(1);
@@ -173,7 +173,7 @@ fn a_leader_whose_disk_is_needed_stays() {
 }
 
 #[test]
-fn entries_that_were_never_committed_are_replaced() {
+fn uncommitted_entries_are_overwritten() {
     let mut group = Group::with_leader(3);
     group.isolate(1);
     let lost = group.propose(1, "lost").unwrap();
@@ -195,7 +195,7 @@ fn entries_that_were_never_committed_are_replaced() {
 /// Figure 3.7 of the dissertation: an entry of an old term is on a majority, and may still be
 /// replaced.
 #[test]
-pub(super) fn an_entry_of_an_older_term_is_not_committed_by_counting() {
+pub(super) fn old_term_entry_is_not_committed_by_count() {
     let mut group = Group::new(5);
     let entry = |index, term| Entry {
         index,
@@ -269,7 +269,7 @@ pub(super) fn an_entry_of_an_older_term_is_not_committed_by_counting() {
 }
 
 #[test]
-fn a_follower_that_was_away_gets_all_it_missed() {
+fn returning_follower_catches_up() {
     let mut group = Group::with_leader(3);
     group.isolate(3);
     let long = "x".repeat(10_000);
@@ -284,7 +284,7 @@ fn a_follower_that_was_away_gets_all_it_missed() {
 }
 
 #[test]
-fn messages_that_come_twice_or_late_change_nothing() {
+fn duplicate_and_late_messages_are_harmless() {
     let mut group = Group::with_leader(3);
     for text in ["a", "b", "c"] {
         group.propose(1, text).unwrap();
@@ -303,7 +303,7 @@ fn messages_that_come_twice_or_late_change_nothing() {
 }
 
 #[test]
-fn another_entry_where_one_is_committed_stops_the_member() {
+fn conflict_with_committed_entry_halts_member() {
     let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.pass(100);
@@ -333,7 +333,7 @@ fn another_entry_where_one_is_committed_stops_the_member() {
 }
 
 #[test]
-fn what_a_leader_cannot_take_is_refused() {
+fn invalid_proposals_are_rejected() {
     let mut group = Group::with_leader(3);
     let (leader, term) = (Some(MemberId(1)), group.term(1));
     assert_eq!(
@@ -349,7 +349,7 @@ fn what_a_leader_cannot_take_is_refused() {
 }
 
 #[test]
-fn a_log_that_was_not_kept_whole_is_not_run() {
+fn inconsistent_log_fails_startup() {
     let start = |hard, entries| {
         let settings = Settings::lan(MemberId(1), 7, 1);
         let bootstrap = Configuration::new([MemberId(1)], []).unwrap();
@@ -394,7 +394,7 @@ fn a_log_that_was_not_kept_whole_is_not_run() {
 /// The follower has an entry from an earlier leader: the new leader's commit index does not commit
 /// that entry.
 #[test]
-pub(super) fn a_follower_commits_only_what_it_has_from_this_leader() {
+pub(super) fn follower_commits_only_matched_entries() {
     let mut group = Group::new(3);
     let entry = |index, term| Entry {
         index,

@@ -30,7 +30,7 @@ fn leaders(group: &Group) -> Vec<u64> {
 }
 
 #[test]
-pub(super) fn a_learner_has_the_log_and_no_vote() {
+pub(super) fn learner_replicates_without_voting() {
     let mut group = learned(3, 2);
     group.propose(1, "a").unwrap();
     group.pass(100);
@@ -48,7 +48,7 @@ pub(super) fn a_learner_has_the_log_and_no_vote() {
 }
 
 #[test]
-fn a_learner_that_was_far_behind_gets_a_snapshot() {
+fn lagging_learner_receives_snapshot() {
     let mut group = Group::with_leader(3);
     for text in ["a", "b"] {
         group.propose(1, text).unwrap();
@@ -64,7 +64,7 @@ fn a_learner_that_was_far_behind_gets_a_snapshot() {
 }
 
 #[test]
-fn a_learner_that_has_the_log_may_vote_and_others_may_not() {
+fn promotion_requires_caught_up_learner() {
     let mut group = learned(3, 1);
     let learn = "the new voter is not a member; add it as a learner first";
     assert_eq!(
@@ -100,7 +100,7 @@ fn a_learner_that_has_the_log_may_vote_and_others_may_not() {
 }
 
 #[test]
-fn a_change_is_in_force_once_it_is_in_the_log() {
+fn configuration_applies_on_append() {
     let mut group = Group::with_leader(3);
     group.isolate(1);
     group.change(1, &[1, 2], &[]).unwrap();
@@ -111,7 +111,7 @@ fn a_change_is_in_force_once_it_is_in_the_log() {
 }
 
 #[test]
-fn a_change_that_was_not_committed_is_undone() {
+fn uncommitted_configuration_is_reverted() {
     let mut group = Group::with_leader(3);
     group.isolate(1);
     let request = group.change(1, &[1, 2], &[]).unwrap();
@@ -125,7 +125,7 @@ fn a_change_that_was_not_committed_is_undone() {
 }
 
 #[test]
-pub(super) fn there_is_one_change_at_a_time() {
+pub(super) fn concurrent_change_is_rejected() {
     let mut group = learned(3, 2);
     group.isolate(1);
     group.change(1, &[1, 2, 3, 4], &[5]).unwrap();
@@ -145,7 +145,7 @@ pub(super) fn there_is_one_change_at_a_time() {
 }
 
 #[test]
-pub(super) fn a_new_leader_changes_nothing_before_its_first_entry_is_committed() {
+pub(super) fn changes_await_first_commit_of_term() {
     let mut group = Group::with_leader(3);
     group.crash(1);
     group.stall(200);
@@ -161,7 +161,7 @@ pub(super) fn a_new_leader_changes_nothing_before_its_first_entry_is_committed()
 }
 
 #[test]
-fn what_a_leader_cannot_change_to_is_refused() {
+fn invalid_configuration_change_is_rejected() {
     let mut group = Group::with_leader(3);
     let not_leader = Refusal::NotLeader {
         leader: Some(MemberId(1)),
@@ -187,7 +187,7 @@ fn what_a_leader_cannot_change_to_is_refused() {
 }
 
 #[test]
-fn a_voter_may_become_a_learner() {
+fn voter_may_become_learner() {
     let mut group = Group::with_leader(3);
     group.change(1, &[1, 2], &[3]).unwrap();
     group.pass(100);
@@ -198,7 +198,7 @@ fn a_voter_may_become_a_learner() {
 }
 
 #[test]
-pub(super) fn several_voters_are_replaced_by_way_of_a_joint_configuration() {
+pub(super) fn joint_consensus_replaces_several_voters() {
     let mut group = learned(3, 2);
     let request = group.change(1, &[1, 4, 5], &[]).unwrap();
     assert_eq!(group.members_of(1), (vec![1, 4, 5], vec![1, 2, 3], vec![]));
@@ -219,7 +219,7 @@ pub(super) fn several_voters_are_replaced_by_way_of_a_joint_configuration() {
 /// A member receives the entry that leaves the joint configuration together with the joint entry's
 /// commit, and nothing afterwards.
 #[test]
-pub(super) fn what_is_in_the_log_last_is_in_force() {
+pub(super) fn latest_logged_configuration_applies() {
     let mut group = learned(3, 2);
     let mut has_left = false;
     group.filter = Some(Box::new(move |packet| {
@@ -241,7 +241,7 @@ pub(super) fn what_is_in_the_log_last_is_in_force() {
 }
 
 #[test]
-fn one_takes_the_place_of_another() {
+fn voter_is_swapped_in_one_change() {
     let mut group = learned(3, 1);
     group.crash(3);
     group.pass(100);
@@ -252,7 +252,7 @@ fn one_takes_the_place_of_another() {
 }
 
 #[test]
-pub(super) fn a_joint_configuration_commits_nothing_without_the_outgoing_majority() {
+pub(super) fn joint_commit_requires_outgoing_majority() {
     let mut group = learned(3, 2);
     group.isolate(2);
     group.isolate(3);
@@ -271,7 +271,7 @@ pub(super) fn a_joint_configuration_commits_nothing_without_the_outgoing_majorit
 }
 
 #[test]
-fn a_new_leader_leaves_a_joint_configuration_that_it_finds() {
+fn new_leader_completes_joint_configuration() {
     let mut group = learned(3, 2);
     // All members get the joint entry; the entries after it stay with member 1.
     let request = group.change(1, &[1, 4, 5], &[]).unwrap();
@@ -296,7 +296,7 @@ fn a_new_leader_leaves_a_joint_configuration_that_it_finds() {
 }
 
 #[test]
-fn who_loses_its_leadership_in_the_middle_of_a_change_says_so() {
+fn leadership_loss_fails_pending_change() {
     let mut group = learned(3, 2);
     group.isolate(1);
     let request = group.change(1, &[1, 4, 5], &[]).unwrap();
@@ -305,7 +305,7 @@ fn who_loses_its_leadership_in_the_middle_of_a_change_says_so() {
 }
 
 #[test]
-pub(super) fn a_leader_that_is_removed_hands_over_and_goes() {
+pub(super) fn removed_leader_transfers_leadership() {
     let mut group = Group::with_leader(3);
     let request = group.change(1, &[2, 3], &[]).unwrap();
     group.settle();
@@ -322,7 +322,7 @@ pub(super) fn a_leader_that_is_removed_hands_over_and_goes() {
 
 /// 4.2.2: no other member has the entry that removes member 1, so no other member can be elected.
 #[test]
-fn who_is_removed_by_its_own_log_stands_until_that_is_committed() {
+fn removed_voter_campaigns_until_removal_commits() {
     let mut group = Group::with_leader(2);
     group.isolate(1);
     group.change(1, &[2], &[]).unwrap();
@@ -341,7 +341,7 @@ fn who_is_removed_by_its_own_log_stands_until_that_is_committed() {
 
 /// Removing the leader needs a quorum that excludes it.
 #[test]
-fn a_leader_that_is_removed_does_not_count_itself() {
+fn removed_leader_excludes_itself_from_quorum() {
     let mut group = Group::with_leader(4);
     group.change(1, &[2, 3, 4], &[]).unwrap();
     group.isolate(3);
@@ -357,7 +357,7 @@ fn a_leader_that_is_removed_does_not_count_itself() {
 }
 
 #[test]
-fn a_leader_that_is_removed_and_has_no_successor_goes() {
+fn removed_leader_steps_down_without_successor() {
     let mut group = Group::with_leader(3);
     group.change(1, &[2, 3], &[]).unwrap();
     group.filter = Some(Box::new(|packet| {
@@ -372,7 +372,7 @@ fn a_leader_that_is_removed_and_has_no_successor_goes() {
 }
 
 #[test]
-fn a_member_that_is_removed_learns_it_and_disturbs_nobody() {
+fn removed_member_learns_of_removal() {
     let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.change(1, &[1, 2], &[]).unwrap();
@@ -389,7 +389,7 @@ fn a_member_that_is_removed_learns_it_and_disturbs_nobody() {
 
 /// 4.2.3: the removed member never learned of its removal, and requests votes.
 #[test]
-fn a_member_that_does_not_know_that_it_is_removed_disturbs_nobody() {
+fn unaware_removed_member_is_not_disruptive() {
     let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.cut.insert((1, 3));
@@ -402,7 +402,7 @@ fn a_member_that_does_not_know_that_it_is_removed_disturbs_nobody() {
 
 /// A member outside every configuration follows any leader, and never campaigns.
 #[test]
-fn a_stranger_follows_and_does_not_stand() {
+fn non_member_follows_without_campaigning() {
     let mut group = Group::with_leader(3);
     group.start(9);
     group.pass(3000);
@@ -427,7 +427,7 @@ fn a_stranger_follows_and_does_not_stand() {
 /// The learner's vote counts in the candidate's configuration, whether the learner knows that or
 /// not.
 #[test]
-fn a_learner_that_does_not_know_that_it_votes_is_asked_and_votes() {
+fn unaware_promoted_learner_grants_votes() {
     let mut group = learned(3, 1);
     let (last, last_term) = (group.members[&1].status().last, group.term(1));
     group.stall(500);
@@ -446,7 +446,7 @@ fn a_learner_that_does_not_know_that_it_votes_is_asked_and_votes() {
 }
 
 #[test]
-pub(super) fn whoever_gets_a_snapshot_gets_the_members_with_it() {
+pub(super) fn snapshot_carries_configuration() {
     let mut group = learned(3, 1);
     group.isolate(3);
     group.change(1, &[1, 2, 3, 4], &[]).unwrap();
@@ -463,7 +463,7 @@ pub(super) fn whoever_gets_a_snapshot_gets_the_members_with_it() {
 }
 
 #[test]
-fn a_truncated_change_falls_back_to_the_members_of_the_snapshot() {
+fn truncation_restores_snapshot_configuration() {
     let mut group = learned(3, 1);
     group.compact(1);
     group.isolate(1);
@@ -477,7 +477,7 @@ fn a_truncated_change_falls_back_to_the_members_of_the_snapshot() {
 }
 
 #[test]
-fn nodes_travel_with_the_members() {
+fn configuration_replicates_node_names() {
     let mut group = learned(3, 2);
     let node = |name: &str| NodeName::parse(name).unwrap();
     let ids = |numbers: &[u64]| numbers.iter().copied().map(MemberId).collect::<Vec<_>>();
@@ -506,7 +506,7 @@ fn nodes_travel_with_the_members() {
 }
 
 #[test]
-fn a_leader_knows_how_far_others_are() {
+fn leader_tracks_follower_progress() {
     let group = learned(3, 1);
     let last = group.members[&1].status().last;
     let progress = group.members[&1].progress(MemberId(4)).unwrap();

@@ -15,84 +15,81 @@ thread_local! {
 const CAUGHT: [(Mutation, fn()); 19] = [
     (
         Mutation::FirstWordCounts,
-        copies::whoever_runs_on_an_old_copy_is_noticed_and_learns_anew,
+        copies::disk_rollback_is_detected_and_repaired,
     ),
     (
         Mutation::RestartForgetsCommit,
-        copies::whoever_still_has_what_others_lost_says_so_after_a_start,
+        copies::restarted_member_reports_entries_others_lost,
     ),
     (
         Mutation::VoteNotPersisted,
-        elections::nobody_votes_twice_in_a_term_not_even_after_a_restart,
+        elections::one_vote_per_term_survives_restart,
     ),
     (
         Mutation::VoteBeforePersist,
-        elections::a_vote_is_on_disk_before_it_is_sent,
+        elections::vote_is_persisted_before_reply,
     ),
-    (
-        Mutation::ReadReusesRound,
-        reads::an_answer_to_what_was_sent_before_confirms_no_read,
-    ),
+    (Mutation::ReadReusesRound, reads::stale_ack_confirms_no_read),
     (
         Mutation::RestartForgetsLease,
-        leases::a_voter_that_started_anew_keeps_what_its_last_life_confirmed,
+        leases::restarted_voter_honors_earlier_lease,
     ),
     (
         Mutation::CommitsOldTerms,
-        logs::an_entry_of_an_older_term_is_not_committed_by_counting,
+        logs::old_term_entry_is_not_committed_by_count,
     ),
     (
         Mutation::CommitBeyondVerified,
-        logs::a_follower_commits_only_what_it_has_from_this_leader,
+        logs::follower_commits_only_matched_entries,
     ),
     (
         Mutation::SnapshotBeforePersist,
-        snapshots::a_snapshot_is_on_disk_before_the_leader_hears_of_it,
+        snapshots::snapshot_is_persisted_before_ack,
     ),
     (
         Mutation::SnapshotKeepsConflicts,
-        snapshots::a_log_that_has_another_entry_there_is_dropped,
+        snapshots::snapshot_discards_conflicting_log,
     ),
     (
         Mutation::SnapshotOfCommitted,
-        snapshots::what_is_not_applied_is_in_no_snapshot,
+        snapshots::snapshot_excludes_unapplied_entries,
     ),
     (
         Mutation::SnapshotForgetsMembers,
-        members::whoever_gets_a_snapshot_gets_the_members_with_it,
+        members::snapshot_carries_configuration,
     ),
     (
         Mutation::ChangeWithoutNoop,
-        members::a_new_leader_changes_nothing_before_its_first_entry_is_committed,
+        members::changes_await_first_commit_of_term,
     ),
     (
         Mutation::TwoChangesAtOnce,
-        members::there_is_one_change_at_a_time,
+        members::concurrent_change_is_rejected,
     ),
     (
         Mutation::ChangeWithoutJoint,
-        members::several_voters_are_replaced_by_way_of_a_joint_configuration,
+        members::joint_consensus_replaces_several_voters,
     ),
     (
         Mutation::JointNeedsOneMajority,
-        members::a_joint_configuration_commits_nothing_without_the_outgoing_majority,
+        members::joint_commit_requires_outgoing_majority,
     ),
     (
         Mutation::LearnersCount,
-        members::a_learner_has_the_log_and_no_vote,
+        members::learner_replicates_without_voting,
     ),
     (
         Mutation::RemovedLeaderStays,
-        members::a_leader_that_is_removed_hands_over_and_goes,
+        members::removed_leader_transfers_leadership,
     ),
     (
         Mutation::ChangeAppliedTwice,
-        members::what_is_in_the_log_last_is_in_force,
+        members::latest_logged_configuration_applies,
     ),
 ];
 
 #[test]
-fn each_of_these_tests_misses_its_rule() {
+fn every_mutant_is_caught() {
     for (mutation, test) in CAUGHT {
         SWITCHED.set(Some(mutation));
         let missed = catch_unwind(test).is_err();

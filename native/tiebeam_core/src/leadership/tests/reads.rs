@@ -8,7 +8,7 @@ fn is_read(group: &Group, id: u64, request: RequestId) -> bool {
 }
 
 #[test]
-fn a_read_waits_for_a_majority_and_for_what_was_committed_before() {
+fn read_awaits_quorum_and_prior_commits() {
     let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     let read = group.read(1).unwrap();
@@ -20,7 +20,7 @@ fn a_read_waits_for_a_majority_and_for_what_was_committed_before() {
 }
 
 #[test]
-fn a_leader_that_was_replaced_reads_nothing() {
+fn deposed_leader_serves_no_reads() {
     let mut group = Group::with_leader(3);
     group.isolate(1);
     let read = group.read(1).unwrap();
@@ -31,7 +31,7 @@ fn a_leader_that_was_replaced_reads_nothing() {
 
 /// The leader was paused, so all replies that it receives predate the read.
 #[test]
-pub(super) fn an_answer_to_what_was_sent_before_confirms_no_read() {
+pub(super) fn stale_ack_confirms_no_read() {
     let mut group = Group::with_leader(3);
     group.sent.clear();
     group.pass(60);
@@ -46,7 +46,7 @@ pub(super) fn an_answer_to_what_was_sent_before_confirms_no_read() {
 }
 
 #[test]
-fn a_new_leader_reads_only_after_its_first_entry_is_committed() {
+fn reads_await_first_commit_of_term() {
     let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.settle();

@@ -47,7 +47,7 @@ fn chunks(group: &Group) -> Vec<(u64, &Chunk)> {
 }
 
 #[test]
-fn a_member_starts_with_its_snapshot_and_the_rest_of_its_log() {
+fn restart_restores_snapshot_and_log() {
     let mut group = Group::with_leader(3);
     for text in ["a", "b"] {
         group.propose(1, text).unwrap();
@@ -71,7 +71,7 @@ fn a_member_starts_with_its_snapshot_and_the_rest_of_its_log() {
 }
 
 #[test]
-fn the_step_that_compacts_the_log_is_long() {
+fn compaction_step_is_long() {
     let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.settle();
@@ -95,7 +95,7 @@ fn entries_count_as_unapplied_until_their_commit() {
 }
 
 #[test]
-fn steps_are_long_for_a_member_that_lags_only_while_it_answers() {
+fn only_responsive_lagging_member_lengthens_steps() {
     let mut group = Group::with_leader(3);
     group.pass(100);
     group.isolate(3);
@@ -109,7 +109,7 @@ fn steps_are_long_for_a_member_that_lags_only_while_it_answers() {
 }
 
 #[test]
-fn a_tail_is_kept_for_those_that_are_a_little_behind() {
+fn compaction_retains_log_tail() {
     let mut group = Group::new(3);
     group.tail = 10;
     for id in 1..=3 {
@@ -149,7 +149,7 @@ fn a_tail_is_kept_for_those_that_are_a_little_behind() {
 }
 
 #[test]
-fn who_is_behind_the_log_gets_the_snapshot_and_then_entries() {
+fn lagging_follower_gets_snapshot_then_entries() {
     let (mut group, mut texts) = with_lagging_member(5);
     group.propose(1, "after").unwrap();
     group.settle();
@@ -171,7 +171,7 @@ fn who_is_behind_the_log_gets_the_snapshot_and_then_entries() {
 }
 
 #[test]
-fn an_empty_state_is_a_snapshot_too() {
+fn empty_snapshot_installs() {
     let mut group = Group::with_leader(3);
     group.isolate(3);
     group.propose(1, "x").unwrap();
@@ -186,7 +186,7 @@ fn an_empty_state_is_a_snapshot_too() {
 
 /// Every third message is lost, and all others arrive twice.
 #[test]
-fn parts_that_are_lost_or_come_twice_are_no_matter() {
+fn transfer_tolerates_lost_and_duplicate_chunks() {
     let (mut group, texts) = with_lagging_member(12);
     group.cut.clear();
     let mut count = 0;
@@ -209,7 +209,7 @@ fn parts_that_are_lost_or_come_twice_are_no_matter() {
 }
 
 #[test]
-fn a_lost_part_is_sent_again_and_not_all_of_them() {
+fn only_lost_chunk_is_resent() {
     let (mut group, texts) = with_lagging_member(20);
     group.cut.clear();
     let mut lost = false;
@@ -227,7 +227,7 @@ fn a_lost_part_is_sent_again_and_not_all_of_them() {
 }
 
 #[test]
-fn a_new_leader_sends_its_own_snapshot_from_the_beginning() {
+fn new_leader_restarts_snapshot_transfer() {
     let (mut group, texts) = with_lagging_member(12);
     group.cut.clear();
     let mut allowed = 5;
@@ -253,7 +253,7 @@ fn a_new_leader_sends_its_own_snapshot_from_the_beginning() {
 }
 
 #[test]
-fn a_member_that_starts_anew_amid_a_transfer_gets_all_of_it() {
+fn follower_restart_restarts_snapshot_transfer() {
     let (mut group, texts) = with_lagging_member(12);
     group.cut.clear();
     let mut allowed = 7;
@@ -273,7 +273,7 @@ fn a_member_that_starts_anew_amid_a_transfer_gets_all_of_it() {
 }
 
 #[test]
-pub(super) fn a_snapshot_is_on_disk_before_the_leader_hears_of_it() {
+pub(super) fn snapshot_is_persisted_before_ack() {
     let (mut group, texts) = with_lagging_member(2);
     group.slow.insert(3);
     group.cut.clear();
@@ -299,7 +299,7 @@ pub(super) fn a_snapshot_is_on_disk_before_the_leader_hears_of_it() {
 
 /// Each snapshot may be hundreds of megabytes.
 #[test]
-fn one_snapshot_at_a_time_waits_for_the_disk() {
+fn snapshots_persist_one_at_a_time() {
     let (mut group, mut texts) = with_lagging_member(1);
     group.slow.insert(3);
     group.cut.clear();
@@ -320,7 +320,7 @@ fn one_snapshot_at_a_time_waits_for_the_disk() {
 }
 
 #[test]
-fn a_newer_snapshot_takes_the_place_of_one_that_does_not_arrive() {
+fn newer_snapshot_replaces_stalled_transfer() {
     let (mut group, mut texts) = with_lagging_member(6);
     group.cut.clear();
     group.filter = Some(Box::new(|packet| {
@@ -351,7 +351,7 @@ fn chunk(index: u64, term: u64, text: &str) -> Message {
 }
 
 #[test]
-fn a_part_of_an_old_term_is_refused() {
+fn stale_term_chunk_is_rejected() {
     let mut group = Group::with_leader(3);
     group.deliver(
         1,
@@ -375,7 +375,7 @@ fn a_part_of_an_old_term_is_refused() {
 }
 
 #[test]
-fn a_snapshot_of_what_is_committed_here_is_not_installed() {
+fn obsolete_snapshot_is_not_installed() {
     let mut group = Group::with_leader(3);
     group.propose(1, "a").unwrap();
     group.pass(100);
@@ -415,7 +415,7 @@ fn uncommitted(group: &mut Group, terms: &[u64]) {
 }
 
 #[test]
-fn a_log_that_has_the_last_entry_of_the_snapshot_is_kept() {
+fn matching_log_survives_snapshot() {
     let mut group = Group::new(3);
     uncommitted(&mut group, &[1, 1, 2, 2]);
     group.deliver(1, 3, 3, chunk(3, 2, "never read"));
@@ -427,7 +427,7 @@ fn a_log_that_has_the_last_entry_of_the_snapshot_is_kept() {
 }
 
 #[test]
-pub(super) fn a_log_that_has_another_entry_there_is_dropped() {
+pub(super) fn snapshot_discards_conflicting_log() {
     let mut group = Group::new(3);
     uncommitted(&mut group, &[1, 1, 1, 1, 1]);
     group.deliver(1, 3, 3, chunk(3, 2, "x\ny"));
@@ -460,7 +460,7 @@ pub(super) fn a_log_that_has_another_entry_there_is_dropped() {
 }
 
 #[test]
-fn what_is_taken_before_the_log_is_written_waits_for_it() {
+fn snapshot_waits_for_log_sync() {
     let mut group = Group::with_leader(3);
     group.slow.insert(1);
     for _ in 0..3 {
@@ -474,7 +474,7 @@ fn what_is_taken_before_the_log_is_written_waits_for_it() {
 }
 
 #[test]
-fn entries_that_a_member_has_purged_are_taken_for_its_own() {
+fn compacted_entries_count_as_matching() {
     let (mut group, texts) = with_lagging_member(1);
     let term = group.term(1);
     group.deliver(
@@ -498,7 +498,7 @@ fn entries_that_a_member_has_purged_are_taken_for_its_own() {
 }
 
 #[test]
-fn a_state_that_nobody_could_receive_is_not_taken() {
+fn oversized_snapshot_is_rejected() {
     let mut group = Group::with_leader(1);
     group.propose(1, "a").unwrap();
     group.settle();
@@ -510,7 +510,7 @@ fn a_state_that_nobody_could_receive_is_not_taken() {
 }
 
 #[test]
-fn a_disk_that_cannot_be_one_members_is_not_run() {
+fn inconsistent_disk_fails_startup() {
     let start = |index, term, entries: &[(u64, u64)]| {
         let configuration = Configuration::new([MemberId(1)], []).unwrap();
         let snapshot = Snapshot {
@@ -562,7 +562,7 @@ fn a_disk_that_cannot_be_one_members_is_not_run() {
 
 /// The driver has not drained all effects, so the state machine lacks some committed entries.
 #[test]
-pub(super) fn what_is_not_applied_is_in_no_snapshot() {
+pub(super) fn snapshot_excludes_unapplied_entries() {
     let mut group = Group::with_leader(1);
     group.propose(1, "a").unwrap();
     group.settle();

@@ -9,7 +9,7 @@ fn transfer(group: &mut Group, from: u64, to: Option<u64>) -> Result<(), Refusal
 }
 
 #[test]
-fn leadership_goes_over_at_once_and_with_a_token() {
+fn transfer_grants_token_immediately() {
     let mut group = Group::with_leader(3);
     transfer(&mut group, 1, Some(3)).unwrap();
     group.settle();
@@ -22,7 +22,7 @@ fn leadership_goes_over_at_once_and_with_a_token() {
 }
 
 #[test]
-fn who_lags_gets_the_log_first() {
+fn lagging_transferee_catches_up_first() {
     let mut group = Group::with_leader(3);
     group.isolate(3);
     for _ in 0..1000 {
@@ -39,7 +39,7 @@ fn who_lags_gets_the_log_first() {
 }
 
 #[test]
-fn somebody_who_is_alive_is_chosen() {
+fn transfer_picks_live_voter() {
     let mut group = Group::with_leader(3);
     group.crash(2);
     group.pass(300);
@@ -58,7 +58,7 @@ fn somebody_who_is_alive_is_chosen() {
 }
 
 #[test]
-fn a_leader_whose_successor_is_gone_goes_on() {
+fn leader_resumes_if_transferee_is_down() {
     let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.isolate(3);
@@ -78,7 +78,7 @@ fn a_leader_whose_successor_is_gone_goes_on() {
 }
 
 #[test]
-fn a_leader_whose_successor_never_catches_up_goes_on_in_its_term() {
+fn timed_out_transfer_keeps_term() {
     let mut group = Group::with_leader(3);
     let term = group.term(1);
     group.isolate(3);

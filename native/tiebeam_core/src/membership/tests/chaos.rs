@@ -128,7 +128,7 @@ fn some_message(random: &mut Random, from: &NodeName, number: u64) -> Message {
 /// `Cluster::handle` checks the invariants. This test also checks that each node instance has one
 /// `Up` before one `Down`, and that every sent message decodes.
 #[test]
-fn liars_cannot_make_a_node_contradict_itself() {
+fn false_updates_keep_view_consistent() {
     let mut changes: BTreeMap<&str, u32> = BTreeMap::new();
     for seed in 0..30 {
         let random = &mut Random::from_seed(seed);

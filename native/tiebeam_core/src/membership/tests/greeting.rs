@@ -14,13 +14,13 @@ fn sends_hello(ready: &Ready, node: &str) -> bool {
 }
 
 #[test]
-fn a_node_alone_lists_itself() {
+fn lone_node_lists_itself() {
     let node = Node::new(config("nonode@nohost"));
     assert_eq!(node.statuses(), [("nonode@nohost".into(), Status::Alive)]);
 }
 
 #[test]
-fn a_connection_is_greeted_and_a_hello_makes_a_member() {
+fn hello_exchange_adds_member() {
     let mut a = Node::new(config("a@h"));
     let output = a.connected("b@h");
     assert!(matches!(&bodies(&output, "b@h")[..], [Body::Hello(_)]));
@@ -47,7 +47,7 @@ fn a_connection_is_greeted_and_a_hello_makes_a_member() {
 }
 
 #[test]
-fn a_welcome_makes_a_member_and_is_not_answered_with_one() {
+fn welcome_adds_member_without_reply() {
     let mut a = Node::new(config("a@h"));
     a.connected("b@h");
     let ready = a.received("b@h", welcome("b@h", 1, 0));
@@ -59,7 +59,7 @@ fn a_welcome_makes_a_member_and_is_not_answered_with_one() {
 }
 
 #[test]
-fn a_silent_node_is_greeted_again_with_growing_pauses() {
+fn unanswered_hello_retries_with_backoff() {
     let mut a = Node::new(config("a@h"));
     a.connected("hidden@h");
     let mut times = vec![];
@@ -81,7 +81,7 @@ fn a_silent_node_is_greeted_again_with_growing_pauses() {
 
 /// `erl_call` sends a request, and treats the next message as the reply.
 #[test]
-fn a_hidden_client_hears_nothing() {
+fn hidden_client_receives_no_messages() {
     let mut a = Node::new(config("a@h"));
     let mut output = a.hidden("tool@h");
     output.append(a.sleep_until(120_000));
@@ -96,7 +96,7 @@ fn a_hidden_client_hears_nothing() {
 }
 
 #[test]
-fn a_hidden_node_that_greets_is_a_member() {
+fn hidden_node_joins_by_hello() {
     let mut a = Node::new(config("a@h"));
     a.hidden("b@h");
     let reply = a.received("b@h", hello("b@h", 7, 1));
@@ -113,7 +113,7 @@ fn a_hidden_node_that_greets_is_a_member() {
 }
 
 #[test]
-fn a_node_that_is_hidden_itself_greets_first() {
+fn hidden_node_sends_hello_first() {
     let mut a = Node::new(config("a@h"));
     assert_eq!(bodies(&a.hidden("b@h"), "b@h"), []);
     let applies = a.step(Event::Hidden { from: name("b@h") });
@@ -128,7 +128,7 @@ fn a_node_that_is_hidden_itself_greets_first() {
 }
 
 #[test]
-fn a_hidden_node_that_is_looked_for_is_greeted() {
+fn discovered_hidden_node_receives_hello() {
     let mut a = Node::new(Config {
         join: vec![name("b@h")],
         ..config("a@h")
@@ -139,7 +139,7 @@ fn a_hidden_node_that_is_looked_for_is_greeted() {
 
 /// Two hidden members may be connected before either learns that the other is in its cluster.
 #[test]
-fn a_hidden_node_is_greeted_when_others_call_it_a_member() {
+fn gossiped_hidden_member_receives_hello() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     a.hidden("c@h");
     a.received("b@h", gossip([update("c@h", 1, 0, Claim::Alive)]));
@@ -149,7 +149,7 @@ fn a_hidden_node_is_greeted_when_others_call_it_a_member() {
 
 /// This node's core has restarted without the peer noticing.
 #[test]
-fn a_hidden_node_that_speaks_as_a_member_is_greeted() {
+fn hidden_sender_receives_hello() {
     let mut a = Node::new(config("a@h"));
     a.hidden("b@h");
     let reply = a.received("b@h", message_of(1, 0, Body::Ping { number: 1 }));
@@ -157,7 +157,7 @@ fn a_hidden_node_that_speaks_as_a_member_is_greeted() {
 }
 
 #[test]
-fn seeds_are_greeted_from_the_start_and_the_own_name_is_no_seed() {
+fn startup_contacts_seeds_except_self() {
     let join = vec![name("a@h"), name("b@h")];
     let mut cluster = Cluster::new(Config {
         join,
@@ -172,7 +172,7 @@ fn seeds_are_greeted_from_the_start_and_the_own_name_is_no_seed() {
 }
 
 #[test]
-fn whom_others_name_is_dialled_soon() {
+fn gossiped_member_is_dialled() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let received = a.received("b@h", gossip([update("c@h", 1, 0, Claim::Alive)]));
     assert_eq!(notices(&received), ["up c@h#1"]);
@@ -181,7 +181,7 @@ fn whom_others_name_is_dialled_soon() {
 }
 
 #[test]
-fn a_newborn_learns_what_is_held_of_its_name_and_outdoes_it() {
+fn new_instance_supersedes_old_incarnation() {
     let mut a = Node::new(config("a@h"));
     a.connected("b@h");
     let held = Some(Held {
@@ -202,7 +202,7 @@ fn a_newborn_learns_what_is_held_of_its_name_and_outdoes_it() {
 }
 
 #[test]
-fn a_restart_is_not_believed_before_it_outdid_its_earlier_life() {
+fn restart_requires_higher_incarnation() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     a.received("b@h", hello("b@h", 1, 9));
     a.disconnected("b@h");
@@ -231,7 +231,7 @@ fn a_restart_is_not_believed_before_it_outdid_its_earlier_life() {
 }
 
 #[test]
-fn a_leave_is_left_and_not_dialled_until_the_next_life() {
+fn departed_member_is_not_redialled() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let leave = || message_of(1, 4, Body::Leave);
     assert_eq!(notices(&a.received("b@h", leave())), ["left b@h#1"]);
@@ -255,7 +255,7 @@ fn a_leave_is_left_and_not_dialled_until_the_next_life() {
 }
 
 #[test]
-fn another_cluster_is_refused_once_per_connection_and_told() {
+fn foreign_cluster_is_rejected_once_per_connection() {
     let mut a = Node::new(config("a@h"));
     a.connected("b@h");
     let foreign = || {
@@ -288,7 +288,7 @@ fn another_cluster_is_refused_once_per_connection_and_told() {
 }
 
 #[test]
-fn being_refused_is_told_too() {
+fn rejection_by_peer_is_reported() {
     let mut a = Node::new(Config {
         join: vec![name("b@h")],
         ..config("a@h")
@@ -303,7 +303,7 @@ fn being_refused_is_told_too() {
 }
 
 #[test]
-fn a_member_that_came_back_in_another_cluster_finds_out() {
+fn member_restarted_in_other_cluster_is_rejected() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let ping = Message {
         cluster: 77,
@@ -322,7 +322,7 @@ fn a_member_that_came_back_in_another_cluster_finds_out() {
 }
 
 #[test]
-fn bad_bytes_are_one_notice_and_change_nothing() {
+fn malformed_message_emits_one_notice() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let before = a.statuses();
     let mut cases = vec![vec![], vec![0], vec![1, 99], vec![0xFF; 1000]];
@@ -355,7 +355,7 @@ fn leave() -> Event {
 }
 
 #[test]
-fn leaving_tells_all_and_stops() {
+fn leave_notifies_all_and_stops() {
     let mut a = Node::with_members(config("a@h"), &["b@h", "c@h"]);
     a.connected("hidden@h");
     let ready = a.step(leave());
@@ -373,7 +373,7 @@ fn leaving_tells_all_and_stops() {
 }
 
 #[test]
-fn who_missed_the_farewell_is_told_when_it_asks() {
+fn missed_leave_is_resent_on_contact() {
     let mut a = Node::new(config("a@h"));
     a.step(leave());
     for body in [
@@ -394,7 +394,7 @@ fn who_missed_the_farewell_is_told_when_it_asks() {
 }
 
 #[test]
-fn a_farewell_outdoes_what_is_held_of_an_earlier_life() {
+fn leave_supersedes_previous_instance() {
     let mut a = Node::new(config("a@h"));
     a.step(leave());
     let held = Some(Held {
@@ -418,7 +418,7 @@ fn a_farewell_outdoes_what_is_held_of_an_earlier_life() {
 }
 
 #[test]
-fn the_dead_and_the_left_are_forgotten_in_the_end() {
+fn dead_and_departed_members_expire() {
     let timing = Timing {
         forget_after: crate::Duration::from_secs(60),
         ..Timing::default()
@@ -445,7 +445,7 @@ fn the_dead_and_the_left_are_forgotten_in_the_end() {
 }
 
 #[test]
-fn strangers_updates_cannot_fill_memory() {
+fn unknown_member_updates_are_bounded() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     for round in 0..100 {
         let updates = (0..64).map(|n| update(&std::format!("n{round}-{n}@h"), 1, 0, Claim::Alive));
@@ -456,7 +456,7 @@ fn strangers_updates_cannot_fill_memory() {
 }
 
 #[test]
-fn many_deadlines_at_once_are_handled_in_several_steps_and_are_no_stall() {
+fn timer_burst_spans_steps_without_stall() {
     let mut a = Node::new(config("a@h"));
     for number in 0..MAX_DUE_PER_STEP * 3 {
         a.connected(&std::format!("n{number}@h"));
@@ -474,7 +474,7 @@ fn many_deadlines_at_once_are_handled_in_several_steps_and_are_no_stall() {
 }
 
 #[test]
-fn time_that_goes_back_is_taken_for_the_latest() {
+fn backward_time_is_clamped() {
     let mut a = Node::new(config("a@h"));
     a.now = 50_000;
     a.step(Event::Woke);

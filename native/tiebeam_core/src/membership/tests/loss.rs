@@ -22,7 +22,7 @@ fn host_refused(node: &str, creation: u32) -> Event {
 }
 
 #[test]
-fn a_member_whose_host_refuses_connections_is_dead_and_the_others_are_told() {
+fn refused_connection_declares_member_dead() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     let lost = a.disconnected("b@h");
     assert_eq!(host_checks(&lost), [("b@h".into(), 1)]);
@@ -40,7 +40,7 @@ fn a_member_whose_host_refuses_connections_is_dead_and_the_others_are_told() {
 }
 
 #[test]
-fn a_member_that_was_declared_dead_by_mistake_refutes_it() {
+fn false_death_is_refuted() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.step(host_refused("b@h", 1));
@@ -50,7 +50,7 @@ fn a_member_that_was_declared_dead_by_mistake_refutes_it() {
 }
 
 #[test]
-fn a_refusal_is_about_one_life_and_void_once_the_member_is_connected_again() {
+fn stale_connection_refusal_is_ignored() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.connected("b@h");
@@ -66,7 +66,7 @@ fn a_refusal_is_about_one_life_and_void_once_the_member_is_connected_again() {
 }
 
 #[test]
-fn the_end_of_a_connection_says_nothing_of_a_life_that_did_not_speak_on_it() {
+fn disconnect_affects_only_its_instance() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.connected("b@h");
@@ -75,7 +75,7 @@ fn the_end_of_a_connection_says_nothing_of_a_life_that_did_not_speak_on_it() {
 }
 
 #[test]
-fn a_member_that_was_cut_off_is_dialled_when_its_host_answers() {
+fn reachable_host_triggers_redial() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.live_until(600_000, &OTHERS[1..]);
@@ -85,7 +85,7 @@ fn a_member_that_was_cut_off_is_dialled_when_its_host_answers() {
 }
 
 #[test]
-fn the_first_question_waits_for_a_slow_end_and_those_after_a_silence_do_not() {
+fn only_first_host_check_lingers() {
     let lingers = |ready: Ready| -> Vec<u64> {
         let lingers = ready.tasks.iter().filter_map(|task| match task {
             Task::AskHost { linger, .. } => Some(linger.as_micros() / 1_000),
@@ -100,7 +100,7 @@ fn the_first_question_waits_for_a_slow_end_and_those_after_a_silence_do_not() {
 }
 
 #[test]
-fn a_silent_host_is_asked_again_with_growing_pauses() {
+fn silent_host_checks_back_off() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     let mut lost = a.disconnected("b@h");
     let mut times = Vec::new();
@@ -130,7 +130,7 @@ fn a_silent_host_is_asked_again_with_growing_pauses() {
 }
 
 #[test]
-fn a_host_that_answers_at_once_is_no_reason_to_dial() {
+fn immediate_host_reply_triggers_no_dial() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.disconnected("b@h");
     a.now += 10;
@@ -138,7 +138,7 @@ fn a_host_that_answers_at_once_is_no_reason_to_dial() {
 }
 
 #[test]
-fn nobody_is_asked_for_who_left() {
+fn departed_member_gets_no_host_check() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", message_of(1, 0, Body::Leave));
     assert_eq!(host_checks(&a.disconnected("b@h")), []);
@@ -148,7 +148,7 @@ fn nobody_is_asked_for_who_left() {
 /// Two nodes with the same name replace each other's connections. The first redial is immediate,
 /// and later ones back off.
 #[test]
-fn a_node_whose_connections_end_at_once_is_dialled_with_growing_pauses() {
+fn flapping_connection_redials_with_backoff() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.now = 60_000;
     a.step(Event::Woke);

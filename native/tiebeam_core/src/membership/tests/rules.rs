@@ -54,7 +54,7 @@ fn every_member_is_probed_once_per_round() {
 
 /// SWIM, section 3.1: a direct probe, then indirect probes, then a suspicion.
 #[test]
-fn who_does_not_answer_is_probed_through_others_and_then_suspected() {
+fn indirect_probes_precede_suspicion() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     let (target, number) = next_ping(&mut a);
     let start = a.now;
@@ -80,7 +80,7 @@ fn who_does_not_answer_is_probed_through_others_and_then_suspected() {
 }
 
 #[test]
-fn an_answer_to_an_older_probe_does_not_complete_a_newer_one() {
+fn stale_ack_does_not_complete_probe() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let (_, first) = next_ping(&mut a);
     a.received("b@h", ack(1, 0, first));
@@ -92,7 +92,7 @@ fn an_answer_to_an_older_probe_does_not_complete_a_newer_one() {
 }
 
 #[test]
-fn an_answer_of_another_life_does_not_vouch_for_the_one_probed() {
+fn ack_from_other_instance_is_ignored() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     let (target, number) = next_ping(&mut a);
     let helper = OTHERS.into_iter().find(|other| *other != target).unwrap();
@@ -113,7 +113,7 @@ fn an_answer_of_another_life_does_not_vouch_for_the_one_probed() {
 /// Lifeguard, section 3.1: a helper sends a nack at 80% of the timeout, and still forwards a late
 /// ack.
 #[test]
-fn a_helper_probes_says_that_it_heard_nothing_and_passes_on_a_late_answer() {
+fn relay_nacks_then_forwards_late_ack() {
     let mut a = Node::with_members(config("a@h"), &["b@h", "c@h"]);
     let node = name("c@h");
     let requested = a.received("b@h", message_of(1, 0, Body::PingReq { number: 77, node }));
@@ -144,7 +144,7 @@ fn a_helper_probes_says_that_it_heard_nothing_and_passes_on_a_late_answer() {
 }
 
 #[test]
-fn nobody_is_dialled_on_a_strangers_update() {
+fn non_member_update_triggers_no_dial() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let node = name("x@h");
     let requested = a.received("b@h", message_of(1, 0, Body::PingReq { number: 1, node }));
@@ -153,7 +153,7 @@ fn nobody_is_dialled_on_a_strangers_update() {
 
 /// Lifeguard, section 3.1: only missing nacks count against local health.
 #[test]
-fn silent_helpers_make_a_node_doubt_itself() {
+fn missing_nacks_lower_local_health() {
     for (nacks, multiplier) in [(true, 1), (false, 4)] {
         let mut a = Node::with_members(config("a@h"), &OTHERS);
         let (target, number) = next_ping(&mut a);
@@ -174,7 +174,7 @@ fn silent_helpers_make_a_node_doubt_itself() {
 /// Lifeguard, section 3.1: the period and the timeout scale with the multiplier, and each ack
 /// lowers it.
 #[test]
-fn a_node_in_doubt_is_more_patient_and_recovers() {
+fn poor_local_health_extends_timeouts_temporarily() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     next_ping(&mut a);
     let start = a.now;
@@ -194,7 +194,7 @@ fn a_node_in_doubt_is_more_patient_and_recovers() {
 
 /// SWIM, section 4.2: a node refutes a wrong update about itself with a higher incarnation.
 #[test]
-fn a_suspicion_of_this_node_is_refuted() {
+fn node_refutes_own_suspicion() {
     for claim in [suspect("c@h"), Claim::Dead, Claim::Left] {
         let mut a = Node::with_members(config("a@h"), &OTHERS);
         let ready = a.received("b@h", gossip([update("a@h", 1, 4, claim.clone())]));
@@ -227,7 +227,7 @@ fn a_suspicion_of_this_node_is_refuted() {
 
 /// Any message refutes a suspicion of its sender, because it carries the sender's incarnation.
 #[test]
-fn the_head_of_any_message_refutes() {
+fn any_message_header_refutes_suspicion() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     assert_eq!(a.status("c@h"), Some((0, Status::Suspect)));
@@ -239,7 +239,7 @@ fn the_head_of_any_message_refutes() {
 /// As in memberlist, and unlike in the paper, a death at an older incarnation is ignored, and a
 /// dead member may refute.
 #[test]
-fn a_stale_death_is_void_and_the_dead_may_refute() {
+fn death_yields_to_newer_incarnation() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("c@h", hello("c@h", 1, 3));
     assert_eq!(
@@ -256,7 +256,7 @@ fn a_stale_death_is_void_and_the_dead_may_refute() {
 
 /// A refuted suspicion must not act at its old deadline, as it did in foca up to 2.0.
 #[test]
-fn a_refuted_suspicion_leaves_no_trace_after_its_deadline() {
+fn refutation_cancels_suspicion_deadline() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     a.received("b@h", gossip([update("c@h", 1, 1, Claim::Alive)]));
@@ -267,7 +267,7 @@ fn a_refuted_suspicion_leaves_no_trace_after_its_deadline() {
 
 /// Lifeguard, section 3.3, but in every message and in both directions.
 #[test]
-fn a_suspect_is_told_so_when_spoken_to_and_when_it_speaks() {
+fn suspect_is_notified_on_every_exchange() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     let count_updates = |ready: &Ready| -> usize {
@@ -291,7 +291,7 @@ fn a_suspect_is_told_so_when_spoken_to_and_when_it_speaks() {
 
 /// Most messages to the suspect may be lost.
 #[test]
-fn a_suspect_without_other_members_is_told_so_in_each_round_of_gossip() {
+fn sole_suspect_is_notified_each_gossip_round() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     while a.status("b@h") == Some((0, Status::Alive)) {
         a.sleep_until(a.now + 100);
@@ -307,7 +307,7 @@ fn a_suspect_without_other_members_is_told_so_in_each_round_of_gossip() {
 
 /// A node sends one last ping before its own timer declares a member dead.
 #[test]
-fn a_suspect_is_called_before_it_is_declared_dead() {
+fn suspect_is_contacted_before_verdict() {
     let others = ["b@h", "d@h", "e@h"];
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
@@ -342,7 +342,7 @@ fn a_suspect_is_called_before_it_is_declared_dead() {
 
 /// A late timer is evidence that this node stalled.
 #[test]
-fn after_a_pause_nobody_is_judged_before_what_waits_was_read() {
+fn stall_defers_verdicts_until_inbox_is_drained() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     a.received("b@h", gossip([update("c@h", 1, 0, suspect("b@h"))]));
     next_ping(&mut a);
@@ -362,7 +362,7 @@ fn after_a_pause_nobody_is_judged_before_what_waits_was_read() {
 
 /// Without peers to ack probes, time without a stall must restore local health.
 #[test]
-fn a_node_alone_gets_well_again() {
+fn lone_node_recovers_local_health() {
     let mut a = Node::new(config("a@h"));
     for _ in 0..2 {
         a.now += 60_000;
@@ -374,7 +374,7 @@ fn a_node_alone_gets_well_again() {
 }
 
 #[test]
-fn the_end_of_a_connection_is_one_probe_and_no_death() {
+fn disconnect_triggers_probe_without_verdict() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     let ready = a.disconnected("b@h");
     assert_eq!(notices(&ready), [] as [&str; 0]);
@@ -400,7 +400,7 @@ fn the_end_of_a_connection_is_one_probe_and_no_death() {
 }
 
 #[test]
-fn two_running_nodes_of_one_name_are_a_conflict_and_the_known_one_is_kept() {
+fn duplicate_name_keeps_known_member() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let received = a.received("b@h", hello("b@h", 2, 1));
     assert_eq!(
@@ -429,7 +429,7 @@ fn two_running_nodes_of_one_name_are_a_conflict_and_the_known_one_is_kept() {
 }
 
 #[test]
-fn a_node_whose_name_another_one_uses_says_so_and_does_not_fight_for_ever() {
+fn own_name_conflict_limits_refutations() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     a.received("b@h", gossip([update("a@h", 1, 0, Claim::Alive)]));
     let mut all = vec![];
@@ -456,7 +456,7 @@ fn a_node_whose_name_another_one_uses_says_so_and_does_not_fight_for_ever() {
 }
 
 #[test]
-fn a_newborn_outdoes_its_earlier_life_once_and_a_second_time_is_a_conflict() {
+fn second_instance_refutation_reports_conflict() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let alive = |incarnation| gossip([update("a@h", 2, incarnation, Claim::Alive)]);
     assert_eq!(notices(&a.received("b@h", alive(5))), ["refreshed a@h#1"]);
@@ -468,7 +468,7 @@ fn a_newborn_outdoes_its_earlier_life_once_and_a_second_time_is_a_conflict() {
 }
 
 #[test]
-fn the_last_incarnation_is_survived() {
+fn maximum_incarnation_saturates() {
     let mut a = Node::with_members(config("a@h"), &["b@h", "c@h"]);
     a.received("b@h", gossip([update("a@h", 1, u64::MAX, Claim::Dead)]));
     a.received("b@h", gossip([update("c@h", 1, u64::MAX, suspect("b@h"))]));
@@ -484,7 +484,7 @@ fn the_last_incarnation_is_survived() {
 /// An update is retransmitted λ log n times (SWIM, section 4.1), and twice as often under message
 /// loss.
 #[test]
-fn updates_are_passed_on_a_bounded_number_of_times_and_twice_as_often_in_doubt() {
+fn retransmits_are_bounded_and_double_when_unhealthy() {
     for (degraded, expected) in [(false, 4), (true, 8)] {
         let mut a = Node::with_members(config("a@h"), &OTHERS);
         a.live_until(10_000, &OTHERS);
@@ -507,7 +507,7 @@ fn updates_are_passed_on_a_bounded_number_of_times_and_twice_as_often_in_doubt()
 }
 
 #[test]
-fn a_node_alone_sleeps() {
+fn lone_node_stays_idle() {
     let mut a = Node::new(config("a@h"));
     run_command(&mut a, Command::SetMetadata(b"x".to_vec()));
     run_command(&mut a, Command::Broadcast(b"x".to_vec()));
@@ -537,7 +537,7 @@ fn run_command(node: &mut Node, command: Command) -> Answer {
 }
 
 #[test]
-fn commands_have_limits() {
+fn commands_enforce_limits() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     let too_long = Answer::TooLong {
         bytes: 513,
@@ -574,7 +574,7 @@ fn commands_have_limits() {
 }
 
 #[test]
-fn a_node_that_is_alone_may_broadcast_without_end() {
+fn lone_node_never_fills_broadcast_queue() {
     let mut a = Node::new(config("a@h"));
     let broadcasts = |a: &mut Node| {
         for _ in 0..=broadcast::MAX_BROADCASTS {
@@ -589,7 +589,7 @@ fn a_node_that_is_alone_may_broadcast_without_end() {
 }
 
 #[test]
-fn metadata_are_a_new_incarnation_and_nothing_else() {
+fn metadata_update_only_bumps_incarnation() {
     let mut a = Node::with_members(config("a@h"), &["b@h"]);
     assert_eq!(
         run_command(&mut a, Command::SetMetadata(b"x".to_vec())),
@@ -640,7 +640,7 @@ fn round_trips_are_smoothed() {
 }
 
 #[test]
-fn no_small_message_outgrows_a_datagram_and_no_part_of_a_table_its_limit() {
+fn messages_respect_size_limits() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     for number in 0..1000 {
         let member = Update {

@@ -5,7 +5,7 @@ use super::*;
 use crate::{Command, Status};
 
 #[test]
-fn two_nodes_meet_and_stay_together() {
+fn two_nodes_form_stable_cluster() {
     let mut net = Net::cluster(2, |config| config);
     net.run(60_000);
     assert_eq!(net.notices("n0@h"), [] as [&str; 0]);
@@ -18,7 +18,7 @@ fn two_nodes_meet_and_stay_together() {
 }
 
 #[test]
-fn a_frozen_node_is_evicted_by_all_and_comes_back() {
+fn frozen_node_is_evicted_and_rejoins() {
     let mut net = Net::cluster(5, |config| Config {
         evict: true,
         ..config
@@ -45,7 +45,7 @@ fn a_frozen_node_is_evicted_by_all_and_comes_back() {
 }
 
 #[test]
-fn without_eviction_a_frozen_node_is_contested_until_its_connection_ends() {
+fn frozen_node_stays_contested_without_eviction() {
     let mut net = Net::cluster(5, |config| config);
     net.freeze("n4@h");
     net.run(10_000);
@@ -59,7 +59,7 @@ fn without_eviction_a_frozen_node_is_contested_until_its_connection_ends() {
 }
 
 #[test]
-fn metadata_spread_in_a_second_without_down_or_up() {
+fn metadata_spreads_without_membership_events() {
     let mut net = Net::cluster(8, |config| config);
     net.command("n3@h", Command::SetMetadata(b"zone=1".to_vec()));
     net.run(1_000);
@@ -77,7 +77,7 @@ fn metadata_spread_in_a_second_without_down_or_up() {
 }
 
 #[test]
-fn a_broadcast_is_delivered_once_to_all_and_to_who_joins_later() {
+fn broadcast_reaches_current_and_late_members_once() {
     let mut net = Net::cluster(8, |config| config);
     net.loss = 200;
     net.command("n3@h", Command::Broadcast(b"hello".to_vec()));
@@ -101,7 +101,7 @@ fn a_broadcast_is_delivered_once_to_all_and_to_who_joins_later() {
 
 /// A node forwards its peers' broadcasts, but not back to their origin.
 #[test]
-fn two_nodes_use_up_their_own_broadcasts_only_and_become_quiet() {
+fn two_node_broadcasts_quiesce() {
     let mut net = Net::cluster(2, |config| config);
     for (sender, receiver) in [("n0@h", "n1@h"), ("n1@h", "n0@h"), ("n0@h", "n1@h")] {
         net.notices.clear();
@@ -117,7 +117,7 @@ fn two_nodes_use_up_their_own_broadcasts_only_and_become_quiet() {
 }
 
 #[test]
-fn a_plain_node_is_observed_declared_dead_and_returns() {
+fn plain_node_dies_and_rejoins() {
     let mut net = Net::cluster(4, |config| Config {
         evict: true,
         ..config
@@ -148,7 +148,7 @@ fn a_plain_node_is_observed_declared_dead_and_returns() {
 /// The timing profile promises this. The tests with real nodes freeze one node of the same mesh,
 /// but there the time also depends on the machine.
 #[test]
-fn a_frozen_node_of_any_kind_is_known_to_all_within_three_seconds() {
+fn freeze_is_detected_within_three_seconds() {
     for (seed, victim) in (0..100).flat_map(|seed| ["n1@h", "p@h"].map(|victim| (seed, victim))) {
         let mut net = Net::cluster(4, |config| Config {
             evict: true,
@@ -178,7 +178,7 @@ fn a_frozen_node_of_any_kind_is_known_to_all_within_three_seconds() {
 }
 
 #[test]
-fn a_restart_of_all_converges_and_no_newborn_is_taken_for_dead() {
+fn full_restart_converges_without_false_deaths() {
     let mut net = Net::cluster(16, |config| config);
     for number in 0..16 {
         net.kill(&Net::name(number));
@@ -202,7 +202,7 @@ fn a_restart_of_all_converges_and_no_newborn_is_taken_for_dead() {
 }
 
 #[test]
-fn both_halves_of_a_cut_network_evict_nobody_and_merge_again() {
+fn even_partition_heals_without_evictions() {
     let mut net = Net::cluster(8, |config| Config {
         evict: true,
         ..config
@@ -232,7 +232,7 @@ fn both_halves_of_a_cut_network_evict_nobody_and_merge_again() {
 /// guardian may be one of those two, and be detected a second after the other. Another guardian
 /// must then notify the plain node of the first death.
 #[test]
-fn a_plain_node_of_the_greater_side_loses_all_of_the_smaller_one() {
+fn majority_plain_node_disconnects_from_minority() {
     for (seed, one, other) in (0..20).flat_map(|seed| {
         let pairs = (0..5).flat_map(|one| (0..one).map(move |other| (one, other)));
         pairs.map(move |(one, other)| (seed, one, other))
@@ -265,7 +265,7 @@ fn a_plain_node_of_the_greater_side_loses_all_of_the_smaller_one() {
 }
 
 #[test]
-fn a_plain_node_behind_one_cut_link_is_witnessed_by_the_others() {
+fn plain_node_survives_one_cut_link() {
     let mut net = Net::cluster(4, |config| Config {
         evict: true,
         ..config
@@ -312,7 +312,7 @@ fn equal_tables_cost_one_small_message() {
 }
 
 #[test]
-fn a_plain_node_that_no_guardian_can_reach_is_seen_by_the_others() {
+fn plain_node_survives_unreachable_guardians() {
     let mut net = Net::cluster(8, |config| Config {
         evict: true,
         ..config

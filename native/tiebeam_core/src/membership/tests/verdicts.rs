@@ -62,7 +62,7 @@ fn evictions(ready: &Ready) -> usize {
 }
 
 #[test]
-fn a_silent_member_is_evicted_when_all_evidence_agrees() {
+fn silent_member_is_evicted() {
     for silence in [Some(7), None] {
         let mut a = suspecting(evicting(), silence);
         let verdict = run_verdict(&mut a, &OTHERS, silence);
@@ -78,7 +78,7 @@ fn a_silent_member_is_evicted_when_all_evidence_agrees() {
 }
 
 #[test]
-fn bytes_on_its_connection_are_a_veto_and_silence_is_judged_anew() {
+fn connection_traffic_vetoes_eviction() {
     let mut a = suspecting(evicting(), Some(7));
     let verdict = run_verdict(&mut a, &OTHERS, Some(8));
     assert_eq!(
@@ -100,7 +100,7 @@ fn bytes_on_its_connection_are_a_veto_and_silence_is_judged_anew() {
 }
 
 #[test]
-fn a_contested_member_refutes_or_its_connection_decides() {
+fn contested_verdict_ends_by_refutation_or_disconnect() {
     let mut a = suspecting(evicting(), Some(7));
     run_verdict(&mut a, &OTHERS, Some(8));
     let recovered = a.received("c@h", message_of(1, 1, Body::Gossip));
@@ -112,7 +112,7 @@ fn a_contested_member_refutes_or_its_connection_decides() {
 }
 
 #[test]
-fn eviction_can_be_switched_off() {
+fn eviction_can_be_disabled() {
     let mut a = suspecting(config("a@h"), Some(7));
     let verdict = run_verdict(&mut a, &OTHERS, Some(7));
     assert_eq!(notices(&verdict), ["contested c@h: eviction is disabled"]);
@@ -120,7 +120,7 @@ fn eviction_can_be_switched_off() {
 }
 
 #[test]
-fn a_node_that_hears_no_majority_evicts_nobody() {
+fn minority_never_evicts() {
     let mut a = suspecting(evicting(), Some(7));
     let verdict = run_verdict(&mut a, &["b@h"], Some(7));
     assert_eq!(
@@ -133,7 +133,7 @@ fn a_node_that_hears_no_majority_evicts_nobody() {
 }
 
 #[test]
-fn a_suspect_whose_node_runs_on_without_tiebeam_has_left() {
+fn suspect_without_cluster_process_has_left() {
     let mut a = suspecting(evicting(), Some(7));
     let node = name("c@h");
     let output = a.step(Event::NoProcess { node: node.clone() });
@@ -147,7 +147,7 @@ fn a_suspect_whose_node_runs_on_without_tiebeam_has_left() {
 }
 
 #[test]
-fn a_node_that_stood_still_evicts_nobody() {
+fn stalled_node_never_evicts() {
     let mut a = suspecting(evicting(), Some(7));
     a.now += 3_000;
     a.step(Event::Woke);
@@ -159,7 +159,7 @@ fn a_node_that_stood_still_evicts_nobody() {
 }
 
 #[test]
-fn of_two_members_none_evicts_the_other() {
+fn two_member_cluster_never_evicts() {
     let mut a = Node::with_members(evicting(), &["c@h"]);
     let mut all = Ready::default();
     let node = name("c@h");
@@ -187,7 +187,7 @@ fn of_two_members_none_evicts_the_other() {
 }
 
 #[test]
-fn a_death_heard_from_others_is_judged_by_the_same_rules() {
+fn gossiped_death_follows_eviction_rules() {
     let mut a = suspecting(evicting(), Some(7));
     let dead = || gossip([update("c@h", 1, 0, Claim::Dead)]);
     a.received("b@h", dead());
@@ -237,7 +237,7 @@ pub(super) fn connect_plain(a: &mut Node, node: &str) {
 }
 
 #[test]
-fn a_silent_visible_node_is_observed_and_a_hidden_one_is_not() {
+fn only_visible_plain_nodes_are_observed() {
     let mut a = Node::new(config("a@h"));
     connect_plain(&mut a, "p@h");
     let p = a.member("p@h");
@@ -255,7 +255,7 @@ fn a_silent_visible_node_is_observed_and_a_hidden_one_is_not() {
 }
 
 #[test]
-fn a_node_that_speaks_after_all_is_the_same_member() {
+fn plain_node_upgrades_to_full_member() {
     let mut a = Node::new(config("a@h"));
     connect_plain(&mut a, "p@h");
     let after_hello = a.received("p@h", hello("p@h", 5, 0));
@@ -274,7 +274,7 @@ fn a_node_that_speaks_after_all_is_the_same_member() {
 }
 
 #[test]
-fn an_answer_to_anybody_ends_the_suspicion_of_a_plain_node() {
+fn any_ack_clears_plain_node_suspicion() {
     let mut a = Node::with_members(evicting(), &OTHERS);
     connect_plain(&mut a, "p@h");
     let suspicion = Update {
@@ -299,7 +299,7 @@ fn an_answer_to_anybody_ends_the_suspicion_of_a_plain_node() {
 }
 
 #[test]
-fn a_helper_observes_a_plain_node_for_another() {
+fn relay_probes_plain_node() {
     let mut a = Node::with_members(config("a@h"), &OTHERS);
     connect_plain(&mut a, "p@h");
     let node = name("p@h");
@@ -321,7 +321,7 @@ fn a_helper_observes_a_plain_node_for_another() {
 }
 
 #[test]
-fn one_guardian_alone_cannot_declare_a_plain_node_dead() {
+fn plain_node_verdict_needs_multiple_guardians() {
     let mut a = Node::with_members(evicting(), &OTHERS);
     connect_plain(&mut a, "p@h");
     let suspicion = Update {
@@ -357,7 +357,7 @@ fn one_guardian_alone_cannot_declare_a_plain_node_dead() {
 }
 
 #[test]
-fn nobody_is_evicted_while_a_plain_node_cannot_be_told() {
+fn unreachable_plain_node_blocks_eviction() {
     let mut a = Node::with_members(evicting(), &["b@h", "c@h", "d@h", "e@h"]);
     let plain = Update {
         kind: Kind::Plain,
@@ -376,7 +376,7 @@ fn nobody_is_evicted_while_a_plain_node_cannot_be_told() {
 }
 
 #[test]
-fn the_guardians_tell_a_plain_node_to_disconnect() {
+fn guardians_make_plain_node_disconnect() {
     let mut reported = 0;
     for me in ["a@h", "b@h", "d@h", "e@h"] {
         let all_nodes = ["a@h", "b@h", "c@h", "d@h", "e@h"];

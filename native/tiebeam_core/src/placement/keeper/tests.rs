@@ -157,7 +157,7 @@ fn reply(result: Result<(), Refusal>) -> Action {
 }
 
 #[test]
-fn slots_are_claimed_once_nothing_changes_and_somebody_leads() {
+fn claims_await_stable_view_and_leader() {
     let mut driver = Driver::new(settings(4));
     driver.seen.led = false;
     assert_eq!(driver.wait(SETTLE), []);
@@ -175,7 +175,7 @@ fn slots_are_claimed_once_nothing_changes_and_somebody_leads() {
 }
 
 #[test]
-fn nothing_moves_while_the_settings_differ() {
+fn settings_mismatch_blocks_moves() {
     let mut driver = Driver::new(settings(4));
     driver.seen.alike = false;
     let mismatch = Action::Warn(Warning::Unlike);
@@ -186,7 +186,7 @@ fn nothing_moves_while_the_settings_differ() {
 }
 
 #[test]
-fn only_some_claims_are_asked_for_at_a_time() {
+fn concurrent_claims_are_bounded() {
     let mut driver = Driver::new(settings(300));
     let first = claimed(&driver.wait(SETTLE));
     assert_eq!(first.len(), MAX_PENDING_CLAIMS);
@@ -194,7 +194,7 @@ fn only_some_claims_are_asked_for_at_a_time() {
 }
 
 #[test]
-fn a_slot_is_given_back_after_its_end() {
+fn slot_is_released_after_runner_exits() {
     let mut driver = Driver::with_slots(settings(2));
     let other = Participant::default();
     driver.seen.participants.insert(node("b@h"), other);
@@ -229,7 +229,7 @@ fn a_slot_is_given_back_after_its_end() {
 }
 
 #[test]
-fn a_runner_that_takes_too_long_is_killed() {
+fn slow_runner_is_killed() {
     let mut settings = settings(1);
     settings.limits = Limits {
         start: Some(Duration::from_secs(30)),
@@ -252,7 +252,7 @@ fn a_runner_that_takes_too_long_is_killed() {
 }
 
 #[test]
-fn a_lost_slot_ends_before_others_may_have_it() {
+fn lost_slot_stops_before_reassignment() {
     let mut driver = Driver::with_slots(settings(2));
     let lose = |slot| Event::Lost {
         slot,
@@ -273,7 +273,7 @@ fn a_lost_slot_ends_before_others_may_have_it() {
 /// The loss may be that of an earlier claim with the same token. The node would then wait for a
 /// claim that it holds itself.
 #[test]
-fn a_grant_whose_loss_was_told_starts_nothing_and_is_given_back() {
+fn already_lost_grant_is_released() {
     let mut driver = Driver::new(settings(1));
     driver.wait(SETTLE);
     driver.handle(Event::Lost { slot: 0, token: 5 });
@@ -290,7 +290,7 @@ fn a_grant_whose_loss_was_told_starts_nothing_and_is_given_back() {
 /// The cluster server crashed on the only node of an in-memory Raft group. Its successor reports
 /// the old claim's loss after the slot was requested again, and restarts the token sequence.
 #[test]
-fn a_late_loss_of_an_earlier_claim_stops_no_new_one() {
+fn stale_loss_spares_new_claim() {
     let mut driver = Driver::new(settings(1));
     driver.wait(SETTLE);
     driver.handle(Event::Lost { slot: 0, token: 11 });
@@ -298,7 +298,7 @@ fn a_late_loss_of_an_earlier_claim_stops_no_new_one() {
 }
 
 #[test]
-fn a_refused_claim_is_asked_for_again() {
+fn rejected_claim_is_retried() {
     let mut driver = Driver::new(settings(1));
     assert_eq!(claimed(&driver.wait(SETTLE)), [0]);
     let refuse = |reason| Event::Refused {
@@ -318,7 +318,7 @@ fn a_refused_claim_is_asked_for_again() {
 }
 
 #[test]
-fn a_runner_that_fails_is_started_again_until_it_fails_too_often() {
+fn failed_runner_restarts_up_to_limit() {
     let mut driver = Driver::with_slots(Settings {
         restarts: (2, Duration::from_secs(5)),
         ..settings(2)
@@ -353,7 +353,7 @@ fn a_runner_that_fails_is_started_again_until_it_fails_too_often() {
 }
 
 #[test]
-fn a_drained_node_takes_nothing_any_more() {
+fn drained_node_claims_no_slots() {
     let mut driver = Driver::new(settings(2));
     driver.wait(SETTLE);
     driver.grant(0, 1);
@@ -383,7 +383,7 @@ fn a_drained_node_takes_nothing_any_more() {
 }
 
 #[test]
-fn the_end_does_not_wait_for_ever() {
+fn shutdown_times_out() {
     let mut driver = Driver::with_slots(settings(1));
     assert_eq!(driver.handle(Event::Stop), [release(0, Reason::Shutdown)]);
     assert_eq!(driver.wait(Duration::from_secs(5)), [kill(0, true)]);
@@ -392,7 +392,7 @@ fn the_end_does_not_wait_for_ever() {
 }
 
 #[test]
-fn a_node_that_cannot_have_claims_leaves_its_share_to_the_others() {
+fn node_unable_to_claim_yields_its_share() {
     let mut driver = Driver::with_slots(settings(2));
     let eligible = |driver: &mut Driver, eligible| {
         driver.seen.able = eligible;
@@ -413,7 +413,7 @@ fn a_node_that_cannot_have_claims_leaves_its_share_to_the_others() {
 }
 
 #[test]
-fn orders_change_what_is_published() {
+fn admin_requests_update_published_state() {
     let mut driver = Driver::with_slots(settings(2));
     let mut submit = |request| driver.admin_request(request);
     assert_eq!(submit(Order::Pin(2)), [reply(Err(Refusal::NoSuchSlot))]);
@@ -440,7 +440,7 @@ fn orders_change_what_is_published() {
 }
 
 #[test]
-fn an_order_to_rebalance_waits_for_nothing() {
+fn requested_rebalance_starts_immediately() {
     let mut driver = Driver::with_slots(settings(2));
     let other = Participant::default();
     driver.seen.participants.insert(node("b@h"), other);
@@ -452,7 +452,7 @@ fn an_order_to_rebalance_waits_for_nothing() {
 }
 
 #[test]
-fn followers_are_told_once_nothing_changes() {
+fn subscribers_are_notified_after_settling() {
     let mut driver = Driver::new(Settings {
         followers: 1,
         ..settings(2)
@@ -473,7 +473,7 @@ fn followers_are_told_once_nothing_changes() {
 }
 
 #[test]
-fn a_slot_without_claims_outlives_the_cluster() {
+fn eventual_slot_survives_cluster_exit() {
     let mut driver = Driver::new(Settings {
         sharing: Sharing::Local,
         ..settings(1)
@@ -512,7 +512,7 @@ fn a_slot_without_claims_outlives_the_cluster() {
 }
 
 #[test]
-fn claims_end_with_the_cluster() {
+fn cluster_exit_drops_claims() {
     let mut driver = Driver::with_slots(settings(2));
     let lost = [0, 1].map(|slot| release(slot, Reason::Lost));
     driver.served = false;
@@ -526,7 +526,7 @@ fn claims_end_with_the_cluster() {
 }
 
 #[test]
-fn the_tables_are_read_at_most_ten_times_a_second() {
+fn table_reads_are_rate_limited() {
     let mut driver = Driver::with_slots(settings(2));
     let mut polls = 0;
     for _ in 0..1000 {
@@ -541,7 +541,7 @@ fn the_tables_are_read_at_most_ten_times_a_second() {
 }
 
 #[test]
-fn a_standby_waits_for_its_claim_and_leaves_it_to_the_others() {
+fn standby_queues_for_claim_and_yields() {
     let cooldown = Duration::from_secs(5);
     let mut driver = Driver::new(Settings {
         sharing: Sharing::Standby { cooldown },
@@ -601,7 +601,7 @@ fn a_standby_waits_for_its_claim_and_leaves_it_to_the_others() {
 }
 
 #[test]
-fn a_name_is_given_back_although_the_server_ends_meanwhile() {
+fn name_is_released_despite_server_exit() {
     let cooldown = Duration::from_secs(5);
     let mut driver = Driver::new(Settings {
         sharing: Sharing::Eventual { cooldown },
@@ -618,7 +618,7 @@ fn a_name_is_given_back_although_the_server_ends_meanwhile() {
 }
 
 #[test]
-fn without_a_line_the_tables_tell_who_is_next() {
+fn eventual_successor_follows_from_tables() {
     let cooldown = Duration::from_secs(5);
     let others = ["b@h", "c@h"].map(node);
     let mut driver = Driver::new(Settings {
@@ -698,7 +698,7 @@ fn relocate(driver: &mut Driver) -> Vec<Action> {
 }
 
 #[test]
-fn a_node_that_hands_a_slot_on_is_cordoned_for_a_growing_time() {
+fn failure_handoff_cordons_with_backoff() {
     let mut driver = with_peer(Participant::default());
     let cordoned = Participant {
         cordoned: true,
@@ -717,7 +717,7 @@ fn a_node_that_hands_a_slot_on_is_cordoned_for_a_growing_time() {
 }
 
 #[test]
-fn a_node_backs_off_only_while_another_one_takes_slots() {
+fn backoff_requires_another_eligible_node() {
     let cordoned = Participant {
         cordoned: true,
         ..Participant::default()
@@ -733,7 +733,7 @@ fn a_node_backs_off_only_while_another_one_takes_slots() {
 }
 
 #[test]
-fn an_eager_node_claims_a_released_slot_without_settling_again() {
+fn eager_node_claims_released_slot_immediately() {
     for (is_eager, expected) in [(false, 0), (true, 1)] {
         let mut driver = Driver::new(settings(2));
         if is_eager {
@@ -751,7 +751,7 @@ fn an_eager_node_claims_a_released_slot_without_settling_again() {
 }
 
 #[test]
-fn failed_partition_restarts_under_a_new_claim() {
+fn failed_partition_restarts_under_new_claim() {
     let mut driver = Driver::with_slots(settings(1));
     driver.reconciler = driver.reconciler.supervising();
     let actions = driver.handle(Event::Ended(0));
@@ -765,7 +765,7 @@ fn failed_partition_restarts_under_a_new_claim() {
 }
 
 #[test]
-fn stopping_partition_is_killed_only_after_several_timeouts() {
+fn stopping_partition_is_killed_after_several_timeouts() {
     let timeout = settings(1).limits.release;
     let mut driver = Driver::with_slots(settings(1));
     driver.reconciler = driver.reconciler.supervising();
@@ -775,7 +775,7 @@ fn stopping_partition_is_killed_only_after_several_timeouts() {
 }
 
 #[test]
-fn unable_node_releases_its_slots_once_it_has_a_successor() {
+fn unable_node_releases_slots_to_successor() {
     let mut driver = Driver::with_slots(settings(2));
     driver.seen.able = false;
     driver.handle(Event::Changed);

@@ -67,7 +67,7 @@ fn restart_types_follow_otp() {
 }
 
 #[test]
-fn a_move_deletes_only_a_child_that_has_finished() {
+fn move_deletes_only_finished_children() {
     let [me] = nodes(["a@h"]);
     let mut context = context(&me, &[]);
     context.restart = Restart::Transient;
@@ -84,7 +84,7 @@ fn a_move_deletes_only_a_child_that_has_finished() {
 }
 
 #[test]
-fn conflicts_and_missing_code_never_delete_a_child() {
+fn conflicts_and_missing_code_never_delete_child() {
     let [me] = nodes(["a@h"]);
     let mut context = context(&me, &[]);
     context.restart = Restart::Transient;
@@ -94,7 +94,7 @@ fn conflicts_and_missing_code_never_delete_a_child() {
 }
 
 #[test]
-fn ignore_is_final_unless_another_copy_may_have_the_name() {
+fn ignore_is_final_without_name_conflict() {
     let [me] = nodes(["a@h"]);
     let context = context(&me, &[]);
     assert_eq!(first(Exit::Ignored, &context), Some((Verdict::Abandon, 30)));
@@ -108,7 +108,7 @@ fn ignore_is_final_unless_another_copy_may_have_the_name() {
 }
 
 #[test]
-fn a_child_is_given_up_only_after_it_failed_on_every_node() {
+fn child_is_abandoned_after_failing_everywhere() {
     let [a, b, c] = nodes(["a@h", "b@h", "c@h"]);
     for (exit, seconds) in [(Exit::Crashed, 2), (Exit::StartFailed, 35)] {
         let mut failed_on = Vec::new();
@@ -126,7 +126,7 @@ fn a_child_is_given_up_only_after_it_failed_on_every_node() {
 }
 
 #[test]
-fn slow_failing_starts_exceed_the_limit() {
+fn slow_failing_starts_exceed_limit() {
     let [me, peer] = nodes(["a@h", "b@h"]);
     let peers = [peer];
     let (mut history, context) = (History::default(), context(&me, &peers));
@@ -137,7 +137,7 @@ fn slow_failing_starts_exceed_the_limit() {
 }
 
 #[test]
-fn a_crashing_child_moves_healthy_siblings_only_after_the_grace_period() {
+fn crashing_child_moves_siblings_after_grace_period() {
     let [me, peer] = nodes(["a@h", "b@h"]);
     let peers = [peer];
     let mut context = context(&me, &peers);
@@ -150,7 +150,7 @@ fn a_crashing_child_moves_healthy_siblings_only_after_the_grace_period() {
 }
 
 #[test]
-fn a_child_that_never_runs_stops_moving_its_partition() {
+fn unstartable_child_stops_moving_its_partition() {
     let [me, peer] = nodes(["a@h", "b@h"]);
     let peers = [peer];
     let mut history = History::new(vec![me.clone(); 100]);
@@ -159,7 +159,7 @@ fn a_child_that_never_runs_stops_moving_its_partition() {
 }
 
 #[test]
-fn a_healthy_run_clears_the_history() {
+fn healthy_run_clears_history() {
     let [me, peer] = nodes(["a@h", "b@h"]);
     let mut history = History::new(vec![peer]);
     let mut context = context(&me, &[]);
@@ -171,7 +171,7 @@ fn a_healthy_run_clears_the_history() {
 }
 
 #[test]
-fn a_state_that_no_node_can_use_is_dropped_instead_of_the_child() {
+fn unusable_state_is_dropped_before_child() {
     let [me] = nodes(["a@h"]);
     let (mut history, mut context) = (History::default(), context(&me, &[]));
     context.has_state = true;
@@ -181,7 +181,7 @@ fn a_state_that_no_node_can_use_is_dropped_instead_of_the_child() {
 }
 
 #[test]
-fn the_older_copy_stays() {
+fn older_copy_stays() {
     assert!(replaces(Some(SECOND), Duration::ZERO));
     assert!(!replaces(Some(SECOND), SECOND));
     assert!(!replaces(Some(Duration::ZERO), SECOND));
@@ -189,7 +189,7 @@ fn the_older_copy_stays() {
 }
 
 #[test]
-fn the_steps_of_a_release_fit_its_timeout() {
+fn release_steps_fit_timeout() {
     for timeout in [SECOND, Duration::from_micros(u64::MAX)] {
         let plan = ReleasePlan::new(timeout);
         let steps = [plan.starts, plan.replies, plan.states, plan.store, timeout];
@@ -198,7 +198,7 @@ fn the_steps_of_a_release_fit_its_timeout() {
 }
 
 #[test]
-fn only_calls_that_were_not_handled_are_retried() {
+fn only_unhandled_calls_are_retried() {
     use CallFailure::*;
     let failures = [NotDelivered, NoReceipt, Exited, Killed, Disconnected];
     let expected = [true, true, false, false, false];

@@ -584,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_byte_by_byte() {
+    fn operation_matches_golden_bytes() {
         let message = Message::Operations {
             instance_id: INSTANCE_ID,
             from: 10,
@@ -605,13 +605,13 @@ mod tests {
     }
 
     #[test]
-    fn older_nodes_read_the_same_bytes() {
+    fn encoding_is_backward_compatible() {
         let vectors = include_str!("../../../vectors/registry.txt");
         assert_unchanged(vectors, samples().iter().map(encode));
     }
 
     #[test]
-    fn a_message_cut_anywhere_is_no_other_message() {
+    fn truncated_message_is_rejected() {
         for message in samples() {
             let bytes = encode(&message);
             for cut in 0..bytes.len() {
@@ -626,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_item_fits_behind_a_full_chunk() {
+    fn largest_item_fits_after_full_chunk() {
         use crate::registry::key::{MAX_NAME_BYTES, MAX_SCOPE_BYTES};
         let node = NodeName::parse(&("ÿ".repeat(250) + "@host")).unwrap();
         let claimant = Claimant {

@@ -67,7 +67,7 @@ fn settle(world: &mut World) {
 }
 
 #[test]
-fn what_is_sent_grows_with_the_difference_and_not_with_the_table() {
+fn rejoin_traffic_scales_with_difference() {
     for (names, changed, log, max_bytes) in [
         // Without changes, a few small messages are enough.
         (10_000, 0, MAX_LOG, 1000),

@@ -43,7 +43,7 @@ fn register_all(owner: &mut Node, names: Range<usize>) -> Ready {
 }
 
 #[test]
-fn a_reminder_causes_no_replay_unless_a_message_was_lost() {
+fn reminder_replays_only_after_loss() {
     for lost in [false, true] {
         let (mut owner, mut peer) = pair();
         let first = register_all(&mut owner, 0..1);
@@ -66,7 +66,7 @@ fn a_reminder_causes_no_replay_unless_a_message_was_lost() {
 }
 
 #[test]
-fn replication_resumes_after_a_stale_request_without_a_reminder() {
+fn replication_resumes_after_stale_request() {
     // From less than one window to several.
     for in_flight in [1, 500, 2_000, 5_000] {
         let (mut owner, mut peer) = pair();

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn round_robin_passes_over_those_that_are_full_or_gone() {
+    fn round_robin_skips_unavailable_workers() {
         let mut balancer = balancer(Balance::RoundRobin);
         let loads = [Some(0), None, Some(5), Some(4)];
         let chosen: Vec<_> = (0..4)
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn least_loaded_takes_the_least_and_spreads_the_rest() {
+    fn least_loaded_picks_minimum_and_rotates_ties() {
         let mut balancer = balancer(Balance::LeastLoaded);
         let loads = [Some(3), Some(1), Some(2)];
         assert_eq!(balancer.choose(3, 10, |worker| loads[worker]), Ok(1));
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_reaches_every_worker() {
+    fn random_reaches_every_worker() {
         let mut balancer = balancer(Balance::Random);
         let mut counts = [0; 4];
         for _ in 0..4_000 {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_chosen_where_all_are_full_and_where_none_runs() {
+    fn full_or_empty_pool_picks_none() {
         for balance in [Balance::RoundRobin, Balance::Random, Balance::LeastLoaded] {
             let mut balancer = balancer(balance);
             let full = balancer.choose(3, 2, |worker| (worker > 0).then_some(2));

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_for_the_disk_is_written_at_once_and_in_order() {
+    async fn queued_writes_are_batched_in_order() {
         let (release, held) = std::sync::mpsc::channel::<()>();
         let batches = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&batches);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_confirmed_after_a_write_that_failed() {
+    async fn failed_write_stops_acknowledgements() {
         let mut count = 0;
         let thread = Thread::start(move |_| {
             count += 1;
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_disk_all_is_confirmed_at_once() {
+    async fn diskless_writes_are_acknowledged_immediately() {
         let mut opened = Writer::memory();
         let event = opened.writer.write(disk(7)).expect("an event");
         assert_eq!(token(event), 7);

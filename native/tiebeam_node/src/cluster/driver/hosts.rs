@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_that_is_slow_to_close_its_port_is_found_gone() {
+    async fn slowly_closing_port_is_detected() {
         // Under load, the 100 ms sleep can outlast the probe.
         for _ in 0..20 {
             if let Event::Gone { creation: 7, .. } = probe_slow_exit().await {

@@ -47,7 +47,7 @@ async fn next_reply(process: &mut Process) -> Reference {
 }
 
 #[test]
-fn a_member_speaks_for_itself_alone() {
+fn member_cannot_spoof_sender() {
     let bytes = Term::binary("words");
     let message = Term::tuple([Term::atom("$tiebeam"), Term::atom("c@h"), bytes]);
     let decoded = peer_message(&message, &Atom::of("b@h"));
@@ -59,7 +59,7 @@ fn a_member_speaks_for_itself_alone() {
 /// A node with a million names sends a thousand per message. Handling 64 such messages in one step
 /// would stall the node.
 #[tokio::test]
-async fn long_messages_are_taken_a_few_at_a_time() {
+async fn large_messages_are_handled_in_bounded_batches() {
     let node = start("a", None).await;
     let mut process = node.spawn_anonymous().unwrap();
     for length in [10, 30_000] {
@@ -83,7 +83,7 @@ async fn long_messages_are_taken_a_few_at_a_time() {
 }
 
 #[tokio::test]
-async fn the_kernel_of_a_connected_node_answers_and_no_other_is_asked() {
+async fn kernel_probes_target_only_connected_nodes() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
     let name = NodeName::parse("a@127.0.0.1").unwrap();
@@ -120,7 +120,7 @@ async fn the_kernel_of_a_connected_node_answers_and_no_other_is_asked() {
 }
 
 #[tokio::test]
-async fn questions_without_an_answer_are_forgotten_the_oldest_first() {
+async fn oldest_unanswered_probes_are_evicted() {
     let a = start("a", None).await;
     let b = start("b", Some(&a)).await;
     let name = NodeName::parse("a@127.0.0.1").unwrap();
@@ -148,7 +148,7 @@ async fn questions_without_an_answer_are_forgotten_the_oldest_first() {
 }
 
 #[tokio::test]
-async fn so_many_processes_subscribe_and_no_more() {
+async fn subscribers_are_bounded() {
     let node = start("a", None).await;
     let mut driver = node.spawn_anonymous().unwrap();
     let mut subscribers = Subscribers::default();
@@ -190,7 +190,7 @@ async fn so_many_processes_subscribe_and_no_more() {
 }
 
 #[tokio::test]
-async fn a_machine_that_was_suspended_says_so() {
+async fn host_suspension_is_reported() {
     let node = start("a", None).await;
     let cluster = node.cluster(ClusterConfig::fast()).await.unwrap();
     let mut events = cluster.subscribe();

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_claim_that_is_freed_leaves_a_later_one() {
+    fn stale_release_keeps_newer_claim() {
         let replica = Replica::default();
         let name = || b"n".to_vec();
         let claimed = |token| Row::Claimed {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_is_a_pid_and_its_metadata() {
+    fn holder_decodes_pid_and_metadata() {
         for bad in [&b""[..], b"x", &[131, 97, 1]] {
             assert_eq!(holder(bad), None);
         }

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_handle_hears_at_once_how_much_it_missed() {
+    fn lagging_watcher_gets_missed_count_immediately() {
         let (sender, mut receiver) = channel(false);
         let max = MAX_CHANGES as u64;
         for revision in 0..max + 5 {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_strict_channel_drops_nothing() {
+    fn strict_channel_drops_nothing() {
         let (sender, mut receiver) = channel(true);
         let mut sent = 0;
         while sender.send(change(sent)) {

@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_a_filter_says_must_hold() {
+    fn filter_requires_all_conditions() {
         let api = service("api", &["http", "json"], Status::Alive);
         let slow = service("api", &["http"], Status::Suspect);
         let filters = [
@@ -466,7 +466,7 @@ mod tests {
 
     /// Any node may join a group with any metadata.
     #[test]
-    fn metadata_that_is_none_of_a_service_says_nothing() {
+    fn non_service_metadata_is_ignored() {
         let texts = [
             "nil",
             "7",

@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_counted_by_scope_and_go_with_their_owner_alone() {
+    fn names_are_scoped_and_removed_only_by_owner() {
         let table = Table::default();
         let encoded_pid = |id| pid_bytes(&pid(id));
         let on_a = changes(
@@ -516,7 +516,7 @@ mod tests {
     /// Without sharing, poor memory locality makes listing a large group 42 times slower than
     /// listing one a tenth of its size.
     #[test]
-    fn members_share_the_metadata_that_they_have_in_common() {
+    fn equal_member_metadata_is_shared() {
         let table = Table::default();
         let joins = (1..4).map(|id| join("g", &pid(id)));
         apply(&table, &changes("a@h", joins));
@@ -531,7 +531,7 @@ mod tests {
 
     /// A peer can send arbitrary bytes as a pid.
     #[test]
-    fn what_is_no_pid_is_no_row() {
+    fn invalid_pid_adds_no_row() {
         let table = Table::default();
         let name = Name::from("one");
         let good = register("s", "one", pid_bytes(&pid(1)));
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_a_name_is_woken_and_leaves_nothing_behind() {
+    async fn name_waiter_wakes_without_leaking() {
         let table = Arc::new(Table::default());
         let wait = |name: &'static str| {
             let table = Arc::clone(&table);

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_rapid_two_way_traffic_starts_a_lease() {
+    fn only_rapid_two_way_traffic_starts_lease() {
         for (gap, reply, expected) in [
             (MAX_GAP, 9, true),
             (2 * MAX_GAP, 9, false),
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn only_consecutive_slow_handlers_end_a_lease() {
+    fn only_consecutive_slow_handlers_end_lease() {
         let (mut now, mut written) = (Instant::now(), 0);
         let mut exchanges = Exchanges::new(now);
         let retained = [2, 2, 1, 2, 2, 2].map(|time| {

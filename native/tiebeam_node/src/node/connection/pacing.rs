@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_of_small_messages_is_paused_after_20_ms_and_as_long_as_it_lasts() {
+    fn sustained_small_messages_are_paced() {
         let mut now = Instant::now();
         let mut pacing = Pacing::new(now);
         let pace = 5 * MICROSECOND;
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_slow_stream_nor_large_reads_are_paused() {
+    fn slow_streams_and_large_reads_are_unpaced() {
         let second = Duration::from_secs(1);
         for (pace, read) in [(2 * MAX_RUN_DURATION / RUN, 71), (5 * MICROSECOND, SMALL)] {
             let mut now = Instant::now();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_begins_anew_after_a_silence() {
+    fn idle_period_resets_pacing() {
         for last in [71, SMALL] {
             let mut now = Instant::now();
             let mut pacing = Pacing::new(now);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conversation_is_never_paused() {
+    fn request_reply_traffic_is_unpaced() {
         let mut now = Instant::now();
         let mut pacing = Pacing::new(now);
         for read in 0..100_000 {

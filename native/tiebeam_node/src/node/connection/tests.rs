@@ -179,7 +179,7 @@ fn noproc() -> Option<Term> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_monitor_on_nobody_is_answered_noproc() {
+async fn monitoring_missing_process_returns_noproc() {
     let mut fixture = Fixture::new();
     let (from, reference) = (fixture.theirs(1), fixture.reference(1));
     for target in [
@@ -214,7 +214,7 @@ async fn a_monitor_on_nobody_is_answered_noproc() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_to_nobody_is_answered_by_an_exit() {
+async fn linking_missing_process_returns_exit() {
     let mut fixture = Fixture::new();
     let from = fixture.theirs(1);
     let to = Pid {
@@ -239,7 +239,7 @@ async fn a_link_to_nobody_is_answered_by_an_exit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unlink_is_acknowledged_even_without_a_link() {
+async fn unlink_without_link_is_acknowledged() {
     let mut fixture = Fixture::new();
     let from = fixture.theirs(1);
     let to = Pid {
@@ -263,7 +263,7 @@ async fn an_unlink_is_acknowledged_even_without_a_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_death_tells_links_before_monitors() {
+async fn exit_notifies_links_before_monitors() {
     let mut fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     let (from, reference) = (fixture.theirs(1), fixture.reference(1));
@@ -309,7 +309,7 @@ async fn a_death_tells_links_before_monitors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn kill_cannot_be_trapped_and_is_seen_as_killed() {
+async fn kill_is_untrappable_and_becomes_killed() {
     let mut fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     entry.state().trap_exit = true;
@@ -334,7 +334,7 @@ async fn kill_cannot_be_trapped_and_is_seen_as_killed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn kill_over_a_link_is_an_ordinary_reason() {
+async fn linked_kill_reason_is_trappable() {
     let mut fixture = Fixture::new();
     let (entry, mut receiver) = fixture.process();
     entry.state().trap_exit = true;
@@ -363,7 +363,7 @@ async fn kill_over_a_link_is_an_ordinary_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_reply_to_a_spawn_comes_before_anything_of_the_child() {
+async fn spawn_reply_precedes_child_signals() {
     let mut fixture = Fixture::new();
     let router = Arc::clone(&fixture.router);
     fixture.router.set_starter(Box::new(move |spawned| {
@@ -408,7 +408,7 @@ async fn the_reply_to_a_spawn_comes_before_anything_of_the_child() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn signals_in_the_name_of_another_node_close_the_connection() {
+async fn spoofed_sender_closes_connection() {
     let mut fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     let foreign = Pid {
@@ -433,7 +433,7 @@ async fn signals_in_the_name_of_another_node_close_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn signals_to_an_earlier_incarnation_of_the_peer_are_not_sent() {
+async fn signals_to_stale_creation_are_dropped() {
     let mut fixture = Fixture::new();
     let (entry, mut receiver) = fixture.process();
     entry.state().trap_exit = true;
@@ -472,7 +472,7 @@ async fn signals_to_an_earlier_incarnation_of_the_peer_are_not_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_ticks_and_a_silent_peer_is_closed() {
+async fn idle_connection_ticks_and_times_out() {
     let mut fixture = Fixture::new();
     let start = tokio::time::Instant::now();
     for quarter in 1..=3 {
@@ -489,7 +489,7 @@ async fn an_idle_connection_ticks_and_a_silent_peer_is_closed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_vanishes_is_closed_within_a_quarter_more_than_the_tick_time() {
+async fn tick_timeout_has_bounded_delay() {
     for last_activity in [1, 14] {
         let mut fixture = Fixture::new();
         tokio::time::sleep(TICK_TIME / 4 + Duration::from_secs(last_activity)).await;
@@ -505,7 +505,7 @@ async fn a_peer_that_vanishes_is_closed_within_a_quarter_more_than_the_tick_time
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_tick_in_time_keeps_a_peer() {
+async fn timely_tick_keeps_connection() {
     let mut fixture = Fixture::new();
     for _ in 0..10 {
         tokio::time::sleep(TICK_TIME * 9 / 10).await;
@@ -515,7 +515,7 @@ async fn one_tick_in_time_keeps_a_peer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_process_that_does_not_keep_up_ends_and_its_monitors_see_it() {
+async fn mailbox_overflow_exits_process() {
     let mut fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     let (from, reference) = (fixture.theirs(1), fixture.reference(1));
@@ -538,7 +538,7 @@ async fn a_process_that_does_not_keep_up_ends_and_its_monitors_see_it() {
 /// Mailboxes also limit bytes. Otherwise a peer could exhaust the node's memory by sending large
 /// messages faster than they are read.
 #[tokio::test(start_paused = true)]
-async fn a_process_ends_of_large_messages_before_the_memory_does() {
+async fn mailbox_byte_limit_exits_process() {
     let mut fixture = Fixture::new();
     let (slow, _receiver) = fixture.process();
     let (own, _receiver) = fixture.process();
@@ -567,7 +567,7 @@ async fn a_process_ends_of_large_messages_before_the_memory_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_message_does_not_hold_up_other_senders() {
+async fn large_message_does_not_block_other_senders() {
     let mut fixture = Fixture::new();
     let (slow, _keep_slow) = fixture.process();
     let (fast, _keep_fast) = fixture.process();
@@ -596,7 +596,7 @@ async fn a_large_message_does_not_hold_up_other_senders() {
 
 /// The message exceeds even the queue limit for signals that must not be lost.
 #[tokio::test(start_paused = true)]
-async fn one_large_message_does_not_shut_others_out() {
+async fn large_message_does_not_fill_queue() {
     let fixture = Fixture::new();
     let ((slow, _a), (fast, _b)) = (fixture.process(), fixture.process());
     let to = Destination::Pid(fixture.theirs(1));
@@ -618,7 +618,7 @@ async fn one_large_message_does_not_shut_others_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_process_that_sends_large_messages_leaves_room_for_others() {
+async fn bulk_sender_leaves_queue_capacity() {
     let mut fixture = Fixture::after(64 << 20, |_| {});
     let ((slow, _a), (fast, _b)) = (fixture.process(), fixture.process());
     let to = Destination::Pid(fixture.theirs(1));
@@ -662,7 +662,7 @@ async fn a_process_that_sends_large_messages_leaves_room_for_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_refuses_messages_and_says_how_full() {
+async fn full_queue_returns_busy_with_size() {
     let fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     let to = Destination::Pid(fixture.theirs(1));
@@ -686,7 +686,7 @@ async fn a_full_queue_refuses_messages_and_says_how_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_connection_is_told_in_order() {
+async fn disconnect_signals_are_ordered() {
     let fixture = Fixture::new();
     let mut events = fixture.router.subscribe();
     let (entry, mut receiver) = fixture.process();
@@ -748,7 +748,7 @@ fn refuse_large(fixture: &Fixture, control: &Control, payload: &Term) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_hears_of_a_reply_that_is_too_large() {
+async fn oversized_reply_fails_call() {
     let fixture = Fixture::new();
     let alias = fixture.router.make_reference();
     let mut response = fixture.router.wait(alias.clone());
@@ -768,7 +768,7 @@ async fn a_caller_hears_of_a_reply_that_is_too_large() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_function_whose_arguments_are_too_large_is_not_started() {
+async fn oversized_spawn_request_is_rejected() {
     let mut fixture = Fixture::new();
     fixture
         .router
@@ -796,7 +796,7 @@ async fn a_function_whose_arguments_are_too_large_is_not_started() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chain_of_links_dies_without_recursion() {
+async fn link_chain_exits_without_recursion() {
     let fixture = Fixture::new();
     let mut chain = Vec::new();
     for _ in 0..100_000 {
@@ -810,7 +810,7 @@ async fn a_chain_of_links_dies_without_recursion() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn broken_bytes_cost_the_connection_and_nothing_else() {
+async fn malformed_frame_closes_only_its_connection() {
     let mut fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     fixture
@@ -826,7 +826,7 @@ async fn broken_bytes_cost_the_connection_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_death_is_told_after_what_the_dead_have_sent() {
+async fn exit_signal_follows_earlier_messages() {
     let mut fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     let name = Atom::of("name");
@@ -870,7 +870,7 @@ async fn a_death_is_told_after_what_the_dead_have_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_waited_for_the_connection_is_not_sent_to_an_earlier_incarnation() {
+async fn queued_signals_skip_stale_creation() {
     let stale = |id| Pid {
         node: Atom::of("beam@h"),
         id,
@@ -920,7 +920,7 @@ async fn what_waited_for_the_connection_is_not_sent_to_an_earlier_incarnation() 
 
 /// Kills the process from another thread, as a connection's reader would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_death_while_linking_is_told_after_the_link() {
+async fn exit_during_link_follows_link() {
     let mut fixture = Fixture::after(256 << 20, |_| {});
     let rounds: u32 = 2_000;
     let router = Arc::clone(&fixture.router);
@@ -957,7 +957,7 @@ async fn a_death_while_linking_is_told_after_the_link() {
 
 /// Kills the process from another thread, as a connection's reader would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nobody_gets_a_message_of_the_dead() {
+async fn exited_process_sends_nothing() {
     let mut fixture = Fixture::after(256 << 20, |_| {});
     let router = Arc::clone(&fixture.router);
     let to = fixture.theirs(1);
@@ -1012,7 +1012,7 @@ async fn nobody_gets_a_message_of_the_dead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn signals_that_wait_behind_a_large_message_take_room() {
+async fn deferred_signals_count_toward_queue_limit() {
     let fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     let large = Term::from(bytes::Bytes::from(vec![7u8; 2 << 20]));
@@ -1031,7 +1031,7 @@ async fn signals_that_wait_behind_a_large_message_take_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_exit_is_lost_among_many_large_ones() {
+async fn large_exit_signals_are_never_dropped() {
     let mut fixture = Fixture::after(256 << 20, |_| {});
     let reason = Term::from(bytes::Bytes::from(vec![7u8; 70_000]));
     let deaths: u32 = 1_100;
@@ -1050,7 +1050,7 @@ async fn no_exit_is_lost_among_many_large_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_waits_for_a_connection_is_bounded_by_its_size() {
+async fn connect_queue_is_bounded_by_bytes() {
     let mut refused = None;
     let mut fixture = Fixture::after(128 << 20, |router| {
         let (entry, _receiver) = router.new_task_process().unwrap();
@@ -1093,7 +1093,7 @@ async fn what_waits_for_a_connection_is_bounded_by_its_size() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_process_bears_so_many_monitors() {
+async fn monitors_per_process_are_bounded() {
     let mut fixture = Fixture::new();
     let (entry, _receiver) = fixture.process();
     let (from, target) = (fixture.theirs(1), Target::Pid(entry.pid.clone()));
@@ -1117,7 +1117,7 @@ async fn a_process_bears_so_many_monitors() {
 }
 
 #[tokio::test]
-async fn the_monitors_of_a_lost_peer_are_removed_in_one_pass() {
+async fn disconnect_removes_monitors_in_one_pass() {
     let fixture = Fixture::new();
     let mut retained = Vec::new();
     for id in 0..1_000u32 {

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_stops_sends_its_last_reply_whatever_happens_beside() {
+    async fn final_reply_survives_concurrent_calls() {
         let config = Config::new("a@127.0.0.1", Cookie::new("secret")).epmd(EpmdMode::None, 0);
         let node = Node::start(config).await.unwrap();
         for panics in [false, true] {

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_crosses_our_unlink_is_ignored() {
+    fn link_crossing_unlink_is_ignored() {
         let mut links = Links::default();
         links.link(&pid(1));
         let id = links.unlink(&pid(1)).unwrap();
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn linking_again_before_the_acknowledgement_survives_it() {
+    fn relink_survives_unlink_ack() {
         let mut links = Links::default();
         links.link(&pid(1));
         let id = links.unlink(&pid(1)).unwrap();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_of_an_older_unlink_is_ignored() {
+    fn stale_unlink_ack_is_ignored() {
         let mut links = Links::default();
         links.link(&pid(1));
         let first = links.unlink(&pid(1)).unwrap();
@@ -202,7 +202,7 @@ mod tests {
     /// A process relinks while a disconnect is being processed. Its LINK is sent on the next
     /// connection, so the earlier disconnect must not remove the new link.
     #[test]
-    fn what_a_process_does_with_a_lost_link_belongs_to_the_next_connection() {
+    fn relink_during_disconnect_uses_next_connection() {
         let mut links = Links::default();
         links.link(&pid(1));
         assert_eq!(links.lose(|_| true), [pid(1)]);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_over_the_next_connection_outlives_the_loss_of_the_last() {
+    fn new_link_survives_previous_disconnect() {
         let mut links = Links::default();
         links.link(&pid(1));
         links.lose(|_| true);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_link_ends_once() {
+    fn lost_link_fires_once() {
         let mut links = Links::default();
         links.link(&pid(1));
         links.link(&pid(2));
@@ -244,12 +244,12 @@ mod tests {
     }
 
     #[test]
-    fn unlinking_without_a_link_sends_nothing() {
+    fn unlinking_without_link_sends_nothing() {
         assert_eq!(Links::default().unlink(&pid(1)), None);
     }
 
     #[test]
-    fn an_exit_without_a_link_does_not_count() {
+    fn exit_without_link_is_ignored() {
         assert!(!Links::default().exited(&pid(1)));
     }
 }

@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_options_of_otp_are_read() {
+    fn otp_spawn_options_parse() {
         let options = Term::list([
             Term::atom("link"),
             Term::tuple([Term::atom("priority"), Term::atom("high")]),
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn other_options_are_refused() {
+    fn unknown_spawn_options_are_rejected() {
         assert_eq!(read_options(&Term::list([Term::atom("fast")])), None);
         let priority = Term::tuple([Term::atom("priority"), Term::atom("none")]);
         assert_eq!(read_options(&Term::list([priority])), None);

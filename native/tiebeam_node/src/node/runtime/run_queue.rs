@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lanes_take_turns() {
+    fn lanes_run_round_robin() {
         let mut queue = RunQueue::default();
         for (lane, task) in [(2, 'a'), (2, 'b'), (2, 'c'), (0, 'x'), (1, 'y'), (0, 'z')] {
             queue.push(Lane(lane), task);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_function_leaves_threads_for_the_others() {
+    fn one_function_cannot_exhaust_threads() {
         let mut queue = RunQueue::default();
         let mut run = |lane| {
             (0..1000).for_each(|_| queue.push(lane, ()));

@@ -16,7 +16,7 @@ async fn block(until: Arc<std::sync::Mutex<mpsc::Receiver<()>>>) {
 }
 
 #[tokio::test]
-async fn what_blocks_its_thread_delays_itself_alone() {
+async fn blocking_task_delays_only_itself() {
     let schedulers = Schedulers::start(Handle::current(), 2).unwrap();
     let (release, released) = mpsc::channel::<()>();
     let released = Arc::new(std::sync::Mutex::new(released));
@@ -36,7 +36,7 @@ async fn what_blocks_its_thread_delays_itself_alone() {
 /// Two tasks arrive simultaneously, and the scheduler woken for one leaves the other queued.
 #[tokio::test]
 #[ignore = "full tier"]
-async fn nothing_is_forgotten_while_threads_are_blocked() {
+async fn blocked_threads_lose_no_tasks() {
     for _ in 0..500 {
         let schedulers = Schedulers::start(Handle::current(), 2).unwrap();
         let (release, released) = mpsc::channel::<()>();
@@ -52,7 +52,7 @@ async fn nothing_is_forgotten_while_threads_are_blocked() {
 }
 
 #[tokio::test]
-async fn what_a_task_sets_going_does_not_wait_for_it() {
+async fn woken_task_does_not_wait_for_waker() {
     let schedulers = Schedulers::start(Handle::current(), 2).unwrap();
     let (request_tx, request_rx) = oneshot::channel();
     let (reply, reply_rx) = mpsc::channel();
@@ -71,7 +71,7 @@ async fn what_a_task_sets_going_does_not_wait_for_it() {
 }
 
 #[test]
-fn a_task_finds_tokio() {
+fn tasks_run_in_tokio_context() {
     // The application has a single thread, which is busy while the node runs.
     let app_runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -97,7 +97,7 @@ fn a_task_finds_tokio() {
 }
 
 #[tokio::test]
-async fn a_panic_is_told_to_whoever_waits() {
+async fn panic_propagates_to_awaiting_task() {
     let runtime = Runtime::start().unwrap();
     let work = runtime.work(async { panic!("as expected") });
     assert!(tokio::spawn(work).await.unwrap_err().is_panic());
@@ -105,7 +105,7 @@ async fn a_panic_is_told_to_whoever_waits() {
 }
 
 #[tokio::test]
-async fn jobs_that_are_shut_down_have_dropped_what_they_held() {
+async fn shutdown_drops_job_state() {
     struct Held(Arc<AtomicBool>);
     impl Drop for Held {
         fn drop(&mut self) {
@@ -130,7 +130,7 @@ async fn jobs_that_are_shut_down_have_dropped_what_they_held() {
 }
 
 #[tokio::test]
-async fn threads_end_with_the_node() {
+async fn threads_exit_with_node() {
     let schedulers = Schedulers::start(Handle::current(), 2).unwrap();
     schedulers.spawn(async {}).await;
     schedulers.close();

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_woken_once_after_all_messages_of_a_read() {
+    fn wakeups_are_batched_per_read() {
         with_waiting_task(|mailbox, wakeups| {
             batch(|| {
                 (0..100).for_each(|message| mailbox.send(message).unwrap());
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_another_thread_wakes_at_once() {
+    fn cross_thread_message_wakes_immediately() {
         with_waiting_task(|mailbox, wakeups| {
             batch(|| {
                 std::thread::scope(|scope| drop(scope.spawn(|| mailbox.send(1).unwrap())));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_panics_loses_no_wake_up() {
+    fn reader_panic_loses_no_wakeup() {
         with_waiting_task(|mailbox, wakeups| {
             let read = || {
                 mailbox.send(1).unwrap();

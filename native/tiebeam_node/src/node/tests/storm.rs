@@ -715,12 +715,12 @@ async fn storm(lossy: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "full tier"]
-async fn a_storm_leaves_both_nodes_of_one_mind() {
+async fn signal_storm_leaves_nodes_consistent() {
     storm(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "full tier"]
-async fn a_storm_with_lost_connections_leaves_both_nodes_of_one_mind() {
+async fn signal_storm_with_disconnects_stays_consistent() {
     storm(true).await;
 }

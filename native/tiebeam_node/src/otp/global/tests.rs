@@ -75,7 +75,7 @@ fn two_nodes_share_their_names() {
 }
 
 #[test]
-fn nodes_that_dial_each_other_at_once_become_one_mesh_with_one_table() {
+fn simultaneous_dials_converge() {
     seeds(400, |seed, context| {
         let count = 2 + (seed % 6) as usize;
         let mut world = World::new(seed, count, false);
@@ -95,7 +95,7 @@ fn nodes_that_dial_each_other_at_once_become_one_mesh_with_one_table() {
 }
 
 #[test]
-fn two_clusters_that_meet_become_one() {
+fn two_clusters_merge() {
     seeds(200, |seed, context| {
         let count = 4 + (seed % 4) as usize;
         let half = count / 2;
@@ -131,7 +131,7 @@ fn two_clusters_that_meet_become_one() {
 /// nodes then know others that do not know them, until a connection between them closes. No
 /// one-sided message can fix this. It occurs in a handful of 20,000 seeds.
 #[test]
-fn a_node_that_dies_while_partitions_are_joined_leaves_no_lock() {
+fn crash_during_merge_leaks_no_lock() {
     let gaps = Cell::new(0);
     let runs = seeds(400, |seed, context| {
         let count = 3 + (seed % 4) as usize;
@@ -159,7 +159,7 @@ fn a_node_that_dies_while_partitions_are_joined_leaves_no_lock() {
 }
 
 #[test]
-fn nodes_that_a_late_hello_puts_out_of_step_know_each_other_in_the_end() {
+fn nodes_converge_after_late_hello() {
     seeds(400, |seed, context| {
         let count = 2 + (seed % 3) as usize;
         let mut world = World::new(seed, count, false);
@@ -177,7 +177,7 @@ fn nodes_that_a_late_hello_puts_out_of_step_know_each_other_in_the_end() {
 }
 
 #[test]
-fn a_node_that_stops_in_order_leaves_the_others_together() {
+fn graceful_stop_keeps_peers_connected() {
     seeds(200, |seed, context| {
         let count = 3 + (seed % 4) as usize;
         let mut world = World::new(seed, count, false);
@@ -195,7 +195,7 @@ fn a_node_that_stops_in_order_leaves_the_others_together() {
 }
 
 #[test]
-fn a_cut_never_leaves_overlapping_partitions() {
+fn partitions_never_overlap() {
     seeds(400, |seed, context| {
         let count = 3 + (seed % 4) as usize;
         let mut world = World::new(seed, count, false);
@@ -215,7 +215,7 @@ fn a_cut_never_leaves_overlapping_partitions() {
 }
 
 #[test]
-fn nodes_that_look_for_their_cluster_find_it_again() {
+fn isolated_nodes_rejoin() {
     seeds(200, |seed, context| {
         let count = 3 + (seed % 4) as usize;
         let mut world = World::new(seed, count, true);
@@ -237,7 +237,7 @@ fn nodes_that_look_for_their_cluster_find_it_again() {
 }
 
 #[test]
-fn a_name_goes_with_its_process_everywhere() {
+fn process_exit_unregisters_name_everywhere() {
     seeds(50, |seed, context| {
         let count = 2 + (seed % 4) as usize;
         let mut world = World::new(seed, count, false);

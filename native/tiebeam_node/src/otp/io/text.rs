@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn character_data_nests() {
+    fn nested_chardata_flattens() {
         let data = Term::list([
             Term::from("a"),
             Term::list([Term::from(98), Term::from("c")]),

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_leaves_as_often_as_it_joined() {
+    fn each_join_needs_one_leave() {
         let mut members: Members = [pid(1), pid(2), pid(1)].into_iter().collect();
         assert!(members.remove(&pid(1)));
         assert_eq!(members.iter().count(), 2);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_counts_occurrences() {
+    fn difference_counts_occurrences() {
         let duplicate: Members = [pid(1), pid(1), pid(2)].into_iter().collect();
         let once: Members = [pid(1), pid(3)].into_iter().collect();
         let mut extra = duplicate.difference(&once);

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shapes_of_otp() {
+    fn message_encoding_matches_otp() {
         let join = Message::Join {
             peer: pid(1),
             group: Term::atom("g"),
@@ -237,13 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn a_discover_that_says_more_is_a_discover() {
+    fn discover_accepts_extra_fields() {
         let discover = Term::tuple([Term::atom("discover"), term(1), Term::from(1)]);
         assert_eq!(read(discover), Some(Message::Discover(pid(1))));
     }
 
     #[test]
-    fn anything_else_is_nobodys() {
+    fn unknown_messages_are_ignored() {
         let improper = Term::Improper(Box::new(Improper {
             elements: vec![term(2)],
             tail: term(3),

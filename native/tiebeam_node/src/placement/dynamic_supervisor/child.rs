@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_may_take_any_time_to_end() {
+    fn child_shutdown_may_be_infinite() {
         let child = ClusterChild::new("lamp", &()).shutdown(Shutdown::Timeout(Duration::MAX));
         let max_timeout = Shutdown::Timeout(Duration::from_millis(i64::MAX as u64));
         assert_eq!(

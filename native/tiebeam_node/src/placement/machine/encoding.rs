@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_terms_have_the_bytes_that_elixir_writes() {
+    fn canonical_encoding_matches_elixir() {
         let vectors = include_str!("../../../tests/vectors/states.txt");
         let lines = vectors.lines().filter(|line| !line.starts_with("# "));
         let mut count = 0;
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_data_is_refused() {
+    fn non_data_terms_are_rejected() {
         let fun = Term::parse("[1, fun lists:map/2]").expect("a term");
         assert!(encode(&fun).is_err());
         assert!(encode(&Term::from(f64::NAN)).is_err());

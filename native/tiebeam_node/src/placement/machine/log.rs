@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_at_a_key_is_read_and_written_as_terms() {
+    fn stored_values_round_trip() {
         let retained = snapshot(9, 6, 4);
         let (prefix, _) = prefixes("bank");
         let read = |key: &str, value: &Term| {

@@ -186,7 +186,7 @@ mod tests {
     /// Under random events, no call is admitted during the cooldown, and a half-open breaker never
     /// exceeds its trial limit.
     #[test]
-    fn random_events_keep_the_promises() {
+    fn invariants_hold_under_random_events() {
         for seed in 0..200 {
             let mut random = Random::from_seed(seed);
             let mut machine = Machine::new(SETTINGS);

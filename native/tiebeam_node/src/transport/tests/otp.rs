@@ -103,7 +103,7 @@ fn with_epmd(name: &str, epmd_port: u16) -> TransportConfig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erl_node_is_dialled_and_sees_a_visible_node() {
+async fn dialled_erl_node_sees_visible_peer() {
     for own in ["a@127.0.0.1", "z@127.0.0.1"] {
         let port = free_port();
         let (transport, hub) = node(with_epmd(own, port)).await;
@@ -138,7 +138,7 @@ async fn an_erl_node_is_dialled_and_sees_a_visible_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erl_node_dials() {
+async fn erl_node_connects_inbound() {
     for own in ["a@127.0.0.1", "z@127.0.0.1"] {
         let port = free_port();
         let (transport, hub) = node(with_epmd(own, port)).await;
@@ -165,7 +165,7 @@ async fn an_erl_node_dials() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erl_node_and_this_one_dial_each_other_at_once() {
+async fn simultaneous_dial_with_erl_node_connects() {
     for own in ["a@127.0.0.1", "z@127.0.0.1"] {
         let port = free_port();
         let (transport, hub) = node(with_epmd(own, port)).await;
@@ -200,7 +200,7 @@ async fn an_erl_node_and_this_one_dial_each_other_at_once() {
 
 /// The peer still considers the connection from an earlier node instance alive.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_node_replaces_its_old_connection_at_an_erl_node() {
+async fn restart_replaces_connection_on_erl_node() {
     let port = free_port();
     let own = "a@127.0.0.1";
     // The epmd outlives both node instances.
@@ -228,7 +228,7 @@ async fn a_restarted_node_replaces_its_old_connection_at_an_erl_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hidden_and_nameless_erl_nodes() {
+async fn hidden_and_nameless_erl_nodes_connect() {
     let port = free_port();
     let (transport, hub) = node(with_epmd("a@127.0.0.1", port)).await;
     let mut hidden = Erl::start("h@127.0.0.1", port, &["-hidden"]);
@@ -265,7 +265,7 @@ async fn hidden_and_nameless_erl_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_epmd_on_a_common_port() {
+async fn common_port_works_without_epmd() {
     if !can_bind([127, 0, 0, 2]) {
         return;
     }
@@ -298,7 +298,7 @@ async fn without_epmd_on_a_common_port() {
 
 /// Kills and restarts OTP's epmd.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_epmd_of_otp_may_die() {
+async fn node_survives_otp_epmd_exit() {
     let port = free_port();
     let address = SocketAddr::new(HOST, port);
     let start = || {

@@ -105,7 +105,7 @@ fn version(tag: &str, version: u32) -> MessageVersion {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
+async fn mixed_versions_migrate_or_report_mismatch() {
     let shop = start_node("shop", &[]).await;
     let client = start_node("client", &[&shop]).await;
     let pid = shop.start_server("shop", Shop::default()).await.unwrap();
@@ -181,7 +181,7 @@ async fn nodes_of_two_releases_understand_each_other_or_say_why_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_receives_what_it_waits_for() {
+async fn receive_decodes_expected_type() {
     let node = start_node("receiver", &[]).await;
     let mut process = node.spawn("receiver").unwrap();
     let short_timeout = Duration::from_millis(20);
@@ -210,7 +210,7 @@ async fn a_process_receives_what_it_waits_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_says_which_messages_were_not_sent() {
+async fn batch_reports_unsent_messages() {
     let node = start_node("batch", &[]).await;
     let mut process = node.spawn("numbers").unwrap();
     let actor: ActorRef<f64> = node.actor("numbers");
@@ -233,7 +233,7 @@ async fn a_batch_says_which_messages_were_not_sent() {
 
 /// Calls to an unregistered name open the breaker. Once the name is registered, one call closes it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_breaker_goes_around_the_calls_to_a_name() {
+async fn breaker_guards_named_calls() {
     let node = start_node("breaker", &[]).await;
     let breaker = CircuitBreaker::new(BreakerSettings {
         failures: 3,

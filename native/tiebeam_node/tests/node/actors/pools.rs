@@ -87,7 +87,7 @@ fn spawn_blocked_call(pool: &WorkerPool) -> tokio::task::JoinHandle<Result<Pid, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_are_spread() {
+async fn requests_spread_across_workers() {
     let node = start_node("spread", &[]).await;
     for balance in [Balance::RoundRobin, Balance::Random, Balance::LeastLoaded] {
         let (pool, _) = pool(PoolSettings::new(4).balance(balance));
@@ -119,7 +119,7 @@ async fn requests_are_spread() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_least_loaded_worker_is_the_one_that_does_nothing() {
+async fn least_loaded_picks_idle_worker() {
     let node = start_node("least", &[]).await;
     let (pool, gate) = pool(PoolSettings::new(3).balance(Balance::LeastLoaded));
     pool.start(&node).await.unwrap();
@@ -140,7 +140,7 @@ async fn the_least_loaded_worker_is_the_one_that_does_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_pool_says_so_at_once() {
+async fn full_pool_rejects_immediately() {
     let node = start_node("full", &[]).await;
     let (pool, gate) = pool(PoolSettings::new(2).queue(3).named("pool"));
     pool.start(&node).await.unwrap();
@@ -183,7 +183,7 @@ async fn a_full_pool_says_so_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_was_restarted_takes_its_place() {
+async fn restarted_worker_rejoins_pool() {
     let node = start_node("rejoin", &[]).await;
     let (pool, gate) = pool(PoolSettings::new(2).named("pool"));
     let tree = ChildSpec::supervisor("pool", pool.supervisor());
@@ -214,7 +214,7 @@ async fn a_worker_that_was_restarted_takes_its_place() {
 
 /// To other nodes, a named pool is a server that relays its workers' replies.
 #[tokio::test(flavor = "multi_thread")]
-async fn other_nodes_ask_a_pool_by_its_name() {
+async fn remote_nodes_call_pool_by_name() {
     let node = start_node("pool", &[]).await;
     let other = start_node("asks", &[&node]).await;
     let (pool, gate) = pool(PoolSettings::new(2).named("pool"));

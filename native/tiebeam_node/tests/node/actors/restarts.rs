@@ -66,7 +66,7 @@ async fn kill_while_called(node: &Node, actor: &ActorRef<Request>, callers: &[Ac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reference_by_local_name_outlives_a_thousand_kills() {
+async fn local_name_reference_survives_restarts() {
     let node = start_node("killed", &[]).await;
     let other = start_node("other", &[&node]).await;
     let starts = Arc::default();
@@ -84,7 +84,7 @@ async fn a_reference_by_local_name_outlives_a_thousand_kills() {
 /// The name must be free even if the restarted child registers before the cluster driver has seen
 /// its predecessor exit.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reference_by_cluster_name_outlives_a_thousand_kills() {
+async fn cluster_name_reference_survives_restarts() {
     let node = start_node("killed", &[]).await;
     let other = start_node("other", &[&node]).await;
     let local = node.cluster(ClusterConfig::fast()).await.unwrap();
@@ -117,7 +117,7 @@ async fn a_reference_by_cluster_name_outlives_a_thousand_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_supervised_service_is_listed_before_its_supervisor_goes_on() {
+async fn supervised_service_registers_before_next_child() {
     let node = start_node("served", &[]).await;
     let services = node
         .cluster(ClusterConfig::fast())
@@ -172,7 +172,7 @@ async fn a_supervised_service_is_listed_before_its_supervisor_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_call_starts_a_supervised_server_with_its_reference() {
+async fn supervised_start_returns_reference() {
     let node = start_node("single", &[]).await;
     let child = ChildSpec::server("counter", Counter::default).named("counter");
     let (supervisor, actor) = node.start_supervised::<Request>(child).await.unwrap();
@@ -201,7 +201,7 @@ async fn one_call_starts_a_supervised_server_with_its_reference() {
 
 /// Start and registration are atomic: if the name is taken, the server does not start.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_with_a_taken_name_is_not_started() {
+async fn taken_name_fails_start() {
     let node = start_node("taken", &[]).await;
     let cluster = node.cluster(ClusterConfig::fast()).await.unwrap();
     let names = cluster.registry();

@@ -33,7 +33,7 @@ impl GenServer for Stream {
 
 /// Messages sent from a server's task reach the caller's mailbox before that task's reply.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn parts_arrive_before_the_reply() {
+async fn partial_replies_precede_final_reply() {
     let a = start_node("parts_a", &[]).await;
     let b = start_node("parts_b", &[&a]).await;
     a.start_server("stream", Stream).await.unwrap();
@@ -97,7 +97,7 @@ async fn next_report(reports: &mut mpsc::UnboundedReceiver<(Pid, bool)>) -> (Pid
 }
 
 #[tokio::test]
-async fn a_caller_that_gave_up_is_known() {
+async fn server_detects_abandoned_call() {
     let a = start_node("patient_a", &[]).await;
     let b = start_node("patient_b", &[&a]).await;
     let (sender, mut reports) = mpsc::unbounded_channel();
@@ -156,7 +156,7 @@ async fn a_caller_that_gave_up_is_known() {
 
 /// The caller monitors the server that it called, not the one that replies.
 #[tokio::test]
-async fn a_call_that_is_passed_on_is_answered() {
+async fn forwarded_call_gets_reply() {
     let node = start_node("passes_on", &[]).await;
     let pool = WorkerPool::new(PoolSettings::new(1).named("pool"), Counter::default);
     pool.start(&node).await.unwrap();
@@ -225,7 +225,7 @@ fn gated() -> (Gated, Arc<Semaphore>, Arc<AtomicUsize>, Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn calls_are_answered_beside_each_other_up_to_a_limit() {
+async fn concurrent_calls_are_bounded() {
     let node = start_node("beside", &[]).await;
     let (server, gate, running, finished) = gated();
     let pid = node.start_server("gated", server).await.unwrap();
@@ -259,7 +259,7 @@ async fn calls_are_answered_beside_each_other_up_to_a_limit() {
 }
 
 #[tokio::test]
-async fn a_panic_beside_a_server_ends_it() {
+async fn concurrent_handler_panic_exits_server() {
     let node = start_node("beside_panic", &[]).await;
     let (server, ..) = gated();
     node.start_server("gated", server).await.unwrap();
@@ -283,7 +283,7 @@ impl Drop for PanicOnDrop {
 }
 
 #[tokio::test]
-async fn a_killed_process_whose_values_panic_ends_alone() {
+async fn drop_panic_in_killed_process_is_isolated() {
     let node = start_node("fragile", &[]).await;
     node.start_server("counter", Counter::default())
         .await
@@ -335,7 +335,7 @@ impl GenServer for Leaving {
 
 /// The server's resources are released by the time that its final reply arrives.
 #[tokio::test]
-async fn a_server_cleans_up_before_its_last_answer() {
+async fn terminate_runs_before_final_reply() {
     let node = start_node("leaving", &[]).await;
     for panics in [false, true] {
         let server = node.start_anonymous_server(Leaving::default()).await;
@@ -357,7 +357,7 @@ async fn a_server_cleans_up_before_its_last_answer() {
 /// The process stays alive, but is only intermittently registered. A call that fails with
 /// [`CallError::NoProcess`] must be safe to retry.
 #[tokio::test]
-async fn a_request_that_found_nobody_was_not_handled() {
+async fn noproc_request_counts_as_unhandled() {
     let node = start_node("fleeting", &[]).await;
     let mut process = node.spawn_anonymous().unwrap();
     let pid = process.pid().clone();
@@ -392,7 +392,7 @@ async fn a_request_that_found_nobody_was_not_handled() {
 }
 
 #[tokio::test]
-async fn a_call_in_the_name_of_an_ended_process_fails_at_once() {
+async fn call_from_exited_process_fails_immediately() {
     let node = start_node("late_caller", &[]).await;
     node.start_server("counter", Counter::default())
         .await
@@ -432,7 +432,7 @@ impl GenServer for SelfCaller {
 }
 
 #[tokio::test]
-async fn a_server_that_calls_itself_fails_at_once() {
+async fn self_call_fails_immediately() {
     let node = start_node("selfish", &[]).await;
     node.start_server("selfish", SelfCaller).await.unwrap();
     for mode in 0..4 {
@@ -446,7 +446,7 @@ async fn a_server_that_calls_itself_fails_at_once() {
 }
 
 #[tokio::test]
-async fn a_wrong_request_is_an_error_of_the_call() {
+async fn invalid_request_fails_call() {
     let node = start_node("wrong_request", &[]).await;
     node.start_server("counter", Counter::default())
         .await
@@ -463,7 +463,7 @@ async fn a_wrong_request_is_an_error_of_the_call() {
 }
 
 #[tokio::test]
-async fn sys_shows_the_state_itself() {
+async fn sys_returns_server_state() {
     let node = start_node("state", &[]).await;
     node.start_server("counter", Counter::default())
         .await

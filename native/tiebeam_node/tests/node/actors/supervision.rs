@@ -95,7 +95,7 @@ impl GenServer for Recorder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn children_start_in_order_and_end_in_reverse_also_in_nested_trees() {
+async fn nested_children_stop_in_reverse_start_order() {
     let node = start_node("order", &[]).await;
     let events: Arc<Mutex<Vec<String>>> = Arc::default();
     let recorder = |name: &'static str| {
@@ -138,7 +138,7 @@ async fn children_start_in_order_and_end_in_reverse_also_in_nested_trees() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_that_does_not_start_undoes_the_supervisor() {
+async fn child_start_failure_fails_supervisor() {
     struct Broken;
     impl GenServer for Broken {
         type Call = ();
@@ -187,7 +187,7 @@ async fn a_child_that_does_not_start_undoes_the_supervisor() {
 
 /// Links and monitors see the same exit reasons as with an OTP supervisor.
 #[tokio::test(flavor = "multi_thread")]
-async fn others_see_why_a_supervisor_ends() {
+async fn supervisor_exit_reason_propagates() {
     let node = start_node("reasons", &[]).await;
     let mut observer = node.spawn_anonymous().unwrap();
     observer.trap_exit(true);
@@ -251,7 +251,7 @@ async fn others_see_why_a_supervisor_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_supervisor_that_gives_up_is_restarted_by_the_one_above() {
+async fn parent_restarts_failed_supervisor() {
     let node = start_node("nested", &[]).await;
     let inner = Supervisor::new(Strategy::OneForOne)
         .intensity(0, Duration::from_secs(1))
@@ -287,7 +287,7 @@ async fn a_supervisor_that_gives_up_is_restarted_by_the_one_above() {
 /// A stopping node terminates processes sequentially, so some children exit before their
 /// supervisors.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_end_of_a_node_is_no_failure_of_its_children() {
+async fn node_stop_is_not_child_failure() {
     logs::capture();
     let node = start_node("orderly", &[]).await;
     let mut supervisors = Vec::new();
@@ -305,7 +305,7 @@ async fn the_end_of_a_node_is_no_failure_of_its_children() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn children_come_and_go() {
+async fn children_are_added_and_removed_dynamically() {
     let node = start_node("dynamic", &[]).await;
     let supervisor = Supervisor::new(Strategy::OneForOne)
         .start(&node)
@@ -357,7 +357,7 @@ async fn children_come_and_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transient_and_temporary_children_may_be_done() {
+async fn transient_and_temporary_children_may_finish() {
     let node = start_node("done", &[]).await;
     let supervisor = Supervisor::new(Strategy::OneForOne)
         .start(&node)
@@ -403,7 +403,7 @@ async fn transient_and_temporary_children_may_be_done() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_that_does_not_end_in_time_is_killed() {
+async fn shutdown_timeout_kills_child() {
     let node = start_node("stubborn", &[]).await;
     let spec = ChildSpec::process("stubborn", |mut process| async move {
         process.trap_exit(true);
@@ -432,7 +432,7 @@ async fn a_child_that_does_not_end_in_time_is_killed() {
 
 /// A supervisor detects a child's exit even after the child has unlinked.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_that_unlinks_itself_is_restarted() {
+async fn unlinked_child_is_restarted() {
     let node = start_node("unlinked", &[]).await;
     let parent: Arc<Mutex<Option<Pid>>> = Arc::default();
     let starts = Arc::new(AtomicUsize::new(0));
@@ -467,7 +467,7 @@ async fn a_child_that_unlinks_itself_is_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pauses_are_kept() {
+async fn restarts_honor_backoff() {
     let node = start_node("pauses", &[]).await;
     let delay = Duration::from_millis(100);
     let supervisor = Supervisor::new(Strategy::OneForOne)
@@ -489,7 +489,7 @@ async fn pauses_are_kept() {
 /// A restarted child binds the same port as its killed predecessor. An aborted task drops its
 /// resources asynchronously, so the restart must wait for that.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_successor_finds_free_what_its_predecessor_held() {
+async fn resources_are_released_before_restart() {
     let node = start_node("ports", &[]).await;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let failed = Arc::new(AtomicBool::new(false));
@@ -529,7 +529,7 @@ async fn a_successor_finds_free_what_its_predecessor_held() {
 /// A process killed during a computation releases its resources only afterwards. Starting a child
 /// with the same id in the meantime must not fail as a duplicate.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_temporary_child_that_has_ended_makes_room_for_the_next() {
+async fn exited_temporary_child_frees_its_slot() {
     let node = start_node("busy", &[]).await;
     let supervisor = Supervisor::new(Strategy::OneForOne);
     let supervisor = supervisor.start(&node).await.unwrap();
@@ -566,7 +566,7 @@ async fn a_temporary_child_that_has_ended_makes_room_for_the_next() {
 
 /// The requests that a BEAM sends for `Supervisor.which_children({name, node})` and similar calls.
 #[tokio::test(flavor = "multi_thread")]
-async fn other_nodes_ask_in_otps_words() {
+async fn supervisor_serves_otp_requests() {
     let node = start_node("asked", &[]).await;
     let beam = start_node("asking", &[&node]).await;
     let inner = ChildSpec::supervisor("inner", Supervisor::new(Strategy::OneForOne));
@@ -621,7 +621,7 @@ async fn supervised_by_name(node: &Node) {
 
 /// Thousands of children under one supervisor exit simultaneously.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_supervisor_of_many_restarts_them_all() {
+async fn large_supervisor_restarts_all_children() {
     const CHILDREN: u32 = 5_000;
     let node = start_node("many", &[]).await;
     let supervisor = Supervisor::new(Strategy::OneForOne)

@@ -83,7 +83,7 @@ async fn exceptions_print_as_in_elixir() {
 }
 
 #[tokio::test]
-async fn a_forwarded_log_event_does_not_come_back() {
+async fn forwarded_log_event_does_not_echo() {
     logs::capture();
     let beam = Beam::start().await;
     beam.eval("defmodule MyApp.Log do def write(text), do: Logger.bare_log(:error, text) end")

@@ -59,7 +59,7 @@ impl GenServer for Slow {
 }
 
 #[tokio::test]
-async fn a_drain_lets_running_calls_finish_and_refuses_new_ones() {
+async fn drain_finishes_running_calls_and_rejects_new() {
     let beam = Beam::start().await;
     let (slow, mut starts) = Slow::new();
     let other = beam.rust_node("other").await;
@@ -92,7 +92,7 @@ async fn a_drain_lets_running_calls_finish_and_refuses_new_ones() {
 }
 
 #[tokio::test]
-async fn a_draining_node_still_serves_itself() {
+async fn draining_node_still_serves_itself() {
     let (a, b) = pair().await;
     let (slow, _starts) = Slow::new();
     slow.permits.add_permits(2);
@@ -118,7 +118,7 @@ async fn a_draining_node_still_serves_itself() {
 }
 
 #[tokio::test]
-async fn a_function_is_cancelled_when_its_caller_gives_up() {
+async fn abandoned_call_cancels_function() {
     let beam = Beam::start().await;
     let (slow, mut starts) = Slow::new();
     slow.export(&beam.node);
@@ -152,7 +152,7 @@ async fn a_function_is_cancelled_when_its_caller_gives_up() {
 }
 
 #[tokio::test]
-async fn a_function_that_blocks_is_overloaded_alone() {
+async fn blocking_function_overloads_only_itself() {
     const THREADS: usize = 448;
     let epmd = free_port();
     let mut config = config("b", epmd);

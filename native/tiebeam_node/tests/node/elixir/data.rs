@@ -39,7 +39,7 @@ async fn check(beam: &Beam, property: &str) {
 }
 
 #[tokio::test]
-async fn elixirs_data_round_trips_or_is_refused() {
+async fn elixir_data_round_trips_or_fails() {
     let beam = Beam::start().await;
     let node = &beam.node;
     echo::<Date>(node, "date");
@@ -74,7 +74,7 @@ async fn elixirs_data_round_trips_or_is_refused() {
     feature = "uuid"
 ))]
 #[tokio::test]
-async fn other_crates_see_the_same_values() {
+async fn third_party_conversions_preserve_values() {
     use tiebeam_node::elixir::convert::{self, Convert};
 
     #[derive(Serialize, Deserialize)]

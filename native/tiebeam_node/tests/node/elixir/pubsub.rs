@@ -17,7 +17,7 @@ struct Price {
 
 /// The second node emulates the adapter on a BEAM node with `pool_size: 2`.
 #[tokio::test]
-async fn a_node_sends_and_takes_what_the_adapter_does() {
+async fn wire_format_matches_adapter() {
     let (a, b) = pair().await;
     let pubsub = a.phoenix_pubsub("MyApp.PubSub").unwrap();
     let isolated = pubsub.wait_for_node(Duration::ZERO).await.unwrap_err();
@@ -104,7 +104,7 @@ async fn a_node_sends_and_takes_what_the_adapter_does() {
 
 /// A BEAM process may broadcast through any shard of the pool.
 #[tokio::test]
-async fn a_node_is_in_all_parts_of_a_pool_once_it_has_waited_for_it() {
+async fn node_joins_all_pool_partitions() {
     let epmd = free_port();
     let (a, b) = (start("a", epmd).await, start("b", epmd).await);
     let (groups, pool) = (
@@ -126,7 +126,7 @@ async fn a_node_is_in_all_parts_of_a_pool_once_it_has_waited_for_it() {
 }
 
 #[tokio::test]
-async fn rust_nodes_share_a_pubsub_without_any_beam() {
+async fn rust_nodes_share_pubsub_without_any_beam() {
     let (a, b) = pair().await;
     let (local, remote) = (
         a.phoenix_pubsub("my_pubsub").unwrap(),
@@ -146,7 +146,7 @@ async fn rust_nodes_share_a_pubsub_without_any_beam() {
 /// A BEAM process selects a shard by its pid, so fifty processes cover all shards.
 #[tokio::test]
 #[ignore = "needs the Hex package phoenix_pubsub"]
-async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
+async fn package_phoenix_pubsub_interoperates() {
     let beam = Beam::with("phoenix_pubsub").await;
     for pool_size in [1, 3] {
         let name = format!("Pool{pool_size}.PubSub");
@@ -199,7 +199,7 @@ async fn package_phoenix_pubsub_and_a_rust_node_reach_each_other() {
 }
 
 #[tokio::test]
-async fn payloads_that_would_crash_phoenix_never_reach_its_serializer() {
+async fn unsafe_payloads_never_reach_phoenix_serializer() {
     let (a, b) = pair().await;
     let mut adapter = b.spawn(ADAPTER).unwrap();
     let groups = b.pg_scope("Elixir.Phoenix.PubSub").unwrap();
@@ -243,7 +243,7 @@ async fn payloads_that_would_crash_phoenix_never_reach_its_serializer() {
 
 /// The BEAM has the registry entry of Phoenix.PubSub 2.3, and no Phoenix.
 #[tokio::test]
-async fn broadcasts_use_the_default_dispatcher_of_each_node() {
+async fn broadcasts_use_per_node_default_dispatcher() {
     let beam = Beam::start().await;
     let mut probe = beam.node.spawn("probe").unwrap();
     let start = "spawn(fn ->

@@ -32,7 +32,7 @@ async fn events(consumer: &mut Process, count: usize) -> Vec<u64> {
 
 /// The other node emulates a consumer.
 #[tokio::test]
-async fn a_producer_sends_what_is_asked_for_and_waits_then() {
+async fn producer_respects_demand() {
     let (a, b) = pair().await;
     let orders: Producer<u64> = a.gen_stage_producer("orders", 5).unwrap();
     let (sending, sent) = (orders.clone(), Arc::new(AtomicU64::new(0)));
@@ -89,7 +89,7 @@ async fn a_producer_sends_what_is_asked_for_and_waits_then() {
 
 /// An event that cannot be encoded fails at the sender, without affecting other events.
 #[tokio::test]
-async fn an_event_that_cannot_be_sent_is_refused_alone() {
+async fn unencodable_event_fails_alone() {
     let (a, b) = pair().await;
     let readings: Producer<Term> = a.gen_stage_producer("readings", 5).unwrap();
     for (reading, is_sent) in [(1.0, true), (f64::NAN, false), (2.0, true)] {
@@ -110,7 +110,7 @@ async fn an_event_that_cannot_be_sent_is_refused_alone() {
 
 /// The other node emulates a producer.
 #[tokio::test]
-async fn a_consumer_asks_for_more_as_the_program_reads() {
+async fn consumer_replenishes_demand() {
     let (a, b) = pair().await;
     let mut counter = b.spawn("counter").unwrap();
     let options = SubscribeOptions::new()
@@ -155,7 +155,7 @@ async fn a_consumer_asks_for_more_as_the_program_reads() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_producer_is_an_error_if_its_consumer_says_so() {
+async fn producer_exit_follows_cancel_mode() {
     let (a, b) = pair().await;
     let subscribe = |node: &Node, cancel, max| -> Result<Consumer<Term>, SpawnError> {
         let options = SubscribeOptions::new().cancel(cancel).max_demand(max);
@@ -205,7 +205,7 @@ async fn the_end_of_a_producer_is_an_error_if_its_consumer_says_so() {
 
 #[tokio::test]
 #[ignore = "needs the Hex package gen_stage"]
-async fn package_gen_stage_and_rust_stages_feed_each_other() {
+async fn package_gen_stage_interoperates() {
     let beam = Beam::with("gen_stage").await;
     // Rust to Elixir.
     let orders: Producer<i64> = beam.node.gen_stage_producer("orders", 10).unwrap();
@@ -263,7 +263,7 @@ fn guide(module: &str) -> &'static str {
 
 #[tokio::test]
 #[ignore = "needs the Hex package gen_stage"]
-async fn package_a_consumer_in_elixir_outlives_its_producer() {
+async fn package_elixir_consumer_survives_producer_exit() {
     let beam = Beam::with("gen_stage").await;
     let mut shop = beam.node.spawn("shop").unwrap();
     let shop_code = "defmodule MyApp.Shop do
@@ -286,7 +286,7 @@ async fn package_a_consumer_in_elixir_outlives_its_producer() {
 
 #[tokio::test]
 #[ignore = "needs the Hex package broadway"]
-async fn package_broadway_takes_events_from_rust() {
+async fn package_broadway_consumes_rust_events() {
     let beam = Beam::with("broadway").await;
     let mut probe = beam.node.spawn("probe").unwrap();
     let start = "defmodule MyApp.Pipeline do
@@ -324,7 +324,7 @@ async fn package_broadway_takes_events_from_rust() {
 
 #[tokio::test]
 #[ignore = "needs the Hex package broadway"]
-async fn package_broadway_loses_no_event_at_a_graceful_stop() {
+async fn package_broadway_drains_without_loss() {
     let beam = Beam::with("broadway").await;
     let mut probe = beam.node.spawn("probe").unwrap();
     load_broadway_producer(&beam).await;
@@ -363,7 +363,7 @@ async fn package_broadway_loses_no_event_at_a_graceful_stop() {
 }
 
 #[tokio::test]
-async fn a_consumer_reads_the_last_events_of_a_producer_on_its_own_node() {
+async fn consumer_drains_exited_local_producer() {
     let (a, b) = pair().await;
     let orders: Producer<u64> = a.gen_stage_producer("orders", 1).unwrap();
     let options = SubscribeOptions::new()
@@ -389,7 +389,7 @@ async fn a_consumer_reads_the_last_events_of_a_producer_on_its_own_node() {
 
 /// Together, the events exceed the maximum message size.
 #[tokio::test]
-async fn many_large_events_are_sent_in_several_messages() {
+async fn large_batches_are_split() {
     let (a, b) = pair().await;
     let pages: Producer<Binary> = a.gen_stage_producer("pages", 300).unwrap();
     let page = Binary::from(vec![0; 1 << 20]);
@@ -407,7 +407,7 @@ async fn many_large_events_are_sent_in_several_messages() {
 
 /// The events exceed what the kernel buffers for an exiting application.
 #[tokio::test]
-async fn a_program_may_end_as_soon_as_its_producer_has_finished() {
+async fn finish_flushes_events_before_exit() {
     let epmd = free_port();
     let b = start("b", epmd).await;
     let (ready, started) = oneshot::channel();
@@ -441,7 +441,7 @@ async fn a_program_may_end_as_soon_as_its_producer_has_finished() {
 
 /// The send queue to the producer's node is full, so sending the demand fails at first.
 #[tokio::test]
-async fn a_consumer_asks_for_more_once_there_is_room() {
+async fn consumer_retries_demand_after_backpressure() {
     let epmd = free_port();
     let b = start("b", epmd).await;
     // `global` would disconnect a node that it cannot write to.

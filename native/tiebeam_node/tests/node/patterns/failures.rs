@@ -8,7 +8,7 @@ use super::probe::*;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failing_child_is_listed_and_recovers_without_disturbing_its_sibling() {
+async fn failing_child_recovers_without_affecting_sibling() {
     let (node, cluster) = single_node().await;
     let (supervisor, control) = probes(&cluster, "outage");
     let supervisor = supervisor.restarts(0, Duration::from_millis(20));
@@ -40,7 +40,7 @@ async fn a_failing_child_is_listed_and_recovers_without_disturbing_its_sibling()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_that_was_given_up_on_can_be_replaced() {
+async fn abandoned_child_can_be_replaced() {
     let (node, cluster) = single_node().await;
     let (supervisor, _) = probes(&cluster, "replaced");
     let member = supervisor

@@ -77,7 +77,7 @@ async fn suspended_children_resume_with_their_states_and_calls() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn a_former_owner_acknowledges_nothing_and_its_queued_calls_move() {
+async fn former_owner_redirects_calls_without_acknowledging() {
     crate::logs::capture();
     let fixture = Fixture::with_session(SHORT_SESSION).await;
     let (_, token, mut calls) = suspend_during_calls(&fixture, "superseded").await;
@@ -111,7 +111,7 @@ async fn a_former_owner_acknowledges_nothing_and_its_queued_calls_move() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn a_former_owner_cannot_delete_a_child() {
+async fn former_owner_cannot_delete_child() {
     let fixture = Fixture::with_session(SESSION).await;
     let (previous, _) = probes(&fixture.clusters[2], "fenced");
     previous.start().unwrap();
@@ -138,7 +138,7 @@ async fn a_former_owner_cannot_delete_a_child() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn unsuspendable_children_are_killed_and_restart_with_their_states() {
+async fn unsuspendable_children_restart_with_state() {
     let fixture = Fixture::with_session(SHORT_SESSION).await;
     let (supervisor, _) = probes(&fixture.clusters[2], "killed");
     supervisor.start().unwrap();
@@ -156,7 +156,7 @@ async fn unsuspendable_children_are_killed_and_restart_with_their_states() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn a_suspendable_singleton_resumes_unless_another_node_was_active() {
+async fn suspended_singleton_resumes_unless_superseded() {
     let fixture = Fixture::with_session(SHORT_SESSION).await;
     let (ticks, reasons) = (Arc::new(AtomicUsize::new(0)), History::default());
     let (counted, recorded) = (Arc::clone(&ticks), Arc::clone(&reasons));

@@ -43,7 +43,7 @@ fn counters(cluster: &ClusterHandle) -> MachineHandle<Counters> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snapshot() {
+async fn replicas_converge_and_restart_from_snapshot() {
     let fixture = Fixture::start().await;
     let mut machines: Vec<_> = fixture.clusters.iter().map(counters).collect();
     let add = |name: &str| Count::Add(name.to_owned(), 1);
@@ -123,7 +123,7 @@ async fn three_nodes_have_one_state_and_one_that_starts_again_begins_with_a_snap
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_does_not_wait_as_long_as_those_before_it() {
+async fn queued_command_keeps_own_timeout() {
     let fixture = Fixture::start().await;
     let long_timeout = counters(&fixture.clusters[2]);
     let short_timeout = long_timeout.timeout(Duration::from_millis(200));
@@ -152,7 +152,7 @@ async fn a_command_does_not_wait_as_long_as_those_before_it() {
 }
 
 #[tokio::test]
-async fn a_machine_needs_a_name_and_a_group() {
+async fn machine_requires_name_and_raft_group() {
     let node = start("alone@127.0.0.1", &[]).await;
     let cluster = node.cluster(ClusterConfig::lan()).await.unwrap();
     let refused = cluster.machine("a/b").start(Counters::default);
@@ -177,7 +177,7 @@ impl StateMachine for Pages {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn an_oversized_machine_shrinks_in_steps_and_recovers() {
+async fn oversized_machine_shrinks_in_steps_and_recovers() {
     let fixture = Fixture::start().await;
     let start = |at: usize| {
         let machine = fixture.clusters[at].machine("pages").start(Pages::default);

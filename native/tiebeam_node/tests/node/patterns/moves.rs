@@ -104,7 +104,7 @@ async fn await_starts(host: &Host, count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn a_deploy_fails_no_call_and_handles_none_twice() {
+async fn deploy_handles_every_call_once() {
     let fixture = Fixture::start().await;
     let all: Vec<_> = (fixture.clusters.iter().map(|at| counters(at, "n").0)).collect();
     let members: Vec<_> = all.iter().map(|at| at.start().unwrap()).collect();
@@ -135,7 +135,7 @@ async fn a_deploy_fails_no_call_and_handles_none_twice() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn a_node_that_cannot_start_children_hands_them_on_with_their_states() {
+async fn failing_node_hands_off_children_with_state() {
     crate::logs::capture();
     let fixture = Fixture::start().await;
     let (healthy, _) = counters(&fixture.clusters[0], "on_a_sick_node");
@@ -161,7 +161,7 @@ async fn a_node_that_cannot_start_children_hands_them_on_with_their_states() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_survives_failed_starts_and_the_loss_of_its_receiver() {
+async fn state_survives_failed_starts_and_receiver_loss() {
     let (node, cluster) = single_node().await;
     let (counters, host) = counters(&cluster, "n");
     let member = counters.start().unwrap();
@@ -179,7 +179,7 @@ async fn a_state_survives_failed_starts_and_the_loss_of_its_receiver() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_starts_are_limited_and_block_no_child_that_is_called() {
+async fn slow_starts_are_bounded_and_nonblocking() {
     let (node, cluster) = single_node().await;
     let (counters, host) = counters(&cluster, "n");
     let member = counters.start().unwrap();
@@ -209,7 +209,7 @@ async fn slow_starts_are_limited_and_block_no_child_that_is_called() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_is_retried_exactly_when_it_was_not_handled() {
+async fn only_unhandled_calls_are_retried() {
     let (node, cluster) = single_node().await;
     let (counters, host) = counters(&cluster, "n");
     counters.start().unwrap();
@@ -242,7 +242,7 @@ async fn a_call_is_retried_exactly_when_it_was_not_handled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_move_waits_for_deferred_replies() {
+async fn move_waits_for_deferred_replies() {
     let (node, cluster) = single_node().await;
     let (counters, host) = counters(&cluster, "n");
     let member = counters.start().unwrap();
@@ -261,7 +261,7 @@ async fn a_move_waits_for_deferred_replies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_in_the_mailbox_of_a_pool_worker_goes_to_the_next_one() {
+async fn queued_pool_call_moves_to_next_worker() {
     let (node, cluster) = single_node().await;
     let (pool, host) = (cluster.pool("p"), host());
     let worker_host = Arc::clone(&host);

@@ -46,7 +46,7 @@ fn owned(fixture: &Fixture, at: usize) -> Vec<Vec<u32>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
+async fn admin_requests_work_from_any_node() {
     let fixture = Fixture::start().await;
     let followed = Arc::default();
     let start = |at: usize| {
@@ -168,7 +168,7 @@ async fn an_operator_weighs_cordons_moves_and_drains_from_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_fails_too_often_takes_no_part_any_more() {
+async fn repeatedly_failing_node_withdraws() {
     let fixture = Fixture::start().await;
     let start = |at: usize, fails: bool| {
         let followed = Arc::default();

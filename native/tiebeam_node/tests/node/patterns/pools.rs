@@ -72,7 +72,7 @@ async fn workers(fixture: &Fixture, nodes: &[usize], count: usize) -> Vec<usize>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
+async fn pool_runs_one_worker_per_node() {
     let fixture = Fixture::start().await;
     let leader = eventually("a leader", || {
         let (leader, _) = fixture.clusters[0].leader().current()?;
@@ -172,7 +172,7 @@ async fn a_pool_has_a_worker_on_each_node_that_starts_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_are_on_different_nodes_and_are_replaced() {
+async fn replicas_use_distinct_nodes_and_fail_over() {
     let fixture = Fixture::start().await;
     let pool_on = |at: usize| pool(&fixture, at).replicas(2);
     let gate = Gate::new();
@@ -219,7 +219,7 @@ async fn replicas_are_on_different_nodes_and_are_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pool_is_where_its_labels_say() {
+async fn pool_placement_follows_labels() {
     let fixture = Fixture::start().await;
     let gate = Gate::new();
     let placement = Placement::new().label("disk", "ssd").avoid("zone", "b");
@@ -251,7 +251,7 @@ async fn a_pool_is_where_its_labels_say() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_has_no_time_to_end_does_not_outlive_its_claim() {
+async fn worker_never_outlives_its_claim() {
     const MOVES: usize = 6;
     let fixture = Fixture::start().await;
     let gate = Gate::new();
@@ -277,7 +277,7 @@ async fn a_worker_that_has_no_time_to_end_does_not_outlive_its_claim() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pool_avoids_the_node_of_a_singleton() {
+async fn pool_avoids_singleton_node() {
     let (node, cluster) = single_node().await;
     let settle = Duration::from_millis(20);
     let pool = cluster

@@ -12,7 +12,7 @@ use super::probe::*;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_busy_child_delays_no_sibling_and_can_call_it() {
+async fn busy_child_does_not_block_siblings() {
     let fixture = Fixture::start().await;
     let nodes = [0, 1].map(|at| probes(&fixture.clusters[at], "busy"));
     let members = nodes
@@ -52,7 +52,7 @@ async fn a_busy_child_delays_no_sibling_and_can_call_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_ends_no_temporary_child_and_a_drain_logs_those_it_ends() {
+async fn temporary_children_survive_join_but_not_drain() {
     crate::logs::capture();
     let fixture = Fixture::start().await;
     let [first, second] = [0, 1].map(|at| probes(&fixture.clusters[at], "temporaries").0);
@@ -84,7 +84,7 @@ async fn a_join_ends_no_temporary_child_and_a_drain_logs_those_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transient_child_survives_the_move_of_a_linked_one() {
+async fn transient_child_survives_linked_child_move() {
     let (node, cluster) = single_node().await;
     let (supervisor, control) = probes(&cluster, "linked");
     let member = supervisor.start().unwrap();
@@ -159,7 +159,7 @@ async fn join_and_leave(name: &str, children: u32, state_bytes: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn alone_states_that_exceed_the_store_all_move() {
+async fn alone_states_exceeding_store_capacity_move() {
     join_and_leave("large_states", 2_000, 80_000).await;
 }
 
@@ -216,7 +216,7 @@ impl RingHandler for Hung {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cancelled_ring_call_gets_a_reply() {
+async fn cancelled_ring_call_gets_reply() {
     let (node, cluster) = single_node().await;
     let ring = cluster.ring("hung", 1).handover(Duration::from_millis(20));
     let called = Arc::new(Notify::new());

@@ -133,7 +133,7 @@ async fn check_calls(fixture: &Fixture, nodes: &[usize], owners: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
+async fn partitions_balance_with_minimal_moves() {
     let fixture = Fixture::start().await;
     let history = History::default();
     let first = join_ring(&fixture, 0, &history);
@@ -203,7 +203,7 @@ async fn partitions_are_spread_evenly_and_move_only_if_they_must() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partitions_of_a_node_that_is_cut_off_are_released_before_others_own_them() {
+async fn isolated_node_releases_partitions_before_takeover() {
     let fixture = Fixture::with_session(SESSION).await;
     let history = History::default();
     let _members: Vec<_> = (0..3).map(|at| join_ring(&fixture, at, &history)).collect();
@@ -228,7 +228,7 @@ async fn partitions_of_a_node_that_is_cut_off_are_released_before_others_own_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_nobody_can_answer_are_refused() {
+async fn unserviceable_requests_are_rejected() {
     let fixture = Fixture::start().await;
     let history = History::default();
     let short_timeout = Duration::from_millis(200);
@@ -306,7 +306,7 @@ impl RingHandler for Opening {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn callers_wait_for_a_partition_that_has_no_room_for_them() {
+async fn full_partition_applies_backpressure() {
     const CAPACITY: u32 = 1024;
     let (node, cluster) = single_node().await;
     let ring = cluster.ring("users", 1);
@@ -368,7 +368,7 @@ impl RingHandler for SlowFollower {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_arrives_during_the_last_goodbye_is_refused() {
+async fn call_during_final_release_is_rejected() {
     let fixture = Fixture::start().await;
     let ring = |at: usize| fixture.clusters[at].ring("one", 1).followers(1);
     let history = History::default();

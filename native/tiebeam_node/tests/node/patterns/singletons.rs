@@ -78,7 +78,7 @@ fn check(history: &History<Event>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_singleton_is_active_on_one_node_at_a_time() {
+async fn singleton_runs_on_one_node() {
     let fixture = Fixture::start().await;
     let history = History::default();
     let singleton_on = |at: usize| {
@@ -133,7 +133,7 @@ async fn a_singleton_is_active_on_one_node_at_a_time() {
 
 /// A late starter would miss the leave notification, and the node would wait for it forever.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_starts_on_a_node_that_leaves() {
+async fn leaving_node_starts_nothing() {
     let (node, cluster) = single_node().await;
     let (stopping, may_stop) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
     let (passive, resume) = (Arc::clone(&stopping), Arc::clone(&may_stop));
@@ -175,7 +175,7 @@ async fn nothing_starts_on_a_node_that_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_active_node_that_is_cut_off_is_passive_before_another_is_active() {
+async fn isolated_singleton_deactivates_before_failover() {
     let fixture = Fixture::with_session(SESSION).await;
     let history = History::default();
     let singleton_on = |at: usize| fixture.clusters[at].singleton("db");
@@ -211,7 +211,7 @@ async fn an_active_node_that_is_cut_off_is_passive_before_another_is_active() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_that_holds_its_thread_for_too_long_is_told_that_it_is_passive() {
+async fn blocking_work_observes_deactivation() {
     let fixture = Fixture::with_session(SESSION).await;
     let history = History::default();
     let (holds, held) = std::sync::mpsc::channel::<()>();
@@ -245,7 +245,7 @@ async fn work_that_holds_its_thread_for_too_long_is_told_that_it_is_passive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_voters_each_side_has_a_singleton_until_they_meet() {
+async fn eventual_singleton_runs_per_side_until_heal() {
     let a = start(NAMES[0], &[]).await;
     let b = start(NAMES[1], &[(NAMES[0], a.port())]).await;
     let (mut clusters, mut standbys) = (Vec::new(), Vec::new());
@@ -312,7 +312,7 @@ async fn without_voters_each_side_has_a_singleton_until_they_meet() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_that_fails_is_tried_elsewhere() {
+async fn failed_work_moves_to_another_node() {
     let fixture = Fixture::start().await;
     let history: History<(usize, &str)> = History::default();
     let mut standbys = Vec::new();
@@ -377,7 +377,7 @@ async fn work_that_fails_is_tried_elsewhere() {
 
 /// A BEAM cannot represent non-finite floats.
 #[tokio::test]
-async fn values_that_no_node_can_read_are_refused() {
+async fn invalid_settings_are_rejected() {
     let (node, cluster) = single_node().await;
     let value = Term::tuple([Term::from(f64::NAN)]);
     let refused = cluster.kv().put_term("k", &value).await;
@@ -394,7 +394,7 @@ async fn values_that_no_node_can_read_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn patterns_need_voters() {
+async fn placement_requires_voters() {
     let node = start("alone@127.0.0.1", &[]).await;
     let cluster = node.cluster(ClusterConfig::lan()).await.unwrap();
     let refused = cluster

@@ -66,7 +66,7 @@ impl GenServer for Device {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn children_of_the_cluster_run_on_one_node_at_a_time_and_move_in_good_order() {
+async fn children_are_unique_and_move_gracefully() {
     let fixture = Fixture::start().await;
     let tracker = Arc::new(DeviceTracker::default());
     let devices: Vec<_> = fixture
@@ -198,7 +198,7 @@ impl GenServer for Busy {
 /// The successor cannot start until the killed process has released its resources. That delay must
 /// not count as further failures, or the supervisor would give up on the child.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_that_is_killed_while_it_computes_has_died_once() {
+async fn killed_busy_child_exits_once() {
     let (node, cluster) = single_node().await;
     let computes = Arc::new(Semaphore::new(0));
     let make = {
@@ -289,7 +289,7 @@ impl GenServer for Unready {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_child_that_is_still_starting_outlives_its_partition() {
+async fn starting_child_never_outlives_partition() {
     let (node, cluster) = single_node().await;
     let (starts, mut started) = mpsc::unbounded_channel();
     let devices = cluster
@@ -342,7 +342,7 @@ impl GenServer for Job {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_short_job_runs_once_and_again_only_if_it_failed() {
+async fn short_job_reruns_only_on_failure() {
     let (node, cluster) = single_node().await;
     let runs = Arc::default();
     let job_runs = Arc::clone(&runs);
@@ -410,7 +410,7 @@ async fn children_outlive_their_supervisor() {
 
 /// An exit caused by node shutdown must not count as completion, which would remove the child.
 #[tokio::test(flavor = "multi_thread")]
-async fn children_outlive_a_node_that_stops() {
+async fn children_survive_node_stop() {
     const CHILDREN: usize = 20;
     let name = format!("tiebeam-patterns-{}", std::process::id());
     let directory = std::env::temp_dir().join(name);
@@ -475,7 +475,7 @@ impl GenServer for Slow {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_keeps_its_state_if_it_moves_on_while_it_starts() {
+async fn state_survives_move_during_start() {
     let (node, cluster) = single_node().await;
     let (starts, second) = (Arc::default(), Arc::new(Semaphore::new(0)));
     let shared = (Arc::clone(&starts), Arc::clone(&second));
@@ -528,7 +528,7 @@ impl GenServer for SlowCounter {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_busy_child_keeps_its_state() {
+async fn busy_child_keeps_its_state() {
     let (node, cluster) = single_node().await;
     let devices = cluster
         .dynamic_supervisor("devices")
@@ -548,7 +548,7 @@ async fn a_busy_child_keeps_its_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full tier"]
-async fn a_child_that_was_not_stored_is_not_reported_as_started() {
+async fn start_fails_unless_child_is_stored() {
     let fixture = Fixture::with_session(SESSION).await;
     let tracker = Arc::new(DeviceTracker::default());
     let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
@@ -612,7 +612,7 @@ impl GenServer for Waiting {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_that_is_terminated_while_it_starts_is_gone() {
+async fn terminate_removes_starting_child() {
     let (node, cluster) = single_node().await;
     let gates = Arc::new([Semaphore::new(0), Semaphore::new(0)]);
     let shared = Arc::clone(&gates);
@@ -650,7 +650,7 @@ async fn a_child_that_is_terminated_while_it_starts_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_that_has_ended_may_be_started_again_at_once() {
+async fn finished_job_can_restart_immediately() {
     let (node, cluster) = single_node().await;
     let runs = Arc::default();
     let job_runs = Arc::clone(&runs);
@@ -673,7 +673,7 @@ async fn a_job_that_has_ended_may_be_started_again_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_states_of_children_that_are_gone_are_handed_over() {
+async fn handoff_omits_removed_children() {
     let (node, cluster) = single_node().await;
     let tracker = Arc::new(DeviceTracker::default());
     let make = move |details: (String, u32)| Device::new(details, Arc::clone(&tracker));
@@ -777,7 +777,7 @@ async fn workers(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_child_that_hangs_leaves_the_others_time_to_clean_up() {
+async fn hung_child_does_not_block_sibling_cleanup() {
     let (node, cluster) = single_node().await;
     let (_, member, _, gates) = workers(&node, &cluster).await;
     let drained = tokio::spawn(async move { member.drain().await });
@@ -790,7 +790,7 @@ async fn a_child_that_hangs_leaves_the_others_time_to_clean_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_that_is_done_while_its_partition_moves_does_not_run_again() {
+async fn job_finished_during_move_is_not_rerun() {
     let (node, cluster) = single_node().await;
     let (devices, member, busy, gates) = workers(&node, &cluster).await;
     let drained = tokio::spawn(async move { member.drain().await });
@@ -805,7 +805,7 @@ async fn a_job_that_is_done_while_its_partition_moves_does_not_run_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn children_keep_their_states_when_their_node_leaves() {
+async fn state_survives_graceful_leave() {
     let fixture = Fixture::start().await;
     let tracker = Arc::new(DeviceTracker::default());
     let devices: Vec<_> = fixture

@@ -136,7 +136,7 @@ impl Commits {
 }
 
 #[test]
-fn what_breaks_a_commit_is_seen() {
+fn commit_violations_are_detected() {
     let entry = |index, term| Entry {
         index,
         term,

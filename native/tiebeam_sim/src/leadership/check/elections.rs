@@ -32,7 +32,7 @@ impl Elections {
 }
 
 #[test]
-fn two_leaders_in_a_term_are_seen() {
+fn duplicate_leaders_are_detected() {
     let mut elections = Elections::default();
     assert_eq!(elections.record_leader(1, 1), Ok(true));
     assert_eq!(elections.record_leader(1, 1), Ok(false));

@@ -41,7 +41,7 @@ impl Leases {
 }
 
 #[test]
-fn two_holders_are_seen_and_a_token_that_goes_back() {
+fn lease_overlap_and_token_regression_are_detected() {
     let mut leases = Leases::default();
     assert_eq!(leases.hold([].into_iter()), Ok(false));
     assert_eq!(leases.hold([(1, 5)].into_iter()), Ok(true));

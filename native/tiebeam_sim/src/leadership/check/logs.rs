@@ -56,7 +56,7 @@ impl Logs {
 }
 
 #[test]
-fn different_entries_of_one_index_and_term_are_seen() {
+fn log_mismatch_is_detected() {
     let entry = |payload| Entry {
         index: 2,
         term: 2,

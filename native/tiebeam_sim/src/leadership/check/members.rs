@@ -53,7 +53,7 @@ pub(in crate::leadership) fn changes(
 }
 
 #[test]
-fn a_leap_is_seen() {
+fn unsafe_configuration_change_is_detected() {
     use tiebeam_core::leadership::MemberId;
     let ids = |numbers: &[u64]| numbers.iter().copied().map(MemberId).collect::<Vec<_>>();
     let plain = |voters| Configuration::new(ids(voters), []).unwrap();

@@ -90,7 +90,7 @@ fn status(role: Role, term: u64, commit: u64) -> Status {
 }
 
 #[test]
-fn a_commit_that_goes_back_is_seen() {
+fn commit_regression_is_detected() {
     let status = |term, commit| status(Role::Follower, term, commit);
     let mut progress = Progress::default();
     assert!(progress.check_status(1, status(1, 3), 3, None).is_ok());
@@ -103,7 +103,7 @@ fn a_commit_that_goes_back_is_seen() {
 }
 
 #[test]
-fn a_leader_that_counts_what_is_of_an_older_term_is_seen() {
+fn old_term_commit_is_detected() {
     let check = |committed| {
         let mut progress = Progress::default();
         let followed = progress.check_status(1, status(Role::Follower, 2, 1), 1, Some(1));
@@ -115,7 +115,7 @@ fn a_leader_that_counts_what_is_of_an_older_term_is_seen() {
 }
 
 #[test]
-fn a_log_that_is_purged_too_far_is_seen() {
+fn excess_compaction_is_detected() {
     assert!(Progress::writes(1, 2, 3, 4).is_ok());
     assert!(Progress::writes(1, 4, 3, 4).is_err());
     assert!(Progress::writes(1, 2, 5, 4).is_err());

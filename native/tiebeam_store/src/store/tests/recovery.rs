@@ -11,7 +11,7 @@ fn used() -> Directory {
 }
 
 #[test]
-fn a_missing_or_empty_format_file_is_recreated_and_the_log_is_kept() {
+fn lost_format_file_is_recreated() {
     let damages: [fn(&Path) -> io::Result<()>; 2] = [
         |path| std::fs::remove_file(path),
         |path| std::fs::write(path, []),
@@ -28,7 +28,7 @@ fn a_missing_or_empty_format_file_is_recreated_and_the_log_is_kept() {
 }
 
 #[test]
-fn a_missing_or_empty_log_is_refused_until_both_files_are_removed() {
+fn lost_log_fails_open_until_reset() {
     let directory = used();
     std::fs::write(directory.file(), []).unwrap();
     let error = directory.open().unwrap_err();
@@ -46,7 +46,7 @@ fn a_missing_or_empty_log_is_refused_until_both_files_are_removed() {
 }
 
 #[test]
-fn a_log_of_another_node_is_never_overwritten() {
+fn foreign_log_is_never_overwritten() {
     let directory = used();
     let log = std::fs::read(directory.file()).unwrap();
     std::fs::remove_file(directory.0.join(LEGACY_NAME)).unwrap();
@@ -56,7 +56,7 @@ fn a_log_of_another_node_is_never_overwritten() {
 }
 
 #[test]
-fn a_store_of_an_earlier_format_does_not_replace_the_log_of_another_member() {
+fn legacy_store_never_replaces_foreign_log() {
     let directory = Directory::new();
     drop(Store::open(&directory.0, &name("a@h"), "default", || MemberId(6)).unwrap());
     std::fs::write(
@@ -70,7 +70,7 @@ fn a_store_of_an_earlier_format_does_not_replace_the_log_of_another_member() {
 
 #[cfg(unix)]
 #[test]
-fn an_open_store_stays_locked_without_its_format_file() {
+fn lock_survives_format_file_removal() {
     let directory = used();
     let _opened = directory.open().unwrap();
     std::fs::remove_file(directory.0.join(LEGACY_NAME)).unwrap();
@@ -79,7 +79,7 @@ fn an_open_store_stays_locked_without_its_format_file() {
 }
 
 #[test]
-fn an_interrupted_first_start_is_completed_by_the_next() {
+fn interrupted_initialization_resumes() {
     let assert_opens = |disk: &FakeDisk, case: &str| {
         let opened = disk.open();
         let opened = opened.unwrap_or_else(|error| panic!("{case}: {error}"));
@@ -107,7 +107,7 @@ fn an_interrupted_first_start_is_completed_by_the_next() {
 }
 
 #[test]
-fn an_earlier_format_without_its_magic_number_is_not_taken_for_an_unfinished_file() {
+fn legacy_file_without_magic_is_not_discarded() {
     let mut bytes = legacy_fixture("2-group.redb.gz");
     bytes[..4096].fill(0);
     let error = FakeDisk::new(bytes).open().unwrap_err();
@@ -116,7 +116,7 @@ fn an_earlier_format_without_its_magic_number_is_not_taken_for_an_unfinished_fil
 
 /// After a power failure, the log header may be one record behind.
 #[test]
-fn damage_to_the_last_record_is_refused_after_a_power_cut() {
+fn corrupt_last_record_fails_after_power_loss() {
     let disk = FakeDisk::new(Vec::new());
     let mut store = disk.open().unwrap().store;
     let before = disk.log();
@@ -137,7 +137,7 @@ fn damage_to_the_last_record_is_refused_after_a_power_cut() {
 
 #[cfg(unix)]
 #[test]
-fn files_are_private_and_an_existing_directory_keeps_its_permissions() {
+fn files_are_private_and_directory_mode_is_kept() {
     use std::os::unix::fs::PermissionsExt as _;
     let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
     let set = |path: &Path, mode| {

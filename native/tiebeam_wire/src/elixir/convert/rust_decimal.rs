@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_decimal_converts_exactly_or_not_at_all() {
+    fn decimal_conversion_is_exact_or_fails() {
         for (mantissa, exponent, expected) in [
             (-12340, -3, Some("-12.340")),
             (12, 3, Some("12000")),

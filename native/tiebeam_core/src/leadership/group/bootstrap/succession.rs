@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_successor_is_known_by_its_number() {
+    fn successor_id_identifies_its_predecessor() {
         let (first, second) = (successor(7, 1), successor(7, 2));
         assert!(succeeds(first, 7) && succeeds(second, 7) && first != second);
         assert!(succeeds(successor(first, 9), first));

@@ -593,7 +593,7 @@ impl Simulation {
 }
 
 #[test]
-fn whatever_happens_the_promises_hold() {
+fn invariants_hold_under_random_faults() {
     seeds::run_each(0..SEEDS, |seed| Simulation::new(seed).run());
 }
 
@@ -613,7 +613,7 @@ fn missed(mutation: Mutation) -> Option<(u64, String)> {
 /// two engine rules that the group layer could mask. One rule has a dedicated test in `claims`.
 #[cfg(feature = "mutants")]
 #[test]
-fn every_rule_is_missed_when_it_is_off() {
+fn every_mutant_is_caught() {
     let engine = [Mutation::RoleIsLease, Mutation::LocalReads];
     let scripted = |mutation: &Mutation| *mutation == Mutation::ClaimFromArrival;
     let rules = Mutation::GROUP.into_iter().filter(|rule| !scripted(rule));

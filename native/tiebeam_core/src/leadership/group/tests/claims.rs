@@ -37,7 +37,7 @@ fn replied_at(net: &Net, call_id: CallId) -> Option<Instant> {
 }
 
 #[test]
-fn the_holders_of_a_node_that_leaves_hear_of_it_before_anybody_else() {
+fn leaving_node_notifies_its_holders_first() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     done(net.call(a, acquire("l", "p")));
@@ -61,7 +61,7 @@ fn the_holders_of_a_node_that_leaves_hear_of_it_before_anybody_else() {
 }
 
 #[test]
-fn one_holds_a_lock_and_gives_it_back() {
+fn lock_is_acquired_and_released() {
     let (mut net, _) = Net::with_leader("abc");
     let token = done(net.call('a', acquire("l", "p")));
     let held = Answer::Held {
@@ -81,7 +81,7 @@ fn one_holds_a_lock_and_gives_it_back() {
 }
 
 #[test]
-fn a_holder_says_something_else_and_holds_it_as_before() {
+fn value_update_keeps_claim() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire("l", "p")));
@@ -105,7 +105,7 @@ fn a_holder_says_something_else_and_holds_it_as_before() {
 }
 
 #[test]
-fn what_a_process_holds_is_free_when_it_ends() {
+fn process_exit_releases_claims() {
     let (mut net, _) = Net::with_leader("abc");
     done(net.call('a', acquire("l", "p")));
     done(net.call('a', acquire("m", "p")));
@@ -122,7 +122,7 @@ fn what_a_process_holds_is_free_when_it_ends() {
 
 /// The state machine caches 1,024 replies per session, and rejects more concurrent commands.
 #[test]
-fn a_process_that_ends_with_a_thousand_locks_leaves_none_behind() {
+fn process_exit_releases_many_locks() {
     let (mut net, _) = Net::with_leader("abc");
     for number in 0..1_100 {
         net.request('a', acquire(&std::format!("l{number}"), "p"));
@@ -134,7 +134,7 @@ fn a_process_that_ends_with_a_thousand_locks_leaves_none_behind() {
 }
 
 #[test]
-fn those_that_wait_get_it_in_turn() {
+fn waiters_acquire_in_order() {
     let (mut net, _) = Net::with_leader("abc");
     let mut token = done(net.call('a', acquire("l", "p")));
     let waiting: Vec<CallId> = (0..5)
@@ -162,7 +162,7 @@ fn those_that_wait_get_it_in_turn() {
 }
 
 #[test]
-fn one_that_waits_in_vain_is_told_who_has_it() {
+fn wait_timeout_reports_holder() {
     let (mut net, _) = Net::with_leader("abc");
     let token = done(net.call('a', acquire("l", "p")));
     let call = net.request_with_timeout('b', wait_for("l", "q"), Duration::from_secs(2));
@@ -176,7 +176,7 @@ fn one_that_waits_in_vain_is_told_who_has_it() {
 
 /// The request was already rejected once, so the lock was definitely not granted.
 #[test]
-fn one_that_waits_without_a_majority_is_told_that_there_is_none() {
+fn wait_without_quorum_reports_no_quorum() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     done(net.call(a, acquire("l", "p")));
@@ -188,7 +188,7 @@ fn one_that_waits_without_a_majority_is_told_that_there_is_none() {
 }
 
 #[test]
-fn the_first_in_line_ends_and_the_next_one_has_its_turn() {
+fn exited_waiter_is_skipped() {
     let (mut net, _) = Net::with_leader("abc");
     let token = done(net.call('a', acquire("l", "p")));
     net.request_with_timeout('b', wait_for("l", "q"), Duration::from_secs(50));
@@ -200,7 +200,7 @@ fn the_first_in_line_ends_and_the_next_one_has_its_turn() {
 }
 
 #[test]
-fn what_a_node_holds_is_free_when_its_session_is_over_and_not_before_it_knows() {
+fn session_expiry_notifies_holder_before_release() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire("l", "p")));
@@ -218,7 +218,7 @@ fn what_a_node_holds_is_free_when_its_session_is_over_and_not_before_it_knows() 
 }
 
 #[test]
-fn a_lock_with_a_time_ends_with_it_and_not_before_its_holder_knows() {
+fn ttl_expiry_notifies_holder_before_release() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire_for("l", "p", 1_000)));
@@ -246,7 +246,7 @@ fn a_lock_with_a_time_ends_with_it_and_not_before_its_holder_knows() {
 }
 
 #[test]
-fn a_lock_with_a_time_is_its_holders_for_all_of_it() {
+fn lock_lasts_its_full_ttl() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, _] = others(leader);
     let requested_at = net.now;
@@ -259,7 +259,7 @@ fn a_lock_with_a_time_is_its_holders_for_all_of_it() {
 /// The holder reconnects just as its session expires locally. The session is still open in the
 /// state machine, so the holder's node releases the claim itself.
 #[test]
-fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
+fn holder_keeps_grace_period_after_reconnect() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire("l", "p")));
@@ -284,7 +284,7 @@ fn a_holder_has_a_quarter_of_a_session_to_stop_also_if_its_link_is_back() {
 /// The holder renews while no leader is reachable, and its session expires before the request can
 /// be sent.
 #[test]
-fn a_renewal_that_waits_when_its_claim_is_lost_is_refused() {
+fn claim_loss_rejects_pending_renewal() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, _] = others(leader);
     let token = done(net.call(a, acquire_for("l", "p", 10_000)));
@@ -326,13 +326,13 @@ fn check_late_grant_expires(mut net: Net) {
 }
 
 #[test]
-fn a_lock_lasts_from_when_it_was_asked_for() {
+fn ttl_starts_at_request() {
     check_late_grant_expires(Net::new(1));
 }
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_lock_that_lasts_from_when_its_grant_arrived_is_noticed() {
+fn ttl_from_arrival_mutant_is_caught() {
     let mut net = Net::new(1);
     net.mutation = Some(crate::leadership::Mutation::ClaimFromArrival);
     let run = || check_late_grant_expires(net);
@@ -342,7 +342,7 @@ fn a_lock_that_lasts_from_when_its_grant_arrived_is_noticed() {
 /// The holder's clock is 10% slow and all others are 10% fast, so a margin of one eighth would be
 /// too small.
 #[test]
-fn clocks_that_run_at_other_rates_do_not_make_two_holders() {
+fn clock_drift_preserves_mutual_exclusion() {
     let mut net = Net::new(1);
     net.rates.extend([('a', 900), ('b', 1100), ('c', 1100)]);
     for name in ['a', 'b', 'c'] {
@@ -368,7 +368,7 @@ fn clocks_that_run_at_other_rates_do_not_make_two_holders() {
 }
 
 #[test]
-fn what_is_granted_too_late_is_given_back() {
+fn late_grant_is_released() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     net.call(a, put("k", "a session"));
@@ -384,7 +384,7 @@ fn what_is_granted_too_late_is_given_back() {
 /// The outage delays the grant until the claim has expired by the local clock. The lock has no
 /// other holder, so a second grant gives it to the caller.
 #[test]
-fn whoever_asks_for_a_free_lock_during_an_outage_gets_it_afterwards() {
+fn lock_requested_during_outage_is_granted() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     done(net.call(a, put("k", "a session")));
@@ -399,7 +399,7 @@ fn whoever_asks_for_a_free_lock_during_an_outage_gets_it_afterwards() {
 }
 
 #[test]
-fn a_new_leader_does_not_shorten_what_is_held() {
+fn failover_does_not_shorten_claims() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = others(leader);
     let token = done(net.call(a, acquire("l", "p")));
@@ -414,7 +414,7 @@ fn a_new_leader_does_not_shorten_what_is_held() {
 }
 
 #[test]
-fn a_session_that_was_idle_is_kept_alive_again() {
+fn idle_session_resumes_keepalives() {
     for idle in [59_000, 60_500, 62_000, 70_000] {
         let (mut net, leader) = Net::with_leader("abc");
         let [a, _] = others(leader);

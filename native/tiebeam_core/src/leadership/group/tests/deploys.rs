@@ -315,14 +315,14 @@ impl Deploy {
 }
 
 #[test]
-fn a_group_lives_through_deploys() {
+fn group_survives_deploys() {
     seeds::run_each(0..SEEDS, |seed| Deploy::new(seed).run());
 }
 
 /// If leaving nodes keep their votes, the Raft group loses its quorum.
 #[cfg(feature = "mutants")]
 #[test]
-fn a_deploy_misses_that_votes_are_given_up() {
+fn retained_vote_mutant_is_caught() {
     let missed = (0..SEEDS).find(|&seed| {
         let mut deploy = Deploy::new(seed);
         deploy.net.mutation = Some(Mutation::VoteTakenAlong);

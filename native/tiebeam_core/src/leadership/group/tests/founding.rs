@@ -19,7 +19,7 @@ fn groups(net: &Net) -> Vec<u64> {
 }
 
 #[test]
-fn a_node_that_names_itself_alone_leads_alone() {
+fn sole_voter_elects_itself() {
     let (mut net, leader) = Net::with_leader("a");
     assert_eq!(leader, 'a');
     let revision = super::net::done(net.call('a', put("k", "v")));
@@ -34,7 +34,7 @@ fn a_node_that_names_itself_alone_leads_alone() {
 }
 
 #[test]
-fn three_that_name_each_other_found_one_group() {
+fn named_voters_bootstrap_one_group() {
     let (net, _) = Net::with_leader("abc");
     assert_eq!(groups(&net).len(), 1);
     let members = Recorded::Report(Report::Members {
@@ -62,7 +62,7 @@ fn condition(net: &Net, name: char) -> Option<Condition> {
 }
 
 #[test]
-fn who_is_missing_is_told_and_said_to_who_asks() {
+fn missing_voters_are_reported() {
     let mut net = Net::new(3);
     net.start('a', named_voters("abc"));
     net.start('b', named_voters("abc"));
@@ -99,7 +99,7 @@ fn who_is_missing_is_told_and_said_to_who_asks() {
 }
 
 #[test]
-fn how_many_are_missing_is_told_where_they_are_counted() {
+fn missing_voter_count_is_reported() {
     let mut net = Net::new(3);
     net.start('a', Voters::Expect(3));
     net.pass(6_000);
@@ -111,7 +111,7 @@ fn how_many_are_missing_is_told_where_they_are_counted() {
 }
 
 #[test]
-fn nobody_founds_without_all_that_are_named() {
+fn bootstrap_requires_all_named_voters() {
     let mut net = Net::new(3);
     net.start('a', named_voters("abc"));
     net.start('b', named_voters("abc"));
@@ -122,7 +122,7 @@ fn nobody_founds_without_all_that_are_named() {
 }
 
 #[test]
-fn a_voter_that_was_started_with_others_says_so_once_and_is_missing() {
+fn mismatched_voter_list_is_reported_once() {
     let mut net = Net::new(3);
     net.start('a', named_voters("abc"));
     net.start('b', named_voters("ab"));
@@ -140,7 +140,7 @@ fn a_voter_that_was_started_with_others_says_so_once_and_is_missing() {
 }
 
 #[test]
-fn as_many_as_expected_found_and_no_more() {
+fn bootstrap_uses_exactly_expected_voters() {
     let mut net = Net::new(4);
     for name in "dcab".chars() {
         net.start(name, Voters::Expect(3));
@@ -151,7 +151,7 @@ fn as_many_as_expected_found_and_no_more() {
 }
 
 #[test]
-fn founders_that_do_not_see_each_other_agree_in_the_end() {
+fn partitioned_initiators_converge() {
     let mut net = Net::new(5);
     net.cut.extend([('a', 'b'), ('b', 'a')]);
     for name in "abcd".chars() {
@@ -164,7 +164,7 @@ fn founders_that_do_not_see_each_other_agree_in_the_end() {
 }
 
 #[test]
-fn what_was_promised_outlives_a_crash() {
+fn bootstrap_promise_survives_crash() {
     for at in 0..40 {
         let mut net = Net::new(100 + at);
         for name in "abc".chars() {
@@ -188,7 +188,7 @@ fn what_was_promised_outlives_a_crash() {
 }
 
 #[test]
-fn a_voter_that_forgot_its_promise_does_not_stop_the_founding() {
+fn forgotten_promise_does_not_block_bootstrap() {
     for at in 0..20 {
         let mut net = Net::new(200 + at);
         for name in "abc".chars() {
@@ -213,7 +213,7 @@ fn a_voter_that_forgot_its_promise_does_not_stop_the_founding() {
 
 /// Two nodes gave their promise to an initiator that crashes before the bootstrap completes.
 #[test]
-fn those_that_promised_to_a_lost_founder_name_it_and_join_another_group() {
+fn nodes_report_lost_initiator_and_join_elsewhere() {
     let mut net = Net::new(1);
     net.slow.insert('c', Duration::from_secs(1));
     for name in "abc".chars() {
@@ -237,7 +237,7 @@ fn those_that_promised_to_a_lost_founder_name_it_and_join_another_group() {
 }
 
 #[test]
-fn two_groups_refuse_each_other() {
+fn separate_groups_reject_each_other() {
     let mut net = Net::new(6);
     for (a, b) in [('a', 'c'), ('a', 'd'), ('b', 'c'), ('b', 'd')] {
         net.cut.extend([(a, b), (b, a)]);
@@ -258,7 +258,7 @@ fn two_groups_refuse_each_other() {
 }
 
 #[test]
-fn a_whole_cluster_that_starts_again_goes_on() {
+fn group_survives_full_restart() {
     let (mut net, _) = Net::with_leader("abc");
     net.call('b', put("k", "v"));
     for name in ['a', 'b', 'c'] {

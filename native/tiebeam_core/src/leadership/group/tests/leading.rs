@@ -47,7 +47,7 @@ pub(super) fn assert_one_leader(net: &Net) {
 }
 
 #[test]
-fn a_lease_goes_from_one_to_the_next_without_overlap() {
+fn leader_leases_never_overlap() {
     let (mut net, first) = Net::with_leader("abc");
     net.isolate(first);
     let second = net.until("another leads", |net| {
@@ -64,7 +64,7 @@ fn a_lease_goes_from_one_to_the_next_without_overlap() {
 }
 
 #[test]
-fn a_leader_steps_down_when_it_is_asked_to() {
+fn leader_steps_down_on_request() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     done(net.call(leader, Command::StepDown { to: Some(node(a)) }));
@@ -82,7 +82,7 @@ fn a_leader_steps_down_when_it_is_asked_to() {
 }
 
 #[test]
-fn a_leader_that_leaves_hands_over_and_gives_back() {
+fn leaving_leader_transfers_and_releases_claims() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     net.call(a, put("k", "v"));
@@ -109,7 +109,7 @@ fn a_leader_that_leaves_hands_over_and_gives_back() {
 }
 
 #[test]
-fn the_last_one_leaves_as_well() {
+fn last_member_can_leave() {
     let (mut net, _) = Net::with_leader("a");
     done(net.call('a', acquire("l", "p")));
     net.with_group('a', |group, now| group.leave(now));
@@ -119,7 +119,7 @@ fn the_last_one_leaves_as_well() {
 }
 
 #[test]
-fn who_leads_is_told_in_the_order_of_terms() {
+fn leader_events_follow_term_order() {
     let (mut net, _) = Net::with_leader("abc");
     for _ in 0..5 {
         let Some(leader) = net.leader() else { continue };
@@ -141,7 +141,7 @@ fn who_leads_is_told_in_the_order_of_terms() {
 }
 
 #[test]
-fn a_disk_that_fails_ends_the_part_of_its_node_only() {
+fn disk_failure_stops_only_its_member() {
     let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.with_group(leader, |group, now| group.failed(now, "no space left"));

@@ -35,7 +35,7 @@ pub(super) fn until_members(net: &mut Net, name: char, voters: &str, learners: &
 }
 
 #[test]
-fn a_node_that_is_not_named_learns() {
+fn unnamed_node_becomes_learner() {
     let (mut net, _) = Net::with_leader("abc");
     net.call('a', put("k", "v"));
     net.start('d', named_voters("abc"));
@@ -56,7 +56,7 @@ fn a_node_that_is_not_named_learns() {
 }
 
 #[test]
-fn a_node_for_which_there_is_no_place_is_told_so_until_there_is() {
+fn full_group_defers_join() {
     let mut net = Net::with_voters("abc");
     for name in ['a', 'b', 'c'] {
         net.with_group(name, |group, _| group.cx.max_members = 4);
@@ -79,7 +79,7 @@ fn a_node_for_which_there_is_no_place_is_told_so_until_there_is() {
 }
 
 #[test]
-fn a_learner_that_is_gone_for_a_minute_is_removed() {
+fn absent_learner_is_removed() {
     let (mut net, _) = Net::with_leader("abc");
     net.start('d', named_voters("abc"));
     until_members(&mut net, 'a', "abc", "d");
@@ -96,7 +96,7 @@ fn a_learner_that_is_gone_for_a_minute_is_removed() {
 }
 
 #[test]
-fn nodes_without_a_disk_are_replaced_by_their_next_lives_one_after_the_other() {
+fn diskless_members_survive_rolling_restart() {
     let mut net = Net::new(11);
     for name in "abc".chars() {
         net.diskless.insert(name);
@@ -124,7 +124,7 @@ fn nodes_without_a_disk_are_replaced_by_their_next_lives_one_after_the_other() {
 }
 
 #[test]
-fn voters_are_added_and_removed_when_somebody_says_so() {
+fn operator_adds_and_removes_voters() {
     let (mut net, _) = Net::with_leader("abc");
     let unknown_node = Command::AddVoter(node('x'));
     assert_eq!(net.call('a', unknown_node), Answer::NoMember(node('x')));
@@ -147,7 +147,7 @@ fn voters_are_added_and_removed_when_somebody_says_so() {
 }
 
 #[test]
-fn a_change_of_voters_survives_a_change_of_leader() {
+fn voter_change_survives_failover() {
     let (mut net, leader) = Net::with_leader("abc");
     net.start('d', named_voters("abc"));
     let other = if leader == 'a' { 'b' } else { 'a' };
@@ -159,7 +159,7 @@ fn a_change_of_voters_survives_a_change_of_leader() {
 }
 
 #[test]
-fn a_dead_voter_is_removed_by_hand() {
+fn operator_removes_dead_voter() {
     let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.crash(other);
@@ -170,7 +170,7 @@ fn a_dead_voter_is_removed_by_hand() {
 }
 
 #[test]
-fn a_member_says_who_is_in_the_group() {
+fn member_lists_group() {
     let (mut net, leader) = Net::with_leader("abc");
     net.pass(1_000);
     let Answer::Members(statuses) = net.call(leader, Command::Members) else {
@@ -187,7 +187,7 @@ fn a_member_says_who_is_in_the_group() {
 
 /// After quorum loss, operators compare the logs of the surviving nodes.
 #[test]
-fn a_member_knows_the_end_of_its_own_log_without_a_leader() {
+fn member_reports_last_index_without_leader() {
     let (mut net, leader) = Net::with_leader("abc");
     let revision = done(net.call(leader, put("k", "v")));
     let [departed, other] = followers(leader);
@@ -206,7 +206,7 @@ fn a_member_knows_the_end_of_its_own_log_without_a_leader() {
 
 /// The write was acknowledged to the caller, but the survivor never learned that it was committed.
 #[test]
-fn a_group_that_is_founded_by_force_has_all_that_its_founder_has_on_disk() {
+fn forced_bootstrap_keeps_persisted_data() {
     let (mut net, leader) = Net::with_leader("abc");
     let [departed, other] = followers(leader);
     net.pass(1_000);
@@ -229,7 +229,7 @@ fn a_group_that_is_founded_by_force_has_all_that_its_founder_has_on_disk() {
 }
 
 #[test]
-fn what_is_left_of_a_group_goes_on_by_force() {
+fn forced_bootstrap_recovers_minority() {
     let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.call(other, put("k", "v"));

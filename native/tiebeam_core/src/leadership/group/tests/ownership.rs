@@ -172,7 +172,7 @@ fn stalled_leader_expires_no_session(mut net: Net, leader: char) {
 }
 
 #[test]
-fn unclaimed_claim_is_reacquired_and_released_by_its_first_token() {
+fn reacquired_claim_is_released_by_first_token() {
     let (mut net, name) = Net::with_leader("abc");
     let first = retain(&mut net, name, "x", Retention::Reacquire);
     let other = retain(&mut net, name, "y", Retention::Session);
@@ -193,7 +193,7 @@ fn unclaimed_claim_is_reacquired_and_released_by_its_first_token() {
 }
 
 #[test]
-fn claim_given_up_at_any_point_of_its_recovery_is_freed() {
+fn claim_abandoned_during_recovery_is_released() {
     for (micros, exits) in (0..60_000)
         .step_by(500)
         .zip([true, false].into_iter().cycle())
@@ -234,7 +234,7 @@ fn claim_is_lost_after_another_owner(mut net: Net, leader: char) {
 }
 
 #[test]
-fn suspension_ends_after_the_grace_period() {
+fn suspension_ends_after_grace_period() {
     let (mut net, name) = Net::with_leader("abc");
     let token = retain(&mut net, name, "x", Retention::Reacquire);
     followers(name)
@@ -253,7 +253,7 @@ fn suspension_ends_after_the_grace_period() {
 }
 
 #[test]
-fn holder_cut_off_from_the_leader_learns_of_its_successor() {
+fn isolated_holder_learns_of_successor() {
     let (mut net, leader) = Net::with_leader("abc");
     let [name, _] = followers(leader);
     let acquired = retain(&mut net, name, "x", Retention::Reacquire);

@@ -50,7 +50,7 @@ fn read(net: &mut Net, name: char, key: &str) -> Option<alloc::string::String> {
 }
 
 #[test]
-fn nodes_are_replaced_one_by_one_by_others_with_new_names() {
+fn group_survives_rolling_replacement() {
     let mut net = expecting("abc");
     done(net.call('a', put("k", "v")));
     for (old, new) in "abcdef".chars().zip("defghi".chars()) {
@@ -65,7 +65,7 @@ fn nodes_are_replaced_one_by_one_by_others_with_new_names() {
 }
 
 #[test]
-fn a_voter_that_leaves_gives_its_place_to_a_replica_at_once() {
+fn leaving_voter_promotes_learner_immediately() {
     let mut net = expecting("abc");
     net.start('d', Voters::Expect(3));
     until_ready(&mut net, "d");
@@ -94,7 +94,7 @@ fn voters_before_replacement(net: &mut Net) -> Vec<char> {
 }
 
 #[test]
-fn a_voter_that_is_gone_for_a_minute_is_replaced() {
+fn absent_voter_is_replaced() {
     let mut net = Net::new(3);
     assert_eq!(voters_before_replacement(&mut net), ['a', 'b', 'c']);
     assert_eq!(
@@ -108,7 +108,7 @@ fn a_voter_that_is_gone_for_a_minute_is_replaced() {
 
 /// The voter's node keeps running and stays connected.
 #[test]
-fn a_voter_whose_disk_failed_is_replaced() {
+fn voter_with_failed_disk_is_replaced() {
     let mut net = Net::new(3);
     for name in "abcde".chars() {
         net.start(name, Voters::Expect(3));
@@ -131,7 +131,7 @@ fn a_voter_whose_disk_failed_is_replaced() {
 }
 
 #[test]
-fn whoever_is_cut_off_with_a_minority_replaces_nobody() {
+fn minority_replaces_no_voters() {
     let mut net = expecting("abc");
     net.start('d', Voters::Expect(3));
     until_ready(&mut net, "d");
@@ -150,7 +150,7 @@ fn whoever_is_cut_off_with_a_minority_replaces_nobody() {
 }
 
 #[test]
-fn of_two_nodes_one_may_restart_while_the_other_goes_on() {
+fn two_node_group_survives_one_restart() {
     let mut net = expecting("ab");
     done(net.call('a', put("k", "v")));
     net.stop('b');
@@ -170,7 +170,7 @@ fn of_two_nodes_one_may_restart_while_the_other_goes_on() {
 }
 
 #[test]
-fn the_last_voter_waits_for_a_replica_that_is_learning() {
+fn last_voter_waits_for_lagging_learner() {
     let mut net = expecting("ab");
     done(net.call('a', put("k", "v")));
     net.stop('b');
@@ -181,7 +181,7 @@ fn the_last_voter_waits_for_a_replica_that_is_learning() {
 }
 
 #[test]
-fn a_named_voter_without_a_disk_is_without_its_vote_while_it_is_away() {
+fn absent_diskless_voter_loses_vote() {
     let mut net = Net::new(5);
     start_diskless(&mut net, "abc", &named_voters("abc"));
     // A replica that is not named does not replace it.
@@ -202,7 +202,7 @@ fn a_named_voter_without_a_disk_is_without_its_vote_while_it_is_away() {
 
 /// Nodes running the first release never request their votes.
 #[test]
-fn a_named_voter_that_never_asks_gets_its_free_place_back() {
+fn named_voter_regains_slot_without_request() {
     let mut net = Net::new(5);
     start_diskless(&mut net, "abc", &named_voters("abc"));
     net.stop('b');
@@ -232,7 +232,7 @@ fn make_old(net: &mut Net, old: char, at: char) {
 
 /// A leader with named voters fills no slots, like a leader running the first release.
 #[test]
-fn a_node_asks_for_its_place_if_the_leader_does_not_fill_it() {
+fn node_requests_unfilled_voter_slot() {
     let mut net = Net::new(5);
     start_diskless(&mut net, "ab", &named_voters("ab"));
     net.start('c', Voters::Expect(3));
@@ -241,7 +241,7 @@ fn a_node_asks_for_its_place_if_the_leader_does_not_fill_it() {
 }
 
 #[test]
-fn one_free_place_gets_one_voter() {
+fn vacant_slot_gets_one_voter() {
     let mut net = expecting("abc");
     for name in "de".chars() {
         net.start(name, Voters::Expect(3));
@@ -255,7 +255,7 @@ fn one_free_place_gets_one_voter() {
 }
 
 #[test]
-fn a_leader_that_was_removed_by_order_stays_a_learner() {
+fn removed_leader_stays_learner() {
     let mut net = expecting("abc");
     net.pass(6_000);
     let leader = net.leader().unwrap();
@@ -266,7 +266,7 @@ fn a_leader_that_was_removed_by_order_stays_a_learner() {
 }
 
 #[test]
-fn an_order_that_cannot_be_carried_out_holds_up_nothing() {
+fn impossible_admin_request_blocks_nothing() {
     let mut net = expecting("abc");
     net.start('d', Voters::Expect(3));
     until_ready(&mut net, "d");
@@ -281,7 +281,7 @@ fn an_order_that_cannot_be_carried_out_holds_up_nothing() {
 }
 
 #[test]
-fn an_order_that_was_given_up_does_not_undo_a_later_one() {
+fn abandoned_admin_request_spares_later_one() {
     let (mut net, leader) = Net::with_leader("abc");
     let [other, _] = followers(leader);
     net.start('d', named_voters("abc"));
@@ -298,7 +298,7 @@ fn an_order_that_was_given_up_does_not_undo_a_later_one() {
 }
 
 #[test]
-fn a_voter_that_was_replaced_while_cut_off_may_vote_again() {
+fn voter_replaced_during_partition_may_return() {
     let mut net = expecting("abz");
     net.start('c', Voters::Expect(3));
     until_ready(&mut net, "c");
@@ -320,7 +320,7 @@ fn a_voter_that_was_replaced_while_cut_off_may_vote_again() {
 }
 
 #[test]
-fn a_voter_that_is_removed_soon_after_its_start_stays_a_learner() {
+fn voter_removed_after_startup_stays_learner() {
     let (mut net, leader) = Net::with_leader("abc");
     until_ready(&mut net, "abc");
     let [_, out] = followers(leader);
@@ -330,7 +330,7 @@ fn a_voter_that_is_removed_soon_after_its_start_stays_a_learner() {
 }
 
 #[test]
-fn a_named_voter_that_was_removed_stays_a_learner_after_a_restart() {
+fn removed_voter_stays_learner_after_restart() {
     for removed_while_down in [false, true] {
         let (mut net, leader) = Net::with_leader("abc");
         until_ready(&mut net, "abc");
@@ -349,7 +349,7 @@ fn a_named_voter_that_was_removed_stays_a_learner_after_a_restart() {
 }
 
 #[test]
-fn a_removed_voter_stays_a_learner_when_its_link_breaks() {
+fn removed_voter_stays_learner_after_disconnect() {
     let mut net = expecting("abc");
     net.pass(6_000);
     let leader = net.leader().unwrap();
@@ -364,7 +364,7 @@ fn a_removed_voter_stays_a_learner_when_its_link_breaks() {
 }
 
 #[test]
-fn a_named_voter_with_a_new_disk_may_restart_twice() {
+fn voter_with_new_disk_survives_two_restarts() {
     let mut net = Net::new(5);
     start_diskless(&mut net, "abc", &named_voters("abc"));
     net.stop('b');
@@ -381,7 +381,7 @@ fn a_named_voter_with_a_new_disk_may_restart_twice() {
 
 /// A rolling restart gives each of them a `data_dir`.
 #[test]
-fn named_voters_that_get_disks_keep_their_votes() {
+fn adding_disks_preserves_votes() {
     let mut net = Net::new(5);
     start_diskless(&mut net, "abc", &named_voters("abc"));
     for name in "abc".chars() {
@@ -396,7 +396,7 @@ fn named_voters_that_get_disks_keep_their_votes() {
 
 /// They gave up their votes when they stopped, and return as the same members.
 #[test]
-fn voters_that_are_named_from_now_on_keep_their_votes() {
+fn switching_to_named_voters_preserves_votes() {
     let mut net = Net::new(5);
     for name in "abc".chars() {
         net.start(name, Voters::Expect(3));
@@ -411,7 +411,7 @@ fn voters_that_are_named_from_now_on_keep_their_votes() {
 }
 
 #[test]
-fn a_named_voter_with_a_disk_keeps_its_vote() {
+fn durable_named_voter_keeps_vote() {
     let (mut net, _) = Net::with_leader("abc");
     net.stop('b');
     net.pass(500);
@@ -421,7 +421,7 @@ fn a_named_voter_with_a_disk_keeps_its_vote() {
 }
 
 #[test]
-fn a_voter_that_was_removed_by_order_stays_a_learner() {
+fn removed_voter_stays_learner() {
     let mut net = expecting("abc");
     done(net.call('a', Command::RemoveVoter(node('c'))));
     net.pass(5_000);
@@ -435,7 +435,7 @@ fn a_voter_that_was_removed_by_order_stays_a_learner() {
 }
 
 #[test]
-fn a_node_is_ready_when_it_votes_and_has_what_was_acknowledged() {
+fn readiness_requires_vote_and_acknowledged_writes() {
     let mut net = Net::new(8);
     net.start('a', Voters::Expect(3));
     net.start('b', Voters::Expect(3));
@@ -474,7 +474,7 @@ fn rolling_crashes(net: &mut Net, voters: &Voters) -> bool {
 }
 
 #[test]
-fn a_node_that_returns_without_its_disk_is_ready_when_it_votes_again() {
+fn wiped_node_is_ready_once_voting() {
     for voters in [named_voters("abc"), Voters::Expect(3)] {
         assert!(rolling_crashes(&mut Net::new(10), &voters));
     }
@@ -483,7 +483,7 @@ fn a_node_that_returns_without_its_disk_is_ready_when_it_votes_again() {
 /// The leader sees the connection to a restarted node first, so its announcement arrives before
 /// that node's connection event.
 #[test]
-fn a_node_that_hears_the_leader_before_it_knows_of_the_connection_joins_at_once() {
+fn leader_message_before_nodeup_triggers_join() {
     let (mut net, leader, name) = one_crashed(13);
     net.partition(name, leader);
     net.restart(name);
@@ -498,7 +498,7 @@ fn a_node_that_hears_the_leader_before_it_knows_of_the_connection_joins_at_once(
 }
 
 #[test]
-fn a_node_joins_soon_though_the_leader_hears_late_that_its_earlier_life_is_over() {
+fn late_restart_notice_barely_delays_join() {
     let (mut net, leader, name) = one_crashed(14);
     net.restart(name);
     net.pass(5);
@@ -509,7 +509,7 @@ fn a_node_joins_soon_though_the_leader_hears_late_that_its_earlier_life_is_over(
 }
 
 #[test]
-fn a_node_that_finds_nobody_says_so_after_a_while_and_then_joins() {
+fn isolated_node_warns_then_joins() {
     let mut net = Net::new(9);
     net.start('a', Voters::Expect(2));
     net.pass(9_000);
@@ -523,7 +523,7 @@ fn a_node_that_finds_nobody_says_so_after_a_while_and_then_joins() {
 }
 
 #[test]
-fn a_node_joins_after_a_thousand_others_that_came_and_went() {
+fn node_joins_after_heavy_churn() {
     let mut net = expecting("abc");
     let leader = net.leader().unwrap();
     let absent = if leader == 'a' { 'b' } else { 'a' };
@@ -547,7 +547,7 @@ fn a_node_joins_after_a_thousand_others_that_came_and_went() {
 
 /// A distant follower always lags behind the leader, here by more than one batch.
 #[test]
-fn a_voter_that_lost_its_state_votes_again_while_others_write() {
+fn wiped_voter_recovers_under_writes() {
     let mut net = Net::new(1);
     net.delay = Duration::from_millis(150);
     net.timing = Timing::WAN;
@@ -566,7 +566,7 @@ fn a_voter_that_lost_its_state_votes_again_while_others_write() {
 }
 
 #[test]
-fn the_nodes_of_a_lost_group_follow_the_one_that_takes_its_place() {
+fn survivors_follow_successor_group() {
     let mut net = Net::new(12);
     for name in "abcde".chars() {
         net.start(name, named_voters("abcde"));
@@ -611,7 +611,7 @@ fn read_after_forced_bootstrap(net: &mut Net) -> Answer {
 }
 
 #[test]
-fn nobody_follows_a_group_that_was_founded_beside_a_majority() {
+fn group_forced_beside_quorum_is_ignored() {
     let mut net = Net::new(1);
     assert_eq!(
         text(read_after_forced_bootstrap(&mut net)),
@@ -638,13 +638,13 @@ fn majority_lost(net: &mut Net) -> Answer {
 }
 
 #[test]
-fn nobody_goes_on_without_a_majority_that_is_lost() {
+fn quorum_loss_halts_progress() {
     assert_eq!(majority_lost(&mut Net::new(2)), Answer::NoLeader);
 }
 
 #[cfg(feature = "mutants")]
 #[test]
-fn these_tests_miss_their_rules() {
+fn every_mutant_is_caught() {
     let mut net = Net::new(3);
     net.mutation = Some(Mutation::GoneAtOnce);
     assert_eq!(voters_before_replacement(&mut net), ['a', 'c', 'd']);
@@ -660,7 +660,7 @@ fn these_tests_miss_their_rules() {
 }
 
 #[test]
-fn graceful_leave_waits_for_a_slow_survivor() {
+fn graceful_leave_waits_for_slow_survivor() {
     for (leaver, survivor, paused) in [
         ('a', 'b', true),
         ('a', 'b', false),
@@ -693,7 +693,7 @@ fn graceful_leave_waits_for_a_slow_survivor() {
 }
 
 #[test]
-fn graceful_leave_times_out_if_the_survivor_hangs() {
+fn graceful_leave_times_out_if_survivor_hangs() {
     let mut net = Net::new(1);
     for name in ['a', 'b'] {
         net.start(name, Voters::Expect(2));

@@ -21,7 +21,7 @@ fn fill(net: &mut Net, name: char, keys: u32) {
 }
 
 #[test]
-fn a_disk_does_not_grow_with_the_log() {
+fn compaction_bounds_disk_usage() {
     let (mut net, _) = Net::with_leader("abc");
     for _ in 0..3 {
         fill(&mut net, 'a', 4);
@@ -40,7 +40,7 @@ fn a_disk_does_not_grow_with_the_log() {
 }
 
 #[test]
-fn steps_are_long_while_many_writes_wait_and_sooner_in_a_large_store() {
+fn write_backlog_marks_steps_long() {
     let (mut net, leader) = Net::with_leader("abc");
     let mut keys = 0;
     let mut is_large_with = |writers: u32| {
@@ -65,7 +65,7 @@ fn steps_are_long_while_many_writes_wait_and_sooner_in_a_large_store() {
 }
 
 #[test]
-fn steps_are_long_before_a_snapshot_and_rarely_otherwise() {
+fn pending_snapshot_marks_steps_long() {
     for (writers, bytes) in [(1, 2_000), (4, 10_000), (8, 100_000)] {
         let (mut net, leader) = Net::with_leader("abc");
         for key in 0..300 {
@@ -94,7 +94,7 @@ fn steps_are_long_before_a_snapshot_and_rarely_otherwise() {
 }
 
 #[test]
-fn a_node_that_was_away_is_told_what_is_different() {
+fn snapshot_install_reports_changes() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     for (key, value) in [("k/gone", "1"), ("k/new", "1"), ("k/same", "1")] {
@@ -164,7 +164,7 @@ fn a_node_that_was_away_is_told_what_is_different() {
 /// A watcher that tracks the highest revision seen would permanently drop any change with a lower
 /// one.
 #[test]
-fn what_is_different_is_told_in_the_order_of_revisions() {
+fn snapshot_changes_follow_revision_order() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     done(net.call(a, put("k/gone", "1")));
@@ -210,7 +210,7 @@ fn what_is_different_is_told_in_the_order_of_revisions() {
 }
 
 #[test]
-fn each_deletion_in_a_snapshot_has_a_revision_of_its_own() {
+fn snapshot_deletions_get_distinct_revisions() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     let keys = ["k/1", "k/2", "k/3"];
@@ -246,7 +246,7 @@ fn each_deletion_in_a_snapshot_has_a_revision_of_its_own() {
 }
 
 #[test]
-fn a_node_that_comes_late_gets_a_snapshot() {
+fn late_joiner_receives_snapshot() {
     let (mut net, _) = Net::with_leader("abc");
     net.call('a', put("k", "v"));
     for _ in 0..3 {
@@ -260,7 +260,7 @@ fn a_node_that_comes_late_gets_a_snapshot() {
 }
 
 #[test]
-fn what_was_done_unseen_is_answered_from_the_snapshot() {
+fn snapshot_completes_pending_requests() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     net.timing.session = crate::time::Duration::from_secs(3);
@@ -294,7 +294,7 @@ fn what_was_done_unseen_is_answered_from_the_snapshot() {
 /// A process releases a lock, and another on the same node acquires it. The exit of the first must
 /// not release it.
 #[test]
-fn a_lock_that_changed_hands_unseen_is_kept_when_its_earlier_holder_ends() {
+fn stale_holder_exit_keeps_reassigned_lock() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     let before = done(net.call(a, acquire("l", "p")));
@@ -321,7 +321,7 @@ fn a_lock_that_changed_hands_unseen_is_kept_when_its_earlier_holder_ends() {
 
 /// The lock was held when the request reached the leader, and is free in the snapshot.
 #[test]
-fn one_that_waits_for_a_lock_gets_it_if_it_became_free_unseen() {
+fn waiter_acquires_lock_freed_in_snapshot() {
     let (mut net, leader) = Net::with_leader("abc");
     let [a, b] = followers(leader);
     net.call(a, put("k", "a session"));

@@ -7,7 +7,7 @@ use crate::time::Duration;
 use alloc::string::ToString;
 
 #[test]
-fn any_member_writes_and_reads_what_was_written() {
+fn any_member_reads_its_writes() {
     let (mut net, _) = Net::with_leader("abc");
     for name in ['a', 'b', 'c'] {
         let revision = done(net.call(name, put("k", &name.to_string())));
@@ -33,7 +33,7 @@ fn any_member_writes_and_reads_what_was_written() {
 }
 
 #[test]
-fn the_row_comes_before_the_answer() {
+fn table_update_precedes_reply() {
     let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.call(other, put("k", "v"));
@@ -47,7 +47,7 @@ fn the_row_comes_before_the_answer() {
 }
 
 #[test]
-fn what_is_not_as_expected_is_not_done() {
+fn failed_precondition_prevents_write() {
     let (mut net, _) = Net::with_leader("abc");
     let first = done(net.call('a', put("k", "1")));
     let swap = |expect| Command::Put {
@@ -67,7 +67,7 @@ fn what_is_not_as_expected_is_not_done() {
 }
 
 #[test]
-fn without_a_majority_nothing_is_done() {
+fn writes_require_quorum() {
     let (mut net, leader) = Net::with_leader("abc");
     let others: alloc::vec::Vec<char> = ['a', 'b', 'c']
         .into_iter()
@@ -92,7 +92,7 @@ fn without_a_majority_nothing_is_done() {
 }
 
 #[test]
-fn a_leader_without_its_majority_does_not_know() {
+fn isolated_leader_reports_unknown_outcome() {
     let (mut net, leader) = Net::with_leader("abc");
     net.call(leader, put("k", "1"));
     net.isolate(leader);
@@ -103,7 +103,7 @@ fn a_leader_without_its_majority_does_not_know() {
 }
 
 #[test]
-fn a_write_survives_the_crash_of_the_leader() {
+fn write_survives_leader_crash() {
     let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
     net.call(other, put("k", "0"));
@@ -117,7 +117,7 @@ fn a_write_survives_the_crash_of_the_leader() {
 }
 
 #[test]
-fn a_watch_hears_of_each_change_once() {
+fn watch_reports_each_change_once() {
     let (mut net, _) = Net::with_leader("abc");
     net.call('b', put("k/1", "before"));
     let watch = Command::Watch {
@@ -148,7 +148,7 @@ fn a_watch_hears_of_each_change_once() {
 }
 
 #[test]
-fn much_at_once_is_done_in_order() {
+fn concurrent_writes_apply_in_order() {
     let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
     let calls: alloc::vec::Vec<_> = (0..2_000)

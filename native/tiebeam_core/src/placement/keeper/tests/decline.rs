@@ -33,7 +33,7 @@ fn all_declined(slots: usize) -> Driver {
 }
 
 #[test]
-fn declined_slots_stay_and_the_view_settles() {
+fn declined_slots_stay_and_view_settles() {
     let mut driver = all_declined(4);
     assert_eq!(driver.wait(SECOND.times(60)), []);
     let reconciler = &driver.reconciler;
@@ -50,7 +50,7 @@ fn declined_slots_stay_and_the_view_settles() {
 }
 
 #[test]
-fn declined_slots_beyond_the_pin_limit_stay() {
+fn declined_slots_beyond_pin_limit_stay() {
     let mut driver = all_declined(MAX_PINS + 10);
     assert_eq!(
         driver.admin_request(Order::Pin(MAX_PINS + 1)),
@@ -60,7 +60,7 @@ fn declined_slots_beyond_the_pin_limit_stay() {
 }
 
 #[test]
-fn operator_move_overrides_a_decline() {
+fn operator_move_overrides_decline() {
     let mut driver = all_declined(4);
     let pinned = BTreeSet::from([1]);
     assert_eq!(
@@ -74,7 +74,7 @@ fn operator_move_overrides_a_decline() {
 }
 
 #[test]
-fn decline_after_a_drain_began_is_overridden() {
+fn drain_overrides_later_decline() {
     let mut driver = Driver::with_slots(settings(2));
     let slot = driver.join(Participant::default())[0];
     driver.admin_request(Order::Drain);

@@ -27,7 +27,7 @@ fn rebalance_waits_for_resumption() {
 }
 
 #[test]
-fn members_hidden_during_a_suspension_move_no_slot() {
+fn members_hidden_during_suspension_keep_slots() {
     let mut driver = Driver::with_slots(settings(1));
     driver.suspend(0, 1);
     let participants = core::mem::take(&mut driver.seen.participants);
@@ -59,7 +59,7 @@ fn release_timeout_restarts_at_resumption_loss_or_shutdown() {
 }
 
 #[test]
-fn failed_runner_restarts_after_resumption_with_the_new_token() {
+fn failed_runner_resumes_with_new_token() {
     let mut driver = Driver::with_slots(settings(1));
     driver.suspend(0, 1);
     assert_eq!(driver.handle(Event::Ended(0)), []);
@@ -68,7 +68,7 @@ fn failed_runner_restarts_after_resumption_with_the_new_token() {
 }
 
 #[test]
-fn suspension_that_overtakes_its_grant_delays_the_start() {
+fn suspension_before_grant_delays_start() {
     let mut driver = Driver::new(settings(1));
     driver.wait(SETTLE);
     driver.suspend(0, 1);
@@ -77,7 +77,7 @@ fn suspension_that_overtakes_its_grant_delays_the_start() {
 }
 
 #[test]
-fn release_in_flight_completes_after_a_new_token() {
+fn pending_release_survives_token_change() {
     let mut driver = Driver::with_slots(settings(1));
     driver.admin_request(Order::Drain);
     driver.suspend(0, 1);
@@ -91,7 +91,7 @@ fn release_in_flight_completes_after_a_new_token() {
 }
 
 #[test]
-fn stall_extends_a_timeout_once_and_never_after_a_loss() {
+fn stall_extends_timeout_once_unless_lost() {
     let stall = |driver: &mut Driver| {
         driver.now = driver.now + SECOND.times(10);
         driver.handle(Event::Woke)
@@ -104,7 +104,7 @@ fn stall_extends_a_timeout_once_and_never_after_a_loss() {
 }
 
 #[test]
-fn stall_extends_the_shutdown_of_a_supervisor() {
+fn stall_extends_shutdown_of_supervisor() {
     let mut driver = Driver::with_slots(settings(1));
     driver.reconciler = driver.reconciler.supervising();
     driver.handle(Event::Stop);

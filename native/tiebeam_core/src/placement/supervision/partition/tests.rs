@@ -103,7 +103,7 @@ impl Host {
 }
 
 #[test]
-fn crashing_child_is_retried_without_moving_its_sibling() {
+fn crashing_child_retries_without_moving_sibling() {
     let mut host = Host::running(2, Restart::Permanent);
     let mut effects = Vec::new();
     for _ in 0..100 {
@@ -122,7 +122,7 @@ fn crashing_child_is_retried_without_moving_its_sibling() {
 }
 
 #[test]
-fn state_is_dropped_only_if_it_prevents_the_start() {
+fn only_unusable_state_is_dropped() {
     let dropped = Effect::Notify(id(0), Notice::StateDropped(DropCause::StartFailed));
     for is_outage in [true, false] {
         let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
@@ -143,7 +143,7 @@ fn state_is_dropped_only_if_it_prevents_the_start() {
 }
 
 #[test]
-fn release_waits_for_the_deletion_of_a_finished_child() {
+fn release_awaits_finished_child_deletion() {
     let mut host = Host::running(1, Restart::Transient);
     let delete = [Effect::Store(StoreRequest::Delete(id(0)))];
     assert_eq!(host.send(Event::Exited(id(0), Exit::Normal)), delete);
@@ -154,7 +154,7 @@ fn release_waits_for_the_deletion_of_a_finished_child() {
 }
 
 #[test]
-fn full_store_cancels_a_move_for_balance() {
+fn full_store_cancels_rebalance_move() {
     let mut host = Host::running(1, Restart::Permanent);
     host.send(Event::Release(Release::Balance));
     host.send(Event::Drained(id(0), Handoff::State([7].into())));
@@ -170,7 +170,7 @@ fn full_store_cancels_a_move_for_balance() {
 }
 
 #[test]
-fn stall_does_not_count_against_a_release() {
+fn stall_does_not_count_against_release() {
     let mut host = Host::running(1, Restart::Permanent);
     host.send(Event::Release(Release::Shutdown));
     host.now = host.now + Duration::from_secs(30);
@@ -193,7 +193,7 @@ fn loss_reports_states_and_replies_to_callers() {
 }
 
 #[test]
-fn request_for_a_child_that_is_being_loaded_is_retried() {
+fn request_for_loading_child_is_retried() {
     let mut host = Host::running(0, Restart::Permanent);
     for number in [0, 1] {
         host.send(Event::Changed(Some(vec![id(number)])));
@@ -212,7 +212,7 @@ fn eventual_release_flushes_writes_even_without_states() {
 }
 
 #[test]
-fn moved_child_is_failing_from_its_first_failure() {
+fn moved_child_is_failing_after_one_failure() {
     let mut host = Host::running(0, Restart::Permanent);
     let mut spec = spec(Restart::Permanent);
     spec.failed_on.push(NodeName::parse("b@host").unwrap());
@@ -227,7 +227,7 @@ fn moved_child_is_failing_from_its_first_failure() {
 }
 
 #[test]
-fn slow_drains_throttle_a_release() {
+fn slow_drains_throttle_release() {
     let mut host = Host::running(200, Restart::Permanent);
     let mut effects = host.send(Event::Release(Release::Shutdown));
     effects.extend(host.send(Event::Drained(id(0), Handoff::State([7].into()))));

@@ -142,7 +142,7 @@ impl Network {
 }
 
 #[test]
-fn a_write_waits_for_one_peer_and_a_handoff_for_all_that_respond() {
+fn write_awaits_one_peer_and_handoff_all() {
     let mut net = Network::connected();
     net.isolated = Some(2);
     assert_eq!(net.request(0, create(1)), None);
@@ -162,7 +162,7 @@ fn a_write_waits_for_one_peer_and_a_handoff_for_all_that_respond() {
 }
 
 #[test]
-fn a_local_stall_does_not_count_against_peers() {
+fn local_stall_does_not_count_against_peers() {
     let mut net = Network::connected();
     net.request(0, create(1));
     net.now = net.now + Duration::from_secs(60);
@@ -171,7 +171,7 @@ fn a_local_stall_does_not_count_against_peers() {
 }
 
 #[test]
-fn writes_during_a_cut_arrive_on_reconnect_or_before_a_stop() {
+fn partitioned_writes_flush_on_reconnect_or_stop() {
     for event in [Event::PeerUp(node(1)), Event::Stop] {
         let mut net = Network::connected();
         net.request(0, create(1));
@@ -191,7 +191,7 @@ fn writes_during_a_cut_arrive_on_reconnect_or_before_a_stop() {
 }
 
 #[test]
-fn a_stop_reports_a_hung_peer() {
+fn stop_reports_hung_peer() {
     let mut net = Network::connected();
     net.isolated = Some(2);
     net.handle(0, Event::Stop);
@@ -200,7 +200,7 @@ fn a_stop_reports_a_hung_peer() {
 }
 
 #[test]
-fn a_large_handoff_is_paced() {
+fn large_handoff_is_paced() {
     let mut net = Network::connected();
     for number in 0..2_000 {
         net.request(0, create(number));
@@ -215,7 +215,7 @@ fn a_large_handoff_is_paced() {
 }
 
 #[test]
-fn concurrent_starts_keep_the_longest_running_state_once() {
+fn concurrent_starts_keep_oldest_state() {
     for ages in [[9, 5, 1], [1, 9, 5], [5, 1, 9]] {
         let mut net = Network::disconnected();
         let mut late = Vec::new();
@@ -235,7 +235,7 @@ fn concurrent_starts_keep_the_longest_running_state_once() {
 }
 
 #[test]
-fn a_start_replaces_only_a_child_that_it_supersedes() {
+fn start_replaces_only_superseded_child() {
     for (is_loaded, supersedes) in [(false, false), (true, false), (true, true)] {
         let mut net = Network::connected();
         net.request(0, create(1));
@@ -253,7 +253,7 @@ fn a_start_replaces_only_a_child_that_it_supersedes() {
 }
 
 #[test]
-fn a_former_owner_cannot_change_a_successor() {
+fn former_owner_cannot_change_successor() {
     for request in [Delete(id(1)), Abandon(id(1)), save(1, 9)] {
         let mut net = Network::connected();
         net.request(0, create(1));
@@ -269,7 +269,7 @@ fn a_former_owner_cannot_change_a_successor() {
 }
 
 #[test]
-fn a_prune_spares_a_newer_state() {
+fn prune_spares_newer_state() {
     let mut net = Network::disconnected();
     net.request(0, create(1));
     net.request(0, save(1, 1));
@@ -280,7 +280,7 @@ fn a_prune_spares_a_newer_state() {
 }
 
 #[test]
-fn a_running_child_is_restored_unless_it_was_deleted() {
+fn running_child_is_restored_unless_deleted() {
     for (request, remaining) in [(Abandon(id(1)), 1), (Delete(id(1)), 0)] {
         let mut net = Network::disconnected();
         net.request(0, create(1));
@@ -296,7 +296,7 @@ fn a_running_child_is_restored_unless_it_was_deleted() {
 }
 
 #[test]
-fn the_oldest_tombstone_is_evicted() {
+fn oldest_tombstone_is_evicted() {
     let mut net = Network::disconnected();
     net.request(0, Delete(id(0)));
     net.request(0, create(0));
@@ -308,7 +308,7 @@ fn the_oldest_tombstone_is_evicted() {
 }
 
 #[test]
-fn replicas_converge_despite_lost_repeated_and_reordered_messages() {
+fn replicas_converge_over_unreliable_network() {
     for seed in 0..300 {
         let (mut net, mut random) = (Network::connected(), Random::from_seed(seed));
         let mut below = |bound: usize| random.below(bound as u64) as usize;
@@ -346,7 +346,7 @@ fn replicas_converge_despite_lost_repeated_and_reordered_messages() {
 }
 
 #[test]
-fn a_handoff_notifies_an_owner_on_the_same_node() {
+fn handoff_notifies_local_owner() {
     let mut net = Network::connected();
     net.request(0, create(1));
     net.request(0, save(1, 5));
@@ -354,7 +354,7 @@ fn a_handoff_notifies_an_owner_on_the_same_node() {
 }
 
 #[test]
-fn the_younger_of_two_states_is_reported_once() {
+fn younger_conflicting_state_is_reported_once() {
     for (first, second, delay) in [(5, 9, 0), (9, 5, 0), (5, 9, 10), (9, 5, 10)] {
         let mut net = Network::connected();
         net.request(0, create(1));
@@ -369,7 +369,7 @@ fn the_younger_of_two_states_is_reported_once() {
 }
 
 #[test]
-fn a_lost_state_is_reported_after_its_writer_has_left() {
+fn lost_state_is_reported_after_writer_leaves() {
     let mut net = Network::connected();
     net.request(0, create(1));
     net.run(10);
@@ -385,7 +385,7 @@ fn a_lost_state_is_reported_after_its_writer_has_left() {
 }
 
 #[test]
-fn a_third_replica_reports_the_state_that_its_merge_drops() {
+fn third_replica_reports_dropped_state() {
     let mut net = Network::disconnected();
     for (at, age) in [(0, 9), (1, 5)] {
         net.request(at, create(1));

@@ -409,7 +409,7 @@ fn run(seed: u64, verbose: bool) -> Counts {
 }
 
 #[test]
-fn many_seeds_keep_every_property() {
+fn invariants_hold_for_many_seeds() {
     let mut total = Counts::default();
     for seed in 0..3_000 {
         let result = std::panic::catch_unwind(|| run(seed, false));

@@ -131,7 +131,7 @@ fn each_strategy_restarts_its_group_in_order() {
 }
 
 #[test]
-fn who_is_restarted_is_a_matter_of_the_reason() {
+fn exit_reason_determines_restart() {
     use Restart::{Permanent, Temporary, Transient};
     let expected = ["normal", "shutdown", "{shutdown, done}"];
     let abnormal = [
@@ -160,7 +160,7 @@ fn who_is_restarted_is_a_matter_of_the_reason() {
 }
 
 #[test]
-fn temporary_children_end_with_their_group_and_the_others_start_again() {
+fn group_restart_drops_temporary_children() {
     use Restart::{Permanent, Temporary, Transient};
     let mut harness = Harness::new(
         settings(Strategy::OneForAll),
@@ -177,7 +177,7 @@ fn temporary_children_end_with_their_group_and_the_others_start_again() {
 }
 
 #[test]
-fn one_restart_too_many_within_the_period_is_the_end() {
+fn exceeding_intensity_stops_supervisor() {
     let mut harness = Harness::three(Strategy::OneForOne);
     for _ in 0..3 {
         harness.exit(1, "crash");
@@ -193,7 +193,7 @@ fn one_restart_too_many_within_the_period_is_the_end() {
 }
 
 #[test]
-fn restarts_of_long_ago_do_not_count() {
+fn restarts_outside_period_are_ignored() {
     let mut harness = Harness::three(Strategy::OneForOne);
     for _ in 0..50 {
         harness.exit(1, "crash");
@@ -203,7 +203,7 @@ fn restarts_of_long_ago_do_not_count() {
 }
 
 #[test]
-fn an_intensity_of_zero_bears_no_restart() {
+fn zero_intensity_allows_no_restart() {
     let settings = Settings {
         intensity: 0,
         ..settings(Strategy::OneForOne)
@@ -215,7 +215,7 @@ fn an_intensity_of_zero_bears_no_restart() {
 }
 
 #[test]
-fn a_first_child_that_does_not_start_undoes_those_before() {
+fn initial_start_failure_stops_earlier_children() {
     let three = [Restart::Permanent; 3];
     let mut harness = Harness::with(settings(Strategy::OneForOne), &three, &[2]);
     assert_eq!(
@@ -225,7 +225,7 @@ fn a_first_child_that_does_not_start_undoes_those_before() {
 }
 
 #[test]
-fn a_restart_that_fails_counts_and_is_tried_again() {
+fn failed_restart_counts_and_retries() {
     let mut harness = Harness::three(Strategy::RestForOne);
     harness.broken = vec![1];
     harness.exit(1, "crash");
@@ -237,7 +237,7 @@ fn a_restart_that_fails_counts_and_is_tried_again() {
 }
 
 #[test]
-fn children_that_wait_for_one_before_them_are_started_with_it() {
+fn waiting_children_start_with_predecessor() {
     let delay = Duration::from_secs(1);
     let settings = Settings {
         backoff: Backoff::constant(delay),
@@ -259,7 +259,7 @@ fn children_that_wait_for_one_before_them_are_started_with_it() {
 }
 
 #[test]
-fn pauses_grow_and_begin_anew_after_a_good_while() {
+fn backoff_grows_and_resets() {
     let backoff = Backoff::exponential(Duration::from_millis(100), Duration::from_millis(400));
     let settings = Settings {
         intensity: 100,
@@ -289,7 +289,7 @@ fn pauses_grow_and_begin_anew_after_a_good_while() {
 }
 
 #[test]
-fn a_child_that_does_not_end_in_time_is_killed() {
+fn shutdown_timeout_kills_child() {
     let mut harness = Harness::three(Strategy::OneForOne);
     harness.ignores_shutdown = vec![1];
     harness.event(Event::Stop);
@@ -301,7 +301,7 @@ fn a_child_that_does_not_end_in_time_is_killed() {
 }
 
 #[test]
-fn brutal_is_at_once_and_infinity_is_for_ever() {
+fn shutdown_honors_brutal_kill_and_infinity() {
     let keyed = [
         (
             Key(0),
@@ -332,7 +332,7 @@ fn brutal_is_at_once_and_infinity_is_for_ever() {
 }
 
 #[test]
-fn what_ends_while_its_group_is_stopped_is_started_once() {
+fn exit_during_group_stop_restarts_once() {
     let mut harness = Harness::three(Strategy::OneForAll);
     harness.ignores_shutdown = vec![2];
     harness.exit(1, "crash");
@@ -347,7 +347,7 @@ fn what_ends_while_its_group_is_stopped_is_started_once() {
 }
 
 #[test]
-fn children_come_and_go_by_request() {
+fn children_are_added_and_removed_dynamically() {
     let mut harness = Harness::three(Strategy::OneForOne);
     let key = Key(harness.next);
     let added = harness.request(ChildRequest::Add(key, rules(Restart::Transient)));
@@ -386,7 +386,7 @@ fn children_come_and_go_by_request() {
 }
 
 #[test]
-fn a_child_that_is_asked_for_and_does_not_start_is_answered() {
+fn failed_dynamic_start_returns_error() {
     let mut harness = Harness::three(Strategy::OneForOne);
     harness.broken = vec![1, 3];
     let added = harness.request(ChildRequest::Add(Key(3), rules(Restart::Permanent)));
@@ -398,7 +398,7 @@ fn a_child_that_is_asked_for_and_does_not_start_is_answered() {
 }
 
 #[test]
-fn a_temporary_child_that_is_terminated_is_forgotten() {
+fn terminated_temporary_child_is_removed() {
     let mut harness = Harness::new(settings(Strategy::OneForOne), &[Restart::Temporary]);
     harness.take_actions();
     assert_eq!(
@@ -408,7 +408,7 @@ fn a_temporary_child_that_is_terminated_is_forgotten() {
 }
 
 #[test]
-fn a_child_that_waits_for_its_restart_can_be_terminated() {
+fn restarting_child_can_be_terminated() {
     let settings = Settings {
         backoff: Backoff::constant(Duration::from_secs(1)),
         ..settings(Strategy::OneForOne)
@@ -435,7 +435,7 @@ fn a_child_that_waits_for_its_restart_can_be_terminated() {
 
 /// Stopping a supervisor also terminates a child that is still starting.
 #[test]
-fn the_end_does_not_wait_for_a_start() {
+fn shutdown_interrupts_pending_start() {
     let keyed = (0..2).map(|key| (Key(key), rules(Restart::Permanent)));
     let mut machine = Machine::new(settings(Strategy::OneForOne), keyed, Random::from_seed(1));
     let mut actions = Vec::new();
@@ -461,7 +461,7 @@ fn the_end_does_not_wait_for_a_start() {
 }
 
 #[test]
-fn children_that_lost_their_names_use_up_no_restarts() {
+fn name_loss_does_not_count_toward_intensity() {
     let conflict = "{shutdown,{name_conflict,db,nil}}";
     let mut harness = Harness::three(Strategy::OneForAll);
     for _ in 0..10 {

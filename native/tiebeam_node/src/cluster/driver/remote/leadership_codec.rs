@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_told_as_terms() {
+    fn replies_encode_as_terms() {
         let stored = Stored {
             revision: 7,
             value: term_bytes(&Term::from("Alice")),
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_left_to_others() {
+    fn unknown_requests_pass_through() {
         let parse = |text| LeadershipRequest::parse(&Term::parse(text).unwrap());
         for text in [
             "members",

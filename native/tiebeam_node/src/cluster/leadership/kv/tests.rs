@@ -11,7 +11,7 @@ use crate::cluster::membership::ClusterConfig;
 use crate::cluster::membership::handle::Requester;
 
 #[tokio::test]
-async fn the_pages_of_a_list_share_one_timeout() {
+async fn list_pages_share_one_timeout() {
     let node = start("a", None).await;
     let cluster = node.cluster(ClusterConfig::lan()).await.unwrap();
     let mut kv = cluster.kv();

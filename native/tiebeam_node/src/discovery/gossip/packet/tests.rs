@@ -29,7 +29,7 @@ fn name(text: &str) -> Atom {
 }
 
 #[test]
-fn what_libcluster_sends_is_read_with_its_secret_and_no_other() {
+fn libcluster_packets_require_matching_secret() {
     for (node, key, packet) in golden() {
         let found = read(&packet, key.as_ref()).unwrap();
         assert_eq!(found.as_str(), node);
@@ -44,7 +44,7 @@ fn what_libcluster_sends_is_read_with_its_secret_and_no_other() {
 /// libcluster's encoding differs from ours in one respect: it writes atoms in Latin-1 up to OTP 25,
 /// and in UTF-8 from OTP 26. All releases read both.
 #[test]
-fn what_is_written_is_what_libcluster_writes_on_otp_26_and_later() {
+fn encoding_matches_libcluster() {
     for (node, key, packet) in golden() {
         let iv = packet[..BLOCK].try_into().unwrap();
         let written = write(&name(node), key.as_ref().map(|key| (key, iv)));
@@ -77,7 +77,7 @@ fn what_is_written_is_what_libcluster_writes_on_otp_26_and_later() {
 }
 
 #[test]
-fn the_longest_name_fits_into_a_packet() {
+fn longest_name_fits_into_packet() {
     let longest = format!("a@{}", "h".repeat(253));
     let key = Key::new(b"secret");
     let packet = write(&name(&longest), Some((&key, [7; BLOCK])));
@@ -86,7 +86,7 @@ fn the_longest_name_fits_into_a_packet() {
 }
 
 #[test]
-fn what_names_no_node_is_ignored() {
+fn invalid_node_name_is_ignored() {
     let term = |term: &[u8]| read(&[PRELUDE, term].concat(), None);
     assert_eq!(read(b"", None), Err(Ignored::Prelude));
     assert_eq!(read(b"heartbeat:", None), Err(Ignored::Prelude));
@@ -121,7 +121,7 @@ fn what_names_no_node_is_ignored() {
 }
 
 #[test]
-fn cut_and_changed_packets_are_ignored_or_read_and_never_panic() {
+fn corrupt_packets_never_panic() {
     for (_, key, packet) in golden() {
         for length in 0..packet.len() {
             assert!(read(&packet[..length], key.as_ref()).is_err());
@@ -149,7 +149,7 @@ fn cut_and_changed_packets_are_ignored_or_read_and_never_panic() {
 }
 
 #[test]
-fn a_key_is_not_printed() {
+fn debug_output_hides_key() {
     assert_eq!(format!("{:?}", Key::new(b"secret")), "Key(..)");
 }
 

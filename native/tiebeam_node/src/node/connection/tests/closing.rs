@@ -13,7 +13,7 @@ use crate::node::connection::{LAST_READ, WriteStream};
 const TICK: [u8; 4] = [0; 4];
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_peer_may_write_until_it_has_read_the_end() {
+async fn slow_peer_may_write_until_eof() {
     let mut fixture = Fixture::new();
     fixture.connection.close(Reason::Disconnect);
     let start = Instant::now();
@@ -33,7 +33,7 @@ async fn a_slow_peer_may_write_until_it_has_read_the_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_never_closes_its_side_is_given_up() {
+async fn half_closed_connection_times_out() {
     let mut fixture = Fixture::new();
     fixture.connection.close(Reason::Disconnect);
     let start = Instant::now();
@@ -61,7 +61,7 @@ impl AsyncWrite for Broken {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_message_of_a_peer_arrives_although_a_write_has_failed() {
+async fn last_message_arrives_despite_write_failure() {
     let mut fixture = Fixture::new();
     let (process, mut mailbox) = fixture.process();
     // The connection installs its stream when it starts running.

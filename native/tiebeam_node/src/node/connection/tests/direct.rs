@@ -123,7 +123,7 @@ async fn messages_keep_their_order_across_leases() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_may_exceed_the_socket_buffer() {
+async fn reply_may_exceed_socket_buffer() {
     let mut leased = Leased::new().await;
     let large = || Term::binary(vec![7; 32 << 20]);
     let server = leased.serve(move |_| large());
@@ -133,7 +133,7 @@ async fn a_reply_may_exceed_the_socket_buffer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_blocks_delays_only_itself() {
+async fn blocking_handler_delays_only_itself() {
     let mut leased = Leased::new().await;
     let (entered, mut has_entered) = mpsc::unbounded_channel();
     let (release, released) = blocking::channel();
@@ -150,7 +150,7 @@ async fn a_handler_that_blocks_delays_only_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_tasks_run_while_the_scheduler_sleeps_on_the_socket() {
+async fn tasks_run_while_scheduler_polls_socket() {
     let mut leased = Leased::new().await;
     for number in 0..100 {
         leased.assert_echoes(&[number.into()]).await;
@@ -159,7 +159,7 @@ async fn other_tasks_run_while_the_scheduler_sleeps_on_the_socket() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_has_no_lease() {
+async fn idle_connection_has_no_lease() {
     let mut leased = Leased::new().await;
     leased.pass_ticks().await;
     let start = std::time::Instant::now();
@@ -171,7 +171,7 @@ async fn an_idle_connection_has_no_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leased_connection_closes_for_the_usual_reasons() {
+async fn leased_connection_closes_normally() {
     let mut leased = Leased::new().await;
     leased.fixture.stream.shutdown().await.unwrap();
     assert_eq!((&mut leased.fixture.running).await.unwrap(), Reason::Closed);

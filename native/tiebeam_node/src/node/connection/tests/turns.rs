@@ -59,7 +59,7 @@ impl Fixture {
 
 /// One task of a process sends a file in chunks, while another sends a report.
 #[tokio::test(start_paused = true)]
-async fn a_large_message_has_its_turn_among_many_of_its_own_process() {
+async fn large_message_is_not_starved_by_own_process() {
     let mut fixture = Fixture::after(QUEUE, |_| {});
     let (sender, _mailbox) = fixture.process();
     let (router, to) = (
@@ -84,7 +84,7 @@ async fn a_large_message_has_its_turn_among_many_of_its_own_process() {
 
 /// Cluster messages never wait, and are only sent if few bytes are queued ahead of them.
 #[tokio::test(start_paused = true)]
-async fn many_that_wait_leave_room_for_messages_that_do_not() {
+async fn paced_senders_leave_capacity_for_unpaced() {
     let mut fixture = Fixture::after(QUEUE, |_| {});
     let _sending = fixture.senders(1_000, 10 << 10, false);
     for _ in 0..3_000 {
@@ -96,7 +96,7 @@ async fn many_that_wait_leave_room_for_messages_that_do_not() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "full tier"]
-async fn many_large_messages_that_wait_are_not_refused() {
+async fn paced_large_messages_are_never_rejected() {
     let mut fixture = Fixture::after(256 << 20, |_| {});
     // A sender panics if its message is refused.
     let mut sending = fixture.senders(1_100, 100 << 10, false);
@@ -108,7 +108,7 @@ async fn many_large_messages_that_wait_are_not_refused() {
 
 /// Requests may fill the queue further than messages do.
 #[tokio::test(start_paused = true)]
-async fn a_message_has_its_turn_among_many_large_requests() {
+async fn large_requests_do_not_starve_message() {
     let mut fixture = Fixture::after(QUEUE, |_| {});
     let (responder, _mailbox) = fixture.process();
     let _requesters = fixture.senders(8, 500 << 10, true);

@@ -47,7 +47,7 @@ fn payloads(frames: Vec<Frame>) -> Vec<Term> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_answers_writes_and_messages_in_a_row_go_together() {
+async fn replies_write_directly_and_bursts_batch() {
     let mut fixture = Fixture::new();
     let (entry, mut mailbox) = fixture.process();
     for _ in 0..2 {
@@ -76,7 +76,7 @@ async fn who_answers_writes_and_messages_in_a_row_go_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_writer_goes_on_where_the_stream_took_no_more() {
+async fn writer_resumes_partial_write() {
     let mut fixture = Fixture::new();
     let (entry, mut mailbox) = fixture.process();
     // The stream buffers four of these and part of a fifth.
@@ -93,7 +93,7 @@ async fn the_writer_goes_on_where_the_stream_took_no_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_a_monitor_goes_with_the_next_message_or_a_moment_later() {
+async fn demonitor_is_piggybacked_or_flushed_later() {
     let mut fixture = Fixture::new();
     let (entry, mut mailbox) = fixture.process();
     let theirs = fixture.theirs(1);

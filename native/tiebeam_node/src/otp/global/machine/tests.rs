@@ -228,7 +228,7 @@ impl Script {
 
 /// A trace of two OTP 25.2.3 nodes connecting, with a name on each side. This side initiates.
 #[test]
-fn two_nodes_meet() {
+fn two_nodes_synchronize() {
     let mut script = Script::new();
     let ours = name("ours", "#Pid<a@h,9,0,1>");
     let change = Change::Register(ours);
@@ -279,7 +279,7 @@ fn two_nodes_meet() {
 
 /// A node outside the session learns of the new node while the lock is held.
 #[test]
-fn a_third_node_learns_of_a_new_one() {
+fn third_node_learns_of_joiner() {
     let mut script = Script::new();
     script.joined();
     let lock = "{global,[#Pid<b@h,64,0,1>,#Pid<c@h,64,0,1>]}";
@@ -309,7 +309,7 @@ fn a_third_node_learns_of_a_new_one() {
 }
 
 #[test]
-fn a_node_that_cannot_be_reached_is_lost() {
+fn unreachable_node_is_lost() {
     let mut script = Script::new();
     script.joined();
     script.cast("{new_nodes,b@h,[],[],[{c@h,8}],[{vsn,8}]}");
@@ -333,7 +333,7 @@ fn a_node_that_cannot_be_reached_is_lost() {
 }
 
 #[test]
-fn a_node_that_connects_while_it_is_dialled_in_vain_is_told() {
+fn incoming_connection_during_failed_dial_is_notified() {
     let mut script = Script::new();
     script.joined();
     script.cast("{new_nodes,b@h,[],[],[{c@h,8}],[{vsn,8}]}");
@@ -349,7 +349,7 @@ fn a_node_that_connects_while_it_is_dialled_in_vain_is_told() {
 /// A `new_nodes` that arrives after the lock holder went down is stale: the other nodes have undone
 /// it.
 #[test]
-fn names_come_in_only_under_the_lock_that_they_were_agreed_under() {
+fn name_exchange_requires_original_lock() {
     let insert = |lock: &str| {
         format!(
             "{{new_nodes,b@h,[{{insert,{{n,#Pid<b@h,9,0,1>,fun m:f/3}}}}],[],[],[{{vsn,8}},{{lock,{{global,{lock}}}}}]}}"
@@ -380,7 +380,7 @@ fn names_come_in_only_under_the_lock_that_they_were_agreed_under() {
 }
 
 #[test]
-fn a_registration_counts_only_for_a_holder_of_the_lock() {
+fn registration_requires_lock() {
     let mut script = Script::new();
     let register = "{register,n,#Pid<b@h,9,0,1>,fun m:f/3}";
     script.request(LOCKER_B, &format!("{{set_lock,{{global,{LOCKER_B}}}}}"));
@@ -394,7 +394,7 @@ fn a_registration_counts_only_for_a_holder_of_the_lock() {
 }
 
 #[test]
-fn a_lock_is_shared_by_those_with_the_same_requester_and_freed_by_the_last() {
+fn lock_is_shared_per_requester() {
     let mut script = Script::new();
     assert_eq!(script.request(LOCKER_B, "{set_lock,{r,x}}"), term("true"));
     assert_eq!(script.request(LOCKER_B, "{set_lock,{r,x}}"), term("true"));
@@ -421,7 +421,7 @@ fn a_lock_is_shared_by_those_with_the_same_requester_and_freed_by_the_last() {
 
 /// A locker without a session sends its refusal directly to the other locker.
 #[test]
-fn a_locker_without_a_session_is_refused() {
+fn locker_without_session_is_rejected() {
     let mut script = Script::new();
     script.exchange_hellos();
     script.cast("{in_sync,b@h,true}");
@@ -443,7 +443,7 @@ fn a_locker_without_a_session_is_refused() {
 }
 
 #[test]
-fn a_refusal_to_the_locker_itself_frees_the_lock() {
+fn rejecting_locker_releases_lock() {
     let mut script = Script::new();
     script.acquire_lock();
     assert!(!script.machine.locks.is_empty());
@@ -462,7 +462,7 @@ fn a_refusal_to_the_locker_itself_frees_the_lock() {
 }
 
 #[test]
-fn a_refused_lock_is_given_back_and_tried_again() {
+fn rejected_lock_is_released_and_retried() {
     let mut script = Script::new();
     let lock = format!("b@h {{set_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}");
     script
@@ -481,7 +481,7 @@ fn a_refused_lock_is_given_back_and_tried_again() {
 }
 
 #[test]
-fn a_peer_that_begins_is_answered() {
+fn initiating_peer_gets_reply() {
     let mut script = Script::new();
     script
         .exchange_hellos()
@@ -503,7 +503,7 @@ fn a_peer_that_begins_is_answered() {
 
 /// The session ends while the lock is being taken. The peer must not wait with its own lock held.
 #[test]
-fn a_peer_whose_session_is_over_is_refused() {
+fn expired_session_is_rejected() {
     let lock = format!("b@h {{set_lock,{{global,[{LOCKER_A},{LOCKER_B}]}}}}");
     let mut script = Script::new();
     script.exchange_hellos().after(200);
@@ -521,7 +521,7 @@ fn a_peer_whose_session_is_over_is_refused() {
 }
 
 #[test]
-fn messages_of_earlier_sessions_are_ignored() {
+fn stale_session_messages_are_ignored() {
     let mut script = Script::new();
     script.exchange_hellos();
     for text in [
@@ -539,7 +539,7 @@ fn messages_of_earlier_sessions_are_ignored() {
 }
 
 #[test]
-fn a_second_hello_starts_both_sides_anew() {
+fn second_hello_restarts_session() {
     let mut script = Script::new();
     script.exchange_hellos();
     let before = script.my_tag;
@@ -562,7 +562,7 @@ fn a_second_hello_starts_both_sides_anew() {
 /// Two nodes that cancel each other's sessions and restart immediately, as OTP does, can livelock
 /// at thousands of hellos per second.
 #[test]
-fn nodes_that_cancel_each_other_do_not_go_on_with_it() {
+fn mutual_cancellation_terminates() {
     let mut script = Script::new();
     script.exchange_hellos();
     let mut hellos = 0;
@@ -579,7 +579,7 @@ fn nodes_that_cancel_each_other_do_not_go_on_with_it() {
 }
 
 #[test]
-fn a_node_that_goes_while_a_session_is_to_begin_anew_is_not_greeted() {
+fn nodedown_cancels_session_restart() {
     let mut script = Script::new();
     script.exchange_hellos();
     script.cast(&hello_of_b(-4));
@@ -589,7 +589,7 @@ fn a_node_that_goes_while_a_session_is_to_begin_anew_is_not_greeted() {
 }
 
 #[test]
-fn an_acknowledgement_of_another_session_starts_anew() {
+fn mismatched_ack_restarts_session() {
     let mut script = Script::new();
     script.exchange_hellos();
     script
@@ -600,14 +600,14 @@ fn an_acknowledgement_of_another_session_starts_anew() {
 }
 
 #[test]
-fn strangers_are_not_remembered() {
+fn unknown_nodes_leave_no_state() {
     let mut script = Script::new();
     script.cast("{init_connect,{8,1},x@h,{locker,no_longer_a_pid,#{},#Pid<x@h,64,0,1>}}");
     assert!(script.machine.early_hellos.is_empty());
 }
 
 #[test]
-fn without_connect_all_nobody_is_greeted() {
+fn disabled_connect_all_sends_no_hello() {
     let mut script = Script::with(|settings| settings.connect_all = false);
     script
         .exchange_hellos()
@@ -619,7 +619,7 @@ fn without_connect_all_nobody_is_greeted() {
 }
 
 #[test]
-fn a_peer_that_does_not_go_on_is_disconnected() {
+fn stalled_peer_is_disconnected() {
     let mut script = Script::new();
     script.acquire_lock();
     script.after(30_000).after(29_999);
@@ -643,7 +643,7 @@ fn a_peer_that_does_not_go_on_is_disconnected() {
 
 /// Here the local node is the slow one: 30 s for each conflict whose resolver hangs.
 #[test]
-fn a_peer_whose_name_server_answers_is_waited_for() {
+fn responsive_name_server_extends_timeout() {
     let mut script = Script::new();
     let change = Change::Register(name("n", "#Pid<a@h,9,0,1>"));
     let ticket = Ticket(1);
@@ -667,7 +667,7 @@ fn a_peer_whose_name_server_answers_is_waited_for() {
 }
 
 #[test]
-fn conflicts_are_decided_by_the_smaller_node() {
+fn lower_node_resolves_conflicts() {
     let ours = name("n", "#Pid<a@h,9,0,1>");
     let theirs = name("n", "#Pid<b@h,9,0,1>");
     let conflict = || Conflict {
@@ -732,7 +732,7 @@ fn conflicts_are_decided_by_the_smaller_node() {
 }
 
 #[test]
-fn the_greater_node_leaves_the_decision_to_the_other() {
+fn higher_node_defers_conflict_resolution() {
     let mut script = Script::with(|settings| {
         settings.node = Atom::of("c@h");
         settings.locker = pid("#Pid<c@h,2,0,1>");
@@ -754,7 +754,7 @@ fn the_greater_node_leaves_the_decision_to_the_other() {
 }
 
 #[test]
-fn a_change_waits_for_the_lock_and_takes_its_turn() {
+fn changes_queue_for_lock() {
     let mut script = Script::new();
     script.joined();
     script.request(LOCKER_B, "{set_lock,{global,x}}");
@@ -783,7 +783,7 @@ fn a_change_waits_for_the_lock_and_takes_its_turn() {
 }
 
 #[test]
-fn a_lost_connection_is_reported_once_and_removes_the_lost() {
+fn lost_connection_is_reported_once() {
     let mut script = Script::new();
     script.joined();
     script.cast("{new_nodes,b@h,[],[],[{c@h,8},{d@h,6}],[{vsn,8}]}");
@@ -820,7 +820,7 @@ fn a_lost_connection_is_reported_once_and_removes_the_lost() {
 }
 
 #[test]
-fn a_removed_node_closes_the_connection_and_says_nothing() {
+fn removed_node_disconnects_silently() {
     let mut script = Script::new();
     script.joined().plain("{remove_connection,b@h}");
     assert!(script.disconnects());
@@ -836,7 +836,7 @@ fn a_removed_node_closes_the_connection_and_says_nothing() {
 }
 
 #[test]
-fn two_nodes_that_remove_each_other_do_not_wait_for_each_other() {
+fn mutual_removal_does_not_deadlock() {
     let mut script = Script::new();
     script.joined().plain("{lost_connection,c@h,5,1,b@h}");
     script.expect_sent(
@@ -848,7 +848,7 @@ fn two_nodes_that_remove_each_other_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn a_node_that_stops_or_lets_partitions_overlap_reports_nothing() {
+fn stopping_or_overlapping_node_reports_no_loss() {
     let mut stopping = Script::new();
     stopping.joined();
     stopping.cast("{new_nodes,b@h,[],[],[{c@h,8}],[{vsn,8}]}");
@@ -868,7 +868,7 @@ fn a_node_that_stops_or_lets_partitions_overlap_reports_nothing() {
 }
 
 #[test]
-fn a_node_that_is_alone_looks_for_its_cluster() {
+fn isolated_node_attempts_rejoin() {
     let mut script = Script::with(|settings| settings.rejoin = true);
     script.joined().event(Event::NodeDown(b()));
     let connect = Action::Connect { node: b() };
@@ -889,7 +889,7 @@ fn a_node_that_is_alone_looks_for_its_cluster() {
 }
 
 #[test]
-fn sync_waits_for_all_that_are_connected() {
+fn sync_awaits_connected_nodes() {
     let mut script = Script::new();
     script.exchange_hellos();
     let ticket = Ticket(3);
@@ -919,7 +919,7 @@ fn sync_waits_for_all_that_are_connected() {
 
 /// The driver may handle the request before a nodeup that is still in its mailbox.
 #[test]
-fn sync_waits_for_a_node_whose_nodeup_is_still_to_come() {
+fn sync_awaits_pending_nodeup() {
     let mut script = Script::new();
     let ticket = Ticket(3);
     let event = Event::Request {
@@ -943,7 +943,7 @@ fn sync_waits_for_a_node_whose_nodeup_is_still_to_come() {
 }
 
 #[test]
-fn names_of_other_kinds_of_nodes_are_passed_on() {
+fn external_names_are_forwarded() {
     let mut script = Script::new();
     let external = "{register_ext,n,#Pid<c@h,9,0,1>,fun m:f/3,b@h}";
     assert_eq!(script.request(LOCKER_B, external), term("yes"));

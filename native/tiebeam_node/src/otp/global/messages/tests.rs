@@ -29,7 +29,7 @@ const PLAIN: &[&str] = &[
 ];
 
 #[test]
-fn casts_are_read_and_written_as_otp_does() {
+fn cast_encoding_matches_otp() {
     for text in CASTS {
         let message = cast_of(text);
         let written = message.to_term(VERSION);
@@ -38,7 +38,7 @@ fn casts_are_read_and_written_as_otp_does() {
 }
 
 #[test]
-fn plain_messages_are_read_and_written_as_otp_does() {
+fn message_encoding_matches_otp() {
     for text in PLAIN {
         let message = Message::from_plain(term(text)).expect("well formed");
         let written = match message {
@@ -50,7 +50,7 @@ fn plain_messages_are_read_and_written_as_otp_does() {
 }
 
 #[test]
-fn a_later_version_may_say_more_of_itself() {
+fn newer_version_may_add_fields() {
     let message = cast_of("{init_connect,{9,5,more},a@h,{locker,x,y,#Pid<a@h,64,0,1>}}");
     assert!(matches!(message, Message::InitConnect { version: 9, .. }));
     let message = cast_of("{new_nodes,a@h,[],[],[],[{vsn,9},{more,1},more]}");
@@ -65,7 +65,7 @@ fn a_later_version_may_say_more_of_itself() {
 }
 
 #[test]
-fn nodes_before_version_7_know_no_versions() {
+fn pre_v7_nodes_omit_versions() {
     let message = cast_of("{resolved,a@h,[],[c@h,{d@h,6}],unused,[],7}");
     let Message::Resolved { ref known, .. } = message else {
         panic!("{message:?}")
@@ -77,14 +77,14 @@ fn nodes_before_version_7_know_no_versions() {
 }
 
 #[test]
-fn messages_of_the_past_mean_nothing() {
+fn obsolete_messages_are_ignored() {
     for text in ["{async_del_name,n,#Pid<a@h,1,0,1>}", "{async_del_lock,r,p}"] {
         assert_eq!(Message::from_cast(term(text)), Ok(None));
     }
 }
 
 #[test]
-fn what_is_not_quite_a_message_is_none() {
+fn malformed_messages_are_rejected() {
     let casts = [
         "nonsense",
         "{}",
@@ -119,7 +119,7 @@ fn what_is_not_quite_a_message_is_none() {
 }
 
 #[test]
-fn only_a_fun_of_three_arguments_goes_on_as_a_resolver() {
+fn resolver_requires_arity_three() {
     for method in ["{m,f}", "fun m:f/2", "1"] {
         let text = format!("{{exchange,a@h,[{{n,#Pid<a@h,1,0,1>,{method}}}],[],1}}");
         let Message::Exchange { names, .. } = cast_of(&text) else {
@@ -130,7 +130,7 @@ fn only_a_fun_of_three_arguments_goes_on_as_a_resolver() {
 }
 
 #[test]
-fn requests_are_read_and_written_as_otp_does() {
+fn request_encoding_matches_otp() {
     let requests = [
         "{set_lock,{global,[#Pid<a@h,64,0,1>,#Pid<b@h,64,0,1>]}}",
         "{del_lock,{{any,term},requester}}",

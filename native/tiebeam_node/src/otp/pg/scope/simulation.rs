@@ -34,7 +34,7 @@ const GROUPS: u64 = 3;
 const QUIET_STEPS_MAX: usize = 100_000;
 
 #[test]
-fn a_cluster_agrees_when_it_is_quiet_and_no_otp_scope_ends_by_what_was_said() {
+fn scopes_converge_without_crashing_otp() {
     let seeds = match std::env::var("TIEBEAM_SEED") {
         Ok(seed) => {
             let seed = seed.parse().expect("TIEBEAM_SEED is a number");

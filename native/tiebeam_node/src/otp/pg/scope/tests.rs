@@ -91,7 +91,7 @@ fn with_peer() -> Scope {
 }
 
 #[test]
-fn a_node_that_comes_up_is_asked() {
+fn nodeup_sends_discover() {
     let mut scope = Scope::new(local_pid(1));
     assert_eq!(
         scope.step(Event::NodeUp(Atom::of("b@h"))),
@@ -100,7 +100,7 @@ fn a_node_that_comes_up_is_asked() {
 }
 
 #[test]
-fn a_new_peer_is_monitored_told_all_and_asked_and_a_known_one_is_told_all_again() {
+fn discover_syncs_new_and_known_peers() {
     let mut scope = Scope::new(local_pid(1));
     scope.step(join("g", [local_pid(2), local_pid(2)]));
     let all = own_sync([("g", vec![local_pid(2), local_pid(2)])]);
@@ -116,7 +116,7 @@ fn a_new_peer_is_monitored_told_all_and_asked_and_a_known_one_is_told_all_again(
 }
 
 #[test]
-fn a_peer_that_tells_its_groups_unasked_is_told_ours_before_any_join_or_leave() {
+fn unsolicited_sync_is_answered_before_updates() {
     let mut scope = Scope::new(local_pid(1));
     scope.step(join("g", [local_pid(2)]));
     assert_eq!(
@@ -140,7 +140,7 @@ fn a_peer_that_tells_its_groups_unasked_is_told_ours_before_any_join_or_leave() 
 }
 
 #[test]
-fn what_is_known_of_a_peer_ends_with_the_connection() {
+fn disconnect_clears_peer_state() {
     let mut scope = with_peer();
     scope.step(join("g", [local_pid(2)]));
     scope.step(sync([("g", vec![peer(2)])]));
@@ -158,7 +158,7 @@ fn what_is_known_of_a_peer_ends_with_the_connection() {
 }
 
 #[test]
-fn a_process_joins_twice_and_leaves_twice() {
+fn process_joins_twice_and_leaves_twice() {
     let mut scope = with_peer();
     let join_message = |pids: Vec<Pid>| {
         to_peer(Message::Join {
@@ -209,7 +209,7 @@ fn a_process_joins_twice_and_leaves_twice() {
 }
 
 #[test]
-fn a_death_is_one_leave_with_all_groups() {
+fn exit_sends_one_leave_for_all_groups() {
     let mut scope = with_peer();
     scope.step(join("g", [local_pid(2), local_pid(2)]));
     scope.step(join("h", [local_pid(2), local_pid(3)]));
@@ -234,7 +234,7 @@ fn a_death_is_one_leave_with_all_groups() {
 }
 
 #[test]
-fn a_peers_members_come_and_go() {
+fn remote_joins_and_leaves_apply() {
     let mut scope = with_peer();
     let join = |pids: Vec<Pid>| {
         Event::Received(Message::Join {
@@ -265,7 +265,7 @@ fn a_peers_members_come_and_go() {
 }
 
 #[test]
-fn a_sync_replaces_what_was_known() {
+fn sync_replaces_peer_state() {
     let mut scope = with_peer();
     scope.step(sync([("g", vec![peer(2), peer(2)]), ("h", vec![peer(3)])]));
     let mut actions = scope.step(sync([
@@ -290,7 +290,7 @@ fn a_sync_replaces_what_was_known() {
 }
 
 #[test]
-fn a_node_speaks_for_its_own_processes_only() {
+fn peer_may_report_only_own_processes() {
     let mut scope = with_peer();
     assert_eq!(
         scope.step(sync([("g", vec![local_pid(2), pid_on("c@h", 2), peer(2)])])),
@@ -304,7 +304,7 @@ fn a_node_speaks_for_its_own_processes_only() {
 }
 
 #[test]
-fn a_new_process_of_the_scope_keeps_this_nodes_members_and_starts_anew_with_the_peers() {
+fn scope_restart_keeps_local_members_and_resyncs() {
     let mut scope = with_peer();
     scope.step(join("g", [local_pid(2)]));
     scope.step(sync([("g", vec![peer(2)])]));
@@ -328,7 +328,7 @@ fn a_new_process_of_the_scope_keeps_this_nodes_members_and_starts_anew_with_the_
 }
 
 #[test]
-fn what_is_kept_of_a_peer_is_bounded() {
+fn peer_state_is_bounded() {
     let mut scope = with_peer();
     let many = |count: usize| {
         Event::Received(Message::Join {
