@@ -2,16 +2,16 @@
 #![forbid(unsafe_code)]
 
 mod arguments;
+mod client;
 mod commands;
+mod escape;
 mod failure;
 mod fixture;
 mod log;
 mod member;
-mod plain;
 mod registry;
-mod service;
+mod sd_notify;
 mod table;
-mod visitor;
 
 use std::process::ExitCode;
 

@@ -10,7 +10,7 @@ use tiebeam_node::{CallError, Term};
 
 use crate::arguments::{MemberArguments, seconds};
 use crate::failure::Failure;
-use crate::{table, visitor};
+use crate::{client, table};
 
 /// The registered name of a member's cluster driver.
 pub(crate) const PROCESS: &str = "tiebeam";
@@ -32,7 +32,7 @@ pub(crate) async fn call_with_timeout(
         network,
         timeout,
     } = arguments;
-    let client = visitor::Client::to(node, cookie, network, *timeout).await?;
+    let client = client::Client::to(node, cookie, network, *timeout).await?;
     let reply = client
         .node()
         .call_term((PROCESS, node.as_str()), request, reply_timeout)

@@ -5,7 +5,7 @@ use comfy_table::{
     CellAlignment, ColumnConstraint, ContentArrangement, Row, Table, Width, presets,
 };
 
-use crate::plain::plain;
+use crate::escape::plain;
 
 /// Maximum displayed width of a value. Values come from peers, and can be 100 KB long.
 const MAX_WIDTH: u16 = 100;

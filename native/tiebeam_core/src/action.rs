@@ -7,8 +7,9 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::call_id::CallId;
 use crate::cluster::Cluster;
-use crate::command::{Answer, CallId};
+use crate::command::Answer;
 use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::group::{self, Group, Report};

@@ -10,14 +10,15 @@ mod unresponsive;
 
 use alloc::vec::Vec;
 
-use crate::command::{Answer, CallId, Command};
+use crate::call_id::CallId;
+use crate::command::{Answer, Command};
 use crate::config::{Config, ConfigError};
 use crate::diagnostic::Diagnostic;
 use crate::event::Event;
 use crate::identity::NodeName;
 use crate::leadership::group::{self, ClaimEvent, Group, Request, RequestOptions, SessionLease};
+use crate::membership::message::{self, Body};
 use crate::membership::{Health, Kind, Member, Membership, Metrics, Status};
-use crate::message::{self, Body};
 use crate::notice::{Notice, Why};
 use crate::ready::Ready;
 use crate::registry::{self, Departure, Entry, Registry};

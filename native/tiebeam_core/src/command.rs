@@ -6,10 +6,6 @@ use core::fmt;
 use crate::leadership::group;
 use crate::registry;
 
-/// The driver's ID for a pending call. Opaque to the core.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CallId(pub u64);
-
 /// A request from a local caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {

@@ -42,8 +42,8 @@
 //! ```
 
 mod inbox;
-mod order;
 mod outbox;
+mod sequencer;
 #[cfg(test)]
 mod tests;
 

@@ -5,12 +5,12 @@
 //! poll. [`PodNaming`] converts Kubernetes responses to node names, and [`full_names`] expands a
 //! name with the DNS search list.
 
+mod backoff;
 mod candidates;
-mod pace;
 mod pods;
 mod search_list;
 
+pub use backoff::pause;
 pub use candidates::{Candidates, MAX_CANDIDATES, MISSED_ANSWERS};
-pub use pace::pause;
 pub use pods::{Json, PodNames, PodNaming, pod_address};
 pub use search_list::full_names;

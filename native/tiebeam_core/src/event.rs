@@ -4,7 +4,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::command::{CallId, Command};
+use crate::call_id::CallId;
+use crate::command::Command;
 use crate::identity::NodeName;
 use crate::leadership::PersistToken;
 use crate::registry::Keep;

@@ -31,57 +31,31 @@
 //!
 //! # Reading path
 //!
-//! Start with `consensus`, the interface. `entry`, `configuration`, `log` and `progress` define the
-//! data, and `replica` combines them. Then read `election` (3.4, 9.6), `replication` (3.5, 10.2),
-//! `reading` (6.4), `lease` (6.4.1), `transfer` (3.10), `membership` (chapter 4), `compaction` and
-//! `chunks` (chapter 5). `writes` and `restored` cover persistence. `message` defines the Raft
-//! messages, and `codec` their encoding. `machine` is the replicated state machine, which is
-//! independent of Raft.
+//! `raft` is the engine. [`machine`] is the replicated state machine, which is independent of Raft.
+//! [`group`] combines both into a node's role in the Raft group.
 
 pub mod backup;
-mod chunks;
-mod codec;
-mod compaction;
-mod configuration;
-mod consensus;
-mod election;
-mod entry;
 pub mod group;
-mod lease;
-mod log;
 pub mod machine;
-mod membership;
-mod message;
-mod mutation;
-mod progress;
-mod reading;
-mod replica;
-mod replication;
-mod restored;
-mod settings;
-mod snapshot;
-#[cfg(test)]
-mod tests;
-#[cfg(feature = "mutants")]
-#[doc(hidden)]
-pub mod transcript;
-mod transfer;
-mod writes;
+mod raft;
 
-pub use chunks::MAX_SNAPSHOT_BYTES;
-pub use codec::{DecodeError, MAX_MESSAGE_BYTES};
-pub use configuration::{Configuration, ConfigurationError, MAX_MEMBERS, MAX_VOTERS};
-pub use consensus::{Consensus, Effect, Refusal, RequestId, Role, Standing, Status};
+pub use raft::chunks::MAX_SNAPSHOT_BYTES;
+pub use raft::codec::{DecodeError, MAX_MESSAGE_BYTES};
+pub use raft::configuration::{Configuration, ConfigurationError, MAX_MEMBERS, MAX_VOTERS};
+pub use raft::consensus::{Consensus, Effect, Refusal, RequestId, Role, Standing, Status};
 #[allow(deprecated)]
-pub use entry::Term;
-pub use entry::{
+pub use raft::entry::Term;
+pub use raft::entry::{
     Entry, HardState, Index, MAX_COMMAND_BYTES, MemberId, Payload, PersistToken, RaftTerm,
 };
-pub use log::MAX_TAIL;
+pub use raft::log::MAX_TAIL;
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
-pub use mutation::Mutation;
-pub use replica::{Fault, Replica};
-pub use restored::{RestoreError, Restored};
-pub use settings::{Settings, SettingsError};
-pub use snapshot::{Snapshot, Write};
+pub use raft::mutation::Mutation;
+pub use raft::replica::{Fault, Replica};
+pub use raft::restored::{RestoreError, Restored};
+pub use raft::settings::{Settings, SettingsError};
+pub use raft::snapshot::{Snapshot, Write};
+#[cfg(feature = "mutants")]
+#[doc(hidden)]
+pub use raft::transcript;

@@ -66,9 +66,9 @@
 //!
 //! `cluster` dispatches events to all the state machines. `event`, `command`, `ready` and `notice`
 //! define its inputs and outputs. `membership` implements SWIM, and its module documentation maps
-//! the protocol to files. `message` defines the messages between cores, and `message/codec` their
-//! wire format. [`registry`] replicates names and groups, [`placement`] assigns keys and slots to
-//! nodes, [`discovery`] finds nodes, and [`delivery`] retries messages until they are acknowledged.
+//! the protocol to files. [`registry`] replicates names and groups, [`placement`] assigns keys and
+//! slots to nodes, [`discovery`] finds nodes, and [`delivery`] retries messages until they are
+//! acknowledged.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -79,6 +79,7 @@ extern crate std;
 mod action;
 mod activity;
 mod bytes;
+mod call_id;
 mod cluster;
 mod command;
 mod config;
@@ -92,8 +93,6 @@ pub mod health;
 mod identity;
 pub mod leadership;
 mod membership;
-mod message;
-mod mutation;
 mod notice;
 pub mod placement;
 mod random;
@@ -106,20 +105,21 @@ mod timers;
 pub use action::Action;
 pub use activity::Activity;
 pub use bytes::DecodeError;
+pub use call_id::CallId;
 pub use cluster::{Cluster, Contact, View};
-pub use command::{Answer, CallId, Command};
+pub use command::{Answer, Command};
 pub use config::{Config, ConfigError, MAX_CLUSTER_BYTES, MAX_COUNT, MAX_SEEDS, Timing};
 pub use diagnostic::Diagnostic;
 pub use event::Event;
 pub use identity::{Identity, MAX_NODE_NAME_BYTES, MAX_NODE_NAME_CHARS, NodeName, NodeNameError};
+pub use membership::message::{MAX_DATAGRAM_BYTES, MAX_MESSAGE_BYTES};
+#[cfg(feature = "mutants")]
+#[doc(hidden)]
+pub use membership::mutation::Mutation;
 pub use membership::{
     Health, Kind, MAX_BROADCAST_BYTES, MAX_HEALTH_MULTIPLIER, MAX_METADATA_BYTES, MAX_PEERS,
     Member, Metrics, Status,
 };
-pub use message::{MAX_DATAGRAM_BYTES, MAX_MESSAGE_BYTES};
-#[cfg(feature = "mutants")]
-#[doc(hidden)]
-pub use mutation::Mutation;
 pub use notice::{Contest, Notice, Why};
 pub use random::Random;
 pub use ready::{Question, Ready, Task};

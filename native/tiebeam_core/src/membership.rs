@@ -2,18 +2,19 @@
 //! Dadgar, Phillips and Currey, 2017).
 //!
 //! Each member probes one peer per protocol period, directly and then indirectly (`probe`,
-//! `helper`). An unresponsive member is suspected (`suspicion`), and declared dead unless it
-//! refutes in time (`verdict`). An *update* is one node's statement about a member. Updates are
+//! `indirect_probe`). An unresponsive member is suspected (`suspicion`), and declared dead unless
+//! it refutes in time (`verdict`). An *update* is one node's statement about a member. Updates are
 //! piggybacked on all small messages (`gossip`), and a periodic push-pull sync repairs what gossip
 //! missed (`sync`).
 //!
 //! `merge` defines the precedence of updates, and `update` applies them. `refute` handles updates
-//! about this node, and `conflict` those about another instance of a node name. `greeting` handles
-//! connections and incoming messages, and `loss` checks whether a disconnected node has died.
+//! about this node, and `conflict` those about another instance of a node name. `hello` handles
+//! connections and incoming messages, and `disconnect` checks whether a disconnected node has died.
 //! Guardians probe plain nodes, which do not run Tiebeam (`observe`). `health` and `stall` detect
 //! when this node is slow.
 //!
-//! `this_node` holds the local member's state, and `peers` the table of other nodes.
+//! `this_node` holds the local member's state, and `peers` the table of other nodes. `message`
+//! defines the messages between cores, and `message/codec` their wire format.
 //!
 //! ```text
 //!            hello, welcome,          failed probe               not refuted
@@ -26,20 +27,22 @@
 //! ```
 
 mod broadcast;
-mod census;
 mod conflict;
+mod counts;
+mod disconnect;
 mod gossip;
-mod greeting;
 mod health;
-mod helper;
-mod loss;
+mod hello;
+mod indirect_probe;
 mod member;
 mod merge;
+pub(crate) mod message;
+pub(crate) mod mutation;
 mod observe;
 mod peer;
 mod peers;
 mod probe;
-mod reach;
+mod reachability;
 mod refute;
 mod scale;
 mod stall;
@@ -55,7 +58,7 @@ use alloc::vec::Vec;
 use crate::command::Answer;
 use crate::config::{Config, Timing};
 use crate::identity::NodeName;
-use crate::mutation::Mutation;
+use crate::membership::mutation::Mutation;
 use crate::notice::Notice;
 use crate::random::Random;
 use crate::ready::Ready;
@@ -74,7 +77,7 @@ use this_node::ThisNode;
 pub use health::{Health, MAX_HEALTH_MULTIPLIER, Metrics};
 pub use member::{Kind, MAX_BROADCAST_BYTES, MAX_METADATA_BYTES, Member, Status};
 pub use peers::MAX_PEERS;
-pub(crate) use reach::Reach;
+pub(crate) use reachability::Reach;
 
 /// Maximum number of timers handled per step. The rest are due immediately in the next one. Keeps
 /// steps short when thousands of connections close together.

@@ -3,7 +3,8 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::command::{Answer, CallId};
+use crate::call_id::CallId;
+use crate::command::Answer;
 use crate::identity::NodeName;
 use crate::leadership::group;
 use crate::notice::Notice;

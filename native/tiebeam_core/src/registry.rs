@@ -13,12 +13,12 @@
 //!                     └──► Ready::names: the rows that callers read
 //! ```
 //!
-//! - `own`: local entries, commands and process exits. `question` checks whether a name's holder is
-//!   still alive.
+//! - `local`: local entries, commands and process exits. `liveness` checks whether a name's holder
+//!   is still alive.
 //! - `exchange`, with `owner` and `reader`: replication, gap repair, and anti-entropy using range
 //!   digests (a [Merkle tree], compared one level at a time).
-//! - `contest`: conflict resolution. The older registration wins, or a user resolver decides once
-//!   (`dispute`). The loser may wait for the name (`standby`). Registrations are ordered by hybrid
+//! - `conflict`: conflict resolution. The older registration wins, or a user resolver decides once
+//!   (`resolver`). The loser may wait for the name (`standby`). Registrations are ordered by hybrid
 //!   logical clocks: each node's wall clock, plus Lamport's rule that a registration is newer than
 //!   any that its node has seen.
 //! - `table`: the visible rows, derived from the items of all nodes.
@@ -45,22 +45,22 @@
 
 mod change;
 mod command;
-mod contest;
-mod dispute;
+mod conflict;
 mod entry;
 mod exchange;
 mod items;
 mod key;
+mod liveness;
+mod local;
 mod log;
 mod message;
 pub mod name;
 mod output;
-mod own;
 mod packed_map;
 mod prefixes;
-mod question;
 mod registrations;
 mod replica;
+mod resolver;
 #[cfg(test)]
 mod simulation;
 mod standby;
@@ -73,7 +73,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::command::CallId;
+use crate::call_id::CallId;
 use crate::identity::NodeName;
 use crate::notice::{Notice, Why};
 use crate::random::Random;
@@ -83,19 +83,18 @@ use crate::ready::Task;
 use crate::time::{Duration, Instant};
 use crate::timers::Timers;
 
-use dispute::Dispute;
 use entry::InstanceId;
 use exchange::Peer;
 use items::Items;
+use liveness::{CheckOrigin, LivenessQuery};
 use log::Log;
-use question::{CheckOrigin, LivenessQuery};
 use registrations::Registrations;
 use replica::{LOCAL, Replica, Slot, Visibility};
+use resolver::Dispute;
 use standby::Waiting;
 
 pub use change::{Change, Departure, Gone, Loss};
 pub use command::{Answer, Command, Limits, MAX_QUESTIONS, MAX_SCOPES, Refusal};
-pub use dispute::Keep;
 pub use entry::{Entry, OnConflict};
 pub use items::MAX_ENTRIES;
 pub use key::{Key, MAX_META_BYTES, MAX_NAME_BYTES, MAX_PID_BYTES, MAX_SCOPE_BYTES, What};
@@ -103,6 +102,7 @@ pub use log::MAX_LOG;
 pub use message::Malformed;
 #[allow(deprecated)]
 pub use output::{Output, Outputs};
+pub use resolver::Keep;
 
 pub(crate) use message::PREFIX;
 
@@ -160,7 +160,7 @@ pub struct Registry {
     flushed: u64,
     /// Approximate size of the unflushed operations.
     unflushed_bytes: usize,
-    /// Names and memberships that each process holds or awaits, by [index key](own::index_key).
+    /// Names and memberships that each process holds or awaits, by [index key](local::index_key).
     processes: BTreeSet<(u64, Key)>,
     /// Exited processes that still have entries.
     exited: BTreeSet<Arc<[u8]>>,

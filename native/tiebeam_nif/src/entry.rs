@@ -19,9 +19,9 @@ use rustler::{Env, Resource, ResourceArc, Term};
 use crate::Member;
 use crate::delivery::{Handled, StoredMessage};
 use crate::discovery::Discovered;
-use crate::keeper::Slots;
 use crate::leadership::{Loaded, Pending};
 use crate::partition::PartitionResource;
+use crate::reconciler::Slots;
 use crate::replica::ReplicaResource;
 use crate::store::Disk;
 

@@ -7,9 +7,9 @@ mod completeness;
 mod evidence;
 mod garbage;
 mod growth;
+mod history;
 mod identity;
-mod lives;
-mod selfhood;
+mod self_view;
 
 use std::fmt;
 
@@ -22,9 +22,9 @@ pub(crate) use completeness::completeness;
 pub(crate) use evidence::Evidence;
 pub(crate) use garbage::garbage;
 pub(crate) use growth::Growth;
+pub(crate) use history::Histories;
 pub(crate) use identity::identity;
-pub(crate) use lives::Histories;
-pub(crate) use selfhood::self_view;
+pub(crate) use self_view::self_view;
 
 /// A property violation.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,11 +6,11 @@
 mod accuracy;
 mod costs;
 mod detection;
+mod dissemination;
+mod edge_cases;
 mod joining;
-mod oddities;
 mod partitions;
 mod plain;
-mod spreading;
 mod stalls;
 
 use std::fmt;
@@ -102,13 +102,13 @@ pub const ALL: [(u32, Run); 38] = [
     (24, partitions::bursts),
     (25, detection::many_at_once),
     (26, stalls::flapping),
-    (27, oddities::collision),
-    (28, oddities::duplicates),
-    (29, oddities::hostile),
-    (30, oddities::message_limit),
-    (31, spreading::metadata),
-    (32, spreading::broadcast),
-    (34, oddities::extremes),
+    (27, edge_cases::collision),
+    (28, edge_cases::duplicates),
+    (29, edge_cases::hostile),
+    (30, edge_cases::message_limit),
+    (31, dissemination::metadata),
+    (32, dissemination::broadcast),
+    (34, edge_cases::extremes),
     (35, costs::idle),
     (36, costs::lossy),
     (37, plain::hung),

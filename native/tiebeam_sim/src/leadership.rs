@@ -26,16 +26,16 @@ mod check;
 mod engine;
 pub mod figures;
 mod history;
-#[cfg(feature = "judge")]
-mod judge;
 mod plan;
+#[cfg(feature = "judge")]
+mod reference;
 mod store;
 mod world;
 
 pub use engine::Engine;
-#[cfg(feature = "judge")]
-pub use judge::ReferenceEngine;
 pub use plan::{ConfigHook, Kind, Plan};
+#[cfg(feature = "judge")]
+pub use reference::ReferenceEngine;
 pub use world::{Counters, World};
 
 /// A property violation.

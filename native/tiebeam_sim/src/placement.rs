@@ -14,11 +14,11 @@
 //! cargo run -p tiebeam_sim --bin placement -- --seed 42
 //! ```
 
+mod counters;
 mod host;
-mod tally;
 mod world;
 
-pub use tally::Counters;
+pub use counters::Counters;
 pub use world::World;
 
 use tiebeam_core::placement::keeper::Settings;

@@ -2,7 +2,7 @@
 
 mod application;
 mod driver;
-mod wires;
+mod transport;
 
 pub(crate) use application::Output;
 

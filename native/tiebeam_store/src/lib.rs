@@ -23,14 +23,13 @@
 //! | a newer release wrote the store | [`StoreError::Version`] |
 #![forbid(unsafe_code)]
 
-mod earlier;
+mod compaction;
 mod error;
-mod facts;
-mod head;
+mod fields;
+mod legacy;
 mod log;
-mod place;
 mod record;
-mod renewal;
+mod storage;
 mod store;
 
 pub use error::StoreError;

@@ -24,7 +24,7 @@ use tiebeam_core::leadership::Index;
 use tiebeam_core::leadership::group::Stored;
 
 use crate::error::StoreError;
-use crate::facts::{MemberState, RecordFields, Replay};
+use crate::fields::{MemberState, RecordFields, Replay};
 use crate::record::{Malformed, read_index};
 
 const MAGIC: &[u8; 8] = b"tiebeam3";

@@ -15,7 +15,7 @@
 //! nodes         = count:16  count × (member:64  length:16  name)
 //! ```
 //!
-//! Any change to this encoding needs a new [`FORMAT`](crate::earlier::FORMAT).
+//! Any change to this encoding needs a new [`FORMAT`](crate::legacy::FORMAT).
 
 use std::sync::Arc;
 

@@ -11,12 +11,12 @@ use tiebeam_core::NodeName;
 use tiebeam_core::leadership::MemberId;
 use tiebeam_core::leadership::group::{Disk, Stored};
 
-use crate::earlier::{Contents, FORMAT, LegacyFile};
+use crate::compaction::{Compaction, PART_BYTES};
 use crate::error::StoreError;
-use crate::facts::{MemberState, RecordFields};
+use crate::fields::{MemberState, RecordFields};
+use crate::legacy::{Contents, FORMAT, LegacyFile};
 use crate::log::Log;
-use crate::place::{Directory, LogStorage};
-use crate::renewal::{Compaction, PART_BYTES};
+use crate::storage::{Directory, LogStorage};
 
 /// The name of the log in the data directory.
 pub const FILE_NAME: &str = "leadership.log";

@@ -78,7 +78,7 @@ mod input;
 mod iodata;
 pub mod names;
 mod number;
-mod passage;
+mod passthrough;
 mod probe;
 mod record_fields;
 pub mod records;
@@ -148,12 +148,12 @@ pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Res
 pub fn from_bytes<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
     let mut decoder = Decoder::from_slice(bytes, &Limits::DEFAULT);
     decoder.version()?;
-    read(&passage::BORROWING, || Input::Bytes(decoder.clone()))
+    read(&passthrough::BORROWING, || Input::Bytes(decoder.clone()))
 }
 
 /// Deserializes a value from a term. Binaries are only copied if the target type requires it.
 pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
-    read(&passage::OWNING, || Input::term(term))
+    read(&passthrough::OWNING, || Input::term(term))
 }
 
 /// Reads a value. Serde does not reveal what a type accepts, so ambiguous input that is rejected
@@ -164,14 +164,14 @@ pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
 /// - `{tag, MapOrList}` is a record with one field.
 /// - `undefined` in serde's buffer is the name of a variant.
 fn read<'de, T: Deserialize<'de>>(
-    forms: &[passage::Form],
+    forms: &[passthrough::Form],
     input: impl Fn() -> Input<'de>,
 ) -> Result<T, Error> {
     let mut rejected: Vec<Error> = Vec::new();
     let mut undefined = Undefined::Unseen;
     let mut undefined_error = None;
     loop {
-        let result = passage::read(forms, |form| {
+        let result = passthrough::read(forms, |form| {
             let mut deserializer = Deserializer::with(input(), form);
             deserializer.fallbacks = rejected
                 .iter()

@@ -11,7 +11,7 @@ use tiebeam_node::{BackupError, Term};
 use crate::arguments::{KvArguments, seconds};
 use crate::commands::kv::refused;
 use crate::failure::Failure;
-use crate::{member, registry, visitor};
+use crate::{client, member, registry};
 
 /// Minimum time to wait for an export or an import, which may have to copy a full store.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,7 +43,7 @@ pub(super) async fn export(arguments: &KvArguments) -> Result<(), Failure> {
         }
     })?;
     match arguments.json {
-        true => visitor::print_json(&json!({ "bytes": backup.as_slice().len() })),
+        true => client::print_json(&json!({ "bytes": backup.as_slice().len() })),
         false => Ok(()),
     }
 }
@@ -63,8 +63,8 @@ pub(super) async fn import(arguments: &KvArguments) -> Result<(), Failure> {
     let keys = reply.as_integer();
     let keys = keys.ok_or_else(|| registry::unexpected(&arguments.member.node, &reply))?;
     match arguments.json {
-        true => visitor::print_json(&json!({ "keys": keys })),
-        false => visitor::print(format_args!("{keys}")),
+        true => client::print_json(&json!({ "keys": keys })),
+        false => client::print(format_args!("{keys}")),
     }
 }
 

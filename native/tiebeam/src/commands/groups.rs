@@ -3,9 +3,9 @@
 use tiebeam_node::Term;
 
 use crate::arguments::RegistryArguments;
+use crate::client;
 use crate::failure::Failure;
 use crate::registry::{self, Row};
-use crate::visitor;
 
 pub(crate) async fn run(arguments: RegistryArguments) -> Result<(), Failure> {
     let reply = registry::query("groups", &arguments).await?;
@@ -23,7 +23,7 @@ pub(crate) async fn run(arguments: RegistryArguments) -> Result<(), Failure> {
     }
     rows.sort();
     if arguments.json {
-        return visitor::print_json(&rows);
+        return client::print_json(&rows);
     }
-    visitor::print(format_args!("{}", registry::table("GROUP", &rows)))
+    client::print(format_args!("{}", registry::table("GROUP", &rows)))
 }

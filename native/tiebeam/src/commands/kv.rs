@@ -8,7 +8,7 @@ use tiebeam_node::Term;
 use crate::arguments::{KvAction, KvArguments};
 use crate::commands::{backup, leader};
 use crate::failure::Failure;
-use crate::{member, registry, table, visitor};
+use crate::{client, member, registry, table};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Row {
@@ -83,7 +83,7 @@ pub(crate) async fn run(arguments: KvArguments) -> Result<(), Failure> {
         }
         _ => return Err(unexpected()),
     };
-    visitor::print(format_args!("{text}"))
+    client::print(format_args!("{text}"))
 }
 
 /// Builds the request to the member.

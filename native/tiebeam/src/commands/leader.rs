@@ -6,7 +6,7 @@ use tiebeam_node::Term;
 
 use crate::arguments::MembersArguments;
 use crate::failure::Failure;
-use crate::{member, registry, visitor};
+use crate::{client, member, registry};
 
 #[derive(Serialize)]
 struct Led {
@@ -24,19 +24,19 @@ pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     if json {
         let known = leadership.is_some();
         let (leader, term) = leadership.unzip();
-        visitor::print_json(&Led { leader, term })?;
+        client::print_json(&Led { leader, term })?;
         return known.then_some(()).ok_or_else(Failure::silent);
     }
     if let Some((leader, term)) = leadership {
-        return visitor::print(format_args!("{leader} (term {term})"));
+        return client::print(format_args!("{leader} (term {term})"));
     }
     let health = member::call(&member, Term::atom("health")).await?;
     match group_of(&health).and_then(describe_problem) {
-        Some(reason) => visitor::print(format_args!(
+        Some(reason) => client::print(format_args!(
             "none, as far as {} knows: {reason}",
             member.node
         ))?,
-        None => visitor::print(format_args!("none, as far as {} knows", member.node))?,
+        None => client::print(format_args!("none, as far as {} knows", member.node))?,
     }
     Err(Failure::silent())
 }

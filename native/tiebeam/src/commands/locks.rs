@@ -5,7 +5,7 @@ use tiebeam_node::Term;
 
 use crate::arguments::MembersArguments;
 use crate::failure::Failure;
-use crate::{member, registry, table, visitor};
+use crate::{client, member, registry, table};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Row {
@@ -29,9 +29,9 @@ pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     };
     rows.sort();
     if json {
-        return visitor::print_json(&rows);
+        return client::print_json(&rows);
     }
-    visitor::print(format_args!("{}", table(&rows)))
+    client::print(format_args!("{}", table(&rows)))
 }
 
 /// Parses `{Name, Token, Pid, Meta}`.

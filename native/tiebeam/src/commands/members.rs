@@ -3,16 +3,16 @@
 use tiebeam_node::Term;
 
 use crate::arguments::MembersArguments;
+use crate::client;
 use crate::failure::Failure;
 use crate::member::{self, Member};
-use crate::visitor;
 
 pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     let MembersArguments { member, json } = arguments;
     let reply = member::call(&member, Term::atom("members")).await?;
     let members: Vec<Member> = tiebeam_node::from_term(&reply)?;
     if json {
-        return visitor::print_json(&members);
+        return client::print_json(&members);
     }
-    visitor::print(format_args!("{}", member::table(members.iter())))
+    client::print(format_args!("{}", member::table(members.iter())))
 }

@@ -10,7 +10,7 @@ use tracing::info;
 
 use crate::arguments::{NodeArguments, Switch, seconds};
 use crate::failure::Failure;
-use crate::{fixture, service, visitor};
+use crate::{client, fixture, sd_notify};
 
 pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     let name = NodeName::parse(&arguments.name).map_err(Failure::usage)?;
@@ -38,7 +38,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         Some(address) => Some(Server::bind(address).await?),
         None => None,
     };
-    let node = Node::start(config).await.map_err(visitor::not_started)?;
+    let node = Node::start(config).await.map_err(client::not_started)?;
     let stop = match arguments.fixture {
         true => Some(fixture::host(&node)?),
         false => None,
@@ -82,7 +82,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     }
     node.keep_connected(peers);
     ready(&node, status.as_ref(), arguments.json)?;
-    service::notify(service::READY);
+    sd_notify::notify(sd_notify::READY);
     let served = async {
         match status {
             Some(server) => {
@@ -108,7 +108,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         () = stopped => info!("stopping at a peer's request"),
         never = served => match never {},
     }
-    service::notify(service::STOPPING);
+    sd_notify::notify(sd_notify::STOPPING);
     if let Some(cluster) = cluster {
         cluster.leave().await;
     }
@@ -163,7 +163,7 @@ fn ready(node: &Node, status: Option<&Server>, json: bool) -> Result<(), Failure
         http: status.map(|server| format!("http://{}/", server.address())),
     };
     if json {
-        return visitor::print_json(&ready);
+        return client::print_json(&ready);
     }
     let Ready {
         node,
@@ -171,9 +171,9 @@ fn ready(node: &Node, status: Option<&Server>, json: bool) -> Result<(), Failure
         pid,
         http,
     } = ready;
-    visitor::print(format_args!("ready {node} port={port} pid={pid}"))?;
+    client::print(format_args!("ready {node} port={port} pid={pid}"))?;
     match http {
-        Some(address) => visitor::print(format_args!("{address}")),
+        Some(address) => client::print(format_args!("{address}")),
         None => Ok(()),
     }
 }

@@ -3,8 +3,8 @@
 use serde::Serialize;
 
 use crate::arguments::{PingArguments, seconds};
+use crate::client::{self, Client};
 use crate::failure::Failure;
-use crate::visitor::{self, Client};
 
 #[derive(Serialize)]
 struct Pong {
@@ -27,8 +27,8 @@ pub(crate) async fn run(arguments: PingArguments) -> Result<(), Failure> {
     let time = pong?;
     if json {
         let round_trip = time.as_micros().try_into().unwrap_or(u64::MAX);
-        return visitor::print_json(&Pong { node, round_trip });
+        return client::print_json(&Pong { node, round_trip });
     }
     let milliseconds = time.as_secs_f64() * 1000.0;
-    visitor::print(format_args!("pong ({milliseconds:.1} ms)"))
+    client::print(format_args!("pong ({milliseconds:.1} ms)"))
 }

@@ -11,8 +11,8 @@ use crate::arguments::{
     LabelArguments, MemberArguments, MembersArguments, MoveArguments, NodeOrderArguments,
     RebalanceArguments, TargetArguments, TaskKind, WeightArguments, seconds,
 };
+use crate::client::{self, Client};
 use crate::failure::Failure;
-use crate::visitor::{self, Client};
 use crate::{member, registry, table};
 
 /// A participant: one node's process in a ring or a pool.
@@ -152,13 +152,13 @@ pub(crate) async fn list(kind: TaskKind, arguments: MembersArguments) -> Result<
         .filter(|participant| participant.kind == kind);
     let rows: Vec<Row> = matching.map(Row::from_participant).collect();
     if arguments.json {
-        return visitor::print_json(&rows);
+        return client::print_json(&rows);
     }
     let head = match kind {
         TaskKind::Ring => "RING",
         TaskKind::Pool => "POOL",
     };
-    visitor::print(format_args!("{}", table(head, &rows)))
+    client::print(format_args!("{}", table(head, &rows)))
 }
 
 fn table(head: &str, rows: &[Row]) -> String {
@@ -240,10 +240,10 @@ async fn send_requests(
     }
     client.leave().await;
     if json {
-        visitor::print_json(&applied)?;
+        client::print_json(&applied)?;
     } else {
         for row in &applied {
-            visitor::print(format_args!("{row}: ok"))?;
+            client::print(format_args!("{row}: ok"))?;
         }
     }
     match failures.is_empty() {

@@ -4,8 +4,8 @@ use serde::Serialize;
 use tiebeam_node::{RpcError, Term};
 
 use crate::arguments::{RpcArguments, seconds};
+use crate::client::{self, Client};
 use crate::failure::Failure;
-use crate::visitor::{self, Client};
 
 #[derive(Serialize)]
 struct Answer {
@@ -38,8 +38,8 @@ pub(crate) async fn run(arguments: RpcArguments) -> Result<(), Failure> {
         .map_err(|error| failure(error, &arguments.module))?
         .to_string();
     match arguments.json {
-        true => visitor::print_json(&Answer { value }),
-        false => visitor::print(format_args!("{value}")),
+        true => client::print_json(&Answer { value }),
+        false => client::print(format_args!("{value}")),
     }
 }
 

@@ -7,7 +7,7 @@ use tiebeam_node::{Atom, Term};
 use crate::arguments::StepDownArguments;
 use crate::commands::leader;
 use crate::failure::Failure;
-use crate::{member, registry, visitor};
+use crate::{client, member, registry};
 
 #[derive(Serialize)]
 struct Done {
@@ -37,9 +37,9 @@ pub(crate) async fn run(arguments: StepDownArguments) -> Result<(), Failure> {
     let term = term.and_then(|term| u64::try_from(term).ok());
     let term = term.ok_or_else(unexpected)?;
     if json {
-        return visitor::print_json(&Done { term });
+        return client::print_json(&Done { term });
     }
-    visitor::print(format_args!("leadership transferred (term {term})"))
+    client::print(format_args!("leadership transferred (term {term})"))
 }
 
 fn refused(node: &str, reason: &Term) -> Failure {

@@ -7,7 +7,7 @@ use tiebeam_node::{Atom, Term};
 use crate::arguments::VotersArguments;
 use crate::commands::leader;
 use crate::failure::Failure;
-use crate::{member, registry, table, visitor};
+use crate::{client, member, registry, table};
 
 /// A member of the Raft group.
 #[derive(Debug, Deserialize, Serialize)]
@@ -61,15 +61,15 @@ pub(crate) async fn run(arguments: VotersArguments) -> Result<(), Failure> {
     if let Some(entry) = reply.as_integer() {
         let entry = u64::try_from(entry).map_err(|_| unexpected())?;
         return match json {
-            true => visitor::print_json(&Done { entry }),
-            false => visitor::print(format_args!("{done}")),
+            true => client::print_json(&Done { entry }),
+            false => client::print(format_args!("{done}")),
         };
     }
     let mut rows: Vec<Row> = tiebeam_node::from_term(reply)?;
     rows.sort_by(|a, b| (b.voter, &a.node).cmp(&(a.voter, &b.node)));
     match json {
-        true => visitor::print_json(&rows),
-        false => visitor::print(format_args!("{}", table(&rows))),
+        true => client::print_json(&rows),
+        false => client::print(format_args!("{}", table(&rows))),
     }
 }
 

@@ -12,11 +12,11 @@ use tiebeam_node::{CallError, Process, Signal, Term};
 use tokio::time::{Instant, interval};
 
 use crate::arguments::{MemberArguments, WatchArguments, seconds};
+use crate::client::{self, Client};
 use crate::commands::leader;
 use crate::commands::node::shutdown_signal;
 use crate::failure::Failure;
 use crate::member::{self, Member, PROCESS};
-use crate::visitor::{self, Client};
 
 use event::Event;
 use page::Page;
@@ -132,9 +132,9 @@ impl Watch {
         let elapsed = self.begin.elapsed();
         if self.json {
             let seconds = elapsed.as_secs_f64();
-            return visitor::print_json(&Line { seconds, event });
+            return client::print_json(&Line { seconds, event });
         }
-        visitor::print(format_args!("{} {event}", stamp(elapsed)))
+        client::print(format_args!("{} {event}", stamp(elapsed)))
     }
 
     async fn page(mut self, members: Vec<Member>) -> Result<(), Failure> {

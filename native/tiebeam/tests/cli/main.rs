@@ -2,11 +2,12 @@
 //!
 //! Each test has its own epmd port, on which its first node serves epmd.
 
+mod admin_requests;
+mod clients;
 mod container;
 mod environment;
 mod epmd;
 mod log;
-mod orders;
 #[path = "../../../tiebeam_node/tests/ports/mod.rs"]
 mod ports;
 mod rpc;
@@ -14,7 +15,6 @@ mod service;
 #[path = "../../../tiebeam_node/tests/skip/mod.rs"]
 mod skip;
 mod status;
-mod visitors;
 mod voters;
 
 use std::io::{BufRead, BufReader, Read};

@@ -3,7 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::order::Sequencer;
+use super::sequencer::Sequencer;
 use crate::time::{Duration, Instant};
 
 /// Maximum number of retained copies, and maximum span of their sequence numbers within a series.

@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::pace::redial;
+use super::backoff::redial;
 use crate::time::Instant;
 
 /// Maximum number of tracked names: more than any cluster has, in a few hundred kilobytes. Beyond

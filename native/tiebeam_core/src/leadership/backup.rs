@@ -18,8 +18,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::entry::Index;
 use super::machine::{MAX_KEY_BYTES, MAX_VALUE_BYTES, Store};
+use super::raft::entry::Index;
 use crate::bytes::{DecodeError, Reader, Writer};
 use crate::hash::siphash;
 

@@ -27,8 +27,8 @@ pub use session::{MAX_OUTSTANDING, MAX_SESSIONS, MAX_TTL, MIN_TTL, SessionId, Se
 pub use store::{MAX_STORE_BYTES, Store, Stored};
 pub use watch::{MAX_WATCHES, WatchId, Watches};
 
-use super::entry::Index;
-use super::mutation::{Mutation, Mutations};
+use super::raft::entry::Index;
+use super::raft::mutation::{Mutation, Mutations};
 use crate::time::{Duration, Instant};
 
 /// The reply to a command. Identical on all members, and for duplicates of the command.

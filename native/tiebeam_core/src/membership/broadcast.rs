@@ -11,7 +11,7 @@ use super::member::MAX_BROADCAST_BYTES;
 use super::peer::Peer;
 use crate::command::Answer;
 use crate::identity::NodeName;
-use crate::message::{Broadcast, BroadcastId};
+use crate::membership::message::{Broadcast, BroadcastId};
 use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};

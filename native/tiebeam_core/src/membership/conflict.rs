@@ -7,7 +7,7 @@
 
 use super::{Membership, Timer};
 use crate::identity::NodeName;
-use crate::message::{Body, Update};
+use crate::membership::message::{Body, Update};
 use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::Instant;

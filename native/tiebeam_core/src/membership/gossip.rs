@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use super::broadcast::Broadcasts;
 use super::{Membership, Timer, scale};
 use crate::identity::NodeName;
-use crate::message::{Body, MAX_DATAGRAM_BYTES, Message, Size, Update, encode};
-use crate::mutation::Mutation;
+use crate::membership::message::{Body, MAX_DATAGRAM_BYTES, Message, Size, Update, encode};
+use crate::membership::mutation::Mutation;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};
 

@@ -13,8 +13,8 @@
 use core::cmp::Ordering;
 
 use super::member::{Kind, Member, Status};
-use crate::message::Update;
-use crate::mutation::Mutation;
+use crate::membership::message::Update;
+use crate::membership::mutation::Mutation;
 
 /// An update's precedence, compared lexicographically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,7 @@ pub(super) fn compare(update: &Update, held: &Member, mutation: Option<Mutation>
 mod tests {
     use super::*;
     use crate::identity::NodeName;
-    use crate::message::Claim;
+    use crate::membership::message::Claim;
     use crate::random::Random;
     use alloc::sync::Arc;
     use alloc::vec::Vec;

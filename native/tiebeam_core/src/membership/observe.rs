@@ -16,8 +16,8 @@ use super::member::{Kind, Status};
 use super::sync::Hash;
 use super::{Membership, Peer, Timer};
 use crate::identity::NodeName;
-use crate::message::{Claim, Update};
-use crate::mutation::Mutation;
+use crate::membership::message::{Claim, Update};
+use crate::membership::mutation::Mutation;
 use crate::ready::{Ready, Task};
 use crate::time::{Duration, Instant};
 

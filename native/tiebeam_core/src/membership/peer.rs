@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 
 use super::member::{Kind, Member, Status};
 use super::suspicion::Suspicion;
-use crate::message::{Held, Metadata, Update};
+use crate::membership::message::{Held, Metadata, Update};
 use crate::time::{Duration, Instant};
 
 /// Local state for a remote node.

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
 
-use super::census::MemberCounts;
+use super::counts::MemberCounts;
 use super::member::{Member, Status};
 use super::peer::Peer;
 use super::suspicion::Suspicion;

@@ -7,11 +7,11 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::helper::Relay;
+use super::indirect_probe::Relay;
 use super::{Kind, Membership, Peer, Status, Timer};
 use crate::identity::NodeName;
-use crate::message::{Body, Claim, Update};
-use crate::mutation::Mutation;
+use crate::membership::message::{Body, Claim, Update};
+use crate::membership::mutation::Mutation;
 use crate::random::Random;
 use crate::ready::{Ready, Task};
 use crate::time::{Duration, Instant};
@@ -143,7 +143,8 @@ impl Probes {
     #[cfg(any(test, debug_assertions))]
     pub(super) fn check(&self) {
         assert!(
-            self.in_flight.len() <= MAX_IN_FLIGHT && self.relays.len() <= super::helper::MAX_RELAYS
+            self.in_flight.len() <= MAX_IN_FLIGHT
+                && self.relays.len() <= super::indirect_probe::MAX_RELAYS
         );
         assert!(self.position <= self.order.len());
     }

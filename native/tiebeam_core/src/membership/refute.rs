@@ -4,8 +4,8 @@
 use super::Membership;
 use super::member::{Kind, Status};
 use crate::identity::NodeName;
-use crate::message::{Body, Claim, Held, Message, Update};
-use crate::mutation::Mutation;
+use crate::membership::message::{Body, Claim, Held, Message, Update};
+use crate::membership::mutation::Mutation;
 use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::Instant;

@@ -8,7 +8,7 @@
 use alloc::vec::Vec;
 
 use super::{Membership, Timer};
-use crate::mutation::Mutation;
+use crate::membership::mutation::Mutation;
 use crate::notice::Notice;
 use crate::ready::Ready;
 use crate::time::{Duration, Instant};

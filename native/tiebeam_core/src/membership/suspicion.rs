@@ -5,8 +5,8 @@ use alloc::collections::BTreeSet;
 use super::member::{Kind, Status};
 use super::{Membership, Timer, scale};
 use crate::identity::NodeName;
-use crate::message::Update;
-use crate::mutation::Mutation;
+use crate::membership::message::Update;
+use crate::membership::mutation::Mutation;
 use crate::notice::Contest;
 use crate::time::{Duration, Instant};
 

@@ -11,8 +11,10 @@ use core::ops::Bound;
 use super::member::Status;
 use super::{Membership, Timer, scale};
 use crate::identity::NodeName;
-use crate::message::{BUCKETS, Body, Broadcast, Claim, MAX_TABLE_BYTES, Message, Size, Update};
-use crate::mutation::Mutation;
+use crate::membership::message::{
+    BUCKETS, Body, Broadcast, Claim, MAX_TABLE_BYTES, Message, Size, Update,
+};
+use crate::membership::mutation::Mutation;
 use crate::ready::Ready;
 use crate::time::Instant;
 

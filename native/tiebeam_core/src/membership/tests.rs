@@ -1,12 +1,12 @@
 //! Unit tests of the membership rules, on a virtual clock.
 
 mod chaos;
-mod greeting;
-mod loss;
+mod disconnect;
+mod hello;
+mod multi_node;
 mod net;
 mod node;
 mod rules;
-mod several;
 mod verdicts;
 
 use alloc::string::String;

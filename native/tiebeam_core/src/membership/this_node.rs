@@ -5,7 +5,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::member::{Member, Status};
-use crate::message::{Body, Claim, Held, Hello, Message, Metadata, Update, cluster_digest};
+use crate::membership::message::{
+    Body, Claim, Held, Hello, Message, Metadata, Update, cluster_digest,
+};
 
 /// The local member. Only the node itself raises its incarnation.
 #[derive(Debug)]

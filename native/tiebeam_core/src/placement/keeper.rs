@@ -22,11 +22,11 @@
 //! driver that retains its claims suspends the work instead: see [`Keeper::suspend`].
 
 mod action;
+mod admin_request;
 mod backoff;
 mod decline;
 mod event;
 mod mutation;
-mod order;
 mod settings;
 mod slot;
 mod suspension;
@@ -34,11 +34,11 @@ mod suspension;
 mod tests;
 
 pub use action::{Action, Reason, Warning};
+pub use admin_request::{Order, Refusal};
 pub use event::{Event, Refused, Seen};
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
 pub use mutation::Mutation;
-pub use order::{Order, Refusal};
 pub use settings::{Limits, Settings, Sharing};
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};

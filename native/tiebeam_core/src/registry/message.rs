@@ -11,7 +11,7 @@ use super::key::Key;
 pub use crate::bytes::DecodeError as Malformed;
 pub(crate) use codec::{begin_operations, decode, encode, put_operation, size_of};
 
-/// Version and tag (see `message/codec.rs`) that prefix every registry message.
+/// Version and tag (see `membership/message/codec.rs`) that prefix every registry message.
 pub(crate) const PREFIX: [u8; 2] = [1, 16];
 
 /// Target size of a message with entries: half the limit. A receiver applies one in under a

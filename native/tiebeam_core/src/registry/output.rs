@@ -5,7 +5,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::{Answer, Change, Entry, Key, Loss, Malformed};
-use crate::command::{self, CallId};
+use crate::call_id::CallId;
+use crate::command::{self};
 use crate::identity::NodeName;
 use crate::notice::{Notice, Why};
 use crate::ready::{Question, Ready, Task};

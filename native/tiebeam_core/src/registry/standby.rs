@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 
 use super::entry::{Item, OnConflict};
 use super::key::Key;
-use super::own::index_key;
+use super::local::index_key;
 use super::{MAX_BACKOFF, PROMOTE_AFTER, Registry, Timer};
 use crate::ready::{Ready, Task};
 use crate::time::Duration;

@@ -14,8 +14,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{EpmdError, LOOPBACK, REPLY_TIMEOUT, Settings, addresses, wait_closed};
 use crate::transport::socket;
+use crate::util::pending_sockets::PendingSockets;
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::util::waiting_room::PendingSockets;
 
 /// Maximum number of sockets without a registration. A request takes one round trip, and each node
 /// sends one at a time, so this suffices for hundreds of nodes starting together.

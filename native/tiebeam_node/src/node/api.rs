@@ -4,7 +4,7 @@
 // sorting the modules.
 mod connections;
 
-mod upkeep;
+mod reconnect;
 
 mod processes;
 

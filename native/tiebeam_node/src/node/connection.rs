@@ -11,7 +11,7 @@ mod direct;
 mod exchanges;
 mod outbox;
 mod pacing;
-mod reading;
+mod reader;
 pub(crate) mod socket;
 mod write_stream;
 

@@ -1,8 +1,8 @@
 //! Processes: mailboxes with a pid. A process exits when dropped, which fires its links and
 //! monitors.
 
-mod beside;
 mod call;
+mod concurrent_calls;
 pub(crate) mod entry;
 mod lease;
 pub(crate) mod link;
@@ -30,10 +30,10 @@ use crate::node::{Node, NodeEvent};
 use crate::term::message::{FromTerm, Misfit};
 use crate::util::excerpt::Excerpt;
 
-use beside::ConcurrentCalls;
-pub(crate) use beside::{DEFAULT_CONCURRENCY, Permits};
 pub use call::{Call, ReplyTo};
 pub(crate) use call::{alias_of, bad_reply, reply_destination, reply_to_of};
+use concurrent_calls::ConcurrentCalls;
+pub(crate) use concurrent_calls::{DEFAULT_CONCURRENCY, Permits};
 pub(crate) use lease::{ProcessLease, await_lease, under_lease};
 pub use sender::Sender;
 pub(crate) use sender::encoded;

@@ -18,7 +18,7 @@ use super::messages::{Handshaken, Messages};
 use super::slots::{Admission, Attempt, Opening};
 use super::{HandshakeFailure, Inner, StartError, Stream, socket, total_setup_time};
 use crate::transport::tls::TlsFailure;
-use crate::util::waiting_room::Permit;
+use crate::util::pending_sockets::Permit;
 
 /// Maximum time to wait for a peer's previous connection to close. C nodes such as `erl_call` reuse
 /// one name for consecutive calls, and treat the status `alive` as a refusal.

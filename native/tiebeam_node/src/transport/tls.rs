@@ -7,10 +7,10 @@
 //! `inet_tls_dist.erl`.
 
 #[cfg(not(feature = "tls"))]
-mod absent;
+mod disabled;
 #[cfg(feature = "tls")]
 mod pem;
-mod renewal;
+mod reload;
 #[cfg(feature = "tls")]
 mod rustls;
 
@@ -18,8 +18,8 @@ use std::io;
 use std::path::PathBuf;
 
 #[cfg(not(feature = "tls"))]
-pub(crate) use absent::{Tls, TlsStream};
-pub(crate) use renewal::ReloadingConfig;
+pub(crate) use disabled::{Tls, TlsStream};
+pub(crate) use reload::ReloadingConfig;
 #[cfg(feature = "tls")]
 pub(crate) use rustls::{Tls, TlsStream};
 

@@ -38,7 +38,7 @@ pub(crate) fn bounds(step: &Stepped<'_>, metrics: &Metrics) -> Result<(), Violat
 }
 
 /// Whether the message is a ping, ack, ping-req, nack or gossip (`tiebeam_core`,
-/// `message/codec.rs`: tags 5 to 9).
+/// `membership/message/codec.rs`: tags 5 to 9).
 pub(crate) fn small(bytes: &[u8]) -> bool {
     matches!(bytes, [_, 5..=9, ..])
 }

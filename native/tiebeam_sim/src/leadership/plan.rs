@@ -82,7 +82,8 @@ pub struct Plan {
     pub compact_at_apply: u64,
     /// Probability that a snapshot is padded, and the maximum padding in bytes.
     pub padding: (u64, usize),
-    /// Probability of a targeted fault at or soon after a leader's election. See `world/aimed.rs`.
+    /// Probability of a targeted fault at or soon after a leader's election. See
+    /// `world/targeted.rs`.
     pub targeted_rate: u64,
     /// Whether vote requests from a term's second candidate are delayed beyond the election
     /// timeout, while the elected leader's messages are blocked.

@@ -1,11 +1,11 @@
 //! A simulated Raft group, with its network, disks, clocks and clients.
 
-mod aimed;
 mod clients;
 mod faults;
 mod links;
 mod machine;
 mod operators;
+mod targeted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +20,10 @@ use super::engine::{Engine, bootstrap};
 use super::history::History;
 use super::plan::Plan;
 use super::store::{Command, Outcome, Store};
-use aimed::TargetedFault;
 use clients::Client;
 use links::Busy;
 use machine::{Machine, machine_of};
+use targeted::TargetedFault;
 
 /// One millisecond in world time, which counts microseconds.
 const MS: u64 = 1000;

@@ -4,51 +4,83 @@
 use tiebeam_core::Mutation;
 use tiebeam_sim::ConfigHook;
 
-use crate::stories::{self, Scenario};
+use crate::mutant_scenarios::{self, Scenario};
 
 /// Each mutation, with the scenario and seed that catch it.
 const CAUGHT: &[(Mutation, Scenario, u64)] = &[
     (
         Mutation::NoSenderIncarnation,
-        stories::inbound_cut_except_one,
+        mutant_scenarios::inbound_cut_except_one,
         0,
     ),
-    (Mutation::NoBuddy, stories::loss, 0),
-    (Mutation::NoLastCall, stories::inbound_cut_until_timeout, 9),
-    (Mutation::StaleDeadWins, stories::stale_death, 0),
-    (Mutation::DeadCannotRefute, stories::dead_member_rejoins, 0),
-    (Mutation::NoNack, stories::survivor_health, 0),
-    (Mutation::NoLocalHealth, stories::slow_member, 0),
-    (Mutation::NoDynamicSuspicion, stories::long_inbound_cut, 0),
-    (Mutation::NoConfirmation, stories::timely_detection, 0),
-    (Mutation::NoPushPull, stories::missed_change, 0),
-    (Mutation::NoReconnect, stories::healed_partition, 0),
-    (Mutation::NoStallGuard, stories::unhealthy_observer, 1),
-    (Mutation::CreationIgnored, stories::restart, 0),
-    (Mutation::NoRetransmitGrowth, stories::many_changes, 0),
+    (Mutation::NoBuddy, mutant_scenarios::loss, 0),
+    (
+        Mutation::NoLastCall,
+        mutant_scenarios::inbound_cut_until_timeout,
+        9,
+    ),
+    (Mutation::StaleDeadWins, mutant_scenarios::stale_death, 0),
+    (
+        Mutation::DeadCannotRefute,
+        mutant_scenarios::dead_member_rejoins,
+        0,
+    ),
+    (Mutation::NoNack, mutant_scenarios::survivor_health, 0),
+    (Mutation::NoLocalHealth, mutant_scenarios::slow_member, 0),
+    (
+        Mutation::NoDynamicSuspicion,
+        mutant_scenarios::long_inbound_cut,
+        0,
+    ),
+    (
+        Mutation::NoConfirmation,
+        mutant_scenarios::timely_detection,
+        0,
+    ),
+    (Mutation::NoPushPull, mutant_scenarios::missed_change, 0),
+    (Mutation::NoReconnect, mutant_scenarios::healed_partition, 0),
+    (
+        Mutation::NoStallGuard,
+        mutant_scenarios::unhealthy_observer,
+        1,
+    ),
+    (Mutation::CreationIgnored, mutant_scenarios::restart, 0),
+    (
+        Mutation::NoRetransmitGrowth,
+        mutant_scenarios::many_changes,
+        0,
+    ),
     (
         Mutation::OneGuardian,
-        stories::plain_with_isolated_guardian,
+        mutant_scenarios::plain_with_isolated_guardian,
         0,
     ),
     (
         Mutation::PositiveEvidenceLoses,
-        stories::plain_under_loss,
+        mutant_scenarios::plain_under_loss,
         0,
     ),
-    (Mutation::EvictWithoutMajority, stories::minority, 0),
-    (Mutation::EvictHeard, stories::hung_driver, 0),
-    (Mutation::EvictUnhealthy, stories::unhealthy_observer, 0),
-    (Mutation::NodedownIsDeath, stories::closed_link, 0),
-    (Mutation::NodedownIsDeath, stories::cut_off, 0),
+    (
+        Mutation::EvictWithoutMajority,
+        mutant_scenarios::minority,
+        0,
+    ),
+    (Mutation::EvictHeard, mutant_scenarios::hung_driver, 0),
+    (
+        Mutation::EvictUnhealthy,
+        mutant_scenarios::unhealthy_observer,
+        0,
+    ),
+    (Mutation::NodedownIsDeath, mutant_scenarios::closed_link, 0),
+    (Mutation::NodedownIsDeath, mutant_scenarios::cut_off, 0),
     (
         Mutation::ContestedDeathSpreads,
-        stories::minority_rejoins,
+        mutant_scenarios::minority_rejoins,
         0,
     ),
-    (Mutation::NoHostAsked, stories::crash, 0),
-    (Mutation::NoIndirectProbe, stories::cut_link, 0),
-    (Mutation::SilentLeave, stories::leave, 0),
+    (Mutation::NoHostAsked, mutant_scenarios::crash, 0),
+    (Mutation::NoIndirectProbe, mutant_scenarios::cut_link, 0),
+    (Mutation::SilentLeave, mutant_scenarios::leave, 0),
 ];
 
 fn configure(mutation: Option<Mutation>) -> ConfigHook {
@@ -88,7 +120,7 @@ fn every_mutant_has_scenario() {
 #[ignore = "prints a table, and takes minutes"]
 fn manual_matrix() {
     let selected = std::env::var("SCENARIO").unwrap_or_default();
-    for (name, scenario) in stories::ALL
+    for (name, scenario) in mutant_scenarios::ALL
         .into_iter()
         .filter(|scenario| scenario.0.contains(&selected))
     {

@@ -20,8 +20,8 @@ use tiebeam_core::leadership::{
 
 use self::fake_disk::FakeDisk;
 use super::*;
-use crate::facts::Replay;
-use crate::head::RedundantHeader;
+use crate::fields::Replay;
+use crate::legacy::header::RedundantHeader;
 
 fn name(text: &str) -> NodeName {
     NodeName::parse(text).unwrap()
@@ -196,7 +196,7 @@ fn second_open_is_rejected() {
 #[test]
 fn store_reopens_despite_duplicated_descriptor() {
     let directory = Directory::new();
-    let storage = crate::place::Directory::open(&directory.0).unwrap();
+    let storage = crate::storage::Directory::open(&directory.0).unwrap();
     let _copy = storage.legacy().unwrap();
     drop(storage);
     directory.open().unwrap();
@@ -221,7 +221,7 @@ fn store_rejects_other_node_or_cluster() {
 fn newer_format_is_rejected() {
     let directory = Directory::new();
     drop(directory.open().unwrap());
-    let file = crate::place::Directory::open(&directory.0).unwrap();
+    let file = crate::storage::Directory::open(&directory.0).unwrap();
     let mut legacy = LegacyFile::open(Path::new("earlier"), file.legacy().unwrap()).unwrap();
     legacy.retire(7).unwrap();
     drop((legacy, file));

@@ -18,7 +18,7 @@ use tiebeam_core::leadership::{
 };
 use tiebeam_store::FILE_NAME;
 
-use crate::alone::{Directory, SingleNode};
+use crate::single_node::{Directory, SingleNode};
 
 /// The format that this version writes.
 const LATEST: u32 = 3;

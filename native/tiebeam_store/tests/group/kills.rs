@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tiebeam_core::Random;
 
-use crate::alone::{Directory, SingleNode};
+use crate::single_node::{Directory, SingleNode};
 
 /// Environment variable with the child's data directory.
 const VARIABLE: &str = "TIEBEAM_STORE_KILLS";

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::alone::{Directory, SingleNode};
+use crate::single_node::{Directory, SingleNode};
 
 const MIB: u64 = 1024 * 1024;
 

@@ -10,7 +10,7 @@ use serde::forward_to_deserialize_any;
 use super::deserializer::{Deserializer, Location, unexpected};
 use super::embedded::{ATOM, TERM};
 use super::input::{Input, Position};
-use super::{Error, passage};
+use super::{Error, passthrough};
 use crate::Term;
 use crate::decode::{Decoder, Head, Limits};
 
@@ -88,7 +88,7 @@ impl<'de> Source<'de> {
                 }
                 _ => {
                     // A `Term` can be an improper list, so another pass may succeed.
-                    passage::mark_ambiguous();
+                    passthrough::mark_ambiguous();
                     return Err(Error::shape(
                         "expected a proper list, found an improper one",
                     ));
@@ -389,7 +389,7 @@ impl<'de> de::Deserializer<'de> for Byte {
     ) -> Result<V::Value, Error> {
         match name {
             TERM => {
-                passage::stash(Term::Integer(self.0.into()));
+                passthrough::stash(Term::Integer(self.0.into()));
                 visitor.visit_none()
             }
             ATOM => Err(unexpected(&Head::Integer(self.0.into()), &visitor)),

@@ -10,7 +10,7 @@ use super::embedded::{ATOM, BINARY, TERM};
 use super::error::Field;
 use super::input::{Input, Position};
 use super::iodata::Unit;
-use super::passage::{self, BORROWING, Bypass, Form};
+use super::passthrough::{self, BORROWING, Bypass, Form};
 use super::probe::{self, MARKER, Suspect};
 use super::variant::{Address, Variant};
 use super::{Error, iodata, number, record_fields, stringify};
@@ -379,7 +379,7 @@ impl<'de> Deserializer<'de> {
             Bypass::Nothing => {
                 let value = self.any(head, visitor);
                 if has_no_form && value.is_err() {
-                    passage::mark_ambiguous();
+                    passthrough::mark_ambiguous();
                 }
                 return value;
             }
@@ -388,7 +388,7 @@ impl<'de> Deserializer<'de> {
         };
         if is_bypassed || has_no_form {
             let term = self.input.read_term()?;
-            return visitor.visit_seq(passage::store_term(term, !has_no_form));
+            return visitor.visit_seq(passthrough::store_term(term, !has_no_form));
         }
         self.any(head, visitor)
     }
@@ -640,11 +640,11 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     ) -> Result<V::Value, Error> {
         match name {
             TERM => {
-                passage::stash(self.input.read_term()?);
+                passthrough::stash(self.input.read_term()?);
                 visitor.visit_none()
             }
             BINARY if matches!(self.peek()?, Head::Binary(_)) => {
-                passage::stash(self.input.read_term()?);
+                passthrough::stash(self.input.read_term()?);
                 visitor.visit_none()
             }
             ATOM => match self.head()? {

@@ -13,7 +13,7 @@ use serde::de::{
 };
 use serde::ser::{self, Serialize, Serializer};
 
-use super::{Error, passage};
+use super::{Error, passthrough};
 use crate::decode::{Decoder, Limits};
 use crate::encode::{InlineAtoms, try_write_term};
 use crate::{Atom, Binary, Map, Pid, Port, Reference, Term};
@@ -37,7 +37,7 @@ struct Encoded<'a>(&'a Term);
 impl Serialize for Encoded<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         // Clear the slot, since this serializer uses the bytes instead.
-        drop(passage::taken_over());
+        drop(passthrough::taken_over());
         let mut bytes = Vec::new();
         try_write_term(self.0, &mut bytes, &mut InlineAtoms).map_err(ser::Error::custom)?;
         serializer.serialize_bytes(&bytes)
@@ -47,7 +47,7 @@ impl Serialize for Encoded<'_> {
 impl Serialize for Term {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match (is_ours::<S::Error>(), serializer.is_human_readable()) {
-            (true, false) => passage::stash(self.clone()),
+            (true, false) => passthrough::stash(self.clone()),
             // Serde flattens or tags only values with fields, so a map is written pair by pair.
             (true, true) => {
                 if let Self::Map(map) = self {
@@ -69,7 +69,7 @@ impl<'de> Deserialize<'de> for Term {
             (true, true) => match deserializer.deserialize_any(BufferedVisitor)? {
                 Buffered::Term(term) => Ok(term),
                 Buffered::Seal => {
-                    passage::mark_ambiguous();
+                    passthrough::mark_ambiguous();
                     Err(de::Error::custom("expected a term, found a part of one"))
                 }
             },
@@ -88,7 +88,7 @@ impl<'de> Visitor<'de> for TermVisitor {
 
     /// This crate's deserializer stored the term in the thread-local slot.
     fn visit_none<E: de::Error>(self) -> Result<Term, E> {
-        passage::taken_over().ok_or_else(|| de::Error::invalid_type(Unexpected::Option, &self))
+        passthrough::taken_over().ok_or_else(|| de::Error::invalid_type(Unexpected::Option, &self))
     }
 
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Term, E> {
@@ -156,7 +156,7 @@ impl<'de> Visitor<'de> for BufferedVisitor {
     }
 
     fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<Buffered, E> {
-        if !passage::copies_atoms() && !passage::mark_ambiguous() {
+        if !passthrough::copies_atoms() && !passthrough::mark_ambiguous() {
             return Err(E::custom(NO_PASS));
         }
         self.visit_bytes(text.as_bytes())
@@ -189,14 +189,14 @@ impl<'de> Visitor<'de> for BufferedVisitor {
                 Buffered::Term(term) => elements.push(term),
                 Buffered::Seal => {
                     let number = parts.next_element()?;
-                    let term = number.and_then(passage::stored_term);
+                    let term = number.and_then(passthrough::stored_term);
                     return term
                         .map(Buffered::Term)
                         .ok_or_else(|| de::Error::custom(NO_PASS));
                 }
             }
         }
-        let term = passage::sequence(elements);
+        let term = passthrough::sequence(elements);
         term.map(Buffered::Term)
             .ok_or_else(|| de::Error::custom(NO_PASS))
     }
@@ -290,7 +290,7 @@ impl<'de> Visitor<'de> for BinaryVisitor {
 
     /// This crate's deserializer stored the binary in the thread-local slot.
     fn visit_none<E: de::Error>(self) -> Result<Binary, E> {
-        match passage::taken_over() {
+        match passthrough::taken_over() {
             Some(Term::Binary(binary)) => Ok(binary),
             _ => Err(de::Error::invalid_type(Unexpected::Option, &self)),
         }
@@ -349,8 +349,8 @@ impl<'de> Visitor<'de> for Iodata<'_> {
 
     fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<(), E> {
         // Only a pass that copies atoms can distinguish them from binaries and reject them.
-        if !passage::copies_atoms() {
-            passage::mark_ambiguous();
+        if !passthrough::copies_atoms() {
+            passthrough::mark_ambiguous();
         }
         self.visit_bytes(text.as_bytes())
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::value::Error as PlainError;
 use serde::de::{Expected, Unexpected};
 
-use super::{passage, probe};
+use super::{passthrough, probe};
 use crate::error::DecodeError;
 use crate::text::excerpt;
 
@@ -169,7 +169,7 @@ impl serde::de::Error for Error {
         }
         // Only the seal on a term in serde's buffer is a newtype struct.
         if found == Unexpected::NewtypeStruct {
-            passage::mark_ambiguous();
+            passthrough::mark_ambiguous();
         }
         let found = Found(found);
         Self::custom(format_args!("invalid type: {found}, expected {expected}"))
@@ -225,7 +225,9 @@ impl fmt::Display for Found<'_> {
             Unexpected::Str(text) if text.len() > TEXT_MAX => {
                 write!(f, "a string of {} bytes", text.len())
             }
-            Unexpected::Option if !passage::has_placeholders() => f.write_str("the atom undefined"),
+            Unexpected::Option if !passthrough::has_placeholders() => {
+                f.write_str("the atom undefined")
+            }
             found => found.fmt(f),
         }
     }

@@ -12,7 +12,7 @@ use super::embedded::{ATOM, TERM};
 use super::names::NAMES;
 use super::records::RECORDS;
 use super::undefined::UNDEFINED;
-use super::{Error, from_term, passage, to_term};
+use super::{Error, from_term, passthrough, to_term};
 use crate::decode::tag;
 use crate::encode::{
     AtomWriter, InlineAtoms, header, try_write_term, write_big, write_binary, write_float,
@@ -317,7 +317,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         match name {
             ATOM => self.as_atom(value),
             TERM => {
-                if let Some(term) = passage::taken_over() {
+                if let Some(term) = passthrough::taken_over() {
                     return self.term(term);
                 }
                 // Serde buffered the value, so the encoded term is wrapped in a binary.

@@ -6,8 +6,8 @@ use serde::Serialize;
 use tiebeam_node::{Term, from_term};
 
 use crate::commands::leader;
+use crate::escape::plain;
 use crate::member::{Member, Metadata};
-use crate::plain::plain;
 
 /// A cluster event.
 #[derive(Debug, PartialEq, Eq, Serialize)]

@@ -1,19 +1,19 @@
 //! Decides which Raft group this node belongs to: a stored, a discovered or a new one.
 
+mod agreement;
 mod announcement;
 mod force;
-mod founding;
 mod hold;
 mod succession;
 
 use super::Context;
 use super::config::{Founding, Stored};
-use crate::command::CallId;
-use crate::leadership::restored::Restored;
+use crate::call_id::CallId;
+use crate::leadership::raft::restored::Restored;
 use crate::time::Instant;
-use founding::Stage;
+use agreement::Stage;
 
-pub(super) use founding::check;
+pub(super) use agreement::check;
 pub(crate) use hold::{Announced, Hold};
 
 /// This node's progress towards a persisted bootstrap record.

@@ -38,10 +38,10 @@ use super::config::Founding;
 use super::message::{AdminRequest, Announce, Envelope, Message, Outcome, RejectReason};
 use crate::bytes::{DecodeError, Reader, Writer};
 use crate::identity::NodeName;
-use crate::leadership::codec::MAX_MESSAGE_BYTES;
-use crate::leadership::configuration::{Configuration, MAX_VOTERS};
-use crate::leadership::entry::MemberId;
 use crate::leadership::machine::SessionId;
+use crate::leadership::raft::codec::MAX_MESSAGE_BYTES;
+use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
+use crate::leadership::raft::entry::MemberId;
 
 const VERSION: u8 = 1;
 

@@ -6,8 +6,8 @@ use core::fmt;
 
 use super::report::Missing;
 use crate::identity::NodeName;
-use crate::leadership::entry::{Index, MemberId};
 use crate::leadership::machine::{Expect, Kind, Limit, Stored, WatchId};
+use crate::leadership::raft::entry::{Index, MemberId};
 use crate::time::Duration;
 
 /// Maximum number of keys in one reply to [`Command::List`].

@@ -3,9 +3,9 @@
 use alloc::vec::Vec;
 
 use crate::identity::NodeName;
-use crate::leadership::configuration::{Configuration, MAX_VOTERS};
-use crate::leadership::entry::{HardState, MemberId, Payload};
-use crate::leadership::restored::{RestoreError, Restored};
+use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
+use crate::leadership::raft::entry::{HardState, MemberId, Payload};
+use crate::leadership::raft::restored::{RestoreError, Restored};
 use crate::time::Duration;
 
 /// The configuration of a [`Group`](super::Group).

@@ -4,8 +4,8 @@
 //! stall together, no other node could take the work over, so it is merely suspended.
 
 use crate::diagnostic::Diagnostic;
-use crate::leadership::entry::Index;
-use crate::leadership::replication::MAX_STALLED_TIMEOUTS;
+use crate::leadership::raft::entry::Index;
+use crate::leadership::raft::replication::MAX_STALLED_TIMEOUTS;
 use crate::time::Duration;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 use super::report::{Disk, Report, Stopped};
 use super::writes::Purpose;
 use super::{Group, Message};
-use crate::leadership::consensus::{Consensus, Effect};
-use crate::leadership::entry::{Index, Payload};
 use crate::leadership::machine::Command as Instruction;
+use crate::leadership::raft::consensus::{Consensus, Effect};
+use crate::leadership::raft::entry::{Index, Payload};
 
 impl Group {
     pub(super) fn drive(&mut self) {

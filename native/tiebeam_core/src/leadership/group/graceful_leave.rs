@@ -18,9 +18,9 @@ use super::peers::Peer;
 use super::report::Stopped;
 use super::{Group, Timer};
 use crate::identity::NodeName;
-use crate::leadership::configuration::Configuration;
-use crate::leadership::consensus::{Consensus, Refusal};
-use crate::leadership::mutation::Mutation;
+use crate::leadership::raft::configuration::Configuration;
+use crate::leadership::raft::consensus::{Consensus, Refusal};
+use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
 /// Maximum wait for a learner to catch up and take over the vote.

@@ -1,7 +1,7 @@
 //! Remembers the last reported Raft state, so that only changes are reported.
 
 use super::report::{Condition, Led, Report};
-use crate::leadership::entry::RaftTerm;
+use crate::leadership::raft::entry::RaftTerm;
 use crate::time::{Duration, Instant};
 
 /// How long bootstrap may take before missing nodes are reported. Nodes that start together need

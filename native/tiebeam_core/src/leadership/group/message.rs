@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use super::config::Founding;
 use crate::identity::NodeName;
-use crate::leadership::entry::{Index, MemberId, RaftTerm};
 use crate::leadership::machine::SessionId;
+use crate::leadership::raft::entry::{Index, MemberId, RaftTerm};
 
 /// A message and its destination cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

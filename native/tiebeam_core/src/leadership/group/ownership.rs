@@ -3,8 +3,8 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::leadership::entry::Index;
 use crate::leadership::machine::{Kind, SessionId};
+use crate::leadership::raft::entry::Index;
 use crate::time::Instant;
 
 /// The period in which this node's session cannot have expired. The default covers nothing.

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::config::Founding;
 use super::message::{Announce, LEAVING};
 use crate::identity::NodeName;
-use crate::leadership::entry::MemberId;
+use crate::leadership::raft::entry::MemberId;
 use crate::time::Instant;
 
 /// Maximum number of tracked nodes, which exceeds the size of any cluster of this kind.

@@ -11,7 +11,7 @@
 use super::config::Voters;
 use super::report::Report;
 use super::{Group, Hold, Timer};
-use crate::leadership::mutation::Mutation;
+use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
 /// How long a node waits without peers before it is [`Readiness::Alone`]. Some platforms publish

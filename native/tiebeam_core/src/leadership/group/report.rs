@@ -8,10 +8,10 @@ use core::fmt;
 use super::config::Founding;
 use super::readiness::Readiness;
 use crate::identity::NodeName;
-use crate::leadership::entry::{Index, RaftTerm};
 use crate::leadership::machine::{Claim, Kind, SnapshotError, Stored, WatchId};
-use crate::leadership::replica::Fault;
-use crate::leadership::snapshot::Write;
+use crate::leadership::raft::entry::{Index, RaftTerm};
+use crate::leadership::raft::replica::Fault;
+use crate::leadership::raft::snapshot::Write;
 use crate::time::Instant;
 
 /// A Raft group event that callers, processes or operators must see.

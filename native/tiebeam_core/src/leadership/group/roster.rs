@@ -8,8 +8,8 @@ use super::command::Standing;
 use super::config::Voters;
 use super::report::{Led, Report};
 use crate::identity::NodeName;
-use crate::leadership::consensus::{Consensus, Role};
-use crate::leadership::entry::MemberId;
+use crate::leadership::raft::consensus::{Consensus, Role};
+use crate::leadership::raft::entry::MemberId;
 use crate::time::{Duration, Instant};
 
 impl Context {

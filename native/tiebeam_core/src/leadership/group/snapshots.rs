@@ -2,11 +2,11 @@
 
 use super::Group;
 use super::report::Stopped;
-use crate::leadership::consensus::Consensus;
-use crate::leadership::entry::{Entry, Index, Payload};
 use crate::leadership::machine::Machine;
-use crate::leadership::replica::{Fault, Replica};
-use crate::leadership::snapshot::Snapshot;
+use crate::leadership::raft::consensus::Consensus;
+use crate::leadership::raft::entry::{Entry, Index, Payload};
+use crate::leadership::raft::replica::{Fault, Replica};
+use crate::leadership::raft::snapshot::Snapshot;
 
 /// Minimum log growth between snapshots, in bytes. This much may be replayed on startup, or sent to
 /// a returning member.

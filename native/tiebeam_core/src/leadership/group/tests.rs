@@ -1,14 +1,14 @@
 //! Raft group tests on a simulated network. Each checks a rule from the module documentation.
 
+mod bootstrap;
 mod chaos;
 mod claims;
 mod deploys;
-mod founding;
-mod leading;
+mod leader;
 mod members;
 mod net;
 mod ownership;
-mod seats;
 mod seeds;
 mod snapshots;
-mod writing;
+mod voter_slots;
+mod writes;

@@ -1,12 +1,12 @@
 //! Voter management: membership changes on the leader, and admin requests from any node.
 
-mod orders;
+mod admin_requests;
 mod reconfiguration;
-mod seats;
+mod slots;
 
 use super::Context;
 use crate::time::Instant;
-use orders::AdminRequests;
+use admin_requests::AdminRequests;
 use reconfiguration::Reconfiguration;
 
 /// Keeps the Raft configuration in line with the connected nodes and the admin requests.

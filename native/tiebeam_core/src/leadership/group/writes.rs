@@ -2,7 +2,7 @@
 
 use alloc::collections::VecDeque;
 
-use crate::leadership::entry::PersistToken;
+use crate::leadership::raft::entry::PersistToken;
 
 /// The purpose of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use super::session::SessionId;
 use super::{Change, Limit, Reply};
-use crate::leadership::entry::Index;
+use crate::leadership::raft::entry::Index;
 use crate::time::Instant;
 
 /// Maximum total number of locks, singletons and names.

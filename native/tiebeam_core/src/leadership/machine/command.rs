@@ -31,7 +31,7 @@ use alloc::vec::Vec;
 use super::claim::{Kind, MAX_NAME_BYTES};
 use super::session::SessionId;
 use crate::bytes::{DecodeError, Reader, Writer};
-use crate::leadership::entry::{Index, MAX_COMMAND_BYTES};
+use crate::leadership::raft::entry::{Index, MAX_COMMAND_BYTES};
 use crate::time::{Duration, Instant};
 
 const VERSION: u8 = 1;

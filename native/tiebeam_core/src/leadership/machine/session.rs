@@ -9,7 +9,7 @@ use core::fmt;
 
 use super::snapshot::StoredSession;
 use super::{Limit, Reply};
-use crate::leadership::entry::Index;
+use crate::leadership::raft::entry::Index;
 use crate::time::{Duration, Instant};
 
 /// Maximum number of sessions: one per node, plus those left by earlier node instances. Every

@@ -7,7 +7,7 @@ use core::ops::Bound;
 
 use super::command::Expect;
 use super::{Change, Limit, Reply};
-use crate::leadership::entry::Index;
+use crate::leadership::raft::entry::Index;
 
 /// Maximum total size of all keys and values, in bytes. They are kept in memory on every member,
 /// and in every snapshot.

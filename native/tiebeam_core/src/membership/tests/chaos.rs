@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::node::*;
 use super::*;
-use crate::message::{
+use crate::membership::message::{
     BUCKETS, Body, Broadcast, BroadcastId, Claim, Held, Hello, Message, Metadata, Update,
     cluster_digest,
 };
@@ -176,7 +176,7 @@ fn false_updates_keep_view_consistent() {
                 },
                 5 | 6 => Event::Woke,
                 _ => Event::Received {
-                    bytes: crate::message::encode(&some_message(random, &from, number)),
+                    bytes: crate::membership::message::encode(&some_message(random, &from, number)),
                     from,
                 },
             };

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::{format_notice, name};
-use crate::message::{
+use crate::membership::message::{
     Body, Claim, Hello, Message, Metadata, Update, cluster_digest, decode, encode,
 };
 use crate::{Cluster, Config, Event, Instant, Kind, Member, Ready, Status};

@@ -7,7 +7,9 @@ use std::vec;
 use super::node::*;
 use super::verdicts::connect_plain;
 use super::*;
-use crate::message::{BUCKETS, Body, Claim, MAX_DATAGRAM_BYTES, Message, Metadata, Update};
+use crate::membership::message::{
+    BUCKETS, Body, Claim, MAX_DATAGRAM_BYTES, Message, Metadata, Update,
+};
 use crate::{Answer, CallId, Command, Event, Status};
 
 const OTHERS: [&str; 4] = ["b@h", "c@h", "d@h", "e@h"];
@@ -677,7 +679,7 @@ fn messages_respect_size_limits() {
         if bytes.starts_with(&crate::registry::PREFIX) {
             continue;
         }
-        let message = crate::message::decode(bytes).unwrap();
+        let message = crate::membership::message::decode(bytes).unwrap();
         let table = matches!(message.body, Body::Table { .. });
         let small = !table && !matches!(message.body, Body::Hello(_) | Body::Welcome(_));
         if table {

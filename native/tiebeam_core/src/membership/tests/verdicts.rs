@@ -4,7 +4,7 @@ use std::vec;
 
 use super::node::*;
 use super::*;
-use crate::message::{Body, Claim, Update};
+use crate::membership::message::{Body, Claim, Update};
 use crate::{Event, Question, Status, Task};
 
 const OTHERS: [&str; 3] = ["b@h", "d@h", "e@h"];

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeSet;
 
-use super::order::Refusal;
+use super::admin_request::Refusal;
 use crate::placement::Participant;
 use crate::time::Duration;
 

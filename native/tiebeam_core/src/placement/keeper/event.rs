@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::order::Order;
+use super::admin_request::Order;
 use crate::identity::NodeName;
 use crate::placement::Participant;
 

@@ -22,7 +22,7 @@
 //! from, head, seq, request, at, stamp, length, count = LEB128, at most 2^62, in its shortest form
 //! ```
 //!
-//! Tags are append-only, as in `src/message/codec.rs`, where these messages have tag 16.
+//! Tags are append-only, as in `membership/message/codec.rs`, where these messages have tag 16.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

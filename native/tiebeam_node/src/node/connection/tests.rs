@@ -3,7 +3,7 @@
 mod closing;
 #[cfg(unix)]
 mod direct;
-mod turns;
+mod fairness;
 mod writing;
 
 use std::collections::HashSet;

@@ -10,7 +10,7 @@ use tiebeam_core::leadership::MemberId;
 
 use crate::error::StoreError;
 use crate::log::Medium;
-use crate::place::LogStorage;
+use crate::storage::LogStorage;
 use crate::store::{Opened, Store};
 
 /// A disk that can fill up, fail or lose power.

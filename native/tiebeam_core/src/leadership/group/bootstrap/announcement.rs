@@ -3,7 +3,7 @@
 
 use alloc::collections::BTreeSet;
 
-use super::founding::RETRY_INTERVAL;
+use super::agreement::RETRY_INTERVAL;
 use super::{Bootstrap, Hold};
 use crate::identity::NodeName;
 use crate::leadership::group::config::Voters;

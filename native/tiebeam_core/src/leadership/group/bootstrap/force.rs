@@ -4,19 +4,19 @@
 use alloc::vec::Vec;
 
 use super::Bootstrap;
-use super::founding::Stage;
+use super::agreement::Stage;
 use super::succession::successor;
-use crate::command::CallId;
-use crate::leadership::configuration::Configuration;
-use crate::leadership::consensus::Consensus;
-use crate::leadership::entry::{HardState, Payload, PersistToken};
+use crate::call_id::CallId;
 use crate::leadership::group::Context;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::config::Founding;
 use crate::leadership::group::report::Disk;
 use crate::leadership::group::writes::Purpose;
-use crate::leadership::restored::Restored;
-use crate::leadership::snapshot::{Snapshot, Write};
+use crate::leadership::raft::configuration::Configuration;
+use crate::leadership::raft::consensus::Consensus;
+use crate::leadership::raft::entry::{HardState, Payload, PersistToken};
+use crate::leadership::raft::restored::Restored;
+use crate::leadership::raft::snapshot::{Snapshot, Write};
 
 /// Index gap between this node's last entry and the start of the new log. The lost quorum cannot
 /// have appended this many entries, so no token is issued twice.

@@ -1,7 +1,7 @@
 //! Lets the cluster delay the bootstrap while other nodes may already be in a Raft group.
 
 use super::Bootstrap;
-use super::founding::Stage;
+use super::agreement::Stage;
 use crate::identity::NodeName;
 use crate::leadership::group::Context;
 use crate::leadership::group::message::WAITING;

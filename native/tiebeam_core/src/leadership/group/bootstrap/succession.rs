@@ -8,10 +8,10 @@
 
 use super::Bootstrap;
 use crate::hash::siphash;
-use crate::leadership::entry::MemberId;
 use crate::leadership::group::Context;
 use crate::leadership::group::config::Founding;
-use crate::leadership::mutation::Mutation;
+use crate::leadership::raft::entry::MemberId;
+use crate::leadership::raft::mutation::Mutation;
 
 /// Mask of the random bits in a group ID, so that repeated forced bootstraps get different IDs.
 const RANDOM_MASK: u64 = 0xffff;

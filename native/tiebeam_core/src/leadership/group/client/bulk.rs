@@ -4,9 +4,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::jobs::JobId;
-use crate::leadership::entry::Index;
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::Store;
+use crate::leadership::raft::entry::Index;
 use crate::time::{Duration, Instant};
 
 /// Maximum size of the bulk writes in flight, in bytes. A heartbeat waits behind no more than this.

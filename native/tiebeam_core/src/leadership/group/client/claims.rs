@@ -11,12 +11,12 @@ use alloc::vec::Vec;
 use super::Client;
 use super::jobs::{Job, JobId, JobState};
 use super::session::minus_drift;
-use crate::leadership::entry::Index;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::report::{Lost, Report};
 use crate::leadership::group::{Context, Retention, Timer};
 use crate::leadership::machine::{Change, Kind, MAX_TTL, MIN_TTL, Operation};
-use crate::leadership::mutation::Mutation;
+use crate::leadership::raft::entry::Index;
+use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
 /// The kind and the name of a claim.

@@ -7,8 +7,8 @@
 use super::Client;
 use super::claims::{ClaimKey, State};
 use super::jobs::{JobId, JobState};
-use crate::leadership::entry::Index;
 use crate::leadership::group::{Answer, Context, Fence};
+use crate::leadership::raft::entry::Index;
 
 impl Client {
     /// Returns the token of the fence, or the reply if no write may use it.

@@ -4,10 +4,10 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::command::CallId;
-use crate::leadership::entry::{Index, RaftTerm};
+use crate::call_id::CallId;
 use crate::leadership::group::Retention;
 use crate::leadership::machine::{MAX_OUTSTANDING, Operation};
+use crate::leadership::raft::entry::{Index, RaftTerm};
 use crate::time::{Duration, Instant};
 
 /// Maximum number of jobs in flight: half of the replies that the state machine caches per session,

@@ -8,15 +8,15 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::Client;
-use crate::command::CallId;
+use crate::call_id::CallId;
 use crate::identity::NodeName;
-use crate::leadership::consensus::{Consensus, RequestId};
-use crate::leadership::entry::Index;
 use crate::leadership::group::command::{Answer, Command, Read};
 use crate::leadership::group::message::Message;
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::machine::MAX_KEY_BYTES;
-use crate::leadership::mutation::Mutation;
+use crate::leadership::raft::consensus::{Consensus, RequestId};
+use crate::leadership::raft::entry::Index;
+use crate::leadership::raft::mutation::Mutation;
 use crate::time::Instant;
 
 /// Maximum number of pending reads on this node. Each costs a message to the leader.

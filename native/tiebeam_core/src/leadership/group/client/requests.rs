@@ -10,16 +10,16 @@ use super::bulk::BulkWrite;
 use super::claims::{ClaimKey, Held};
 use super::jobs::{Job, JobId, JobState, MAX_WAITING, WINDOW, weight};
 use super::session::with_margin;
-use crate::command::CallId;
-use crate::leadership::consensus::Consensus;
-use crate::leadership::entry::{Index, RaftTerm};
+use crate::call_id::CallId;
 use crate::leadership::group::command::{Answer, Command};
 use crate::leadership::group::message::Message;
 use crate::leadership::group::{Context, RequestOptions, Timer};
 use crate::leadership::machine::{
     Command as Instruction, CommandError, Limit, MIN_TTL, Operation, Reply, SessionId,
 };
-use crate::leadership::mutation::Mutation;
+use crate::leadership::raft::consensus::Consensus;
+use crate::leadership::raft::entry::{Index, RaftTerm};
+use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
 impl Client {

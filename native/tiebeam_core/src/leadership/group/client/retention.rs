@@ -12,10 +12,10 @@ use super::Client;
 use super::claims::{ClaimKey, Held, State};
 use super::jobs::{Job, JobId};
 use crate::diagnostic::Diagnostic;
-use crate::leadership::entry::Index;
 use crate::leadership::group::{ClaimEvent, ClaimStatus, Context, Retention, SessionLease, Timer};
 use crate::leadership::machine::{Claim, Operation, SessionId};
-use crate::leadership::mutation::Mutation;
+use crate::leadership::raft::entry::Index;
+use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
 /// Maximum time that a claim stays suspended.

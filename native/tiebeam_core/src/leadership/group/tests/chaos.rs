@@ -17,17 +17,17 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::leading::assert_one_leader;
+use super::leader::assert_one_leader;
 use super::net::{
     Net, Recorded, acquire, acquire_for, get, named_voters, node, pid, put, release, wait_for,
 };
 use super::seeds;
-use crate::command::CallId;
+use crate::call_id::CallId;
 #[cfg(feature = "mutants")]
 use crate::leadership::Mutation;
-use crate::leadership::entry::{Index, RaftTerm};
 use crate::leadership::group::{Answer, Command, Read, Report, Row};
 use crate::leadership::machine::Kind;
+use crate::leadership::raft::entry::{Index, RaftTerm};
 use crate::time::{Duration, Instant};
 
 const SEEDS: u64 = 80;

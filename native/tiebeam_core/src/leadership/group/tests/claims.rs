@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::net::{
     Net, Recorded, acquire, acquire_for, done, holder, named_voters, pid, put, release, wait_for,
 };
-use crate::command::CallId;
+use crate::call_id::CallId;
 use crate::leadership::group::{Answer, Command, Lost, Report, Row, Timing};
 use crate::leadership::machine::Kind;
 use crate::time::{Duration, Instant};

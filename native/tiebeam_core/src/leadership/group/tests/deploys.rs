@@ -16,10 +16,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::leading::assert_one_leader;
+use super::leader::assert_one_leader;
 use super::net::{Net, Recorded, get, node, put, text};
 use super::seeds;
-use crate::command::CallId;
+use crate::call_id::CallId;
 #[cfg(feature = "mutants")]
 use crate::leadership::Mutation;
 use crate::leadership::group::{Answer, Read, Report, Voters};

@@ -9,12 +9,12 @@ use super::super::{
     Answer, ClaimEvent, Command, Config, Disk, Group, Read, Readiness, Report, Request,
     RequestOptions, Stored, Timing, Upkeep, Voters,
 };
-use crate::command::CallId;
+use crate::call_id::CallId;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
-use crate::leadership::entry::{Index, MemberId, PersistToken};
 use crate::leadership::machine::{Expect, Kind};
-use crate::leadership::snapshot::Write;
+use crate::leadership::raft::entry::{Index, MemberId, PersistToken};
+use crate::leadership::raft::snapshot::Write;
 use crate::notice::Notice;
 use crate::random::Random;
 use crate::time::{Duration, Instant};

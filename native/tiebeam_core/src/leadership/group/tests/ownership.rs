@@ -6,7 +6,7 @@ use alloc::{format, vec};
 use super::net::{
     Net, Recorded, acquire, done, followers, get, holder, pid, put, release, text, wait_for,
 };
-use crate::command::CallId;
+use crate::call_id::CallId;
 use crate::diagnostic::Diagnostic;
 #[cfg(feature = "mutants")]
 use crate::leadership::Mutation;

@@ -3,7 +3,7 @@
 //!
 //! The leader makes one change at a time, and starts the next once it is applied. Learners are
 //! added and removed automatically, because no quorum depends on them. Replacing a voter, with its
-//! new member ID or with another replica, is a single joint change. `seats` selects the
+//! new member ID or with another replica, is a single joint change. `slots` selects the
 //! replacement.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -11,13 +11,13 @@ use alloc::vec::Vec;
 
 use super::VoterManager;
 use crate::identity::NodeName;
-use crate::leadership::configuration::{Configuration, MAX_VOTERS};
-use crate::leadership::consensus::{Consensus, RequestId};
-use crate::leadership::entry::MemberId;
 use crate::leadership::group::client::{JobId, MAX_WAITING};
 use crate::leadership::group::message::{AdminRequest, Message, Outcome, RejectReason};
 use crate::leadership::group::peers::Peer;
 use crate::leadership::group::{Context, Timer};
+use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
+use crate::leadership::raft::consensus::{Consensus, RequestId};
+use crate::leadership::raft::entry::MemberId;
 use crate::time::{Duration, Instant};
 
 /// How long a disconnected learner remains a member. Longer than a restart, so that its log need

@@ -1,0 +1,167 @@
+//! The local replica of the state machine, as of the last applied entry.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::command::{Answer, Command, Holding, MAX_LIST};
+use super::report::{Report, Row};
+use crate::leadership::machine::{Change, Machine, Reply, Store, Stored, Watches};
+use crate::leadership::raft::entry::Index;
+
+/// Maximum size of one list reply in bytes, exceeded by at most one row. The caller receives the
+/// reply as a single Erlang term.
+const MAX_LIST_BYTES: usize = 4 * 1024 * 1024;
+
+#[derive(Debug)]
+pub(super) struct MachineCopy {
+    pub(super) machine: Machine,
+    /// Index of the last applied entry, whether or not it was a command.
+    pub(super) applied: Index,
+    pub(super) watches: Watches,
+}
+
+impl MachineCopy {
+    pub(super) fn new() -> Self {
+        Self {
+            machine: Machine::new(),
+            applied: 0,
+            watches: Watches::default(),
+        }
+    }
+
+    /// Applies a command. Returns its reply and the resulting changes.
+    pub(super) fn apply(&mut self, index: Index, command: &[u8]) -> (Reply, Vec<Change>) {
+        let mut changes = Vec::new();
+        let reply = self.machine.apply(index, command, &mut changes);
+        (reply, changes)
+    }
+
+    /// Replaces the state machine with one from a snapshot, and returns the difference as changes.
+    /// Keys are in strictly increasing revision order, which watches guarantee.
+    ///
+    /// A snapshot does not record when a key was deleted. Each deletion was one of the skipped
+    /// entries, so deletions get the highest skipped indexes that no put uses.
+    pub(super) fn replace(&mut self, machine: Machine, index: Index) -> Vec<Change> {
+        let before = core::mem::replace(&mut self.machine, machine);
+        let skipped = self.applied + 1..=index;
+        self.applied = self.applied.max(index);
+        let mut keys: Vec<(Index, &[u8])> = self
+            .machine
+            .store()
+            .list(&[])
+            .filter(|(key, stored)| before.store().get(key) != Some(stored))
+            .map(|(key, stored)| (stored.revision, key))
+            .collect();
+        let used: BTreeSet<Index> = keys.iter().map(|&(revision, _)| revision).collect();
+        let mut unused = skipped.rev().filter(|index| !used.contains(index));
+        let exists = |key: &[u8]| self.machine.store().get(key).is_some();
+        for (key, _) in before.store().list(&[]).filter(|(key, _)| !exists(key)) {
+            // Only the snapshot of another Raft group can skip too few entries.
+            keys.push((unused.next().unwrap_or(self.applied), key));
+        }
+        keys.sort_unstable();
+        let change = |(revision, key): (Index, &[u8])| match (exists(key), key.to_vec()) {
+            (true, key) => Change::Put { key, revision },
+            (false, key) => Change::Deleted { key, revision },
+        };
+        let mut changes: Vec<Change> = keys.into_iter().map(change).collect();
+        for (kind, name, claim) in before.claims().iter() {
+            let now = self.machine.claims().get(kind, name);
+            if now.is_none_or(|now| now.token != claim.token) {
+                changes.push(Change::Freed {
+                    kind,
+                    name: name.to_vec(),
+                    claim: claim.clone(),
+                });
+            }
+        }
+        for (kind, name, claim) in self.machine.claims().iter() {
+            if before.claims().get(kind, name) != Some(claim) {
+                changes.push(Change::Claimed {
+                    kind,
+                    name: name.to_vec(),
+                    claim: claim.clone(),
+                });
+            }
+        }
+        changes
+    }
+
+    /// Reports a change to the table that callers read, and to watches.
+    pub(super) fn report(&self, change: &Change, reports: &mut Vec<Report>) {
+        let (row, key, revision) = match change {
+            Change::Put { key, revision } => {
+                let Some(stored) = self.machine.store().get(key).cloned() else {
+                    return;
+                };
+                let row = Row::Put {
+                    key: key.clone(),
+                    stored,
+                };
+                (row, key, *revision)
+            }
+            Change::Deleted { key, revision } => {
+                (Row::Deleted { key: key.clone() }, key, *revision)
+            }
+            Change::Claimed { kind, name, claim } => {
+                let (kind, name, claim) = (*kind, name.clone(), claim.clone());
+                reports.push(Report::Row(Row::Claimed { kind, name, claim }));
+                return;
+            }
+            Change::Freed { kind, name, claim } => {
+                let (kind, name, claim) = (*kind, name.clone(), claim.clone());
+                reports.push(Report::Row(Row::Freed { kind, name, claim }));
+                return;
+            }
+            Change::Ended { .. } => return,
+        };
+        reports.push(Report::Row(row));
+        let stored = self.machine.store().get(key).cloned();
+        let watched = self.watches.of(change).map(|watch| Report::Watched {
+            watch,
+            key: key.clone(),
+            stored: stored.clone(),
+            revision,
+        });
+        reports.extend(watched);
+    }
+
+    pub(super) fn lookup(&self, command: &Command) -> Answer {
+        match command {
+            Command::Get { key, .. } => Answer::Value(self.machine.store().get(key).cloned()),
+            Command::List {
+                prefix,
+                after,
+                limit,
+                ..
+            } => self.list(prefix, after.as_deref(), (*limit).min(MAX_LIST)),
+            Command::Holder { kind, name, .. } => {
+                let claim = self.machine.claims().get(*kind, name);
+                Answer::Holder(claim.map(|claim| Holding {
+                    token: claim.token,
+                    value: claim.value.clone(),
+                }))
+            }
+            _ => Answer::Refused("not a read request"),
+        }
+    }
+
+    fn list(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Answer {
+        fn take<'a>(keys: impl Iterator<Item = (&'a [u8], &'a Stored)>, limit: usize) -> Answer {
+            let (mut rows, mut bytes) = (Vec::new(), 0);
+            for (key, stored) in keys {
+                if rows.len() >= limit || bytes >= MAX_LIST_BYTES {
+                    return Answer::Values { rows, more: true };
+                }
+                bytes += key.len() + stored.value.len();
+                rows.push((key.to_vec(), stored.clone()));
+            }
+            Answer::Values { rows, more: false }
+        }
+        let store: &Store = self.machine.store();
+        match after {
+            Some(after) => take(store.list_after(prefix, after), limit),
+            None => take(store.list(prefix), limit),
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Admin requests: leadership transfers and voter changes, which any node may send to the leader.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::VoterManager;
+use super::reconfiguration::Requester;
+use crate::call_id::CallId;
+use crate::identity::NodeName;
+use crate::leadership::group::client::{JobId, MAX_WAITING};
+use crate::leadership::group::command::Answer;
+use crate::leadership::group::message::{AdminRequest, Message, Outcome, RejectReason};
+use crate::leadership::group::{Context, Timer};
+use crate::leadership::raft::consensus::{Consensus, Refusal};
+use crate::leadership::raft::entry::{MemberId, RaftTerm};
+use crate::time::Instant;
+
+/// An admin request that has not completed yet.
+#[derive(Debug)]
+struct Pending {
+    /// The call to reply to. `None` if the node itself made the request.
+    call: Option<CallId>,
+    request: AdminRequest,
+    /// Request ID, echoed in the leader's reply.
+    id: u64,
+    /// The leader that it was sent to, and its term.
+    sent_to: Option<(MemberId, RaftTerm)>,
+}
+
+/// This node's pending admin requests.
+#[derive(Debug, Default)]
+pub(super) struct AdminRequests(BTreeMap<JobId, Pending>);
+
+impl AdminRequests {
+    /// Whether a pending request promotes or demotes `node`.
+    pub(super) fn change_vote_of(&self, node: &NodeName) -> bool {
+        self.0.values().any(|pending| {
+            matches!(
+                &pending.request,
+                AdminRequest::AddVoter(voter) | AdminRequest::RemoveVoter(voter) if voter == node
+            )
+        })
+    }
+
+    fn ids(&self) -> Vec<JobId> {
+        self.0.keys().copied().collect()
+    }
+}
+
+impl VoterManager {
+    /// Handles an admin request from a local process.
+    pub(crate) fn on_local_request(
+        &mut self,
+        cx: &mut Context,
+        call: CallId,
+        until: Instant,
+        request: AdminRequest,
+    ) {
+        if self.admin_requests.0.len() >= MAX_WAITING {
+            return cx.reply(call, Answer::Busy { limit: MAX_WAITING });
+        }
+        self.submit(cx, Some(call), until, request);
+    }
+
+    /// Submits an admin request, and retries it until the given deadline.
+    pub(crate) fn submit(
+        &mut self,
+        cx: &mut Context,
+        call: Option<CallId>,
+        until: Instant,
+        request: AdminRequest,
+    ) {
+        let id = cx.next_job_id();
+        let pending = Pending {
+            call,
+            request,
+            id: cx.random.bits(),
+            sent_to: None,
+        };
+        self.admin_requests.0.insert(id, pending);
+        cx.timers.set(Timer::Job(id), until);
+        cx.timers
+            .set_if_earlier(Timer::Repeat, cx.now + cx.retry_delay());
+        self.send_to_leader(cx, id);
+    }
+
+    /// Sends an admin request to the leader, or executes it if this node is the leader.
+    fn send_to_leader(&mut self, cx: &mut Context, id: JobId) {
+        let Some((leader, node)) = cx.leader() else {
+            return;
+        };
+        let (Some(group), Some(term)) = (
+            cx.group,
+            cx.engine.as_ref().map(|engine| engine.status().term),
+        ) else {
+            return;
+        };
+        let Some(pending) = self.admin_requests.0.get_mut(&id) else {
+            return;
+        };
+        pending.sent_to = Some((leader, term));
+        let (number, request) = (pending.id, pending.request.clone());
+        if node == cx.node {
+            let outcome = self.execute(cx, Requester::Local(id), request);
+            self.on_outcome(cx, id, outcome);
+        } else {
+            cx.send(
+                &node,
+                Message::AdminRequest {
+                    group,
+                    id: number,
+                    term,
+                    request,
+                },
+            );
+        }
+    }
+
+    pub(crate) fn on_admin_request(
+        &mut self,
+        cx: &mut Context,
+        from: &NodeName,
+        group: u64,
+        id: u64,
+        term: RaftTerm,
+        request: AdminRequest,
+    ) {
+        if cx.group != Some(group) {
+            return;
+        }
+        let present = cx.engine.as_ref().map(|engine| engine.status().term);
+        let outcome = if present == Some(term) && cx.is_leader() {
+            self.execute(cx, Requester::Remote(from.clone(), id), request)
+        } else {
+            Outcome::NotLeader
+        };
+        cx.send(from, Message::AdminReply { id, outcome });
+    }
+
+    pub(crate) fn on_admin_reply(&mut self, cx: &mut Context, id: u64, outcome: Outcome) {
+        let found = self
+            .admin_requests
+            .0
+            .iter()
+            .find(|(_, pending)| pending.id == id);
+        if let Some((&id, _)) = found {
+            self.on_outcome(cx, id, outcome);
+        }
+    }
+
+    /// Executes an admin request on the leader.
+    fn execute(
+        &mut self,
+        cx: &mut Context,
+        requester: Requester,
+        request: AdminRequest,
+    ) -> Outcome {
+        let now = cx.now;
+        let Some(engine) = &mut cx.engine else {
+            return Outcome::NotLeader;
+        };
+        match request {
+            AdminRequest::StepDown { to: Some(to) } if to == cx.node => {
+                Outcome::Done(engine.status().term)
+            }
+            AdminRequest::StepDown { to } => {
+                let configuration = engine.configuration();
+                let member = match &to {
+                    Some(node) => {
+                        let known = cx.peers.member_of(node);
+                        let known = known.filter(|member| configuration.contains(*member));
+                        match known.or(configuration.member_on(node)) {
+                            Some(member) => Some(member),
+                            None => return Outcome::NoMember,
+                        }
+                    }
+                    None => None,
+                };
+                outcome(engine.transfer(now, member))
+            }
+            AdminRequest::AddVoter(_) | AdminRequest::RemoveVoter(_) => {
+                self.request_change(cx, requester, request)
+            }
+        }
+    }
+
+    pub(super) fn on_outcome(&mut self, cx: &mut Context, id: JobId, outcome: Outcome) {
+        let Some(pending) = self.admin_requests.0.get_mut(&id) else {
+            return;
+        };
+        let reply = match outcome {
+            Outcome::InProgress => return,
+            Outcome::NotLeader => {
+                pending.sent_to = None;
+                return;
+            }
+            Outcome::Done(at) => Answer::Done(at),
+            Outcome::NoMember => match &pending.request {
+                AdminRequest::StepDown { to: Some(node) }
+                | AdminRequest::AddVoter(node)
+                | AdminRequest::RemoveVoter(node) => Answer::NoMember(node.clone()),
+                AdminRequest::StepDown { to: None } => {
+                    Answer::Refused(RejectReason::NoSuccessor.text())
+                }
+            },
+            Outcome::Refused(reason) => Answer::Refused(reason.text()),
+        };
+        self.complete(cx, id, reply);
+    }
+
+    fn complete(&mut self, cx: &mut Context, id: JobId, reply: Answer) {
+        if let Some(pending) = self.admin_requests.0.remove(&id) {
+            cx.timers.cancel(&Timer::Job(id));
+            self.cancel_change(id);
+            if let Some(call) = pending.call {
+                cx.reply(call, reply);
+            }
+        }
+    }
+
+    /// Handles a leader change: step-down requests complete once another member leads, and all
+    /// other admin requests are resent.
+    pub(crate) fn on_leader_change(&mut self, cx: &mut Context) {
+        let Some(engine) = &cx.engine else {
+            return;
+        };
+        let status = engine.status();
+        let Some(leader) = status.leader else {
+            return;
+        };
+        for id in self.admin_requests.ids() {
+            let Some(pending) = self.admin_requests.0.get(&id) else {
+                continue;
+            };
+            match (pending.sent_to, &pending.request) {
+                (Some((before, term)), AdminRequest::StepDown { .. })
+                    if term < status.term && before != leader =>
+                {
+                    self.complete(cx, id, Answer::Done(status.term));
+                }
+                (Some((_, term)), _) if term == status.term => {}
+                _ => self.send_to_leader(cx, id),
+            }
+        }
+    }
+
+    pub(crate) fn has_pending_requests(&self) -> bool {
+        !self.admin_requests.0.is_empty()
+    }
+
+    /// Resends all admin requests, in case a message was lost or no leader was known. The leader
+    /// executes each only once per term.
+    pub(crate) fn resend_all(&mut self, cx: &mut Context) {
+        for id in self.admin_requests.ids() {
+            self.send_to_leader(cx, id);
+        }
+    }
+
+    pub(crate) fn fail_all(&mut self, cx: &mut Context) {
+        for id in self.admin_requests.ids() {
+            self.abandon(cx, id, Answer::Stopped);
+        }
+    }
+
+    /// Abandons an admin request. Replies with `not_executed` only if no leader received it,
+    /// because one that did may still execute it.
+    pub(crate) fn abandon(&mut self, cx: &mut Context, id: JobId, not_executed: Answer) {
+        if let Some(pending) = self.admin_requests.0.get(&id) {
+            let reply = match pending.sent_to {
+                Some(_) => Answer::Unknown,
+                None => not_executed,
+            };
+            self.complete(cx, id, reply);
+        }
+    }
+}
+
+/// Converts an engine result to the outcome of an admin request.
+fn outcome(result: Result<(), Refusal>) -> Outcome {
+    match result {
+        Ok(()) | Err(Refusal::Transferring) => Outcome::InProgress,
+        Err(Refusal::NoSuccessor) => Outcome::Refused(RejectReason::NoSuccessor),
+        Err(Refusal::NotAVoter(_)) => Outcome::Refused(RejectReason::NotAVoter),
+        Err(Refusal::Changing) => Outcome::Refused(RejectReason::Changing),
+        Err(Refusal::Change(_)) => Outcome::Refused(RejectReason::Impossible),
+        Err(
+            Refusal::NotLeader { .. }
+            | Refusal::Busy { .. }
+            | Refusal::TooLong { .. }
+            | Refusal::Stopped,
+        ) => Outcome::NotLeader,
+    }
+}

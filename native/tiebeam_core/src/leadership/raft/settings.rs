@@ -1,0 +1,101 @@
+//! Settings of a Raft member, mainly its timeouts.
+
+use super::entry::MemberId;
+use super::log::MAX_TAIL;
+use super::mutation::Mutations;
+use crate::time::Duration;
+
+/// Settings of one member. The heartbeat interval and election timeout must be the same on all
+/// members, because each honours the leader's lease through its own timeout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// This member's ID.
+    pub me: MemberId,
+    /// The Raft group ID. Messages with another ID are rejected, so that two clusters never mix.
+    pub group: u64,
+    /// The heartbeat interval: at least one round trip. One lost heartbeat should not trigger an
+    /// election.
+    pub heartbeat: Duration,
+    /// The minimum election timeout. The maximum is twice this (3.4). Must be at least four
+    /// heartbeat intervals.
+    pub election: Duration,
+    /// Number of entries retained after compaction for slightly lagging members. At most
+    /// [`MAX_TAIL`](crate::leadership::MAX_TAIL).
+    pub tail: usize,
+    /// The seed of the randomised timeouts (3.4). It must differ between members.
+    pub seed: u64,
+    /// The rule that a test has disabled.
+    #[cfg(feature = "mutants")]
+    #[doc(hidden)]
+    pub mutation: Option<crate::leadership::Mutation>,
+}
+
+/// Error returned for invalid settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SettingsError {
+    /// The heartbeat interval is zero.
+    #[error("invalid heartbeat interval: must be greater than zero")]
+    NoHeartbeat,
+    /// The election timeout is below four heartbeat intervals, so one lost message could trigger an
+    /// election.
+    #[error("election timeout too short: {election} is less than four heartbeats of {heartbeat}")]
+    ElectionTooShort {
+        /// The election timeout.
+        election: Duration,
+        /// The heartbeat interval.
+        heartbeat: Duration,
+    },
+}
+
+impl Settings {
+    /// Settings for members in one data centre: a heartbeat of 50 ms, elections after 200 to 400
+    /// ms.
+    pub fn lan(me: MemberId, group: u64, seed: u64) -> Self {
+        Self {
+            me,
+            group,
+            heartbeat: Duration::from_millis(50),
+            election: Duration::from_millis(200),
+            tail: MAX_TAIL,
+            seed,
+            #[cfg(feature = "mutants")]
+            mutation: None,
+        }
+    }
+
+    /// Settings for members on different continents: a heartbeat of 250 ms, elections after 1 to 2
+    /// s.
+    pub fn wan(me: MemberId, group: u64, seed: u64) -> Self {
+        Self {
+            heartbeat: Duration::from_millis(250),
+            election: Duration::from_secs(1),
+            ..Self::lan(me, group, seed)
+        }
+    }
+
+    /// Duration of a leader lease. A quarter of the minimum election timeout is reserved for clock
+    /// drift.
+    pub fn lease(&self) -> Duration {
+        Duration::from_micros(self.election.as_micros() / 4 * 3)
+    }
+
+    pub(super) fn check(&self) -> Result<(), SettingsError> {
+        if self.heartbeat == Duration::ZERO {
+            return Err(SettingsError::NoHeartbeat);
+        }
+        if self.election < self.heartbeat.times(4) {
+            return Err(SettingsError::ElectionTooShort {
+                election: self.election,
+                heartbeat: self.heartbeat,
+            });
+        }
+        Ok(())
+    }
+
+    pub(super) fn mutations(&self) -> Mutations {
+        #[cfg(feature = "mutants")]
+        return Mutations(self.mutation);
+        #[cfg(not(feature = "mutants"))]
+        Mutations::NONE
+    }
+}

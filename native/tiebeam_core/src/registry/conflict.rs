@@ -1,0 +1,417 @@
+//! Name conflict resolution. Nodes with the same registrations pick the same winner, and the owner
+//! of a losing registration withdraws it.
+//!
+//! The oldest registration wins, ordered by (stamp, node, creation, pid). If it uses a resolver,
+//! the newer ones wait for its owner's verdict. The verdict is replicated in its item: it lists the
+//! losing registrations, and records whether the item itself is a tombstone.
+
+use alloc::sync::Arc;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::Registry;
+use super::change::{Change, Gone, Loss};
+use super::entry::{Claimant, Item, OnConflict};
+use super::key::Key;
+use super::local::index_key;
+use super::registrations::{ContestedName, Row};
+use super::replica::{LOCAL, Replica, Slot};
+use super::standby::Waiting;
+use crate::identity::NodeName;
+use crate::ready::{Ready, Task};
+
+/// The outcome of a conflict for the local registration.
+enum ConflictOutcome {
+    Withdraw {
+        winner: Option<Arc<[u8]>>,
+    },
+    /// Drop the tombstone, because all the registrations that it suppressed are gone.
+    Discard,
+    Resolve {
+        competitor: Claimant,
+    },
+}
+
+/// An eligible registration and its owner.
+#[derive(Clone)]
+pub(super) struct Claim<'a> {
+    pub(super) slot: Slot,
+    pub(super) node: &'a NodeName,
+    pub(super) creation: u32,
+    pub(super) item: Item,
+}
+
+impl Claim<'_> {
+    fn rank(&self) -> (u64, &NodeName, u32, &[u8]) {
+        (self.item.stamp, self.node, self.creation, &self.item.pid)
+    }
+}
+
+impl Registry {
+    /// Updates a name after a new item was stored in a replica. `old` is that replica's previously
+    /// visible item.
+    pub(crate) fn claim(
+        &mut self,
+        slot: Slot,
+        key: &Key,
+        item: &Item,
+        old: Option<&Item>,
+        ready: &mut Ready,
+    ) {
+        if item.is_tombstone() || !self.names.insert_single(key, slot) {
+            self.add_claimant(slot, key, item, old);
+            return self.settle(key, Gone::Lost, ready);
+        }
+        if old.is_some_and(|old| old.has_same_row(item)) {
+            return;
+        }
+        let Some(entry) = self.entry_of(slot, key, item) else {
+            return;
+        };
+        ready.names.push(match old {
+            None => Change::Registered(entry),
+            Some(old) if old.pid == entry.pid => Change::Updated(entry),
+            Some(old) => Change::Replaced {
+                was: old.pid.clone(),
+                entry,
+            },
+        });
+    }
+
+    /// Adds a replica to a contested name. `old` is that replica's previously visible item.
+    fn add_claimant(&mut self, slot: Slot, key: &Key, item: &Item, old: Option<&Item>) {
+        if let Some(name) = self.names.contested_mut(key) {
+            if !name.slots.contains(&slot) {
+                name.slots.push(slot);
+            }
+            if let Some(row) = name.visible.as_mut().filter(|row| row.slot == slot)
+                && old.is_some_and(|old| old.has_same_row(item))
+            {
+                row.seq = item.seq;
+            }
+            return;
+        }
+        let (slots, visible) = match self.names.single(key) {
+            Some(single) if single == slot => (vec![slot], old.map(|old| Row::new(slot, old))),
+            Some(single) => {
+                let claim = self.claim_of(single, key);
+                (
+                    vec![single, slot],
+                    claim.map(|claim| Row::new(single, &claim.item)),
+                )
+            }
+            None => (vec![slot], None),
+        };
+        self.names
+            .set_contested(key, ContestedName { slots, visible });
+    }
+
+    /// Updates a name after `item` was dropped from a replica.
+    pub(crate) fn unclaim(
+        &mut self,
+        slot: Slot,
+        key: &Key,
+        item: Item,
+        gone: Gone,
+        ready: &mut Ready,
+    ) {
+        if self.names.single(key) == Some(slot) {
+            self.names.remove(key);
+            if self.is_shown(slot) {
+                ready.names.push(Change::Unregistered {
+                    key: key.clone(),
+                    pid: item.pid,
+                    gone,
+                });
+            }
+            self.promote(key);
+        } else if self.names.contains(key) {
+            self.names.withdraw(key, slot);
+            self.settle(key, gone, ready);
+        }
+    }
+
+    /// Resolves deferred conflicts once their replica has caught up.
+    pub(crate) fn settle_deferred(&mut self, slot: Slot, ready: &mut Ready) {
+        let caught_up = |replica: &Replica| replica.caught_up() || !replica.is_eligible();
+        if self.deferred.is_empty() || !self.replicas.get(&slot).is_none_or(caught_up) {
+            return;
+        }
+        let from = (slot, Key::floor(0));
+        let up_to = (Slot(slot.0 + 1), Key::floor(0));
+        let keys: Vec<_> = self.deferred.range(from..up_to).cloned().collect();
+        for deferred in keys {
+            self.deferred.remove(&deferred);
+            self.settle(&deferred.1, Gone::Lost, ready);
+        }
+    }
+
+    /// Removes a hidden replica from a name. Its rows are already purged from the table.
+    pub(crate) fn remove_claimant(&mut self, slot: Slot, key: &Key, ready: &mut Ready) {
+        if self.names.single(key) == Some(slot) {
+            self.names.remove(key);
+            self.promote(key);
+        } else if let Some(name) = self.names.contested_mut(key) {
+            name.slots.retain(|&other| other != slot);
+            name.visible.take_if(|row| row.slot == slot);
+            self.settle(key, Gone::Missed, ready);
+        }
+    }
+
+    /// Returns the visible holder of a name, and its replica.
+    pub(crate) fn row(&self, key: &Key) -> Option<(Slot, Arc<[u8]>)> {
+        if let Some(slot) = self.names.single(key) {
+            return Some((slot, self.claim_of(slot, key)?.item.pid));
+        }
+        let row = self.names.contested(key)?.visible.as_ref()?;
+        self.is_shown(row.slot).then(|| (row.slot, row.pid.clone()))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn check_names(&self) {
+        let mut known = 0;
+        for (ref key, _) in self.names.iter() {
+            let slots = self.names.slots(key);
+            assert!(!slots.is_empty());
+            known += slots.len();
+            for &slot in &slots {
+                assert!(
+                    self.claim_of(slot, key).is_some(),
+                    "{key:?} knows a replica that does not hold it"
+                );
+            }
+            let visible = self.row(key).map(|(slot, _)| slot);
+            assert_eq!(
+                visible,
+                self.winner(key, &slots),
+                "{key:?} shows another than it should"
+            );
+            assert!(!self.waiting.contains_key(key) || visible.is_some());
+        }
+        let held: usize = core::iter::once(&self.items)
+            .chain(self.replicas.values().map(|replica| &replica.items))
+            .map(|items| items.len() - items.memberships().count())
+            .sum();
+        assert_eq!(
+            held, known,
+            "registrations and what names know of them differ"
+        );
+    }
+
+    fn is_shown(&self, slot: Slot) -> bool {
+        slot == LOCAL
+            || self
+                .replicas
+                .get(&slot)
+                .is_some_and(|replica| replica.is_eligible())
+    }
+
+    pub(super) fn claim_of(&self, slot: Slot, key: &Key) -> Option<Claim<'_>> {
+        let (node, creation, items) = if slot == LOCAL {
+            (&self.me, self.instance_id.creation, &self.items)
+        } else {
+            let replica = self
+                .replicas
+                .get(&slot)
+                .filter(|replica| replica.is_eligible())?;
+            (&replica.node, replica.instance_id.creation, &replica.items)
+        };
+        Some(Claim {
+            slot,
+            node,
+            creation,
+            item: items.get(key)?,
+        })
+    }
+
+    /// Returns the registrations eligible in a conflict. If one is local, lagging replicas are
+    /// excluded, because a missing operation may remove their registration. The conflict is
+    /// evaluated again when they catch up.
+    fn claims(&self, key: &Key, slots: &[Slot]) -> Vec<Claim<'_>> {
+        let contested = slots.contains(&LOCAL);
+        slots
+            .iter()
+            .filter(|&slot| {
+                let mut replica = self.replicas.get(slot).into_iter();
+                !contested || replica.all(Replica::caught_up)
+            })
+            .filter_map(|&slot| self.claim_of(slot, key))
+            .collect()
+    }
+
+    /// Returns the registrations that are neither tombstones nor defeated by a verdict, oldest
+    /// first.
+    fn candidates(&self, key: &Key, slots: &[Slot]) -> Vec<Claim<'_>> {
+        let claims = self.claims(key, slots);
+        let has_lost = |claim: &Claim<'_>| {
+            claims.iter().any(|other| {
+                other
+                    .item
+                    .supersedes(claim.node, claim.creation, claim.item.stamp)
+            })
+        };
+        let mut candidates: Vec<_> = claims
+            .iter()
+            .filter(|claim| !claim.item.is_tombstone() && !has_lost(claim))
+            .cloned()
+            .collect();
+        candidates.sort_unstable_by(|a, b| a.rank().cmp(&b.rank()));
+        candidates
+    }
+
+    fn winner(&self, key: &Key, slots: &[Slot]) -> Option<Slot> {
+        if let [slot] = *slots {
+            let claim = self.claim_of(slot, key)?;
+            return (!claim.item.is_tombstone()).then_some(slot);
+        }
+        self.candidates(key, slots).first().map(|claim| claim.slot)
+    }
+
+    /// Reconciles the table and the local registration with all known registrations of a name.
+    pub(crate) fn settle(&mut self, key: &Key, reason: Gone, ready: &mut Ready) {
+        let mut losses = Vec::new();
+        while let Some(outcome) = self.resolve_conflict(key) {
+            match outcome {
+                ConflictOutcome::Withdraw { winner } => losses.extend(self.withdraw(key, winner)),
+                ConflictOutcome::Discard => {
+                    self.remove_own(key, Gone::Unregistered);
+                    self.names.withdraw(key, LOCAL);
+                }
+                ConflictOutcome::Resolve { competitor } => {
+                    self.request_verdict(key, competitor, ready);
+                    break;
+                }
+            }
+        }
+        self.show(key, reason, ready);
+        let slots = self.names.contested(key).map(|name| &name.slots);
+        if let Some(slots) = slots.filter(|slots| slots.len() > 1 && slots.contains(&LOCAL)) {
+            self.contested.insert(key.clone());
+            for &slot in slots {
+                let replica = self.replicas.get(&slot);
+                if replica.is_some_and(|replica| replica.is_eligible() && !replica.caught_up()) {
+                    self.deferred.insert((slot, key.clone()));
+                }
+            }
+        } else if !self.contested.is_empty() {
+            self.contested.remove(key);
+        }
+        ready.tasks.extend(losses.into_iter().map(Task::Lost));
+        self.promote(key);
+    }
+
+    fn resolve_conflict(&self, key: &Key) -> Option<ConflictOutcome> {
+        let name = self.names.contested(key);
+        let slots = &name.filter(|name| name.slots.contains(&LOCAL))?.slots;
+        let own = self.items.get(key)?;
+        let claims = self.claims(key, slots);
+        if own.is_tombstone() {
+            // The owner of a losing registration may not have received the verdict yet, so lagging
+            // replicas count too.
+            let mut all = slots.iter().filter_map(|&slot| self.claim_of(slot, key));
+            let suppresses_others =
+                all.any(|claim| own.supersedes(claim.node, claim.creation, claim.item.stamp));
+            return (!suppresses_others).then_some(ConflictOutcome::Discard);
+        }
+        let candidates = self.candidates(key, slots);
+        let oldest = candidates.first();
+        if let Some(decider) = claims.iter().find(|claim| {
+            claim
+                .item
+                .supersedes(&self.me, self.instance_id.creation, own.stamp)
+        }) {
+            let winner = if decider.item.is_tombstone() {
+                None
+            } else {
+                oldest
+            };
+            return Some(ConflictOutcome::Withdraw {
+                winner: winner.map(|claim| claim.item.pid.clone()),
+            });
+        }
+        let oldest = oldest?;
+        if oldest.slot != LOCAL {
+            return (!oldest.item.resolve).then(|| ConflictOutcome::Withdraw {
+                winner: Some(oldest.item.pid.clone()),
+            });
+        }
+        let competitor = candidates.get(1)?;
+        own.resolve.then(|| ConflictOutcome::Resolve {
+            competitor: Claimant {
+                node: competitor.node.clone(),
+                creation: competitor.creation,
+                stamp: competitor.item.stamp,
+            },
+        })
+    }
+
+    /// Withdraws the local registration. The caller reports the loss after updating the table.
+    pub(super) fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>) -> Option<Loss> {
+        let item = self.remove_own(key, Gone::Lost)?;
+        self.names.withdraw(key, LOCAL);
+        // Two nodes registered the same process, so it keeps the name.
+        if kept.as_ref() == Some(&item.pid) {
+            return None;
+        }
+        if item.on_conflict == OnConflict::Standby && kept.is_some() {
+            self.processes.insert((index_key(&item.pid), key.clone()));
+            self.waiting.insert(
+                key.clone(),
+                Waiting {
+                    pid: item.pid.clone(),
+                    meta: item.meta,
+                    resolve: item.resolve,
+                    attempts: item.attempts,
+                },
+            );
+        }
+        Some(Loss {
+            key: key.clone(),
+            pid: item.pid,
+            kept,
+            on_conflict: item.on_conflict,
+        })
+    }
+
+    /// Updates the row of a possibly contested name.
+    fn show(&mut self, key: &Key, gone: Gone, ready: &mut Ready) {
+        let Some(name) = self.names.contested(key) else {
+            return;
+        };
+        let winner = self.winner(key, &name.slots);
+        let claim = winner.and_then(|slot| self.claim_of(slot, key));
+        let visible = name.visible.as_ref().filter(|row| self.is_shown(row.slot));
+        let entry = |claim: &Claim<'_>| self.entry_of(claim.slot, key, &claim.item);
+        let change = match (visible, &claim) {
+            (None, None) => None,
+            (Some(row), None) => Some(Change::Unregistered {
+                key: key.clone(),
+                pid: row.pid.clone(),
+                gone,
+            }),
+            (None, Some(claim)) => entry(claim).map(Change::Registered),
+            (Some(row), Some(claim)) if (row.slot, row.seq) == (claim.slot, claim.item.seq) => None,
+            (Some(row), Some(claim)) if row.pid == claim.item.pid => {
+                entry(claim).map(Change::Updated)
+            }
+            (Some(row), Some(claim)) => entry(claim).map(|entry| Change::Replaced {
+                was: row.pid.clone(),
+                entry,
+            }),
+        };
+        ready.names.extend(change);
+        let row = claim.map(|claim| Row::new(claim.slot, &claim.item));
+        match (&name.slots[..], row) {
+            ([], _) => self.names.remove(key),
+            (&[single], Some(_)) => {
+                self.names.remove(key);
+                self.names.insert_single(key, single);
+            }
+            (_, row) => {
+                if let Some(name) = self.names.contested_mut(key) {
+                    name.visible = row;
+                }
+            }
+        }
+    }
+}
