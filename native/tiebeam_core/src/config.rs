@@ -88,9 +88,11 @@ pub struct Timing {
     /// Initial backoff before resending an unanswered hello. Doubles up to `greet_max`, and jitter
     /// subtracts up to half. A shorter one finds a late starter sooner, and a longer one saves
     /// dials.
+    #[doc(alias = "reconnect_min")]
     pub greet_first: Duration,
     /// Maximum backoff between hellos to a seed or a dead member. A healed partition is detected
     /// within this time.
+    #[doc(alias = "reconnect_max")]
     pub greet_max: Duration,
     /// How long a dead or departed member stays in the view, and how long a dead one is redialled.
     /// Should outlast a network outage, so that the partition heals automatically.

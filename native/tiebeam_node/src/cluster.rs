@@ -130,7 +130,7 @@ impl Node {
     /// ```
     ///
     /// The cluster server runs as a registered process ([`ClusterConfig::process`]) until the node
-    /// stops. Other nodes cannot kill it. If it exits ([`ClusterHandle::has_ended`]), handles keep
+    /// stops. Other nodes cannot kill it. If it exits ([`ClusterHandle::is_stopped`]), handles keep
     /// their last member list, name lookups find nothing, and the cluster can be started again.
     /// After [`ClusterHandle::leave`], the server only replies that the node has left, and exits
     /// when the node rejoins.

@@ -199,27 +199,31 @@ impl Node {
     ///
     /// Call it before [`Node::cluster`], so that the node waits for the result before it bootstraps
     /// a Raft group.
-    pub fn discover<D: Discovery>(&self, search: impl Into<Search<D>>) -> Discovering {
+    pub fn discover<D: Discovery>(&self, search: impl Into<Search<D>>) -> DiscoveryHandle {
         let search = || {
             self.runtime()
                 .work(driver::run(self.clone(), search.into()))
         };
-        Discovering(self.spawn_until_stop(search))
+        DiscoveryHandle(self.spawn_until_stop(search))
     }
 }
 
 /// Handle to a running search, which stops when the handle is dropped or the node stops.
 #[must_use = "dropping the handle stops discovery; keep it, or call detach()"]
-pub struct Discovering(Option<AbortHandle>);
+pub struct DiscoveryHandle(Option<AbortHandle>);
 
-impl Discovering {
+/// Former name of [`DiscoveryHandle`].
+#[deprecated(since = "0.2.0", note = "renamed to `DiscoveryHandle`")]
+pub type Discovering = DiscoveryHandle;
+
+impl DiscoveryHandle {
     /// Lets the search run as long as the node.
     pub fn detach(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Discovering {
+impl Drop for DiscoveryHandle {
     fn drop(&mut self) {
         if let Some(task) = &self.0 {
             task.abort();
@@ -227,8 +231,8 @@ impl Drop for Discovering {
     }
 }
 
-impl fmt::Debug for Discovering {
+impl fmt::Debug for DiscoveryHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Discovering").finish_non_exhaustive()
+        f.debug_struct("DiscoveryHandle").finish_non_exhaustive()
     }
 }

@@ -4,6 +4,10 @@ mod backoff;
 mod circuit_breaker;
 mod retry;
 
-pub use backoff::{Backoff, Jitter, Pauses};
+pub use backoff::{Backoff, Delays, Jitter};
 pub use circuit_breaker::{BreakerError, BreakerSettings, BreakerState, CircuitBreaker};
 pub use retry::{Failure, RetryPolicy};
+
+/// Former name of [`Delays`].
+#[deprecated(since = "0.2.0", note = "renamed to `Delays`")]
+pub type Pauses = Delays;

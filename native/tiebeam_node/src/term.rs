@@ -7,9 +7,13 @@ pub(crate) mod typed;
 
 pub use correlated::Correlated;
 pub use message::{
-    FromTerm, Message, MessageVersion, Migration, Misfit, VersionMismatch, Versioned,
+    DecodeError, FromTerm, Message, MessageVersion, Migration, VersionMismatch, Versioned,
 };
 #[doc(inline)]
 pub use tiebeam_wire::elixir;
 pub use tiebeam_wire::{Atom, Binary, Map, Pid, Reference, Term};
 pub use typed::{Error as TypeError, from_term, to_term};
+
+// The former name. A deprecated type alias would break imports of the variants.
+#[doc(hidden)]
+pub use message::DecodeError as Misfit;

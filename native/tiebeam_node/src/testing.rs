@@ -188,7 +188,7 @@ impl TestCluster {
     fn sees(&self, observer: usize, peer: usize) -> bool {
         let observer = self.handle(observer);
         let member = observer.member(self.node(peer).name().as_str());
-        !observer.has_ended() && member.is_some_and(|member| member.status == Status::Alive)
+        !observer.is_stopped() && member.is_some_and(|member| member.status == Status::Alive)
     }
 }
 

@@ -42,9 +42,11 @@ pub use leader::{Leader, LeaderChange, LeaderChanges};
 pub(crate) use lease::LeaseReader;
 pub use lock::{LockGuard, LockHolder, Locks};
 pub use strong::{StrongEvent, StrongEvents, StrongNames, StrongRegistration};
+#[doc(hidden)]
+pub use tiebeam_core::leadership::group::Standing;
 pub use tiebeam_core::leadership::group::{
-    Condition as GroupCondition, MAX_LIST, Missing as MissingVoters, Readiness, Standing,
-    Timing as LeadershipTiming,
+    Condition as GroupCondition, MAX_LIST, Missing as MissingVoters, Readiness,
+    Standing as RaftMemberStatus, Timing as LeadershipTiming,
 };
 pub use tiebeam_core::leadership::machine::{Limit, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 pub use tiebeam_core::leadership::{MAX_MEMBERS, MAX_VOTERS};

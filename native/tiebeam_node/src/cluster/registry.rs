@@ -43,10 +43,12 @@ pub use resolvers::Conflict;
 pub use services::{
     Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
 };
+#[doc(hidden)]
+pub use tiebeam_core::registry::Gone;
 pub use tiebeam_core::registry::name::{MAX_NAME_DEPTH, NameError};
 pub use tiebeam_core::registry::{
-    Departure, Gone, Keep, Limits as RegistryLimits, MAX_META_BYTES, MAX_NAME_BYTES, MAX_SCOPES,
-    OnConflict, Refusal,
+    Departure, Gone as RemovalReason, Keep, Limits as RegistryLimits, MAX_META_BYTES,
+    MAX_NAME_BYTES, MAX_SCOPES, OnConflict, Refusal,
 };
 
 /// The default scope of names and groups.
@@ -289,7 +291,7 @@ impl Registry {
                 let holder = self.shared.table.pid(&self.shared.scope, &name);
                 (holder.as_ref() != Some(&refused.0)).then_some(())
             });
-            let next = deadline.min(tokio::time::Instant::now() + delays.next_pause());
+            let next = deadline.min(tokio::time::Instant::now() + delays.next_delay());
             let changed = tokio::time::timeout_at(next, released).await.is_ok();
             if !changed && next == deadline {
                 let (pid, node) = refused;

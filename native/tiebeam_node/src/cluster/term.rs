@@ -1,6 +1,6 @@
 //! Term encoding of replies and events, matching the Elixir package's structs and events.
 
-use tiebeam_core::leadership::group::{Condition, Missing, Standing};
+use tiebeam_core::leadership::group::{Condition, Missing, Standing as RaftMemberStatus};
 use tiebeam_core::{Contest, Health, Kind, Member, Metrics, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Term};
 
@@ -36,7 +36,7 @@ pub(super) fn member(member: &Member) -> Term {
 }
 
 /// Converts a Raft member to the map that `Tiebeam.Leader.members/2` returns.
-pub(super) fn member_status(status: &Standing) -> Term {
+pub(super) fn member_status(status: &RaftMemberStatus) -> Term {
     let nil = || Term::atom("nil");
     map([
         ("node", node(&status.node)),

@@ -4,7 +4,7 @@ use std::fmt;
 
 use tiebeam_wire::Term;
 
-use crate::term::message::Misfit;
+use crate::term::message::DecodeError;
 use crate::util::excerpt::Excerpt;
 
 /// Error returned when sending or receiving an event fails.
@@ -20,7 +20,7 @@ pub enum StageError {
         /// The event.
         event: Term,
         /// The decoding error.
-        misfit: Misfit,
+        misfit: DecodeError,
     },
     /// A batch exceeded this node's message size limit, which the text states. Its events are lost,
     /// and the subscription is cancelled.

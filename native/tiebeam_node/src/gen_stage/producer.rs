@@ -85,7 +85,7 @@ impl<T: Serialize + ?Sized> Producer<T> {
         let bytes = value::to_vec(event).map_err(|error| StageError::Encode(error.to_string()))?;
         let event = decode(&bytes.into()).map_err(|error| StageError::Encode(error.to_string()))?;
         if self.events.send(event).await.is_err() {
-            let end = self.node.wait_for_end(self.pid()).await;
+            let end = self.node.wait_for_exit(self.pid()).await;
             let reason = self.process.state().exited.clone();
             return Err(StageError::Ended(reason.unwrap_or(end)));
         }

@@ -44,7 +44,7 @@ pub trait GenServer: Send + 'static {
     }
 
     /// Handles a call. To reply later, keep a clone of `from` and return [`Answer::Later`]. To
-    /// handle calls concurrently, use [`Process::answer_beside`].
+    /// handle calls concurrently, use [`Process::reply_concurrently`].
     fn handle_call(
         &mut self,
         request: Self::Call,
@@ -85,8 +85,8 @@ pub trait GenServer: Send + 'static {
         Term::atom("undefined")
     }
 
-    /// Maximum number of calls that [`Process::answer_beside`] handles concurrently. Called once,
-    /// before [`GenServer::init`].
+    /// Maximum number of calls that [`Process::reply_concurrently`] handles concurrently. Called
+    /// once, before [`GenServer::init`].
     fn concurrent_calls(&self) -> usize {
         DEFAULT_CONCURRENCY
     }
@@ -119,8 +119,9 @@ pub enum Answer<R> {
     /// Defers the reply, like `:noreply`. Send it later with [`ReplyTo::reply`].
     #[doc(alias = "noreply")]
     Later,
-    /// Stops the server with this reason. The reply is sent once all [`Process::answer_beside`]
-    /// calls have completed, and [`GenServer::terminate`] has returned or panicked.
+    /// Stops the server with this reason. The reply is sent once all
+    /// [`Process::reply_concurrently`] calls have completed, and [`GenServer::terminate`] has
+    /// returned or panicked.
     ReplyAndStop(R, Term),
     /// Stops the server with this reason, without replying. The caller sees the exit.
     Stop(Term),

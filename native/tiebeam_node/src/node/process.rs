@@ -27,7 +27,7 @@ use crate::node::process::mailbox::Item;
 use crate::node::router::SpawnOptions;
 use crate::node::runtime::wakeups;
 use crate::node::{Node, NodeEvent};
-use crate::term::message::{FromTerm, Misfit};
+use crate::term::message::{DecodeError, FromTerm};
 use crate::util::excerpt::Excerpt;
 
 pub use call::{Call, ReplyTo};
@@ -450,7 +450,7 @@ pub enum ReceiveError {
         /// The message.
         message: Term,
         /// The decoding error.
-        misfit: Misfit,
+        misfit: DecodeError,
     },
 }
 

@@ -28,7 +28,7 @@ use crate::cluster::membership::ClusterHandle;
 use crate::node::error::CallError;
 use crate::node::gen_server::{GenServer, Startup, run_lifecycle};
 use crate::node::process::Process;
-use crate::term::message::{FromTerm, Misfit};
+use crate::term::message::{DecodeError, FromTerm};
 use crate::term::name::Name;
 use crate::term::typed;
 use child::Child;
@@ -49,7 +49,7 @@ const RESTARTS: (usize, Duration) = (3, Duration::from_secs(5));
 /// Generous, because a child can be slow to start or stop.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Default for [`Ring::handover`], matching `:release_timeout` in Elixir.
+/// Default for [`Ring::release_timeout`], matching `:release_timeout` in Elixir.
 const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Metadata key of participants that do not start children that a previous owner has reserved.
@@ -62,7 +62,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Decodes a child's argument.
-type Factory = Arc<dyn Fn(&Term) -> Result<Body, Misfit> + Send + Sync>;
+type Factory = Arc<dyn Fn(&Term) -> Result<Body, DecodeError> + Send + Sync>;
 
 /// Builds a child's server and runs it. Called in the child's process.
 type Body = Box<dyn FnOnce(Process, Startup, Arc<Gate>) -> Running + Send>;
@@ -139,7 +139,7 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// # Suspension and fencing
 ///
 /// While its node's lease is unconfirmed, after a pause or without a quorum, a child is suspended:
-/// its callbacks and [concurrent calls](Process::answer_beside) are not polled, and calls and
+/// its callbacks and [concurrent calls](Process::reply_concurrently) are not polled, and calls and
 /// replies wait. It continues with its state if a quorum returns within a minute and no other node
 /// has owned its partition. Otherwise it is killed, with reason `{shutdown, killed}`, and
 /// [calls](Self::call) that it had not begun go to the next owner. A message sent directly to its
@@ -178,7 +178,7 @@ impl ClusterHandle {
         let name = name.into();
         let ring = self
             .ring(&name, PARTITIONS)
-            .handover(DEFAULT_RELEASE_TIMEOUT);
+            .release_timeout(DEFAULT_RELEASE_TIMEOUT);
         DynamicSupervisor {
             settings: Settings {
                 task: ring.task.clone(),
@@ -230,9 +230,10 @@ impl DynamicSupervisor {
     /// loss of the receiving node. A child that crashes later, or whose node is killed, restarts
     /// from its original argument.
     ///
-    /// The state is dropped if the child is still busy after three quarters of [`Ring::handover`]
-    /// (10 seconds by default for a supervisor), if it cannot be stored in time, or if the child
-    /// starts only without it. Dropped states are counted in one warning per cause.
+    /// The state is dropped if the child is still busy after three quarters of
+    /// [`Ring::release_timeout`] (10 seconds by default for a supervisor), if it cannot be stored
+    /// in time, or if the child starts only without it. Dropped states are counted in one warning
+    /// per cause.
     pub fn handoff(mut self, factory: impl Into<String>) -> Self {
         self.settings.handoff.insert(factory.into());
         self

@@ -311,7 +311,7 @@ impl<M: StateMachine> MachineHandle<M> {
     pub async fn stop(&self) {
         let node = self.cluster.node();
         node.send_exit(&self.pid, Term::atom("shutdown"));
-        node.wait_for_end(&self.pid).await;
+        node.wait_for_exit(&self.pid).await;
         // The replica's task may briefly outlive its process.
         self.requests.closed().await;
     }

@@ -135,7 +135,7 @@ impl TaskMember {
         if self.commands.send((Order::Drain, Some(drained))).is_ok() {
             let _ = is_drained.await;
         }
-        self.cluster.node().wait_for_end(&self.pid).await;
+        self.cluster.node().wait_for_exit(&self.pid).await;
     }
 }
 

@@ -139,10 +139,16 @@ impl ClusterPool {
     /// Sets how long a stopping worker has to handle its remaining messages before it is killed.
     /// Defaults to five seconds.
     #[must_use]
-    #[doc(alias = "release_timeout")]
-    pub fn handover(mut self, release_timeout: Duration) -> Self {
+    pub fn release_timeout(mut self, release_timeout: Duration) -> Self {
         self.task.release_timeout = release_timeout;
         self
+    }
+
+    /// Former name of [`release_timeout`](Self::release_timeout).
+    #[deprecated(since = "0.2.0", note = "renamed to `release_timeout`")]
+    #[must_use]
+    pub fn handover(self, release_timeout: Duration) -> Self {
+        self.release_timeout(release_timeout)
     }
 
     /// Joins the pool on this node, until [`ClusterPoolMember::drain`] or until the node leaves the
@@ -435,7 +441,7 @@ where
             .get(&slot)
             .map(|worker| worker.server.pid().clone());
         if let Some(pid) = pid {
-            return self.task.node().wait_for_end(&pid).await;
+            return self.task.node().wait_for_exit(&pid).await;
         }
         Term::atom("noproc")
     }
@@ -464,7 +470,7 @@ where
             let end = Term::tuple([Term::atom("terminate"), Term::atom("shutdown")]);
             let request = Term::tuple([Term::atom("system"), from, end]);
             if worker.node.send(worker.server.pid(), request).is_ok() {
-                worker.node.wait_for_end(worker.server.pid()).await;
+                worker.node.wait_for_exit(worker.server.pid()).await;
             }
         }
     }

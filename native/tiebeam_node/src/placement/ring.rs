@@ -53,9 +53,9 @@ pub trait RingHandler: Send + Sync + 'static {
     -> impl Future<Output = Result<(), Term>> + Send;
 
     /// Called when this node must release a partition, after in-flight calls have completed or been
-    /// cancelled. Another node acquires it once this returns or [`Ring::handover`] elapses. With
-    /// [`ReleaseReason::Lost`], another node may acquire it imminently, so this is cancelled after
-    /// 50 ms.
+    /// cancelled. Another node acquires it once this returns or [`Ring::release_timeout`] elapses.
+    /// With [`ReleaseReason::Lost`], another node may acquire it imminently, so this is cancelled
+    /// after 50 ms.
     fn on_release(&self, partition: u32, reason: ReleaseReason) -> impl Future<Output = ()> + Send;
 
     /// Handles a call for a key in the partition.
@@ -182,10 +182,16 @@ impl Ring {
     /// Sets the release timeout, which applies first to a partition's in-flight calls and then to
     /// [`RingHandler::on_release`]. Defaults to five seconds each.
     #[must_use]
-    #[doc(alias = "release_timeout")]
-    pub fn handover(mut self, release_timeout: Duration) -> Self {
+    pub fn release_timeout(mut self, release_timeout: Duration) -> Self {
         self.task.release_timeout = release_timeout;
         self
+    }
+
+    /// Former name of [`release_timeout`](Self::release_timeout).
+    #[deprecated(since = "0.2.0", note = "renamed to `release_timeout`")]
+    #[must_use]
+    pub fn handover(self, release_timeout: Duration) -> Self {
+        self.release_timeout(release_timeout)
     }
 
     /// Joins the ring on this node, which owns a share of the partitions until
@@ -317,7 +323,7 @@ impl Ring {
                     Err(error) => return Err(error.into()),
                 }
             }
-            let delay = delays.next_pause();
+            let delay = delays.next_delay();
             if Instant::now() + delay >= deadline {
                 return Err(RingError::NoOwner { partition });
             }

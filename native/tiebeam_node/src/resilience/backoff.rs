@@ -15,9 +15,9 @@ use tiebeam_core::Random;
 ///
 /// let backoff = Backoff::exponential(Duration::from_millis(100), Duration::from_secs(1))
 ///     .jitter(Jitter::None);
-/// let mut pauses = backoff.pauses(Random::from_seed(1));
-/// let pauses: Vec<u128> = (0..5).map(|_| pauses.next_pause().as_millis()).collect();
-/// assert_eq!(pauses, [100, 200, 400, 800, 1000]);
+/// let mut delays = backoff.delays(Random::from_seed(1));
+/// let delays: Vec<u128> = (0..5).map(|_| delays.next_delay().as_millis()).collect();
+/// assert_eq!(delays, [100, 200, 400, 800, 1000]);
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
@@ -94,14 +94,19 @@ impl Backoff {
     }
 
     /// The maximum delay.
-    #[doc(alias = "max_delay")]
-    pub const fn longest(&self) -> Duration {
+    pub const fn max_delay(&self) -> Duration {
         self.max
     }
 
+    /// Former name of [`max_delay`](Self::max_delay).
+    #[deprecated(since = "0.2.0", note = "renamed to `max_delay`")]
+    pub const fn longest(&self) -> Duration {
+        self.max_delay()
+    }
+
     /// Starts a sequence of delays, drawing jitter from `random`.
-    pub const fn pauses(self, random: Random) -> Pauses {
-        Pauses {
+    pub const fn delays(self, random: Random) -> Delays {
+        Delays {
             backoff: self,
             random,
             count: 0,
@@ -109,9 +114,15 @@ impl Backoff {
         }
     }
 
+    /// Former name of [`delays`](Self::delays).
+    #[deprecated(since = "0.2.0", note = "renamed to `delays`")]
+    pub const fn pauses(self, random: Random) -> Delays {
+        self.delays(random)
+    }
+
     /// Starts a sequence of delays with a random seed.
-    pub(crate) fn start(self) -> Pauses {
-        self.pauses(Random::from_seed(rand::random()))
+    pub(crate) fn start(self) -> Delays {
+        self.delays(Random::from_seed(rand::random()))
     }
 
     /// The delay before retry number `count` (zero-based), without jitter.
@@ -149,21 +160,25 @@ fn random_between(low: Duration, high: Duration, random: &mut Random) -> Duratio
 
 /// A sequence of retry delays.
 #[derive(Clone, Debug)]
-#[doc(alias = "Delays")]
-pub struct Pauses {
+pub struct Delays {
     backoff: Backoff,
     random: Random,
     count: u32,
     last: Duration,
 }
 
-impl Pauses {
+impl Delays {
     /// Returns how long to wait before the next attempt.
-    #[doc(alias = "next_delay")]
-    pub fn next_pause(&mut self) -> Duration {
+    pub fn next_delay(&mut self) -> Duration {
         self.last = self.backoff.delay(self.count, self.last, &mut self.random);
         self.count = self.count.saturating_add(1);
         self.last
+    }
+
+    /// Former name of [`next_delay`](Self::next_delay).
+    #[deprecated(since = "0.2.0", note = "renamed to `next_delay`")]
+    pub fn next_pause(&mut self) -> Duration {
+        self.next_delay()
     }
 
     /// Resets to the initial delay. Call this after a success.
@@ -181,9 +196,9 @@ mod tests {
     const MAX: Duration = Duration::from_secs(2);
 
     fn millis(backoff: Backoff, count: usize) -> Vec<u128> {
-        let mut delays = backoff.pauses(Random::from_seed(1));
+        let mut delays = backoff.delays(Random::from_seed(1));
         (0..count)
-            .map(|_| delays.next_pause().as_millis())
+            .map(|_| delays.next_delay().as_millis())
             .collect()
     }
 
@@ -257,10 +272,10 @@ mod tests {
     fn seeded_backoff_repeats_and_resets() {
         let backoff = Backoff::exponential(FIRST, MAX).jitter(Jitter::Full);
         assert_eq!(millis(backoff, 20), millis(backoff, 20));
-        let mut delays = Backoff::exponential(FIRST, MAX).pauses(Random::from_seed(1));
-        assert_eq!(delays.next_pause(), FIRST);
-        assert_eq!(delays.next_pause(), FIRST * 2);
+        let mut delays = Backoff::exponential(FIRST, MAX).delays(Random::from_seed(1));
+        assert_eq!(delays.next_delay(), FIRST);
+        assert_eq!(delays.next_delay(), FIRST * 2);
         delays.reset();
-        assert_eq!(delays.next_pause(), FIRST);
+        assert_eq!(delays.next_delay(), FIRST);
     }
 }

@@ -97,9 +97,15 @@ impl RetryPolicy {
     }
 
     /// Returns the delays between attempts, drawing jitter from `random`.
+    pub fn delays(&self, random: Random) -> impl Iterator<Item = Duration> {
+        let mut delays = self.backoff.delays(random);
+        (1..self.attempts).map(move |_| delays.next_delay())
+    }
+
+    /// Former name of [`delays`](Self::delays).
+    #[deprecated(since = "0.2.0", note = "renamed to `delays`")]
     pub fn pauses(&self, random: Random) -> impl Iterator<Item = Duration> {
-        let mut delays = self.backoff.pauses(random);
-        (1..self.attempts).map(move |_| delays.next_pause())
+        self.delays(random)
     }
 
     /// Runs `attempt`, retrying while the error is [retryable](Failure::is_retryable) and attempts
@@ -128,7 +134,7 @@ impl RetryPolicy {
     where
         Fut: Future<Output = Result<T, E>>,
     {
-        let mut delays = self.pauses(Random::from_seed(rand::random()));
+        let mut delays = self.delays(Random::from_seed(rand::random()));
         loop {
             match attempt().await {
                 Err(error) if retryable(&error) => match delays.next() {
@@ -198,9 +204,9 @@ mod tests {
     fn preset_policies_match_documentation() {
         let total = |policy: RetryPolicy| -> Duration {
             let backoff = policy.backoff.jitter(Jitter::None);
-            policy.backoff(backoff).pauses(Random::from_seed(1)).sum()
+            policy.backoff(backoff).delays(Random::from_seed(1)).sum()
         };
-        assert_eq!(RetryPolicy::none().pauses(Random::from_seed(1)).count(), 0);
+        assert_eq!(RetryPolicy::none().delays(Random::from_seed(1)).count(), 0);
         assert_eq!(total(RetryPolicy::default()), Duration::from_millis(300));
         let (aggressive, conservative) = (RetryPolicy::aggressive(), RetryPolicy::conservative());
         assert!(aggressive.attempts() > conservative.attempts());

@@ -5,7 +5,7 @@ use serde::ser::{SerializeTuple, Serializer};
 use tiebeam_wire::{Atom, Term};
 use tracing::{Span, info_span};
 
-use crate::term::message::{FromTerm, Misfit};
+use crate::term::message::{DecodeError, FromTerm};
 use crate::term::typed;
 
 /// The tag of a correlated message.
@@ -109,7 +109,7 @@ impl<M: Serialize> Serialize for Correlated<M> {
 }
 
 impl<M: FromTerm> FromTerm for Correlated<M> {
-    fn from_term(term: &Term) -> Result<Self, Misfit> {
+    fn from_term(term: &Term) -> Result<Self, DecodeError> {
         let (id, message) = match term.as_tuple() {
             Some([Term::Atom(tag), id, message]) if *tag == CORRELATED => {
                 (typed::from_term(id).ok(), message)

@@ -123,20 +123,20 @@ pub trait FromTerm: Sized {
     ///
     /// # Errors
     /// The term is not of this type, or its version is not supported.
-    fn from_term(term: &Term) -> Result<Self, Misfit>;
+    fn from_term(term: &Term) -> Result<Self, DecodeError>;
 }
 
 #[diagnostic::do_not_recommend]
 impl<T: DeserializeOwned> FromTerm for T {
-    fn from_term(term: &Term) -> Result<Self, Misfit> {
-        typed::from_term(term).map_err(Misfit::Type)
+    fn from_term(term: &Term) -> Result<Self, DecodeError> {
+        typed::from_term(term).map_err(DecodeError::Type)
     }
 }
 
 impl<M: Message + DeserializeOwned> FromTerm for Versioned<M> {
-    fn from_term(term: &Term) -> Result<Self, Misfit> {
+    fn from_term(term: &Term) -> Result<Self, DecodeError> {
         let refused = |got| {
-            Misfit::Version(VersionMismatch {
+            DecodeError::Version(VersionMismatch {
                 expected: MessageVersion {
                     tag: M::TAG.to_owned(),
                     version: M::VERSION,
@@ -151,7 +151,9 @@ impl<M: Message + DeserializeOwned> FromTerm for Versioned<M> {
             return Err(refused(Some(got)));
         }
         if got.version == M::VERSION {
-            return typed::from_term(payload).map(Self).map_err(Misfit::Type);
+            return typed::from_term(payload)
+                .map(Self)
+                .map_err(DecodeError::Type);
         }
         let mut upgraded = payload.clone();
         // Each migration advances the version, so the loop terminates.
@@ -159,12 +161,14 @@ impl<M: Message + DeserializeOwned> FromTerm for Versioned<M> {
             let Some(step) = M::MIGRATIONS.iter().find(|step| step.from == version) else {
                 return Err(refused(Some(got)));
             };
-            upgraded = (step.with)(upgraded).map_err(Misfit::Type)?;
+            upgraded = (step.with)(upgraded).map_err(DecodeError::Type)?;
         }
         if got.version > M::VERSION {
             return Err(refused(Some(got)));
         }
-        typed::from_term(&upgraded).map(Self).map_err(Misfit::Type)
+        typed::from_term(&upgraded)
+            .map(Self)
+            .map_err(DecodeError::Type)
     }
 }
 
@@ -262,8 +266,7 @@ impl std::error::Error for VersionMismatch {}
 /// A decode error: the term does not match the expected type or version.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[doc(alias = "DecodeError")]
-pub enum Misfit {
+pub enum DecodeError {
     /// The term has the wrong type.
     #[error("{0}")]
     Type(typed::Error),
@@ -272,7 +275,7 @@ pub enum Misfit {
     Version(VersionMismatch),
 }
 
-impl Misfit {
+impl DecodeError {
     /// Extracts the text of a `bad_request` error from a reply.
     pub(crate) fn from_reply(reply: &Term) -> Option<String> {
         match reply.as_tuple()? {
@@ -341,7 +344,7 @@ mod tests {
         const VERSION: u32 = 3;
     }
 
-    fn read(text: &str) -> Result<Place, Misfit> {
+    fn read(text: &str) -> Result<Place, DecodeError> {
         let term = Term::parse(text).unwrap();
         Versioned::<Place>::from_term(&term).map(|versioned| versioned.0)
     }
@@ -372,7 +375,7 @@ mod tests {
     #[test]
     fn failed_migration_reports_reason() {
         let bad = read("{'$tiebeam_message', <<\"orders.place\">>, 2, {<<\"tea\">>, many}}");
-        let Err(Misfit::Type(error)) = bad else {
+        let Err(DecodeError::Type(error)) = bad else {
             panic!("{bad:?}");
         };
         assert_eq!(error.path(), "[1]");
@@ -415,7 +418,7 @@ mod tests {
         ];
         for (text, got) in cases {
             let refused = read(&text).unwrap_err();
-            let Misfit::Version(mismatch) = &refused else {
+            let DecodeError::Version(mismatch) = &refused else {
                 panic!("{text}: {refused:?}");
             };
             assert_eq!(Some(&mismatch.expected), order(3).as_ref());

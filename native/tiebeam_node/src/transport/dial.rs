@@ -86,7 +86,7 @@ async fn dial(
     let retried = timeout(waited, async {
         let mut delays = Backoff::exponential(NOK_BACKOFF, Duration::MAX).start();
         loop {
-            sleep(delays.next_pause()).await;
+            sleep(delays.next_delay()).await;
             if let Some(handshaken) = dial_once(inner, peer, attempt, dial_reason).await? {
                 return Ok(handshaken);
             }

@@ -179,11 +179,11 @@ async fn departed_node_can_rejoin() {
 
     // After leaving, the cluster process still replies until a successor takes its name.
     assert_eq!(on_b.broadcast("late").await, Err(CommandError::Left));
-    assert!(!on_b.has_ended());
+    assert!(!on_b.is_stopped());
     let before = on_b;
     let on_b = b.cluster(settings()).await.unwrap();
     let exited = tokio::time::timeout(DEADLINE, async {
-        while !before.has_ended() {
+        while !before.is_stopped() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
@@ -573,7 +573,7 @@ async fn peers_cannot_kill_system_processes() {
     for (name, process) in own {
         assert_eq!(a.whereis(name), Some(process), "{name}");
     }
-    assert!(!on_a.has_ended());
+    assert!(!on_a.is_stopped());
     on_a.set_metadata("still here").await.unwrap();
     let reported = on_b.wait_for(|members| &*members[0].metadata == b"still here");
     tokio::time::timeout(DEADLINE, reported).await.unwrap();

@@ -11,6 +11,7 @@ mod discovery;
 #[cfg(feature = "discovery")]
 mod dns_server;
 mod elixir;
+mod former_names;
 mod global;
 #[cfg(feature = "http")]
 mod http;

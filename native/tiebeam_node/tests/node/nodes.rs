@@ -260,13 +260,13 @@ async fn call_fails_on_nodedown_or_timeout() {
 async fn node_stop_wakes_all_waiters() {
     let node = Node::start(config("a", free_port())).await.unwrap();
     let process = node.spawn_anonymous().unwrap();
-    let mut end = std::pin::pin!(node.wait_for_end(process.pid()));
+    let mut end = std::pin::pin!(node.wait_for_exit(process.pid()));
     let early = timeout(Duration::ZERO, &mut end).await;
     assert!(early.is_err(), "{early:?}");
     node.stop().await;
     let reason = timeout(TIMEOUT, end).await.expect("an end");
     assert_eq!(reason, Term::atom("shutdown"));
-    let after = timeout(TIMEOUT, node.wait_for_end(process.pid())).await;
+    let after = timeout(TIMEOUT, node.wait_for_exit(process.pid())).await;
     assert_eq!(after.expect("an end"), Term::atom("noproc"));
 }
 

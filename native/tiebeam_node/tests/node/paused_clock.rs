@@ -36,7 +36,7 @@ impl GenServer for Clock {
             sleep(Duration::from_secs(seconds)).await;
             minutes
         };
-        process.answer_beside(from, reply).await
+        process.reply_concurrently(from, reply).await
     }
 
     async fn handle_info(&mut self, _: Signal, _: &Process) -> Flow {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tiebeam_node::testing::TestCluster;
 use tiebeam_node::{
     Answer, Atom, CallError, ChildSpec, ClusterConfig, ClusterHandle, Config, Cookie, Departure,
-    EpmdMode, GenServer, Gone, Keep, Name, Node, OnConflict, Pid, Process, RegisterOptions,
-    Registration, Registry, RegistryError, RegistryEvent, RegistryEvents, RegistryLimits, ReplyTo,
+    EpmdMode, GenServer, Keep, Name, Node, OnConflict, Pid, Process, RegisterOptions, Registration,
+    Registry, RegistryError, RegistryEvent, RegistryEvents, RegistryLimits, RemovalReason, ReplyTo,
     Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Signal, Status,
     Strategy, Supervisor, Term, Timing,
 };
@@ -552,7 +552,10 @@ async fn publish_reaches_group_members() {
         RegistryEvent::Left { pid, gone, .. } => Some((pid.clone(), *gone)),
         _ => None,
     };
-    assert_eq!(event(&mut events, match_leave).await, (pid, Gone::Exited));
+    assert_eq!(
+        event(&mut events, match_leave).await,
+        (pid, RemovalReason::Exited)
+    );
     local.leave("workers", first.pid()).await.unwrap();
     assert!(local.members("workers").is_empty() && local.groups().is_empty());
     assert!(matches!(

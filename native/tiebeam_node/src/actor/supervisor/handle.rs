@@ -205,7 +205,7 @@ impl SupervisorRef {
         };
         // A send error means that the supervisor is already exiting.
         let _ = commands.send(Command::Stop(Term::atom("shutdown"))).await;
-        self.node.wait_for_end(&pid).await;
+        self.node.wait_for_exit(&pid).await;
     }
 
     async fn started(

@@ -292,7 +292,7 @@ impl Machine {
                 self.set(key, State::Down);
             }
             _ => {
-                let max_delay = self.settings.backoff.longest();
+                let max_delay = self.settings.backoff.max_delay();
                 let Some(child) = self.children.get_mut(&key) else {
                     return;
                 };

@@ -9,7 +9,7 @@ use tiebeam_core::delivery;
 use tiebeam_wire::{Atom, Binary, Term};
 
 use crate::cluster::membership::ClusterHandle;
-use crate::term::message::{FromTerm, Misfit};
+use crate::term::message::{DecodeError, FromTerm};
 use crate::term::typed;
 use crate::util::sync::{Mutex, MutexGuard};
 
@@ -98,14 +98,14 @@ struct Id {
 }
 
 impl<M: FromTerm> FromTerm for Delivery<M> {
-    fn from_term(term: &Term) -> Result<Self, Misfit> {
+    fn from_term(term: &Term) -> Result<Self, DecodeError> {
         type Envelope = (Atom, (Binary, u64, u64), Term);
         let (tag, (sender, copy, oldest), message): Envelope =
-            typed::from_term(term).map_err(Misfit::Type)?;
+            typed::from_term(term).map_err(DecodeError::Type)?;
         let sender = <[u8; SENDER_BYTES]>::try_from(sender.as_slice())
             .ok()
             .filter(|_| tag == DELIVERY)
-            .ok_or_else(|| Misfit::Type(Error::custom("expected an outbox message")))?;
+            .ok_or_else(|| DecodeError::Type(Error::custom("expected an outbox message")))?;
         let id = Id {
             sender,
             copy,

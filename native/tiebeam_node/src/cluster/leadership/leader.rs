@@ -5,7 +5,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::leadership::group::{Answer, Command, Led, Standing};
+use tiebeam_core::leadership::group::{Answer, Command, Led, Standing as RaftMemberStatus};
 use tokio::sync::broadcast;
 
 use crate::cluster::leadership::replica::{LeaderUpdate, Lease};
@@ -156,7 +156,7 @@ impl Leader {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn members(&self) -> Result<Vec<Standing>, LeadershipError> {
+    pub async fn members(&self) -> Result<Vec<RaftMemberStatus>, LeadershipError> {
         match self.shared.request(Command::Members).await? {
             Answer::Members(members) => Ok(members),
             other => Err(unexpected(&other)),

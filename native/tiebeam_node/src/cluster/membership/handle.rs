@@ -167,8 +167,14 @@ impl ClusterHandle {
     /// handle. After a kill or panic, the node is not a member until
     /// [`Node::cluster`](crate::Node::cluster) restarts the server.
     #[doc(alias = "has_exited")]
-    pub fn has_ended(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.requests.is_closed()
+    }
+
+    /// Former name of [`is_stopped`](Self::is_stopped).
+    #[deprecated(since = "0.2.0", note = "renamed to `is_stopped`")]
+    pub fn has_ended(&self) -> bool {
+        self.is_stopped()
     }
 
     /// Returns this node's local health. Does not block.

@@ -58,7 +58,7 @@ impl ClusterHandle {
         if has_left || self.node().router().is_stopping() {
             return Err(HealthError::ShuttingDown);
         }
-        if self.has_ended() {
+        if self.is_stopped() {
             return Err(HealthError::ClusterStopped);
         }
         let (health, group, members) = (self.health(), self.group_condition(), self.members());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::registry::{Change, Departure, Entry, Gone, Key, Loss, What};
+use tiebeam_core::registry::{Change, Departure, Entry, Gone as RemovalReason, Key, Loss, What};
 use tiebeam_wire::Pid;
 use tokio::sync::broadcast;
 
@@ -50,7 +50,7 @@ pub enum RegistryEvent {
         /// The previous holder.
         pid: Pid,
         /// Why it was removed.
-        gone: Gone,
+        gone: RemovalReason,
     },
     /// A local process lost its name. Only that process's node emits this event.
     Lost {
@@ -89,7 +89,7 @@ pub enum RegistryEvent {
         /// The process.
         pid: Pid,
         /// Why it left.
-        gone: Gone,
+        gone: RemovalReason,
     },
     /// All names and memberships registered through a node were removed together, without
     /// individual events.

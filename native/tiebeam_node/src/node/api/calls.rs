@@ -13,7 +13,7 @@ use crate::node::error::{CallError, SendError};
 use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, NAME_TOO_LONG, encoded};
 use crate::node::{Node, PendingRequest, gen_server};
-use crate::term::message::{FromTerm, Misfit, VersionMismatch};
+use crate::term::message::{DecodeError, FromTerm, VersionMismatch};
 use crate::util::paused_clock::{Pace, is_paused, pace};
 use crate::util::time::deadline_in;
 
@@ -158,7 +158,7 @@ impl Node {
         if drain::is_refusal(&reply) {
             return Err(CallError::Draining);
         }
-        T::from_term(&reply).map_err(|error| match Misfit::from_reply(&reply) {
+        T::from_term(&reply).map_err(|error| match DecodeError::from_reply(&reply) {
             Some(error) => CallError::BadRequest(error),
             None => CallError::Reply {
                 reply,

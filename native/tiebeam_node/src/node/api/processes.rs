@@ -140,8 +140,7 @@ impl Node {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    #[doc(alias = "wait_for_exit")]
-    pub async fn wait_for_end(&self, pid: &Pid) -> Term {
+    pub async fn wait_for_exit(&self, pid: &Pid) -> Term {
         let router = self.router();
         let pending = PendingRequest::new(router, router.caller(), pid.node.clone());
         pending.monitor(pid.into(), Urgency::Required);
@@ -150,6 +149,12 @@ impl Node {
             // A monitor only ever yields `Down`, or nothing if this node stops.
             Some(Outcome::Reply(_) | Outcome::Refused(_)) | None => Term::atom("noproc"),
         }
+    }
+
+    /// Former name of [`wait_for_exit`](Self::wait_for_exit).
+    #[deprecated(since = "0.2.0", note = "renamed to `wait_for_exit`")]
+    pub async fn wait_for_end(&self, pid: &Pid) -> Term {
+        self.wait_for_exit(pid).await
     }
 
     /// The number of signals queued in a local process's mailbox.

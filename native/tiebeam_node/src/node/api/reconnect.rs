@@ -45,7 +45,7 @@ async fn keep_connected(node: Node, peer: String) {
                 }
                 // A short-lived connection counts as a failure: another node may be using this
                 // node's name.
-                if since.elapsed() > RECONNECT_BACKOFF.longest() {
+                if since.elapsed() > RECONNECT_BACKOFF.max_delay() {
                     delays.reset();
                 }
             }
@@ -57,6 +57,6 @@ async fn keep_connected(node: Node, peer: String) {
                 }
             }
         }
-        tokio::time::sleep(delays.next_pause()).await;
+        tokio::time::sleep(delays.next_delay()).await;
     }
 }

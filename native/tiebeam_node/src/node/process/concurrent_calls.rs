@@ -82,15 +82,14 @@ impl Process {
     ///     ) -> Answer<f64> {
     ///         let database = self.0.clone();
     ///         let price = async move { database.price(&item).await };
-    ///         process.answer_beside(from, price).await
+    ///         process.reply_concurrently(from, price).await
     ///     }
     /// }
     /// ```
     ///
     /// # Cancel safety
     /// Dropping the future before it completes drops `future`.
-    #[doc(alias = "reply_concurrently")]
-    pub async fn answer_beside<R, F>(&self, from: &ReplyTo, future: F) -> Answer<R>
+    pub async fn reply_concurrently<R, F>(&self, from: &ReplyTo, future: F) -> Answer<R>
     where
         R: Serialize + Send + 'static,
         F: Future<Output = R> + Send + 'static,
@@ -125,6 +124,16 @@ impl Process {
             lease => jobs.spawn(under_lease(lease, task)),
         }
         Answer::Later
+    }
+
+    /// Former name of [`reply_concurrently`](Self::reply_concurrently).
+    #[deprecated(since = "0.2.0", note = "renamed to `reply_concurrently`")]
+    pub async fn answer_beside<R, F>(&self, from: &ReplyTo, future: F) -> Answer<R>
+    where
+        R: Serialize + Send + 'static,
+        F: Future<Output = R> + Send + 'static,
+    {
+        self.reply_concurrently(from, future).await
     }
 
     /// Sets the concurrency limit, unless it is already set.
@@ -197,7 +206,7 @@ mod tests {
                 assert!(!panics, "as the test asked");
                 1
             };
-            process.answer_beside(from, reply).await
+            process.reply_concurrently(from, reply).await
         }
     }
 

@@ -46,7 +46,7 @@ impl Cause {
             Self::StateDropped(cause) => match cause {
                 DropCause::HandoffFailed => "dropped handoff states that are invalid",
                 DropCause::Busy => {
-                    "dropped handoff states of busy children; raise `Ring::handover`"
+                    "dropped handoff states of busy children; raise `Ring::release_timeout`"
                 }
                 DropCause::StoreFull => "dropped handoff states because the store is full",
                 DropCause::NotStored => "dropped handoff states that were not stored in time",

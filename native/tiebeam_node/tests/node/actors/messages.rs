@@ -2,7 +2,7 @@
 
 use tiebeam_node::{
     ActorRef, BreakerError, BreakerSettings, BreakerState, CallError, ChildSpec, CircuitBreaker,
-    Failure, Message, MessageVersion, Migration, Misfit, ReceiveError, RetryPolicy, SendError,
+    DecodeError, Failure, Message, MessageVersion, Migration, ReceiveError, RetryPolicy, SendError,
     Strategy, Supervisor, Versioned, from_term, to_term,
 };
 
@@ -197,7 +197,7 @@ async fn receive_decodes_expected_type() {
     let Err(ReceiveError::Misfit { message, misfit }) = error else {
         panic!("{error:?}");
     };
-    assert!(message.is_atom("seven") && matches!(misfit, Misfit::Type(_)));
+    assert!(message.is_atom("seven") && matches!(misfit, DecodeError::Type(_)));
 
     actor.cast(&7).unwrap();
     let other = process.receive::<i64>(DEADLINE).await;

@@ -81,7 +81,7 @@ impl GenServer for CallerReporter {
             .unwrap();
         let waiting = from.clone();
         process
-            .answer_beside(from, async move {
+            .reply_concurrently(from, async move {
                 waiting.closed().await;
                 report_tx
                     .send((waiting.pid().clone(), waiting.is_closed()))
@@ -200,7 +200,7 @@ impl GenServer for Gated {
             running.fetch_sub(1, Ordering::SeqCst);
             number * 2
         };
-        process.answer_beside(from, reply).await
+        process.reply_concurrently(from, reply).await
     }
 
     async fn handle_cast(&mut self, (): (), _: &Process) -> Flow {
@@ -252,7 +252,7 @@ async fn concurrent_calls_are_bounded() {
     for (number, call) in calls.into_iter().enumerate() {
         assert_eq!(call.await.unwrap().unwrap(), 2 * number as i64);
     }
-    assert!(node.wait_for_end(&pid).await.as_atom().is_some());
+    assert!(node.wait_for_exit(&pid).await.as_atom().is_some());
     let finished = finished.load(Ordering::SeqCst);
     assert_eq!(finished, 1, "none ran when it ended");
     node.stop().await;

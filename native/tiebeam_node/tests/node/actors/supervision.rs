@@ -552,7 +552,7 @@ async fn exited_temporary_child_frees_its_slot() {
     })
     .await;
     node.send_exit(&pid, Term::atom("kill"));
-    node.wait_for_end(&pid).await;
+    node.wait_for_exit(&pid).await;
     let next = supervisor.start_child(spec.clone()).await.unwrap();
     assert_ne!(next, pid);
     assert_eq!(supervisor.child("busy").await, Some(next.clone()));

@@ -54,7 +54,7 @@ impl GenServer for Slow {
             slow.run().await;
             1
         };
-        process.answer_beside(from, reply).await
+        process.reply_concurrently(from, reply).await
     }
 }
 

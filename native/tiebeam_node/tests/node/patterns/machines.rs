@@ -115,10 +115,10 @@ async fn replicas_converge_and_restart_from_snapshot() {
         Err(LeadershipError::Ended | LeadershipError::Unknown)
     ));
     for (at, machine) in machines.iter().enumerate() {
-        with_deadline("its end", fixture.nodes[at].wait_for_end(machine.pid())).await;
+        with_deadline("its end", fixture.nodes[at].wait_for_exit(machine.pid())).await;
     }
     let restarted = counters(&fixture.clusters[1]);
-    with_deadline("its end", fixture.nodes[1].wait_for_end(restarted.pid())).await;
+    with_deadline("its end", fixture.nodes[1].wait_for_exit(restarted.pid())).await;
     fixture.stop().await;
 }
 

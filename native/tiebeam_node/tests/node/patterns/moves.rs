@@ -171,7 +171,7 @@ async fn state_survives_failed_starts_and_receiver_loss() {
     let member = counters.start().unwrap();
     await_starts(&host, 3).await;
     node.send_exit(member.pid(), Term::atom("kill"));
-    node.wait_for_end(member.pid()).await;
+    node.wait_for_exit(member.pid()).await;
     eventually("another member", || counters.start().ok()).await;
     host.is_faulty.store(false, SeqCst);
     assert_eq!(call(&counters, 1, "get").await, 1);

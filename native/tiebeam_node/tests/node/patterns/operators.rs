@@ -150,7 +150,7 @@ async fn admin_requests_work_from_any_node() {
     operator.drain(on_b, DEADLINE).await.unwrap();
     with_deadline(
         "the end of the member",
-        fixture.nodes[1].wait_for_end(b.pid()),
+        fixture.nodes[1].wait_for_exit(b.pid()),
     )
     .await;
     eventually("the others have it all", || {
@@ -181,7 +181,7 @@ async fn repeatedly_failing_node_withdraws() {
         .unwrap()
     };
     let broken = start(0, true);
-    with_deadline("its end", fixture.nodes[0].wait_for_end(broken.pid())).await;
+    with_deadline("its end", fixture.nodes[0].wait_for_exit(broken.pid())).await;
     let _member = start(1, false);
     spread(&fixture, &[1], 12).await;
     fixture.stop().await;

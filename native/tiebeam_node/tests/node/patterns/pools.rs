@@ -85,7 +85,7 @@ async fn pool_runs_one_worker_per_node() {
         .await;
     assert!(matches!(missing, Err(RouteError::NoWorker)), "{missing:?}");
     let gate = Gate::new();
-    let part = |at: usize| work_at(&pool(&fixture, at).handover(DEADLINE), at, &gate);
+    let part = |at: usize| work_at(&pool(&fixture, at).release_timeout(DEADLINE), at, &gate);
     let mut members: Vec<_> = (0..3).map(part).collect();
     assert_eq!(workers(&fixture, &[0, 1, 2], 3).await, [0, 1, 2]);
     assert_eq!(pool(&fixture, 1).members().len(), 3);
@@ -255,7 +255,11 @@ async fn worker_never_outlives_its_claim() {
     const MOVES: usize = 6;
     let fixture = Fixture::start().await;
     let gate = Gate::new();
-    let pool_on = |at: usize| pool(&fixture, at).replicas(1).handover(Duration::ZERO);
+    let pool_on = |at: usize| {
+        pool(&fixture, at)
+            .replicas(1)
+            .release_timeout(Duration::ZERO)
+    };
     for at in 0..3 {
         work_at(&pool_on(at), at, &gate);
     }

@@ -96,7 +96,7 @@ impl GenServer for Probe {
             ),
             Request::LinkChild(id) => process.link(&self.supervisor.whereis(id).unwrap()),
             Request::Block => return Answer::Reply(block.await),
-            Request::BlockConcurrently => return process.answer_beside(from, block).await,
+            Request::BlockConcurrently => return process.reply_concurrently(from, block).await,
             Request::BlockInTask => {
                 let from = from.clone();
                 tokio::spawn(async move { from.reply(&block.await) });
@@ -134,7 +134,7 @@ pub(super) fn probes(cluster: &ClusterHandle, name: &str) -> (DynamicSupervisor,
         .dynamic_supervisor(name)
         .ring(|ring| {
             ring.settle(Duration::from_millis(20))
-                .handover(DEADLINE * 2)
+                .release_timeout(DEADLINE * 2)
         })
         .factory("stateless", make.clone())
         .factory("stateful", make.clone())

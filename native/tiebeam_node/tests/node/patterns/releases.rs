@@ -124,7 +124,8 @@ async fn join_and_leave(name: &str, children: u32, state_bytes: usize) {
     const CALLERS: u32 = 32;
     crate::logs::capture();
     let fixture = Fixture::start().await;
-    let with_default_timeout = |ring: tiebeam_node::Ring| ring.handover(Duration::from_secs(10));
+    let with_default_timeout =
+        |ring: tiebeam_node::Ring| ring.release_timeout(Duration::from_secs(10));
     let [first, second] = [0, 1].map(|at| {
         probes(&fixture.clusters[at], name)
             .0
@@ -218,7 +219,9 @@ impl RingHandler for Hung {
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_ring_call_gets_reply() {
     let (node, cluster) = single_node().await;
-    let ring = cluster.ring("hung", 1).handover(Duration::from_millis(20));
+    let ring = cluster
+        .ring("hung", 1)
+        .release_timeout(Duration::from_millis(20));
     let called = Arc::new(Notify::new());
     let member = ring.start(Hung(Arc::clone(&called))).unwrap();
     let drain = async {

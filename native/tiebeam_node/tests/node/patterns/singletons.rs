@@ -197,7 +197,11 @@ async fn isolated_singleton_deactivates_before_failover() {
     // Without the cluster process, a lost claim would go unreported, so the standby also exits.
     fixture.kill(second);
     let standby = standbys.remove(second);
-    let reason = with_deadline("its end", fixture.nodes[second].wait_for_end(standby.pid())).await;
+    let reason = with_deadline(
+        "its end",
+        fixture.nodes[second].wait_for_exit(standby.pid()),
+    )
+    .await;
     assert!(!reason.is_atom("normal"), "{reason}");
     eventually("the end of the work", || {
         let history = history.lock().unwrap();

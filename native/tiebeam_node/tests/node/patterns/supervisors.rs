@@ -253,7 +253,7 @@ async fn no_child_outlives_its_partition() {
     let shared = Arc::clone(&hangs);
     let devices = cluster
         .dynamic_supervisor("devices")
-        .ring(|ring| ring.handover(Duration::from_millis(100)))
+        .ring(|ring| ring.release_timeout(Duration::from_millis(100)))
         .factory("stubborn", move |(): ()| HangingChild(Arc::clone(&shared)));
     let member = devices.start().unwrap();
     let child = ClusterChild::new("stubborn", &());
@@ -294,7 +294,7 @@ async fn starting_child_never_outlives_partition() {
     let (starts, mut started) = mpsc::unbounded_channel();
     let devices = cluster
         .dynamic_supervisor("devices")
-        .ring(|ring| ring.handover(Duration::from_millis(100)))
+        .ring(|ring| ring.release_timeout(Duration::from_millis(100)))
         .factory("unready", move |(): ()| Unready(starts.clone()));
     let member = devices.start().unwrap();
     let caller = tokio::spawn(async move {
@@ -665,7 +665,7 @@ async fn finished_job_can_restart_immediately() {
         for _ in 0..50 {
             let job = ClusterChild::new("job", &("x", 0)).restart(restart);
             let pid = with_deadline("the job", jobs.start_child("x", job)).await;
-            with_deadline("its end", node.wait_for_end(&pid.unwrap())).await;
+            with_deadline("its end", node.wait_for_exit(&pid.unwrap())).await;
         }
     }
     assert_eq!(runs.lock().unwrap()["x"], 100);
@@ -759,7 +759,7 @@ async fn workers(
     let worker_gates = Arc::clone(&gates);
     let devices = cluster
         .dynamic_supervisor("devices")
-        .ring(|ring| ring.handover(DEADLINE))
+        .ring(|ring| ring.release_timeout(DEADLINE))
         .factory("worker", move |id| Worker(id, Arc::clone(&worker_gates)));
     let member = devices.start().unwrap();
     let mut pids = Vec::new();
