@@ -109,6 +109,63 @@ pub use tiebeam_wire as wire;
 // Hidden, so that each item is documented only in its module.
 #[doc(hidden, no_inline)]
 pub use self::{
-    actor::*, delivery::*, leadership::*, membership::*, otp::*, placement::*, registry::*,
-    resilience::*, setup::*, term::*,
+    actor::{
+        ActorRef, Answer, Balance, BatchReport, Call, CallError, ChildCounts, ChildError, ChildId,
+        ChildInfo, ChildKind, ChildSpec, ChildStatus, Destination, Flow, GenServer, PoolError,
+        PoolSettings, Process, ReceiveError, ReplyTo, Restart, SendError, Sender, Shutdown, Signal,
+        SpawnError, Strategy, Supervisor, SupervisorRef, Target, ThreadProcess, TimedOut, Timer,
+        WorkerPool,
+    },
+    delivery::{Delivery, Handled, Inbox, Outbox, OutboxError, Receipt},
+    leadership::{
+        BackupError, Consistency, Expected, GroupCondition, ImportError, Kv, KvChange, KvChanges,
+        KvEntry, KvValue, Leader, LeaderChange, LeaderChanges, LeadershipError, LeadershipTiming,
+        Limit, LockGuard, LockHolder, Locks, MAX_KEY_BYTES, MAX_LIST, MAX_MEMBERS, MAX_VALUE_BYTES,
+        MAX_VOTERS, MissingVoters, OnFollower, RaftMemberStatus, Readiness, Standing, StrongEvent,
+        StrongEvents, StrongNames, StrongRegistration, Token, Voters,
+    },
+    membership::{
+        Announced, Announcement, Capabilities, ClusterConfig, ClusterError, ClusterEvent,
+        ClusterEvents, ClusterHandle, CommandError, Contest, Health, HealthError, Kind,
+        MAX_BROADCAST_BYTES, MAX_HEALTH_MULTIPLIER, MAX_METADATA_BYTES, METRICS_CONTENT_TYPE,
+        Member, Metrics, NodeName, Random, Status, Timing,
+    },
+    otp::{
+        Args, Arguments, DrainError, Exception, Global, GlobalError, GlobalLock, GlobalName, Pg,
+        PgError, PgEvent, PgEvents, Resolver, RpcError, SpawnOptions,
+    },
+    placement::{
+        ClusterChild, ClusterChildError, ClusterPool, ClusterPoolMember, DynamicSupervisor,
+        FailingChild, MAX_MACHINE_COMMAND_BYTES, Machine, MachineHandle, MachineInfo, Operator,
+        OperatorError, Participant, Participation, PassiveReason, Placement, Rebalance,
+        ReleaseReason, Ring, RingError, RingHandler, RingMember, Route, RouteError, Singleton,
+        SingletonError, SingletonHolder, SlotHolder, Standby, StateMachine, TaskMember,
+    },
+    registry::{
+        Conflict, Departure, Gone, Groups, Keep, MAX_META_BYTES, MAX_NAME_BYTES, MAX_NAME_DEPTH,
+        MAX_SCOPES, Name, NameError, OnConflict, Refusal, RegisterOptions, Registration, Registry,
+        RegistryError, RegistryEvent, RegistryEvents, RegistryLimits, RemovalReason, Service,
+        ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
+    },
+    resilience::{
+        Backoff, BreakerError, BreakerSettings, BreakerState, CircuitBreaker, Delays, Failure,
+        Jitter, RetryPolicy,
+    },
+    setup::{
+        Config, ConnectError, Cookie, CookieError, EpmdMode, HandshakeFailure, Limits, StartError,
+        TlsConfig, TlsError, TlsFailure, default_epmd_port,
+    },
+    term::{
+        Atom, Binary, Correlated, DecodeError, FromTerm, Map, Message, MessageVersion, Migration,
+        Misfit, Pid, Reference, Term, TypeError, VersionMismatch, Versioned, elixir, from_term,
+        to_term,
+    },
 };
+
+#[cfg(feature = "store")]
+#[doc(hidden, no_inline)]
+pub use self::leadership::StoreError;
+
+#[allow(deprecated)]
+#[doc(hidden, no_inline)]
+pub use self::resilience::Pauses;
