@@ -37,7 +37,7 @@ defmodule Mix.Tiebeam.Snapshot do
   defp entry(path, previous) do
     now = System.os_time(:second)
 
-    case File.stat(path, [:raw, time: :posix]) do
+    case File.stat(path, time: :posix) do
       {:ok, stat} ->
         metadata = {stat.inode, stat.size, stat.mtime, stat.ctime}
 
