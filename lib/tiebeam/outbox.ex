@@ -218,7 +218,7 @@ defmodule Tiebeam.Outbox do
   def handle_info({:EXIT, forwarder, _reason}, state) do
     forwarders = Map.reject(state.forwarders, &match?({_node, ^forwarder}, &1))
     state = step(%{state | forwarders: forwarders}, :woke)
-    failed = for {copy, ^forwarder} <- copies(state), do: {:failed, copy}
+    failed = for {copy, ^forwarder} <- state.copies, do: {:failed, copy}
     {:noreply, Enum.reduce(failed, state, &complete(&2, &1))}
   end
 
@@ -259,11 +259,7 @@ defmodule Tiebeam.Outbox do
   # ---- the state machine in the NIF
 
   defp complete(state, {_outcome, copy} = event),
-    do: step(Map.put(state, :copies, Map.delete(copies(state), copy)), event)
-
-  # State from before a hot upgrade may lack these fields.
-  defp copies(state), do: Map.get(state, :copies, %{})
-  defp sent(state), do: Map.get(state, :sent, %{})
+    do: step(%{state | copies: Map.delete(state.copies, copy)}, event)
 
   defp ensure_current(state),
     do: if(Native.current?(state.outbox), do: state, else: rebuild(state))
@@ -285,7 +281,7 @@ defmodule Tiebeam.Outbox do
     {_target, message, _copies, _retention} = state.messages[number]
     pid = :erlang.binary_to_term(receiver)
     # A process that lost the name may still have this copy.
-    with %{^copy => previous} <- copies(state), do: Forwarder.cancel(previous, [copy])
+    with %{^copy => previous} <- state.copies, do: Forwarder.cancel(previous, [copy])
     {forwarder, state} = forwarder(state, node(pid))
 
     # Receivers identify a sender by 16 bytes, and must treat each number series as a separate
@@ -293,16 +289,16 @@ defmodule Tiebeam.Outbox do
     <<series::binary-4, _rest::binary>> = <<copy::64>>
     request = {:"$tiebeam_delivery", {state.sender <> series, copy, oldest}, message}
     Forwarder.call(forwarder, copy, pid, request)
-    sent = Map.update(sent(state), number, [copy], &[copy | &1])
-    Map.merge(state, %{copies: Map.put(copies(state), copy, forwarder), sent: sent})
+    sent = Map.update(state.sent, number, [copy], &[copy | &1])
+    %{state | copies: Map.put(state.copies, copy, forwarder), sent: sent}
   end
 
   defp perform({:forget, number, undelivered}, state) do
     {{target, _message, _copies, _retention}, messages} = Map.pop!(state.messages, number)
-    {copies, sent} = Map.pop(sent(state), number, [])
+    {copies, sent} = Map.pop(state.sent, number, [])
 
     state =
-      Map.merge(state, %{messages: messages, copies: Map.drop(copies(state), copies), sent: sent})
+      %{state | messages: messages, copies: Map.drop(state.copies, copies), sent: sent}
 
     if undelivered > 0 do
       Logger.error(

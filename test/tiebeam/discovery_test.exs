@@ -589,25 +589,6 @@ defmodule Tiebeam.DiscoveryTest do
           do: assert([_before, _after] = String.split(log, "retrying: #{reason}"))
     end
 
-    test "a state without a status survives a code reload" do
-      {supervisor, _name} = discover([{:error, :broken}], false)
-      connector = connector(supervisor)
-
-      :sys.replace_state(connector, fn state ->
-        lookup = Task.async(Function, :identity, ["why"])
-        tasks = %{lookup.ref => {:look, "a@192.0.2.1", :"a@192.0.2.1", 0}}
-        Map.drop(%{state | tasks: tasks}, [:status, :found])
-      end)
-
-      ScriptedDiscovery.set_results(:sys.get_state(connector).discovery.state, [
-        {:ok, [:"b@192.0.2.1"]}
-      ])
-
-      assert_receive {:connect, :"b@192.0.2.1"}, 60_000
-      assert connector(supervisor) == connector
-      refute Enum.any?(:sys.get_state(connector).tasks, &match?({_task, {:look, _, _, _}}, &1))
-    end
-
     @tag :full
     test "strategy errors and crashes leave the cluster running" do
       log =

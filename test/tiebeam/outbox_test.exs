@@ -32,16 +32,6 @@ defmodule Tiebeam.OutboxTest do
     assert InboxReceiver.handled() == [:tea]
   end
 
-  # A hot code upgrade keeps the previous release's state.
-  test "messages survive a reload from an older state", %{outbox: outbox} do
-    :ok = Outbox.send(@cluster, "till", {:ask, self(), :tea})
-    :sys.replace_state(outbox, &Map.delete(&1, :copies))
-    start_local("till")
-    assert_receive {:asked, receiver, :tea}
-    send(receiver, :handle)
-    eventually(fn -> Outbox.count(@cluster) == 0 end)
-  end
-
   test "queued messages keep their order" do
     for n <- 1..20, do: :ok = Outbox.send(@cluster, "till", {:ask, self(), n})
     start_local("till")

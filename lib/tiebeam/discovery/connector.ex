@@ -77,11 +77,7 @@ defmodule Tiebeam.Discovery.Connector do
      start_poller(put_status(state, if(discovery.interval > 0, do: :pending, else: :complete)))}
   end
 
-  # Hot upgrade from a version that had neither `status` nor the timer.
   @impl true
-  def handle_call(message, from, state) when not is_map_key(state, :status),
-    do: handle_call(message, from, upgraded(state))
-
   def handle_call({:found, names, complete?}, _from, state) do
     status =
       if state.status == :complete and names -- state.found == [], do: :complete, else: :dialling
@@ -106,9 +102,6 @@ defmodule Tiebeam.Discovery.Connector do
   end
 
   @impl true
-  def handle_info(message, state) when not is_map_key(state, :status),
-    do: handle_info(message, upgraded(state))
-
   def handle_info({task, result}, %{tasks: tasks} = state) when is_map_key(tasks, task) do
     Process.demonitor(task, [:flush])
     {:noreply, finish_dialling(handle_result(ensure_current(state), task, result))}
@@ -137,11 +130,6 @@ defmodule Tiebeam.Discovery.Connector do
 
   # Exits of tasks, already handled by their results or monitors.
   def handle_info(_message, state), do: {:noreply, state}
-
-  defp upgraded(state) do
-    Process.send_after(self(), :redial, @redial_interval)
-    Map.merge(state, %{status: :complete, found: []})
-  end
 
   # ---- the poller
 
@@ -335,9 +323,7 @@ defmodule Tiebeam.Discovery.Connector do
       else: handle_result(state, :explain, name, node, duration, inspect(reason))
   end
 
-  # `:look` tasks were started by an older version, before a hot upgrade.
-  defp handle_result(state, operation, name, node, _duration, reason)
-       when operation in [:explain, :look] do
+  defp handle_result(state, :explain, name, node, _duration, reason) do
     reason = if is_binary(reason), do: reason, else: inspect(reason)
 
     new_reason? = fn -> Native.discovery_is_news(state.discovered, name, reason) end

@@ -68,8 +68,7 @@ defmodule Tiebeam.Server.Core do
   """
   def stop(core) do
     close(core.cluster)
-    # A core created by an earlier release has no heir.
-    with %{heir: heir} <- core, do: send(heir, :closed)
+    send(core.heir, :closed)
     cancel_timer(core)
   end
 

@@ -52,7 +52,7 @@ defmodule Tiebeam.StateMachine.Replica do
   #   here.
   # - `initial`: the result of `init/1`.
   # - `oversized`: the last measured size of a state that has outgrown its snapshots, until the
-  #   log has room again. A replica that predates a hot upgrade may lack the field.
+  #   log has room again.
   @enforce_keys [:cluster, :module, :argument, :name, :prefix, :client, :every]
   defstruct @enforce_keys ++
               [:state, :log, :monitor, :checkpoint, :writer, :timer, takeover: @takeover_delay] ++
@@ -193,8 +193,7 @@ defmodule Tiebeam.StateMachine.Replica do
   defp reset_state(replica) do
     case replica.module.init(replica.argument) do
       {:ok, state} = initial ->
-        # A replica that predates a hot upgrade may lack the field.
-        Map.merge(replica, %{initial: initial, state: state})
+        %{replica | initial: initial, state: state}
 
       other ->
         raise ArgumentError,
