@@ -15,7 +15,7 @@ use crate::time::Instant;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// One member of one Raft group. See [the module](super) for the contract.
+/// One member of one Raft group. See [the module](crate::leadership) for the contract.
 ///
 /// Implemented by [`Replica`](crate::leadership::Replica), and in the simulator by a third-party
 /// engine for comparison.

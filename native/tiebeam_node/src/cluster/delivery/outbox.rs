@@ -50,7 +50,7 @@ const DEFAULT_RETENTION: Duration = Duration::from_secs(3600);
 /// # Guarantees
 ///
 /// - A message is handled at least once, provided that this node stays up and a receiver appears
-///   within [`Outbox::retention`]. Expired messages are logged.
+///   within [`Outbox::keep`]. Expired messages are logged.
 /// - It is deduplicated across successive holders of the name on one node. It may be handled twice
 ///   if the receiver exits while handling it, or if the name moves to another node before the
 ///   acknowledgement arrives. A process that loses the name has five seconds to reply before its
