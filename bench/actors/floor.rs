@@ -157,7 +157,7 @@ impl Link {
     }
 
     /// Sends a monitor and a request. A lone caller writes them to the socket itself.
-    fn request(&self, number: u64) -> std::io::Result<(Reference, oneshot::Receiver<u64>)> {
+    fn start_call(&self, number: u64) -> std::io::Result<(Reference, oneshot::Receiver<u64>)> {
         let (caller, reply) = oneshot::channel();
         let mut state = self.state();
         state.calls += 1;
@@ -222,7 +222,7 @@ pub async fn measure(port: u16, calls: u64) -> Result<(), Box<dyn Error>> {
 
 impl client::Sum for Arc<Link> {
     async fn call(&self, number: u64) -> Result<u64, String> {
-        let (reference, reply) = self.request(number).map_err(|error| error.to_string())?;
+        let (reference, reply) = self.start_call(number).map_err(|error| error.to_string())?;
         let sum = reply.await.map_err(|error| error.to_string())?;
         // The demonitor is sent with the next request.
         let demonitor = Control::Demonitor {
