@@ -417,7 +417,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "floods (#{kind})" do
-      test "check 29: a flooded process blocks no senders or neighbours", None do
+      test "check 29: a flooded process blocks no senders or neighbours" do
         u = Target.start(@kind)
         slow = Node.spawn(u.node, :fixture, :sleep, [60_000])
         message = pattern(1_000)

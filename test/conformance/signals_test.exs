@@ -71,7 +71,7 @@ for kind <- Support.Target.kinds() do
         refute_received {:DOWN, _, _, _, _}
       end
 
-      test "check 31: a disconnect reports noconnection", None do
+      test "check 31: a disconnect reports noconnection" do
         u = Target.start(@kind)
         pid = spawn_echo(u)
         by_pid = Process.monitor(pid)
@@ -252,7 +252,7 @@ for kind <- Support.Target.kinds() do
         end
       end
 
-      test "check 33: a disconnect signals noconnection on both sides", None do
+      test "check 33: a disconnect signals noconnection on both sides" do
         Process.flag(:trap_exit, true)
         u = Target.start(@kind)
         p = Beam.start_peer(Net.name("p"))
@@ -628,7 +628,7 @@ for kind <- Support.Target.kinds() do
     end
 
     describe "disconnect ordering (#{kind})" do
-      test "check 41: exit signals precede nodedown, which precedes nodeup", None do
+      test "check 41: exit signals precede nodedown, which precedes nodeup" do
         u = Target.start(@kind)
         Process.flag(:trap_exit, true)
         node = u.node
