@@ -113,8 +113,9 @@ fn documented_options_exist() {
     for (location, line) in lines() {
         for (at, _) in line.match_indices("`--") {
             let option = &line[at + 1..];
-            // Options of elixir and of a Rust service.
-            if option.starts_with("--sname") || option.starts_with("--contract") {
+            // Options of elixir, of mix and of a Rust service.
+            let others = ["--sname", "--warnings-as-errors", "--contract"];
+            if others.iter().any(|other| option.starts_with(other)) {
                 continue;
             }
             let exists = subcommands.iter().any(|command| {
@@ -133,6 +134,8 @@ fn documented_variables_exist() {
     let service_variables = [
         "THREADS",
         "MAX_CALLS",
+        "MAX_HANDLES",
+        "INIT_ARG",
         "DRAIN_TIMEOUT",
         "STUCK_TIMEOUT",
         "CHANNEL",
