@@ -612,12 +612,12 @@ defmodule Tiebeam.DiscoveryTest do
           assert_receive {:connect, :"a@192.0.2.1"}, 60_000
         end)
 
-      assert log =~ "ToldDiscovery: node discovery failed, retrying: :broken"
+      assert log =~ "ScriptedDiscovery: node discovery failed, retrying: :broken"
       assert log =~ "a fault of the user's"
       assert log =~ "failed to connect to a@192.0.2.1"
 
       assert [_before, _after] =
-               String.split(log, ~r/invalid node name "no name" from \S*ToldDiscovery/)
+               String.split(log, ~r/invalid node name "no name" from \S*ScriptedDiscovery/)
     end
   end
 end
