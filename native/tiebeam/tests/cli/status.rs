@@ -1,7 +1,7 @@
 //! The status endpoints, as used by browsers, Prometheus and load balancers.
 
 use std::io::{BufRead, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -251,4 +251,18 @@ fn unknown_path_returns_not_found() {
         &page,
     ]);
     assert_fails(&conflict, &["failed to listen for HTTP on", &page]);
+}
+
+#[test]
+fn half_closed_connections_get_a_response() {
+    let host = Host::new();
+    let (_a, page) = with_page(&host, "a@127.0.0.1", &[]);
+    for path in ["/health", "/metrics", "/status"].repeat(10) {
+        let mut stream = TcpStream::connect(&page).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: {page}\r\n\r\n").unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        let response = std::io::read_to_string(stream).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
+    }
 }

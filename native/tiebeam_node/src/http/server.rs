@@ -94,6 +94,8 @@ impl Server {
             }
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
+                // Probes such as `nc -N` close their side before they read the response.
+                .half_close(true)
                 .serve_connection(stream, service.clone());
             oldest.push_back(connections.spawn(async move {
                 // An error means that the client disconnected or never sent a request.
@@ -134,7 +136,7 @@ fn is_known(host: &str, hosts: &[String]) -> bool {
 
 fn refusal() -> Response {
     let reason = "host name not allowed; open the page by IP address, or start the node with \
-               --http-host NAME or TIEBEAM_HTTP_HOST=NAME\n";
+               --http-host NAME or TIEBEAM_HTTP_HOST=NAME (in Rust: Server::allow_hosts)\n";
     (StatusCode::MISDIRECTED_REQUEST, reason).into_response()
 }
 
