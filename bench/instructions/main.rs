@@ -5,8 +5,10 @@ mod cores;
 mod terms;
 mod wire;
 
-/// Each path's name, default iteration count and function.
-const PATHS: [(&str, u32, fn(u32)); 6] = [
+/// A path's name, default iteration count and function.
+type HotPath = (&'static str, u32, fn(u32));
+
+const PATHS: [HotPath; 6] = [
     ("encode", 2_000, terms::encode),
     ("decode", 2_000, terms::decode),
     ("deliver", 2_000, wire::deliver),

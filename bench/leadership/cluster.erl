@@ -29,7 +29,7 @@ subjects() ->
 
 can(What, #{can := All}) -> lists:member(What, All).
 
-flush_messages() -> receive _ -> forget_messages() after 0 -> ok end.
+flush_messages() -> receive _ -> flush_messages() after 0 -> ok end.
 
 start_cluster(#{kinds := Kinds} = Subject, Disk) ->
     Number = erlang:unique_integer([positive]),
