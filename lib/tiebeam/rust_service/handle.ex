@@ -17,6 +17,7 @@ defmodule Tiebeam.RustService.Handle do
   # Built by `tiebeam_node/src/service/handle.rs`.
   defstruct [:id, :instance, :service, :tags, :type, :channel, :dispatcher]
 
+  @typedoc "A reference to a value in a Rust service."
   @opaque t :: %__MODULE__{
             id: pos_integer,
             instance: non_neg_integer,
