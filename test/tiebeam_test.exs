@@ -55,15 +55,7 @@ defmodule TiebeamTest do
     assert [%Member{}] = Tiebeam.members(Another.Cluster)
   end
 
-  test "a string node name raises" do
-    for option <- [:join, :voters] do
-      assert_raise ArgumentError,
-                   ~r/to be a list of node names, which are atoms such as :"app@host"/,
-                   fn ->
-                     Tiebeam.start_link([{:name, Another.Cluster}, {option, ["a@127.0.0.1"]}])
-                   end
-    end
-
+  test "a string node name raises in a query" do
     assert_raise ArgumentError, ~r/invalid node name: expected an atom/, fn ->
       Tiebeam.member(@cluster, "a@127.0.0.1")
     end

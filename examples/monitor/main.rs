@@ -13,13 +13,12 @@ use tokio::signal::unix::{SignalKind, signal};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let name = env::var("NODE_NAME").map_err(|_| "set NODE_NAME, such as a@127.0.0.1")?;
     let seeds = env::var("SEED_NODES").unwrap_or_default();
-    let seeds = seeds.split(',').filter(|seed| !seed.is_empty());
 
     // Install the handler first, to catch a signal during startup.
     let mut terminate = signal(SignalKind::terminate())?;
     let config = Config::new(name, Cookie::new("example"));
     let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
-    let cluster = node.cluster(ClusterConfig::lan().join(seeds)).await?;
+    let cluster = node.cluster(ClusterConfig::lan().join([seeds])).await?;
     let mut events = cluster.subscribe();
 
     node.export("monitor", "os_pid", 0, |_| async { Ok(std::process::id()) });

@@ -5,6 +5,9 @@ defmodule Tiebeam.Arguments do
   # One day, in milliseconds. Callers that need longer can call again.
   @max_timeout 86_400_000
 
+  @separators [",", " ", "\t", "\n", "\f", "\r"]
+  @max_atom_length 255
+
   @doc """
   Checks the options and returns them as a map. `nil` stands for the default, because
   `Application.get_env/2` returns it for a missing key.
@@ -113,6 +116,34 @@ defmodule Tiebeam.Arguments do
     raise ArgumentError,
           "the option :cluster is required: the name of a cluster, got: #{inspect(cluster)}"
   end
+
+  @doc """
+  Returns the names in a string or in a list of atoms and strings. Commas and whitespace separate
+  names, as in `tiebeam_node/src/util/list.rs`.
+  """
+  @spec names(term) :: {:ok, [String.t()]} | :error
+  def names(text) when is_binary(text), do: names([text])
+
+  def names(list) when is_list(list) do
+    if Enum.all?(list, &text?/1),
+      do: {:ok, Enum.flat_map(list, &String.split(to_string(&1), @separators, trim: true))},
+      else: :error
+  end
+
+  def names(_other), do: :error
+
+  @doc "Like `names/1`, but returns atoms. The names must come from the configuration."
+  @spec nodes(term) :: {:ok, [node]} | :error
+  def nodes(value) do
+    with {:ok, names} <- names(value) do
+      if Enum.all?(names, &(length(String.to_charlist(&1)) <= @max_atom_length)),
+        do: {:ok, Enum.map(names, &String.to_atom/1)},
+        else: :error
+    end
+  end
+
+  defp text?(term) when is_binary(term), do: String.valid?(term)
+  defp text?(term), do: is_atom(term) and term not in [nil, true, false]
 
   @doc "Returns whether a term is a valid revision or fencing token."
   @spec revision?(term) :: boolean

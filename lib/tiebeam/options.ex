@@ -328,13 +328,20 @@ defmodule Tiebeam.Options do
 
   defp check!({:keyword, schema}, value, path), do: validate!(value, schema, path <> " ")
 
-  defp check!(type, value, path) do
-    if valid?(type, value) do
-      value
-    else
-      actual = if type == :list, do: redact(value), else: inspect(value)
-      raise ArgumentError, "expected the option #{path} to be #{describe(type)}, got: #{actual}"
+  defp check!(:nodes, value, path) do
+    case Arguments.nodes(value) do
+      {:ok, nodes} -> nodes
+      :error -> invalid!(:nodes, value, path)
     end
+  end
+
+  defp check!(type, value, path),
+    do: if(valid?(type, value), do: value, else: invalid!(type, value, path))
+
+  @spec invalid!(atom, term, String.t()) :: no_return
+  defp invalid!(type, value, path) do
+    actual = if type == :list, do: redact(value), else: inspect(value)
+    raise ArgumentError, "expected the option #{path} to be #{describe(type)}, got: #{actual}"
   end
 
   @doc """
@@ -349,7 +356,6 @@ defmodule Tiebeam.Options do
 
   defp valid?(:atom, value), do: is_atom(value) and value not in [nil, true, false]
   defp valid?(:string, value), do: is_binary(value) and String.valid?(value)
-  defp valid?(:nodes, value), do: is_list(value) and Enum.all?(value, &valid?(:atom, &1))
   defp valid?(:list, value), do: is_list(value)
   defp valid?(:binary, value), do: is_binary(value)
 
@@ -370,7 +376,7 @@ defmodule Tiebeam.Options do
 
   defp describe(:atom), do: "an atom"
   defp describe(:string), do: "a string"
-  defp describe(:nodes), do: "a list of node names, which are atoms such as :\"app@host\""
+  defp describe(:nodes), do: "a list of node names, or a string such as \"a@host, b@host\""
   defp describe(:list), do: "a list"
   defp describe(:binary), do: "a binary"
   defp describe(:directory), do: ":memory or a path"

@@ -6,6 +6,7 @@ defmodule Tiebeam.Standalone do
   require Logger
 
   alias Tiebeam.{Leadership, Options, Table}
+  alias Tiebeam.Net.Naming
 
   # Maximum time that `start_link` waits for readiness, in milliseconds. After that the work
   # continues to start in the background, as it does in a cluster.
@@ -64,9 +65,8 @@ defmodule Tiebeam.Standalone do
       {:error,
        {:no_group,
         "#{inspect(cluster)} cannot reach a quorum: it needs other voters, " <>
-          "and this node has no name. " <>
-          "Add `config :tiebeam, standalone: true` to config/test.exs or config/dev.exs, " <>
-          "or start the node with --name"}}
+          "and this node has no name; #{Naming.advice()}. To run it alone, " <>
+          "add `config :tiebeam, standalone: true` to config/test.exs or config/dev.exs"}}
     else
       :ok
     end

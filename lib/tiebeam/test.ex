@@ -366,7 +366,8 @@ defmodule Tiebeam.Test do
     options
     |> Keyword.put_new(:profile, :fast)
     |> Keyword.put_new(:join, names)
-    |> Keyword.replace_lazy(:voters, &if(&1 == :all, do: names, else: &1))
+    |> Keyword.replace_lazy(:join, &names/1)
+    |> Keyword.replace_lazy(:voters, &if(&1 == :all, do: names, else: names(&1)))
   end
 
   defp rust_cluster_args(settings) do
@@ -724,7 +725,10 @@ defmodule Tiebeam.Test do
     do: raise(ArgumentError, "#{node} is a Rust node, which supports only assert_members/3")
 
   defp names(nodes) do
-    nodes |> List.wrap() |> Enum.map(&if(is_atom(&1), do: &1, else: &1.node)) |> Enum.sort()
+    case Arguments.nodes(for node <- List.wrap(nodes), do: with(%{node: name} <- node, do: name)) do
+      {:ok, names} -> Enum.sort(names)
+      :error -> raise ArgumentError, "expected nodes or node names, got: #{inspect(nodes)}"
+    end
   end
 
   # This VM's code paths, except for OTP's, which every VM has.

@@ -19,7 +19,8 @@ defmodule Tiebeam.Discovery.Epmd do
 
   ## Options
 
-  - `:hosts` (a list of strings) - The hosts to query. Required.
+  - `:hosts` (a list of strings, or one such as `"10.0.0.1, 10.0.0.2"`) - The hosts to query.
+    Required.
   - `:matching` (a string) - The name before the `@`, or a prefix followed by `*`. Default: `"*"`,
     which matches all names.
 
@@ -28,7 +29,7 @@ defmodule Tiebeam.Discovery.Epmd do
 
   @behaviour Tiebeam.Discovery
 
-  alias Tiebeam.Discovery
+  alias Tiebeam.{Arguments, Discovery}
   alias Tiebeam.Discovery.Name
   alias Tiebeam.Net.PortProbe
 
@@ -38,10 +39,14 @@ defmodule Tiebeam.Discovery.Epmd do
 
   @impl true
   def init(options) do
-    Discovery.options!(__MODULE__, options, [
-      {:hosts, nil, &hosts?/1, "a list of hosts"},
-      {:matching, "*", &is_binary/1, "a string"}
-    ])
+    state =
+      Discovery.options!(__MODULE__, options, [
+        {:hosts, nil, &hosts?/1, "a list of hosts"},
+        {:matching, "*", &is_binary/1, "a string"}
+      ])
+
+    {:ok, hosts} = Arguments.names(state.hosts)
+    %{state | hosts: hosts}
   end
 
   @doc """
@@ -133,5 +138,6 @@ defmodule Tiebeam.Discovery.Epmd do
   defp reason({:ok, {:error, reason}}), do: reason
   defp reason({:exit, reason}), do: reason
 
-  defp hosts?(hosts), do: is_list(hosts) and Enum.all?(hosts, &is_binary/1)
+  defp hosts?(hosts),
+    do: Arguments.names(hosts) != :error and Enum.all?(List.wrap(hosts), &is_binary/1)
 end

@@ -12,14 +12,15 @@ defmodule Tiebeam.Discovery.Static do
 
   ## Options
 
-  - `:nodes` (a list of node names) - The nodes to connect to. Required.
+  - `:nodes` (a list of node names, or a string such as `"a@host, b@host"`) - The nodes to connect
+    to. Required.
 
   Also accepts the common options in `Tiebeam.Discovery`.
   """
 
   @behaviour Tiebeam.Discovery
 
-  alias Tiebeam.Discovery
+  alias Tiebeam.{Arguments, Discovery}
   alias Tiebeam.Discovery.Name
 
   @doc """
@@ -29,12 +30,17 @@ defmodule Tiebeam.Discovery.Static do
   @impl true
   def init(options) do
     schema = [{:nodes, nil, &nodes?/1, "a list of node names"}]
-    Discovery.options!(__MODULE__, options, schema).nodes
+    {:ok, nodes} = Arguments.nodes(Discovery.options!(__MODULE__, options, schema).nodes)
+    nodes
   end
 
   @impl true
   def find(nodes), do: {:ok, nodes, nodes}
 
-  defp nodes?(nodes),
-    do: is_list(nodes) and Enum.all?(nodes, &(is_atom(&1) and Name.parse(&1) != :error))
+  defp nodes?(nodes) do
+    case Arguments.names(nodes) do
+      {:ok, names} -> Enum.all?(names, &(Name.parse(&1) != :error))
+      :error -> false
+    end
+  end
 end

@@ -6,7 +6,7 @@ defmodule Tiebeam.Net.Diagnosis do
 
   alias Tiebeam.Table
   alias Tiebeam.Discovery.Epmd
-  alias Tiebeam.Net.PortProbe
+  alias Tiebeam.Net.{Naming, PortProbe}
   alias Tiebeam.Server.Contacts
 
   # Diagnosis timeout, in milliseconds. OTP has no timeout for an epmd request to an unresponsive
@@ -100,7 +100,7 @@ defmodule Tiebeam.Net.Diagnosis do
   end
 
   defp check_name_type(_host) when node() == :nonode@nohost,
-    do: "this node is not distributed; start it with --name or --sname"
+    do: "this node is not distributed; #{Naming.advice()}"
 
   # Compares name types like `inet_tcp_dist`: an IP address counts as a long name.
   defp check_name_type(host) do
@@ -110,12 +110,12 @@ defmodule Tiebeam.Net.Diagnosis do
       true when not long? ->
         "short and long node names cannot connect: #{host} is a short host name, " <>
           "but #{node()} uses long names. " <>
-          "Start both with --name, or both with --sname"
+          Naming.mismatch_advice()
 
       false when long? ->
         "short and long node names cannot connect: #{host} is a long host name, " <>
           "but #{node()} uses short names. " <>
-          "Start both with --name, or both with --sname"
+          Naming.mismatch_advice()
 
       _compatible ->
         :compatible
@@ -129,7 +129,7 @@ defmodule Tiebeam.Net.Diagnosis do
   defp describe(host, {:error, :not_registered}) do
     case Epmd.names(host) do
       {:ok, _names} ->
-        "the node is not registered with epmd on #{host}; start it with --name or --sname"
+        "the node is not registered with epmd on #{host}; #{Naming.advice()}"
 
       {:error, reason} ->
         describe(host, {:error, {:epmd, reason}})

@@ -3,6 +3,7 @@ defmodule Tiebeam.Placement.Policy do
   # The placement constraints and rebalancing limits of a ring or pool: the `:placement` and
   # `:rebalance` options, which are the same on all nodes.
 
+  alias Tiebeam.Arguments
   alias Tiebeam.Placement.Participant
 
   defstruct on: nil,
@@ -50,10 +51,11 @@ defmodule Tiebeam.Placement.Policy do
         )
   end
 
-  defp placement!({:on, [_ | _] = nodes}, policy) do
-    if Enum.all?(nodes, &is_atom/1),
-      do: %{policy | on: nodes},
-      else: invalid!(:placement, :on, nodes)
+  defp placement!({:on, value}, policy) do
+    case Arguments.nodes(value) do
+      {:ok, [_ | _] = nodes} -> %{policy | on: nodes}
+      _none -> invalid!(:placement, :on, value)
+    end
   end
 
   defp placement!({key, labels}, policy) when key in [:label, :avoid, :prefer] do

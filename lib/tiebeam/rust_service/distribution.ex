@@ -2,6 +2,8 @@ defmodule Tiebeam.RustService.Distribution do
   @moduledoc false
   # Starts distribution on the loopback interface, for a VM that was started without a node name.
 
+  alias Tiebeam.Net.Naming
+
   @spec ensure_started(map) :: :ok | {:error, String.t()}
   def ensure_started(options) do
     cond do
@@ -17,7 +19,7 @@ defmodule Tiebeam.RustService.Distribution do
       true ->
         {:error,
          "this node is not distributed, which :cluster and hidden: false require; " <>
-           "start it with --sname or --name, or pass start_distribution: true"}
+           "#{Naming.advice()}, or pass start_distribution: true"}
     end
   end
 

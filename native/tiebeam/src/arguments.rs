@@ -2,6 +2,7 @@
 
 mod discover;
 mod environment;
+mod list;
 mod network;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use tiebeam_node::{ClusterConfig, Cookie, EpmdMode};
 
 use crate::failure::Failure;
 use crate::log;
+pub(crate) use list::Names;
 pub(crate) use network::NetworkArguments;
 
 #[derive(Debug, Parser)]
@@ -141,8 +143,8 @@ pub(crate) struct NodeArguments {
     pub(crate) listen: Option<IpAddr>,
     /// Seed nodes to join the cluster through and stay connected to. The node's own name is
     /// skipped, so all hosts can share one list.
-    #[arg(long, value_name = "NAME@HOST,...", value_delimiter = ',')]
-    pub(crate) join: Vec<String>,
+    #[arg(long, value_name = "NAME@HOST,...")]
+    pub(crate) join: Vec<Names>,
     #[arg(long, value_name = "SPEC,...", help = "Discover nodes and connect to them; see --help for the syntax", long_help = discover::HELP)]
     pub(crate) discover: Vec<discover::Specs>,
     /// Run as a hidden node: not listed in nodes(), and not part of the mesh.
@@ -154,8 +156,8 @@ pub(crate) struct NodeArguments {
     /// Voters of the Raft group, which provides the leader, keys, locks and strong names. Must be
     /// the same on all members, including learners. Without --voters or --expect, the node does not
     /// join the Raft group.
-    #[arg(long, value_name = "NAME@HOST,...", value_delimiter = ',')]
-    pub(crate) voters: Vec<String>,
+    #[arg(long, value_name = "NAME@HOST,...")]
+    pub(crate) voters: Vec<Names>,
     /// Alternative to --voters: the first N nodes to connect become voters, and other nodes replace
     /// voters that leave or fail.
     #[arg(long, value_name = "N", conflicts_with = "voters")]
@@ -189,8 +191,8 @@ pub(crate) struct NodeArguments {
     pub(crate) http: Option<SocketAddr>,
     /// Additional host names allowed for the status page. IP addresses, unqualified names and the
     /// host in --name are always allowed.
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
-    pub(crate) http_host: Vec<String>,
+    #[arg(long, value_name = "NAME,...")]
+    pub(crate) http_host: Vec<Names>,
     /// Print a JSON object instead of `ready ...`.
     #[arg(long)]
     pub(crate) json: bool,

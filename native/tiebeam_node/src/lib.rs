@@ -105,6 +105,8 @@ pub use node::{Node, NodeEvent, NodeEvents, WeakNode};
 #[cfg(feature = "service")]
 pub use tiebeam_macros::service;
 pub use tiebeam_wire as wire;
+#[doc(hidden)]
+pub use util::list::split_list;
 
 // Hidden, so that each item is documented only in its module.
 #[doc(hidden, no_inline)]

@@ -1,6 +1,7 @@
 //! Utilities with no dependency on the node.
 
 pub(crate) mod excerpt;
+pub(crate) mod list;
 pub(crate) mod log_throttle;
 pub(crate) mod panic;
 pub(crate) mod paused_clock;

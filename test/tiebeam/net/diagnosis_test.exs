@@ -16,6 +16,20 @@ defmodule Tiebeam.Net.DiagnosisTest do
       assert Diagnosis.diagnose(NoCluster, :a@short) =~ "short is a short host name"
     end
 
+    test "a release is told about its variables, and other nodes about flags" do
+      peer = Beam.start_peer(Net.name("advised"))
+      diagnose = &Beam.on(peer, Diagnosis, :diagnose, [NoCluster, &1])
+      nodes = [:a@short, Net.name("nobody")]
+      for node <- nodes, do: assert(diagnose.(node) =~ "--name")
+
+      Beam.on(peer, System, :put_env, ["RELEASE_ROOT", "/app"])
+
+      for advice <- Enum.map(nodes, diagnose) do
+        assert advice =~ "RELEASE_DISTRIBUTION"
+        refute advice =~ "--name"
+      end
+    end
+
     test "an unresolvable host is reported" do
       assert Diagnosis.diagnose(NoCluster, :"a@::1") =~ "failed to resolve ::1"
     end

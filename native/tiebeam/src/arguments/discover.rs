@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use tiebeam_node::discovery::Spec;
 
-/// One `--discover` value: a comma-separated list of specs.
+/// One `--discover` value: a list of specs.
 #[derive(Clone, Debug)]
 pub(crate) struct Specs(pub(crate) Vec<Spec>);
 
@@ -12,31 +12,8 @@ impl FromStr for Specs {
     type Err = <Spec as FromStr>::Err;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let specs = split(text).into_iter().map(|spec| spec.parse());
-        specs.collect::<Result<_, _>>().map(Self)
+        Spec::parse_list(text).map(Self)
     }
-}
-
-/// Splits at each comma that precedes a discovery kind. Other commas are part of a spec, as in
-/// `epmd:a,b`.
-pub(super) fn split(text: &str) -> Vec<String> {
-    const KINDS: [&str; 8] = [
-        "static", "epmd", "hosts", "dns", "srv", "k8s", "k8s-api", "gossip",
-    ];
-    let mut specs: Vec<String> = Vec::new();
-    for part in text.split(',') {
-        let kind = part.split([':', '?']).next().unwrap_or(part);
-        // In a host or label list, a kind without a colon is just another item.
-        let is_item = |spec: &str| {
-            !part[kind.len()..].starts_with(':')
-                && (spec.starts_with("epmd:") || spec.starts_with("k8s-api:"))
-        };
-        match specs.last_mut() {
-            Some(spec) if !KINDS.contains(&kind) || is_item(spec) => spec.extend([",", part]),
-            _ => specs.push(part.to_owned()),
-        }
-    }
-    specs
 }
 
 /// Long help for this option.

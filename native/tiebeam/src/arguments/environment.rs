@@ -5,6 +5,7 @@ use std::ffi::OsString;
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Command};
+use tiebeam_node::split_list;
 
 /// Options of `tiebeam node` that only make sense on the command line and have no variable.
 const TYPED: [&str; 4] = ["fixture", "json", "help", "version"];
@@ -30,7 +31,7 @@ pub(super) fn bind(command: Command, line: &[OsString]) -> Command {
         let excluded = excluded(&command, line);
         command.mut_args(|arg| match arg.get_long() {
             Some(long) if bound.contains(long) && !excluded.contains(arg.get_id().as_str()) => {
-                from_variable(arg, line)
+                from_variable(arg)
             }
             _ => arg,
         })
@@ -63,22 +64,20 @@ fn is_typed(arg: &Arg, line: &[OsString]) -> bool {
     })
 }
 
-fn from_variable(mut arg: Arg, line: &[OsString]) -> Arg {
+fn from_variable(mut arg: Arg) -> Arg {
     let name = variable(arg.get_long().unwrap_or_default());
     let value = std::env::var_os(&name).map(|value| value.to_string_lossy().to_lowercase());
     let is_flag = matches!(arg.get_action(), ArgAction::SetTrue);
     // Deployments pass empty variables through, so treat those as unset. A flag that is off must
     // not conflict with other options.
     let off = if is_flag { &OFF[..] } else { &OFF[..1] };
-    if value.is_some_and(|value| off.contains(&value.as_str())) {
+    let is_list = matches!(arg.get_action(), ArgAction::Append);
+    let is_empty_list = |value: &str| is_list && split_list(value).next().is_none();
+    if value.is_some_and(|value| off.contains(&value.as_str()) || is_empty_list(&value)) {
         return arg;
     }
     if is_flag {
         arg = arg.value_parser(BoolishValueParser::new());
-    }
-    // This variable also accepts space-separated values.
-    if arg.get_long() == Some("discover") && !is_typed(&arg, line) {
-        arg = arg.value_delimiter(' ');
     }
     // Hide the values: they include the cookie, and users paste help output into tickets.
     arg.env(OsString::from(name)).hide_env_values(true)

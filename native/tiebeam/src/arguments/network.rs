@@ -5,16 +5,19 @@ use std::path::PathBuf;
 
 use clap::Args;
 use tiebeam_node::wire::handshake::NodeName;
-use tiebeam_node::{Config, TlsConfig};
+use tiebeam_node::{Config, TlsConfig, split_list};
 
 use super::seconds;
+
+/// One occurrence of `--address`.
+type Addresses = Vec<(String, SocketAddr)>;
 
 /// Options shared by `tiebeam node` and the client commands.
 #[derive(Debug, Args)]
 pub(crate) struct NetworkArguments {
     /// Static node addresses, which bypass the epmd lookup.
-    #[arg(long, value_name = "NAME@HOST=IP:PORT,...", value_delimiter = ',', value_parser = address)]
-    address: Vec<(String, SocketAddr)>,
+    #[arg(long, value_name = "NAME@HOST=IP:PORT,...", value_parser = addresses)]
+    address: Vec<Addresses>,
     /// Port that all nodes listen on, one node per host, so that epmd is not needed. Like erl
     /// -erl_epmd_port.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
@@ -43,7 +46,7 @@ pub(crate) struct NetworkArguments {
 
 impl NetworkArguments {
     pub(crate) fn apply_to(&self, mut config: Config) -> Config {
-        config.addresses.extend(self.address.iter().cloned());
+        config.addresses.extend(self.address.concat());
         config.common_port = self.common_port;
         config.net_ticktime = seconds(self.net_ticktime);
         config.net_setuptime = seconds(self.net_setuptime);
@@ -54,6 +57,10 @@ impl NetworkArguments {
         }
         config
     }
+}
+
+fn addresses(text: &str) -> Result<Addresses, String> {
+    split_list(text).map(address).collect()
 }
 
 fn address(text: &str) -> Result<(String, SocketAddr), String> {

@@ -168,29 +168,39 @@ fn documented_variables_exist() {
 }
 
 #[test]
-fn list_options_accept_commas() {
+fn list_options_accept_commas_and_whitespace() {
+    let lists = [
+        ("join", ["a@h", "b@h"]),
+        ("voters", ["a@h", "b@h"]),
+        ("address", ["a@h=127.0.0.1:1", "b@h=[::1]:2"]),
+        ("http-host", ["a.example", "b.example"]),
+        ("discover", ["static:a@h", "dns:b"]),
+    ];
+    let parse = |long: &str, value: &str| {
+        let option = format!("--{long}={value}");
+        let parsed = Arguments::try_parse_from(["tiebeam", "node", "--name=n@h", &option]);
+        format!("{:?}", parsed.unwrap())
+    };
+    for (long, items) in lists {
+        let expected = parse(long, &items.join(","));
+        assert!(!expected.contains(&items.join(",")), "{expected}");
+        for separator in [",", ", ", " ", "\n", ",\r\n\t"] {
+            assert_eq!(parse(long, &(items.join(separator) + separator)), expected);
+        }
+    }
+
+    // The other list options have items that may contain spaces.
     let command = Arguments::command();
     let arguments = command
         .get_subcommands()
         .flat_map(clap::Command::get_arguments);
-    let lists =
-        arguments.filter(|argument| matches!(argument.get_action(), clap::ArgAction::Append));
-    let mut seen = 0;
-    for list in lists.filter(|list| list.get_long().is_some_and(|long| long != "discover")) {
-        assert_eq!(list.get_value_delimiter(), Some(','), "{list}");
-        seen += 1;
-    }
-    assert!(seen >= 5, "only {seen} list options were found");
-}
-
-#[test]
-fn discovery_list_keeps_commas_within_specs() {
-    for specs in [
-        &["dns:a", "srv:b?interval=1", "gossip", "hosts"][..],
-        &["static:a@h,b@h", "epmd:h,gossip", "gossip:45892"],
-        &["epmd:h,dns?name=app*", "hosts:file"],
-        &["k8s-api:app=a,tier=b,dns", "gossip:1?ttl=2"],
-    ] {
-        assert_eq!(discover::split(&specs.join(",")), specs);
+    for list in arguments.filter(|list| matches!(list.get_action(), clap::ArgAction::Append)) {
+        if let Some(long) = list.get_long() {
+            let is_checked = lists.iter().any(|(checked, _)| *checked == long);
+            assert!(
+                is_checked || list.get_value_delimiter() == Some(','),
+                "{list}"
+            );
+        }
     }
 }

@@ -8,13 +8,13 @@ use tiebeam_node::wire::handshake::NodeName;
 use tiebeam_node::{ClusterConfig, ClusterError, Config, ConnectError, EpmdMode, Node};
 use tracing::info;
 
-use crate::arguments::{NodeArguments, Switch, seconds};
+use crate::arguments::{Names, NodeArguments, Switch, seconds};
 use crate::failure::Failure;
 use crate::{client, fixture, sd_notify};
 
 pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     let name = NodeName::parse(&arguments.name).map_err(Failure::usage)?;
-    let peers = peers(&name, &arguments.join)?;
+    let peers = peers(&name, &Names::concat(&arguments.join))?;
     let config = Config::new(name.as_str(), arguments.cookie.read()?)
         .hidden(arguments.hidden)
         .connect_all(arguments.connect_all)
@@ -57,8 +57,9 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
             if let Some(evict) = arguments.evict {
                 config.evict = evict == Switch::On;
             }
-            if !arguments.voters.is_empty() {
-                config = config.voters(arguments.voters);
+            let voters = Names::concat(&arguments.voters);
+            if !voters.is_empty() {
+                config = config.voters(voters);
             }
             if let Some(voters) = arguments.expect {
                 config = config.expect(voters);
@@ -76,9 +77,11 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         fixture::host_member(&node, cluster)?;
     }
     let mut announced = None;
-    if let (Some(cluster), false) = (&cluster, arguments.capability.is_empty()) {
-        let capabilities = cluster.capabilities();
-        announced = Some(capabilities.announce(arguments.capability).await?);
+    // Unlike a node name, a capability may contain spaces.
+    let capabilities = arguments.capability.iter().map(|name| name.trim());
+    let capabilities: Vec<_> = capabilities.filter(|name| !name.is_empty()).collect();
+    if let (Some(cluster), false) = (&cluster, capabilities.is_empty()) {
+        announced = Some(cluster.capabilities().announce(capabilities).await?);
     }
     node.keep_connected(peers);
     ready(&node, status.as_ref(), arguments.json)?;
@@ -90,7 +93,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
                     .as_ref()
                     .map_or_else(|| Endpoints::for_node(&node), Endpoints::new);
                 server
-                    .allow_hosts(arguments.http_host)
+                    .allow_hosts(Names::concat(&arguments.http_host))
                     .serve(endpoints)
                     .await
             }

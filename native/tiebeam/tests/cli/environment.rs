@@ -21,7 +21,10 @@ fn environment_configures_node() {
     let variables = [
         ("TIEBEAM_NAME", "b@127.0.0.1"),
         ("TIEBEAM_COOKIE", "secret"),
-        ("TIEBEAM_JOIN", "a@127.0.0.1,b@127.0.0.1"),
+        ("TIEBEAM_JOIN", "b@127.0.0.1, a@127.0.0.1,\n"),
+        // A list without items counts as unset, so these two do not conflict.
+        ("TIEBEAM_VOTERS", " ,\n"),
+        ("TIEBEAM_EXPECT", "3"),
         ("TIEBEAM_HIDDEN", "no"),
         // An empty value counts as unset.
         ("TIEBEAM_DATA_DIR", ""),

@@ -11,6 +11,7 @@ use super::{Discovery, DiscoveryError, Found, names};
 use crate::epmd::{self, EpmdError};
 use crate::node::Node;
 use crate::transport::SETUP_TIME;
+use crate::util::list;
 
 /// Maximum number of addresses tried per host, in order, until one responds.
 const MAX_ADDRESSES: usize = 4;
@@ -35,10 +36,11 @@ pub struct EpmdHosts {
 }
 
 impl EpmdHosts {
-    /// Finds all nodes on these hosts.
+    /// Finds all nodes on these hosts. An element may list several, separated by commas or
+    /// whitespace.
     pub fn new(hosts: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
-            hosts: hosts.into_iter().map(Into::into).collect(),
+            hosts: list::flatten(hosts),
             pattern: "*".to_owned(),
             port: None,
         }

@@ -2,6 +2,7 @@
 
 use super::{Discovery, DiscoveryError, Found};
 use crate::node::Node;
+use crate::util::list;
 
 /// A static list of nodes, such as a cluster's seeds. The local node is skipped, so all nodes can
 /// share one list.
@@ -9,9 +10,10 @@ use crate::node::Node;
 pub struct NodeList(Vec<String>);
 
 impl NodeList {
-    /// Creates a list from `alive@host` names.
+    /// Creates a list from `alive@host` names. An element may list several, separated by commas
+    /// or whitespace.
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self(nodes.into_iter().map(Into::into).collect())
+        Self(list::flatten(nodes))
     }
 }
 

@@ -4,6 +4,8 @@
 //! KIND[:WHERE][?KEY=VALUE[&KEY=VALUE]..]
 //! ```
 
+mod list;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use super::{
 #[cfg(feature = "kubernetes")]
 use super::{KubernetesApi, KubernetesResource};
 use crate::node::Node;
+use crate::util::list::split_list;
 
 /// A discovery strategy in the syntax of `tiebeam node --discover`, such as
 /// `dns:app.internal?basename=app`. Create it with [`str::parse`].
@@ -62,6 +65,15 @@ impl std::fmt::Debug for Secret {
 }
 
 impl Spec {
+    /// Parses any number of specs, separated by commas or whitespace, as in `TIEBEAM_DISCOVER`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the first invalid spec was rejected.
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+        list::split(text).iter().map(|spec| spec.parse()).collect()
+    }
+
     /// Starts discovery, which runs until the node stops.
     pub fn start(self, node: &Node) {
         match self.kind.clone() {
@@ -119,21 +131,21 @@ impl FromStr for Spec {
         };
         let mut options = Options::parse(options)?;
         let require_target = |description: &str| match target {
-            Some(target) if !target.is_empty() => Ok(target),
+            Some(target) if split_list(target).next().is_some() => Ok(target),
             _ => Err(format!(
                 "missing target; expected a value such as {kind}:{description}"
             )),
         };
         let kind = match kind {
             "static" => {
-                let names = require_target("app@host,app@other")?.split(',');
+                let names = split_list(require_target("app@host,app@other")?);
                 let names: Result<Vec<_>, _> = names
                     .map(|name| NodeName::parse(name).map(|name| name.as_str().to_owned()))
                     .collect();
                 Kind::Static(NodeList::new(names.map_err(|error| error.to_string())?))
             }
             "epmd" => {
-                let mut hosts = EpmdHosts::new(require_target("host,other")?.split(','));
+                let mut hosts = EpmdHosts::new([require_target("host,other")?]);
                 if let Some(pattern) = options.take("name") {
                     hosts = hosts.matching(pattern);
                 }

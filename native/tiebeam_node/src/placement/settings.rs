@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::task::Task;
 use crate::node::error::CallError;
+use crate::util::list;
 use crate::util::time::core_duration;
 
 /// Admin request timeout. A request only updates the node's published metadata, and waits for
@@ -45,15 +46,13 @@ impl Placement {
         Self::default()
     }
 
-    /// Allows only these nodes. Invalid node names are ignored.
+    /// Allows only these nodes. An element may list several, separated by commas or whitespace.
+    /// Invalid node names are ignored.
     #[must_use]
     pub fn on(mut self, nodes: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        let nodes = nodes.into_iter();
-        self.nodes = Some(
-            nodes
-                .filter_map(|node| NodeName::parse(node.as_ref()).ok())
-                .collect(),
-        );
+        let names = list::flatten(nodes.into_iter().map(|list| list.as_ref().to_owned()));
+        let valid = names.iter().filter_map(|name| NodeName::parse(name).ok());
+        self.nodes = Some(valid.collect());
         self
     }
 

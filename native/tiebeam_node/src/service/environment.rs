@@ -18,6 +18,7 @@ use crate::cluster::membership::ClusterConfig;
 use crate::discovery::Spec;
 use crate::setup::{Config, Cookie, EpmdMode, TlsConfig};
 use crate::term::Atom;
+use crate::util::list::split_list;
 
 /// Default maximum number of calls per method: more than a busy node's processes issue
 /// concurrently.
@@ -92,7 +93,7 @@ impl Variables {
             Err(error) if needs_node => return Err(error),
             node => node,
         };
-        let mut join = self.list("JOIN", ',', node_name)?;
+        let mut join = self.list("JOIN", node_name)?;
         join.retain(|peer| node.as_ref().is_ok_and(|node| *peer != node.name));
         let cluster = match self.read("NO_CLUSTER", flag)? {
             Some(true) => None,
@@ -106,14 +107,14 @@ impl Variables {
             parent: self.read("PARENT", Atom::new)?,
             join,
             #[cfg(feature = "discovery")]
-            discover: self.list("DISCOVER", ' ', str::parse)?,
+            discover: self.read("DISCOVER", Spec::parse_list)?.unwrap_or_default(),
             init_arg: Arc::new(InitArg::read(self)?),
-            tags: self.list("SERVICE_TAGS", ',', str::parse)?,
+            tags: self.labels("SERVICE_TAGS"),
             #[cfg(feature = "http")]
             http: self.read("HTTP", str::parse)?,
             #[cfg(feature = "http")]
-            http_hosts: self.list("HTTP_HOST", ',', str::parse)?,
-            capabilities: self.list("CAPABILITY", ',', str::parse)?,
+            http_hosts: self.list("HTTP_HOST", str::parse)?,
+            capabilities: self.labels("CAPABILITY"),
             limits: Limits {
                 calls: self.read("MAX_CALLS", count)?.unwrap_or(MAX_CALLS),
                 handles: self.read("MAX_HANDLES", count)?.unwrap_or(MAX_HANDLES),
@@ -133,9 +134,15 @@ impl Variables {
 
     fn node(&self) -> Result<Config, String> {
         if self.is_supervised() && self.text("PARENT").is_none() {
-            return Err("the VM was not distributed when the service started; \
-                        start it with --sname or --name, or pass start_distribution: true"
-                .to_owned());
+            // The service inherits the variables that a release's start script exports.
+            let remedy = match std::env::var_os("RELEASE_ROOT") {
+                Some(_) => "set RELEASE_DISTRIBUTION to name or sname",
+                None => "start it with --name or --sname",
+            };
+            return Err(format!(
+                "the VM was not distributed when the service started; {remedy}, or pass \
+                 start_distribution: true"
+            ));
         }
         if !cfg!(feature = "tls") && self.text("TLS_CA").is_some() {
             return Err(unsupported("TLS_CA", "tls"));
@@ -154,7 +161,7 @@ impl Variables {
         if let Some(port) = self.read("COMMON_PORT", NonZeroU16::from_str)? {
             config = config.common_port(port.get());
         }
-        config.addresses.extend(self.list("ADDRESS", ',', address)?);
+        config.addresses.extend(self.list("ADDRESS", address)?);
         self.set(&mut config.port, "LISTEN_PORT", str::parse)?;
         self.set(&mut config.listen, "LISTEN", str::parse)?;
         self.set(&mut config.epmd, "EPMD", epmd)?;
@@ -199,7 +206,7 @@ impl Variables {
         if let Some(directory) = self.text("DATA_DIR") {
             config = config.data_dir(directory);
         }
-        let voters = self.list("VOTERS", ',', node_name)?;
+        let voters = self.list("VOTERS", node_name)?;
         match (voters.is_empty(), self.read("EXPECT", count)?) {
             (true, None) => Ok(config),
             (true, Some(count)) => Ok(config.expect(count)),
@@ -229,15 +236,16 @@ impl Variables {
         Ok(())
     }
 
-    fn list<T, E: Display>(
-        &self,
-        name: &str,
-        separator: char,
-        parse: Parser<T, E>,
-    ) -> Result<Vec<T>, String> {
-        let parts = self.text(name).unwrap_or_default().split(separator);
-        let parts = parts.map(str::trim).filter(|part| !part.is_empty());
-        parts.map(|part| parsed(name, part, parse)).collect()
+    fn list<T, E: Display>(&self, name: &str, parse: Parser<T, E>) -> Result<Vec<T>, String> {
+        let items = split_list(self.text(name).unwrap_or_default());
+        items.map(|item| parsed(name, item, parse)).collect()
+    }
+
+    /// Reads a comma-separated list whose items may contain spaces.
+    fn labels(&self, name: &str) -> Vec<String> {
+        let items = self.text(name).unwrap_or_default().split(',');
+        let items = items.map(str::trim).filter(|item| !item.is_empty());
+        items.map(str::to_owned).collect()
     }
 }
 
@@ -336,6 +344,30 @@ mod tests {
         assert_eq!((node.port, node.hidden), (0, true));
         assert_eq!(settings.cluster.unwrap().voters, Voters::Expect(3));
         assert_eq!(settings.drain_timeout, Duration::from_millis(500));
+    }
+
+    #[test]
+    fn lists_accept_commas_and_whitespace() {
+        let nodes = ["a@127.0.0.1", "b@127.0.0.1", "c@127.0.0.1"];
+        for separator in [",", ", ", " ", "\n", ",\r\n\t"] {
+            let list = nodes.join(separator) + separator;
+            let addresses = nodes.map(|node| format!("{node}=127.0.0.1:1{separator}"));
+            let settings = settings(&[
+                ("JOIN", &list),
+                ("VOTERS", &list),
+                ("ADDRESS", &addresses.concat()),
+                #[cfg(feature = "discovery")]
+                ("DISCOVER", &format!("static:{list}epmd:a{separator}b")),
+            ])
+            .unwrap();
+            assert_eq!(settings.join, nodes);
+            let voters = Voters::Named(nodes.map(str::to_owned).to_vec());
+            assert_eq!(settings.cluster.unwrap().voters, voters);
+            assert_eq!(ClusterConfig::lan().voters([&list]).voters, voters);
+            assert_eq!(settings.node.unwrap().addresses.len(), 3);
+            #[cfg(feature = "discovery")]
+            assert_eq!(settings.discover.len(), 2);
+        }
     }
 
     #[test]

@@ -64,13 +64,14 @@ pub enum ConnectError {
     /// The name is `nonode@nohost`, which a BEAM node has until it starts distribution.
     #[error(
         "cannot connect to 'nonode@nohost': that BEAM is not distributed; start it with --name \
-         or --sname"
+         or --sname, or set RELEASE_DISTRIBUTION if it is a release"
     )]
     NotDistributed,
     /// One node has a short name, and the other a long name.
     #[error(
         "node name mismatch: '{peer}' has a {} name and this node, '{own}', a {} one; use the \
-         same kind of host name on all nodes, with dots (erl -name) or without (erl -sname)",
+         same kind of host name on all nodes, with dots (erl -name, RELEASE_DISTRIBUTION=name) or \
+         without (erl -sname, RELEASE_DISTRIBUTION=sname)",
         .peer.form(),
         .own.form()
     )]

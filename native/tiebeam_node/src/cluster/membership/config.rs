@@ -13,6 +13,7 @@ use tiebeam_core::{ConfigError, NodeNameError, Timing};
 use tiebeam_store::StoreError;
 
 use crate::node::error::SpawnError;
+use crate::util::list;
 use crate::util::time::core_duration;
 
 /// The settings of a cluster member. Start from a profile: [`ClusterConfig::lan`],
@@ -119,9 +120,15 @@ impl ClusterConfig {
         self
     }
 
-    /// Sets the seed nodes.
+    /// Sets the seed nodes. An element may list several names, separated by commas or whitespace,
+    /// as an environment variable does.
+    ///
+    /// ```
+    /// let config = tiebeam_node::ClusterConfig::lan().join(["a@host, b@host,"]);
+    /// assert_eq!(config.join, ["a@host", "b@host"]);
+    /// ```
     pub fn join(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.join = nodes.into_iter().map(Into::into).collect();
+        self.join = list::flatten(nodes);
         self
     }
 
@@ -155,9 +162,10 @@ impl ClusterConfig {
         self
     }
 
-    /// Enables Raft with these nodes as voters: [`Voters::Named`].
+    /// Enables Raft with these nodes as voters: [`Voters::Named`]. Accepts the same lists as
+    /// [`ClusterConfig::join()`].
     pub fn voters(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.voters = Voters::Named(nodes.into_iter().map(Into::into).collect());
+        self.voters = Voters::Named(list::flatten(nodes));
         self
     }
 

@@ -8,6 +8,7 @@ use tracing::warn;
 use crate::node::{Node, NodeEvent};
 use crate::resilience::{Backoff, Jitter};
 use crate::transport::DialReason;
+use crate::util::list;
 
 /// Delays between reconnection attempts. The jitter keeps both sides of a lost connection from
 /// dialing simultaneously.
@@ -16,9 +17,10 @@ const RECONNECT_BACKOFF: Backoff =
 
 impl Node {
     /// Maintains connections to these nodes: connects now, and retries after every disconnect or
-    /// failure, with exponential backoff from 250 ms to 10 s. The nodes need not exist yet.
+    /// failure, with exponential backoff from 250 ms to 10 s. The nodes need not exist yet. An
+    /// element may list several names, separated by commas or whitespace.
     pub fn keep_connected(&self, nodes: impl IntoIterator<Item = impl Into<String>>) {
-        for peer in nodes.into_iter().map(Into::into) {
+        for peer in list::flatten(nodes) {
             self.spawn_until_stop(|| keep_connected(self.clone(), peer));
         }
     }
