@@ -23,6 +23,12 @@ defmodule SetupTest do
     assert calls =~ ~r/install .*erlang-base .*elixir/
   end
 
+  test "the quick tests see only the applications that are installed" do
+    check = "io:write([code:which(M) =/= non_existing || M <- [ssl, merl, xmerl]]), halt()."
+    script = ~s(. bin/test.d/common; with_minimal_otp erl -noshell -eval "$0")
+    assert System.cmd("bash", ["-c", script, check]) == {"[true,false,false]", 0}
+  end
+
   # Returns the output, the exit status and the calls to apt-get.
   defp run(tools) do
     {path, calls} = {Scratch.dir(), Scratch.file()}

@@ -23,6 +23,18 @@ env:
   CARGO_PROFILE_DEV_DEBUG: "false"
 
 jobs:
+  # The README's commands, on the packages that bin/setup installs.
+  newcomer:
+    runs-on: ubuntu-24.04
+    container: { image: "rust:1-bookworm", options: --init }
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: bin/demo
+      - run: bin/test
+
   test:
     name: ${{ matrix.runner }}, OTP ${{ matrix.otp }}, Elixir ${{ matrix.elixir }}
     runs-on: ${{ matrix.runner }}
@@ -30,9 +42,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The Rust tests run on the oldest pair, the two newest, and on macOS.
+        # The Rust tests run on the two newest pairs and on macOS. `newcomer` covers the oldest.
         include:
-          - { runner: ubuntu-24.04, otp: "25.3", elixir: "1.14.5", part: all }
           - { runner: ubuntu-24.04, otp: "26.2.5", elixir: "1.18.4", part: elixir }
           - { runner: ubuntu-24.04, otp: "27.3.4", elixir: "1.18.4", part: elixir }
           - { runner: ubuntu-24.04, otp: "28.5", elixir: "1.18.4-otp-27", part: elixir }

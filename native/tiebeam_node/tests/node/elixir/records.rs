@@ -33,7 +33,10 @@ async fn guide_exchanges_records_with_erlang() {
     let beam = super::beam::Beam::start().await;
     export(&beam.node);
     let run = r#"
-        {:ok, :teller, code} = source |> :merl.quote() |> Enum.map(&:erl_syntax.revert/1) |> :compile.forms()
+        {:ok, tokens, _end} = :erl_scan.string(source)
+        parts = tokens |> Enum.chunk_by(&match?({:dot, _}, &1)) |> Enum.chunk_every(2)
+        forms = for [form, dot] <- parts, do: elem(:erl_parse.parse_form(form ++ dot), 1)
+        {:ok, :teller, code} = :compile.forms(forms)
         :code.load_binary(:teller, [], code)
         :teller.deposit(rust)"#;
     let code = format!("source = ~C'''\n{}'''{run}", block("erlang"));
