@@ -11,7 +11,7 @@ defmodule Tiebeam.RustService.Distribution do
         :ok
 
       options.start_distribution ->
-        start()
+        start_exclusively()
 
       options.hidden and options.cluster == nil ->
         :ok
@@ -23,20 +23,83 @@ defmodule Tiebeam.RustService.Distribution do
     end
   end
 
+  # Starting changes global settings for a moment, so one process at a time does it. `:global`
+  # cannot provide the lock, because the node name changes while it is held.
+  defp start_exclusively do
+    task = Task.async(fn -> with :ok <- lock(), do: if(Node.alive?(), do: :ok, else: start()) end)
+    Task.await(task, :infinity)
+  end
+
+  defp lock do
+    Process.register(self(), __MODULE__)
+    :ok
+  rescue
+    ArgumentError ->
+      monitor = Process.monitor(__MODULE__)
+      receive do: ({:DOWN, ^monitor, _, _, _} -> lock())
+  end
+
   defp start do
     name = :"local-#{System.pid()}-#{random(3)}@127.0.0.1"
+    cookie = random(32)
     start_epmd()
+    start = fn -> :net_kernel.start(name, %{name_domain: :longnames}) end
 
-    case on_loopback(fn -> :net_kernel.start(name, %{name_domain: :longnames}) end) do
+    case with_cookie_file(cookie, fn -> on_loopback(start) end) do
       {:ok, _net_kernel} ->
-        Node.set_cookie(String.to_atom(random(32)))
+        Node.set_cookie(String.to_atom(cookie))
         :ok
 
       {:error, {:already_started, _net_kernel}} ->
         :ok
 
+      {:error, {{:shutdown, {:failed_to_start_child, :auth, _reason}}, _child}} ->
+        {:error,
+         "failed to start distribution: OTP cannot use ~/.erlang.cookie; fix its permissions, " <>
+           "point HOME to an accessible directory, or set ERL_AFLAGS=-nocookie"}
+
       {:error, reason} ->
         {:error, "failed to start distribution: #{inspect(reason)}"}
+    end
+  end
+
+  # OTP needs a cookie file before a cookie can be set. It creates one in the home directory, which
+  # may be read-only or missing, unless it finds one below `XDG_CONFIG_HOME`.
+  defp with_cookie_file(cookie, start) do
+    case Enum.find_value([System.tmp_dir(), "/dev/shm"], &(&1 && write_cookie(&1, cookie))) do
+      nil ->
+        start.()
+
+      directory ->
+        previous = System.get_env("XDG_CONFIG_HOME")
+        System.put_env("XDG_CONFIG_HOME", directory)
+
+        try do
+          start.()
+        after
+          if previous,
+            do: System.put_env("XDG_CONFIG_HOME", previous),
+            else: System.delete_env("XDG_CONFIG_HOME")
+
+          File.rm_rf(directory)
+        end
+    end
+  end
+
+  defp write_cookie(parent, cookie) do
+    directory = Path.expand("tiebeam-" <> random(8), parent)
+    file = Path.join(directory, "erlang/.erlang.cookie")
+
+    with :ok <- File.mkdir(directory),
+         :ok <- File.chmod(directory, 0o700),
+         :ok <- File.mkdir(Path.dirname(file)),
+         :ok <- File.write(file, cookie, [:exclusive]),
+         :ok <- File.chmod(file, 0o400) do
+      directory
+    else
+      {:error, _reason} ->
+        File.rm_rf(directory)
+        nil
     end
   end
 
