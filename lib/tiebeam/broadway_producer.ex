@@ -8,7 +8,8 @@ defmodule Tiebeam.BroadwayProducer do
 
   Each event becomes the `data` of a message, and is not acknowledged. If the remote producer
   exits or is unreachable, this one resubscribes every second. On graceful shutdown, it cancels
-  the subscription and emits the events in flight.
+  the subscription and emits the events in flight. It stops waiting for them once the remote
+  producer has been silent for two seconds.
   """
 
   # Broadway is not a dependency, so neither its behaviour nor its struct is known here.
@@ -31,25 +32,15 @@ defmodule Tiebeam.BroadwayProducer do
 
   @doc false
   @spec handle_info(term(), pid()) :: {:noreply, [struct()], pid()}
-  def handle_info({subscription, events}, subscription),
+  def handle_info({subscription, events}, subscription) when is_list(events),
     do: {:noreply, messages(events), subscription}
 
   def handle_info(_message, subscription), do: {:noreply, [], subscription}
 
   @doc false
   @spec prepare_for_draining(pid()) :: {:noreply, [struct()], pid()}
-  def prepare_for_draining(subscription) do
-    :ok = Subscription.drain(subscription)
-    {:noreply, flush(subscription), subscription}
-  end
-
-  defp flush(subscription) do
-    receive do
-      {^subscription, events} -> messages(events) ++ flush(subscription)
-    after
-      0 -> []
-    end
-  end
+  def prepare_for_draining(subscription),
+    do: {:noreply, messages(Subscription.drain(subscription)), subscription}
 
   defp messages(events) do
     acknowledger = {Broadway.NoopAcknowledger, nil, nil}
