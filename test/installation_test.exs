@@ -8,8 +8,8 @@ defmodule InstallationTest do
   alias Support.{FailureLog, FileServer, Net, OsProcess, UserShell}
 
   @guide "docs/getting_started.md"
-  # Where the guide expects the checkout, relative to its projects.
-  @checkout "../tiebeam"
+  # Where the guide's Rust application finds the dependency of the Elixir application.
+  @checkout "../my_app/deps/tiebeam"
   @library "_build/test/lib/tiebeam/priv/native/tiebeam_nif.so"
   @moduletag timeout: 900_000
 
@@ -124,7 +124,10 @@ defmodule InstallationTest do
 
     for {"mix.exs", dependencies} <- files() do
       option = String.slice(inspect(source), 1..-2//1)
-      local = String.replace(dependencies, "path: #{inspect(@checkout)}", option)
+
+      local =
+        String.replace(dependencies, "git: #{inspect(Mix.Project.config()[:source_url])}", option)
+
       assert local != dependencies
       add_entries(Path.join(project, "mix.exs"), local)
     end
