@@ -99,9 +99,17 @@ defmodule Tiebeam.RustService do
 
       defoverridable child_spec: 1
 
+      # `mix test --stale` does not call `__mix_recompile__?/0` in a test file.
+      if Path.extname(__ENV__.file) == ".exs",
+        do: @external_resource(unquote(ServiceModule.executable(definition)))
+
       @doc false
       def __mix_recompile__?,
-        do: ServiceModule.recompile?(__service__(), unquote(Contract.digest(contract)))
+        do:
+          ServiceModule.recompile?(
+            __service__(),
+            unquote(ServiceModule.digest(definition, contract))
+          )
 
       @doc false
       def __service__, do: unquote(Macro.escape(Definition.without_env(definition)))

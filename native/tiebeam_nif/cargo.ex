@@ -49,6 +49,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
 
     color = if IO.ANSI.enabled?(), do: "always", else: "never"
 
+    watchdog = open_watchdog()
+
     port =
       Port.open({:spawn_executable, cargo}, [
         :binary,
@@ -61,7 +63,40 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
         args: ~w(build --release --message-format json-render-diagnostics)
       ])
 
-    read_output(port, "", nil)
+    try do
+      with {:os_pid, pid} <- Port.info(port, :os_pid), do: notify(watchdog, pid)
+      {status, library} = read_output(port, "", nil)
+      notify(watchdog, "done")
+      library!(status, library)
+    after
+      if watchdog, do: Port.close(watchdog)
+    end
+  end
+
+  # Stops Cargo if the caller or the VM exits. Windows has no shell for it.
+  defp open_watchdog do
+    if match?({:unix, _name}, :os.type()) do
+      script = File.read!(Path.join(@crate, "watchdog.sh"))
+      Port.open({:spawn_executable, "/bin/sh"}, [:out, args: ["-c", script]])
+    end
+  end
+
+  defp notify(watchdog, line), do: watchdog && Port.command(watchdog, "#{line}\n")
+
+  defp library!(0, nil) do
+    Mix.raise(
+      "tiebeam: cargo produced no loadable library; check that RUSTFLAGS does not " <>
+        "enable crt-static"
+    )
+  end
+
+  defp library!(0, library), do: library
+
+  defp library!(status, _library) do
+    Mix.raise(
+      "tiebeam: failed to build the NIF (cargo exited with status #{status}); see the " <>
+        "output above"
+    )
   end
 
   # Cargo's JSON lines name the built files, whose location depends on its configuration. All
@@ -74,18 +109,8 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
       {^port, {:data, {:eol, rest}}} ->
         read_output(port, "", handle_line(partial <> rest) || library)
 
-      {^port, {:exit_status, 0}} ->
-        library ||
-          Mix.raise(
-            "tiebeam: cargo produced no loadable library; check that RUSTFLAGS does not " <>
-              "enable crt-static"
-          )
-
       {^port, {:exit_status, status}} ->
-        Mix.raise(
-          "tiebeam: failed to build the NIF (cargo exited with status #{status}); see the " <>
-            "output above"
-        )
+        {status, library}
     end
   end
 

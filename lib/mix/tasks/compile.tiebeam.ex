@@ -71,6 +71,14 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   end
 
   @impl true
+  def manifests, do: Enum.map(Build.services(), &Build.manifest_path/1)
+
+  # Older versions of Elixir lack this callback.
+  if {:diagnostics, 0} in Mix.Task.Compiler.behaviour_info(:callbacks), do: @impl(true)
+  @doc false
+  def diagnostics, do: Build.services() |> Enum.flat_map(&Build.diagnostics/1) |> Enum.uniq()
+
+  @impl true
   def clean do
     Release.clean()
     Build.prune([])

@@ -40,7 +40,7 @@ defmodule Mix.Tiebeam.Build do
     else
       {:unavailable, reason} ->
         if current?(service),
-          do: {:noop, manifest(service).diagnostics},
+          do: {:noop, diagnostics(service)},
           else: {:error, [Diagnostics.failure(service, reason)]}
 
       {:error, diagnostics} ->
@@ -63,7 +63,14 @@ defmodule Mix.Tiebeam.Build do
   @doc "Returns the paths and digests of a successful build's files."
   @spec files(service) :: [{Path.t(), binary}]
   def files(service),
-    do: for({name, digest} <- manifest(service).files, do: {path(service, name), digest})
+    do: for({name, digest} <- manifest(service)[:files] || [], do: {path(service, name), digest})
+
+  @doc "Returns the warnings of the last successful build."
+  @spec diagnostics(service) :: [Diagnostics.t()]
+  def diagnostics(service), do: manifest(service)[:diagnostics] || []
+
+  @spec manifest_path(service) :: Path.t()
+  def manifest_path(service), do: path(service, ".manifest")
 
   @doc "Removes the builds of all but these services."
   @spec prune([service]) :: :ok
@@ -99,7 +106,7 @@ defmodule Mix.Tiebeam.Build do
       installed?(service, old) and Snapshot.changed(old.libraries, libraries) == [] and
         File.read(path(service, service.name)) == {:ok, output.bytes}
 
-    Files.write_cache(path(service, ".manifest"), %{
+    Files.write_cache(manifest_path(service), %{
       files: if(unchanged?, do: old.files, else: copy(service, output, candidates)),
       libraries: libraries,
       options: options(service),
@@ -144,7 +151,7 @@ defmodule Mix.Tiebeam.Build do
     do: manifest != nil and Enum.all?(Map.keys(manifest.files), &File.exists?(path(service, &1)))
 
   defp options(service), do: %{service | path: Files.relative(service.path, File.cwd!())}
-  defp manifest(service), do: Files.read_cache(path(service, ".manifest"))
+  defp manifest(service), do: Files.read_cache(manifest_path(service))
   defp path(service, name), do: Path.join([root(), "#{service.name}", "#{name}"])
   defp root, do: Path.join(Mix.Project.app_path(), Executable.build_root())
 end

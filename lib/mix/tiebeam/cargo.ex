@@ -6,6 +6,9 @@ defmodule Mix.Tiebeam.Cargo do
   alias Tiebeam.Command.Level
   alias Tiebeam.Discovery.JSON
 
+  @external_resource Path.expand("../../../native/tiebeam_nif/watchdog.sh", __DIR__)
+  @watchdog File.read!(hd(@external_resource))
+
   @type workspace :: %{root: Path.t(), target: Path.t()}
 
   @typedoc "`:packages` maps the directories of path packages to their names."
@@ -60,21 +63,8 @@ defmodule Mix.Tiebeam.Cargo do
       ~w(build --bin #{service.name} --profile #{service.profile} --color #{color}) ++
         ~w(--message-format json-diagnostic-rendered-ansi) ++ service.cargo_args
 
-    port =
-      Port.open(
-        {:spawn_executable, System.find_executable("cargo")},
-        [
-          :binary,
-          :exit_status,
-          :stderr_to_stdout,
-          line: 65_536,
-          cd: service.path,
-          args: arguments
-        ]
-      )
-
     empty = %{executable: nil, bytes: nil, packages: %{}, link_paths: [], messages: [], error: []}
-    {status, output} = read_output(port, "", empty)
+    {status, output} = reduce_lines(service, arguments, empty, &handle_line/2)
     diagnostics = Diagnostics.from_rustc(Enum.reverse(output.messages), workspace.root)
 
     cond do
@@ -91,9 +81,29 @@ defmodule Mix.Tiebeam.Cargo do
   end
 
   defp run(service, arguments) do
-    if cargo = System.find_executable("cargo"),
-      do: System.cmd(cargo, arguments, cd: service.path, stderr_to_stdout: true),
-      else: {"cargo is not in PATH; install Rust from https://rustup.rs", 127}
+    if System.find_executable("cargo") do
+      {status, text} = reduce_lines(service, arguments, "", &(&2 <> &1 <> "\n"))
+      {text, status}
+    else
+      {"cargo is not in PATH; install Rust from https://rustup.rs", 127}
+    end
+  end
+
+  # Runs Cargo, which is stopped with its subprocesses if the caller or the VM exits.
+  defp reduce_lines(service, arguments, initial, reducer) do
+    watchdog = Port.open({:spawn_executable, "/bin/sh"}, [:out, args: ["-c", @watchdog]])
+
+    try do
+      options = [line: 65_536, cd: service.path, args: arguments]
+      cargo = {:spawn_executable, System.find_executable("cargo")}
+      port = Port.open(cargo, [:binary, :exit_status, :stderr_to_stdout | options])
+      with {:os_pid, pid} <- Port.info(port, :os_pid), do: Port.command(watchdog, "#{pid}\n")
+      result = read_lines(port, "", initial, reducer)
+      Port.command(watchdog, "done\n")
+      result
+    after
+      Port.close(watchdog)
+    end
   end
 
   # Returns these flags of `:cargo_args`, each followed by its value.
@@ -105,16 +115,16 @@ defmodule Mix.Tiebeam.Cargo do
     |> Enum.concat()
   end
 
-  defp read_output(port, partial, output) do
+  defp read_lines(port, partial, result, reducer) do
     receive do
       {^port, {:data, {:noeol, part}}} ->
-        read_output(port, partial <> part, output)
+        read_lines(port, partial <> part, result, reducer)
 
       {^port, {:data, {:eol, rest}}} ->
-        read_output(port, "", handle_line(partial <> rest, output))
+        read_lines(port, "", reducer.(partial <> rest, result), reducer)
 
       {^port, {:exit_status, status}} ->
-        {status, output}
+        {status, result}
     end
   end
 

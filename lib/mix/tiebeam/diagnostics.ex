@@ -64,7 +64,7 @@ defmodule Mix.Tiebeam.Diagnostics do
   defp new(severity, file, position, text) do
     text = String.trim_trailing(text)
 
-    %Diagnostic{
+    diagnostic = %Diagnostic{
       compiler_name: "tiebeam",
       severity: severity,
       file: file,
@@ -72,5 +72,8 @@ defmodule Mix.Tiebeam.Diagnostics do
       message: Level.strip_colors(text),
       details: text
     }
+
+    # Editors group diagnostics by `:source`, which older versions of Elixir lack.
+    struct(diagnostic, source: file)
   end
 end

@@ -6,6 +6,8 @@ defmodule Mix.Tiebeam.ServiceModule do
   alias Mix.Tiebeam.{Build, Diagnostics, Release}
   alias Tiebeam.RustService.{Contract, Definition, Executable}
 
+  @type digest :: {contract :: integer, code :: [binary]}
+
   @doc "Completes the definition of a module that is being compiled, and reads its contract."
   @spec prepare!(Definition.t(), keyword) :: {Definition.t(), Contract.t()}
   def prepare!(definition, options) do
@@ -26,13 +28,34 @@ defmodule Mix.Tiebeam.ServiceModule do
     {%{definition | name: contract.name}, contract}
   end
 
-  @doc "Returns whether the module must be compiled again, which also reports a failed build."
-  @spec recompile?(Definition.t(), integer) :: boolean
-  def recompile?(definition, digest),
-    do: update(definition) != :ok or Contract.changed?(executable(definition), digest)
+  @doc """
+  Identifies what a module was compiled against. It covers the Rust code as well as the contract,
+  because `mix test --stale` only runs the tests of modules that were compiled again.
+  """
+  @spec digest(Definition.t(), Contract.t()) :: digest
+  def digest(definition, contract), do: {Contract.digest(contract), code_digest(definition)}
 
-  defp executable(definition),
+  @doc "Returns whether the module must be compiled again, which also reports a failed build."
+  @spec recompile?(Definition.t(), digest | term) :: boolean
+  def recompile?(definition, {contract, code}) do
+    update(definition) != :ok or code_digest(definition) != code or
+      Contract.changed?(executable(definition), contract)
+  end
+
+  def recompile?(_definition, _digest_of_earlier_version), do: true
+
+  @doc "Returns the path of the executable at compile time."
+  @spec executable(Definition.t()) :: Path.t()
+  def executable(definition),
     do: definition.executable || Executable.path(definition, Mix.Project.app_path())
+
+  defp code_digest(definition) do
+    if service = in_project?(definition) && !definition.executable && service(definition) do
+      Enum.sort(for {_path, digest} <- Build.files(service), do: digest)
+    else
+      for {:ok, bytes} <- [File.read(executable(definition))], do: :erlang.md5(bytes)
+    end
+  end
 
   defp in_project?(definition) do
     List.keymember?(Application.started_applications(), :mix, 0) and
@@ -52,11 +75,12 @@ defmodule Mix.Tiebeam.ServiceModule do
   end
 
   defp build(definition) do
-    service = Enum.find(Build.services(), &("#{&1.name}" == "#{definition.crate}"))
+    if service = service(definition), do: build_exclusively(service), else: :ok
+  end
 
-    if service && :tiebeam in List.wrap(Mix.Project.config()[:compilers]),
-      do: build_exclusively(service),
-      else: :ok
+  defp service(definition) do
+    if :tiebeam in List.wrap(Mix.Project.config()[:compilers]),
+      do: Enum.find(Build.services(), &("#{&1.name}" == "#{definition.crate}"))
   end
 
   # Modules compile in parallel, and several may share a crate.

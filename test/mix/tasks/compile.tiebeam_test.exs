@@ -20,6 +20,39 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     end
 
     @tag :full
+    test "an edit makes the service's tests stale, and no others", %{project: project} do
+      write(project, "test/test_helper.exs", "ExUnit.start()")
+
+      for {name, call} <- [Lab: "Lab.version()", Other: "to_string(1)"] do
+        write(project, "test/#{name}_test.exs", """
+        defmodule #{name}Test do
+          use ExUnit.Case
+          test "version", do: assert(#{call} == "1")
+        end
+        """)
+      end
+
+      write(project, "test/local_test.exs", """
+      defmodule Local, do: use(Tiebeam.RustService, otp_app: :shop, crate: :lab)
+
+      defmodule LocalTest do
+        use ExUnit.Case
+        test "start", do: start_supervised!(Local)
+      end
+      """)
+
+      assert run!(project, "mix test --stale") =~ "3 tests, 0 failures"
+      refute run!(project, "mix test --stale") =~ "failures"
+
+      # Mix compares times in whole seconds.
+      tested_at = System.os_time(:second)
+      Support.Eventually.eventually(fn -> System.os_time(:second) > tested_at end)
+      set_version(project, "2")
+      assert {output, 2} = run(project, "mix test --stale")
+      assert output =~ "2 tests, 1 failure"
+    end
+
+    @tag :full
     test "an edit applies from an umbrella root", %{folder: dir} do
       create(Path.join(dir, "apps/shop"), "../../one", ~s(build_path: "../../_build"))
 
@@ -140,6 +173,9 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     File.write!(file, "{\n  let unused = 1;\n  2 }")
     assert {:ok, [%{severity: :warning, file: ^file, position: {2, 7}} = warning]} = compile.([])
     assert {:error, [^warning]} = compile.(["--warnings-as-errors"])
+    assert Mix.Tasks.Compile.Tiebeam.diagnostics() == [warning]
+    assert [manifest] = Mix.Tasks.Compile.Tiebeam.manifests()
+    assert File.regular?(manifest) and manifest in Mix.Tasks.Compile.manifests()
 
     File.write!(file, "{\n\n  assert_eq!(1, \"\"); 2 }")
     assert {:error, [%{severity: :error, file: ^file, position: {3, _}}]} = compile.([])
@@ -242,12 +278,15 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     """
     assert Lab.version() == "1"
     os_pid = Tiebeam.RustService.os_pid(Lab)
+    compiled = Lab.module_info(:md5)
     IEx.Helpers.recompile()
     assert Tiebeam.RustService.os_pid(Lab) == os_pid
 
     File.write!("#{app}/native/lab/src/version.rs", "2")
     assert IEx.Helpers.recompile() == :ok
     assert Lab.version() == "2"
+    # `mix test --stale` relies on this.
+    assert Lab.module_info(:md5) != compiled
 
     File.write!("#{app}/native/lab/src/version.rs", "3")
     {_, 0} = System.cmd("mix", ["compile"], stderr_to_stdout: true)

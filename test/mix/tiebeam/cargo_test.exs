@@ -1,0 +1,56 @@
+# Both Mix compilers run a mock of Cargo, whose build script never finishes.
+defmodule Mix.Tiebeam.CargoTest do
+  use ExUnit.Case, async: true
+
+  import Support.Eventually
+
+  alias Support.{Scratch, UserShell}
+
+  @builds [
+    service: """
+    service = %{name: :lab, path: ".", profile: "dev", cargo_args: []}
+    Mix.Tiebeam.Cargo.build(service, %{root: ".", target: "target"})
+    """,
+    nif: """
+    Code.require_file(#{inspect(Path.expand("native/tiebeam_nif/cargo.ex"))})
+    apply(Mix.Tasks.Compile.TiebeamNif.Cargo, :build, [])
+    """
+  ]
+
+  for {name, build} <- @builds do
+    test "killing Mix stops Cargo and its build scripts (#{name})" do
+      dir = Scratch.dir()
+      pids = Path.join(dir, "pids")
+
+      # The build script ignores SIGTERM.
+      UserShell.program(dir, "cargo", """
+      trap '' TERM
+      sleep 120 &
+      trap - TERM
+      echo $$ $! >'#{pids}'
+      echo building
+      wait
+      """)
+
+      File.write!(Path.join(dir, "build.exs"), """
+      defmodule Killer do
+        def info("building"), do: System.cmd("sh", ["-c", "kill -s KILL \#{System.pid()}"])
+      end
+
+      Mix.start()
+      Mix.shell(Killer)
+      #{unquote(build)}
+      """)
+
+      env = [{"ERL_LIBS", Path.dirname(Application.app_dir(:tiebeam))}]
+      assert {_output, 137} = UserShell.run("elixir build.exs", dir, programs: dir, env: env)
+      assert [cargo, script] = String.split(File.read!(pids))
+      eventually(fn -> not running?(cargo) and not running?(script) end)
+    end
+  end
+
+  defp running?(pid) do
+    {state, _status} = System.cmd("ps", ["-o", "stat=", "-p", pid])
+    state =~ ~r/^\s*[^Z\s]/
+  end
+end
