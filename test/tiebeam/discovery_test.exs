@@ -369,7 +369,7 @@ defmodule Tiebeam.DiscoveryTest do
     find = fn hosts -> Epmd.find(Epmd.init(hosts: hosts, matching: alive)) end
     local = Atom.to_string(node())
     assert {:ok, [^local], _} = find.([host])
-    assert {:error, {:no_epmd, [{"no host", _}]} = failure, _} = find.([host, "no host"])
+    assert {:error, {:no_epmd, [{"no\x01host", _}]} = failure, _} = find.([host, "no\x01host"])
     refute Epmd.no_nodes?(failure)
     # The host does not resolve yet, like a pod that is not running.
     assert {:some, [^local], _} = find.([host, String.duplicate("a", 64)])
