@@ -33,10 +33,10 @@ pub enum StoreError {
         /// The file.
         path: PathBuf,
     },
-    /// The store belongs to another node or another cluster.
+    /// The store belongs to another cluster, or the node has no name.
     #[error(
-        "{} belongs to {owner}, not to {wanted}; give this node its own data directory, or remove \
-         leadership.log and leadership.redb if that node will never run again",
+        "{} belongs to {owner}, not to {wanted}; start this node with a name and the same cluster \
+         identity, or give it another data directory",
         .path.display()
     )]
     Foreign {

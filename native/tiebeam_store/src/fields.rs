@@ -44,7 +44,7 @@ impl Kind {
 /// A member's persisted state, excluding its snapshot and entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberState {
-    /// `node in cluster`.
+    /// `node in cluster`, for the node that opened the store last.
     pub(crate) owner: String,
     pub(crate) member: MemberId,
     pub(crate) bootstrap: Option<Founding>,
@@ -77,9 +77,13 @@ impl MemberState {
         }
     }
 
-    /// Rejects state that belongs to another node or cluster.
+    /// Rejects state that belongs to another cluster. A member may change its node name, but a
+    /// script that runs without one must not act as that member.
     pub(crate) fn check_owner(&self, path: &Path, expected: &str) -> Result<(), StoreError> {
-        if self.owner == expected {
+        // A node name contains no space.
+        let [(_, cluster), (node, expected_cluster)] =
+            [&self.owner, expected].map(|owner| owner.split_once(' ').unwrap_or_default());
+        if self.owner == expected || cluster == expected_cluster && node != "nonode@nohost" {
             return Ok(());
         }
         Err(StoreError::Foreign {
@@ -141,10 +145,14 @@ impl RecordFields {
         self.last_entry = self.last_entry.max(Some(entry.index));
     }
 
-    /// Adds the member state and the last compacted index.
-    pub(crate) fn put_member_state(&mut self, member_state: &MemberState, purged: Index) {
+    pub(crate) fn put_identity(&mut self, member_state: &MemberState) {
         let member = member_state.member.0.to_be_bytes();
         self.put(Kind::Identity, &[&member, member_state.owner.as_bytes()]);
+    }
+
+    /// Adds the member state and the last compacted index.
+    pub(crate) fn put_member_state(&mut self, member_state: &MemberState, purged: Index) {
+        self.put_identity(member_state);
         if let Some(bootstrap) = &member_state.bootstrap {
             self.put(Kind::Bootstrap, &[&record::bootstrap(bootstrap)]);
         }

@@ -52,7 +52,8 @@ pub struct Store {
 
 impl Store {
     /// Opens the store for `node` in `cluster`, creating it and its directory if needed. A new
-    /// store is bound to this node and cluster, and `fresh` supplies its random member ID.
+    /// store is bound to this cluster, and `fresh` supplies its random member ID. The node name may
+    /// differ at each start.
     ///
     /// Blocks while it reads and verifies the whole store, which takes about a second at maximum
     /// size.
@@ -94,10 +95,10 @@ impl Store {
                 begin(&*storage, &member_state, &stored).map_err(StoreError::unwritten(&path))?;
             Ok::<_, StoreError>((log, member_state, stored))
         };
-        let (log, member_state, stored) = match (found, existing) {
+        let (mut log, mut member_state, stored) = match (found, existing) {
             (Contents::Format3, None) => return Err(StoreError::Missing { path }),
             (Contents::Nothing, None) => {
-                create(MemberState::new(owner, fresh()), Stored::default())?
+                create(MemberState::new(owner.clone(), fresh()), Stored::default())?
             }
             (Contents::Data(data), Some((_, other, _))) if other.member != data.0.member => {
                 let reason = format!(
@@ -129,6 +130,14 @@ impl Store {
         };
         if !is_marked {
             legacy.retire(FORMAT)?;
+        }
+        // After a downgrade, the store only opens under the name that it records.
+        if member_state.owner != owner {
+            member_state.owner = owner;
+            let mut fields = RecordFields::default();
+            fields.put_identity(&member_state);
+            let written = log.append(&fields).and_then(|()| log.sync());
+            written.map_err(StoreError::unwritten(&path))?;
         }
         let member = member_state.member;
         let store = Self {

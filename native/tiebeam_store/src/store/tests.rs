@@ -203,10 +203,23 @@ fn store_reopens_despite_duplicated_descriptor() {
 }
 
 #[test]
-fn store_rejects_other_node_or_cluster() {
+fn member_keeps_its_id_under_any_name() {
+    let directory = Directory::new();
+    let member = directory.open().unwrap().member;
+    for node in ["b@h", "a@other", "a@h"] {
+        let opened = Store::open(&directory.0, &name(node), "default", || unreachable!());
+        assert_eq!(opened.unwrap().member, member);
+        let error = Store::open(&directory.0, &name(node), "other", || unreachable!());
+        let text = error.unwrap_err().to_string();
+        assert!(text.contains(&format!("belongs to {node} in")), "{text}");
+    }
+}
+
+#[test]
+fn store_rejects_other_cluster_and_unnamed_node() {
     let directory = Directory::new();
     drop(directory.open().unwrap());
-    let others = [("b@h", "default"), ("a@h", "other")];
+    let others = [("nonode@nohost", "default"), ("a@h", "other")];
     for (node, cluster) in others {
         let opened = Store::open(&directory.0, &name(node), cluster, || unreachable!());
         let error = opened.unwrap_err();

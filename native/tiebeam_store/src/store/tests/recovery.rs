@@ -50,7 +50,7 @@ fn foreign_log_is_never_overwritten() {
     let directory = used();
     let log = std::fs::read(directory.file()).unwrap();
     std::fs::remove_file(directory.0.join(LEGACY_NAME)).unwrap();
-    let error = Store::open(&directory.0, &name("b@h"), "default", || MemberId(6)).unwrap_err();
+    let error = Store::open(&directory.0, &name("a@h"), "other", || MemberId(6)).unwrap_err();
     assert!(matches!(error, StoreError::Foreign { .. }), "{error}");
     assert_eq!(std::fs::read(directory.file()).unwrap(), log);
 }
