@@ -79,8 +79,11 @@ defmodule Tiebeam do
   - `:minority` - whether this node sees no majority of the members that were last connected
     together, which suggests a netsplit.
   - `:group` - the Raft status. See `t:group_condition/0`.
+  - `:reason` - why singletons, locks and writes are unavailable on this node, as text for an
+    operator. Absent while they are available.
   """
   @type health :: %{
+          optional(:reason) => String.t(),
           multiplier: pos_integer,
           stalls: non_neg_integer,
           minority: boolean,
@@ -96,8 +99,8 @@ defmodule Tiebeam do
   - `{:not_founded, missing}` - the Raft group is not bootstrapped yet. `missing` lists the nodes
     that it is waiting for or, with `:expect`, counts them.
   - `{:no_replica, limit}` - the Raft group is at its member limit, and this node is not a member.
-  - `{:foreign, nodes}` - these nodes belong to a separately bootstrapped Raft group. The two
-    groups reject each other.
+  - `{:foreign, nodes}` - these nodes belong to a separately bootstrapped Raft group. One of the
+    two groups yields.
   - `{:stopped, reason}` - Raft has stopped on this node, for example after a disk failure.
     Restart the cluster on this node.
   """

@@ -65,10 +65,10 @@ defmodule Tiebeam.Discovery do
       {Tiebeam, name: MyApp.Cluster, discovery: [{MyApp.HostsFile, path: "/etc/my_app/nodes"}]}
   """
 
-  alias Tiebeam.{Options, Secret}
+  alias Tiebeam.{Arguments, Options, Secret}
 
   @enforce_keys [:module, :state, :interval, :connect, :disconnect_vanished]
-  defstruct @enforce_keys
+  defstruct @enforce_keys ++ [guesses_basename?: false]
 
   @typedoc "The state that `c:init/1` returned."
   @type state :: term
@@ -85,7 +85,8 @@ defmodule Tiebeam.Discovery do
           state: state,
           interval: non_neg_integer,
           connect: {module, atom, [term]},
-          disconnect_vanished: boolean
+          disconnect_vanished: boolean,
+          guesses_basename?: boolean
         }
 
   @doc """
@@ -103,9 +104,10 @@ defmodule Tiebeam.Discovery do
   - `{:ok, nodes, state}` - a complete result: any missing node has vanished.
   - `{:some, nodes, state}` - a partial result: other nodes may exist.
   - `{:error, reason, state}` - the lookup failed, and is retried with backoff. If there are
-    simply no nodes yet, return `{:ok, [], state}` instead. While discovery is failing or has no
-    result yet, a node configured with voters does not assume that it is the first, and is not
-    ready (`Tiebeam.Plug.Health`).
+    simply no nodes yet, return `{:ok, [], state}` instead. Include the local node if the source
+    lists it: a node that would bootstrap alone waits while the result is empty. While discovery
+    is failing or has no result yet, a node configured with voters does not assume that it is the
+    first, and is not ready (`Tiebeam.Plug.Health`).
 
   The local node is ignored, as are invalid names, the first of which is logged. If the callback
   raises or returns anything else, polling restarts from the initial state.
@@ -125,14 +127,36 @@ defmodule Tiebeam.Discovery do
 
   @interval 5_000
 
-  @doc false
-  # `query: :ignore` turns a DNS discovery off, as it does for `dns_cluster`.
-  @spec ignored?(term) :: boolean
-  def ignored?({module, options})
-      when module in [__MODULE__.DNS, __MODULE__.SRV] and is_list(options),
-      do: List.keyfind(options, :query, 0) == {:query, :ignore}
+  # The strategies that find addresses, and need the part of the node names before the `@`.
+  @by_address [__MODULE__.DNS, __MODULE__.SRV, __MODULE__.Kubernetes, __MODULE__.KubernetesAPI]
 
-  def ignored?(_entry), do: false
+  @doc false
+  # Returns one entry per query, in the forms that `dns_cluster` takes, and none for an entry that
+  # is turned off.
+  @spec expand(term) :: [term]
+  def expand({module, options})
+      when module in [__MODULE__.DNS, __MODULE__.SRV] and is_list(options) do
+    case List.keytake(options, :query, 0) do
+      {{:query, queries}, options} ->
+        for query <- List.wrap(queries), query not in [:ignore, nil, ""] do
+          case query do
+            {basename, name} ->
+              {module, [query: name, basename: basename] ++ List.keydelete(options, :basename, 0)}
+
+            name ->
+              {module, [{:query, name} | options]}
+          end
+        end
+
+      _missing ->
+        [{module, options}]
+    end
+  end
+
+  def expand({__MODULE__.Static, [nodes: nodes]} = entry) when nodes != nil,
+    do: if(Arguments.names(nodes) == {:ok, []}, do: [], else: [entry])
+
+  def expand(entry), do: [entry]
 
   @doc false
   # Checks an entry of the option `:discovery`.
@@ -159,7 +183,8 @@ defmodule Tiebeam.Discovery do
       state: module.init(Enum.map(options, &unseal/1)),
       interval: common[:interval] || default_interval(module),
       connect: common[:connect] || {:net_kernel, :connect_node, []},
-      disconnect_vanished: common[:disconnect_vanished] || false
+      disconnect_vanished: common[:disconnect_vanished] || false,
+      guesses_basename?: module in @by_address and options[:basename] == nil
     }
 
     check!(discovery, :interval, &(is_integer(&1) and &1 >= 0), "a number of milliseconds")

@@ -25,6 +25,10 @@ defmodule Tiebeam.Native do
   @typedoc "This node's Raft configuration. `voters` is the voter list or the expected count."
   @type raft_settings :: %{
           voters: [node] | pos_integer,
+          max_voters: pos_integer | nil,
+          zone: String.t() | nil,
+          voter: boolean,
+          bootstrap_timeout: pos_integer | nil,
           profile: :lan | :fast | :wan,
           session_ttl: pos_integer | nil,
           replace_after: pos_integer,
@@ -163,6 +167,7 @@ defmodule Tiebeam.Native do
           | {:lease, term :: non_neg_integer, deadline :: non_neg_integer | nil}
           | {:session_lease, session :: non_neg_integer, deadline :: non_neg_integer}
           | {:disk_stalled, boolean}
+          | :replica_replaced
           | {:lost | :suspended | :resumed, pid :: encoded, kind, name :: encoded,
              token :: pos_integer}
           | {:watched, id :: non_neg_integer, key :: binary, value :: encoded | nil,
@@ -300,7 +305,10 @@ defmodule Tiebeam.Native do
   def view(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
   @typedoc "Information about nodes that may already be in a Raft group."
-  @type contact :: {:searching, boolean} | {:found | :not_running, node :: String.t()}
+  @type contact ::
+          {:searching, boolean}
+          | {:listed, [String.t()]}
+          | {:found | :not_running, node :: String.t()}
 
   @doc """
   Reports contacts, which the next step evaluates. The first call must precede the first step.
@@ -653,6 +661,15 @@ defmodule Tiebeam.Native do
   @spec discovery_pause(interval :: non_neg_integer, failures :: non_neg_integer, random :: float) ::
           pos_integer
   def discovery_pause(_interval, _failures, _random), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc """
+  Selects the application's basenames among those that a host's epmd lists, and those that may be
+  its own under an unrelated name. `own` is this node's basename if the strategy guessed. Returns
+  `nil` if `basename` is exact.
+  """
+  @spec discovery_identify(basename :: String.t(), own :: String.t() | nil, [String.t()]) ::
+          {nodes :: [String.t()], unknown :: [String.t()]} | nil
+  def discovery_identify(_basename, _own, _registered), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Expands a DNS name with the search list. Returns the candidates in query order."
   @spec discovery_full_names(String.t(), search :: [String.t()], ndots :: non_neg_integer) :: [

@@ -77,10 +77,9 @@ defmodule Tiebeam.Options do
     profile:
       {:profile, :lan,
        "The timing profile, which sets how soon a hung node is declared dead. Must be the " <>
-         "same on all members. `:lan` is for one network, takes about ten seconds, and " <>
-         "tolerates message loss. `:fast` is for one network whose nodes never stall for a " <>
-         "second, and takes one to three seconds. `:wan` is for networks that are hundreds of " <>
-         "milliseconds apart."},
+         "same on all members. `:lan` is for round trips of up to 250 ms, takes about ten " <>
+         "seconds, and tolerates message loss. `:fast` is for one network whose nodes never " <>
+         "stall, and takes one to three seconds. `:wan` is for longer round trips."},
     timing:
       {{:keyword, @timing}, [],
        "Overrides individual values of the profile. The defaults below are for `:lan` / " <>
@@ -108,11 +107,23 @@ defmodule Tiebeam.Options do
          "list; unlisted nodes become learners. The list is used at bootstrap. Afterwards, " <>
          "change the voters with `Tiebeam.Leader.add_voter/2` and `remove_voter/2`."},
     expect:
-      {:count, 0,
+      {:voter_count, 0,
        "The number of voters, as an alternative to `:voters`. The first nodes that see each " <>
-         "other become voters, and other nodes replace voters that leave or fail. Until " <>
-         "bootstrap, start fewer than twice this many nodes. Otherwise a netsplit could " <>
-         "bootstrap two Raft groups, which reject each other."},
+         "other become voters, and other nodes replace voters that leave or fail. With a " <>
+         "range such as `1..3`, the Raft group bootstraps at its lower end, and grows to its " <>
+         "upper end as nodes join."},
+    zone:
+      {:string, {:profile, "none"},
+       "With `:expect`, this node's failure domain, such as an availability zone. Voters are " <>
+         "spread over the zones. An empty string means none."},
+    voter:
+      {:boolean, true,
+       "With `:expect`, whether this node may become a voter. Otherwise it stays a learner."},
+    bootstrap_timeout:
+      {:milliseconds,
+       {:profile, "none with a range or for a discovered node, and otherwise 30000"},
+       "The maximum wait for discovery, a discovered node or a `:join` node before this node " <>
+         "bootstraps a Raft group. A limit risks a second group."},
     replace_after:
       {:milliseconds, 60_000,
        "With `:expect`, how long a voter must be down before another node replaces it. Must " <>
@@ -157,6 +168,10 @@ defmodule Tiebeam.Options do
           evict: boolean,
           voters: [node],
           expect: non_neg_integer,
+          max_voters: pos_integer | nil,
+          zone: String.t() | nil,
+          voter: boolean,
+          bootstrap_timeout: pos_integer | nil,
           replace_after: pos_integer,
           data_dir: :memory | Path.t(),
           session_ttl: pos_integer | nil
@@ -166,6 +181,7 @@ defmodule Tiebeam.Options do
   @spec validate!(keyword) :: t
   def validate!(options) do
     options = options |> rename_deprecated() |> validate!(@schema, "") |> apply_profile()
+    options = split_range(options)
 
     if options.voters != [] and options.expect > 0 do
       raise ArgumentError,
@@ -229,6 +245,10 @@ defmodule Tiebeam.Options do
     if leadership?(options) do
       %{
         voters: if(options.expect > 0, do: options.expect, else: options.voters),
+        max_voters: options.max_voters,
+        zone: if(options.zone != "", do: options.zone),
+        voter: options.voter,
+        bootstrap_timeout: options.bootstrap_timeout,
         profile: options.profile,
         session_ttl: options.session_ttl,
         replace_after: options.replace_after,
@@ -280,10 +300,15 @@ defmodule Tiebeam.Options do
     evict = if options.evict == nil, do: options.profile == :fast, else: options.evict
 
     discovery =
-      for entry <- options.discovery, not Discovery.ignored?(entry), do: Discovery.new!(entry)
+      options.discovery |> Enum.flat_map(&Discovery.expand/1) |> Enum.map(&Discovery.new!/1)
 
     %{options | timing: timing, evict: evict, discovery: discovery}
   end
+
+  defp split_range(%{expect: %Range{first: first, last: last}} = options),
+    do: Map.merge(options, %{expect: first, max_voters: last})
+
+  defp split_range(options), do: Map.put(options, :max_voters, nil)
 
   defp rename_keys(map, names),
     do: Map.new(map, fn {key, value} -> {names[key] || key, value} end)
@@ -372,6 +397,11 @@ defmodule Tiebeam.Options do
   defp valid?(:profile, value), do: value in @profiles
   # The range that the core's type can hold. The core checks the allowed range.
   defp valid?(:count, value), do: is_integer(value) and value in 0..0xFFFFFFFF
+
+  defp valid?(:voter_count, %Range{first: first, last: last, step: step}),
+    do: step == 1 and first > 0 and valid?(:count, first) and valid?(:count, last)
+
+  defp valid?(:voter_count, value), do: valid?(:count, value)
   defp valid?(:milliseconds, value), do: is_integer(value) and value in 1..0xFFFFFFFF
 
   defp describe(:atom), do: "an atom"
@@ -385,6 +415,7 @@ defmodule Tiebeam.Options do
   defp describe(:boolean), do: "true or false"
   defp describe(:profile), do: ":lan, :fast or :wan"
   defp describe(:count), do: "a number"
+  defp describe(:voter_count), do: "a number, or an ascending range such as 1..3"
   defp describe(:milliseconds), do: "a positive number of milliseconds"
   defp describe({:keyword, _schema}), do: "a keyword list"
 

@@ -291,8 +291,10 @@ defmodule Tiebeam.Server do
         track_call(state, call, command)
       end)
 
-    # The older registration wins a name conflict, so the previous core's names are re-registered
-    # with the start time of the first server.
+    # The Raft group keeps the later of these times, from which its tokens may start. The older
+    # registration wins a name conflict, so the previous core's names are re-registered with the
+    # start time of the first server.
+    Native.set_wall_clock(core.cluster, Native.now() - origin, wall_clock())
     Native.set_wall_clock(core.cluster, 0, started_at(state))
     Contacts.start(core, state.options)
     state = turn(state, Membership.connected(membership) ++ [:woke | registered])

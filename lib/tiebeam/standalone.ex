@@ -43,6 +43,8 @@ defmodule Tiebeam.Standalone do
           discovery: [],
           voters: [],
           expect: expect,
+          max_voters: nil,
+          voter: true,
           data_dir: :memory,
           process: process
       }

@@ -52,7 +52,12 @@ defmodule Tiebeam.Supervisor do
   defp warn_unused_options(options) do
     {:no_group, hint} = Leadership.no_group()
 
-    for {option, default} <- [data_dir: :memory, session_ttl: nil, replace_after: 60_000],
+    for {option, default} <- [
+          data_dir: :memory,
+          session_ttl: nil,
+          replace_after: 60_000,
+          zone: nil
+        ],
         options[option] != default do
       Logger.warning(
         "#{inspect(options.name)}: the option #{inspect(option)} has no effect: #{hint}"

@@ -375,7 +375,7 @@ defmodule Tiebeam.Test do
 
     ["--profile", "#{settings[:profile]}"] ++
       if(settings[:cluster], do: ["--cluster", settings[:cluster]], else: []) ++
-      if(settings[:expect], do: ["--expect", "#{settings[:expect]}"], else: []) ++
+      if(settings[:expect], do: ["--expect", inspect(settings[:expect])], else: []) ++
       if(voters == "", do: [], else: ["--voters", voters])
   end
 

@@ -40,7 +40,7 @@ defmodule Integration.UpgradeTest do
         @deadline
       )
 
-  for commit <- ~w(44e6c1f 77c38e8),
+  for commit <- ~w(44e6c1f 77c38e8 a29e387),
       {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?
     test "three #{commit} voters #{kind} survive a rolling upgrade", %{tmp_dir: directory} do

@@ -43,6 +43,23 @@ defmodule Tiebeam.DiscoveryTest do
   @golden "native/tiebeam_node/tests/vectors/gossip.txt"
 
   describe "options" do
+    test "DNS takes every query of dns_cluster" do
+      for {query, expected} <- [
+            {:ignore, []},
+            {nil, []},
+            {"", []},
+            {"a.internal", [{nil, "a.internal"}]},
+            {{"app", "a.internal"}, [{"app", "a.internal"}]},
+            {["a.internal", {"jobs", "b.internal"}],
+             [{nil, "a.internal"}, {"jobs", "b.internal"}]}
+          ] do
+        options = Tiebeam.Options.validate!(name: Queries, discovery: [{DNS, query: query}])
+
+        assert for(%{state: dns} <- options.discovery, do: {dns[:basename], dns[:query]}) ==
+                 expected
+      end
+    end
+
     test "a custom strategy receives its secret unchanged" do
       %{start: {_module, _function, [options]}} =
         Tiebeam.child_spec(name: C, discovery: [{Consul, secret: "token"}])
@@ -59,8 +76,9 @@ defmodule Tiebeam.DiscoveryTest do
          ~s(expected an entry of :discovery to be a module or {module, options}, got: "dns"), ""},
         {{DNS, 5}, "expected the options of Tiebeam.Discovery.DNS to be a keyword list, got: 5",
          ""},
-        {DNS, "expected :query of Tiebeam.Discovery.DNS to be a string, or :ignore, got: nil",
-         ""},
+        {DNS,
+         "expected :query of Tiebeam.Discovery.DNS to be a string, {basename, string}, " <>
+           "a list of these, or :ignore, got: nil", ""},
         {{DNS, query: "a", basename: "b c"},
          ~s(expected :basename of Tiebeam.Discovery.DNS to be the name of a node before the @, got: "b c"),
          ""},

@@ -12,7 +12,7 @@ defmodule Tiebeam.Discovery.Connector do
   require Logger
 
   alias Tiebeam.{Discovery, Native, Table}
-  alias Tiebeam.Discovery.{Epmd, Name}
+  alias Tiebeam.Discovery.{Epmd, Identify, Name}
   alias Tiebeam.Net.Diagnosis
   alias Tiebeam.Server.Contacts
 
@@ -38,6 +38,7 @@ defmodule Tiebeam.Discovery.Connector do
   #   first is pending. `:dialling` while newly discovered nodes are dialled, because an
   #   unresponsive one takes seconds to detect. Otherwise `:complete`.
   # - `found` - the last lookup result.
+  # - `unknown` - the other nodes on its hosts that may belong to this application.
   @enforce_keys [:cluster, :discovery, :telemetry?, :discovered]
   defstruct @enforce_keys ++
               [
@@ -48,7 +49,8 @@ defmodule Tiebeam.Discovery.Connector do
                 warned_invalid?: false,
                 crashes: 0,
                 status: :complete,
-                found: []
+                found: [],
+                unknown: []
               ]
 
   @spec child_spec({cluster :: atom, index :: non_neg_integer, Discovery.t()}) ::
@@ -78,11 +80,19 @@ defmodule Tiebeam.Discovery.Connector do
   end
 
   @impl true
-  def handle_call({:found, names, complete?}, _from, state) do
+  def handle_call({:found, {names, unknown}, complete?}, _from, state) do
+    for name <- unknown -- state.unknown, not Identify.placeholder?(name) do
+      Logger.warning(
+        "#{inspect(state.cluster)}: not connecting to #{name}, whose name is unrelated to " <>
+          "this node's; no Raft group is bootstrapped beside it. Set `basename:` in " <>
+          "#{inspect(state.discovery.module)} to connect to it, or to ignore it"
+      )
+    end
+
     status =
       if state.status == :complete and names -- state.found == [], do: :complete, else: :dialling
 
-    state = %{state | last_error: nil, crashes: 0, status: status, found: names}
+    state = %{state | last_error: nil, crashes: 0, status: status, found: names, unknown: unknown}
     {:reply, :ok, finish_dialling(apply_results(ensure_current(state), names, complete?))}
   end
 
@@ -141,13 +151,20 @@ defmodule Tiebeam.Discovery.Connector do
 
   @doc false
   def poll(connector, %Discovery{module: module, interval: interval} = discovery, state, failures) do
+    identify = &Identify.identify(&1, discovery.guesses_basename?)
+
     # The guards accept only proper lists. Anything else is a bug in the strategy, and must crash
     # this process rather than the connector.
     {result, state, failures} =
       case module.find(state) do
-        {:ok, names, state} when length(names) >= 0 -> {{:found, names, true}, state, 0}
-        {:some, names, state} when length(names) >= 0 -> {{:found, names, false}, state, 0}
-        {:error, reason, state} -> {{:failed, reason}, state, failures + 1}
+        {:ok, names, state} when length(names) >= 0 ->
+          {{:found, identify.(names), true}, state, 0}
+
+        {:some, names, state} when length(names) >= 0 ->
+          {{:found, identify.(names), false}, state, 0}
+
+        {:error, reason, state} ->
+          {{:failed, reason}, state, failures + 1}
       end
 
     :ok = GenServer.call(connector, result, :infinity)
@@ -188,8 +205,9 @@ defmodule Tiebeam.Discovery.Connector do
       Table.Readiness.put_discovery_pending(state.cluster, status != :complete)
     end)
 
-    names = for name <- state.found, {:ok, name} <- [Name.parse(name)], do: name
-    if_loaded(:ok, fn -> Contacts.put_results(state.cluster, status == :pending, names) end)
+    names = for name <- state.found ++ state.unknown, {:ok, name} <- [Name.parse(name)], do: name
+    result = {if(state.discovery.interval > 0, do: :listed, else: :heard), names}
+    if_loaded(:ok, fn -> Contacts.put_results(state.cluster, status == :pending, result) end)
     %{state | status: status}
   end
 

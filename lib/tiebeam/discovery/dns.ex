@@ -1,16 +1,17 @@
 defmodule Tiebeam.Discovery.DNS do
   @moduledoc """
-  Discovers a node named `basename@address` at each address of a DNS name, like libcluster's
+  Discovers the application's nodes at the addresses of a DNS name, like libcluster's
   `Cluster.Strategy.DNSPoll` and `dns_cluster`.
 
       {Tiebeam, name: MyApp.Cluster, discovery: [{Tiebeam.Discovery.DNS, query: "app.internal"}]}
 
   ## Options
 
-  - `:query` (a string or `:ignore`) - The name to resolve to A and AAAA records. Required.
-    Without a trailing dot, the system's search list also applies. `:ignore` disables this
-    strategy.
-  - `:basename` (a string) - The part of the node names before the `@`. Default: this node's.
+  - `:query` - The name to resolve to A and AAAA records, a tuple `{basename, name}`, or a list of
+    these. Required. Without a trailing dot, the system's search list also applies. `:ignore`,
+    `nil` and `""` disable this strategy.
+  - `:basename` (a string) - The part of the node names before the `@`, or a prefix of it
+    followed by `*`. Default: this node's, apart from a release ID at its end.
   - `:nameservers` (a list of addresses and ports) - Name servers to query instead of the
     system's, such as `[{{127, 0, 0, 1}, 53}]`.
 
@@ -25,7 +26,8 @@ defmodule Tiebeam.Discovery.DNS do
   @impl true
   def init(options) do
     Discovery.options!(__MODULE__, options, [
-      {:query, nil, &is_binary/1, "a string, or :ignore"} | Resolver.options()
+      {:query, nil, &is_binary/1, "a string, {basename, string}, a list of these, or :ignore"}
+      | Resolver.options()
     ])
   end
 

@@ -120,6 +120,14 @@ defmodule Tiebeam.Discovery.Epmd do
            )
   end
 
+  @doc false
+  # Whether a node's port comes from epmd. Zero means that no common port is configured.
+  @spec in_use?(alive :: String.t(), host :: String.t()) :: boolean
+  def in_use?(alive, host) do
+    :net_kernel.epmd_module() == :erl_epmd and
+      :erl_epmd.listen_port_please(to_charlist(alive), to_charlist(host)) == {:ok, 0}
+  end
+
   defp refuses?(host, family) do
     case :inet.getaddr(to_charlist(host), family) do
       {:ok, ip} -> PortProbe.probe_address({ip, port()}) == :refusal

@@ -20,7 +20,8 @@ defmodule Tiebeam.Discovery.Kubernetes do
     - `:pod` - `app@10-0-0-5.namespace.pod.cluster.local`. Requires `:namespace`.
     - `:hostname` - `app@app-0.service.namespace.svc.cluster.local`, the host name in a
       StatefulSet.
-  - `:basename` (a string) - The part of the node names before the `@`. Default: this node's.
+  - `:basename` (a string) - The part of the node names before the `@`, or a prefix of it
+    followed by `*`. Default: this node's, apart from a release ID at its end.
   - `:nameservers` (a list of addresses and ports) - Name servers to query instead of the
     system's, such as `[{{127, 0, 0, 1}, 53}]`.
 

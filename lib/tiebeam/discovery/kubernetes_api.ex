@@ -29,7 +29,8 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
     - `:hostname` - `app@app-0.service.namespace.svc.cluster.local`. Only for pods with a host
       name, as in a StatefulSet.
   - `:domain` (a string) - The cluster domain. Default: `"cluster.local"`.
-  - `:basename` (a string) - The part of the node names before the `@`. Default: this node's.
+  - `:basename` (a string) - The part of the node names before the `@`, or a prefix of it
+    followed by `*`. Default: this node's, apart from a release ID at its end.
   - `:server` (a string) - The API server URL, such as `"https://10.96.0.1:443"`, with an optional
     path. HTTPS only. Default: built from `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`,
     which are set in every pod.

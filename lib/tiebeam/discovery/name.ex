@@ -80,10 +80,14 @@ defmodule Tiebeam.Discovery.Name do
   end
 
   @doc """
-  Returns whether a term is valid before the `@`. `nil` is valid, and means this node's basename.
+  Returns whether a term is valid before the `@`, or is such a prefix followed by `*`. `nil` is
+  valid, and means this node's basename.
   """
   @spec basename?(term) :: boolean
   def basename?(nil), do: true
-  def basename?(basename) when is_binary(basename), do: parse(basename <> "@host") != :error
+
+  def basename?(basename) when is_binary(basename),
+    do: parse(String.replace_suffix(basename, "*", "0") <> "@host") != :error
+
   def basename?(_other), do: false
 end

@@ -11,7 +11,8 @@ defmodule Tiebeam.Discovery.SRV do
 
   - `:query` (a string or `:ignore`) - The SRV record name. Required. Without a trailing dot, the
     system's search list also applies. `:ignore` disables this strategy.
-  - `:basename` (a string) - The part of the node names before the `@`. Default: this node's.
+  - `:basename` (a string) - The part of the node names before the `@`, or a prefix of it
+    followed by `*`. Default: this node's, apart from a release ID at its end.
   - `:nameservers` (a list of addresses and ports) - Name servers to query instead of the
     system's, such as `[{{127, 0, 0, 1}, 53}]`.
 

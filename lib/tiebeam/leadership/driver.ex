@@ -326,7 +326,11 @@ defmodule Tiebeam.Leadership.Driver do
     state
   end
 
+  def perform(state, :replica_replaced), do: %{state | watches: Watches.restart(state.watches)}
+
   def perform(state, {:readiness, readiness}) do
+    # A node that starts over needs its contacts again.
+    if readiness == :founding, do: send(self(), {:tiebeam_contacts, []})
     :ets.insert(state.cluster, {:readiness, readiness})
     state
   end

@@ -91,12 +91,8 @@ defmodule Tiebeam.Net.Diagnosis do
   end
 
   defp uses_epmd?(node) do
-    [name, host] =
-      node |> Atom.to_string() |> String.split("@", parts: 2) |> Enum.map(&String.to_charlist/1)
-
-    # Zero means that no common port is configured.
-    :net_kernel.epmd_module() == :erl_epmd and
-      :erl_epmd.listen_port_please(name, host) == {:ok, 0}
+    [name, host] = node |> Atom.to_string() |> String.split("@", parts: 2)
+    Epmd.in_use?(name, host)
   end
 
   defp check_name_type(_host) when node() == :nonode@nohost,

@@ -14,7 +14,7 @@ defmodule Tiebeam.Plug.Health do
   | path | response |
   |---|---|
   | `/health` | 200, or 503 with the reason. With voters, it fails if this node sees neither a leader nor a majority of the members that were last connected, or has dropped out of its Raft group. In any cluster, it fails if this node is slow. Same as on a Rust node |
-  | `/ready` | 200 once this node can accept work and a rolling restart can proceed. In addition to passing `/health`, this node must be a member, see `:members` members, be a voter if it is meant to be one, have caught up with all acknowledged writes, and see no node of a different Raft group. With `:leader`, it must also know a leader |
+  | `/ready` | 200 once this node can accept work and a rolling restart can proceed. In addition to passing `/health`, this node must be a member, see `:members` members, be a voter if it is meant to be one, have caught up with all acknowledged writes, and not be outranked by a different Raft group. With `:leader`, it must also know a leader. Whatever the status, the body says why if singletons cannot run |
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` |
 
   Neither Plug nor Phoenix is a dependency: only `call/2` needs `Plug.Conn`. With any other
@@ -122,11 +122,16 @@ defmodule Tiebeam.Plug.Health do
       health = Tiebeam.health(cluster)
 
       case Native.health_check(observe(cluster, health), check) do
-        :ok -> {200, @text, "ok\n"}
-        failure -> {503, @text, describe(failure, health.group) <> "\n"}
+        :ok -> {200, @text, "ok\n" <> explain(check, health)}
+        failure -> {503, @text, describe(failure, health.group) <> "\n" <> explain(check, health)}
       end
     end)
   end
+
+  defp explain({:ready, _members, _leader}, %{reason: reason}),
+    do: "singletons cannot run: #{reason}\n"
+
+  defp explain(_check, _health), do: ""
 
   # The cluster may stop at any time. Its tables are empty during startup, which is slow with a
   # large data directory.

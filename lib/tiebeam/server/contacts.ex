@@ -11,8 +11,12 @@ defmodule Tiebeam.Server.Contacts do
   # Running nodes connect as soon as they hear this one. A Rust node uses the same value.
   @listen_period 1_000
 
-  @doc "Records the result of the calling discovery: whether it is missing, and the names found."
-  @spec put_results(Tiebeam.name(), searching? :: boolean, [String.t()]) :: :ok
+  @doc """
+  Records the result of the calling discovery: whether it is missing, and the names that a polled
+  discovery lists now, or that a listening one has heard.
+  """
+  @spec put_results(Tiebeam.name(), searching? :: boolean, {:listed | :heard, [String.t()]}) ::
+          :ok
   def put_results(cluster, searching?, names) do
     if_running(:ok, fn ->
       :ets.insert(members_of(cluster), {{:search, self()}, searching?, names})
@@ -65,8 +69,10 @@ defmodule Tiebeam.Server.Contacts do
       length(results) < length(options.discovery) or List.keymember?(results, true, 0) or
         (listens?(options) and now < @listen_period * 1000)
 
-    found = for {_searching?, names} <- results, name <- names, do: {:found, name}
-    Native.contacts(core.cluster, now, [{:searching, searching?} | found] ++ contacts)
+    found = for {_searching?, {:heard, names}} <- results, name <- names, do: {:found, name}
+    listings = for {_searching?, {:listed, names}} <- results, do: names
+    listed = if listings == [], do: [], else: [listed: Enum.concat(listings)]
+    Native.contacts(core.cluster, now, [{:searching, searching?} | found] ++ listed ++ contacts)
   end
 
   defp listens?(options), do: Enum.any?(options.discovery, &(&1.interval == 0))

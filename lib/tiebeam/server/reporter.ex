@@ -163,9 +163,8 @@ defmodule Tiebeam.Server.Reporter do
 
   defp log({:foreign_group, node}, cluster) do
     Logger.error(
-      "#{cluster}: #{node} is in a different Raft group, so neither node is ready; " <>
-        "stop the nodes of the group that has no data to keep, " <>
-        "remove their data directories and restart them"
+      "#{cluster}: #{node} is in a separately bootstrapped Raft group; " <>
+        "one of the two groups yields once both have a leader"
     )
   end
 
@@ -198,8 +197,8 @@ defmodule Tiebeam.Server.Reporter do
   defp log({:group, {:not_founded, _missing}, text}, cluster) do
     Logger.warning(
       "#{cluster}: #{text}. Until then there is no leader, " <>
-        "and keys and locks are unavailable. " <>
-        "Each voter must be running, connected, and configured with the same `:voters`"
+        "and keys and locks are unavailable. Each voter must be running, " <>
+        "connected, and configured with the same `:voters` or `:expect`"
     )
   end
 

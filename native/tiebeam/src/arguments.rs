@@ -159,9 +159,20 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "NAME@HOST,...")]
     pub(crate) voters: Vec<Names>,
     /// Alternative to --voters: the first N nodes to connect become voters, and other nodes replace
-    /// voters that leave or fail.
-    #[arg(long, value_name = "N", conflicts_with = "voters")]
-    pub(crate) expect: Option<usize>,
+    /// voters that leave or fail. With a range such as 1..3, the Raft group bootstraps at its lower
+    /// end, and grows to its upper end as nodes join.
+    #[arg(long, value_name = "N|MIN..MAX", conflicts_with = "voters")]
+    pub(crate) expect: Option<String>,
+    /// With --expect: this node's failure domain. Voters are spread over the zones.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) zone: Option<String>,
+    /// With --expect: never become a voter.
+    #[arg(long, conflicts_with = "voters")]
+    pub(crate) no_vote: bool,
+    /// Maximum wait for discovery, discovered nodes and --join nodes before bootstrapping a Raft
+    /// group. A limit risks a second group.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) bootstrap_timeout: Option<u32>,
     /// With --expect: how long a voter must be down before it is replaced (default: 60).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) replace_after: Option<u32>,
@@ -170,7 +181,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Run distribution only, without joining a cluster.
-    #[arg(long, conflicts_with_all = ["cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "replace_after", "data_dir"])]
+    #[arg(long, conflicts_with_all = ["cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "replace_after", "data_dir"])]
     pub(crate) no_cluster: bool,
     /// Timing profile for failure detection and elections. Must be the same on all members.
     #[arg(long, value_enum, default_value_t = Profile::Lan)]

@@ -4,10 +4,12 @@
 mod activity_log;
 mod bootstrap;
 mod broken_link;
+mod latency;
 #[cfg(test)]
 mod tests;
 mod unresponsive;
 
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use crate::call_id::CallId;
@@ -26,6 +28,7 @@ use crate::time::Instant;
 use activity_log::{ActivityLog, Mark};
 use bootstrap::{Bootstrap, CHECK_PROBE};
 use broken_link::BrokenLink;
+use latency::Latency;
 use unresponsive::Unresponsive;
 
 pub use bootstrap::Contact;
@@ -53,6 +56,9 @@ pub struct Cluster {
     /// This node's role in the Raft group.
     group: Option<Group>,
     bootstrap: Option<Bootstrap>,
+    /// Whether the driver reports contacts.
+    has_contacts: bool,
+    latency: Latency,
     unresponsive: Unresponsive,
     broken_link: BrokenLink,
     diagnostics: Vec<Diagnostic>,
@@ -95,6 +101,8 @@ impl Cluster {
             ready: Ready::default(),
             departed: Vec::new(),
             bootstrap: None,
+            has_contacts: false,
+            latency: Latency::default(),
             unresponsive: Unresponsive::new(),
             broken_link: BrokenLink::default(),
             diagnostics: Vec::new(),
@@ -103,10 +111,26 @@ impl Cluster {
         })
     }
 
+    /// Applies [`Group::with_policy`]. Has no effect if this node does not run Raft.
+    ///
+    /// # Errors
+    ///
+    /// See [`group::PolicyError`].
+    pub fn with_policy(mut self, policy: group::Policy) -> Result<Self, group::PolicyError> {
+        self.group = self
+            .group
+            .map(|group| group.with_policy(policy))
+            .transpose()?;
+        Ok(self)
+    }
+
     /// Sets the wall-clock time at `now`, in microseconds since the Unix epoch. See
-    /// [`Registry::set_wall_clock`].
+    /// [`Registry::set_wall_clock`] and [`Group::set_wall_clock`].
     pub fn set_wall_clock(&mut self, now: Instant, micros: u64) {
         self.registry.set_wall_clock(now, micros);
+        if let Some(group) = &mut self.group {
+            group.set_wall_clock(now, micros);
+        }
     }
 
     /// Handles an event that occurred at `now`. Call [`Cluster::ready`] for the resulting effects.
@@ -280,6 +304,7 @@ impl Cluster {
             }
             if woke {
                 self.registry.wake(now, &mut self.ready);
+                self.check_latency(now);
             }
         }
         if let Some(group) = &mut self.group {
@@ -290,6 +315,7 @@ impl Cluster {
         }
         if self.phase != Phase::Left {
             self.check_unresponsive(now);
+            self.restart_bootstrap(now);
         }
         self.activity
             .observe(now, &self.ready, mark, &self.membership);
@@ -519,6 +545,8 @@ impl Cluster {
             membership: &self.membership,
             registry: &self.registry,
             group: self.group.as_ref(),
+            bootstrap: self.bootstrap.as_ref(),
+            latency: &self.latency,
         }
     }
 }
@@ -530,6 +558,8 @@ pub struct View<'a> {
     membership: &'a Membership,
     registry: &'a Registry,
     group: Option<&'a Group>,
+    bootstrap: Option<&'a Bootstrap>,
+    latency: &'a Latency,
 }
 
 impl<'a> View<'a> {
@@ -557,6 +587,25 @@ impl<'a> View<'a> {
     /// configured.
     pub fn readiness(&self) -> Option<group::Readiness> {
         self.group.map(Group::readiness)
+    }
+
+    /// Explains to an operator why singletons, locks and writes are unavailable on this node.
+    /// `None` if they are available, or if Raft is not configured.
+    pub fn unavailable_reason(&self) -> Option<String> {
+        let group = self.group?;
+        let cause = self
+            .bootstrap
+            .and_then(Bootstrap::delay)
+            .or_else(|| self.latency.logged.clone().filter(|_| !group.is_stopped()));
+        cause
+            .map(|cause| cause.to_string())
+            .or_else(|| group.unavailable_reason())
+    }
+
+    /// Increases whenever this node discards its replica to join another Raft group. All watches
+    /// have then ended, because revisions of two groups are unrelated.
+    pub fn replica_generation(&self) -> u64 {
+        self.group.map_or(0, Group::replica_generation)
     }
 
     /// This node's session lease. Publish it before performing the effects of [`Cluster::ready`].

@@ -39,7 +39,7 @@ pub enum Diagnostic {
         nodes: Vec<NodeName>,
         /// Whether a discovery has not returned a result.
         discovery: bool,
-        /// Maximum time to wait for each of them.
+        /// Maximum time to wait for them, or [`Duration::MAX`].
         timeout: Duration,
     },
     /// This node stopped waiting, and may bootstrap a Raft group without a reply.
@@ -49,6 +49,26 @@ pub enum Diagnostic {
         nodes: Vec<NodeName>,
         /// Whether a discovery never returned a result.
         discovery: bool,
+    },
+    /// This node does not bootstrap a Raft group by itself, because discovery lists no node at all.
+    BootstrapUnlisted,
+    /// No node with the log of this node's Raft group is left, so it starts over.
+    GroupEnded,
+    /// This node's Raft group has met another, and has stopped its work.
+    #[non_exhaustive]
+    GroupYielded {
+        /// The nodes of the other group.
+        nodes: Vec<NodeName>,
+        /// Whether this node holds keys of the application, and therefore does not join them.
+        has_keys: bool,
+    },
+    /// The voters are too far apart for a leader to keep its lease.
+    #[non_exhaustive]
+    HighLatency {
+        /// The measured round trip to the nearest quorum.
+        round_trip: Duration,
+        /// The longest round trip that the timeouts allow.
+        limit: Duration,
     },
 }
 
@@ -76,6 +96,10 @@ impl Diagnostic {
             Self::DiskRecovered => "disk_recovered",
             Self::BootstrapDelayed { .. } => "bootstrap_delayed",
             Self::BootstrapTimedOut { .. } => "bootstrap_timed_out",
+            Self::BootstrapUnlisted => "bootstrap_unlisted",
+            Self::GroupEnded => "group_ended",
+            Self::GroupYielded { .. } => "group_yielded",
+            Self::HighLatency { .. } => "high_latency",
         }
     }
 
@@ -134,17 +158,58 @@ impl fmt::Display for Diagnostic {
                 nodes,
                 discovery,
                 timeout,
-            } => write!(
+            } => {
+                write!(
+                    f,
+                    "not bootstrapping a Raft group yet, as one may already exist: no reply from \
+                     {}; ",
+                    Awaited(nodes, *discovery)
+                )?;
+                match *timeout {
+                    Duration::MAX => f.write_str(
+                        "check the connection, or remove what is not part of this cluster from the \
+                         seed nodes and from discovery",
+                    ),
+                    timeout => write!(f, "waiting up to {timeout}"),
+                }
+            }
+            Self::BootstrapUnlisted => f.write_str(
+                "not bootstrapping a Raft group yet: discovery lists no node, not even this one, \
+                 so others may exist; check the query, or turn discovery off on a single machine",
+            ),
+            Self::GroupEnded => f.write_str(
+                "no node with the Raft group's log is left, so its keys and children are lost; \
+                 this node now joins or bootstraps another group",
+            ),
+            Self::GroupYielded { nodes, has_keys } => {
+                write!(
+                    f,
+                    "this node's Raft group has yielded to the separately bootstrapped group of \
+                     {}, and has stopped its singletons and children. ",
+                    Awaited(nodes, false)
+                )?;
+                f.write_str(match has_keys {
+                    false => "It holds no keys, so this node joins that group without its children",
+                    true => {
+                        "It holds keys, which this node keeps: export them with \
+                         `tiebeam kv NODE export --local FILE` or \
+                         `Tiebeam.KV.export(cluster, consistency: :local)`, then restart this node \
+                         with an empty data directory"
+                    }
+                })
+            }
+            Self::HighLatency { round_trip, limit } => write!(
                 f,
-                "not bootstrapping a Raft group yet, as one may already exist: no reply from {}; \
-                 waiting up to {timeout}",
-                Awaited(nodes, *discovery)
+                "no leader can keep its lease: the round trip to a quorum is {} ms, and the \
+                 profile allows {} ms; use the wan profile on all nodes, or move the voters closer \
+                 together",
+                round_trip.as_micros() / 1000,
+                limit.as_micros() / 1000
             ),
             Self::BootstrapTimedOut { nodes, discovery } => write!(
                 f,
                 "timed out waiting for {}; this node may now bootstrap a new Raft group. If one \
-                 already exists there, fix the connection and restart this node with an empty \
-                 data directory",
+                 already exists there, fix the connection: one of the two groups then yields",
                 Awaited(nodes, *discovery)
             ),
         }

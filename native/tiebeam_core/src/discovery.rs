@@ -3,14 +3,17 @@
 //! A driver polls a source such as DNS or epmd, and reports the results to [`Candidates`], which
 //! decides which nodes to dial and which have vanished. [`pause`] returns the delay before the next
 //! poll. [`PodNaming`] converts Kubernetes responses to node names, and [`full_names`] expands a
-//! name with the DNS search list.
+//! name with the DNS search list. [`Basename`] selects an application's nodes among those that
+//! epmd lists on a host.
 
 mod backoff;
+mod basename;
 mod candidates;
 mod pods;
 mod search_list;
 
 pub use backoff::pause;
+pub use basename::{Basename, Identified};
 pub use candidates::{Candidates, MAX_CANDIDATES, MISSED_ANSWERS};
 pub use pods::{Json, PodNames, PodNaming, pod_address};
 pub use search_list::full_names;

@@ -66,12 +66,15 @@ pub enum HealthError {
         /// The required minimum.
         required: usize,
     },
-    /// Two Raft groups were bootstrapped separately.
+    /// Two Raft groups were bootstrapped separately, and this node's does not prevail.
     #[error("is connected to a node of a different Raft group; see its log")]
     ForeignGroup,
     /// The node is waiting to bootstrap, and has no peer.
     #[error("cannot find or reach another member; see its log")]
     NoPeers,
+    /// The node has peers, but they have not bootstrapped a Raft group.
+    #[error("is waiting for a Raft group to be bootstrapped")]
+    Bootstrapping,
     /// A leader is required, and none is known.
     #[error("knows of no leader")]
     NoLeader,
@@ -106,15 +109,17 @@ impl Observation {
                 required: min_members,
             });
         }
-        if self.sees_foreign_group {
+        // The Raft group that prevails stays ready.
+        if self.sees_foreign_group && self.readiness != Some(Readiness::Ready) {
             return Err(HealthError::ForeignGroup);
         }
         match self.readiness {
             // The first node must be ready before the others can discover it.
             Some(Readiness::Alone) => Ok(()),
             Some(Readiness::Founding) if self.alive == 1 => Err(HealthError::NoPeers),
+            Some(Readiness::Founding) => Err(HealthError::Bootstrapping),
             _ if require_leader && !self.has_leader => Err(HealthError::NoLeader),
-            Some(Readiness::Founding | Readiness::Joining) => Err(HealthError::Joining),
+            Some(Readiness::Joining) => Err(HealthError::Joining),
             Some(Readiness::Ready) | None => Ok(()),
         }
     }
@@ -166,7 +171,16 @@ mod tests {
     fn healthy_node_is_not_ready_until_it_has_joined() {
         for (node, error) in [
             (voter(|node| node.is_member = false), NotMember),
-            (voter(|node| node.sees_foreign_group = true), ForeignGroup),
+            (
+                voter(|node| {
+                    (node.sees_foreign_group, node.readiness) = (true, Some(Readiness::Joining))
+                }),
+                ForeignGroup,
+            ),
+            (
+                voter(|node| node.readiness = Some(Readiness::Founding)),
+                Bootstrapping,
+            ),
             (
                 voter(|node| node.readiness = Some(Readiness::Joining)),
                 Joining,

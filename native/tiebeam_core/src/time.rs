@@ -49,6 +49,9 @@ impl Add<Duration> for Instant {
 }
 
 impl Duration {
+    /// The longest duration, for a timeout that never expires.
+    pub const MAX: Self = Self(u64::MAX);
+
     /// The zero duration.
     pub const ZERO: Self = Self(0);
 

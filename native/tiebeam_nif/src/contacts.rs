@@ -9,6 +9,7 @@ use crate::{Member, with};
 enum ContactTerm {
     Searching(bool),
     Found(String),
+    Listed(Vec<String>),
     NotRunning(String),
 }
 
@@ -20,6 +21,10 @@ fn contacts(member: ResourceArc<Member>, now: u64, terms: Vec<ContactTerm>) -> N
     let reports = terms.into_iter().filter_map(|contact| match contact {
         ContactTerm::Searching(searching) => Some(Contact::Searching(searching)),
         ContactTerm::Found(node) => NodeName::parse(&node).ok().map(Contact::Found),
+        ContactTerm::Listed(nodes) => {
+            let valid = nodes.iter().filter_map(|node| NodeName::parse(node).ok());
+            Some(Contact::Listed(valid.collect()))
+        }
         ContactTerm::NotRunning(node) => NodeName::parse(&node).ok().map(Contact::NotRunning),
     });
     with(&member, |cluster| {

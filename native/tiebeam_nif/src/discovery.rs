@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustler::{Atom, Error, NifResult, ResourceArc, Term};
-use tiebeam_core::discovery::{self, Candidates, Json, PodNames, PodNaming};
+use tiebeam_core::discovery::{self, Basename, Candidates, Json, PodNames, PodNaming};
 use tiebeam_core::{Duration, Instant};
 
 mod atoms {
@@ -55,6 +55,17 @@ fn discovery_dials(
     discovered
         .candidates()
         .next_dials(now, capacity, is_connected)
+}
+
+/// `discovery_identify(basename, own, registered) :: {nodes, unknown} | nil`
+#[rustler::nif(schedule = "DirtyCpu")]
+fn discovery_identify(
+    basename: &str,
+    own: Option<&str>,
+    registered: Vec<String>,
+) -> Option<(Vec<String>, Vec<String>)> {
+    let identified = Basename::parse(basename, own)?.identify(registered);
+    Some((identified.nodes, identified.unknown))
 }
 
 /// `discovery_reached(discovered, name) :: :ok`

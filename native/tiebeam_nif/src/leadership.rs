@@ -6,9 +6,9 @@ use std::sync::{Mutex, PoisonError};
 use rustler::types::tuple::get_tuple;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifMap, NifResult, ResourceArc, Term};
 use tiebeam_core::leadership::group::{
-    Answer, ClaimEvent, Command, Condition, Config, Disk, Fence, Holding, Missing, Read, Readiness,
-    Report, Request, RequestOptions, Retention, Row, SessionLease, Standing, Stopped, Stored,
-    Timing, Upkeep, Voters,
+    Answer, ClaimEvent, Command, Condition, Config, Disk, Fence, Holding, Missing, Policy, Read,
+    Readiness, Report, Request, RequestOptions, Retention, Row, SessionLease, Standing, Stopped,
+    Stored, Timing, Upkeep, Voters,
 };
 use tiebeam_core::leadership::machine::{self, Expect, Kind, Limit, WatchId};
 use tiebeam_core::leadership::{MemberId, PersistToken};
@@ -32,7 +32,7 @@ mod atoms {
         refused, stopped, sessions, outstanding, store, claims, not_founded, no_replica,
         // Reports.
         row, deleted, claimed, freed, led, lease, lost, watched, foreign, old_copy, fault, disk, left,
-        condition, ok, none, session_lease, disk_stalled,
+        condition, ok, none, session_lease, disk_stalled, replica_replaced,
         readiness, founding, alone, joining, ready,
     }
 }
@@ -42,6 +42,11 @@ mod atoms {
 pub(crate) struct RaftSettings<'a> {
     /// A list of nodes, or the expected count.
     voters: Term<'a>,
+    max_voters: Option<usize>,
+    zone: Option<String>,
+    voter: bool,
+    /// Milliseconds; `nil` means no limit.
+    bootstrap_timeout: Option<u64>,
     profile: Atom,
     /// Milliseconds; `nil` means the profile's value.
     session_ttl: Option<u64>,
@@ -61,6 +66,15 @@ impl RaftSettings<'_> {
         }
     }
 
+    pub(crate) fn policy(&self) -> Policy {
+        let mut policy = Policy::default();
+        policy.max_voters = self.max_voters;
+        policy.zone.clone_from(&self.zone);
+        policy.declines_vote = !self.voter;
+        policy.bootstrap_timeout = self.bootstrap_timeout.map(Duration::from_millis);
+        policy
+    }
+
     pub(crate) fn into_config(
         self,
         name: impl Fn(Atom) -> Result<NodeName, String>,
@@ -76,6 +90,8 @@ impl RaftSettings<'_> {
         };
         let mut timing = if self.profile == atoms::wan() {
             Timing::WAN
+        } else if self.profile == atoms::fast() {
+            Timing::FAST
         } else {
             Timing::LAN
         };
@@ -408,6 +424,11 @@ pub(crate) fn session_lease(env: Env<'_>, lease: SessionLease) -> Term<'_> {
 /// `{:leadership, {:disk_stalled, boolean}}`
 pub(crate) fn disk_stalled(env: Env<'_>, stalled: bool) -> Term<'_> {
     (atoms::leadership(), (atoms::disk_stalled(), stalled)).encode(env)
+}
+
+/// `{:leadership, :replica_replaced}`
+pub(crate) fn replica_replaced(env: Env<'_>) -> Term<'_> {
+    (atoms::leadership(), atoms::replica_replaced()).encode(env)
 }
 
 /// `{:leadership, {:suspended | :resumed, pid, kind, name, token}}`

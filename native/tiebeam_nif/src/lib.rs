@@ -32,7 +32,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustler::schedule::consume_timeslice;
-use rustler::{Atom, Env, NifResult, ResourceArc, Term};
+use rustler::{Atom, Encoder, Env, NifResult, ResourceArc, Term};
 use tiebeam_core::{Cluster, Command, Event};
 
 use requested::Requested;
@@ -50,8 +50,11 @@ impl rustler::Resource for Member {}
 /// `new(settings) :: {:ok, cluster} | {:error, message}`
 #[rustler::nif(schedule = "DirtyCpu")]
 fn new(env: Env<'_>, settings: Settings<'_>) -> Result<ResourceArc<Member>, String> {
-    let config = settings.into_config(env)?;
-    let cluster = Cluster::new(config).map_err(|error| error.to_string())?;
+    let policy = settings.policy();
+    let cluster = Cluster::new(settings.into_config(env)?).map_err(|error| error.to_string())?;
+    let cluster = cluster
+        .with_policy(policy)
+        .map_err(|error| error.to_string())?;
     Ok(ResourceArc::new(Member(Mutex::new(Some(cluster)))))
 }
 
@@ -179,10 +182,14 @@ fn room(member: ResourceArc<Member>) -> NifResult<usize> {
 
 /// `health(cluster) :: Tiebeam.health()`
 #[rustler::nif]
-fn health<'a>(env: Env<'a>, member: ResourceArc<Member>) -> NifResult<HealthMap<'a>> {
+fn health<'a>(env: Env<'a>, member: ResourceArc<Member>) -> NifResult<Term<'a>> {
     with(&member, |cluster| {
         let view = cluster.view();
-        HealthMap::new(env, view.health(), view.group().as_ref())
+        let health = HealthMap::new(env, view.health(), view.group().as_ref())?.encode(env);
+        match view.unavailable_reason() {
+            Some(reason) => health.map_put(Atom::from_str(env, "reason")?, reason),
+            None => Ok(health),
+        }
     })
 }
 

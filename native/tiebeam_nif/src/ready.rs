@@ -21,6 +21,7 @@ mod atoms {
 pub(crate) struct Published {
     lease: SessionLease,
     disk_stalled: bool,
+    replica_generation: u64,
 }
 
 impl Published {
@@ -29,6 +30,7 @@ impl Published {
         Self {
             lease: view.session_lease(),
             disk_stalled: view.is_disk_stalled(),
+            replica_generation: view.replica_generation(),
         }
     }
 }
@@ -47,6 +49,9 @@ pub(crate) fn drain<'a>(
     }
     if after.disk_stalled != before.disk_stalled {
         list.push(leadership::disk_stalled(env, after.disk_stalled));
+    }
+    if after.replica_generation != before.replica_generation {
+        list.push(leadership::replica_replaced(env));
     }
     for event in cluster.claim_events() {
         list.push(leadership::claim_event(env, &event)?);

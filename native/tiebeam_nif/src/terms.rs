@@ -3,7 +3,7 @@
 
 use rustler::{Atom, Binary, Encoder, Env, Error, NewBinary, NifMap, NifResult, NifStruct, Term};
 use tiebeam_core::leadership::PersistToken;
-use tiebeam_core::leadership::group::Condition;
+use tiebeam_core::leadership::group::{Condition, Policy};
 use tiebeam_core::registry::Limits;
 use tiebeam_core::{
     Answer, CallId, Command, Config, Contest, Duration, Event, Health, Kind, Member, Metrics,
@@ -112,6 +112,12 @@ impl From<Times> for Timing {
 }
 
 impl Settings<'_> {
+    pub(crate) fn policy(&self) -> Policy {
+        self.leadership
+            .as_ref()
+            .map_or_else(Policy::default, leadership::RaftSettings::policy)
+    }
+
     pub(crate) fn into_config(self, env: Env<'_>) -> Result<Config, String> {
         let name = |atom: Atom| {
             let text = atom::text(atom.to_term(env)).map_err(|_| "not an atom".to_owned())?;

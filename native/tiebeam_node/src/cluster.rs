@@ -21,7 +21,7 @@
 //! | request | reply |
 //! |---|---|
 //! | `:members` | `[%Tiebeam.Member{}]` |
-//! | `:health` | `%{multiplier: 1, stalls: 0, minority: false, group: :ok}`; for `group` see `t:Tiebeam.health/0` |
+//! | `:health` | `%{multiplier: 1, stalls: 0, minority: false, group: :ok}`; for `group` and the optional `reason` see `t:Tiebeam.health/0` |
 //! | `:metrics` | `%{sent: 12, received: 11, ...}`, the fields of [`Metrics`](tiebeam_core::Metrics) |
 //! | `{:subscribe, pid}` | `:ok`, and from then on `{:tiebeam, cluster, event}` to `pid`, where `cluster` is the cluster identity as a string; `{:error, {:too_many_subscribers, limit}}`; `{:error, :noconnection}` if `pid` is on a disconnected node |
 //! | `{:unsubscribe, pid}` | `:ok` |
@@ -213,6 +213,7 @@ impl Node {
             data_dir,
             leadership: pace,
             replace_after,
+            policy,
         } = config;
         #[cfg(not(feature = "store"))]
         let data_dir: Option<std::convert::Infallible> = None;
@@ -258,7 +259,7 @@ impl Node {
             timing: pace,
             stored,
         });
-        let mut core = Cluster::new(Config {
+        let core = Cluster::new(Config {
             // Pids are sequential, so a later server on this node has a higher incarnation.
             incarnation: u64::from(process.pid().serial) << 32 | u64::from(process.pid().id),
             cluster,
@@ -273,6 +274,7 @@ impl Node {
             ..Config::new(own, self.creation(), Kind::Rust)
         })
         .map_err(ClusterError::Config)?;
+        let mut core = core.with_policy(policy).map_err(ClusterError::Policy)?;
 
         let (members, watched) = watch::channel(Arc::from([]));
         let status = SharedStatus::new(CoreStatus::from_core(&core));

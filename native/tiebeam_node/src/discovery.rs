@@ -32,6 +32,7 @@ mod epmd_hosts;
 mod erlang_hosts;
 #[cfg(feature = "discovery")]
 mod gossip;
+mod identify;
 #[cfg(feature = "discovery")]
 mod kubernetes;
 #[cfg(feature = "kubernetes")]
@@ -108,14 +109,22 @@ pub trait Discovery: Send + 'static {
         Duration::from_secs(5)
     }
 
+    /// Whether the results use the basename of the local node for want of a configured one. The
+    /// application's nodes on those hosts are then looked up in epmd.
+    #[doc(hidden)]
+    fn guesses_basename(&self) -> bool {
+        false
+    }
+
     /// Looks up the current candidate peers of `node`.
     ///
     /// The lookup may take any amount of time, and is never run concurrently. Invalid names and the
     /// name of `node` itself are skipped. A panic counts as an error.
     ///
-    /// If there are no nodes yet, return an empty result. Before the first result and after an
-    /// error, a node configured with voters cannot assume that it is the first node, and is not
-    /// ready ([`ClusterHandle::readiness`](crate::ClusterHandle::readiness)).
+    /// If there are no nodes yet, return an empty result. Include `node` if the source lists it: a
+    /// node that would bootstrap alone waits while the result is empty. Before the first result and
+    /// after an error, a node configured with voters cannot assume that it is the first node, and
+    /// is not ready ([`ClusterHandle::readiness`](crate::ClusterHandle::readiness)).
     ///
     /// # Cancel safety
     /// The future is dropped when discovery stops, and `find` is not called again.

@@ -108,7 +108,15 @@ async fn health(State(endpoints): State<Endpoints>) -> impl IntoResponse {
 }
 
 async fn ready(State(endpoints): State<Endpoints>) -> impl IntoResponse {
-    check_response(endpoints.check_ready())
+    let (status, headers, mut body) = check_response(endpoints.check_ready());
+    if let Some(reason) = endpoints
+        .cluster
+        .as_ref()
+        .and_then(ClusterHandle::unavailable_reason)
+    {
+        body += &format!("singletons cannot run: {reason}\n");
+    }
+    (status, headers, body)
 }
 
 async fn metrics(State(endpoints): State<Endpoints>) -> impl IntoResponse {
@@ -119,7 +127,9 @@ async fn metrics(State(endpoints): State<Endpoints>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], text)
 }
 
-fn check_response(result: Result<(), HealthError>) -> impl IntoResponse {
+fn check_response(
+    result: Result<(), HealthError>,
+) -> (StatusCode, [(header::HeaderName, &'static str); 1], String) {
     let (status, body) = match result {
         Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
         Err(error) => (

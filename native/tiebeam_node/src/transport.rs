@@ -41,7 +41,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-pub(crate) use contacts::{Contacts, DiscoveryPending, Outcome};
+pub(crate) use contacts::{Contacts, DiscoveryPending, Listing, Outcome};
 pub use error::{ConnectError, StartError};
 pub use messages::HandshakeFailure;
 pub(crate) use tiebeam_wire::slot::ConnectionId;
@@ -271,6 +271,17 @@ impl Transport {
     /// Marks discovery as incomplete until the returned guard is dropped.
     pub(crate) fn discovery_pending(&self) -> DiscoveryPending {
         DiscoveryPending::new(&self.inner.contacts)
+    }
+
+    /// Returns the place for the results of a polled discovery.
+    pub(crate) fn listing(&self) -> Listing {
+        Listing::new(&self.inner.contacts)
+    }
+
+    /// Whether the port of `peer` is looked up in its host's epmd.
+    pub(crate) fn uses_epmd(&self, peer: &str) -> bool {
+        let config = &self.inner.config;
+        config.common_port.is_none() && !config.addresses.contains_key(peer)
     }
 
     /// Subscribes to the status of discovery, and of the peers that this node keeps connected.

@@ -64,6 +64,17 @@ defmodule Tiebeam.Discovery.ClusterTest do
     assert Beam.on(plain, Node, :list, []) == []
   end
 
+  test "DNS discovery finds other releases, and no other application" do
+    dns = start_supervised!(DnsServer)
+    DnsServer.set(dns, "app.internal", a: {127, 0, 0, 1})
+    name = &:"shop#{System.pid()}-#{&1}@127.0.0.1"
+    jobs = Beam.start_peer(name.("jobs"))
+    old = BeamMember.start(name.("01HZX3AB"), [])
+    discovery = [{DNS, query: "app.internal", nameservers: [DnsServer.address(dns)]}]
+    all_alive([old, BeamMember.start(name.("01J0B7CD"), discovery: discovery)])
+    assert Beam.on(jobs, Node, :list, []) == []
+  end
+
   test "DNS discovery finds a late node" do
     dns = start_supervised!(DnsServer)
     DnsServer.set(dns, "app.internal", [])

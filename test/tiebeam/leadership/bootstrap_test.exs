@@ -70,18 +70,29 @@ defmodule Tiebeam.Leadership.BootstrapTest do
   end
 
   @tag :full
-  test "a foreign Raft group blocks readiness" do
+  test "a Raft group without keys joins the one that it meets" do
     [first, second] = for _ <- 1..2, do: start(:beam, :join, [])
-    {:ok, _revision} = call(first, KV, :put, [@cluster, "key", "kept"])
+    eventually(fn -> bootstrapped?(first) end)
+    {:ok, _revision} = call(second, KV, :put, [@cluster, "key", "kept"])
     true = call(first, Node, :connect, [second.node])
 
-    for node <- [first, second] do
-      eventually(fn ->
-        match?({503, _, "these nodes are in a different Raft group" <> _}, ready(node))
-      end)
-    end
+    eventually(fn -> match?({:ok, "kept", _}, call(first, KV, :get, [@cluster, "key"])) end)
+    eventually(fn -> bootstrapped?(first) and bootstrapped?(second) end)
+  end
 
-    Tiebeam.Test.stop_node(second)
-    eventually(fn -> match?({200, _, _}, ready(first)) end)
+  @tag :full
+  test "a Raft group that yields keeps its keys for export" do
+    nodes = for _ <- 1..2, do: start(:beam, :join, [])
+    for node <- nodes, do: {:ok, _} = call(node, KV, :put, [@cluster, "key", node.node])
+    true = call(hd(nodes), Node, :connect, [List.last(nodes).node])
+
+    yielded? = &(inspect(ready(&1)) =~ "export")
+    yielded = eventually(fn -> Enum.find(nodes, yielded?) end)
+    [other] = nodes -- [yielded]
+    eventually(fn -> bootstrapped?(other) end)
+    assert {503, _, _} = ready(yielded)
+    assert {:error, _reason} = call(yielded, KV, :put, [@cluster, "key", :new, [timeout: 500]])
+    assert {:ok, backup} = call(yielded, KV, :export, [@cluster, [consistency: :local]])
+    assert IO.iodata_to_binary(backup) =~ "#{yielded.node}"
   end
 end

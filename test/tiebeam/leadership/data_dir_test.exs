@@ -2,7 +2,7 @@
 defmodule Tiebeam.Leadership.DataDirTest do
   use Support.NodeCase
 
-  alias Support.{BeamMember, Beam, Net, OsProcess, RustMember, RustPeer, Target}
+  alias Support.{BeamMember, Beam, Net, OsProcess, RustMember, Target}
   alias Tiebeam.KV
 
   @cluster BeamMember.cluster()
@@ -38,25 +38,10 @@ defmodule Tiebeam.Leadership.DataDirTest do
   defp reads(member, key, value),
     do: eventually(fn -> match?({:ok, ^value, _revision}, get(member, key)) end, @deadline)
 
-  # Returns the error from starting a node with this directory.
-  defp refused(:beam, name, voters, directory) do
-    node = BeamMember.start_node(name)
-    options = [join: voters, voters: voters, data_dir: directory]
-    {:error, reason} = BeamMember.start_tiebeam(node, options)
-    inspect(reason)
-  end
+  defp refused?(%{kind: :rust} = member), do: logged?(member, "data directory is a copy")
 
-  defp refused(:rust, name, voters, directory) do
-    others = Enum.flat_map(voters, &["--join", to_string(&1)])
-    identity = ["--name", to_string(name), "--cookie", Net.cookie(), "--epmd", "client"]
-    arguments = ["node"] ++ identity ++ others ++ arguments(voters, directory)
-
-    process =
-      start_supervised!({OsProcess, {RustPeer.program(), arguments, label: "tiebeam #{name}"}})
-
-    assert OsProcess.await_exit(process) != 0
-    OsProcess.output(process)
-  end
+  defp refused?(member),
+    do: match?(%{group: {:stopped, _why}}, Beam.on(member, Tiebeam, :health, [@cluster]))
 
   # Returns whether a node's log contains `text`. Always true if the log cannot be read.
   defp logged?(%{kind: :rust, process: process}, text), do: OsProcess.output(process) =~ text
@@ -87,25 +72,24 @@ defmodule Tiebeam.Leadership.DataDirTest do
     end
 
     @tag :full
-    test "a #{kind} node rejects another node's directory", %{directory: directory} do
+    test "a #{kind} node may be renamed, but not copied", %{directory: directory} do
       voters = for prefix <- ["a", "b", "c"], do: Net.name(prefix)
-
-      [a, b, _c] =
-        for name <- voters,
-            do: start(unquote(kind), name, voters, Path.join(directory, "#{name}"))
-
+      of = &Path.join(directory, "#{&1}")
+      [a, b, c] = for name <- voters, do: start(unquote(kind), name, voters, of.(name))
       written(a, "k", "before")
+      reads(b, "k", "before")
+      reads(c, "k", "before")
+
+      File.cp_r!(of.(b.node), of.("copy"))
+      copy = start(unquote(kind), Net.name("d"), voters, of.("copy"))
+      eventually(fn -> refused?(copy) end)
+      kill(copy)
+
       kill(b)
-      [original, copy] = for name <- [b.node, "copy"], do: Path.join(directory, "#{name}")
-      File.cp_r!(original, copy)
-      reason = refused(unquote(kind), Net.name("d"), voters, copy)
-
-      assert reason =~ "belongs to #{b.node}" and
-               reason =~ "give this node its own data directory"
-
       written(a, "k", "meanwhile")
-      # The original also works if the copy was started first.
-      b = start(unquote(kind), b.node, voters, original)
+      b = start(unquote(kind), Net.name("e"), voters, of.(b.node))
+      # The quorum now needs the vote of the renamed node.
+      kill(c)
       reads(b, "k", "meanwhile")
       written(b, "k", "after")
       reads(a, "k", "after")

@@ -219,7 +219,9 @@ defmodule Tiebeam.Plug.HealthTest do
     end)
 
     on.(:ets, :insert, [ByEpmd, {:readiness, :alone}])
-    assert {200, _type, "ok\n"} = on.(Health, :answer, [Health.init(cluster: ByEpmd), ["ready"]])
+
+    assert {200, _type, "ok\nsingletons cannot run: " <> _reason} =
+             on.(Health, :answer, [Health.init(cluster: ByEpmd), ["ready"]])
   end
 
   @tag skip: Net.skip_without_loopback_range()
@@ -238,7 +240,9 @@ defmodule Tiebeam.Plug.HealthTest do
 
     Beam.on(first, :ets, :insert, [cluster, {:readiness, :alone}])
     ready = [Health.init(cluster: cluster), ["ready"]]
-    assert {200, _type, "ok\n"} = Beam.on(first, Health, :answer, ready)
+
+    assert {200, _type, "ok\nsingletons cannot run: " <> _reason} =
+             Beam.on(first, Health, :answer, ready)
   end
 
   test "a cluster opening its store is not ready" do

@@ -62,7 +62,14 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
                 config = config.voters(voters);
             }
             if let Some(voters) = arguments.expect {
-                config = config.expect(voters);
+                let invalid =
+                    |reason| Failure::usage(format!("invalid --expect {voters}: {reason}"));
+                config = config.parse_expect(&voters).map_err(invalid)?;
+            }
+            config.policy.zone = arguments.zone;
+            config = config.voter(!arguments.no_vote);
+            if let Some(timeout) = arguments.bootstrap_timeout {
+                config = config.bootstrap_timeout(seconds(timeout));
             }
             if let Some(time) = arguments.replace_after {
                 config = config.replace_after(seconds(time));
@@ -140,9 +147,10 @@ fn peers(own: &NodeName, join: &[String]) -> Result<Vec<String>, Failure> {
 /// Converts a cluster startup error. Invalid settings are usage errors.
 fn no_member(error: ClusterError) -> Failure {
     match error {
-        ClusterError::Name(_) | ClusterError::Config(_) | ClusterError::NothingToKeep => {
-            Failure::usage(error)
-        }
+        ClusterError::Name(_)
+        | ClusterError::Config(_)
+        | ClusterError::Policy(_)
+        | ClusterError::NothingToKeep => Failure::usage(error),
         error => error.into(),
     }
 }

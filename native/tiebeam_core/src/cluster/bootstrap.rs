@@ -7,7 +7,11 @@
 //!   bootstrapping one without this node, the wait lasts until that group exists;
 //! - replies to the hello and to a ping but announces nothing, so it does not run Raft;
 //! - is known not to run, or not to run Tiebeam; or
-//! - stays silent for [`TIMEOUT`].
+//! - stays silent for [`TIMEOUT`]. There is no such timeout for a node that discovery still lists,
+//!   nor, with a voter range, for a seed or for discovery itself.
+//!
+//! A node that would bootstrap by itself also waits while discovery lists nobody. A source that
+//! does not know of this node may not know of the others either.
 //!
 //! While a node waits for a seed or a discovered node, it says so in its announcements and its
 //! peers wait too. It is therefore enough that one of the new nodes knows the running cluster.
@@ -56,8 +60,11 @@ const PROBE_DELAY: Duration = Duration::from_millis(400);
 pub enum Contact {
     /// Whether discovery has yet to return a result, so unknown nodes may exist.
     Searching(bool),
-    /// Discovery found this node.
+    /// Discovery found this node at some time.
     Found(NodeName),
+    /// All nodes that the polled discoveries list now, including this one, and any Erlang node at a
+    /// listed address that may belong to the cluster. Replaces the previous list.
+    Listed(Vec<NodeName>),
     /// The node does not run: its host refuses the connection, its name is not registered with
     /// epmd, or its host name does not exist. A timeout proves nothing and must not be reported.
     NotRunning(NodeName),
@@ -72,6 +79,10 @@ pub(super) struct Bootstrap {
     search: Option<Wait>,
     /// At most [`MAX_PEERS`] discovered nodes.
     discovered: BTreeSet<NodeName>,
+    /// At most [`MAX_PEERS`] nodes of the latest [`Contact::Listed`].
+    listed: Option<BTreeSet<NodeName>>,
+    /// The wait for discovery to list any node.
+    unlisted: Option<Wait>,
     /// At most [`MAX_PEERS`] nodes that do not run Tiebeam, until their next connection.
     not_running: BTreeSet<NodeName>,
     waits: BTreeMap<NodeName, Wait>,
@@ -85,6 +96,7 @@ pub(super) struct Bootstrap {
 #[derive(Debug, Clone, Copy)]
 struct Wait {
     since: Instant,
+    timeout: Duration,
     /// When the node replied, if only its announcement is still missing.
     introduced: Option<Instant>,
     logged: Progress,
@@ -101,6 +113,7 @@ impl Wait {
     const fn new(since: Instant) -> Self {
         Self {
             since,
+            timeout: TIMEOUT,
             introduced: None,
             logged: Progress::Recent,
         }
@@ -110,20 +123,21 @@ impl Wait {
     fn expires_at(&self) -> Instant {
         match self.introduced {
             Some(at) => at + ANNOUNCE_TIMEOUT,
-            None => self.since + TIMEOUT,
+            None => self.since + self.timeout,
         }
     }
 
     fn deadline(&self, now: Instant) -> Option<Instant> {
         let times = [self.since + LOG_AFTER, self.expires_at()];
-        times.into_iter().filter(|at| *at > now).min()
+        let is_pending = |at: &Instant| *at > now && at.as_micros() < u64::MAX;
+        times.into_iter().filter(is_pending).min()
     }
 
     /// Returns the progress of the wait if it has to be logged.
     fn poll_progress(&mut self, now: Instant) -> Option<Progress> {
         let progress = match now.since(self.since) {
             _ if self.introduced.is_some() => return None,
-            waited if waited >= TIMEOUT => Progress::TimedOut,
+            waited if waited >= self.timeout => Progress::TimedOut,
             waited if waited >= LOG_AFTER => Progress::Delayed,
             _ => Progress::Recent,
         };
@@ -148,7 +162,37 @@ impl Bootstrap {
 
     /// Whether `node` is a seed or was discovered.
     fn is_configured(&self, node: &NodeName, membership: &Membership) -> bool {
-        self.discovered.contains(node) || membership.is_seed(node)
+        self.discovered.contains(node) || self.is_listed(node) || membership.is_seed(node)
+    }
+
+    fn is_listed(&self, node: &NodeName) -> bool {
+        self.listed
+            .as_ref()
+            .is_some_and(|listed| listed.contains(node))
+    }
+
+    /// What has been delaying the bootstrap for long enough to be logged.
+    pub(super) fn delay(&self) -> Option<Diagnostic> {
+        let is_delayed =
+            |wait: &&Wait| wait.logged == Progress::Delayed && wait.introduced.is_none();
+        let search = self.search.as_ref().filter(is_delayed);
+        let waits = || self.waits.iter().filter(|(_, wait)| is_delayed(wait));
+        let timeouts = waits()
+            .map(|(_, wait)| wait)
+            .chain(search)
+            .map(|wait| wait.timeout);
+        match timeouts.max() {
+            Some(timeout) => Some(Diagnostic::BootstrapDelayed {
+                nodes: waits().map(|(node, _)| node.clone()).collect(),
+                discovery: search.is_some(),
+                timeout,
+            }),
+            None => self
+                .unlisted
+                .as_ref()
+                .filter(is_delayed)
+                .map(|_| Diagnostic::BootstrapUnlisted),
+        }
     }
 
     /// Schedules a check at `at`, unless one is due sooner.
@@ -162,21 +206,21 @@ impl Bootstrap {
             .search
             .as_mut()
             .and_then(|wait| wait.poll_progress(now));
-        let (mut delayed, mut timed_out) = (Vec::new(), Vec::new());
+        let unlisted = self
+            .unlisted
+            .as_mut()
+            .and_then(|wait| wait.poll_progress(now));
+        let mut is_delayed = [search, unlisted].contains(&Some(Progress::Delayed));
+        let mut timed_out = Vec::new();
         for (node, wait) in &mut self.waits {
             match wait.poll_progress(now) {
-                Some(Progress::Delayed) => delayed.push(node.clone()),
+                Some(Progress::Delayed) => is_delayed = true,
                 Some(Progress::TimedOut) => timed_out.push(node.clone()),
                 Some(Progress::Recent) | None => {}
             }
         }
-        let discovery = search == Some(Progress::Delayed);
-        let delayed = (discovery || !delayed.is_empty()).then_some(Diagnostic::BootstrapDelayed {
-            nodes: delayed,
-            discovery,
-            timeout: TIMEOUT,
-        });
-        let discovery = search == Some(Progress::TimedOut);
+        let delayed = is_delayed.then(|| self.delay()).flatten();
+        let discovery = [search, unlisted].contains(&Some(Progress::TimedOut));
         let timed_out =
             (discovery || !timed_out.is_empty()).then_some(Diagnostic::BootstrapTimedOut {
                 nodes: timed_out,
@@ -199,10 +243,12 @@ impl Cluster {
     /// The first call enables that protection and must precede the first event: pass
     /// [`Contact::Searching`], and report existing connections before the first [`Event::Woke`].
     /// From then on the driver must report [`Contact::NotRunning`] for seeds and discovered nodes,
-    /// or an absent one delays the bootstrap by 30 seconds. Calls have no effect once this node is
-    /// in a group, or if it does not run Raft.
+    /// or an absent one delays the bootstrap by 30 seconds. Calls have no effect while this node is
+    /// in a group, or if it does not run Raft. If it leaves a group that has ended, it
+    /// [wants contacts](Cluster::wants_contacts) again, and the driver must repeat its reports.
     pub fn contact(&mut self, now: Instant, contact: Contact) {
         if self.phase == Phase::New && self.group.is_some() {
+            self.has_contacts = true;
             self.bootstrap.get_or_insert_default();
         }
         let Some(bootstrap) = &mut self.bootstrap else {
@@ -213,6 +259,9 @@ impl Cluster {
             Contact::Searching(false) => bootstrap.search = None,
             Contact::Found(node) if node == self.membership.me().node => {}
             Contact::Found(node) => insert(&mut bootstrap.discovered, node),
+            Contact::Listed(nodes) => {
+                bootstrap.listed = Some(nodes.into_iter().take(MAX_PEERS).collect())
+            }
             // The failed attempt may be older than a connection.
             Contact::NotRunning(node) if self.membership.is_connected(&node) => {}
             Contact::NotRunning(node) => insert(&mut bootstrap.not_running, node),
@@ -227,6 +276,21 @@ impl Cluster {
     /// Whether [`Cluster::contact`] still has an effect.
     pub const fn wants_contacts(&self) -> bool {
         self.bootstrap.is_some()
+    }
+
+    /// Waits for contacts again, if this node has left a Raft group that has ended.
+    pub(super) fn restart_bootstrap(&mut self, now: Instant) {
+        if self.has_contacts
+            && self.bootstrap.is_none()
+            && self.group.as_ref().is_some_and(Group::may_bootstrap)
+        {
+            self.bootstrap = Some(Bootstrap {
+                started: true,
+                search: Some(Wait::new(now)),
+                deadline: Some(now),
+                ..Bootstrap::default()
+            });
+        }
     }
 
     /// Defers the check that follows `event`, or returns `false` if it must run now. Lifting a hold
@@ -255,6 +319,8 @@ impl Cluster {
             return;
         };
         if !group.may_bootstrap() {
+            // The hold applies if this node ever starts over.
+            group.hold_bootstrap(now, Hold::All);
             self.bootstrap = None;
             return;
         }
@@ -262,11 +328,30 @@ impl Cluster {
         for node in &bootstrap.discovered {
             nodes.entry(node).or_insert(Reach::Unconnected);
         }
+        // A listed node may have restarted since it left or was declared dead.
+        for node in bootstrap.listed.iter().flatten() {
+            if *node != self.membership.me().node && !self.membership.is_connected(node) {
+                nodes.insert(node, Reach::Unconnected);
+            }
+        }
         let many = nodes.len() > FEW_PEERS;
+        let patience = group.patience();
+        let is_unlisted =
+            patience.is_alone && bootstrap.listed.as_ref().is_some_and(BTreeSet::is_empty);
+        bootstrap.unlisted = is_unlisted.then(|| bootstrap.unlisted.unwrap_or(Wait::new(now)));
+        for wait in bootstrap.search.iter_mut().chain(&mut bootstrap.unlisted) {
+            wait.timeout = patience.configured.unwrap_or(TIMEOUT);
+        }
         let searching = bootstrap.search.is_some_and(|wait| now < wait.expires_at());
         let mut hold = match (searching, bootstrap.started) {
             (true, _) => Hold::All,
             (false, false) => Hold::Local,
+            _ if bootstrap
+                .unlisted
+                .is_some_and(|wait| now < wait.expires_at()) =>
+            {
+                Hold::Unlisted
+            }
             (false, true) => Hold::None,
         };
         let (mut waits, mut silent, mut unacked) = (BTreeMap::new(), Vec::new(), Vec::new());
@@ -280,6 +365,12 @@ impl Cluster {
             let mut wait = bootstrap.waits.remove(node).unwrap_or(Wait::new(now));
             wait.introduced =
                 (missing == Missing::Announcement).then(|| wait.introduced.unwrap_or(now));
+            let timeout = match missing {
+                Missing::Reply if bootstrap.is_listed(node) => patience.listed,
+                Missing::Reply if self.membership.is_seed(node) => patience.configured,
+                _ => None,
+            };
+            wait.timeout = timeout.unwrap_or(TIMEOUT);
             if now < wait.expires_at() {
                 let shared = configured && missing != Missing::Contacts;
                 hold = hold.max(if shared { Hold::All } else { Hold::Local });
@@ -306,7 +397,11 @@ impl Cluster {
             self.ready.tasks.extend(checks);
         }
         let next_check = (!silent.is_empty()).then_some(bootstrap.next_check);
-        let waits = bootstrap.waits.values().chain(&bootstrap.search);
+        let waits = bootstrap
+            .waits
+            .values()
+            .chain(&bootstrap.search)
+            .chain(&bootstrap.unlisted);
         let deadlines = waits.filter_map(|wait| wait.deadline(now));
         let start = (!bootstrap.started).then_some(now);
         bootstrap.deadline = deadlines

@@ -38,6 +38,14 @@ const SMALL_INTEGER: u8 = 97;
 const INTEGER: u8 = 98;
 const SMALL_BIG: u8 = 110;
 
+/// Whether a key holds data of the application, directly or for a state machine. Tiebeam's other
+/// keys describe supervised children.
+pub(super) fn is_application_key(key: &[u8]) -> bool {
+    !key.starts_with(b"tiebeam/")
+        || key.starts_with(MACHINES)
+        || key.starts_with(b"tiebeam/snapshot/")
+}
+
 /// A key and its encoded value.
 pub type Put = (Vec<u8>, Vec<u8>);
 

@@ -23,8 +23,10 @@
 //! first nodes that it sees. Each node persists its promise before sending it and has only one
 //! outstanding, so two bootstraps that share a member cannot both succeed.
 //!
-//! A Raft group is never bootstrapped again automatically. A node that lost its disk, or has none,
-//! returns with a new [`MemberId`], which replaces the old one once it has caught up.
+//! A Raft group lasts for as long as any node has its log. A member that returns with its disk
+//! resumes under any node name. A node that lost its disk, or has none, returns with a new
+//! [`MemberId`], which replaces the old one once it has caught up. If two Raft groups meet, one of
+//! them yields.
 
 mod bootstrap;
 mod client;
@@ -35,12 +37,16 @@ mod context;
 mod disk_monitor;
 mod effects;
 mod graceful_leave;
+mod identity;
 mod last_reported;
 mod leader;
 mod machine_copy;
+mod merge;
 mod message;
+mod orphan;
 mod ownership;
 mod peers;
+mod policy;
 mod readiness;
 mod report;
 mod roster;
@@ -74,7 +80,9 @@ use graceful_leave::GracefulLeave;
 use last_reported::LastReported;
 use leader::LeaderClock;
 use machine_copy::MachineCopy;
-use message::{AdminRequest, Message};
+use merge::Merge;
+use message::{AdminRequest, Announce, Message};
+use orphan::LogSources;
 use peers::Peers;
 use readiness::Progress;
 use snapshots::Logged;
@@ -83,11 +91,12 @@ use writes::{Purpose, Writes};
 
 #[allow(deprecated)]
 pub use crate::action::Output;
-pub(crate) use bootstrap::{Announced, Hold};
+pub(crate) use bootstrap::{Announced, Hold, Patience};
 pub(crate) use client::holder_node;
 pub use command::{Answer, Command, Holding, MAX_LIST, Read, Request, Standing};
 pub use config::{Config, ConfigError, Founding, Stored, Timing, Upkeep, Voters};
 pub use ownership::{ClaimEvent, ClaimStatus, Fence, RequestOptions, Retention, SessionLease};
+pub use policy::{MAX_ZONE_BYTES, Policy, PolicyError};
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
 
@@ -135,6 +144,7 @@ pub struct Group {
     graceful_leave: Option<GracefulLeave>,
     readiness: Progress,
     logged: Logged,
+    log_sources: LogSources,
 }
 
 impl Group {
@@ -151,32 +161,46 @@ impl Group {
         config: Config,
     ) -> Result<Self, ConfigError> {
         let Config {
-            member,
+            member: original_member,
             voters,
             timing,
             stored,
         } = config;
+        let replacement_id = stored.founding.as_ref().and_then(Founding::replacement_id);
+        let member = replacement_id.unwrap_or(original_member);
         let voters = bootstrap::check(voters).map_err(|count| ConfigError::Voters { count })?;
         let mut random = Random::from_seed(seed ^ member.0.rotate_left(32));
         let record = match &stored.founding {
-            Some(record) => record.configuration.clone(),
+            Some(record) => record.with_replacement_id(None).configuration,
             None => super::Configuration::new([member], []).unwrap_or_default(),
         };
         // The engine starts once the time is known. This trial run detects corrupt state early.
         let settings = settings(member, 0, random.bits(), timing);
-        Replica::new(Instant::ZERO, settings, record, stored.restored.clone())
+        let engine = Replica::new(Instant::ZERO, settings, record, stored.restored.clone())
             .map_err(ConfigError::Restore)?;
+        let configuration = engine.configuration();
+        let has_moved = configuration.node(member).is_some_and(|name| *name != node);
+        let has_group = stored.founding.as_ref().is_some_and(|record| record.agreed);
+        let moved_alone = has_group && has_moved && configuration.voters().eq([member]);
         let cx = Context {
             cluster: number_of(cluster),
             node,
             member,
+            original_member,
+            has_moved,
+            is_log_current: !has_group,
             voters,
             timing,
             maintenance: Upkeep::default(),
+            policy: Policy::default(),
             random,
+            wall_clock_origin: 0,
+            started_at: 0,
             now: Instant::ZERO,
             group: None,
             leaving: false,
+            resigning: false,
+            merge: Merge::default(),
             stopped: None,
             max_members: super::MAX_MEMBERS,
             full: None,
@@ -185,7 +209,7 @@ impl Group {
             peers: Peers::default(),
             timers: Timers::new(),
             writes: Writes::default(),
-            disk: DiskMonitor::new(timing.election),
+            disk: DiskMonitor::new(timing),
             engine: None,
             copy: MachineCopy::new(),
             clock: LeaderClock::default(),
@@ -198,11 +222,12 @@ impl Group {
             cx,
             client: Client::new(timing.session),
             voters: VoterManager::default(),
-            bootstrap: Bootstrap::new(stored),
+            bootstrap: Bootstrap::new(stored, moved_alone),
             fresh: true,
             graceful_leave: None,
             readiness: Progress::default(),
             logged: Logged::default(),
+            log_sources: LogSources::default(),
         })
     }
 
@@ -212,6 +237,24 @@ impl Group {
         self.voters.configure(&self.cx, self.bootstrap.stored());
         self.cx.maintenance = maintenance;
         self
+    }
+
+    /// Sets the voter range, this node's zone and whether it votes. Call it before the first event.
+    ///
+    /// # Errors
+    ///
+    /// See [`PolicyError`].
+    pub fn with_policy(mut self, policy: Policy) -> Result<Self, PolicyError> {
+        policy.check(&self.cx.voters)?;
+        self.cx.policy = policy;
+        Ok(self)
+    }
+
+    /// Sets the wall-clock time at `now`, in microseconds since the Unix epoch. Tokens may start
+    /// from it, so it is never set back.
+    pub fn set_wall_clock(&mut self, now: Instant, micros: u64) {
+        let origin = micros.saturating_sub(now.as_micros());
+        self.cx.wall_clock_origin = self.cx.wall_clock_origin.max(origin);
     }
 
     /// Disables a rule from now on, for mutation testing.
@@ -265,7 +308,9 @@ impl Group {
         if !self.begin(now) {
             return;
         }
-        self.cx.peers.mark_down(node, self.cx.now);
+        if self.cx.peers.mark_down(node, self.cx.now) {
+            self.cx.report_peers();
+        }
         let leader = self.cx.leader().filter(|(_, leader)| leader == node);
         if let (Some((member, _)), Some(engine)) = (leader, &mut self.cx.engine) {
             engine.forget_leader(now, member);
@@ -277,6 +322,11 @@ impl Group {
     /// that a leader can transfer leadership first.
     pub fn left(&mut self, now: Instant, node: &NodeName) {
         if self.begin(now) {
+            if matches!(self.cx.voters, Voters::Expect(_))
+                && !self.cx.mutations.contains(Mutation::LearnerLeavesSilently)
+            {
+                self.cx.peers.mark_leaving(node);
+            }
             self.cx.peers.mark_down(node, self.cx.now);
             self.settle();
         }
@@ -372,7 +422,15 @@ impl Group {
             match (purpose, &mut self.cx.engine) {
                 (Purpose::Bootstrap(group, agreed), _) => {
                     if let Some(bootstrapped) = self.bootstrap.saved(&mut self.cx, group, agreed) {
+                        let is_forced = bootstrapped.call.is_some();
                         self.open(bootstrapped);
+                        self.cx.is_log_current = true;
+                        // No lease of a new Raft group can be outstanding.
+                        if let Some(engine) = self.cx.engine.as_mut().filter(|_| !is_forced) {
+                            engine.clear_leader_contact();
+                            engine.expedite_election();
+                        }
+                        self.leave_ended_group();
                         self.bootstrap.announce_to_all(&mut self.cx);
                     }
                 }
@@ -408,6 +466,8 @@ impl Group {
         while let Some(timer) = self.cx.timers.take_due(self.cx.now) {
             match timer {
                 Timer::Announce => {
+                    self.leave_ended_group();
+                    self.resolve_conflict();
                     self.bootstrap.advance(&mut self.cx);
                     self.bootstrap.announce_to_all(&mut self.cx);
                     self.voters.request_promotion(&mut self.cx);
@@ -427,7 +487,10 @@ impl Group {
                 Timer::Expiry => self.client.expire(&mut self.cx),
                 Timer::Grace => self.client.tick_grace(&mut self.cx),
                 Timer::Tick => self.tick(),
-                Timer::Reconfigure => self.voters.reconfigure(&mut self.cx),
+                Timer::Reconfigure => {
+                    self.voters.reconfigure(&mut self.cx);
+                    self.advance_tokens();
+                }
                 Timer::Leave => self.leave_if_done(),
                 Timer::Settle => self.check_readiness(),
             }
@@ -506,18 +569,47 @@ impl Group {
     pub(crate) fn may_be_initial_voter(&self) -> bool {
         match &self.cx.voters {
             Voters::Named(names) => names.contains(&self.cx.node),
-            Voters::Expect(_) => true,
+            Voters::Expect(_) => !self.cx.policy.declines_vote,
+        }
+    }
+
+    pub(crate) fn patience(&self) -> Patience {
+        self.bootstrap.patience(&self.cx)
+    }
+
+    /// See [`View::replica_generation`](crate::View::replica_generation).
+    pub(crate) fn replica_generation(&self) -> u64 {
+        self.cx.merge.generation
+    }
+
+    /// The other voters and the longest round trip that the timeouts allow, if this node votes.
+    pub(crate) fn latency_budget(&self) -> Option<(Vec<NodeName>, Duration)> {
+        let configuration = self.cx.engine.as_ref()?.configuration();
+        let others = configuration
+            .voters()
+            .filter(|&voter| voter != self.cx.member);
+        let others = others.filter_map(|voter| self.cx.node_of(voter));
+        configuration
+            .votes(self.cx.member)
+            .then(|| (others.collect(), self.cx.timing.max_round_trip()))
+    }
+
+    /// Whether this node follows a leader, or leads with a valid lease.
+    pub(crate) fn has_stable_leader(&self) -> bool {
+        match self.cx.is_leader() {
+            true => self.lease().is_some(),
+            false => self.cx.last_reported.has_leader(),
         }
     }
 
     pub(crate) fn hold_bootstrap(&mut self, now: Instant, hold: Hold) {
         let before = self.bootstrap.replace_hold(hold);
-        if before == hold || self.fresh || !self.begin(now) {
+        if before == hold || self.fresh || !self.may_bootstrap() || !self.begin(now) {
             return;
         }
         self.bootstrap.advance(&mut self.cx);
         // The announcement also makes an initiator repeat a request that was ignored meanwhile.
-        if hold != Hold::Local || before == Hold::All {
+        if matches!(hold, Hold::None | Hold::All) || before == Hold::All {
             self.bootstrap.announce_to_all(&mut self.cx);
         }
         self.settle();
@@ -536,6 +628,8 @@ impl Group {
             Condition::Unfounded(missing)
         } else if let Some(limit) = self.cx.full {
             Condition::NoReplica { limit }
+        } else if self.bootstrap.has_yielded() {
+            Condition::Foreign(self.cx.merge.yielded_to.clone())
         } else if self.cx.peers.any_foreign() {
             Condition::Foreign(self.cx.peers.foreign())
         } else if self.cx.last_reported.has_leader() {
@@ -553,6 +647,7 @@ impl Group {
         }
         self.cx.advance(now);
         if core::mem::replace(&mut self.fresh, false) {
+            self.cx.started_at = self.cx.wall_clock();
             if let Some(stored) = self.bootstrap.start(&self.cx) {
                 self.open(stored);
             }
@@ -569,6 +664,8 @@ impl Group {
             restored,
             call,
         } = bootstrapped;
+        self.cx.member = record.replacement_id().unwrap_or(self.cx.original_member);
+        let record = record.with_replacement_id(None);
         let settings = settings(
             self.cx.member,
             record.group,
@@ -582,12 +679,15 @@ impl Group {
         };
         let configuration = record.configuration.clone();
         match Replica::new(self.cx.now, settings, configuration, restored) {
-            Ok(engine) => {
+            Ok(mut engine) => {
+                if engine.configuration().voters().eq([self.cx.member]) {
+                    engine.expedite_election();
+                }
                 self.bootstrap.complete(&mut self.cx, record);
                 self.cx.engine = Some(engine);
                 self.cx.report_members();
                 self.voters.record_voters(&self.cx);
-                self.cx.report_lost_members();
+                self.cx.report_peers();
                 self.begin_joining();
             }
             Err(error) => self.stop(Stopped::Disk(error.to_string())),
@@ -598,15 +698,66 @@ impl Group {
         }
     }
 
+    /// Stops the engine and gives up all claims, because this node leaves its Raft group for good.
+    fn close_engine(&mut self) {
+        self.client.abandon_session(&mut self.cx);
+        self.voters.fail_all(&mut self.cx);
+        self.voters = VoterManager::default();
+        self.voters.configure(&self.cx, &Stored::default());
+        (self.cx.engine, self.cx.group, self.cx.full) = (None, None, None);
+        let lease = self.cx.last_reported.lease(None, self.cx.timing.heartbeat);
+        let leader = self.cx.last_reported.leaves_group();
+        let members = Report::Members {
+            voters: Vec::new(),
+            learners: Vec::new(),
+        };
+        self.cx
+            .ready
+            .reports
+            .extend(lease.into_iter().chain(leader).chain([members]));
+        self.begin_joining();
+    }
+
+    fn on_announce(&mut self, from: &NodeName, announce: Announce) {
+        let Some(peer) = self.cx.peers.get_mut(from) else {
+            return;
+        };
+        // A node repeats its announcement without details until it knows that they are understood.
+        peer.has_details |= announce.details.is_some();
+        if peer.has_details && announce.details.is_none() || !self.verify_identity(from, &announce)
+        {
+            return;
+        }
+        self.bootstrap.on_announce(&mut self.cx, from, announce);
+        self.resolve_conflict();
+        if self.cx.is_leader()
+            && self
+                .cx
+                .peers
+                .get(from)
+                .is_some_and(|peer| !self.cx.can_replicate(peer))
+        {
+            let reason =
+                "its version cannot join a Raft group that has absorbed another; upgrade it";
+            self.cx.ignore(from, reason.into());
+        }
+    }
+
     fn handle_message(&mut self, from: &NodeName, message: Message) {
+        if let Some(peer) = self.cx.peers.get_mut(from) {
+            peer.challenged_at = None;
+        }
         match message {
-            Message::Announce(announce) => self.bootstrap.on_announce(&mut self.cx, from, announce),
+            Message::Announce(announce) => self.on_announce(from, announce),
             Message::Prepare(record) => self.bootstrap.on_prepare(&mut self.cx, from, record),
             Message::Promise { group } => self.bootstrap.on_promise(&mut self.cx, from, group),
             Message::Withdraw { group } => self.bootstrap.on_withdraw(&mut self.cx, from, group),
             // Addressed to a former member ID of this node, or to another Raft group.
             Message::Packet { group, to, .. }
                 if self.cx.group != Some(group) || to != self.cx.member => {}
+            // Another node is using that member ID.
+            Message::Packet { from: member, .. } if self.cx.peers.rival(member, from).is_some() => {
+            }
             Message::Packet { bytes, .. } => {
                 if let Some(engine) = &mut self.cx.engine
                     && let Err(error) = engine.receive(self.cx.now, &bytes)
@@ -651,6 +802,10 @@ impl Group {
 
     /// Performs the engine's effects and their consequences until no work remains.
     fn settle(&mut self) {
+        if let Some(stored) = self.bootstrap.resume(&self.cx) {
+            self.open(stored);
+            self.bootstrap.announce_to_all(&mut self.cx);
+        }
         self.drive();
         while self.cx.stopped.is_none() && self.client.send_requests(&mut self.cx) {
             self.drive();

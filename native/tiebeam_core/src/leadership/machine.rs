@@ -22,6 +22,7 @@ use core::fmt;
 
 pub use crate::bytes::DecodeError as SnapshotError;
 pub use claim::{Claim, Claims, Kind, MAX_CLAIM_BYTES, MAX_CLAIMS, MAX_NAME_BYTES};
+pub(super) use command::{ADVANCE, MAX_TOKEN};
 pub use command::{Command, CommandError, Expect, MAX_KEY_BYTES, MAX_VALUE_BYTES, Operation};
 pub use session::{MAX_OUTSTANDING, MAX_SESSIONS, MAX_TTL, MIN_TTL, SessionId, Sessions};
 pub use store::{MAX_STORE_BYTES, Store, Stored};
@@ -136,7 +137,7 @@ pub enum Change {
 /// The replicated state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Machine {
-    /// Log index of the last applied command.
+    /// Revision of the last applied command: its log index, unless revisions were advanced.
     applied: Index,
     /// Highest timestamp of any applied command.
     time: Instant,
@@ -164,8 +165,11 @@ impl Machine {
 
     /// Applies the command at `index`, and appends its changes to `changes`. Indexes must increase,
     /// with gaps for entries that are not commands.
+    ///
+    /// Revisions, tokens and session IDs are log indexes, unless a leader has advanced them beyond
+    /// the log. They then count commands from there.
     pub fn apply(&mut self, index: Index, command: &[u8], changes: &mut Vec<Change>) -> Reply {
-        debug_assert!(index > self.applied, "an entry is applied once");
+        let index = index.max(self.applied.saturating_add(1));
         self.applied = index;
         let Ok(command) = Command::decode(command) else {
             return Reply::Malformed;
@@ -173,7 +177,10 @@ impl Machine {
         self.time = self.time.max(command.time);
         self.expire(changes);
         match command.operation {
-            Operation::Tick => Reply::Done(index),
+            Operation::Tick => {
+                self.applied = command.advances_to().unwrap_or(0).max(index);
+                Reply::Done(index)
+            }
             Operation::Open { ttl } => match self.sessions.open(index, self.time, ttl) {
                 Ok(()) => Reply::Done(index),
                 Err(limit) => Reply::Full(limit),

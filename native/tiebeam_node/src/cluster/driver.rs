@@ -114,7 +114,7 @@ impl Driver {
                 },
                 Some(request) = requests.recv() => self.requests(request, &mut requests, &process),
                 () = self.dials.join_next() => {}
-                () = self.contacts.changed(clock) => {
+                () = self.contacts.changed(clock, self.core.wants_contacts()) => {
                     // The core must see new connections before it acts on the contacts.
                     self.signals(None, &mut process);
                     self.contacts.report(&self.node, &mut self.core, clock.now());
@@ -187,6 +187,7 @@ impl Driver {
         self.core.set_wall_clock(now, wall_clock());
         let mut events: Vec<Event> = events.into_iter().collect();
         while !events.is_empty() {
+            let generation = self.core.view().replica_generation();
             for event in events {
                 if let Event::Connected { to, .. } = &event {
                     self.hosts.connected(&self.node, to.clone());
@@ -213,6 +214,9 @@ impl Driver {
             self.leadership.replica.publish(&self.core);
             events = self.execute(now, ready, process);
             self.notify_holders(process);
+            if self.core.view().replica_generation() != generation {
+                self.watches.close_all();
+            }
         }
     }
 

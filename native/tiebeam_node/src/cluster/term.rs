@@ -1,7 +1,7 @@
 //! Term encoding of replies and events, matching the Elixir package's structs and events.
 
 use tiebeam_core::leadership::group::{Condition, Missing, Standing as RaftMemberStatus};
-use tiebeam_core::{Contest, Health, Kind, Member, Metrics, NodeName, Status};
+use tiebeam_core::{Contest, Kind, Member, Metrics, NodeName, Status, View};
 use tiebeam_wire::{Atom, Map, Term};
 
 use crate::cluster::membership::event::ClusterEvent;
@@ -47,14 +47,25 @@ pub(super) fn member_status(status: &RaftMemberStatus) -> Term {
     ])
 }
 
-/// Converts the health to `%{multiplier: 1, stalls: 0, minority: false, group: :ok}`.
-pub(super) fn health(health: Health, group: Option<&Condition>) -> Term {
-    map([
+/// Converts the health to `%{multiplier: 1, stalls: 0, minority: false, group: :ok}`, with a
+/// `reason` while the Raft group is unavailable.
+pub(super) fn health(view: &View<'_>) -> Term {
+    let health = view.health();
+    let fields = [
         ("multiplier", Term::from(health.multiplier)),
         ("stalls", Term::from(health.stalls)),
         ("minority", Term::from(health.minority)),
-        ("group", group.map_or_else(|| Term::atom("none"), condition)),
-    ])
+        (
+            "group",
+            view.group()
+                .as_ref()
+                .map_or_else(|| Term::atom("none"), condition),
+        ),
+    ];
+    let reason = view
+        .unavailable_reason()
+        .map(|reason| ("reason", Term::binary(reason)));
+    map(fields.into_iter().chain(reason))
 }
 
 /// Returns `ok`, or the problem.
@@ -162,7 +173,7 @@ fn node(node: &NodeName) -> Term {
     Atom::new(node.as_str()).map_or_else(|_| Term::atom("undefined"), Term::from)
 }
 
-fn map<const N: usize>(pairs: [(&'static str, Term); N]) -> Term {
+fn map(pairs: impl IntoIterator<Item = (&'static str, Term)>) -> Term {
     Term::from(
         pairs
             .into_iter()

@@ -29,6 +29,10 @@ impl Discovery for Dns {
         format!("dns {}", self.query)
     }
 
+    fn guesses_basename(&self) -> bool {
+        self.settings.basename.is_none()
+    }
+
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         let basename = self.settings.basename(node);
         let Answer { records, complete } = self

@@ -12,6 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep};
 use tracing::{debug, info, warn};
 
 use super::epmd_hosts::NoEpmd;
+use super::identify::{EPMD, identify};
 use super::{Discovery, DiscoveryError, Found, Search};
 use crate::node::Node;
 use crate::transport::{DialReason, DiscoveryPending};
@@ -72,13 +73,31 @@ async fn poll_loop<D: Discovery>(
     let mut failures = 0_u32;
     // The last logged failure, used to suppress repeats.
     let mut last_logged = None;
+    let listing = node.transport().listing();
+    let mut last_unknown = Vec::new();
     loop {
         // Catch the call too: it may panic before returning a future.
         let found = caught(async { discovery.find(node).await }).await;
-        let found = found
+        let mut found = found
             .unwrap_or_else(|reason| Err(format!("the strategy crashed with {reason}").into()));
-        match &found {
+        match &mut found {
             Ok(found) => {
+                let unknown = identify(node, discovery.guesses_basename(), &mut found.nodes).await;
+                let is_new = |name: &&String| {
+                    !last_unknown.contains(*name) && name.split('@').next() != Some(EPMD)
+                };
+                for name in unknown.iter().filter(is_new) {
+                    warn!(
+                        discovery = label,
+                        "not connecting to {name}, whose name is unrelated to this node's; no Raft \
+                         group is bootstrapped beside it. Set the basename to connect to it, or to \
+                         ignore it"
+                    );
+                }
+                if !interval.is_zero() {
+                    listing.set([&found.nodes[..], &unknown].concat());
+                }
+                last_unknown = unknown;
                 failures = 0;
                 last_logged = None;
                 debug!(discovery = label, nodes = ?found.nodes, complete = found.complete, "found");

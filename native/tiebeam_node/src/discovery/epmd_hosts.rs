@@ -116,7 +116,7 @@ impl Discovery for EpmdHosts {
 #[error("{0}")]
 pub(super) struct NoEpmd(DiscoveryError);
 
-async fn list_names(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
+pub(super) async fn list_names(host: &str, port: u16) -> Result<NamesResponse, DiscoveryError> {
     let no_address = |reason: &str| format!("the host {host} has no address{reason}");
     let lookup = timeout(SETUP_TIME, lookup_host((host, port))).await;
     let addresses: Vec<SocketAddr> = lookup

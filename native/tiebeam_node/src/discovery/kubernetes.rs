@@ -88,6 +88,10 @@ impl Discovery for Kubernetes {
         format!("kubernetes {}", self.query())
     }
 
+    fn guesses_basename(&self) -> bool {
+        self.settings.basename.is_none()
+    }
+
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         let basename = self.settings.basename(node);
         // Without a namespace, the first candidate name is in the pod's own. Cluster DNS can

@@ -153,6 +153,10 @@ impl Discovery for KubernetesApi {
         format!("kubernetes api {}", self.selector)
     }
 
+    fn guesses_basename(&self) -> bool {
+        self.basename.is_none()
+    }
+
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         let server = self.address()?;
         let token = account(&self.service_account, "token")?;

@@ -47,7 +47,8 @@ impl DnsSettings {
 /// Generates the builder methods for a strategy's `settings` field.
 macro_rules! dns_settings {
     () => {
-        /// Sets the part of node names before the `@`. Defaults to that of the local node.
+        /// Sets the part of node names before the `@`, or a prefix of it followed by `*`. By
+        /// default it is that of the local node, with any release ID at its end.
         pub fn basename(mut self, basename: impl Into<String>) -> Self {
             self.settings.basename = Some(basename.into());
             self

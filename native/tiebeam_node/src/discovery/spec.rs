@@ -339,7 +339,10 @@ impl<'a> Options<'a> {
     fn basename(&mut self) -> Result<Option<&'a str>, String> {
         let basename = self.take("basename");
         if let Some(basename) = basename {
-            NodeName::parse(format!("{basename}@host")).map_err(|error| error.to_string())?;
+            let example = basename
+                .strip_suffix('*')
+                .map_or(basename.into(), |prefix| format!("{prefix}0"));
+            NodeName::parse(format!("{example}@host")).map_err(|error| error.to_string())?;
         }
         Ok(basename)
     }

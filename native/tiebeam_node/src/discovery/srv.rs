@@ -30,6 +30,10 @@ impl Discovery for Srv {
         format!("srv {}", self.query)
     }
 
+    fn guesses_basename(&self) -> bool {
+        self.settings.basename.is_none()
+    }
+
     async fn find(&mut self, node: &Node) -> Result<Found, DiscoveryError> {
         let basename = self.settings.basename(node);
         let Answer { records, complete } = self

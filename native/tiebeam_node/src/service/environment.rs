@@ -13,6 +13,7 @@ use tiebeam_wire::handshake::NodeName;
 
 use super::dispatcher::Limits;
 use super::init_arg::InitArg;
+use crate::cluster::leadership::Voters;
 use crate::cluster::membership::ClusterConfig;
 #[cfg(feature = "discovery")]
 use crate::discovery::Spec;
@@ -207,9 +208,20 @@ impl Variables {
             config = config.data_dir(directory);
         }
         let voters = self.list("VOTERS", node_name)?;
-        match (voters.is_empty(), self.read("EXPECT", count)?) {
+        if let Some(zone) = self.text("ZONE") {
+            config = config.zone(zone);
+        }
+        config = config.voter(self.read("NO_VOTE", flag)? != Some(true));
+        if let Some(timeout) = self.read("BOOTSTRAP_TIMEOUT", seconds)? {
+            config = config.bootstrap_timeout(timeout);
+        }
+        match (voters.is_empty(), self.read("EXPECT", expected_voters)?) {
             (true, None) => Ok(config),
-            (true, Some(count)) => Ok(config.expect(count)),
+            (true, Some(expected)) => {
+                (config.voters, config.policy.max_voters) =
+                    (expected.voters, expected.policy.max_voters);
+                Ok(config)
+            }
             (false, None) => Ok(config.voters(voters)),
             (false, Some(_)) => Err("TIEBEAM_VOTERS and TIEBEAM_EXPECT conflict; set one".into()),
         }
@@ -273,6 +285,13 @@ fn flag(text: &str) -> Result<bool, &'static str> {
 fn count(text: &str) -> Result<usize, &'static str> {
     let count = text.parse().map(|count: NonZeroU32| count.get() as usize);
     count.map_err(|_| "expected a positive integer")
+}
+
+fn expected_voters(text: &str) -> Result<ClusterConfig, &'static str> {
+    let config = ClusterConfig::default().parse_expect(text)?;
+    (config.voters != Voters::Expect(0))
+        .then_some(config)
+        .ok_or("expected a positive integer")
 }
 
 fn seconds(text: &str) -> Result<Duration, &'static str> {

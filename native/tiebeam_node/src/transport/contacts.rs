@@ -13,6 +13,8 @@ pub(crate) struct Contacts {
     /// The number of live [`DiscoveryPending`] guards.
     searches: usize,
     peers: BTreeMap<String, Outcome>,
+    /// The latest result of each polled discovery. A [`Listing`] owns one.
+    listings: BTreeMap<u64, Vec<String>>,
 }
 
 /// The result of the latest attempt to reach a peer.
@@ -31,6 +33,12 @@ impl Contacts {
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = (&str, Outcome)> {
         self.peers.iter().map(|(peer, last)| (&peer[..], *last))
+    }
+
+    /// The nodes that the polled discoveries list now. `None` if none has a result.
+    pub(crate) fn listed(&self) -> Option<Vec<&str>> {
+        let names = self.listings.values().flatten().map(String::as_str);
+        (!self.listings.is_empty()).then(|| names.collect())
     }
 
     pub(super) fn dialling(&mut self, peer: &str) {
@@ -62,5 +70,34 @@ impl DiscoveryPending {
 impl Drop for DiscoveryPending {
     fn drop(&mut self) {
         self.0.send_modify(|contacts| contacts.searches -= 1);
+    }
+}
+
+/// The latest result of one polled discovery. It is withdrawn on drop.
+#[must_use]
+pub(crate) struct Listing {
+    contacts: watch::Sender<Contacts>,
+    key: u64,
+}
+
+impl Listing {
+    pub(super) fn new(contacts: &watch::Sender<Contacts>) -> Self {
+        Self {
+            contacts: contacts.clone(),
+            key: rand::random(),
+        }
+    }
+
+    pub(crate) fn set(&self, mut nodes: Vec<String>) {
+        nodes.truncate(MAX_PEERS);
+        self.contacts
+            .send_modify(|contacts| drop(contacts.listings.insert(self.key, nodes)));
+    }
+}
+
+impl Drop for Listing {
+    fn drop(&mut self) {
+        self.contacts
+            .send_modify(|contacts| drop(contacts.listings.remove(&self.key)));
     }
 }

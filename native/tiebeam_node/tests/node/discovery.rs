@@ -136,6 +136,22 @@ async fn dns_addresses_become_node_names() {
 }
 
 #[tokio::test]
+async fn dns_finds_other_releases_and_no_other_application() {
+    let (dns, port) = (DnsServer::start().await, free_port());
+    dns.set_addresses("app.internal", &["127.0.0.1"]);
+    let with_epmd = |name: &str| config(name).epmd(EpmdMode::Auto, port).connect_all(false);
+    let start = async |name| Node::start(with_epmd(name)).await.unwrap();
+    let jobs = start("app-jobs@127.0.0.1").await;
+    let old = start("app-01HZX3AB@127.0.0.1").await;
+    let new = start("app-01J0B7CD@127.0.0.1").await;
+    let dns = Dns::new("app.internal").resolver(Resolver::name_servers([dns.address()]));
+    let _discovering = new.discover(fast_search(dns));
+    until_connected(&new, &["app-01HZX3AB@127.0.0.1"]).await;
+    assert!(jobs.nodes().is_empty());
+    stop([new, old, jobs]).await;
+}
+
+#[tokio::test]
 async fn dns_results_are_complete_partial_or_failed() {
     let dns = DnsServer::start().await;
     let node = start("app@192.0.2.1", &[]).await;

@@ -623,6 +623,35 @@ async fn last_survivor_forces_bootstrap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sole_voter_resumes_under_another_name() {
+    let directory = Directory::new();
+    let config = ClusterConfig::lan().expect_range(1..=3);
+    let mut last = None;
+    for (name, value) in NAMES.into_iter().zip(1..) {
+        let node = start(name).await;
+        let config = config.clone().data_dir(&directory.0);
+        let cluster = node.cluster(config).await.unwrap();
+        assert_eq!(get(&cluster, "k").await, last);
+        put(&cluster, "k", value).await;
+        last = Some(value);
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_rise_across_bootstraps_with_a_range() {
+    let mut highest = 0;
+    for name in NAMES {
+        let node = start(name).await;
+        let config = ClusterConfig::lan().expect_range(1..=3);
+        let revision = put(&node.cluster(config).await.unwrap(), "k", 1).await;
+        assert!((highest + 1..1 << 53).contains(&revision), "{revision}");
+        highest = revision;
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn data_directory_is_exclusive() {
     let directory = Directory::new();
     let a = start(NAMES[0]).await;
@@ -637,8 +666,8 @@ async fn data_directory_is_exclusive() {
     assert!(matches!(*error, StoreError::InUse { .. }), "{error}");
     drop(cluster);
     a.stop().await;
-    let error = b.cluster(config_for(&path)).await.unwrap_err();
-    let text = error.to_string();
+    let other_cluster = config_for(&path).cluster("other");
+    let text = b.cluster(other_cluster).await.unwrap_err().to_string();
     assert!(text.contains("belongs to a@127.0.0.1"), "{text}");
     let error = b.cluster(ClusterConfig::lan().data_dir(&path)).await;
     assert!(matches!(error, Err(ClusterError::NothingToKeep)));

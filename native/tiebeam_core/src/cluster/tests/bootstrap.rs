@@ -226,7 +226,7 @@ fn bootstrap_ignores_plain_and_absent_nodes() {
 }
 
 #[test]
-fn wait_is_bounded_and_foreign_group_blocks_readiness() {
+fn wait_for_seed_is_bounded_and_groups_merge() {
     let mut world = frozen_cluster();
     world.start("new@h", 1, &["old@h"]);
     let elapsed = world.await_ready(&["new@h"]);
@@ -243,6 +243,43 @@ fn wait_is_bounded_and_foreign_group_blocks_readiness() {
 
     world.node("old@h").frozen = false;
     world.dial("new@h", "old@h");
-    world.run(1000);
-    assert!(!world.is_ready("new@h") && !world.is_ready("old@h"));
+    world.run(5000);
+    for node in ["new@h", "old@h"] {
+        assert_eq!(world.cluster(node).view().group(), Some(Condition::Led));
+        assert!(world.is_ready(node));
+    }
+}
+
+#[test]
+fn wait_for_listed_node_lasts_until_it_is_unlisted() {
+    let mut world = frozen_cluster();
+    world.start("new@h", 1, &[]);
+    world.contact(
+        "new@h",
+        Contact::Listed([name("new@h"), name("old@h")].into()),
+    );
+    world.run(100_000);
+    let reason = world.cluster("new@h").view().unavailable_reason().unwrap();
+    assert!(reason.contains("no reply from old@h"), "{reason}");
+    assert_eq!(world.node("new@h").diagnostics.len(), 1);
+
+    world.contact("new@h", Contact::Listed([name("new@h")].into()));
+    assert!(world.await_ready(&["new@h"]) < 1000);
+    assert_eq!(world.cluster("new@h").view().unavailable_reason(), None);
+}
+
+#[test]
+fn empty_discovery_delays_a_lone_bootstrap() {
+    let mut world = World::default();
+    world.start("new@h", 1, &[]);
+    world.contact("new@h", Contact::Listed(Vec::new()));
+    world.run(11_000);
+    let view = world.cluster("new@h").view();
+    assert_eq!(view.readiness(), Some(Readiness::Alone));
+    assert_eq!(
+        view.unavailable_reason(),
+        Some(Diagnostic::BootstrapUnlisted.to_string())
+    );
+    let elapsed = world.await_ready(&["new@h"]);
+    assert!((19_000..20_000).contains(&elapsed), "{elapsed} ms");
 }

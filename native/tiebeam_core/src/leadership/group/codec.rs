@@ -9,6 +9,9 @@
 //!           tag 3  Promise    group:64
 //!           tag 4  Withdraw   group:64
 //!           tag 5  Packet     group:64  from:64  to:64  the rest: a message of the engine
+//!                  Announce   0:64  member:64  0:64  expects:8  acknowledged:8  0:8 | 1:8 bootstrap
+//!                             details
+//!                             no Raft group has the ID 0, so older nodes ignore it
 //!           tag 6  Propose    group:64  attempt:64  the rest: a command
 //!           tag 7  Declined   session:64  number:64  attempt:64
 //!                  Superseded session:64  0:64  token:64
@@ -26,22 +29,32 @@
 //!             253 if it is still waiting for nodes that may be in a Raft group
 //! bootstrap = group:64  agreed:8 (0 | 1)  count:8  count × (member:64  node)
 //!             members are in ascending order, and all are voters
-//! node      = length:16  bytes
+//! details   = election:64  started_at:64  (0:8 | 1:8 zone)  (0:8 | 1:8 range_start:8)
+//!             declines_vote:8  durable:8  resigning:8  has_log:8  activity:8
+//!             has_keys:8  has_leader:8  age:64  prevails:8  revision:64  term:64
+//!             the rest is ignored, and reserved for later versions
+//! node, zone = length:16  bytes
 //! ```
 //!
 //! Tags and enum values are append-only. Trailing bytes are rejected.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::PREFIX;
 use super::config::Founding;
-use super::message::{AdminRequest, Announce, Envelope, Message, Outcome, RejectReason};
+use super::message::{
+    Activity, AdminRequest, Announce, Details, Envelope, Message, Outcome, Rank, RejectReason,
+    Tokens,
+};
+use super::policy::MAX_ZONE_BYTES;
 use crate::bytes::{DecodeError, Reader, Writer};
 use crate::identity::NodeName;
 use crate::leadership::machine::SessionId;
 use crate::leadership::raft::codec::MAX_MESSAGE_BYTES;
 use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::raft::entry::MemberId;
+use crate::time::Duration;
 
 const VERSION: u8 = 1;
 
@@ -54,12 +67,7 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
     out.put(&[VERSION, tag(&envelope.message)]);
     out.put_u64(envelope.cluster);
     match &envelope.message {
-        Message::Announce(announce) => {
-            out.put_u64(announce.member.0);
-            out.put_u8(announce.expects);
-            out.put_flag(announce.acknowledged);
-            out.put_option(announce.record.as_ref(), put_bootstrap);
-        }
+        Message::Announce(announce) => put_announce(&mut out, announce),
         Message::Prepare(record) => put_bootstrap(&mut out, record),
         Message::Promise { group } | Message::Withdraw { group } => out.put_u64(*group),
         Message::Packet {
@@ -142,11 +150,11 @@ pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
 
 const fn tag(message: &Message) -> u8 {
     match message {
-        Message::Announce(_) => 1,
+        Message::Announce(Announce { details: None, .. }) => 1,
         Message::Prepare(_) => 2,
         Message::Promise { .. } => 3,
         Message::Withdraw { .. } => 4,
-        Message::Packet { .. } => 5,
+        Message::Packet { .. } | Message::Announce(_) => 5,
         Message::Propose { .. } => 6,
         Message::Declined { .. } | Message::Superseded { .. } => 7,
         Message::ReadIndex { .. } => 8,
@@ -155,6 +163,39 @@ const fn tag(message: &Message) -> u8 {
         Message::AdminReply { .. } => 11,
         Message::Full { .. } => 12,
     }
+}
+
+fn put_announce(out: &mut Vec<u8>, announce: &Announce) {
+    match announce.details {
+        Some(_) => [0, announce.member.0, 0]
+            .into_iter()
+            .for_each(|number| out.put_u64(number)),
+        None => out.put_u64(announce.member.0),
+    }
+    out.put_u8(announce.expects);
+    out.put_flag(announce.acknowledged);
+    out.put_option(announce.record.as_ref(), put_bootstrap);
+    if let Some(details) = &announce.details {
+        put_details(out, details);
+    }
+}
+
+fn put_details(out: &mut Vec<u8>, details: &Details) {
+    out.put_u64(details.election.as_micros());
+    out.put_u64(details.started_at);
+    out.put_option(details.zone.as_ref().map(String::as_bytes), Vec::put_short);
+    out.put_option(details.range_start, Vec::put_u8);
+    out.put_flag(details.declines_vote);
+    out.put_flag(details.durable);
+    out.put_flag(details.resigning);
+    out.put_flag(details.has_log);
+    out.put_u8(details.activity as u8);
+    out.put_flag(details.rank.has_keys);
+    out.put_flag(details.rank.has_leader);
+    out.put_u64(details.rank.age);
+    out.put_flag(details.prevails);
+    out.put_u64(details.former_tokens.revision);
+    out.put_u64(details.former_tokens.term);
 }
 
 fn put_bootstrap(out: &mut Vec<u8>, record: &Founding) {
@@ -237,15 +278,8 @@ fn read_bootstrap(input: &mut Reader<'_>) -> Result<Founding, DecodeError> {
 fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError> {
     Ok(match tag {
         1 => {
-            let (member, expects, acknowledged) =
-                (MemberId(input.u64()?), input.u8()?, input.flag("heard")?);
-            let record = input.option("founding", read_bootstrap)?;
-            Message::Announce(Announce {
-                member,
-                record,
-                expects,
-                acknowledged,
-            })
+            let member = MemberId(input.u64()?);
+            Message::Announce(read_announce(input, member)?)
         }
         2 => Message::Prepare(read_bootstrap(input)?),
         3 => Message::Promise {
@@ -254,11 +288,21 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
         4 => Message::Withdraw {
             group: input.u64()?,
         },
-        5 => Message::Packet {
-            group: input.u64()?,
-            from: MemberId(input.u64()?),
-            to: MemberId(input.u64()?),
-            bytes: input.rest().to_vec(),
+        5 => match (input.u64()?, MemberId(input.u64()?), MemberId(input.u64()?)) {
+            (0, member, MemberId(0)) => {
+                let announce = read_announce(input, member)?;
+                let details = Some(read_details(input)?);
+                Message::Announce(Announce {
+                    details,
+                    ..announce
+                })
+            }
+            (group, from, to) => Message::Packet {
+                group,
+                from,
+                to,
+                bytes: input.rest().to_vec(),
+            },
         },
         6 => Message::Propose {
             group: input.u64()?,
@@ -297,6 +341,46 @@ fn read_message(input: &mut Reader<'_>, tag: u8) -> Result<Message, DecodeError>
         },
         value => return Err(DecodeError::unknown_tag(value, 3)),
     })
+}
+
+fn read_announce(input: &mut Reader<'_>, member: MemberId) -> Result<Announce, DecodeError> {
+    Ok(Announce {
+        member,
+        expects: input.u8()?,
+        acknowledged: input.flag("heard")?,
+        record: input.option("founding", read_bootstrap)?,
+        details: None,
+    })
+}
+
+fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
+    let read_zone = |input: &mut Reader<'_>| {
+        let bytes = input.short("bytes in a zone", MAX_ZONE_BYTES)?.to_vec();
+        String::from_utf8(bytes).map_err(|_| input.invalid("zone is not UTF-8"))
+    };
+    let details = Details {
+        election: Duration::from_micros(input.u64()?),
+        started_at: input.u64()?,
+        zone: input.option("zone", read_zone)?,
+        range_start: input.option("range", Reader::u8)?,
+        declines_vote: input.flag("declines vote")?,
+        durable: input.flag("durable")?,
+        resigning: input.flag("resigning")?,
+        has_log: input.flag("has log")?,
+        activity: input.one_of("activity", &Activity::ALL)?,
+        rank: Rank {
+            has_keys: input.flag("has keys")?,
+            has_leader: input.flag("has leader")?,
+            age: input.u64()?,
+        },
+        prevails: input.flag("prevails")?,
+        former_tokens: Tokens {
+            revision: input.u64()?,
+            term: input.u64()?,
+        },
+    };
+    let _reserved = input.rest();
+    Ok(details)
 }
 
 fn read_admin_request(input: &mut Reader<'_>) -> Result<AdminRequest, DecodeError> {
@@ -351,6 +435,30 @@ mod tests {
         }
     }
 
+    fn details() -> Details {
+        Details {
+            election: Duration::from_millis(700),
+            started_at: 2,
+            zone: Some("ams".into()),
+            range_start: Some(1),
+            declines_vote: true,
+            durable: false,
+            resigning: true,
+            has_log: false,
+            activity: Activity::Leading,
+            rank: Rank {
+                has_keys: true,
+                has_leader: false,
+                age: 3,
+            },
+            prevails: true,
+            former_tokens: Tokens {
+                revision: 4,
+                term: 5,
+            },
+        }
+    }
+
     /// One message of each kind.
     fn messages() -> Vec<Message> {
         let announce = |record, acknowledged| Announce {
@@ -358,6 +466,7 @@ mod tests {
             record,
             expects: 3,
             acknowledged,
+            details: None,
         };
         let request = |request| Message::AdminRequest {
             group: 1,
@@ -407,6 +516,10 @@ mod tests {
             Message::Full { group: 1, limit: 2 },
         ];
         all.extend(RejectReason::ALL.map(|reason| admin_reply(Outcome::Refused(reason))));
+        all.push(Message::Announce(Announce {
+            details: Some(details()),
+            ..announce(Some(record()), true)
+        }));
         all
     }
 
@@ -438,13 +551,20 @@ mod tests {
     fn truncated_messages_are_rejected() {
         for message in messages() {
             let open = matches!(message, Message::Packet { .. } | Message::Propose { .. });
+            let is_extensible = matches!(
+                message,
+                Message::Announce(Announce {
+                    details: Some(_),
+                    ..
+                })
+            );
             let description = format!("{message:?}");
             let bytes = bytes_of(message);
             for end in 0..bytes.len() - if open { 2 } else { 0 } {
                 assert!(decode(&bytes[..end]).is_err(), "{description} at {end}");
             }
             assert!(
-                open || decode(&[&bytes[..], &[0]].concat()).is_err(),
+                open || is_extensible || decode(&[&bytes[..], &[0]].concat()).is_err(),
                 "{description}"
             );
         }

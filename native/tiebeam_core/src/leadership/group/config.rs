@@ -6,6 +6,7 @@ use crate::identity::NodeName;
 use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::raft::entry::{HardState, MemberId, Payload};
 use crate::leadership::raft::restored::{RestoreError, Restored};
+use crate::leadership::raft::settings::{base_timeout, lease};
 use crate::time::Duration;
 
 /// The configuration of a [`Group`](super::Group).
@@ -16,7 +17,7 @@ pub struct Config {
     pub member: MemberId,
     /// How the voters are selected.
     pub voters: Voters,
-    /// Timeouts, which must be the same on all nodes.
+    /// Timeouts. The heartbeat interval must be the same on all nodes.
     pub timing: Timing,
     /// The persisted state of this node.
     pub stored: Stored,
@@ -30,10 +31,11 @@ pub enum Voters {
     Named(Vec<NodeName>),
     /// The expected number of voters. The first connected nodes with this setting bootstrap the
     /// Raft group, which then maintains the count by replacing voters that leave or stay down
-    /// ([`Upkeep`]).
+    /// ([`Upkeep`]). With [`Policy::max_voters`](super::Policy::max_voters), it is the lower end
+    /// of a range.
     ///
     /// Use this only if fewer than twice this many nodes start before bootstrap. Otherwise, each
-    /// side of a netsplit could bootstrap a Raft group, and the two would reject each other.
+    /// side of a netsplit could bootstrap a Raft group, and one of the two would have to yield.
     Expect(usize),
 }
 
@@ -50,11 +52,19 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// LAN timeouts: an election timeout of 200 to 400 ms, and a session TTL of 3 s.
+    /// The default timeouts, for round trips of up to 250 ms and for busy hosts: an election
+    /// timeout of 0.7 to 1.1 s, and a session TTL of 3 s.
     pub const LAN: Self = Self {
         heartbeat: Duration::from_millis(50),
-        election: Duration::from_millis(200),
+        election: Duration::from_millis(700),
         session: Duration::from_secs(3),
+    };
+
+    /// Timeouts for one network whose nodes never stall: an election timeout of 200 to 400 ms, and
+    /// a session TTL of 3 s.
+    pub const FAST: Self = Self {
+        election: Duration::from_millis(200),
+        ..Self::LAN
     };
 
     /// WAN timeouts: an election timeout of 1 to 2 s, and a session TTL of 15 s.
@@ -63,6 +73,17 @@ impl Timing {
         election: Duration::from_secs(1),
         session: Duration::from_secs(15),
     };
+
+    /// The unit of retry delays and stall detection.
+    pub(super) const fn base_timeout(&self) -> Duration {
+        base_timeout(self.heartbeat)
+    }
+
+    /// The longest round trip to a quorum at which a leader renews its lease in time.
+    pub(crate) const fn max_round_trip(&self) -> Duration {
+        let renewal = self.heartbeat.as_micros() * 3 / 2;
+        Duration::from_micros(lease(self.election).as_micros().saturating_sub(renewal))
+    }
 }
 
 /// Voter replacement policy, applied as nodes join and leave.
@@ -137,11 +158,32 @@ impl Stored {
 pub struct Founding {
     /// The Raft group ID, unique to each bootstrap. Messages with another ID are rejected.
     pub group: u64,
-    /// The initial members.
+    /// The initial members, which are all voters. A node that was in another Raft group before
+    /// adds its new member ID to its own record, as a learner.
     pub configuration: Configuration,
     /// Whether all initial members have promised, so that the Raft group exists. Until then, the
     /// record is this node's promise not to join another one.
     pub agreed: bool,
+}
+
+impl Founding {
+    /// The member ID that replaces [`Config::member`] in this Raft group, if any.
+    pub(super) fn replacement_id(&self) -> Option<MemberId> {
+        self.configuration.learners().next()
+    }
+
+    /// This record with another replacement ID, or as all members know it.
+    pub(super) fn with_replacement_id(&self, member: Option<MemberId>) -> Self {
+        let nodes = self.configuration.nodes();
+        let nodes = nodes.map(|(member, node)| (member, node.clone()));
+        match Configuration::new(self.configuration.voters(), member) {
+            Ok(configuration) => Self {
+                configuration: configuration.on_nodes(nodes),
+                ..*self
+            },
+            Err(_) => self.clone(),
+        }
+    }
 }
 
 /// An error that prevents a node from joining the Raft group.

@@ -10,8 +10,10 @@ use super::disk_monitor::DiskMonitor;
 use super::last_reported::LastReported;
 use super::leader::{COMMAND, LeaderClock};
 use super::machine_copy::MachineCopy;
+use super::merge::Merge;
 use super::message::{Envelope, Message};
 use super::peers::Peers;
+use super::policy::Policy;
 use super::report::{Disk, Stopped};
 use super::writes::{Purpose, Writes};
 use super::{Timer, codec};
@@ -37,17 +39,31 @@ const MAX_DIAGNOSTICS: usize = 16;
 pub(super) struct Context {
     pub(super) node: NodeName,
     pub(super) member: MemberId,
+    /// The ID that the data directory was created with. See `Founding::replacement_id`.
+    pub(super) original_member: MemberId,
+    /// Whether the stored configuration has this member under another name.
+    pub(super) has_moved: bool,
+    /// Whether this node started without a log, or has caught up since.
+    pub(super) is_log_current: bool,
     pub(super) cluster: u64,
     pub(super) voters: Voters,
     pub(super) timing: Timing,
     pub(super) maintenance: Upkeep,
+    pub(super) policy: Policy,
     pub(super) random: Random,
+    /// The wall-clock time at [`Instant::ZERO`], in microseconds since the Unix epoch.
+    pub(super) wall_clock_origin: u64,
+    /// The wall-clock time of the first step.
+    pub(super) started_at: u64,
     /// The latest time seen.
     pub(super) now: Instant,
     /// ID of this node's Raft group, once its bootstrap record is persisted.
     pub(super) group: Option<u64>,
     /// Whether this node is leaving or has left, and so starts no new work.
     pub(super) leaving: bool,
+    /// Whether this leaving node has asked to be removed from the configuration.
+    pub(super) resigning: bool,
+    pub(super) merge: Merge,
     /// Why the node stopped participating.
     pub(super) stopped: Option<Stopped>,
     pub(super) max_members: usize,
@@ -77,7 +93,8 @@ impl Context {
         self.now = before.max(now);
         let elapsed = self.now.since(before);
         // A leader runs at least once per heartbeat. While it stalls, no session can be renewed.
-        if elapsed > self.timing.election && !self.mutations.contains(Mutation::StallCounted) {
+        if elapsed > self.timing.base_timeout() && !self.mutations.contains(Mutation::StallCounted)
+        {
             self.clock.skip(before + self.timing.heartbeat, now);
         }
         if self.writes.is_pending() && !self.mutations.contains(Mutation::StalledDiskIgnored) {
@@ -89,6 +106,11 @@ impl Context {
                 self.log(stalled);
             }
         }
+    }
+
+    /// Microseconds since the Unix epoch.
+    pub(super) fn wall_clock(&self) -> u64 {
+        self.wall_clock_origin.saturating_add(self.now.as_micros())
     }
 
     pub(super) fn log(&mut self, diagnostic: Diagnostic) {
@@ -141,7 +163,7 @@ impl Context {
 
     /// Retry delay for a message to the same leader.
     pub(super) fn retry_delay(&self) -> Duration {
-        self.timing.election.times(2)
+        self.timing.base_timeout().times(2)
     }
 
     /// Timestamps and appends a command on the leader.

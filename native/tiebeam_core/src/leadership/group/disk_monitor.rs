@@ -3,6 +3,7 @@
 //! The node gives up its work only if the Raft group commits without it. If the disks of a quorum
 //! stall together, no other node could take the work over, so it is merely suspended.
 
+use super::config::Timing;
 use crate::diagnostic::Diagnostic;
 use crate::leadership::raft::entry::Index;
 use crate::leadership::raft::replication::MAX_STALLED_TIMEOUTS;
@@ -19,7 +20,9 @@ enum State {
 #[derive(Debug)]
 pub(super) struct DiskMonitor {
     state: State,
-    election: Duration,
+    base_timeout: Duration,
+    /// The longest time between two steps of a running node.
+    max_gap: Duration,
     /// How long a write has been pending since the last one completed, in microseconds.
     waited: u64,
     /// The leader's commit index once the writes that preceded the stall had time to complete.
@@ -27,10 +30,11 @@ pub(super) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    pub(super) fn new(election: Duration) -> Self {
+    pub(super) fn new(timing: Timing) -> Self {
         Self {
             state: State::Healthy,
-            election,
+            base_timeout: timing.base_timeout(),
+            max_gap: timing.election.times(2),
             waited: 0,
             commit: 0,
         }
@@ -50,13 +54,13 @@ impl DiskMonitor {
     }
 
     fn timeout(&self) -> u64 {
-        self.election.times(MAX_STALLED_TIMEOUTS).as_micros()
+        self.base_timeout.times(MAX_STALLED_TIMEOUTS).as_micros()
     }
 
     /// Counts the time between two steps, during which a write was pending.
     pub(super) fn wait(&mut self, elapsed: Duration, commit: Index) -> Option<Diagnostic> {
         // The engine's timers leave no longer gap, unless the whole node stalled.
-        self.waited += elapsed.min(self.election.times(2)).as_micros();
+        self.waited += elapsed.min(self.max_gap).as_micros();
         if self.waited < self.timeout() / 2 {
             self.commit = commit;
         }
@@ -69,7 +73,7 @@ impl DiskMonitor {
         } else {
             State::Stalled
         };
-        was_healthy.then(|| Diagnostic::DiskStalled(self.election.times(MAX_STALLED_TIMEOUTS)))
+        was_healthy.then(|| Diagnostic::DiskStalled(self.base_timeout.times(MAX_STALLED_TIMEOUTS)))
     }
 
     /// Records a completed write. The disk has recovered if that was timely, or the last one.

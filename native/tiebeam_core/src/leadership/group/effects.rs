@@ -3,7 +3,7 @@
 use super::report::{Disk, Report, Stopped};
 use super::writes::Purpose;
 use super::{Group, Message};
-use crate::leadership::machine::Command as Instruction;
+use crate::leadership::machine::{ADVANCE, Command as Instruction};
 use crate::leadership::raft::consensus::{Consensus, Effect};
 use crate::leadership::raft::entry::{Index, Payload};
 
@@ -66,7 +66,7 @@ impl Group {
             Effect::Leader { .. } => self.on_leader(),
             Effect::Configured(_) => {
                 self.cx.report_members();
-                self.cx.report_lost_members();
+                self.cx.report_peers();
                 self.voters.maintain_voters(&mut self.cx);
             }
             Effect::OldCopy {
@@ -95,8 +95,10 @@ impl Group {
             self.cx.copy.report(change, &mut self.cx.ready.reports);
         }
         if let Some((session, number)) = origin {
-            self.client
-                .on_applied(&mut self.cx, session, number, index, reply);
+            self.client.on_applied(&mut self.cx, session, number, reply);
+            if session == ADVANCE {
+                self.client.restart_singletons(&mut self.cx);
+            }
         }
         for change in changes {
             self.client.on_change(&mut self.cx, change);

@@ -1,9 +1,10 @@
 //! Graceful leave from the Raft group.
 //!
-//! 1. The node notifies its claim holders, and releases the claims after a grace period.
-//! 2. It gives up its vote, unless it will return as the same member. In one change, the leader
-//!    promotes a caught-up learner and removes the node, so that a quorum remains when the next
-//!    node stops.
+//! 1. The node announces that it is leaving, so that it is no longer promoted. It notifies its
+//!    claim holders, and releases the claims after a grace period.
+//! 2. It resigns, unless it will return as the same voter. In one change, the leader promotes
+//!    caught-up learners and removes all nodes that have resigned, so that those that stay have a
+//!    quorum. A learner resigns too, because its promotion may already be under way.
 //! 3. If it is the leader, it transfers leadership.
 //!
 //! Each step has a timeout. A node that cannot reach a leader leaves anyway, and is then replaced
@@ -21,10 +22,15 @@ use crate::identity::NodeName;
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::{Consensus, Refusal};
 use crate::leadership::raft::mutation::Mutation;
+use crate::leadership::raft::replica::Replica;
 use crate::time::{Duration, Instant};
 
 /// Maximum wait for a learner to catch up and take over the vote.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// Maximum delay of the resignation. A removed member does not see its session close, so it closes
+/// that first. Some platforms kill a node five seconds after asking it to stop.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum wait while the quorum depends on this node. The hosts' shutdown timeouts are longer.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,9 +40,15 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct GracefulLeave {
     /// Deadline at which the node leaves, even if steps remain.
     until: Instant,
+    /// The same while the quorum depends on it.
+    quorum_until: Instant,
     last_leader_contact: Instant,
-    /// When to release the claims. `None` once the release has started.
-    release_at: Option<Instant>,
+    /// When to close the session next, which releases the claims.
+    release_at: Instant,
+    /// Whether the session has been closed at least once.
+    has_released: bool,
+    /// When to resign at the latest. `None` once it has, or if this node keeps its vote.
+    resign_at: Option<Instant>,
     /// Set once this node has attempted a leadership transfer: whether another member could take
     /// over.
     transfer: Option<bool>,
@@ -55,10 +67,14 @@ impl Group {
         // Holders must stop their work before another process can acquire their claims.
         let delay = self.client.release_delay();
         self.cx.leaving = true;
+        let resigns = self.should_resign();
         self.graceful_leave = Some(GracefulLeave {
             until: self.cx.now + SUCCESSOR_TIMEOUT.max(self.cx.timing.election.times(2)),
+            quorum_until: self.cx.now + QUORUM_TIMEOUT,
             last_leader_contact: self.cx.now,
-            release_at: Some(self.cx.now + delay),
+            release_at: self.cx.now + delay,
+            has_released: false,
+            resign_at: resigns.then_some(self.cx.now + SESSION_TIMEOUT),
             transfer: None,
             configuration: self
                 .cx
@@ -67,13 +83,8 @@ impl Group {
                 .map(|engine| Arc::clone(engine.log.configuration())),
         });
         self.abandon_all();
-        self.release_if_due();
-        if self.should_resign() {
-            // Peers must not consider this node for promotion.
+        if resigns {
             self.bootstrap.announce_to_all(&mut self.cx);
-            let until = self.cx.now + QUORUM_TIMEOUT;
-            let order = AdminRequest::RemoveVoter(self.cx.node.clone());
-            self.voters.submit(&mut self.cx, None, until, order);
         }
         self.cx
             .timers
@@ -81,14 +92,17 @@ impl Group {
         self.settle();
     }
 
-    /// Whether this node gives up its vote: it is a voter that will not return with the same ID, or
-    /// that others may replace.
+    /// Whether this node asks to be removed: it votes or may be promoted, and either will not
+    /// return with the same ID or may be replaced by others.
     fn should_resign(&self) -> bool {
-        let votes = self
-            .cx
-            .engine
-            .as_ref()
-            .is_some_and(|engine| engine.configuration().votes(self.cx.member));
+        let Some(engine) = &self.cx.engine else {
+            return false;
+        };
+        let may_be_promoted = match self.cx.voters {
+            Voters::Named(_) => self.voters.wants_vote,
+            Voters::Expect(_) => true,
+        } && !self.cx.mutations.contains(Mutation::LearnerLeavesSilently);
+        let votes = engine.configuration().votes(self.cx.member) || may_be_promoted;
         // This node may restart on an older version, which would not request the vote back.
         let can_request =
             |(node, _): (&NodeName, &Peer)| !self.cx.peers.may_never_request_vote(node);
@@ -110,43 +124,66 @@ impl Group {
         }
         let present = cx.present();
         let is_staying = |member| present.values().any(|&other| other == member);
-        let is_up = |member| {
-            member == cx.member
-                || cx
-                    .peers
-                    .node_of(member)
-                    .is_some_and(|node| cx.peers.is_up(node))
-        };
+        let is_up = |member| cx.is_connected(member);
         let needs_own_vote = |voters: &Configuration| {
             voters.majority(cx.mutations, &engine.lost, is_up)
                 && !voters.majority(cx.mutations, &engine.lost, is_staying)
         };
-        !present.is_empty() && (needs_own_vote(initial) || needs_own_vote(latest))
+        self.voters.has_stayer(cx, latest) && (needs_own_vote(initial) || needs_own_vote(latest))
     }
 
-    /// Releases the claims once their holders' grace period has elapsed.
-    fn release_if_due(&mut self) {
-        if let Some(graceful_leave) = &mut self.graceful_leave
-            && graceful_leave
-                .release_at
-                .is_some_and(|due| due <= self.cx.now)
-        {
-            graceful_leave.release_at = None;
+    /// Closes the session once the holders' grace period has elapsed, and again until that
+    /// succeeds.
+    fn release_if_due(&mut self, leave: &mut GracefulLeave) {
+        if leave.release_at <= self.cx.now {
+            (leave.release_at, leave.has_released) =
+                (self.cx.now + self.cx.timing.base_timeout(), true);
             self.client.close_session(&mut self.cx);
+            self.drive();
         }
+    }
+
+    fn resign_if_due(&mut self, leave: &mut GracefulLeave) {
+        let has_session = self.client.has_session();
+        if leave
+            .resign_at
+            .take_if(|at| !has_session || *at <= self.cx.now)
+            .is_some()
+        {
+            self.cx.resigning = true;
+            self.bootstrap.announce_to_all(&mut self.cx);
+            let request = AdminRequest::RemoveVoter(self.cx.node.clone());
+            self.voters
+                .submit(&mut self.cx, None, leave.quorum_until, request);
+        }
+    }
+
+    /// Whether this node has applied its own removal. It may not hear from the next leader.
+    fn is_removed(&self, leave: &GracefulLeave) -> bool {
+        let was_member = |initial: &Arc<Configuration>| initial.contains(self.cx.member);
+        leave.configuration.as_ref().is_some_and(was_member)
+            && !self.cx.is_member()
+            && self
+                .cx
+                .engine
+                .as_ref()
+                .is_some_and(Replica::has_applied_configuration)
     }
 
     /// Completes the leave once the claims, the vote and leadership are given up, or on timeout.
     pub(super) fn leave_if_done(&mut self) {
-        self.release_if_due();
         let Some(mut graceful_leave) = self.graceful_leave.clone() else {
             return;
         };
+        self.release_if_due(&mut graceful_leave);
+        self.resign_if_due(&mut graceful_leave);
         let reachable = self.cx.reachable_leader().is_some();
         if reachable {
             graceful_leave.last_leader_contact = self.cx.now;
         }
-        let is_resigning = self.voters.is_changing_own_vote(&self.cx);
+        let is_removed = self.is_removed(&graceful_leave);
+        let is_resigning = !is_removed
+            && (graceful_leave.resign_at.is_some() || self.voters.is_changing_own_vote(&self.cx));
         if !is_resigning
             && graceful_leave.transfer.is_none()
             && self.cx.is_leader()
@@ -158,10 +195,15 @@ impl Group {
             self.drive();
         }
 
-        let timeout = self.cx.timing.election.times(2);
+        // An election is worth waiting for only if enough voters are connected.
+        let timeout = match self.cx.sees_quorum() {
+            true => self.cx.timing.election.times(2),
+            false => self.cx.retry_delay(),
+        };
         let lost = !reachable && self.cx.now.since(graceful_leave.last_leader_contact) >= timeout;
         let is_transferring = graceful_leave.transfer == Some(true) && self.cx.is_leader();
-        let must_close_session = self.client.has_session() && reachable;
+        let must_close_session =
+            self.client.has_session() && reachable && !(is_removed && graceful_leave.has_released);
         let done = !(is_resigning || is_transferring || must_close_session);
         let needed = is_resigning && self.is_vote_needed(&graceful_leave);
         let timed_out = lost || self.cx.now >= graceful_leave.until;

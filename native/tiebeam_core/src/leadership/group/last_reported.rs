@@ -8,9 +8,6 @@ use crate::time::{Duration, Instant};
 /// less.
 const BOOTSTRAP_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// How often the missing nodes are reported again.
-const REPEAT: Duration = Duration::from_secs(60);
-
 /// The latest reports.
 #[derive(Debug)]
 pub(super) struct LastReported {
@@ -18,8 +15,7 @@ pub(super) struct LastReported {
     /// Whether this node instance has ever known a leader of its current Raft group.
     had_leader: bool,
     lease: Option<(RaftTerm, Instant)>,
-    /// The condition, and when it was reported.
-    condition: (Condition, Instant),
+    condition: Condition,
 }
 
 impl Default for LastReported {
@@ -31,7 +27,7 @@ impl Default for LastReported {
             },
             had_leader: false,
             lease: None,
-            condition: (Condition::Leaderless, Instant::ZERO),
+            condition: Condition::Leaderless,
         }
     }
 }
@@ -49,6 +45,14 @@ impl LastReported {
     /// Records that this node joined another Raft group.
     pub(super) fn enters_group(&mut self) {
         self.had_leader = false;
+    }
+
+    /// Reports that this node has no Raft group any more. The next one has its own terms.
+    pub(super) fn leaves_group(&mut self) -> Option<Report> {
+        let term = self.leadership.term;
+        let report = self.leader(Led { term, leader: None });
+        (self.leadership.term, self.had_leader) = (0, false);
+        report
     }
 
     pub(super) fn leader(&mut self, leadership: Led) -> Option<Report> {
@@ -84,25 +88,23 @@ impl LastReported {
     }
 
     /// Reports the condition when a problem starts or clears. Nodes missing for bootstrap are
-    /// reported after a delay, and then periodically. `since` is when this node started waiting for
-    /// a Raft group.
+    /// reported after a delay. `since` is when this node started waiting for a Raft group.
     pub(super) fn condition(
         &mut self,
         now: Instant,
         since: Instant,
         condition: Condition,
     ) -> Option<Report> {
-        let (reported, at) = &self.condition;
+        let reported = &self.condition;
         let is_bootstrapping = matches!(condition, Condition::Unfounded(_));
         if is_bootstrapping && now.since(since) < BOOTSTRAP_WARNING_DELAY {
             return None;
         }
         let changed = condition != *reported && (condition.is_trouble() || reported.is_trouble());
-        let should_repeat = is_bootstrapping && now.since(*at) >= REPEAT;
-        if !changed && !should_repeat {
+        if !changed {
             return None;
         }
-        self.condition = (condition.clone(), now);
+        self.condition = condition.clone();
         Some(Report::Condition(condition))
     }
 }

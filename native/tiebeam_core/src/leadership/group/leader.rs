@@ -109,6 +109,6 @@ impl Group {
         let _ = self.cx.append(tick);
         self.cx
             .timers
-            .set(Timer::Tick, self.cx.now + self.cx.timing.election);
+            .set(Timer::Tick, self.cx.now + self.cx.timing.base_timeout());
     }
 }

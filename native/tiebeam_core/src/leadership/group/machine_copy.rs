@@ -29,6 +29,12 @@ impl MachineCopy {
         }
     }
 
+    /// The revision that this replica has reached. It exceeds the log index only if a leader has
+    /// advanced the revisions.
+    pub(super) fn revision(&self) -> Index {
+        self.applied.max(self.machine.applied())
+    }
+
     /// Applies a command. Returns its reply and the resulting changes.
     pub(super) fn apply(&mut self, index: Index, command: &[u8]) -> (Reply, Vec<Change>) {
         let mut changes = Vec::new();
@@ -42,9 +48,10 @@ impl MachineCopy {
     /// A snapshot does not record when a key was deleted. Each deletion was one of the skipped
     /// entries, so deletions get the highest skipped indexes that no put uses.
     pub(super) fn replace(&mut self, machine: Machine, index: Index) -> Vec<Change> {
+        let first_skipped = self.revision().saturating_add(1);
         let before = core::mem::replace(&mut self.machine, machine);
-        let skipped = self.applied + 1..=index;
         self.applied = self.applied.max(index);
+        let skipped = first_skipped..=self.revision();
         let mut keys: Vec<(Index, &[u8])> = self
             .machine
             .store()
@@ -57,7 +64,7 @@ impl MachineCopy {
         let exists = |key: &[u8]| self.machine.store().get(key).is_some();
         for (key, _) in before.store().list(&[]).filter(|(key, _)| !exists(key)) {
             // Only the snapshot of another Raft group can skip too few entries.
-            keys.push((unused.next().unwrap_or(self.applied), key));
+            keys.push((unused.next().unwrap_or(self.revision()), key));
         }
         keys.sort_unstable();
         let change = |(revision, key): (Index, &[u8])| match (exists(key), key.to_vec()) {

@@ -2,12 +2,14 @@
 //!
 //! Delivery is best effort, so requesters retry.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::config::Founding;
 use crate::identity::NodeName;
 use crate::leadership::machine::SessionId;
 use crate::leadership::raft::entry::{Index, MemberId, RaftTerm};
+use crate::time::Duration;
 
 /// A message and its destination cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,7 +75,7 @@ pub(super) const LEAVING: u8 = u8::MAX;
 
 /// Value of [`Announce::expects`] for a node with named voters that requests its vote back when it
 /// restarts without a disk. Older nodes send 0 and may never request it. They also read this value
-/// as a voter count.
+/// as a voter count. A node that declines to vote sends it too, so that older leaders skip it.
 pub(super) const NAMED: u8 = u8::MAX - 1;
 
 /// Value of [`Announce::expects`] for a node that is waiting for its seeds or for discovery, and
@@ -86,11 +88,81 @@ pub(super) struct Announce {
     pub(super) member: MemberId,
     /// The bootstrap record that the sender agreed to or promised.
     pub(super) record: Option<Founding>,
-    /// The voter count that the sender would bootstrap with; [`NAMED`] or 0 if its voters are
+    /// The maximum voter count that the sender expects; [`NAMED`] or 0 if its voters are
     /// named, [`LEAVING`] if it is about to leave, [`WAITING`] if no node may bootstrap yet.
     pub(super) expects: u8,
     /// Whether the sender has the receiver's announcement. If not, the receiver replies with one.
     pub(super) acknowledged: bool,
+    /// `None` from a node that runs version 0.2.0-a or older.
+    pub(super) details: Option<Details>,
+}
+
+/// The part of an announcement that older nodes neither send nor read.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Details {
+    /// The sender's minimum election timeout.
+    pub(super) election: Duration,
+    /// When it started, in microseconds since the Unix epoch.
+    pub(super) started_at: u64,
+    pub(super) zone: Option<String>,
+    /// The lower end of its voter range, if it has a range.
+    pub(super) range_start: Option<u8>,
+    pub(super) declines_vote: bool,
+    pub(super) durable: bool,
+    /// Whether it is leaving and ready to be removed from the configuration.
+    pub(super) resigning: bool,
+    /// Whether it has a copy of its Raft group's log.
+    pub(super) has_log: bool,
+    pub(super) activity: Activity,
+    /// The rank of its Raft group. Only sent to the nodes of other groups.
+    pub(super) rank: Rank,
+    /// Whether the receiver's Raft group must yield to the sender's.
+    pub(super) prevails: bool,
+    /// The highest tokens of a Raft group that yielded while the sender was in it.
+    pub(super) former_tokens: Tokens,
+}
+
+/// What a node does in its Raft group. The discriminants are used on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Activity {
+    #[default]
+    Leaderless = 0,
+    Following = 1,
+    Leading = 2,
+    /// Its Raft group has yielded to another.
+    Yielded = 3,
+}
+
+impl Activity {
+    pub(super) const ALL: [Self; 4] = [
+        Self::Leaderless,
+        Self::Following,
+        Self::Leading,
+        Self::Yielded,
+    ];
+
+    pub(super) const fn has_leader(self) -> bool {
+        matches!(self, Self::Following | Self::Leading)
+    }
+}
+
+/// Orders two Raft groups that meet, by these fields in turn. The lower one yields.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) struct Rank {
+    /// Whether it holds keys of the application.
+    pub(super) has_keys: bool,
+    pub(super) has_leader: bool,
+    /// How long it has been in use: the state machine's time, in microseconds.
+    pub(super) age: u64,
+}
+
+/// The two sequences of fencing tokens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Tokens {
+    /// The token of a claim.
+    pub(super) revision: Index,
+    /// The token of a leader.
+    pub(super) term: RaftTerm,
 }
 
 /// An admin request, which only the leader can execute.
@@ -127,16 +199,18 @@ pub(super) enum RejectReason {
     LastVoter = 4,
     TooManyVoters = 5,
     Impossible = 6,
+    DeclinesVote = 7,
 }
 
 impl RejectReason {
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::NoSuccessor,
         Self::NotAVoter,
         Self::Changing,
         Self::LastVoter,
         Self::TooManyVoters,
         Self::Impossible,
+        Self::DeclinesVote,
     ];
 
     pub(super) const fn text(self) -> &'static str {
@@ -147,6 +221,7 @@ impl RejectReason {
             Self::LastVoter => "cannot remove the last voter",
             Self::TooManyVoters => "the Raft group already has the maximum number of voters",
             Self::Impossible => "invalid membership change",
+            Self::DeclinesVote => "the node is configured not to vote",
         }
     }
 }

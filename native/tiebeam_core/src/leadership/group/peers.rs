@@ -1,14 +1,14 @@
 //! The peer table: connection state and member ID of each other node.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::config::Founding;
-use super::message::{Announce, LEAVING};
+use super::message::{Activity, Announce, Details, LEAVING};
 use crate::identity::NodeName;
 use crate::leadership::raft::entry::MemberId;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
 /// Maximum number of tracked nodes, which exceeds the size of any cluster of this kind.
 pub(super) const MAX_NODES: usize = 1024;
@@ -22,10 +22,14 @@ pub(super) struct Peer {
     pub(super) announcement: Option<Announce>,
     /// Whether the node has announced itself since it connected.
     pub(super) has_announced: bool,
+    /// Whether it has sent [`Details`] since it connected, and so reads them too.
+    pub(super) has_details: bool,
     /// Whether the node was reported as belonging to another Raft group.
     pub(super) foreign: bool,
     /// When the node disconnected. `None` if it is connected or never was.
     pub(super) disconnected_at: Option<Instant>,
+    /// When the node was asked to confirm its member ID, if it has been silent since.
+    pub(super) challenged_at: Option<Instant>,
     /// Why a message from the node was last ignored.
     ignored: Option<String>,
 }
@@ -35,6 +39,32 @@ impl Peer {
     pub(super) fn record(&self) -> Option<&Founding> {
         self.announcement.as_ref()?.record.as_ref()
     }
+
+    /// The Raft group that the node is in.
+    pub(super) fn group(&self) -> Option<u64> {
+        let record = self.record().filter(|record| record.agreed)?;
+        Some(record.group)
+    }
+
+    pub(super) fn details(&self) -> Option<&Details> {
+        self.announcement.as_ref()?.details.as_ref()
+    }
+
+    /// Whether the node is known to run version 0.2.0-a or older.
+    pub(super) fn is_old(&self) -> bool {
+        self.announcement.is_some() && self.details().is_none()
+    }
+
+    pub(super) fn activity(&self) -> Option<Activity> {
+        self.details().map(|details| details.activity)
+    }
+
+    /// Whether the node can pass its Raft group on: it has the log, and has not yielded. An older
+    /// node does not say, and is trusted.
+    pub(super) fn carries_group(&self) -> bool {
+        let carries = |details: &Details| details.has_log && details.activity != Activity::Yielded;
+        self.group().is_some() && self.details().is_none_or(carries)
+    }
 }
 
 /// All other nodes, and the node of each member that announced itself.
@@ -42,6 +72,8 @@ impl Peer {
 pub(super) struct Peers {
     nodes: BTreeMap<NodeName, Peer>,
     members: BTreeMap<MemberId, NodeName>,
+    /// Members whose last name now belongs to another member, and that have not reappeared.
+    displaced: BTreeSet<MemberId>,
     /// Number of connected nodes in another Raft group.
     foreign: usize,
 }
@@ -83,44 +115,76 @@ impl Peers {
         self.nodes.get(node).is_some_and(|peer| peer.up)
     }
 
-    /// Stores a node's announcement, replacing its previous member ID.
+    /// Stores a node's announcement. It replaces the node's previous member, and the member's
+    /// previous node.
     pub(super) fn announced(&mut self, node: &NodeName, announce: Announce) {
         let member = announce.member;
         let Some(peer) = self.nodes.get_mut(node) else {
             return;
         };
         peer.has_announced = true;
-        let before = peer
-            .announcement
-            .replace(announce)
-            .map(|announcement| announcement.member);
-        if let Some(before) = before.filter(|before| *before != member) {
-            self.members.remove(&before);
+        let before = peer.announcement.replace(announce);
+        if let Some(before) = before.filter(|before| before.member != member) {
+            self.members.remove(&before.member);
+            self.displaced.insert(before.member);
         }
-        self.members.insert(member, node.clone());
+        self.displaced.remove(&member);
+        if let Some(former) = self.members.insert(member, node.clone())
+            && former != *node
+            && let Some(peer) = self.nodes.get_mut(&former)
+        {
+            (peer.announcement, peer.has_announced) = (None, false);
+            self.accepts(&former);
+        }
     }
 
-    /// Whether a node expects this number of voters.
-    pub(super) fn expects(&self, node: &NodeName, count: usize) -> bool {
-        let announcement = self
-            .nodes
-            .get(node)
-            .and_then(|peer| peer.announcement.as_ref());
-        announcement.is_some_and(|announcement| usize::from(announcement.expects) == count)
+    /// Returns the displaced members for which `is_member` holds, and forgets the others.
+    pub(super) fn displaced(&mut self, is_member: impl Fn(MemberId) -> bool) -> BTreeSet<MemberId> {
+        self.displaced.retain(|&member| is_member(member));
+        self.displaced.clone()
+    }
+
+    /// The connected node, other than `node`, that has announced this member ID.
+    pub(super) fn rival(&self, member: MemberId, node: &NodeName) -> Option<&NodeName> {
+        self.node_of(member)
+            .filter(|other| *other != node && self.is_up(other))
+    }
+
+    /// The election timeouts that members have announced on their current connections.
+    pub(super) fn election_timeouts(&self) -> BTreeMap<MemberId, Duration> {
+        let announced = self.announcements();
+        announced
+            .filter_map(|(_, peer)| {
+                Some((peer.announcement.as_ref()?.member, peer.details()?.election))
+            })
+            .collect()
+    }
+
+    pub(super) fn details(&self, node: &NodeName) -> Option<&Details> {
+        self.nodes.get(node)?.details()
+    }
+
+    /// Records that a node is leaving, in case it does not announce that.
+    pub(super) fn mark_leaving(&mut self, node: &NodeName) {
+        let peer = self.nodes.get_mut(node);
+        if let Some(announcement) = peer.and_then(|peer| peer.announcement.as_mut()) {
+            announcement.expects = LEAVING;
+        }
+    }
+
+    /// The value of [`Announce::expects`] that a node sent last.
+    pub(super) fn expects(&self, node: &NodeName) -> Option<u8> {
+        Some(self.nodes.get(node)?.announcement.as_ref()?.expects)
     }
 
     /// Whether a node has named voters and runs an older version that may never request its vote.
     pub(super) fn may_never_request_vote(&self, node: &NodeName) -> bool {
-        self.expects(node, 0)
+        self.expects(node) == Some(0)
     }
 
     /// Whether a node announced that it is about to leave the Raft group.
     pub(super) fn is_leaving(&self, node: &NodeName) -> bool {
-        let announcement = self
-            .nodes
-            .get(node)
-            .and_then(|peer| peer.announcement.as_ref());
-        announcement.is_some_and(|announcement| announcement.expects == LEAVING)
+        self.expects(node) == Some(LEAVING)
     }
 
     /// Whether no other node has ever connected.
@@ -182,7 +246,7 @@ impl Peers {
             return false;
         };
         (peer.up, peer.has_announced, peer.disconnected_at) = (false, false, Some(now));
-        peer.ignored = None;
+        (peer.has_details, peer.ignored) = (false, None);
         self.foreign -= usize::from(core::mem::replace(&mut peer.foreign, false));
         true
     }
@@ -201,5 +265,10 @@ impl Peers {
     /// The connected nodes.
     pub(super) fn present(&self) -> impl Iterator<Item = (&NodeName, &Peer)> {
         self.nodes.iter().filter(|(_, peer)| peer.up)
+    }
+
+    /// The nodes that have announced themselves on their current connections.
+    pub(super) fn announcements(&self) -> impl Iterator<Item = (&NodeName, &Peer)> {
+        self.present().filter(|(_, peer)| peer.has_announced)
     }
 }

@@ -5,12 +5,16 @@
 //! everything acknowledged before its check. A quorum-confirmed read proves both.
 //!
 //! The check runs once, so a node stays ready through elections, which say nothing about its own
-//! health. Only a stalled disk makes it unready again, or a peer from another Raft group, because
-//! stopping the nodes of the wrong one would lose all data.
+//! health. Only a stalled disk makes it unready again, or a peer from another Raft group that
+//! outranks its own, because stopping the nodes of that group would lose their data.
+
+use alloc::format;
+use alloc::string::{String, ToString};
 
 use super::config::Voters;
-use super::report::Report;
+use super::report::{Condition, Report, list};
 use super::{Group, Hold, Timer};
+use crate::diagnostic::Diagnostic;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
@@ -30,7 +34,7 @@ pub enum Readiness {
     /// none.
     Alone,
     /// This node is still catching up on the log, or is waiting for promotion to voter. Also the
-    /// state of a node connected to a peer from another Raft group, or with a stalled disk.
+    /// state of a node whose Raft group is outranked by another, or whose disk has stalled.
     Joining,
     /// This node has fully joined the Raft group.
     Ready,
@@ -48,15 +52,42 @@ impl Group {
     /// Whether this node may take work, and whether the next one may be restarted.
     pub fn readiness(&self) -> Readiness {
         let waited = self.cx.now.since(self.bootstrap.started_at()) >= ISOLATION_TIMEOUT
-            && self.bootstrap.hold(&self.cx) == Hold::None;
-        if self.readiness.settled && !self.cx.peers.any_foreign() && !self.cx.disk.is_stalled() {
+            && self.bootstrap.hold(&self.cx) <= Hold::Unlisted;
+        let is_outranked = self.cx.merge.is_outranked && self.cx.peers.any_foreign();
+        if self.readiness.settled && !is_outranked && !self.cx.disk.is_stalled() {
             Readiness::Ready
+        } else if self.bootstrap.has_yielded() {
+            Readiness::Joining
         } else if self.cx.engine.is_none() && waited && self.cx.peers.never_connected() {
             Readiness::Alone
         } else if self.cx.engine.is_none() {
             Readiness::Founding
         } else {
             Readiness::Joining
+        }
+    }
+
+    /// Explains why claims and writes are unavailable on this node. `None` if they are available,
+    /// or if only the cluster knows what delays the bootstrap.
+    pub(crate) fn unavailable_reason(&self) -> Option<String> {
+        let cx = &self.cx;
+        if self.bootstrap.has_yielded() && cx.stopped.is_none() {
+            let (nodes, has_keys) = (cx.merge.yielded_to.clone(), cx.merge.rank.has_keys);
+            return Some(Diagnostic::GroupYielded { nodes, has_keys }.to_string());
+        }
+        match self.condition() {
+            Condition::Led | Condition::Foreign(_) if cx.reachable_leader().is_some() => None,
+            Condition::Led | Condition::Leaderless if cx.engine.is_none() => None,
+            Condition::Led | Condition::Leaderless if !cx.holds_log() => {
+                Some("no leader has sent this node the Raft log yet".into())
+            }
+            Condition::Led | Condition::Leaderless if !cx.sees_quorum() => Some(format!(
+                "the Raft group has no quorum without these voters: {}; restart them, or force a \
+                 new group if they are lost",
+                list(&cx.absent_voters())
+            )),
+            Condition::Led => Some(Condition::Leaderless.to_string()),
+            condition => Some(condition.to_string()),
         }
     }
 
@@ -68,7 +99,7 @@ impl Group {
         }
     }
 
-    /// Restarts the check, because this node joined another Raft group.
+    /// Restarts the check, because this node joined or left a Raft group.
     pub(super) fn begin_joining(&mut self) {
         self.readiness.settled = false;
         self.cx.timers.set(Timer::Settle, self.cx.now);
@@ -89,7 +120,9 @@ impl Group {
     /// Serves the reads that are due, and marks this node ready if its check is among them.
     pub(super) fn serve_reads(&mut self) {
         if self.client.serve_reads(&mut self.cx) && self.has_final_role() {
-            self.readiness.settled = true;
+            (self.readiness.settled, self.cx.is_log_current) = (true, true);
+            // A name that was taken before now says nothing about its former member.
+            self.cx.peers.displaced(|_| false);
             self.cx.timers.cancel(&Timer::Settle);
             // A voter must not request its vote again, even if an admin request demotes it right
             // away.
@@ -112,8 +145,9 @@ impl Group {
         // This node is a voter that lost its member ID with its disk, and the leader is about to
         // promote the new ID. Until then one voter is missing, and losing another could break the
         // quorum.
-        let returned = |voter| configuration.node(voter) == Some(&self.cx.node);
+        let returned = |voter| self.cx.displaced_by(voter) == Some(self.cx.member);
         if configuration.voters().any(returned)
+            && !self.cx.policy.declines_vote
             && !self.cx.mutations.contains(Mutation::ReadyWithoutPlace)
         {
             return false;
@@ -121,15 +155,17 @@ impl Group {
         let voters = configuration.voters().count();
         let slots_filled = match &self.cx.voters {
             Voters::Named(names) => !self.voters.wants_vote || voters >= names.len(),
-            Voters::Expect(count) => {
+            Voters::Expect(_) if self.cx.policy.declines_vote => true,
+            Voters::Expect(_) => {
                 // A node whose disk failed stays connected, but does not announce itself to new
                 // peers.
                 let is_present = |voter| {
-                    let node = self.cx.node_of(voter);
-                    let peer = node.and_then(|node| self.cx.peers.get(&node));
+                    let node = self.cx.peers.node_of(voter);
+                    let peer = node.and_then(|node| self.cx.peers.get(node));
                     peer.is_some_and(|peer| peer.has_announced)
                 };
-                voters >= *count && configuration.voters().all(is_present)
+                !self.voters.has_vacancy(&self.cx, configuration)
+                    && configuration.voters().all(is_present)
             }
         };
         configuration.contains(self.cx.member) && slots_filled

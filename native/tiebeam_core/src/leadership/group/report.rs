@@ -19,7 +19,7 @@ use crate::time::Instant;
 pub enum Report {
     /// An update to the table that callers read.
     Row(Row),
-    /// The known leader changed. Terms never decrease.
+    /// The known leader changed. Terms never decrease within one Raft group.
     Led(Led),
     /// This node holds the leader lease until the given time, unless a later report overrides it.
     /// `None` revokes the lease. Extensions are reported, which keeps the driver's table current.
@@ -51,8 +51,7 @@ pub enum Report {
         /// The learners, sorted.
         learners: Vec<NodeName>,
     },
-    /// A peer belongs to a separately bootstrapped Raft group, so the two reject each other.
-    /// Reported once per connection.
+    /// A peer belongs to a separately bootstrapped Raft group. Reported once per connection.
     Foreign {
         /// The node.
         node: NodeName,
@@ -67,8 +66,8 @@ pub enum Report {
     },
     /// This node no longer participates in the Raft group, until it is restarted.
     Stopped(Stopped),
-    /// This node's Raft group health degraded or recovered. Reported on change, and every minute
-    /// until bootstrap. Leader changes are reported only by [`Report::Led`].
+    /// This node's Raft group health degraded or recovered. Leader changes are reported only by
+    /// [`Report::Led`].
     Condition(Condition),
     /// This node's readiness changed. It is initially not ready.
     Readiness(Readiness),
@@ -235,7 +234,7 @@ pub(super) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String 
 pub enum Stopped {
     /// The engine detected an invariant violation.
     Fault(Fault),
-    /// The disk failed.
+    /// The disk failed, or holds a copy of a running member's data.
     Disk(String),
     /// A received or stored snapshot failed to decode.
     Unreadable(SnapshotError),

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use super::Context;
 use super::command::Standing;
 use super::config::Voters;
+use super::peers::Peer;
 use super::report::{Led, Report};
 use crate::identity::NodeName;
 use crate::leadership::raft::consensus::{Consensus, Role};
@@ -17,15 +18,6 @@ impl Context {
     pub(super) fn leader(&self) -> Option<(MemberId, NodeName)> {
         let leader = self.engine.as_ref()?.status().leader?;
         Some((leader, self.node_of(leader)?))
-    }
-
-    /// The node of a member.
-    pub(super) fn node_of(&self, member: MemberId) -> Option<NodeName> {
-        if member == self.member {
-            return Some(self.node.clone());
-        }
-        let configured = || self.engine.as_ref()?.configuration().node(member);
-        self.peers.node_of(member).or_else(configured).cloned()
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -103,7 +95,7 @@ impl Context {
 
     /// How long a node has been down, in this node's view.
     pub(super) fn downtime(&self, node: &NodeName) -> Duration {
-        if self.peers.is_up(node) {
+        if *node == self.node || self.peers.is_up(node) {
             return Duration::ZERO;
         }
         let disconnected_at = self.peers.get(node).and_then(|peer| peer.disconnected_at);
@@ -113,25 +105,23 @@ impl Context {
         self.now.since(since)
     }
 
-    /// Informs the engine of permanently lost members, whose nodes returned with new member IDs.
-    pub(super) fn report_lost_members(&mut self) {
-        let (now, peers) = (self.now, &self.peers);
-        if let Some(engine) = &mut self.engine {
-            let configuration = engine.configuration();
-            let replaced = |&member: &MemberId| {
-                let node = configuration.node(member);
-                let present = node.and_then(|node| peers.member_of(node));
-                present.is_some_and(|present| present != member)
-            };
-            let lost = configuration.members().filter(replaced).collect();
-            engine.lost_for_good(now, lost);
-        }
-    }
-
     /// Whether this node is a voter or a learner.
     pub(super) fn is_member(&self) -> bool {
+        self.is_configured(self.member)
+    }
+
+    /// Whether `member` is a voter or a learner.
+    pub(super) fn is_configured(&self, member: MemberId) -> bool {
         let engine = self.engine.as_ref();
-        engine.is_some_and(|engine| engine.configuration().contains(self.member))
+        engine.is_some_and(|engine| engine.configuration().contains(member))
+    }
+
+    /// Whether this node has a copy of the log. That of an initial voter may still be empty.
+    pub(super) fn holds_log(&self) -> bool {
+        let engine = self.engine.as_ref();
+        engine.is_some_and(|engine| {
+            engine.status().last > 0 || engine.configuration().votes(self.member)
+        })
     }
 
     /// Whether this node leads a Raft group that is too full to admit `node` as a learner.
@@ -167,19 +157,69 @@ impl Context {
         }
     }
 
+    /// Whether a node is configured not to vote.
+    pub(super) fn declines_vote(&self, node: &NodeName) -> bool {
+        if *node == self.node {
+            self.policy.declines_vote
+        } else {
+            self.peers
+                .details(node)
+                .is_some_and(|details| details.declines_vote)
+        }
+    }
+
+    pub(super) fn zone_of(&self, node: &NodeName) -> Option<&str> {
+        if *node == self.node {
+            self.policy.zone.as_deref()
+        } else {
+            self.peers.details(node)?.zone.as_deref()
+        }
+    }
+
+    /// The last known names of the voters that are not connected.
+    pub(super) fn absent_voters(&self) -> Vec<NodeName> {
+        let voters = self
+            .engine
+            .iter()
+            .flat_map(|engine| engine.configuration().voters());
+        let absent = voters.filter(|&voter| !self.is_connected(voter));
+        absent.filter_map(|voter| self.node_of(voter)).collect()
+    }
+
+    /// Whether enough voters are connected to elect a leader.
+    pub(super) fn sees_quorum(&self) -> bool {
+        self.engine.as_ref().is_some_and(|engine| {
+            let is_connected = |member| self.is_connected(member);
+            engine
+                .configuration()
+                .majority(self.mutations, &engine.lost, is_connected)
+        })
+    }
+
+    /// Whether a member is this node or connected to it.
+    pub(super) fn is_connected(&self, member: MemberId) -> bool {
+        let node = self.peers.node_of(member);
+        member == self.member || node.is_some_and(|node| self.peers.is_up(node))
+    }
+
     /// Whether another member has caught up enough to vote immediately.
     pub(super) fn has_log(&self, member: MemberId) -> bool {
         let engine = self.engine.as_ref();
         engine.is_some_and(|engine| engine.has_log(member))
     }
 
+    /// Whether a node would apply the log as the others do. An older version cannot once the
+    /// revisions have been advanced.
+    pub(super) fn can_replicate(&self, peer: &Peer) -> bool {
+        !peer.is_old() || self.copy.revision() == self.copy.applied
+    }
+
     /// The connected nodes of this Raft group that are not leaving, with their member IDs.
     pub(super) fn present(&self) -> BTreeMap<NodeName, MemberId> {
         let group = self.group;
         let present = self.peers.present().filter_map(|(node, peer)| {
-            let record = peer.record()?;
-            let in_group = record.agreed && Some(record.group) == group;
-            let is_staying = in_group && !self.peers.is_leaving(node);
+            let in_group = group.is_some() && peer.group() == group;
+            let is_staying = in_group && !self.peers.is_leaving(node) && self.can_replicate(peer);
             is_staying.then_some((node.clone(), peer.announcement.as_ref()?.member))
         });
         let own = (!self.leaving).then(|| (self.node.clone(), self.member));

@@ -2,7 +2,7 @@
 
 use super::Group;
 use super::report::Stopped;
-use crate::leadership::machine::Machine;
+use crate::leadership::machine::{Machine, Watches};
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::{Entry, Index, Payload};
 use crate::leadership::raft::replica::{Fault, Replica};
@@ -125,7 +125,25 @@ impl Group {
             group: self.cx.group,
             ..self.logged
         };
-        let changes = self.cx.copy.replace(machine, snapshot.index);
+        self.install(machine, snapshot.index);
+    }
+
+    /// Empties the state machine and ends its watches, before this node joins another Raft group.
+    pub(super) fn clear_replica(&mut self) {
+        let mut machine = Machine::new();
+        machine.switch(self.cx.mutations);
+        machine.set_store_capacity(self.cx.copy.machine.store().capacity());
+        self.logged = Logged {
+            min_bytes: self.logged.min_bytes,
+            ..Logged::default()
+        };
+        self.cx.copy.watches = Watches::default();
+        self.cx.copy.applied = 0;
+        self.install(machine, 0);
+    }
+
+    fn install(&mut self, machine: Machine, index: Index) {
+        let changes = self.cx.copy.replace(machine, index);
         for change in &changes {
             self.cx.copy.report(change, &mut self.cx.ready.reports);
         }

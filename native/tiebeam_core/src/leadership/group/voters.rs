@@ -2,6 +2,7 @@
 
 mod admin_requests;
 mod reconfiguration;
+mod selection;
 mod slots;
 
 use super::Context;

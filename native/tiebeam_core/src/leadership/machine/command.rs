@@ -166,7 +166,30 @@ pub enum CommandError {
     },
 }
 
+/// The session of a tick that advances revisions and tokens to its `number`.
+pub(crate) const ADVANCE: SessionId = SessionId(u64::MAX);
+
+/// Maximum value from which tokens start counting. They stay below 2^53, so that JSON and
+/// floating-point numbers represent them exactly.
+pub(crate) const MAX_TOKEN: Index = (1 << 52) - 1;
+
 impl Command {
+    /// A tick after which all revisions and tokens are above `revision`. Versions up to 0.2.0-a
+    /// read it as a plain tick.
+    pub(crate) fn advance(revision: Index) -> Self {
+        Self {
+            session: ADVANCE,
+            number: revision,
+            known: 0,
+            time: Instant::ZERO,
+            operation: Operation::Tick,
+        }
+    }
+
+    pub(super) fn advances_to(&self) -> Option<Index> {
+        (self.session == ADVANCE).then_some(self.number.min(MAX_TOKEN))
+    }
+
     /// Encodes the command for [`Consensus::propose`](crate::leadership::Consensus::propose).
     ///
     /// # Errors

@@ -38,6 +38,31 @@ impl Replica {
         }
     }
 
+    /// Whether a lease that this member acknowledged may outlast the wait of `candidate`, whose
+    /// election timeout is shorter.
+    fn outlasts(&self, candidate: MemberId) -> bool {
+        let waits_until = self.now + self.election_timeout_of(candidate);
+        self.last_leader_contact
+            .is_some_and(|last_contact| last_contact + self.settings.election > waits_until)
+            && !self.mutations.contains(Mutation::VoteOutlastedByLease)
+    }
+
+    /// Records that the Raft group is new, so that no lease can depend on this member.
+    pub(crate) fn clear_leader_contact(&mut self) {
+        self.last_leader_contact = None;
+    }
+
+    /// Makes this leader campaign for a term above `term`, unless its own is higher already.
+    pub(crate) fn advance_term(&mut self, term: RaftTerm) {
+        let RoleState::Leader(leader) = &self.role else {
+            return;
+        };
+        if term >= self.hard_state.term && self.now >= leader.exclusive_from {
+            self.follow(term, None);
+            self.campaign(Cause::Released);
+        }
+    }
+
     /// Requests pre-votes (9.6). No member's term changes.
     pub(super) fn request_pre_votes(&mut self) {
         self.leader = None;
@@ -126,7 +151,7 @@ impl Replica {
         // A leader, or a member in contact with one, rejects vote requests (4.2.3), unless that
         // leader requested the election or is down.
         let content = matches!(self.role, RoleState::Leader(_)) || (early && !self.forgotten);
-        if content && cause == Cause::Silence {
+        if content && cause == Cause::Silence || self.outlasts(from) && cause != Cause::Released {
             self.send(
                 from,
                 Message::Vote {
@@ -159,6 +184,9 @@ impl Replica {
             });
             self.postpone_election();
         }
+        if granted && pre {
+            self.defer_to(from);
+        }
         let early = early && cause != Cause::Released;
         // A granted pre-vote carries the candidate's future term, so that it is not mistaken for a
         // reply to a later request.
@@ -172,6 +200,19 @@ impl Replica {
                 early,
             },
         );
+    }
+
+    /// Breaks the tie between two pre-candidates. At high latency both would otherwise win their
+    /// pre-votes, and split the vote. A member gives way once per term, in case the other cannot
+    /// win.
+    fn defer_to(&mut self, candidate: MemberId) {
+        let term = self.hard_state.term;
+        if matches!(self.role, RoleState::PreCandidate(_))
+            && candidate < self.me()
+            && self.deferred_in.replace(term) != Some(term)
+        {
+            self.follow(term, None);
+        }
     }
 
     pub(super) fn on_vote(

@@ -8,15 +8,55 @@
 //! Two leases can therefore overlap only if clock rates differ by a third, or if a voter received a
 //! hint that the leader is down. In the latter case, its vote is marked as early, and the winner
 //! waits out one election timeout.
+//!
+//! Election timeouts differ during an upgrade or a change of the profile. Each acknowledgement then
+//! counts for its own member's timeout, and a voter rejects a candidate whose wait would end too
+//! soon.
 
-use super::entry::RaftTerm;
+use alloc::collections::BTreeMap;
+
+use super::entry::{MemberId, RaftTerm};
 use super::mutation::Mutation;
 use super::replica::{Replica, RoleState};
-use crate::time::Instant;
+use super::settings::lease;
+use crate::time::{Duration, Instant};
 
 impl Replica {
+    /// Sets the election timeouts that other members have announced. Any other member is assumed to
+    /// have the shortest one possible.
+    pub(crate) fn set_election_timeouts(&mut self, timeouts: BTreeMap<MemberId, Duration>) {
+        self.election_timeouts = Some(timeouts);
+    }
+
+    /// A member's election timeout, or this member's if that is shorter.
+    pub(super) fn election_timeout_of(&self, member: MemberId) -> Duration {
+        let own = self.settings.election;
+        match &self.election_timeouts {
+            Some(timeouts) if member != self.me() => {
+                let announced = timeouts.get(&member).copied();
+                announced.unwrap_or(self.settings.base_timeout()).min(own)
+            }
+            _ => own,
+        }
+    }
+
     /// Send time of the latest message that a quorum acknowledged.
     pub(super) fn contact(&self) -> Option<Instant> {
+        self.quorum_acknowledgement(|_| Duration::ZERO)
+    }
+
+    /// When the lease that a quorum supports expires.
+    fn lease_expiry(&self) -> Option<Instant> {
+        self.quorum_acknowledgement(|member| {
+            match self.mutations.contains(Mutation::LeaseIgnoresTimeouts) {
+                true => self.settings.lease(),
+                false => lease(self.election_timeout_of(member)),
+            }
+        })
+    }
+
+    /// The latest time that a quorum's acknowledgements cover, if each lasts for `validity`.
+    fn quorum_acknowledgement(&self, validity: impl Fn(MemberId) -> Duration) -> Option<Instant> {
         let RoleState::Leader(leader) = &self.role else {
             return None;
         };
@@ -33,9 +73,10 @@ impl Replica {
                 progress.acked_round_sent_at
             }
         };
+        let valid_until = |member| Some(acked_at(member)? + validity(member));
         self.log
             .configuration()
-            .quorum_value(self.mutations, &self.lost, acked_at)
+            .quorum_value(self.mutations, &self.lost, valid_until)
             .flatten()
     }
 
@@ -54,7 +95,7 @@ impl Replica {
         if self.mutations.contains(Mutation::RoleIsLease) {
             return Some((self.hard_state.term, Instant::from_micros(u64::MAX)));
         }
-        let until = self.contact()? + self.settings.lease();
+        let until = self.lease_expiry()?;
         let is_exclusive = now >= leader.exclusive_from && !leader.released;
         (is_exclusive && self.commit >= leader.first).then_some((self.hard_state.term, until))
     }

@@ -114,6 +114,34 @@ pub enum Mutation {
     UnpacedBulk,
     /// A node whose disk has stalled stays ready and keeps its session alive.
     StalledDiskIgnored,
+    /// A lease assumes that all members have the leader's election timeout.
+    LeaseIgnoresTimeouts,
+    /// A member votes early for a candidate that waits less than the lease may last.
+    VoteOutlastedByLease,
+    /// A member is only contacted under the name that the configuration records.
+    NameIsMember,
+    /// Two running nodes may share a member ID.
+    CopyAccepted,
+    /// A node bootstraps although discovery lists nobody.
+    BootstrapsUnlisted,
+    /// A node stops waiting for a discovered node that does not reply.
+    BootstrapsUnasked,
+    /// Two Raft groups that meet both keep running.
+    NeverYields,
+    /// A node with application keys joins the prevailing Raft group.
+    YieldDropsKeys,
+    /// A Raft group that absorbs another keeps its lower tokens.
+    MergeKeepsTokens,
+    /// A learner stops without telling the leader.
+    LearnerLeavesSilently,
+    /// A node stays in a Raft group whose log nobody has.
+    GroupOutlivesLog,
+    /// A new Raft group counts its tokens from zero.
+    TokensRestart,
+    /// Voters are selected regardless of their zones.
+    ZonesIgnored,
+    /// A node that declines to vote is promoted.
+    DeclineIgnored,
 }
 
 #[cfg(feature = "mutants")]

@@ -25,7 +25,7 @@ use super::settings::Settings;
 use super::snapshot::{Snapshot, Write};
 use super::writes::Writes;
 use crate::random::Random;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 
 /// Maximum number of pending proposals, and of pending reads. Beyond this, queueing would take
 /// longer than a retry.
@@ -89,6 +89,10 @@ pub struct Replica {
     pub(super) last_leader_contact: Option<Instant>,
     /// Whether a hint reported the leader as down.
     pub(super) forgotten: bool,
+    /// The term in which this member last gave way to another pre-candidate.
+    pub(super) deferred_in: Option<RaftTerm>,
+    /// See [`Replica::set_election_timeouts`]. `None` if all members have the same settings.
+    pub(super) election_timeouts: Option<BTreeMap<MemberId, Duration>>,
     /// Permanently lost members; see [`Consensus::lost_for_good`].
     pub(crate) lost: BTreeSet<MemberId>,
     /// Highest log index known to match the log of this term's leader.
@@ -156,6 +160,8 @@ impl Replica {
             last_leader_contact: (is_restart && !mutations.contains(Mutation::RestartForgetsLease))
                 .then_some(now),
             forgotten: false,
+            deferred_in: None,
+            election_timeouts: None,
             lost: BTreeSet::new(),
             verified: 0,
             pending_ack: None,
@@ -224,26 +230,30 @@ impl Replica {
         self.now = self.now.max(now);
     }
 
-    /// Resets the election timer to between one and two election timeouts (3.4).
+    /// Resets the election timer to a random timeout (3.4).
     pub(super) fn postpone_election(&mut self) {
-        let spread = self.random.below(self.settings.election.as_micros());
-        let spread = crate::time::Duration::from_micros(spread);
+        let spread = self
+            .random
+            .below(self.settings.election_spread().as_micros());
+        let spread = Duration::from_micros(spread);
         self.election_at = self.now + self.settings.election + spread;
     }
 
     /// Schedules an early election, with a little jitter because other members received the same
     /// hint.
-    pub(super) fn expedite_election(&mut self) {
-        let spread = self.random.below(self.settings.election.as_micros() / 8);
-        self.election_at = self.now + crate::time::Duration::from_micros(spread);
+    pub(crate) fn expedite_election(&mut self) {
+        let spread = self
+            .random
+            .below(self.settings.base_timeout().as_micros() / 8);
+        self.election_at = self.now + Duration::from_micros(spread);
     }
 
     /// Schedules a quick pre-vote retry (9.6): a member that rejected it may just have heard from
     /// the leader slightly later.
     pub(super) fn schedule_pre_vote_retry(&mut self) {
-        let quarter = self.settings.election.as_micros() / 4;
+        let quarter = self.settings.base_timeout().as_micros() / 4;
         let spread = quarter + self.random.below(quarter);
-        self.election_at = self.now + crate::time::Duration::from_micros(spread);
+        self.election_at = self.now + Duration::from_micros(spread);
     }
 
     pub(super) fn set_hard(&mut self, hard_state: HardState) {

@@ -24,7 +24,7 @@ const MAX_ROUNDS: usize = 1024;
 /// Maximum delay for batching entries on the leader.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(5);
 
-/// Number of election timeouts without a completed write after which a leader transfers leadership.
+/// Number of base timeouts without a completed write after which a leader transfers leadership.
 /// Longer than a loaded disk needs, even for a large snapshot.
 pub(crate) const MAX_STALLED_TIMEOUTS: u64 = 25;
 
@@ -153,7 +153,7 @@ impl Replica {
         // While the others commit without this disk, its write queue grows without bound. If they
         // cannot commit, they may need this member's vote to elect another leader.
         let is_committing = self.now.since(last_commit_at) < self.settings.election;
-        let timeout = self.settings.election.times(MAX_STALLED_TIMEOUTS);
+        let timeout = self.settings.base_timeout().times(MAX_STALLED_TIMEOUTS);
         if is_committing
             && self.commit > self.log.persisted()
             && self.writes.stalled_for(self.now) >= timeout

@@ -5,6 +5,10 @@ use super::log::MAX_TAIL;
 use super::mutation::Mutations;
 use crate::time::Duration;
 
+/// The range of the randomised election timeout that suffices at any latency that a heartbeat of
+/// 50 ms suits. A wider one only delays failover.
+const ELECTION_SPREAD: Duration = Duration::from_millis(400);
+
 /// Settings of one member. The heartbeat interval and election timeout must be the same on all
 /// members, because each honours the leader's lease through its own timeout.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,10 +17,9 @@ pub struct Settings {
     pub me: MemberId,
     /// The Raft group ID. Messages with another ID are rejected, so that two clusters never mix.
     pub group: u64,
-    /// The heartbeat interval: at least one round trip. One lost heartbeat should not trigger an
-    /// election.
+    /// The heartbeat interval. One lost heartbeat should not trigger an election.
     pub heartbeat: Duration,
-    /// The minimum election timeout. The maximum is twice this (3.4). Must be at least four
+    /// The minimum election timeout. The maximum is at most twice this (3.4). Must be at least four
     /// heartbeat intervals.
     pub election: Duration,
     /// Number of entries retained after compaction for slightly lagging members. At most
@@ -76,14 +79,24 @@ impl Settings {
     /// Duration of a leader lease. A quarter of the minimum election timeout is reserved for clock
     /// drift.
     pub fn lease(&self) -> Duration {
-        Duration::from_micros(self.election.as_micros() / 4 * 3)
+        lease(self.election)
+    }
+
+    /// See [`base_timeout`].
+    pub(super) fn base_timeout(&self) -> Duration {
+        base_timeout(self.heartbeat)
+    }
+
+    /// The maximum election timeout minus the minimum.
+    pub(super) fn election_spread(&self) -> Duration {
+        self.election.min(ELECTION_SPREAD.max(self.base_timeout()))
     }
 
     pub(super) fn check(&self) -> Result<(), SettingsError> {
         if self.heartbeat == Duration::ZERO {
             return Err(SettingsError::NoHeartbeat);
         }
-        if self.election < self.heartbeat.times(4) {
+        if self.election < self.base_timeout() {
             return Err(SettingsError::ElectionTooShort {
                 election: self.election,
                 heartbeat: self.heartbeat,
@@ -98,4 +111,15 @@ impl Settings {
         #[cfg(not(feature = "mutants"))]
         Mutations::NONE
     }
+}
+
+/// The shortest election timeout that a heartbeat interval allows. Retries and stall detection
+/// count in this unit, so that a longer election timeout does not slow them.
+pub(crate) const fn base_timeout(heartbeat: Duration) -> Duration {
+    heartbeat.times(4)
+}
+
+/// The lease that a member with this election timeout supports.
+pub(crate) const fn lease(election: Duration) -> Duration {
+    Duration::from_micros(election.as_micros() / 4 * 3)
 }

@@ -12,10 +12,9 @@ use crate::transport::{Contacts, Outcome};
 /// Grace period after cluster startup for the application to start discovery.
 const START_DISCOVERY: Duration = Duration::from_millis(50);
 
-/// Passes the transport's contacts to the core, until this node is in a Raft group.
+/// Passes the transport's contacts to the core, while this node is not in a Raft group.
 pub(in crate::cluster) struct ContactFeed {
-    /// `None` once the core needs no more reports.
-    contacts: Option<watch::Receiver<Contacts>>,
+    contacts: watch::Receiver<Contacts>,
     /// Deadline of [`START_DISCOVERY`], or `None` once it has passed.
     starting: Option<Instant>,
 }
@@ -24,7 +23,7 @@ impl ContactFeed {
     /// Sends the initial report. Must be called before the core's first event.
     pub(in crate::cluster) fn start(node: &Node, core: &mut Cluster, now: Instant) -> Self {
         let mut feed = Self {
-            contacts: Some(node.transport().contacts()),
+            contacts: node.transport().contacts(),
             starting: Some(now + START_DISCOVERY),
         };
         feed.report(node, core, now);
@@ -35,38 +34,43 @@ impl ContactFeed {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub(super) async fn changed(&mut self, clock: Clock) {
-        let Some(contacts) = &mut self.contacts else {
+    pub(super) async fn changed(&mut self, clock: Clock, is_wanted: bool) {
+        if !is_wanted {
+            // If the core wants contacts again, it has forgotten the earlier ones.
+            self.starting = Some(Instant::ZERO);
             return pending().await;
-        };
+        }
         tokio::select! {
-            Ok(()) = contacts.changed() => {}
+            Ok(()) = self.contacts.changed() => {}
             () = super::sleep_until(clock, self.starting) => {}
         }
     }
 
     pub(super) fn report(&mut self, node: &Node, core: &mut Cluster, now: Instant) {
         self.starting.take_if(|until| *until <= now);
-        if let Some(contacts) = &mut self.contacts {
-            let contacts = contacts.borrow_and_update().clone();
-            let searching = contacts.is_searching() || self.starting.is_some();
-            core.contact(now, Contact::Searching(searching));
-            let connected = node.nodes();
-            for (name, outcome) in contacts.peers() {
-                let Ok(peer) = NodeName::parse(name) else {
-                    continue;
-                };
-                match outcome {
-                    // The connection may have closed long before this cluster started.
-                    Outcome::Connected if !connected.iter().any(|node| node == name) => continue,
-                    Outcome::NotRunning => core.contact(now, Contact::NotRunning(peer.clone())),
-                    Outcome::Connected | Outcome::Unknown => {}
-                }
-                core.contact(now, Contact::Found(peer));
+        let contacts = self.contacts.borrow_and_update().clone();
+        let searching = contacts.is_searching() || self.starting.is_some();
+        core.contact(now, Contact::Searching(searching));
+        // Without a polled discovery, this node knows of itself.
+        let listed = contacts
+            .listed()
+            .unwrap_or_else(|| vec![node.name().as_str()]);
+        let listed = listed
+            .into_iter()
+            .filter_map(|name| NodeName::parse(name).ok());
+        core.contact(now, Contact::Listed(listed.collect()));
+        let connected = node.nodes();
+        for (name, outcome) in contacts.peers() {
+            let Ok(peer) = NodeName::parse(name) else {
+                continue;
+            };
+            match outcome {
+                // The connection may have closed long before this cluster started.
+                Outcome::Connected if !connected.iter().any(|node| node == name) => continue,
+                Outcome::NotRunning => core.contact(now, Contact::NotRunning(peer.clone())),
+                Outcome::Connected | Outcome::Unknown => {}
             }
-        }
-        if !core.wants_contacts() {
-            self.contacts = None;
+            core.contact(now, Contact::Found(peer));
         }
     }
 }

@@ -51,8 +51,8 @@ impl Driver {
                     .send_replace(Composition { voters, learners });
             }
             Report::Foreign { node } => error!(
-                "{node} is in a different Raft group, so neither node is ready; stop the nodes of \
-                 the group that has no data to keep, remove their data directories and restart them"
+                "{node} is in a separately bootstrapped Raft group; one of the two groups yields \
+                 once both have a leader"
             ),
             Report::OldCopy { node, missing } => warn!(
                 %node, missing,

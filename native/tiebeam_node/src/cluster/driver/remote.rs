@@ -29,7 +29,7 @@ impl Driver {
                 "members" => Some(Term::list(
                     view.members().map(term::member).collect::<Vec<_>>(),
                 )),
-                "health" => Some(term::health(view.health(), view.group().as_ref())),
+                "health" => Some(term::health(&view)),
                 "metrics" => Some(term::metrics(view.metrics())),
                 _ => None,
             },

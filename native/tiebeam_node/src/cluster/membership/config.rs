@@ -1,6 +1,7 @@
 //! Cluster configuration.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 #[cfg(feature = "store")]
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,6 +57,9 @@ pub struct ClusterConfig {
     /// With [`Voters::Expect`], how long a voter must be unreachable before it is replaced. Must
     /// exceed the duration of a restart, and be the same on all nodes. Defaults to one minute.
     pub replace_after: Duration,
+    /// The upper end of a voter range, this node's zone, whether it votes, and the bootstrap
+    /// timeout.
+    pub policy: group::Policy,
 }
 
 /// How the Raft voters are selected. Must be the same on all nodes. Other nodes are learners, which
@@ -95,10 +99,11 @@ impl ClusterConfig {
             data_dir: None,
             leadership,
             replace_after: Duration::from_secs(60),
+            policy: group::Policy::default(),
         }
     }
 
-    /// Profile for a single network: [`Timing::lan`], without eviction.
+    /// Profile for round trips of up to 250 ms: [`Timing::lan`], without eviction.
     pub fn lan() -> Self {
         Self::profile(Timing::lan(), group::Timing::LAN, false)
     }
@@ -106,10 +111,10 @@ impl ClusterConfig {
     /// Profile for a single network whose nodes never stall for a second: [`Timing::fast`], with
     /// eviction of dead members.
     pub fn fast() -> Self {
-        Self::profile(Timing::fast(), group::Timing::LAN, true)
+        Self::profile(Timing::fast(), group::Timing::FAST, true)
     }
 
-    /// Profile for nodes across networks: [`Timing::wan`], without eviction.
+    /// Profile for longer round trips: [`Timing::wan`], without eviction.
     pub fn wan() -> Self {
         Self::profile(Timing::wan(), group::Timing::WAN, false)
     }
@@ -171,8 +176,52 @@ impl ClusterConfig {
 
     /// Enables Raft with the first `voters` nodes as voters: [`Voters::Expect`].
     pub fn expect(mut self, voters: usize) -> Self {
-        self.voters = Voters::Expect(voters);
+        (self.voters, self.policy.max_voters) = (Voters::Expect(voters), None);
         self
+    }
+
+    /// Enables Raft with a range of voters, such as `1..=3`. The group bootstraps at the lower end,
+    /// and grows to the upper end as nodes join.
+    pub fn expect_range(mut self, voters: RangeInclusive<usize>) -> Self {
+        let (min, max) = voters.into_inner();
+        (self.voters, self.policy.max_voters) = (Voters::Expect(min), Some(max));
+        self
+    }
+
+    /// Sets this node's failure domain, such as an availability zone. With [`Voters::Expect`], the
+    /// voters are spread over the zones.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.policy.zone = Some(zone.into());
+        self
+    }
+
+    /// Sets whether this node may become a voter, with [`Voters::Expect`]. Defaults to `true`.
+    pub fn voter(mut self, may_vote: bool) -> Self {
+        self.policy.declines_vote = !may_vote;
+        self
+    }
+
+    /// Limits the wait for discovery, discovered nodes and seed nodes before this node bootstraps a
+    /// Raft group. A limit risks a second group.
+    pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
+        self.policy.bootstrap_timeout = Some(core_duration(timeout));
+        self
+    }
+
+    /// Applies [`expect`](Self::expect) for a text such as `3`, and
+    /// [`expect_range`](Self::expect_range) for one such as `1..3`, which includes both ends.
+    #[doc(hidden)]
+    pub fn parse_expect(self, text: &str) -> Result<Self, &'static str> {
+        let count = |text: &str| {
+            let count = text.trim().parse();
+            count.map_err(|_| "expected a number such as 3, or a range such as 1..3")
+        };
+        Ok(match text.split_once("..") {
+            Some((min, max)) => {
+                self.expect_range(count(min)?..=count(max.trim_start_matches('='))?)
+            }
+            None => self.expect(count(text)?),
+        })
     }
 
     /// Sets how long a voter must be unreachable before it is replaced; see
@@ -208,6 +257,8 @@ pub enum ClusterError {
     Name(NodeNameError),
     /// A setting is out of range.
     Config(ConfigError),
+    /// The voter range or the zone is invalid.
+    Policy(group::PolicyError),
     /// The cluster server failed to start. Usually its name is taken because this node has already
     /// joined.
     Process(SpawnError),
@@ -247,6 +298,7 @@ impl fmt::Display for ClusterError {
         match self {
             Self::Name(error) => error.fmt(f),
             Self::Config(error) => error.fmt(f),
+            Self::Policy(error) => error.fmt(f),
             Self::Process(error @ SpawnError::NameTaken(_)) => write!(
                 f,
                 "{error}: this node has probably already joined the cluster; leave before \

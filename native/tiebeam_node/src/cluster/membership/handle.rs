@@ -100,6 +100,7 @@ pub(in crate::cluster) struct CoreStatus {
     pub(in crate::cluster) metrics: Metrics,
     pub(in crate::cluster) group: Option<Condition>,
     pub(super) readiness: Option<Readiness>,
+    unavailable_reason: Option<String>,
 }
 
 impl CoreStatus {
@@ -110,6 +111,7 @@ impl CoreStatus {
             metrics: view.metrics(),
             group: view.group(),
             readiness: view.readiness(),
+            unavailable_reason: view.unavailable_reason(),
         }
     }
 }
@@ -189,6 +191,12 @@ impl ClusterHandle {
     #[doc(alias = "raft_status")]
     pub fn group_condition(&self) -> Option<Condition> {
         self.status.get().group
+    }
+
+    /// Explains to an operator why singletons, locks and writes are unavailable on this node.
+    /// Returns `None` if they are available, or if no voters are configured. Does not block.
+    pub fn unavailable_reason(&self) -> Option<String> {
+        self.status.get().unavailable_reason
     }
 
     /// Returns whether this node has reached its intended Raft role, so that a rolling restart can

@@ -14,20 +14,23 @@
 //! does not return, they may join another Raft group but not bootstrap one: the initiator may have
 //! agreed, and one of them may have learned of that.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::{Bootstrap, Bootstrapped, Hold};
+use super::candidates::{candidates, waiting_peers};
+use super::{Bootstrap, Bootstrapped, Hold, origin};
 use crate::identity::NodeName;
 use crate::leadership::group::Context;
 use crate::leadership::group::config::{Founding, Voters};
 use crate::leadership::group::message::Message;
-use crate::leadership::group::report::{Disk, Missing, Report, list};
-use crate::leadership::group::writes::Purpose;
-use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
-use crate::leadership::raft::entry::{MemberId, PersistToken};
-use crate::leadership::raft::snapshot::Write;
+use crate::leadership::group::peers::Peer;
+use crate::leadership::group::report::{Missing, Report, list};
+use crate::leadership::raft::configuration::MAX_VOTERS;
+use crate::leadership::raft::entry::MemberId;
+use crate::leadership::raft::mutation::Mutation;
+use crate::leadership::raft::restored::Restored;
 use crate::time::Duration;
 
 /// Interval at which a node outside the Raft group announces itself, and an initiator retries its
@@ -49,8 +52,12 @@ pub(super) enum Stage {
     },
     /// The Raft group exists, and this node is persisting that fact.
     Agreed(Founding),
+    /// This node has a stored Raft group, and has not started its engine yet.
+    Resuming(Box<Bootstrapped>),
     /// The Raft engine is running.
     Running(Founding),
+    /// The Raft group has yielded to another, and its engine has stopped.
+    Yielded(Founding),
 }
 
 impl Stage {
@@ -61,7 +68,7 @@ impl Stage {
 }
 
 /// Returns the voter with the lowest node name.
-fn initiator(record: &Founding) -> Option<(MemberId, &NodeName)> {
+pub(super) fn initiator(record: &Founding) -> Option<(MemberId, &NodeName)> {
     let configuration = &record.configuration;
     let members = configuration
         .voters()
@@ -76,7 +83,10 @@ impl Bootstrap {
             Stage::Searching => None,
             // Never announce a record before it is persisted.
             Stage::Promised { saved: false, .. } | Stage::Agreed(_) => None,
-            Stage::Promised { record, .. } | Stage::Running(record) => Some(record),
+            Stage::Resuming(stored) => Some(&stored.record),
+            Stage::Promised { record, .. } | Stage::Running(record) | Stage::Yielded(record) => {
+                Some(record)
+            }
         }
     }
 
@@ -106,12 +116,8 @@ impl Bootstrap {
                 if !initiators.is_empty() {
                     return Some(Missing::Voters(initiators));
                 }
-                let waiting = cx.peers.present().filter(|(_, peer)| {
-                    peer.announcement
-                        .as_ref()
-                        .is_some_and(|announcement| usize::from(announcement.expects) == *count)
-                });
-                let missing = count.saturating_sub(waiting.count() + 1);
+                let present = waiting_peers(cx).count() + usize::from(!cx.policy.declines_vote);
+                let missing = count.saturating_sub(present);
                 (missing > 0).then_some(Missing::Count(missing))
             }
         }
@@ -139,9 +145,12 @@ impl Bootstrap {
         record: Founding,
     ) {
         match &self.stage {
-            Stage::Running(own) | Stage::Agreed(own) if own.group == record.group => {
+            Stage::Running(own) | Stage::Agreed(own) | Stage::Yielded(own)
+                if own.group == record.group =>
+            {
                 cx.peers.accepts(from);
             }
+            Stage::Yielded(_) => drop(cx.peers.refuses(from)),
             Stage::Running(_) => {
                 if !self.follow_successor(cx, &record) && cx.peers.refuses(from) {
                     cx.ready
@@ -149,10 +158,15 @@ impl Bootstrap {
                         .push(Report::Foreign { node: from.clone() });
                 }
             }
-            Stage::Agreed(_) => {}
+            Stage::Agreed(_) | Stage::Resuming(_) => {}
+            Stage::Promised { record: own, .. } if own.group == record.group => {
+                self.agree(cx, record)
+            }
+            // A Raft group ends with the last copy of its log.
+            _ if !cx.peers.get(from).is_some_and(Peer::carries_group)
+                && !cx.mutations.contains(Mutation::GroupOutlivesLog) => {}
             Stage::Promised { record: own, .. }
-                if own.group != record.group
-                    && !is_obsolete(cx, own)
+                if !is_obsolete(cx, own)
                     && !is_initiator(cx, own)
                     && !self.is_abandoned(cx, own) => {}
             Stage::Searching | Stage::Promised { .. } => {
@@ -172,10 +186,10 @@ impl Bootstrap {
     ) {
         if initiator(record).is_some_and(|(initiator, _)| initiator == cx.member) {
             let is_active = match &self.stage {
-                Stage::Promised { record: own, .. } | Stage::Agreed(own) | Stage::Running(own) => {
+                Stage::Promised { record: own, .. } | Stage::Agreed(own) => {
                     own.group == record.group
                 }
-                Stage::Searching => false,
+                _ => self.record().is_some_and(|own| own.group == record.group),
             };
             if !is_active {
                 let group = record.group;
@@ -193,12 +207,12 @@ impl Bootstrap {
         }
     }
 
-    /// Whether other nodes are about to bootstrap this group, so that this node should join it
-    /// afterwards.
+    /// Whether other nodes are about to bootstrap this group or to receive its log, so that this
+    /// node should join it afterwards.
     pub(super) fn is_in_progress_elsewhere(&self, cx: &Context, record: &Founding) -> bool {
         matches!(self.stage, Stage::Searching)
-            && !record.configuration.contains(cx.member)
-            && !is_obsolete(cx, record)
+            && (record.agreed
+                || !record.configuration.contains(cx.member) && !is_obsolete(cx, record))
     }
 
     /// Whether the initiator has been down for so long that it is not expected to return.
@@ -250,7 +264,7 @@ impl Bootstrap {
             Stage::Searching => {
                 if let Some(configuration) = candidates(cx) {
                     let record = Founding {
-                        group: cx.random.bits(),
+                        group: origin::new_group_id(cx),
                         configuration,
                         agreed: false,
                     };
@@ -300,7 +314,7 @@ impl Bootstrap {
                     self.advance(cx);
                 }
             }
-            Stage::Agreed(_) | Stage::Running(_) => {}
+            Stage::Agreed(_) | Stage::Resuming(_) | Stage::Running(_) | Stage::Yielded(_) => {}
         }
     }
 
@@ -321,12 +335,23 @@ impl Bootstrap {
             Voters::Named(names) => {
                 nodes().count() == names.len() && nodes().all(|node| names.contains(node))
             }
-            Voters::Expect(count) => nodes().count() == *count,
+            Voters::Expect(count) => {
+                let range_start = cx
+                    .peers
+                    .details(from)
+                    .and_then(|details| details.range_start);
+                nodes().count() == *count
+                    && range_start == cx.range_start()
+                    && !cx.policy.declines_vote
+            }
         };
         if !as_configured {
             let voters = match &cx.voters {
                 Voters::Named(names) => list(names),
-                Voters::Expect(count) => format!("any {count} nodes"),
+                Voters::Expect(count) => match cx.policy.max_voters {
+                    Some(max) => format!("{count} to {max} nodes"),
+                    None => format!("any {count} nodes"),
+                },
             };
             let reason = format!(
                 "voter mismatch: the peer bootstraps with {}, but this node expects {voters}; \
@@ -350,7 +375,7 @@ impl Bootstrap {
                     || is_obsolete(cx, own)
                     || is_initiator(cx, own) && *from < cx.node
             }
-            Stage::Agreed(_) | Stage::Running(_) => false,
+            Stage::Agreed(_) | Stage::Resuming(_) | Stage::Running(_) | Stage::Yielded(_) => false,
         };
         if free {
             self.withdraw(cx);
@@ -405,16 +430,21 @@ impl Bootstrap {
             saved: false,
             promises: BTreeSet::new(),
         };
-        save_record(cx, record);
+        origin::save(cx, record, &Restored::default());
     }
 
-    pub(super) fn agree(&mut self, cx: &mut Context, record: Founding) {
+    pub(crate) fn agree(&mut self, cx: &mut Context, record: Founding) {
+        self.initial = origin::initial_state(cx, &record);
+        // This node may have voted in that group before, and has forgotten it.
+        let needs_new_id = self.has_history && !record.configuration.votes(cx.member)
+            || cx.member != cx.original_member;
+        let new_id = needs_new_id.then(|| MemberId(cx.random.bits()));
         let record = Founding {
             agreed: true,
-            ..record
+            ..record.with_replacement_id(new_id)
         };
         self.stage = Stage::Agreed(record.clone());
-        save_record(cx, record);
+        origin::save(cx, record, &self.initial);
     }
 
     /// Resumes the bootstrap after its record was persisted. Returns the Raft group once it exists.
@@ -433,12 +463,11 @@ impl Bootstrap {
             }
             Stage::Agreed(record) if record.group == group && agreed => {
                 let record = record.clone();
-                let (call, restored) = self.forced.take().unzip();
                 cx.peers.accept_all();
                 return Some(Bootstrapped {
                     record,
-                    restored: restored.unwrap_or_default(),
-                    call,
+                    restored: core::mem::take(&mut self.initial),
+                    call: self.forced.take(),
                 });
             }
             _ => {}
@@ -452,7 +481,7 @@ fn is_initiator(cx: &Context, record: &Founding) -> bool {
 }
 
 /// Whether the initiator has returned with a different member ID.
-fn is_obsolete(cx: &Context, record: &Founding) -> bool {
+pub(super) fn is_obsolete(cx: &Context, record: &Founding) -> bool {
     let Some((member, node)) = initiator(record) else {
         return true;
     };
@@ -461,71 +490,6 @@ fn is_obsolete(cx: &Context, record: &Founding) -> bool {
             .peers
             .member_of(node)
             .is_some_and(|present| present != member)
-}
-
-/// Returns the initial configuration to propose, if this node is the initiator and all voters are
-/// available.
-fn candidates(cx: &Context) -> Option<Configuration> {
-    let free = |node: &NodeName| {
-        let peer = cx.peers.get(node).filter(|peer| peer.up)?;
-        let member = peer.announcement.as_ref()?.member;
-        // A node that has promised is still a candidate if its initiator is this node or was
-        // replaced. That node decides for itself whether its promise is obsolete.
-        let is_promised = peer.record().is_some_and(|record| {
-            record.agreed
-                || initiator(record).is_none_or(|(_, node)| *node != cx.node)
-                    && !is_obsolete(cx, record)
-        });
-        (!is_promised).then(|| (member, node.clone()))
-    };
-    let own = (cx.member, cx.node.clone());
-    let members: Vec<(MemberId, NodeName)> = match &cx.voters {
-        Voters::Named(names) => {
-            if names.first() != Some(&cx.node) {
-                return None;
-            }
-            let others = names.iter().filter(|name| **name != cx.node);
-            let others: Option<Vec<_>> = others.map(free).collect();
-            core::iter::once(own).chain(others?).collect()
-        }
-        Voters::Expect(count) => {
-            let waiting = cx.peers.present().filter(|(_, peer)| {
-                peer.announcement
-                    .as_ref()
-                    .is_some_and(|announcement| usize::from(announcement.expects) == *count)
-            });
-            let mut members: Vec<_> = waiting.filter_map(|(node, _)| free(node)).collect();
-            if members.iter().any(|(_, node)| *node < cx.node) || members.len() + 1 < *count {
-                return None;
-            }
-            members.truncate(count - 1);
-            members.push(own);
-            members
-        }
-    };
-    let ids: Vec<MemberId> = members.iter().map(|&(member, _)| member).collect();
-    Some(Configuration::new(ids, []).ok()?.on_nodes(members))
-}
-
-/// Persists a bootstrap record. The same write clears the data of any earlier bootstrap,
-/// because this node was never part of the new Raft group.
-fn save_record(cx: &mut Context, record: Founding) {
-    cx.persist(
-        Purpose::Bootstrap(record.group, record.agreed),
-        Disk {
-            founding: Some(record),
-            clear: true,
-            write: Write {
-                token: PersistToken(0),
-                hard: None,
-                committed: 0,
-                snapshot: None,
-                purge: 0,
-                truncate: None,
-                entries: Vec::new(),
-            },
-        },
-    );
 }
 
 /// Sorts and deduplicates the names. Fails with the voter count if it is out of range.

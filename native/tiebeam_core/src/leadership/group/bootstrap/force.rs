@@ -3,20 +3,16 @@
 
 use alloc::vec::Vec;
 
-use super::Bootstrap;
 use super::agreement::Stage;
 use super::succession::successor;
+use super::{Bootstrap, origin};
 use crate::call_id::CallId;
 use crate::leadership::group::Context;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::config::Founding;
-use crate::leadership::group::report::Disk;
-use crate::leadership::group::writes::Purpose;
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::Consensus;
-use crate::leadership::raft::entry::{HardState, Payload, PersistToken};
-use crate::leadership::raft::restored::Restored;
-use crate::leadership::raft::snapshot::{Snapshot, Write};
+use crate::leadership::raft::entry::Payload;
 
 /// Index gap between this node's last entry and the start of the new log. The lost quorum cannot
 /// have appended this many entries, so no token is issued twice.
@@ -37,6 +33,8 @@ impl Bootstrap {
             }
         }
         let status = engine.status();
+        // No other node has a log of the new group, so the ID from the data directory is unused.
+        cx.member = cx.original_member;
         let Ok(configuration) = Configuration::new([cx.member], []) else {
             return;
         };
@@ -46,49 +44,16 @@ impl Bootstrap {
             configuration: configuration.on_nodes([(cx.member, cx.node.clone())]),
             agreed: true,
         };
-        let hard = HardState {
-            term: status.term + 1,
-            vote: None,
-        };
-        let snapshot = Snapshot {
-            index: status.last + FORCED_GAP,
-            term: hard.term,
-            configuration: record.configuration.clone(),
-            state: machine.encode().into(),
-        };
+        let index = status.last.max(machine.applied()) + FORCED_GAP;
+        self.initial = origin::from_snapshot(&record, index, status.term + 1, &machine);
         (cx.engine, cx.group) = (None, None);
-        self.stage = Stage::Agreed(record.clone());
-        self.forced = Some((
-            call,
-            Restored {
-                hard,
-                committed: snapshot.index,
-                snapshot: Some(snapshot.clone()),
-                entries: Vec::new(),
-            },
-        ));
-        let write = Write {
-            token: PersistToken(0),
-            hard: Some(hard),
-            committed: snapshot.index,
-            snapshot: Some(snapshot),
-            purge: 0,
-            truncate: None,
-            entries: Vec::new(),
-        };
-        cx.persist(
-            Purpose::Bootstrap(record.group, true),
-            Disk {
-                founding: Some(record),
-                clear: true,
-                write,
-            },
-        );
+        (self.stage, self.forced) = (Stage::Agreed(record.clone()), Some(call));
+        origin::save(cx, record, &self.initial);
     }
 
     /// Fails the pending call, because this node stops participating.
     pub(crate) fn abandon_forced(&mut self, cx: &mut Context) {
-        if let Some((call, _)) = self.forced.take() {
+        if let Some(call) = self.forced.take() {
             cx.reply(call, Answer::Unknown);
         }
     }

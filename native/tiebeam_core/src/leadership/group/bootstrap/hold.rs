@@ -4,12 +4,17 @@ use super::Bootstrap;
 use super::agreement::Stage;
 use crate::identity::NodeName;
 use crate::leadership::group::Context;
+use crate::leadership::group::config::Voters;
 use crate::leadership::group::message::WAITING;
+use crate::leadership::raft::mutation::Mutation;
+use crate::time::Duration;
 
 /// Which nodes must not bootstrap a Raft group yet. Joining an existing one is always allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Hold {
     None,
+    /// This node, because discovery lists nobody. It may still count as alone.
+    Unlisted,
     /// This node.
     Local,
     /// This node and, through its announcements, its peers.
@@ -25,19 +30,53 @@ pub(crate) enum Announced {
     Yes,
 }
 
+/// Which waits for other nodes last longer than the default timeout, and for how long.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Patience {
+    /// The wait for a node that discovery lists.
+    pub(crate) listed: Option<Duration>,
+    /// The wait for a seed node, and for discovery itself.
+    pub(crate) configured: Option<Duration>,
+    /// Whether this node would bootstrap without any other.
+    pub(crate) is_alone: bool,
+}
+
 impl Bootstrap {
     /// Whether this node is running and not yet in a Raft group.
     pub(crate) fn may_bootstrap(&self, cx: &Context) -> bool {
         let stored = self.stored.founding.as_ref();
+        let has_stored_group = stored.is_some_and(|record| record.agreed);
         cx.stopped.is_none()
-            && stored.is_none_or(|record| !record.agreed)
-            && matches!(self.stage, Stage::Searching | Stage::Promised { .. })
+            && match self.stage {
+                Stage::Searching if has_stored_group => self.moved_alone,
+                Stage::Resuming(_) => self.moved_alone,
+                Stage::Searching | Stage::Promised { .. } => true,
+                Stage::Agreed(_) | Stage::Running(_) | Stage::Yielded(_) => false,
+            }
+    }
+
+    pub(crate) fn patience(&self, cx: &Context) -> Patience {
+        if self.moved_alone {
+            return Patience::default();
+        }
+        let timeout = Some(cx.policy.bootstrap_timeout.unwrap_or(Duration::MAX));
+        Patience {
+            listed: timeout.filter(|_| !cx.mutations.contains(Mutation::BootstrapsUnasked)),
+            configured: cx
+                .range_start()
+                .map_or(cx.policy.bootstrap_timeout, |_| timeout),
+            is_alone: cx.voters == Voters::Expect(1)
+                && !cx.policy.declines_vote
+                && !cx.mutations.contains(Mutation::BootstrapsUnlisted)
+                && cx.peers.announcements().next().is_none(),
+        }
     }
 
     pub(crate) fn announced(&self, cx: &Context, node: &NodeName) -> Announced {
         let peer = cx.peers.get(node).filter(|peer| peer.has_announced);
         match peer.and_then(|peer| peer.announcement.as_ref()) {
             None => Announced::No,
+            Some(_) if self.moved_alone => Announced::Yes,
             Some(announcement) if announcement.expects == WAITING => Announced::Waiting,
             Some(announcement) => match &announcement.record {
                 Some(record) if self.is_in_progress_elsewhere(cx, record) => Announced::Waiting,
@@ -48,14 +87,16 @@ impl Bootstrap {
 
     /// The hold that applies now: none once this node is in a group.
     pub(crate) fn hold(&self, cx: &Context) -> Hold {
-        if self.may_bootstrap(cx) {
-            self.hold
-        } else {
-            Hold::None
-        }
+        let hold = self.hold.filter(|_| self.may_bootstrap(cx));
+        hold.unwrap_or(Hold::None)
     }
 
     pub(crate) fn replace_hold(&mut self, hold: Hold) -> Hold {
-        core::mem::replace(&mut self.hold, hold)
+        self.hold.replace(hold).unwrap_or(Hold::None)
+    }
+
+    /// Holds this node until the cluster has reviewed the hold, which it does after each event.
+    pub(super) fn hold_until_review(&mut self) {
+        self.hold = self.hold.map(|hold| hold.max(Hold::Local));
     }
 }

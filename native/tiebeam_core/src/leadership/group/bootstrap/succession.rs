@@ -26,7 +26,7 @@ pub(super) fn successor(group: u64, chance: u64) -> u64 {
 }
 
 /// Whether `newer` was forcibly bootstrapped from `older`. The false positive rate is 1 in 2^48.
-fn succeeds(newer: u64, older: u64) -> bool {
+pub(crate) fn succeeds(newer: u64, older: u64) -> bool {
     successor(older, newer) == newer
 }
 

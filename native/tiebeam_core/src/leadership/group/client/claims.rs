@@ -275,6 +275,14 @@ impl Client {
         }
     }
 
+    /// Gives up the singletons, so that they restart with new tokens.
+    pub(crate) fn restart_singletons(&mut self, cx: &mut Context) {
+        let owned = self.claims.select(Held::is_owned);
+        for key in owned.iter().filter(|key| key.kind == Kind::Singleton) {
+            self.lapse(cx, key);
+        }
+    }
+
     /// Notifies the holder of a loss, and cancels everything that depends on the claim.
     fn revoke(&mut self, cx: &mut Context, key: &ClaimKey) {
         let Some(held) = self.claims.held.get(key) else {

@@ -87,7 +87,7 @@ impl Client {
             }
             Read::Linear => None,
         };
-        if index.is_some_and(|index| index <= cx.copy.applied) {
+        if index.is_some_and(|index| index <= cx.copy.revision()) {
             let reply = cx.copy.lookup(&command);
             return cx.reply(call, reply);
         }
@@ -100,7 +100,7 @@ impl Client {
     /// Starts the readiness check, which completes once this node has applied everything
     /// acknowledged so far.
     pub(crate) fn start_readiness_check(&mut self, cx: &mut Context) {
-        let until = cx.now + cx.retry_delay();
+        let until = cx.now + cx.timing.election.times(2);
         let read = Read::Linear;
         let command = Command::Get {
             key: Vec::new(),
@@ -185,7 +185,7 @@ impl Client {
 
     /// Handles a confirmed read: the current applied index serves as its read index.
     pub(crate) fn on_read(&mut self, cx: &mut Context, request: RequestId) {
-        let index = cx.copy.applied;
+        let index = cx.copy.revision();
         match self.reads.in_engine.remove(&request) {
             Some(ReadOrigin::Local(id)) => self.set_read_index(id, index),
             Some(ReadOrigin::Remote(node, id)) => {
@@ -222,7 +222,7 @@ impl Client {
     pub(crate) fn serve_reads(&mut self, cx: &mut Context) -> bool {
         let mut checked = false;
         while let Some(&(index, id)) = self.reads.due.first()
-            && index <= cx.copy.applied
+            && index <= cx.copy.revision()
         {
             match self.remove_read(cx, id) {
                 Some(Pending {

@@ -18,7 +18,7 @@ use crate::leadership::machine::{
     Command as Instruction, CommandError, Limit, MIN_TTL, Operation, Reply, SessionId,
 };
 use crate::leadership::raft::consensus::Consensus;
-use crate::leadership::raft::entry::{Index, RaftTerm};
+use crate::leadership::raft::entry::RaftTerm;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
@@ -396,10 +396,9 @@ impl Client {
         cx: &mut Context,
         session: SessionId,
         number: u64,
-        index: Index,
         reply: Reply,
     ) {
-        if session.0 == cx.member.0 && self.on_opened(cx, number, index, reply) {
+        if session.0 == cx.member.0 && self.on_opened(cx, number, reply) {
             return;
         }
         if self.session.id() != Some(session) || reply == Reply::NoSession {
@@ -425,15 +424,19 @@ impl Client {
             return;
         };
         if !cx.copy.machine.sessions().contains(session) {
-            self.lose_all(cx);
-            self.on_session_closed(cx, false);
-            return;
+            return self.abandon_session(cx);
         }
         for (number, id) in self.jobs.sent() {
             if let Some(reply) = cx.copy.machine.sessions().reply(session, number) {
                 self.on_reply(cx, id, reply);
             }
         }
+    }
+
+    /// Gives up the session and its claims, without knowing which of its commands were applied.
+    pub(crate) fn abandon_session(&mut self, cx: &mut Context) {
+        self.lose_all(cx);
+        self.on_session_closed(cx, false);
     }
 
     fn on_reply(&mut self, cx: &mut Context, id: JobId, reply: Reply) {
@@ -483,13 +486,13 @@ impl Client {
     }
 
     /// Handles an applied `Open` command. Returns whether this node instance sent it.
-    fn on_opened(&mut self, cx: &mut Context, number: u64, index: Index, reply: Reply) -> bool {
+    fn on_opened(&mut self, cx: &mut Context, number: u64, reply: Reply) -> bool {
         let Some(sent) = self.session.opening_sent(number) else {
             return false;
         };
         match reply {
-            Reply::Done(_) if self.session.id().is_none() => {
-                self.session.opened(SessionId(index), sent, cx.now);
+            Reply::Done(id) if self.session.id().is_none() => {
+                self.session.opened(SessionId(id), sent, cx.now);
                 cx.timers
                     .set(Timer::KeepAlive, sent + self.session.period());
             }

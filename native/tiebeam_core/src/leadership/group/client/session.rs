@@ -63,9 +63,9 @@ impl Session {
         Duration::from_micros(self.ttl.as_micros() - minus_drift(self.ttl).as_micros())
     }
 
-    /// The keepalive interval.
+    /// The keepalive interval. The rest of the lease outlasts the replacement of a hung leader.
     pub(super) fn period(&self) -> Duration {
-        Duration::from_micros(self.ttl.as_micros() / 3)
+        Duration::from_micros(self.ttl.as_micros() / 4)
     }
 
     /// The next sequence number.

@@ -84,12 +84,16 @@ fn missing_voters_are_reported() {
     let reported = net
         .outputs('a')
         .filter(|output| matches!(output, Recorded::Report(Report::Condition(_))));
-    assert_eq!(reported.count(), 1, "once at first");
+    assert_eq!(reported.count(), 1);
     net.pass(60_000);
     let reported = net
         .outputs('a')
         .filter(|output| matches!(output, Recorded::Report(Report::Condition(_))));
-    assert_eq!(reported.count(), 2, "and again after a minute");
+    assert_eq!(
+        reported.count(),
+        1,
+        "an unchanged condition is not repeated"
+    );
     net.start('c', named_voters("abc"));
     net.until("there is a leader", Net::leader);
     for name in ['a', 'b', 'd'] {
@@ -237,7 +241,7 @@ fn nodes_report_lost_initiator_and_join_elsewhere() {
 }
 
 #[test]
-fn separate_groups_reject_each_other() {
+fn separate_groups_without_keys_merge() {
     let mut net = Net::new(6);
     for (a, b) in [('a', 'c'), ('a', 'd'), ('b', 'c'), ('b', 'd')] {
         net.cut.extend([(a, b), (b, a)]);
@@ -249,12 +253,23 @@ fn separate_groups_reject_each_other() {
     assert_eq!(groups(&net).len(), 2);
     net.heal();
     net.pass(20_000);
-    let reported = net
-        .outputs('a')
-        .filter(|output| matches!(output, Recorded::Report(Report::Foreign { .. })))
-        .count();
-    assert_eq!(reported, 2, "once for each of them");
-    assert_eq!(groups(&net).len(), 2);
+    assert_eq!(groups(&net).len(), 1);
+    assert!(net.names().into_iter().all(|name| net.is_ready(name)));
+
+    // The nodes that joined keep their new member IDs.
+    let members = |net: &Net| {
+        net.names()
+            .into_iter()
+            .map(|name| net.group(name).cx.member)
+            .collect::<Vec<_>>()
+    };
+    let before = members(&net);
+    for name in net.names() {
+        net.crash(name);
+        net.restart(name);
+    }
+    assert_eq!(members(&net), before);
+    super::net::done(net.call('a', put("k", "v")));
 }
 
 #[test]

@@ -476,7 +476,9 @@ fn rolling_crashes(net: &mut Net, voters: &Voters) -> bool {
 #[test]
 fn wiped_node_is_ready_once_voting() {
     for voters in [named_voters("abc"), Voters::Expect(3)] {
-        assert!(rolling_crashes(&mut Net::new(10), &voters));
+        for seed in 10..20 {
+            assert!(rolling_crashes(&mut Net::new(seed), &voters), "seed {seed}");
+        }
     }
 }
 
@@ -611,14 +613,14 @@ fn read_after_forced_bootstrap(net: &mut Net) -> Answer {
 }
 
 #[test]
-fn group_forced_beside_quorum_is_ignored() {
+fn group_forced_beside_quorum_yields() {
     let mut net = Net::new(1);
     assert_eq!(
         text(read_after_forced_bootstrap(&mut net)),
         Some("w".into())
     );
-    assert_eq!(read(&mut net, 'a', "k"), None);
-    assert!(net.group('a').condition().is_trouble());
+    assert_eq!(read(&mut net, 'a', "k"), Some("w".into()));
+    assert!(!net.group('a').condition().is_trouble());
 }
 
 /// Two of three nodes return with empty disks, and the third missed the entry that they had
@@ -654,9 +656,12 @@ fn every_mutant_is_caught() {
     let mut net = Net::new(1);
     net.mutation = Some(Mutation::SuccessorBesideMajority);
     assert_eq!(text(read_after_forced_bootstrap(&mut net)), None);
-    let mut net = Net::new(10);
-    net.mutation = Some(Mutation::ReadyWithoutPlace);
-    assert!(!rolling_crashes(&mut net, &named_voters("abc")));
+    let loses_quorum = |seed| {
+        let mut net = Net::new(seed);
+        net.mutation = Some(Mutation::ReadyWithoutPlace);
+        !rolling_crashes(&mut net, &named_voters("abc"))
+    };
+    assert!((10..20).any(loses_quorum));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Membership changes, driven by the leader: new nodes become learners, a node that returns with a
-//! new member ID regains its voter slot, and a leaving node vacates its slot.
+//! Membership changes, driven by the leader: new nodes become learners, members that have moved get
+//! their new names, and a leaving node vacates its slot.
 //!
 //! The leader makes one change at a time, and starts the next once it is applied. Learners are
 //! added and removed automatically, because no quorum depends on them. Replacing a voter, with its
@@ -12,8 +12,7 @@ use alloc::vec::Vec;
 use super::VoterManager;
 use crate::identity::NodeName;
 use crate::leadership::group::client::{JobId, MAX_WAITING};
-use crate::leadership::group::message::{AdminRequest, Message, Outcome, RejectReason};
-use crate::leadership::group::peers::Peer;
+use crate::leadership::group::message::{AdminRequest, Message, Outcome, RejectReason, WAITING};
 use crate::leadership::group::{Context, Timer};
 use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::raft::consensus::{Consensus, RequestId};
@@ -48,6 +47,8 @@ pub(super) struct Reconfiguration {
 struct PendingChange {
     requester: Requester,
     request: AdminRequest,
+    /// Whether a leaving node asks for its own removal.
+    is_resignation: bool,
     /// When it was last received. Requesters retry for as long as they are interested.
     at: Instant,
 }
@@ -84,7 +85,10 @@ impl VoterManager {
         if let Some(known) = admin_requests.find(|known| known.requester == requester) {
             known.at = at;
         } else {
+            let is_resignation =
+                matches!(&request, AdminRequest::RemoveVoter(node) if cx.is_leaving(node));
             self.changes.admin_requests.push(PendingChange {
+                is_resignation,
                 requester,
                 request,
                 at,
@@ -112,6 +116,7 @@ impl VoterManager {
         let Some(current) = cx
             .engine
             .as_ref()
+            .filter(|engine| engine.has_applied_configuration())
             .map(|engine| engine.configuration().clone())
         else {
             return;
@@ -123,9 +128,38 @@ impl VoterManager {
         self.complete_changes(cx, &current, &present);
         // A change that currently lacks a quorum is rejected. It does not block the others, and is
         // retried on the next tick.
-        let _changed = self.change_to(cx, next_learners(cx, &current, &present))
-            || self.change_to(cx, self.next_voters(cx, &current, &present))
-            || self.change_to(cx, self.next_voter_change(cx, &current, &present));
+        let with_voters = |voters: BTreeSet<MemberId>| {
+            let learners = current
+                .learners()
+                .filter(|learner| !voters.contains(learner));
+            let learners = learners.collect();
+            configuration(&current, &present, voters, learners)
+        };
+        let _changed = self.change_to(cx, self.next_learners(cx, &current, &present))
+            || self.change_to(cx, self.requested_change(cx, &current, &present))
+            || self.change_to(
+                cx,
+                self.next_voters(cx, &current, &present)
+                    .and_then(with_voters),
+            );
+    }
+
+    /// Whether a node is leaving and ready to be removed. An older node shows that only by its
+    /// request.
+    pub(super) fn is_resigning(&self, cx: &Context, node: &NodeName) -> bool {
+        let requests = |pending: &PendingChange| {
+            pending.is_resignation
+                && matches!(&pending.request, AdminRequest::RemoveVoter(voter) if voter == node)
+        };
+        if *node == cx.node {
+            return cx.resigning;
+        }
+        cx.peers.is_leaving(node)
+            && (cx
+                .peers
+                .details(node)
+                .is_some_and(|details| details.resigning)
+                || self.changes.admin_requests.iter().any(requests))
     }
 
     /// Starts a membership change. Returns false if there is none, or if it is rejected.
@@ -158,8 +192,35 @@ impl VoterManager {
         }
     }
 
-    /// The next configuration that replaces, adds or removes a voter.
-    fn next_voters(
+    /// The next configuration that adds new nodes as learners, removes departed learners, and
+    /// records the names of members that have moved.
+    fn next_learners(
+        &self,
+        cx: &Context,
+        current: &Configuration,
+        present: &BTreeMap<NodeName, MemberId>,
+    ) -> Option<Configuration> {
+        let mut learners: BTreeSet<MemberId> = current.learners().collect();
+        learners.retain(|&learner| {
+            let Some(node) = cx.node_of(learner) else {
+                return true;
+            };
+            let has_left =
+                self.is_resigning(cx, &node) || cx.is_leaving(&node) && !cx.peers.is_up(&node);
+            !has_left && cx.displaced_by(learner).is_none() && cx.downtime(&node) < LEARNER_TIMEOUT
+        });
+        let capacity = cx.max_members.saturating_sub(current.voters().count());
+        for &member in present.values() {
+            if !current.votes(member) && learners.len() < capacity {
+                learners.insert(member);
+            }
+        }
+        configuration(current, present, current.voters().collect(), learners)
+            .filter(|next| next != current)
+    }
+
+    /// The next configuration that an operator has requested.
+    fn requested_change(
         &self,
         cx: &Context,
         current: &Configuration,
@@ -167,43 +228,30 @@ impl VoterManager {
     ) -> Option<Configuration> {
         let mut voters: BTreeSet<MemberId> = current.voters().collect();
         let mut learners: BTreeSet<MemberId> = current.learners().collect();
-        let returned = current.voters().find_map(|voter| {
-            let member = *present.get(current.node(voter)?)?;
-            let ready = current.votes(member) || cx.has_log(member);
-            (member != voter && ready).then_some((voter, member))
-        });
-        if let Some((voter, member)) = returned {
-            voters.remove(&voter);
-            voters.insert(member);
-            learners.remove(&member);
-            return configuration(current, present, voters, learners);
-        }
-        for PendingChange { request, .. } in &self.changes.admin_requests {
-            match request {
+        for pending in self
+            .changes
+            .admin_requests
+            .iter()
+            .filter(|pending| !pending.is_resignation)
+        {
+            match &pending.request {
                 AdminRequest::AddVoter(node) => {
-                    let Some(&member) = present.get(node).filter(|member| cx.has_log(**member))
-                    else {
+                    // A node that has taken a voter's name replaces that voter instead.
+                    let is_ready = |member: &&MemberId| {
+                        cx.has_log(**member) && voter_on(cx, current, node).is_none()
+                    };
+                    let Some(&member) = present.get(node).filter(is_ready) else {
                         continue;
                     };
                     voters.insert(member);
                     learners.remove(&member);
                 }
                 AdminRequest::RemoveVoter(node) => {
-                    let Some(voter) = voter_on(current, node) else {
+                    let Some(voter) = voter_on(cx, current, node) else {
                         continue;
                     };
-                    let is_leaving = cx.is_leaving(node);
-                    let successor = self.successor(cx, current, present).filter(|_| is_leaving);
                     voters.remove(&voter);
-                    voters.extend(successor);
-                    learners.retain(|learner| Some(*learner) != successor);
-                    if voters.is_empty() {
-                        // The last voter stays until a replica has caught up.
-                        continue;
-                    }
-                    if !is_leaving {
-                        learners.insert(voter);
-                    }
+                    learners.insert(voter);
                 }
                 AdminRequest::StepDown { .. } => continue,
             }
@@ -228,22 +276,38 @@ impl VoterManager {
             .map(|(node, _)| node.clone())
             .collect();
         let admin_requests = core::mem::take(&mut self.changes.admin_requests);
-        let outcome = |request: &AdminRequest| match request {
-            AdminRequest::AddVoter(node) => match (present.get(node), voter_on(current, node)) {
-                (Some(member), Some(_)) if current.votes(*member) => Some(done),
-                // The node is down or cut off, but it is a voter in the configuration.
-                (None, Some(_)) => Some(done),
-                (None, None) => (!joining.contains(node)).then_some(Outcome::NoMember),
-                (Some(_), None) if current.voters().count() >= MAX_VOTERS => {
-                    Some(Outcome::Refused(RejectReason::TooManyVoters))
+        let outcome = |pending: &PendingChange| match &pending.request {
+            AdminRequest::RemoveVoter(node) if pending.is_resignation => {
+                let member = if *node == cx.node {
+                    Some(cx.member)
+                } else {
+                    cx.peers.member_of(node)
+                };
+                match member.filter(|&member| current.contains(member) && cx.is_leaving(node)) {
+                    None => Some(done),
+                    Some(member) if current.votes(member) && !self.has_stayer(cx, current) => {
+                        Some(Outcome::Refused(RejectReason::LastVoter))
+                    }
+                    Some(_) => None,
                 }
-                (Some(_), _) => None,
-            },
-            AdminRequest::RemoveVoter(node) => match voter_on(current, node) {
-                Some(_)
-                    if current.voters().count() == 1
-                        && !self.awaits_successor(cx, current, node) =>
-                {
+            }
+            AdminRequest::AddVoter(node) if cx.declines_vote(node) => {
+                Some(Outcome::Refused(RejectReason::DeclinesVote))
+            }
+            AdminRequest::AddVoter(node) => {
+                match (present.get(node), voter_on(cx, current, node)) {
+                    (Some(member), Some(_)) if current.votes(*member) => Some(done),
+                    // The node is down or cut off, but it is a voter in the configuration.
+                    (None, Some(_)) => Some(done),
+                    (None, None) => (!joining.contains(node)).then_some(Outcome::NoMember),
+                    (Some(_), None) if current.voters().count() >= MAX_VOTERS => {
+                        Some(Outcome::Refused(RejectReason::TooManyVoters))
+                    }
+                    (Some(_), _) => None,
+                }
+            }
+            AdminRequest::RemoveVoter(node) => match voter_on(cx, current, node) {
+                Some(_) if current.voters().count() == 1 => {
                     Some(Outcome::Refused(RejectReason::LastVoter))
                 }
                 Some(_) => None,
@@ -257,13 +321,11 @@ impl VoterManager {
         let (mut completed, mut waiting) = (Vec::new(), Vec::new());
         let timeout = cx.retry_delay().times(4);
         for pending in admin_requests {
-            let abandoned = match (&pending.requester, &pending.request) {
-                // A leaving node may disconnect before its vote is removed.
-                (_, AdminRequest::RemoveVoter(node)) if cx.is_leaving(node) => false,
-                (Requester::Remote(..), _) => cx.now.since(pending.at) >= timeout,
-                (Requester::Local(_), _) => false,
-            };
-            match outcome(&pending.request) {
+            // A leaving node may disconnect before its vote is removed.
+            let abandoned = !pending.is_resignation
+                && matches!(pending.requester, Requester::Remote(..))
+                && cx.now.since(pending.at) >= timeout;
+            match outcome(&pending) {
                 Some(outcome) => completed.push((pending.requester, outcome)),
                 None if abandoned => {}
                 None => waiting.push(pending),
@@ -275,16 +337,17 @@ impl VoterManager {
         }
     }
 
-    /// Whether the last voter is leaving, and a connected node can replace it after catching up.
-    fn awaits_successor(&self, cx: &Context, current: &Configuration, node: &NodeName) -> bool {
-        let joining = |(node, peer): (&NodeName, &Peer)| {
-            let is_staying = !peer.foreign && !cx.peers.is_leaving(node);
-            let announcement = peer.announcement.as_ref().filter(|_| is_staying);
-            announcement.is_some_and(|announcement| {
-                self.may_succeed(cx, current, node, announcement.member)
-            })
-        };
-        cx.is_leaving(node) && cx.peers.present().any(joining)
+    /// Whether any node that is not leaving votes, or could vote after catching up.
+    pub(crate) fn has_stayer(&self, cx: &Context, current: &Configuration) -> bool {
+        let peers = cx.peers.present().filter(|(_, peer)| !peer.foreign);
+        let peers =
+            peers.filter_map(|(node, peer)| Some((node, peer.announcement.as_ref()?.member)));
+        peers.chain([(&cx.node, cx.member)]).any(|(node, member)| {
+            // A node that is still looking for the Raft group does not say yet what it expects.
+            let may_vote =
+                self.may_vote(cx, node, member) || cx.peers.expects(node) == Some(WAITING);
+            !cx.is_leaving(node) && !cx.declines_vote(node) && (current.votes(member) || may_vote)
+        })
     }
 
     /// Drops a local admin request whose caller is no longer waiting.
@@ -296,38 +359,10 @@ impl VoterManager {
 }
 
 fn reconfiguration_period(cx: &Context) -> Duration {
-    cx.timing.heartbeat.times(4)
+    cx.timing.base_timeout()
 }
 
-/// The next configuration that adds new nodes as learners and removes departed learners.
-fn next_learners(
-    cx: &Context,
-    current: &Configuration,
-    present: &BTreeMap<NodeName, MemberId>,
-) -> Option<Configuration> {
-    let mut learners: BTreeSet<MemberId> = current.learners().collect();
-    learners.retain(|&learner| {
-        let Some(node) = current.node(learner) else {
-            return true;
-        };
-        match present.get(node) {
-            Some(&member) => member == learner,
-            None => cx.downtime(node) < LEARNER_TIMEOUT && !cx.is_leaving(node),
-        }
-    });
-    let capacity = cx.max_members.saturating_sub(current.voters().count());
-    for &member in present.values() {
-        if !current.votes(member) && learners.len() < capacity {
-            learners.insert(member);
-        }
-    }
-    if current.learners().eq(learners.iter().copied()) {
-        return None;
-    }
-    configuration(current, present, current.voters().collect(), learners)
-}
-
-pub(super) fn configuration(
+fn configuration(
     current: &Configuration,
     present: &BTreeMap<NodeName, MemberId>,
     voters: BTreeSet<MemberId>,
@@ -342,8 +377,8 @@ pub(super) fn configuration(
 }
 
 /// The voter on a node, if there is one.
-fn voter_on(current: &Configuration, node: &NodeName) -> Option<MemberId> {
+fn voter_on(cx: &Context, current: &Configuration, node: &NodeName) -> Option<MemberId> {
     current
         .voters()
-        .find(|&voter| current.node(voter) == Some(node))
+        .find(|&voter| cx.node_of(voter).as_ref() == Some(node))
 }

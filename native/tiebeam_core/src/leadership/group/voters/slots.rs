@@ -1,10 +1,10 @@
 //! Voter selection: which node fills a voter slot.
 //!
 //! With [`Voters::Expect`], the Raft group maintains its voter count automatically, because each
-//! deploy brings new node names and no list identifies the voters. The leader replaces a leaving
-//! voter with a caught-up replica in a single change, replaces a voter that has been down for
-//! [`Upkeep::replace_after`], and fills vacant slots. Each is a configuration change that needs a
-//! quorum, so a leader on the minority side of a netsplit replaces no voter.
+//! deploy brings new node names and no list identifies the voters. In a single change, the leader
+//! replaces all voters that are leaving or have been down for [`Upkeep::replace_after`] with
+//! caught-up replicas, fills vacant slots, and spreads the voters over the zones. The change needs
+//! a quorum, so a leader on the minority side of a netsplit replaces no voter.
 //!
 //! With [`Voters::Named`], voters are never replaced by other nodes. A named voter without a disk
 //! gives up its vote when it leaves, and requests it back when it returns.
@@ -16,13 +16,15 @@
 //! [`Upkeep::replace_after`]: crate::leadership::group::Upkeep::replace_after
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use super::VoterManager;
+use super::selection::{Candidate, Seniority, select};
 use crate::identity::NodeName;
 use crate::leadership::group::config::{Stored, Voters};
 use crate::leadership::group::message::AdminRequest;
 use crate::leadership::group::{Context, Timer};
-use crate::leadership::raft::configuration::Configuration;
+use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::MemberId;
 use crate::leadership::raft::mutation::Mutation;
@@ -36,6 +38,10 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// far less.
 const VACANCY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// With a range, a lost voter keeps its slot in a group of up to this size. Removing it would not
+/// let the group survive another failure, and it may yet return.
+const MIN_SHRUNK_VOTERS: usize = 3;
+
 impl VoterManager {
     /// Decides from the persisted state whether this node requests a vote.
     pub(crate) fn configure(&mut self, cx: &Context, stored: &Stored) {
@@ -46,90 +52,63 @@ impl VoterManager {
         };
     }
 
-    /// The next configuration towards the target number of live voters. `None` if no change is due.
-    pub(super) fn next_voter_change(
+    /// The voters that the group should have next. `None` if no change is due or possible.
+    pub(super) fn next_voters(
         &self,
         cx: &Context,
         current: &Configuration,
         present: &BTreeMap<NodeName, MemberId>,
-    ) -> Option<Configuration> {
-        let mut voters: BTreeSet<MemberId> = current.voters().collect();
-        let mut learners: BTreeSet<MemberId> = current.learners().collect();
-        let (target, lost, successor) = match &cx.voters {
-            Voters::Named(names) => (names.len(), None, self.silent_voter(cx, current, present)),
-            Voters::Expect(count) => {
-                let mut voters = current.voters();
-                let lost = voters.find(|&voter| is_lost(cx, current, voter));
-                (*count, lost, self.successor(cx, current, present))
-            }
+    ) -> Option<BTreeSet<MemberId>> {
+        let gives_up_vote = |&voter: &MemberId| {
+            let node = cx.node_of(voter);
+            node.is_some_and(|node| self.is_resigning(cx, &node) || declines_vote(cx, &node))
         };
-        match (lost, successor) {
-            (_, Some(successor)) if voters.len() < target => {
-                voters.insert(successor);
-                learners.remove(&successor);
-            }
-            (Some(lost), Some(successor)) => {
-                voters.remove(&lost);
-                voters.insert(successor);
-                learners.remove(&successor);
-            }
-            (Some(lost), None) if voters.len() > target => {
-                voters.remove(&lost);
-            }
-            _ => return None,
-        }
-        super::reconfiguration::configuration(current, present, voters, learners)
-    }
-
-    /// Finds a named voter that is currently a learner, and whose version may never request
-    /// promotion.
-    fn silent_voter(
-        &self,
-        cx: &Context,
-        current: &Configuration,
-        present: &BTreeMap<NodeName, MemberId>,
-    ) -> Option<MemberId> {
-        let (_, &member) = present.iter().find(|&(node, &member)| {
-            cx.peers.may_never_request_vote(node)
-                && self.may_succeed(cx, current, node, member)
-                && cx.has_log(member)
-        })?;
-        Some(member)
-    }
-
-    /// Selects the replica to promote: one that has caught up, on the host with the fewest voters.
-    pub(super) fn successor(
-        &self,
-        cx: &Context,
-        current: &Configuration,
-        present: &BTreeMap<NodeName, MemberId>,
-    ) -> Option<MemberId> {
-        let voting_on = |host: &str| {
-            let nodes = current.voters().filter_map(|voter| current.node(voter));
-            nodes.filter(|node| host_of(node) == host).count()
+        let (outgoing, staying): (BTreeSet<_>, _) = current.voters().partition(gives_up_vote);
+        let mut learners = self.eligible_learners(cx, current, present);
+        learners.retain(|&learner| cx.has_log(learner));
+        let voters = match cx.voters {
+            Voters::Named(_) => next_named(cx, staying, learners, outgoing.len()),
+            Voters::Expect(_) => next_expected(cx, staying, learners, !outgoing.is_empty()),
         };
-        let ready = present.iter().filter(|&(node, &member)| {
-            self.may_succeed(cx, current, node, member) && cx.has_log(member)
-        });
-        let best = ready.min_by_key(|&(node, _)| (voting_on(host_of(node)), node));
-        best.map(|(_, &member)| member)
+        // If all nodes stop, each keeps its vote for when they return.
+        let has_stayer = present.values().any(|member| voters.contains(member));
+        (has_stayer && !current.voters().eq(voters.iter().copied())).then_some(voters)
     }
 
-    /// Whether a replica is eligible for promotion once it catches up: it is configured to vote,
-    /// and was not demoted by an admin request.
-    pub(super) fn may_succeed(
+    fn eligible_learners(
         &self,
         cx: &Context,
         current: &Configuration,
-        node: &NodeName,
-        member: MemberId,
-    ) -> bool {
-        let eligible = match cx.voters {
+        present: &BTreeMap<NodeName, MemberId>,
+    ) -> BTreeSet<MemberId> {
+        let eligible = present
+            .iter()
+            .filter(|&(node, &member)| !current.votes(member) && self.may_vote(cx, node, member));
+        eligible.map(|(_, &member)| member).collect()
+    }
+
+    /// Whether a node is configured to vote, and was not demoted by an admin request.
+    pub(super) fn may_vote(&self, cx: &Context, node: &NodeName, member: MemberId) -> bool {
+        let expects_vote = |count| (1..=MAX_VOTERS).contains(&usize::from(count));
+        let is_eligible = match cx.voters {
             Voters::Named(_) => cx.is_named(node),
-            // A node that is configured with names, or without voters, does not expect to vote.
-            Voters::Expect(count) => *node == cx.node || cx.peers.expects(node, count),
+            _ if cx.declines_vote(node) => !declines_vote(cx, node),
+            // A node that is configured with names does not expect to vote.
+            Voters::Expect(_) => {
+                *node == cx.node || cx.peers.expects(node).is_some_and(expects_vote)
+            }
         };
-        eligible && !current.votes(member) && !self.changes.demoted.contains(&member)
+        is_eligible && !self.changes.demoted.contains(&member)
+    }
+
+    /// Whether the group would have more voters if all its learners had caught up.
+    pub(crate) fn has_vacancy(&self, cx: &Context, current: &Configuration) -> bool {
+        let voters: BTreeSet<MemberId> = current.voters().collect();
+        if voters.len() >= *cx.voter_range().end() {
+            return false;
+        }
+        let learners = self.eligible_learners(cx, current, &cx.present());
+        select(candidates(cx, &voters, &learners), cx.voter_range()).len() > voters.len()
     }
 
     /// Requests this node's promotion, if it wants a vote and a voter slot is vacant.
@@ -141,7 +120,7 @@ impl VoterManager {
         let voters = configuration.voters().count();
         let free = match &cx.voters {
             Voters::Named(names) => voters < names.len(),
-            Voters::Expect(count) if voters < *count => {
+            Voters::Expect(_) if self.wants_vote && self.has_vacancy(cx, configuration) => {
                 let vacant = *self.vacant.get_or_insert(cx.now);
                 // Stagger the learners' requests, so that one vacant slot gets one voter.
                 let before = configuration.learners().filter(|learner| {
@@ -157,7 +136,12 @@ impl VoterManager {
             }
         };
         self.wants_vote &= !configuration.votes(cx.member);
-        if self.wants_vote && free && !cx.leaving && !self.admin_requests.change_vote_of(&cx.node) {
+        if self.wants_vote
+            && free
+            && !cx.leaving
+            && !cx.policy.declines_vote
+            && !self.admin_requests.change_vote_of(&cx.node)
+        {
             let request = AdminRequest::AddVoter(cx.node.clone());
             self.submit(cx, None, cx.now + PROMOTION_TIMEOUT, request);
         }
@@ -178,10 +162,9 @@ impl VoterManager {
         }
         let voters: BTreeSet<MemberId> = configuration.voters().collect();
         let before = core::mem::replace(&mut self.changes.last_voters, voters);
-        let peers = &cx.peers;
         let is_staying = |member| {
-            let node = configuration.node(member);
-            !node.is_some_and(|node| peers.is_leaving(node))
+            !cx.node_of(member)
+                .is_some_and(|node| cx.peers.is_leaving(&node))
         };
         let removed = before
             .into_iter()
@@ -201,29 +184,109 @@ impl VoterManager {
     }
 }
 
-/// Whether a voter has been silent for so long that it is not expected back. Its node may be
-/// connected all the same, if its disk failed.
-fn is_lost(cx: &Context, current: &Configuration, voter: MemberId) -> bool {
-    let Some(node) = current.node(voter) else {
-        return false;
+fn declines_vote(cx: &Context, node: &NodeName) -> bool {
+    cx.declines_vote(node) && !cx.mutations.contains(Mutation::DeclineIgnored)
+}
+
+/// Gives a named voter's slot to its node's new member ID, or that of a leaving voter to another
+/// named node. Also promotes a named learner whose version may never request it.
+fn next_named(
+    cx: &Context,
+    mut voters: BTreeSet<MemberId>,
+    learners: BTreeSet<MemberId>,
+    vacated: usize,
+) -> BTreeSet<MemberId> {
+    for voter in voters.clone() {
+        let is_ready = |member: &MemberId| voters.contains(member) || cx.has_log(*member);
+        if let Some(member) = cx.displaced_by(voter).filter(is_ready) {
+            voters.remove(&voter);
+            voters.insert(member);
+        }
+    }
+    let successors = voters.len() + vacated;
+    for learner in learners {
+        let is_silent = cx
+            .node_of(learner)
+            .is_some_and(|node| cx.peers.may_never_request_vote(&node));
+        if voters.len() < successors || is_silent && voters.len() < *cx.voter_range().end() {
+            voters.insert(learner);
+        }
+    }
+    voters
+}
+
+/// Selects the voters among those that stay and the caught-up learners.
+fn next_expected(
+    cx: &Context,
+    staying: BTreeSet<MemberId>,
+    learners: BTreeSet<MemberId>,
+    has_outgoing: bool,
+) -> BTreeSet<MemberId> {
+    let timeout = match cx.mutations.contains(Mutation::GoneAtOnce) {
+        true => Duration::from_secs(1),
+        false => cx.maintenance.replace_after,
     };
-    let timeout = if cx.mutations.contains(Mutation::GoneAtOnce) {
-        Duration::from_secs(1)
-    } else {
-        cx.maintenance.replace_after
+    let is_lost =
+        |voter: &MemberId| silence(cx, *voter) >= timeout || cx.displaced_by(*voter).is_some();
+    let (lost, kept): (BTreeSet<_>, _) = staying.iter().copied().partition(is_lost);
+    let (min, max) = cx.voter_range().into_inner();
+    // An operator may have added voters beyond the maximum.
+    let mut voters = select(
+        candidates(cx, &kept, &learners),
+        min..=max.max(staying.len()),
+    );
+    let floor = MIN_SHRUNK_VOTERS.clamp(min, max).min(staying.len());
+    voters.extend(lost.iter().take(floor.saturating_sub(voters.len())));
+
+    // Voters that are down must not outnumber the rest once the outgoing ones have gone.
+    let is_up = |voter: &MemberId| {
+        cx.is_connected(*voter) && silence(cx, *voter) < cx.timing.election.times(2)
     };
-    let last_contact = |engine: &Replica| engine.progress(voter)?.heard;
+    if has_outgoing && 2 * voters.iter().copied().filter(is_up).count() <= voters.len() {
+        voters.retain(is_up);
+    }
+    voters
+}
+
+fn candidates<'a>(
+    cx: &'a Context,
+    voters: &BTreeSet<MemberId>,
+    learners: &BTreeSet<MemberId>,
+) -> Vec<Candidate<'a>> {
+    let candidate = |&member: &MemberId| {
+        let node = cx.node_of(member)?;
+        Some(Candidate {
+            member,
+            zone: cx
+                .zone_of(&node)
+                .filter(|_| !cx.mutations.contains(Mutation::ZonesIgnored)),
+            node,
+            seniority: match voters.contains(&member) {
+                true if member == cx.member => Seniority::Leader,
+                true => Seniority::Voter,
+                false => Seniority::Learner,
+            },
+        })
+    };
+    voters
+        .iter()
+        .chain(learners)
+        .filter_map(candidate)
+        .collect()
+}
+
+/// How long this leader has had no reply from a member. Its node may be connected all the same, if
+/// its disk failed.
+fn silence(cx: &Context, member: MemberId) -> Duration {
+    if member == cx.member {
+        return Duration::ZERO;
+    }
+    let last_contact = |engine: &Replica| engine.progress(member)?.heard;
     let last_contact = cx
         .engine
         .as_ref()
         .and_then(last_contact)
         .unwrap_or_default();
     // A new leader has not heard from any member yet.
-    let since = last_contact.max(cx.leader_since);
-    *node != cx.node && cx.now.since(since) >= timeout
-}
-
-/// The part of a node's name after the `@`.
-fn host_of(node: &NodeName) -> &str {
-    node.as_str().split_once('@').map_or("", |(_, host)| host)
+    cx.now.since(last_contact.max(cx.leader_since))
 }

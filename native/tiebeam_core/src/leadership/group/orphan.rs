@@ -1,0 +1,56 @@
+//! A Raft group ends with the last copy of its log.
+//!
+//! A new node adopts the bootstrap record of any member that has the log, and then waits for a
+//! leader to send it a copy. If the last such member goes first, nobody ever will. The node then
+//! starts over, as if it had never met that group.
+
+use super::Group;
+use crate::diagnostic::Diagnostic;
+use crate::leadership::raft::mutation::Mutation;
+use crate::time::{Duration, Instant};
+
+/// How long a node waits for a member without a disk to reconnect.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Tracks the members that could give this node the log.
+#[derive(Debug, Default)]
+pub(super) struct LogSources {
+    /// Whether any of them may return from its disk.
+    is_durable: bool,
+    /// When the last one was found to be gone.
+    gone_since: Option<Instant>,
+}
+
+impl Group {
+    /// Starts over if this node has no log, and no node that has one is expected back.
+    pub(super) fn leave_ended_group(&mut self) {
+        let (cx, sources) = (&mut self.cx, &mut self.log_sources);
+        if cx.group.is_none() || cx.holds_log() || cx.mutations.contains(Mutation::GroupOutlivesLog)
+        {
+            *sources = LogSources::default();
+            return;
+        }
+        let mut has_source = false;
+        for (node, peer) in cx.peers.announcements() {
+            let details = peer.details();
+            if peer.group() == cx.group && peer.carries_group() {
+                has_source |= !cx.peers.is_leaving(node);
+                sources.is_durable |= details.is_none_or(|details| details.durable);
+            }
+        }
+        if has_source {
+            sources.gone_since = None;
+            return;
+        }
+        let timeout = match sources.is_durable {
+            true => cx.maintenance.replace_after,
+            false => RECONNECT_TIMEOUT,
+        };
+        if cx.now.since(*sources.gone_since.get_or_insert(cx.now)) >= timeout {
+            *sources = LogSources::default();
+            cx.log(Diagnostic::GroupEnded);
+            self.close_engine();
+            self.bootstrap.start_over(&mut self.cx);
+        }
+    }
+}
