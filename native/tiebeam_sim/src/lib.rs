@@ -24,6 +24,7 @@ mod network;
 pub mod ownership;
 pub mod placement;
 mod plan;
+pub mod platform;
 mod record;
 mod world;
 

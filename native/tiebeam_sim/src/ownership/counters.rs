@@ -13,11 +13,11 @@ impl Counters {
         self.0.get(event).copied().unwrap_or(0)
     }
 
-    pub(super) fn count(&mut self, event: &'static str) {
+    pub(crate) fn count(&mut self, event: &'static str) {
         *self.0.entry(event).or_default() += 1;
     }
 
-    pub(super) fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         for (event, count) in &other.0 {
             *self.0.entry(event).or_default() += count;
         }

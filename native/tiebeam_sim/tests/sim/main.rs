@@ -11,5 +11,6 @@ mod mutant_scenarios;
 mod mutants;
 mod ownership;
 mod placement;
+mod platform;
 mod scenarios;
 mod smoke;

@@ -1,0 +1,40 @@
+//! Simulates a hosting platform in virtual time:
+//! `cargo run -p tiebeam_sim --bin platform -- --seed 42`.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use tiebeam_sim::platform::{World, run_seeds};
+
+/// Runs nodes through deploys and faults, and checks the rules of a platform.
+#[derive(Parser)]
+struct Arguments {
+    /// Run this seed and print its trace.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Run this many seeds, starting at --seed, and print only counters and violations.
+    #[arg(long)]
+    seeds: Option<u64>,
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let violations = match arguments.seeds {
+        Some(count) => {
+            let (violations, counters) = run_seeds(arguments.seed, count);
+            println!("{counters}{count} seeds, {} violations", violations.len());
+            violations
+        }
+        None => {
+            let violation = World::new(arguments.seed).traced().run().err();
+            violation.iter().map(ToString::to_string).collect()
+        }
+    };
+    for violation in &violations {
+        println!("{violation}");
+    }
+    match violations.is_empty() {
+        true => ExitCode::SUCCESS,
+        false => ExitCode::FAILURE,
+    }
+}

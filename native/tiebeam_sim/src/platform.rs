@@ -1,0 +1,60 @@
+//! Simulates a hosting platform in virtual time.
+//!
+//! A [`World`] runs real cores on machines whose names and addresses change or are swapped at any
+//! restart. Volumes are kept or lost, DNS is late or stale, any subset of the nodes stops at once,
+//! a stop ends with a kill after five seconds, zones fail, and round trips take up to 300 ms. Each
+//! node competes for one singleton and writes keys. The seed determines the run:
+//!
+//! ```text
+//! cargo run -p tiebeam_sim --bin platform -- --seed 42
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `plan` | the settings that a seed selects |
+//! | `world` | the clock, the machines and their volumes |
+//! | `network` | connections, DNS and discovery |
+//! | `node` | the driver of a core, and the application |
+//! | `operations`, `scenario` | what the platform does, and in which order |
+//! | `check` | the [rules](Rule) |
+
+mod check;
+mod network;
+mod node;
+mod operations;
+mod plan;
+mod scenario;
+mod world;
+
+pub use check::{Rule, Violation};
+pub use plan::CYCLE;
+pub use world::World;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use crate::ownership::Counters;
+
+/// Runs `count` seeds starting at `first`, on all CPUs. Returns the violations, each with its
+/// replay command, and the summed counters.
+pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+    let results = crate::figures::seeds(count, |number| {
+        let seed = first + number;
+        let mut world = World::new(seed);
+        let failure = match catch_unwind(AssertUnwindSafe(|| world.run())) {
+            Ok(result) => result.err().map(|violation| violation.to_string()),
+            Err(_) => Some("a panic, printed above".to_owned()),
+        };
+        let failure = failure.map(|failure| {
+            format!(
+                "seed {seed} ({:?}): {failure}\n\
+                 replay: cargo run -p tiebeam_sim --bin platform -- --seed {seed}",
+                world.plan.scenario
+            )
+        });
+        (failure, world.counters)
+    });
+    let mut sum = Counters::default();
+    results.iter().for_each(|(_, counters)| sum.merge(counters));
+    let failures = results.into_iter().filter_map(|(failure, _)| failure);
+    (failures.collect(), sum)
+}

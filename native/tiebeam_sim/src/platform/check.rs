@@ -1,0 +1,214 @@
+//! The rules that a platform must not be able to break.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use tiebeam_core::leadership::{Index, RaftTerm};
+use tiebeam_core::{Duration, Instant};
+
+use super::plan::Scenario;
+use super::world::{Id, Outcome, World};
+
+/// A guarantee.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rule {
+    /// A Raft group has at most one singleton and one leader lease at any time.
+    Exclusion,
+    /// No acknowledged write is lost.
+    Durability,
+    /// After each operation all nodes become ready, and the singleton runs.
+    Availability,
+    /// No Raft group is bootstrapped beside another, and only one goes on after two have met.
+    OneGroup,
+    /// Tokens rise, also across Raft groups.
+    Fencing,
+    /// A copy of a running member is refused.
+    Identity,
+    /// Only the nodes that may vote do.
+    Voters,
+    /// A leader keeps its lease, and is replaced in time.
+    Leadership,
+}
+
+/// A broken rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// The rule.
+    pub rule: Rule,
+    at: Instant,
+    text: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} at {}: {}", self.rule, self.at, self.text)
+    }
+}
+
+/// What the application has observed.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The acknowledged keys of each Raft group.
+    pub(super) keys: BTreeMap<u64, Vec<Vec<u8>>>,
+    /// The Raft groups that have had a leader.
+    pub(super) groups: BTreeSet<u64>,
+    pub(super) highest_token: Index,
+    pub(super) highest_term: RaftTerm,
+    /// The term of the latest lease.
+    pub(super) term: RaftTerm,
+}
+
+impl World {
+    pub(super) fn require(&self, rule: Rule, holds: bool, text: &str) -> Outcome {
+        if holds {
+            return Ok(());
+        }
+        let reason = |id: Id| {
+            let view = self.nodes[id].core.as_ref()?.view();
+            Some(format!(
+                "\n  {id} {:?} {:?}",
+                view.readiness()?,
+                view.unavailable_reason()
+            ))
+        };
+        let text = text.to_owned()
+            + &self
+                .running()
+                .into_iter()
+                .filter_map(reason)
+                .collect::<String>();
+        Err(Violation {
+            rule,
+            at: self.now,
+            text,
+        })
+    }
+
+    /// Requires that `done` comes to hold within this many seconds.
+    pub(super) fn expect(
+        &mut self,
+        rule: Rule,
+        seconds: u64,
+        text: &str,
+        done: impl Fn(&Self) -> bool,
+    ) -> Outcome {
+        let holds = self.until(Duration::from_secs(seconds), done)?;
+        self.require(rule, holds, &format!("not within {seconds} s: {text}"))
+    }
+
+    /// The other nodes of the Raft group of `id`.
+    fn peers(&self, id: Id) -> impl Iterator<Item = &super::node::Node> {
+        let others = self
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(move |(other, _)| *other != id);
+        others
+            .map(|(_, node)| node)
+            .filter(move |node| node.group == self.nodes[id].group)
+    }
+
+    pub(super) fn granted(&mut self, id: Id, token: Index) -> Outcome {
+        self.trace(id, format_args!("runs the singleton with token {token}"));
+        let is_alone = !self.peers(id).any(|node| node.runs_singleton(self.now));
+        self.require(Rule::Exclusion, is_alone, "two singletons run")?;
+        // Until two groups meet, each counts its own tokens.
+        let rises = token > self.history.highest_token || self.plan.scenario == Scenario::TwoGroups;
+        self.require(
+            Rule::Fencing,
+            rises && token < 1 << 53,
+            "the singleton's token fell",
+        )?;
+        self.history.highest_token = self.history.highest_token.max(token);
+        self.nodes[id].singleton = Some(token);
+        Ok(())
+    }
+
+    pub(super) fn leased(&mut self, id: Id, term: RaftTerm, until: Option<Instant>) -> Outcome {
+        self.nodes[id].leads_until = until.unwrap_or_default();
+        if until.is_none() {
+            return Ok(());
+        }
+        let is_alone = !self.peers(id).any(|node| node.leads(self.now));
+        self.require(Rule::Exclusion, is_alone, "two nodes hold the leader lease")?;
+        self.history.groups.extend(self.nodes[id].group);
+        let allowed = match self.plan.scenario {
+            Scenario::TwoGroups | Scenario::LastCopy => usize::MAX,
+            _ => 1,
+        };
+        self.require(
+            Rule::OneGroup,
+            self.history.groups.len() <= allowed,
+            "a second group was bootstrapped",
+        )?;
+        let rises = term >= self.history.highest_term || self.plan.scenario == Scenario::TwoGroups;
+        self.require(Rule::Fencing, rises, "the leader's token fell")?;
+        (self.history.term, self.history.highest_term) =
+            (term, self.history.highest_term.max(term));
+        Ok(())
+    }
+
+    pub(super) fn acknowledged(&mut self, id: Id, key: Vec<u8>) {
+        let group = self.nodes[id].group.unwrap_or_default();
+        self.history.keys.entry(group).or_default().push(key);
+    }
+
+    pub(super) fn singletons(&self) -> usize {
+        self.nodes
+            .iter()
+            .filter(|node| node.runs_singleton(self.now))
+            .count()
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        self.nodes.iter().any(|node| node.leads(self.now))
+    }
+
+    /// Waits as a platform does: until all nodes are ready and listed. The singleton must run then.
+    pub(super) fn await_ready(&mut self) -> Outcome {
+        // A voter that crashed is replaced after a minute.
+        self.expect(Rule::Availability, 100, "all nodes are ready", |world| {
+            let is_ready = |&id: &Id| world.nodes[id].is_ready() && world.is_listed(id);
+            world.running().iter().all(is_ready)
+        })?;
+        self.await_singleton(15)
+    }
+
+    pub(super) fn await_singleton(&mut self, seconds: u64) -> Outcome {
+        let since = self.now + Duration::from_millis(700);
+        self.expect(
+            Rule::Availability,
+            seconds,
+            "there is a leader and a singleton",
+            |world| world.now >= since && world.has_leader() && world.singletons() == 1,
+        )
+    }
+
+    /// Requires that every key that a Raft group has acknowledged is on a running node.
+    pub(super) fn check_keys(&mut self) -> Outcome {
+        let acknowledged: Vec<Vec<u8>> = self.history.keys.values().flatten().cloned().collect();
+        self.pass(Duration::from_secs(1))?;
+        let running = self.nodes.iter().filter(|node| node.is_running());
+        let stored: BTreeSet<&Vec<u8>> = running.flat_map(|node| &node.keys).collect();
+        let lost = acknowledged
+            .iter()
+            .filter(|key| !stored.contains(key))
+            .count();
+        self.require(
+            Rule::Durability,
+            lost == 0,
+            &format!("{lost} acknowledged keys are lost"),
+        )
+    }
+
+    pub(super) fn check_voters(&self) -> Outcome {
+        let leader = self.nodes.iter().find(|node| node.leads(self.now));
+        let declining = self
+            .nodes
+            .iter()
+            .filter(|node| node.is_running() && node.machine.declines_vote);
+        let mut declining = declining.map(|node| &node.name);
+        let holds = leader.is_none_or(|leader| !declining.any(|name| leader.voters.contains(name)));
+        self.require(Rule::Voters, holds, "a node votes although it declines to")
+    }
+}

@@ -1,0 +1,244 @@
+//! Connections, DNS and discovery.
+
+use std::collections::BTreeSet;
+
+use tiebeam_core::{Contact, Duration, Event, Instant, NodeName};
+
+use super::world::{Due, Id, Outcome, World};
+
+/// How long peers keep the connection to a machine that has vanished.
+const NET_TICK_TIMEOUT: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Network {
+    records: Vec<Record>,
+    /// Until when DNS lists nothing.
+    pub(super) empty_until: Instant,
+    /// Whether DNS lists only the nodes of the asking node's side.
+    pub(super) is_split: bool,
+    /// The nodes that can neither send nor receive.
+    pub(super) isolated: BTreeSet<Id>,
+}
+
+/// The time during which DNS lists the address of a node.
+#[derive(Debug)]
+struct Record {
+    id: Id,
+    from: Instant,
+    until: Option<Instant>,
+}
+
+/// One end of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Link {
+    pub(super) to: Id,
+    /// The latest arrival, which keeps the connection in order.
+    last_arrival: Instant,
+    pub(super) received: u64,
+}
+
+impl World {
+    fn latency(&mut self) -> Duration {
+        let one_way = self.plan.round_trip.as_micros() / 2;
+        Duration::from_micros(one_way - self.random.below(one_way / 10))
+    }
+
+    pub(super) fn publish(&mut self, id: Id) {
+        let from = self.now + self.up_to(self.plan.dns_lag);
+        self.network.records.push(Record {
+            id,
+            from,
+            until: None,
+        });
+    }
+
+    pub(super) fn is_listed(&self, id: Id) -> bool {
+        let lists = |record: &Record| record.id == id && record.from <= self.now;
+        self.network.records.iter().any(lists)
+    }
+
+    /// Removes a node from the network. Its peers notice immediately only if its host remains.
+    pub(super) fn unplug(&mut self, id: Id, host_remains: bool) {
+        let until = self.now + self.up_to(self.plan.dns_lag);
+        for record in self
+            .network
+            .records
+            .iter_mut()
+            .filter(|record| record.id == id)
+        {
+            record.until = Some(until);
+        }
+        for link in std::mem::take(&mut self.nodes[id].links).into_values() {
+            let delay = if host_remains {
+                self.latency()
+            } else {
+                NET_TICK_TIMEOUT
+            };
+            self.schedule(
+                link.last_arrival.max(self.now + delay),
+                link.to,
+                Due::Close(id),
+            );
+        }
+    }
+
+    /// Resets the connections of a node, and lets it make no new ones.
+    pub(super) fn disconnect(&mut self, id: Id) {
+        self.network.isolated.insert(id);
+        for link in self.nodes[id].links.clone().into_values() {
+            self.schedule(self.now, link.to, Due::Close(id));
+            self.schedule(self.now, id, Due::Close(link.to));
+        }
+    }
+
+    /// The latest node at the address of `name`, whether or not it runs.
+    fn occupant(&self, name: &NodeName) -> Option<Id> {
+        let host = |name: &NodeName| {
+            name.as_str()
+                .split_once('@')
+                .map(|(_, host)| host.to_owned())
+        };
+        self.nodes
+            .iter()
+            .rposition(|node| host(&node.name) == host(name))
+    }
+
+    /// Polls DNS, asks epmd for the name at each address, and dials those nodes.
+    pub(super) fn discover(&mut self, id: Id) -> Outcome {
+        let now = self.now;
+        self.network
+            .records
+            .retain(|record| record.until.is_none_or(|until| until > now));
+        let is_visible = |record: &&Record| {
+            record.from <= now
+                && now >= self.network.empty_until
+                && !(self.network.is_split && self.nodes[record.id].side != self.nodes[id].side)
+        };
+        let records = self.network.records.iter().filter(is_visible);
+        let occupants = records.filter_map(|record| self.occupant(&self.nodes[record.id].name));
+        let names: Vec<NodeName> = occupants
+            .map(|other| self.nodes[other].name.clone())
+            .collect();
+        for name in &names {
+            self.dial(id, name);
+        }
+        let next = now + self.random.jitter(POLL_INTERVAL);
+        self.schedule(next, id, Due::Discover);
+        self.contact(id, [Contact::Listed(names), Contact::Searching(false)])
+    }
+
+    pub(super) fn dial(&mut self, id: Id, name: &NodeName) {
+        if self.nodes[id].links.contains_key(name) || self.nodes[id].name == *name {
+            return;
+        }
+        let Some(other) = self
+            .occupant(name)
+            .filter(|&other| !self.nodes[other].has_vanished)
+        else {
+            return;
+        };
+        // The epmd lookup and the handshake.
+        let at = self.now + self.latency().times(8);
+        match self.nodes[other].is_running() && self.nodes[other].name == *name {
+            true => self.schedule(at, id, Due::Connect(other)),
+            false => self.schedule(at, id, Due::Contact(Contact::NotRunning(name.clone()))),
+        }
+    }
+
+    pub(super) fn connect(&mut self, id: Id, other: Id) {
+        let link_to = |world: &Self, at: Id, to: Id| {
+            world.nodes[at]
+                .links
+                .get(&world.nodes[to].name)
+                .map(|link| link.to)
+        };
+        if !self.nodes[other].is_running()
+            || self.nodes[other].backlog.is_some()
+            || self.is_cut(id, other)
+            || link_to(self, id, other).is_some()
+            || link_to(self, other, id) == Some(id)
+        {
+            return;
+        }
+        for (local, remote) in [(id, other), (other, id)] {
+            let name = self.nodes[remote].name.clone();
+            let link = Link {
+                to: remote,
+                last_arrival: self.now,
+                received: 0,
+            };
+            // A new instance replaces the connection of an earlier one with its name.
+            if self.nodes[local].links.insert(name.clone(), link).is_some() {
+                let from = name.clone();
+                self.schedule(self.now, local, Due::Event(Event::Disconnected { from }));
+            }
+            self.schedule(
+                self.now,
+                local,
+                Due::Event(Event::Connected {
+                    to: name,
+                    visible: true,
+                }),
+            );
+        }
+        // OTP's `global` completes the mesh.
+        for (local, remote) in [(id, other), (other, id)] {
+            for name in self.nodes[remote].links.keys().cloned().collect::<Vec<_>>() {
+                self.dial(local, &name);
+            }
+        }
+    }
+
+    fn is_cut(&self, a: Id, b: Id) -> bool {
+        self.network.isolated.contains(&a) || self.network.isolated.contains(&b)
+    }
+
+    pub(super) fn send(&mut self, id: Id, to: &NodeName, bytes: Vec<u8>) {
+        let at = self.now + self.latency();
+        let Some(link) = self.nodes[id].links.get_mut(to) else {
+            return self.dial(id, to);
+        };
+        link.last_arrival = link.last_arrival.max(at);
+        let link = *link;
+        if !self.is_cut(id, link.to) {
+            self.schedule(link.last_arrival, link.to, Due::Arrive(id, bytes));
+        }
+    }
+
+    pub(super) fn arrive(&mut self, id: Id, sender: Id, bytes: Vec<u8>) -> Outcome {
+        let from = self.nodes[sender].name.clone();
+        match self.nodes[id].links.get_mut(&from) {
+            Some(link) if link.to == sender => link.received += 1,
+            _ => return Ok(()),
+        }
+        self.step(id, Event::Received { from, bytes })
+    }
+
+    pub(super) fn closed(&mut self, id: Id, other: Id) -> Outcome {
+        let from = self.nodes[other].name.clone();
+        if self.nodes[id]
+            .links
+            .get(&from)
+            .is_none_or(|link| link.to != other)
+        {
+            return Ok(());
+        }
+        self.nodes[id].links.remove(&from);
+        self.step(id, Event::Disconnected { from })
+    }
+
+    /// Answers a check whether the process of a node still exists.
+    pub(super) fn ask_host(&mut self, id: Id, node: NodeName, creation: u32) {
+        let other = creation as Id;
+        let event = if self.nodes[other].has_vanished || self.is_cut(id, other) {
+            Event::Silent { node }
+        } else if self.nodes[other].is_running() {
+            Event::Reachable { node }
+        } else {
+            Event::Gone { node, creation }
+        };
+        self.schedule(self.now + Duration::from_secs(1), id, Due::Event(event));
+    }
+}

@@ -1,0 +1,324 @@
+//! One node instance: the driver of its core, and an application that competes for a singleton and
+//! writes keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tiebeam_core::leadership::group::{
+    self, Answer, Command, Disk, Policy, Readiness, Report, Request, Row, Stopped, Stored, Timing,
+    Upkeep, Voters,
+};
+use tiebeam_core::leadership::machine::{Expect, Kind};
+use tiebeam_core::leadership::{Index, MemberId};
+use tiebeam_core::{
+    CallId, Cluster, Config, Contact, Duration, Event, Instant, NodeName, Question, Task,
+};
+
+use super::network::Link;
+use super::world::{Due, Id, Outcome, World};
+
+/// The wall-clock time at which every world begins, in microseconds since the Unix epoch.
+const EPOCH: u64 = 1_800_000_000_000_000;
+
+const WORK_INTERVAL: Duration = Duration::from_millis(400);
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How a node is started.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Machine {
+    pub(super) address: usize,
+    pub(super) volume: Option<usize>,
+    pub(super) zone: Option<usize>,
+    pub(super) declines_vote: bool,
+    pub(super) timing: Timing,
+}
+
+#[derive(Debug)]
+enum Call {
+    Acquire,
+    Put(Vec<u8>),
+}
+
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) name: NodeName,
+    pub(super) machine: Machine,
+    /// `None` once the process has exited.
+    pub(super) core: Option<Cluster>,
+    /// Whether its host is gone too, and does not respond.
+    pub(super) has_vanished: bool,
+    /// What has happened since the process was paused.
+    pub(super) backlog: Option<Vec<Due>>,
+    pub(super) links: BTreeMap<NodeName, Link>,
+    /// The view of a split DNS that it is in.
+    pub(super) side: usize,
+    pub(super) is_stopping: bool,
+    pub(super) writes_keys: bool,
+    /// The Raft group that it has persisted.
+    pub(super) group: Option<u64>,
+    pub(super) voters: Vec<NodeName>,
+    /// The keys in its table.
+    pub(super) keys: BTreeSet<Vec<u8>>,
+    /// The token with which it was granted the singleton.
+    pub(super) singleton: Option<Index>,
+    pub(super) leads_until: Instant,
+    calls: BTreeMap<CallId, Call>,
+    last_call: u64,
+    wakes_at: Option<Instant>,
+    disk_busy_until: Instant,
+}
+
+impl Node {
+    pub(super) fn is_running(&self) -> bool {
+        self.core.is_some()
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        let core = self.core.as_ref();
+        core.is_some_and(|core| core.view().readiness() == Some(Readiness::Ready))
+    }
+
+    pub(super) fn runs_singleton(&self, now: Instant) -> bool {
+        let held = self.core.as_ref().zip(self.singleton);
+        held.is_some_and(|(core, token)| core.view().session_lease().covers(token, now))
+    }
+
+    pub(super) fn leads(&self, now: Instant) -> bool {
+        self.is_running() && now < self.leads_until
+    }
+}
+
+impl World {
+    pub(super) fn start(&mut self, machine: Machine) -> Id {
+        let id = self.nodes.len();
+        let release = if self.plan.renames { id } else { 0 };
+        let name = NodeName::parse(&format!("app-{release}@10.0.0.{}", machine.address))
+            .expect("the name is valid");
+        let volume = machine.volume.map(|volume| &self.volumes[volume]);
+        let stored = volume.map_or_else(Stored::default, |volume| volume.stored.clone());
+        let group = stored
+            .founding
+            .as_ref()
+            .filter(|record| record.agreed)
+            .map(|record| record.group);
+        let config = Config {
+            seed: self.random.bits(),
+            leadership: Some(group::Config {
+                member: volume.map_or_else(|| MemberId(self.random.bits()), |volume| volume.member),
+                voters: Voters::Expect(*self.plan.voters.start()),
+                timing: machine.timing,
+                stored,
+            }),
+            upkeep: Upkeep {
+                durable: volume.is_some(),
+                ..Upkeep::default()
+            },
+            ..Config::new(name.clone(), id as u32, tiebeam_core::Kind::Beam)
+        };
+        let mut policy = Policy::default();
+        policy.max_voters = self.plan.is_range.then_some(*self.plan.voters.end());
+        policy.zone = machine.zone.map(|zone| zone.to_string());
+        policy.declines_vote = machine.declines_vote;
+        let core = Cluster::new(config).expect("the settings are valid");
+        let mut core = core.with_policy(policy).expect("the policy is valid");
+        (self.mutant)(&mut core);
+        core.set_wall_clock(self.now, EPOCH + self.now.as_micros());
+        core.contact(self.now, Contact::Searching(true));
+        self.nodes.push(Node {
+            name,
+            machine,
+            core: Some(core),
+            has_vanished: false,
+            backlog: None,
+            links: BTreeMap::new(),
+            side: 0,
+            is_stopping: false,
+            writes_keys: true,
+            group,
+            voters: Vec::new(),
+            keys: BTreeSet::new(),
+            singleton: None,
+            leads_until: Instant::ZERO,
+            calls: BTreeMap::new(),
+            last_call: 0,
+            wakes_at: None,
+            disk_busy_until: self.now,
+        });
+        self.trace(id, format_args!("! starts with {machine:?}"));
+        self.publish(id);
+        self.schedule(self.now, id, Due::Event(Event::Woke));
+        let discovery = self.now + self.up_to(Duration::from_millis(100));
+        self.schedule(discovery, id, Due::Discover);
+        self.schedule(discovery, id, Due::Work);
+        id
+    }
+
+    pub(super) fn step(&mut self, id: Id, event: Event) -> Outcome {
+        if let Some(core) = &mut self.nodes[id].core {
+            core.handle(self.now, event);
+        }
+        self.perform(id)
+    }
+
+    pub(super) fn contact(
+        &mut self,
+        id: Id,
+        contacts: impl IntoIterator<Item = Contact>,
+    ) -> Outcome {
+        if let Some(core) = &mut self.nodes[id].core {
+            contacts
+                .into_iter()
+                .for_each(|contact| core.contact(self.now, contact));
+        }
+        self.perform(id)
+    }
+
+    pub(super) fn wake(&mut self, id: Id) -> Outcome {
+        match self.nodes[id].wakes_at.take_if(|at| *at <= self.now) {
+            Some(_) => self.step(id, Event::Woke),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn written(&mut self, id: Id, disk: Disk) -> Outcome {
+        let token = disk.write.token;
+        if let Some(record) = &disk.founding {
+            self.nodes[id].group = record.agreed.then_some(record.group);
+        }
+        if let Some(volume) = self.nodes[id].machine.volume {
+            crate::disk::persist(&mut self.volumes[volume].stored, disk);
+        }
+        self.step(id, Event::Persisted { token })
+    }
+
+    /// Asks for the singleton, and sometimes writes a key.
+    pub(super) fn work(&mut self, id: Id) -> Outcome {
+        let node = &self.nodes[id];
+        if node.is_stopping {
+            return Ok(());
+        }
+        let is_asking = node
+            .calls
+            .values()
+            .any(|call| matches!(call, Call::Acquire));
+        if node.singleton.is_none() && !is_asking {
+            let acquire = Command::Acquire {
+                kind: Kind::Singleton,
+                name: b"job".to_vec(),
+                value: Arc::default(),
+                ttl: None,
+                pid: Arc::from(*b"job"),
+                wait: true,
+            };
+            self.request(id, Call::Acquire, acquire)?;
+        }
+        if self.nodes[id].writes_keys && self.chance() {
+            let key = format!("{id}/{}/", self.nodes[id].last_call).into_bytes();
+            let put = Command::Put {
+                key: key.clone(),
+                value: Arc::default(),
+                expect: Expect::Anything,
+            };
+            self.request(id, Call::Put(key), put)?;
+        }
+        self.schedule(self.now + WORK_INTERVAL, id, Due::Work);
+        Ok(())
+    }
+
+    pub(super) fn leave(&mut self, id: Id) -> Outcome {
+        self.trace(id, format_args!("! leaves"));
+        let (call, command) = (CallId(0), tiebeam_core::Command::Leave);
+        self.step(id, Event::Asked { call, command })
+    }
+
+    fn request(&mut self, id: Id, pending: Call, command: Command) -> Outcome {
+        let node = &mut self.nodes[id];
+        node.last_call += 1;
+        let call = CallId(node.last_call);
+        node.calls.insert(call, pending);
+        let command = tiebeam_core::Command::Leadership(Request {
+            command,
+            timeout: REQUEST_TIMEOUT,
+        });
+        self.step(id, Event::Asked { call, command })
+    }
+
+    /// Performs the effects of a core, in the order that the driver's contract requires.
+    fn perform(&mut self, id: Id) -> Outcome {
+        let Some(core) = &mut self.nodes[id].core else {
+            return Ok(());
+        };
+        let (ready, diagnostics, deadline) = (core.ready(), core.diagnostics(), core.deadline());
+        let has_left = ready.reports.contains(&Report::Stopped(Stopped::Left));
+        for diagnostic in diagnostics {
+            self.counters.count(diagnostic.event());
+            self.trace(id, format_args!("{diagnostic}"));
+        }
+        for question in ready.questions {
+            let event = match question {
+                Question::Check { id, .. } => Event::Checked { id, alive: true },
+                Question::Sample { node } => {
+                    let received = self.nodes[id].links.get(&node).map(|link| link.received);
+                    Event::Sampled { node, received }
+                }
+            };
+            self.schedule(self.now, id, Due::Event(event));
+        }
+        for report in ready.reports {
+            self.report(id, report)?;
+        }
+        for disk in ready.writes {
+            let node = &mut self.nodes[id];
+            let latency = node
+                .machine
+                .volume
+                .map_or(Duration::ZERO, |_| self.plan.disk_latency);
+            node.disk_busy_until = node.disk_busy_until.max(self.now + latency);
+            let at = node.disk_busy_until;
+            self.schedule(at, id, Due::Written(Box::new(disk)));
+        }
+        for (to, bytes) in ready.messages {
+            self.send(id, &to, bytes);
+        }
+        for task in ready.tasks {
+            if let Task::AskHost { node, creation, .. } = task {
+                self.ask_host(id, node, creation);
+            }
+        }
+        for (call, answer) in ready.answers {
+            match (self.nodes[id].calls.remove(&call), answer) {
+                (Some(Call::Acquire), tiebeam_core::Answer::Leadership(Answer::Done(token))) => {
+                    self.granted(id, token)?
+                }
+                (Some(Call::Put(key)), tiebeam_core::Answer::Leadership(Answer::Done(_))) => {
+                    self.acknowledged(id, key)
+                }
+                _ => {}
+            }
+        }
+        let node = &mut self.nodes[id];
+        if has_left {
+            self.kill(id);
+        } else if let Some(at) = deadline.filter(|at| node.wakes_at.is_none_or(|set| *at < set)) {
+            node.wakes_at = Some(at);
+            self.schedule(at.max(self.now), id, Due::Wake);
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, id: Id, report: Report) -> Outcome {
+        if !matches!(report, Report::Row(_) | Report::Lease { .. }) {
+            self.trace(id, format_args!("{report:?}"));
+        }
+        match report {
+            Report::Lease { term, until } => return self.leased(id, term, until),
+            Report::Row(Row::Put { key, .. }) => drop(self.nodes[id].keys.insert(key)),
+            Report::Row(Row::Deleted { key }) => drop(self.nodes[id].keys.remove(&key)),
+            Report::Lost(_) => self.nodes[id].singleton = None,
+            Report::Members { voters, .. } => self.nodes[id].voters = voters,
+            _ => {}
+        }
+        Ok(())
+    }
+}

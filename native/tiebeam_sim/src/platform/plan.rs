@@ -1,0 +1,72 @@
+//! The settings that a seed selects.
+
+use std::ops::RangeInclusive;
+
+use tiebeam_core::{Duration, Random};
+
+/// Seeds that differ by a multiple of this run the same scenario.
+pub const CYCLE: u64 = SCENARIOS.len() as u64;
+
+const SCENARIOS: [Scenario; 8] = [
+    Scenario::Deploys,
+    Scenario::ZoneFailure,
+    Scenario::Deploys,
+    Scenario::TwoGroups,
+    Scenario::Deploys,
+    Scenario::LastCopy,
+    Scenario::SlowDiscovery,
+    Scenario::Failover,
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scenario {
+    Deploys,
+    ZoneFailure,
+    TwoGroups,
+    LastCopy,
+    SlowDiscovery,
+    Failover,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Plan {
+    pub(super) scenario: Scenario,
+    /// The `expect:` setting of all nodes.
+    pub(super) voters: RangeInclusive<usize>,
+    /// Whether that is a range, and not one number.
+    pub(super) is_range: bool,
+    pub(super) has_volumes: bool,
+    /// Whether each start changes the part of the name before the `@`.
+    pub(super) renames: bool,
+    /// The round trip between two nodes.
+    pub(super) round_trip: Duration,
+    /// The maximum time until DNS lists a new address, and until it drops an old one.
+    pub(super) dns_lag: Duration,
+    pub(super) disk_latency: Duration,
+}
+
+impl Plan {
+    pub(super) fn new(seed: u64, random: &mut Random) -> Self {
+        let scenario = SCENARIOS[(seed % CYCLE) as usize];
+        let (voters, is_range) = match (scenario, random.below(6)) {
+            (Scenario::Deploys | Scenario::ZoneFailure | Scenario::Failover, 0) => (3..=3, false),
+            (Scenario::Deploys | Scenario::ZoneFailure, 1) => (3..=5, true),
+            (Scenario::TwoGroups, 0) => (1..=1, false),
+            (_, 2) => (1..=5, true),
+            _ => (1..=3, true),
+        };
+        let mut pick = |millis: &[u64]| {
+            Duration::from_millis(millis[random.below(millis.len() as u64) as usize])
+        };
+        Self {
+            scenario,
+            voters,
+            is_range,
+            round_trip: pick(&[1, 1, 10, 40, 150, 250, 300]),
+            dns_lag: pick(&[0, 2_000, 15_000]),
+            disk_latency: pick(&[1, 5, 20]),
+            has_volumes: scenario != Scenario::LastCopy && random.below(2) == 0,
+            renames: random.below(2) == 0,
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Platform simulations: random worlds satisfy every rule, and each rule of the core has a mutant
+//! that they catch.
+
+use tiebeam_core::Cluster;
+use tiebeam_core::leadership::Mutation;
+use tiebeam_sim::platform::{CYCLE, Rule, World, run_seeds};
+
+/// A mutant's name and effect, and the rule that it violates on a pinned seed.
+type Mutant = (&'static str, fn(&mut Cluster), Rule, u64);
+
+macro_rules! mutant {
+    ($name:ident, $rule:ident, $seed:literal) => {
+        (
+            stringify!($name),
+            |core| core.switch_off(Mutation::$name),
+            Rule::$rule,
+            $seed,
+        )
+    };
+}
+
+const MUTANTS: &[Mutant] = &[
+    mutant!(NameIsMember, Availability, 0),
+    mutant!(CopyAccepted, Identity, 0),
+    mutant!(BootstrapsUnlisted, OneGroup, 6),
+    mutant!(BootstrapsUnasked, OneGroup, 6),
+    mutant!(NeverYields, OneGroup, 3),
+    mutant!(YieldDropsKeys, Durability, 3),
+    mutant!(MergeKeepsTokens, Fencing, 3),
+    mutant!(LearnerLeavesSilently, Availability, 0),
+    mutant!(VoteTakenAlong, Availability, 0),
+    mutant!(GroupOutlivesLog, Availability, 5),
+    mutant!(TokensRestart, Fencing, 5),
+    mutant!(ZonesIgnored, Availability, 1),
+    mutant!(DeclineIgnored, Voters, 1),
+    mutant!(LeaseIgnoresTimeouts, Exclusion, 7),
+    mutant!(VoteOutlastedByLease, Exclusion, 7),
+];
+
+/// The events without which the runs would be vacuous.
+const EVENTS: &[&str] = &[
+    "bootstrap_delayed",
+    "bootstrap_unlisted",
+    "copied volumes",
+    "crashes",
+    "full restarts",
+    "group_ended",
+    "group_yielded",
+    "overlapping deploys",
+    "rolling deploys",
+    "scale-downs",
+];
+
+fn check_seeds(count: u64) {
+    let (violations, counters) = run_seeds(0, count);
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+    for event in EVENTS {
+        assert!(counters.get(event) > 0, "no {event} in:\n{counters}");
+    }
+}
+
+#[test]
+fn rules_hold_for_few_seeds() {
+    check_seeds(96);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn rules_hold_for_many_seeds() {
+    check_seeds(2_000);
+}
+
+#[test]
+fn seed_determines_its_run() {
+    assert_eq!(run_seeds(0, 4), run_seeds(0, 4));
+}
+
+/// A mutant that escapes on its pinned seed is tried on the next seeds of the same scenario. Pin
+/// the printed seed to keep the test fast.
+#[test]
+fn every_mutant_is_caught() {
+    for &(name, mutant, rule, pinned) in MUTANTS {
+        let is_caught = |seed: &u64| {
+            let result = World::new(*seed).mutated(mutant).run();
+            result.is_err_and(|violation| violation.rule == rule)
+        };
+        let Some(seed) = (0..300).map(|round| pinned + round * CYCLE).find(is_caught) else {
+            panic!("{rule:?} does not catch {name}");
+        };
+        assert_eq!(run_seeds(seed, 1).0, [""; 0], "without a mutant");
+        if seed != pinned {
+            println!("pin {name} to seed {seed}");
+        }
+    }
+}
