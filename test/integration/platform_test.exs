@@ -1,0 +1,103 @@
+# Runs each recipe of docs/deploying.md through deploys on an emulated platform. `DEPLOYS=100`
+# repeats them.
+defmodule Integration.PlatformTest do
+  use Support.NodeCase, async: true
+
+  alias Support.{Beam, Net, Platform}
+  alias Tiebeam.{KV, Leader}
+
+  @moduletag :full
+  @moduletag skip: Net.skip_without_loopback_range()
+  @moduletag timeout: :infinity
+
+  @games 1..5
+
+  test "one machine keeps its data under a new host name" do
+    platform = Platform.start("One machine")
+
+    deploy(platform, [1], fn [old], release ->
+      Platform.stop(platform, [old], Enum.at([:KILL, :TERM], rem(release, 2)))
+      boot(platform, [next(old.n)], volume: 1)
+    end)
+  end
+
+  test "Fly.io replaces each machine's node with one of another name" do
+    platform = Platform.start("Fly.io")
+
+    deploy(platform, [1, 2, 3], fn machines, release ->
+      Enum.flat_map(machines, fn old ->
+        Platform.stop(platform, [old], :TERM)
+        boot(platform, [old.n], release: release)
+      end)
+    end)
+  end
+
+  test "a Deployment replaces diskless pods one at a time" do
+    platform = Platform.start("Kubernetes Deployment")
+
+    deploy(platform, [1, 2, 3], fn machines, _release ->
+      Enum.flat_map(machines, fn old ->
+        new = boot(platform, [next(old.n)], [])
+        Platform.stop(platform, [old], :TERM)
+        new
+      end)
+    end)
+  end
+
+  test "a StatefulSet returns from a crash of all pods at each other's addresses" do
+    platform = Platform.start("Kubernetes StatefulSet")
+
+    deploy(platform, [1, 2, 3], fn machines, release ->
+      Platform.stop(platform, machines, :KILL)
+      new = for n <- 1..3, do: Platform.boot(platform, n, volume: rem(n + release, 3) + 1)
+      Platform.await_ready(new)
+    end)
+  end
+
+  test "a platform without disks goes from one node to five and back" do
+    platform = Platform.start("A platform without disks")
+
+    deploy(platform, [1], fn [old], _release ->
+      [new | others] = boot(platform, Enum.scan(1..4, old.n, fn _count, n -> next(n) end), [])
+      Platform.stop(platform, [old | others], :TERM)
+      [new]
+    end)
+  end
+
+  defp next(n), do: rem(n + 2, 240) + 1
+
+  defp boot(platform, numbers, opts),
+    do: numbers |> Enum.map(&Platform.boot(platform, &1, opts)) |> Platform.await_ready()
+
+  # Each deploy must keep the Raft group with all keys and games, and never run a process twice.
+  defp deploy(platform, numbers, replace) do
+    [first | _] = machines = boot(platform, numbers, release: 0)
+    eventually(fn -> Platform.call(first, :singleton?, []) end)
+    started = Platform.call(first, :start_games, [@games, platform.probe])
+    assert Enum.all?(started, &match?({:ok, _pid}, &1))
+
+    for release <- 1..String.to_integer(System.get_env("DEPLOYS", "2")), reduce: machines do
+      [writer | _] = machines ->
+        assert {:ok, _revision} =
+                 Beam.on(writer, KV, :put, [MyApp.Cluster, "#{release}", release])
+
+        [reader | _] = machines = replace.(machines, release)
+
+        eventually(fn -> Platform.call(reader, :singleton?, []) end)
+        eventually(fn -> voters(reader) == Enum.sort(for new <- machines, do: new.node) end)
+
+        for key <- 1..release,
+            do: assert({:ok, ^key, _} = Beam.on(reader, KV, :get, [MyApp.Cluster, "#{key}"]))
+
+        assert Enum.uniq(Platform.call(reader, :call_games, [@games, :score])) == [ok: 0]
+        machines
+    end
+
+    assert platform.probe |> elem(1) |> File.read!() == ""
+  end
+
+  defp voters(machine) do
+    with {:ok, members} <- Beam.on(machine, Leader, :members, [MyApp.Cluster]),
+         do: Enum.sort(for member <- members, member.voter, do: member.node)
+  end
+end

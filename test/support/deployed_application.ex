@@ -1,0 +1,36 @@
+defmodule Support.DeployedApplication do
+  @moduledoc "Runs the application of `docs/deploying.md` on a peer, as a release would."
+
+  alias Support.ExclusiveChild
+  alias Tiebeam.Plug.Health
+
+  @games {MyApp.Cluster, "games"}
+
+  @doc """
+  Evaluates the page's `config/runtime.exs`, and starts its application. Adds a singleton that
+  appends to the file in `probe` if it runs twice.
+  """
+  def start(files, {port, file} = _probe) do
+    config = Config.Reader.eval!("runtime.exs", files["config/runtime.exs"], env: :prod)
+    [{module, _binary}] = Code.compile_string(files["lib/my_app/application.ex"])
+    :ok = :application.load({:application, :my_app, mod: {module, []}, applications: [:tiebeam]})
+    Application.put_all_env(config)
+    {:ok, _started} = Application.ensure_all_started(:my_app)
+
+    singleton = [cluster: MyApp.Cluster, name: "probe", child: ExclusiveChild.spec(0, port, file)]
+    {:ok, _pid} = Supervisor.start_child(MyApp.Supervisor, {Tiebeam.Singleton, singleton})
+    :ok
+  end
+
+  def ready?,
+    do: match?({200, _, _}, Health.answer(Health.init(cluster: MyApp.Cluster), ["ready"]))
+
+  @doc "Returns whether the singleton runs somewhere."
+  def singleton?, do: Tiebeam.Singleton.call({MyApp.Cluster, "probe"}, :score) == {:ok, 0}
+
+  def start_games(ids, {port, file}), do: ExclusiveChild.start_all(@games, ids, port, file)
+
+  @doc "Returns the reply of each game to `request`."
+  def call_games(ids, request),
+    do: for(id <- ids, do: Tiebeam.DynamicSupervisor.call(@games, id, request, timeout: 30_000))
+end
