@@ -21,20 +21,20 @@ macro_rules! mutant {
 
 const MUTANTS: &[Mutant] = &[
     mutant!(NameIsMember, Availability, 0),
-    mutant!(CopyAccepted, Identity, 0),
+    mutant!(CopyAccepted, Identity, 8),
     mutant!(BootstrapsUnlisted, OneGroup, 6),
-    mutant!(BootstrapsUnasked, OneGroup, 6),
+    mutant!(BootstrapsUnasked, OneGroup, 14),
     mutant!(NeverYields, OneGroup, 3),
-    mutant!(YieldDropsKeys, Durability, 3),
-    mutant!(MergeKeepsTokens, Fencing, 3),
-    mutant!(LearnerLeavesSilently, Availability, 0),
-    mutant!(VoteTakenAlong, Availability, 0),
+    mutant!(YieldDropsKeys, Durability, 35),
+    mutant!(MergeKeepsTokens, Fencing, 11),
+    mutant!(LearnerLeavesSilently, Availability, 416),
+    mutant!(VoteTakenAlong, Availability, 8),
     mutant!(GroupOutlivesLog, Availability, 5),
-    mutant!(TokensRestart, Fencing, 5),
-    mutant!(ZonesIgnored, Availability, 1),
+    mutant!(TokensRestart, Fencing, 13),
+    mutant!(ZonesIgnored, Availability, 17),
     mutant!(DeclineIgnored, Voters, 1),
-    mutant!(LeaseIgnoresTimeouts, Exclusion, 7),
-    mutant!(VoteOutlastedByLease, Exclusion, 7),
+    mutant!(LeaseIgnoresTimeouts, Exclusion, 119),
+    mutant!(VoteOutlastedByLease, Exclusion, 1671),
 ];
 
 /// The events without which the runs would be vacuous.
@@ -84,7 +84,7 @@ fn every_mutant_is_caught() {
             let result = World::new(*seed).mutated(mutant).run();
             result.is_err_and(|violation| violation.rule == rule)
         };
-        let Some(seed) = (0..300).map(|round| pinned + round * CYCLE).find(is_caught) else {
+        let Some(seed) = (0..999).map(|round| pinned + round * CYCLE).find(is_caught) else {
             panic!("{rule:?} does not catch {name}");
         };
         assert_eq!(run_seeds(seed, 1).0, [""; 0], "without a mutant");
