@@ -10,6 +10,7 @@ mod tests;
 mod unresponsive;
 
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::call_id::CallId;
@@ -18,13 +19,14 @@ use crate::config::{Config, ConfigError};
 use crate::diagnostic::Diagnostic;
 use crate::event::Event;
 use crate::identity::NodeName;
+use crate::leadership::Index;
 use crate::leadership::group::{self, ClaimEvent, Group, Request, RequestOptions, SessionLease};
 use crate::membership::message::{self, Body};
 use crate::membership::{Health, Kind, Member, Membership, Metrics, Status};
 use crate::notice::{Notice, Why};
 use crate::ready::Ready;
 use crate::registry::{self, Departure, Entry, Registry};
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use activity_log::{ActivityLog, Mark};
 use bootstrap::{Bootstrap, CHECK_PROBE};
 use broken_link::BrokenLink;
@@ -122,6 +124,32 @@ impl Cluster {
             .map(|group| group.with_policy(policy))
             .transpose()?;
         Ok(self)
+    }
+
+    /// Gives up the claims of a cluster whose driver has crashed, except those that a new one can
+    /// [inherit](Self::inherit): retained claims and strong names. The caller must notify the
+    /// holders.
+    pub fn forfeit_claims(&mut self) -> Vec<group::Lost> {
+        let group = self.group.iter_mut();
+        group.flat_map(|group| group.forfeit(false)).collect()
+    }
+
+    /// Like [`Cluster::forfeit_claims`], without exceptions. Call it if no new cluster has
+    /// inherited the session when its lease ends.
+    pub fn forfeit_all_claims(&mut self) -> Vec<group::Lost> {
+        let group = self.group.iter_mut();
+        group.flat_map(|group| group.forfeit(true)).collect()
+    }
+
+    /// Continues the Raft session of this node's `previous` cluster, whose clock started `elapsed`
+    /// earlier. Call it after [`Cluster::forfeit_claims`] on that one, and before the first event
+    /// on this one. Returns the holder and token of each claim that continues; the driver must
+    /// report their exits.
+    pub fn inherit(&mut self, previous: &mut Self, elapsed: Duration) -> Vec<(Arc<[u8]>, Index)> {
+        match (&mut self.group, &mut previous.group) {
+            (Some(group), Some(previous)) => group.inherit(previous, elapsed),
+            _ => Vec::new(),
+        }
     }
 
     /// Sets the wall-clock time at `now`, in microseconds since the Unix epoch. See

@@ -28,11 +28,12 @@ mod store;
 mod supervision;
 mod terms;
 
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustler::schedule::consume_timeslice;
-use rustler::{Atom, Encoder, Env, NifResult, ResourceArc, Term};
+use rustler::{Atom, Binary, Encoder, Env, NifResult, ResourceArc, Term};
+use tiebeam_core::leadership::group::Report;
 use tiebeam_core::{Cluster, Command, Event};
 
 use requested::Requested;
@@ -66,6 +67,41 @@ fn new(env: Env<'_>, settings: Settings<'_>) -> Result<ResourceArc<Member>, Stri
 fn close(member: ResourceArc<Member>) -> Atom {
     *member.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     rustler::types::atom::ok()
+}
+
+/// `forfeit_claims(cluster, all?) :: [{:leadership, {:lost, pid, kind, name, token}}]`
+///
+/// A cluster that has panicked forfeits all.
+#[rustler::nif(schedule = "DirtyCpu")]
+fn forfeit_claims(
+    env: Env<'_>,
+    member: ResourceArc<Member>,
+    all: bool,
+) -> NifResult<Vec<Term<'_>>> {
+    let mut cluster = member.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let lost = match cluster.as_mut() {
+        Some(cluster) if all || member.0.is_poisoned() => cluster.forfeit_all_claims(),
+        Some(cluster) => cluster.forfeit_claims(),
+        None => Vec::new(),
+    };
+    let encode = |lost| leadership::report(env, &Report::Lost(lost));
+    lost.into_iter().map(encode).collect()
+}
+
+/// `inherit(cluster, previous, elapsed) :: [{pid, token}]`
+#[rustler::nif(schedule = "DirtyCpu")]
+fn inherit(
+    env: Env<'_>,
+    member: ResourceArc<Member>,
+    previous: ResourceArc<Member>,
+    elapsed: u64,
+) -> NifResult<Vec<(Binary<'_>, u64)>> {
+    let elapsed = tiebeam_core::Duration::from_micros(elapsed);
+    let inherit = |previous: &mut Cluster| with(&member, |new| Ok(new.inherit(previous, elapsed)));
+    // The previous cluster may have panicked, or be closed.
+    let claims = with(&previous, inherit).unwrap_or_default();
+    let encode = |(pid, token): (Arc<[u8]>, u64)| (terms::binary(env, &pid), token);
+    Ok(claims.into_iter().map(encode).collect())
 }
 
 /// `set_wall_clock(cluster, now, microseconds) :: :ok`

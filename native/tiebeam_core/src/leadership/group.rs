@@ -61,7 +61,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::raft::consensus::Consensus;
-use super::raft::entry::{MemberId, PersistToken, RaftTerm};
+use super::raft::entry::{Index, MemberId, PersistToken, RaftTerm};
 use super::raft::mutation::{Mutation, Mutations};
 use super::raft::replica::Replica;
 use super::raft::settings::Settings;
@@ -255,6 +255,22 @@ impl Group {
     pub fn set_wall_clock(&mut self, now: Instant, micros: u64) {
         let origin = micros.saturating_sub(now.as_micros());
         self.cx.wall_clock_origin = self.cx.wall_clock_origin.max(origin);
+    }
+
+    /// Gives up all claims of a group whose driver has crashed, or only those that cannot be
+    /// [inherited](Self::inherit). The caller must notify their holders.
+    pub(crate) fn forfeit(&mut self, all: bool) -> Vec<Lost> {
+        self.client.forfeit(&self.cx, all)
+    }
+
+    /// Continues the session of `previous`, with the claims that it has not forfeited.
+    pub(crate) fn inherit(
+        &mut self,
+        previous: &mut Self,
+        elapsed: Duration,
+    ) -> Vec<(Arc<[u8]>, Index)> {
+        let previous = (&mut previous.client, &previous.cx);
+        self.client.inherit(&mut self.cx, previous, elapsed)
     }
 
     /// Disables a rule from now on, for mutation testing.
@@ -684,6 +700,7 @@ impl Group {
                     engine.expedite_election();
                 }
                 self.bootstrap.complete(&mut self.cx, record);
+                self.client.verify_inherited(&mut self.cx);
                 self.cx.engine = Some(engine);
                 self.cx.report_members();
                 self.voters.record_voters(&self.cx);
@@ -807,6 +824,7 @@ impl Group {
             self.bootstrap.announce_to_all(&mut self.cx);
         }
         self.drive();
+        self.client.verify_inherited(&mut self.cx);
         while self.cx.stopped.is_none() && self.client.send_requests(&mut self.cx) {
             self.drive();
         }

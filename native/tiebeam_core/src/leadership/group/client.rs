@@ -4,6 +4,7 @@ mod bulk;
 mod claims;
 mod expiry;
 mod fencing;
+mod inheritance;
 mod jobs;
 mod reads;
 mod requests;
@@ -17,6 +18,7 @@ use crate::time::Duration;
 use bulk::BulkQueue;
 use claims::Claims;
 use expiry::Expired;
+use inheritance::Inherited;
 use jobs::Jobs;
 use reads::Reads;
 use session::Session;
@@ -33,6 +35,8 @@ pub(super) struct Client {
     reads: Reads,
     bulk: BulkQueue,
     expired: Expired,
+    /// Set while the session comes from a previous core, and this one has not caught up.
+    inherited: Option<Inherited>,
     /// Whether the lease expired while claims were held, and has not been confirmed since.
     lease_expired: bool,
     /// Pending notifications for the holders of retained claims.
@@ -48,6 +52,7 @@ impl Client {
             reads: Reads::default(),
             bulk: BulkQueue::default(),
             expired: Expired::default(),
+            inherited: None,
             lease_expired: false,
             events: Vec::new(),
         }

@@ -94,6 +94,9 @@ impl Group {
         for change in &changes {
             self.cx.copy.report(change, &mut self.cx.ready.reports);
         }
+        if self.client.is_replaying(&self.cx) {
+            return self.schedule_tick();
+        }
         if let Some((session, number)) = origin {
             self.client.on_applied(&mut self.cx, session, number, reply);
             if session == ADVANCE {

@@ -147,9 +147,11 @@ impl Group {
         for change in &changes {
             self.cx.copy.report(change, &mut self.cx.ready.reports);
         }
-        self.client.settle_unseen(&mut self.cx);
-        for change in changes {
-            self.client.on_change(&mut self.cx, change);
+        if !self.client.is_replaying(&self.cx) {
+            self.client.settle_unseen(&mut self.cx);
+            for change in changes {
+                self.client.on_change(&mut self.cx, change);
+            }
         }
         self.schedule_tick();
         self.serve_reads();

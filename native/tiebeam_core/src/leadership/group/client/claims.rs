@@ -52,6 +52,8 @@ pub(super) struct Held {
     first_token: Index,
     /// The latest token that the holder was given.
     pub(super) reported_token: Index,
+    /// When the holder was last told of the claim's state.
+    pub(super) reported_at: Instant,
     /// Expiry of the claim's own TTL, if it has one.
     pub(super) until: Option<Instant>,
     pub(super) state: State,
@@ -95,13 +97,13 @@ impl Held {
         matches!(self.state, State::Reacquiring(_))
     }
 
-    fn lost(&self, key: &ClaimKey) -> Report {
-        Report::Lost(Lost {
+    pub(super) fn lost(&self, key: &ClaimKey) -> Lost {
+        Lost {
             pid: self.pid.clone(),
             kind: key.kind,
             name: key.name.clone(),
             token: self.reported_token,
-        })
+        }
     }
 }
 
@@ -156,6 +158,11 @@ impl Claims {
         self.pending.clear();
     }
 
+    pub(super) fn insert(&mut self, key: ClaimKey, held: Held) {
+        self.by_pid.insert((held.pid.clone(), key.clone()));
+        self.held.insert(key, held);
+    }
+
     fn remove(&mut self, key: &ClaimKey) -> Option<Held> {
         let held = self.held.remove(key)?;
         self.by_pid.remove(&(held.pid.clone(), key.clone()));
@@ -196,6 +203,7 @@ impl Client {
                     token,
                     first_token: token,
                     reported_token: token,
+                    reported_at: cx.now,
                     until,
                     state: State::Valid,
                     retention: job.retention.filter(|_| ttl.is_none()),
@@ -204,8 +212,7 @@ impl Client {
                 };
                 // The grant may be seen before the release of another local process's claim.
                 self.lose(cx, key);
-                self.claims.by_pid.insert((held.pid.clone(), key.clone()));
-                self.claims.held.insert(key.clone(), held);
+                self.claims.insert(key.clone(), held);
                 cx.timers.set_if_earlier(Timer::Expiry, expires_at);
             }
             (Operation::Release { .. }, _) => {
@@ -289,7 +296,7 @@ impl Client {
             return;
         };
         if held.is_owned() {
-            cx.ready.reports.push(held.lost(key));
+            cx.ready.reports.push(Report::Lost(held.lost(key)));
         }
         let token = held.token;
         if held.retention.is_some() {
@@ -350,7 +357,7 @@ impl Client {
 
     /// Releases a claim that no local process holds. The release precedes all queued requests,
     /// because one of them may be for the same claim.
-    fn release_claim(&mut self, cx: &mut Context, key: ClaimKey, token: Index) {
+    pub(super) fn release_claim(&mut self, cx: &mut Context, key: ClaimKey, token: Index) {
         let ClaimKey { kind, name } = key;
         let release = Operation::Release { kind, name, token };
         let job = Job::new(cx.now, None, release, None, false);

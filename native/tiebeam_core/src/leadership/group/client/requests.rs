@@ -435,6 +435,7 @@ impl Client {
 
     /// Gives up the session and its claims, without knowing which of its commands were applied.
     pub(crate) fn abandon_session(&mut self, cx: &mut Context) {
+        self.inherited = None;
         self.lose_all(cx);
         self.on_session_closed(cx, false);
     }

@@ -61,7 +61,7 @@ impl Client {
         if let Some(held) = self.claims.held.get_mut(key)
             && held.state == State::Valid
         {
-            (held.state, held.grace_ticks) = (State::Suspended, 0);
+            (held.state, held.grace_ticks, held.reported_at) = (State::Suspended, 0, cx.now);
             self.events.push(held.event(key, ClaimStatus::Suspended));
             cx.timers.set_if_earlier(Timer::Grace, cx.now + GRACE_TICK);
             self.record_lease_expired(cx);
@@ -81,7 +81,8 @@ impl Client {
 
     fn resume(&mut self, cx: &mut Context, key: &ClaimKey) {
         if let Some(held) = self.claims.held.get_mut(key) {
-            (held.state, held.reported_token) = (State::Valid, held.token);
+            (held.state, held.reported_token, held.reported_at) =
+                (State::Valid, held.token, cx.now);
             self.events.push(held.event(key, ClaimStatus::Resumed));
             cx.timers
                 .set_if_earlier(Timer::Expiry, self.session.until());

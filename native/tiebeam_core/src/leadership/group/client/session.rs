@@ -154,6 +154,16 @@ impl Session {
         Some(sent)
     }
 
+    /// Takes the session of a client whose clock started `elapsed` earlier.
+    pub(super) fn inherit(&mut self, previous: &mut Self, elapsed: Duration) {
+        self.open = previous.open.take().map(|open| Open {
+            until: Instant::from_micros(open.until.as_micros().saturating_sub(elapsed.as_micros())),
+            last_used: Instant::ZERO,
+            keepalives: BTreeMap::new(),
+            ..open
+        });
+    }
+
     pub(super) fn close(&mut self) {
         self.open = None;
     }

@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::super::{
-    Answer, ClaimEvent, Command, Config, Disk, Group, Read, Readiness, Report, Request,
+    Answer, ClaimEvent, Command, Config, Disk, Group, Lost, Read, Readiness, Report, Request,
     RequestOptions, Stored, Timing, Upkeep, Voters,
 };
 use crate::call_id::CallId;
@@ -175,6 +175,21 @@ impl Net {
 
     /// Starts a node from its persisted state.
     pub(super) fn start(&mut self, name: char, voters: Voters) {
+        self.start_with(name, voters, |_| {});
+    }
+
+    /// Replaces a node's core with one that inherits its session. Returns the forfeited claims.
+    pub(super) fn restart_driver(&mut self, name: char) -> Vec<Lost> {
+        let mut previous = self.members.remove(&name).unwrap().group;
+        self.crash(name);
+        let forfeited = previous.forfeit(false);
+        self.start_with(name, self.configured[&name].clone(), |group| {
+            group.inherit(&mut previous, Duration::ZERO);
+        });
+        forfeited
+    }
+
+    fn start_with(&mut self, name: char, voters: Voters, prepare: impl FnOnce(&mut Group)) {
         self.configured.insert(name, voters.clone());
         self.last_instance_id += 1;
         let fresh = MemberId(self.random.bits());
@@ -193,10 +208,6 @@ impl Net {
             stored,
         };
         let seed = self.random.bits();
-        #[cfg_attr(
-            not(feature = "mutants"),
-            expect(unused_mut, reason = "all rules hold")
-        )]
         let mut group = Group::new(node(name), "test", seed, config)
             .unwrap()
             .with_upkeep(Upkeep {
@@ -207,6 +218,7 @@ impl Net {
         if let Some(mutation) = self.mutation {
             group.switch_off(mutation);
         }
+        prepare(&mut group);
         let instance_id = self.last_instance_id;
         let unwritten = VecDeque::new();
         self.members.insert(

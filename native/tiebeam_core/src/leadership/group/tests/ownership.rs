@@ -68,7 +68,7 @@ fn on_node(name: char, mut command: Command) -> Command {
     command
 }
 
-fn retain(net: &mut Net, name: char, claim: &str, retention: Retention) -> u64 {
+pub(super) fn retain(net: &mut Net, name: char, claim: &str, retention: Retention) -> u64 {
     let options = RequestOptions::default().retained(retention);
     let call = submit(net, name, on_node(name, acquire(claim, "p")), options);
     done(reply(net, call))
@@ -79,7 +79,7 @@ fn fenced(claim: &str, token: u64) -> RequestOptions {
 }
 
 /// What the holders of a claim on a node were notified of.
-fn events(net: &Net, name: char, claim: &str) -> Vec<(&'static str, u64)> {
+pub(super) fn events(net: &Net, name: char, claim: &str) -> Vec<(&'static str, u64)> {
     let event = |seen: &Recorded| match seen {
         Recorded::Claim(event) if event.name == claim.as_bytes() => {
             Some((event.status.as_str(), event.token))
@@ -100,7 +100,7 @@ fn logs(net: &Net, name: char) -> Vec<&'static str> {
     net.outputs(name).filter_map(event).collect()
 }
 
-fn covers(net: &Net, name: char, token: u64) -> bool {
+pub(super) fn covers(net: &Net, name: char, token: u64) -> bool {
     net.group(name).session_lease().covers(token, net.now)
 }
 
