@@ -35,6 +35,8 @@ defmodule Tiebeam.RustService.DistributionTest do
   defp start(dir, home) do
     env = [{"HOME", home}, {"TMPDIR", Path.join(dir, "tmp")}, {"XDG_CONFIG_HOME", "/nonexistent"}]
     libs = {"ERL_LIBS", Path.dirname(Application.app_dir(:tiebeam))}
-    UserShell.run!("elixir start.exs", dir, env: [libs | env])
+    # A version manager's shim would need the real home directory.
+    programs = Path.expand("../../bin", :code.lib_dir(:elixir))
+    UserShell.run!("elixir start.exs", dir, programs: programs, env: [libs | env])
   end
 end
