@@ -205,6 +205,11 @@ impl<'a> Decoder<'a> {
         self.data.len() - self.at
     }
 
+    /// The unread bytes.
+    pub(crate) fn rest(&self) -> &'a [u8] {
+        &self.data[self.at..]
+    }
+
     /// Checks that no bytes are left.
     pub fn end(&self) -> Result<(), DecodeError> {
         match self.remaining() {
@@ -301,7 +306,7 @@ impl<'a> Decoder<'a> {
 
     /// Rewinds to an earlier offset.
     pub(crate) fn rewind(&mut self, at: usize) {
-        debug_assert!(at <= self.at);
+        debug_assert!(at <= self.data.len());
         self.at = at;
     }
 

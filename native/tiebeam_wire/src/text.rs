@@ -460,6 +460,16 @@ mod tests {
             ("end", 0, "a term (a reserved word needs quotes: 'and')"),
             ("#Fun<m,1,2>", 0, "a term (closures cannot be parsed)"),
             ("#Opaque<ff>", 8, "the bytes of a term in hexadecimal"),
+            (
+                "#Opaque<6800>",
+                8,
+                "the bytes of a term that has no other syntax",
+            ),
+            (
+                "[#Opaque<6101>]",
+                9,
+                "the bytes of a term that has no other syntax",
+            ),
             ("#Opaque<6>", 8, "the bytes of a term in hexadecimal"),
             ("37#1", 0, "a base from 2 to 36"),
         ] {

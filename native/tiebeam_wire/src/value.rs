@@ -12,19 +12,19 @@
 //! | `char` | binary of one character | code point, charlist, atom |
 //! | `String`, `&str` | UTF-8 binary, Elixir's string | atom other than `nil`, `undefined`, `null`, `true` and `false`; `[]`, which is Erlang's `""`; by `String` also chardata, and Elixir's `Date`, `Time`, `NaiveDateTime`, `DateTime` and `Decimal` |
 //! | `serde_bytes`, `&[u8]`, [`Binary`] | binary | iodata |
-//! | `Option` | `nil`, or the value; see [`undefined`] | `undefined` as `None` |
-//! | `()` | `nil` | `undefined`, `ok` |
+//! | `Option` | `nil`, or the value; see [`undefined`] and [`gleam`] | `undefined` and `null` as `None` |
+//! | `()` | `nil` | `undefined`, `null`, `ok` |
 //! | unit struct | its name as an atom | |
 //! | newtype struct | the inner value | |
 //! | `Vec`, sets | list, also of bytes | binary, for bytes; `MapSet` |
-//! | tuple, array, tuple struct | tuple | list of that length |
+//! | tuple, array, tuple struct | tuple | list of that length; binary, for an array of bytes |
 //! | map | map; keys as any value | proplist, where a bare atom is `true`; the first duplicate atom key wins, as in a keyword list |
 //! | struct | map with atoms as keys; see below | map with strings as keys, proplist, [record](records) |
 //! | unit variant | its name as an atom | binary |
 //! | newtype variant | `{name, Value}` | |
 //! | tuple variant | `{name, A, B}` | |
 //! | struct variant | `{name, #{field => Value}}` | proplist inside, [record](records) |
-//! | `IpAddr` | `{'V4', {A, B, C, D}}`; see [`inet`] | `{A, B, C, D}` |
+//! | `IpAddr` | `{'V4', {A, B, C, D}}`; see [`inet`] | `{A, B, C, D}`, its text, its bytes |
 //! | `Result` | `{ok, Value}`, `{error, Value}`; for `()` the atom alone | `{ok, A, B}`, for a tuple |
 //! | [`Term`], [`Atom`], [`Pid`], [`Port`], [`Reference`] | themselves | |
 //!
@@ -60,26 +60,30 @@
 //! Serde discards the name behind `flatten`, `tag` and `untagged`. A
 //! [`struct_tag!`](crate::elixir::struct_tag) field is checked and written there too.
 //!
-//! **Embedded terms** round-trip even behind `flatten`, `tag` and `untagged`, where they can
-//! require several passes. If such a `Term` is a tuple or a list, its sibling fields may be tuples
-//! or lists but not both, unless they use [`unbuffered`]. Other binary formats serialize a term as
-//! bytes, and human-readable formats such as JSON as [text](crate::text).
+//! **Behind `flatten`, `tag` and `untagged`**, a type reads what it reads as a plain field, or fails
+//! with an error that recommends [`unbuffered`].
+//!
+//! **Embedded terms** are bytes in other binary formats, and [text](crate::text) in human-readable
+//! formats such as JSON.
 //!
 //! Deserialization is recursive, up to [`DEPTH_MAX`] levels. Compressed terms are rejected; decode
 //! them to a [`Term`] first.
 
+mod address;
+mod buffer;
 pub mod charlist;
 mod containers;
 mod deserializer;
 mod embedded;
 mod error;
+pub mod gleam;
 pub mod inet;
 mod input;
 mod iodata;
 pub mod names;
 mod number;
+mod pairs;
 mod passthrough;
-mod probe;
 mod record_fields;
 pub mod records;
 mod serializer;
@@ -87,6 +91,8 @@ mod stringify;
 pub mod unbuffered;
 pub mod undefined;
 mod variant;
+
+use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -96,7 +102,6 @@ pub(crate) use embedded::is_ours;
 pub use error::Error;
 pub use serializer::Serializer;
 
-use deserializer::Undefined;
 use input::Input;
 
 use crate::Term;
@@ -148,12 +153,12 @@ pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Res
 pub fn from_bytes<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
     let mut decoder = Decoder::from_slice(bytes, &Limits::DEFAULT);
     decoder.version()?;
-    read(&passthrough::BORROWING, || Input::Bytes(decoder.clone()))
+    read(|| Input::Bytes(decoder.clone()))
 }
 
 /// Deserializes a value from a term. Binaries are only copied if the target type requires it.
 pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
-    read(&passthrough::OWNING, || Input::term(term))
+    read(|| Input::term(term))
 }
 
 /// Reads a value. Serde does not reveal what a type accepts, so ambiguous input that is rejected
@@ -162,38 +167,27 @@ pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
 /// - An unset field of an Elixir struct or a record is absent, so that its default applies. That is
 ///   how skipped fields are written.
 /// - `{tag, MapOrList}` is a record with one field.
-/// - `undefined` in serde's buffer is the name of a variant.
-fn read<'de, T: Deserialize<'de>>(
-    forms: &[passthrough::Form],
-    input: impl Fn() -> Input<'de>,
-) -> Result<T, Error> {
+fn read<'de, T: Deserialize<'de>>(input: impl Fn() -> Input<'de>) -> Result<T, Error> {
+    // A `Deserialize` implementation may read other terms.
+    let _guard = buffer::trace::Guard::suspend();
     let mut rejected: Vec<Error> = Vec::new();
-    let mut undefined = Undefined::Unseen;
-    let mut undefined_error = None;
     loop {
-        let result = passthrough::read(forms, |form| {
-            let mut deserializer = Deserializer::with(input(), form);
-            deserializer.fallbacks = rejected
-                .iter()
-                .filter_map(Error::fallback)
-                .cloned()
-                .collect();
-            deserializer.undefined = undefined;
-            let value = T::deserialize(&mut deserializer);
-            undefined = deserializer.undefined;
-            value.and_then(|value| deserializer.end().map(|()| value))
-        });
+        let mut deserializer = Deserializer::with(input());
+        deserializer.buffers.can_repeat = true;
+        deserializer.fallbacks = rejected
+            .iter()
+            .filter_map(Error::fallback)
+            .cloned()
+            .collect();
+        let result = deserializer
+            .value()
+            .and_then(|value| deserializer.end().map(|()| value));
         let Err(error) = result else { return result };
         let field = error.fallback();
         if field.is_some() && rejected.iter().all(|previous| previous.fallback() != field) {
             rejected.push(error);
             continue;
         }
-        if undefined == Undefined::AsNone {
-            (undefined, undefined_error) = (Undefined::AsVariant, Some(error));
-            continue;
-        }
-        let error = undefined_error.unwrap_or(error);
         // The field has no default, so its `nil` is the fault to report.
         let is_cause = |previous: &Error| {
             let field = previous.fallback();
@@ -201,4 +195,24 @@ fn read<'de, T: Deserialize<'de>>(
         };
         return Err(rejected.into_iter().find(is_cause).unwrap_or(error));
     }
+}
+
+/// Whether the description of what a type expects starts with `prefix`. It is all that serde
+/// reveals about a visitor.
+fn expects(expected: &dyn serde::de::Expected, prefix: &str) -> bool {
+    struct Prefix<'a>(&'a [u8]);
+
+    impl fmt::Write for Prefix<'_> {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            let (start, rest) = self.0.split_at(text.len().min(self.0.len()));
+            if !text.as_bytes().starts_with(start) {
+                return Err(fmt::Error);
+            }
+            self.0 = rest;
+            Ok(())
+        }
+    }
+
+    let mut rest = Prefix(prefix.as_bytes());
+    fmt::write(&mut rest, format_args!("{expected}")).is_ok() && rest.0.is_empty()
 }

@@ -69,7 +69,7 @@ impl<'de> Deserialize<'de> for Uuid {
             type Value = Uuid;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a UUID string")
+                f.write_str("the text of a UUID")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Uuid, E> {

@@ -8,6 +8,7 @@ use num_bigint::BigInt;
 use super::bits::{Bits, Kind, Value};
 use super::{RESERVED, is_name_character, starts_name};
 use crate::atom::Atom;
+use crate::decode::Limits;
 use crate::term::{Export, Map, Opaque, Pid, Port, REFERENCE_WORDS_MAX, Reference, Term};
 
 /// Maximum nesting depth, because parsing and traversing terms are recursive.
@@ -328,10 +329,23 @@ impl<'t> Parser<'t> {
                     .fold(0, |byte, digit| byte << 4 | nibble(*digit))
             })
             .collect();
-        Opaque::new(bytes.into())
+        let opaque = Opaque::new(bytes.into())
             .ok()
             .filter(|_| digits.len().is_multiple_of(2))
-            .ok_or_else(|| self.error_at(start, EXPECTED))
+            .ok_or_else(|| self.error_at(start, EXPECTED))?;
+        // An ordinary term would arrive as something other than it was here.
+        let limits = Limits {
+            depth: Limits::DEFAULT
+                .depth
+                .saturating_sub(self.depth.saturating_sub(1)),
+            ..Limits::DEFAULT
+        };
+        match opaque.decode(&limits) {
+            Ok(term) if !matches!(term, Term::Opaque(_)) => {
+                Err(self.error_at(start, "the bytes of a term that has no other syntax"))
+            }
+            _ => Ok(opaque),
+        }
     }
 
     fn atom_or_fun(&mut self) -> Result<Term> {

@@ -1,18 +1,17 @@
-//! Sequence and map access for the deserializer.
+//! Sequence access for the deserializer.
 
-use std::borrow::Cow;
-use std::collections::HashSet;
 use std::slice;
 
-use serde::de::{self, DeserializeSeed, Visitor};
+use serde::de::{self, Deserialize, DeserializeSeed, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::deserializer::{Deserializer, Location, unexpected};
+use super::deserializer::{Deserializer, unexpected};
 use super::embedded::{ATOM, TERM};
-use super::input::{Input, Position};
+use super::gleam::GLEAM;
+use super::input::Input;
 use super::{Error, passthrough};
 use crate::Term;
-use crate::decode::{Decoder, Head, Limits};
+use crate::decode::Head;
 
 /// The key that holds an Elixir struct's module.
 pub(super) const STRUCT: &str = "__struct__";
@@ -29,8 +28,8 @@ pub(super) enum Kind {
 
 /// The rest of a container.
 pub(super) struct Source<'de> {
-    kind: Kind,
-    remaining: usize,
+    pub(super) kind: Kind,
+    pub(super) remaining: usize,
     /// The elements of a string.
     bytes: &'de [u8],
     /// Whether the value of a key is next.
@@ -87,8 +86,6 @@ impl<'de> Source<'de> {
                     self.kind = Kind::Tuple;
                 }
                 _ => {
-                    // A `Term` can be an improper list, so another pass may succeed.
-                    passthrough::mark_ambiguous();
                     return Err(Error::shape(
                         "expected a proper list, found an improper one",
                     ));
@@ -104,6 +101,23 @@ pub(super) struct Elements<'s, 'de> {
     pub(super) index: usize,
 }
 
+impl<'de> Elements<'_, 'de> {
+    #[inline]
+    fn next<T>(
+        &mut self,
+        read: impl FnOnce(Item, &mut Deserializer<'de>) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        let Some(item) = self.source.next(&mut self.deserializer.input)? else {
+            return Ok(None);
+        };
+        let index = self.index;
+        self.index += 1;
+        read(item, self.deserializer)
+            .map(Some)
+            .map_err(|error| error.in_element(index))
+    }
+}
+
 impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
@@ -111,22 +125,17 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Error> {
-        let value = match self.source.next(&mut self.deserializer.input)? {
-            None => return Ok(None),
-            Some(Item::Byte(byte)) => seed.deserialize(Byte(byte)),
-            Some(Item::Term) => {
-                let outer = self.deserializer.at.element;
-                if self.source.kind == Kind::Tuple {
-                    self.deserializer.at.element = self.index;
-                }
-                let value = seed.deserialize(&mut *self.deserializer);
-                self.deserializer.at.element = outer;
-                value
-            }
-        };
-        let index = self.index;
-        self.index += 1;
-        value.map(Some).map_err(|error| error.in_element(index))
+        self.next(|item, deserializer| match item {
+            Item::Byte(byte) => seed.deserialize(Byte(byte)),
+            Item::Term => seed.deserialize(deserializer),
+        })
+    }
+
+    fn next_element<T: Deserialize<'de>>(&mut self) -> Result<Option<T>, Error> {
+        self.next(|item, deserializer| match item {
+            Item::Byte(byte) => Byte(byte).value(),
+            Item::Term => deserializer.value(),
+        })
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -171,196 +180,41 @@ impl<'de> de::SeqAccess<'de> for Bytes<'_, 'de> {
         }
     }
 
+    #[inline]
+    fn next_element<T: Deserialize<'de>>(&mut self) -> Result<Option<T>, Error> {
+        if !self.is_list {
+            return self.next_element_seed(std::marker::PhantomData);
+        }
+        let Some(byte) = self.remaining.next() else {
+            return Ok(None);
+        };
+        let index = self.all.len() - self.remaining.len() - 1;
+        Byte(*byte)
+            .value()
+            .map(Some)
+            .map_err(|error| error.in_element(index))
+    }
+
     fn size_hint(&self) -> Option<usize> {
         Some(self.remaining.len())
     }
 }
 
-/// The Rust type that reads a map.
-#[derive(Clone, Copy)]
-pub(super) enum Target {
-    Struct {
-        name: &'static str,
-        /// Whether the struct has a field for `__struct__`.
-        declares_name: bool,
-    },
-    /// A map, a buffer, or a struct with a flattened field. `position` is for [`super::probe`].
-    Unnamed { position: usize },
-}
-
-/// The pairs of a map, or of a list.
-pub(super) struct Pairs<'s, 'de> {
-    deserializer: &'s mut Deserializer<'de>,
-    source: Source<'de>,
-    target: Target,
-    key: Position<'de>,
-    /// Atom keys seen so far, if the pairs come from a list.
-    seen: HashSet<Cow<'de, str>>,
-    /// Whether the key is a bare atom, which in a proplist is short for `{Key, true}`.
-    is_flag: bool,
-}
-
-impl<'s, 'de> Pairs<'s, 'de> {
-    pub(super) fn new(
-        deserializer: &'s mut Deserializer<'de>,
-        source: Source<'de>,
-        target: Target,
-    ) -> Self {
-        Self {
-            deserializer,
-            source,
-            target,
-            key: Position::Start,
-            seen: HashSet::new(),
-            is_flag: false,
-        }
-    }
-
-    /// Checks `__struct__` if that is the next key, and skips it unless the struct declares it.
-    fn skip_struct(&mut self) -> Result<bool, Error> {
-        let Target::Struct {
-            name,
-            declares_name,
-        } = self.target
-        else {
-            return Ok(false);
-        };
-        let input = &mut self.deserializer.input;
-        if !matches!(input.peek()?, Head::Atom(key) if key == STRUCT) {
-            return Ok(false);
-        }
-        let start = declares_name.then(|| input.clone());
-        input.skip()?;
-        match input.peek()? {
-            Head::Atom(found) if found == name => {}
-            _ if !name.starts_with("Elixir.") => {}
-            head => return Err(unexpected(&head, &&*format!("the atom {name}")).in_key(STRUCT)),
-        }
-        match start {
-            Some(start) => *input = start,
-            None => input.skip()?,
-        }
-        Ok(!declares_name)
-    }
-
-    /// Skips the next pair if it is a `nil` that stands for an absent field.
-    fn skip_absent(&mut self) -> Result<bool, Error> {
-        let (Target::Struct { name, .. }, [_, ..]) = (self.target, &*self.deserializer.fallbacks)
-        else {
-            return Ok(false);
-        };
-        let field = (name, self.deserializer.key_at(self.key));
-        if !self.deserializer.fallbacks.contains(&field) {
-            return Ok(false);
-        }
-        let mut lookahead = self.deserializer.input.clone();
-        lookahead.skip()?;
-        let is_nil = matches!(lookahead.head()?, Head::Atom(value) if value == "nil");
-        if is_nil {
-            self.deserializer.input = lookahead;
-        }
-        Ok(is_nil)
-    }
-
-    /// Skips a pair with a duplicate key. The first one wins, as in `Keyword.get/2`.
-    fn skip_repeated(&mut self) -> Result<bool, Error> {
-        let is_repeated = match self.deserializer.input.peek()? {
-            Head::Atom(key) => !self.seen.insert(key),
-            _ => false,
-        };
-        if is_repeated {
-            self.deserializer.input.skip()?;
-            if !self.is_flag {
-                self.deserializer.input.skip()?;
-            }
-        }
-        Ok(is_repeated)
-    }
-}
-
-impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
-    type Error = Error;
-
-    fn next_key_seed<S: DeserializeSeed<'de>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, Error> {
-        loop {
-            match self.source.next(&mut self.deserializer.input)? {
-                None => return Ok(None),
-                Some(Item::Term) => {}
-                Some(Item::Byte(_)) => return Err(Error::shape(PAIR)),
-            }
-            if self.source.kind != Kind::Map {
-                self.is_flag = matches!(self.deserializer.input.peek()?, Head::Atom(_));
-                if !self.is_flag && !matches!(self.deserializer.input.head()?, Head::Tuple(2)) {
-                    return Err(Error::shape(PAIR));
-                }
-                if self.skip_repeated()? {
-                    continue;
-                }
-            }
-            self.key = self.deserializer.input.position();
-            if self.is_flag || (!self.skip_struct()? && !self.skip_absent()?) {
-                break;
-            }
-        }
-        self.deserializer.is_atom_key = matches!(self.target, Target::Unnamed { .. })
-            && matches!(self.deserializer.input.peek()?, Head::Atom(_));
-        let key = seed.deserialize(&mut *self.deserializer);
-        self.deserializer.is_atom_key = false;
-        key.map(Some)
-    }
-
-    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        if self.is_flag {
-            let mut flag = Deserializer::new(Decoder::from_slice(TRUE, &Limits::DEFAULT));
-            let value = seed.deserialize(&mut flag);
-            return value.map_err(|error| error.in_key(self.deserializer.key_at(self.key)));
-        }
-        let outer = self.deserializer.at;
-        let position = match self.target {
-            Target::Unnamed { position } => position,
-            Target::Struct { .. } => 0,
-        };
-        self.deserializer.at = Location {
-            key: self.key,
-            map: (position, outer.key),
-            ..outer
-        };
-        let position = self.deserializer.input.position();
-        let value = seed.deserialize(&mut *self.deserializer);
-        self.deserializer.at = outer;
-        value.map_err(|error| {
-            let key = self.deserializer.key_at(self.key);
-            let value = self.deserializer.input.head_at(position);
-            match (self.target, value) {
-                (
-                    Target::Struct {
-                        name,
-                        declares_name,
-                    },
-                    Some(Head::Atom(value)),
-                ) if value == "nil" && (declares_name || name.starts_with("Elixir.")) => {
-                    error.with_fallback((name, key.clone())).in_key(key)
-                }
-                _ => error.in_key(key),
-            }
-        })
-    }
-
-    fn size_hint(&self) -> Option<usize> {
-        Some(self.source.remaining)
-    }
-}
-
-/// The encoded atom `true`.
-const TRUE: &[u8] = b"\x77\x04true";
-
-const PAIR: &str = "expected a map or a list of pairs, found another element in the list";
-
 /// An element of a string: an integer that has no encoding of its own.
 pub(super) struct Byte(pub(super) u8);
+
+impl Byte {
+    #[inline]
+    fn value<'de, T: Deserialize<'de>>(self) -> Result<T, Error> {
+        let byte = self.0;
+        T::deserialize(self).or_else(|_| {
+            // The type may use serde's buffer, or read integers in a way of its own.
+            let mut deserializer = Deserializer::with(Input::byte(byte));
+            deserializer.buffers.can_repeat = true;
+            deserializer.value()
+        })
+    }
+}
 
 impl<'de> de::Deserializer<'de> for Byte {
     type Error = Error;
@@ -371,7 +225,17 @@ impl<'de> de::Deserializer<'de> for Byte {
 
     #[inline]
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        // Serde's buffer would take a `u8` for the index of a variant.
+        visitor.visit_u32(self.0.into())
+    }
+
+    #[inline]
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_u8(self.0)
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        Err(unexpected(&Head::Integer(self.0.into()), &visitor))
     }
 
     fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -392,14 +256,14 @@ impl<'de> de::Deserializer<'de> for Byte {
                 passthrough::stash(Term::Integer(self.0.into()));
                 visitor.visit_none()
             }
-            ATOM => Err(unexpected(&Head::Integer(self.0.into()), &visitor)),
+            ATOM | GLEAM => Err(unexpected(&Head::Integer(self.0.into()), &visitor)),
             _ => visitor.visit_newtype_struct(self),
         }
     }
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 str string bytes byte_buf unit unit_struct
-        seq tuple tuple_struct map struct enum identifier ignored_any
+        bool i8 i16 i32 i64 i128 u16 u32 u64 u128 f32 f64 str string bytes byte_buf unit unit_struct
+        seq tuple tuple_struct map struct enum ignored_any
     }
 }
 

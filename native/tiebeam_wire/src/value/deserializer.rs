@@ -1,19 +1,22 @@
 //! The serde deserializer.
 
 use std::borrow::Cow;
+use std::sync::atomic::AtomicUsize;
 
 use num_bigint::BigInt;
 use serde::de::{self, Unexpected, Visitor};
 
-use super::containers::{Bytes, Elements, Item, Kind, Pairs, STRUCT, Source, Target};
+use super::address::{self, Address};
+use super::buffer::{Buffers, trace};
+use super::containers::{Bytes, Elements, Kind, STRUCT, Source};
 use super::embedded::{ATOM, BINARY, TERM};
 use super::error::Field;
+use super::gleam::GLEAM;
 use super::input::{Input, Position};
 use super::iodata::Unit;
-use super::passthrough::{self, BORROWING, Bypass, Form};
-use super::probe::{self, MARKER, Suspect};
-use super::variant::{Address, Variant};
-use super::{Error, iodata, number, record_fields, stringify};
+use super::pairs::{KeyUse, Pairs, Target};
+use super::variant::Variant;
+use super::{Error, expects, iodata, number, passthrough, record_fields, stringify};
 use crate::decode::{Decoder, Head};
 use crate::error::DecodeErrorKind;
 
@@ -23,64 +26,40 @@ pub const DEPTH_MAX: usize = 128;
 
 /// Deserializes values from encoded terms without a version byte.
 ///
-/// A [`Term`](crate::Term) behind serde's `flatten`, `tag` or `untagged` requires
-/// [`from_bytes`](super::from_bytes), which can make several passes.
+/// A type with serde's `flatten`, `tag` or `untagged` requires [`from_bytes`](super::from_bytes),
+/// which can make several passes. Here it gets serde's own conversions.
 #[derive(Debug)]
 pub struct Deserializer<'de> {
     pub(super) input: Input<'de>,
-    depth: usize,
-    form: Form,
-    /// Whether serde is filling a buffer.
-    is_buffering: bool,
-    pub(super) at: Location<'de>,
+    pub(super) depth: usize,
+    pub(super) buffers: Buffers<'de>,
     /// The fields that get their fallback reading; see [`super::read`].
     pub(super) fallbacks: Vec<Field>,
-    /// Whether the next term is an atom key, which is a name even if it is `undefined`.
-    pub(super) is_atom_key: bool,
-    pub(super) undefined: Undefined,
-}
-
-/// How `undefined` enters serde's buffer.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Undefined {
-    /// As `None`, but none has so far.
-    Unseen,
-    AsNone,
-    /// As a string, which only an enum may read.
-    AsVariant,
-}
-
-/// The surroundings of the next term, which identify it to [`probe`].
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Location<'de> {
-    /// The key of the innermost map.
-    pub(super) key: Position<'de>,
-    /// The index in the innermost tuple.
-    pub(super) element: usize,
-    /// The position of the innermost map, and the key that holds that map.
-    pub(super) map: (usize, Position<'de>),
+    /// Whether the next term is a key without parts, which is a name even if it is `undefined`.
+    pub(super) is_key: bool,
+    pub(super) key_use: KeyUse,
+    /// Whether [Gleam's conventions](super::gleam) apply.
+    pub(super) is_gleam: bool,
+    /// The address of the term whose type last asked whether the format is human-readable.
+    pub(super) asked_at: AtomicUsize,
 }
 
 impl<'de> Deserializer<'de> {
     /// Reads from the decoder's position, with its atoms.
     pub fn new(decoder: Decoder<'de>) -> Self {
-        Self::with(Input::Bytes(decoder), BORROWING[0])
+        Self::with(Input::Bytes(decoder))
     }
 
-    pub(super) fn with(input: Input<'de>, form: Form) -> Self {
+    pub(super) fn with(input: Input<'de>) -> Self {
         Self {
             input,
             depth: 0,
-            form,
-            is_buffering: false,
-            at: Location {
-                key: Position::Start,
-                element: 0,
-                map: (0, Position::Start),
-            },
+            buffers: Buffers::default(),
             fallbacks: Vec::new(),
-            is_atom_key: false,
-            undefined: Undefined::Unseen,
+            is_key: false,
+            key_use: KeyUse::Term,
+            is_gleam: false,
+            asked_at: AtomicUsize::new(usize::MAX),
         }
     }
 
@@ -143,42 +122,30 @@ impl<'de> Deserializer<'de> {
         }
     }
 
-    fn pairs<V: Visitor<'de>>(
+    /// Reads a map, or a list of pairs.
+    pub(super) fn map<V: Visitor<'de>>(
         &mut self,
-        source: Source<'de>,
         target: Target,
         visitor: V,
     ) -> Result<V::Value, Error> {
+        let source = match self.head()? {
+            Head::Map(len) => Source::new(len, Kind::Map),
+            Head::List(len) => Source::new(len, Kind::List),
+            Head::Nil => Source::new(0, Kind::Tuple),
+            head => return Err(unexpected(&head, &visitor)),
+        };
         self.nested(|this| {
             let mut pairs = Pairs::new(this, source, target);
-            let value = visitor.visit_map(&mut pairs)?;
-            // A visitor may stop early; the remaining pairs must still be read to find the end.
-            while de::MapAccess::next_entry::<de::IgnoredAny, de::IgnoredAny>(&mut pairs)?.is_some()
+            if let Target::Struct {
+                fields: [tag, _], ..
+            } = target
+                && expects(&visitor, "adjacently tagged enum")
             {
+                pairs.start_with(tag)?;
             }
-            Ok(value)
+            let value = visitor.visit_map(&mut pairs)?;
+            pairs.finish().map(|()| value)
         })
-    }
-
-    /// Reads a map, or a list of pairs, for a type whose name is unknown.
-    pub(super) fn map<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
-        match probe::next_position() {
-            Some(position) => self.map_for(Target::Unnamed { position }, visitor),
-            None => {
-                // A derived struct rejects an empty sequence with its identifier and field count.
-                self.input.skip()?;
-                self.all_of(Source::string(&[]), visitor)
-            }
-        }
-    }
-
-    fn map_for<V: Visitor<'de>>(&mut self, target: Target, visitor: V) -> Result<V::Value, Error> {
-        match self.head()? {
-            Head::Map(len) => self.pairs(Source::new(len, Kind::Map), target, visitor),
-            Head::List(len) => self.pairs(Source::new(len, Kind::List), target, visitor),
-            Head::Nil => self.pairs(Source::new(0, Kind::Tuple), target, visitor),
-            head => Err(unexpected(&head, &visitor)),
-        }
     }
 
     /// Reads an integer or a float.
@@ -198,27 +165,6 @@ impl<'de> Deserializer<'de> {
     fn float<V: Visitor<'de>>(&mut self, digits: u32, visitor: V) -> Result<V::Value, Error> {
         let float = number::float(&self.head()?, digits, &visitor)?;
         visitor.visit_f64(float)
-    }
-
-    /// Reads the integers of a list, with its elements from `source`.
-    fn integers<T>(
-        &mut self,
-        mut source: Source<'de>,
-        convert: impl Fn(i64) -> Option<T>,
-        expected: &'static str,
-    ) -> Result<Vec<T>, Error> {
-        let mut integers = Vec::new();
-        while let Some(item) = source.next(&mut self.input)? {
-            let integer = match item {
-                Item::Byte(byte) => i64::from(byte),
-                Item::Term => match self.head()? {
-                    Head::Integer(integer) => integer,
-                    _ => return Err(Error::shape(expected)),
-                },
-            };
-            integers.push(convert(integer).ok_or_else(|| Error::shape(expected))?);
-        }
-        Ok(integers)
     }
 
     /// Reads a tuple of `arity` elements as the record `name`.
@@ -241,9 +187,8 @@ impl<'de> Deserializer<'de> {
         }
     }
 
-    /// Reads the items of a `MapSet`: the keys of the map inside it. `None` if the next term is not
-    /// a `MapSet`.
-    fn map_set(&mut self) -> Result<Option<Self>, Error> {
+    /// Finds the map whose keys are the items of a `MapSet`. `None` if the next term is not one.
+    fn map_set(&mut self) -> Result<Option<Input<'de>>, Error> {
         let mut lookahead = self.input.clone();
         let Head::Map(len) = lookahead.head()? else {
             return Ok(None);
@@ -262,32 +207,12 @@ impl<'de> Deserializer<'de> {
             }
             lookahead.skip()?;
         }
-        Ok(items.filter(|_| is_set).map(|input| Self {
-            input,
-            fallbacks: self.fallbacks.clone(),
-            ..*self
-        }))
-    }
-
-    /// Reads an `inet` address, a tuple of four bytes or eight words, if one is next.
-    fn address(&mut self) -> Result<Option<Address>, Error> {
-        let arity = match self.peek()? {
-            Head::Tuple(arity @ (4 | 8)) => arity,
-            _ => return Ok(None),
-        };
-        self.head()?;
-        let source = Source::new(arity, Kind::Tuple);
-        let octets = if arity == 4 {
-            self.integers(source, |byte| u8::try_from(byte).ok(), ADDRESS)?
-        } else {
-            let words = self.integers(source, |word| u16::try_from(word).ok(), ADDRESS)?;
-            words.into_iter().flat_map(u16::to_be_bytes).collect()
-        };
-        Ok(Some(Address(octets)))
+        Ok(items.filter(|_| is_set))
     }
 
     /// The text of an atom or a binary, as the name of a field or a variant.
     fn name(&mut self) -> Result<Cow<'de, str>, Error> {
+        self.key_use = KeyUse::Text;
         match self.head()? {
             Head::Atom(text) => Ok(text),
             Head::Binary(bytes) => utf8(bytes).map(Cow::Borrowed),
@@ -305,51 +230,24 @@ impl<'de> Deserializer<'de> {
         }
     }
 
-    /// Whether serde's buffer cannot represent the next term.
-    fn has_no_form(&mut self, head: &Head<'de>) -> Result<bool, Error> {
-        Ok(match head {
-            Head::Other(_) => true,
-            Head::Big(integer) => u64::try_from(integer).is_err(),
-            Head::List(_) if self.form.bypass != Bypass::Nothing => self.input.is_improper()?,
-            Head::Tuple(_) | Head::List(_) | Head::Map(_) => self.depth == DEPTH_MAX,
-            _ => false,
-        })
-    }
-
     /// Visits the next term according to its own type.
-    fn any<V: Visitor<'de>>(&mut self, head: Head<'de>, visitor: V) -> Result<V::Value, Error> {
-        match head {
-            Head::Integer(_) | Head::Big(_) | Head::Float(_) => {
-                if let Some(suspect) = number::suspect(&head) {
-                    let Some(position) = probe::next_position() else {
-                        self.input.skip()?;
-                        return visitor.visit_char(MARKER);
-                    };
-                    probe::suspect(position, suspect, self.field(self.at.key));
-                }
-                self.number(visitor)
-            }
+    fn any<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        match self.peek()? {
+            Head::Integer(_) | Head::Big(_) | Head::Float(_) => self.number(visitor),
             Head::Atom(text) => {
                 self.head()?;
-                if let Some(module) = text.strip_prefix("Elixir.")
-                    && self.key_at(self.at.key) == STRUCT
-                {
-                    let (position, key) = self.at.map;
-                    if probe::replaces_module(position) {
-                        return visitor.visit_char(MARKER);
-                    }
-                    probe::suspect(position, Suspect::Struct(module.into()), self.field(key));
-                }
+                self.key_use = KeyUse::Text;
                 match &*text {
                     "true" => visitor.visit_bool(true),
                     "false" => visitor.visit_bool(false),
                     "nil" => visitor.visit_unit(),
-                    "undefined" if !self.is_atom_key => self.visit_undefined(visitor),
-                    _ => self.visit_atom(text, visitor),
+                    text if is_absent(text) && !self.is_key => visitor.visit_none(),
+                    _ => visit_atom(text, visitor),
                 }
             }
             Head::Binary(bytes) => {
                 self.head()?;
+                self.key_use = KeyUse::Text;
                 match std::str::from_utf8(bytes) {
                     Ok(text) => visitor.visit_borrowed_str(text),
                     Err(_) => visitor.visit_borrowed_bytes(bytes),
@@ -358,76 +256,53 @@ impl<'de> Deserializer<'de> {
             Head::String(_) | Head::List(_) | Head::Nil | Head::Tuple(_) => {
                 de::Deserializer::deserialize_tuple(self, 0, visitor)
             }
-            Head::Map(_) => self.map(visitor),
+            Head::Map(_) => self.map(Target::Unnamed, visitor),
             head @ Head::Other(_) => Err(unexpected(&head, &visitor)),
         }
     }
 
-    /// The field under `key` and the current tuple element. Keys other than atoms count as data.
-    fn field(&self, key: Position<'de>) -> (String, usize) {
-        match self.input.head_at(key) {
-            Some(Head::Atom(name)) => (name.into_owned(), self.at.element),
-            _ => (String::new(), self.at.element),
-        }
-    }
-
-    /// Reads the next term for a visitor that may fill serde's buffer.
-    fn buffer<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.peek()?;
-        let has_no_form = self.has_no_form(&head)?;
-        let is_bypassed = match self.form.bypass {
-            Bypass::Nothing => {
-                let value = self.any(head, visitor);
-                if has_no_form && value.is_err() {
-                    passthrough::mark_ambiguous();
-                }
-                return value;
+    /// Reads Gleam's `none` or `{some, Value}`.
+    fn gleam_option<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        match self.head()? {
+            Head::Atom(text) if text == "none" || is_absent(&text) => visitor.visit_none(),
+            Head::Tuple(2) if matches!(self.head()?, Head::Atom(tag) if tag == "some") => {
+                self.nested(|this| visitor.visit_some(this))
             }
-            Bypass::Tuples => matches!(head, Head::Tuple(_)),
-            Bypass::Lists => matches!(head, Head::List(_) | Head::String(_) | Head::Nil),
-        };
-        if is_bypassed || has_no_form {
-            let term = self.input.read_term()?;
-            return visitor.visit_seq(passthrough::store_term(term, !has_no_form));
-        }
-        self.any(head, visitor)
-    }
-
-    fn visit_undefined<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
-        if self.undefined != Undefined::AsVariant {
-            self.undefined = Undefined::AsNone;
-            return visitor.visit_none();
-        }
-        let Some(position) = probe::next_position() else {
-            return visitor.visit_char(MARKER);
-        };
-        probe::suspect(position, Suspect::Undefined, self.field(self.at.key));
-        visitor.visit_str("undefined")
-    }
-
-    /// Passes an atom to a visitor that may fill serde's buffer.
-    fn visit_atom<V: Visitor<'de>>(
-        &self,
-        text: Cow<'de, str>,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
-        match text {
-            Cow::Borrowed(text) if !self.form.copies_atoms => visitor.visit_borrowed_str(text),
-            text => visitor.visit_str(&text),
+            head => Err(unexpected(&head, &"none or {some, Value}")),
         }
     }
 }
 
+fn visit_atom<'de, V: Visitor<'de>>(text: Cow<'de, str>, visitor: V) -> Result<V::Value, Error> {
+    match text {
+        Cow::Borrowed(text) => visitor.visit_borrowed_str(text),
+        Cow::Owned(text) => visitor.visit_string(text),
+    }
+}
+
 const TOO_MANY: &str = "more elements than expected";
-const ADDRESS: &str = "invalid IP address tuple";
 
 fn utf8(bytes: &[u8]) -> Result<&str, Error> {
     std::str::from_utf8(bytes)
         .map_err(|_| Error::shape("expected a string, found a binary that is not UTF-8"))
 }
 
-pub(super) fn is_nil(text: &str) -> bool {
-    text == "nil" || text == "undefined"
+/// Whether an atom is the missing value of Elixir, of Erlang, or of its JSON and SQL libraries.
+pub(super) fn is_absent(text: &str) -> bool {
+    matches!(text, "nil" | "undefined" | "null")
+}
+
+/// Names the type of a term, for an error.
+pub(super) fn describe(head: &Head<'_>) -> &'static str {
+    match head {
+        Head::Integer(_) | Head::Big(_) | Head::Float(_) => "a number",
+        Head::Atom(_) => "an atom",
+        Head::Binary(_) => "a binary",
+        Head::String(_) | Head::List(_) | Head::Nil => "a list",
+        Head::Tuple(_) => "a tuple",
+        Head::Map(_) => "a map",
+        Head::Other(description) => description,
+    }
 }
 
 /// Returns the error "invalid type: found X, expected Y".
@@ -445,10 +320,8 @@ pub(super) fn unexpected(head: &Head<'_>, expected: &dyn de::Expected) -> Error 
             Ok(text) => Unexpected::Str(text),
             Err(_) => Unexpected::Bytes(bytes),
         },
-        Head::String(_) | Head::List(_) | Head::Nil => Unexpected::Other("a list"),
-        Head::Tuple(_) => Unexpected::Other("a tuple"),
         Head::Map(_) => Unexpected::Map,
-        Head::Other(description) => Unexpected::Other(description),
+        head => Unexpected::Other(describe(head)),
     };
     de::Error::invalid_type(found, expected)
 }
@@ -471,17 +344,21 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     type Error = Error;
 
     fn is_human_readable(&self) -> bool {
-        false
+        self.has_address_text()
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let is_nested = std::mem::replace(&mut self.is_buffering, true);
-        if !is_nested {
-            probe::open_buffer();
+        if expects(&visitor, "any value") {
+            self.buffer(visitor)
+        } else if expects(&visitor, "a type tag") {
+            // A key of an enum with `tag`, which buffers all but the tag.
+            self.key_use = KeyUse::Text;
+            self.buffer(visitor)
+        } else if expects(&visitor, "internally tagged enum") {
+            self.map(Target::Unnamed, visitor)
+        } else {
+            self.any(visitor)
         }
-        let value = self.buffer(visitor);
-        self.is_buffering = is_nested;
-        value
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -554,21 +431,19 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.key_use = KeyUse::Text;
         match self.head()? {
             Head::Binary(bytes) => visitor.visit_borrowed_str(utf8(bytes)?),
             // In Elixir these atoms are null and the booleans, not names.
             Head::Atom(text) if matches!(&*text, "nil" | "true" | "false") => {
                 Err(unexpected(&Head::Atom(text), &visitor))
             }
-            // Erlang's missing value, and that of its JSON and SQL libraries.
-            Head::Atom(text) if matches!(&*text, "undefined" | "null") && !self.is_atom_key => {
+            Head::Atom(text) if is_absent(&text) && !self.is_key => {
                 Err(unexpected(&Head::Atom(text), &visitor))
             }
-            Head::Atom(Cow::Borrowed(text)) => visitor.visit_borrowed_str(text),
-            Head::Atom(Cow::Owned(text)) => visitor.visit_string(text),
-            Head::String(bytes) => visitor.visit_string(iodata::latin1(bytes)),
-            Head::List(len) => {
-                visitor.visit_str(utf8(&iodata::flatten(&mut self.input, len, Unit::Char)?)?)
+            Head::Atom(text) => visit_atom(text, visitor),
+            head @ (Head::String(_) | Head::List(_)) => {
+                visitor.visit_str(utf8(&iodata::flatten(&mut self.input, head, Unit::Char)?)?)
             }
             // Erlang's "" is the empty list.
             Head::Nil => visitor.visit_borrowed_str(""),
@@ -591,11 +466,14 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(bytes) = self.uuid_bytes(&visitor)? {
+            return visitor.visit_bytes(&bytes);
+        }
         match self.head()? {
             Head::Binary(bytes) | Head::String(bytes) => visitor.visit_borrowed_bytes(bytes),
             Head::Nil => visitor.visit_borrowed_bytes(&[]),
-            Head::List(len) => {
-                visitor.visit_byte_buf(iodata::flatten(&mut self.input, len, Unit::Byte)?)
+            head @ Head::List(_) => {
+                visitor.visit_byte_buf(iodata::flatten(&mut self.input, head, Unit::Byte)?)
             }
             head => Err(unexpected(&head, &visitor)),
         }
@@ -607,7 +485,8 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.peek()? {
-            Head::Atom(text) if is_nil(&text) => {
+            _ if self.is_gleam => self.gleam_option(visitor),
+            Head::Atom(text) if is_absent(&text) => {
                 self.head()?;
                 visitor.visit_none()
             }
@@ -617,7 +496,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.head()? {
-            Head::Atom(text) if is_nil(&text) || text == "ok" => visitor.visit_unit(),
+            Head::Atom(text) if is_absent(&text) || text == "ok" => visitor.visit_unit(),
             head => Err(unexpected(&head, &visitor)),
         }
     }
@@ -647,6 +526,13 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
                 passthrough::stash(self.input.read_term()?);
                 visitor.visit_none()
             }
+            BINARY => self.deserialize_bytes(visitor),
+            GLEAM => {
+                let outer = std::mem::replace(&mut self.is_gleam, true);
+                let value = visitor.visit_newtype_struct(&mut *self);
+                self.is_gleam = outer;
+                value
+            }
             ATOM => match self.head()? {
                 Head::Atom(text) => visitor.visit_str(&text),
                 head => Err(unexpected(&head, &visitor)),
@@ -657,14 +543,16 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if matches!(self.peek()?, Head::Map(_))
-            && let Some(mut set) = self.map_set()?
+            && let Some(set) = self.map_set()?
         {
-            let items = match set.head()? {
-                Head::Map(len) => set.elements(Source::new(len, Kind::Keys), visitor),
-                head => return Err(unexpected(&head, &visitor)),
-            };
-            self.undefined = set.undefined;
-            self.input.skip()?;
+            let mut rest = std::mem::replace(&mut self.input, set);
+            let items = self.head().and_then(|head| match head {
+                Head::Map(len) => self.elements(Source::new(len, Kind::Keys), visitor),
+                head => Err(unexpected(&head, &visitor)),
+            });
+            let skipped = rest.skip();
+            self.input = rest;
+            skipped?;
             return items;
         }
         let head = self.head()?;
@@ -688,12 +576,17 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        _len: usize,
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
+        if let Some(octets) = self.octets(len)? {
+            return address::visit_octets(octets, visitor);
+        }
         match self.peek()? {
+            // Of the types with a fixed length, only arrays hold bytes.
+            head @ Head::Binary(_)
+                if expects(&visitor, "a tuple") || expects(&visitor, "tuple") =>
+            {
+                Err(unexpected(&head, &visitor))
+            }
             Head::Tuple(arity) => {
                 self.head()?;
                 self.elements(Source::new(arity, Kind::Tuple), visitor)
@@ -712,7 +605,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.map(visitor)
+        self.map(Target::Unnamed, visitor)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -721,20 +614,18 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let declares_name = fields.contains(&STRUCT);
-        if let Head::Tuple(arity @ 1..) = self.peek()?
-            && !declares_name
-            && !name.starts_with("Elixir.")
-        {
-            return self.record(name, fields, arity, visitor);
+        match self.peek()? {
+            Head::Tuple(arity @ 1..)
+                if !fields.contains(&STRUCT) && !name.starts_with("Elixir.") =>
+            {
+                self.record(name, fields, arity, visitor)
+            }
+            Head::Atom(tag) if self.is_gleam && fields.is_empty() && tag == name => {
+                self.head()?;
+                self.all_of(Source::string(&[]), visitor)
+            }
+            _ => self.map(Target::Struct { name, fields }, visitor),
         }
-        self.map_for(
-            Target::Struct {
-                name,
-                declares_name,
-            },
-            visitor,
-        )
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -743,11 +634,10 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if name == "IpAddr"
-            && variants == ["V4", "V6"]
-            && let Some(address) = self.address()?
+        if variants == ["V4", "V6"]
+            && let Some(variant) = self.address_variant(name)?
         {
-            return visitor.visit_enum(address);
+            return visitor.visit_enum(Address(variant, self));
         }
         let is_result = name == "Result" && variants == ["Ok", "Err"];
         let arity = match self.peek()? {
@@ -774,8 +664,17 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        // A struct with a flattened field buffers the keys that it does not know.
+        let is_buffered = self.is_key;
+        if is_buffered {
+            self.key_use = KeyUse::Identifier;
+            self.open_buffer();
+        }
         match self.head()? {
-            Head::Atom(text) => self.visit_atom(text, visitor),
+            Head::Atom(Cow::Borrowed(text)) if is_buffered && !trace::lend_atom(text) => {
+                visitor.visit_str(text)
+            }
+            Head::Atom(text) => visit_atom(text, visitor),
             Head::Binary(bytes) => visitor.visit_borrowed_str(utf8(bytes)?),
             head => Err(unexpected(&head, &"the name of a field or a variant")),
         }

@@ -3,17 +3,15 @@
 //! Serde's data model has no atoms, pids or references, so they are represented as newtype structs
 //! with reserved names. This crate's serializer and deserializer recognize those names, and other
 //! formats see a string or bytes. Serde's intermediate adapters are detected by their error type,
-//! which is this crate's. See [`passage`].
+//! which is this crate's. See [`passthrough`].
 
 use std::any::TypeId;
 use std::fmt;
 
-use serde::de::{
-    self, Deserialize, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Unexpected, Visitor,
-};
+use serde::de::{self, Deserialize, Deserializer, SeqAccess, Unexpected, Visitor};
 use serde::ser::{self, Serialize, Serializer};
 
-use super::{Error, passthrough};
+use super::{Error, buffer, from_term, passthrough};
 use crate::decode::{Decoder, Limits};
 use crate::encode::{InlineAtoms, try_write_term};
 use crate::{Atom, Binary, Map, Pid, Port, Reference, Term};
@@ -63,17 +61,10 @@ impl Serialize for Term {
 
 impl<'de> Deserialize<'de> for Term {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match (is_ours::<D::Error>(), deserializer.is_human_readable()) {
-            (_, false) => deserializer.deserialize_newtype_struct(TERM, TermVisitor),
-            (false, true) => deserializer.deserialize_str(TermVisitor),
-            (true, true) => match deserializer.deserialize_any(BufferedVisitor)? {
-                Buffered::Term(term) => Ok(term),
-                Buffered::Seal => {
-                    passthrough::mark_ambiguous();
-                    Err(de::Error::custom("expected a term, found a part of one"))
-                }
-            },
+        if !is_ours::<D::Error>() && deserializer.is_human_readable() {
+            return deserializer.deserialize_str(TermVisitor);
         }
+        deserializer.deserialize_newtype_struct(TERM, TermVisitor)
     }
 }
 
@@ -104,114 +95,25 @@ impl<'de> Visitor<'de> for TermVisitor {
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Term, D::Error> {
-        inner.deserialize_bytes(self)
-    }
-}
-
-/// A value in the buffer that serde fills behind `flatten`, `tag` and `untagged`.
-enum Buffered {
-    Term(Term),
-    /// Marks the next value as the index of a term that bypassed the buffer.
-    Seal,
-}
-
-impl<'de> Deserialize<'de> for Buffered {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        if deserializer.is_human_readable() {
-            deserializer.deserialize_any(BufferedVisitor)
+        if is_ours::<D::Error>() {
+            buffer::read_term(inner)
         } else {
-            Term::deserialize(deserializer).map(Self::Term)
+            inner.deserialize_bytes(self)
         }
+    }
+
+    /// The content of a bare `ok`.
+    fn visit_unit<E: de::Error>(self) -> Result<Term, E> {
+        Ok(Term::atom("nil"))
     }
 }
 
-struct BufferedVisitor;
-
-impl<'de> Visitor<'de> for BufferedVisitor {
-    type Value = Buffered;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a term")
-    }
-
-    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Buffered, E> {
-        Ok(Buffered::Term(value.into()))
-    }
-
-    fn visit_i64<E: de::Error>(self, value: i64) -> Result<Buffered, E> {
-        Ok(Buffered::Term(value.into()))
-    }
-
-    fn visit_u64<E: de::Error>(self, value: u64) -> Result<Buffered, E> {
-        Ok(Buffered::Term(value.into()))
-    }
-
-    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Buffered, E> {
-        Ok(Buffered::Term(value.into()))
-    }
-
-    /// The deserializer copies atoms and lends other strings, so a copied string is an atom.
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Buffered, E> {
-        Ok(Buffered::Term(Atom::new(text).map_err(E::custom)?.into()))
-    }
-
-    fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<Buffered, E> {
-        if !passthrough::copies_atoms() && !passthrough::mark_ambiguous() {
-            return Err(E::custom(NO_PASS));
-        }
-        self.visit_bytes(text.as_bytes())
-    }
-
-    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Buffered, E> {
-        Ok(Buffered::Term(Term::binary(bytes)))
-    }
-
-    fn visit_unit<E: de::Error>(self) -> Result<Buffered, E> {
-        Ok(Buffered::Term(Term::atom("nil")))
-    }
-
-    fn visit_none<E: de::Error>(self) -> Result<Buffered, E> {
-        Ok(Buffered::Term(Term::atom("undefined")))
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, seal: D) -> Result<Buffered, D::Error> {
-        Buffered::deserialize(seal)
-    }
-
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, _seal: D) -> Result<Buffered, D::Error> {
-        Ok(Buffered::Seal)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Buffered, A::Error> {
-        let mut elements = Vec::new();
-        while let Some(part) = parts.next_element()? {
-            match part {
-                Buffered::Term(term) => elements.push(term),
-                Buffered::Seal => {
-                    let number = parts.next_element()?;
-                    let term = number.and_then(passthrough::stored_term);
-                    return term
-                        .map(Buffered::Term)
-                        .ok_or_else(|| de::Error::custom(NO_PASS));
-                }
-            }
-        }
-        let term = passthrough::sequence(elements);
-        term.map(Buffered::Term)
-            .ok_or_else(|| de::Error::custom(NO_PASS))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut parts: A) -> Result<Buffered, A::Error> {
-        let mut pairs = Vec::new();
-        while let Some(pair) = parts.next_entry::<Term, Term>()? {
-            pairs.push(pair);
-        }
-        Ok(Buffered::Term(Term::Map(pairs.into_iter().collect())))
-    }
+/// Reads a term from serde's buffer, and converts it as a plain field.
+fn from_buffer<'de, T: de::DeserializeOwned, D: Deserializer<'de>>(
+    buffer: D,
+) -> Result<T, D::Error> {
+    from_term(&buffer::read_term(buffer)?).map_err(de::Error::custom)
 }
-
-const NO_PASS: &str =
-    "cannot read a Term behind serde's flatten, tag or untagged; use from_bytes or from_term";
 
 impl Serialize for Atom {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -238,22 +140,13 @@ impl<'de> Visitor<'de> for AtomVisitor {
         Atom::new(text).map_err(E::custom)
     }
 
-    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Atom, E> {
-        self.visit_str(if value { "true" } else { "false" })
-    }
-
     fn visit_unit<E: de::Error>(self) -> Result<Atom, E> {
         self.visit_str("nil")
     }
 
-    fn visit_none<E: de::Error>(self) -> Result<Atom, E> {
-        self.visit_str("undefined")
-    }
-
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Atom, D::Error> {
         if is_ours::<D::Error>() {
-            // The buffer holds some atoms as other values.
-            inner.deserialize_any(self)
+            from_buffer(inner)
         } else {
             inner.deserialize_str(self)
         }
@@ -310,59 +203,18 @@ impl<'de> Visitor<'de> for BinaryVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Binary, A::Error> {
         let mut bytes = Vec::new();
-        while elements.next_element_seed(Iodata(&mut bytes))?.is_some() {}
+        while let Some(byte) = elements.next_element()? {
+            bytes.push(byte);
+        }
         Ok(Binary::from(bytes))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Binary, D::Error> {
-        inner.deserialize_byte_buf(self)
-    }
-}
-
-/// Appends an element of iodata, in serde's buffer or in another format.
-struct Iodata<'a>(&'a mut Vec<u8>);
-
-impl<'de> DeserializeSeed<'de> for Iodata<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         if is_ours::<D::Error>() {
-            deserializer.deserialize_any(self)
+            from_buffer(inner)
         } else {
-            deserializer.deserialize_u8(self)
+            inner.deserialize_byte_buf(self)
         }
-    }
-}
-
-impl<'de> Visitor<'de> for Iodata<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a byte, a binary or a list of them")
-    }
-
-    fn visit_u64<E: de::Error>(self, byte: u64) -> Result<(), E> {
-        let invalid = |_| E::invalid_value(Unexpected::Unsigned(byte), &"a byte");
-        self.0.push(u8::try_from(byte).map_err(invalid)?);
-        Ok(())
-    }
-
-    fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<(), E> {
-        // Only a pass that copies atoms can distinguish them from binaries and reject them.
-        if !passthrough::copies_atoms() {
-            passthrough::mark_ambiguous();
-        }
-        self.visit_bytes(text.as_bytes())
-    }
-
-    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<(), E> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
-        while elements.next_element_seed(Iodata(self.0))?.is_some() {}
-        Ok(())
     }
 }
 

@@ -5,7 +5,8 @@ use std::fmt;
 use serde::de::value::Error as PlainError;
 use serde::de::{Expected, Unexpected};
 
-use super::{passthrough, probe};
+use super::buffer::trace::{self, Event};
+use super::containers::STRUCT;
 use crate::error::DecodeError;
 use crate::text::excerpt;
 
@@ -86,11 +87,6 @@ impl Error {
         }
     }
 
-    pub(super) fn with_message(mut self, message: String) -> Self {
-        self.0.reason = Reason::Shape(message);
-        self
-    }
-
     pub(super) fn with_fallback(mut self, field: Field) -> Self {
         self.0.fallback = Some(field);
         self
@@ -156,51 +152,49 @@ impl serde::ser::Error for Error {
     }
 }
 
+// Every constructor records exactly one event.
 impl serde::de::Error for Error {
-    // Every other constructor must go through this one, so that each error is counted.
     fn custom<T: fmt::Display>(message: T) -> Self {
-        probe::count_error();
-        Self::shape(message.to_string())
+        let error = Self::shape(message.to_string());
+        trace::record(|| Event::Custom(error.message()));
+        error
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        if probe::is_marker(found) {
-            probe::record_reader(expected);
-        }
-        // Only the seal on a term in serde's buffer is a newtype struct.
-        if found == Unexpected::NewtypeStruct {
-            passthrough::mark_ambiguous();
-        }
-        let found = Found(found);
-        Self::custom(format_args!("invalid type: {found}, expected {expected}"))
+        trace::record(|| Event::of_type(found, expected));
+        Self::shape(format!(
+            "invalid type: {}, expected {expected}",
+            Found(found)
+        ))
     }
 
     fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        let found = Found(found);
-        Self::custom(format_args!("invalid value: {found}, expected {expected}"))
+        trace::record(|| Event::of_type(found, expected));
+        Self::shape(format!(
+            "invalid value: {}, expected {expected}",
+            Found(found)
+        ))
     }
 
     fn invalid_length(len: usize, expected: &dyn Expected) -> Self {
-        probe::record_reader(expected);
-        Self::custom(format_args!("invalid length {len}, expected {expected}"))
+        trace::record(|| Event::Length(len, expected.to_string()));
+        Self::shape(format!("invalid length {len}, expected {expected}"))
     }
 
     fn unknown_variant(variant: &str, expected: &'static [&'static str]) -> Self {
-        Self::custom(PlainError::unknown_variant(
-            &excerpt(variant, TEXT_MAX),
-            expected,
-        ))
+        trace::record(|| Event::UnknownVariant(expected));
+        Self::shape(PlainError::unknown_variant(&excerpt(variant, TEXT_MAX), expected).to_string())
     }
 
     fn unknown_field(field: &str, expected: &'static [&'static str]) -> Self {
-        Self::custom(PlainError::unknown_field(
-            &excerpt(field, TEXT_MAX),
-            expected,
-        ))
+        let is_module = field == STRUCT;
+        trace::record(|| Event::UnknownField { is_module });
+        Self::shape(PlainError::unknown_field(&excerpt(field, TEXT_MAX), expected).to_string())
     }
 
     fn missing_field(field: &'static str) -> Self {
-        Self::custom(missing(field))
+        trace::record(|| Event::MissingField);
+        Self::shape(missing(field))
     }
 }
 
@@ -225,9 +219,10 @@ impl fmt::Display for Found<'_> {
             Unexpected::Str(text) if text.len() > TEXT_MAX => {
                 write!(f, "a string of {} bytes", text.len())
             }
-            Unexpected::Option if !passthrough::has_placeholders() => {
-                f.write_str("the atom undefined")
-            }
+            Unexpected::Option => match trace::absent_atom() {
+                Some(atom) => write!(f, "the atom {atom}"),
+                None => f.write_str("an absent value"),
+            },
             found => found.fmt(f),
         }
     }

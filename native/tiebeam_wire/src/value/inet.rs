@@ -1,7 +1,7 @@
 //! Serializes IP addresses as `inet` tuples: `{127, 0, 0, 1}`.
 //!
 //! In binary formats, serde writes an [`IpAddr`] as an enum: `{'V4', {127, 0, 0, 1}}`. This module
-//! writes the tuple that Erlang's functions expect. It reads both forms, and strings.
+//! writes the tuple that Erlang's functions expect. Both forms are always read.
 //!
 //! ```
 //! use std::net::IpAddr;
@@ -22,12 +22,10 @@
 
 use std::net::IpAddr;
 
-use serde::de::{Deserialize, Deserializer, Error as _};
+use serde::de::{Deserialize, Deserializer};
 use serde::ser::{Serialize, Serializer};
 
 use super::embedded::is_ours;
-use super::{Error, from_term};
-use crate::Term;
 
 /// Serializes an address. Other formats use serde's default representation.
 pub fn serialize<S: Serializer>(address: &IpAddr, serializer: S) -> Result<S::Ok, S::Error> {
@@ -40,18 +38,7 @@ pub fn serialize<S: Serializer>(address: &IpAddr, serializer: S) -> Result<S::Ok
     }
 }
 
-/// Deserializes an address.
+/// Deserializes an address as usual.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IpAddr, D::Error> {
-    if !is_ours::<D::Error>() {
-        return IpAddr::deserialize(deserializer);
-    }
-    let term = Term::deserialize(deserializer)?;
-    let address = match &term {
-        Term::Binary(_) | Term::List(_) => from_term::<String>(&term).and_then(|text| {
-            let address = text.parse();
-            address.map_err(|_| Error::shape("expected an IP address, found another text"))
-        }),
-        term => from_term(term),
-    };
-    address.map_err(D::Error::custom)
+    IpAddr::deserialize(deserializer)
 }

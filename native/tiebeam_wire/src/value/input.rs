@@ -3,9 +3,10 @@
 //! Both yield the same sequence of heads, so the result does not depend on the input kind. Binaries
 //! in a term are borrowed.
 
+use std::borrow::Cow;
 use std::slice;
 
-use crate::decode::{Decoder, Head, Limits};
+use crate::decode::{Decoder, Head, Limits, tag};
 use crate::error::{DecodeError, DecodeErrorKind};
 use crate::term::{Opaque, Term};
 
@@ -15,17 +16,62 @@ pub(super) enum Input<'de> {
     Term(Walk<'de>),
 }
 
-/// A saved input position, revisited to build an error message.
+/// A saved input position, from which the term there can be read again.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Position<'de> {
-    Start,
     Offset(usize),
     Term(&'de Term),
+    /// The start of these bytes, which are not part of the decoder's input.
+    Encoded(&'de [u8]),
+    /// An element of a string.
+    Byte(&'de u8),
+}
+
+impl Position<'_> {
+    /// A number that differs between the terms of one input.
+    pub(super) fn address(self) -> usize {
+        match self {
+            Self::Offset(offset) => offset,
+            Self::Term(term) => std::ptr::from_ref(term).addr(),
+            Self::Encoded(bytes) => bytes.as_ptr().addr(),
+            Self::Byte(byte) => std::ptr::from_ref(byte).addr(),
+        }
+    }
+}
+
+/// The encodings of the integers from 0 to 255.
+static BYTES: [[u8; 2]; 256] = {
+    let mut bytes = [[tag::SMALL_INTEGER, 0]; 256];
+    let mut byte = 0;
+    while byte < 256 {
+        bytes[byte][1] = byte as u8;
+        byte += 1;
+    }
+    bytes
+};
+
+/// A point to which the input can return while it reads the term that starts there.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Checkpoint<'de> {
+    /// The offset in a decoder.
+    offset: usize,
+    /// The height of a traversal's stack, and the terms on top of it.
+    height: usize,
+    terms: &'de [Term],
 }
 
 impl<'de> Input<'de> {
     pub(super) fn term(term: &'de Term) -> Self {
         Self::Term(Walk(vec![Pending::Terms(slice::from_ref(term))]))
+    }
+
+    pub(super) fn byte(byte: u8) -> Self {
+        Self::encoded(&BYTES[usize::from(byte)])
+    }
+
+    pub(super) fn encoded(bytes: &'de [u8]) -> Self {
+        let decoder = Decoder::from_slice(bytes, &Limits::DEFAULT);
+        Self::Term(Walk(vec![Pending::Bytes(Box::new(decoder))]))
     }
 
     /// Returns the decoder. It is empty for an in-memory term, a case that the public API cannot
@@ -69,25 +115,6 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Whether the next term is an improper list. Scans the whole list.
-    pub(super) fn is_improper(&mut self) -> Result<bool, DecodeError> {
-        let mut lookahead = self.clone();
-        let mut remaining = match lookahead.head()? {
-            Head::List(len) => len,
-            _ => return Ok(false),
-        };
-        loop {
-            for _ in 0..remaining {
-                lookahead.skip()?;
-            }
-            match lookahead.head()? {
-                Head::List(len) => remaining = len,
-                Head::Nil | Head::String(_) => return Ok(false),
-                _ => return Ok(true),
-            }
-        }
-    }
-
     /// Checks that no terms are left.
     pub(super) fn finish(&self) -> Result<(), DecodeError> {
         match self {
@@ -111,20 +138,71 @@ impl<'de> Input<'de> {
             Self::Bytes(decoder) => Position::Offset(decoder.position()),
             Self::Term(walk) => match walk.next() {
                 Some(Pending::Terms([term, ..])) => Position::Term(term),
-                _ => Position::Start,
+                Some(Pending::Bytes(decoder)) => Position::Encoded(decoder.rest()),
+                _ => Position::Encoded(&[]),
             },
+        }
+    }
+
+    #[inline]
+    pub(super) fn checkpoint(&mut self) -> Checkpoint<'de> {
+        let (offset, terms, height) = match self {
+            Self::Bytes(decoder) => (decoder.position(), &[][..], 0),
+            Self::Term(walk) => match walk.next() {
+                Some(Pending::Terms(terms)) => (0, *terms, walk.0.len()),
+                Some(Pending::Bytes(decoder)) => (decoder.position(), &[][..], walk.0.len()),
+                None => (0, &[][..], 0),
+            },
+        };
+        Checkpoint {
+            offset,
+            height,
+            terms,
+        }
+    }
+
+    pub(super) fn rewind(&mut self, checkpoint: Checkpoint<'de>) {
+        match self {
+            Self::Bytes(decoder) => decoder.rewind(checkpoint.offset),
+            Self::Term(walk) => {
+                walk.0.truncate(checkpoint.height);
+                match walk.0.last_mut() {
+                    Some(Pending::Terms(terms)) => *terms = checkpoint.terms,
+                    Some(Pending::Bytes(decoder)) => decoder.rewind(checkpoint.offset),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    /// Returns an input that starts at a saved position.
+    pub(super) fn at(&self, position: Position<'de>) -> Self {
+        match position {
+            Position::Offset(at) => {
+                let mut decoder = self.clone().into_decoder();
+                decoder.rewind(at);
+                Self::Bytes(decoder)
+            }
+            Position::Term(term) => Self::term(term),
+            Position::Encoded(bytes) => Self::encoded(bytes),
+            Position::Byte(byte) => Self::byte(*byte),
         }
     }
 
     /// Returns the head of the term at a saved position.
     pub(super) fn head_at(&self, position: Position<'de>) -> Option<Head<'de>> {
-        match (self, position) {
-            (Self::Bytes(decoder), Position::Offset(at)) => {
-                let mut decoder = decoder.clone();
-                decoder.rewind(at);
-                decoder.head().ok()
-            }
-            (_, Position::Term(term)) => Self::term(term).head().ok(),
+        match position {
+            Position::Term(term) if !matches!(term, Term::Opaque(_)) => head_of(term),
+            Position::Byte(byte) => Some(Head::Integer((*byte).into())),
+            position => self.at(position).head().ok(),
+        }
+    }
+
+    /// Returns the text of the atom or the string at a saved position.
+    pub(super) fn name_at(&self, position: Position<'de>) -> Option<Cow<'de, str>> {
+        match self.head_at(position)? {
+            Head::Atom(text) => Some(text),
+            Head::Binary(bytes) => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
             _ => None,
         }
     }

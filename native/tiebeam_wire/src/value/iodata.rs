@@ -13,50 +13,85 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    fn push(self, integer: i64, bytes: &mut Vec<u8>) -> Option<()> {
-        match self {
-            Self::Byte => bytes.push(u8::try_from(integer).ok()?),
-            Self::Char => {
-                let character = char::from_u32(u32::try_from(integer).ok()?)?;
-                bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-            }
-        }
-        Some(())
-    }
-
     fn error(self) -> Error {
         Error::shape(match self {
             Self::Byte => "expected a binary or iodata, found another list",
-            Self::Char => "expected a string, found a list that is not chardata",
+            Self::Char => "expected a string, found a list that is not text",
         })
     }
 }
 
-/// Converts a list of code points below 256 to text.
-pub(super) fn latin1(bytes: &[u8]) -> String {
-    bytes.iter().copied().map(char::from).collect()
+/// The bytes of a list so far.
+struct Output {
+    unit: Unit,
+    bytes: Vec<u8>,
+    /// Whether there is anything but control characters.
+    has_text: bool,
+    /// Whether there are control characters that make sense only next to text.
+    needs_text: bool,
 }
 
-/// Reads the rest of a list of `len` elements whose head was consumed.
-pub(super) fn flatten(input: &mut Input<'_>, len: usize, unit: Unit) -> Result<Vec<u8>, Error> {
-    let mut bytes = Vec::new();
+impl Output {
+    fn push(&mut self, integer: i64) -> Option<()> {
+        if self.unit == Unit::Byte {
+            self.bytes.push(u8::try_from(integer).ok()?);
+            return Some(());
+        }
+        let character = char::from_u32(u32::try_from(integer).ok()?)?;
+        match character {
+            '\t' | '\n' | '\r' => {}
+            // The others that Elixir prints in a charlist: \a, \b, \v, \f and \e.
+            '\x07'..='\x0c' | '\x1b' => self.needs_text = true,
+            _ if character.is_control() => return None,
+            _ => self.has_text = true,
+        }
+        self.bytes
+            .extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        Some(())
+    }
+}
+
+/// Reads the rest of a list whose head was consumed.
+pub(super) fn flatten<'de>(
+    input: &mut Input<'de>,
+    mut head: Head<'de>,
+    unit: Unit,
+) -> Result<Vec<u8>, Error> {
+    let mut output = Output {
+        unit,
+        bytes: Vec::new(),
+        has_text: false,
+        needs_text: false,
+    };
     // The elements left in each open list. Iodata built by appending nests very deeply.
-    let mut open = vec![len];
-    while let Some(remaining) = open.pop() {
-        let is_tail = remaining == 0;
+    let mut open = Vec::new();
+    let mut is_tail = false;
+    loop {
+        let pushed = match head {
+            Head::String(part) => part.iter().try_for_each(|byte| output.push((*byte).into())),
+            Head::Integer(integer) if !is_tail => output.push(integer),
+            Head::Binary(part) => {
+                output.has_text = true;
+                output.bytes.extend_from_slice(part);
+                Some(())
+            }
+            Head::List(len) => {
+                open.push(len);
+                Some(())
+            }
+            Head::Nil => Some(()),
+            _ => None,
+        };
+        pushed.ok_or_else(|| unit.error())?;
+        let Some(remaining) = open.pop() else { break };
+        is_tail = remaining == 0;
         if !is_tail {
             open.push(remaining - 1);
         }
-        match input.head()? {
-            Head::String(part) if unit == Unit::Char => bytes.extend(latin1(part).bytes()),
-            Head::Binary(part) | Head::String(part) => bytes.extend_from_slice(part),
-            Head::Integer(integer) if !is_tail => {
-                unit.push(integer, &mut bytes).ok_or_else(|| unit.error())?
-            }
-            Head::List(len) => open.push(len),
-            Head::Nil => {}
-            _ => return Err(unit.error()),
-        }
+        head = input.head()?;
     }
-    Ok(bytes)
+    if output.needs_text && !output.has_text {
+        return Err(unit.error());
+    }
+    Ok(output.bytes)
 }

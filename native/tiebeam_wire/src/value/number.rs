@@ -5,7 +5,6 @@ use serde::de::{self, Expected, Unexpected};
 
 use super::Error;
 use super::deserializer::unexpected;
-use super::probe::Suspect;
 use crate::decode::Head;
 
 /// Whether `f32` holds the float without overflow, and without underflow to zero.
@@ -21,16 +20,13 @@ fn exact(integer: i128, digits: u32) -> Option<f64> {
     (u128::BITS.saturating_sub(unused) <= digits).then_some(integer as f64)
 }
 
-/// Classifies a number that serde's buffer would silently change if a float type read it.
-pub(super) fn suspect(head: &Head<'_>) -> Option<Suspect> {
-    let integer = match head {
-        Head::Float(float) => return (!fits_f32(*float)).then_some(Suspect::Float),
-        Head::Integer(integer) => i128::from(*integer),
-        Head::Big(integer) => i128::try_from(integer).ok()?,
-        _ => return None,
-    };
-    let is_exact = exact(integer, f64::MANTISSA_DIGITS).is_some();
-    (!is_exact).then_some(Suspect::Integer)
+/// Whether this is a number that an `f32` reads.
+pub(super) fn is_f32(head: &Head<'_>) -> bool {
+    match head {
+        Head::Float(float) => fits_f32(*float),
+        Head::Integer(integer) => exact((*integer).into(), f32::MANTISSA_DIGITS).is_some(),
+        _ => false,
+    }
 }
 
 /// Reads a number for a float type with this many significant bits.

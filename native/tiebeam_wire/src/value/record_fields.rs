@@ -1,9 +1,9 @@
 //! Reads the elements of a record as the fields of a struct.
 
-use serde::de::{self, DeserializeSeed, Visitor};
+use serde::de::{self, Deserialize, DeserializeSeed, Visitor};
 
 use super::Error;
-use super::deserializer::{Deserializer, is_nil};
+use super::deserializer::{Deserializer, is_absent};
 use super::error::{Field, missing};
 use crate::decode::Head;
 
@@ -60,21 +60,33 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Error> {
+        self.next(|deserializer| seed.deserialize(deserializer))
+    }
+
+    fn next_element<T: Deserialize<'de>>(&mut self) -> Result<Option<T>, Error> {
+        self.next(Deserializer::value)
+    }
+}
+
+impl<'de> Fields<'_, 'de> {
+    fn next<T>(
+        &mut self,
+        read: impl FnOnce(&mut Deserializer<'de>) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
         self.absent = None;
         let index = self.index;
         if index == self.len {
             return Ok(None);
         }
         self.index += 1;
-        let is_unset = matches!(self.deserializer.input.peek()?, Head::Atom(text) if is_nil(&text));
+        let is_unset =
+            matches!(self.deserializer.input.peek()?, Head::Atom(text) if is_absent(&text));
         if is_unset && self.deserializer.fallbacks.contains(&self.field(index)) {
             self.deserializer.input.skip()?;
             self.absent = Some(self.field(index));
             return Ok(None);
         }
-        let outer = std::mem::replace(&mut self.deserializer.at.element, index);
-        let value = seed.deserialize(&mut *self.deserializer);
-        self.deserializer.at.element = outer;
+        let value = read(self.deserializer);
         value.map(Some).map_err(|error| {
             let field = self.field(index);
             let error = error.in_key(&field.1);

@@ -9,6 +9,7 @@ use serde::ser::{self, Serialize};
 
 use super::containers::STRUCT;
 use super::embedded::{ATOM, TERM};
+use super::gleam::GLEAM;
 use super::names::NAMES;
 use super::records::RECORDS;
 use super::undefined::UNDEFINED;
@@ -33,6 +34,8 @@ pub struct Serializer<'a, A = InlineAtoms> {
     structs_are_records: bool,
     /// The atom for `None`.
     none: &'static str,
+    /// Whether [Gleam's conventions](super::gleam) apply.
+    is_gleam: bool,
     /// The offset of the last `__struct__` atom that a value wrote.
     struct_key_at: Option<usize>,
     /// Captures a top-level term instead of encoding it, if enabled.
@@ -58,6 +61,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             names_are_atoms: false,
             structs_are_records: false,
             none: "nil",
+            is_gleam: false,
             struct_key_at: None,
             capture: None,
             depth: 0,
@@ -284,11 +288,16 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
     }
 
     fn serialize_none(self) -> Result<(), Error> {
-        self.atom(self.none)
+        self.atom(if self.is_gleam { "none" } else { self.none })
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
-        value.serialize(self)
+        if !self.is_gleam {
+            return value.serialize(self);
+        }
+        write_tuple(2, self.out);
+        self.atom("some")?;
+        self.nested(value)
     }
 
     fn serialize_unit(self) -> Result<(), Error> {
@@ -332,6 +341,13 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
                 self.names_are_atoms = outer;
                 written
             }
+            GLEAM => {
+                let outer = (self.structs_are_records, self.is_gleam);
+                (self.structs_are_records, self.is_gleam) = (true, true);
+                let written = value.serialize(&mut *self);
+                (self.structs_are_records, self.is_gleam) = outer;
+                written
+            }
             RECORDS | UNDEFINED => {
                 let outer = (self.structs_are_records, self.none);
                 self.structs_are_records |= name == RECORDS;
@@ -364,7 +380,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
         self.atom(variant)?;
         let value_at = self.out.len();
         self.nested(value)?;
-        if name == "Result" && self.unit_at == Some(value_at) {
+        if name == "Result" && !self.is_gleam && self.unit_at == Some(value_at) {
             self.out.truncate(start);
             return self.atom(variant);
         }
@@ -610,7 +626,10 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
     fn finish(self) -> Result<(), Error> {
         if self.is_record {
             let mut header = Vec::new();
-            write_tuple(self.len + 1, &mut header);
+            // In Gleam, a constructor without fields is an atom.
+            if self.len > 0 || !self.serializer.is_gleam {
+                write_tuple(self.len + 1, &mut header);
+            }
             self.serializer
                 .out
                 .splice(self.start..self.start + 5, header);

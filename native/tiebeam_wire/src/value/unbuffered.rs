@@ -1,8 +1,8 @@
 //! Deserializes a field from the original term, even behind serde's `flatten`, `tag` and
 //! `untagged`.
 //!
-//! These attributes buffer the value first, which loses tuples, atoms and Elixir structs. Without
-//! this module, an enum cannot be read from a tuple there, nor a date from a `DateTime`.
+//! These attributes buffer the value first, and hide the serde names of the types inside. A field
+//! with this module reads records and 128-bit integers there, and has its struct's module checked.
 //!
 //! ```
 //! use serde::{Deserialize, Serialize};
@@ -13,18 +13,18 @@
 //! enum Event {
 //!     Drawn {
 //!         #[serde(with = "tiebeam_wire::value::unbuffered")]
-//!         shape: Shape,
+//!         shape: Circle,
 //!     },
 //! }
 //!
 //! #[derive(Serialize, Deserialize, Debug, PartialEq)]
-//! #[serde(rename_all = "snake_case")]
-//! enum Shape {
-//!     Circle(f64),
+//! #[serde(rename = "circle")]
+//! struct Circle {
+//!     radius: f64,
 //! }
 //!
 //! let event: Event = value::from_term(&Term::parse("#{type => drawn, shape => {circle, 1.5}}")?)?;
-//! assert_eq!(event, Event::Drawn { shape: Shape::Circle(1.5) });
+//! assert_eq!(event, Event::Drawn { shape: Circle { radius: 1.5 } });
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 

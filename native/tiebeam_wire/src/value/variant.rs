@@ -7,6 +7,7 @@ use serde::forward_to_deserialize_any;
 
 use super::containers::{Kind, Source};
 use super::deserializer::Deserializer;
+use super::pairs::Target;
 use super::{Error, record_fields};
 use crate::decode::Head;
 
@@ -96,6 +97,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
             .map_or("", |name| name);
         let len = arity.unwrap_or(0);
         let may_be_pairs = len == 1
+            && !deserializer.is_gleam
             && matches!(
                 deserializer.input.peek()?,
                 Head::Map(_) | Head::List(_) | Head::Nil
@@ -129,10 +131,13 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
                 }
             })
         } else {
-            deserializer.map(visitor).map_err(|error| match fields {
-                [_] if error.path().is_empty() => error.with_fallback(as_record),
-                _ => error,
-            })
+            let target = Target::Struct { name: "", fields };
+            deserializer
+                .map(target, visitor)
+                .map_err(|error| match fields {
+                    [_] if error.path().is_empty() => error.with_fallback(as_record),
+                    _ => error,
+                })
         };
         value.map_err(|error| error.in_key(tag))
     }
@@ -195,60 +200,5 @@ impl<'de> de::Deserializer<'de> for Values<'_, 'de> {
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
         unit unit_struct newtype_struct seq map struct enum identifier ignored_any
-    }
-}
-
-/// Presents an `inet` address as serde's `IpAddr` enum, whose `V4` and `V6` variants hold bytes.
-pub(super) struct Address(pub(super) Vec<u8>);
-
-impl<'de> de::EnumAccess<'de> for Address {
-    type Error = Error;
-    type Variant = Self;
-
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
-        let tag = if self.0.len() == 4 { "V4" } else { "V6" };
-        let tag: de::value::StrDeserializer<'_, Error> = tag.into_deserializer();
-        Ok((seed.deserialize(tag)?, self))
-    }
-}
-
-impl<'de> de::VariantAccess<'de> for Address {
-    type Error = Error;
-
-    fn unit_variant(self) -> Result<(), Error> {
-        Err(Error::shape("expected an atom, found an address"))
-    }
-
-    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self)
-    }
-
-    fn tuple_variant<V: Visitor<'de>>(self, _len: usize, visitor: V) -> Result<V::Value, Error> {
-        de::Deserializer::deserialize_any(self, visitor)
-    }
-
-    fn struct_variant<V: Visitor<'de>>(
-        self,
-        _fields: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Error> {
-        de::Deserializer::deserialize_any(self, visitor)
-    }
-}
-
-impl<'de> de::Deserializer<'de> for Address {
-    type Error = Error;
-
-    fn is_human_readable(&self) -> bool {
-        false
-    }
-
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(de::value::SeqDeserializer::new(self.0.into_iter()))
-    }
-
-    forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
-        newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
     }
 }

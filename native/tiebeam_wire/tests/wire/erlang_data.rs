@@ -140,10 +140,7 @@ fn optional_field_of_variant_keeps_its_list() {
         read::<Setting>("{tags, [{other, 1}, {tags, [a]}]}"),
         read("{tags, [a]}")
     );
-    assert_eq!(
-        read("{size, [{other, 1}]}"),
-        Ok(Setting::Size { size: None })
-    );
+    read::<Setting>("{size, [{other, 1}]}").unwrap_err();
     read::<Setting>("{limits, [{a, many}]}").unwrap_err();
 }
 

@@ -1,6 +1,7 @@
 //! Integration tests of the wire formats. They share one binary, because each binary is linked and
 //! run separately.
 
+mod attributes;
 mod beam_terms;
 mod elixir_data;
 mod erlang_data;

@@ -157,7 +157,14 @@ fn rename_is_lost_behind_buffers() {
     );
     assert_eq!(
         modes(&value, B_USER, |outcome| !outcome.reads),
-        ["plain", "field", "external", "by module", "adjacent"]
+        [
+            "plain",
+            "field",
+            "external",
+            "by module",
+            "adjacent",
+            "adjacent, tag last"
+        ]
     );
 }
 

@@ -113,7 +113,7 @@ proptest! {
             name,
             payload: terms[0].clone(),
             // Serde treats a missing value and `nil` alike.
-            more: Some(terms[1].clone()).filter(|term| !term.is_atom("nil") && !term.is_atom("undefined")),
+            more: Some(terms[1].clone()).filter(|term| !["nil", "undefined", "null"].iter().any(|atom| term.is_atom(atom))),
             list: terms[2..].to_vec(),
         })?;
         assert_round_trip(&Tagged::Inner(Inner::Two(terms[0].clone(), Payload(terms[1].clone()))))?;
@@ -203,10 +203,14 @@ fn term_field_does_not_affect_siblings() {
             payload: erl("<<\"{1}\">>"),
         })
     );
-    // The payload's type is ambiguous in serde's buffer, so this must fail instead of guessing.
-    let error =
-        read("#{type => both,at => {1,2},names => [<<\"a\">>],payload => [a]}").unwrap_err();
-    assert!(error.to_string().contains("value::unbuffered"), "{error}");
+    assert_eq!(
+        read("#{type => both,at => {1,2},names => [<<\"a\">>],payload => [a]}"),
+        Ok(Message::Both {
+            at: (1, 2),
+            names: vec!["a".into()],
+            payload: erl("[a]"),
+        })
+    );
 }
 
 /// With `unbuffered` a field is read as if serde had no buffer.

@@ -228,7 +228,7 @@ fn deserialize_any_follows_term_type() {
     }
     use Any::{Bool, Float, Integer, List, Nothing, Text};
     assert_eq!(
-        read::<Any>("#{list => [1,1.5,a,\"ab\",{true,nil}],<<\"b\">> => <<\"c\">>}"),
+        read::<Any>("#{list => [1,1.5,a,\"ab\",[true,nil]],<<\"b\">> => <<\"c\">>}"),
         Any::Map(BTreeMap::from([
             (
                 "list".into(),

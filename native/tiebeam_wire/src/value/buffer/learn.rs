@@ -1,0 +1,337 @@
+//! Finds the readers of the terms in a buffer.
+
+use std::collections::HashSet;
+
+use super::content::{Content, MARKER_MAX, Marker, PROBE};
+use super::fill::{Probe, Readers};
+use super::form::Form;
+use super::node::{Node, View, digest, is_named_after};
+use super::reader::{Fields, Kind, Reader};
+use super::trace::{Event, Found};
+use super::{EXACT_PASSES, Run, Search, refusal};
+use crate::decode::Head;
+use crate::value::Error;
+use crate::value::input::Input;
+
+impl<'de> Search<'_, 'de> {
+    pub(super) fn input(&self) -> Input<'de> {
+        self.deserializer.input.clone()
+    }
+
+    /// Extends the plan by what a pass has revealed. Returns false if that is nothing.
+    pub(super) fn learn(&mut self, run: &Run<'de>) -> Result<bool, Error> {
+        let marked = self.plan.marked.len();
+        self.plan
+            .marked
+            .extend(run.events.iter().filter_map(needs_markers));
+        if self.plan.marked.len() > marked || self.learn_absent(run)? {
+            return Ok(true);
+        }
+        if let Some((node, mut readers)) = first_marker(run)? {
+            // Some readers accept a bytes marker, or reject it without saying who they are.
+            if run.is_ok || run.events.len() > 1 {
+                self.add_readers(node, Marker::Char, &mut readers)?;
+            }
+            self.adopt(node, readers)?;
+            return Ok(true);
+        }
+        if run.outline.markers.is_empty() {
+            return Ok(false);
+        }
+        match first_marker(&self.run(Probe::Chars)?)? {
+            Some((node, readers)) => self.adopt(node, readers).map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    /// Finds an absent value that must be more than `None` to its reader. Absent values get no
+    /// markers, because an `Option` would pass those on to the type inside it.
+    fn learn_absent(&mut self, run: &Run<'de>) -> Result<bool, Error> {
+        let complaints = |events: &[Event]| events.iter().filter(|it| needs_atom(it)).count();
+        if complaints(&run.events) == 0 || run.outline.absent.is_empty() {
+            return Ok(false);
+        }
+        let baseline = self.run(Probe::Units(None))?.events;
+        if baseline == run.events {
+            return Ok(false);
+        }
+        let is_blocked = baseline
+            .iter()
+            .any(|it| matches!(it, Event::Type(Found::Unit, _)));
+        let (input, mut classes) = (self.input(), HashSet::new());
+        let mut optional = Vec::new();
+        for node in run.outline.absent.iter().copied() {
+            if !classes.insert(View::new(&input, node).class()) && self.passes > EXACT_PASSES {
+                continue;
+            }
+            let events = self.run(Probe::Units(Some(node.id())))?.events;
+            if complaints(&events) == complaints(&baseline) {
+                optional.push(node);
+                continue;
+            }
+            let mut readers = Vec::new();
+            self.add_readers(node, Marker::Bytes, &mut readers)?;
+            self.add_readers(node, Marker::Char, &mut readers)?;
+            self.adopt(node, readers)?;
+            if is_blocked {
+                // The pass may not have reached the others.
+                optional.clear();
+            }
+            break;
+        }
+        for node in optional {
+            self.adopt(node, Vec::new())?;
+        }
+        Ok(true)
+    }
+
+    fn add_readers(
+        &mut self,
+        node: Node<'de>,
+        marker: Marker,
+        readers: &mut Vec<Reader>,
+    ) -> Result<(), Error> {
+        let events = self.probe(node, Content::Marker(marker, PROBE))?;
+        readers.extend(readers_of(&events, PROBE));
+        readers.sort_by_key(|reader| reader.index);
+        readers.dedup_by_key(|reader| reader.index);
+        Ok(())
+    }
+
+    /// Adds the readers of a term to the plan, after probing for what their forms depend on.
+    fn adopt(&mut self, node: Node<'de>, mut readers: Vec<Reader>) -> Result<(), Error> {
+        let input = self.input();
+        let view = View::new(&input, node);
+        if view.is_container() {
+            self.probe_others(&view, &mut readers)?;
+        }
+        self.probe_enums(&view, &mut readers)?;
+        self.probe_sequences(&view, &mut readers)?;
+        let has_struct = readers.iter().any(Reader::is_struct);
+        if has_struct {
+            self.probe_field_counts(&view, &mut readers)?;
+            self.probe_field_names(&view, &mut readers)?;
+        }
+        let readers = Readers::from(readers);
+        if self.passes > EXACT_PASSES {
+            let key = if has_struct {
+                view.shape()
+            } else {
+                view.class()
+            };
+            self.plan.shared.insert(key, readers.clone());
+        }
+        self.plan.readers.insert(node.id(), readers);
+        Ok(())
+    }
+
+    /// Classifies types that describe themselves in their own words.
+    fn probe_others(&mut self, view: &View<'_, 'de>, readers: &mut [Reader]) -> Result<(), Error> {
+        if !readers.iter().any(|reader| reader.kind == Kind::Other) {
+            return Ok(());
+        }
+        let map = self.probe(view.node, Content::Map(Vec::new()))?;
+        let seq = self.probe(view.node, Content::Seq(Vec::new()))?;
+        for reader in readers
+            .iter_mut()
+            .filter(|reader| reader.kind == Kind::Other)
+        {
+            match (map.get(reader.index), seq.get(reader.index)) {
+                (Some(Event::MissingField), _) => reader.kind = Kind::Struct(Fields::default()),
+                // Such as a date, which parses a string.
+                (Some(Event::Type(..)), Some(Event::Type(..))) => reader.kind = Kind::Text,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// An enum lists its variants when it meets an unknown one.
+    fn probe_enums(&mut self, view: &View<'_, 'de>, readers: &mut [Reader]) -> Result<(), Error> {
+        let is_enum = |reader: &Reader| matches!(reader.kind, Kind::Enum(_));
+        let matters = view.is_special() || matches!(view.head, Head::Tuple(_) | Head::Binary(_));
+        if matters && readers.iter().any(is_enum) {
+            let unknown = (Content::Text("\0"), Content::sealed(PROBE));
+            let events = self.probe(view.node, Content::Map(vec![unknown]))?;
+            for reader in readers.iter_mut().filter(|reader| is_enum(reader)) {
+                if let Some(Event::UnknownVariant(variants)) = events.get(reader.index) {
+                    reader.kind = Kind::Enum(Some(variants));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Only sequences of bytes read a binary.
+    fn probe_sequences(
+        &mut self,
+        view: &View<'_, 'de>,
+        readers: &mut [Reader],
+    ) -> Result<(), Error> {
+        let is_sequence = |reader: &Reader| is_sequence(reader.kind);
+        if matches!(view.head, Head::Binary(_)) && readers.iter().any(is_sequence) {
+            let element = Content::Marker(Marker::Bytes, PROBE);
+            let events = self.probe(view.node, Content::Seq(vec![element]))?;
+            for reader in readers {
+                if let Kind::Sequence { is_bytes } | Kind::Array { is_bytes } = &mut reader.kind
+                    && let Some(Event::Marker(PROBE, expected)) = events.get(reader.index)
+                {
+                    *is_bytes = expected == "u8" || expected == "a nonzero u8";
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A derived struct rejects an empty sequence as "struct User with 2 elements".
+    fn probe_field_counts(
+        &mut self,
+        view: &View<'_, 'de>,
+        readers: &mut [Reader],
+    ) -> Result<(), Error> {
+        if view.tag().is_none() && (readers.len() == 1 || view.module().is_none()) {
+            return Ok(());
+        }
+        let events = self.probe(view.node, Content::Seq(Vec::new()))?;
+        for reader in readers {
+            if let Kind::Struct(fields) = &mut reader.kind
+                && let Some(Event::Length(_, expected)) = events.get(reader.index)
+            {
+                fields.count = expected.rsplit(' ').nth(1).and_then(|it| it.parse().ok());
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the structs that know none of a map's keys: they get past all of its sealed values, to
+    /// a marker in place of a last key.
+    fn probe_field_names(
+        &mut self,
+        view: &View<'_, 'de>,
+        readers: &mut [Reader],
+    ) -> Result<(), Error> {
+        let Some(pairs) = view.pairs() else {
+            return Ok(());
+        };
+        let names = pairs.iter().filter_map(|(key, _)| view.input.name_at(*key));
+        let mut sealed: Vec<_> = names
+            .map(|name| (Content::Name(name), Content::sealed(PROBE)))
+            .collect();
+        sealed.push((Content::Marker(Marker::Char, PROBE), Content::None));
+        let events = self.probe(view.node, Content::Map(sealed.clone()))?;
+        sealed.pop();
+        let module = view.module();
+        let mut ends = None;
+        for reader in readers {
+            let own = reader.identifier().zip(module.as_deref());
+            let is_own = own.is_some_and(|(name, module)| is_named_after(name, module));
+            let Kind::Struct(fields) = &mut reader.kind else {
+                continue;
+            };
+            let is_missing = match events.get(reader.index) {
+                Some(Event::Marker(PROBE, expected)) => Kind::of(expected) == Kind::Identifier,
+                // A struct with a flattened field accepts any key.
+                None | Some(Event::Marker(..)) => true,
+                Some(Event::UnknownField { .. }) => {
+                    (fields.are_missing, fields.are_required) = (true, true);
+                    false
+                }
+                Some(_) => false,
+            };
+            if is_missing {
+                if ends.is_none() {
+                    ends = Some(self.probe(view.node, Content::Map(sealed.clone()))?);
+                }
+                let end = ends.as_ref().and_then(|ends| ends.get(reader.index));
+                fields.are_required = end == Some(&Event::MissingField);
+                fields.are_missing = !pairs.is_empty() && !is_own;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the next form to terms that fell through to a `Term`, although a reader before it
+    /// might accept that form. Returns whether there were any.
+    pub(super) fn try_other_forms(&mut self, run: &Run<'de>) -> bool {
+        let (input, failed) = (self.input(), self.plan.failed.len());
+        let read: HashSet<_> = run.read_as_terms.iter().collect();
+        for (node, readers, content) in &run.outline.contested {
+            let view = View::new(&input, *node);
+            if content.is_some_and(|content| read.contains(&content))
+                && let Some((chosen, form)) = self.plan.choose(&view, readers)
+                && let Some(last) = readers.iter().rposition(|it| it.kind == Kind::Term)
+                && chosen.index < readers[last].index
+            {
+                let mut forms = readers[..last].iter().filter_map(|it| view.form_for(it));
+                if forms.any(|(_, other)| other != form && other != Form::Leaf(Content::None)) {
+                    self.plan.failed.insert((node.id(), digest(&form)));
+                }
+            }
+        }
+        self.plan.failed.len() > failed
+    }
+}
+
+fn is_sequence(kind: Kind) -> bool {
+    matches!(kind, Kind::Sequence { .. } | Kind::Array { .. })
+}
+
+/// The kind of unambiguous terms whose natural form may have caused this error.
+fn needs_markers(event: &Event) -> Option<Found> {
+    match event {
+        Event::Type(_, expected) if expected == "struct variant" => Some(Found::Other),
+        Event::Type(found, expected) => match (found, Kind::of(expected)) {
+            (Found::Binary, kind) if is_sequence(kind) || kind == Kind::Address => Some(*found),
+            (Found::Boolean, Kind::Enum(_) | Kind::Identifier) => Some(*found),
+            (Found::Integer, Kind::Char) => Some(*found),
+            _ => None,
+        },
+        Event::UnknownVariant(["Ok", "Err"]) => Some(Found::Binary),
+        // Addresses and UUIDs take their bytes for text.
+        Event::Custom(message) => {
+            let is_bytes =
+                message.starts_with("UUID parsing") || message.ends_with("address syntax");
+            is_bytes.then_some(Found::Binary)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a reader that rejected `None` might accept the atom behind it.
+fn needs_atom(event: &Event) -> bool {
+    let Event::Absent(expected) = event else {
+        return false;
+    };
+    let kind = Kind::of(expected);
+    matches!(
+        kind,
+        Kind::Term | Kind::Unit | Kind::Enum(_) | Kind::Identifier
+    ) || expected == "struct variant"
+}
+
+fn readers_of(events: &[Event], marker: usize) -> impl Iterator<Item = Reader> {
+    events
+        .iter()
+        .enumerate()
+        .filter_map(move |(index, event)| match event {
+            Event::Marker(number, expected) if *number == marker => {
+                Some(Reader::new(index, expected))
+            }
+            _ => None,
+        })
+}
+
+/// The first term in the input whose marker was read, and its readers.
+fn first_marker<'de>(run: &Run<'de>) -> Result<Option<(Node<'de>, Vec<Reader>)>, Error> {
+    let markers = &run.outline.markers;
+    let read = run.events.iter().filter_map(|event| match event {
+        Event::Marker(MARKER_MAX, _) => Some(markers.len()),
+        Event::Marker(number, _) => markers.binary_search_by_key(number, |it| it.0).ok(),
+        _ => None,
+    });
+    let Some(first) = read.min() else {
+        return Ok(None);
+    };
+    let (number, node) = markers.get(first).ok_or_else(|| refusal("so many terms"))?;
+    Ok(Some((*node, readers_of(&run.events, *number).collect())))
+}

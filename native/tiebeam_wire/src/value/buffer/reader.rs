@@ -1,0 +1,132 @@
+//! The Rust types that read from a buffer, as far as their errors describe them.
+
+use super::content::TERM;
+
+/// A Rust type that tried to read a term.
+#[derive(Clone, Debug)]
+pub(super) struct Reader {
+    /// Number of errors in the pass before it reads the term.
+    pub(super) index: usize,
+    pub(super) expected: String,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Kind {
+    /// A `Term`, or one of the types that are read through it.
+    Term,
+    /// A `serde_json::Value`.
+    Json,
+    Boolean,
+    Integer,
+    /// A float with this many significant bits.
+    Float(u32),
+    Char,
+    Text,
+    Bytes,
+    Address,
+    Uuid,
+    Unit,
+    UnitVariant,
+    UnitStruct,
+    Sequence {
+        is_bytes: bool,
+    },
+    Array {
+        is_bytes: bool,
+    },
+    Tuple,
+    Map,
+    Struct(Fields),
+    /// An enum with `tag`.
+    Tagged,
+    /// An enum without attributes, and its variants if it has no catch-all.
+    Enum(Option<&'static [&'static str]>),
+    /// The name of a field or a variant.
+    Identifier,
+    Other,
+}
+
+/// What probes have revealed of a struct's fields.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Fields {
+    pub(super) count: Option<usize>,
+    /// Whether the term has none of them.
+    pub(super) are_missing: bool,
+    /// Whether the struct rejects a term that has none of them.
+    pub(super) are_required: bool,
+}
+
+impl Kind {
+    /// Classifies a type by what serde's own and derived implementations say that they expect.
+    pub(super) fn of(expected: &str) -> Self {
+        let starts = |prefix| expected.starts_with(prefix);
+        match expected {
+            TERM => Self::Term,
+            "any valid JSON value" => Self::Json,
+            "i8" | "i16" | "i32" | "i64" | "isize" | "u8" | "u16" | "u32" | "u64" | "usize" => {
+                Self::Integer
+            }
+            "a boolean" => Self::Boolean,
+            "f32" => Self::Float(f32::MANTISSA_DIGITS),
+            "f64" => Self::Float(f64::MANTISSA_DIGITS),
+            "a character" => Self::Char,
+            "a string" | "a borrowed string" | "path string" | "a borrowed path" => Self::Text,
+            "a string key" => Self::Text,
+            "IP address" | "IPv4 address" | "IPv6 address" => Self::Address,
+            "socket address" | "IPv4 socket address" | "IPv6 socket address" => Self::Address,
+            "a UUID string" | "a formatted UUID string" => Self::Uuid,
+            "unit" => Self::Unit,
+            "a sequence" => Self::Sequence { is_bytes: false },
+            "a map" => Self::Map,
+            "string or map" => Self::Enum(None),
+            "field identifier" | "variant identifier" => Self::Identifier,
+            _ if expected.contains("byte array") => Self::Bytes,
+            _ if starts("an array of length") => Self::Array { is_bytes: false },
+            _ if starts("a tuple of size") || starts("tuple ") => Self::Tuple,
+            _ if starts("a nonzero") => Self::Integer,
+            _ if starts("unit variant ") => Self::UnitVariant,
+            _ if starts("unit struct ") => Self::UnitStruct,
+            _ if starts("struct ") || starts("adjacently tagged") => {
+                Self::Struct(Fields::default())
+            }
+            _ if starts("internally tagged") => Self::Tagged,
+            _ => Self::Other,
+        }
+    }
+}
+
+impl Reader {
+    pub(super) fn new(index: usize, expected: &str) -> Self {
+        Self {
+            index,
+            expected: expected.to_owned(),
+            kind: Kind::of(expected),
+        }
+    }
+
+    pub(super) fn is_struct(&self) -> bool {
+        matches!(self.kind, Kind::Struct(_))
+    }
+
+    /// Whether an integer is within the range of this integer type.
+    pub(super) fn holds(&self, integer: i128) -> bool {
+        let name = self.expected.trim_start_matches("a nonzero ");
+        let bits = name
+            .get(1..)
+            .and_then(|bits| bits.parse().ok())
+            .unwrap_or(usize::BITS)
+            .clamp(8, 64);
+        match name.starts_with('u') {
+            true => (0..1 << bits).contains(&integer),
+            false => (-1 << (bits - 1)..1 << (bits - 1)).contains(&integer),
+        }
+    }
+
+    /// The identifier of a struct that is not a variant. Its serde name is never revealed.
+    pub(super) fn identifier(&self) -> Option<&str> {
+        let name = self.expected.trim_start_matches("unit ");
+        name.strip_prefix("struct ")
+            .filter(|name| !name.starts_with("variant"))
+    }
+}

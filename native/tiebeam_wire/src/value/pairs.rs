@@ -1,0 +1,367 @@
+//! Map access for the deserializer.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+use std::mem::{Discriminant, discriminant};
+
+use serde::de::{self, Deserialize, DeserializeSeed, IgnoredAny};
+
+use super::Error;
+use super::buffer::trace::Guard;
+use super::buffer::{FIELDS_MAX, is_named_after};
+use super::containers::{Item, Kind, STRUCT, Source};
+use super::deserializer::{Deserializer, unexpected};
+use super::input::{Input, Position};
+use crate::decode::Head;
+
+/// The encoded atom `true`.
+pub(super) const TRUE: &[u8] = b"\x77\x04true";
+
+const PAIR: &str = "expected a map or a list of pairs, found another element in the list";
+
+/// The Rust type that reads a map.
+#[derive(Clone, Copy)]
+pub(super) enum Target {
+    /// A struct, or a struct variant, whose name is empty.
+    Struct {
+        name: &'static str,
+        fields: &'static [&'static str],
+    },
+    /// A map, an enum with `tag`, or a struct with a flattened field.
+    Unnamed,
+}
+
+/// How a type has read the last key.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum KeyUse {
+    Term,
+    Text,
+    Identifier,
+}
+
+/// The pairs of a map, or of a list.
+pub(super) struct Pairs<'s, 'de> {
+    deserializer: &'s mut Deserializer<'de>,
+    source: Source<'de>,
+    target: Target,
+    key: Position<'de>,
+    /// Atom keys seen so far, if the pairs come from a list.
+    seen: Option<HashSet<Cow<'de, str>>>,
+    /// Whether the key is a bare atom, which in a proplist is short for `{Key, true}`.
+    is_flag: bool,
+    /// A pair to read before all others. It is skipped in its own place.
+    first: Option<(Position<'de>, Position<'de>)>,
+    step: Step,
+    is_empty: bool,
+    has_few_keys: bool,
+    /// Whether a pair belongs to the struct: its module, or one of its fields.
+    is_claimed: bool,
+    /// Whether the target is a struct with a flattened field.
+    is_flattened: bool,
+    /// The keys that were read as strings, and the type of the first.
+    text_keys: Vec<Position<'de>>,
+    key_type: Option<Discriminant<Head<'de>>>,
+    may_collide: bool,
+}
+
+/// The progress through [`Pairs::first`].
+#[derive(Clone, Copy, PartialEq)]
+enum Step {
+    Key,
+    Value,
+    Done,
+}
+
+impl<'s, 'de> Pairs<'s, 'de> {
+    pub(super) fn new(
+        deserializer: &'s mut Deserializer<'de>,
+        source: Source<'de>,
+        target: Target,
+    ) -> Self {
+        Self {
+            deserializer,
+            target,
+            key: Position::Encoded(&[]),
+            seen: None,
+            is_flag: false,
+            first: None,
+            step: Step::Done,
+            is_empty: source.remaining == 0,
+            has_few_keys: source.remaining <= FIELDS_MAX,
+            is_claimed: false,
+            is_flattened: false,
+            text_keys: Vec::new(),
+            key_type: None,
+            may_collide: false,
+            source,
+        }
+    }
+
+    /// Reads the pair with this key first, so that serde need not buffer those before it.
+    pub(super) fn start_with(&mut self, name: &str) -> Result<(), Error> {
+        let mut input = self.deserializer.input.clone();
+        for _ in 0..self.source.remaining {
+            if self.source.kind != Kind::Map {
+                if !matches!(input.peek()?, Head::Tuple(2)) {
+                    input.skip()?;
+                    continue;
+                }
+                input.head()?;
+            }
+            let key = input.position();
+            input.skip()?;
+            if input.name_at(key).is_some_and(|key| key == name) {
+                (self.first, self.step) = (Some((key, input.position())), Step::Key);
+                self.is_claimed = true;
+                break;
+            }
+            input.skip()?;
+        }
+        Ok(())
+    }
+
+    /// Reads the pairs that the visitor has left, and checks that it has discarded nothing that
+    /// matters.
+    pub(super) fn finish(mut self) -> Result<(), Error> {
+        while de::MapAccess::next_entry::<IgnoredAny, IgnoredAny>(&mut self)?.is_some() {}
+        if self.may_collide
+            && let Some(key) = collision(&self.deserializer.input, self.text_keys.into_iter())
+        {
+            return Err(Error::shape("two keys are read as the same string").in_key(key));
+        }
+        match self.target {
+            _ if self.is_claimed || self.is_empty => {}
+            Target::Struct { name: "", .. } => return Err(no_fields("the variant")),
+            Target::Struct { name, .. } => return Err(no_fields(name)),
+            Target::Unnamed if self.is_flattened => self.deserializer.buffers.set_unclaimed(),
+            Target::Unnamed => {}
+        }
+        Ok(())
+    }
+
+    /// Checks `__struct__` if that is the next key, and skips it unless the struct declares it.
+    fn skip_struct(&mut self, name: &str, declares_name: bool) -> Result<bool, Error> {
+        let input = &mut self.deserializer.input;
+        let start = declares_name.then(|| input.clone());
+        input.skip()?;
+        match input.peek()? {
+            Head::Atom(found) if found == name => self.is_claimed = true,
+            head if name.starts_with("Elixir.") => {
+                return Err(unexpected(&head, &&*format!("the atom {name}")).in_key(STRUCT));
+            }
+            Head::Atom(found) => self.is_claimed = self.is_claimed || is_named_after(name, &found),
+            _ => {}
+        }
+        match start {
+            Some(start) => *input = start,
+            None => input.skip()?,
+        }
+        Ok(!declares_name)
+    }
+
+    /// Skips the next pair if it is a `nil` that stands for an absent field.
+    fn skip_absent(&mut self, name: &'static str) -> Result<bool, Error> {
+        let fallbacks = &self.deserializer.fallbacks;
+        if fallbacks.is_empty() || !fallbacks.contains(&(name, self.deserializer.key_at(self.key)))
+        {
+            return Ok(false);
+        }
+        let mut lookahead = self.deserializer.input.clone();
+        lookahead.skip()?;
+        let is_nil = matches!(lookahead.head()?, Head::Atom(value) if value == "nil");
+        if is_nil {
+            self.deserializer.input = lookahead;
+        }
+        Ok(is_nil)
+    }
+
+    /// Moves to the next key that the visitor must see, and returns its head.
+    fn advance(&mut self) -> Result<Option<Head<'de>>, Error> {
+        loop {
+            let input = &mut self.deserializer.input;
+            match self.source.next(input)? {
+                None => return Ok(None),
+                Some(Item::Term) => {}
+                Some(Item::Byte(_)) => return Err(Error::shape(PAIR)),
+            }
+            let is_list = self.source.kind != Kind::Map;
+            if is_list {
+                self.is_flag = matches!(input.peek()?, Head::Atom(_));
+                if !self.is_flag && !matches!(input.head()?, Head::Tuple(2)) {
+                    return Err(Error::shape(PAIR));
+                }
+            }
+            self.key = input.position();
+            let key = input.peek()?;
+            // The first of duplicate keys wins, as in `Keyword.get/2`.
+            let is_repeated = match &key {
+                Head::Atom(key) if is_list => {
+                    !self.seen.get_or_insert_default().insert(key.clone())
+                }
+                _ => false,
+            };
+            if is_repeated
+                || self
+                    .first
+                    .is_some_and(|(first, _)| first.address() == self.key.address())
+            {
+                input.skip()?;
+                if !self.is_flag {
+                    input.skip()?;
+                }
+                continue;
+            }
+            let Target::Struct { name, fields } = self.target else {
+                return Ok(Some(key));
+            };
+            self.is_claimed = self.is_claimed
+                || match &key {
+                    Head::Atom(key) => fields.contains(&&**key),
+                    Head::Binary(key) => fields.iter().any(|field| field.as_bytes() == *key),
+                    _ => false,
+                };
+            let is_skipped = match &key {
+                _ if self.is_flag => false,
+                Head::Atom(key) if key == STRUCT => {
+                    self.skip_struct(name, fields.contains(&STRUCT))?
+                }
+                _ => self.skip_absent(name)?,
+            };
+            if !is_skipped {
+                return Ok(Some(key));
+            }
+        }
+    }
+
+    /// Reads a term that is not next in the input.
+    fn aside<T>(
+        &mut self,
+        position: Position<'de>,
+        read: impl FnOnce(&mut Deserializer<'de>) -> T,
+    ) -> T {
+        let input = self.deserializer.input.at(position);
+        let rest = std::mem::replace(&mut self.deserializer.input, input);
+        let value = read(self.deserializer);
+        self.deserializer.input = rest;
+        value
+    }
+
+    fn value<T>(
+        &mut self,
+        read: impl FnOnce(&mut Deserializer<'de>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let position = match self.first {
+            Some((_, value)) if self.step == Step::Value => value,
+            _ if self.is_flag => Position::Encoded(TRUE),
+            _ => self.deserializer.input.position(),
+        };
+        let filled = self.deserializer.buffers.filled();
+        self.deserializer.buffers.key = self.has_few_keys.then_some(self.key);
+        let value = if self.is_flag || std::mem::replace(&mut self.step, Step::Done) == Step::Value
+        {
+            self.aside(position, read)
+        } else {
+            read(self.deserializer)
+        };
+        self.deserializer.buffers.key = None;
+        self.is_claimed |= self.is_flattened && self.deserializer.buffers.filled() == filled;
+        value.map_err(|error| {
+            let key = self.deserializer.key_at(self.key);
+            match (self.target, self.deserializer.input.head_at(position)) {
+                (Target::Struct { name, fields }, Some(Head::Atom(value)))
+                    if value == "nil"
+                        && (fields.contains(&STRUCT) || name.starts_with("Elixir.")) =>
+                {
+                    error.with_fallback((name, key.clone())).in_key(key)
+                }
+                _ => error.in_key(key),
+            }
+        })
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Error> {
+        if let (Step::Key, Some((key, _))) = (self.step, self.first) {
+            (self.key, self.step) = (key, Step::Value);
+            return self.aside(key, |deserializer| seed.deserialize(deserializer).map(Some));
+        }
+        let Some(head) = self.advance()? else {
+            return Ok(None);
+        };
+        if let Target::Struct { .. } = self.target {
+            return seed.deserialize(&mut *self.deserializer).map(Some);
+        }
+        self.deserializer.is_key = !matches!(head, Head::Tuple(_) | Head::List(_) | Head::Map(_));
+        self.deserializer.key_use = KeyUse::Term;
+        let key = seed.deserialize(&mut *self.deserializer);
+        self.deserializer.is_key = false;
+        let key_use = match head {
+            Head::Tuple(_) => KeyUse::Term,
+            _ => self.deserializer.key_use,
+        };
+        if key_use != KeyUse::Term {
+            self.is_flattened |= key_use == KeyUse::Identifier;
+            self.text_keys.push(self.key);
+            // Keys of one type differ, unless they are lists or come from one.
+            self.may_collide |= *self.key_type.get_or_insert(discriminant(&head))
+                != discriminant(&head)
+                || matches!(head, Head::List(_))
+                || self.source.kind != Kind::Map;
+        }
+        key.map(Some)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        self.value(|deserializer| seed.deserialize(deserializer))
+    }
+
+    fn next_value<T: Deserialize<'de>>(&mut self) -> Result<T, Error> {
+        self.value(Deserializer::value)
+    }
+
+    fn next_entry<K: Deserialize<'de>, T: Deserialize<'de>>(
+        &mut self,
+    ) -> Result<Option<(K, T)>, Error> {
+        match self.next_key()? {
+            Some(key) => Ok(Some((key, self.next_value()?))),
+            None => Ok(None),
+        }
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.source.remaining)
+    }
+}
+
+/// Returns a string that two of these keys are read as.
+pub(super) fn collision<'de>(
+    input: &Input<'de>,
+    keys: impl Iterator<Item = Position<'de>>,
+) -> Option<String> {
+    let _guard = Guard::suspend();
+    let text = |key| match input.head_at(key)? {
+        Head::String(_) | Head::List(_) | Head::Nil => {
+            String::deserialize(&mut Deserializer::with(input.at(key)))
+                .ok()
+                .map(Cow::Owned)
+        }
+        _ => input.name_at(key),
+    };
+    let mut seen = HashSet::new();
+    keys.filter_map(text)
+        .find_map(|key| seen.replace(key))
+        .map(Cow::into_owned)
+}
+
+/// The error for a map or a proplist that has none of a type's fields.
+pub(super) fn no_fields(name: &str) -> Error {
+    Error::shape(format!(
+        "expected the fields of {name}, found only other keys"
+    ))
+}

@@ -1,0 +1,503 @@
+//! `flatten`, `tag`, `content` and `untagged` never change what a type reads, and what Rust writes
+//! comes back from behind them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::CString;
+use std::fmt::Debug;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tiebeam_wire::elixir::Date;
+use tiebeam_wire::value::gleam::Gleam;
+use tiebeam_wire::value::records::Records;
+use tiebeam_wire::value::{from_bytes, from_term, to_term, to_vec};
+use tiebeam_wire::{Atom, Binary, Pid, Term};
+use uuid::Uuid;
+
+trait Data: Serialize + DeserializeOwned + PartialEq + Debug + Clone {}
+impl<T: Serialize + DeserializeOwned + PartialEq + Debug + Clone> Data for T {}
+
+macro_rules! data {
+    ($($item:item)*) => { $(#[derive(Serialize, Deserialize, PartialEq, Debug, Clone)] $item)* };
+}
+
+data! {
+    struct Field<T> { v: T }
+    struct Flat<T> { #[serde(flatten)] inner: T }
+    #[serde(tag = "t", rename_all = "snake_case")]
+    enum Internal<T> { A { v: T } }
+    #[serde(tag = "t", content = "v", rename_all = "snake_case")]
+    enum Adjacent<T> { A(T) }
+    #[serde(untagged)]
+    enum Either<L, R> { Left(L), Right(R) }
+
+    #[serde(rename = "user")]
+    struct User { name: String, email: String }
+    struct Profile { bio: Option<String>, age: Option<u8> }
+    #[serde(rename = "Elixir.Post")]
+    struct Post { name: String, #[serde(default, skip_serializing_if = "Vec::is_empty")] tags: Vec<u8> }
+    #[serde(rename_all = "snake_case")]
+    enum Shape {
+        Null,
+        Dot,
+        Circle(u8),
+        Many(Vec<u8>),
+        Line(u8, u8),
+        Rect { bio: u8, age: u8 },
+        Search { filter: Option<BTreeMap<String, String>> },
+    }
+    struct Ping;
+    struct Rgb(u8, u8, u8);
+}
+
+/// Terms as programs send them.
+const LEAVES: &[&str] = &[
+    "0",
+    "1",
+    "97",
+    "-1",
+    "300",
+    "16777217",
+    "9007199254740993",
+    "18446744073709551616",
+    "1.5",
+    "1.0e300",
+    "nil",
+    "undefined",
+    "null",
+    "true",
+    "ok",
+    "error",
+    "dot",
+    "a",
+    "'Ping'",
+    "<<>>",
+    "<<\"a\">>",
+    "<<\"red\">>",
+    "<<\"dot\">>",
+    "<<\"ok\">>",
+    "<<\"null\">>",
+    "<<\"abcd\">>",
+    "<<255, 0, 1, 2>>",
+    "<<10, 0, 0, 1>>",
+    "<<0:128>>",
+    "<<\"sixteen letters!\">>",
+    "<<\"10.0.0.1\">>",
+    "\"10.0.0.1\"",
+    "<<\"2001:db8::1:2:33\">>",
+    "<<\"10.0.0.1:80\">>",
+    "<<\"550e8400-e29b-41d4-a716-446655440000\">>",
+    "[]",
+    "\"abc\"",
+    "[1, 2, 3]",
+    "[a, b]",
+    "[<<\"a\">>, <<\"b\">>]",
+    "[<<\"a\">> | <<\"b\">>]",
+    "[{bio, <<\"a\">>}, {age, 1}]",
+    "[{other, 1}]",
+    "{}",
+    "{1, 2}",
+    "{1, 2, 3}",
+    "{10, 0, 0, 1}",
+    "{0, 0, 0, 0, 0, 0, 0, 1}",
+    "{{10, 0, 0, 1}, 80}",
+    "{'V4', {10, 0, 0, 1}}",
+    "{ok, 1}",
+    "{ok, 1, 2}",
+    "{ok, nil}",
+    "{error, <<\"denied\">>}",
+    "{user, <<\"a\">>, <<\"b\">>}",
+    "{dot}",
+    "{circle, 1}",
+    "{many, 1, 2}",
+    "{many, [1]}",
+    "{line, 1, 2}",
+    "{line, {1, 2}}",
+    "{rect, 1, 2}",
+    "{rect, #{bio => 1, age => 2}}",
+    "{search, #{}}",
+    "{search, nil}",
+    "{search, #{<<\"a\">> => <<\"1\">>}}",
+    "#{}",
+    "#{circle => 1}",
+    "#{0 => a, 1 => b}",
+    "#{a => 1, <<\"a\">> => 2}",
+    "#{undefined => 1}",
+    "#{name => a, email => <<\"b\">>}",
+    "#{bio => null, age => nil}",
+    "#{secs => 1, nanos => 2}",
+    "#{'__struct__' => 'Elixir.Ecto.Association.NotLoaded', '__field__' => profile}",
+    "#{'__struct__' => 'Elixir.MapSet', map => #{1 => []}}",
+    "#{'__struct__' => 'Elixir.Date', calendar => 'Elixir.Calendar.ISO', year => 2024, month => 2, day => 9}",
+    "#Pid<a@h, 1, 2, 3>",
+];
+
+/// Calls a generic function for each of the types that programs declare.
+macro_rules! for_each_type {
+    ($check:ident, $term:expr) => {
+        for_each_type!($check, $term;
+            u8, i64, u128, f32, f64, bool, char, (), String, Option<String>, Option<Term>, Atom,
+            Binary, CString, Pid, Term, Vec<u8>, Vec<u32>, Vec<String>, Vec<Option<Term>>,
+            BTreeSet<u8>, [u8; 4], (u8, u8), (Atom, String), Rgb, Ping, User, Profile, Shape,
+            Vec<Shape>, Result<u8, String>, Result<(), ()>, Result<(u8, u8), Term>,
+            BTreeMap<String, Term>, BTreeMap<Atom, Option<Shape>>, IpAddr, Ipv4Addr, Ipv6Addr,
+            SocketAddr, Uuid, Date, Duration, serde_json::Value)
+    };
+    ($check:ident, $term:expr; $($type:ty),*) => { [$($check::<$type>($term)),*].concat() };
+}
+
+fn term(text: &str) -> Term {
+    Term::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"))
+}
+
+/// Reads a value from a term and from its bytes, which must agree.
+fn read<T: Data>(term: &Term) -> Result<T, String> {
+    let value = from_term::<T>(term).map_err(|error| error.to_string());
+    let encoded = from_bytes::<T>(&to_vec(term).unwrap());
+    assert_eq!(encoded.as_ref().ok(), value.as_ref().ok(), "{term}");
+    value
+}
+
+/// Reads a term behind each attribute. `None` means that a catch-all took it.
+fn behind_attributes<T: Data>(value: &Term) -> [(&'static str, Result<Option<T>, String>); 6] {
+    let map = term(&format!("#{{v => {value}, t => a}}"));
+    let left = |either| match either {
+        Either::Left(value) => Some(value),
+        Either::<T, Term>::Right(term) => {
+            assert_eq!(term, *value);
+            None
+        }
+    };
+    type Nested<T> = Internal<Vec<Either<Adjacent<T>, ()>>>;
+    let nested = read(&term(&format!("#{{t => a, v => [{map}]}}")));
+    let nested = nested.map(|Nested::A { mut v }| match v.remove(0) {
+        Either::Left(Adjacent::A(value)) => Some(value),
+        Either::Right(()) => None,
+    });
+    let flat = |flat: Flat<Option<Field<T>>>| flat.inner.map(|field| field.v);
+    [
+        (
+            "flatten",
+            read(&map).map(|flat: Flat<Field<T>>| Some(flat.inner.v)),
+        ),
+        ("flattened Option", read(&map).map(flat)),
+        ("tag", read(&map).map(|Internal::A { v }| Some(v))),
+        ("content", read(&map).map(|Adjacent::A(value)| Some(value))),
+        ("untagged", read(value).map(left)),
+        ("nested", nested),
+    ]
+}
+
+/// Describes each attribute that changes the result, other than by recommending `unbuffered`.
+fn changes<T: Data>(value: &Term) -> Vec<String> {
+    let plain = read::<T>(value).ok();
+    let is_right = |result: &Result<Option<T>, String>| match result {
+        Ok(read) => *read == plain,
+        Err(error) => plain.is_none() || error.contains("value::unbuffered"),
+    };
+    let name = std::any::type_name::<T>();
+    let results = behind_attributes::<T>(value).into_iter();
+    results
+        .filter(|(_, result)| !is_right(result))
+        .map(|(mode, result)| format!("{value} as {name} behind {mode}: {result:?}, not {plain:?}"))
+        .collect()
+}
+
+/// Like [`changes`], for what Rust writes of the value that it has read.
+fn changes_on_return<T: Data>(value: &Term) -> Vec<String> {
+    let Ok(value) = read::<T>(value) else {
+        return Vec::new();
+    };
+    let written = to_term(&value).unwrap();
+    assert_eq!(read(&written), Ok(value), "{written}");
+    [
+        changes::<T>(&written),
+        changes::<T>(&to_term(&Records(read::<T>(&written).unwrap())).unwrap()),
+    ]
+    .concat()
+}
+
+#[test]
+fn attributes_keep_the_meaning_of_everyday_terms() {
+    let changes = LEAVES
+        .iter()
+        .flat_map(|text| for_each_type!(changes, &term(text)));
+    assert_eq!(changes.collect::<Vec<_>>().join("\n"), "");
+}
+
+fn any_term() -> impl Strategy<Value = String> {
+    let leaf = prop::sample::select(LEAVES).prop_map(str::to_owned);
+    leaf.prop_recursive(2, 6, 3, |inner| {
+        let forms = [
+            "[$1]",
+            "[$1, $2]",
+            "{$1, $2}",
+            "{ok, $1}",
+            "{error, $1}",
+            "{circle, $1}",
+            "{many, $1}",
+            "{search, $1}",
+            "{rect, $1}",
+            "{line, $1, $2}",
+            "#{bio => $1, age => $2}",
+            "#{name => $1, <<\"email\">> => $2}",
+            "[{age, $1}, {bio, $2}]",
+        ];
+        (prop::sample::select(forms.to_vec()), inner.clone(), inner)
+            .prop_map(|(form, first, second)| form.replace("$1", &first).replace("$2", &second))
+    })
+}
+
+/// `PROPTEST_RNG_SEED` and `PROPTEST_CASES` explore further.
+fn config() -> ProptestConfig {
+    let mut config = ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    };
+    if config.rng_seed == RngSeed::Random {
+        (config.rng_seed, config.cases) = (RngSeed::Fixed(1), 24);
+    }
+    config
+}
+
+proptest! {
+    #![proptest_config(config())]
+
+    #[test]
+    fn attributes_keep_the_meaning_of_random_terms(text in any_term()) {
+        let changes = for_each_type!(changes, &term(&text));
+        prop_assert!(changes.is_empty(), "seed {:?}:\n{}", config().rng_seed, changes.join("\n"));
+    }
+
+    #[test]
+    fn written_values_return_from_behind_attributes(text in any_term()) {
+        let changes = for_each_type!(changes_on_return, &term(&text));
+        prop_assert!(changes.is_empty(), "seed {:?}:\n{}", config().rng_seed, changes.join("\n"));
+    }
+}
+
+/// Checks that a term is read as this value, plainly and behind every attribute.
+#[track_caller]
+fn always<T: Data>(text: &str, expected: T) {
+    assert_eq!(read(&term(text)).as_ref(), Ok(&expected));
+    for (mode, result) in behind_attributes::<T>(&term(text)) {
+        assert_eq!(result, Ok(Some(expected.clone())), "{text} behind {mode}");
+    }
+}
+
+#[track_caller]
+fn never<T: Data>(text: &str) {
+    read::<T>(&term(text)).unwrap_err();
+    assert_eq!(changes::<T>(&term(text)), [""; 0]);
+}
+
+#[test]
+fn untagged_variant_does_not_take_the_form_of_another() {
+    let denied = term("{error, <<\"denied\">>}");
+    type Failed = (Atom, String);
+    for error in [
+        read::<Either<User, Failed>>(&denied).unwrap_err(),
+        read::<Either<Vec<String>, Failed>>(&denied).unwrap_err(),
+        read::<Either<CString, String>>(&term("a")).unwrap_err(),
+        read::<Either<f32, f64>>(&term("1.0e300")).unwrap_err(),
+    ] {
+        assert!(error.contains("value::unbuffered"), "{error}");
+    }
+    let failed = (Atom::of("error"), "denied".to_owned());
+    assert_eq!(read(&denied), Ok(Either::<_, User>::Left(failed.clone())));
+    assert_eq!(read(&denied), Ok(Either::<Vec<u8>, _>::Right(failed)));
+    let result = Err::<u8, _>("denied".to_owned());
+    assert_eq!(read(&denied), Ok(Either::<User, _>::Right(result)));
+}
+
+#[test]
+fn closest_variant_takes_a_list() {
+    type Names = Either<String, Either<Vec<u32>, Term>>;
+    let many = Either::<String, _>::Right(vec!["a".to_owned(), "b".to_owned()]);
+    always("[<<\"a\">>, <<\"b\">>]", many);
+    always("[]", Either::<String, Vec<String>>::Right(vec![]));
+    always("[<<\"a\">>]", Names::Left("a".into()));
+    always("[a]", Names::Right(Either::Right(term("[a]"))));
+
+    let user = User {
+        name: "a".into(),
+        email: "b".into(),
+    };
+    let users = vec![Either::Right(vec![user.clone(); 2]), Either::Left(user)];
+    always(&to_term(&users).unwrap().to_string(), users);
+}
+
+#[test]
+fn recursive_untagged_enum_reads_any_document() {
+    data! {
+        #[serde(untagged)]
+        enum Json { Null, Integer(i64), Float(f64), Text(String), List(Vec<Json>), Map(BTreeMap<String, Json>) }
+    }
+    let text = r#"[#{<<"a">> => 9007199254740993, <<"b">> => [[], nil, 1.0e300, <<"c">>]}, #{}]"#;
+    let document: Json = read(&term(text)).unwrap();
+    assert_eq!(to_term(&document), Ok(term(text)));
+    always(text, document);
+}
+
+#[test]
+fn catch_all_does_not_hide_a_default() {
+    let post = Post {
+        name: "a".into(),
+        tags: vec![],
+    };
+    assert_eq!(changes::<Post>(&to_term(&post).unwrap()), [""; 0]);
+}
+
+#[test]
+fn absent_values_are_not_text() {
+    for absent in ["nil", "undefined", "null"] {
+        always(absent, None::<String>);
+        always(absent, serde_json::Value::Null);
+        always(absent, term(absent));
+        never::<String>(absent);
+    }
+    let mixed = (
+        None::<Shape>,
+        Shape::Null,
+        (),
+        term("undefined"),
+        Atom::of("null"),
+        term("nil"),
+    );
+    always("{null, null, undefined, undefined, null, nil}", mixed);
+}
+
+#[test]
+fn reading_that_discards_everything_fails() {
+    for foreign in [
+        "#{'__struct__' => 'Elixir.NotLoaded'}",
+        "#{id => 1}",
+        "[{id, 1}]",
+    ] {
+        never::<Profile>(foreign);
+        never::<Flat<Profile>>(foreign);
+    }
+    always(
+        "#{}",
+        Profile {
+            bio: None,
+            age: None,
+        },
+    );
+    always(
+        "#{id => 1, age => nil}",
+        Profile {
+            bio: None,
+            age: None,
+        },
+    );
+    let filter = Some([("a".to_owned(), "1".to_owned())].into());
+    always(
+        "{search, #{<<\"a\">> => <<\"1\">>}}",
+        Shape::Search { filter },
+    );
+
+    for colliding in ["#{a => 1, <<\"a\">> => 2}", "[{\"a\", 1}, {<<\"a\">>, 2}]"] {
+        never::<BTreeMap<String, u8>>(colliding);
+        never::<Flat<BTreeMap<String, u8>>>(colliding);
+    }
+}
+
+#[test]
+fn addresses_and_uuids_read_text_bytes_and_tuples() {
+    let v4 = Ipv4Addr::new(10, 0, 0, 1);
+    for text in [
+        "<<\"10.0.0.1\">>",
+        "\"10.0.0.1\"",
+        "<<10, 0, 0, 1>>",
+        "{10, 0, 0, 1}",
+    ] {
+        always(text, v4);
+        always(text, IpAddr::V4(v4));
+    }
+    let v6: Ipv6Addr = "2001:db8::1:2:33".parse().unwrap();
+    for text in [
+        "<<\"2001:db8::1:2:33\">>",
+        "{8193, 3512, 0, 0, 0, 1, 2, 51}",
+    ] {
+        always(text, v6);
+        always(text, IpAddr::V6(v6));
+    }
+    for text in [
+        "<<\"10.0.0.1:80\">>",
+        "{{10, 0, 0, 1}, 80}",
+        "{'V4', {{10, 0, 0, 1}, 80}}",
+    ] {
+        always(text, SocketAddr::from((v4, 80)));
+    }
+    // The bytes of the first two are UTF-8.
+    let uuids = [
+        "1b6f2c41-7d09-4ec3-a912-5e3a60770b24".parse().unwrap(),
+        Uuid::nil(),
+        Uuid::max(),
+    ];
+    for uuid in uuids {
+        always(&format!("<<\"{uuid}\">>"), uuid);
+        always(&to_term(&uuid).unwrap().to_string(), uuid);
+        always(&to_term(uuid.as_bytes()).unwrap().to_string(), uuid);
+    }
+    never::<IpAddr>("<<\"host\">>");
+    never::<Uuid>("<<\"sixteen letters!\">>");
+    never::<Rgb>("<<\"red\">>");
+}
+
+#[test]
+fn control_characters_are_not_text() {
+    for list in ["[1, 2, 3]", "[7, 8]", "[97, 0]", "[[200, 130]]"] {
+        never::<String>(list);
+    }
+    always("[10]", "\n".to_owned());
+    always("[27, \"[0m\", <<1>>]", "\x1b[0m\x01".to_owned());
+}
+
+#[test]
+fn large_buffers_are_read_in_few_passes() {
+    let item = |index: u32| match index % 3 {
+        0 => Either::Left(Internal::A {
+            v: Ok::<_, Atom>(vec![Shape::Line(1, 2), Shape::Dot]),
+        }),
+        1 => Either::Left(Internal::A {
+            v: Err(Atom::new(&format!("e{index}")).unwrap()),
+        }),
+        _ => Either::Right(Term::tuple([Term::atom("other"), index.into()])),
+    };
+    let items = (0..1_500).map(|index| (format!("k{index}"), item(index)));
+    let value = Flat {
+        inner: items.collect::<BTreeMap<_, _>>(),
+    };
+    assert_eq!(from_term(&to_term(&value).unwrap()), Ok(value));
+}
+
+#[test]
+fn gleam_conventions_are_opt_in() {
+    data! {
+        #[serde(rename = "account")]
+        struct Account { name: Option<String>, saved: Result<(), Option<Shape>> }
+    }
+    let search = Shape::Search {
+        filter: Some(BTreeMap::new()),
+    };
+    for (text, name, saved) in [
+        ("{account, none, {ok, nil}}", None, Ok(())),
+        (
+            "{account, {some, <<\"none\">>}, {error, {some, {search, {some, #{}}}}}}",
+            Some("none".into()),
+            Err(Some(search)),
+        ),
+    ] {
+        let account = Gleam(Account { name, saved });
+        assert_eq!(to_term(&account), Ok(term(text)));
+        always(text, account);
+    }
+    never::<Gleam<Option<u8>>>("1");
+    always("none", Some("none".to_owned()));
+}
