@@ -15,6 +15,11 @@ defmodule Integration.RustServerTest do
     end
   end
 
+  # The reply that `:sys` expects depends on the release that runs this test.
+  test ":sys.get_state/1 returns the state", %{u: u} do
+    assert :sys.get_state({:stream, u.node}, 60_000) == :undefined
+  end
+
   test "a server detects a caller's timeout", %{u: u} do
     parent = self()
 

@@ -5,7 +5,7 @@ pub(crate) mod supervisor;
 mod worker_pool;
 
 pub use crate::node::error::{CallError, SendError, SpawnError};
-pub use crate::node::gen_server::{Answer, Flow, GenServer};
+pub use crate::node::gen_server::{Answer, CallbackError, Flow, GenServer};
 pub use crate::node::process::{
     Call, Destination, Process, ReceiveError, ReplyTo, Sender, Signal, Target, ThreadProcess,
     TimedOut, Timer,

@@ -91,8 +91,9 @@ mod vectors;
 pub mod prelude {
     #[doc(no_inline)]
     pub use crate::{
-        Answer, Atom, Call, CallError, ChildSpec, ClusterConfig, ClusterHandle, Config, Cookie,
-        Flow, GenServer, Node, Pid, Process, ReplyTo, Signal, Supervisor, Term, from_term, to_term,
+        Answer, Atom, Call, CallError, CallbackError, ChildSpec, ClusterConfig, ClusterHandle,
+        Config, Cookie, Flow, GenServer, Node, Pid, Process, ReplyTo, Signal, Supervisor, Term,
+        from_term, to_term,
     };
 }
 
@@ -110,11 +111,11 @@ pub use tiebeam_wire as wire;
 #[doc(hidden, no_inline)]
 pub use self::{
     actor::{
-        ActorRef, Answer, Balance, BatchReport, Call, CallError, ChildCounts, ChildError, ChildId,
-        ChildInfo, ChildKind, ChildSpec, ChildStatus, Destination, Flow, GenServer, PoolError,
-        PoolSettings, Process, ReceiveError, ReplyTo, Restart, SendError, Sender, Shutdown, Signal,
-        SpawnError, Strategy, Supervisor, SupervisorRef, Target, ThreadProcess, TimedOut, Timer,
-        WorkerPool,
+        ActorRef, Answer, Balance, BatchReport, Call, CallError, CallbackError, ChildCounts,
+        ChildError, ChildId, ChildInfo, ChildKind, ChildSpec, ChildStatus, Destination, Flow,
+        GenServer, PoolError, PoolSettings, Process, ReceiveError, ReplyTo, Restart, SendError,
+        Sender, Shutdown, Signal, SpawnError, Strategy, Supervisor, SupervisorRef, Target,
+        ThreadProcess, TimedOut, Timer, WorkerPool,
     },
     delivery::{Delivery, Handled, Inbox, Outbox, OutboxError, Receipt},
     leadership::{

@@ -33,6 +33,7 @@ const VOTERS: usize = 5;
 #[derive(Debug)]
 pub struct TestCluster {
     handles: Vec<ClusterHandle>,
+    configs: Vec<(Config, ClusterConfig)>,
     links: Vec<Link>,
     cookie: Cookie,
 }
@@ -70,7 +71,7 @@ impl TestCluster {
         defaults.timing.greet_first = core_duration(Duration::from_millis(50));
         defaults.timing.greet_max = core_duration(Duration::from_millis(400));
 
-        let mut nodes = Vec::new();
+        let (mut nodes, mut configs) = (Vec::new(), Vec::new());
         for (index, name) in names.iter().enumerate() {
             let mut config = node_config(name, &cookie);
             for link in links.iter().filter(|link| link.from == index) {
@@ -78,14 +79,15 @@ impl TestCluster {
                     .addresses
                     .insert(names[link.to].clone(), link.address);
             }
+            configs.push((config.clone(), configure(index, defaults.clone())));
             nodes.push(Node::start(config).await.expect("failed to start a node"));
         }
         for link in &mut links {
             link.open(&nodes[link.to]);
         }
         let mut handles = Vec::new();
-        for (index, node) in nodes.iter().enumerate() {
-            let joined = node.cluster(configure(index, defaults.clone())).await;
+        for (node, (_, config)) in nodes.iter().zip(&configs) {
+            let joined = node.cluster(config.clone()).await;
             handles.push(joined.expect("failed to start a cluster member"));
         }
         for handle in &handles {
@@ -96,6 +98,7 @@ impl TestCluster {
         }
         Self {
             handles,
+            configs,
             links,
             cookie,
         }
@@ -158,12 +161,7 @@ impl TestCluster {
             link.is_cut.send_replace(false);
         }
         for link in &self.links {
-            let (from, to) = (link.from, link.to);
-            let is_healed = async || {
-                !(self.sees(from, from) && self.sees(to, to))
-                    || self.is_connected(link) && self.sees(from, to)
-            };
-            eventually("the sides reconnect", is_healed).await;
+            eventually("the sides reconnect", async || self.is_healed(link)).await;
         }
     }
 
@@ -176,6 +174,33 @@ impl TestCluster {
     /// Stops a node without a handoff. Its peers see a crash.
     pub async fn kill_node(&self, index: usize) {
         self.node(index).stop().await;
+    }
+
+    /// Starts a node again with its name and configuration, after killing it if it is running. Only
+    /// what it stored in a `data_dir` survives, and its earlier handles stay
+    /// stopped. Returns once it and the running members that it can reach see each other as alive.
+    pub async fn restart_node(&mut self, index: usize) {
+        self.kill_node(index).await;
+        let (config, cluster) = self.configs[index].clone();
+        let node = Node::start(config).await.expect("failed to start a node");
+        for link in self.links.iter_mut().filter(|link| link.to == index) {
+            eventually("the node's ports are free", async || link.rebind()).await;
+            link.open(&node);
+        }
+        let joined = node.cluster(cluster).await;
+        self.handles[index] = joined.expect("failed to start a cluster member");
+        for link in &self.links {
+            if (link.from == index || link.to == index) && !*link.is_cut.borrow() {
+                eventually("the node rejoins", async || self.is_healed(link)).await;
+            }
+        }
+    }
+
+    /// Whether the nodes of a link are in contact, unless one of them has stopped.
+    fn is_healed(&self, link: &Link) -> bool {
+        let (from, to) = (link.from, link.to);
+        !(self.sees(from, from) && self.sees(to, to))
+            || self.is_connected(link) && self.sees(from, to)
     }
 
     fn is_connected(&self, link: &Link) -> bool {

@@ -202,7 +202,11 @@ impl Supervisor {
         let pid = node.run(process, |process| {
             self.clone().run_lifecycle(process, startup)
         });
-        started.wait().await?;
+        if let Err(error) = started.wait().await {
+            // The caller may start another supervisor under the same name at once.
+            node.wait_for_exit(&pid).await;
+            return Err(error);
+        }
         Ok(SupervisorRef::new(node.clone(), pid, self.name.clone()))
     }
 

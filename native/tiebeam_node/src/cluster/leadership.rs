@@ -176,9 +176,18 @@ pub(super) fn granted(reply: tiebeam_core::Answer) -> Result<Answer, LeadershipE
 
 /// A fencing token for a lock, a name or leadership. Each successive holder gets a higher token. A
 /// protected resource should reject requests whose token is lower than the highest it has seen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
+#[serde(transparent)]
 #[doc(alias = "FencingToken")]
 pub struct Token(pub u64);
+
+impl From<Token> for u64 {
+    fn from(token: Token) -> Self {
+        token.0
+    }
+}
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -93,6 +93,10 @@ pub enum CallError {
     /// The server's node is [draining](crate::Node::drain). The request was not handled.
     #[error("the server's node is shutting down; retry on another node")]
     Draining,
+    /// The server dropped its [`ReplyTo`](crate::ReplyTo) without a reply. The request may have been
+    /// handled.
+    #[error("the server dropped the call without a reply")]
+    NoReply,
 }
 
 impl fmt::Debug for CallError {
@@ -101,6 +105,7 @@ impl fmt::Debug for CallError {
             Self::NoProcess => f.write_str("NoProcess"),
             Self::CallingSelf => f.write_str("CallingSelf"),
             Self::Draining => f.write_str("Draining"),
+            Self::NoReply => f.write_str("NoReply"),
             Self::NodeDown(node) => write!(f, "NodeDown({node:?})"),
             Self::Timeout(timeout) => write!(f, "Timeout({timeout:?})"),
             Self::Connect(error) => write!(f, "Connect({error:?})"),
@@ -216,6 +221,7 @@ impl Failure for CallError {
             | Self::Reply { .. }
             | Self::BadRequest(_)
             | Self::CallingSelf
+            | Self::NoReply
             | Self::Version { .. } => false,
         }
     }
@@ -227,6 +233,7 @@ impl Failure for CallError {
             | Self::Exit(_)
             | Self::NodeDown(_)
             | Self::Timeout(_)
+            | Self::NoReply
             | Self::Draining => true,
             Self::Send(error) => error.is_outage(),
             // The server replied, or the request was never sent.

@@ -1,15 +1,19 @@
 //! Serde-typed servers, compatible with `GenServer.call`, `cast` and `:sys`.
 
+mod sys;
+
 use std::collections::VecDeque;
+use std::error::Error;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::panicking;
 
 use serde::Serialize;
 use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::oneshot;
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 use crate::node::Node;
 use crate::node::error::SpawnError;
@@ -18,12 +22,49 @@ use crate::node::runtime::may_block;
 use crate::term::message::FromTerm;
 use crate::term::typed;
 use crate::util::panic::{caught, log_panic};
+pub(crate) use sys::{system, system_request};
+
+/// The error of a [`GenServer`]'s `try_` callbacks. `?` converts any error or string to it.
+pub type CallbackError = Box<dyn Error + Send + Sync>;
 
 /// A stateful server, compatible with `GenServer.call`, `cast` and `:sys`.
 ///
 /// An exit signal terminates the server unless [`GenServer::init`] calls [`Process::trap_exit`]. A
 /// panic in a callback terminates it with reason `{panic, Text}`.
 ///
+/// # Errors in callbacks
+/// To use `?` in `init` or a handler, implement its `try_` form instead. An error terminates the
+/// server with reason `{error, Text}`, as an exception does in Elixir. To keep serving, make the
+/// reply a `Result`.
+///
+/// ```
+/// use tiebeam_node::prelude::*;
+///
+/// struct Motd(String);
+///
+/// impl GenServer for Motd {
+///     type Call = ();
+///     type Cast = String;
+///     type Reply = String;
+///
+///     async fn try_init(&mut self, _: &Process) -> Result<(), CallbackError> {
+///         self.0 = std::fs::read_to_string("motd")?;
+///         Ok(())
+///     }
+///
+///     async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<String> {
+///         Answer::Reply(self.0.clone())
+///     }
+///
+///     async fn try_handle_cast(&mut self, text: String, _: &Process) -> Result<Flow, CallbackError> {
+///         std::fs::write("motd", &text)?;
+///         self.0 = text;
+///         Ok(Flow::Continue)
+///     }
+/// }
+/// ```
+///
+/// # Types
 /// See [`guide::messages`](crate::guide::messages) for the mapping between Elixir terms and Rust
 /// types. Use [`Binary`](crate::Binary) for bytes: a `Vec<u8>` becomes a list of integers on the
 /// BEAM, which is slow.
@@ -36,21 +77,27 @@ pub trait GenServer: Send + 'static {
     /// The `call` reply type.
     type Reply: Serialize + Send;
 
-    /// Initializes the server in its process, before it accepts requests. On error the process
-    /// exits, and [`Node::start_server`] returns the error.
+    /// Initializes the server in its process, before it accepts requests. After an error or a
+    /// panic, [`Node::start_server`] returns the reason, and the process and its name are gone.
     fn init(&mut self, process: &Process) -> impl Future<Output = Result<(), Term>> + Send {
-        let _ = process;
-        async { Ok(()) }
+        async move { self.try_init(process).await.map_err(error_reason) }
     }
 
-    /// Handles a call. To reply later, keep a clone of `from` and return [`Answer::Later`]. To
-    /// handle calls concurrently, use [`Process::reply_concurrently`].
+    /// Handles a call. Implement this or [`GenServer::try_handle_call`].
+    ///
+    /// To reply later, keep a clone of `from` and return [`Answer::Later`]. To handle calls
+    /// concurrently, use [`Process::reply_concurrently`].
     fn handle_call(
         &mut self,
         request: Self::Call,
         from: &ReplyTo,
         process: &Process,
-    ) -> impl Future<Output = Answer<Self::Reply>> + Send;
+    ) -> impl Future<Output = Answer<Self::Reply>> + Send {
+        async move {
+            let answer = self.try_handle_call(request, from, process).await;
+            answer.unwrap_or_else(|error| Answer::Stop(error_reason(error)))
+        }
+    }
 
     /// Handles a cast.
     fn handle_cast(
@@ -58,23 +105,63 @@ pub trait GenServer: Send + 'static {
         message: Self::Cast,
         process: &Process,
     ) -> impl Future<Output = Flow> + Send {
-        let _ = (message, process);
-        async { Flow::Continue }
+        async move { flow_of(self.try_handle_cast(message, process).await) }
     }
 
     /// Handles all other signals: plain messages, exit and `DOWN` signals, and casts that fail to
-    /// decode as [`GenServer::Cast`]. The default ignores them, and logs a warning for messages.
+    /// decode as [`GenServer::Cast`]. [`Signal::decode`] reads a message. The default ignores them,
+    /// and logs a warning for messages.
     fn handle_info(
         &mut self,
         signal: Signal,
         process: &Process,
     ) -> impl Future<Output = Flow> + Send {
-        ignore::<Self::Cast>(process.pid(), &signal);
-        async { Flow::Continue }
+        async move { flow_of(self.try_handle_info(signal, process).await) }
     }
 
-    /// Cleans up when the server stops itself, or is stopped by `:sys.terminate`
-    /// (`GenServer.stop`). As in OTP, this is not called when an exit signal kills the server.
+    /// [`GenServer::init`] with `?`. Not called if that is implemented.
+    fn try_init(
+        &mut self,
+        process: &Process,
+    ) -> impl Future<Output = Result<(), CallbackError>> + Send {
+        let _ = process;
+        async { Ok(()) }
+    }
+
+    /// [`GenServer::handle_call`] with `?`. Not called if that is implemented.
+    fn try_handle_call(
+        &mut self,
+        request: Self::Call,
+        from: &ReplyTo,
+        process: &Process,
+    ) -> impl Future<Output = Result<Answer<Self::Reply>, CallbackError>> + Send {
+        let _ = (request, from, process);
+        async { Err("the server implements neither handle_call nor try_handle_call".into()) }
+    }
+
+    /// [`GenServer::handle_cast`] with `?`. Not called if that is implemented.
+    fn try_handle_cast(
+        &mut self,
+        message: Self::Cast,
+        process: &Process,
+    ) -> impl Future<Output = Result<Flow, CallbackError>> + Send {
+        let _ = (message, process);
+        async { Ok(Flow::Continue) }
+    }
+
+    /// [`GenServer::handle_info`] with `?`. Not called if that is implemented.
+    fn try_handle_info(
+        &mut self,
+        signal: Signal,
+        process: &Process,
+    ) -> impl Future<Output = Result<Flow, CallbackError>> + Send {
+        ignore::<Self::Cast>(process.pid(), &signal);
+        async { Ok(Flow::Continue) }
+    }
+
+    /// Cleans up when the server stops itself, when a handler fails or panics, and on
+    /// `GenServer.stop`. After a panic, the state is as the handler left it. As in OTP, this is not
+    /// called when `init` fails, or when an exit signal kills the server.
     fn terminate(&mut self, reason: &Term, process: &Process) -> impl Future<Output = ()> + Send {
         let _ = (reason, process);
         async {}
@@ -90,6 +177,24 @@ pub trait GenServer: Send + 'static {
     fn concurrent_calls(&self) -> usize {
         DEFAULT_CONCURRENCY
     }
+}
+
+/// Logs the error of a callback with its causes, and returns it as an exit reason.
+fn error_reason(error: CallbackError) -> Term {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| Error::source(*cause)) {
+        let cause = cause.to_string();
+        // Many errors already display their cause.
+        if !text.ends_with(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    error!("a server failed: {text}");
+    Term::tuple([Term::atom("error"), Term::from(text)])
+}
+
+fn flow_of(result: Result<Flow, CallbackError>) -> Flow {
+    result.unwrap_or_else(|error| Flow::Stop(error_reason(error)))
 }
 
 /// Logs a message or a cast that the server does not handle.
@@ -116,7 +221,8 @@ fn ignore<C: FromTerm>(server: &Pid, signal: &Signal) {
 pub enum Answer<R> {
     /// Sends this reply and continues.
     Reply(R),
-    /// Defers the reply, like `:noreply`. Send it later with [`ReplyTo::reply`].
+    /// Defers the reply, like `:noreply`. Send it later with [`ReplyTo::reply`]. The call fails
+    /// once no clone of the [`ReplyTo`] is left.
     #[doc(alias = "noreply")]
     Later,
     /// Stops the server with this reason. The reply is sent once all
@@ -178,8 +284,13 @@ impl Node {
         server: S,
     ) -> Result<Pid, SpawnError> {
         let (startup, started) = Startup::new(None, name);
+        let entry = Arc::clone(process.entry());
         let pid = self.run(process, |process| run_lifecycle(server, process, startup));
-        started.wait().await.map(|()| pid)
+        let result = started.wait().await;
+        // An exit signal may have killed the process, which then could not report the reason.
+        result
+            .map(|()| pid)
+            .map_err(|error| entry.state().exited.clone().map_or(error, SpawnError::Init))
     }
 }
 
@@ -254,16 +365,53 @@ impl Started {
 /// Runs a server from `init` to exit. The error is its exit reason.
 pub(crate) async fn run_lifecycle<S: GenServer>(
     server: S,
-    process: Process,
+    mut process: Process,
     startup: Startup,
 ) -> Result<(), Term> {
     let mut held = Held(None);
-    init_and_serve(held.0.insert(server), process, startup).await
+    let server = held.0.insert(server);
+    process.entry().is_server.store(true, Ordering::Release);
+    let init = async {
+        process.set_concurrency(server.concurrent_calls());
+        server.init(&process).await
+    };
+    let reason = match caught(init).await {
+        Ok(Ok(())) => {
+            let ended = serve_and_terminate(server, &mut process, startup).await;
+            return ended.unwrap_or_else(|panic| Err(held.drop_after(panic)));
+        }
+        Ok(Err(reason)) => {
+            // The first failure is the reason.
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(held))) {
+                log_panic(&*panic);
+            }
+            reason
+        }
+        Err(panic) => held.drop_after(panic),
+    };
+    // The starter may start another server under the same name at once.
+    process
+        .node()
+        .router()
+        .exit(process.entry(), reason.clone());
+    startup.failed(reason.clone());
+    Err(reason)
 }
 
 /// Holds a server whose destructor may block. If the server panics, it is dropped during unwinding,
 /// so that the processes it owns exit with reason `panic`.
 struct Held<S>(Option<S>);
+
+impl<S> Held<S> {
+    /// Drops the server as a panic that was caught would have. Returns that panic.
+    fn drop_after(self, panic: Term) -> Term {
+        let _ = catch_unwind(AssertUnwindSafe(move || {
+            let _held = self;
+            resume_unwind(Box::new(()))
+        }));
+        panic
+    }
+}
 
 impl<S> Drop for Held<S> {
     fn drop(&mut self) {
@@ -280,39 +428,44 @@ impl<S> Drop for Held<S> {
     }
 }
 
-async fn init_and_serve<S: GenServer>(
+/// Runs an initialized server. The outer error is a panic, and the inner one another exit reason.
+async fn serve_and_terminate<S: GenServer>(
     server: &mut S,
-    mut process: Process,
+    process: &mut Process,
     startup: Startup,
-) -> Result<(), Term> {
-    process.entry().is_server.store(true, Ordering::Release);
-    process.set_concurrency(server.concurrent_calls());
-    if let Err(reason) = server.init(&process).await {
-        startup.failed(reason.clone());
-        return Err(reason);
-    }
+) -> Result<Result<(), Term>, Term> {
     let (parent, name) = startup.started();
     let identity = Identity {
         parent: parent.as_ref(),
         name: name.as_ref(),
     };
-    let (serving, mut last) = (process.pid().clone(), None);
-    let served = serve(server, &mut process, identity, &mut last);
-    let Some(reason) = SERVING.scope(serving, served).await else {
-        // The node has already terminated the process and reported the reason.
-        return Ok(());
+    let (serving, mut current) = (process.pid().clone(), Current::default());
+    let concurrent_panic = process.concurrent_panic();
+    let served = tokio::select! {
+        biased;
+        panic = concurrent_panic => Err(panic),
+        served = caught(SERVING.scope(serving, serve(server, process, identity, &mut current))) => served,
     };
-    let joined = process.join_calls().await;
-    let terminated = caught(server.terminate(&reason, &process)).await;
-    if let Some((from, response)) = last {
+    process.entry().is_stopping.store(true, Ordering::Release);
+    let (reason, finished) = match served {
+        // The node has already terminated the process and reported the reason.
+        Ok(None) => return Ok(Ok(())),
+        Ok(Some(reason)) => (reason, process.join_calls().await),
+        Err(panic) => {
+            process.cancel_calls().await;
+            (panic.clone(), Err(panic))
+        }
+    };
+    let terminated = caught(server.terminate(&reason, process)).await;
+    if let (Some(from), Some(response)) = (current.from, current.final_reply) {
         reply(from, response).await;
     }
-    joined.and(terminated)?;
-    if reason.is_atom("normal") {
+    finished.and(terminated)?;
+    Ok(if reason.is_atom("normal") {
         Ok(())
     } else {
         Err(reason)
-    }
+    })
 }
 
 /// The parent and the name of a server, as `sys` shows them.
@@ -322,16 +475,22 @@ pub(crate) struct Identity<'a> {
     pub(crate) name: Option<&'a Atom>,
 }
 
-/// A pending reply and its recipient.
-type FinalReply = Option<(ReplyTo, Term)>;
+/// The call that a server is handling. It outlives a handler that stops the server or panics, so
+/// that the caller sees the exit reason.
+#[derive(Default)]
+struct Current {
+    from: Option<ReplyTo>,
+    /// The reply to send after cleanup.
+    final_reply: Option<Term>,
+}
 
 /// Runs the server loop until the server stops, and returns the reason, or `None` if the process
-/// was terminated externally. Stores in `last` any reply to send after cleanup.
+/// was terminated externally.
 async fn serve<S: GenServer>(
     server: &mut S,
     process: &mut Process,
     identity: Identity<'_>,
-    last: &mut FinalReply,
+    current: &mut Current,
 ) -> Option<Term> {
     // Signals received while suspended by `:sys.suspend`. The mailbox limit applies to them too.
     let mut held: VecDeque<Signal> = VecDeque::new();
@@ -369,7 +528,7 @@ async fn serve<S: GenServer>(
             held.push_back(signal);
             continue;
         }
-        if let Flow::Stop(reason) = handle(server, process, signal, last).await {
+        if let Flow::Stop(reason) = handle(server, process, signal, current).await {
             return Some(reason);
         }
     }
@@ -389,11 +548,14 @@ async fn handle<S: GenServer>(
     server: &mut S,
     process: &Process,
     signal: Signal,
-    last: &mut FinalReply,
+    current: &mut Current,
 ) -> Flow {
     match signal {
         Signal::Call(call) => {
             let (request, from) = call.into_parts();
+            // A closed gate leaves a call unanswered on purpose: its caller awaits the exit.
+            let is_gated = matches!(request.as_tuple(), Some([tag, _, _, _])
+                if tag.is_atom("$tiebeam_call") || tag.is_atom("$tiebeam_cast"));
             let request = match S::Call::from_term(&request) {
                 Ok(request) => request,
                 Err(error) => {
@@ -402,14 +564,22 @@ async fn handle<S: GenServer>(
                     return Flow::Continue;
                 }
             };
-            match server.handle_call(request, &from, process).await {
-                Answer::Reply(response) => reply(from, reply_term(&response)).await,
-                Answer::Later => {}
+            let from = current.from.insert(if is_gated {
+                from
+            } else {
+                from.failing_on_drop()
+            });
+            let response = match server.handle_call(request, from, process).await {
+                Answer::Reply(response) => Some(reply_term(&response)),
+                Answer::Later => None,
                 Answer::ReplyAndStop(reply, reason) => {
-                    *last = Some((from, reply_term(&reply)));
+                    current.final_reply = Some(reply_term(&reply));
                     return Flow::Stop(reason);
                 }
                 Answer::Stop(reason) => return Flow::Stop(reason),
+            };
+            if let (Some(from), Some(response)) = (current.from.take(), response) {
+                reply(from, response).await;
             }
             Flow::Continue
         }
@@ -432,83 +602,4 @@ pub(crate) async fn reply(to: ReplyTo, reply: Term) {
     if let Err(error) = to.reply_term_paced(reply).await {
         debug!("failed to send a reply: {error}");
     }
-}
-
-/// Parses a `sys` message, `{system, {Pid, Tag}, Request}`. Returns its last two elements.
-pub(crate) fn system_request(signal: &Signal) -> Option<(&Term, &Term)> {
-    let Signal::Message(Term::Tuple(elements)) = signal else {
-        return None;
-    };
-    match elements.as_slice() {
-        [Term::Atom(system), from, request] if *system == "system" => Some((from, request)),
-        _ => None,
-    }
-}
-
-/// Handles a `sys` request. The server must stop if this returns a reason.
-pub(crate) async fn system(
-    state: Term,
-    process: &Process,
-    identity: Identity<'_>,
-    from: Option<ReplyTo>,
-    request: &Term,
-    suspended: &mut bool,
-) -> Option<Term> {
-    let from = from?;
-    let ok = || Term::atom("ok");
-    let mut end = None;
-    let response = match request {
-        Term::Atom(request) => match request.as_str() {
-            "get_state" => state,
-            "get_status" => status(state, process, identity, *suspended),
-            "suspend" => {
-                *suspended = true;
-                ok()
-            }
-            "resume" => {
-                *suspended = false;
-                ok()
-            }
-            _ => unknown(request.clone().into()),
-        },
-        Term::Tuple(request) if request.len() == 2 && request[0].is_atom("terminate") => {
-            end = Some(request[1].clone());
-            ok()
-        }
-        request => unknown(request.clone()),
-    };
-    reply(from, response).await;
-    end
-}
-
-fn unknown(request: Term) -> Term {
-    Term::tuple([
-        Term::atom("error"),
-        Term::tuple([Term::atom("unknown_system_msg"), request]),
-    ])
-}
-
-/// The reply to `:sys.get_status`, in the format of OTP's `gen_server`.
-fn status(state: Term, process: &Process, identity: Identity<'_>, suspended: bool) -> Term {
-    let pid = || Term::from(process.pid());
-    let name = identity
-        .name
-        .map_or_else(pid, |name| Term::from(name.clone()));
-    let parent = identity.parent.map_or_else(pid, Term::from);
-    let mode = Term::atom(if suspended { "suspended" } else { "running" });
-    let data = Term::tuple([
-        Term::atom("data"),
-        Term::list([Term::tuple([Term::charlist("State"), state])]),
-    ]);
-    let header = Term::tuple([
-        Term::atom("header"),
-        Term::charlist("Status for a Rust server"),
-    ]);
-    let misc = Term::list([header, Term::tuple([Term::atom("name"), name]), data]);
-    Term::tuple([
-        Term::atom("status"),
-        pid(),
-        Term::tuple([Term::atom("module"), Term::atom("gen_server")]),
-        Term::list([Term::list([]), mode, parent, Term::list([]), misc]),
-    ])
 }

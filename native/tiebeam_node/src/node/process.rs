@@ -14,6 +14,7 @@ pub(crate) mod watchers;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -31,7 +32,7 @@ use crate::term::message::{DecodeError, FromTerm};
 use crate::util::excerpt::Excerpt;
 
 pub use call::{Call, ReplyTo};
-pub(crate) use call::{alias_of, bad_reply, reply_destination, reply_to_of};
+pub(crate) use call::{alias_of, bad_reply, is_no_reply, reply_destination, reply_to_of};
 use concurrent_calls::ConcurrentCalls;
 pub(crate) use concurrent_calls::{DEFAULT_CONCURRENCY, Permits};
 pub(crate) use lease::{ProcessLease, await_lease, under_lease};
@@ -143,6 +144,22 @@ pub enum Signal {
     Node(NodeEvent),
 }
 
+impl Signal {
+    /// Decodes a plain message, such as that of a [timer](Process::send_value_after).
+    ///
+    /// # Errors
+    /// The message is of another type, or the signal is not a [`Signal::Message`].
+    pub fn decode<M: FromTerm>(&self) -> Result<M, DecodeError> {
+        match self {
+            Self::Message(message) => M::from_term(message),
+            other => Err(DecodeError::Type(serde::de::Error::custom(format_args!(
+                "expected a message, received {:?}",
+                Excerpt(other)
+            )))),
+        }
+    }
+}
+
 /// A local process: a mailbox with a pid, read by a task.
 ///
 /// The process exits when dropped (with reason `normal`), on [`Process::exit`], or on an exit
@@ -231,7 +248,10 @@ impl Process {
         }
         // Only an empty mailbox needs a wakeup.
         let item = match self.receiver.is_empty() {
-            true => wakeups::batched(self.receiver.recv()).await?,
+            true => {
+                let _waiting = Waiting::start(&self.entry.is_waiting);
+                wakeups::batched(self.receiver.recv()).await?
+            }
             false => self.receiver.recv().await?,
         };
         self.received(item)
@@ -410,6 +430,22 @@ impl Process {
     }
 }
 
+/// Marks a process as waiting until it is dropped.
+struct Waiting<'a>(&'a AtomicBool);
+
+impl<'a> Waiting<'a> {
+    fn start(is_waiting: &'a AtomicBool) -> Self {
+        is_waiting.store(true, Ordering::Relaxed);
+        Self(is_waiting)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+}
+
 impl Drop for Process {
     fn drop(&mut self) {
         if !self.managed {
@@ -519,6 +555,7 @@ fn message_signal(
                     tag: tag.clone(),
                     monitored,
                     permit,
+                    unanswered: None,
                 };
                 let request = elements.pop().unwrap_or(Term::Tuple(Vec::new()));
                 Signal::Call(Call::new(reply_to, request))

@@ -312,9 +312,12 @@ impl Router {
         }
         match self.names.entry(name.clone()) {
             Slot::Occupied(other) if Arc::ptr_eq(other.get(), entry) => return Ok(()),
-            Slot::Occupied(_) => return Err(SpawnError::NameTaken(name)),
-            Slot::Vacant(slot) => slot.insert(Arc::clone(entry)),
-        };
+            Slot::Occupied(other) if other.get().is_alive() => {
+                return Err(SpawnError::NameTaken(name));
+            }
+            // The name of an exited process is free, even before its cleanup has finished.
+            slot => drop(slot.insert(Arc::clone(entry))),
+        }
         let mut state = entry.state();
         if state.exited.is_some() {
             drop(state);

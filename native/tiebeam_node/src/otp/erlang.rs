@@ -62,6 +62,30 @@ pub(super) fn export(node: &Node) {
         );
         Some(Term::from(node.router().function(&key).is_some()))
     });
+    export("os", "getpid", 0, |_, _| {
+        Some(Term::charlist(&std::process::id().to_string()))
+    });
+    node.export_process("erlang", "memory", 0, |_, _| async {
+        Ok(Term::list([Term::tuple([
+            Term::atom("total"),
+            resident_bytes()?,
+        ])]))
+    });
+    node.export_process("erlang", "memory", 1, |_, Args(args)| async move {
+        let of = |kind: &Term| match kind.is_atom("total") {
+            true => resident_bytes(),
+            false => Err(Exception::error(Term::atom("notsup"))),
+        };
+        match &args[0] {
+            Term::List(kinds) => {
+                let pairs = kinds
+                    .iter()
+                    .map(|kind| Ok(Term::tuple([kind.clone(), of(kind)?])));
+                pairs.collect::<Result<_, _>>().map(Term::List)
+            }
+            kind => of(kind),
+        }
+    });
     export("code", "which", 1, |_, _| Some(Term::atom("non_existing")));
     export("code", "ensure_loaded", 1, |_, _| {
         Some(Term::tuple([Term::atom("error"), Term::atom("nofile")]))
@@ -142,6 +166,17 @@ pub(super) fn export(node: &Node) {
             ]))),
         }
     });
+}
+
+/// The resident memory of this OS process. Only Linux reports it; elsewhere this raises `notsup`,
+/// like a BEAM node without allocator statistics.
+fn resident_bytes() -> Result<Term, Exception> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let kibibytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    kibibytes
+        .map(|size| Term::from(size * 1024))
+        .ok_or_else(|| Exception::error(Term::atom("notsup")))
 }
 
 async fn connect_and_ping(node: &Node, peer: &Atom) -> bool {

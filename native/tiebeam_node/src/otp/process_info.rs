@@ -1,5 +1,7 @@
 //! `erlang:process_info/1,2` for the processes of this node.
 
+use std::sync::atomic::Ordering;
+
 use tiebeam_wire::Term;
 
 use crate::node::Node;
@@ -7,7 +9,7 @@ use crate::node::function::{Args, Exception};
 use crate::node::process::Target;
 use crate::node::process::entry::Entry;
 
-/// The items that a Rust process has. Others raise `badarg`, like unknown items on the BEAM.
+/// The items of `process_info/1`.
 pub(super) const ITEMS: [&str; 9] = [
     "registered_name",
     "current_function",
@@ -18,6 +20,21 @@ pub(super) const ITEMS: [&str; 9] = [
     "trap_exit",
     "group_leader",
     "dictionary",
+];
+
+/// The further items that tools ask for. Others raise `badarg`, like unknown items on the BEAM.
+const TOOL_ITEMS: [&str; 11] = [
+    "status",
+    "initial_call",
+    "current_stacktrace",
+    "memory",
+    "heap_size",
+    "total_heap_size",
+    "stack_size",
+    "garbage_collection",
+    "reductions",
+    "binary",
+    "priority",
 ];
 
 pub(super) fn export(node: &Node) {
@@ -32,7 +49,12 @@ pub(super) fn export(node: &Node) {
 /// Returns `None` for invalid arguments.
 fn process_info(node: &Node, pid: &Term, request: Option<&Term>) -> Option<Term> {
     let pid = pid.as_pid().filter(|pid| pid.node == *node.name())?;
-    let known = |item: &Term| ITEMS.into_iter().find(|known| item.is_atom(known));
+    let known = |item: &Term| {
+        ITEMS
+            .into_iter()
+            .chain(TOOL_ITEMS)
+            .find(|known| item.is_atom(known))
+    };
     let items = match request {
         None => ITEMS.to_vec(),
         Some(Term::List(items)) => items.iter().map(known).collect::<Option<_>>()?,
@@ -53,7 +75,7 @@ fn process_info(node: &Node, pid: &Term, request: Option<&Term>) -> Option<Term>
     })
 }
 
-/// Returns the value of one of the [`ITEMS`].
+/// Returns the value of one of the [`ITEMS`] or [`TOOL_ITEMS`].
 pub(super) fn item(entry: &Entry, name: &str) -> Term {
     let state = entry.state();
     match name {
@@ -81,7 +103,16 @@ pub(super) fn item(entry: &Entry, name: &str) -> Term {
         }
         "trap_exit" => Term::from(state.trap_exit),
         "group_leader" => Term::from(&state.group_leader),
-        // The process dictionary.
+        "status" if !entry.mailbox.is_read_by_task() => Term::atom("undefined"),
+        "status" if entry.is_waiting.load(Ordering::Relaxed) => Term::atom("waiting"),
+        "status" => Term::atom("running"),
+        "initial_call" => Term::tuple([Term::atom("undefined"), Term::atom("undefined"), 0.into()]),
+        "priority" => Term::atom("normal"),
+        // The allocator does not attribute the rest to a process.
+        "memory" => Term::from(entry.mailbox.bytes() as u64),
+        // A Rust process has no BEAM heap or stack, and performs no reductions.
+        "heap_size" | "total_heap_size" | "stack_size" | "reductions" => Term::from(0),
+        // Nor has it a dictionary, a garbage collector or Erlang stack frames.
         _ => Term::list([]),
     }
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -15,26 +16,43 @@ pub(super) struct Link {
     pub(super) address: SocketAddr,
     pub(super) is_cut: watch::Sender<bool>,
     listener: Option<std::net::TcpListener>,
+    /// Keeps the port for a restart of the target, where the OS allows it. It never listens.
+    _reservation: Option<Socket>,
 }
 
 impl Link {
     /// Binds a port, so that the address is known before either node starts.
     pub(super) fn bind(from: usize, to: usize) -> io::Result<Self> {
-        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        listener.set_nonblocking(true)?;
+        let (listener, reservation) = match bind_reserved() {
+            Ok((listener, reservation)) => (listener, Some(reservation)),
+            Err(_) => (std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, None),
+        };
         Ok(Self {
             from,
             to,
             address: listener.local_addr()?,
             is_cut: watch::Sender::new(false),
             listener: Some(listener),
+            _reservation: reservation,
         })
+    }
+
+    /// Binds the port again. Fails until the stopped target has closed it.
+    pub(super) fn rebind(&mut self) -> io::Result<()> {
+        self.listener = Some(std::net::TcpListener::bind(self.address)?);
+        Ok(())
     }
 
     /// Relays on the threads of `target`. The port closes when that node stops, which is how its
     /// peers tell a crash from a partition.
     pub(super) fn open(&mut self, target: &Node) {
-        let listener = self.listener.take().expect("a link opens once");
+        let listener = self
+            .listener
+            .take()
+            .expect("a link is bound before it opens");
+        listener
+            .set_nonblocking(true)
+            .expect("failed to configure a proxy");
         let (port, is_cut) = (target.port(), self.is_cut.subscribe());
         target.spawn_until_stop(|| async move {
             let listener = TcpListener::from_std(listener).expect("failed to register a proxy");
@@ -47,6 +65,17 @@ impl Link {
             }
         });
     }
+}
+
+fn bind_reserved() -> io::Result<(std::net::TcpListener, Socket)> {
+    let reservation = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    reservation.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
+    reservation.set_reuse_address(true)?;
+    let address = reservation
+        .local_addr()?
+        .as_socket()
+        .ok_or(io::ErrorKind::InvalidInput)?;
+    Ok((std::net::TcpListener::bind(address)?, reservation))
 }
 
 async fn relay(mut client: TcpStream, port: u16, mut is_cut: watch::Receiver<bool>) {

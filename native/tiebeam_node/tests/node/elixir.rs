@@ -9,6 +9,7 @@ mod beam;
 mod calls;
 mod data;
 mod erlang;
+mod inspection;
 mod pubsub;
 mod records;
 mod stages;

@@ -573,9 +573,18 @@ impl GenServer for Member {
     type Cast = Term;
     type Reply = String;
 
-    async fn handle_call(&mut self, request: String, _: &ReplyTo, _: &Process) -> Answer<String> {
+    async fn handle_call(
+        &mut self,
+        request: String,
+        from: &ReplyTo,
+        _: &Process,
+    ) -> Answer<String> {
         match request.as_str() {
-            "silence" => Answer::Later,
+            "silence" => {
+                let from = from.clone();
+                tokio::spawn(async move { from.closed().await });
+                Answer::Later
+            }
             _ => Answer::Reply(self.0.to_owned()),
         }
     }

@@ -49,3 +49,19 @@ async fn eventually_reports_the_last_result() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn restarted_node_rejoins() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.handle(0).kv().put("key", &1).await.unwrap();
+    let before = cluster.node(2).creation();
+    cluster.restart_node(2).await;
+    assert_ne!(cluster.node(2).creation(), before);
+    eventually("c is ready", async || cluster.handle(2).check_ready()).await;
+    cluster.stop_node(1).await;
+    cluster.restart_node(1).await;
+    eventually("b writes", async || {
+        cluster.handle(1).kv().put("key", &2).await
+    })
+    .await;
+}

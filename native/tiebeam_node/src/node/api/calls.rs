@@ -11,7 +11,7 @@ use crate::node::connection::{Connection, Urgency};
 use crate::node::drain;
 use crate::node::error::{CallError, SendError};
 use crate::node::process::entry::Entry;
-use crate::node::process::{Destination, NAME_TOO_LONG, encoded};
+use crate::node::process::{Destination, NAME_TOO_LONG, encoded, is_no_reply};
 use crate::node::{Node, PendingRequest, gen_server};
 use crate::term::message::{DecodeError, FromTerm, VersionMismatch};
 use crate::util::paused_clock::{Pace, is_paused, pace};
@@ -157,6 +157,9 @@ impl Node {
         }
         if drain::is_refusal(&reply) {
             return Err(CallError::Draining);
+        }
+        if is_no_reply(&reply) {
+            return Err(CallError::NoReply);
         }
         T::from_term(&reply).map_err(|error| match DecodeError::from_reply(&reply) {
             Some(error) => CallError::BadRequest(error),

@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tiebeam_wire::{Pid, Reference, Term};
+use tracing::warn;
 
 use crate::node::drain::Permit;
 use crate::node::error::SendError;
@@ -66,6 +68,9 @@ impl fmt::Debug for Call {
 }
 
 /// A reply address: the `from` argument of `handle_call`.
+///
+/// If a [`GenServer`](crate::GenServer) drops all clones of it without a reply, the call fails with
+/// `{error, {no_reply, Text}}`, or [`CallError::NoReply`](crate::CallError::NoReply) in Rust.
 #[derive(Clone)]
 #[must_use = "a caller waits for the reply"]
 pub struct ReplyTo {
@@ -78,16 +83,64 @@ pub struct ReplyTo {
     pub(super) monitored: bool,
     /// Holds up a drain until the reply is sent, or all clones are dropped.
     pub(super) permit: Option<Arc<Permit>>,
+    pub(super) unanswered: Option<Arc<Unanswered>>,
+}
+
+const NO_REPLY: &str = "the server dropped the call without a reply";
+
+/// Fails a call when the last clone of its reply address is dropped.
+pub(super) struct Unanswered {
+    to: Option<ReplyTo>,
+    is_answered: AtomicBool,
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        let Some(to) = self.to.take().filter(|_| !*self.is_answered.get_mut()) else {
+            return;
+        };
+        let server = &to.server.entry;
+        if server.is_alive() && !server.is_stopping.load(Ordering::Acquire) && !to.is_closed() {
+            warn!(server = ?server.pid, caller = ?to.from, "{NO_REPLY}");
+            let reason = Term::tuple([Term::atom("no_reply"), Term::from(NO_REPLY)]);
+            // If this fails, the caller times out.
+            let _ = to.reply_term(Term::tuple([Term::atom("error"), reason]));
+        }
+    }
+}
+
+/// Whether this is the reply to a call whose reply address was dropped.
+pub(crate) fn is_no_reply(reply: &Term) -> bool {
+    matches!(reply.as_tuple(), Some([error, reason]) if error.is_atom("error")
+        && matches!(reason.as_tuple(), Some([tag, Term::Binary(text)])
+            if tag.is_atom("no_reply") && text.as_slice() == NO_REPLY.as_bytes()))
 }
 
 impl ReplyTo {
+    /// Makes the call fail if this address and its clones are dropped without a reply.
+    pub(crate) fn failing_on_drop(mut self) -> Self {
+        self.unanswered = Some(Arc::new(Unanswered {
+            to: Some(self.clone()),
+            is_answered: AtomicBool::new(false),
+        }));
+        self
+    }
+
+    fn set_answered(&self) {
+        if let Some(unanswered) = &self.unanswered {
+            unanswered.is_answered.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// The pid of the caller.
     pub fn pid(&self) -> &Pid {
         &self.from
     }
 
-    /// Returns the `{Pid, Tag}` that `gen_server:reply/2` takes.
+    /// Returns the `{Pid, Tag}` that `gen_server:reply/2` takes. Another process may then reply,
+    /// so dropping this address no longer fails the call.
     pub fn to_term(&self) -> Term {
+        self.set_answered();
         Term::tuple([Term::from(&self.from), self.tag.clone()])
     }
 
@@ -184,12 +237,14 @@ impl ReplyTo {
             && !lease.confirmed().await
         {
             // The process is about to be killed, and the caller sees that exit.
+            self.set_answered();
             return Ok(());
         }
         self.deliver(to, reply)
     }
 
     fn deliver(self, to: Destination, reply: Term) -> Result<(), SendError> {
+        self.set_answered();
         // Only remote replies are encoded, so only they can fail to encode.
         let is_remote = self.from.node != *self.server.node.name();
         let spare = is_remote.then(|| (to.clone(), self.tag.clone()));
@@ -228,6 +283,7 @@ pub(crate) fn reply_to_of(process: &Process, from: &Term) -> Option<ReplyTo> {
             tag: tag.clone(),
             monitored: false,
             permit: None,
+            unanswered: None,
         }),
         _ => None,
     }

@@ -1,11 +1,12 @@
 //! Concurrent call handling within a process.
 
 use std::future::Future;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use serde::Serialize;
 use tiebeam_wire::Term;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 
 use crate::node::gen_server::{Answer, reply, reply_term};
 use crate::node::process::{Process, ReplyTo, under_lease};
@@ -19,9 +20,10 @@ pub(crate) const DEFAULT_CONCURRENCY: usize = 100;
 #[derive(Default)]
 pub(super) struct ConcurrentCalls {
     permits: OnceLock<Permits>,
-    /// `None` until the first call. An error is a panic that occurred while the server was
-    /// stopping.
+    /// `None` until the first call. An error is a panic.
     running: Mutex<Option<Jobs<Result<(), Term>>>>,
+    /// Reports a panic to the server that this process runs, if it runs one.
+    panic: OnceLock<watch::Sender<Option<Term>>>,
 }
 
 /// The concurrency limit and its available permits.
@@ -98,6 +100,7 @@ impl Process {
         // This fails only when the server stops.
         let permit = Arc::clone(&free).acquire_owned().await.ok();
         let (from, node, entry) = (from.clone(), self.node.clone(), Arc::clone(&self.entry));
+        let server = self.concurrent_calls.panic.get().cloned();
         let task = async move {
             let result = match caught(future).await {
                 Ok(future) => {
@@ -107,8 +110,12 @@ impl Process {
                 // A stopping server still replies to its other callers.
                 Err(panic) if free.is_closed() => Err(panic),
                 Err(panic) => {
-                    node.router().exit(&entry, panic);
-                    Ok(())
+                    entry.is_stopping.store(true, Ordering::Release);
+                    match server {
+                        Some(server) => drop(server.send_replace(Some(panic.clone()))),
+                        None => node.router().exit(&entry, panic.clone()),
+                    }
+                    Err(panic)
                 }
             };
             drop(permit);
@@ -148,6 +155,30 @@ impl Process {
         self.concurrent_calls
             .permits
             .get_or_init(|| Permits::new(DEFAULT_CONCURRENCY))
+    }
+
+    /// Completes when a concurrent call panics. The caller must then terminate the process.
+    pub(crate) fn concurrent_panic(&self) -> impl Future<Output = Term> + use<> {
+        let sender = self
+            .concurrent_calls
+            .panic
+            .get_or_init(|| watch::Sender::new(None));
+        let mut panic = sender.subscribe();
+        async move {
+            let panic = panic
+                .wait_for(Option::is_some)
+                .await
+                .map(|panic| panic.clone());
+            match panic {
+                Ok(Some(panic)) => panic,
+                _ => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Cancels the concurrent calls, after a panic.
+    pub(crate) async fn cancel_calls(&self) {
+        self.concurrent_calls.running.lock().await.take();
     }
 
     /// Waits for all concurrent calls to finish before the process stops. Fails if one of them

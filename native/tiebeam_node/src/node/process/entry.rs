@@ -26,6 +26,10 @@ pub(crate) struct Entry {
     dead: AtomicBool,
     /// Whether the process is a `GenServer`, whose calls take part in draining.
     pub(crate) is_server: AtomicBool,
+    /// Whether the process is a `GenServer` that is about to exit, which tells its callers why.
+    pub(crate) is_stopping: AtomicBool,
+    /// Whether the process is waiting for a signal.
+    pub(crate) is_waiting: AtomicBool,
     /// Whether the process is notified of oversized messages to its pid.
     pub(crate) reports_oversized: AtomicBool,
     /// The lease without which the process neither runs nor replies, if it needs one.
@@ -73,6 +77,8 @@ impl Entry {
             mailbox,
             dead: AtomicBool::new(false),
             is_server: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
+            is_waiting: AtomicBool::new(false),
             reports_oversized: AtomicBool::new(false),
             lease: OnceLock::new(),
             sending: Mutex::new(()),

@@ -164,6 +164,11 @@ impl Mailbox {
         }
     }
 
+    /// The total size of the queued remote messages, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
     /// The number of queued signals.
     pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)

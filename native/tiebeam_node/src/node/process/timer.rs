@@ -4,13 +4,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Serialize;
 use tiebeam_wire::Term;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, warn};
 
 use crate::node::error::SendError;
-use crate::node::process::{Destination, Process, Sender, await_lease};
+use crate::node::process::{Destination, Process, Sender, await_lease, encoded};
 use crate::util::sync::Mutex;
 use crate::util::time::deadline_in;
 
@@ -65,6 +66,33 @@ impl Process {
             deadline: deadline_in(period),
             period: Some(period),
         })
+    }
+
+    /// Like [`Process::send_after`], for any serializable value.
+    /// [`Signal::decode`](crate::Signal::decode) reads it.
+    ///
+    /// # Errors
+    /// The value cannot be encoded.
+    pub fn send_value_after<T: Serialize + ?Sized>(
+        &self,
+        to: impl Into<Destination>,
+        message: &T,
+        delay: Duration,
+    ) -> Result<Timer, SendError> {
+        Ok(self.send_after(to, encoded(message)?, delay))
+    }
+
+    /// Like [`Process::send_interval`], for any serializable value.
+    ///
+    /// # Errors
+    /// The value cannot be encoded.
+    pub fn send_value_interval<T: Serialize + ?Sized>(
+        &self,
+        to: impl Into<Destination>,
+        message: &T,
+        period: Duration,
+    ) -> Result<Timer, SendError> {
+        Ok(self.send_interval(to, encoded(message)?, period))
     }
 
     fn start_timer(&self, pending: Pending) -> Timer {
