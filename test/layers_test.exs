@@ -46,6 +46,30 @@ defmodule LayersTest do
     assert check(root, files) == {"", 0}
   end
 
+  test "upward references in lib/ are reported", %{tmp_dir: root} do
+    graph = Path.join(root, "graph.dot")
+
+    xref = fn ->
+      System.cmd(Path.join(Path.dirname(@check), "xref"), [graph], stderr_to_stdout: true)
+    end
+
+    File.write!(
+      graph,
+      ~s|"lib/tiebeam/pool.ex" -> "lib/tiebeam/server/calls.ex" [label="(export)"]\n|
+    )
+
+    assert xref.() == {"", 0}
+
+    File.write!(graph, """
+    "lib/tiebeam/server/calls.ex" -> "lib/tiebeam/server.ex"
+    "lib/tiebeam/stray.ex" -> "lib/tiebeam/codec.ex"
+    """)
+
+    assert {output, 1} = xref.()
+    assert output =~ "server/calls.ex (layer 2) refers to lib/tiebeam/server.ex (layer 3)"
+    assert output =~ "stray.ex is in no layer"
+  end
+
   defp check(root, files) do
     for {name, source} <- files do
       path = Path.join(root, name)

@@ -57,8 +57,8 @@ defmodule Tiebeam.DynamicSupervisor do
   children. It ends, with a warning, when its node stops or is drained.
 
   `Tiebeam.Ring` and `Tiebeam.Placement` also work on a supervisor, as in
-  `Tiebeam.Placement.drain({MyApp.Cluster, {:ring, "games"}}, node)`. Supervisors and rings share
-  a namespace, so their names must differ.
+  `Tiebeam.Placement.drain({MyApp.Cluster, {:supervisor, "games"}}, node)`. Supervisors and rings
+  share a namespace, so their names must differ.
 
   When a node is killed, its children start on other nodes as soon as the Raft group ends its
   session. See the `:session_ttl` option of `Tiebeam.start_link/1`. [Without
@@ -103,11 +103,13 @@ defmodule Tiebeam.DynamicSupervisor do
   ## Pauses and fencing
 
   A node runs children under a lease, which the Raft group renews. If the lease runs out, because
-  the node was paused or has no quorum, its children and the processes that they spawned and are
-  linked to are suspended, and calls wait. They continue with their state if the lease is
-  confirmed within a minute and no other node has owned them. Otherwise they are killed. A child
-  that runs an OS process or listens on a socket cannot be suspended: it has 50 ms to hand off its
-  state and stop, and restarts later.
+  the node was paused or has no quorum, its children are
+  [suspended](distributing_work.md#guarantees) and calls wait. They continue with their state if
+  the lease is confirmed within a minute and no other node has owned them. Otherwise they are
+  killed. A child that stays busy, or owns a port or socket, is stopped instead and restarts later.
+
+  This covers every local process that a child has spawned, and its tasks under any supervisor. A
+  named process that is not linked to the child is left alone.
 
   `call/4` and `cast/4` are admitted and acknowledged only under a valid lease. **A direct message
   to the pid, including a call through `via/2`, has no such check.** Just after a paused node
@@ -290,8 +292,9 @@ defmodule Tiebeam.DynamicSupervisor do
   - `{:not_started, reason}` - the option `:start` failed, as `start_child/3` would have.
   - `{:bad_request, reason}` - a Rust child expects another type, or the child replied
     `{:error, {:bad_request, reason}}`.
-  - `:timeout`, `{:down, reason}` - the child did not reply, or exited. Only in these two cases
-    may it have handled the request.
+  - `:timeout`, `{:down, reason}` - the child did not reply, or exited. The reason is `:replaced`
+    if its node is unresponsive and another runs the child. Only in these cases may it have handled
+    the request.
   """
   @type call_error ::
           :not_found
@@ -467,8 +470,8 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec call(t, id, request :: term, keyword) :: {:ok, reply :: term} | {:error, call_error}
   def call(supervisor, id, request, options \\ []) do
-    {find, timeout} = locator(supervisor, id, options)
-    Gate.Caller.call(find, request, timeout)
+    {locator, timeout} = locator(supervisor, id, options)
+    Gate.Caller.call(locator, request, timeout)
   end
 
   @doc """
@@ -479,8 +482,8 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec cast(t, id, request :: term, keyword) :: :ok | {:error, call_error}
   def cast(supervisor, id, request, options \\ []) do
-    {find, timeout} = locator(supervisor, id, options)
-    Gate.Caller.cast(find, request, timeout)
+    {locator, timeout} = locator(supervisor, id, options)
+    Gate.Caller.cast(locator, request, timeout)
   end
 
   defp locator(supervisor, id, options) do
@@ -488,7 +491,8 @@ defmodule Tiebeam.DynamicSupervisor do
     check_id!(supervisor, id)
     child = start && start |> with_id(id) |> Child.new!()
     if child, do: Report.anonymous_functions(supervisor, child)
-    {&Locator.find(supervisor, id, child, &1), timeout}
+    find = &Locator.find(supervisor, id, child, &1)
+    {{elem(supervisor, 0), find, fn -> List.wrap(whereis(supervisor, id)) end}, timeout}
   end
 
   defp with_id(%{} = child, id), do: Map.put(child, :id, id)
@@ -600,9 +604,9 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec token :: Leader.token() | nil
   def token do
-    case Runner.lease(self()) do
-      {:ok, lease} -> lease && Lease.token(lease)
-      :error -> raise ArgumentError, "token/0 must be called by a child of #{inspect(__MODULE__)}"
+    case Runner.find(self()) do
+      {_runner, lease} -> Lease.token(lease)
+      nil -> raise ArgumentError, "token/0 must be called by a child of #{inspect(__MODULE__)}"
     end
   end
 

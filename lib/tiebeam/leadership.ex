@@ -3,6 +3,8 @@ defmodule Tiebeam.Leadership do
   # Sends Raft requests and translates the replies, for `Tiebeam.Leader`, `Tiebeam.KV`,
   # `Tiebeam.Lock`, `Tiebeam.Singleton` and strong names.
 
+  import Tiebeam.OTP, only: :macros
+
   require Logger
 
   alias Tiebeam.{Codec, Standalone, Table}
@@ -63,7 +65,7 @@ defmodule Tiebeam.Leadership do
           reference
   def request_async(server, command, timeout, pid \\ nil) do
     reference = make_ref()
-    send(server, {:"$gen_call", {self(), reference}, {:leadership, command, timeout, pid}})
+    send(server, gen_call({self(), reference}, {:leadership, command, timeout, pid}))
     reference
   end
 

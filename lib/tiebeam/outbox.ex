@@ -44,10 +44,12 @@ defmodule Tiebeam.Outbox do
 
   use GenServer
 
+  import Tiebeam.OTP, only: :macros
+
   require Logger
 
   alias Tiebeam.{Arguments, Group, Native, Registry}
-  alias Tiebeam.Outbox.Forwarder
+  alias Tiebeam.Net.Relay
 
   @typedoc """
   Why a message was rejected: the outbox is full, it is not running on this node, or the name is
@@ -201,7 +203,7 @@ defmodule Tiebeam.Outbox do
   def handle_info({:timeout, timer, :wake}, %{timer: {timer, _deadline}} = state),
     do: {:noreply, step(%{state | timer: nil}, :woke)}
 
-  def handle_info({sender, {:answered, copy, reply}}, %{sender: sender} = state) do
+  def handle_info({sender, :answered, {copy, reply}}, %{sender: sender} = state) do
     if reply != :ok,
       do:
         Logger.warning(
@@ -211,8 +213,8 @@ defmodule Tiebeam.Outbox do
     {:noreply, complete(state, {:answered, copy})}
   end
 
-  def handle_info({sender, {:failed, _copy} = failed}, %{sender: sender} = state),
-    do: {:noreply, complete(state, failed)}
+  def handle_info({sender, :failed, copy}, %{sender: sender} = state),
+    do: {:noreply, complete(state, {:failed, copy})}
 
   # A stopped forwarder has reported all its copies, but a killed one has not.
   def handle_info({:EXIT, forwarder, _reason}, state) do
@@ -246,7 +248,7 @@ defmodule Tiebeam.Outbox do
       {:timeout, ^timer, :drain_timeout} ->
         map_size(state.messages)
 
-      {:"$gen_call", from, _request} ->
+      gen_call(from, _request) ->
         GenServer.reply(from, {:error, :not_started})
         drain(state, timer)
 
@@ -281,14 +283,14 @@ defmodule Tiebeam.Outbox do
     {_target, message, _copies, _retention} = state.messages[number]
     pid = :erlang.binary_to_term(receiver)
     # A process that lost the name may still have this copy.
-    with %{^copy => previous} <- state.copies, do: Forwarder.cancel(previous, [copy])
+    with %{^copy => previous} <- state.copies, do: send(previous, {:cancel, [copy]})
     {forwarder, state} = forwarder(state, node(pid))
 
     # Receivers identify a sender by 16 bytes, and must treat each number series as a separate
     # sender. The last four bytes are therefore the series.
     <<series::binary-4, _rest::binary>> = <<copy::64>>
     request = {:"$tiebeam_delivery", {state.sender <> series, copy, oldest}, message}
-    Forwarder.call(forwarder, copy, pid, request)
+    send(forwarder, {:call, copy, pid, request})
     sent = Map.update(state.sent, number, [copy], &[copy | &1])
     %{state | copies: Map.put(state.copies, copy, forwarder), sent: sent}
   end
@@ -306,20 +308,22 @@ defmodule Tiebeam.Outbox do
           "retention time expired"
       )
 
-      for {_node, forwarder} <- state.forwarders, do: Forwarder.cancel(forwarder, copies)
+      for {_node, forwarder} <- state.forwarders, do: send(forwarder, {:cancel, copies})
     end
 
     state
   end
 
-  # Returns a node's forwarder. Before starting a new one, stops those of disconnected nodes.
+  # Returns a node's own forwarder, so that it cannot delay the other nodes. Before starting a new
+  # one, stops those of disconnected nodes.
   defp forwarder(%{forwarders: forwarders} = state, node) when is_map_key(forwarders, node),
     do: {forwarders[node], state}
 
   defp forwarder(state, node) do
     {forwarders, disconnected} = Map.split(state.forwarders, [node() | Node.list(:connected)])
-    for {_node, forwarder} <- disconnected, do: Forwarder.stop(forwarder)
-    forwarder = Forwarder.start_link(state.sender)
+    for {_node, forwarder} <- disconnected, do: send(forwarder, :done)
+    forwarder = Relay.start(nil, self(), state.sender)
+    Process.link(forwarder)
     {forwarder, %{state | forwarders: Map.put(forwarders, node, forwarder)}}
   end
 

@@ -42,7 +42,8 @@ defmodule Tiebeam.Placement do
   ## Admin requests
 
   A request targets one ring (`{cluster, {:ring, name}}`), one pool (`{cluster, {:pool, name}}`),
-  or all rings and pools (the cluster's local name). It changes the attributes that a node
+  one `Tiebeam.DynamicSupervisor` (`{cluster, {:supervisor, name}}`), or all of them (the
+  cluster's local name). It changes the attributes that a node
   advertises. Nodes act on them once their view has settled, so the call returns before it takes
   effect. Changes are not persistent: when the ring or pool restarts on a node, it reverts to its
   options.
@@ -92,11 +93,12 @@ defmodule Tiebeam.Placement do
   """
 
   alias Tiebeam.{Arguments, Group, Member, Native, Registry, Table}
+  alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.{Manager, Participant, Policy, View}
   alias Tiebeam.Registry.Name
 
-  @typedoc "A ring or a pool."
-  @type task :: {Tiebeam.name(), {:ring | :pool, Registry.name()}}
+  @typedoc "A ring, a pool or a `Tiebeam.DynamicSupervisor`."
+  @type task :: {Tiebeam.name(), {:ring | :pool | :supervisor, Registry.name()}}
 
   @typedoc """
   The attributes that a node advertises. For a `Tiebeam.DynamicSupervisor`, `:pinned` includes the
@@ -131,6 +133,8 @@ defmodule Tiebeam.Placement do
           | {:bad_request, term}
           | {:down, term}
           | [{{:ring | :pool, Registry.name()}, error}]
+
+  @kinds [:ring, :pool, :supervisor]
 
   @admin_timeout 5_000
 
@@ -195,6 +199,8 @@ defmodule Tiebeam.Placement do
   node. Reads a local table and never blocks.
   """
   @spec participants(task) :: %{node => participant}
+  def participants({cluster, {:supervisor, name}}), do: participants({cluster, {:ring, name}})
+
   def participants({cluster, {kind, name}}) when kind in [:ring, :pool] do
     for {node, participant} <- View.participants(Manager.all(cluster, kind, name)),
         into: %{},
@@ -210,7 +216,7 @@ defmodule Tiebeam.Placement do
   """
   @spec move(task, slot, node) :: :ok | {:error, error}
   def move({_cluster, {kind, _name}} = task, slot, node)
-      when kind in [:ring, :pool] and is_integer(slot) and slot >= 0 and is_atom(node) do
+      when kind in @kinds and is_integer(slot) and slot >= 0 and is_atom(node) do
     with :ok <- admin_request(task, node, {:pin, slot}, @admin_timeout),
          do: unpin(task, slot, &(&1 != node))
   end
@@ -221,7 +227,7 @@ defmodule Tiebeam.Placement do
   """
   @spec unpin(task, slot) :: :ok | {:error, error}
   def unpin({_cluster, {kind, _name}} = task, slot)
-      when kind in [:ring, :pool] and is_integer(slot),
+      when kind in @kinds and is_integer(slot),
       do: unpin(task, slot, fn _node -> true end)
 
   defp unpin(task, slot, filter) do
@@ -318,6 +324,9 @@ defmodule Tiebeam.Placement do
 
   defp now, do: System.monotonic_time(:millisecond)
 
+  defp managers({cluster, {:supervisor, name}}, filter),
+    do: managers({cluster, {:ring, name}}, filter)
+
   defp managers({cluster, {kind, name}}, filter) when kind in [:ring, :pool] do
     for {pid, _metadata} <- Manager.all(cluster, kind, name),
         filter.(node(pid)),
@@ -333,7 +342,7 @@ defmodule Tiebeam.Placement do
   defp call_all(managers, request, timeout) do
     calls =
       for {task, pid} <- managers,
-          do: {task, Task.async(fn -> Manager.call(pid, request, timeout) end)}
+          do: {task, Task.async(fn -> Forwarder.call_one(pid, request, timeout) end)}
 
     for {task, call} <- calls do
       case Task.await(call, :infinity) do

@@ -51,13 +51,14 @@ defmodule Tiebeam.Pool do
     named singleton (anti-affinity). Can also be given in `:placement`.
   - `:settle` - how long nothing must change before a node claims or releases a slot, in
     milliseconds. Default: 500.
-  - `:start_timeout` - the maximum time for a worker to start, including retries, in milliseconds
-    or `:infinity`. Default: 30,000.
-  - `:release_timeout` - the maximum time for a worker to stop before it is killed, in
-    milliseconds. Overrides its `:shutdown`. Default: 5,000.
-  - `:max_restarts`, `:max_seconds` - the worker's restart intensity, as in `Supervisor`. If it is
-    exceeded, the local pool exits and its supervisor handles the failure. Default: 3 in 5. A
-    worker that fails to start is retried `:max_restarts` times, a second apart.
+  - `:start_timeout` - the maximum time for a worker to start, in milliseconds or `:infinity`.
+    Default: 30,000.
+  - `:release_timeout` - the maximum time for a worker to stop before it is killed with a warning,
+    in milliseconds. Overrides its `:shutdown`. By default a worker has 2.5 seconds to reply to
+    calls, and then its `:shutdown`, but at least 5 seconds.
+  - `:max_restarts`, `:max_seconds` - the restart intensity. A worker that exits or fails to start
+    is restarted: immediately at first, then after a second. If the intensity is exceeded, the
+    local pool exits and its supervisor handles the failure. Default: 3 in 5.
 
   An example on a single-node cluster:
 
@@ -71,10 +72,9 @@ defmodule Tiebeam.Pool do
       :ok
   """
 
-  alias Tiebeam.{Arguments, Group, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Group, Placement, Registry, Table, Telemetry}
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Placement.{Gate, Manager}
-  alias Tiebeam.Pool.Runner
+  alias Tiebeam.Placement.{Gate, Manager, Worker}
 
   @typedoc "A pool: the cluster's local name and the pool name."
   @type t :: {Tiebeam.name(), Registry.name()}
@@ -106,6 +106,8 @@ defmodule Tiebeam.Pool do
     was not handled.
   - `:timeout` - the worker did not reply. It may have handled the request.
   - `{:down, reason}` - the worker exited. It may have handled the request.
+  - `{:down, :replaced}` - the worker's node is unresponsive, and has been dropped from the pool.
+    The outcome is unknown.
   - `{:bad_request, reason}` - the worker rejected the request without handling it, for example a
     Rust worker that expects another type. Also returned if the worker replies
     `{:error, {:bad_request, reason}}`.
@@ -130,7 +132,7 @@ defmodule Tiebeam.Pool do
     away_from: nil,
     settle: 500,
     start_timeout: 30_000,
-    release_timeout: 5_000,
+    release_timeout: nil,
     max_restarts: 3,
     max_seconds: 5
   ]
@@ -149,7 +151,11 @@ defmodule Tiebeam.Pool do
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
     options = options |> Arguments.seal_child() |> Arguments.options!(@defaults)
-    Placement.check!(options, [:settle, :release_timeout], [:start_timeout])
+
+    durations =
+      if options.release_timeout == nil, do: [:settle], else: [:settle, :release_timeout]
+
+    Placement.check!(options, durations, [:start_timeout])
     slots = slots!(options)
     child!(options.child)
 
@@ -162,30 +168,20 @@ defmodule Tiebeam.Pool do
               "with mode: :spread there is a worker on each node"
     end
 
-    drain = %{drain_timeout: Native.child_limits(options.release_timeout).replies}
-
-    runner =
-      struct!(
-        Runner,
-        options |> Map.take([:cluster, :child, :max_restarts, :max_seconds]) |> Map.merge(drain)
-      )
+    worker = struct(Worker, Map.put(options, :kind, :pool))
 
     Manager.start_link(%Manager{
       cluster: options.cluster,
       kind: :pool,
       name: options.name,
       slots: slots,
-      max_per_node: 1,
-      start: &Runner.start_link(runner, &1, &2),
+      start: &Worker.start_link(worker, &1, &2),
       settle: options.settle,
       start_timeout: options.start_timeout,
       release_timeout: options.release_timeout,
-      # The runner kills a lost worker within this time.
       lost_timeout: @lost_timeout,
-      # If the runner exits, the worker has already exceeded its restart intensity.
-      max_restarts: 0,
-      max_seconds: 1,
-      metadata: %{},
+      max_restarts: options.max_restarts,
+      max_seconds: options.max_seconds,
       policy: policy,
       attributes: Placement.attributes!(options)
     })
@@ -224,10 +220,7 @@ defmodule Tiebeam.Pool do
   # Raises for an invalid child specification.
   defp child!(child), do: Supervisor.child_spec(child, [])
 
-  @doc """
-  Returns the child specification. The pool shuts down gracefully, within about
-  `:release_timeout`.
-  """
+  @doc "Returns the child specification. The pool's shutdown waits for its worker's."
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, Arguments.seal_child(options))
 
@@ -257,15 +250,17 @@ defmodule Tiebeam.Pool do
     end)
   end
 
-  defp call_one(pool, request, route, timeout) do
-    with {:error, :unavailable} <- Gate.Caller.call(&find(pool, route, &1), request, timeout),
+  defp call_one({cluster, _name} = pool, request, route, timeout) do
+    locator = {cluster, &find(pool, route, &1), fn -> workers(pool) end}
+
+    with {:error, :unavailable} <- Gate.Caller.call(locator, request, timeout),
          do: {:error, :no_worker}
   end
 
   defp find({cluster, name} = pool, route, timeout) do
     with worker when is_pid(worker) <- choose(pool, route),
          true <- Forwarder.connect(node(worker), timeout) do
-      cluster |> Group.lookup(Manager.workers(name)) |> List.keyfind(worker, 0)
+      cluster |> Group.lookup(Manager.workers(:pool, name)) |> List.keyfind(worker, 0)
     else
       _none -> with :ok <- Manager.check_quorum(cluster, :pool, name), do: nil
     end
@@ -274,7 +269,7 @@ defmodule Tiebeam.Pool do
   defp call_all({cluster, name}, request, timeout) do
     # Only a worker with a claim has a lease for its gate to check.
     targets =
-      for {worker, metadata} <- Group.lookup(cluster, Manager.workers(name)),
+      for {worker, metadata} <- Group.lookup(cluster, Manager.workers(:pool, name)),
           do: {worker, if(match?(%{token: _}, metadata), do: metadata)}
 
     Gate.Caller.call_all(targets, request, timeout)
@@ -312,7 +307,7 @@ defmodule Tiebeam.Pool do
   defp choose(pool, :any), do: pool |> reachable() |> random()
 
   defp choose({cluster, name} = pool, :local_first) do
-    random(Group.local_members(cluster, Manager.workers(name))) || choose(pool, :any)
+    random(Group.local_members(cluster, Manager.workers(:pool, name))) || choose(pool, :any)
   end
 
   defp choose({cluster, _name} = pool, :leader) do
@@ -345,7 +340,7 @@ defmodule Tiebeam.Pool do
   Returns the workers on all nodes, as seen by this node. Reads a local table and never blocks.
   """
   @spec workers(t) :: [pid]
-  def workers({cluster, name}), do: Group.members(cluster, Manager.workers(name))
+  def workers({cluster, name}), do: Group.members(cluster, Manager.workers(:pool, name))
 
   @doc """
   Returns the participating nodes that are not draining, sorted, whether or not they run a worker.

@@ -91,9 +91,9 @@ defmodule Tiebeam.Ring do
     supervisor handles the failure. Default: 3 in 5.
   """
 
-  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Table, Telemetry}
+  alias Tiebeam.{Arguments, Leader, Native, Placement, Registry, Telemetry}
   alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Placement.{Lease, Manager, View}
+  alias Tiebeam.Placement.{Gate, Lease, Manager, View}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.{Follower, Partition}
 
@@ -111,6 +111,8 @@ defmodule Tiebeam.Ring do
     was not handled.
   - `:timeout` - the owner did not reply. It may have handled the request.
   - `{:down, reason}` - the owner exited. It may have handled the request.
+  - `{:down, :replaced}` - the owner's node is unresponsive, and another node has taken over. The
+    outcome is unknown.
   - `{:failed, text}` - the handler failed, or its partition exited or was lost during the call. It
     may have handled the request.
   - `{:bad_request, reason}` - the owner rejected the request without handling it, for example a
@@ -265,7 +267,8 @@ defmodule Tiebeam.Ring do
       start: start,
       settle: options.settle,
       start_timeout: options.own_timeout,
-      release_timeout: options.release_timeout,
+      # A supervisor's partitions time their own release.
+      release_timeout: if(not options.retain, do: options.release_timeout),
       lost_timeout: options.lost_timeout,
       max_restarts: options.max_restarts,
       max_seconds: options.max_seconds,
@@ -308,12 +311,20 @@ defmodule Tiebeam.Ring do
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
 
   @doc """
-  Calls the owner of `key`, on any node, and returns the reply of its `c:handle_call/4`. Blocks
-  for at most `timeout` milliseconds. While the partition moves, the call waits for the new owner.
+  Calls the owner of `key`, on any node, and returns the reply of its `c:handle_call/4`. While the
+  partition moves, the call waits for the new owner.
+
+  The option `:timeout` covers all waiting; the default is 5,000 milliseconds. A number of
+  milliseconds can stand in place of the options.
   """
-  @spec call(t, Registry.name(), request :: term, timeout :: pos_integer) ::
+  @spec call(t, Registry.name(), request :: term, keyword | pos_integer) ::
           {:ok, reply :: term} | {:error, error}
-  def call(ring, key, request, timeout \\ 5_000), do: call(ring, key, request, timeout, false)
+  def call(ring, key, request, options \\ []) do
+    options = if is_integer(options), do: [timeout: options], else: options
+    options = Arguments.options!(options, timeout: 5_000)
+    Arguments.check!(options, :timeout, "milliseconds", &is_integer/1)
+    call(ring, key, request, options.timeout, false)
+  end
 
   @doc false
   # With `resend?`, a request is also sent to the successor of an owner that hangs.
@@ -332,16 +343,16 @@ defmodule Tiebeam.Ring do
     with partition when partition != nil <- find_partition(ring, key),
          {pid, _token} <- holder(ring, partition),
          true <- node(pid) in [node() | Node.list(:connected)],
-         abandon? = if(resend?, do: fn -> failed_over?(ring, partition, pid) end),
+         replaced? = fn -> replaced?(ring, partition, pid) end,
          {:ok, reply} <-
-           Forwarder.call_one(pid, {:ring_call, partition, key, request}, remaining, abandon?) do
+           Forwarder.call_one(pid, {:ring_call, partition, key, request}, remaining, replaced?) do
       case reply do
         {:error, {:not_owner, _hint}} -> retry_call(ring, key, request, deadline, resend?)
         {:error, {:failed, text}} when is_binary(text) -> {:error, {:failed, text}}
         reply -> {:ok, reply}
       end
     else
-      {:error, :timeout} when resend? ->
+      {:error, reason} when resend? and reason in [:timeout, {:down, :replaced}] ->
         # The first request may have taken effect.
         with {:error, :no_owner} <- retry_call(ring, key, request, deadline, resend?),
              do: {:error, :timeout}
@@ -358,11 +369,9 @@ defmodule Tiebeam.Ring do
     end
   end
 
-  # A responsive former owner still replies.
-  defp failed_over?({cluster, _name} = ring, partition, owner) do
-    Table.if_running(false, fn ->
-      not match?(%{status: :alive}, Table.Members.get(cluster, node(owner))) and
-        match?({pid, _token} when pid != owner, holder(ring, partition))
+  defp replaced?({cluster, _name} = ring, partition, owner) do
+    Gate.Caller.replaced?(cluster, owner, fn ->
+      for {pid, _token} <- List.wrap(holder(ring, partition)), do: pid
     end)
   end
 

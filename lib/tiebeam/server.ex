@@ -15,6 +15,8 @@ defmodule Tiebeam.Server do
 
   use GenServer, shutdown: 23_000
 
+  import Tiebeam.OTP, only: :macros
+
   alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Table}
   alias Tiebeam.Leadership.{Subscribers, Watches}
   alias Tiebeam.Net.Connection
@@ -108,7 +110,7 @@ defmodule Tiebeam.Server do
 
   # For local callers only: the request, with the data that the tables need.
   defp call({:registry, _command, _pid, _policy, _entry} = request, from, state) do
-    batch(state, [{:"$gen_call", from, request}])
+    batch(state, [gen_call(from, request)])
   end
 
   # The caller's earlier claims have all been received by now.
@@ -117,7 +119,7 @@ defmodule Tiebeam.Server do
   # For local callers only. The process that the command refers to is monitored.
   defp call({:leadership, command, _timeout, _pid} = request, {caller, _tag} = from, state)
        when node(caller) == node() do
-    message = {:"$gen_call", from, request}
+    message = gen_call(from, request)
 
     # A turn costs as much as many writes, so batch them until the next one, which the store's
     # reply or any other message triggers.
@@ -390,7 +392,7 @@ defmodule Tiebeam.Server do
   end
 
   # Converts a message to core events. Returns no events if it is not for the core.
-  defp event({:"$gen_call", {caller, _tag} = from, request}, state, preceding) do
+  defp event(gen_call({caller, _tag} = from, request), state, preceding) do
     # Only local callers validate their requests, so this form is rejected from other nodes.
     if node(caller) == node() do
       event({:checked, from, request}, state, preceding)

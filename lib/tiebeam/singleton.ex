@@ -40,15 +40,14 @@ defmodule Tiebeam.Singleton do
   ## Without a quorum
 
   When the active node's lease runs out, which is before any other node can acquire the claim, it
-  *suspends* the child and the linked processes that the child started. Calls wait, and `status/1`
-  returns `:passive`. If the quorum returns within a minute and no other node has been active, the
-  child continues with its state. The claim may then have a higher token, but no other child has
+  [suspends](distributing_work.md#guarantees) the child. Calls wait, and `status/1` returns
+  `:passive`. If the quorum returns within a minute and no other node has been active, the child
+  continues with its state. The claim may then have a higher token, but no other child has
   received one. Otherwise, or if the singleton is stopped meanwhile, the child is killed.
 
-  The child is killed immediately, instead of being suspended, if:
-
-  - the singleton has an `:on_passive` callback, which must run before another node takes over;
-  - it runs an OS process through a port, as `Tiebeam.Command` does, or listens on a socket.
+  A child that stays busy, or owns a port or socket as `Tiebeam.Command` does, is stopped instead,
+  and restarts when the quorum returns. With an `:on_passive` callback, which must run before
+  another node takes over, the child is killed immediately.
 
   ## Without voters
 
@@ -113,8 +112,8 @@ defmodule Tiebeam.Singleton do
   import Kernel, except: [send: 2]
 
   alias Tiebeam.{Arguments, Group, Leader, Registry, Standalone, Table}
-  alias Tiebeam.Placement.Gate
-  alias Tiebeam.Singleton.{Eventual, Standby, Strong}
+  alias Tiebeam.Net.Forwarder
+  alias Tiebeam.Placement.{Eventual, Gate, Manager, Strong, Worker}
 
   @defaults [
     cluster: nil,
@@ -127,6 +126,10 @@ defmodule Tiebeam.Singleton do
     settle: 1_000,
     metadata: nil
   ]
+
+  # How long a lost child's runner may take to exit, in milliseconds. Without voters, the child
+  # stops gracefully, and its `:shutdown` is the limit.
+  @lost_timeout [strong: 50, eventual: 86_400_000]
 
   @doc """
   Starts a singleton's process, linked to the caller. The options are listed
@@ -149,48 +152,63 @@ defmodule Tiebeam.Singleton do
 
     if options.name == nil, do: raise(ArgumentError, "the option :name is required")
 
-    with {:error, reason} <- Registry.validate_name(claims(options.promise).key(options.name)),
+    %{cluster: cluster, name: name, promise: promise} = options
+    strong? = promise == :strong
+    claim = if strong?, do: name, else: Manager.group(:singleton, name)
+
+    with {:error, reason} <- Registry.validate_name(claim),
          do: raise(ArgumentError, Registry.describe(reason))
 
-    options
-    |> Standby.start_link(claims(options.promise))
-    |> Standalone.await(&ready?(options, &1))
-  end
+    worker = struct(Worker, Map.put(options, :kind, :singleton))
 
-  # Whether a node without peers runs the child, or cannot run it.
-  defp ready?(%{cluster: cluster, name: name, promise: promise}, standby) do
-    (promise == :strong and Standalone.check(cluster) != :ok) or Standby.started?(standby) or
-      match?({pid, _token} when pid != standby, holder(cluster, name))
+    manager = %Manager{
+      cluster: cluster,
+      kind: :singleton,
+      name: name,
+      slots: 1,
+      start: &Worker.start_link(worker, &1, &2),
+      settle: options.settle,
+      cooldown: options.cooldown,
+      lost_timeout: @lost_timeout[promise],
+      claims: if(strong?, do: Strong, else: Eventual),
+      claim_metadata: options.metadata,
+      # `on_passive` must be called before another node can be active, and after the child stopped.
+      retain: strong? and options.child != nil and options.on_passive == nil,
+      on_lost: if(strong?, do: options.on_passive)
+    }
+
+    with {:error, {:no_group, hint}} <- Manager.start_link(manager),
+         do:
+           {:error, {:no_group, hint <> "; a singleton with promise: :eventual needs no voters"}}
   end
 
   defp milliseconds?(time), do: is_integer(time) and time in 0..86_400_000
-
-  defp claims(:strong), do: Strong
-  defp claims(:eventual), do: Eventual
 
   @doc """
   Returns the child specification. Its type is `:supervisor`, so the shutdown waits for the
   child's.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
-  def child_spec(options) do
-    %{
-      id: {__MODULE__, options[:cluster], options[:name]},
-      start: {__MODULE__, :start_link, [Arguments.seal_child(options)]},
-      type: :supervisor
-    }
-  end
+  def child_spec(options), do: Manager.child_spec(__MODULE__, Arguments.seal_child(options))
 
   @doc """
   Returns the active node and its token, or `nil`, as seen by this node. Reads a local table and
   never blocks.
   """
-  @spec whereis(Tiebeam.name(), Registry.name()) :: {node, Leader.token() | nil} | nil
-  def whereis(cluster, name) do
+  @spec owner({Tiebeam.name(), Registry.name()}) :: {node, Leader.token() | nil} | nil
+  def owner({cluster, name}) do
     with {pid, token} <- holder(cluster, name), do: {node(pid), token}
   end
 
-  defp holder(cluster, name), do: Strong.holder(cluster, name) || Eventual.holder(cluster, name)
+  @doc "Like `owner/1`. Unlike other functions of this name, it returns no pid."
+  @doc deprecated: "Use owner/1 instead"
+  @spec whereis(Tiebeam.name(), Registry.name()) :: {node, Leader.token() | nil} | nil
+  def whereis(cluster, name), do: owner({cluster, name})
+
+  defp holder(cluster, name) do
+    Strong.holder(cluster, :singleton, name, 0) ||
+      with {pid, _token} <- Eventual.holder(cluster, :singleton, name, 0), do: {pid, nil}
+  end
 
   @doc "Returns whether a local singleton process is active. Blocks like `GenServer.call/2`."
   @spec status(GenServer.server()) :: {:active, Leader.token() | nil} | :passive
@@ -207,9 +225,10 @@ defmodule Tiebeam.Singleton do
   """
   @spec step_down(Tiebeam.name(), Registry.name(), timeout) :: :ok | {:error, :passive}
   def step_down(cluster, name, timeout \\ 30_000) do
-    case holder(cluster, name) do
-      {pid, token} -> GenServer.call(pid, {:step_down, token}, timeout)
-      nil -> {:error, :passive}
+    with {pid, token} <- holder(cluster, name), false <- Forwarder.stale?(pid) do
+      GenServer.call(pid, {:step_down, token}, timeout)
+    else
+      _none -> {:error, :passive}
     end
   end
 
@@ -220,6 +239,8 @@ defmodule Tiebeam.Singleton do
   - `{:no_group, text}` - this node is not distributed, so it cannot reach the voters.
   - `:timeout`, `{:down, reason}` - the child did not reply, or exited. It may have handled the
     request.
+  - `{:down, :replaced}` - the child's node is unresponsive, and another node has taken over. The
+    outcome is unknown.
   - `{:bad_request, reason}` - the child replied `{:error, {:bad_request, reason}}`.
   """
   @type call_error ::
@@ -236,12 +257,7 @@ defmodule Tiebeam.Singleton do
   @spec call({Tiebeam.name(), Registry.name()}, request :: term, keyword) ::
           {:ok, reply :: term} | {:error, call_error}
   def call(singleton, request, options \\ []),
-    do:
-      Gate.Caller.call(
-        finder(singleton),
-        request,
-        Arguments.options!(options, timeout: 5_000).timeout
-      )
+    do: Gate.Caller.call(locator(singleton), request, timeout!(options))
 
   @doc """
   Casts to the child like `GenServer.cast/2`, but waits like `call/3` until the child has the
@@ -250,21 +266,20 @@ defmodule Tiebeam.Singleton do
   @spec cast({Tiebeam.name(), Registry.name()}, request :: term, keyword) ::
           :ok | {:error, call_error}
   def cast(singleton, request, options \\ []),
-    do:
-      Gate.Caller.cast(
-        finder(singleton),
-        request,
-        Arguments.options!(options, timeout: 5_000).timeout
-      )
+    do: Gate.Caller.cast(locator(singleton), request, timeout!(options))
 
-  defp finder({cluster, name} = singleton) do
-    fn _timeout ->
+  defp timeout!(options), do: Arguments.options!(options, timeout: 5_000).timeout
+
+  defp locator({cluster, name} = singleton) do
+    find = fn _timeout ->
       child = cluster |> Group.lookup(children(name)) |> List.keyfind(whereis_name(singleton), 0)
       Gate.Caller.connected(child) || no_quorum(cluster, name)
     end
+
+    {cluster, find, fn -> Enum.filter([whereis_name(singleton)], &is_pid/1) end}
   end
 
-  # Only a singleton with `promise: :eventual` has a manager, and it needs no quorum.
+  # Only a singleton with `promise: :eventual` is in the table, and it needs no quorum.
   defp no_quorum(cluster, name) do
     with nil <- Table.Managers.get(cluster, :singleton, name),
          {:error, _reason} = error <- Standalone.check(cluster),
@@ -277,7 +292,7 @@ defmodule Tiebeam.Singleton do
 
   @doc false
   @spec children(Registry.name()) :: Registry.name()
-  def children(name), do: {:tiebeam, :child, name}
+  def children(name), do: Manager.workers(:singleton, name)
 
   @doc false
   @spec whereis_name({Tiebeam.name(), Registry.name()}) :: pid | :undefined
@@ -291,11 +306,8 @@ defmodule Tiebeam.Singleton do
 
       # Another child is about to be stopped.
       children ->
-        Enum.find(
-          children,
-          hd(children),
-          &match?({at, _token} when at == node(&1), whereis(cluster, name))
-        )
+        {active, _token} = owner({cluster, name}) || {nil, nil}
+        Enum.find(children, hd(children), &(node(&1) == active))
     end
   end
 

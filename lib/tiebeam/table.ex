@@ -12,17 +12,17 @@ defmodule Tiebeam.Table do
   # | | `{:process, server name, counters, claims open?}` | this one, `Registry.Claim`, `Registry.Backpressure` |
   # | | `:liveness`, `:backpressure`: the names of these processes | this one |
   # | | `:members`, `:groups`, `:index`, `:agreed` | this one |
-  # | | `:options`, `:needs_peers`, `:reporter` | `Table.Config` |
+  # | | `:options`, `:needs_peers`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:disk_stalled`, `:raft_members` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
   # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
-  # | | `{{:children}, _}`, also in the next table | `DynamicSupervisor.Counts` |
+  # | | `{{:children}, _}`, also in the next table | `Table.Counts` |
   # | | `{:watcher, _, _}` | `Registry.Subscriptions` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
-  # | | `{:manager, _, _}` | `Table.Managers` |
+  # | | `{:manager, _, _}`, `{:manager, :peer_check}` | `Table.Managers` |
   # | | `{:blind, _}` | `Table.Readiness` |
   # | | `{:search, _}` | `Server.Contacts` |
   # | | `{:subscriber, _}` | `Server.Subscribers` |

@@ -46,7 +46,7 @@ defmodule Tiebeam.Discovery.Resolver do
 
   defp lookup(name, types, nil, trust) do
     # The system configuration may have changed since the last lookup.
-    :inet_db.res_update_conf()
+    Tiebeam.OTP.refresh_resolver()
     settings = :inet.get_rc()
 
     if Enum.any?([:nameservers, :alt_nameservers], &List.keymember?(settings, &1, 0)) do
@@ -122,24 +122,14 @@ defmodule Tiebeam.Discovery.Resolver do
 
     reply =
       with {:error, :formerr} <- :inet_res.resolve(name, :in, type, options, remaining(deadline)) do
-        servers =
-          options[:nameservers] ||
-            :inet_db.res_option(:nameservers) ++ :inet_db.res_option(:alt_nameservers)
-
+        servers = options[:nameservers] || Tiebeam.OTP.nameservers()
         TCP.resolve(name, type, servers, remaining(deadline))
       end
 
     case reply do
       {:ok, message} ->
-        records =
-          for record <- :inet_dns.msg(message, :anlist),
-              :inet_dns.rr(record, :type) == type,
-              do: record
-
-        records = Enum.map(records, &:inet_dns.rr(&1, :data))
         # A TCP response can be truncated too, at 64 KiB.
-        truncated? = :inet_dns.header(:inet_dns.msg(message, :header), :tc) in [true, 1]
-        {if(truncated?, do: :truncated, else: :ok), records}
+        Tiebeam.OTP.dns_answers(message, type)
 
       {:error, {reason, _message}} ->
         error_result(reason)

@@ -150,27 +150,19 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def prepend_arguments(%{start: {module, function, arguments}} = child, extra),
     do: %{child | start: {module, function, extra ++ arguments}}
 
-  @doc "Calls the start function, with handed-off arguments if there are any, like a supervisor."
-  @spec start(t, arguments :: [term] | nil) :: DynamicSupervisor.on_start_child()
+  @doc "Calls the start function, with handed-off arguments if there are any."
+  @spec start(t, arguments :: [term] | nil) :: term
   def start(%{start: {:factory, name, _argument}}, _handoff), do: {:error, {:no_factory, name}}
 
-  def start(%{start: {module, function, arguments}}, handoff) do
-    case apply(module, function, handoff || arguments) do
-      {:ok, pid} = started when is_pid(pid) -> started
-      {:ok, pid, _info} = started when is_pid(pid) -> started
-      :ignore -> :ignore
-      {:error, reason} -> {:error, reason}
-      other -> {:error, other}
-    end
-  catch
-    :exit, reason -> {:error, reason}
-    :error, reason -> {:error, {reason, __STACKTRACE__}}
-    :throw, value -> {:error, {{:nocatch, value}, __STACKTRACE__}}
-  end
+  def start(%{start: {module, function, arguments}}, handoff),
+    do: apply(module, function, handoff || arguments)
 
-  @doc "Classifies the error of a start function."
-  @spec start_failure(t, reason :: term) :: {exit, reason :: term}
-  def start_failure(child, reason) do
+  @doc "Classifies the result of a start that has failed."
+  @spec start_failure(t, :ignore | {atom, reason :: term}) :: {exit, reason :: term}
+  def start_failure(_child, :ignore), do: {:ignored, :ignore}
+  def start_failure(_child, {exit, reason}) when exit != :error, do: {exit, reason}
+
+  def start_failure(child, {:error, reason}) do
     cond do
       name_taken?(reason) -> {:name_taken, reason}
       code_available?(child) -> {:start_failed, reason}

@@ -2,7 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
   @moduledoc false
   # Reads a child's final state.
 
-  alias Tiebeam.Codec
+  alias Tiebeam.{Codec, OTP}
 
   @type result :: {:state, arguments :: binary} | :stateless | {:failed, String.t()}
 
@@ -18,8 +18,7 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
   @doc "Waits until a child has handled its mailbox, suspends it, and calls `handoff/1`."
   @spec read(pid, module, max_bytes :: pos_integer) :: result
   def read(pid, module, max_bytes) do
-    :ok = :sys.suspend(pid, :infinity)
-    arguments = pid |> :sys.get_state(:infinity) |> module.handoff()
+    arguments = pid |> OTP.take_state() |> module.handoff()
     bytes = :erlang.external_size(arguments)
 
     cond do
@@ -34,14 +33,5 @@ defmodule Tiebeam.DynamicSupervisor.Handoff do
     end
   catch
     kind, reason -> {:failed, Exception.format_banner(kind, reason, __STACKTRACE__)}
-  end
-
-  @doc "Waits until a child without a handoff state has handled the casts in its mailbox."
-  @spec flush(pid) :: :stateless
-  def flush(pid) do
-    :sys.statistics(pid, :get, :infinity)
-    :stateless
-  catch
-    :exit, _reason -> :stateless
   end
 end

@@ -3,8 +3,8 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # Registers children as `{supervisor name, id}` in a dedicated scope. The metadata is
   # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Placement.Gate`.
 
-  alias Tiebeam.{Descendants, Registry, Table}
-  alias Tiebeam.DynamicSupervisor.{Config, Counts}
+  alias Tiebeam.{Registry, Table}
+  alias Tiebeam.DynamicSupervisor.Config
   alias Tiebeam.Net.Forwarder
 
   @retry_delay 20
@@ -29,7 +29,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @spec count(Tiebeam.name(), Registry.name()) :: non_neg_integer
   def count(cluster, name) do
     Registry.Claim.sync(cluster)
-    elem(Counts.get(Table.index_of(cluster), name), 0)
+    elem(Table.Counts.get(Table.index_of(cluster), name), 0)
   end
 
   @doc "Returns the ids that a process has in a supervisor, according to its own node."
@@ -65,16 +65,6 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   @spec displaced?(Config.t(), Registry.name()) :: boolean
   def displaced?(%{promise: :strong}, _id), do: false
   def displaced?(config, id), do: match?({pid, _} when node(pid) != node(), lookup(config, id))
-
-  @doc "Kills a local process that has outlived its parent, and waits for its exit."
-  @spec kill_leftover(pid | nil) :: :ok
-  def kill_leftover(pid) when is_pid(pid) and node(pid) == node() do
-    monitor = Process.monitor(pid)
-    Descendants.kill(pid)
-    receive do: ({:DOWN, ^monitor, :process, _pid, _reason} -> :ok)
-  end
-
-  def kill_leftover(_pid), do: :ok
 
   @doc """
   Registers a child in the background, with retries: the previous process may still be listed.

@@ -87,9 +87,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
        when is_map_key(runners, runner),
        do: exited(state, runner, Processes.classify(state, runner, reason))
 
-  defp handle({:interrupt_timeout, runner}, %{runners: runners} = state)
-       when is_map_key(runners, runner),
-       do: Processes.kill(state, runners[runner])
+  defp handle({:slow_stop, runner}, %{runners: runners, shutting_down?: true} = state)
+       when is_map_key(runners, runner) do
+    Effects.report(state, runners[runner], :slow_stop, nil)
+    state
+  end
+
+  defp handle({:abort_starts, deadline}, %{suspended: deadline} = state),
+    do: Processes.abort_starts(state)
 
   # ---- the store
 
@@ -118,7 +123,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   # ---- ownership
 
   defp handle({:release, :lost}, %{config: %{promise: :strong}} = state), do: step(state, :lost)
-  defp handle({:release, reason}, state), do: state |> put_peers() |> step(release(reason))
+
+  defp handle({:release, reason}, state) do
+    state = %{state | shutting_down?: state.shutting_down? or reason == :shutdown}
+    state |> put_peers() |> step(release(reason))
+  end
+
   defp handle({:tiebeam, _cluster, {:lost, :lock, _name, _token}}, state), do: step(state, :lost)
 
   defp handle({:resume, token}, state) do
@@ -126,7 +136,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     check_lease(state)
   end
 
-  defp handle(:suspend, state), do: check_lease(state)
+  defp handle({:suspend, _deadline}, state), do: check_lease(state)
 
   defp handle({:tiebeam, _cluster, {_status, :lock, _name, _token}}, state),
     do: check_lease(state)
@@ -179,6 +189,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   def terminate(reason, state) do
     Processes.kill_all(state)
     Requests.reject_all(state)
+
+    for {id, %{status: :stopping}} <- state.processes,
+        do: Effects.report(state, id, :stop_cut_short, nil)
+
     if not state.exited?, do: Report.crashed(state.config, Processes.stateful(state), reason)
   end
 end

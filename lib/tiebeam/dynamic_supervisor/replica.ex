@@ -7,8 +7,10 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   # Longer than the core's limit for the final sync.
   use GenServer, shutdown: 15_000
 
+  import Tiebeam.OTP, only: :macros
+
   alias Tiebeam.{Group, Registry, Table}
-  alias Tiebeam.DynamicSupervisor.{Child, Config, Counts, Store}
+  alias Tiebeam.DynamicSupervisor.{Child, Config, Store}
   alias Tiebeam.DynamicSupervisor.Replica.{Driver, Mirror, Wire}
   alias Tiebeam.Net.Forwarder
   alias Tiebeam.Placement.Policy
@@ -76,7 +78,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
   end
 
   @doc "Counts what `all/2` returns, in constant time if the supervisor runs on this node."
-  @spec count(Tiebeam.name(), Registry.name()) :: Counts.t() | nil
+  @spec count(Tiebeam.name(), Registry.name()) :: Table.Counts.t() | nil
   def count(cluster, name) do
     with nil <- Table.if_running(nil, fn -> cluster |> Mirror.fetch!(name) |> Mirror.count() end),
          children when is_list(children) <- all(cluster, name),
@@ -206,7 +208,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica do
     end
   end
 
-  defp serve({:"$gen_call", from, request}, driver),
+  defp serve(gen_call(from, request), driver),
     do: request |> handle_call(from, driver) |> elem(1)
 
   defp serve(message, driver), do: handle(message, driver)

@@ -11,11 +11,13 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   @typedoc "The details of the event behind a notice: an exit, or why a handoff failed."
   @type cause :: {Child.exit(), reason :: term} | String.t() | nil
 
+  @type notice :: Core.notice() | :slow_stop | :stop_cut_short
+
   @doc """
   Emits a notice's telemetry event, and passes it to the manager, which calls `log/4` once for all
   notices of a kind. One fault can affect thousands of children.
   """
-  @spec notify(Config.t(), manager :: pid, Registry.name(), Core.notice(), cause) :: term
+  @spec notify(Config.t(), manager :: pid, Registry.name(), notice, cause) :: term
   def notify(config, manager, id, notice, cause) do
     case {notice, cause} do
       {:gave_up, {_exit, reason}} -> emit(config, :gave_up, id, reason)
@@ -90,6 +92,16 @@ defmodule Tiebeam.DynamicSupervisor.Report do
       "graceful handoff with handoff/1"
   end
 
+  defp text(:slow_stop, children, _cause) do
+    "still waiting for #{children} to exit; the platform must wait for the whole :shutdown " <>
+      "before it kills this node"
+  end
+
+  defp text(:stop_cut_short, children, _cause) do
+    "killed #{children} before the end of the :shutdown: :release_timeout has passed, or this " <>
+      "node lost its Raft session"
+  end
+
   defp text(:not_deleted, children, _cause),
     do: "failed to delete #{children} in time; finished work may start again"
 
@@ -105,6 +117,10 @@ defmodule Tiebeam.DynamicSupervisor.Report do
     do: "no node can start the child with it#{details(cause)}"
 
   defp drop_reason(:conflict, _cause), do: "another copy of the child has run longer"
+
+  defp drop_reason(:interrupted, {_exit, :lease_expired}),
+    do: "the child was still busy after this node's lease had run out"
+
   defp drop_reason(:interrupted, cause), do: "the child had to stop immediately#{details(cause)}"
 
   defp drop_reason(:lost, _cause),

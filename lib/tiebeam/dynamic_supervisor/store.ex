@@ -13,7 +13,7 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   # `NAME`, `ID` and each of `ids` are in the external term format. It is self-delimiting, so no
   # name is a prefix of another.
 
-  alias Tiebeam.DynamicSupervisor.{Child, Counts}
+  alias Tiebeam.DynamicSupervisor.Child
   alias Tiebeam.{Codec, KV, Leader, Leadership, Registry, Table}
   alias Tiebeam.Placement.Lease
   alias Tiebeam.Registry.Name
@@ -148,11 +148,11 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   end
 
   @doc "Counts the children of all partitions. Falls back to the local copy without a quorum."
-  @spec count(Tiebeam.name(), Registry.name()) :: Counts.t()
+  @spec count(Tiebeam.name(), Registry.name()) :: Table.Counts.t()
   def count(cluster, name) do
     # A linearizable read of any key brings the local copy up to date.
     Table.if_running(nil, fn -> KV.get(cluster, "tiebeam/child/") end)
-    Counts.get(Table.raft_of(cluster), name)
+    Table.Counts.get(Table.raft_of(cluster), name)
   end
 
   @doc "Returns whether the local copy has a child."

@@ -5,7 +5,8 @@ defmodule Tiebeam.GlobalRegistry.Owner do
 
   use GenServer
 
-  alias Tiebeam.GlobalRegistry.{Meta, Offline, Supervised}
+  alias Tiebeam.GlobalRegistry.{Meta, Supervised}
+  alias Tiebeam.Registry.Offline
   alias Tiebeam.Registry.{Backpressure, Mutex, View}
   alias Tiebeam.{Group, Registry, Table}
 

@@ -3,11 +3,11 @@ defmodule Tiebeam.GlobalRegistry.Supervised do
   # Stops the children of `Tiebeam.DynamicSupervisor` that depend on a stopping registry. Through
   # their links they would exit with `:shutdown`, which counts as finished, and lose their states.
 
+  alias Tiebeam.DynamicSupervisor.Runner
+
   # How long the children have to hand off their states, in milliseconds. Below the registry's
   # shutdown timeout.
   @timeout 25_000
-
-  @runner {:"$initial_call", {:supervisor, Tiebeam.DynamicSupervisor.Runner, 1}}
 
   @doc "Stops the children that are linked to the caller, directly or through a descendant."
   @spec interrupt({:shutdown, :registry_stopped | :cluster_stopped}) :: :ok
@@ -50,10 +50,5 @@ defmodule Tiebeam.GlobalRegistry.Supervised do
     for pid <- links, runner = runner(pid), runner != own_runner, into: %{}, do: {pid, runner}
   end
 
-  defp runner(pid) when is_pid(pid) and node(pid) == node() do
-    with [dictionary: dictionary, parent: parent] <- Process.info(pid, [:dictionary, :parent]),
-         do: if(@runner in dictionary, do: pid, else: runner(parent))
-  end
-
-  defp runner(_other), do: nil
+  defp runner(pid), do: with({runner, _lease} <- Runner.find(pid), do: runner)
 end

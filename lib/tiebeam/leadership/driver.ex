@@ -7,7 +7,7 @@ defmodule Tiebeam.Leadership.Driver do
   # once, here.
 
   alias Tiebeam.{Codec, Error, Native, Options, Table}
-  alias Tiebeam.DynamicSupervisor.Counts
+  alias Tiebeam.Table.Counts
   alias Tiebeam.Leadership.{RemoteRequest, Store, Subscribers, Watches}
   alias Tiebeam.Registry.Key
   alias Tiebeam.Server.Reporter

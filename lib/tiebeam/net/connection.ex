@@ -3,6 +3,8 @@ defmodule Tiebeam.Net.Connection do
   # Inspects distribution connections for the server. No function here connects or waits for
   # another process.
 
+  import Tiebeam.OTP
+
   @doc """
   Returns the number of bytes or packets received from `node`, or `nil` if unknown.
 
@@ -27,8 +29,7 @@ defmodule Tiebeam.Net.Connection do
   end
 
   defp received_packets(node) do
-    handle = :ets.lookup_element(:sys_dist, node, 3)
-    {:ok, packets, _sent, _pending} = :erlang.dist_get_stat(handle)
+    {:ok, packets, _sent, _pending} = :erlang.dist_get_stat(dist_handle(node))
     packets
   rescue
     # The connection has closed, or this OTP release has a different table layout.
@@ -43,7 +44,7 @@ defmodule Tiebeam.Net.Connection do
   @spec ping(node) :: reference | nil
   def ping(node) do
     reference = make_ref()
-    request = {:"$gen_call", {self(), reference}, {:is_auth, node()}}
+    request = gen_call({self(), reference}, ping_request())
     if :erlang.send({:net_kernel, node}, request, [:noconnect, :nosuspend]) == :ok, do: reference
   end
 
@@ -59,7 +60,7 @@ defmodule Tiebeam.Net.Connection do
         _ -> :normal
       end
 
-    :persistent_term.get({:net_kernel, :publish_type}, argument) == :hidden
+    publish_type(argument) == :hidden
   end
 
   @doc """

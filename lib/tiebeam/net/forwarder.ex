@@ -5,7 +5,9 @@ defmodule Tiebeam.Net.Forwarder do
   # closes the connection. Here a separate forwarder process is suspended instead. The receiver
   # still sees the original caller.
 
-  alias Tiebeam.Placement.Manager
+  import Tiebeam.OTP, only: :macros
+
+  alias Tiebeam.Descendants.Scanner
 
   # Maximum number of queued casts per process and connection. A tight loop outpaces any
   # connection.
@@ -28,8 +30,10 @@ defmodule Tiebeam.Net.Forwarder do
   # How long a forwarder keeps draining requests after its caller exits, in milliseconds.
   @drain_timeout 1_000
 
-  # How often a caller checks whether to abandon its request, in milliseconds.
+  # How often a caller checks whether the receiver has been replaced, in milliseconds.
   @check_interval 250
+
+  @replaced {:error, {:down, :replaced}}
 
   @on_load :create_counters
 
@@ -47,29 +51,49 @@ defmodule Tiebeam.Net.Forwarder do
   @type error :: :timeout | :noproc | {:down, reason :: term} | {:bad_request, reason :: term}
 
   @doc """
-  Calls a process of a pool or a ring, like `Tiebeam.Placement.Manager.call/3`. A remote call
-  times out early once `abandon?` returns `true`.
+  Calls a process like `GenServer.call/3`, but returns errors instead of exiting. A remote call
+  fails with `{:down, :replaced}` once `replaced?` returns `true`.
   """
   @spec call_one(pid, request :: term, timeout :: non_neg_integer, (-> boolean) | nil) ::
           {:ok, reply :: term} | {:error, error}
-  def call_one(pid, request, timeout, abandon? \\ nil)
+  def call_one(pid, request, timeout, replaced? \\ nil)
 
-  def call_one(pid, request, timeout, _abandon?) when node(pid) == node(),
-    do: Manager.call(pid, request, timeout)
+  def call_one(pid, request, timeout, _replaced?) when node(pid) == node() do
+    case if(stale?(pid), do: exit({:noproc, pid}), else: GenServer.call(pid, request, timeout)) do
+      {:error, {:bad_request, _reason}} = error -> error
+      reply -> {:ok, reply}
+    end
+  catch
+    :exit, {reason, _call} when reason in [:timeout, :noproc] -> {:error, reason}
+    :exit, {reason, _call} -> {:error, {:down, reason}}
+  end
 
-  def call_one(pid, request, timeout, abandon?) do
+  def call_one(pid, request, timeout, replaced?) do
     with {:error, {:down, :noconnection}} <-
-           poll(send_request(pid, request), now() + timeout, abandon?),
+           poll(send_request(pid, request), now() + timeout, replaced?),
          do: {:error, {:down, {:nodedown, node(pid)}}}
+  end
+
+  @doc """
+  Returns whether a pid is from before a restart of this node. Claims and groups can still list
+  such a pid, and the VM logs an error for each message to it.
+  """
+  @spec stale?(pid) :: boolean
+  def stale?(pid) do
+    # The external format of a pid ends with its node's creation.
+    node(pid) == node() and
+      not String.ends_with?(:erlang.term_to_binary(pid), <<:erlang.system_info(:creation)::32>>)
   end
 
   defp poll(pending, deadline, nil), do: await_reply(pending, deadline)
 
-  defp poll({reply_to, _forwarder} = pending, deadline, abandon?) do
+  defp poll({reply_to, _forwarder} = pending, deadline, replaced?) do
     with :timeout <- receive_reply(reply_to, min(max(deadline - now(), 0), @check_interval)) do
-      if now() >= deadline or abandon?.(),
-        do: await_reply(pending, now()),
-        else: poll(pending, deadline, abandon?)
+      cond do
+        now() >= deadline -> await_reply(pending, deadline)
+        not replaced?.() -> poll(pending, deadline, replaced?)
+        true -> with {:error, :timeout} <- await_reply(pending, now()), do: @replaced
+      end
     end
   end
 
@@ -107,8 +131,8 @@ defmodule Tiebeam.Net.Forwarder do
   defp forward_call(process, request, {caller, reply_to}, casts) do
     caller_monitor = Process.monitor(caller)
     monitor = :erlang.monitor(:process, process, alias: :reply_demonitor)
-    tag = [:alias | monitor]
-    message = {:"$gen_call", {caller, tag}, request}
+    tag = alias_tag(monitor)
+    message = gen_call({caller, tag}, request)
 
     if casts,
       do: enqueue_with_retry(casts, process, message, caller_monitor),
@@ -185,7 +209,7 @@ defmodule Tiebeam.Net.Forwarder do
   """
   @spec cast(pid, request :: term) :: :ok | {:error, {:busy, limit :: pos_integer}}
   def cast(pid, request) do
-    message = {:"$gen_cast", request}
+    message = gen_cast(request)
     key = {__MODULE__, node(pid)}
 
     with forwarder when forwarder != nil <- Process.get(key),
@@ -195,7 +219,8 @@ defmodule Tiebeam.Net.Forwarder do
         else: {:error, {:busy, @max_queued_casts}}
     else
       nil ->
-        with :nosuspend <- :erlang.send(pid, message, [:nosuspend]),
+        with :nosuspend <-
+               if(stale?(pid), do: :ok, else: :erlang.send(pid, message, [:nosuspend])),
              bytes = @forwarder_bytes + :erlang.external_size(message),
              :ok <- reserve(node(pid), bytes) do
           caller = self()
@@ -229,6 +254,7 @@ defmodule Tiebeam.Net.Forwarder do
   defp node_of(pid), do: node(pid)
 
   defp serve(caller, pid, message, bytes) do
+    Scanner.exempt()
     Process.monitor(caller)
     send(pid, message)
     release(node(pid), bytes)

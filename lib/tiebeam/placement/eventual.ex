@@ -7,9 +7,10 @@ defmodule Tiebeam.Placement.Eventual do
   # | name | holder | metadata |
   # |---|---|---|
   # | `{:tiebeam, kind, name, slot}` | the manager that holds the slot | when it claimed the slot, in milliseconds |
+  # | `{:tiebeam, :singleton, name}` | the active node's manager | the singleton's metadata |
 
   alias Tiebeam.{Native, Registry, Table}
-  alias Tiebeam.Placement.Reconciler
+  alias Tiebeam.Placement.{Manager, Reconciler}
 
   # The reconciler identifies claims by token. The registry needs no tokens, because the server
   # sends replies and loss notifications in order.
@@ -30,14 +31,14 @@ defmodule Tiebeam.Placement.Eventual do
   @spec available?(Tiebeam.name()) :: boolean
   def available?(_cluster), do: true
 
-  @spec holder(Tiebeam.name(), :ring, Registry.name(), non_neg_integer) ::
+  @spec holder(Tiebeam.name(), Manager.kind(), Registry.name(), non_neg_integer) ::
           {pid, pos_integer} | nil
   def holder(cluster, kind, name, slot) do
     with pid when is_pid(pid) <- Registry.whereis(cluster, key(kind, name, slot)),
          do: {pid, @token}
   end
 
-  @spec holders(Tiebeam.name(), :ring, Registry.name(), slots :: non_neg_integer) ::
+  @spec holders(Tiebeam.name(), Manager.kind(), Registry.name(), slots :: non_neg_integer) ::
           %{non_neg_integer => pid}
   def holders(cluster, kind, name, slots) do
     for slot <- 0..(slots - 1)//1,
@@ -47,27 +48,19 @@ defmodule Tiebeam.Placement.Eventual do
     end
   end
 
+  defp key(:singleton, name, 0), do: {:tiebeam, :singleton, name}
   defp key(kind, name, slot), do: {:tiebeam, kind, name, slot}
 
-  @spec request(Native.reconciler_action(), Reconciler.server(), Tiebeam.Placement.Manager.t()) ::
+  @spec request(Native.reconciler_action(), Reconciler.server(), Manager.t()) ::
           {reference, Reconciler.request()}
-  def request({:claim, slot, _timeout, _queue?}, _server, %{
-        cluster: cluster,
-        kind: kind,
-        name: name
-      }) do
-    since = System.os_time(:millisecond)
+  def request({:claim, slot, _timeout, _queue?}, _server, manager),
+    do: {claim(manager, key(manager.kind, manager.name, slot)), {:claim, slot}}
 
-    {claim(cluster, key(kind, name, slot), since, {__MODULE__, :resolve_conflict}),
-     {:claim, slot}}
+  def request({:give_back, slot, token, _timeout}, _server, %{cluster: cluster} = manager) do
+    key = key(manager.kind, manager.name, slot)
+    reply = Table.if_running(:unknown, fn -> Registry.unregister(cluster, key, pid: self()) end)
+    {reply_to_self(reply), {:give_back, slot, token}}
   end
-
-  def request({:give_back, slot, token, _timeout}, _server, %{
-        cluster: cluster,
-        kind: kind,
-        name: name
-      }),
-      do: {release(cluster, key(kind, name, slot)), {:give_back, slot, token}}
 
   @doc false
   # Resolves a slot conflict in favour of the earlier holder, by the nodes' clocks. The registry's
@@ -78,26 +71,18 @@ defmodule Tiebeam.Placement.Eventual do
 
   def resolve_conflict(_scope, _name, {older, _since}, _younger), do: older
 
-  @doc "Registers a name for the caller, which receives `{reference, reply}`."
-  @spec claim(Tiebeam.name(), Registry.name(), Registry.metadata(), Registry.resolve()) ::
-          reference
-  def claim(cluster, key, metadata, resolve \\ nil) do
-    Registry.register_async(cluster, key, self(), metadata,
-      on_conflict: :notify,
-      resolve: resolve
-    )
+  defp claim(manager, key) do
+    {metadata, resolve} =
+      if manager.kind == :singleton,
+        do: {manager.claim_metadata, nil},
+        else: {System.os_time(:millisecond), {__MODULE__, :resolve_conflict}}
+
+    options = [on_conflict: :notify, resolve: resolve]
+    Registry.register_async(manager.cluster, key, self(), metadata, options)
   rescue
     # There is no server.
     ArgumentError -> reply_to_self(:unknown)
   end
-
-  @doc "Releases a name if the caller holds it. The caller receives `{reference, reply}`."
-  @spec release(Tiebeam.name(), Registry.name()) :: reference
-  def release(cluster, key),
-    do:
-      reply_to_self(
-        Table.if_running(:unknown, fn -> Registry.unregister(cluster, key, pid: self()) end)
-      )
 
   defp reply_to_self(reply) do
     reference = make_ref()
@@ -127,9 +112,11 @@ defmodule Tiebeam.Placement.Eventual do
 
   @doc """
   A restarted server is given this node's names, so the reconciler keeps its slots and only
-  republishes its attributes.
+  republishes its attributes. A passive singleton must also discover its peers again.
   """
-  @spec handle_server_down(requests :: [Reconciler.request()]) :: [Native.reconciler_event()]
-  def handle_server_down(requests),
+  @spec handle_server_down(Manager.t(), [Reconciler.request()]) :: [Native.reconciler_event()]
+  def handle_server_down(%{kind: :singleton}, _requests), do: [:server_gone]
+
+  def handle_server_down(_manager, requests),
     do: [{:published, false} | for(request <- requests, do: to_event(request, :unknown))]
 end

@@ -14,32 +14,29 @@ defmodule Tiebeam.Placement.Gate do
   # took the request and did not reply. A gate exits with `{:shutdown, {:exited, reason}}`.
   # A server's gate is published as `:gate` in the metadata of its name or group membership.
   #
+  # Each call follows a system message. A server that exits without having replied to that message
+  # cannot have taken the call.
+  #
   # Requests and replies pass only while the lease is valid, and are held otherwise.
+
+  import Tiebeam.OTP, only: :macros
 
   require Logger
 
+  alias Tiebeam.OTP
   alias Tiebeam.Placement.Lease
 
   # Maximum number of held requests. Further callers time out, or retry when the gate exits.
   @max_held 10_000
 
-  @enforce_keys [:server]
-  defstruct [
-    :server,
-    :lease,
-    :alias,
-    :taken,
-    :held,
-    sent: 0,
-    pending: %{},
-    observable?: true,
-    admitting?: true
-  ]
+  @enforce_keys [:server, :lease, :observable?]
+  defstruct @enforce_keys ++ [:alias, :held, sent: 0, taken: 0, pending: %{}, admitting?: true]
 
   @typedoc """
-  Calls are numbered; `sent` is the last number and `taken` holds the last one that the server has
-  seen. `alias` and `taken` are `nil` until the first request. `held` is `nil` unless the lease is
-  being polled; its lists are newest first, and `count` includes the dropped requests.
+  Calls are numbered; `sent` is the last number, and `taken` the last one that the server may have
+  seen. Unless the server is `observable?`, that is every forwarded call. `alias` is `nil` until
+  the first request. `held` is `nil` unless the lease is being polled; its lists are newest first,
+  and `count` includes the dropped requests.
   """
   @type t :: %__MODULE__{
           server: pid,
@@ -48,53 +45,18 @@ defmodule Tiebeam.Placement.Gate do
           admitting?: boolean,
           held: %{requests: [tuple], replies: [tuple], count: non_neg_integer} | nil,
           alias: reference | nil,
-          taken: :atomics.atomics_ref() | nil,
+          taken: non_neg_integer,
           sent: non_neg_integer,
           pending: %{
             pos_integer => {GenServer.from(), receipt :: GenServer.from(), timer :: reference}
           }
         }
 
-  @behaviours [GenServer, GenStage, :gen_server, :gen_statem]
-
   @dialyzer :no_improper_lists
 
-  @doc """
-  Creates a gate. Pass `observable?: false` for a server that is not `supported?/1`: every
-  forwarded call then counts as taken.
-  """
-  @spec new(pid, Lease.t() | nil, observable?: boolean) :: t
-  def new(server, lease \\ nil, options \\ []) do
-    observable? = Keyword.get(options, :observable?, true)
-    %__MODULE__{server: server, lease: lease, observable?: observable?}
-  end
-
-  @doc "Returns whether a process that has just started reports its messages to `:sys`."
-  @spec supported?(pid) :: boolean
-  def supported?(pid) when node(pid) != node(), do: false
-
-  def supported?(pid) do
-    case Process.info(pid, :current_stacktrace) do
-      {:current_stacktrace, stack} ->
-        Enum.any?(stack, &(elem(&1, 0) in @behaviours)) or behaviour?(pid)
-
-      nil ->
-        false
-    end
-  end
-
-  # The stack of a busy or hibernating server does not show its behaviour.
-  defp behaviour?(pid) do
-    with {module, :init, 1} <- :proc_lib.translate_initial_call(pid),
-         true <- function_exported?(module, :module_info, 1) do
-      declared =
-        module.module_info(:attributes) |> Keyword.get_values(:behaviour) |> List.flatten()
-
-      Enum.any?(declared, &(&1 in @behaviours))
-    else
-      _other -> false
-    end
-  end
+  @spec new(pid, Lease.t() | nil) :: t
+  def new(server, lease),
+    do: %__MODULE__{server: server, lease: lease, observable?: OTP.server?(server)}
 
   @doc "Handles a call to the gate."
   @spec handle_call(t, request :: term, GenServer.from()) :: t
@@ -121,20 +83,20 @@ defmodule Tiebeam.Placement.Gate do
   end
 
   defp forward(gate, {:"$tiebeam_call", receipt, timeout, request}, {caller, _tag} = from) do
-    %{sent: sent} = gate = install(gate)
-    number = sent + 1
+    gate = with_alias(gate)
+    number = gate.sent + 1
+    if gate.observable?, do: OTP.request_ack(gate.server, {gate.alias, number})
     # A plain process may reply to the pid instead of the alias.
     caller = if gate.observable?, do: caller, else: self()
-    send(gate.server, {:"$gen_call", {caller, [[:alias | gate.alias] | number]}, request})
+    send(gate.server, gen_call({caller, [alias_tag(gate.alias) | number]}, request))
     timer = Process.send_after(self(), {__MODULE__, :expired, number}, timeout)
     %{gate | sent: number, pending: Map.put(gate.pending, number, {from, receipt, timer})}
   end
 
   defp forward(gate, {:"$tiebeam_cast", _receipt, _timeout, request}, from) do
-    gate = install(gate)
     GenServer.cast(gate.server, request)
     GenServer.reply(from, :ok)
-    gate
+    with_alias(gate)
   end
 
   defp start_holding(%{held: nil} = gate),
@@ -177,44 +139,11 @@ defmodule Tiebeam.Placement.Gate do
     end)
   end
 
-  defp install(%{alias: nil, observable?: false} = gate), do: %{gate | alias: :erlang.alias()}
-
-  defp install(%{alias: nil} = gate) do
-    gate = %{gate | alias: :erlang.alias(), taken: :atomics.new(1, [])}
-
-    # The server may be busy. It handles this message before any request, so no reply is needed.
-    # The id differs from that of an earlier gate for the same server.
-    try do
-      :sys.install(gate.server, {gate.alias, &__MODULE__.observe/3, {gate.alias, gate.taken}}, 0)
-    catch
-      :exit, _reason -> :ok
-    end
-
-    gate
-  end
-
-  defp install(gate), do: gate
-
-  @doc false
-  # Runs in the server before it handles a message: see `:sys.install/3`.
-  def observe({alias, taken} = state, event, _name) do
-    case event do
-      {:in, {:"$gen_call", {_, [[:alias | ^alias] | number]}, _}} ->
-        :atomics.put(taken, 1, number)
-
-      {:in, {{:call, {_, [[:alias | ^alias] | number]}}, _}, _state} ->
-        :atomics.put(taken, 1, number)
-
-      _other ->
-        :ok
-    end
-
-    state
-  end
+  defp with_alias(gate), do: %{gate | alias: gate.alias || :erlang.alias()}
 
   @doc "Handles any other message to the gate's process."
   @spec handle_info(t, message :: term) :: t
-  def handle_info(%{alias: alias} = gate, {[[:alias | alias] | number], reply} = message)
+  def handle_info(%{alias: alias} = gate, {[alias_tag(alias) | number], reply} = message)
       when is_map_key(gate.pending, number) do
     if Lease.valid?(gate.lease) do
       {{from, _receipt, timer}, pending} = Map.pop!(gate.pending, number)
@@ -227,6 +156,8 @@ defmodule Tiebeam.Placement.Gate do
       update_in(gate.held.replies, &[message | &1])
     end
   end
+
+  def handle_info(%{alias: alias} = gate, {{alias, number}, _ack}), do: %{gate | taken: number}
 
   def handle_info(gate, {__MODULE__, :poll}),
     do: if(Lease.valid?(gate.lease), do: replay(gate), else: poll(gate))
@@ -249,67 +180,35 @@ defmodule Tiebeam.Placement.Gate do
   @spec idle?(t) :: boolean
   def idle?(gate), do: gate.pending == %{}
 
-  @doc """
-  Waits until the server has handled all forwarded requests and sent their replies, at most until
-  `deadline` in monotonic milliseconds. New requests stay in the gate's mailbox.
-  """
-  @spec drain(t, deadline :: integer) :: t
-  def drain(%{alias: nil} = gate, _deadline), do: gate
-
-  def drain(gate, deadline) do
-    monitor = Process.monitor(gate.server)
-    gate = await_replies(gate, monitor, deadline)
-    Process.demonitor(monitor, [:flush])
-
-    # A barrier: the server replies only after it has handled the casts.
-    try do
-      if gate.observable?, do: :sys.statistics(gate.server, :get, remaining(deadline))
-    catch
-      :exit, _reason -> :ok
-    end
-
-    gate
-  end
-
-  defp await_replies(%{pending: pending} = gate, _monitor, _deadline) when pending == %{},
-    do: gate
-
-  defp await_replies(%{alias: alias} = gate, monitor, deadline) do
-    receive do
-      {[[:alias | ^alias] | _], _} = reply ->
-        gate |> handle_info(reply) |> await_replies(monitor, deadline)
-
-      {__MODULE__, :expired, _} = timer ->
-        gate |> handle_info(timer) |> await_replies(monitor, deadline)
-
-      {__MODULE__, :poll} = timer ->
-        gate |> handle_info(timer) |> await_replies(monitor, deadline)
-
-      {:DOWN, ^monitor, :process, _server, _reason} ->
-        gate
-    after
-      remaining(deadline) -> gate
-    end
-  end
+  @doc "Returns whether any request has been forwarded."
+  @spec used?(t) :: boolean
+  def used?(gate), do: gate.alias != nil
 
   @doc """
-  Sends the last replies, if the lease is valid, and the receipts. The gate's process must exit
-  next.
+  Sends the last replies, if the lease is valid, and the receipts. The server must have exited,
+  and the gate's process must exit next.
   """
   @spec close(t) :: :ok
   def close(%{alias: nil}), do: :ok
 
   def close(gate) do
-    all_taken? = not gate.observable? or Process.alive?(gate.server)
-    gate = gate |> stop_admitting() |> replay()
-    gate = await_replies(gate, nil, System.monotonic_time(:millisecond))
-    taken = if all_taken?, do: gate.sent, else: :atomics.get(gate.taken, 1)
+    gate = gate |> stop_admitting() |> replay() |> read_mailbox()
+    taken = if gate.observable?, do: gate.taken, else: gate.sent
 
     for {number, {_from, receipt, _timer}} <- gate.pending,
         number <= taken,
         do: GenServer.reply(receipt, :received)
 
     :ok
+  end
+
+  defp read_mailbox(%{alias: alias} = gate) do
+    receive do
+      {[alias_tag(^alias) | _number], _} = reply -> gate |> handle_info(reply) |> read_mailbox()
+      {{^alias, _number}, _} = ack -> gate |> handle_info(ack) |> read_mailbox()
+    after
+      0 -> gate
+    end
   end
 
   defp remaining(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)

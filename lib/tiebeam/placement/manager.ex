@@ -1,6 +1,6 @@
 defmodule Tiebeam.Placement.Manager do
   @moduledoc false
-  # The per-node process of a ring or pool. It represents the node in the participants' process
+  # The per-node process of a ring, pool or singleton. It represents the node in the participants'
   # group, holds the claims on the node's slots, and is the parent of each slot's *runner*, the
   # process that does the work. The slot reconciler in the NIF (`tiebeam_core::placement::keeper`)
   # makes the decisions. This module has the settings and the client functions, and `Server` the
@@ -12,29 +12,26 @@ defmodule Tiebeam.Placement.Manager do
   # | slot claim, of kind singleton | `{kind, name, slot}`; its value is `{manager, %{}}`. Without voters: see `Tiebeam.Placement.Eventual` |
   # | task, for `Tiebeam.Placement.View` | `{kind, name}` |
   #
+  # A singleton has one slot, whose claim has the singleton's name. With voters, the nodes queue for
+  # it in the Raft group, so they need no process group and no row in `Tiebeam.Table.Managers`.
+  #
   # Admin requests are calls from any BEAM or Rust node: `:rebalance`, `:cordon`, `:uncordon`,
   # `:drain`, `{:pin, slot}`, `{:unpin, slot}`, `{:weight, n}` and `{:labels, map}`. The reply is
   # `:ok` or `{:error, reason}`. All except `:rebalance` change the node's advertised attributes,
-  # which are lost when this process exits.
+  # which are lost when this process exits. A singleton takes `:status` and `{:step_down, token}`.
 
-  alias Tiebeam.{Group, Native, Registry, Singleton, Standalone, Table}
+  alias Tiebeam.{Group, Native, Registry, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Participant, Policy, Strong, View}
   alias Tiebeam.Placement.Manager.{Notices, Server}
 
-  @enforce_keys [
-                  :cluster,
-                  :kind,
-                  :name,
-                  :slots,
-                  :max_per_node,
-                  :start,
-                  :settle,
-                  :start_timeout,
-                  :release_timeout
-                ] ++
-                  [:lost_timeout, :max_restarts, :max_seconds, :metadata, :policy, :attributes]
+  @enforce_keys [:cluster, :kind, :name, :slots, :start, :settle, :lost_timeout]
   defstruct @enforce_keys ++
-              [claims: Strong, followers: 0, follower: nil, retain: false, report: nil]
+              [:release_timeout, :follower, :report, :cooldown, :on_lost] ++
+              [max_per_node: 1, start_timeout: :infinity, max_restarts: 0, max_seconds: 1] ++
+              [metadata: %{}, policy: %Policy{}, attributes: %Participant{}, followers: 0] ++
+              [claims: Strong, claim_metadata: %{}, retain: false]
+
+  @type kind :: :ring | :pool | :singleton
 
   @typedoc """
   A manager's settings.
@@ -48,17 +45,20 @@ defmodule Tiebeam.Placement.Manager do
   - `retain` - whether runners are suspended when the lease runs out, and use the extended
     protocol in `Tiebeam.Placement.Manager.Runners`.
   - `report` - receives the runners' batched notices.
+  - `release_timeout` - `nil` if the runners limit their own release.
+  - `cooldown`, `claim_metadata` - a singleton's options.
+  - `on_lost` - called with `:lost` in a new process, after a lost slot's runner has exited.
   """
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
-          kind: :ring | :pool,
+          kind: kind,
           name: Registry.name(),
           slots: pos_integer | :local,
           max_per_node: pos_integer,
           start: (slot :: non_neg_integer, token :: pos_integer | nil -> pid),
           settle: non_neg_integer,
           start_timeout: timeout,
-          release_timeout: non_neg_integer,
+          release_timeout: non_neg_integer | nil,
           lost_timeout: non_neg_integer,
           max_restarts: non_neg_integer,
           max_seconds: pos_integer,
@@ -69,6 +69,9 @@ defmodule Tiebeam.Placement.Manager do
           followers: non_neg_integer,
           follower: (-> pid) | nil,
           retain: boolean,
+          cooldown: non_neg_integer | nil,
+          claim_metadata: term,
+          on_lost: (:lost -> term) | nil,
           report: Notices.report() | nil
         }
 
@@ -92,21 +95,25 @@ defmodule Tiebeam.Placement.Manager do
   """
   @spec start_link(t) :: GenServer.on_start()
   def start_link(%__MODULE__{} = manager) do
-    case whereis(manager.cluster, manager.kind, manager.name) do
-      nil ->
-        Server
-        |> GenServer.start_link(manager)
-        |> Standalone.await(fn _pid -> ready?(manager) end)
-
-      pid ->
-        {:error, {:already_started, pid}}
-    end
+    if pid = listed?(manager) && whereis(manager.cluster, manager.kind, manager.name),
+      do: {:error, {:already_started, pid}},
+      else: Server |> GenServer.start_link(manager) |> Standalone.await(&ready?(manager, &1))
   end
 
-  # Whether a ring on a node without peers owns all the partitions that it can get.
-  defp ready?(%{cluster: cluster, kind: kind, name: name, slots: slots, policy: policy} = manager) do
+  @doc "Returns whether the manager is in `Tiebeam.Table.Managers`."
+  @spec listed?(t) :: boolean
+  def listed?(manager), do: manager.kind != :singleton or manager.claims == Eventual
+
+  # Whether a node without peers runs all the work that it can get.
+  defp ready?(%{kind: :singleton, cluster: cluster} = manager, pid) do
+    (manager.claims == Strong and Standalone.check(cluster) != :ok) or
+      GenServer.call(pid, :started?) or
+      match?({other, _token} when other != pid, holder(cluster, :singleton, manager.name, 0))
+  end
+
+  defp ready?(%{cluster: cluster, kind: kind, name: name, slots: slots} = manager, _pid) do
     kind == :pool or (manager.claims == Strong and Standalone.check(cluster) != :ok) or
-      not eligible?(cluster, name, policy, %{node() => manager.attributes}) or
+      not eligible?(cluster, name, manager.policy, %{node() => manager.attributes}) or
       map_size(holders(cluster, kind, name, slots)) == slots
   end
 
@@ -114,7 +121,7 @@ defmodule Tiebeam.Placement.Manager do
   Returns the error of `Tiebeam.Standalone.check/1` if the local ring or pool needs the Raft
   group, so that callers fail fast instead of waiting for an owner.
   """
-  @spec check_quorum(Tiebeam.name(), :ring | :pool, Registry.name()) :: :ok | {:error, term}
+  @spec check_quorum(Tiebeam.name(), kind, Registry.name()) :: :ok | {:error, term}
   def check_quorum(cluster, kind, name) do
     with {:error, _reason} = error <- Standalone.check(cluster) do
       manager = whereis(cluster, kind, name)
@@ -125,7 +132,7 @@ defmodule Tiebeam.Placement.Manager do
   # ---- non-blocking table reads
 
   @doc "Returns the local manager, or `nil`."
-  @spec whereis(Tiebeam.name(), :ring | :pool, Registry.name()) :: pid | nil
+  @spec whereis(Tiebeam.name(), kind, Registry.name()) :: pid | nil
   def whereis(cluster, kind, name) do
     case Table.Managers.get(cluster, kind, name) do
       {pid, _policy} -> if Process.alive?(pid), do: pid
@@ -134,7 +141,7 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   @doc "Returns the local manager's policy, or one that allows all nodes if there is no manager."
-  @spec policy(Tiebeam.name(), :ring | :pool | :singleton, Registry.name()) :: Policy.t()
+  @spec policy(Tiebeam.name(), kind, Registry.name()) :: Policy.t()
   def policy(cluster, kind, name) do
     case Table.Managers.get(cluster, kind, name) do
       {_pid, policy} -> policy
@@ -145,13 +152,13 @@ defmodule Tiebeam.Placement.Manager do
   @doc """
   Returns all managers with their metadata, skipping those whose metadata is not a plain map.
   """
-  @spec all(Tiebeam.name(), :ring | :pool | :singleton, Registry.name()) :: [{pid, map}]
+  @spec all(Tiebeam.name(), kind, Registry.name()) :: [{pid, map}]
   def all(cluster, kind, name) do
     for {pid, meta} <- Group.lookup(cluster, group(kind, name)), plain_map?(meta), do: {pid, meta}
   end
 
   @doc "Like `Enum.find_value/2` over the metadata of `all/3`, but reads only what it needs."
-  @spec find_value(Tiebeam.name(), :ring | :pool, Registry.name(), (map -> value)) :: value | nil
+  @spec find_value(Tiebeam.name(), kind, Registry.name(), (map -> value)) :: value | nil
         when value: term
   def find_value(cluster, kind, name, fun),
     do: Group.find_value(cluster, group(kind, name), &(plain_map?(&1) && fun.(&1)))
@@ -159,7 +166,7 @@ defmodule Tiebeam.Placement.Manager do
   defp plain_map?(term), do: is_map(term) and not is_struct(term)
 
   @doc "Returns the nodes that can take slots, sorted."
-  @spec nodes(Tiebeam.name(), :ring | :pool, Registry.name()) :: [node]
+  @spec nodes(Tiebeam.name(), kind, Registry.name()) :: [node]
   def nodes(cluster, kind, name) do
     for({pid, meta} <- all(cluster, kind, name), meta[:draining] != true, do: node(pid))
     |> Enum.sort()
@@ -167,13 +174,13 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   @doc "Returns the holder of a slot and its token, or `nil`."
-  @spec holder(Tiebeam.name(), :ring | :pool, Registry.name(), non_neg_integer) ::
+  @spec holder(Tiebeam.name(), kind, Registry.name(), non_neg_integer) ::
           {pid, pos_integer} | nil
   def holder(cluster, kind, name, slot),
     do: Strong.holder(cluster, kind, name, slot) || Eventual.holder(cluster, kind, name, slot)
 
   @doc "Returns the holder of each assigned slot, by number. `slots` is the slot count."
-  @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), non_neg_integer) :: %{
+  @spec holders(Tiebeam.name(), kind, Registry.name(), non_neg_integer) :: %{
           non_neg_integer => pid
         }
   def holders(cluster, kind, name, slots) do
@@ -184,16 +191,17 @@ defmodule Tiebeam.Placement.Manager do
   @doc "Returns the managers' process group."
   def group(kind, name), do: {:tiebeam, kind, name}
 
-  @doc "Returns the process group of a pool's workers."
-  def workers(name), do: {:tiebeam, :workers, name}
+  @doc "Returns the process group of a pool's workers, or of a singleton's child."
+  def workers(:pool, name), do: {:tiebeam, :workers, name}
+  def workers(:singleton, name), do: {:tiebeam, :child, name}
 
   @doc "Returns the nodes that run the `away_from` singleton, or a worker of that pool."
   @spec excluded_nodes(Tiebeam.name(), Policy.t()) :: [node]
   def excluded_nodes(_cluster, %{away_from: nil}), do: []
 
   def excluded_nodes(cluster, %{away_from: name}) do
-    active = for {node, _token} <- List.wrap(Singleton.whereis(cluster, name)), do: node
-    active ++ (cluster |> Group.members(workers(name)) |> Enum.map(&node/1))
+    active = for {pid, _token} <- List.wrap(holder(cluster, :singleton, name, 0)), do: pid
+    Enum.map(active ++ Group.members(cluster, workers(:pool, name)), &node/1)
   end
 
   @doc """
@@ -241,32 +249,12 @@ defmodule Tiebeam.Placement.Manager do
   end
 
   @doc "Drains the local manager. See `Tiebeam.Ring.drain/2`."
-  @spec drain(Tiebeam.name(), :ring | :pool, Registry.name(), timeout) ::
+  @spec drain(Tiebeam.name(), kind, Registry.name(), timeout) ::
           :ok | {:error, :not_started}
   def drain(cluster, kind, name, timeout) do
     case whereis(cluster, kind, name) do
       nil -> {:error, :not_started}
       pid -> GenServer.call(pid, :drain, timeout)
     end
-  end
-
-  @doc """
-  Calls a pool or ring process, returning errors instead of exiting. Waits up to `timeout`
-  milliseconds. `{:bad_request, reason}` means that the process, for example on a Rust node,
-  rejected the request type without handling it.
-  """
-  @spec call(pid, request :: term, timeout :: non_neg_integer) ::
-          {:ok, reply :: term}
-          | {:error,
-             :timeout | :noproc | {:down, reason :: term} | {:bad_request, reason :: term}}
-  def call(pid, request, timeout) do
-    case GenServer.call(pid, request, timeout) do
-      {:error, {:bad_request, cause}} -> {:error, {:bad_request, cause}}
-      reply -> {:ok, reply}
-    end
-  catch
-    :exit, {:timeout, _call} -> {:error, :timeout}
-    :exit, {:noproc, _call} -> {:error, :noproc}
-    :exit, {reason, _call} -> {:error, {:down, reason}}
   end
 end

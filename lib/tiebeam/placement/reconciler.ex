@@ -1,11 +1,10 @@
 defmodule Tiebeam.Placement.Reconciler do
   @moduledoc false
   # Wraps the NIF's slot reconciler with its clock and timer. The reconciler decides when to
-  # claim, start, release and kill. `Tiebeam.Placement.Manager` and `Tiebeam.Singleton` feed it
-  # events and perform its actions. See `tiebeam_core::placement::keeper` for the contract.
+  # claim, start, release and kill. `Tiebeam.Placement.Manager` feeds it events and
+  # performs its actions. See `tiebeam_core::placement::keeper` for the contract.
 
-  alias Tiebeam.{Codec, Leadership, Native, Table}
-  alias Tiebeam.Placement.{Participant, Policy}
+  alias Tiebeam.{Native, Table}
 
   # `node` is the node name that the reconciler was created with. `long?` is whether the next step
   # may be slow, and `timer` includes its deadline.
@@ -20,28 +19,9 @@ defmodule Tiebeam.Placement.Reconciler do
           long?: boolean
         }
 
-  @doc """
-  Creates a reconciler from `t:Tiebeam.Native.reconciler_settings/0`. The defaults suit a single
-  slot.
-  """
-  @spec new(map) :: t
+  @spec new(Native.reconciler_settings()) :: t
   def new(settings) do
-    defaults = %{
-      slots: 1,
-      most: 1,
-      supervising: false,
-      policy: Policy.to_native(%Policy{}),
-      participant: Participant.to_native(node(), %Participant{}),
-      followers: 0,
-      settle: 0,
-      start_timeout: nil,
-      release_timeout: nil,
-      lost_timeout: 50,
-      max_restarts: 0,
-      max_seconds: 1
-    }
-
-    resource = Native.keeper_new(Map.merge(defaults, settings))
+    resource = Native.keeper_new(settings)
     %__MODULE__{resource: resource, node: node(), origin: System.monotonic_time(:microsecond)}
   end
 
@@ -124,59 +104,6 @@ defmodule Tiebeam.Placement.Reconciler do
     ArgumentError -> nil
   end
 
-  @typedoc "A Raft request issued by the reconciler."
+  @typedoc "A claim request issued by the reconciler."
   @type request :: {:claim, Native.slot()} | {:give_back, Native.slot(), token :: pos_integer}
-
-  @doc """
-  Performs a `:claim` or `:give_back` action for an encoded claim name. `server` is the result of
-  `monitor_server/1`. The caller receives `{reference, reply}`. Other nodes see the metadata while
-  the caller holds the claim. A retained claim is suspended, not lost, when the lease runs out.
-  """
-  @spec request(
-          Native.reconciler_action(),
-          server,
-          name :: binary,
-          metadata :: term,
-          retain? :: boolean
-        ) ::
-          {reference, request}
-  def request({:claim, slot, timeout, queue?}, server, name, metadata, retain?) do
-    value = Leadership.holder(self(), metadata)
-    command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), queue?}
-    command = if retain?, do: {:with, command, %{retention: :reacquire}}, else: command
-    {raft_request(server, command, timeout, self()), {:claim, slot}}
-  end
-
-  def request({:give_back, slot, token, timeout}, server, name, _metadata, _retain?),
-    do:
-      {raft_request(server, {:release, :singleton, name, token}, timeout, nil),
-       {:give_back, slot, token}}
-
-  # Without a server, synthesizes the reply.
-  defp raft_request(nil, _command, _timeout, _pid) do
-    reference = make_ref()
-    send(self(), {reference, :unknown})
-    reference
-  end
-
-  defp raft_request({server, _monitor}, command, timeout, pid),
-    do: Leadership.request_async(server, command, timeout, pid)
-
-  @doc """
-  Converts a Raft reply to a reconciler event. Some replies only mean that the request may succeed
-  if retried.
-  """
-  @spec to_event(request, Native.group_reply() | {:error, term}) :: Native.reconciler_event()
-  def to_event({:claim, slot}, {:done, token}), do: {:granted, slot, token}
-  def to_event({:claim, slot}, {:held, _resource, _token}), do: {:refused, slot, :held}
-
-  def to_event({:claim, slot}, reply),
-    do: {:refused, slot, if(retryable?(reply), do: :unanswered, else: :denied)}
-
-  def to_event({:give_back, slot, token}, reply),
-    do: {:given_back, slot, token, not retryable?(reply)}
-
-  defp retryable?(reply) when reply in [:no_leader, :unknown], do: true
-  defp retryable?({reason, _detail}), do: reason in [:busy, :full, :not_founded]
-  defp retryable?(_reply), do: false
 end

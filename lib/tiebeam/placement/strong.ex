@@ -3,8 +3,8 @@ defmodule Tiebeam.Placement.Strong do
   # Slot claims granted by the Raft group (`Tiebeam.Leader`). `Tiebeam.Placement.Eventual` has the
   # same functions.
 
-  alias Tiebeam.{Leader, Leadership, Native, Registry, Table}
-  alias Tiebeam.Placement.Reconciler
+  alias Tiebeam.{Codec, Leader, Leadership, Native, Registry, Table}
+  alias Tiebeam.Placement.{Manager, Reconciler}
   alias Tiebeam.Registry.{Key, Name}
 
   @type slot :: non_neg_integer
@@ -32,14 +32,17 @@ defmodule Tiebeam.Placement.Strong do
   end
 
   @doc "Returns the holder of a slot and its token, or `nil`."
-  @spec holder(Tiebeam.name(), :ring | :pool, Registry.name(), slot) ::
+  @spec holder(Tiebeam.name(), Manager.kind(), Registry.name(), slot) ::
           {pid, Leader.token()} | nil
   def holder(cluster, kind, name, slot) do
-    case :ets.lookup(Table.raft_of(cluster), {:singleton, {kind, Key.from_name(name), slot}}) do
+    case :ets.lookup(Table.raft_of(cluster), {:singleton, key(kind, Key.from_name(name), slot)}) do
       [{_key, token, pid, _meta}] when is_pid(pid) -> {pid, token}
       _ -> nil
     end
   end
+
+  defp key(:singleton, name, 0), do: name
+  defp key(kind, name, slot), do: {kind, name, slot}
 
   @doc "Returns the holder of each assigned slot, by number."
   @spec holders(Tiebeam.name(), :ring | :pool, Registry.name(), slots :: non_neg_integer) :: %{
@@ -53,19 +56,58 @@ defmodule Tiebeam.Placement.Strong do
 
   @doc """
   Performs the reconciler's `:claim` and `:give_back` actions. The caller receives
-  `{reference, reply}`.
+  `{reference, reply}`. A retained claim is suspended, not lost, when the lease runs out.
   """
-  @spec request(Native.reconciler_action(), Reconciler.server(), Tiebeam.Placement.Manager.t()) ::
+  @spec request(Native.reconciler_action(), Reconciler.server(), Manager.t()) ::
           {reference, Reconciler.request()}
-  def request(action, server, %{kind: kind, name: name, retain: retain?}) do
-    {:ok, claim} = Name.encode({kind, name, elem(action, 1)})
-    Reconciler.request(action, server, claim, %{}, retain?)
+  def request({:claim, slot, timeout, queue?}, server, manager) do
+    value = Leadership.holder(self(), manager.claim_metadata)
+    name = encode(manager, slot)
+    command = {:acquire, :singleton, name, value, nil, Codec.encode(self()), queue?}
+    command = if manager.retain, do: {:with, command, %{retention: :reacquire}}, else: command
+    {raft_request(server, command, timeout, self()), {:claim, slot}}
   end
 
-  @doc "Converts a reply to a reconciler event."
-  defdelegate to_event(request, reply), to: Reconciler
+  def request({:give_back, slot, token, timeout}, server, manager) do
+    command = {:release, :singleton, encode(manager, slot), token}
+    {raft_request(server, command, timeout, nil), {:give_back, slot, token}}
+  end
+
+  defp encode(manager, slot) do
+    {:ok, name} = Name.encode(key(manager.kind, manager.name, slot))
+    name
+  end
+
+  # Without a server, synthesizes the reply.
+  defp raft_request(nil, _command, _timeout, _pid) do
+    reference = make_ref()
+    send(self(), {reference, :unknown})
+    reference
+  end
+
+  defp raft_request({server, _monitor}, command, timeout, pid),
+    do: Leadership.request_async(server, command, timeout, pid)
+
+  @doc """
+  Converts a Raft reply to a reconciler event. Some replies only mean that the request may succeed
+  if retried.
+  """
+  @spec to_event(Reconciler.request(), Native.group_reply() | {:error, term}) ::
+          Native.reconciler_event()
+  def to_event({:claim, slot}, {:done, token}), do: {:granted, slot, token}
+  def to_event({:claim, slot}, {:held, _resource, _token}), do: {:refused, slot, :held}
+
+  def to_event({:claim, slot}, reply),
+    do: {:refused, slot, if(retryable?(reply), do: :unanswered, else: :denied)}
+
+  def to_event({:give_back, slot, token}, reply),
+    do: {:given_back, slot, token, not retryable?(reply)}
+
+  defp retryable?(reply) when reply in [:no_leader, :unknown], do: true
+  defp retryable?({reason, _detail}), do: reason in [:busy, :full, :not_founded]
+  defp retryable?(_reply), do: false
 
   @doc "Returns the reconciler events for a cluster server that exited with `requests` pending."
-  @spec handle_server_down(requests :: [Reconciler.request()]) :: [Native.reconciler_event()]
-  def handle_server_down(_requests), do: [:server_gone]
+  @spec handle_server_down(Manager.t(), [Reconciler.request()]) :: [Native.reconciler_event()]
+  def handle_server_down(_manager, _requests), do: [:server_gone]
 end

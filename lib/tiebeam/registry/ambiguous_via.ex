@@ -24,7 +24,7 @@ defmodule Tiebeam.Registry.AmbiguousVia do
 
         raise ArgumentError,
               "#{inspect(first)} is a registry, not a cluster; use " <>
-                inspect({:via, Tiebeam.GlobalRegistry, name})
+                "{:via, Tiebeam.GlobalRegistry, #{inspect(name)}}"
 
       _cluster ->
         if ambiguous?(name), do: warn(first, name), else: :ok

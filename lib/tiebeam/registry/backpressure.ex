@@ -6,6 +6,8 @@ defmodule Tiebeam.Registry.Backpressure do
 
   use GenServer
 
+  import Tiebeam.OTP, only: :macros
+
   alias Tiebeam.Table
 
   # Length of the server's mailbox beyond which requests are queued: a few milliseconds of work.
@@ -72,7 +74,7 @@ defmodule Tiebeam.Registry.Backpressure do
     queue = :ets.lookup_element(cluster, :backpressure, 2)
     tag = Process.monitor(server)
     queued = Process.monitor(queue)
-    GenServer.cast(queue, {server, {:"$gen_call", {self(), tag}, request}})
+    GenServer.cast(queue, {server, gen_call({self(), tag}, request)})
 
     try do
       receive do

@@ -7,8 +7,7 @@ defmodule Tiebeam.Registry.Driver do
   # decodes a remote one, once.
 
   alias Tiebeam.{Codec, Native, Table}
-  alias Tiebeam.DynamicSupervisor.Counts
-  alias Tiebeam.Placement.Manager
+  alias Tiebeam.Table.Counts
 
   alias Tiebeam.Registry.{
     Claim,
@@ -177,7 +176,7 @@ defmodule Tiebeam.Registry.Driver do
     work = Enum.group_by(Scopes.select(state.cluster, :default, local), &task_of/1)
 
     for {{kind, task}, rows} <- work,
-        Manager.eligible_peer?(state.cluster, kind, task),
+        Table.Managers.eligible_peer?(state.cluster, kind, task),
         {{scope, name} = key, pid, _, _} <- rows,
         reduce: state do
       state ->

@@ -3,6 +3,8 @@ defmodule Tiebeam.Registry.Eventual do
   # The eventually consistent scopes (all but `:strong`), in which each node registers its own
   # processes. `Tiebeam.Registry.Strong` has the same functions.
 
+  import Tiebeam.OTP, only: :macros
+
   alias Tiebeam.Registry.{Backpressure, Claim, Lookup, Name, Request}
 
   def register(cluster, name, pid, metadata, options) do
@@ -20,7 +22,7 @@ defmodule Tiebeam.Registry.Eventual do
     with :ok <- Request.check_alive(pid),
          {:ok, request} <-
            Request.new(:register, options[:scope] || :default, name, pid, metadata, options) do
-      send(process, {:"$gen_call", {self(), reference}, request})
+      send(process, gen_call({self(), reference}, request))
     else
       error -> send(self(), {reference, error})
     end
@@ -37,7 +39,7 @@ defmodule Tiebeam.Registry.Eventual do
   @doc "Like `unregister/3`, but the caller receives the result as `{reference, result}`."
   def unregister_async(process, scope, name, pid) do
     with {:ok, request} <- Request.new(:unregister, scope, name, pid),
-         do: send(process, {:"$gen_call", {self(), make_ref()}, request})
+         do: send(process, gen_call({self(), make_ref()}, request))
   end
 
   # If `expected` is `{:ok, metadata}`, fails with `:stale` unless that metadata is current.

@@ -34,11 +34,8 @@ defmodule Tiebeam.Registry.Liveness do
   end
 
   # OTP uses one callback for calls and starts, and fails a start without trying to register if it
-  # returns a pid. Only the stack tells the two apart.
-  defp starting? do
-    {:current_stacktrace, frames} = Process.info(self(), :current_stacktrace)
-    Enum.any?(frames, &match?({:gen, :start, 6, _location}, &1))
-  end
+  # returns a pid.
+  defp starting?, do: Tiebeam.OTP.starting_server?()
 
   @doc "Returns whether a remote holder is known to have exited. Never blocks."
   @spec exited?(Tiebeam.name(), pid) :: boolean

@@ -79,7 +79,7 @@ defmodule Tiebeam.Registry.Loser do
 
   defp stop(pid, reason) do
     unless stopped_by_supervisor?(pid) do
-      case {Process.info(pid, :trap_exit), :proc_lib.translate_initial_call(pid)} do
+      case {Process.info(pid, :trap_exit), Tiebeam.OTP.initial_call(pid)} do
         {{:trap_exit, true}, {:supervisor, _module, _arity}} ->
           stop_gracefully(pid, reason, :infinity)
 
@@ -116,7 +116,7 @@ defmodule Tiebeam.Registry.Loser do
   defp stopped_by_supervisor?(pid) do
     with {:parent, parent} when is_pid(parent) and node(parent) == node() <-
            Process.info(pid, :parent),
-         {:supervisor, _module, _arity} <- :proc_lib.translate_initial_call(parent) do
+         {:supervisor, _module, _arity} <- Tiebeam.OTP.initial_call(parent) do
       stop_child(parent, pid)
     else
       _ -> false

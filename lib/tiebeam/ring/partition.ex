@@ -5,6 +5,8 @@ defmodule Tiebeam.Ring.Partition do
 
   use GenServer
 
+  import Tiebeam.OTP, only: :macros
+
   alias Tiebeam.Placement.Lease
 
   # In milliseconds. The manager never blocks on user code.
@@ -137,7 +139,7 @@ defmodule Tiebeam.Ring.Partition do
 
   defp refuse_all do
     receive do
-      {:"$gen_call", from, {:ring_call, _partition, _key, _request}} ->
+      gen_call(from, {:ring_call, _partition, _key, _request}) ->
         GenServer.reply(from, {:error, {:not_owner, nil}})
         refuse_all()
     after

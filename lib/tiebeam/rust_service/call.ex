@@ -3,7 +3,8 @@ defmodule Tiebeam.RustService.Call do
   # One attempt at a call, over either transport. Runs in the calling process, which is never
   # suspended. The protocol is described in `tiebeam_node/src/service/dispatcher.rs`.
 
-  alias Tiebeam.RustService.{Exit, Frame, Relay, Request, Route, Router, Structs}
+  alias Tiebeam.Net.Relay
+  alias Tiebeam.RustService.{Exit, Frame, Request, Route, Router, Structs}
 
   # Signals go through `:via`: the owner of the channel, or a relay.
   @type t :: %{alias: reference, id: pos_integer | reference, via: pid | nil}
@@ -105,7 +106,7 @@ defmodule Tiebeam.RustService.Call do
   end
 
   defp with_relay(call, route),
-    do: %{call | via: call.via || Relay.start(route.dispatcher, call.alias)}
+    do: %{call | via: call.via || Relay.start(route.dispatcher, call.alias, call.alias)}
 
   defp new_stream(%Route{channel: nil}) do
     alias = :erlang.alias()

@@ -16,7 +16,7 @@ defmodule Tiebeam.RustService.HandleRouter do
   # The pid in a handle that was stored before a restart of the VM may be any process.
   defp route(channel, dispatcher, service, _deadline) when node(channel) == node() do
     if match?(%Route{channel: ^channel}, Server.instance(service)) or
-         :proc_lib.translate_initial_call(channel) == {Instance, :init, 1},
+         Tiebeam.OTP.initial_call(channel) == {Instance, :init, 1},
        do: %Route{channel: channel, dispatcher: dispatcher, local?: true},
        else: :stale
   end

@@ -51,7 +51,7 @@ defmodule Tiebeam.RustService.Server do
   def running(app) do
     for name <- Process.registered(),
         pid = Process.whereis(name),
-        is_pid(pid) and :proc_lib.translate_initial_call(pid) == {__MODULE__, :init, 1},
+        is_pid(pid) and Tiebeam.OTP.initial_call(pid) == {__MODULE__, :init, 1},
         match?({%{otp_app: ^app}, _fingerprint}, lookup(name, :build)),
         do: name
   end

@@ -3,6 +3,8 @@ defmodule Tiebeam.Server.Mailbox do
   # Selectively receives the core's messages from the server's mailbox. Other calls and system
   # messages stay queued.
 
+  import Tiebeam.OTP, only: :macros
+
   # Maximum number of messages per batch. Keeps a turn to a few hundred microseconds in a 100-node
   # cluster.
   @max_batch 64
@@ -37,10 +39,10 @@ defmodule Tiebeam.Server.Mailbox do
         {:deferred, ^counter, _dead?, _request} = message ->
           message
 
-        {:"$gen_call", _from, {:registry, _command, _pid, _policy, _entry}} = message ->
+        gen_call(_from, {:registry, _command, _pid, _policy, _entry}) = message ->
           message
 
-        {:"$gen_call", _from, {:leadership, _command, _timeout, _pid}} = message ->
+        gen_call(_from, {:leadership, _command, _timeout, _pid}) = message ->
           message
 
         {:tiebeam_store, _instance_id, _result} = message ->

@@ -33,6 +33,14 @@ defmodule Tiebeam.Table.Config do
   @spec put_needs_peers(atom) :: true
   def put_needs_peers(cluster), do: :ets.insert(cluster, {:needs_peers})
 
+  @doc "Returns the session TTL in milliseconds, or 0 if the cluster is not running."
+  @spec session_ttl(atom) :: non_neg_integer
+  def session_ttl(cluster),
+    do: Tiebeam.Table.if_running(0, fn -> :ets.lookup_element(cluster, :session_ttl, 2) end)
+
+  @spec put_session_ttl(atom, pos_integer) :: true
+  def put_session_ttl(cluster, ttl), do: :ets.insert(cluster, {:session_ttl, ttl})
+
   @doc "Returns the cluster's reporter, or `nil` if the cluster is not running."
   @spec reporter(atom) :: Tiebeam.Server.Reporter.t() | nil
   def reporter(cluster) do

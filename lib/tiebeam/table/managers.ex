@@ -56,6 +56,19 @@ defmodule Tiebeam.Table.Managers do
     :ok
   end
 
+  @doc "Stores the function behind `eligible_peer?/3`, whose rules belong to a higher layer."
+  @spec put_peer_check(atom, (atom, kind, Tiebeam.Registry.name() -> boolean)) :: true
+  def put_peer_check(cluster, check),
+    do:
+      :ets.insert(read(cluster, fn -> members_of(cluster) end), {{:manager, :peer_check}, check})
+
+  @doc "Returns whether another node would take over this node's work, which has no voters."
+  @spec eligible_peer?(atom, kind, Tiebeam.Registry.name()) :: boolean
+  def eligible_peer?(cluster, kind, name) do
+    rows = :ets.lookup(members_of(cluster), {:manager, :peer_check})
+    Enum.any?(rows, fn {_key, check} -> check.(cluster, kind, name) end)
+  end
+
   @doc "Notifies a manager, if there is one, that its claims changed."
   @spec notify(:ets.table(), kind, Tiebeam.Registry.name()) :: :ok
   def notify(members, kind, name) do

@@ -8,7 +8,7 @@ defmodule Tiebeam.Table.Owner do
   use GenServer, shutdown: 30_000
 
   alias Tiebeam.{Options, Table}
-  alias Tiebeam.GlobalRegistry.Offline
+  alias Tiebeam.Registry.Offline
   alias Tiebeam.Leadership.Store
   alias Tiebeam.Server.Reporter
 
@@ -33,6 +33,8 @@ defmodule Tiebeam.Table.Owner do
     )
 
     if Options.needs_peers?(options), do: Table.Config.put_needs_peers(options.name)
+    ttl = options.session_ttl || if(options.profile == :wan, do: 15_000, else: 3_000)
+    Table.Config.put_session_ttl(options.name, ttl)
     Table.Config.put_reporter(options.name, reporter)
     {:ok, options.name}
   end
@@ -53,7 +55,7 @@ defmodule Tiebeam.Table.Owner do
   # and whose server is about to exit.
   defp await_previous_owner(name) do
     with owner when is_pid(owner) <- :ets.info(name, :owner),
-         {__MODULE__, :init, 1} <- :proc_lib.translate_initial_call(owner),
+         {__MODULE__, :init, 1} <- Tiebeam.OTP.initial_call(owner),
          do: await_exit(owner)
   end
 

@@ -55,7 +55,7 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
   test "quorum loss suspends children and preserves their state", %{nodes: [one, two]} do
     start(one)
     pids = start_counters(one, @ids)
-    suspended? = &(Beam.on(one, Process, :info, [&1, :status]) == {:status, :suspended})
+    suspended? = &match?({_, _, _, [_, :suspended | _]}, Beam.on(one, :sys, :get_status, [&1]))
 
     requests =
       while_paused(two, fn ->
@@ -97,8 +97,7 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
       end)
 
     for {{:ok, old}, reply} <- Enum.zip(old_tokens, Task.await_many(calls, 60_000)) do
-      assert {:ok, new} = reply
-      assert new > old
+      assert match?({:ok, new} when new > old, reply) or reply == {:error, {:down, :replaced}}
     end
   end
 

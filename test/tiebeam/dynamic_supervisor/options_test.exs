@@ -3,7 +3,7 @@ defmodule Tiebeam.DynamicSupervisor.OptionsTest do
   use Support.NodeCase
 
   alias Tiebeam.DynamicSupervisor
-  alias Tiebeam.DynamicSupervisor.{Failing, Replica.Forwarder}
+  alias Tiebeam.DynamicSupervisor.{Failing, Replica.Driver}
 
   @moduletag :capture_log
 
@@ -75,9 +75,8 @@ defmodule Tiebeam.DynamicSupervisor.OptionsTest do
   end
 
   test "a full replication queue logs one warning" do
-    forwarder = start_supervised!({Forwarder, self()})
-    :sys.suspend(forwarder)
-    flood = fn -> for n <- 1..10_100, do: Forwarder.forward(forwarder, node(), n) end
+    forwarder = start_supervised!({Task, fn -> Process.sleep(:infinity) end})
+    flood = fn -> for n <- 1..10_100, do: Driver.forward(forwarder, node(), n) end
     assert [_before, _after] = String.split(ExUnit.CaptureLog.capture_log(flood), "dropping")
   end
 end

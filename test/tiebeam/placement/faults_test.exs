@@ -3,7 +3,7 @@ defmodule Tiebeam.Placement.FaultsTest do
   use Support.NodeCase, async: true
 
   alias Support.{Beam, BeamMember, Cluster, CounterChild, RingRecorder, Scratch}
-  alias Tiebeam.{Ring, Singleton}
+  alias Tiebeam.{DynamicSupervisor, Pool, Ring, Singleton}
 
   @cluster BeamMember.cluster()
   @moduletag :full
@@ -25,7 +25,9 @@ defmodule Tiebeam.Placement.FaultsTest do
     do: Beam.on(member, Singleton, :call, [{@cluster, "counter"}, :up, [timeout: 60_000]])
 
   defp status(member, pid),
-    do: with({:status, status} <- Beam.on(member, Process, :info, [pid, :status]), do: status)
+    do: member |> Beam.on(:sys, :get_status, [pid]) |> elem(3) |> Enum.at(1)
+
+  defp alive?(member, pid), do: Beam.on(member, Process, :alive?, [pid])
 
   test "quorum loss suspends singletons where safe", %{members: [a | others]} do
     counter = start(a, "counter")
@@ -37,10 +39,10 @@ defmodule Tiebeam.Placement.FaultsTest do
 
     Enum.each(others, &Cluster.freeze/1)
     for pid <- [counter, stopped], do: eventually(fn -> status(a, pid) == :suspended end)
-    for pid <- [callback, program], do: eventually(fn -> status(a, pid) == nil end)
+    for pid <- [callback, program], do: eventually(fn -> not alive?(a, pid) end)
     call = Task.async(fn -> increment(a) end)
     Beam.stop_child(a, {Singleton, @cluster, "stopped"})
-    assert status(a, stopped) == nil
+    refute alive?(a, stopped)
     assert Task.yield(call, 0) == nil
 
     Enum.each(others, &Cluster.thaw/1)
@@ -59,7 +61,47 @@ defmodule Tiebeam.Placement.FaultsTest do
     eventually(fn -> child(b, "counter") not in [nil, former] end)
     Cluster.thaw(a)
     assert Task.await(call, 60_000) == {:ok, 1}
-    eventually(fn -> status(a, former) == nil end)
+    eventually(fn -> not alive?(a, former) end)
+  end
+
+  test "calls to a frozen owner end when its successor runs", %{members: [a, b, _c]} do
+    handler = {RingRecorder, Path.join(Scratch.dir(), "events")}
+    options = [cluster: @cluster, name: "n", settle: 50]
+
+    specs = [
+      {Singleton, [child: {CounterChild, 1}] ++ options},
+      {Pool, [child: {CounterChild, 1}, replicas: 1] ++ options},
+      {Ring, [partitions: 1, handler: handler] ++ options},
+      {DynamicSupervisor, Keyword.put(options, :name, "s")}
+    ]
+
+    calls = [
+      {Singleton, [{@cluster, "n"}, :get]},
+      {Pool, [{@cluster, "n"}, :get]},
+      {Ring, [{@cluster, "n"}, "key", :get]},
+      {DynamicSupervisor, [{@cluster, "s"}, 1, :get]}
+    ]
+
+    call_all = fn ->
+      calls
+      |> Enum.map(fn {module, arguments} ->
+        Task.async(fn -> Beam.on(b, module, :call, arguments ++ [[timeout: 50_000]]) end)
+      end)
+      |> Task.await_many(60_000)
+    end
+
+    for spec <- specs, do: {:ok, _pid} = Beam.start_child(a, spec)
+
+    {:ok, _pid} =
+      Beam.on(a, DynamicSupervisor, :start_child, [{@cluster, "s"}, CounterChild.spec(1)])
+
+    assert [ok: 0, ok: 0, ok: nil, ok: 0] = call_all.()
+    Cluster.freeze(a)
+    waiting = Task.async(call_all)
+    for spec <- specs, do: {:ok, _pid} = Beam.start_child(b, spec)
+    assert Task.await(waiting, 60_000) == List.duplicate({:error, {:down, :replaced}}, 4)
+    assert [ok: 0, ok: 0, ok: nil, ok: 0] = call_all.()
+    Cluster.thaw(a)
   end
 
   test "graceful stops of a ring fail no call", %{members: [a, b, _c]} do

@@ -59,7 +59,8 @@ defmodule Tiebeam.Placement.GateTest do
     send(pid, {:run, block})
     assert_receive :blocked
     call = Task.async(fn -> call(kind, :up) end)
-    eventually(fn -> Process.info(pid, :message_queue_len) == {:message_queue_len, 1} end)
+    # The call follows a system message.
+    eventually(fn -> Process.info(pid, :message_queue_len) == {:message_queue_len, 2} end)
     send(pid, :go)
     Task.await(call, 30_000)
   end
@@ -85,6 +86,15 @@ defmodule Tiebeam.Placement.GateTest do
           assert_received :handled
           refute_received :handled
         end
+      end
+
+      test "turning debugging off changes no retry", %{kind: kind} do
+        test = self()
+        :sys.no_debug(server(kind))
+        crash = fn _from, _state -> send(test, :handled) && exit(:crash) end
+        assert call(kind, {:run, crash}) == {:error, {:down, :crash}}
+        assert_received :handled
+        refute_received :handled
       end
 
       test "a graceful stop waits for deferred replies", %{kind: kind} do
@@ -157,8 +167,9 @@ defmodule Tiebeam.Placement.GateTest do
     assert DynamicSupervisor.call(@name, 1, :ping, machine) == {:ok, :pong}
     assert DynamicSupervisor.call(@name, 1, :stop, machine) == {:error, {:down, :normal}}
 
-    {:ok, agent} = Agent.start_link(Map, :new, [])
-    assert Tiebeam.Placement.Gate.supported?(agent)
-    refute Tiebeam.Placement.Gate.supported?(spawn_link(Process, :sleep, [:infinity]))
+    agent = [start: %{start: {Agent, :start_link, [Map, :new, []]}}] ++ @options
+    assert DynamicSupervisor.call(@name, 2, {:get, &map_size/1}, agent) == {:ok, 0}
+    {:parent, runner} = Process.info(DynamicSupervisor.whereis(@name, 2), :parent)
+    assert :sys.get_state(runner).gate.observable?
   end
 end

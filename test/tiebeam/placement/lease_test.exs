@@ -3,8 +3,8 @@ defmodule Tiebeam.Placement.LeaseTest do
   use Support.NodeCase
 
   alias Support.CounterChild, as: Counter
-  alias Tiebeam.{Group, Lock, Pool, Ring, Singleton, Table}
-  alias Tiebeam.Placement.{Gate, Lease, Manager}
+  alias Tiebeam.{Lock, Pool, Ring, Singleton, Table}
+  alias Tiebeam.Placement.{Lease, Worker}
 
   @cluster __MODULE__.Cluster
   @name {@cluster, "n"}
@@ -37,12 +37,17 @@ defmodule Tiebeam.Placement.LeaseTest do
   end
 
   describe "expired lease" do
-    setup %{lease: lease} do
-      server = start_supervised!(Counter.spec(1, restart: :temporary))
-      gate = Gate.Server.start(server, lease)
+    setup %{token: token} do
+      Process.flag(:trap_exit, true)
+
+      gate =
+        Worker.start_link(%Worker{cluster: @cluster, kind: :pool, child: {Counter, 1}}, 0, token)
+
+      assert_receive {:worker, ^gate, server, %{gate: ^gate}}
+      lease = :sys.get_state(gate).gate.lease
       handled = send_call(gate, expiring_request(lease))
-      eventually(fn -> :sys.get_state(gate).held end)
-      %{server: server, gate: gate, handled: handled}
+      eventually(fn -> :sys.get_state(gate).gate.held end)
+      %{server: server, gate: gate, handled: handled, lease: lease}
     end
 
     test "a gate holds traffic until renewal", %{handled: handled} = context do
@@ -62,7 +67,7 @@ defmodule Tiebeam.Placement.LeaseTest do
          %{handled: handled} = context do
       held = send_call(context.gate, :up)
       Process.exit(context.server, :kill)
-      assert_receive {{:gate_down, _server}, _monitor, :process, _gate, _reason}
+      assert_receive {:EXIT, _gate, {:shutdown, {:exited, :killed}}}
       assert_received {{:receipt, ^handled}, :received}
       refute_received {^handled, _reply}
       refute_received {{:receipt, ^held}, _receipt}
@@ -81,7 +86,7 @@ defmodule Tiebeam.Placement.LeaseTest do
 
   defp start_servers do
     options = [cluster: @cluster, name: "n", child: {Counter, 1}, settle: 0]
-    start_supervised!({Singleton, options})
+    start_supervised!({Singleton, [cooldown: 0] ++ options})
     start_supervised!({Pool, [replicas: 1] ++ options})
 
     for module <- [Singleton, Pool],
@@ -109,14 +114,23 @@ defmodule Tiebeam.Placement.LeaseTest do
     assert Singleton.call(@name, :up, timeout: 30_000) == {:ok, 2}
   end
 
-  test "a killed gate is replaced without losing state" do
+  test "a killed runner is replaced, and leaves no child behind" do
     start_servers()
 
-    for {module, group} <- [{Singleton, Singleton.children("n")}, {Pool, Manager.workers("n")}] do
-      [{_server, %{gate: gate}}] = Group.lookup(@cluster, group)
-      Process.exit(gate, :kill)
-      refute Process.alive?(gate)
-      assert module.call(@name, :up, timeout: 30_000) == {:ok, 2}
+    for module <- [Singleton, Pool] do
+      {:ok, child} = module.call(@name, {:apply, :erlang, :self, []})
+      {:parent, runner} = Process.info(child, :parent)
+      monitor = Process.monitor(child)
+      Process.exit(runner, :kill)
+      assert_receive {:DOWN, ^monitor, :process, _child, :killed}
+      assert module.call(@name, :up, timeout: 30_000) == {:ok, 1}
     end
+  end
+
+  test "the margin ends before another node can acquire a claim" do
+    [{:session_lease, _session, until, _name, _server}] = :ets.lookup(@cluster, :session_lease)
+    ttl = Table.Config.session_ttl(@cluster)
+    assert div(until - Tiebeam.Native.now(), 1_000) <= ttl * 3 / 4
+    assert Lease.deadline(@cluster) - System.monotonic_time(:millisecond) < ttl / 4
   end
 end

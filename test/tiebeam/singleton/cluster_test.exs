@@ -92,10 +92,10 @@ defmodule Tiebeam.Singleton.ClusterTest do
   defp passive(member) do
     {pid, _policy} = Beam.on(member, Tiebeam.Table.Managers, :get, [@cluster, :singleton, "db"])
 
-    %{status: status, reconciler: %{timer: {timer, _due}}} =
+    %{slots: slots, reconciler: %{timer: {timer, _due}}} =
       Beam.on(member, :sys, :get_state, [pid])
 
-    if status == nil, do: Beam.on(member, :erlang, :read_timer, [timer]) || 0, else: 0
+    if slots == %{}, do: Beam.on(member, :erlang, :read_timer, [timer]) || 0, else: 0
   end
 
   @tag :full

@@ -11,7 +11,7 @@ defmodule Cluster.Strategy.Tiebeam.Stopper do
   @doc "Adds a stopper for `cluster` if the calling process is libcluster's supervisor."
   @spec attach(pid) :: :ok
   def attach(cluster) do
-    if Process.get(:"$initial_call") == {:supervisor, Cluster.Supervisor, 1} do
+    if Tiebeam.OTP.initial_call(self()) == {:supervisor, Cluster.Supervisor, 1} do
       supervisor = self()
       spec = Supervisor.child_spec({__MODULE__, cluster}, id: {__MODULE__, cluster})
       # A supervisor cannot call itself.

@@ -16,9 +16,7 @@ defmodule Tiebeam.Discovery.Resolver.TCP do
           {:ok, message :: tuple} | {:error, atom}
   def resolve(name, type, servers, timeout) do
     id = :rand.uniform(0xFFFF)
-    header = :inet_dns.make_header(id: id, opcode: :query, rd: true)
-    question = :inet_dns.make_dns_query(domain: name, type: type, class: :in)
-    query = :inet_dns.encode(:inet_dns.make_msg(header: header, qdlist: [question]))
+    query = Tiebeam.OTP.encode_dns_query(id, name, type)
     # Each server may use its share twice: to connect and to reply.
     server_timeout = div(timeout, 2 * max(length(servers), 1))
 
@@ -39,13 +37,9 @@ defmodule Tiebeam.Discovery.Resolver.TCP do
     end
   end
 
-  defp decode(<<id::16, 1::1, flags::5, truncated::1, more::5, 0::4, rest::binary>> = reply, id) do
-    with {:error, _reason} <- :inet_dns.decode(reply),
-         {:ok, message} <-
-           :inet_dns.decode(<<id::16, 1::1, flags::5, 0::1, more::5, 0::4, rest::binary>>) do
-      header = :inet_dns.make_header(:inet_dns.msg(message, :header), :tc, truncated == 1)
-      {:ok, :inet_dns.make_msg(message, :header, header)}
-    end
+  defp decode(<<id::16, 1::1, flags::5, truncated::1, more::5, 0::4, rest::binary>>, id) do
+    unflagged = <<id::16, 1::1, flags::5, 0::1, more::5, 0::4, rest::binary>>
+    Tiebeam.OTP.decode_dns(unflagged, truncated == 1)
   end
 
   defp decode(<<id::16, 1::1, _flags::11, 3::4, _rest::binary>>, id), do: {:error, :nxdomain}

@@ -2,8 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   @moduledoc false
   # Performs the effects of a partition's core.
 
-  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Runner}
-  alias Tiebeam.DynamicSupervisor.Store
+  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Store}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Processes, Requests, State}
 
   # How often a suspended partition reads the lease, in milliseconds.
@@ -20,18 +19,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     do: Processes.start(state, id, {spec, handoff, await_ready?})
 
   def perform(state, {:register, id}, _cause), do: Processes.register(state, id)
+  def perform(state, {:stop, id}, _cause), do: Processes.stop(state, id)
   def perform(state, {:kill, id}, _cause), do: Processes.kill(state, id)
   def perform(state, :suspend, _cause), do: state |> Processes.suspend() |> poll_lease()
   def perform(state, :resume, _cause), do: Processes.resume(state)
   def perform(state, :exit, _cause), do: %{state | exited?: true}
 
   def perform(state, {:drain, id, timeout}, _cause) do
-    Runner.drain(state.processes[id].runner, timeout)
-    state
-  end
-
-  def perform(state, {:stop, id}, _cause) do
-    Runner.stop(state.processes[id].runner)
+    send(state.processes[id].runner, {:drain, timeout})
     state
   end
 
@@ -66,7 +61,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     state
   end
 
-  defp report(state, id, notice, cause),
+  @spec report(State.t(), Core.id(), Report.notice(), Report.cause()) :: term
+  def report(state, id, notice, cause),
     do: Report.notify(state.config, state.manager, Child.decode_id(id), notice, cause)
 
   @dialyzer {:no_return, start_task: 2}

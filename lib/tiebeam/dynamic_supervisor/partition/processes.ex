@@ -5,15 +5,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   alias Tiebeam.Descendants
   alias Tiebeam.DynamicSupervisor.{Child, Names, Runner}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
-
-  # How long a child that cannot be suspended has to hand off its state and exit, in milliseconds.
-  # It must be gone before another node can acquire the claim, even with the shortest session TTL.
-  @interrupt_timeout 50
+  alias Tiebeam.Placement.Lease
 
   @spec start(State.t(), Core.id(), Runner.start()) :: State.t()
   def start(state, id, start) do
     runner = Runner.start_link(state.config, state.store, id, start)
-    process = %{runner: runner, pid: nil, registrar: nil, hands_off?: false, interrupted?: false}
+    process = %{runner: runner, pid: nil, registrar: nil, hands_off?: false, status: :running}
     processes = Map.put(state.processes, id, process)
     %{state | processes: processes, runners: Map.put(state.runners, runner, id)}
   end
@@ -52,15 +49,16 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
     case reason do
       {:shutdown, {:exited, reason}} ->
         cond do
-          process.interrupted? -> {:interrupted, reason}
+          process.status == :interrupted -> {:interrupted, reason}
           Names.displaced?(config, Child.decode_id(id)) -> {:displaced, reason}
           true -> {Child.classify(reason), reason}
         end
 
       # A runner that was killed may leave its child behind.
       reason ->
-        Names.kill_leftover(process.pid)
-        {if(process.pid || process.interrupted?, do: :interrupted, else: :start_failed), reason}
+        Descendants.kill_and_wait(process.pid)
+        failed? = process.pid == nil and process.status != :interrupted
+        {if(failed?, do: :start_failed, else: :interrupted), reason}
     end
   end
 
@@ -70,33 +68,39 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
     {id, %{state | runners: runners, processes: Map.delete(state.processes, id)}}
   end
 
+  @spec stop(State.t(), Core.id()) :: State.t()
+  def stop(state, id) do
+    send(state.processes[id].runner, :stop)
+    put_in(state.processes[id].status, :stopping)
+  end
+
+  @doc "Suspends all children. The caller receives `{:abort_starts, deadline}` at the deadline."
   @spec suspend(State.t()) :: State.t()
   def suspend(state) do
-    Enum.reduce(state.processes, %{state | suspended: []}, fn {id, %{runner: runner}}, state ->
-      if Descendants.suspendable?(runner) do
-        %{state | suspended: Descendants.suspend(runner) ++ state.suspended}
-      else
-        Runner.interrupt(runner)
-        Process.send_after(self(), {:interrupt_timeout, runner}, @interrupt_timeout)
-        put_in(state.processes[id].interrupted?, true)
-      end
-    end)
+    deadline = Lease.deadline(state.config.cluster)
+    for {runner, _id} <- state.runners, do: send(runner, {:suspend, deadline})
+    Process.send_after(self(), {:abort_starts, deadline}, deadline, abs: true)
+    %{state | suspended: deadline}
+  end
+
+  @spec abort_starts(State.t()) :: State.t()
+  def abort_starts(state) do
+    for {id, %{pid: nil}} <- state.processes,
+        reduce: state,
+        do: (state -> put_in(kill(state, id).processes[id].status, :interrupted))
   end
 
   @spec resume(State.t()) :: State.t()
   def resume(state) do
-    Descendants.resume(state.suspended)
+    for {runner, _id} <- state.runners, do: send(runner, {:resume, nil})
     %{state | suspended: nil}
   end
 
   @doc "Kills a child. Its runner survives if it can, to tell callers which calls to retry."
   @spec kill(State.t(), Core.id()) :: State.t()
   def kill(state, id) do
-    case state.processes do
-      %{^id => %{pid: pid}} when is_pid(pid) and node(pid) != node() -> Process.exit(pid, :kill)
-      %{^id => process} -> Descendants.kill(process.pid || process.runner)
-      _exited -> :ok
-    end
+    with %{^id => process} <- state.processes,
+         do: Descendants.kill_all([process.pid || process.runner])
 
     state
   end

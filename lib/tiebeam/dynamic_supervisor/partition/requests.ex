@@ -8,6 +8,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   # | `{:terminate_child, pid or nil}` | the result of `terminate_child/3` |
   # | `{:locate, nil}` | `{:ok, pid, metadata}`, `:restarting` or `{:error, :not_found}` |
 
+  import Tiebeam.OTP, only: :macros
+
   alias Tiebeam.DynamicSupervisor.{Child, Names, Report}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
   alias Tiebeam.Registry.Name
@@ -108,7 +110,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
 
   defp reject_mailbox do
     receive do
-      {:"$gen_call", from, _request} ->
+      gen_call(from, _request) ->
         GenServer.reply(from, @not_owner)
         reject_mailbox()
     after

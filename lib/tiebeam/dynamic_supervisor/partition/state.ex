@@ -8,7 +8,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
 
   @enforce_keys [:config, :manager, :store, :core]
   defstruct @enforce_keys ++
-              [:store_task, :rejection, :suspended, exited?: false, next_request: 0] ++
+              [:store_task, :rejection, :suspended, next_request: 0] ++
+              [shutting_down?: false, exited?: false] ++
               [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
 
   @typedoc "A child's runner and, once it has started, its pid and what registers its name."
@@ -17,12 +18,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
           pid: pid | nil,
           registrar: pid | nil,
           hands_off?: boolean,
-          interrupted?: boolean
+          status: :running | :stopping | :interrupted
         }
 
   @typedoc """
   - `rejection` - why the store last rejected a write.
-  - `suspended` - the processes to resume, or `nil` while the lease is valid.
+  - `suspended` - the deadline for suspending the children, or `nil` while the lease is valid.
   - `requests` - the callers for each child, by request number.
   - `results` - the start function's result, while a child has callers.
   - `failing` - the children that were reported as failing.
@@ -34,7 +35,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
           core: Core.t(),
           store_task: pid | nil,
           rejection: term,
-          suspended: [pid] | nil,
+          suspended: integer | nil,
+          shutting_down?: boolean,
           exited?: boolean,
           next_request: non_neg_integer,
           processes: %{Core.id() => process},

@@ -6,12 +6,20 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   require Logger
 
   alias Tiebeam.DynamicSupervisor.{Child, Config, Report, Store}
-  alias Tiebeam.DynamicSupervisor.Replica.{Core, Forwarder, Mirror, Wire}
+  alias Tiebeam.DynamicSupervisor.Replica.{Core, Mirror, Wire}
+  alias Tiebeam.Net.Relay
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Table
 
   # Maximum number of replicas in `former` and in `legacy`. Above the size of any cluster.
   @max_remembered 1_000
+
+  # Maximum number of queued messages per peer. The core limits their size, and repeats what is
+  # lost.
+  @max_queued 10_000
+
+  # Minimum interval between warnings about dropped messages, in seconds.
+  @warning_interval 10
 
   # `former` lists the replicas that left the group without exiting, and `legacy` those of version
   # 0.1, latest first.
@@ -78,7 +86,8 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
 
   defp add_peer(driver, replica) do
     with {_replica, forwarder} <- driver.peers[node(replica)], do: Process.exit(forwarder, :kill)
-    {:ok, forwarder} = Forwarder.start_link(replica)
+    forwarder = Relay.start(replica, self(), replica)
+    Process.link(forwarder)
     step(put_in(driver.peers[node(replica)], {replica, forwarder}), {:peer_up, node(replica)})
   end
 
@@ -99,12 +108,15 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
   def handle_info(%{peers: peers} = driver, {:nodeup, node, _info}) when is_map_key(peers, node),
     do: add_peer(driver, elem(peers[node], 0))
 
-  def handle_info(driver, {:EXIT, forwarder, reason}) do
-    for {node, {replica, ^forwarder}} <- driver.peers, reduce: driver do
-      driver when reason == {:shutdown, :peer_exited} -> remove_peer(driver, node)
-      driver -> add_peer(driver, replica)
-    end
+  def handle_info(driver, {:EXIT, forwarder, _reason}) do
+    for {_node, {replica, ^forwarder}} <- driver.peers,
+        reduce: driver,
+        do: (driver -> add_peer(driver, replica))
   end
+
+  def handle_info(%{peers: peers} = driver, {replica, :failed, {:down, reason}})
+      when elem(:erlang.map_get(node(replica), peers), 0) == replica and reason != :noconnection,
+      do: remove_peer(driver, node(replica))
 
   # The sender's tag is opaque, so the core gets a placeholder for it.
   def handle_info(driver, {:merge, partition, entries, from}) when partition in 0..0xFFFF,
@@ -189,18 +201,40 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Driver do
     {replica, forwarder} = Map.fetch!(driver.peers, node)
 
     if elem(message, 0) != :merge and replica in driver.legacy do
-      Forwarder.forward(forwarder, node, {:digests, self(), Wire.legacy_digests(driver.mirror)})
+      forward(forwarder, node, {:digests, self(), Wire.legacy_digests(driver.mirror)})
       # Version 0.1 cannot be asked for its digests.
       if elem(message, 0) == :sync_request, do: send(self(), {:resend, node})
     else
-      Forwarder.forward(forwarder, node, Wire.encode(message, self(), node))
+      forward(forwarder, node, Wire.encode(message, self(), node))
     end
   end
 
   defp deliver(driver, pid, message) do
     case driver.peers[node(pid)] do
-      {^pid, forwarder} -> Forwarder.forward(forwarder, node(pid), message)
+      {^pid, forwarder} -> forward(forwarder, node(pid), message)
       _other -> :erlang.send(pid, message, [:noconnect, :nosuspend])
+    end
+  end
+
+  @doc "Sends a message through a peer's `Tiebeam.Net.Relay`, or drops it if too many wait."
+  @spec forward(pid, node, message :: term) :: term
+  def forward(forwarder, node, message) do
+    case Process.info(forwarder, :message_queue_len) do
+      {_key, queued} when queued >= @max_queued -> warn_dropping(node)
+      _room -> send(forwarder, {:signal, message})
+    end
+  end
+
+  defp warn_dropping(node) do
+    now = System.monotonic_time(:second)
+
+    if now >= Process.get({__MODULE__, :next_warning}, now) do
+      Process.put({__MODULE__, :next_warning}, now + @warning_interval)
+
+      Logger.warning(
+        "dropping supervisor replication messages for #{node}: #{@max_queued} are queued on a " <>
+          "busy connection; the changes are sent again when it recovers"
+      )
     end
   end
 

@@ -3,7 +3,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Mirror do
   # A table with a replica's entries, subscribers and pid. It outlives a crash of the replica, a
   # restart of the cluster, and an upgrade of the NIF, which cannot read its predecessor's memory.
 
-  alias Tiebeam.DynamicSupervisor.Counts
+  alias Tiebeam.Table.Counts
   alias Tiebeam.DynamicSupervisor.Replica.Core
   alias Tiebeam.{Registry, Ring}
 

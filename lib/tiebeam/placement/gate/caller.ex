@@ -3,7 +3,9 @@ defmodule Tiebeam.Placement.Gate.Caller do
   # Calls a process that may be moving between nodes. Retries only requests that were certainly
   # not handled.
 
-  alias Tiebeam.Native
+  import Tiebeam.OTP, only: :macros
+
+  alias Tiebeam.{Native, Table}
   alias Tiebeam.Net.Forwarder
 
   @typedoc "A process with the metadata of its name or group membership, which may name a gate."
@@ -14,15 +16,20 @@ defmodule Tiebeam.Placement.Gate.Caller do
   """
   @type find :: (non_neg_integer -> target | nil | {:error, term})
 
+  @typedoc "Returns the processes that may currently serve the request. Never blocks."
+  @type lookup :: (-> [pid])
+
+  @type locator :: {Tiebeam.name(), find, lookup}
+
   @doc "Returns the reply, or `{:error, :unavailable}` if no process took the request in time."
-  @spec call(find, request :: term, timeout :: pos_integer) :: {:ok, term} | {:error, term}
-  def call(find, request, timeout),
-    do: attempt(find, {:"$tiebeam_call", request}, now() + timeout, 0)
+  @spec call(locator, request :: term, timeout :: pos_integer) :: {:ok, term} | {:error, term}
+  def call(locator, request, timeout),
+    do: attempt(locator, {:"$tiebeam_call", request}, now() + timeout, 0)
 
   @doc "Like `call/3`, but returns as soon as the cast is delivered."
-  @spec cast(find, request :: term, timeout :: pos_integer) :: :ok | {:error, term}
-  def cast(find, request, timeout) do
-    with {:ok, _ack} <- attempt(find, {:"$tiebeam_cast", request}, now() + timeout, 0), do: :ok
+  @spec cast(locator, request :: term, timeout :: pos_integer) :: :ok | {:error, term}
+  def cast(locator, request, timeout) do
+    with {:ok, _ack} <- attempt(locator, {:"$tiebeam_cast", request}, now() + timeout, 0), do: :ok
   end
 
   @doc "Calls all targets concurrently, without retries."
@@ -34,7 +41,7 @@ defmodule Tiebeam.Placement.Gate.Caller do
     # Receipts go to an inactive alias, which discards them.
     alias = :erlang.alias()
     :erlang.unalias(alias)
-    gated = {:"$tiebeam_call", {self(), [:alias | alias]}, timeout, request}
+    gated = {:"$tiebeam_call", {self(), alias_tag(alias)}, timeout, request}
 
     calls =
       Enum.map(targets, fn
@@ -58,11 +65,25 @@ defmodule Tiebeam.Placement.Gate.Caller do
   def connected({pid, _metadata} = target),
     do: if(node(pid) in [node() | Node.list(:connected)], do: target)
 
-  defp attempt(find, message, deadline, number) do
+  @doc """
+  Returns whether a process on an unresponsive node has a successor. A responsive one still
+  replies.
+  """
+  @spec replaced?(Tiebeam.name(), pid, lookup) :: boolean
+  def replaced?(cluster, pid, lookup) do
+    Table.if_running(false, fn ->
+      current = lookup.()
+
+      current != [] and pid not in current and
+        not match?(%{status: :alive}, Table.Members.get(cluster, node(pid)))
+    end)
+  end
+
+  defp attempt({cluster, find, lookup} = locator, message, deadline, number) do
     result =
       with {pid, metadata} when is_pid(pid) <- find.(remaining(deadline)),
            timeout when timeout > 0 <- remaining(deadline) do
-        deliver(pid, metadata, message, timeout)
+        deliver(pid, metadata, message, timeout, fn -> replaced?(cluster, pid, lookup) end)
       else
         {:error, reason} -> {:error, reason}
         _not_found -> {:failed, :not_delivered, :noproc}
@@ -79,26 +100,25 @@ defmodule Tiebeam.Placement.Gate.Caller do
 
         {delay, _remaining} ->
           Process.sleep(delay)
-          attempt(find, message, deadline, number + 1)
+          attempt(locator, message, deadline, number + 1)
       end
     end
   end
 
-  @dialyzer {:no_improper_lists, deliver: 4}
-  defp deliver(pid, %{gate: gate}, {kind, request}, timeout) when is_pid(gate) do
+  @dialyzer {:no_improper_lists, deliver: 5}
+  defp deliver(pid, %{gate: gate}, {kind, request}, timeout, replaced?) when is_pid(gate) do
     alias = :erlang.alias()
 
-    result =
-      Forwarder.call_one(gate, {kind, {self(), [:alias | alias]}, timeout, request}, timeout)
-
+    gated = {kind, {self(), alias_tag(alias)}, timeout, request}
+    result = Forwarder.call_one(gate, gated, timeout, replaced?)
     :erlang.unalias(alias)
 
     receive do
       # A server may itself exit with `:noproc`.
-      {[:alias | ^alias], :received} when result == {:error, :noproc} ->
+      {alias_tag(^alias), :received} when result == {:error, :noproc} ->
         {:failed, :exited, :noproc}
 
-      {[:alias | ^alias], :received} ->
+      {alias_tag(^alias), :received} ->
         classify(result, :exited)
     after
       0 ->
@@ -109,10 +129,10 @@ defmodule Tiebeam.Placement.Gate.Caller do
     end
   end
 
-  defp deliver(pid, _metadata, {:"$tiebeam_call", request}, timeout),
-    do: pid |> Forwarder.call_one(request, timeout) |> classify(:exited)
+  defp deliver(pid, _metadata, {:"$tiebeam_call", request}, timeout, replaced?),
+    do: pid |> Forwarder.call_one(request, timeout, replaced?) |> classify(:exited)
 
-  defp deliver(pid, _metadata, {:"$tiebeam_cast", request}, _timeout),
+  defp deliver(pid, _metadata, {:"$tiebeam_cast", request}, _timeout, _replaced?),
     do: with(:ok <- Forwarder.cast(pid, request), do: {:ok, :ok})
 
   defp classify({:error, :noproc}, _exit), do: {:failed, :not_delivered, :noproc}
@@ -120,6 +140,7 @@ defmodule Tiebeam.Placement.Gate.Caller do
   defp classify({:error, {:down, {:nodedown, _node} = reason}}, _exit),
     do: {:failed, :disconnected, reason}
 
+  defp classify({:error, {:down, :replaced}} = unknown, _exit), do: unknown
   defp classify({:error, {:down, :killed}}, _exit), do: {:failed, :killed, :killed}
 
   defp classify({:error, {:down, {:shutdown, {:exited, reason}}}}, exit),

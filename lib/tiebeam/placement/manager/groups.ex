@@ -23,14 +23,15 @@ defmodule Tiebeam.Placement.Manager.Groups do
     Table.if_running(false, join)
   end
 
-  # Callers must not find a worker that is about to stop. A node has at most one.
+  # Callers must not find a pool worker that is about to stop. A node has at most one.
   @spec withdraw_workers(State.t()) :: State.t()
-  def withdraw_workers(%{workers: workers} = state) when workers == %{}, do: state
+  def withdraw_workers(state) when state.manager.kind != :pool, do: state
 
   def withdraw_workers(state) do
     Table.if_running(state, fn ->
       for {worker, {:joined, _metadata}} <- state.workers,
-          do: Group.leave(state.manager.cluster, Manager.workers(state.manager.name), worker)
+          do:
+            Group.leave(state.manager.cluster, Manager.workers(:pool, state.manager.name), worker)
 
       %{state | workers: %{}}
     end)
@@ -38,13 +39,13 @@ defmodule Tiebeam.Placement.Manager.Groups do
 
   @spec join_workers(State.t()) :: State.t()
   def join_workers(state) do
-    %{cluster: cluster, name: name} = state.manager
+    %{cluster: cluster, kind: kind, name: name} = state.manager
 
     workers =
       for {worker, {:to_join, metadata}} <- state.workers, into: state.workers do
         joined =
           Table.if_running(:later, fn ->
-            Group.join(cluster, Manager.workers(name), worker, metadata)
+            Group.join(cluster, Manager.workers(kind, name), worker, metadata)
           end)
 
         # A node that has left has no peers to notify. All workers rejoin with its next server.

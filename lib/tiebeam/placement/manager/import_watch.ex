@@ -13,11 +13,14 @@ defmodule Tiebeam.Placement.Manager.ImportWatch do
   @retry_delay 1_000
 
   @spec start(State.t()) :: State.t()
-  def start(%{manager: %{retain: true, claims: Strong}, server: {server, _monitor}} = state),
-    do: %{
-      state
-      | import_watch: Leadership.request_async(server, {:watch, @key}, Leadership.timeout())
-    }
+  def start(
+        %{manager: %{kind: :ring, retain: true, claims: Strong}, server: {server, _monitor}} =
+          state
+      ),
+      do: %{
+        state
+        | import_watch: Leadership.request_async(server, {:watch, @key}, Leadership.timeout())
+      }
 
   def start(state), do: state
 

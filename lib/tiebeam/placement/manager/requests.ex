@@ -3,6 +3,8 @@ defmodule Tiebeam.Placement.Manager.Requests do
   # Tracks the calls that a manager has forwarded to its runners. Callers monitor only the
   # manager, so it replies for a runner that exits, and sends all replies before it exits itself.
 
+  import Tiebeam.OTP, only: :macros
+
   # Maximum number of unanswered calls per runner. Further callers are told to retry.
   @max_pending 100_000
 
@@ -21,7 +23,7 @@ defmodule Tiebeam.Placement.Manager.Requests do
     calls = Map.get(pending, runner, %{})
 
     if map_size(calls) < @max_pending do
-      send(runner, {:"$gen_call", {self(), {:reply, runner, number}}, request})
+      send(runner, gen_call({self(), {:reply, runner, number}}, request))
       calls = Map.put(calls, number, from)
       %{requests | pending: Map.put(pending, runner, calls), next: number + 1}
     else

@@ -7,19 +7,24 @@ defmodule Tiebeam.Placement.Manager.Runners do
   #
   # | message | direction | meaning |
   # |---|---|---|
-  # | `:suspend`, `{:resume, token}` | to the runner | the lease ran out, or is confirmed |
+  # | `{:suspend, deadline}`, `{:resume, token}` | to the runner | the lease ran out, or is confirmed |
   # | `{:release, :balance}` | to the runner | a release that it may decline |
   # | `:imported` | to the runner | the store may have changed |
   # | `{:decline, runner}`, `{:movable, runner}` | to the manager | it stays, or could move again |
   # | `{:hand_on, runner}` | to the manager | its work fails here, so another node should try |
   # | `{:detach, runner}` | to the manager | release the claim now; it exits in its own time |
   # | `{:notice, key, item}` | to the manager | something for the `report` function |
+  #
+  # `Tiebeam.Placement.Worker` has the messages of pools and singletons.
 
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
   alias Tiebeam.{Descendants, Native, Telemetry}
   alias Tiebeam.Placement.Manager.{Requests, State}
-  alias Tiebeam.Placement.Strong
+  alias Tiebeam.Placement.{Lease, Strong}
+
+  # How long a released pool waits for a worker that is still starting, in milliseconds.
+  @abort_delay 5_000
 
   @spec start(State.t(), Native.slot(), token :: pos_integer | nil) :: State.t()
   def start(state, slot, token) do
@@ -28,15 +33,81 @@ defmodule Tiebeam.Placement.Manager.Runners do
     runner = state.manager.start.(slot, token)
     slots = Map.put(state.slots, slot, {runner, :open})
     spans = Map.put(state.spans, slot, start_span(state.manager, slot, token))
+    state = %{state | token: token, suspended: nil, interrupted?: false}
     %{state | slots: slots, runners: Map.put(state.runners, runner, slot), spans: spans}
   end
 
   @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
-  def release(%{manager: %{retain: false}} = state, slot, :balance),
-    do: release(state, slot, :rebalance)
+  def release(%{manager: %{kind: :ring, retain: true}} = state, slot, reason),
+    do: send_release(state, slot, reason)
 
-  def release(state, slot, reason),
+  def release(state, slot, :balance), do: release(state, slot, :rebalance)
+
+  def release(%{manager: %{kind: :ring}} = state, slot, reason),
+    do: send_release(state, slot, reason)
+
+  def release(%{manager: manager} = state, slot, reason) do
+    {runner, _status} = state.slots[slot]
+    state = send_release(state, slot, reason)
+
+    if state.suspended,
+      do: log(state, "#{describe(state, slot)} was killed while suspended: #{inspect(reason)}")
+
+    cond do
+      # Another node may be about to acquire the claim. The runner survives if it can, to tell
+      # callers which calls to retry.
+      state.suspended || (reason == :lost and manager.claims == Strong) ->
+        Descendants.kill_all(List.wrap(Map.get(state.children, runner, runner)))
+
+      manager.kind == :pool and manager.release_timeout == nil ->
+        Process.send_after(self(), {:abort_start, runner, nil}, @abort_delay)
+
+      true ->
+        :ok
+    end
+
+    state
+  end
+
+  defp send_release(state, slot, reason),
     do: state |> notify(slot, {:release, reason}) |> put_status(slot, {:released, reason})
+
+  @doc "Suspends a runner. A singleton's start is aborted if it lasts until the deadline."
+  @spec suspend(State.t(), Native.slot()) :: State.t()
+  def suspend(state, slot) do
+    deadline = Lease.deadline(state.manager.cluster)
+
+    with %{manager: %{kind: :singleton}, slots: %{0 => {runner, _status}}} <- state,
+         do: Process.send_after(self(), {:abort_start, runner, deadline}, deadline, abs: true)
+
+    notify(%{state | suspended: deadline}, slot, {:suspend, deadline})
+  end
+
+  @spec resume(State.t(), Native.slot(), token :: pos_integer) :: State.t()
+  def resume(state, slot, token),
+    do:
+      restart_interrupted(notify(%{state | suspended: nil, token: token}, slot, {:resume, token}))
+
+  @doc "Records that a singleton's runner is about to exit because it could not be suspended."
+  @spec interrupt(State.t(), runner :: pid) :: State.t()
+  def interrupt(%{slots: %{0 => {runner, :open}}} = state, runner) do
+    log(
+      state,
+      "#{describe(state, 0)} was stopped: the lease ran out, and its child was busy, or had a " <>
+        "task, a port or a socket; it restarts if the lease is confirmed"
+    )
+
+    put_status(state, 0, :interrupted)
+  end
+
+  def interrupt(state, _released), do: state
+
+  @doc "Starts an interrupted singleton again, if its lease is confirmed."
+  @spec restart_interrupted(State.t()) :: State.t()
+  def restart_interrupted(%{interrupted?: true, suspended: nil} = state),
+    do: start(state, 0, state.token)
+
+  def restart_interrupted(state), do: state
 
   @doc "Forwards calls again to a runner that declined its release."
   @spec reopen(State.t(), Native.slot()) :: State.t()
@@ -81,7 +152,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   @spec exited(State.t(), runner :: pid, reason :: term) :: State.t()
   def exited(%{detached: detached} = state, runner, reason) when is_map_key(detached, runner) do
     {slot, detached} = Map.pop!(detached, runner)
-    if reason not in [:shutdown, :normal, :killed], do: log(state, exit_text(state, slot, reason))
+    if not stopped?(reason), do: log(state, exit_text(state, slot, reason))
     fail_requests(%{state | detached: detached}, runner, slot, reason)
   end
 
@@ -89,18 +160,28 @@ defmodule Tiebeam.Placement.Manager.Runners do
     slot = state.runners[runner]
     released = release_reason(state, slot)
 
-    if released == nil or reason not in [:shutdown, :normal, :killed],
+    if released == nil or not stopped?(reason),
       do: log(state, exit_text(state, slot, reason))
 
-    state |> remove(slot, released || {:exit, reason}) |> fail_requests(runner, slot, reason)
+    exit = with {:shutdown, {:exited, reason}} <- reason, do: {:shutdown, {:child_ended, reason}}
+    state |> remove(slot, released || {:exit, exit}) |> fail_requests(runner, slot, reason)
   end
+
+  defp stopped?({:shutdown, {:exited, _reason}}), do: true
+  defp stopped?(reason), do: reason in [:shutdown, :normal, :killed]
 
   @doc "Kills a runner that timed out."
   @spec kill(State.t(), Native.slot(), stopping? :: boolean) :: State.t()
   def kill(state, slot, stopping?) do
-    phase = if stopping?, do: "stopping", else: "starting"
+    phase =
+      cond do
+        not stopping? -> "starting"
+        release_reason(state, slot) == :lost -> "stopping"
+        true -> "stopping; raise :release_timeout to give it longer"
+      end
+
     log(state, "#{describe(state, slot)} was killed: timed out while #{phase}")
-    with %{^slot => {runner, _status}} <- state.slots, do: Descendants.kill(runner)
+    with %{^slot => {runner, _status}} <- state.slots, do: Descendants.kill_all([runner])
     state
   end
 
@@ -111,7 +192,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
   @spec kill_all(State.t(), :shutdown | :lost) :: State.t()
   def kill_all(state, reason) do
     Enum.reduce(state.runners, state, fn {runner, slot}, state ->
-      Descendants.kill(runner)
+      Descendants.kill_all([runner])
       remove(put_in(state.detached[runner], slot), slot, reason)
     end)
   end
@@ -120,6 +201,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
     case state.slots[slot] do
       {_runner, {:released, :balance}} -> :rebalance
       {_runner, {:released, reason}} -> reason
+      {_runner, :interrupted} -> :lost
       _running -> nil
     end
   end
@@ -128,6 +210,17 @@ defmodule Tiebeam.Placement.Manager.Runners do
     {{runner, _status}, slots} = Map.pop!(state.slots, slot)
     {span, spans} = Map.pop!(state.spans, slot)
     Telemetry.stop_span(span, reason)
+    on_lost = state.manager.on_lost
+    if reason == :lost and on_lost, do: spawn(fn -> on_lost.(:lost) end)
+    {child, children} = Map.pop(state.children, runner)
+
+    state = %{
+      state
+      | children: children,
+        workers: Map.delete(state.workers, child),
+        started?: true
+    }
+
     %{state | slots: slots, runners: Map.delete(state.runners, runner), spans: spans}
   end
 
@@ -137,8 +230,19 @@ defmodule Tiebeam.Placement.Manager.Runners do
     %{state | requests: Requests.fail(state.requests, runner, order, text)}
   end
 
-  defp exit_text(state, slot, reason),
-    do: "#{describe(state, slot)} exited: #{Exception.format_exit(reason)}"
+  defp exit_text(state, slot, {:shutdown, {step, reason}})
+       when step in [:exited, :child_not_started],
+       do: exit_text(state, slot, reason)
+
+  defp exit_text(%{manager: %{kind: kind}} = state, slot, reason) do
+    event = if kind == :singleton, do: "is stepping down on this node", else: "exited"
+    "#{describe(state, slot)} #{event}: #{Exception.format_exit(reason)}"
+  end
+
+  defp start_span(%{kind: :singleton} = manager, 0, token) do
+    metadata = %{cluster: manager.cluster, singleton: manager.name, token: token}
+    Telemetry.start_span([:singleton, :active], metadata)
+  end
 
   defp start_span(%{kind: :ring} = manager, slot, token) do
     metadata = %{cluster: manager.cluster, ring: manager.name, partition: slot, token: token}

@@ -5,9 +5,10 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   use GenServer
 
+  import Tiebeam.OTP, only: :macros
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
-  alias Tiebeam.{Standalone, Table}
+  alias Tiebeam.{Descendants, Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
   alias Tiebeam.Registry.Name
@@ -25,20 +26,23 @@ defmodule Tiebeam.Placement.Manager.Server do
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
 
-    # A node has one manager per name. This checks the table, because the group may not show a
-    # duplicate yet.
-    with :ok <-
-           Table.Managers.put_new(
-             manager.cluster,
-             manager.kind,
-             manager.name,
-             {self(), manager.policy}
-           ),
+    with :ok <- list(manager),
          :ok <- if(manager.slots == :local, do: :ok, else: manager.claims.init(manager.cluster)) do
       {:ok, start_reconciler(%State{manager: manager, attributes: manager.attributes})}
     else
       {:error, pid} when is_pid(pid) -> {:stop, {:already_started, pid}}
       {:error, reason} -> {:stop, reason}
+    end
+  end
+
+  # A node has one manager per name. This checks the table, because the group may not show a
+  # duplicate yet.
+  defp list(%{cluster: cluster, kind: kind, name: name} = manager) do
+    if Manager.listed?(manager) do
+      Table.Managers.put_peer_check(cluster, &Manager.eligible_peer?/3)
+      Table.Managers.put_new(cluster, kind, name, {self(), manager.policy})
+    else
+      :ok
     end
   end
 
@@ -55,6 +59,22 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   def handle_call(:needs_quorum?, from, %{manager: manager} = state),
     do: reply(state, from, manager.claims == Strong and manager.slots != :local)
+
+  def handle_call(:started?, from, state), do: reply(state, from, state.started?)
+
+  def handle_call(:status, from, %{manager: %{kind: :singleton}} = state) do
+    active? = match?(%{0 => {_runner, :open}}, state.slots) and state.suspended == nil
+    reply(state, from, if(active?, do: {:active, state.token}, else: :passive))
+  end
+
+  def handle_call({:step_down, token}, from, %{manager: %{kind: :singleton}} = state) do
+    # Without voters, the caller cannot know the token.
+    token = if state.manager.claims == Eventual, do: Eventual.token(), else: token
+
+    if token in 0..0xFFFFFFFFFFFFFFFF and not state.stopped?,
+      do: state |> admin_request({:step_down, token}, from) |> continue(),
+      else: reply(state, from, {:error, :passive})
+  end
 
   def handle_call(request, from, state) do
     case Admin.parse(request) do
@@ -74,7 +94,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   @impl true
   def handle_cast({:ring_cast, slot, _key, _request} = request, state) do
-    with %{^slot => {runner, :open}} <- state.slots, do: send(runner, {:"$gen_cast", request})
+    with %{^slot => {runner, :open}} <- state.slots, do: send(runner, gen_cast(request))
     {:noreply, state}
   end
 
@@ -120,35 +140,49 @@ defmodule Tiebeam.Placement.Manager.Server do
     {:noreply, Runners.put_status(state, state.runners[runner], :failing)}
   end
 
-  def handle_info({:worker, worker, metadata}, state) do
-    workers = Map.filter(state.workers, fn {pid, _} -> Process.alive?(pid) end)
-
-    state =
-      Groups.join_workers(%{state | workers: Map.put(workers, worker, {:to_join, metadata})})
-
-    if Groups.workers_joined?(state),
-      do: {:noreply, state},
-      else: state |> dispatch({:published, false}) |> continue()
+  def handle_info({:worker, runner, worker, metadata}, state)
+      when is_map_key(state.runners, runner) do
+    workers = for pid <- List.wrap(worker), into: state.workers, do: {pid, {:to_join, metadata}}
+    children = Map.put(state.children, runner, worker)
+    state = Groups.join_workers(%{state | workers: workers, children: children, started?: true})
+    failed = if Groups.workers_joined?(state), do: [], else: [{:published, false}]
+    (failed ++ [{:started, state.runners[runner]}]) |> dispatch_all(state) |> continue()
   end
 
-  def handle_info({:tiebeam, _cluster, {:suspended, :singleton, {_, _, slot}, token}}, state),
-    do: state |> Runners.notify(slot, :suspend) |> dispatch({:suspend, slot, token}) |> continue()
+  def handle_info({:interrupted, runner}, state), do: {:noreply, Runners.interrupt(state, runner)}
 
-  def handle_info({:tiebeam, _cluster, {:resumed, :singleton, {_, _, slot}, token}}, state) do
-    state
-    |> Runners.notify(slot, {:resume, token})
-    |> dispatch({:resume, slot, token})
+  def handle_info({:abort_start, runner, deadline}, %{suspended: deadline} = state)
+      when is_map_key(state.runners, runner) and not is_map_key(state.children, runner) do
+    Descendants.kill_all([runner])
+    {:noreply, Runners.interrupt(state, runner)}
+  end
+
+  def handle_info({:slow_stop, runner}, %{stopping?: true} = state)
+      when is_map_key(state.runners, runner) do
+    log(
+      state,
+      "still waiting for #{describe(state, state.runners[runner])} to exit; the platform must " <>
+        "wait for the whole :shutdown before it kills this node"
+    )
+
+    {:noreply, state}
+  end
+
+  def handle_info({:tiebeam, _cluster, {status, :singleton, claim, token}}, state)
+      when status in [:suspended, :resumed, :lost] do
+    slot = slot(state, claim)
+
+    case status do
+      :suspended -> state |> Runners.suspend(slot) |> dispatch({:suspend, slot, token})
+      :resumed -> state |> Runners.resume(slot, token) |> dispatch({:resume, slot, token})
+      :lost -> dispatch(state, {:lost, slot, token})
+    end
     |> continue()
   end
 
-  def handle_info({:tiebeam, _cluster, {:lost, :singleton, {_kind, _name, slot}, token}}, state),
-    do: state |> dispatch({:lost, slot, token}) |> continue()
-
-  def handle_info(
-        {:tiebeam, _cluster, {:lost, :default, {:tiebeam, _kind, _name, slot}, _winner}},
-        state
-      ),
-      do: state |> dispatch({:lost, slot, Eventual.token()}) |> continue()
+  # Another node's registration won, after a netsplit or a race.
+  def handle_info({:tiebeam, _cluster, {:lost, :default, name, _winner}}, state),
+    do: state |> dispatch({:lost, slot(state, name), Eventual.token()}) |> continue()
 
   # The restarted server may also have lost the group memberships.
   def handle_info({:DOWN, monitor, :process, pid, _reason}, %{server: {pid, monitor}} = state) do
@@ -158,15 +192,22 @@ defmodule Tiebeam.Placement.Manager.Server do
       end)
 
     if state.manager.claims == Strong, do: Runners.release_detached(state, :lost)
-    events = state.manager.claims.handle_server_down(Map.values(state.pending))
+    events = state.manager.claims.handle_server_down(state.manager, Map.values(state.pending))
     state = %{state | server: nil, pending: %{}, workers: workers}
-    events |> Enum.reduce(state, &dispatch(&2, &1)) |> continue()
+    events |> dispatch_all(state) |> continue()
   end
 
   def handle_info({:EXIT, follower, reason}, %{follower: follower} = state) do
     name = inspect(state.manager.name)
     log(state, "the follower of the ring #{name} exited: #{Exception.format_exit(reason)}")
     %{state | follower: nil} |> dispatch(:follower_ended, {:follower_ended, reason}) |> continue()
+  end
+
+  # The singleton keeps its claim, because a step-down would leave it without a child for the
+  # cooldown.
+  def handle_info({:EXIT, runner, reason}, %{slots: %{0 => {runner, :interrupted}}} = state) do
+    state = Runners.exited(state, runner, reason)
+    {:noreply, Runners.restart_interrupted(%{state | interrupted?: true})}
   end
 
   def handle_info({:EXIT, runner, reason}, %{runners: runners} = state)
@@ -186,6 +227,9 @@ defmodule Tiebeam.Placement.Manager.Server do
     do: {:noreply, %{state | requests: Requests.sent(state.requests, monitor)}}
 
   def handle_info(message, state), do: {:noreply, ImportWatch.handle_info(state, message)}
+
+  defp slot(%{manager: %{kind: :singleton}}, _claim), do: 0
+  defp slot(_state, claim), do: elem(claim, tuple_size(claim) - 1)
 
   defp continue(%{stopped?: true} = state), do: {:stop, state.exit_reason, state}
   defp continue(state), do: {:noreply, state}
@@ -209,7 +253,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   defp await_runners(state) do
     receive do
-      {:"$gen_call", from, request} -> handle_call(request, from, state)
+      gen_call(from, request) -> handle_call(request, from, state)
       message -> handle_info(message, state)
     end
     |> next()
@@ -223,7 +267,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
     if remaining > 0 do
       receive do
-        {:"$gen_call", from, request} ->
+        gen_call(from, request) ->
           request |> handle_call(from, state) |> next() |> linger(idle_timeout, deadline)
 
         {:DOWN, _monitor, :process, _pid, _reason} = down ->
@@ -240,14 +284,15 @@ defmodule Tiebeam.Placement.Manager.Server do
   # ---- the reconciler
 
   defp start_reconciler(%{manager: manager} = state) do
-    {:ok, name} = Name.encode({manager.kind, manager.name})
+    task = if manager.kind == :singleton, do: manager.name, else: {manager.kind, manager.name}
+    {:ok, name} = Name.encode(task)
 
     settings = %{
       name: name,
       slots: if(manager.slots == :local, do: 1, else: manager.slots),
       most: manager.max_per_node,
       sharing: sharing(manager),
-      supervising: manager.retain,
+      supervising: manager.retain and manager.kind == :ring,
       policy: Policy.to_native(manager.policy),
       participant:
         Participant.to_native(node(), %{
@@ -268,6 +313,8 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   defp sharing(%{slots: :local}), do: :local
+  defp sharing(%{kind: :singleton, claims: Strong} = manager), do: {:standby, manager.cooldown}
+  defp sharing(%{kind: :singleton} = manager), do: {:eventual, manager.cooldown}
 
   # Callers wait while a partition has no owner. Without voters, two eager nodes could both get
   # it.
@@ -277,10 +324,12 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp dispatch(state, event, cause \\ nil),
     do: Reconciler.dispatch(state, event, cause, &reset/1, &perform/2)
 
+  defp dispatch_all(events, state), do: Enum.reduce(events, state, &dispatch(&2, &1))
+
   # A new NIF starts without slots.
   defp reset(state) do
     state = state |> Runners.release_detached(:lost) |> Runners.kill_all(:lost)
-    start_reconciler(%{state | pending: %{}})
+    start_reconciler(%{state | pending: %{}, interrupted?: false})
   end
 
   # Performs an action, and returns the resulting events.
@@ -297,12 +346,17 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   defp perform({operation, _slot, _, _} = action, state) when operation in [:claim, :give_back] do
+    # A singleton with voters publishes nothing, so it may not monitor the server yet.
+    state = if Manager.listed?(state.manager), do: state, else: monitor_server(state)
     {ref, request} = request_claim(state, action)
     {[], %{state | pending: Map.put(state.pending, ref, request)}}
   end
 
   defp perform({:start, slot, token}, state), do: {[], Runners.start(state, slot, token)}
   defp perform({:kill, slot, stopping?}, state), do: {[], Runners.kill(state, slot, stopping?)}
+
+  defp perform({:release, slot, _reason}, %{interrupted?: true} = state),
+    do: {[{:ended, slot}], %{state | interrupted?: false}}
 
   defp perform({:release, slot, reason}, state),
     do: {[], state |> Groups.withdraw_workers() |> Runners.release(slot, reason)}
@@ -350,7 +404,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
       server ->
         # The cluster may have been restarted, with a new table.
-        Table.Managers.put_new(cluster, manager.kind, manager.name, {self(), manager.policy})
+        list(manager)
         %{state | server: server} |> confirm_claims() |> ImportWatch.start()
     end
   rescue
@@ -359,6 +413,13 @@ defmodule Tiebeam.Placement.Manager.Server do
   end
 
   defp monitor_server(state), do: state
+
+  # A restarted server may have kept a name that is no longer wanted.
+  defp confirm_claims(%{manager: %{kind: :singleton, claims: Eventual}} = state)
+       when state.slots == %{} do
+    request_claim(state, {:give_back, 0, Eventual.token(), 0})
+    state
+  end
 
   # A restarted cluster has lost this process's names. A lost slot's would never be released.
   defp confirm_claims(%{manager: %{claims: Eventual}} = state) do

@@ -3,7 +3,7 @@ defmodule Tiebeam.Placement.Manager.State do
   # The state of a `Tiebeam.Placement.Manager.Server`.
   #
   # - `slots`: `{runner, status}` by slot number. `status` is `:open` while the runner accepts
-  #   calls, then `:failing` or `{:released, reason}`. `runners` is the reverse map.
+  #   calls, then `:failing`, `:interrupted` or `{:released, reason}`. `runners` is the reverse map.
   # - `detached`: the former slot of each runner that outlives its claim.
   # - `spans`: each slot's telemetry span.
   # - `pending`: claim requests, by reference. `calls`: admin requests with their callers, by id.
@@ -11,6 +11,10 @@ defmodule Tiebeam.Placement.Manager.State do
   # - `server`: the cluster server and its monitor.
   # - `import_watch`: the pending request to watch for imports.
   # - `workers`: workers reported by runners, which must be in a process group.
+  # - `children`: the child, if any, of each `Tiebeam.Placement.Worker` runner that has started.
+  # - `token`: a singleton's current token. `started?`: whether a start has ever finished.
+  # - `suspended`: while the lease is unconfirmed, the deadline for suspending the work.
+  # - `interrupted?`: whether a singleton keeps its claim without a runner, until it is confirmed.
   # - `cordoned?`, `pinned`: what an operator requested. The node also advertises a cordon and
   #   pins for other reasons.
 
@@ -19,31 +23,13 @@ defmodule Tiebeam.Placement.Manager.State do
   alias Tiebeam.Placement.Manager.Requests
 
   @enforce_keys [:manager, :attributes]
-  defstruct [
-    :manager,
-    :attributes,
-    :reconciler,
-    :server,
-    :follower,
-    :cause,
-    :import_watch,
-    pending: %{},
-    slots: %{},
-    runners: %{},
-    detached: %{},
-    workers: %{},
-    spans: %{},
-    requests: %Requests{},
-    notices: %{},
-    calls: %{},
-    next_call_id: 0,
-    drains: [],
-    pinned: [],
-    exit_reason: :normal,
-    stopping?: false,
-    stopped?: false,
-    cordoned?: false
-  ]
+  defstruct @enforce_keys ++
+              [:reconciler, :server, :follower, :cause, :import_watch, :token, :suspended] ++
+              [pending: %{}, slots: %{}, runners: %{}, detached: %{}, spans: %{}] ++
+              [workers: %{}, children: %{}, started?: false, interrupted?: false] ++
+              [requests: %Requests{}, notices: %{}, calls: %{}, next_call_id: 0, drains: []] ++
+              [pinned: [], cordoned?: false] ++
+              [exit_reason: :normal, stopping?: false, stopped?: false]
 
   @type t :: %__MODULE__{}
 
@@ -53,6 +39,9 @@ defmodule Tiebeam.Placement.Manager.State do
   @spec describe(t, slot :: non_neg_integer) :: String.t()
   def describe(%{manager: %{kind: :ring} = manager}, slot),
     do: "partition #{slot} of the ring #{inspect(manager.name)}"
+
+  def describe(%{manager: %{kind: :singleton, name: name}}, 0),
+    do: "the singleton #{inspect(name)}"
 
   def describe(%{manager: manager}, slot),
     do: "worker #{slot} of the pool #{inspect(manager.name)}"

@@ -1,4 +1,4 @@
-defmodule Tiebeam.DynamicSupervisor.Counts do
+defmodule Tiebeam.Table.Counts do
   @moduledoc false
   # Running totals of a supervisor's children, so that counting reads no specifications. The
   # writer of a table keeps them in it, as a row with the key `{{:children}, name}`.

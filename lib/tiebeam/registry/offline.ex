@@ -1,7 +1,7 @@
-defmodule Tiebeam.GlobalRegistry.Offline do
+defmodule Tiebeam.Registry.Offline do
   @moduledoc false
-  # Keeps a registry's local entries while the cluster is stopped on this node, and registers them
-  # again when it is back. Meanwhile the registry behaves like one side of a netsplit.
+  # Keeps the local entries of a `Tiebeam.GlobalRegistry` while the cluster is stopped on this node,
+  # and registers them again when it is back. Meanwhile it behaves like one side of a netsplit.
 
   require Logger
 

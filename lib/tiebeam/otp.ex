@@ -1,0 +1,167 @@
+defmodule Tiebeam.OTP do
+  @moduledoc false
+  # Everything that depends on details of OTP which its manual does not promise. `docs/protocol.md`
+  # lists them, and `test/tiebeam/otp_test.exs` checks them on each supported release.
+
+  @behaviours [GenServer, GenStage, :gen_server, :gen_statem]
+
+  # ---- the messages of calls and casts, for patterns and for sends that must not block
+
+  defmacro gen_call(from, request), do: quote(do: {:"$gen_call", unquote(from), unquote(request)})
+  defmacro gen_cast(request), do: quote(do: {:"$gen_cast", unquote(request)})
+
+  @doc "The tag of a call whose reply goes to an alias, not to the caller's pid."
+  defmacro alias_tag(alias), do: quote(do: [:alias | unquote(alias)])
+
+  # ---- system messages
+
+  @doc "Like `:sys.suspend/1`, but asynchronous. The caller receives `{tag, :ok}`."
+  @spec request_suspend(pid, tag :: term) :: term
+  def request_suspend(pid, tag), do: send(pid, {:system, {self(), tag}, :suspend})
+
+  @doc "Like `:sys.resume/1`, but asynchronous. The caller must ignore the reply."
+  @spec request_resume(pid) :: term
+  def request_resume(pid), do: send(pid, {:system, {self(), :resumed}, :resume})
+
+  @doc """
+  Makes a server send `{tag, _}` when it has handled the caller's earlier messages, and before it
+  handles the later ones. Runs none of its callbacks.
+  """
+  @spec request_ack(pid, tag :: term) :: term
+  def request_ack(pid, tag),
+    do: send(pid, {:system, {self(), tag}, {:debug, {:statistics, :get}}})
+
+  @doc "Waits until a server has handled the messages in its mailbox. Exits if the server does."
+  @spec sync(pid) :: term
+  def sync(pid), do: :sys.statistics(pid, :get, :infinity)
+
+  @doc "Suspends a server after it has handled its mailbox, and returns its state."
+  @spec take_state(pid) :: term
+  def take_state(pid) do
+    :ok = :sys.suspend(pid, :infinity)
+    :sys.get_state(pid, :infinity)
+  end
+
+  # ---- kinds of processes
+
+  @doc """
+  Returns whether a process is known to be a local `:gen_server` or `:gen_statem`. These take
+  calls and system messages in the order of their arrival.
+  """
+  @spec server?(pid) :: boolean
+  def server?(pid) when node(pid) != node(), do: false
+
+  def server?(pid) do
+    case initial_call(pid) do
+      {:supervisor, _module, 1} -> true
+      {module, :init, 1} -> declares_behaviour?(module) or in_server_loop?(pid)
+      _other -> in_server_loop?(pid)
+    end
+  end
+
+  defp declares_behaviour?(module) do
+    attributes = if :erlang.module_loaded(module), do: module.module_info(:attributes), else: []
+    Enum.any?(List.flatten(Keyword.get_values(attributes, :behaviour)), &(&1 in @behaviours))
+  end
+
+  # For an `Agent`, whose initial call is the user's function.
+  defp in_server_loop?(pid) do
+    with {_key, stack} <- Process.info(pid, :current_stacktrace),
+         [{:proc_lib, _, _, _}, {module, function, _, _} | _] <- Enum.reverse(stack) do
+      module in [:gen_server, :gen_statem, :sys] and function != :call
+    else
+      _unknown -> false
+    end
+  end
+
+  @doc "Returns whether a process is known to be local, and to handle system messages."
+  @spec suspendable?(pid) :: boolean
+  def suspendable?(pid) when node(pid) != node(), do: false
+
+  def suspendable?(pid) do
+    {module, _function, _arity} = initial_call(pid)
+    special? = module not in @behaviours and function_exported?(module, :system_continue, 3)
+    special? or server?(pid)
+  end
+
+  @doc "Returns whether a server is outside its callbacks, and only waits for a scheduler."
+  @spec starved?(pid) :: boolean
+  def starved?(pid) do
+    case Process.info(pid, [:current_function, :status]) do
+      [current_function: {module, function, _arity}, status: status] when status != :waiting ->
+        module in [:gen_server, :gen_statem, :sys, :proc_lib] or function == :hibernate
+
+      _other ->
+        false
+    end
+  end
+
+  @doc "Returns whether a process only serves an open file."
+  @spec file?(pid) :: boolean
+  def file?(pid), do: match?({_, {:file_io_server, _, _}}, Process.info(pid, :current_function))
+
+  @doc """
+  Returns the call that a local process was started with: `{module, :init, 1}` for a server, and
+  `{:supervisor, module, 1}` for a supervisor.
+  """
+  @spec initial_call(pid) :: mfa
+  defdelegate initial_call(pid), to: :proc_lib, as: :translate_initial_call
+
+  @doc "Makes `initial_call/1` report the caller as a supervisor."
+  @spec pose_as_supervisor(module) :: term
+  def pose_as_supervisor(module), do: Process.put(:"$initial_call", {:supervisor, module, 1})
+
+  @doc "Returns whether the caller is checking a name because it is about to start a server."
+  @spec starting_server? :: boolean
+  def starting_server? do
+    {:current_stacktrace, frames} = Process.info(self(), :current_stacktrace)
+    Enum.any?(frames, &match?({:gen, :start, 6, _location}, &1))
+  end
+
+  # ---- `net_kernel`
+
+  @doc "Returns the handle of a connection for `:erlang.dist_get_stat/1`. Raises without one."
+  @spec dist_handle(node) :: term
+  def dist_handle(node), do: :ets.lookup_element(:sys_dist, node, 3)
+
+  @doc "Returns the request of `:net_adm.ping/1`, to which `net_kernel` replies `:yes`."
+  @spec ping_request :: term
+  def ping_request, do: {:is_auth, node()}
+
+  @doc "Returns whether this node is `:hidden` or `:normal`, if `net_kernel` has recorded it."
+  @spec publish_type(default :: atom) :: atom
+  def publish_type(default), do: :persistent_term.get({:net_kernel, :publish_type}, default)
+
+  # ---- DNS
+
+  @doc "Reloads the system's resolver configuration if it has changed."
+  @spec refresh_resolver :: term
+  defdelegate refresh_resolver, to: :inet_db, as: :res_update_conf
+
+  @spec nameservers :: [{:inet.ip_address(), :inet.port_number()}]
+  def nameservers, do: :inet_db.res_option(:nameservers) ++ :inet_db.res_option(:alt_nameservers)
+
+  @spec encode_dns_query(id :: 0..0xFFFF, name :: charlist, type :: atom) :: binary
+  def encode_dns_query(id, name, type) do
+    header = :inet_dns.make_header(id: id, opcode: :query, rd: true)
+    question = :inet_dns.make_dns_query(domain: name, type: type, class: :in)
+    :inet_dns.encode(:inet_dns.make_msg(header: header, qdlist: [question]))
+  end
+
+  @doc "Decodes a DNS message, and sets its TC flag."
+  @spec decode_dns(binary, truncated? :: boolean) :: {:ok, message :: tuple} | {:error, atom}
+  def decode_dns(bytes, truncated?) do
+    with {:ok, message} <- :inet_dns.decode(bytes) do
+      header = :inet_dns.make_header(:inet_dns.msg(message, :header), :tc, truncated?)
+      {:ok, :inet_dns.make_msg(message, :header, header)}
+    end
+  end
+
+  @doc "Returns the data of a DNS message's answers of one type."
+  @spec dns_answers(message :: tuple, type :: atom) :: {:ok | :truncated, [term]}
+  def dns_answers(message, type) do
+    records = Enum.filter(:inet_dns.msg(message, :anlist), &(:inet_dns.rr(&1, :type) == type))
+    truncated? = :inet_dns.header(:inet_dns.msg(message, :header), :tc) in [true, 1]
+    {if(truncated?, do: :truncated, else: :ok), Enum.map(records, &:inet_dns.rr(&1, :data))}
+  end
+end

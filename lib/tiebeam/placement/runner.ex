@@ -1,0 +1,308 @@
+defmodule Tiebeam.Placement.Runner do
+  @moduledoc false
+  # The parent and `Tiebeam.Placement.Gate` of one process: a supervised child, a singleton's child
+  # or a pool worker. It runs everything that may block, so that its owner, a partition or a
+  # manager, never does. A callback module starts the process, and reports to the owner.
+  #
+  # | message | direction | meaning |
+  # |---|---|---|
+  # | `{:drain, timeout}` | to the runner | admit no more calls, and await replies for this long |
+  # | `{:drained, runner, handoff}` | to the owner | the child's final state |
+  # | `:stop` | to the runner | stop the child according to its `:shutdown` |
+  # | `{:slow_stop, runner}` | to the owner | that takes longer than a platform may wait |
+  # | `{:release, reason}` | to the runner | drain and stop the child; without a lease, kill it |
+  # | `{:suspend, deadline}` | to the runner | suspend the child, or else stop it at the deadline |
+  # | `{:resume, token or nil}` | to the runner | the lease is confirmed, maybe with a new token |
+  # | the exit `{:shutdown, {:exited, reason}}` | to the owner | the child has exited |
+  #
+  # A runner reads no messages while its child starts, so its owner must then kill it instead.
+
+  use GenServer
+
+  alias Tiebeam.{Descendants, Leadership, OTP}
+  alias Tiebeam.Placement.{Gate, Lease, Suspension}
+
+  # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
+  @hibernate_after 1_000
+
+  # In words: enough to start a typical child without a garbage collection.
+  @min_heap_size 987
+
+  # How long a child that could not be suspended has to hand off its state and exit, in
+  # milliseconds. `Lease.deadline/1` leaves this time before another node can acquire the claim.
+  @interrupt_timeout 50
+
+  # When a stop is reported as slow, in milliseconds. Some platforms kill a node after 5 s.
+  @slow_stop 4_000
+
+  @enforce_keys [:owner, :module]
+  defstruct @enforce_keys ++
+              [:pid, :gate, :spec, :timeouts, :read_state, :context, :cause, :suspended] ++
+              [callers: [], status: :serving]
+
+  @typedoc """
+  `c:start/2` sets:
+
+  - `pid`, `gate` - both `nil` if there is no child.
+  - `spec` - the child's `:shutdown`, `:type` and `:modules`.
+  - `timeouts` - how long a drain that precedes a stop waits for replies, and in total.
+  - `read_state` - the call that returns the handoff state, or `nil`.
+  - `context` - anything that `c:exited/2` needs.
+
+  `cause` is why the runner stops the child, if that is not `:stop`.
+  """
+  @type t :: %__MODULE__{
+          owner: pid,
+          module: module,
+          pid: pid | nil,
+          gate: Gate.t() | nil,
+          spec: map | nil,
+          timeouts: {replies :: non_neg_integer, total :: non_neg_integer} | nil,
+          read_state: {module, atom, [term]} | nil,
+          context: term,
+          cause: {:release | :interrupt, reason :: term} | :lease_expired | nil,
+          suspended: Suspension.t() | nil,
+          callers: [GenServer.from()],
+          status: :serving | :draining | {:reading, task :: pid} | :drained | :stopping
+        }
+
+  @doc "Starts the child with `start_child/1`, or exits."
+  @callback start(t, argument :: term) :: t
+
+  @doc "Called after the child has exited."
+  @callback exited(t, reason :: term) :: term
+
+  @doc "Starts the runner, linked to the caller, without waiting for it."
+  @spec start_link(module, argument :: term) :: pid
+  def start_link(module, argument) do
+    arguments = [{%__MODULE__{owner: self(), module: module}, argument}]
+    :proc_lib.spawn_opt(__MODULE__, :init, arguments, [:link, min_heap_size: @min_heap_size])
+  end
+
+  @doc "Calls a start function like a supervisor does, and links to the child."
+  @spec start_child((-> term)) :: DynamicSupervisor.on_start_child()
+  def start_child(start) do
+    case start.() do
+      started when elem(started, 0) == :ok and is_pid(elem(started, 1)) ->
+        Process.link(elem(started, 1))
+        # The child may unlink itself.
+        Process.monitor(elem(started, 1))
+        started
+
+      :ignore ->
+        :ignore
+
+      {:error, reason} ->
+        {:error, reason}
+
+      other ->
+        {:error, other}
+    end
+  catch
+    :exit, reason -> {:error, reason}
+    :error, reason -> {:error, {reason, __STACKTRACE__}}
+    :throw, value -> {:error, {{:nocatch, value}, __STACKTRACE__}}
+  end
+
+  @doc "Waits for the exit of the caller's child, and returns its reason."
+  @spec await_exit(pid) :: reason :: term
+  def await_exit(pid) do
+    receive do
+      {:EXIT, ^pid, reason} -> reason
+      {:DOWN, _monitor, :process, ^pid, reason} when reason != :noproc -> reason
+    end
+  end
+
+  @impl true
+  @spec init({t, term}) :: no_return
+  def init({runner, argument}) do
+    Process.flag(:trap_exit, true)
+    runner = runner.module.start(runner, argument)
+    # Hibernating now is cheaper than later, when the heap has left the CPU cache.
+    :gen_server.enter_loop(__MODULE__, [hibernate_after: @hibernate_after], runner, :hibernate)
+  end
+
+  # It responds like a supervisor with one child, which lets the registry stop a child that has
+  # lost a name conflict.
+  @impl true
+  def handle_call({:terminate_child, pid}, from, %{pid: pid} = runner),
+    do: handle_call({:interrupt, {:shutdown, :name_conflict}}, from, runner)
+
+  def handle_call({:terminate_child, _other}, _from, runner),
+    do: {:reply, {:error, :not_found}, runner}
+
+  def handle_call(:which_children, _from, %{spec: spec} = runner),
+    do: {:reply, [{:undefined, runner.pid, spec.type, spec.modules}], runner}
+
+  def handle_call({:interrupt, _reason} = cause, from, runner),
+    do: drain_and_stop(%{runner | callers: [from | runner.callers]}, cause, runner.timeouts)
+
+  def handle_call(request, from, runner),
+    do: {:noreply, %{runner | gate: Gate.handle_call(runner.gate, request, from)}}
+
+  @impl true
+  def handle_info({:EXIT, pid, reason}, %{pid: pid} = runner), do: exited(runner, reason)
+  def handle_info({:EXIT, pid, reason}, %{owner: pid} = runner), do: {:stop, reason, runner}
+
+  # A monitor that was set too late reports `:noproc`. The link carries the real reason.
+  def handle_info({:DOWN, _monitor, :process, pid, reason}, %{pid: pid} = runner)
+      when reason != :noproc,
+      do: exited(runner, reason)
+
+  def handle_info({:EXIT, task, reason}, %{status: {:reading, task}} = runner) do
+    case reason do
+      {:shutdown, {:read, handoff}} -> drained(runner, handoff)
+      reason -> drained(runner, {:failed, Exception.format_exit(reason)})
+    end
+  end
+
+  def handle_info({:release, reason} = cause, runner) do
+    # Another node may be about to start the child, and a graceful stop would run its code.
+    if runner.suspended || (reason == :lost and runner.gate != nil and runner.gate.lease != nil),
+      do: handle_info(:kill, %{runner | cause: cause}),
+      else: drain_and_stop(runner, cause, runner.timeouts)
+  end
+
+  def handle_info({:suspend, deadline}, %{suspended: nil, gate: gate} = runner) do
+    server? = gate != nil and gate.observable?
+    {outcome, suspended} = Suspension.suspend(runner.pid, server?, runner.owner, deadline)
+    runner = %{runner | suspended: suspended}
+
+    case outcome do
+      :suspended -> {:noreply, runner}
+      {:message, message} -> handle_info(message, runner)
+      :busy -> interrupt(runner)
+    end
+  end
+
+  def handle_info({:resume, token}, runner) do
+    if token && runner.gate, do: Lease.put_token(runner.gate.lease, token)
+    {:noreply, resume(runner)}
+  end
+
+  def handle_info({:drain, timeout}, runner), do: drain(runner, timeout)
+  def handle_info(:drain_timeout, %{status: :draining} = runner), do: read_state(runner)
+  def handle_info(:stop, runner), do: stop(runner)
+
+  def handle_info(:kill, runner) do
+    kill(runner)
+    exited(runner, :killed)
+  end
+
+  def handle_info(:shutdown_timeout, runner) do
+    Process.exit(runner.pid, :kill)
+    {:noreply, runner}
+  end
+
+  def handle_info(:slow_stop, runner) do
+    send(runner.owner, {:slow_stop, self()})
+    {:noreply, runner}
+  end
+
+  def handle_info(message, runner),
+    do: advance(%{runner | gate: runner.gate && Gate.handle_info(runner.gate, message)})
+
+  # ---- suspension
+
+  defp interrupt(runner) do
+    # They are killed with the child, even if they lose their links to it.
+    linked = Map.from_keys(Descendants.linked(self()), false)
+    Process.send_after(self(), :kill, @interrupt_timeout)
+    drain(%{runner | cause: :lease_expired, suspended: Map.merge(linked, runner.suspended)}, 0)
+  end
+
+  defp resume(runner) when runner.suspended == nil or runner.cause == :lease_expired, do: runner
+
+  # A child must not change a state that has been taken.
+  defp resume(%{suspended: suspended} = runner) do
+    has_state? = runner.status in [:serving, :draining]
+    Suspension.resume(if has_state?, do: suspended, else: Map.delete(suspended, runner.pid))
+    %{runner | suspended: nil}
+  end
+
+  # ---- draining and stopping
+
+  defp drain_and_stop(runner, cause, {replies, total}) do
+    Process.send_after(self(), :stop, total)
+    drain(%{runner | cause: runner.cause || cause}, replies)
+  end
+
+  defp drain(%{pid: nil} = runner, _timeout), do: exited(runner, :shutdown)
+
+  defp drain(%{status: :serving} = runner, timeout) do
+    gate = Gate.stop_admitting(runner.gate)
+    if not Gate.idle?(gate), do: Process.send_after(self(), :drain_timeout, timeout)
+    advance(%{runner | gate: gate, status: :draining})
+  end
+
+  defp drain(%{status: :draining} = runner, 0), do: read_state(runner)
+  defp drain(runner, _timeout), do: advance(runner)
+
+  defp advance(%{status: :draining} = runner),
+    do: if(Gate.idle?(runner.gate), do: read_state(runner), else: {:noreply, runner})
+
+  defp advance(%{status: :drained} = runner) when runner.cause != nil, do: stop(runner)
+  defp advance(runner), do: {:noreply, runner}
+
+  defp read_state(%{read_state: {module, function, arguments}} = runner),
+    do: start_task(runner, fn -> apply(module, function, arguments) end)
+
+  defp read_state(%{pid: pid, gate: gate} = runner) do
+    if Gate.used?(gate) and gate.observable?,
+      do: start_task(runner, fn -> flush(pid) end),
+      else: drained(runner, :stateless)
+  end
+
+  # The child must handle the casts that the gate has acknowledged.
+  defp flush(pid) do
+    OTP.sync(pid)
+    :stateless
+  catch
+    :exit, _reason -> :stateless
+  end
+
+  @dialyzer {:no_return, start_task: 2}
+  defp start_task(runner, read) do
+    task = spawn_link(fn -> exit({:shutdown, {:read, read.()}}) end)
+    {:noreply, %{runner | status: {:reading, task}}}
+  end
+
+  defp drained(runner, handoff) do
+    if not match?({:state, _bytes}, handoff) and Leadership.exited?(runner.pid) do
+      exited(runner, await_exit(runner.pid))
+    else
+      send(runner.owner, {:drained, self(), handoff})
+      advance(%{runner | status: :drained})
+    end
+  end
+
+  defp stop(%{status: :stopping} = runner), do: {:noreply, runner}
+
+  defp stop(%{spec: %{shutdown: shutdown}} = runner) do
+    with {:reading, task} <- runner.status, do: Descendants.kill(task)
+    Process.exit(runner.pid, if(shutdown == :brutal_kill, do: :kill, else: :shutdown))
+    if is_integer(shutdown), do: Process.send_after(self(), :shutdown_timeout, shutdown)
+    if shutdown > 5_000, do: Process.send_after(self(), :slow_stop, @slow_stop)
+    {:noreply, %{runner | status: :stopping}}
+  end
+
+  defp kill(runner) do
+    Descendants.kill_all(List.wrap(runner.pid) ++ Map.keys(runner.suspended || %{}))
+    Descendants.kill_and_wait(runner.pid)
+  end
+
+  defp exited(%{status: :stopping, cause: {:interrupt, reason}} = runner, _reason),
+    do: {:stop, {:shutdown, {:exited, reason}}, runner}
+
+  defp exited(runner, reason), do: {:stop, {:shutdown, {:exited, reason}}, runner}
+
+  @impl true
+  def terminate(reason, runner) do
+    # The child is still running only if the owner has exited. Nothing may stay suspended.
+    if runner.suspended || not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
+    with {:reading, task} <- runner.status, do: Descendants.kill(task)
+    for from <- runner.callers, do: GenServer.reply(from, :ok)
+    if runner.gate, do: Gate.close(runner.gate)
+    runner.module.exited(runner, with({:shutdown, {:exited, reason}} <- reason, do: reason))
+  end
+end

@@ -1,0 +1,123 @@
+defmodule Tiebeam.Placement.Worker do
+  @moduledoc false
+  # The `Tiebeam.Placement.Runner` callbacks for a singleton's child and for a pool worker. The
+  # runner is also the slot's runner, and its owner is the `Tiebeam.Placement.Manager`.
+  #
+  # | to the manager | meaning |
+  # |---|---|
+  # | `{:worker, runner, pid or nil, metadata}` | the child has started, with this group metadata |
+  # | `{:interrupted, runner}` | the child was stopped because it could not be suspended |
+
+  @behaviour Tiebeam.Placement.Runner
+
+  alias Tiebeam.Native
+  alias Tiebeam.Placement.{Gate, Lease, Runner}
+
+  # OTP's default `:shutdown` for a worker, in milliseconds.
+  @shutdown 5_000
+
+  # The names of a hung predecessor are hidden shortly after it loses its claim. Until then, a
+  # start is retried this many times, at this interval in milliseconds.
+  @name_retries 20
+  @name_interval 100
+
+  @enforce_keys [:cluster, :kind, :child]
+  defstruct @enforce_keys ++ [:release_timeout, :on_active, :on_passive]
+
+  @typedoc "The options of a `Tiebeam.Singleton` or a `Tiebeam.Pool`."
+  @type t :: %__MODULE__{
+          cluster: Tiebeam.name(),
+          kind: :singleton | :pool,
+          child: Tiebeam.Pool.child() | nil,
+          release_timeout: non_neg_integer | nil,
+          on_active: (term -> term) | nil,
+          on_passive: (term -> term) | nil
+        }
+
+  @doc "Starts the runner of a slot, linked to the caller, and does not wait for the child."
+  @spec start_link(t, slot :: non_neg_integer, token :: pos_integer | nil) :: pid
+  def start_link(worker, slot, token), do: Runner.start_link(__MODULE__, {worker, slot, token})
+
+  @impl true
+  def start(runner, {worker, slot, token}) do
+    if worker.on_active, do: worker.on_active.(token)
+    runner = %{runner | context: {worker.on_passive, token}, timeouts: {0, 0}}
+    {pid, spec} = start_child(runner, worker.child, token, @name_retries)
+    gate = pid && Gate.new(pid, Lease.new(worker.cluster, token))
+
+    # Without a lease to check or a mailbox to observe, callers need no gate.
+    metadata = if gate && (token || gate.observable?), do: %{gate: self()}, else: %{}
+    claim = if token && worker.kind == :pool, do: %{slot: slot, token: token}, else: %{}
+    send(runner.owner, {:worker, self(), pid, Map.merge(metadata, claim)})
+
+    {drain, shutdown} = timeouts(worker, spec.shutdown)
+    %{runner | pid: pid, gate: gate, spec: %{spec | shutdown: shutdown}, timeouts: {drain, drain}}
+  end
+
+  defp start_child(runner, child, token, retries) do
+    spec = spec(runner, child, token)
+
+    case Runner.start_child(fn -> start_function(spec) end) do
+      :ignore ->
+        {nil, spec}
+
+      {:error, {:already_started, pid}} when node(pid) != node() and retries > 0 ->
+        receive do
+          {:release, _reason} = cause -> abort(%{runner | cause: cause}, :shutdown, :shutdown)
+        after
+          @name_interval -> start_child(runner, child, token, retries - 1)
+        end
+
+      {:error, reason} ->
+        abort(runner, reason, {:shutdown, {:child_not_started, reason}})
+
+      started ->
+        {elem(started, 1), spec}
+    end
+  end
+
+  defp start_function(%{start: {module, name, arguments}}), do: apply(module, name, arguments)
+
+  defp spec(runner, nil, token),
+    do: spec(runner, %{id: nil, start: {Function, :identity, [:ignore]}}, token)
+
+  defp spec(runner, child, token) do
+    spec = expand(child, token)
+    shutdown = if spec[:type] == :supervisor, do: :infinity, else: @shutdown
+    Map.merge(%{type: :worker, modules: :dynamic, shutdown: shutdown}, spec)
+  catch
+    kind, reason ->
+      reason = if kind == :exit, do: reason, else: {reason, __STACKTRACE__}
+      abort(runner, reason, reason)
+  end
+
+  defp expand(child, token) when is_function(child, 1), do: expand(child.(token), token)
+  defp expand(child, _token), do: Supervisor.child_spec(child, [])
+
+  @spec abort(Runner.t(), reason :: term, exit :: term) :: no_return
+  defp abort(runner, reason, exit) do
+    exited(runner, reason)
+    exit(exit)
+  end
+
+  # Returns how long the child has to reply to calls, and then to exit. The manager enforces a
+  # pool's `:release_timeout`. Any number is less than an atom.
+  defp timeouts(%{kind: :singleton}, shutdown), do: {min(shutdown, @shutdown), shutdown}
+  defp timeouts(%{release_timeout: nil} = pool, :brutal_kill), do: timeouts(pool, 0)
+
+  defp timeouts(%{release_timeout: timeout}, shutdown) do
+    drain = Native.child_limits(timeout || @shutdown).replies
+    {drain, if(timeout, do: :infinity, else: max(shutdown, @shutdown))}
+  end
+
+  @impl true
+  def exited(%{context: {on_passive, token}} = runner, reason) do
+    case runner.cause do
+      :lease_expired -> send(runner.owner, {:interrupted, self()})
+      # The manager calls it, because this process may be killed at any moment.
+      {:release, :lost} when token != nil -> :ok
+      {:release, reason} -> on_passive && on_passive.(reason)
+      _exited -> on_passive && on_passive.({:exit, reason})
+    end
+  end
+end

@@ -1,0 +1,177 @@
+# What a runner does with its child when the lease runs out. The test process is the owner.
+defmodule Tiebeam.Placement.SuspensionTest do
+  use ExUnit.Case, async: true
+
+  import Support.Eventually
+
+  alias Support.CounterChild, as: Counter
+  alias Tiebeam.Placement.Worker
+
+  @moduletag :capture_log
+  @never 600_000
+
+  setup do
+    Process.flag(:trap_exit, true)
+    runner = Worker.start_link(%Worker{cluster: nil, kind: :pool, child: {Counter, 1}}, 0, nil)
+    assert_receive {:worker, ^runner, child, _metadata}
+    %{runner: runner, child: child, tasks: start_supervised!(Task.Supervisor)}
+  end
+
+  defp run(child, function), do: GenServer.call(child, {:apply, :erlang, :apply, [function, []]})
+
+  defp suspend(runner, margin),
+    do: send(runner, {:suspend, System.monotonic_time(:millisecond) + margin})
+
+  # A runner handles system messages only after it has suspended its child.
+  defp await_suspended(runner), do: assert(:sys.get_state(runner, 30_000).cause == nil)
+
+  defp status(pid), do: pid |> :sys.get_status() |> elem(3) |> Enum.at(1)
+
+  defp block(child, then) do
+    test = self()
+
+    send(
+      child,
+      {:run,
+       fn state ->
+         send(test, :blocked)
+         receive do: (:go -> then.())
+         {:noreply, state}
+       end}
+    )
+
+    assert_receive :blocked
+  end
+
+  defp forever, do: Process.sleep(:infinity)
+
+  test "an idle child and its servers resume with their state", %{runner: runner, child: child} do
+    {:ok, linked} = run(child, fn -> Agent.start_link(Map, :new, []) end)
+
+    {:ok, unlinked} =
+      run(child, fn -> Counter.start_link(2) |> tap(&Process.unlink(elem(&1, 1))) end)
+
+    tree = fn -> Supervisor.start_link([{Counter, 3}], strategy: :one_for_one) end
+    {:ok, supervisor} = run(child, tree)
+    [{_id, worker, _type, _modules}] = Supervisor.which_children(supervisor)
+    servers = [child, linked, unlinked, supervisor, worker]
+
+    suspend(runner, @never)
+    await_suspended(runner)
+    assert Enum.uniq(Enum.map(servers, &status/1)) == [:suspended]
+    GenServer.cast(child, :up)
+
+    send(runner, {:resume, nil})
+    assert GenServer.call(child, :get) == 1
+    eventually(fn -> Enum.all?(servers, &(status(&1) == :running)) end)
+    GenServer.stop(unlinked)
+  end
+
+  test "a callback finishes first, using its helper and a task", %{runner: runner} = context do
+    {test, child} = {self(), context.child}
+    {:ok, helper} = run(child, fn -> Counter.start_link(2) end)
+
+    block(child, fn ->
+      task = Task.Supervisor.async(context.tasks, GenServer, :call, [helper, :up])
+      send(test, {:finished, Task.await(task)})
+    end)
+
+    suspend(runner, @never)
+    eventually(fn -> Process.info(child, :message_queue_len) == {:message_queue_len, 1} end)
+    send(child, :go)
+    await_suspended(runner)
+    assert_received {:finished, 1}
+    assert {status(child), status(helper)} == {:suspended, :suspended}
+  end
+
+  test "a task that finishes in time stops nothing", %{runner: runner, child: child} = context do
+    wait = fn -> receive do: (:go -> :ok) end
+    {:ok, task} = run(child, fn -> Task.Supervisor.start_child(context.tasks, wait) end)
+    suspend(runner, @never)
+    eventually(fn -> status(child) == :suspended end)
+    assert Process.info(task, :messages) == {:messages, []}
+    send(task, :go)
+    await_suspended(runner)
+  end
+
+  test "a lease that is confirmed in time stops nothing", %{runner: runner, child: child} do
+    {:ok, _socket} = run(child, fn -> :gen_tcp.listen(0, ip: :loopback) end)
+    block(child, fn -> :ok end)
+    suspend(runner, @never)
+    send(runner, {:resume, nil})
+    await_suspended(runner)
+    send(child, :go)
+    assert GenServer.call(child, :up) == 1
+  end
+
+  test "a child that stays in a callback is stopped", %{runner: runner, child: child} do
+    run(child, fn -> Process.flag(:trap_exit, true) end)
+    block(child, fn -> :ok end)
+    suspend(runner, 0)
+    assert_receive {:interrupted, ^runner}
+    refute Process.alive?(child)
+  end
+
+  for kind <- [:async, :async_nolink, :start_child, :spawn, :nested] do
+    test "work started with #{kind} is stopped with its child", %{runner: runner} = context do
+      pid = run(context.child, fn -> start_work(unquote(kind), context.tasks) end)
+      monitor = Process.monitor(pid)
+      suspend(runner, 0)
+      assert_receive {:interrupted, ^runner}
+      assert_receive {:DOWN, ^monitor, :process, _pid, _reason}
+      assert Process.alive?(context.tasks)
+    end
+  end
+
+  defp start_work(:spawn, _tasks), do: spawn(&forever/0)
+
+  defp start_work(:start_child, tasks),
+    do: elem(Task.Supervisor.start_child(tasks, &forever/0), 1)
+
+  defp start_work(:nested, tasks),
+    do: Task.await(Task.async(fn -> start_work(:start_child, tasks) end))
+
+  defp start_work(function, tasks), do: apply(Task.Supervisor, function, [tasks, &forever/0]).pid
+
+  for {name, open} <- [
+        port: {Port, :open, [{:spawn, "cat"}, []]},
+        gen_tcp: {:gen_tcp, :listen, [0, [ip: :loopback]]},
+        gen_udp: {:gen_udp, :open, [0, [ip: :loopback]]},
+        socket_backend: {:gen_tcp, :listen, [0, [inet_backend: :socket, ip: {127, 0, 0, 1}]]},
+        socket: {:socket, :open, [:inet, :stream, :tcp]},
+        helper: {Agent, :start_link, [:socket, :open, [:inet, :stream, :tcp]]}
+      ] do
+    test "a child that owns a port or socket is stopped: #{name}", %{runner: runner} = context do
+      {module, function, arguments} = unquote(Macro.escape(open))
+      refute match?({:error, _}, run(context.child, fn -> apply(module, function, arguments) end))
+      suspend(runner, 0)
+      assert_receive {:interrupted, ^runner}
+      refute Process.alive?(context.child)
+    end
+  end
+
+  test "open files and shared services are left alone", %{runner: runner, child: child} do
+    {:ok, _file} = run(child, fn -> File.open(__ENV__.file) end)
+    {:ok, service} = run(child, fn -> Agent.start(Map, :new, [], name: __MODULE__) end)
+    suspend(runner, @never)
+    await_suspended(runner)
+    assert status(service) == :running
+    Agent.stop(service)
+  end
+
+  test "a release kills whatever was suspended", %{runner: runner, child: child} do
+    {:ok, unlinked} = run(child, fn -> Agent.start(Map, :new, []) end)
+    monitor = Process.monitor(unlinked)
+    suspend(runner, @never)
+    await_suspended(runner)
+    send(runner, {:release, :shutdown})
+    assert_receive {:EXIT, ^runner, {:shutdown, {:exited, :killed}}}
+    assert_receive {:DOWN, ^monitor, :process, _pid, :killed}
+  end
+
+  test "killing a process also kills its unlinked tasks", %{child: child, tasks: tasks} do
+    monitor = Process.monitor(run(child, fn -> start_work(:nested, tasks) end))
+    Tiebeam.Descendants.kill_all([child])
+    assert_receive {:DOWN, ^monitor, :process, _pid, :killed}
+  end
+end
