@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use crate::activity::Activity;
 use crate::identity::NodeName;
-use crate::leadership::group::{Led, Report};
+use crate::leadership::group::{Led, Readiness, Report};
 use crate::membership::{Membership, Status};
 use crate::notice::Notice;
 use crate::ready::Ready;
@@ -156,6 +156,11 @@ impl ActivityLog {
                     self.quorum.had_leader = true;
                     let elected = Activity::LeaderElected { node, term: *term };
                     self.output.push(now, elected);
+                }
+            }
+            Report::Readiness(Readiness::Ready) => {
+                for activity in self.singletons.caught_up() {
+                    self.output.push(now, activity);
                 }
             }
             // This node no longer follows the Raft group.

@@ -22,22 +22,47 @@ const VERSION: u8 = 131;
 /// may omit the previous node.
 const MAX_REMEMBERED: usize = 1024;
 
-/// The last node of each singleton, with the token of its claim.
 #[derive(Debug, Default)]
-pub(super) struct Singletons(BTreeMap<Vec<u8>, (NodeName, Option<u64>)>);
+pub(super) struct Singletons {
+    /// The last node of each singleton, with the token of its claim.
+    last: BTreeMap<Vec<u8>, (NodeName, Option<u64>)>,
+    /// Until then, this node replays claims that may have ended long ago.
+    is_caught_up: bool,
+}
 
 impl Singletons {
     pub(super) fn claims_changed(&mut self, report: &Report) -> Option<Activity> {
         match report {
             Report::Row(Row::Claimed { kind, name, claim }) if is_singleton(*kind, name) => {
                 let (node, _creation) = holder_node(&claim.value)?;
-                self.activated(name.clone(), node, Some(claim.token))
+                let activity = self.activated(name.clone(), node, Some(claim.token));
+                activity.filter(|_| self.is_caught_up)
+            }
+            Report::Row(Row::Freed { kind, name, .. })
+                if is_singleton(*kind, name) && !self.is_caught_up =>
+            {
+                self.last.remove(name);
+                None
             }
             Report::Lost(lost) if is_singleton(lost.kind, &lost.name) => {
                 Some(Activity::SingletonLost(lost.name.clone()))
             }
             _ => None,
         }
+    }
+
+    /// Returns the singletons that are active once this node has caught up on the log.
+    pub(super) fn caught_up(&mut self) -> Vec<Activity> {
+        if core::mem::replace(&mut self.is_caught_up, true) {
+            return Vec::new();
+        }
+        let claimed = self.last.iter().filter(|(_, (_, token))| token.is_some());
+        let active = claimed.map(|(name, (node, _))| Activity::SingletonActive {
+            name: name.clone(),
+            node: node.clone(),
+            from: None,
+        });
+        active.collect()
     }
 
     pub(super) fn registry_changed(&mut self, change: &Change) -> Option<Activity> {
@@ -49,11 +74,11 @@ impl Singletons {
     }
 
     fn activated(&mut self, name: Vec<u8>, node: NodeName, token: Option<u64>) -> Option<Activity> {
-        let before = self.0.remove(&name);
-        if self.0.len() >= MAX_REMEMBERED {
-            self.0.pop_first();
+        let before = self.last.remove(&name);
+        if self.last.len() >= MAX_REMEMBERED {
+            self.last.pop_first();
         }
-        self.0.insert(name.clone(), (node.clone(), token));
+        self.last.insert(name.clone(), (node.clone(), token));
         // A claim is reported again when its value changes.
         if token.is_some() && before.as_ref().is_some_and(|(_, known)| *known == token) {
             return None;

@@ -90,6 +90,22 @@ fn singletons_are_logged_and_slots_are_not() {
     assert_eq!(lines(&mut world, "c@h", "singleton_lost").len(), 1);
 }
 
+#[test]
+fn new_node_logs_only_current_singletons() {
+    let mut world = three_voters();
+    claim_name(&mut world, "c@h", b"\x83w\x03job");
+    claim_name(&mut world, "c@h", b"\x83w\x05ended");
+    world.run(500);
+    world.node("c@h").frozen = true;
+    world.run(10_000);
+    claim_name(&mut world, "b@h", b"\x83w\x03job");
+    world.node("c@h").frozen = false;
+    world.run(500);
+    world.start("d@h", 3, &NODES);
+    world.await_ready(&["d@h"]);
+    assert_eq!(lines(&mut world, "d@h", "singleton"), ["is active on b@h"]);
+}
+
 /// Counts the warnings of a node to which instances of `x@h` connect one after the other.
 fn duplicate_warnings(creations: &[u32]) -> usize {
     let (mut observer, x) = (cluster("a@h", Kind::Beam), name("x@h"));
