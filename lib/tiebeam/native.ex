@@ -503,6 +503,10 @@ defmodule Tiebeam.Native do
           {[reconciler_action], deadline :: non_neg_integer | nil, long :: boolean}
   def keeper_step_long(_reconciler, _now, _event), do: :erlang.nif_error(:nif_not_loaded)
 
+  @doc "Returns why the node accepts no new slots, if it does not."
+  @spec keeper_cordon_reason(reconciler) :: :operator | :unable | :failing | nil
+  def keeper_cordon_reason(_reconciler), do: :erlang.nif_error(:nif_not_loaded)
+
   @typedoc """
   A sender's pending messages. See `tiebeam_core::delivery`. Targets and receivers are encoded
   terms.
@@ -598,6 +602,23 @@ defmodule Tiebeam.Native do
   @spec child_limits(release_timeout :: non_neg_integer) ::
           %{replies: non_neg_integer, states: non_neg_integer, max_state_bytes: pos_integer}
   def child_limits(_release_timeout), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Classifies a child's exit reason, or the error of its start function."
+  @spec classify_exit(reason :: term, %{
+          phase: :start | :continue | :run,
+          interrupted: boolean,
+          displaced: boolean,
+          missing_code: boolean,
+          link_warned: boolean
+        }) ::
+          (:normal | :shutdown | :crashed | :displaced | :interrupted)
+          | (:name_taken | :ignored | :start_failed | :missing_code)
+  def classify_exit(_reason, _facts), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Returns how long a partition's ticket is valid. All times are in milliseconds."
+  @spec ticket_validity(round_trip :: non_neg_integer, remaining :: non_neg_integer) ::
+          non_neg_integer
+  def ticket_validity(_round_trip, _remaining), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns the backoff before a failed call is sent again, or `nil` if it must not be."
   @spec call_retry(

@@ -207,6 +207,16 @@ fn keeper_step_long<'a>(
     step(env, &slots, now, event)
 }
 
+/// `keeper_cordon_reason(keeper) :: reason | nil`
+#[rustler::nif]
+fn keeper_cordon_reason(env: Env<'_>, slots: ResourceArc<Slots>) -> NifResult<rustler::Atom> {
+    let reconciler = slots.0.lock();
+    let reason = reconciler
+        .map_err(|_| Error::RaiseAtom("panicked_before"))?
+        .cordon_reason();
+    rustler::Atom::from_str(env, reason.map_or("nil", |reason| reason.as_str()))
+}
+
 fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifResult<Stepped<'a>> {
     let mut reconciler = slots
         .0

@@ -1,10 +1,15 @@
 //! Bindings for [`tiebeam_core::placement::supervision`]. All times are in milliseconds. The
 //! typespecs are in `lib/tiebeam/native.ex`.
 
-use rustler::{NifMap, NifUnitEnum};
+use rustler::types::tuple::get_tuple;
+use rustler::{NifMap, NifResult, NifUnitEnum, Term};
 use tiebeam_core::Duration;
-use tiebeam_core::placement::supervision::partition::MAX_STATE_BYTES;
-use tiebeam_core::placement::supervision::{self, CallFailure, ReleasePlan};
+use tiebeam_core::placement::supervision::partition::{MAX_STATE_BYTES, Ticket};
+use tiebeam_core::placement::supervision::{
+    self, CallFailure, Exit, ExitFacts, ExitReason, Phase, ReleasePlan,
+};
+
+use crate::partition::unsupported;
 
 /// Declares an atom enum that mirrors a core enum.
 macro_rules! mirror {
@@ -27,6 +32,81 @@ macro_rules! mirror {
 pub(crate) use mirror;
 
 mirror!(FailureTerm, CallFailure: NotDelivered, NoReceipt, Exited, Killed, Disconnected);
+mirror!(PhaseTerm, Phase: Start, Continue, Run);
+mirror!(
+    ExitTerm,
+    Exit: Normal, Shutdown, Crashed, Displaced, NameTaken, Ignored, StartFailed, MissingCode,
+    Interrupted
+);
+
+/// Maximum depth of the supervision tree in which a failed start's cause is looked for.
+const MAX_TREE_DEPTH: usize = 32;
+
+#[derive(NifMap)]
+struct FactsTerm {
+    phase: PhaseTerm,
+    interrupted: bool,
+    displaced: bool,
+    missing_code: bool,
+    link_warned: bool,
+}
+
+/// `classify_exit(reason, facts) :: exit`
+#[rustler::nif]
+fn classify_exit(reason: Term<'_>, term: FactsTerm) -> NifResult<ExitTerm> {
+    let phase = Phase::from(term.phase);
+    let depth = if phase == Phase::Start {
+        MAX_TREE_DEPTH
+    } else {
+        1
+    };
+    let causes = std::iter::successors(Some(reason), |reason| start_failure_cause(*reason));
+    let reason = causes.take(depth).last().unwrap_or(reason);
+    let pair = reason.decode::<(Term<'_>, Term<'_>)>().ok();
+    let tag = pair.map_or(reason, |(tag, _)| tag).atom_to_string().ok();
+    let detail = pair.map(|(_, detail)| leading_atom(detail).unwrap_or_default());
+    let shape = match (&tag, &detail) {
+        (Some(tag), Some(detail)) => ExitReason::Tagged(tag, detail),
+        (Some(atom), None) => ExitReason::Atom(atom),
+        (None, _) => ExitReason::Other,
+    };
+    let mut facts = ExitFacts::new(shape, phase);
+    (facts.is_interrupted, facts.is_displaced) = (term.interrupted, term.displaced);
+    (facts.is_code_missing, facts.is_link_warned) = (term.missing_code, term.link_warned);
+    Ok(match facts.classify() {
+        Exit::Normal => ExitTerm::Normal,
+        Exit::Shutdown => ExitTerm::Shutdown,
+        Exit::Crashed => ExitTerm::Crashed,
+        Exit::Displaced => ExitTerm::Displaced,
+        Exit::NameTaken => ExitTerm::NameTaken,
+        Exit::Ignored => ExitTerm::Ignored,
+        Exit::StartFailed => ExitTerm::StartFailed,
+        Exit::MissingCode => ExitTerm::MissingCode,
+        Exit::Interrupted => ExitTerm::Interrupted,
+        _ => return unsupported(),
+    })
+}
+
+/// Unwraps a supervisor's `{shutdown, {failed_to_start_child, Id, Cause}}`.
+fn start_failure_cause(reason: Term<'_>) -> Option<Term<'_>> {
+    let (_, (tag, _, cause)): (Term<'_>, (Term<'_>, Term<'_>, Term<'_>)) = reason.decode().ok()?;
+    (tag.atom_to_string().ok()? == "failed_to_start_child").then_some(cause)
+}
+
+/// Returns the name of an atom, or of the atom that a tuple starts with.
+fn leading_atom(term: Term<'_>) -> Option<String> {
+    let first = get_tuple(term)
+        .ok()
+        .and_then(|tuple| tuple.first().copied());
+    first.unwrap_or(term).atom_to_string().ok()
+}
+
+/// `ticket_validity(round_trip, remaining) :: validity`
+#[rustler::nif]
+fn ticket_validity(round_trip: u64, remaining: u64) -> u64 {
+    let [round_trip, remaining] = [round_trip, remaining].map(Duration::from_millis);
+    millis(Ticket::validity(round_trip, remaining))
+}
 
 #[derive(NifMap)]
 struct LimitsTerm {

@@ -35,6 +35,7 @@ mod tests;
 
 pub use action::{Action, Reason, Warning};
 pub use admin_request::{Order, Refusal};
+pub use backoff::CordonReason;
 pub use event::{Event, Refused, Seen};
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
@@ -92,6 +93,9 @@ pub struct Keeper {
     /// This node's current and last published properties.
     participant: Participant,
     published: Option<Participant>,
+    /// Why `participant` is cordoned, and what was last published about that.
+    cordon_reason: Option<CordonReason>,
+    published_reason: Option<CordonReason>,
     next_publish: Instant,
     /// Whether an operator cordoned this node.
     cordoned: bool,
@@ -153,6 +157,8 @@ impl Keeper {
             settings,
             backoff: None,
             published: None,
+            cordon_reason: None,
+            published_reason: None,
             next_publish: Instant::ZERO,
             seen: None,
             since: Instant::ZERO,
@@ -221,6 +227,7 @@ impl Keeper {
             Event::Seen(seen) => self.on_view(now, seen, actions),
             Event::Published(true) => {
                 self.published = Some(self.participant.clone());
+                self.published_reason = self.cordon_reason;
                 self.next_poll = now;
                 if self.settings.is_eventual() {
                     // Nodes that become ready together must see each other first, or each would
@@ -289,7 +296,9 @@ impl Keeper {
     }
 
     fn is_published(&self) -> bool {
-        self.settings.has_claim_queue() || self.published.as_ref() == Some(&self.participant)
+        self.settings.has_claim_queue()
+            || (self.published.as_ref() == Some(&self.participant)
+                && self.published_reason == self.cordon_reason)
     }
 
     /// Whether this node reads the tables, to take its share of the slots.
@@ -317,7 +326,7 @@ impl Keeper {
         self.retry_declined(now);
         self.pin_declined();
         self.review_backoff(now);
-        self.participant.cordoned = self.refuses_slots(now);
+        self.update_cordon(now);
         if now >= self.next_publish {
             self.publish(now, actions);
         }
@@ -344,19 +353,33 @@ impl Keeper {
 
     // ---- published properties
 
-    /// Whether this node accepts no new slots. Peers must know, or they would reserve slots for a
-    /// node that cannot claim them, such as one that left the Raft group after a disk failure.
-    fn refuses_slots(&self, now: Instant) -> bool {
+    /// Why this node accepts no new slots. A driver publishes it with [`Action::Publish`], for
+    /// operators.
+    pub fn cordon_reason(&self) -> Option<CordonReason> {
+        self.cordon_reason
+    }
+
+    /// Decides whether this node accepts new slots. Peers must know, or they would reserve slots
+    /// for a node that cannot claim them, such as one that left the Raft group after a disk
+    /// failure.
+    fn update_cordon(&mut self, now: Instant) {
         if self.settings.is_eventual() {
-            return self.slots.is_empty() && (!self.settled || self.in_backoff(now));
+            let is_waiting = !self.settled || self.in_backoff(now);
+            self.participant.cordoned = self.slots.is_empty() && is_waiting;
+            return;
         }
-        let ineligible = self.seen.as_ref().is_some_and(|seen| !seen.able);
-        self.cordoned
-            || self.backs_off(now)
-            || (ineligible
-                && !self
-                    .settings
-                    .has_mutation(mutation::Mutation::UnableKeepsShare))
+        let is_unable = self.seen.as_ref().is_some_and(|seen| !seen.able)
+            && !self
+                .settings
+                .has_mutation(mutation::Mutation::UnableKeepsShare);
+        self.cordon_reason = if self.cordoned {
+            Some(CordonReason::Operator)
+        } else if is_unable {
+            Some(CordonReason::Unable)
+        } else {
+            self.backs_off(now).then_some(CordonReason::Failing)
+        };
+        self.participant.cordoned = self.cordon_reason.is_some();
     }
 
     /// Publishes this node's properties if they have changed.

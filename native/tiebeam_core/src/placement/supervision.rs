@@ -5,12 +5,14 @@
 //!
 //! | question | rule |
 //! |---|---|
+//! | Has a child finished, failed, or been interrupted? | [`ExitFacts::classify`] |
 //! | Is a child that exited restarted, deleted, or tried on another node? | [`History::decide`] |
 //! | Which of two copies of a child stays? | [`replaces`] |
 //! | How is the time of a release spent? | [`ReleasePlan`] |
 //! | May a failed call be sent again? | [`CallFailure::is_retryable`] |
 
 mod call;
+mod exit;
 mod handoff;
 pub mod partition;
 pub mod replica;
@@ -19,6 +21,7 @@ mod restart;
 mod tests;
 
 pub use call::{CallFailure, retry_delay};
+pub use exit::{ExitFacts, ExitReason, Phase};
 pub use handoff::{ReleasePlan, replaces};
 pub use restart::{Context, Exit, History, Limits, Ownership, Restart, Verdict};
 

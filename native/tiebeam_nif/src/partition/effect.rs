@@ -16,6 +16,7 @@ pub(super) enum EffectTerm<'a> {
     Start(Binary<'a>, Binary<'a>, Option<Binary<'a>>, bool),
     Register(Binary<'a>),
     Drain(Binary<'a>, u64),
+    WarnLinks(Binary<'a>),
     Stop(Binary<'a>),
     Kill(Binary<'a>),
     Reply(u64, Binary<'a>, ReplyTerm<'a>),
@@ -43,6 +44,7 @@ pub(super) enum ReplyTerm<'a> {
     Busy(usize),
     NotOwner,
     Unknown,
+    Ticket(Binary<'a>),
 }
 
 #[derive(NifTaggedEnum)]
@@ -53,6 +55,7 @@ pub(super) enum NoticeTerm {
     GaveUp,
     TemporaryEnded,
     NotDeleted,
+    ShutdownCutShort,
     StateDropped(CauseTerm),
 }
 
@@ -82,6 +85,7 @@ pub(super) fn encode_effect(env: Env<'_>, effect: Effect) -> NifResult<EffectTer
         }
         Effect::Register(id) => EffectTerm::Register(binary(env, &id)),
         Effect::Drain(id, timeout) => EffectTerm::Drain(binary(env, &id), millis(timeout)),
+        Effect::WarnLinks(id) => EffectTerm::WarnLinks(binary(env, &id)),
         Effect::Stop(id) => EffectTerm::Stop(binary(env, &id)),
         Effect::Kill(id) => EffectTerm::Kill(binary(env, &id)),
         Effect::Reply(number, id, reply) => {
@@ -113,6 +117,7 @@ fn encode_reply(env: Env<'_>, reply: Reply) -> NifResult<ReplyTerm<'_>> {
         Reply::Busy => ReplyTerm::Busy(MAX_PENDING),
         Reply::NotOwner => ReplyTerm::NotOwner,
         Reply::Unknown => ReplyTerm::Unknown,
+        Reply::Ticket(ticket) => ReplyTerm::Ticket(binary(env, &ticket.to_bytes())),
         _ => return unsupported(),
     })
 }
@@ -125,6 +130,7 @@ fn encode_notice(notice: Notice) -> NifResult<NoticeTerm> {
         Notice::GaveUp => NoticeTerm::GaveUp,
         Notice::TemporaryEnded => NoticeTerm::TemporaryEnded,
         Notice::NotDeleted => NoticeTerm::NotDeleted,
+        Notice::ShutdownCutShort => NoticeTerm::ShutdownCutShort,
         Notice::StateDropped(cause) => NoticeTerm::StateDropped(match cause {
             DropCause::HandoffFailed => CauseTerm::HandoffFailed,
             DropCause::Busy => CauseTerm::Busy,

@@ -1,20 +1,15 @@
 //! A partition's events as Elixir terms.
 
 use rustler::{Binary, NifTaggedEnum, NifUnitEnum, Term};
-use tiebeam_core::placement::supervision::Exit;
-use tiebeam_core::placement::supervision::partition::{Event, Handoff, Release, Request};
+use tiebeam_core::Duration;
+use tiebeam_core::placement::supervision::partition::{Event, Handoff, Release, Request, Ticket};
 
 use super::store::{
     ReplyTerm, SpecTerm, decode_id, decode_ids, decode_nodes, decode_reply, decode_spec,
 };
-use crate::supervision::mirror;
+use crate::supervision::{ExitTerm, mirror};
 
 mirror!(ReleaseTerm, Release: Balance, Move, Shutdown);
-mirror!(
-    ExitTerm,
-    Exit: Normal, Shutdown, Crashed, Displaced, NameTaken, Ignored, StartFailed, MissingCode,
-    Interrupted
-);
 
 #[derive(NifTaggedEnum)]
 pub(super) enum EventTerm<'a> {
@@ -26,6 +21,7 @@ pub(super) enum EventTerm<'a> {
     Started(Binary<'a>, bool),
     RunsElsewhere(Binary<'a>),
     Drained(Binary<'a>, HandoffTerm<'a>),
+    Stopping(Binary<'a>, u64),
     Exited(Binary<'a>, ExitTerm),
     Suspend,
     Resume,
@@ -39,6 +35,9 @@ pub(super) enum RequestTerm<'a> {
     Terminate,
     TerminateProcess,
     Locate,
+    Ticket,
+    /// `{expiring, ticket, validity, request}`
+    Expiring(Binary<'a>, u64, Box<RequestTerm<'a>>),
 }
 
 #[derive(NifTaggedEnum)]
@@ -67,6 +66,9 @@ impl From<EventTerm<'_>> for Event {
             },
             EventTerm::RunsElsewhere(id) => Self::RunsElsewhere(decode_id(id)),
             EventTerm::Drained(id, handoff) => Self::Drained(decode_id(id), handoff.into()),
+            EventTerm::Stopping(id, timeout) => {
+                Self::Stopping(decode_id(id), Duration::from_millis(timeout))
+            }
             EventTerm::Exited(id, exit) => Self::Exited(decode_id(id), exit.into()),
             EventTerm::Suspend => Self::Suspend,
             EventTerm::Resume => Self::Resume,
@@ -83,6 +85,12 @@ impl From<RequestTerm<'_>> for Request {
             RequestTerm::Terminate => Self::Terminate,
             RequestTerm::TerminateProcess => Self::TerminateProcess,
             RequestTerm::Locate => Self::Locate,
+            RequestTerm::Ticket => Self::Ticket,
+            RequestTerm::Expiring(ticket, validity, request) => Self::Expiring(
+                Ticket::from_bytes(&ticket),
+                Duration::from_millis(validity),
+                Box::new((*request).into()),
+            ),
         }
     }
 }

@@ -113,7 +113,7 @@ impl Keeper {
                 }
                 request.change(&mut self.participant);
                 self.pin_declined();
-                self.participant.cordoned = self.refuses_slots(now);
+                self.update_cordon(now);
                 // Publish before replying, because the caller may read the properties immediately.
                 self.publish(now, actions);
             }),

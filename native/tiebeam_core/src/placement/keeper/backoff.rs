@@ -13,6 +13,29 @@ const FIRST: Duration = Duration::from_secs(10);
 /// Maximum backoff. Each attempt interrupts the work of the slots that the node gets.
 const MAX: Duration = Duration::from_secs(300);
 
+/// Why a node accepts no new slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CordonReason {
+    /// An operator has cordoned it.
+    Operator,
+    /// It cannot hold claims: its disk has stalled or failed, or it is not in the Raft group.
+    Unable,
+    /// It is in a backoff, because a slot's work failed on it.
+    Failing,
+}
+
+impl CordonReason {
+    /// The atom in a participant's metadata.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Operator => "operator",
+            Self::Unable => "unable",
+            Self::Failing => "failing",
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backoff {
     until: Instant,
@@ -37,6 +60,7 @@ impl Keeper {
         }
         self.queue.clear();
         self.participant.cordoned = true;
+        self.cordon_reason.get_or_insert(CordonReason::Failing);
         self.publish(now, actions);
         self.release(now, slot, Reason::Rebalance, actions);
         self.advance(now, actions);

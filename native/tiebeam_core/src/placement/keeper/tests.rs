@@ -717,6 +717,22 @@ fn failure_handoff_cordons_with_backoff() {
 }
 
 #[test]
+fn changed_cordon_reason_is_published() {
+    let mut driver = with_peer(Participant::default());
+    let mut published = Vec::new();
+    relocate(&mut driver);
+    for (is_able, is_cordoned) in [(true, false), (false, false), (false, true)] {
+        driver.seen.able = is_able;
+        driver.handle(Event::Changed);
+        let (order, call) = (Order::Cordon(is_cordoned), 1);
+        driver.handle(Event::Ordered { order, call });
+        driver.wait(Duration::from_secs(1));
+        published.extend(driver.reconciler.published_reason.map(|it| it.as_str()));
+    }
+    assert_eq!(published, ["failing", "unable", "operator"]);
+}
+
+#[test]
 fn backoff_requires_another_eligible_node() {
     let cordoned = Participant {
         cordoned: true,

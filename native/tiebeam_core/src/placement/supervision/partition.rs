@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `load` | adopting stored children and states, and waiting for a previous owner |
 //! | `requests` | starting, terminating and locating a child for a caller |
+//! | `ticket` | refusing a late request |
 //! | `lifecycle` | a child's next step, and its start |
 //! | `exits` | restarts, backoff and deletion |
 //! | `release` | paced handoff, reservations, and the partition's exit |
@@ -36,6 +37,7 @@ mod store;
 mod stored_states;
 #[cfg(test)]
 mod tests;
+mod ticket;
 
 pub use effect::{DropCause, Effect, Notice, Reply};
 pub use event::{Event, Handoff, Release, Request, RequestId};
@@ -43,6 +45,7 @@ pub use event::{Event, Handoff, Release, Request, RequestId};
 #[doc(hidden)]
 pub use mutation::Mutation;
 pub use store::{Batch, ChildId, MAX_STATE_BYTES, Spec, State, StoreReply, StoreRequest};
+pub use ticket::Ticket;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -70,7 +73,7 @@ pub struct Settings {
     pub limits: Limits,
     /// How long a release may take without progress.
     pub release_timeout: Duration,
-    /// Seeds jitter and batch keys. Must differ between the successive owners of a partition.
+    /// Seeds jitter, batch keys and tickets. Must differ between the successive owners of a partition.
     pub seed: u64,
     /// Whether the supervisor runs without voters. Default: `false`.
     pub eventual: bool,
@@ -217,6 +220,7 @@ impl Partition {
             Event::Started { id, hands_off } => self.on_started(&id, hands_off),
             Event::RunsElsewhere(id) => self.on_runs_elsewhere(&id),
             Event::Drained(id, handoff) => self.on_drained(&id, handoff),
+            Event::Stopping(id, timeout) => self.on_stopping(&id, timeout),
             Event::Exited(id, exit) => self.on_exited(&id, exit),
             Event::Suspend => self.suspend(),
             Event::Resume => self.resume(),

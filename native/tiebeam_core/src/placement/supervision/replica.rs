@@ -103,14 +103,14 @@ impl Replica {
                 self.peers.remove(&node);
                 self.complete_all_writes(effects);
             }
-            Event::Message(from, message) => self.on_message(from, message, effects),
+            Event::Message(from, message) => self.on_message(now, from, message, effects),
             Event::Differs(node, partitions) => {
                 if let Some(peer) = self.peers.get_mut(&node) {
                     peer.repair(partitions);
                     peer.on_digests_reply(true);
                 }
             }
-            Event::Recover(partition, entries) => self.merge(partition, entries, effects),
+            Event::Recover(partition, entries) => self.merge(now, partition, entries, effects),
             Event::Stop => self.begin_stop(now),
         }
         for peer in self.peers.values_mut() {
@@ -173,10 +173,16 @@ impl Replica {
         self.peers.insert(node, peer);
     }
 
-    fn on_message(&mut self, from: NodeName, message: Message, effects: &mut Vec<Effect>) {
+    fn on_message(
+        &mut self,
+        now: Instant,
+        from: NodeName,
+        message: Message,
+        effects: &mut Vec<Effect>,
+    ) {
         match (message, self.peers.get_mut(&from)) {
             (Message::Merge(sequence, partition, entries), _) => {
-                self.merge(partition, entries, effects);
+                self.merge(now, partition, entries, effects);
                 effects.push(Effect::Send(from, Message::Ack(sequence)));
             }
             (Message::SyncRequest(theirs), peer) => {
@@ -201,7 +207,13 @@ impl Replica {
         }
     }
 
-    fn merge(&mut self, partition: u32, entries: Vec<Entry>, effects: &mut Vec<Effect>) {
+    fn merge(
+        &mut self,
+        now: Instant,
+        partition: u32,
+        entries: Vec<Entry>,
+        effects: &mut Vec<Effect>,
+    ) {
         let mut changed = Vec::new();
         for theirs in entries {
             let ours = self.table.get(partition, &theirs.id);
@@ -230,6 +242,9 @@ impl Replica {
                 changed.push(theirs.id.clone());
                 self.table.put(partition, theirs, effects);
             }
+        }
+        for id in &changed {
+            self.table.mark_merged(partition, id, now);
         }
         if !changed.is_empty() {
             effects.push(Effect::Changed(partition, changed));

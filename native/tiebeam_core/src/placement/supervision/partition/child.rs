@@ -54,8 +54,9 @@ pub(super) enum Process {
     Running,
     Draining,
     Drained,
-    /// The partition has stopped or killed it.
-    Stopping,
+    /// The partition has told it to stop, and awaits its exit at least until this time.
+    Stopping(Instant),
+    Killed,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 
 use alloc::sync::Arc;
 
-use super::{ChildId, RequestId, StoreRequest};
+use super::{ChildId, RequestId, StoreRequest, Ticket};
 use crate::time::Duration;
 
 /// An effect that the host of a [`Partition`](super::Partition) performs, without blocking.
@@ -28,6 +28,11 @@ pub enum Effect {
     /// Admit no more calls to a child, let it handle the admitted ones, suspend it, and report
     /// `Drained`. Deferred replies are awaited for at most this long.
     Drain(ChildId, Duration),
+    /// Before the [`Effect::Stop`] that follows, warn every child that this one's exit can reach
+    /// through links, on any node. The warning lasts as long as the stop may take, and becomes
+    /// [a fact](crate::placement::supervision::ExitFacts::is_link_warned) of their exits. The stop
+    /// of a deleted child has no warning, because the application caused it.
+    WarnLinks(ChildId),
     /// Stop a started child according to its specification, even while it drains.
     Stop(ChildId),
     /// Kill a child, or abort its start.
@@ -83,6 +88,8 @@ pub enum Reply {
     NotOwner,
     /// The partition was lost during the write, which may have been applied.
     Unknown,
+    /// The requested ticket.
+    Ticket(Ticket),
 }
 
 /// Something to report about a child. A failure refers to the current `Exited` event.
@@ -105,6 +112,8 @@ pub enum Notice {
     NotDeleted,
     /// Its state was dropped.
     StateDropped(DropCause),
+    /// It is killed while it stops, because the release of its partition has run out of time.
+    ShutdownCutShort,
 }
 
 /// Why a child's state was dropped.

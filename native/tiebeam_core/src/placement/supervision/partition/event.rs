@@ -1,11 +1,13 @@
 //! The inputs of a partition.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{ChildId, Spec, StoreReply};
+use super::{ChildId, Spec, StoreReply, Ticket};
 use crate::identity::NodeName;
 use crate::placement::supervision::Exit;
+use crate::time::Duration;
 
 /// Identifies a request to the host.
 pub type RequestId = u64;
@@ -42,7 +44,11 @@ pub enum Event {
     /// A child has handled its last message. Follows [`Effect::Drain`](super::Effect::Drain), or
     /// precedes an exit that the host causes: [`Exit::Displaced`] or [`Exit::Interrupted`].
     Drained(ChildId, Handoff),
-    /// A child's process has exited, or its start has failed or was aborted.
+    /// A child that was told to [stop](super::Effect::Stop) has this long to exit, by its
+    /// specification. A release waits for it even beyond its own timeout.
+    Stopping(ChildId, Duration),
+    /// A child's process has exited, or its start has failed or was aborted. See
+    /// [`ExitFacts`](crate::placement::supervision::ExitFacts).
     Exited(ChildId, Exit),
     /// The lease has run out, but the claim may still be held. Idempotent.
     Suspend,
@@ -66,6 +72,10 @@ pub enum Request {
     TerminateProcess,
     /// Find the child's process.
     Locate,
+    /// Issue a [`Ticket`].
+    Ticket,
+    /// A request that is refused once its ticket is this old.
+    Expiring(Ticket, Duration, Box<Request>),
 }
 
 /// The outcome of reading a child's final state.

@@ -18,7 +18,7 @@ impl Partition {
         let Some(child) = child.filter(|child| child.process != Process::Idle) else {
             return;
         };
-        let was_stopped = child.process == Process::Stopping;
+        let was_stopped = matches!(child.process, Process::Stopping(_) | Process::Killed);
         let (uptime, had_state) = (child.uptime(self.now), child.has_handoff);
         (child.process, child.started_at, child.has_handoff) = (Process::Idle, None, false);
         match child.record {

@@ -5,6 +5,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::child::{Health, Probe, Process, Record};
+use super::mutation::Mutation;
 use super::queue::Job;
 use super::{ChildId, DropCause, Effect, Handoff, Notice, Partition, State, Timer};
 use crate::placement::supervision::{History, MAX_STARTS};
@@ -168,16 +169,27 @@ impl Partition {
         match child.process {
             Process::Starting => self.kill(id),
             Process::Running | Process::Draining | Process::Drained if !self.is_suspended => {
-                (child.process, child.has_handoff) = (Process::Stopping, false);
+                (child.process, child.has_handoff) = (Process::Stopping(self.now), false);
+                if child.record != Record::Deleted && !self.has_mutation(Mutation::NeverWarnsLinks)
+                {
+                    self.effects.push(Effect::WarnLinks(id.clone()));
+                }
                 self.effects.push(Effect::Stop(id.clone()));
             }
             _ => {}
         }
     }
 
+    pub(super) fn on_stopping(&mut self, id: &ChildId, timeout: Duration) {
+        let process = self.children.get_mut(id).map(|child| &mut child.process);
+        if let Some(Process::Stopping(deadline)) = process {
+            *deadline = self.now + timeout;
+        }
+    }
+
     pub(super) fn kill(&mut self, id: &ChildId) {
         if let Some(child) = self.children.get_mut(id) {
-            (child.process, child.has_handoff) = (Process::Stopping, false);
+            (child.process, child.has_handoff) = (Process::Killed, false);
             self.effects.push(Effect::Kill(id.clone()));
         }
     }

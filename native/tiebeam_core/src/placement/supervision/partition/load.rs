@@ -22,7 +22,18 @@ impl Partition {
     /// Schedules a load of these children, or of all.
     pub(super) fn reload(&mut self, ids: Option<Vec<ChildId>>) {
         match (&mut self.stale, ids) {
-            (Some(stale), Some(ids)) => stale.extend(ids),
+            (Some(stale), Some(ids)) => {
+                for id in ids {
+                    match self.children.get_mut(&id) {
+                        // A load may be queued ahead of the deletion, which would then hit a
+                        // successor that the load has found.
+                        Some(child) if child.record == Record::Deleting => {
+                            child.needs_reload = true
+                        }
+                        _ => drop(stale.insert(id)),
+                    }
+                }
+            }
             _ => self.stale = None,
         }
         self.store.push_once(Job::Load);

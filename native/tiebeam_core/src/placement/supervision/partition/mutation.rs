@@ -25,6 +25,10 @@ pub enum Mutation {
     NeverDetaches,
     /// Callers get no reply when the partition exits.
     ExitsWithoutReplies,
+    /// A child is stopped without a warning to the children that are linked to it.
+    NeverWarnsLinks,
+    /// A request is carried out although its ticket has expired.
+    AcceptsLateRequests,
 }
 
 impl Partition {

@@ -28,11 +28,14 @@ const MOVABLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a partition stays after the store had no room for its states.
 const STORE_FULL_BACKOFF: Duration = Duration::from_secs(60);
 
+/// How often an overdue release checks whether it still waits for a child's shutdown.
+const SHUTDOWN_INTERVAL: Duration = Duration::from_millis(100);
+
 #[derive(Debug)]
 pub(super) struct Releasing {
     reason: Release,
     window: Window,
-    /// Whether another node takes the partition, and respects a reservation.
+    /// Whether to reserve the remaining children, which all participants must respect.
     may_detach: bool,
     is_paced: bool,
     /// The number of children in the reservation, once it is held.
@@ -143,7 +146,7 @@ impl Partition {
         match child.process {
             Process::Running => return release.window.enqueue(id, child.has_handoff),
             Process::Starting | Process::Draining => return,
-            Process::Drained | Process::Stopping | Process::Idle => release.window.finish_drain(id),
+            _ => release.window.finish_drain(id),
         }
         if let Some(state) = child.state.as_ref().filter(|_| child.is_unsaved) {
             release.window.add_state(id, state.bytes.len());
@@ -313,7 +316,19 @@ impl Partition {
         }
     }
 
+    /// Whether a child is within its own shutdown timeout. Its host kills it afterwards.
+    fn awaits_shutdown(&self) -> bool {
+        let is_awaited = |child: &Child| match child.process {
+            Process::Stopping(deadline) => self.now < deadline + SHUTDOWN_INTERVAL,
+            _ => false,
+        };
+        !self.is_suspended && self.children.values().any(is_awaited)
+    }
+
     pub(super) fn on_release_timer(&mut self, timer: ReleaseTimer) {
+        if timer == ReleaseTimer::Exit && self.awaits_shutdown() {
+            return self.set_release_timer(timer, SHUTDOWN_INTERVAL);
+        }
         let Some(release) = &mut self.release else {
             return;
         };
@@ -326,7 +341,12 @@ impl Partition {
                 }
             }
             _ if self.is_suspended => {}
-            ReleaseTimer::Unpace => release.is_paced = false,
+            ReleaseTimer::Unpace => {
+                release.is_paced = false;
+                // Even the last node detaches now, because a slow shutdown may outlast the slot
+                // reconciler's timeout.
+                release.may_detach |= self.peers_respect_reservations && self.peers.is_empty();
+            }
             ReleaseTimer::AbortStarts => {
                 for id in self.starting.clone() {
                     self.stop(&id);
@@ -365,6 +385,9 @@ impl Partition {
         for (id, child) in core::mem::take(&mut self.children) {
             if child.has_volatile_state() {
                 self.notify(&id, Notice::StateDropped(cause));
+            }
+            if matches!(child.process, Process::Stopping(_)) {
+                self.notify(&id, Notice::ShutdownCutShort);
             }
             match (child.caller, child.record) {
                 _ if self.has_mutation(Mutation::ExitsWithoutReplies) => {}

@@ -8,10 +8,10 @@ use super::{ChildId, Partition, Reply, Request, RequestId, Spec};
 use crate::placement::supervision::MAX_PENDING;
 
 impl Partition {
-    pub(super) fn on_request(&mut self, request: RequestId, id: &ChildId, kind: Request) {
-        if !self.is_active() {
+    pub(super) fn on_request(&mut self, request: RequestId, id: &ChildId, sent: Request) {
+        let Some(kind) = self.check_ticket(&sent).filter(|_| self.is_active()) else {
             return self.reply(request, id, Reply::NotOwner);
-        }
+        };
         // The caller may be another child's start function, so this start skips the queue.
         if matches!(kind, Request::Start(_) | Request::Locate) && self.starting.len() < MAX_PENDING
         {
@@ -21,23 +21,26 @@ impl Partition {
         let is_reserved = self.reserved.contains(id);
         let in_transition = is_reserved || child.is_some_and(|c| c.record != Record::Stored);
         let reply = match (kind, child) {
+            (Request::Ticket, _) => Reply::Ticket(self.issue_ticket()),
             (Request::Locate, Some(child)) if child.process == Process::Running => Reply::Running,
             (Request::Locate, _) if is_reserved || child.is_some() => Reply::Restarting,
-            (kind, _) if in_transition => return self.defer(request, id, kind),
+            _ if in_transition => return self.defer(request, id, sent),
             (_, None) if self.is_stale(id) => Reply::NotOwner,
-            (Request::Start(spec), None) => return self.create(request, id, spec),
+            (Request::Start(spec), None) => return self.create(request, id, spec.clone()),
             (Request::Start(spec), Some(child)) => match child.process {
                 Process::Running => Reply::AlreadyStarted(child.spec.bytes.clone()),
                 Process::Idle if child.health == Health::GaveUp => {
-                    return self.create(request, id, spec);
+                    return self.create(request, id, spec.clone());
                 }
                 Process::Idle => Reply::AlreadyPresent(child.spec.bytes.clone()),
-                _ => return self.defer(request, id, Request::Start(spec)),
+                _ => return self.defer(request, id, sent),
             },
             (_, None) => Reply::NotFound,
             (Request::TerminateProcess, Some(child)) if child.started_at.is_none() => {
                 Reply::NotFound
             }
+            // The deletion would follow the load, and hit a successor that the load finds.
+            (_, Some(_)) if self.is_stale(id) => Reply::NotOwner,
             (_, Some(_)) => return self.terminate(request, id),
         };
         self.reply(request, id, reply);

@@ -24,7 +24,8 @@ pub struct Spec {
     pub restart: Restart,
     /// The nodes on which the child exceeded its restart intensity since it was last healthy.
     pub failed_on: Vec<NodeName>,
-    /// Without voters, orders the children that have had this id. Always 0 with voters.
+    /// Without voters, orders the children that have had this id. In a request to start a child,
+    /// the wall clock at its arrival in milliseconds, or 0 if unknown. Always 0 with voters.
     pub generation: u64,
     /// The highest generation that had been deleted or replaced when this one was created.
     /// Generations between the two were started concurrently, and are copies of the same child.

@@ -1,5 +1,6 @@
 //! Scenarios for one partition. The simulator runs whole clusters.
 
+use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -236,4 +237,95 @@ fn slow_drains_throttle_release() {
     }
     let drains = effects.iter().filter(|e| matches!(e, Effect::Drain(..)));
     assert!((10..20).contains(&drains.count()));
+}
+
+fn ticket(host: &mut Host) -> Ticket {
+    match &host.send(Event::Request(0, id(0), Request::Ticket))[..] {
+        [Effect::Reply(0, _, Reply::Ticket(ticket))] => Ticket::from_bytes(&ticket.to_bytes()),
+        other => panic!("no ticket in {other:?}"),
+    }
+}
+
+fn expiring(ticket: Ticket, request: Request) -> Request {
+    Request::Expiring(ticket, Duration::from_secs(1), Box::new(request))
+}
+
+#[test]
+fn late_request_does_nothing() {
+    let start = Request::Start(spec(Restart::Permanent));
+    for (child, request) in [(0, Request::Terminate), (1, start)] {
+        let mut host = Host::running(1, Restart::Permanent);
+        let refused = [Effect::Reply(1, id(child), Reply::NotOwner)];
+        let send = |host: &mut Host, ticket| {
+            host.send(Event::Request(
+                1,
+                id(child),
+                expiring(ticket, request.clone()),
+            ))
+        };
+        let expired = ticket(&mut host);
+        host.now = host.now + Duration::from_secs(1);
+        assert_eq!(send(&mut host, expired), refused);
+
+        let predecessors = ticket(&mut host);
+        host.partition.settings.seed += 1;
+        assert_eq!(send(&mut host, predecessors), refused);
+        assert_eq!(send(&mut host, Ticket::from_bytes(b"junk")), refused);
+
+        let valid = ticket(&mut host);
+        assert_ne!(send(&mut host, valid), refused);
+    }
+}
+
+#[test]
+fn request_expires_while_it_waits() {
+    let mut host = Host::running(1, Restart::Permanent);
+    host.send(Event::Request(1, id(0), Request::Terminate));
+    let start = expiring(ticket(&mut host), Request::Start(spec(Restart::Permanent)));
+    assert_eq!(host.send(Event::Request(2, id(0), start)), []);
+    // The application caused this stop, so its exit may end linked children.
+    assert_eq!(
+        host.send(Event::Store(StoreReply::Done)),
+        [Effect::Stop(id(0))]
+    );
+    host.now = host.now + Duration::from_secs(5);
+    let expected = [
+        Effect::Reply(1, id(0), Reply::Terminated),
+        Effect::Reply(2, id(0), Reply::NotOwner),
+    ];
+    assert_eq!(host.send(Event::Exited(id(0), Exit::Shutdown)), expected);
+}
+
+#[test]
+fn release_waits_for_a_shutdown_timeout_or_reports_the_cut() {
+    for (shutdown, exits_after) in [(None, 9..11), (Some(30), 30..31)] {
+        let mut host = Host::running(1, Restart::Permanent);
+        host.send(Event::Peers {
+            nodes: Vec::new(),
+            reservations: false,
+        });
+        host.send(Event::Release(Release::Shutdown));
+        let stop = [Effect::WarnLinks(id(0)), Effect::Stop(id(0))];
+        assert_eq!(host.send(Event::Drained(id(0), Handoff::Stateless)), stop);
+        if let Some(seconds) = shutdown {
+            host.send(Event::Stopping(id(0), Duration::from_secs(seconds)));
+        }
+        let effects = core::iter::repeat_with(|| host.wake()).find(|all| !all.is_empty());
+        let cut = Effect::Notify(id(0), Notice::ShutdownCutShort);
+        assert_eq!(effects.unwrap(), [cut, Effect::Exit]);
+        assert!(exits_after.contains(&(host.now.as_micros() / 1_000_000)));
+    }
+}
+
+#[test]
+fn last_node_detaches_for_a_slow_shutdown() {
+    let mut host = Host::running(1, Restart::Permanent);
+    host.send(Event::Peers {
+        nodes: Vec::new(),
+        reservations: true,
+    });
+    host.send(Event::Release(Release::Shutdown));
+    host.send(Event::Drained(id(0), Handoff::Stateless));
+    while store_request(&host.wake()).is_none() {}
+    assert_eq!(host.send(Event::Store(StoreReply::Done)), [Effect::Detach]);
 }

@@ -10,7 +10,7 @@ use crate::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Version {
-    /// The wall clock at the child's creation, in milliseconds, or above its predecessor's.
+    /// The wall clock at the child's request, in milliseconds, or above its predecessor's.
     pub generation: u64,
     /// Grows with each change, up to [`Version::DELETED`].
     pub counter: u64,

@@ -19,6 +19,8 @@ pub enum Mutation {
     RepliesEarly,
     /// Of two concurrent starts, the later one replaces the other and its state.
     LaterStartWins,
+    /// A child dates from the end of its start, not from its request.
+    DatesStartsLate,
 }
 
 impl Replica {

@@ -73,7 +73,19 @@ impl Replica {
             StoreRequest::Load(ids) => (self.load(partition, ids.as_deref()), Vec::new()),
             StoreRequest::ReadReservation(_) => (StoreReply::Reserved(Vec::new()), Vec::new()),
             StoreRequest::Reserve(_) => done(None),
-            StoreRequest::Create(id, spec) => self.create(partition, id, spec, wall_clock),
+            StoreRequest::Create(id, spec) => {
+                let requested = match spec.generation {
+                    _ if self.has_mutation(Mutation::DatesStartsLate) => wall_clock,
+                    0 => wall_clock,
+                    requested => requested.min(wall_clock),
+                };
+                let age = Duration::from_millis(wall_clock - requested + 1);
+                if self.is_overtaken(now, partition, id, requested, age) {
+                    effects.push(Effect::Changed(partition, vec![id.clone()]));
+                    return (StoreReply::Created(requested), Vec::new());
+                }
+                self.create(partition, id, spec, requested)
+            }
             StoreRequest::Update(id, spec) => done(self.update(partition, id, spec)),
             StoreRequest::Delete(id) => done(self.delete(partition, id, wall_clock)),
             StoreRequest::Abandon(id) => done(self.abandon(partition, id)),
@@ -137,12 +149,31 @@ impl Replica {
         }
     }
 
+    /// Whether a child that was requested later has been started elsewhere and has ended, while
+    /// this start was under way. The start then loses, as if it had been stored in time.
+    fn is_overtaken(
+        &self,
+        now: Instant,
+        partition: u32,
+        id: &ChildId,
+        requested: u64,
+        age: Duration,
+    ) -> bool {
+        let merged = self.table.merged(partition, id);
+        merged.is_some_and(|(entry, arrived)| {
+            let is_deleted =
+                entry.version.counter == Version::DELETED && entry.version.generation >= requested;
+            now.since(arrived) <= age && (is_deleted || entry.is_successor_of(requested))
+        })
+    }
+
+    /// A child's generation dates from its request, so that a stall does not make it newer.
     fn create(
         &self,
         partition: u32,
         id: &ChildId,
         spec: &Spec,
-        wall_clock: u64,
+        requested: u64,
     ) -> (StoreReply, Vec<Entry>) {
         let stored = self.table.get(partition, id);
         let running = stored.filter(|entry| entry.spec.is_some());
@@ -150,7 +181,7 @@ impl Replica {
             return (StoreReply::Rejected, Vec::new());
         }
         let previous = stored.map_or(0, |entry| entry.version.generation);
-        let generation = wall_clock.max(previous.saturating_add(1));
+        let generation = requested.max(previous.saturating_add(1));
         let version = Version::new(generation, 0, self.me.clone());
         let mut entry = Entry::new(id.clone(), version, Some(spec.clone()));
         match running {

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::{Digests, Effect, Entry};
 use crate::hash::siphash;
 use crate::placement::supervision::partition::{Batch, ChildId};
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 
 /// Maximum number of tombstones. Bounds how many deletions during a netsplit reach the other side.
 pub(super) const MAX_TOMBSTONES: usize = 100_000;
@@ -19,6 +19,8 @@ struct Row {
     change: u64,
     /// The generation that the local owner last created or loaded.
     known_generation: Option<u64>,
+    /// When the entry arrived, unless the local owner wrote it.
+    merged: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -71,6 +73,19 @@ impl Table {
         }
     }
 
+    pub(super) fn mark_merged(&mut self, partition: u32, id: &[u8], now: Instant) {
+        let shard = self.shards.get_mut(&partition);
+        if let Some(row) = shard.and_then(|shard| shard.rows.get_mut(id)) {
+            row.merged = Some(now);
+        }
+    }
+
+    /// Returns a child's entry and the time of its arrival, unless the local owner wrote it.
+    pub(super) fn merged(&self, partition: u32, id: &[u8]) -> Option<(&Entry, Instant)> {
+        let row = self.shards.get(&partition)?.rows.get(id)?;
+        Some((&row.entry, row.merged?))
+    }
+
     /// Returns the child that the local owner means by an id, unless it was deleted or replaced.
     pub(super) fn known_child(&self, partition: u32, id: &[u8]) -> Option<&Entry> {
         self.known(partition, id)
@@ -109,6 +124,7 @@ impl Table {
                 entry,
                 change: self.changes,
                 known_generation,
+                merged: None,
             },
         );
         if self.tombstones.len() > MAX_TOMBSTONES

@@ -396,3 +396,43 @@ fn third_replica_reports_dropped_state() {
     }
     assert_eq!((net.ages(2), net.conflicts), (vec![9], 1));
 }
+
+#[test]
+fn start_that_ends_after_its_retry_was_terminated_loses() {
+    for has_merged_first in [false, true] {
+        let mut network = Network::connected();
+        let mut slow = Spec::new([].into(), Restart::Permanent);
+        slow.generation = network.now.as_micros() / 1000;
+        network.isolated = Some(0);
+        network.request(1, create(1));
+        network.request(1, Delete(id(1)));
+        network.run(1_000);
+        if has_merged_first {
+            network.isolated = None;
+            network.run(1_000);
+        }
+        network.request(0, Create(id(1), slow));
+        network.isolated = None;
+        network.run(10_000);
+        for at in 0..3 {
+            assert_eq!(network.ids(at), [], "merged first: {has_merged_first}");
+        }
+    }
+}
+
+#[test]
+fn slow_clock_does_not_prevent_a_new_start() {
+    let mut network = Network::connected();
+    let ahead = |request| Event::Request {
+        id: 0,
+        partition: 7,
+        request,
+        wall_clock: 600_000,
+    };
+    network.handle(1, ahead(create(1)));
+    network.handle(1, ahead(Delete(id(1))));
+    network.run(1_000);
+    network.request(0, create(1));
+    network.run(1_000);
+    assert_eq!(network.ids(2), [id(1)]);
+}
