@@ -161,6 +161,9 @@ defmodule Tiebeam.DynamicSupervisor do
   - A `:transient` child that exits with `:normal` is finished, even if it was asked to stop
     because its partition is moving. To continue elsewhere it must `exit(:shutdown)`, as a
     `GenServer` does automatically.
+  - A `:transient` child restarts if it exits because it is linked to a child that has moved.
+  - A start or termination that was sent to the successor of a frozen node is not carried out
+    again when that node thaws.
 
   The cluster requires the `:voters` or `:expect` option, and a quorum.
 
@@ -220,7 +223,9 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:settle` - how long the cluster must be stable before children move, in milliseconds.
     Default: 500.
   - `:release_timeout` - the time that a moving child has to reply to calls, hand off its
-    [state](#module-state) and exit, in milliseconds. After that it is killed. Default: 10,000.
+    [state](#module-state) and exit, in milliseconds. After that it is killed with a warning,
+    whatever its `:shutdown`. By default it has 10,000 for the calls and the state, and then its
+    whole `:shutdown`.
   - `:max_restarts`, `:max_seconds` - the [restart intensity](#module-failures) per child.
     Default: 3 in 5.
   - `:max_children` - the maximum number of children in the whole cluster, including restarting
@@ -238,6 +243,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   alias Tiebeam.DynamicSupervisor.{
     Child,
+    Client,
     Config,
     Failing,
     Locator,
@@ -350,7 +356,8 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
-    options = Arguments.options!(options, @defaults)
+    given = options
+    options = Arguments.options!(given, @defaults)
     Placement.check!(options, [:settle, :release_timeout], [])
     Arguments.check!(options, :promise, ":strong or :eventual", &(&1 in [:strong, :eventual]))
     Arguments.check!(options, :on_give_up, ":retry or :delete", &(&1 in [:retry, :delete]))
@@ -363,7 +370,7 @@ defmodule Tiebeam.DynamicSupervisor do
       &(&1 == :infinity or (is_integer(&1) and &1 >= 0))
     )
 
-    config = struct(Config, options)
+    config = %{struct(Config, options) | honour_shutdown?: given[:release_timeout] == nil}
 
     options
     |> Map.drop([:promise, :on_give_up, :max_restarts, :max_seconds])
@@ -401,7 +408,8 @@ defmodule Tiebeam.DynamicSupervisor do
 
   @doc """
   Returns the child specification. The supervisor shuts down gracefully: it hands off its
-  children, and gives up when that makes no progress for about `:release_timeout`.
+  children and waits for their `:shutdown`. It gives up when the handoff makes no progress for
+  about `:release_timeout`.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
@@ -523,7 +531,7 @@ defmodule Tiebeam.DynamicSupervisor do
     do: call_partition(supervisor, id, {:terminate_child, nil}, timeout)
 
   defp call_partition(supervisor, id, request, timeout) do
-    with {:ok, {:answer, reply}} <- Ring.call(supervisor, id, request, timeout, true) do
+    with {:ok, {:answer, reply}} <- Client.call(supervisor, id, request, timeout) do
       Failing.sync(supervisor, id)
       reply
     end

@@ -323,49 +323,51 @@ defmodule Tiebeam.Ring do
     options = if is_integer(options), do: [timeout: options], else: options
     options = Arguments.options!(options, timeout: 5_000)
     Arguments.check!(options, :timeout, "milliseconds", &is_integer/1)
-    call(ring, key, request, options.timeout, false)
+    call(ring, key, request, options.timeout, nil)
   end
 
   @doc false
-  # With `resend?`, a request is also sent to the successor of an owner that hangs.
-  @spec call(t, Registry.name(), term, non_neg_integer, boolean) :: {:ok, term} | {:error, term}
-  def call({cluster, name} = ring, key, request, timeout, resend?) when is_integer(timeout) do
+  # `deliver` stands in for `Forwarder.call_one/4`. With it, a request is also sent to the successor
+  # of an owner that hangs.
+  @spec call(t, Registry.name(), term, non_neg_integer, function | nil) ::
+          {:ok, term} | {:error, term}
+  def call({cluster, name} = ring, key, request, timeout, deliver) when is_integer(timeout) do
     check_key!(key)
 
     Telemetry.span([:ring, :call], %{cluster: cluster, ring: name, key: key}, fn ->
-      call_owner(ring, key, request, now() + timeout, resend?)
+      call_owner(ring, key, request, now() + timeout, deliver)
     end)
   end
 
-  defp call_owner(ring, key, request, deadline, resend?) do
+  defp call_owner(ring, key, request, deadline, deliver) do
     remaining = max(deadline - now(), 0)
 
     with partition when partition != nil <- find_partition(ring, key),
          {pid, _token} <- holder(ring, partition),
          true <- node(pid) in [node() | Node.list(:connected)],
          replaced? = fn -> replaced?(ring, partition, pid) end,
-         {:ok, reply} <-
-           Forwarder.call_one(pid, {:ring_call, partition, key, request}, remaining, replaced?) do
+         call = deliver || (&Forwarder.call_one/4),
+         {:ok, reply} <- call.(pid, {:ring_call, partition, key, request}, remaining, replaced?) do
       case reply do
-        {:error, {:not_owner, _hint}} -> retry_call(ring, key, request, deadline, resend?)
+        {:error, {:not_owner, _hint}} -> retry_call(ring, key, request, deadline, deliver)
         {:error, {:failed, text}} when is_binary(text) -> {:error, {:failed, text}}
         reply -> {:ok, reply}
       end
     else
-      {:error, reason} when resend? and reason in [:timeout, {:down, :replaced}] ->
+      {:error, reason} when deliver != nil and reason in [:timeout, {:down, :replaced}] ->
         # The first request may have taken effect.
-        with {:error, :no_owner} <- retry_call(ring, key, request, deadline, resend?),
+        with {:error, :no_owner} <- retry_call(ring, key, request, deadline, deliver),
              do: {:error, :timeout}
 
       {:error, :noproc} ->
-        retry_call(ring, key, request, deadline, resend?)
+        retry_call(ring, key, request, deadline, deliver)
 
       {:error, reason} ->
         {:error, reason}
 
       # A disconnected owner is down or cut off, so the partition will be reassigned.
       unreachable when unreachable in [nil, false] ->
-        retry_call(ring, key, request, deadline, resend?)
+        retry_call(ring, key, request, deadline, deliver)
     end
   end
 
@@ -375,7 +377,7 @@ defmodule Tiebeam.Ring do
     end)
   end
 
-  defp retry_call({cluster, name} = ring, key, request, deadline, resend?) do
+  defp retry_call({cluster, name} = ring, key, request, deadline, deliver) do
     case deadline - now() do
       remaining when remaining <= 0 ->
         {:error, :no_owner}
@@ -383,7 +385,7 @@ defmodule Tiebeam.Ring do
       remaining ->
         with :ok <- Manager.check_quorum(cluster, :ring, name) do
           Process.sleep(min(remaining, @poll_interval))
-          call_owner(ring, key, request, deadline, resend?)
+          call_owner(ring, key, request, deadline, deliver)
         end
     end
   end

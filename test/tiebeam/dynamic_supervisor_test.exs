@@ -173,6 +173,53 @@ defmodule Tiebeam.DynamicSupervisorTest do
     refute_received :started
   end
 
+  defp slow_to_stop(milliseconds) do
+    parent = self()
+
+    run = fn ->
+      Process.flag(:trap_exit, true)
+      send(parent, :started)
+      receive do: ({:EXIT, _supervisor, :shutdown} -> Process.sleep(milliseconds))
+      send(parent, :saved)
+    end
+
+    slow = child("slow", shutdown: 60_000, start: {Task, :start_link, [run]})
+    {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, slow)
+    assert_receive :started
+    capture_log(fn -> stop_supervised!({DynamicSupervisor, @cluster, "s"}) end)
+  end
+
+  @tag :full
+  test "a child's shutdown outlasts the default release timeout" do
+    restart(release_timeout: nil)
+    assert slow_to_stop(11_000) =~ ~s(still waiting for the child "slow" to exit)
+    assert_received :saved
+  end
+
+  test "a release timeout cuts a shutdown short, with a warning" do
+    restart(release_timeout: 500)
+    assert slow_to_stop(:infinity) =~ ~s(killed the child "slow" before the end of the :shutdown)
+  end
+
+  test "a child's termination finishes the transient children linked to it" do
+    {:ok, room} = DynamicSupervisor.start_child(@supervisor, child("room"))
+
+    player =
+      child("player", restart: :transient, start: {Agent, :start_link, [Process, :link, [room]]})
+
+    {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, player)
+    :ok = DynamicSupervisor.terminate_child(@supervisor, "room")
+    eventually(fn -> ids() == [] end)
+  end
+
+  test "admin requests take a supervisor by that name" do
+    task = {@cluster, {:supervisor, "s"}}
+    assert Tiebeam.Placement.weight(task, node(), 200) == :ok
+    assert Tiebeam.Placement.move(task, 0, node()) == :ok
+    assert %{weight: 200, pinned: [0]} = Tiebeam.Placement.participants(task)[node()]
+    assert Tiebeam.Placement.unpin(task, 0) == :ok
+  end
+
   test "imported children start in a running supervisor" do
     for id <- 1..5, do: {:ok, _pid} = DynamicSupervisor.start_child(@supervisor, child(id))
     for id <- 1..5, do: assert_receive({:started, ^id, 0})

@@ -778,6 +778,7 @@ defmodule Tiebeam.LeadershipTest do
       token = active()
       assert_receive {:child, pid, ^token}, 30_000
       eventually(fn -> Singleton.whereis(@cluster, "s") == {node(), token} end)
+      assert Singleton.owner({@cluster, "s"}) == {node(), token}
       assert Singleton.status(singleton) == {:active, token}
 
       assert Singleton.step_down(@cluster, "s") == :ok

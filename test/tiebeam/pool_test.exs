@@ -217,7 +217,7 @@ defmodule Tiebeam.PoolTest do
     assert log =~ "worker 0 of the pool \"p\" was killed: timed out while starting"
   end
 
-  test "the pool's release timeout overrides the worker's shutdown" do
+  test "a worker gets time to stop whatever its shutdown" do
     parent = self()
 
     run = fn ->
@@ -230,6 +230,33 @@ defmodule Tiebeam.PoolTest do
     assert_receive :runs
     assert Pool.drain(@pool) == :ok
     assert_received :ended_well
+  end
+
+  @tag :full
+  test "a worker's shutdown is honoured unless a release timeout is set" do
+    parent = self()
+
+    run = fn ->
+      Process.flag(:trap_exit, true)
+      send(parent, :runs)
+      receive do: ({:EXIT, _supervisor, :shutdown} -> Process.sleep(6_000))
+      send(parent, :ended_well)
+    end
+
+    for {timeout, honoured?} <- [{100, false}, {nil, true}] do
+      start(
+        child: %{id: 1, start: {Task, :start_link, [run]}, shutdown: 60_000},
+        release_timeout: timeout
+      )
+
+      assert_receive :runs
+      log = capture_log(fn -> stop_supervised!({Pool, @cluster, "p"}) end)
+
+      assert log =~
+               if(honoured?, do: "still waiting for worker 0", else: "raise :release_timeout")
+
+      if honoured?, do: assert_received(:ended_well), else: refute_received(:ended_well)
+    end
   end
 
   test "invalid arguments raise descriptive errors" do

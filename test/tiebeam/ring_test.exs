@@ -102,6 +102,12 @@ defmodule Tiebeam.RingTest do
     for key <- keys, do: assert(Ring.call(@ring, key, :get) == {:ok, key})
     assert Ring.cast(@ring, "cast", 1) == :ok
     assert Ring.call(@ring, "cast", :get) == {:ok, 1}
+    assert Ring.call(@ring, "cast", :get, timeout: 30_000) == {:ok, 1}
+
+    assert_raise ArgumentError, ~r/:timeout/, fn ->
+      Ring.call(@ring, "k", :get, timeout: :soon)
+    end
+
     assert Ring.call(@ring, "k", :hang, 50) == {:error, :timeout}
     assert_raise ArgumentError, fn -> Ring.call(@ring, & &1, :get) end
   end

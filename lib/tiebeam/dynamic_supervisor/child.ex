@@ -157,36 +157,6 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def start(%{start: {module, function, arguments}}, handoff),
     do: apply(module, function, handoff || arguments)
 
-  @doc "Classifies the result of a start that has failed."
-  @spec start_failure(t, :ignore | {atom, reason :: term}) :: {exit, reason :: term}
-  def start_failure(_child, :ignore), do: {:ignored, :ignore}
-  def start_failure(_child, {exit, reason}) when exit != :error, do: {exit, reason}
-
-  def start_failure(child, {:error, reason}) do
-    cond do
-      name_taken?(reason) -> {:name_taken, reason}
-      code_available?(child) -> {:start_failed, reason}
-      true -> {:missing_code, reason}
-    end
-  end
-
-  defp name_taken?({:already_started, _pid}), do: true
-  defp name_taken?({:shutdown, {:failed_to_start_child, _id, reason}}), do: name_taken?(reason)
-  defp name_taken?(_reason), do: false
-
-  @doc "Classifies the exit reason of a child's process."
-  @spec classify(reason :: term) :: exit
-  def classify(:normal), do: :normal
-  def classify(:shutdown), do: :shutdown
-  def classify({:shutdown, :name_conflict}), do: :displaced
-  def classify({:shutdown, {:name_conflict, _name, _winner}}), do: :displaced
-
-  def classify({:shutdown, cause}) when cause in [:registry_stopped, :cluster_stopped],
-    do: :interrupted
-
-  def classify({:shutdown, _reason}), do: :shutdown
-  def classify(_reason), do: :crashed
-
   @doc "Returns whether this node has the code to start the child."
   @spec code_available?(t) :: boolean
   def code_available?(%{start: {:factory, _name, _argument}}), do: false

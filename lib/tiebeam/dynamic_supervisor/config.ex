@@ -4,7 +4,8 @@ defmodule Tiebeam.DynamicSupervisor.Config do
 
   @enforce_keys [:cluster, :name, :promise, :on_give_up] ++
                   [:max_restarts, :max_seconds, :release_timeout]
-  defstruct @enforce_keys ++ [max_children: :infinity, extra_arguments: []]
+  defstruct @enforce_keys ++
+              [max_children: :infinity, extra_arguments: [], honour_shutdown?: true]
 
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
@@ -15,6 +16,7 @@ defmodule Tiebeam.DynamicSupervisor.Config do
           max_children: non_neg_integer | :infinity,
           extra_arguments: [term],
           max_seconds: pos_integer,
-          release_timeout: non_neg_integer
+          release_timeout: non_neg_integer,
+          honour_shutdown?: boolean
         }
 end

@@ -3,8 +3,8 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
   # Finds a child's process for a caller, starting the child on demand. All its requests are safe
   # to retry.
 
-  alias Tiebeam.{Registry, Ring}
-  alias Tiebeam.DynamicSupervisor.{Child, Names}
+  alias Tiebeam.Registry
+  alias Tiebeam.DynamicSupervisor.{Child, Client, Names}
   alias Tiebeam.Placement.Gate.Caller
 
   # In milliseconds. The owner may be frozen and about to be replaced.
@@ -53,7 +53,7 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
   end
 
   defp call_partition(supervisor, id, request, timeout) do
-    case Ring.call(supervisor, id, request, timeout, true) do
+    case Client.call(supervisor, id, request, timeout) do
       {:ok, {:answer, reply}} -> reply
       {:error, {kind, _reason}} = error when kind in [:bad_request, :no_group] -> error
       _no_reply -> nil

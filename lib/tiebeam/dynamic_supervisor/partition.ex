@@ -83,6 +83,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
        when is_map_key(runners, runner),
        do: exited(state, runner, {exit, reason})
 
+  defp handle({:facts, runner, facts}, %{runners: runners} = state)
+       when is_map_key(runners, runner),
+       do: put_in(state.processes[runners[runner]].facts, facts)
+
+  defp handle({:stopping, runner, shutdown}, %{runners: runners} = state)
+       when is_map_key(runners, runner) and state.config.honour_shutdown?,
+       do: step(state, {:stopping, runners[runner], shutdown})
+
   defp handle({:EXIT, runner, reason}, %{runners: runners} = state)
        when is_map_key(runners, runner),
        do: exited(state, runner, Processes.classify(state, runner, reason))
@@ -189,10 +197,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   def terminate(reason, state) do
     Processes.kill_all(state)
     Requests.reject_all(state)
-
-    for {id, %{status: :stopping}} <- state.processes,
-        do: Effects.report(state, id, :stop_cut_short, nil)
-
     if not state.exited?, do: Report.crashed(state.config, Processes.stateful(state), reason)
   end
 end

@@ -11,7 +11,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   @typedoc "The details of the event behind a notice: an exit, or why a handoff failed."
   @type cause :: {Child.exit(), reason :: term} | String.t() | nil
 
-  @type notice :: Core.notice() | :slow_stop | :stop_cut_short
+  @type notice :: Core.notice() | :slow_stop
 
   @doc """
   Emits a notice's telemetry event, and passes it to the manager, which calls `log/4` once for all
@@ -97,7 +97,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
       "before it kills this node"
   end
 
-  defp text(:stop_cut_short, children, _cause) do
+  defp text(:shutdown_cut_short, children, _cause) do
     "killed #{children} before the end of the :shutdown: :release_timeout has passed, or this " <>
       "node lost its Raft session"
   end

@@ -5,13 +5,22 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
   # | to the partition | meaning |
   # |---|---|
   # | `{:started, runner, result, hands_off?}` | the start function's result |
-  # | `{:failed, runner, exit, reason}` | there is no child, for a cause that only the runner knows |
+  # | `{:failed, runner, exit, reason}` | the start has failed |
+  # | `{:facts, runner, map}` | what only the runner knows about the exit that follows |
 
   @behaviour Tiebeam.Placement.Runner
 
   alias Tiebeam.{Descendants, Native, OTP}
   alias Tiebeam.DynamicSupervisor.{Capacity, Child, Config, Handoff, Names, Store}
   alias Tiebeam.Placement.{Gate, Lease, Runner}
+
+  @facts %{
+    phase: :run,
+    interrupted: false,
+    displaced: false,
+    missing_code: false,
+    link_warned: false
+  }
 
   @type start :: {spec :: binary, state :: binary | nil, await_ready? :: boolean}
 
@@ -54,7 +63,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
       %{runner | pid: pid, gate: gate, spec: child, timeouts: timeouts, read_state: read_state}
     else
       failure ->
-        {exit, reason} = Child.start_failure(child, failure)
+        {exit, reason} = start_failure(%{runner | spec: child}, failure)
         send(runner.owner, {:failed, self(), exit, reason})
         exit(:shutdown)
     end
@@ -75,21 +84,30 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     OTP.sync(pid)
     :ok
   catch
-    :exit, _reason ->
-      reason = Runner.await_exit(pid)
-
-      case Child.classify(reason) do
-        :crashed -> {:error, reason}
-        exit -> {exit, reason}
-      end
+    :exit, _reason -> {:continue, Runner.await_exit(pid)}
   end
+
+  defp start_failure(runner, :ignore), do: start_failure(runner, {:error, :ignore})
+
+  defp start_failure(runner, {step, reason}) when step in [:error, :continue] do
+    phase = if step == :error, do: :start, else: :continue
+    {classify(reason, Map.put(facts(runner, reason), :phase, phase)), reason}
+  end
+
+  defp start_failure(_runner, not_started), do: not_started
 
   @impl true
-  def exited(%{cause: :lease_expired} = runner, _reason),
-    do: send(runner.owner, {:failed, self(), :interrupted, :lease_expired})
+  def exited(runner, reason), do: send(runner.owner, {:facts, self(), facts(runner, reason)})
 
-  def exited(runner, reason) do
-    if Child.classify(reason) == :crashed and not Child.code_available?(runner.spec),
-      do: send(runner.owner, {:failed, self(), :missing_code, reason})
+  defp facts(runner, reason) do
+    %{
+      interrupted: runner.cause == :lease_expired,
+      missing_code: reason not in [:normal, :shutdown] and not Child.code_available?(runner.spec),
+      link_warned: Runner.link_warned?(runner)
+    }
   end
+
+  @doc "Classifies an exit with `Tiebeam.Native.classify_exit/2`. Missing facts are false."
+  @spec classify(reason :: term, facts :: map) :: Child.exit()
+  def classify(reason, facts), do: Native.classify_exit(reason, Map.merge(@facts, facts))
 end

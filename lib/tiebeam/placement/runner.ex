@@ -8,7 +8,9 @@ defmodule Tiebeam.Placement.Runner do
   # |---|---|---|
   # | `{:drain, timeout}` | to the runner | admit no more calls, and await replies for this long |
   # | `{:drained, runner, handoff}` | to the owner | the child's final state |
+  # | `:warn_links` | to the runner | the next stop is not the application's: see `Tiebeam.Placement.Links` |
   # | `:stop` | to the runner | stop the child according to its `:shutdown` |
+  # | `{:stopping, runner, timeout}` | to the owner | the child has this long to exit |
   # | `{:slow_stop, runner}` | to the owner | that takes longer than a platform may wait |
   # | `{:release, reason}` | to the runner | drain and stop the child; without a lease, kill it |
   # | `{:suspend, deadline}` | to the runner | suspend the child, or else stop it at the deadline |
@@ -20,7 +22,7 @@ defmodule Tiebeam.Placement.Runner do
   use GenServer
 
   alias Tiebeam.{Descendants, Leadership, OTP}
-  alias Tiebeam.Placement.{Gate, Lease, Suspension}
+  alias Tiebeam.Placement.{Gate, Lease, Links, Suspension}
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
@@ -35,10 +37,18 @@ defmodule Tiebeam.Placement.Runner do
   # When a stop is reported as slow, in milliseconds. Some platforms kill a node after 5 s.
   @slow_stop 4_000
 
+  # How long a warning of linked children may delay a stop, and how long it outlasts the
+  # `:shutdown`, in milliseconds.
+  @warning_timeout 3_000
+  @warning_period 60_000
+
+  # Stands for `:infinity` in 32 bits of milliseconds.
+  @max_duration 0xFFFFFFFF - @warning_period
+
   @enforce_keys [:owner, :module]
   defstruct @enforce_keys ++
               [:pid, :gate, :spec, :timeouts, :read_state, :context, :cause, :suspended] ++
-              [callers: [], status: :serving]
+              [:warned_until, callers: [], status: :serving, warn_links?: false]
 
   @typedoc """
   `c:start/2` sets:
@@ -62,8 +72,10 @@ defmodule Tiebeam.Placement.Runner do
           context: term,
           cause: {:release | :interrupt, reason :: term} | :lease_expired | nil,
           suspended: Suspension.t() | nil,
+          warned_until: integer | nil,
+          warn_links?: boolean,
           callers: [GenServer.from()],
-          status: :serving | :draining | {:reading, task :: pid} | :drained | :stopping
+          status: :serving | :draining | :drained | :stopping | {:reading | :warning, task :: pid}
         }
 
   @doc "Starts the child with `start_child/1`, or exits."
@@ -113,10 +125,34 @@ defmodule Tiebeam.Placement.Runner do
     end
   end
 
+  @spec runner?(term) :: boolean
+  def runner?(pid) do
+    case is_pid(pid) and node(pid) == node() and Process.info(pid, :dictionary) do
+      {:dictionary, dictionary} -> List.keymember?(dictionary, __MODULE__, 0)
+      _no_local_process -> false
+    end
+  end
+
+  @doc "Returns whether the exit of the caller's child may have spread from a stop by Tiebeam."
+  @spec link_warned?(t) :: boolean
+  def link_warned?(runner) do
+    receive do
+      {:link_warning, duration} -> link_warned?(put_warning(runner, duration))
+    after
+      0 -> runner.warned_until != nil and now() < runner.warned_until
+    end
+  end
+
+  defp put_warning(runner, duration),
+    do: %{runner | warned_until: max(runner.warned_until || now(), now() + duration)}
+
+  defp now, do: System.monotonic_time(:millisecond)
+
   @impl true
   @spec init({t, term}) :: no_return
   def init({runner, argument}) do
     Process.flag(:trap_exit, true)
+    Process.put(__MODULE__, true)
     runner = runner.module.start(runner, argument)
     # Hibernating now is cheaper than later, when the heap has left the CPU cache.
     :gen_server.enter_loop(__MODULE__, [hibernate_after: @hibernate_after], runner, :hibernate)
@@ -156,6 +192,9 @@ defmodule Tiebeam.Placement.Runner do
     end
   end
 
+  def handle_info({:EXIT, task, _reason}, %{status: {:warning, task}} = runner),
+    do: signal(runner)
+
   def handle_info({:release, reason} = cause, runner) do
     # Another node may be about to start the child, and a graceful stop would run its code.
     if runner.suspended || (reason == :lost and runner.gate != nil and runner.gate.lease != nil),
@@ -183,6 +222,10 @@ defmodule Tiebeam.Placement.Runner do
   def handle_info({:drain, timeout}, runner), do: drain(runner, timeout)
   def handle_info(:drain_timeout, %{status: :draining} = runner), do: read_state(runner)
   def handle_info(:stop, runner), do: stop(runner)
+  def handle_info(:warn_links, runner), do: {:noreply, %{runner | warn_links?: true}}
+
+  def handle_info({:link_warning, duration}, runner),
+    do: {:noreply, put_warning(runner, duration)}
 
   def handle_info(:kill, runner) do
     kill(runner)
@@ -276,10 +319,29 @@ defmodule Tiebeam.Placement.Runner do
     end
   end
 
-  defp stop(%{status: :stopping} = runner), do: {:noreply, runner}
+  defp stop(%{status: status} = runner) when status == :stopping or elem(status, 0) == :warning,
+    do: {:noreply, runner}
 
   defp stop(%{spec: %{shutdown: shutdown}} = runner) do
     with {:reading, task} <- runner.status, do: Descendants.kill(task)
+    # Any number is less than an atom.
+    duration = if shutdown == :brutal_kill, do: 0, else: min(shutdown, @max_duration)
+    send(runner.owner, {:stopping, self(), duration + @warning_timeout})
+    # A kill spreads as a crash.
+    warn? = (runner.warn_links? or runner.cause != nil) and shutdown != :brutal_kill
+
+    case if(warn?, do: Links.outside(runner.pid), else: []) do
+      [] ->
+        signal(runner)
+
+      linked ->
+        task = spawn_link(Links, :warn_all, [linked, duration + @warning_period])
+        :timer.kill_after(@warning_timeout, task)
+        {:noreply, %{runner | status: {:warning, task}}}
+    end
+  end
+
+  defp signal(%{spec: %{shutdown: shutdown}} = runner) do
     Process.exit(runner.pid, if(shutdown == :brutal_kill, do: :kill, else: :shutdown))
     if is_integer(shutdown), do: Process.send_after(self(), :shutdown_timeout, shutdown)
     if shutdown > 5_000, do: Process.send_after(self(), :slow_stop, @slow_stop)
@@ -300,7 +362,7 @@ defmodule Tiebeam.Placement.Runner do
   def terminate(reason, runner) do
     # The child is still running only if the owner has exited. Nothing may stay suspended.
     if runner.suspended || not match?({:shutdown, {:exited, _}}, reason), do: kill(runner)
-    with {:reading, task} <- runner.status, do: Descendants.kill(task)
+    with {_step, task} <- runner.status, do: Descendants.kill(task)
     for from <- runner.callers, do: GenServer.reply(from, :ok)
     if runner.gate, do: Gate.close(runner.gate)
     runner.module.exited(runner, with({:shutdown, {:exited, reason}} <- reason, do: reason))

@@ -80,6 +80,64 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
   end
 
   @tag :full
+  test "quorum loss stops only the children that stay in a callback", %{nodes: [one, two]} do
+    start(one)
+    [idle | busy] = start_counters(one, 1..4)
+    sleep = {:"$gen_call", {idle, :ignored}, {:apply, Process, :sleep, [:infinity]}}
+    for pid <- busy, do: Beam.on(one, :erlang, :send, [pid, sleep])
+    alive? = &Beam.on(one, Process, :alive?, [&1])
+    while_paused(two, fn -> eventually(fn -> not Enum.any?(busy, alive?) end) end)
+    assert Enum.map(1..4, &call(one, &1, :get)) == [ok: 1, ok: 0, ok: 0, ok: 0]
+  end
+
+  for promise <- [:strong, :eventual] do
+    @tag :full
+    @tag nodes: 3
+    test "#{promise}: a thawed node carries out no late request", %{nodes: nodes} do
+      [one, _two, three] = nodes
+      for node <- nodes, do: start(node, promise: unquote(promise))
+      await_settled(nodes)
+      ids = Enum.filter(@ids, &(Beam.on(one, Ring, :node_for, [@supervisor, &1]) == three.node))
+      {ended, replaced} = Enum.split(ids, div(length(ids), 2))
+      start_counters(one, replaced)
+      start_child = &({:ok, _pid} = on(one, :start_child, [Counter.spec(&1)]))
+      terminate = &(:ok = on(one, :terminate_child, [&1]))
+
+      while_paused(three, fn ->
+        tasks =
+          for(id <- ended, do: Task.async(fn -> start_child.(id) && terminate.(id) end)) ++
+            for(id <- replaced, do: Task.async(fn -> terminate.(id) && start_child.(id) end))
+
+        Task.await_many(tasks, 60_000)
+      end)
+
+      eventually(fn -> Beam.on(one, Ring, :partitions, [@supervisor, three.node]) != [] end)
+      await_settled(nodes)
+      for id <- replaced, do: assert({:ok, _count} = call(one, id, :get))
+      for id <- ended, do: assert(call(three, id, :get) == {:error, :not_found})
+    end
+
+    @tag full: promise == :eventual
+    test "#{promise}: a move deletes no linked transient child", %{nodes: [one, two] = nodes} do
+      start(one, promise: unquote(promise))
+      pids = start_counters(one, @ids, restart: :transient)
+      start(two, promise: unquote(promise))
+      await_settled(nodes)
+
+      # Chains of four children, across partitions and nodes.
+      for [id, other] <-
+            Enum.flat_map(Enum.chunk_every(@ids, 4), &Enum.chunk_every(&1, 2, 1, :discard)) do
+        {:ok, pid} = call(one, other, {:apply, :erlang, :self, []})
+        {:ok, true} = call(one, id, {:apply, Process, :link, [pid]})
+      end
+
+      stop(two)
+      eventually(fn -> on(one, :count_children, []).active == length(pids) end)
+      for id <- @ids, do: assert({:ok, _count} = call(one, id, :get))
+    end
+  end
+
+  @tag :full
   @tag nodes: 3
   test "a resumed former owner serves no queued calls", %{nodes: [one, _two, three] = nodes} do
     Enum.each(nodes, &start/1)

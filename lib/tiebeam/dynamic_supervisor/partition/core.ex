@@ -23,7 +23,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
         }
 
   @type id :: Store.id()
-  @type request :: {:start, Store.spec()} | :terminate | :terminate_process | :locate
+  @type request ::
+          (:terminate | :terminate_process | :locate | :ticket)
+          | {:start, Store.spec()}
+          | {:expiring, ticket :: binary, validity :: non_neg_integer, request}
 
   @type event ::
           (:timer | :suspend | :resume | :lost)
@@ -34,6 +37,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:started, id, hands_off? :: boolean}
           | {:runs_elsewhere, id}
           | {:drained, id, {:state, binary} | :stateless | :failed}
+          | {:stopping, id, timeout :: non_neg_integer}
           | {:exited, id, Child.exit()}
           | {:release, :balance | :move | :shutdown}
 
@@ -41,7 +45,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           (:suspend | :resume | :hand_on | :decline | :movable | :detach | :exit)
           | {:store, Store.request()}
           | {:start, id, spec :: binary, state :: binary | nil, await_ready? :: boolean}
-          | {:register | :stop | :kill, id}
+          | {:register | :warn_links | :stop | :kill, id}
           | {:drain, id, timeout :: non_neg_integer}
           | {:reply, non_neg_integer, id, reply}
           | {:notify, id, notice}
@@ -50,15 +54,18 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           (:started | :not_started | :terminated | :running | :restarting | :not_found)
           | (:rejected | :not_owner | :unknown)
           | {:already_started | :already_present, spec :: binary}
+          | {:ticket, binary}
           | {:busy, limit :: pos_integer}
 
   @type notice ::
           (:failing | :recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
+          | :shutdown_cut_short
           | {:state_dropped, cause :: atom}
 
   @spec new(Config.t()) :: t
   def new(config) do
     settings = %{
+      interface: 2,
       node: node(),
       max_restarts: min(config.max_restarts, 0xFFFFFFFF),
       max_seconds: config.max_seconds,
@@ -92,7 +99,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
     do: core.children + length(ids) + length(children)
 
   defp size(_core, {:store, {:created, _generation}}), do: 1
-  defp size(_core, event) when elem(event, 0) in [:request, :started, :drained, :exited], do: 1
+
+  defp size(_core, event)
+       when elem(event, 0) in [:request, :started, :drained, :stopping, :exited],
+       do: 1
+
   defp size(core, _event), do: core.children
 
   # An early wake-up is harmless, and cheaper than moving the timer with each event.

@@ -19,7 +19,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     do: Processes.start(state, id, {spec, handoff, await_ready?})
 
   def perform(state, {:register, id}, _cause), do: Processes.register(state, id)
-  def perform(state, {:stop, id}, _cause), do: Processes.stop(state, id)
   def perform(state, {:kill, id}, _cause), do: Processes.kill(state, id)
   def perform(state, :suspend, _cause), do: state |> Processes.suspend() |> poll_lease()
   def perform(state, :resume, _cause), do: Processes.resume(state)
@@ -27,6 +26,11 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
 
   def perform(state, {:drain, id, timeout}, _cause) do
     send(state.processes[id].runner, {:drain, timeout})
+    state
+  end
+
+  def perform(state, {command, id}, _cause) when command in [:warn_links, :stop] do
+    send(state.processes[id].runner, command)
     state
   end
 

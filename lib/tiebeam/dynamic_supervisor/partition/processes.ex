@@ -10,7 +10,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   @spec start(State.t(), Core.id(), Runner.start()) :: State.t()
   def start(state, id, start) do
     runner = Runner.start_link(state.config, state.store, id, start)
-    process = %{runner: runner, pid: nil, registrar: nil, hands_off?: false, status: :running}
+    process = %{runner: runner, pid: nil, registrar: nil, hands_off?: false, facts: %{}}
     processes = Map.put(state.processes, id, process)
     %{state | processes: processes, runners: Map.put(state.runners, runner, id)}
   end
@@ -48,17 +48,16 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
 
     case reason do
       {:shutdown, {:exited, reason}} ->
-        cond do
-          process.status == :interrupted -> {:interrupted, reason}
-          Names.displaced?(config, Child.decode_id(id)) -> {:displaced, reason}
-          true -> {Child.classify(reason), reason}
-        end
+        facts = Map.put(process.facts, :displaced, Names.displaced?(config, Child.decode_id(id)))
+
+        {Runner.classify(reason, facts),
+         if(facts[:interrupted], do: :lease_expired, else: reason)}
 
       # A runner that was killed may leave its child behind.
       reason ->
         Descendants.kill_and_wait(process.pid)
-        failed? = process.pid == nil and process.status != :interrupted
-        {if(failed?, do: :start_failed, else: :interrupted), reason}
+        facts = if process.pid, do: %{interrupted: true}, else: %{phase: :start}
+        {Runner.classify(reason, Map.merge(facts, process.facts)), reason}
     end
   end
 
@@ -66,12 +65,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   def pop(state, runner) do
     {id, runners} = Map.pop!(state.runners, runner)
     {id, %{state | runners: runners, processes: Map.delete(state.processes, id)}}
-  end
-
-  @spec stop(State.t(), Core.id()) :: State.t()
-  def stop(state, id) do
-    send(state.processes[id].runner, :stop)
-    put_in(state.processes[id].status, :stopping)
   end
 
   @doc "Suspends all children. The caller receives `{:abort_starts, deadline}` at the deadline."
@@ -87,7 +80,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   def abort_starts(state) do
     for {id, %{pid: nil}} <- state.processes,
         reduce: state,
-        do: (state -> put_in(kill(state, id).processes[id].status, :interrupted))
+        do: (state -> put_in(kill(state, id).processes[id].facts, %{interrupted: true}))
   end
 
   @spec resume(State.t()) :: State.t()

@@ -7,6 +7,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   # | `{:start_child, description}` | the result of `start_child/3` |
   # | `{:terminate_child, pid or nil}` | the result of `terminate_child/3` |
   # | `{:locate, nil}` | `{:ok, pid, metadata}`, `:restarting` or `{:error, :not_found}` |
+  # | `{:ticket, nil}` | `{:ticket, binary}`: see `Tiebeam.DynamicSupervisor.Client` |
+  # | `{:expiring, {ticket, milliseconds, request}}` | that of the request, unless it is late |
 
   import Tiebeam.OTP, only: :macros
 
@@ -22,7 +24,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
           {Core.event(), State.t()} | :ok
   def accept(%{next_request: number} = state, name, request, from) do
     with {:ok, id} <- Name.encode(name),
-         {:ok, kind, child} <- parse(request, name, state.processes[id]) do
+         {:ok, kind, child} <- parse(request, name, state.processes[id], state.config.promise) do
       callers = state.requests |> Map.get(id, %{}) |> Map.put(number, {from, child})
       state = %{state | requests: Map.put(state.requests, id, callers), next_request: number + 1}
       {{:request, number, id, kind}, state}
@@ -30,6 +32,19 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       :not_found -> GenServer.reply(from, {:answer, {:error, :not_found}})
       _invalid -> GenServer.reply(from, {:error, {:bad_request, request}})
     end
+  end
+
+  defp parse({:expiring, {ticket, validity, request}}, name, process, promise)
+       when is_binary(ticket) and validity in 0..0xFFFFFFFF and
+              elem(request, 0) in [:start_child, :terminate_child] do
+    with {:ok, kind, child} <- parse(request, name, process, promise),
+         do: {:ok, {:expiring, ticket, validity, kind}, child}
+  end
+
+  # Without voters, a child dates from its request. A slow start then loses to a later termination.
+  defp parse(request, name, process, promise) do
+    with {:ok, {:start, spec}, child} when promise == :eventual <- parse(request, name, process),
+         do: {:ok, {:start, put_elem(spec, 3, System.os_time(:millisecond))}, child}
   end
 
   defp parse({:start_child, description}, name, _process) do
@@ -43,6 +58,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   defp parse({:terminate_child, pid}, _name, %{pid: pid}), do: {:ok, :terminate_process, nil}
   defp parse({:terminate_child, _pid}, _name, _process), do: :not_found
   defp parse({:locate, _options}, _name, _process), do: {:ok, :locate, nil}
+  defp parse({:ticket, nil}, _name, _process), do: {:ok, :ticket, nil}
   defp parse(_request, _name, _process), do: :error
 
   @doc "Keeps a start function's result for its caller, if there is one."
@@ -81,6 +97,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
       {:terminated, _cause} -> :ok
       {:running, _cause} -> {:ok, process.pid, Names.metadata(process.pid, process.runner)}
       {:restarting, _cause} -> :restarting
+      {{:ticket, _ticket}, _cause} -> reply
       {:rejected, _cause} -> {:error, state.rejection}
       {:not_owner, _cause} -> :retry
       {{:already_started, spec}, _cause} -> duplicate(spec, child) || already_started(process.pid)

@@ -12,13 +12,16 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
               [shutting_down?: false, exited?: false] ++
               [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
 
-  @typedoc "A child's runner and, once it has started, its pid and what registers its name."
+  @typedoc """
+  A child's runner and, once it has started, its pid and what registers its name. `facts` are for
+  the classification of its exit.
+  """
   @type process :: %{
           runner: pid,
           pid: pid | nil,
           registrar: pid | nil,
           hands_off?: boolean,
-          status: :running | :stopping | :interrupted
+          facts: map
         }
 
   @typedoc """

@@ -12,8 +12,10 @@ defmodule Tiebeam.Placement.Manager.Groups do
   because the node has left.
   """
   @spec join(State.t()) :: boolean
-  def join(%{manager: manager, attributes: attributes}) do
+  def join(%{manager: manager, attributes: attributes} = state) do
     metadata = Map.merge(manager.metadata, Participant.metadata(attributes))
+    reason = Native.keeper_cordon_reason(state.reconciler.resource)
+    metadata = if reason, do: Map.put(metadata, :cordon_reason, reason), else: metadata
     group = Manager.group(manager.kind, manager.name)
 
     join = fn ->

@@ -1,0 +1,44 @@
+defmodule Tiebeam.DynamicSupervisor.Client do
+  @moduledoc false
+  # Sends a request to the partition of a child, and again to the successor of an owner that hangs.
+  #
+  # That owner must not carry out the request when it thaws. A start or termination therefore goes
+  # with a ticket from the owner, and expires by the owner's clock before it is sent elsewhere.
+
+  alias Tiebeam.{Native, Registry, Ring}
+  alias Tiebeam.Net.Forwarder
+
+  @spec call(Tiebeam.DynamicSupervisor.t(), Registry.name(), request :: tuple, non_neg_integer) ::
+          {:ok, {:answer, term}} | {:error, term}
+  def call(supervisor, id, request, timeout),
+    do: Ring.call(supervisor, id, request, timeout, &deliver/4)
+
+  # A local owner is never abandoned.
+  defp deliver(pid, {:ring_call, _, _, request} = call, timeout, replaced?)
+       when node(pid) == node() or elem(request, 0) == :locate,
+       do: Forwarder.call_one(pid, call, timeout, replaced?)
+
+  defp deliver(pid, {:ring_call, _, _, request} = call, timeout, replaced?) do
+    sent = now()
+    reply = Forwarder.call_one(pid, put_elem(call, 3, {:ticket, nil}), timeout, replaced?)
+    received = now()
+    remaining = max(sent + timeout - received, 0)
+
+    case with({:ok, {:answer, answer}} <- reply, do: answer) do
+      {:ticket, ticket} ->
+        validity = Native.ticket_validity(received - sent, remaining)
+        expiring = put_elem(call, 3, {:expiring, {ticket, validity, request}})
+        expired? = fn -> now() > received + validity and replaced?.() end
+        Forwarder.call_one(pid, expiring, remaining, expired?)
+
+      # The owner runs an earlier release.
+      {:error, {:bad_request, _request}} ->
+        Forwarder.call_one(pid, call, remaining, replaced?)
+
+      _not_sent ->
+        {:error, :noproc}
+    end
+  end
+
+  defp now, do: System.monotonic_time(:millisecond)
+end
