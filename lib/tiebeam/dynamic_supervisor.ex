@@ -57,8 +57,8 @@ defmodule Tiebeam.DynamicSupervisor do
   children. It ends, with a warning, when its node stops or is drained.
 
   `Tiebeam.Ring` and `Tiebeam.Placement` also work on a supervisor, as in
-  `Tiebeam.Placement.drain({MyApp.Cluster, {:ring, "games"}}, node)`. Supervisors and rings share
-  a namespace, so their names must differ.
+  `Tiebeam.Placement.drain({MyApp.Cluster, {:supervisor, "games"}}, node)`. Supervisors and rings
+  share a namespace, so their names must differ.
 
   When a node is killed, its children start on other nodes as soon as the Raft group ends its
   session. See the `:session_ttl` option of `Tiebeam.start_link/1`. [Without
@@ -103,11 +103,13 @@ defmodule Tiebeam.DynamicSupervisor do
   ## Pauses and fencing
 
   A node runs children under a lease, which the Raft group renews. If the lease runs out, because
-  the node was paused or has no quorum, its children and the processes that they spawned and are
-  linked to are suspended, and calls wait. They continue with their state if the lease is
-  confirmed within a minute and no other node has owned them. Otherwise they are killed. A child
-  that runs an OS process or listens on a socket cannot be suspended: it has 50 ms to hand off its
-  state and stop, and restarts later.
+  the node was paused or has no quorum, its children are
+  [suspended](distributing_work.md#guarantees) and calls wait. They continue with their state if
+  the lease is confirmed within a minute and no other node has owned them. Otherwise they are
+  killed. A child that stays busy, or owns a port or socket, is stopped instead and restarts later.
+
+  This covers every local process that a child has spawned, and its tasks under any supervisor. A
+  named process that is not linked to the child is left alone.
 
   `call/4` and `cast/4` are admitted and acknowledged only under a valid lease. **A direct message
   to the pid, including a call through `via/2`, has no such check.** Just after a paused node
@@ -159,6 +161,9 @@ defmodule Tiebeam.DynamicSupervisor do
   - A `:transient` child that exits with `:normal` is finished, even if it was asked to stop
     because its partition is moving. To continue elsewhere it must `exit(:shutdown)`, as a
     `GenServer` does automatically.
+  - A `:transient` child restarts if it exits because it is linked to a child that has moved.
+  - A start or termination that was sent to the successor of a frozen node is not carried out
+    again when that node thaws.
 
   The cluster requires the `:voters` or `:expect` option, and a quorum.
 
@@ -218,7 +223,9 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:settle` - how long the cluster must be stable before children move, in milliseconds.
     Default: 500.
   - `:release_timeout` - the time that a moving child has to reply to calls, hand off its
-    [state](#module-state) and exit, in milliseconds. After that it is killed. Default: 10,000.
+    [state](#module-state) and exit, in milliseconds. After that it is killed with a warning,
+    whatever its `:shutdown`. By default it has 10,000 for the calls and the state, and then its
+    whole `:shutdown`.
   - `:max_restarts`, `:max_seconds` - the [restart intensity](#module-failures) per child.
     Default: 3 in 5.
   - `:max_children` - the maximum number of children in the whole cluster, including restarting
@@ -236,6 +243,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   alias Tiebeam.DynamicSupervisor.{
     Child,
+    Client,
     Config,
     Failing,
     Locator,
@@ -290,8 +298,9 @@ defmodule Tiebeam.DynamicSupervisor do
   - `{:not_started, reason}` - the option `:start` failed, as `start_child/3` would have.
   - `{:bad_request, reason}` - a Rust child expects another type, or the child replied
     `{:error, {:bad_request, reason}}`.
-  - `:timeout`, `{:down, reason}` - the child did not reply, or exited. Only in these two cases
-    may it have handled the request.
+  - `:timeout`, `{:down, reason}` - the child did not reply, or exited. The reason is `:replaced`
+    if its node is unresponsive and another runs the child. Only in these cases may it have handled
+    the request.
   """
   @type call_error ::
           :not_found
@@ -347,7 +356,8 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
-    options = Arguments.options!(options, @defaults)
+    given = options
+    options = Arguments.options!(given, @defaults)
     Placement.check!(options, [:settle, :release_timeout], [])
     Arguments.check!(options, :promise, ":strong or :eventual", &(&1 in [:strong, :eventual]))
     Arguments.check!(options, :on_give_up, ":retry or :delete", &(&1 in [:retry, :delete]))
@@ -360,7 +370,7 @@ defmodule Tiebeam.DynamicSupervisor do
       &(&1 == :infinity or (is_integer(&1) and &1 >= 0))
     )
 
-    config = struct(Config, options)
+    config = %{struct(Config, options) | honour_shutdown?: given[:release_timeout] == nil}
 
     options
     |> Map.drop([:promise, :on_give_up, :max_restarts, :max_seconds])
@@ -398,7 +408,8 @@ defmodule Tiebeam.DynamicSupervisor do
 
   @doc """
   Returns the child specification. The supervisor shuts down gracefully: it hands off its
-  children, and gives up when that makes no progress for about `:release_timeout`.
+  children and waits for their `:shutdown`. It gives up when the handoff makes no progress for
+  about `:release_timeout`.
   """
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options), do: Manager.child_spec(__MODULE__, options)
@@ -467,8 +478,8 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec call(t, id, request :: term, keyword) :: {:ok, reply :: term} | {:error, call_error}
   def call(supervisor, id, request, options \\ []) do
-    {find, timeout} = locator(supervisor, id, options)
-    Gate.Caller.call(find, request, timeout)
+    {locator, timeout} = locator(supervisor, id, options)
+    Gate.Caller.call(locator, request, timeout)
   end
 
   @doc """
@@ -479,8 +490,8 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec cast(t, id, request :: term, keyword) :: :ok | {:error, call_error}
   def cast(supervisor, id, request, options \\ []) do
-    {find, timeout} = locator(supervisor, id, options)
-    Gate.Caller.cast(find, request, timeout)
+    {locator, timeout} = locator(supervisor, id, options)
+    Gate.Caller.cast(locator, request, timeout)
   end
 
   defp locator(supervisor, id, options) do
@@ -488,7 +499,8 @@ defmodule Tiebeam.DynamicSupervisor do
     check_id!(supervisor, id)
     child = start && start |> with_id(id) |> Child.new!()
     if child, do: Report.anonymous_functions(supervisor, child)
-    {&Locator.find(supervisor, id, child, &1), timeout}
+    find = &Locator.find(supervisor, id, child, &1)
+    {{elem(supervisor, 0), find, fn -> List.wrap(whereis(supervisor, id)) end}, timeout}
   end
 
   defp with_id(%{} = child, id), do: Map.put(child, :id, id)
@@ -519,7 +531,7 @@ defmodule Tiebeam.DynamicSupervisor do
     do: call_partition(supervisor, id, {:terminate_child, nil}, timeout)
 
   defp call_partition(supervisor, id, request, timeout) do
-    with {:ok, {:answer, reply}} <- Ring.call(supervisor, id, request, timeout, true) do
+    with {:ok, {:answer, reply}} <- Client.call(supervisor, id, request, timeout) do
       Failing.sync(supervisor, id)
       reply
     end
@@ -600,9 +612,9 @@ defmodule Tiebeam.DynamicSupervisor do
   """
   @spec token :: Leader.token() | nil
   def token do
-    case Runner.lease(self()) do
-      {:ok, lease} -> lease && Lease.token(lease)
-      :error -> raise ArgumentError, "token/0 must be called by a child of #{inspect(__MODULE__)}"
+    case Runner.find(self()) do
+      {_runner, lease} -> Lease.token(lease)
+      nil -> raise ArgumentError, "token/0 must be called by a child of #{inspect(__MODULE__)}"
     end
   end
 

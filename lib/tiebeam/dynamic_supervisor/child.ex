@@ -150,50 +150,12 @@ defmodule Tiebeam.DynamicSupervisor.Child do
   def prepend_arguments(%{start: {module, function, arguments}} = child, extra),
     do: %{child | start: {module, function, extra ++ arguments}}
 
-  @doc "Calls the start function, with handed-off arguments if there are any, like a supervisor."
-  @spec start(t, arguments :: [term] | nil) :: DynamicSupervisor.on_start_child()
+  @doc "Calls the start function, with handed-off arguments if there are any."
+  @spec start(t, arguments :: [term] | nil) :: term
   def start(%{start: {:factory, name, _argument}}, _handoff), do: {:error, {:no_factory, name}}
 
-  def start(%{start: {module, function, arguments}}, handoff) do
-    case apply(module, function, handoff || arguments) do
-      {:ok, pid} = started when is_pid(pid) -> started
-      {:ok, pid, _info} = started when is_pid(pid) -> started
-      :ignore -> :ignore
-      {:error, reason} -> {:error, reason}
-      other -> {:error, other}
-    end
-  catch
-    :exit, reason -> {:error, reason}
-    :error, reason -> {:error, {reason, __STACKTRACE__}}
-    :throw, value -> {:error, {{:nocatch, value}, __STACKTRACE__}}
-  end
-
-  @doc "Classifies the error of a start function."
-  @spec start_failure(t, reason :: term) :: {exit, reason :: term}
-  def start_failure(child, reason) do
-    cond do
-      name_taken?(reason) -> {:name_taken, reason}
-      code_available?(child) -> {:start_failed, reason}
-      true -> {:missing_code, reason}
-    end
-  end
-
-  defp name_taken?({:already_started, _pid}), do: true
-  defp name_taken?({:shutdown, {:failed_to_start_child, _id, reason}}), do: name_taken?(reason)
-  defp name_taken?(_reason), do: false
-
-  @doc "Classifies the exit reason of a child's process."
-  @spec classify(reason :: term) :: exit
-  def classify(:normal), do: :normal
-  def classify(:shutdown), do: :shutdown
-  def classify({:shutdown, :name_conflict}), do: :displaced
-  def classify({:shutdown, {:name_conflict, _name, _winner}}), do: :displaced
-
-  def classify({:shutdown, cause}) when cause in [:registry_stopped, :cluster_stopped],
-    do: :interrupted
-
-  def classify({:shutdown, _reason}), do: :shutdown
-  def classify(_reason), do: :crashed
+  def start(%{start: {module, function, arguments}}, handoff),
+    do: apply(module, function, handoff || arguments)
 
   @doc "Returns whether this node has the code to start the child."
   @spec code_available?(t) :: boolean

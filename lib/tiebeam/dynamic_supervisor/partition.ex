@@ -83,13 +83,26 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
        when is_map_key(runners, runner),
        do: exited(state, runner, {exit, reason})
 
+  defp handle({:facts, runner, facts}, %{runners: runners} = state)
+       when is_map_key(runners, runner),
+       do: put_in(state.processes[runners[runner]].facts, facts)
+
+  defp handle({:stopping, runner, shutdown}, %{runners: runners} = state)
+       when is_map_key(runners, runner) and state.config.honour_shutdown?,
+       do: step(state, {:stopping, runners[runner], shutdown})
+
   defp handle({:EXIT, runner, reason}, %{runners: runners} = state)
        when is_map_key(runners, runner),
        do: exited(state, runner, Processes.classify(state, runner, reason))
 
-  defp handle({:interrupt_timeout, runner}, %{runners: runners} = state)
-       when is_map_key(runners, runner),
-       do: Processes.kill(state, runners[runner])
+  defp handle({:slow_stop, runner}, %{runners: runners, shutting_down?: true} = state)
+       when is_map_key(runners, runner) do
+    Effects.report(state, runners[runner], :slow_stop, nil)
+    state
+  end
+
+  defp handle({:abort_starts, deadline}, %{suspended: deadline} = state),
+    do: Processes.abort_starts(state)
 
   # ---- the store
 
@@ -118,7 +131,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
   # ---- ownership
 
   defp handle({:release, :lost}, %{config: %{promise: :strong}} = state), do: step(state, :lost)
-  defp handle({:release, reason}, state), do: state |> put_peers() |> step(release(reason))
+
+  defp handle({:release, reason}, state) do
+    state = %{state | shutting_down?: state.shutting_down? or reason == :shutdown}
+    state |> put_peers() |> step(release(reason))
+  end
+
   defp handle({:tiebeam, _cluster, {:lost, :lock, _name, _token}}, state), do: step(state, :lost)
 
   defp handle({:resume, token}, state) do
@@ -126,7 +144,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     check_lease(state)
   end
 
-  defp handle(:suspend, state), do: check_lease(state)
+  defp handle({:suspend, _deadline}, state), do: check_lease(state)
 
   defp handle({:tiebeam, _cluster, {_status, :lock, _name, _token}}, state),
     do: check_lease(state)

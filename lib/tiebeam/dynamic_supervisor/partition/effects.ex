@@ -2,8 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   @moduledoc false
   # Performs the effects of a partition's core.
 
-  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Runner}
-  alias Tiebeam.DynamicSupervisor.Store
+  alias Tiebeam.DynamicSupervisor.{Capacity, Child, Failing, Names, Replica, Report, Store}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, Processes, Requests, State}
 
   # How often a suspended partition reads the lease, in milliseconds.
@@ -26,12 +25,12 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
   def perform(state, :exit, _cause), do: %{state | exited?: true}
 
   def perform(state, {:drain, id, timeout}, _cause) do
-    Runner.drain(state.processes[id].runner, timeout)
+    send(state.processes[id].runner, {:drain, timeout})
     state
   end
 
-  def perform(state, {:stop, id}, _cause) do
-    Runner.stop(state.processes[id].runner)
+  def perform(state, {command, id}, _cause) when command in [:warn_links, :stop] do
+    send(state.processes[id].runner, command)
     state
   end
 
@@ -66,7 +65,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
     state
   end
 
-  defp report(state, id, notice, cause),
+  @spec report(State.t(), Core.id(), Report.notice(), Report.cause()) :: term
+  def report(state, id, notice, cause),
     do: Report.notify(state.config, state.manager, Child.decode_id(id), notice, cause)
 
   @dialyzer {:no_return, start_task: 2}
