@@ -16,8 +16,7 @@ use crate::terms::node_name;
 use effect::{EffectTerm, encode_effect};
 use event::EventTerm;
 
-/// A partition, and whether its host handles link warnings and shutdowns that are cut short.
-pub(crate) struct PartitionResource(Mutex<Partition>, bool);
+pub(crate) struct PartitionResource(Mutex<Partition>);
 
 impl rustler::Resource for PartitionResource {}
 
@@ -37,16 +36,13 @@ type Stepped<'a> = (Vec<EffectTerm<'a>>, Option<u64>, usize);
 
 /// `partition_new(settings) :: partition`
 #[rustler::nif]
-fn partition_new(term: Term<'_>) -> NifResult<ResourceArc<PartitionResource>> {
-    let interface = rustler::Atom::from_str(term.get_env(), "interface")?;
-    let is_current = term.map_get(interface).is_ok();
-    let term: SettingsTerm<'_> = term.decode()?;
+fn partition_new(term: SettingsTerm<'_>) -> NifResult<ResourceArc<PartitionResource>> {
     let limits = Limits::new(term.max_restarts, Duration::from_secs(term.max_seconds));
     let timeout = Duration::from_millis(term.release_timeout);
     let mut settings = Settings::new(node_name(term.node)?, limits, timeout, term.seed);
     (settings.eventual, settings.delete_failing) = (term.eventual, term.delete_failing);
     let partition = Mutex::new(Partition::new(settings));
-    Ok(ResourceArc::new(PartitionResource(partition, is_current)))
+    Ok(ResourceArc::new(PartitionResource(partition)))
 }
 
 /// `partition_step(partition, now, event) :: stepped`
@@ -81,13 +77,6 @@ fn step<'a>(
     let mut partition = resource.0.lock().map_err(poisoned)?;
     let mut effects = Vec::new();
     partition.handle(Instant::from_micros(now), event.into(), &mut effects);
-    effects.retain(|effect| {
-        resource.1
-            || !matches!(
-                effect,
-                Effect::WarnLinks(_) | Effect::Notify(_, Notice::ShutdownCutShort)
-            )
-    });
     let effects = effects.into_iter().map(|effect| encode_effect(env, effect));
     let effects = effects.collect::<NifResult<_>>()?;
     let deadline = partition.deadline().map(Instant::as_micros);

@@ -65,7 +65,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   @spec new(Config.t()) :: t
   def new(config) do
     settings = %{
-      interface: 2,
       node: node(),
       max_restarts: min(config.max_restarts, 0xFFFFFFFF),
       max_seconds: config.max_seconds,
