@@ -301,6 +301,21 @@ defmodule Tiebeam.Native do
   @spec close(cluster) :: :ok
   def close(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 
+  @doc """
+  Gives up the claims of a crashed server's core: all, or those that `inherit/3` cannot continue.
+  Returns a `:lost` report for each.
+  """
+  @spec forfeit_claims(cluster, all? :: boolean) :: ready
+  def forfeit_claims(_cluster, _all?), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc """
+  Continues the Raft session of a core that was created `elapsed` microseconds earlier. Returns
+  the holder and token of each claim that continues.
+  """
+  @spec inherit(cluster, previous :: cluster, elapsed :: non_neg_integer) ::
+          [{pid :: encoded, token :: pos_integer}]
+  def inherit(_cluster, _previous, _elapsed), do: :erlang.nif_error(:nif_not_loaded)
+
   @spec view(cluster) :: [Tiebeam.Member.t()]
   def view(_cluster), do: :erlang.nif_error(:nif_not_loaded)
 

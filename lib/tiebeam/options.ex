@@ -154,6 +154,7 @@ defmodule Tiebeam.Options do
   @session_ttl 500..86_400_000
 
   @type t :: %{
+          optional(:max_voters) => pos_integer,
           name: atom,
           cluster: String.t(),
           join: [node],
@@ -168,7 +169,6 @@ defmodule Tiebeam.Options do
           evict: boolean,
           voters: [node],
           expect: non_neg_integer,
-          max_voters: pos_integer | nil,
           zone: String.t() | nil,
           voter: boolean,
           bootstrap_timeout: pos_integer | nil,
@@ -245,7 +245,7 @@ defmodule Tiebeam.Options do
     if leadership?(options) do
       %{
         voters: if(options.expect > 0, do: options.expect, else: options.voters),
-        max_voters: options.max_voters,
+        max_voters: options[:max_voters],
         zone: if(options.zone != "", do: options.zone),
         voter: options.voter,
         bootstrap_timeout: options.bootstrap_timeout,
@@ -308,7 +308,7 @@ defmodule Tiebeam.Options do
   defp split_range(%{expect: %Range{first: first, last: last}} = options),
     do: Map.merge(options, %{expect: first, max_voters: last})
 
-  defp split_range(options), do: Map.put(options, :max_voters, nil)
+  defp split_range(options), do: options
 
   defp rename_keys(map, names),
     do: Map.new(map, fn {key, value} -> {names[key] || key, value} end)

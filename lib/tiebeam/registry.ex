@@ -109,10 +109,7 @@ defmodule Tiebeam.Registry do
   systems can use it to reject a holder that has not yet noticed the loss. Errors include
   `t:Tiebeam.Leader.error/0`. This scope does not support groups.
 
-  If a node's cluster server crashes, its names remain unavailable until the session expires, even
-  to their former holders. `register/5` waits up to five seconds for that, and then returns
-  `{:error, {:taken, pid}}`. To wait longer, call `register_with_retry/5` with a `:timeout`
-  greater than `:session_ttl`.
+  Strong names outlive a crash of the node's cluster server.
 
   ## Your own registry
 

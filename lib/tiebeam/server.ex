@@ -175,7 +175,7 @@ defmodule Tiebeam.Server do
         {:noreply,
          update_in(state.membership.connections, &Connections.handle_result(&1, task, result))}
 
-  # Helpers restart alone, because a new server would lose this node's Raft session.
+  # Helpers restart alone, because a new server would lose this node's locks.
   def handle_info({:EXIT, pid, _reason}, state) when pid == state.names.holders.watcher,
     do: {:noreply, update_in(state.names.holders, &Holders.start_watcher/1)}
 
@@ -222,11 +222,23 @@ defmodule Tiebeam.Server do
 
   @impl true
   def terminate(reason, state) do
-    # No graceful leave after a crash, because a new core is about to take over.
-    state = if graceful?(reason), do: leave(state), else: state
+    cond do
+      graceful?(reason) and not Leadership.Driver.store_exited?(state.group) ->
+        close(leave(state))
+
+      # The supervisor was killed.
+      reason == :killed ->
+        close(state)
+
+      # The next server inherits the Raft session.
+      true ->
+        :ok
+    end
+  end
+
+  defp close(state) do
     Leadership.Driver.abandon_claims(state.group)
     Core.stop(state.core)
-    :ok
   end
 
   # Waits until the Raft group has transferred this node's leadership and claims.
@@ -272,21 +284,11 @@ defmodule Tiebeam.Server do
     settings =
       Options.settings(%{state.options | metadata: Table.Config.metadata(state.options.name)})
 
-    origin = Native.now()
-    {settings, group} = Leadership.Driver.restart(state.group, settings, origin)
-    core = Core.new(settings, origin)
-    if state.core, do: Core.stop(state.core)
+    {core, state} = replace_core(state, settings)
     {registrations, names} = Driver.restart(state.names)
     {pending, calls} = Calls.take(state.calls)
 
-    state = %{
-      state
-      | core: core,
-        membership: membership,
-        names: names,
-        group: group,
-        calls: calls
-    }
+    state = %{state | core: core, membership: membership, names: names, calls: calls}
 
     {registered, state} =
       Enum.flat_map_reduce(registrations, state, fn {call, command}, state ->
@@ -296,13 +298,42 @@ defmodule Tiebeam.Server do
     # The Raft group keeps the later of these times, from which its tokens may start. The older
     # registration wins a name conflict, so the previous core's names are re-registered with the
     # start time of the first server.
-    Native.set_wall_clock(core.cluster, Native.now() - origin, wall_clock())
+    Native.set_wall_clock(core.cluster, Native.now() - core.origin, wall_clock())
     Native.set_wall_clock(core.cluster, 0, started_at(state))
     Contacts.start(core, state.options)
     state = turn(state, Membership.connected(membership) ++ [:woke | registered])
     state = update_in(state.names, &Driver.replayed/1)
     {replayed, state} = Enum.flat_map_reduce(pending, state, &replay/2)
     state |> step(replayed) |> refresh()
+  end
+
+  # A crashed server's core passes its Raft session on. Claims that do not continue are revoked
+  # early enough: the session outlasts the revocation.
+  defp replace_core(%{options: %{name: name}} = state, settings) do
+    previous = state.core || Core.latest(name)
+    inherits? = state.core == nil and previous != nil and current?(previous)
+
+    state =
+      if inherits?,
+        do: previous.cluster |> Native.forfeit_claims(false) |> Enum.reduce(state, &perform/2),
+        else: %{state | group: Leadership.Driver.abandon_claims(state.group)}
+
+    claims = Leadership.Driver.local_claims(state.group)
+    origin = Native.now()
+    {settings, group} = Leadership.Driver.restart(state.group, settings, origin)
+    core = Core.new(name, settings, origin)
+
+    inherited =
+      if inherits?,
+        do: Native.inherit(core.cluster, previous.cluster, origin - previous.origin),
+        else: []
+
+    if previous, do: Core.stop(previous)
+    tokens = MapSet.new(inherited, &elem(&1, 1))
+    group = Leadership.Driver.abandon_claims(group, Enum.reject(claims, &(elem(&1, 1) in tokens)))
+    pids = for {pid, _token} <- inherited, {:ok, pid} <- [Codec.decode(pid)], uniq: true, do: pid
+    state = update_in(state.names.holders, &Holders.add_local(&1, pids))
+    {core, %{state | group: group}}
   end
 
   # The outcome of a pending Raft request is unknown.

@@ -43,7 +43,6 @@ defmodule Tiebeam.Standalone do
           discovery: [],
           voters: [],
           expect: expect,
-          max_voters: nil,
           voter: true,
           data_dir: :memory,
           process: process

@@ -657,41 +657,6 @@ defmodule Tiebeam.LeadershipTest do
       refute_received {:tiebeam, @cluster, {:updated, :strong, "shard", ^pid, 1}}
     end
 
-    @tag group: false
-    test "a holder can re-register after a server crash" do
-      start(data_dir: Support.Scratch.dir(), session_ttl: 1_000)
-      pid = idle()
-      options = [scope: :strong, timeout: 60_000]
-      register = fn -> Registry.register_with_retry(@cluster, "ledger", pid, :same, options) end
-      assert register.() == :ok
-      token = Registry.token(@cluster, "ledger")
-      before = server()
-      crash(before)
-      await_restart(before)
-      # The previous server's claim expires soon, so it must not count as a success.
-      assert register.() == :ok
-      assert Registry.token(@cluster, "ledger") > token
-      assert Registry.whereis(@cluster, "ledger", scope: :strong) == pid
-    end
-
-    @tag group: false
-    @tag :full
-    test "waiting for an orphaned name honours the timeout" do
-      start(data_dir: Support.Scratch.dir(), session_ttl: 15_000)
-      pid = idle()
-
-      retry =
-        &Registry.register_with_retry(@cluster, "ledger", pid, nil, scope: :strong, timeout: &1)
-
-      assert retry.(30_000) == :ok
-      before = server()
-      crash(before)
-      await_restart(before)
-      # The session has not expired yet.
-      assert retry.(1_000) == {:error, {:taken, pid}}
-      assert retry.(60_000) == :ok
-    end
-
     test "a dead holder's name is available immediately" do
       for _ <- 1..200 do
         {worker, {:ok, _token}} = Holder.start(Lock, :try_acquire, [@cluster, "job"])

@@ -58,15 +58,14 @@ defmodule Tiebeam.Leadership.Driver do
   end
 
   @doc """
-  Prepares for a new core, created at the time `origin` (`Tiebeam.Native.now/0`). First revokes
-  everything that the previous core granted. This is early enough: its sessions are no longer
-  renewed, but outlast the revocation.
+  Prepares for a new core, created at the time `origin` (`Tiebeam.Native.now/0`). The caller
+  must revoke what the previous core granted, unless the new one inherits it.
 
   Raises `Tiebeam.Error` if the store cannot be read.
   """
   def restart(state, settings, origin) do
     state = %{
-      abandon_claims(state)
+      revoke_lease(state)
       | origin: origin,
         instance_id: nil,
         issued: 0,
@@ -97,6 +96,9 @@ defmodule Tiebeam.Leadership.Driver do
     end
   end
 
+  @doc "Returns whether the store process has exited, which stops the server too."
+  def store_exited?(state), do: state.store != nil and Process.whereis(state.store) == nil
+
   @doc "Returns whether Raft is unconfigured or stopped on this node."
   def stopped?(state), do: not state.enabled? or state.stopped?
 
@@ -106,8 +108,11 @@ defmodule Tiebeam.Leadership.Driver do
   """
   def abandon_claims(state) do
     :ets.delete(state.cluster, :session_lease)
-    claims = local_claims(state)
+    abandon_claims(state, local_claims(state))
+  end
 
+  @doc "Revokes these `local_claims/1`."
+  def abandon_claims(state, claims) do
     for {{kind, name}, token, pid, _meta} <- claims,
         do: notify_lost(state, pid, kind, name, token)
 
@@ -120,7 +125,8 @@ defmodule Tiebeam.Leadership.Driver do
     revoke_lease(%{state | abandoned: tokens})
   end
 
-  defp local_claims(state) do
+  @doc "Returns the claims of local processes, as `{{kind, name}, token, pid, metadata}`."
+  def local_claims(state) do
     for kind <- [:lock, :singleton, :name],
         {{_kind, key}, token, pid, meta} <-
           :ets.select(state.raft_table, [{{{kind, :_}, :_, :_, :_}, [], [:"$_"]}]),

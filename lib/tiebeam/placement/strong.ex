@@ -107,7 +107,15 @@ defmodule Tiebeam.Placement.Strong do
   defp retryable?({reason, _detail}), do: reason in [:busy, :full, :not_founded]
   defp retryable?(_reply), do: false
 
-  @doc "Returns the reconciler events for a cluster server that exited with `requests` pending."
+  @doc """
+  Returns the reconciler events for a cluster server that exited with `requests` pending. The next
+  server inherits retained claims, or else they are reported as lost.
+  """
   @spec handle_server_down(Manager.t(), [Reconciler.request()]) :: [Native.reconciler_event()]
+  def handle_server_down(%{retain: true} = manager, requests) do
+    unanswered = for request <- requests, do: to_event(request, :unknown)
+    if Manager.listed?(manager), do: [{:published, false} | unanswered], else: unanswered
+  end
+
   def handle_server_down(_manager, _requests), do: [:server_gone]
 end

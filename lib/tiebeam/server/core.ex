@@ -7,6 +7,7 @@ defmodule Tiebeam.Server.Core do
   # late timer, and can measure how late the timer is.
 
   alias Tiebeam.Native
+  alias Tiebeam.Server.Heir
 
   # Minimum interval between registry messages, in microseconds. The first registration is sent
   # immediately and later ones are batched, because a message costs this node and its peers as
@@ -23,52 +24,31 @@ defmodule Tiebeam.Server.Core do
 
   # `cluster` is the NIF resource, and `node` the node name that it was created for. Its time is
   # in microseconds since `origin`. `flushed_at` is when registrations were last sent. `timer` is
-  # `{deadline, timer}`. `heir` is the process that frees the core if the server is killed.
+  # `{deadline, timer}`. `heir` takes care of the core if the server crashes.
   @enforce_keys [:cluster, :node, :origin, :heir]
   defstruct @enforce_keys ++ [:timer, flushed_at: -@batch_interval]
 
-  @spec new(Native.settings(), origin :: non_neg_integer) :: struct
-  def new(settings, origin) do
+  @doc "Creates the core of the cluster `name`, where the next server can find it."
+  @spec new(Tiebeam.name(), Native.settings(), origin :: non_neg_integer) :: struct
+  def new(name, settings, origin) do
     {:ok, cluster} = Native.new(settings)
-
-    %__MODULE__{
-      cluster: cluster,
-      node: settings.node,
-      origin: origin,
-      heir: start_heir(cluster, self())
-    }
+    heir = Heir.start(name, cluster)
+    core = %__MODULE__{cluster: cluster, node: settings.node, origin: origin, heir: heir}
+    :ets.insert(name, {:core, core})
+    core
   end
 
-  # Without an heir the VM would free the core of a killed server on a normal scheduler. The heir
-  # hibernates, so it runs no code that a reload could purge.
-  defp start_heir(cluster, server) do
-    spawn(fn ->
-      Process.monitor(server)
-      Process.hibernate(__MODULE__, :inherit, [cluster])
-    end)
-  end
-
-  @doc "Runs in the heir when it wakes."
-  @spec inherit(Native.cluster()) :: :ok | nil
-  def inherit(cluster) do
-    receive do
-      {:DOWN, _monitor, :process, _server, _reason} -> close(cluster)
-      :closed -> :ok
-    end
-  end
-
-  defp close(cluster), do: if(Native.current?(cluster), do: Native.close(cluster))
+  @doc "Returns the latest core of the cluster `name`, or `nil`."
+  @spec latest(Tiebeam.name()) :: struct | nil
+  def latest(name),
+    do: with([{:core, core}] <- :ets.lookup(name, :core), do: core, else: ([] -> nil))
 
   @doc "Records that the timer has fired."
   def clear_timer(core), do: %{core | timer: nil}
 
-  @doc """
-  Cancels the timer of a retired core and frees its memory. A core created by a previous NIF is
-  left to that NIF.
-  """
+  @doc "Cancels the timer of a retired core and frees its memory."
   def stop(core) do
-    close(core.cluster)
-    send(core.heir, :closed)
+    Heir.stop(core.heir, core.cluster)
     cancel_timer(core)
   end
 

@@ -30,6 +30,15 @@ defmodule Tiebeam.Table.Raft do
     ArgumentError -> false
   end
 
+  @doc "Returns how long the session lease still lasts, in milliseconds."
+  @spec session_remaining(atom) :: non_neg_integer
+  def session_remaining(cluster) do
+    case :ets.lookup(cluster, :session_lease) do
+      [{_key, _session, until, _name, _server}] -> max(div(until - Tiebeam.Native.now(), 1000), 0)
+      [] -> 0
+    end
+  end
+
   @doc "Returns whether this node's disk has stalled while the Raft group commits without it."
   @spec disk_stalled?(atom) :: boolean
   def disk_stalled?(cluster),

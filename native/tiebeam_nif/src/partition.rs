@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 use rustler::{Env, Error, NifMap, NifResult, ResourceArc, Term};
 use tiebeam_core::placement::supervision::Limits;
-use tiebeam_core::placement::supervision::partition::{Effect, Notice, Partition, Settings};
+use tiebeam_core::placement::supervision::partition::{Partition, Settings};
 use tiebeam_core::{Duration, Instant};
 
 use crate::terms::node_name;

@@ -1,0 +1,71 @@
+# A crash of the cluster's server or store costs no placed work and no strong name.
+defmodule Tiebeam.Server.HeirTest do
+  use Support.NodeCase
+
+  alias Support.{Game, Holder, Scratch}
+  alias Tiebeam.{DynamicSupervisor, Leader, Lock, Registry, Singleton}
+
+  @cluster Heir.Cluster
+  @games {@cluster, "games"}
+
+  setup do
+    start_supervised!({Tiebeam, name: @cluster, expect: 1, data_dir: Scratch.dir()})
+    eventually(fn -> Leader.leader?(@cluster) end)
+    :ok = Registry.register(@cluster, "name", self(), nil, scope: :strong)
+    %{token: Registry.token(@cluster, "name")}
+  end
+
+  # The holder may miss what the server's last step reports, so that step must be a later one.
+  defp kill(name) do
+    {:ok, _revision} = Tiebeam.KV.put(@cluster, "key", 1)
+    server = Process.whereis(:tiebeam)
+    Process.exit(Process.whereis(name), :kill)
+    eventually(fn -> Process.whereis(:tiebeam) != server end)
+  end
+
+  defp game(id), do: %{id: id, start: {Game, :start_link, [{id, self()}]}}
+
+  for process <- [:tiebeam, Heir.Cluster.Store] do
+    test "work continues after a crash of #{inspect(process)}", %{token: token} do
+      start_supervised!({DynamicSupervisor, cluster: @cluster, name: "games"})
+      start_supervised!({Singleton, cluster: @cluster, name: "one", child: game(0)})
+      for id <- 1..20, do: {:ok, _pid} = DynamicSupervisor.start_child(@games, game(id), 30_000)
+
+      add = fn points ->
+        games = for id <- 1..20, do: DynamicSupervisor.call(@games, id, {:add, points})
+        Enum.uniq([Singleton.call({@cluster, "one"}, {:add, points}) | games])
+      end
+
+      assert add.(7) == [ok: 7]
+      {holder, {:ok, lock}} = Holder.start(Lock, :acquire, [@cluster, "lock"])
+      kill(unquote(process))
+
+      eventually(fn -> Holder.events(holder) == [{:lost, :lock, "lock", lock}] end)
+      eventually(fn -> match?({:ok, _token}, Lock.try_acquire(@cluster, "lock")) end)
+      assert add.(0) == [ok: 7]
+      assert {:ok, _pid} = DynamicSupervisor.start_child(@games, game(21), 30_000)
+      assert Registry.whereis(@cluster, "name", scope: :strong) == self()
+      assert Registry.token(@cluster, "name") == token
+      refute_received {:tiebeam, @cluster, {:lost, _kind, _name, _token}}
+    end
+  end
+
+  test "an inherited name is released when its holder exits" do
+    holder = spawn(Process, :sleep, [:infinity])
+    :ok = Registry.register(@cluster, "other", holder, nil, scope: :strong)
+    kill(:tiebeam)
+    eventually(fn -> Registry.whereis(@cluster, "other", scope: :strong) == holder end)
+    Process.exit(holder, :kill)
+    eventually(fn -> Registry.register(@cluster, "other", self(), nil, scope: :strong) == :ok end)
+  end
+
+  test "holders are notified if no server follows", %{token: token} do
+    {_id, supervisor, _, _} =
+      @cluster |> Supervisor.which_children() |> List.keyfind(Tiebeam.Leadership.Store, 0)
+
+    :sys.suspend(supervisor)
+    kill(:tiebeam)
+    assert_receive {:tiebeam, @cluster, {:lost, :name, "name", ^token}}
+    :sys.resume(supervisor)
+  end
+end
