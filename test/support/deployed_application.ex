@@ -11,7 +11,8 @@ defmodule Support.DeployedApplication do
   appends to the file in `probe` if it runs twice.
   """
   def start(files, {port, file} = _probe) do
-    {:ok, _started} = Application.ensure_all_started(:elixir)
+    {:ok, _started} = Application.ensure_all_started(:logger)
+    Logger.configure(level: :none)
     config = Config.Reader.eval!("runtime.exs", files["config/runtime.exs"], env: :prod)
     [{module, _binary}] = Code.compile_string(files["lib/my_app/application.ex"])
     :ok = :application.load({:application, :my_app, mod: {module, []}, applications: [:tiebeam]})

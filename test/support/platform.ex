@@ -47,7 +47,8 @@ defmodule Support.Platform do
 
     kernel = [inet_dist_use_interface: ip, inet_dist_listen_min: port, inet_dist_listen_max: port]
     args = for {key, value} <- kernel, arg <- ["-kernel", "#{key}", inspect(value)], do: arg
-    peer = Beam.start_peer(String.to_atom(node), env: env, args: ["-start_epmd", "false" | args])
+    args = ["-start_epmd", "false", "-pa", Application.app_dir(:logger, "ebin") | args]
+    peer = Beam.start_peer(String.to_atom(node), env: env, args: args)
 
     epmd = {HostEpmd, {ip, platform.epmd_port, %{Net.alive(peer.node) => port}}}
     start_supervised!(epmd, id: ip)
