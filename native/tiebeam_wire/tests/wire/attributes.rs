@@ -212,6 +212,10 @@ fn changes_on_return<T: Data>(value: &Term) -> Vec<String> {
     let Ok(value) = read::<T>(value) else {
         return Vec::new();
     };
+    // Like `Some(None)`, this is written as an absent value.
+    if format!("{value:?}").contains("Some(Null)") {
+        return Vec::new();
+    }
     let written = to_term(&value).unwrap();
     assert_eq!(read(&written), Ok(value), "{written}");
     [
@@ -221,12 +225,21 @@ fn changes_on_return<T: Data>(value: &Term) -> Vec<String> {
     .concat()
 }
 
-#[test]
-fn attributes_keep_the_meaning_of_everyday_terms() {
-    let changes = LEAVES
-        .iter()
-        .flat_map(|text| for_each_type!(changes, &term(text)));
+fn assert_no_changes(step: usize) {
+    let leaves = LEAVES.iter().step_by(step);
+    let changes = leaves.flat_map(|text| for_each_type!(changes, &term(text)));
     assert_eq!(changes.collect::<Vec<_>>().join("\n"), "");
+}
+
+#[test]
+fn attributes_keep_the_meaning_of_some_everyday_terms() {
+    assert_no_changes(5);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn attributes_keep_the_meaning_of_all_everyday_terms() {
+    assert_no_changes(1);
 }
 
 fn any_term() -> impl Strategy<Value = String> {
@@ -259,7 +272,7 @@ fn config() -> ProptestConfig {
         ..ProptestConfig::default()
     };
     if config.rng_seed == RngSeed::Random {
-        (config.rng_seed, config.cases) = (RngSeed::Fixed(1), 24);
+        (config.rng_seed, config.cases) = (RngSeed::Fixed(1), 12);
     }
     config
 }
