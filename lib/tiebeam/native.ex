@@ -612,7 +612,10 @@ defmodule Tiebeam.Native do
           link_warned: boolean
         }) ::
           (:normal | :shutdown | :crashed | :displaced | :interrupted)
-          | (:name_taken | :ignored | :start_failed | :missing_code)
+          | :name_taken
+          | :ignored
+          | :start_failed
+          | :missing_code
   def classify_exit(_reason, _facts), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Returns how long a partition's ticket is valid. All times are in milliseconds."

@@ -1,7 +1,8 @@
 defmodule Tiebeam.DynamicSupervisor.Failing do
   @moduledoc false
   # Publishes failing children as names of their partition's process: `{supervisor name, id}` with
-  # the metadata `%{reason: text}`. Every node can read them, even without a quorum.
+  # the metadata `%{reason: text, since: unix_milliseconds, failures: count}`. Every node can read
+  # them, even without a quorum.
   #
   # A partition must not block, so changes are asynchronous. It ignores their replies.
 
@@ -16,10 +17,16 @@ defmodule Tiebeam.DynamicSupervisor.Failing do
   @doc "Lists a child as failing."
   @spec put(Config.t(), Registry.name(), reason :: term) :: term
   def put(%{cluster: cluster, name: name}, id, reason) do
-    metadata = %{reason: reason |> Exception.format_exit() |> truncate()}
+    text = reason |> Exception.format_exit() |> truncate()
     options = [scope: @scope, on_conflict: :notify, resolve: nil]
 
     Table.if_running(:ok, fn ->
+      metadata =
+        case Registry.lookup(cluster, {name, id}, scope: @scope) do
+          {_pid, %{failures: count} = last} -> %{last | reason: text, failures: count + 1}
+          _first -> %{reason: text, since: System.os_time(:millisecond), failures: 1}
+        end
+
       Registry.register_async(cluster, {name, id}, self(), metadata, options)
     end)
   end

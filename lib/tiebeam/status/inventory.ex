@@ -2,7 +2,6 @@ defmodule Tiebeam.Status.Inventory do
   @moduledoc false
   # Inventory of singletons, supervisors, rings, pools, locks and failing children, by node.
 
-  alias Tiebeam.Placement.Participant
   alias Tiebeam.Status.{JSON, Names, Scan}
 
   # Maximum number of rows per list. The rest are only counted.
@@ -11,7 +10,7 @@ defmodule Tiebeam.Status.Inventory do
   @placement_kinds [:ring, :pool]
 
   # A node is absent until it is found among the participants.
-  @share %{state: :absent, slots: 0, processes: 0}
+  @share %{state: :absent, reason: nil, supervisor?: false, slots: 0, processes: 0}
 
   @doc "Reads the local tables, in time linear in their size."
   @spec read(Tiebeam.name()) :: %{atom => JSON.t()}
@@ -35,9 +34,13 @@ defmodule Tiebeam.Status.Inventory do
 
   defp failing(cluster) do
     children =
-      for {name, id, node, reason} <- Scan.failing(cluster),
-          String.valid?(reason),
-          do: %{supervisor: Names.text(name), id: Names.text(id), node: node, reason: reason}
+      for {name, id, node, metadata} <- Scan.failing(cluster), String.valid?(metadata.reason) do
+        row = %{supervisor: Names.text(name), id: Names.text(id), node: node}
+
+        for key <- [:since, :failures],
+            into: Map.put(row, :reason, metadata.reason),
+            do: {key, if(is_integer(metadata[key]), do: metadata[key])}
+      end
 
     children |> Enum.sort_by(&{&1.supervisor, &1.id}) |> rows()
   end
@@ -67,13 +70,7 @@ defmodule Tiebeam.Status.Inventory do
 
   defp member({:default, {:tiebeam, kind, name}, node, metadata}, inventory)
        when kind in @placement_kinds,
-       do:
-         update(
-           inventory,
-           {kind, name},
-           node,
-           &%{&1 | state: state(Participant.from_metadata(metadata))}
-         )
+       do: update(inventory, {kind, name}, node, &describe(&1, metadata))
 
   defp member(_other, inventory), do: inventory
 
@@ -91,6 +88,12 @@ defmodule Tiebeam.Status.Inventory do
 
   defp update(inventory, task, node, fun),
     do: update_in(inventory, [:shares, Access.key(task, %{}), Access.key(node, @share)], fun)
+
+  defp describe(share, metadata) do
+    has? = fn key, value -> match?(%{^key => ^value}, metadata) end
+    reason = Enum.find([:operator, :unable, :failing], &has?.(:cordon_reason, &1))
+    %{share | state: state(metadata), reason: reason, supervisor?: has?.(:reservations, true)}
+  end
 
   defp state(%{draining: true}), do: :draining
   defp state(%{cordoned: true}), do: :cordoned
@@ -112,9 +115,14 @@ defmodule Tiebeam.Status.Inventory do
   end
 
   defp placement_row({kind, name, shares}) do
-    nodes = for {node, share} <- Enum.sort(shares), do: Map.put(share, :node, node)
-    # Only its children distinguish a supervisor from the ring that it is built on.
-    supervisor? = kind == :ring and Enum.any?(nodes, &(&1.processes > 0))
+    # On earlier releases, only its children distinguish a supervisor from a ring.
+    supervisor? =
+      kind == :ring and Enum.any?(Map.values(shares), &(&1.supervisor? or &1.processes > 0))
+
+    nodes =
+      for {node, share} <- Enum.sort(shares),
+          do: share |> Map.delete(:supervisor?) |> Map.put(:node, node)
+
     %{kind: if(supervisor?, do: :supervisor, else: kind), name: name, nodes: nodes}
   end
 

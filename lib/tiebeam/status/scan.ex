@@ -26,11 +26,12 @@ defmodule Tiebeam.Status.Scan do
     Stream.flat_map(Scopes.tables(cluster), &stream(&1, @name, owner, result))
   end
 
-  @doc "Streams `{supervisor name, id, node, reason}` of the failing children."
+  @doc "Streams `{supervisor name, id, node, metadata}` of the failing children."
   @spec failing(Tiebeam.name()) :: Enumerable.t()
   def failing(cluster) do
-    pattern = {{:tiebeam_failing, {:"$1", :"$2"}}, :"$3", %{reason: :"$4"}, :_}
-    spec = [{pattern, [{:is_binary, :"$4"}], [{{:"$1", :"$2", {:node, :"$3"}, :"$4"}}]}]
+    pattern = {{:tiebeam_failing, {:"$1", :"$2"}}, :"$3", :"$4", :_}
+    guard = {:is_binary, {:map_get, :reason, :"$4"}}
+    spec = [{pattern, [guard], [{{:"$1", :"$2", {:node, :"$3"}, :"$4"}}]}]
     if table = Scopes.table(cluster, :tiebeam_failing), do: select(table, spec), else: []
   end
 

@@ -48,7 +48,8 @@ if :rust in Support.Target.kinds() do
             {Singleton, [name: "mailer"] ++ worker},
             {Singleton, [name: :cron, promise: :eventual] ++ worker},
             {Pool, cluster: @cluster, name: "api", child: {PoolWorker, nil}},
-            {DynamicSupervisor, cluster: @cluster, name: "games", promise: :eventual, settle: 0}
+            {DynamicSupervisor, cluster: @cluster, name: "games", promise: :eventual, settle: 0},
+            {DynamicSupervisor, cluster: @cluster, name: "idle", promise: :eventual, settle: 0}
           ],
           do: {:ok, _} = Beam.start_child(beam, child)
 
@@ -63,8 +64,8 @@ if :rust in Support.Target.kinds() do
 
       reservation = {:tiebeam, :reservation, "games", 0}
       {_pid, {:ok, _}} = Beam.on(beam, Holder, :start, [Lock, :acquire, [@cluster, reservation]])
-      failing = [{"games", 2}, pid, %{reason: @markup}, [scope: :tiebeam_failing]]
-      :ok = on.(Registry, :register, failing)
+      failing = %{reason: @markup, since: 1_000, failures: 7}
+      :ok = on.(Registry, :register, [{"games", 2}, pid, failing, [scope: :tiebeam_failing]])
       :ok = on.(Registry, :register, [@markup, pid])
       :ok = on.(Registry, :register, ["primary", pid, "secret", [scope: :strong]])
       :ok = on.(Group, :join, ["lobby", pid, "secret", [scope: :rooms]])
@@ -91,11 +92,13 @@ if :rust in Support.Target.kinds() do
 
     test "the plug and the CLI serve identical pages", %{beam: beam, rust: rust, pages: pages} do
       node = to_string(beam.node)
-      share = &[%{"node" => node, "state" => "open", "slots" => &1, "processes" => "1"}]
+      open = %{"node" => node, "state" => "open", "reason" => nil}
+      share = &[Map.merge(open, %{"slots" => &1, "processes" => &2})]
 
       placement = [
-        %{"kind" => "pool", "name" => ~s("api"), "nodes" => share.("0")},
-        %{"kind" => "supervisor", "name" => ~s("games"), "nodes" => share.("256")}
+        %{"kind" => "pool", "name" => ~s("api"), "nodes" => share.("0", "1")},
+        %{"kind" => "supervisor", "name" => ~s("games"), "nodes" => share.("256", "1")},
+        %{"kind" => "supervisor", "name" => ~s("idle"), "nodes" => share.("256", "0")}
       ]
 
       [from_plug, from_cli] =
@@ -122,7 +125,14 @@ if :rust in Support.Target.kinds() do
       assert name == inspect({:lock, @markup})
 
       assert cluster["failing"]["list"] == [
-               %{"supervisor" => ~s("games"), "id" => "2", "node" => node, "reason" => @markup}
+               %{
+                 "supervisor" => ~s("games"),
+                 "id" => "2",
+                 "node" => node,
+                 "reason" => @markup,
+                 "since" => "1000",
+                 "failures" => "7"
+               }
              ]
 
       for page <- pages, do: assert(get(page <> "metrics") =~ "\ntiebeam_failing_children 1")
@@ -164,7 +174,7 @@ if :rust in Support.Target.kinds() do
         # Without its trailing slash, the plug's URL redirects.
         dom =
           render(String.trim_trailing(page, "/"), [
-            ">Healthy<",
+            ">1 child failing<",
             ">3 of 3<",
             "32 found, page 1 of 2"
           ])
@@ -176,6 +186,9 @@ if :rust in Support.Target.kinds() do
         refute render(page <> "#search=cart%2C+17", ["1 found", "{:cart, 17}"]) =~ "{:cart, 10}"
       end
 
+      recovered = [@cluster, {"games", 2}, [scope: :tiebeam_failing]]
+      :ok = Beam.on(beam, Registry, :unregister, recovered)
+      for page <- pages, do: render(page, [">Healthy<"])
       OsProcess.kill(spare.process)
       for page <- pages, do: render(page, ["Degraded: 1 voter down", ">2 of 3<", "status dead"])
       refute spare.node in Beam.on(beam, Tiebeam, :nodes, [@cluster])

@@ -29,7 +29,8 @@ const MAX_TEXT: usize = 256;
 /// Scope of dynamic supervisor children, which are named `{Supervisor, Id}`.
 const CHILDREN_SCOPE: &str = "tiebeam_children";
 
-/// Scope of failing children, which have the same names, and the metadata `#{reason => Text}`.
+/// Scope of failing children, which have the same names, and the metadata
+/// `#{reason => Text, since => UnixMilliseconds, failures => Count}`.
 pub(crate) const FAILING_SCOPE: &str = "tiebeam_failing";
 
 /// Scopes used internally by Tiebeam.

@@ -46,6 +46,9 @@ struct Failing {
     id: String,
     node: String,
     reason: String,
+    /// In milliseconds since the Unix epoch. Earlier releases publish neither this nor `failures`.
+    since: Option<i64>,
+    failures: Option<i64>,
 }
 
 /// A supervisor, a ring or a pool.
@@ -60,6 +63,10 @@ struct Placed {
 struct Share {
     node: String,
     state: &'static str,
+    /// Why the node is cordoned, if it says so.
+    reason: Option<&'static str>,
+    #[serde(skip)]
+    is_supervisor: bool,
     /// Number of ring or supervisor partitions, or pool replicas.
     slots: usize,
     /// Number of supervisor children or pool workers.
@@ -111,7 +118,8 @@ impl Inventory {
             if kind.is_atom("workers") {
                 shares.share_mut("pool", name, &row.pid.node).processes += 1;
             } else if let Some(kind) = placed_kind(kind) {
-                shares.share_mut(kind, name, &row.pid.node).state = state(&term_of(&row.meta));
+                let share = shares.share_mut(kind, name, &row.pid.node);
+                share.read_metadata(&term_of(&row.meta));
             }
         }
         for ((kind, name), claim) in cluster.leadership.replica.claims() {
@@ -154,13 +162,28 @@ impl Holder {
 
 impl Placed {
     fn new(((kind, name), shares): ((&'static str, String), BTreeMap<String, Share>)) -> Self {
-        // Only its children distinguish a supervisor from the ring that it is built on.
-        let supervisor = kind == "ring" && shares.values().any(|share| share.processes > 0);
+        // On earlier releases, only its children distinguish a supervisor from a ring.
+        let supervises = |share: &Share| share.is_supervisor || share.processes > 0;
+        let supervisor = kind == "ring" && shares.values().any(supervises);
         Self {
             kind: if supervisor { "supervisor" } else { kind },
             name,
             nodes: shares.into_values().collect(),
         }
+    }
+}
+
+impl Share {
+    fn read_metadata(&mut self, metadata: &Term) {
+        let has = |key: &str, atom: &str| {
+            let value = metadata.as_map().and_then(|map| map.get_atom(key));
+            value.is_some_and(|value| value.is_atom(atom))
+        };
+        let mut states = ["draining", "cordoned"].into_iter();
+        self.state = states.find(|key| has(key, "true")).unwrap_or("open");
+        let mut reasons = ["operator", "unable", "failing"].into_iter();
+        self.reason = reasons.find(|reason| has("cordon_reason", reason));
+        self.is_supervisor = has("reservations", "true");
     }
 }
 
@@ -172,6 +195,8 @@ impl Shares {
             node: node.clone(),
             // Until the node is found among the participants.
             state: "absent",
+            reason: None,
+            is_supervisor: false,
             slots: 0,
             processes: 0,
         })
@@ -188,12 +213,16 @@ fn failing(cluster: &ClusterHandle) -> Rows<Failing> {
         let [supervisor, id] = name.as_tuple()? else {
             return None;
         };
-        let reason = metadata.as_map()?.get_atom("reason")?.as_binary()?;
+        let metadata = metadata.as_map()?;
+        let reason = metadata.get_atom("reason")?.as_binary()?;
+        let number = |key| metadata.get_atom(key)?.as_integer();
         Some(Failing {
             supervisor: text(supervisor),
             id: text(id),
             node: row.pid.node.as_str().to_owned(),
             reason: str::from_utf8(reason.as_slice()).ok()?.to_owned(),
+            since: number("since"),
+            failures: number("failures"),
         })
     });
     let mut children: Vec<_> = children.collect();
@@ -221,12 +250,4 @@ fn slot_of(claim: &Term) -> Option<(&'static str, &Term)> {
         [kind, name, Term::Integer(_)] => Some((placed_kind(kind)?, name)),
         _ => None,
     }
-}
-
-/// Reads the state of a participant from its metadata.
-fn state(metadata: &Term) -> &'static str {
-    let flag = |key: &str| metadata.as_map()?.get_atom(key);
-    let mut states = ["draining", "cordoned"].into_iter();
-    let state = states.find(|key| flag(key).is_some_and(|value| value.is_atom("true")));
-    state.unwrap_or("open")
 }

@@ -57,12 +57,17 @@ function condition({ cluster, waits }) {
   if (quorum && quorum.alive < quorum.needed) return ["Quorum lost", "bad"];
   if (waits) return [`Not ready: ${waits}`, "warning"];
   if (quorum && !cluster.leader) return ["No leader", "warning"];
+  const failing = cluster?.failing?.count;
+  if (failing) return [`${number(failing)} ${failing === 1 ? "child" : "children"} failing`, "bad"];
   if (quorum && quorum.alive < quorum.voters.length) {
     return [`Degraded: ${plural(quorum.voters.length - quorum.alive, "voter")} down`, "warning"];
   }
   // Dead members stay listed for a long time, so only suspects count here.
   const suspects = cluster?.members.filter((member) => member.status === "suspect").length;
-  return suspects ? [`${plural(suspects, "member")} not responding`, "warning"] : ["Healthy", "good"];
+  if (suspects) return [`${plural(suspects, "member")} not responding`, "warning"];
+  const avoided = new Set(cluster?.placement.list.flatMap(({ nodes }) => nodes)
+    .filter(({ reason }) => reason && reason !== "operator").map(({ node }) => node));
+  return avoided.size ? [`${plural(avoided.size, "node")} avoided`, "warning"] : ["Healthy", "good"];
 }
 
 function showQuorum(quorum) {
@@ -108,12 +113,22 @@ function showHolders(id, holders, placeholder) {
     row(cell(name, "term"), cell(node, "node"), cell(token ?? "–", "number"))), placeholder);
 }
 
+function sinceCell(milliseconds) {
+  if (!milliseconds) return cell("–");
+  const date = new Date(milliseconds);
+  const isToday = date.toDateString() === new Date().toDateString();
+  return cell(date.toLocaleString(undefined, {
+    dateStyle: isToday ? undefined : "medium", timeStyle: "medium",
+  }));
+}
+
 // Behind a load balancer, the data may come from an earlier release, which lacks this list.
 function showFailing(failing = { count: 0, list: [] }) {
   at("failing-card").hidden = failing.count === 0;
   put("failing-note", truncation(failing));
-  fill("failing", failing.list.map(({ supervisor, id, node, reason }) => row(
-    cell(supervisor, "term"), cell(id, "term"), cell(node, "node"), cell(reason, "term"),
+  fill("failing", failing.list.map(({ supervisor, id, node, since, failures, reason }) => row(
+    cell(supervisor, "term id"), cell(id, "term id"), cell(node, "node"), sinceCell(since),
+    cell(failures ? number(failures) : "–", "number"), cell(reason, "term reason"),
   )), "None");
 }
 
@@ -123,14 +138,25 @@ function bar(fraction) {
   return element("div", "bar", filled);
 }
 
+const CORDON_REASONS = {
+  operator: "cordoned by an operator",
+  unable: "avoided: its disk has stalled or failed, or it is not in the Raft group",
+  failing: "avoided for now: children failed on it",
+};
+
+function shareCell({ node, state, reason }) {
+  const note = (state === "cordoned" && CORDON_REASONS[reason]) || state;
+  return element("td", `node ${state}`, node, state === "open" ? "" : element("small", "", note));
+}
+
 function placementRows({ kind, name, nodes }) {
   const weight = (share) => (kind === "pool" ? share.processes : share.slots);
   const total = nodes.reduce((sum, share) => sum + weight(share), 0) || 1;
-  const title = element("td", "title", element("div", "term", name), element("small", "", kind));
+  const title = element("td", "title", element("div", "term id", name), element("small", "", kind));
   title.rowSpan = nodes.length;
   return nodes.map((share, index) => element("tr", index ? "continued" : "",
     index ? "" : title,
-    cell(share.node + (share.state === "open" ? "" : ` (${share.state})`), `node ${share.state}`),
+    shareCell(share),
     cell(bar(weight(share) / total)),
     cell(kind === "pool" ? "–" : number(share.slots), "number"),
     cell(kind === "ring" ? "–" : number(share.processes), "number"),
