@@ -4,6 +4,7 @@ mod children;
 mod convergence;
 mod failing;
 mod fencing;
+mod late;
 mod states;
 mod tolerance;
 
@@ -66,6 +67,7 @@ pub(super) struct History {
     pub(super) children: children::Children,
     pub(super) failing: failing::Failing,
     pub(super) fencing: fencing::Fencing,
+    pub(super) requests: late::Requests,
     pub(super) states: states::States,
     pub(super) tolerance: Tolerance,
     /// The number of events that partitions have handled.
@@ -82,6 +84,9 @@ impl World {
     pub(super) fn observe_effect(&mut self, runner: Pid, effect: &Effect) {
         self.check_deletion(runner, effect);
         self.check_loss(runner, effect);
+        if let Effect::Reply(request, _, reply) = effect {
+            self.check_late_reply(runner, *request, reply);
+        }
         self.history.failing.on_effect(runner, effect);
         self.history.states.on_effect(runner, effect);
         self.counters.count(match effect {

@@ -4,6 +4,7 @@
 mod caller;
 mod child;
 mod codec;
+mod links;
 mod manager;
 mod message;
 mod node;
@@ -12,7 +13,7 @@ mod runner;
 mod server;
 mod store;
 
-pub(super) use caller::{Caller, Operation, Outcome};
+pub(super) use caller::{Caller, Operation, Outcome, ReplyTo};
 pub(super) use child::Child;
 pub(super) use codec::{Key, Pid, decode_number, new_spec};
 pub(super) use message::Message;
@@ -149,6 +150,9 @@ impl World {
 
     pub(super) fn on_connection(&mut self, node: usize, peer: usize, is_up: bool) {
         self.trace(format_args!("n{node} connected to n{peer}: {is_up}"));
+        if !is_up {
+            self.break_links(node, peer);
+        }
         let monitors =
             |process: &Process| matches!(process, Process::Caller(_) | Process::Replica(_));
         for pid in self.pids(node, monitors) {

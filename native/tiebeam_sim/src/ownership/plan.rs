@@ -54,6 +54,8 @@ pub(super) enum Role {
     Job,
     /// A transient child that never finishes.
     Transient,
+    /// A transient child that never finishes, and is linked to a `Server` or to another like it.
+    Linked,
     /// A temporary child that hands off its state.
     Temporary,
     /// A temporary child that cannot move.
@@ -65,14 +67,14 @@ pub(super) enum Role {
 impl Role {
     pub(super) fn restart(self) -> Restart {
         match self {
-            Self::Job | Self::Transient => Restart::Transient,
+            Self::Job | Self::Transient | Self::Linked => Restart::Transient,
             Self::Temporary | Self::Immovable => Restart::Temporary,
             _ => Restart::Permanent,
         }
     }
 
     pub(super) fn has_handoff(self) -> bool {
-        !matches!(self, Self::Job | Self::Immovable)
+        !matches!(self, Self::Job | Self::Immovable | Self::Linked)
     }
 }
 
@@ -100,7 +102,7 @@ impl Plan {
         use Role::*;
         let (scenario, promise) = Scenario::from_seed(seed);
         let mut children = vec![
-            Server, Server, Server, Nested, Nested, Slow, Transient, Temporary,
+            Server, Server, Server, Nested, Nested, Slow, Transient, Temporary, Linked, Linked,
         ];
         children.extend([
             DatabaseClient,
@@ -146,6 +148,13 @@ impl Plan {
 
     pub(super) fn slot(&self, id: Id) -> usize {
         usize::from(id) % self.partitions
+    }
+
+    /// The child that a `Linked` one links to. They form a chain that ends in a `Server`.
+    pub(super) fn link_target(&self, id: Id) -> Id {
+        let mut earlier = self.ids(|role| role == Role::Linked).into_iter().rev();
+        let previous = earlier.find(|other| *other < id);
+        previous.unwrap_or_else(|| self.ids(|role| role == Role::Server)[0])
     }
 
     /// The children whose role matches.

@@ -4,7 +4,7 @@ use tiebeam_core::Duration;
 use tiebeam_core::placement::supervision::Restart;
 
 use super::check::Tolerance;
-use super::host::Status;
+use super::host::{Caller, Operation, Status};
 use super::plan::{NODES, Promise, Role, SPARE_NODE, pick};
 use super::{Rule, Violation, World};
 use crate::Fault;
@@ -92,6 +92,7 @@ impl World {
             Scenario::Deploy => self.run_deploy(),
             Scenario::Pause => self.run_pause(),
             Scenario::BrokenLink => self.run_broken_link(),
+            Scenario::Failover if self.random.below(3) == 0 => self.run_late_request(),
             Scenario::Failover => self.run_failover(),
             Scenario::StalledDisk => self.run_stalled_disk(),
             Scenario::FullStore => self.run_full_store(),
@@ -168,6 +169,7 @@ impl World {
         let node = self.random_node();
         self.history.tolerance = Tolerance::only(node);
         self.churn_sessions(node);
+        self.churn_sessions((node + 1) % SPARE_NODE);
         self.run_to_random_step()?;
         match self.random.below(3) {
             0 => {
@@ -188,6 +190,35 @@ impl World {
         self.churn_sessions((node + 1) % SPARE_NODE);
         self.wait(0, 1_000)?;
         self.boot(node);
+        Ok(())
+    }
+
+    /// An owner hangs before it has read a request to start a child, or during that start. The
+    /// caller starts the child on its successor, and terminates it before the owner resumes.
+    fn run_late_request(&mut self) -> Result<(), Violation> {
+        self.workload.is_running = false;
+        self.eventually(Self::converged)?;
+        let id = self.plan.ids(|role| role == Role::Session)[0];
+        let owner = self.nodes[0].tables.holder(self.plan.slot(id));
+        let node = owner.expect("the cluster has converged").node;
+        let other = (node + 1) % SPARE_NODE;
+        let has_replied = |world: &Self| match world.callers().find(|caller| caller.id == id) {
+            Some(caller) => Err(format!("no reply for {caller:?}")),
+            None => Ok(()),
+        };
+        Caller::spawn(self, other, id, Operation::Terminate, None);
+        self.eventually(has_replied)?;
+
+        self.history.tolerance = Tolerance::only(node);
+        Caller::spawn(self, other, id, Operation::Start, None);
+        // The partition first issues a ticket, and then starts the child.
+        let target = self.history.partition_steps + 1 + self.random.below(2);
+        while self.history.partition_steps < target {
+            self.step(self.now + POLL_INTERVAL)?;
+        }
+        self.pause(node, MAX_FAILOVER.times(2));
+        self.eventually(has_replied)?;
+        Caller::spawn(self, other, id, Operation::Terminate, None);
         Ok(())
     }
 

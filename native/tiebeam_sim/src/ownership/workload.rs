@@ -39,6 +39,7 @@ impl World {
         let operations: &[_] = match self.plan.role(id) {
             Role::Session => &[Operation::Start, Operation::Terminate],
             Role::Job => &[Operation::Start, Operation::Call],
+            Role::Linked => return self.link(id),
             Role::Slow if self.is_called(id) => return,
             _ if self.history.tolerance == Tolerance::Anything => {
                 &[Operation::Start, Operation::Call]

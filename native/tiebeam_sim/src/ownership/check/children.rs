@@ -29,6 +29,8 @@ struct View {
     stored: Option<u64>,
     deleted: Option<u64>,
     terminations: BTreeSet<RequestId>,
+    /// The pending starts that no deletion by another partition has followed.
+    starts: BTreeSet<RequestId>,
     /// Whether the last process has exited and must not be restarted.
     has_exited: bool,
 }
@@ -40,8 +42,17 @@ impl Children {
 
     pub(super) fn on_event(&mut self, runner: Pid, event: &Event) {
         match event {
-            Event::Request(request, id, Request::Terminate) => {
-                self.view(runner, id[0]).terminations.insert(*request);
+            Event::Request(request, id, kind) => {
+                let kind = match kind {
+                    Request::Expiring(_, _, kind) => kind,
+                    kind => kind,
+                };
+                let view = self.view(runner, id[0]);
+                match kind {
+                    Request::Terminate => drop(view.terminations.insert(*request)),
+                    Request::Start(_) => drop(view.starts.insert(*request)),
+                    _ => {}
+                }
             }
             Event::Store(StoreReply::Loaded { children, .. }) => {
                 for (id, spec) in children {
@@ -81,15 +92,24 @@ impl World {
             }
             Effect::Store(StoreRequest::Create(id, spec)) => {
                 let start = decode_number(&spec.bytes);
-                children.view(runner, id[0]).stored = Some(start);
-                children
-                    .starts
-                    .entry(id[0])
-                    .or_default()
-                    .insert(start, false);
+                let view = children.view(runner, id[0]);
+                view.stored = Some(start);
+                // Without voters, a start dates from its request.
+                if view.starts.contains(&start) || self.plan.is_strong() {
+                    children
+                        .starts
+                        .entry(id[0])
+                        .or_default()
+                        .insert(start, false);
+                }
             }
             Effect::Store(StoreRequest::Delete(id) | StoreRequest::Abandon(id)) => {
                 children.starts.remove(&id[0]);
+                for ((other, child), view) in &mut children.views {
+                    if *child == id[0] && *other != runner {
+                        view.starts.clear();
+                    }
+                }
                 let view = children.view(runner, id[0]);
                 view.deleted = view.stored;
                 if !view.has_exited && view.terminations.is_empty() {
@@ -103,11 +123,9 @@ impl World {
                 let view = children.view(runner, id[0]);
                 view.terminations.remove(request);
                 let deleted = view.deleted.filter(|_| *reply == Reply::Terminated);
-                children
-                    .terminated
-                    .entry(id[0])
-                    .or_default()
-                    .extend(deleted);
+                let attempts = deleted.map(|start| self.history.requests.with_predecessors(start));
+                let terminated = children.terminated.entry(id[0]).or_default();
+                terminated.extend(attempts.into_iter().flatten());
                 if let Some(is_acknowledged) =
                     children.starts.entry(id[0]).or_default().get_mut(request)
                 {

@@ -1,8 +1,8 @@
 //! A process that makes one request, and retries it while it has certainly had no effect.
 
-use tiebeam_core::placement::supervision::partition::Reply;
+use tiebeam_core::placement::supervision::partition::{Reply, Ticket};
 use tiebeam_core::placement::supervision::{CallFailure, retry_delay};
-use tiebeam_core::{Duration, Instant};
+use tiebeam_core::{Duration, Instant, Status};
 
 use super::{Flow, Message, Pid, Process};
 use crate::ownership::World;
@@ -10,11 +10,14 @@ use crate::ownership::plan::{Id, Role};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout of a call to a slow child.
+/// The timeout of a call to a slow child, and of a start or termination, which outlasts a failover.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Timeout of one attempt to locate a child. The owner may be paused, and about to be replaced.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a caller checks whether the owner has been replaced.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -33,9 +36,17 @@ pub(crate) enum Outcome {
     TimedOut,
 }
 
+/// What a caller sends.
 #[derive(Debug, Clone, Copy)]
+pub(crate) enum Request {
+    Ticket,
+    /// With a ticket and its validity, unless it is a call or the owner is local.
+    Operation(Operation, Option<(Ticket, Duration)>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplyTo {
-    caller: Pid,
+    pub(crate) caller: Pid,
     attempt: u32,
 }
 
@@ -50,7 +61,9 @@ pub(crate) struct Caller {
     attempt: u32,
     /// The process that has the request.
     target: Option<Pid>,
+    /// Whether the current attempt only locates the child or fetches a ticket.
     is_locating: bool,
+    sent: Instant,
 }
 
 impl Caller {
@@ -62,9 +75,9 @@ impl Caller {
         parent: Option<Pid>,
     ) {
         let pid = world.new_pid(node);
-        let timeout = match world.plan.role(id) {
-            Role::Slow => SLOW_TIMEOUT,
-            _ => TIMEOUT,
+        let timeout = match world.plan.role(id) == Role::Slow || operation != Operation::Call {
+            true => SLOW_TIMEOUT,
+            false => TIMEOUT,
         };
         let caller = Self {
             pid,
@@ -75,6 +88,7 @@ impl Caller {
             attempt: 0,
             target: None,
             is_locating: false,
+            sent: world.now,
         };
         world
             .processes
@@ -90,6 +104,7 @@ impl Caller {
             Message::Timer => return self.lookup(world),
             Message::Reply { attempt, outcome } if attempt == self.attempt => outcome,
             Message::Timeout { attempt } if attempt == self.attempt => Outcome::TimedOut,
+            Message::Check { attempt } if attempt == self.attempt => return self.check(world),
             Message::Connection { peer, is_up: false }
                 if self.target.is_some_and(|pid| pid.node == peer) =>
             {
@@ -98,8 +113,18 @@ impl Caller {
             _ => return Flow::Continue,
         };
         match outcome {
-            Outcome::Located(child) if world.cluster.is_linked(self.pid.node, child.node) => {
-                self.send(world, child, false)
+            Outcome::Located(child) if world.cluster.is_linked(self.pid.node, child.node) => self
+                .send(
+                    world,
+                    child,
+                    Request::Operation(self.operation, None),
+                    false,
+                ),
+            Outcome::Partition(Reply::Ticket(ticket)) => {
+                let remaining = self.deadline.since(world.now);
+                let validity = Ticket::validity(world.now.since(self.sent), remaining);
+                let request = Request::Operation(self.operation, Some((ticket, validity)));
+                self.send(world, self.target.expect("it has replied"), request, false)
             }
             Outcome::Located(_) | Outcome::Partition(Reply::NotOwner | Reply::Restarting) => {
                 self.retry(world)
@@ -127,28 +152,68 @@ impl Caller {
             .copied()
             .filter(is_connected);
         let manager = tables.holder(world.plan.slot(self.id)).filter(is_connected);
+        let request = Request::Operation(self.operation, None);
         match (child, manager) {
-            (Some(child), _) if is_call => self.send(world, child, false),
-            (_, Some(manager)) => self.send(world, manager, is_call),
+            (Some(child), _) if is_call => self.send(world, child, request, false),
+            (_, Some(manager)) if is_call || manager.node == self.pid.node => {
+                self.send(world, manager, request, is_call)
+            }
+            (_, Some(manager)) => self.send(world, manager, Request::Ticket, true),
             _ => self.retry(world),
         }
     }
 
     /// A start or a termination has no timeout once it is sent, which exposes a missing reply.
-    fn send(&mut self, world: &mut World, target: Pid, is_locating: bool) -> Flow {
+    fn send(
+        &mut self,
+        world: &mut World,
+        target: Pid,
+        request: Request,
+        is_locating: bool,
+    ) -> Flow {
         self.attempt += 1;
-        (self.target, self.is_locating) = (Some(target), is_locating);
+        (self.target, self.is_locating, self.sent) = (Some(target), is_locating, world.now);
         let (caller, attempt) = (self.pid, self.attempt);
-        let request = Message::Request(ReplyTo { caller, attempt }, self.id, self.operation);
-        world.send_from(caller.node, target, request);
-        if self.operation == Operation::Call {
-            let timeout = match is_locating {
-                true => LOCATE_TIMEOUT,
-                false => self.deadline.since(world.now),
-            };
-            world.send_after(timeout, caller, Message::Timeout { attempt });
-        }
+        let message = Message::Request(ReplyTo { caller, attempt }, self.id, request);
+        world.send_from(caller.node, target, message);
+        let (delay, message) = match request {
+            Request::Ticket => (CHECK_INTERVAL, Message::Check { attempt }),
+            Request::Operation(_, Some((_, validity))) => (validity, Message::Check { attempt }),
+            Request::Operation(Operation::Call, _) if is_locating => {
+                (LOCATE_TIMEOUT, Message::Timeout { attempt })
+            }
+            Request::Operation(Operation::Call, _) => {
+                (self.deadline.since(world.now), Message::Timeout { attempt })
+            }
+            Request::Operation(..) => return Flow::Continue,
+        };
+        world.send_after(delay, caller, message);
         Flow::Continue
+    }
+
+    /// Sends the request to the successor of an owner that does not respond.
+    fn check(&mut self, world: &mut World) -> Flow {
+        let (caller, attempt) = (self.pid, self.attempt);
+        let owner = self.target.expect("a request is pending");
+        let core = world.cluster.core(caller.node);
+        let member = core.and_then(|core| {
+            core.members()
+                .find(|member| member.node == crate::node(owner.node))
+        });
+        let holder = world.nodes[caller.node]
+            .tables
+            .holder(world.plan.slot(self.id));
+        if member.is_some_and(|member| member.status == Status::Alive)
+            || holder.is_none_or(|holder| holder == owner)
+        {
+            world.send_after(CHECK_INTERVAL, caller, Message::Check { attempt });
+            return Flow::Continue;
+        }
+        world
+            .history
+            .requests
+            .on_abandon(ReplyTo { caller, attempt });
+        self.retry(world)
     }
 
     /// After the first attempts, the backoff is longer than a real caller's, to save CPU time.

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::mem::take;
 
 use tiebeam_core::placement::supervision::partition::{Event, Handoff};
-use tiebeam_core::placement::supervision::{CallFailure, Exit};
-use tiebeam_core::{Answer, Duration, registry};
+use tiebeam_core::placement::supervision::{self, CallFailure, Exit, ExitFacts, ExitReason};
+use tiebeam_core::{Answer, Duration, Instant, registry};
 
 use super::caller::ReplyTo;
 use super::codec::{child_id, encode_state};
+use super::links::WARNING;
 use super::server::CHILDREN;
 use super::{Caller, Flow, Message, Operation, Outcome, Pid, Process, Timer};
 use crate::ownership::World;
@@ -50,6 +51,11 @@ pub(crate) struct Child {
     /// The exit that follows the drain, if the host stops the child on its own.
     interruption: Option<Exit>,
     exit: Option<Exit>,
+    /// The exit reason that linked children get.
+    reason: ExitReason<'static>,
+    /// The process that this one has linked to.
+    pub(super) target: Option<Pid>,
+    warned_until: Instant,
 }
 
 impl Child {
@@ -69,6 +75,9 @@ impl Child {
             handled: Vec::new(),
             interruption: None,
             exit: None,
+            reason: ExitReason::Atom("killed"),
+            target: None,
+            warned_until: Instant::ZERO,
         };
         world.processes.insert(pid, Process::Child(Box::new(child)));
         let delay = world.up_to(world.plan.child_delay);
@@ -89,6 +98,16 @@ impl Child {
         !self.admitted.is_empty()
     }
 
+    pub(super) fn is_warned(&self, now: Instant) -> bool {
+        now < self.warned_until
+    }
+
+    pub(super) fn link(&mut self, target: Pid) {
+        if self.phase == Phase::Running {
+            self.target.get_or_insert(target);
+        }
+    }
+
     pub(super) fn handle(&mut self, world: &mut World, message: Message) -> Flow {
         match message {
             Message::Timer => drop(self.timer.fires(world.now)),
@@ -102,6 +121,14 @@ impl Child {
             Message::ServerReply(..) | Message::NameLost(_) => {
                 world.send_after(RETRY_DELAY, self.pid, Message::Register);
             }
+            Message::LinkWarning => self.warn_links(world),
+            Message::LinkExit(from, reason) if self.target == Some(from) => {
+                world.counters.count("exits through links");
+                let mut facts = ExitFacts::new(reason, supervision::Phase::Run);
+                facts.is_link_warned = self.is_warned(world.now);
+                (self.exit, self.reason) = (Some(facts.classify()), reason);
+            }
+            Message::LinkExit(..) => {}
             message => self.mailbox.push_back(message),
         }
         while !self.is_suspended
@@ -131,8 +158,14 @@ impl Child {
         for from in self.admitted.iter().chain(&self.handled) {
             world.reply(self.pid, *from, Outcome::Failed(CallFailure::Exited));
         }
+        world.spread_exit(self.pid, self.reason);
         let exit = self.exit.unwrap_or(Exit::Crashed);
         self.report(world, Event::Exited(child_id(self.id), exit));
+    }
+
+    fn warn_links(&mut self, world: &mut World) {
+        self.warned_until = world.now + WARNING;
+        world.warn_links(self.pid);
     }
 
     fn report(&self, world: &mut World, event: Event) {
@@ -169,7 +202,9 @@ impl Child {
             (Message::Exit(exit), Phase::Running | Phase::Draining) => {
                 self.exit_spontaneously(world, exit)
             }
-            (Message::Exit(exit), Phase::Stopping) => self.exit = Some(exit),
+            (Message::Exit(exit), Phase::Stopping) => {
+                (self.exit, self.reason) = (Some(exit), ExitReason::Atom("shutdown"));
+            }
             (Message::Drain | Message::Interrupt(_) | Message::Stop | Message::Exit(_), _) => {}
             (other, _) => unreachable!("unexpected message for a child: {other:?}"),
         }
@@ -224,6 +259,7 @@ impl Child {
         self.phase = Phase::Drained;
         self.report(world, Event::Drained(child_id(self.id), handoff));
         if let Some(exit) = self.interruption {
+            self.warn_links(world);
             self.stop(world, exit);
         }
     }

@@ -2,11 +2,11 @@
 
 use tiebeam_core::leadership::group::{self, ClaimEvent, RequestOptions};
 use tiebeam_core::placement::supervision::partition::{self, Release, StoreReply, StoreRequest};
-use tiebeam_core::placement::supervision::{Exit, replica};
+use tiebeam_core::placement::supervision::{Exit, ExitReason, replica};
 use tiebeam_core::{Answer, CallId, Event};
 
-use super::caller::ReplyTo;
-use super::{Operation, Outcome, Pid};
+use super::caller::{ReplyTo, Request};
+use super::{Outcome, Pid};
 use crate::ownership::plan::Id;
 
 #[derive(Debug)]
@@ -40,12 +40,17 @@ pub(crate) enum Message {
     Register,
 
     // Between callers and the processes that they call.
-    Request(ReplyTo, Id, Operation),
+    Request(ReplyTo, Id, Request),
     Reply {
         attempt: u32,
         outcome: Outcome,
     },
     Timeout {
+        attempt: u32,
+    },
+
+    /// Check whether the owner has been replaced.
+    Check {
         attempt: u32,
     },
 
@@ -76,4 +81,6 @@ pub(crate) enum Message {
     /// Hand off the state, then exit.
     Interrupt(Exit),
     Exit(Exit),
+    LinkWarning,
+    LinkExit(Pid, ExitReason<'static>),
 }

@@ -10,7 +10,7 @@ use tiebeam_core::placement::supervision::partition::{
 };
 use tiebeam_core::placement::supervision::{CallFailure, Limits};
 
-use super::caller::ReplyTo;
+use super::caller::{self, ReplyTo};
 use super::codec::child_id;
 use super::store::RaftStore;
 use super::{Child, Flow, Message, Operation, Outcome, Pid, Process, Timer, new_spec};
@@ -120,18 +120,42 @@ impl Runner {
                 }
                 Event::Store(reply)
             }
-            Message::Request(from, id, operation) => {
+            Message::Request(from, id, request) => {
                 let number = world.next_id();
                 self.requests.insert(number, from);
-                let request = match operation {
-                    Operation::Start => Request::Start(new_spec(&world.plan, id, number)),
-                    Operation::Terminate => Request::Terminate,
-                    Operation::Call => Request::Locate,
-                };
+                let request = self.convert(world, (number, from), id, request);
                 Event::Request(number, child_id(id), request)
             }
             other => unreachable!("unexpected message for a runner: {other:?}"),
         })
+    }
+
+    fn convert(
+        &self,
+        world: &mut World,
+        (number, from): (RequestId, ReplyTo),
+        id: Id,
+        request: caller::Request,
+    ) -> Request {
+        let caller::Request::Operation(operation, ticket) = request else {
+            return Request::Ticket;
+        };
+        let request = match operation {
+            Operation::Call => return Request::Locate,
+            Operation::Terminate => Request::Terminate,
+            Operation::Start => {
+                let mut spec = new_spec(&world.plan, id, number);
+                if self.store.is_none() {
+                    spec.generation = world.now.as_micros() / 1000;
+                }
+                Request::Start(spec)
+            }
+        };
+        world.history.requests.on_arrival(number, from);
+        match ticket {
+            Some((ticket, validity)) => Request::Expiring(ticket, validity, Box::new(request)),
+            None => request,
+        }
     }
 
     /// Notifications for the claim and the reservation arrive in any order, so the lease decides.
@@ -190,6 +214,7 @@ impl Runner {
             }
             Effect::Register(id) => world.send(self.children[&id[0]], Message::Register),
             Effect::Drain(id, _) => world.send(self.children[&id[0]], Message::Drain),
+            Effect::WarnLinks(id) => world.send(self.children[&id[0]], Message::LinkWarning),
             Effect::Stop(id) => world.send(self.children[&id[0]], Message::Stop),
             Effect::Kill(id) => self
                 .children
