@@ -7,8 +7,10 @@
 mod callbacks;
 mod dynamic_supervisor;
 mod eventual;
+mod failover;
 mod gate;
 mod lease;
+mod links;
 mod machine;
 mod member;
 mod pool;

@@ -2,8 +2,10 @@
 
 mod calls;
 mod child;
+mod exclusion;
 mod failing;
 mod instance;
+mod owner;
 mod partition;
 mod partitions;
 mod requests;
@@ -20,8 +22,10 @@ use tiebeam_core::NodeName;
 use tiebeam_wire::{Pid, Term};
 
 use super::gate::{Gate, Gated};
+use super::links;
 use super::member::TaskMember;
 use super::ring::{Ring, RingError};
+use super::settings::Operator;
 use crate::actor::supervisor::ChildError;
 use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
@@ -34,6 +38,7 @@ use crate::term::typed;
 use child::Child;
 pub use child::ClusterChild;
 pub use failing::FailingChild;
+use owner::tagged;
 use partitions::{Partitions, Settings};
 
 /// Partition count. Must be the same on all nodes and in both languages, or ids would hash to
@@ -47,7 +52,7 @@ const SCOPE: &str = "tiebeam_children";
 const RESTARTS: (usize, Duration) = (3, Duration::from_secs(5));
 
 /// Generous, because a child can be slow to start or stop.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Default for [`Ring::release_timeout`], matching `:release_timeout` in Elixir.
 const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -134,7 +139,8 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 ///
 /// A [transient](crate::Restart::Transient) child that exits with `normal` is considered complete,
 /// even if it was being stopped because its partition is moving. To continue on another node it
-/// must exit with `shutdown`, which a [`GenServer`] does by default.
+/// must exit with `shutdown`, which a [`GenServer`] does by default. A child that exits because it
+/// is linked to one that moves is restarted, unless it is temporary.
 ///
 /// # Suspension and fencing
 ///
@@ -168,6 +174,8 @@ pub struct DynamicSupervisor {
     settings: Settings,
     /// The child to start when a call targets an unknown id.
     on_demand: Option<ClusterChild>,
+    /// The timeout of starts and terminations.
+    timeout: Duration,
 }
 
 impl ClusterHandle {
@@ -176,9 +184,8 @@ impl ClusterHandle {
     /// same name, so no other ring can use that name.
     pub fn dynamic_supervisor(&self, name: impl Into<Name>) -> DynamicSupervisor {
         let name = name.into();
-        let ring = self
-            .ring(&name, PARTITIONS)
-            .release_timeout(DEFAULT_RELEASE_TIMEOUT);
+        let mut ring = self.ring(&name, PARTITIONS);
+        ring.task.release_timeout = DEFAULT_RELEASE_TIMEOUT;
         DynamicSupervisor {
             settings: Settings {
                 task: ring.task.clone(),
@@ -191,6 +198,7 @@ impl ClusterHandle {
             },
             ring,
             on_demand: None,
+            timeout: DEFAULT_TIMEOUT,
         }
     }
 }
@@ -234,6 +242,39 @@ impl DynamicSupervisor {
     /// [`Ring::release_timeout`] (10 seconds by default for a supervisor), if it cannot be stored
     /// in time, or if the child starts only without it. Dropped states are counted in one warning
     /// per cause.
+    ///
+    /// [`start`](Self::start) fails if there is no such factory. A server that does not implement
+    /// `state` is logged when the first one starts.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use tiebeam_node::{Answer, ClusterChild, GenServer, Process, ReplyTo, Term};
+    /// struct Cart(Vec<String>);
+    ///
+    /// impl GenServer for Cart {
+    ///     type Call = String;
+    ///     type Cast = ();
+    ///     type Reply = usize;
+    ///
+    ///     async fn handle_call(&mut self, item: String, _: &ReplyTo, _: &Process) -> Answer<usize> {
+    ///         self.0.push(item);
+    ///         Answer::Reply(self.0.len())
+    ///     }
+    ///
+    ///     fn state(&self) -> Term {
+    ///         Term::List(self.0.iter().map(|item| Term::from(item.as_str())).collect())
+    ///     }
+    /// }
+    ///
+    /// # async fn start(cluster: tiebeam_node::ClusterHandle)
+    /// #     -> Result<(), Box<dyn std::error::Error>> {
+    /// let carts = cluster.dynamic_supervisor("carts").factory("cart", Cart).handoff("cart");
+    /// carts.start()?;
+    /// carts.start_child("ada", ClusterChild::new("cart", &Vec::<String>::new())).await?;
+    /// let items: usize = carts.call("ada", "tea", Duration::from_secs(5)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn handoff(mut self, factory: impl Into<String>) -> Self {
         self.settings.handoff.insert(factory.into());
         self
@@ -285,12 +326,30 @@ impl DynamicSupervisor {
         self
     }
 
+    /// Returns a handle whose [`start_child`](Self::start_child) and
+    /// [`terminate_child`](Self::terminate_child) wait for at most `timeout`. Defaults to 60
+    /// seconds.
+    pub fn timeout(&self, timeout: Duration) -> Self {
+        Self {
+            timeout,
+            ..self.clone()
+        }
+    }
+
+    /// Returns an admin handle for moving and draining partitions, usable from any node.
+    pub fn operator(&self) -> Operator {
+        self.ring.operator()
+    }
+
     /// Starts the supervisor on this node, which runs a share of the children until
     /// [`TaskMember::drain`] or until it leaves the cluster.
     ///
     /// # Errors
-    /// As for [`Ring::start`].
+    /// As for [`Ring::start`], or [`LeadershipError::Value`] if [`handoff`](Self::handoff) or
+    /// [`unsuspendable`](Self::unsuspendable) names a factory that was not added.
     pub fn start(&self) -> Result<TaskMember, LeadershipError> {
+        self.settings.check().map_err(LeadershipError::Value)?;
+        links::export(self.settings.node());
         let me = NodeName::parse(self.settings.node().name().as_str());
         let work = Partitions::new(self.settings.clone(), me.map_err(LeadershipError::Node)?);
         let mut task = self.ring.task.clone();
@@ -301,10 +360,15 @@ impl DynamicSupervisor {
 
     /// Starts a child on the node that owns its id, and returns its pid.
     ///
+    /// If that node freezes, the request goes to its successor, and the frozen node never carries
+    /// it out afterwards. The same holds for [`terminate_child`](Self::terminate_child).
+    ///
     /// # Errors
     /// - [`ClusterChildError::Child`]: the id is taken, or the child exited during startup and was
     ///   not stored.
     /// - [`ClusterChildError::NoFactory`]: the owning node lacks the factory.
+    /// - [`ClusterChildError::Ring`]: there was no reply within the [`timeout`](Self::timeout), or
+    ///   the owner failed. After [`RingError::NoOwner`], the request has had no effect.
     ///
     /// # Cancel safety
     /// Once polled, the child may start even if the future is dropped.
@@ -313,7 +377,7 @@ impl DynamicSupervisor {
         id: impl Into<Name>,
         child: ClusterChild,
     ) -> Result<Pid, ClusterChildError> {
-        self.start_within(&id.into(), child, TIMEOUT).await
+        self.start_within(&id.into(), child, self.timeout).await
     }
 
     async fn start_within(
@@ -326,42 +390,29 @@ impl DynamicSupervisor {
             .with_id(id.to_term())
             .map_err(ClusterChildError::Argument)?;
         let child = typed::to_term(&child).map_err(ClusterChildError::Argument)?;
-        let reply = self.call_owner(id, "start_child", child, timeout).await?;
+        let reply = self
+            .call_owner(id, tagged("start_child", child), timeout)
+            .await?;
         match reply.as_tuple() {
             Some([ok, Term::Pid(pid)]) if ok.is_atom("ok") => Ok(pid.clone()),
             reply => Err(ClusterChildError::from_reply(reply)),
         }
     }
 
-    /// Terminates and deletes a child, and waits for it to exit.
+    /// Terminates and deletes a child, and waits for it to exit. A child that blocks its thread
+    /// cannot be killed, so this waits until it reaches an `await`.
     ///
     /// # Errors
-    /// [`ClusterChildError::Child`] with [`ChildError::NotFound`] if there is no such child.
+    /// [`ClusterChildError::Child`] with [`ChildError::NotFound`] if there is no such child, or
+    /// [`ClusterChildError::Ring`] as for [`start_child`](Self::start_child).
     ///
     /// # Cancel safety
     /// Once polled, the child may be terminated even if the future is dropped.
     pub async fn terminate_child(&self, id: impl Into<Name>) -> Result<(), ClusterChildError> {
-        match self
-            .call_owner(&id.into(), "terminate_child", Term::atom("nil"), TIMEOUT)
-            .await?
-        {
+        let request = tagged("terminate_child", Term::atom("nil"));
+        match self.call_owner(&id.into(), request, self.timeout).await? {
             ok if ok.is_atom("ok") => Ok(()),
             reply => Err(ClusterChildError::from_reply(reply.as_tuple())),
-        }
-    }
-
-    async fn call_owner(
-        &self,
-        id: &Name,
-        tag: &'static str,
-        argument: Term,
-        timeout: Duration,
-    ) -> Result<Term, ClusterChildError> {
-        let request = Term::tuple([Term::atom(tag), argument]);
-        let reply = self.ring.call_term(id, request, timeout).await?;
-        match reply.as_tuple() {
-            Some([tag, reply]) if tag.is_atom("answer") => Ok(reply.clone()),
-            _ => Err(ClusterChildError::Child(ChildError::Start(reply))),
         }
     }
 

@@ -56,11 +56,18 @@ impl Gate {
         };
         // A barrier: the reply arrives after the call in progress.
         if is_used && system_request(node, server, "get_state").await.is_some() {
-            let deferred = std::mem::take(&mut self.0.lock().deferred);
+            let deferred = self.0.lock().deferred.clone();
             for (from, deadline) in deferred {
                 let _ = timeout_at(deadline, from.closed()).await;
             }
         }
+    }
+
+    /// Whether a caller still waits for a reply that the server has deferred.
+    pub(super) fn owes_replies(&self) -> bool {
+        let (calls, now) = (self.0.lock(), Instant::now());
+        let mut deferred = calls.deferred.iter();
+        deferred.any(|(from, deadline)| now < *deadline && !from.is_closed())
     }
 
     /// Makes the server leave its state here if it is killed between two messages.

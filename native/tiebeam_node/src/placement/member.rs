@@ -352,7 +352,11 @@ impl<W: Work> Driver<W> {
         match action {
             Action::Look => return Some(Event::Seen(self.task.seen())),
             Action::Publish(participant) => {
-                let meta = Term::from(self.task.metadata(&participant));
+                let mut meta = self.task.metadata(&participant);
+                if let Some(reason) = self.reconciler.cordon_reason() {
+                    meta.insert(Term::atom("cordon_reason"), Term::atom(reason.as_str()));
+                }
+                let meta = Term::from(meta);
                 let groups = self.task.cluster.groups();
                 let joined = groups.join_term(self.task.group(), own, &meta).await;
                 if let Err(error) = &joined {

@@ -15,10 +15,12 @@ use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::callbacks::{self, Callbacks};
 use super::gate::{self, Gate, Gated, Kind, ServerProcess, Target};
 use super::lease::Lease;
+use super::links;
 use super::member::TaskMember;
 use super::runner::{ReleaseReason, Slot, Work};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
@@ -33,7 +35,7 @@ use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::util::time::{core_duration, deadline_in, std_duration};
+use crate::util::time::{core_duration, std_duration};
 
 /// A pool of workers spread across the cluster, callable from any node. For a node-local pool, use
 /// [`WorkerPool`](crate::WorkerPool). Clones share the same pool.
@@ -242,7 +244,8 @@ impl ClusterPool {
     ///
     /// # Errors
     /// - [`RouteError::NoWorker`]: no worker received the request.
-    /// - [`RouteError::Call`]: the worker may have handled the request.
+    /// - [`RouteError::Call`]: the worker may have handled the request. If it freezes, the call
+    ///   ends when others take over, with [`CallError::Exit`] and the reason `{replaced, Text}`.
     ///
     /// # Cancel safety
     /// Dropping the future discards the reply; the request may still be handled.
@@ -262,9 +265,22 @@ impl ClusterPool {
         let request = typed::to_term(request)
             .map_err(|error| CallError::from(SendError::Encode(error.to_string())))?;
         let find = || std::future::ready(Ok::<_, RouteError>(self.target(&route)));
-        let (node, deadline) = (self.task.node(), deadline_in(timeout));
-        let reply = gate::send(node, (Kind::Call, request), deadline, find).await?;
+        let has_successor = |worker: &Pid| self.has_successor(worker);
+        let request = (Kind::Call, request);
+        let reply = gate::send(&self.task.cluster, request, timeout, find, has_successor).await?;
         Ok(Node::read_reply(reply.ok_or(RouteError::NoWorker)?)?)
+    }
+
+    /// Whether another node has taken over a worker's slot. Without replicas, the other workers
+    /// take over once it is no longer listed.
+    fn has_successor(&self, worker: &Pid) -> bool {
+        if !self.task.needs_claims() {
+            let workers = self.workers();
+            return !workers.is_empty() && !workers.contains(worker);
+        }
+        let holders = (0..self.task.slots).filter_map(|slot| self.task.holder(slot));
+        let nodes: Vec<_> = holders.map(|holder| holder.pid.node).collect();
+        !nodes.is_empty() && !nodes.contains(&worker.node)
     }
 
     fn target(&self, route: &Route) -> Option<Target> {
@@ -461,6 +477,14 @@ where
             let plan = ReleasePlan::new(core_duration(self.task.release_timeout));
             let drained = worker.gate.drain(&worker.node, worker.server.pid());
             let _ = timeout(std_duration(plan.replies), drained).await;
+            if worker.gate.owes_replies() {
+                warn!(
+                    task = %self.task.group(),
+                    "stopping a server that has not replied to deferred calls, which fail; raise \
+                     `ClusterPool::release_timeout` or `Singleton::grace`"
+                );
+            }
+            links::warn(&worker.node, worker.server.pid(), self.task.release_timeout).await;
             // The `sys:terminate/2` message, which is handled after all earlier messages. It must
             // name a process for the reply.
             let from = Term::tuple([

@@ -1,5 +1,7 @@
 //! Rings: keys are hashed to numbered partitions, which are distributed across nodes.
 
+mod attempts;
+
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use tiebeam_core::NodeName;
 use tiebeam_core::placement::{self, MAX_SLOTS, MAX_WEIGHT};
 use tiebeam_core::registry::name::NameError;
 use tiebeam_wire::{Atom, Term};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::callbacks::{self, Callbacks};
@@ -24,17 +26,13 @@ use crate::cluster::leadership::{LeadershipError, Token};
 use crate::cluster::membership::ClusterHandle;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
-use crate::resilience::{Backoff, Failure};
+use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::panic::caught;
 use crate::util::paused_clock::pace;
-use crate::util::time::deadline_in;
-
-/// Backoff between lookups of a slot's owner.
-const LOOKUP_BACKOFF: Backoff =
-    Backoff::exponential(Duration::from_millis(5), Duration::from_millis(100));
+pub(super) use attempts::Attempts;
 
 /// Callbacks that serve the ring partitions owned by this node.
 ///
@@ -181,9 +179,14 @@ impl Ring {
 
     /// Sets the release timeout, which applies first to a partition's in-flight calls and then to
     /// [`RingHandler::on_release`]. Defaults to five seconds each.
+    ///
+    /// For a [`DynamicSupervisor`](crate::DynamicSupervisor), it is the time that a moving child
+    /// has to reply and hand off its state, by default 10 seconds. If set, it also cuts a longer
+    /// [`shutdown`](crate::ClusterChild::shutdown) short, with a warning.
     #[must_use]
     pub fn release_timeout(mut self, release_timeout: Duration) -> Self {
         self.task.release_timeout = release_timeout;
+        self.task.limits_shutdown = true;
         self
     }
 
@@ -263,7 +266,9 @@ impl Ring {
     ///
     /// # Errors
     /// - [`RingError::NoOwner`]: the request was not delivered.
-    /// - [`RingError::Failed`], [`RingError::Call`]: the owner may have handled the request.
+    /// - [`RingError::Failed`], [`RingError::Call`]: the owner may have handled the request. If
+    ///   it freezes, the call ends when another node takes over, with [`CallError::Exit`] and the
+    ///   reason `{replaced, Text}`.
     ///
     /// # Cancel safety
     /// Dropping the future discards the reply; the request may still be handled.
@@ -294,40 +299,16 @@ impl Ring {
         timeout: Duration,
     ) -> Result<Term, RingError> {
         let key = key.into();
-        key.check().map_err(RingError::Name)?;
         let _pace = pace();
-        let deadline = deadline_in(timeout);
-        let partition = self.partition_for(&key);
-        let message = Term::tuple([
-            Term::atom("ring_call"),
-            Term::from(partition),
-            key.to_term(),
-            request,
-        ]);
-        let mut delays = LOOKUP_BACKOFF.start();
+        let mut attempts = Attempts::new(self, &key, timeout)?;
         loop {
-            if let Some(owner) = self.owner(partition) {
-                let remaining = deadline.saturating_duration_since(Instant::now());
-                let node = self.task.node();
-                match node.call_term(&owner.pid, message.clone(), remaining).await {
-                    Ok(reply) => match refusal(&reply) {
-                        Some(Refusal::NotOwner) => {}
-                        Some(Refusal::Failed(text)) => return Err(RingError::Failed(text)),
-                        Some(Refusal::BadRequest(reason)) => {
-                            return Err(RingError::BadRequest(reason));
-                        }
-                        None => return Ok(reply),
-                    },
-                    // The request was not delivered, so it is safe to retry.
-                    Err(CallError::NoProcess | CallError::Connect(_)) => {}
-                    Err(error) => return Err(error.into()),
-                }
+            let owner = attempts.next_owner().await?;
+            if let Some(reply) = attempts
+                .call(&owner, request.clone(), Instant::now())
+                .await?
+            {
+                return Ok(reply);
             }
-            let delay = delays.next_delay();
-            if Instant::now() + delay >= deadline {
-                return Err(RingError::NoOwner { partition });
-            }
-            sleep(delay).await;
         }
     }
 
@@ -361,30 +342,6 @@ impl fmt::Debug for Ring {
             .field("name", &self.task.name)
             .field("partitions", &self.task.slots)
             .finish_non_exhaustive()
-    }
-}
-
-/// An error reply from an owner.
-enum Refusal {
-    NotOwner,
-    Failed(String),
-    BadRequest(Term),
-}
-
-/// Parses `{error, {not_owner, Node}}`, `{error, {failed, Text}}` or `{error, {bad_request, Why}}`.
-fn refusal(reply: &Term) -> Option<Refusal> {
-    let [error, Term::Tuple(reason)] = reply.as_tuple()? else {
-        return None;
-    };
-    match reason.as_slice() {
-        _ if !error.is_atom("error") => None,
-        [tag, _] if tag.is_atom("not_owner") => Some(Refusal::NotOwner),
-        [tag, reason] if tag.is_atom("bad_request") => Some(Refusal::BadRequest(reason.clone())),
-        [tag, Term::Binary(text)] if tag.is_atom("failed") => {
-            let text = String::from_utf8_lossy(text.as_slice());
-            Some(Refusal::Failed(text.into_owned()))
-        }
-        _ => None,
     }
 }
 

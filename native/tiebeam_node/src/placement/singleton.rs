@@ -208,6 +208,7 @@ impl Singleton {
     }
 
     /// Returns the last known active node. Reads a local table without blocking.
+    #[doc(alias = "owner")]
     pub fn active(&self) -> Option<SingletonHolder> {
         if self.task.is_eventual() {
             return self.task.registered();

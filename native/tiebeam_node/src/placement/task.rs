@@ -47,6 +47,8 @@ pub(super) struct Task {
     pub(super) max_per_node: usize,
     pub(super) settle: Duration,
     pub(super) release_timeout: Duration,
+    /// Whether `release_timeout` also applies to a child's own shutdown.
+    pub(super) limits_shutdown: bool,
     /// Placement constraints and rebalancing policy.
     pub(super) policy: Policy,
     /// The initial weight, labels and state of this node.
@@ -85,6 +87,7 @@ impl Task {
             max_per_node: 1,
             settle: DEFAULT_SETTLE,
             release_timeout: DEFAULT_RELEASE_TIMEOUT,
+            limits_shutdown: false,
             policy: Policy::default(),
             participant: Participant::default(),
             followers: 0,

@@ -1,6 +1,7 @@
 //! Placement patterns on real Rust nodes, with static addresses instead of epmd.
 
 mod failures;
+mod frozen;
 mod leases;
 mod machines;
 mod moves;
@@ -11,6 +12,7 @@ mod releases;
 mod rings;
 mod singleton_servers;
 mod singletons;
+mod stops;
 mod supervisors;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

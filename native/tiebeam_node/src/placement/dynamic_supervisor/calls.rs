@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use tiebeam_wire::Term;
+use tiebeam_wire::{Pid, Term};
 use tokio::time::Instant;
 
+use super::owner::{tagged, unwrap_answer};
 use super::{ClusterChild, ClusterChildError, DynamicSupervisor};
 use crate::actor::supervisor::ChildError;
 use crate::node::Node;
+use crate::placement::failover;
 use crate::placement::gate::{self, Kind, Target};
 use crate::placement::ring::RingError;
 use crate::term::message::FromTerm;
@@ -49,7 +51,8 @@ impl DynamicSupervisor {
     ///
     /// # Errors
     /// - [`ClusterChildError::Call`]: see [`CallError`](crate::CallError) for whether the child may
-    ///   have handled the request. After any other error it has not.
+    ///   have handled the request. After any other error it has not. If the child's node freezes,
+    ///   the call ends when another takes over, with the exit reason `{replaced, Text}`.
     /// - [`ClusterChildError::Unavailable`]: the child did not become available in time.
     /// - [`ChildError::NotFound`], or with [`on_demand`](Self::on_demand) the errors of
     ///   [`start_child`](Self::start_child).
@@ -97,9 +100,20 @@ impl DynamicSupervisor {
         timeout: Duration,
     ) -> Result<Term, ClusterChildError> {
         id.check().map_err(RingError::Name)?;
-        let (node, deadline) = (self.settings.node(), deadline_in(timeout));
-        let reply = gate::send(node, request, deadline, || self.find(&id, deadline)).await?;
+        let (cluster, deadline) = (&self.settings.task.cluster, deadline_in(timeout));
+        let find = || self.find(&id, deadline);
+        let has_successor = |child: &Pid| self.has_successor(&id, child);
+        let reply = gate::send(cluster, request, timeout, find, has_successor).await?;
         reply.ok_or(ClusterChildError::Unavailable)
+    }
+
+    /// The name of a frozen child can outlast its partition's claim.
+    fn has_successor(&self, id: &Name, child: &Pid) -> bool {
+        self.whereis(id).is_some_and(|next| next != *child)
+            || self
+                .ring
+                .node_for(id)
+                .is_some_and(|owner| owner != child.node)
     }
 
     /// Locates a child's process. Every request that this sends is safe to retry.
@@ -108,16 +122,18 @@ impl DynamicSupervisor {
         let registered = self.settings.names().lookup((&self.settings.name, id));
         if let Some(target) = registered.map(Target::from)
             && (target.pid.node == *node.name()
-                || node.router().connection(&target.pid.node).is_some())
+                || (node.router().connection(&target.pid.node).is_some()
+                    && (failover::is_alive(&self.settings.task.cluster, &target.pid)
+                        || !self.has_successor(id, &target.pid))))
         {
             return Ok(Some(target));
         }
         let remaining = || until.saturating_duration_since(Instant::now());
         let timeout = remaining().min(LOCATE_TIMEOUT);
-        let error = match self
-            .call_owner(id, "locate", Term::atom("nil"), timeout)
-            .await
-        {
+        let located = self
+            .ring
+            .call_term(id, tagged("locate", Term::atom("nil")), timeout);
+        let error = match located.await.map_err(Into::into).and_then(unwrap_answer) {
             Ok(reply) => match reply.as_tuple() {
                 Some([_ok, Term::Pid(pid), meta]) => {
                     return Ok(Some(Target::new(pid.clone(), meta)));

@@ -41,7 +41,8 @@ impl ClusterChild {
         self
     }
 
-    /// Sets how the child is terminated. Defaults to a five-second timeout.
+    /// Sets how the child is terminated. Defaults to a five-second timeout. A move or a graceful
+    /// stop waits for it, unless [`Ring::release_timeout`](crate::Ring::release_timeout) is set.
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.shutdown = shutdown;
         self

@@ -1,5 +1,7 @@
 //! Publishes failing children in the registry, where any node can list them.
 
+use std::time::SystemTime;
+
 use serde::{Deserialize, Serialize};
 use tiebeam_core::NodeName;
 use tiebeam_wire::Term;
@@ -17,9 +19,16 @@ use crate::node::process::Process;
 use crate::node::runtime::Work;
 use crate::term::name::Name;
 
-#[derive(Clone, Serialize, Deserialize)]
+/// Earlier releases publish only the reason.
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Metadata {
     reason: String,
+    /// When the child was first listed, in milliseconds since the Unix epoch.
+    #[serde(default)]
+    since: u64,
+    /// How often it has failed since then.
+    #[serde(default)]
+    failures: u64,
 }
 
 /// A child that keeps failing and is retried with backoff; see
@@ -61,36 +70,43 @@ fn registry(settings: &Settings) -> Registry {
 
 /// Lists a child as failing until this is dropped.
 pub(super) struct FailingEntry {
-    reason: watch::Sender<String>,
+    metadata: watch::Sender<Metadata>,
     _publisher: Work<()>,
 }
 
 impl FailingEntry {
     pub(super) fn new(settings: &Settings, id: &[u8]) -> Self {
-        let (reason, mut reasons) = watch::channel(String::new());
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (metadata, mut changes) = watch::channel(Metadata {
+            since: now.as_millis() as u64,
+            ..Metadata::default()
+        });
         let (node, registry) = (settings.node().clone(), registry(settings));
         let name = Name::from((&settings.name, Name::from_bytes_unchecked(id)));
         let publisher = async move {
             // The entry disappears with this process. After an error, the next failure retries.
             let mut holder = None;
-            while reasons.changed().await.is_ok() {
-                let reason = reasons.borrow_and_update().clone();
+            while changes.changed().await.is_ok() {
+                let metadata = changes.borrow_and_update().clone();
                 holder = holder.or_else(|| node.spawn_anonymous().ok());
                 if let Some(holder) = &holder
-                    && let Err(error) = publish(&registry, &name, holder, Metadata { reason }).await
+                    && let Err(error) = publish(&registry, &name, holder, metadata).await
                 {
                     debug!(child = %name, "failed to list the child as failing: {error}");
                 }
             }
         };
         Self {
-            reason,
+            metadata,
             _publisher: settings.node().runtime().work(publisher),
         }
     }
 
-    pub(super) fn set_reason(&self, reason: &Term) {
-        self.reason.send_replace(reason_text(reason));
+    pub(super) fn record(&self, reason: &Term) {
+        self.metadata.send_modify(|metadata| {
+            metadata.reason = reason_text(reason);
+            metadata.failures += 1;
+        });
     }
 }
 

@@ -7,22 +7,24 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::supervision::Exit;
 use tiebeam_core::placement::supervision::partition::{ChildId, Event, Handoff, MAX_STATE_BYTES};
+use tiebeam_core::placement::supervision::{Exit, ExitFacts, ExitReason, Phase};
 use tiebeam_wire::{Map, Pid, Term, value};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::child::Child;
 use super::partitions::Partitions;
+use super::warnings::Cause;
 use super::{Body, Factory, REGISTER_TIMEOUT, RETRY_DELAY};
-use crate::actor::supervisor::{DROP_TIMEOUT, Shutdown, is_conflict, is_expected};
+use crate::actor::supervisor::{DROP_TIMEOUT, Shutdown, is_conflict};
 use crate::cluster::registry::{OnConflict, RegisterOptions};
 use crate::node::gen_server::{Started, Startup};
 use crate::node::process::{Process, Signal};
 use crate::node::runtime::Work;
 use crate::placement::gate::{self, Gate, ServerProcess, system_request};
 use crate::placement::lease::Lease;
+use crate::placement::links::{self, LinkWatch};
 use crate::term::name::{Name, term_of};
 use crate::util::panic::log_panic;
 
@@ -33,7 +35,7 @@ pub(super) type Outcome = (Event, Option<Term>);
 pub(super) struct Context {
     pub(super) partitions: Arc<Partitions>,
     pub(super) lease: Arc<Lease>,
-    /// Each instance sends at most four outcomes.
+    /// Each instance sends at most five outcomes.
     pub(super) outcomes: mpsc::UnboundedSender<Outcome>,
 }
 
@@ -43,6 +45,8 @@ pub(super) enum Command {
     Wait,
     /// Drain, waiting this long for deferred replies.
     Drain(Duration),
+    /// Warn the children that are linked to this one, then stop it.
+    Interrupt,
     Stop,
 }
 
@@ -65,6 +69,9 @@ struct Shared {
     handoff: Option<Factory>,
     is_suspendable: bool,
     shutdown: Shutdown,
+    links: LinkWatch,
+    /// Closes when the child's code has stopped running, and its state is dropped.
+    running: watch::Receiver<()>,
 }
 
 impl Instance {
@@ -76,7 +83,7 @@ impl Instance {
         state: Option<&[u8]>,
     ) -> Result<Self, (Exit, Term)> {
         let settings = &context.partitions.settings;
-        let missing = |reason| (Exit::MissingCode, reason);
+        let missing = |reason| start_failure(reason, true);
         let no_factory = |name| missing(Term::tuple([Term::atom("no_factory"), name]));
         let child: Child = value::from_bytes(spec).map_err(|error| missing(text(error)))?;
         let (name, argument) = child
@@ -90,28 +97,29 @@ impl Instance {
         let body = build(factory, state.as_ref().unwrap_or(argument));
         let body = body.map_err(|reason| match build(factory, argument) {
             // Another release may have handed off a state that this one cannot read.
-            Ok(_) => (Exit::StartFailed, reason),
+            Ok(_) => start_failure(reason, false),
             Err(reason) => missing(reason),
         })?;
 
         let node = settings.node();
         let spawn = || {
             node.spawn_anonymous()
-                .map_err(|error| (Exit::StartFailed, text(error)))
+                .map_err(|error| start_failure(text(error), false))
         };
         let (parent, process) = (spawn()?, spawn()?);
         parent.trap_exit(true);
         parent.link(process.pid());
         parent.monitor(process.pid());
         let (startup, started) = Startup::new(Some(parent.pid().clone()), None);
-        let (gate, (alive, dropped)) = (Arc::<Gate>::default(), oneshot::channel());
+        let (gate, (alive, running)) = (Arc::<Gate>::default(), watch::channel(()));
+        let links = LinkWatch::new(node, process.pid().clone());
+        let exclusion = Arc::clone(&context.partitions.exclusion);
+        let exclusive = exclusion.acquire((settings.name.clone(), id.clone()));
         let server = ServerProcess::run(process, &context.lease, |process| {
             let gate = Arc::clone(&gate);
             async move {
-                let alive = alive;
-                let result = body(process, startup, gate).await;
-                let _ = alive.send(());
-                result
+                let (_alive, _exclusive) = (alive, exclusive.await);
+                body(process, startup, gate).await
             }
         });
         let shared = Arc::new(Shared {
@@ -123,14 +131,20 @@ impl Instance {
             handoff: settings.handoff.contains(name).then(|| Arc::clone(factory)),
             is_suspendable: !settings.unsuspendable.contains(name),
             shutdown: child.shutdown(),
+            links,
+            running,
         });
         let (commands, receiver) = watch::channel(Command::Wait);
-        let supervision = Arc::clone(&shared).supervise(parent, started, dropped, receiver);
+        let supervision = Arc::clone(&shared).supervise(parent, started, receiver);
+        let mut tasks = vec![node.runtime().work(supervision)];
+        if context.partitions.unchecked.lock().remove(name) {
+            tasks.push(node.runtime().work(Arc::clone(&shared).check_handoff()));
+        }
         Ok(Self {
             shared,
             commands,
             registered: None,
-            tasks: vec![node.runtime().work(supervision)],
+            tasks,
         })
     }
 
@@ -143,7 +157,17 @@ impl Instance {
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        matches!(*self.commands.borrow(), Command::Stop)
+        matches!(*self.commands.borrow(), Command::Interrupt | Command::Stop)
+    }
+
+    /// How long the child may take to stop.
+    pub(super) fn shutdown_timeout(&self) -> Duration {
+        self.shared.shutdown_timeout()
+    }
+
+    /// Waits until the child's code has stopped running.
+    pub(super) fn finished(&self) -> impl Future<Output = ()> + use<> {
+        self.shared.finished()
     }
 
     pub(super) fn register(&mut self) {
@@ -173,13 +197,11 @@ impl Drop for Instance {
 }
 
 impl Shared {
-    /// Reports the child's start and exit. `dropped` resolves once its state is dropped, and has a
-    /// value if the server stopped by itself.
+    /// Reports the child's start and exit.
     async fn supervise(
         self: Arc<Self>,
         mut parent: Process,
         mut started: Started,
-        dropped: oneshot::Receiver<()>,
         commands: watch::Receiver<Command>,
     ) {
         let mut has_started = false;
@@ -202,32 +224,51 @@ impl Shared {
         }
         // A child that traps exits would outlive a killed parent.
         self.server.kill();
-        let has_returned = matches!(timeout(DROP_TIMEOUT, dropped).await, Ok(Ok(())));
+        let exit = self.classify(&reason, has_started);
+        if timeout(DROP_TIMEOUT, self.finished()).await.is_err() {
+            self.warn(Cause::Blocked);
+            self.finished().await;
+        }
         if let Some(state) = self.gate.take_final_state() {
             self.hand_off(state);
         }
-        let exit = self.classify(&reason, has_started, has_returned);
         self.report(Event::Exited(self.id.clone(), exit), Some(reason));
     }
 
-    fn classify(&self, reason: &Term, has_started: bool, has_returned: bool) -> Exit {
-        let partitions = &self.context.partitions;
-        let is_taken =
-            matches!(reason.as_tuple(), Some([tag, _]) if tag.is_atom("already_started"));
-        match reason {
-            _ if partitions.settings.node().router().is_stopping() => Exit::Interrupted,
-            _ if *reason == gate::killed() => Exit::Interrupted,
-            _ if !has_started && is_taken => Exit::NameTaken,
-            _ if !has_started => Exit::StartFailed,
-            _ if reason.is_atom("normal") => Exit::Normal,
-            // The signal may have spread through a link, from a child that was stopped to move.
-            _ if reason.is_atom("shutdown") && !has_returned && partitions.is_moving_children() => {
-                Exit::Interrupted
-            }
-            _ if is_conflict(reason) => Exit::Displaced,
-            _ if is_expected(reason) => Exit::Shutdown,
-            _ => Exit::Crashed,
+    fn classify(&self, reason: &Term, has_started: bool) -> Exit {
+        let mut facts = match has_started {
+            true => ExitFacts::new(reason_shape(reason), Phase::Run),
+            // A Rust server cannot decline its start.
+            false if reason.is_atom("ignore") => ExitFacts::new(ExitReason::Other, Phase::Start),
+            false => ExitFacts::new(reason_shape(reason), Phase::Start),
+        };
+        facts.is_interrupted = self
+            .context
+            .partitions
+            .settings
+            .node()
+            .router()
+            .is_stopping();
+        facts.is_displaced = has_started && is_conflict(reason);
+        facts.is_link_warned = self.links.is_warned();
+        facts.classify()
+    }
+
+    fn finished(&self) -> impl Future<Output = ()> + use<> {
+        let mut running = self.running.clone();
+        async move { drop(running.changed().await) }
+    }
+
+    fn shutdown_timeout(&self) -> Duration {
+        match self.shutdown {
+            Shutdown::Brutal => Duration::ZERO,
+            Shutdown::Timeout(timeout) => timeout,
+            Shutdown::Infinity => Duration::MAX,
         }
+    }
+
+    fn warn(&self, cause: Cause) {
+        self.context.partitions.warnings.add(cause, &self.id, None);
     }
 
     fn report_start(&self) {
@@ -248,6 +289,7 @@ impl Shared {
                 match command {
                     Command::Wait => {}
                     Command::Drain(replies) => Box::pin(self.drain(replies)).await,
+                    Command::Interrupt => Box::pin(self.interrupt()).await,
                     Command::Stop => Box::pin(self.stop()).await,
                 }
                 pending().await
@@ -260,7 +302,6 @@ impl Shared {
     }
 
     async fn drain(&self, replies: Duration) {
-        *self.context.partitions.last_drain.lock() = Some(Instant::now());
         let (node, pid) = (self.context.partitions.settings.node(), self.server.pid());
         self.context
             .lease
@@ -284,6 +325,27 @@ impl Shared {
             Err(reason) => (Handoff::Failed, Some(reason)),
         };
         self.report(Event::Drained(self.id.clone(), handoff), reason);
+    }
+
+    /// Logs a server that keeps the default of `GenServer::state`, before a move drops its state.
+    async fn check_handoff(self: Arc<Self>) {
+        let node = self.context.partitions.settings.node();
+        let state = system_request(node, self.server.pid(), "get_state").await;
+        if let (Some(factory), Some(state)) = (&self.handoff, state)
+            && state.is_atom("undefined")
+            && build(factory, &state).is_err()
+        {
+            self.warn(Cause::NoState);
+        }
+    }
+
+    async fn interrupt(&self) {
+        if self.gate.owes_replies() {
+            self.warn(Cause::Unanswered);
+        }
+        let node = self.context.partitions.settings.node();
+        links::warn(node, self.server.pid(), self.shutdown_timeout()).await;
+        self.stop().await;
     }
 
     async fn stop(&self) {
@@ -328,6 +390,30 @@ async fn exit_reason(parent: &mut Process) -> Term {
             None => return gate::killed(),
         }
     }
+}
+
+fn reason_shape(reason: &Term) -> ExitReason<'_> {
+    match (reason, reason.as_tuple()) {
+        (Term::Atom(atom), _) => ExitReason::Atom(atom.as_str()),
+        (_, Some([Term::Atom(tag), detail])) => {
+            let first = detail
+                .as_tuple()
+                .and_then(<[Term]>::first)
+                .unwrap_or(detail);
+            ExitReason::Tagged(
+                tag.as_str(),
+                first.as_atom().map_or("", |name| name.as_str()),
+            )
+        }
+        _ => ExitReason::Other,
+    }
+}
+
+/// Classifies a start that failed before there was a process.
+fn start_failure(reason: Term, is_code_missing: bool) -> (Exit, Term) {
+    let mut facts = ExitFacts::new(ExitReason::Other, Phase::Start);
+    facts.is_code_missing = is_code_missing;
+    (facts.classify(), reason)
 }
 
 /// Decodes a factory's argument, which runs user code but starts nothing.

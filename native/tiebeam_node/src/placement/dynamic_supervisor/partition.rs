@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::failing::FailingEntry;
 use super::instance::{Command, Context, Instance, Outcome};
+use super::owner::tagged;
 use super::partitions::Partitions;
 use super::requests::Requests;
 use super::store::{Store, is_rejection};
@@ -23,7 +24,7 @@ use super::warnings::Cause;
 use crate::cluster::leadership::{LeadershipError, Token, lost_claim};
 use crate::node::process::Process;
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};
-use crate::util::time::std_duration;
+use crate::util::time::{core_duration, std_duration};
 
 type StoreCall = Pin<Box<dyn Future<Output = Result<StoreReply, LeadershipError>> + Send>>;
 
@@ -197,7 +198,10 @@ impl Driver {
                 let drain = Command::Drain(std_duration(replies));
                 self.with_instance(&id, |instance| instance.command(drain));
             }
-            Effect::Stop(id) => self.with_instance(&id, |instance| instance.command(Command::Stop)),
+            Effect::WarnLinks(id) => {
+                self.with_instance(&id, |instance| instance.command(Command::Interrupt));
+            }
+            Effect::Stop(id) => self.stop(id),
             Effect::Kill(id) => self.with_instance(&id, |instance| instance.server().kill()),
             // Children read the lease themselves, so they are already suspended or resumed.
             Effect::Suspend => self
@@ -205,6 +209,18 @@ impl Driver {
                 .values()
                 .for_each(Instance::kill_unless_suspendable),
             Effect::Resume => {}
+            // The partition exits, and has just killed the child.
+            Effect::Reply(request, id, Reply::Terminated) if self.instances.contains_key(&id) => {
+                let caller = self.requests.take(request, &id);
+                let finished = self.instances[&id].finished();
+                let runtime = self.context.partitions.settings.node().runtime();
+                runtime.services().spawn(async move {
+                    finished.await;
+                    if let Some(caller) = caller {
+                        caller.reply(tagged("answer", Term::atom("ok")));
+                    }
+                });
+            }
             Effect::Reply(request, id, reply) => {
                 let server = self.instances.get(&id).map(Instance::server);
                 let pid = server
@@ -250,6 +266,21 @@ impl Driver {
         }
     }
 
+    fn stop(&mut self, id: ChildId) {
+        let Some(instance) = self.instances.get(&id) else {
+            return;
+        };
+        // `Command::Interrupt` includes the stop.
+        if !instance.is_stopping() {
+            instance.command(Command::Stop);
+        }
+        if !self.context.partitions.settings.task.limits_shutdown {
+            let event = Event::Stopping(id, core_duration(instance.shutdown_timeout()));
+            // The receiver is in `self`.
+            let _ = self.context.outcomes.send((event, None));
+        }
+    }
+
     fn call_store(&mut self, request: StoreRequest) {
         // A new child can be looked up as soon as its start is acknowledged.
         let registered = match &request {
@@ -278,7 +309,7 @@ impl Driver {
                     warnings.add(Cause::Failing, id, reason);
                     FailingEntry::new(settings, id)
                 });
-                return entry.set_reason(reason.unwrap_or(&Term::atom("unknown")));
+                return entry.record(reason.unwrap_or(&Term::atom("unknown")));
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
             Notice::HandingOn => Cause::Relocating,
@@ -287,6 +318,7 @@ impl Driver {
             },
             Notice::TemporaryEnded => Cause::TemporaryExited,
             Notice::NotDeleted => Cause::NotDeleted,
+            Notice::ShutdownCutShort => Cause::ShutdownCutShort,
             Notice::StateDropped(cause) => Cause::StateDropped(cause),
             other => return debug_assert!(false, "unhandled notice: {other:?}"),
         };

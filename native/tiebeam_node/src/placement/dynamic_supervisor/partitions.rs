@@ -5,12 +5,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::ser::Error as _;
 use tiebeam_core::NodeName;
 use tiebeam_core::placement::supervision::{Limits, partition};
 use tiebeam_wire::Term;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+use super::exclusion::Exclusion;
 use super::partition::Driver;
 use super::warnings::Warnings;
 use super::{Factory, RESERVATIONS, RETRY_DELAY, SCOPE};
@@ -19,6 +21,7 @@ use crate::node::Node;
 use crate::placement::runner::{Slot, Work};
 use crate::placement::task::Task;
 use crate::term::name::Name;
+use crate::term::typed;
 use crate::util::sync::Mutex;
 use crate::util::time::core_duration;
 
@@ -46,6 +49,27 @@ impl Settings {
         self.task.node()
     }
 
+    /// Checks that the options name existing factories.
+    pub(super) fn check(&self) -> Result<(), typed::Error> {
+        for (option, names) in [
+            ("handoff", &self.handoff),
+            ("unsuspendable", &self.unsuspendable),
+        ] {
+            if let Some(name) = names
+                .iter()
+                .find(|name| !self.factories.contains_key(*name))
+            {
+                return Err(typed::Error::custom(format_args!(
+                    "unknown factory {name:?} in `{option}` of the supervisor {}; its factories \
+                     are {:?}",
+                    self.name,
+                    self.factories.keys()
+                )));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn names(&self) -> Registry {
         self.task.cluster.registry().scope(SCOPE)
     }
@@ -57,8 +81,9 @@ pub(super) struct Partitions {
     pub(super) warnings: Arc<Warnings>,
     /// Notified when an import may have changed the stored children.
     pub(super) imports: watch::Sender<()>,
-    /// When a child last began to move.
-    pub(super) last_drain: Mutex<Option<Instant>>,
+    pub(super) exclusion: Arc<Exclusion>,
+    /// The factories with a handoff of which no child has started yet.
+    pub(super) unchecked: Mutex<BTreeSet<String>>,
     me: NodeName,
 }
 
@@ -67,7 +92,8 @@ impl Partitions {
         Self {
             warnings: Warnings::new(settings.node(), settings.name.clone()),
             imports: watch::Sender::new(()),
-            last_drain: Mutex::default(),
+            exclusion: settings.node().extension(),
+            unchecked: Mutex::new(settings.handoff.clone()),
             settings,
             me,
         }
@@ -81,12 +107,6 @@ impl Partitions {
             partition::Settings::new(self.me.clone(), limits, timeout, rand::random());
         settings.delete_failing = self.settings.delete_failing;
         partition::Partition::new(settings)
-    }
-
-    /// Whether a local child may be stopping in order to move.
-    pub(super) fn is_moving_children(&self) -> bool {
-        let last_drain = *self.last_drain.lock();
-        last_drain.is_some_and(|at| at.elapsed() < self.settings.task.release_timeout)
     }
 
     /// Reads the other participants from the local tables.

@@ -3,14 +3,18 @@
 
 use std::collections::HashMap;
 
+use tiebeam_core::Duration;
 use tiebeam_core::placement::partition;
 use tiebeam_core::placement::supervision::MAX_PENDING;
-use tiebeam_core::placement::supervision::partition::{ChildId, Event, Reply, Request, RequestId};
+use tiebeam_core::placement::supervision::partition::{
+    ChildId, Event, Reply, Request, RequestId, Ticket,
+};
 use tiebeam_wire::{Map, Pid, Term};
 
 use super::PARTITIONS;
 use super::child::Child;
 use super::instance::Instance;
+use super::owner::tagged;
 use crate::placement::gate;
 use crate::placement::request::{Caller, SlotRequest, not_owner, tagged_error};
 use crate::term::name::Name;
@@ -69,19 +73,26 @@ impl Requests {
         running: Option<&Pid>,
         reason: Option<&Term>,
     ) {
-        let Some(pending) = self.pending.get_mut(id) else {
-            return;
+        let pid = match reply {
+            Reply::Started => self
+                .pending
+                .get(id)
+                .and_then(|pending| pending.started.as_ref()),
+            _ => running,
         };
-        if let Some(caller) = pending.callers.remove(&request) {
-            let pid = match reply {
-                Reply::Started => pending.started.as_ref(),
-                _ => running,
-            };
-            caller.reply(encode(reply, pid, reason).map_or_else(|| not_owner(None), wrap));
+        let reply = encode(reply, pid, reason).map_or_else(|| not_owner(None), wrap);
+        if let Some(caller) = self.take(request, id) {
+            caller.reply(reply);
         }
-        if pending.callers.is_empty() {
+    }
+
+    pub(super) fn take(&mut self, request: RequestId, id: &ChildId) -> Option<Caller> {
+        let callers = &mut self.pending.get_mut(id)?.callers;
+        let caller = callers.remove(&request);
+        if callers.is_empty() {
             self.pending.remove(id);
         }
+        caller
     }
 }
 
@@ -93,26 +104,52 @@ fn parse(
 ) -> Result<(ChildId, Request), Term> {
     let id = Name::try_from(key).ok().map(|id| id.bytes().clone());
     let id = id.filter(|id| partition(id, PARTITIONS) == slot);
-    let (Some(id), Some([Term::Atom(tag), argument])) = (id, term.as_tuple()) else {
+    let Some(id) = id else {
         return Err(tagged_error("bad_request", term));
     };
-    let is_current = |pid| {
-        instances
-            .get(&id)
-            .is_none_or(|instance| instance.server().pid() == pid)
+    let current = instances.get(&id).map(|instance| instance.server().pid());
+    let request = match parse_expiring(&term) {
+        Some((ticket, validity, inner)) => {
+            Request::Expiring(ticket, validity, Box::new(parse_plain(inner, current)?))
+        }
+        None => parse_plain(&term, current)?,
     };
-    let request = match (tag.as_str(), argument) {
+    Ok((id, request))
+}
+
+/// Parses `{expiring, {Ticket, Milliseconds, Request}}`.
+fn parse_expiring(term: &Term) -> Option<(Ticket, Duration, &Term)> {
+    match term.as_tuple()? {
+        [tag, fields] if tag.is_atom("expiring") => {
+            let [ticket, millis, request] = fields.as_tuple()? else {
+                return None;
+            };
+            let validity = Duration::from_millis(millis.as_integer()?.try_into().ok()?);
+            Some((Ticket::from_bytes(ticket.as_binary()?), validity, request))
+        }
+        _ => None,
+    }
+}
+
+/// Parses a request for the child whose process is `current`.
+fn parse_plain(term: &Term, current: Option<&Pid>) -> Result<Request, Term> {
+    let Some([Term::Atom(tag), argument]) = term.as_tuple() else {
+        return Err(tagged_error("bad_request", term.clone()));
+    };
+    Ok(match (tag.as_str(), argument) {
         ("start_child", child) => {
             let spec = typed::from_term(child).and_then(|child: Child| child.to_spec());
             Request::Start(spec.map_err(|invalid| error(Term::from(invalid.to_string())))?)
         }
         ("terminate_child", any) if any.is_atom("nil") => Request::Terminate,
-        ("terminate_child", Term::Pid(pid)) if is_current(pid) => Request::TerminateProcess,
+        ("terminate_child", Term::Pid(pid)) if current.is_none_or(|current| current == pid) => {
+            Request::TerminateProcess
+        }
         ("terminate_child", _) => return Err(error(Term::atom("not_found"))),
         ("locate", _) => Request::Locate,
-        _ => return Err(tagged_error("bad_request", term)),
-    };
-    Ok((id, request))
+        ("ticket", _) => Request::Ticket,
+        _ => return Err(tagged_error("bad_request", term.clone())),
+    })
 }
 
 /// Returns `None` if the caller should retry, as it does if the process has just exited.
@@ -129,6 +166,7 @@ fn encode(reply: &Reply, pid: Option<&Pid>, reason: Option<&Term>) -> Option<Ter
         Reply::Running => Term::tuple([ok, pid?.into(), gate::publish(Map::new(), pid?)]),
         Reply::Restarting => Term::atom("restarting"),
         Reply::NotFound => error(Term::atom("not_found")),
+        Reply::Ticket(ticket) => tagged("ticket", Term::binary(&ticket.to_bytes()[..])),
         Reply::Busy => tagged_error("busy", Term::from(MAX_PENDING as u64)),
         _ => error(Term::atom("unknown")),
     })
@@ -136,9 +174,9 @@ fn encode(reply: &Reply, pid: Option<&Pid>, reason: Option<&Term>) -> Option<Ter
 
 /// Distinguishes a partition's reply from a ring error.
 fn wrap(reply: Term) -> Term {
-    Term::tuple([Term::atom("answer"), reply])
+    tagged("answer", reply)
 }
 
 fn error(reason: Term) -> Term {
-    Term::tuple([Term::atom("error"), reason])
+    tagged("error", reason)
 }

@@ -30,6 +30,10 @@ pub(super) enum Cause {
     GaveUp { is_deleted: bool },
     TemporaryExited,
     NotDeleted,
+    Blocked,
+    NoState,
+    Unanswered,
+    ShutdownCutShort,
     StateDropped(DropCause),
 }
 
@@ -43,6 +47,21 @@ impl Cause {
             Self::GaveUp { .. } => "gave up on moving failing children, retrying with backoff",
             Self::TemporaryExited => "deleted temporary children that had no state to move with",
             Self::NotDeleted => "failed to delete finished children in time; they may start again",
+            Self::Blocked => {
+                "failed to kill children that block their threads, waiting for them; move \
+                 blocking work to `spawn_blocking`"
+            }
+            Self::NoState => {
+                "handoff cannot work for children without a state; implement `GenServer::state`"
+            }
+            Self::Unanswered => {
+                "stopped children that had not replied to deferred calls, which fail; raise \
+                 `Ring::release_timeout`"
+            }
+            Self::ShutdownCutShort => {
+                "killed children within their shutdown timeout, because `Ring::release_timeout` \
+                 elapsed, the node stopped or their partitions were lost"
+            }
             Self::StateDropped(cause) => match cause {
                 DropCause::HandoffFailed => "dropped handoff states that are invalid",
                 DropCause::Busy => {

@@ -7,11 +7,13 @@ use tiebeam_core::placement::supervision::{CallFailure, retry_delay};
 use tiebeam_wire::{Pid, Term};
 use tokio::time::{Instant, sleep_until};
 
+use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
+use crate::placement::failover;
 use crate::util::paused_clock::pace;
-use crate::util::time::std_duration;
+use crate::util::time::{deadline_in, std_duration};
 
 /// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,27 +81,36 @@ impl From<Registration> for Target {
 }
 
 /// Sends a request to the server that `find` returns, retrying if it was definitely not handled.
-/// Returns the reply, or `None` if no server accepted the request before the deadline.
+/// Returns the reply, or `None` if no server accepted the request within the timeout.
 pub(in crate::placement) async fn send<E, F>(
-    node: &Node,
+    cluster: &ClusterHandle,
     (kind, request): (Kind, Term),
-    deadline: Instant,
+    timeout: Duration,
     mut find: impl FnMut() -> F,
+    has_successor: impl Fn(&Pid) -> bool,
 ) -> Result<Option<Term>, E>
 where
     E: From<CallError>,
     F: Future<Output = Result<Option<Target>, E>>,
 {
     let _pace = pace();
-    let mut attempt = 0_u32;
+    let (deadline, mut attempt) = (deadline_in(timeout), 0_u32);
     loop {
         let target = find().await?;
         let remaining = deadline.saturating_duration_since(Instant::now());
         if let Some(target) = target.filter(|_| attempt == 0 || !remaining.is_zero()) {
-            match deliver(node, target, kind, request.clone(), remaining).await {
+            let pid = target.pid.clone();
+            let result = tokio::select! {
+                biased;
+                result = deliver(cluster.node(), target, kind, request.clone(), remaining) => result,
+                error = failover::replaced(cluster, &pid, Instant::now(), || has_successor(&pid)) => {
+                    Err((CallFailure::Disconnected, error))
+                }
+            };
+            match result {
                 Ok(reply) => return Ok(Some(reply)),
                 Err((failure, _)) if failure.is_retryable() => {}
-                Err((_, error)) => return Err(error.into()),
+                Err((_, error)) => return Err(failover::with_timeout(error, timeout).into()),
             }
         }
         let next = Instant::now() + std_duration(retry_delay(attempt));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tiebeam_core::placement::keeper::Order;
-use tiebeam_wire::{Atom, Term};
+use tiebeam_wire::{Atom, Pid, Term};
 use tokio::sync::watch;
 
 use super::{Singleton, Standby, parse_request, publish_status};
@@ -17,6 +17,7 @@ use crate::node::gen_server::GenServer;
 use crate::node::process::encoded;
 use crate::placement::callbacks::{self, Callbacks};
 use crate::placement::eventual::NO_TOKEN;
+use crate::placement::failover;
 use crate::placement::gate::{self, Kind, Target};
 use crate::placement::lease::Lease;
 use crate::placement::pool::Workers;
@@ -25,7 +26,6 @@ use crate::placement::task::Task;
 use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
-use crate::util::time::deadline_in;
 
 impl Singleton {
     /// Like [`Singleton::start`], but the work is a server, which Rust nodes reach with
@@ -58,7 +58,8 @@ impl Singleton {
     ///
     /// While the server moves or restarts, the call waits up to `timeout` for the next one. It is
     /// retried only if it was definitely not handled, so no call is handled twice. A call that
-    /// was sent to a frozen node therefore times out, even if another node takes over.
+    /// was sent to a frozen node fails when another node takes over, with [`CallError::Exit`] and
+    /// the reason `{replaced, Text}`. Its outcome is unknown.
     ///
     /// # Cancel safety
     /// Dropping the future discards the reply; the request may still be handled.
@@ -75,13 +76,9 @@ impl Singleton {
                 false => Ok(self.target()),
             })
         };
-        match gate::send(node, request, deadline_in(timeout), find).await {
-            // The last attempt reports only the time that was left.
-            Err(CallError::Timeout(_)) => Err(CallError::Timeout(timeout).into()),
-            reply => Ok(Node::read_reply(
-                reply?.ok_or(SingletonError::Unavailable)?,
-            )?),
-        }
+        let has_successor = |server: &Pid| self.target().is_some_and(|next| next.pid != *server);
+        let reply = gate::send(&self.task.cluster, request, timeout, find, has_successor).await?;
+        Ok(Node::read_reply(reply.ok_or(SingletonError::Unavailable)?)?)
     }
 
     /// The process group of the server, which `Tiebeam.Singleton` also uses.
@@ -97,6 +94,10 @@ impl Singleton {
         let server = servers
             .into_iter()
             .max_by_key(|server| Some(&server.pid.node) == active.as_ref())?;
+        let is_former = active.is_some_and(|active| active != server.pid.node);
+        if is_former && !failover::is_alive(&self.task.cluster, &server.pid) {
+            return None;
+        }
         // Dialing a lost node could take the whole timeout, while another node takes over.
         let (node, peer) = (self.task.node(), &server.pid.node);
         (peer == node.name() || node.router().connection(peer).is_some()).then(|| server.into())

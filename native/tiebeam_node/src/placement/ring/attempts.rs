@@ -1,0 +1,113 @@
+//! The attempts of one call to reach a key's owner.
+
+use std::time::Duration;
+
+use tiebeam_wire::{Pid, Term};
+use tokio::time::{Instant, sleep};
+
+use super::{Ring, RingError};
+use crate::node::error::CallError;
+use crate::placement::failover;
+use crate::resilience::{Backoff, Delays};
+use crate::term::name::Name;
+use crate::util::time::deadline_in;
+
+/// Backoff between lookups of a slot's owner.
+const LOOKUP_BACKOFF: Backoff =
+    Backoff::exponential(Duration::from_millis(5), Duration::from_millis(100));
+
+pub(in crate::placement) struct Attempts<'a> {
+    ring: &'a Ring,
+    key: &'a Name,
+    partition: u32,
+    timeout: Duration,
+    deadline: Instant,
+    /// `None` before the first lookup.
+    delays: Option<Delays>,
+}
+
+impl<'a> Attempts<'a> {
+    pub(in crate::placement) fn new(
+        ring: &'a Ring,
+        key: &'a Name,
+        timeout: Duration,
+    ) -> Result<Self, RingError> {
+        key.check().map_err(RingError::Name)?;
+        Ok(Self {
+            ring,
+            key,
+            partition: ring.partition_for(key),
+            timeout,
+            deadline: deadline_in(timeout),
+            delays: None,
+        })
+    }
+
+    pub(in crate::placement) fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Returns the owner for the next attempt, after a backoff unless it is the first.
+    pub(in crate::placement) async fn next_owner(&mut self) -> Result<Pid, RingError> {
+        let partition = self.partition;
+        loop {
+            match self.delays.as_mut().map(Delays::next_delay) {
+                None => self.delays = Some(LOOKUP_BACKOFF.start()),
+                Some(delay) if delay < self.remaining() => sleep(delay).await,
+                Some(_) => return Err(RingError::NoOwner { partition }),
+            }
+            if let Some(owner) = self.ring.owner(partition) {
+                return Ok(owner.pid);
+            }
+        }
+    }
+
+    /// Calls an owner. Returns `None` if the request was not handled. From `abandon_at` on, the
+    /// call fails once the owner is [replaced](failover::replaced).
+    pub(in crate::placement) async fn call(
+        &self,
+        owner: &Pid,
+        request: Term,
+        abandon_at: Instant,
+    ) -> Result<Option<Term>, RingError> {
+        let (task, partition) = (&self.ring.task, self.partition);
+        let (tag, key) = (Term::atom("ring_call"), self.key.to_term());
+        let message = Term::tuple([tag, partition.into(), key, request]);
+        let has_successor = || {
+            task.holder(partition)
+                .is_some_and(|next| next.pid != *owner)
+        };
+        let result = tokio::select! {
+            biased;
+            result = task.node().call_term(owner, message, self.remaining()) => result,
+            error = failover::replaced(&task.cluster, owner, abandon_at, has_successor) => {
+                Err(error)
+            }
+        };
+        match result {
+            Ok(reply) => parse_reply(reply),
+            Err(CallError::NoProcess | CallError::Connect(_)) => Ok(None),
+            Err(error) => Err(failover::with_timeout(error, self.timeout).into()),
+        }
+    }
+}
+
+/// Recognizes `{error, {not_owner, Node}}`, `{error, {failed, Text}}` and
+/// `{error, {bad_request, Reason}}`.
+fn parse_reply(reply: Term) -> Result<Option<Term>, RingError> {
+    let reason = match reply.as_tuple() {
+        Some([error, reason]) if error.is_atom("error") => reason.as_tuple(),
+        _ => None,
+    };
+    match reason {
+        Some([tag, _]) if tag.is_atom("not_owner") => Ok(None),
+        Some([tag, reason]) if tag.is_atom("bad_request") => {
+            Err(RingError::BadRequest(reason.clone()))
+        }
+        Some([tag, Term::Binary(text)]) if tag.is_atom("failed") => {
+            let text = String::from_utf8_lossy(text.as_slice());
+            Err(RingError::Failed(text.into_owned()))
+        }
+        _ => Ok(Some(reply)),
+    }
+}
