@@ -338,8 +338,8 @@ defmodule Tiebeam.DynamicSupervisor do
   ]
 
   # Only a backstop, in milliseconds: a lost partition kills its children itself, at the manager's
-  # priority, and needs the time to report their states.
-  @lost_timeout 1_000
+  # priority, and needs the time to report their states. Without voters it stops them gracefully.
+  @lost_timeout [strong: 1_000, eventual: 86_400_000]
 
   # A child may be slow to start or stop.
   @timeout 60_000
@@ -372,35 +372,36 @@ defmodule Tiebeam.DynamicSupervisor do
 
     config = %{struct(Config, options) | honour_shutdown?: given[:release_timeout] == nil}
 
-    options
-    |> Map.drop([:promise, :on_give_up, :max_restarts, :max_seconds])
-    |> Map.drop([:max_children, :extra_arguments])
-    |> Map.merge(%{
-      partitions: @partitions,
-      own_timeout: :infinity,
-      lost_timeout: @lost_timeout,
+    # There is no release timeout, because the partitions time their own release.
+    start(config, %Manager{
+      cluster: options.cluster,
+      kind: :ring,
+      name: options.name,
+      slots: @partitions,
+      max_per_node: @partitions,
+      start: &Partition.start_link(config, &1, &2),
+      settle: options.settle,
+      lost_timeout: @lost_timeout[options.promise],
+      max_restarts: 3,
+      max_seconds: 5,
+      metadata: %{partitions: @partitions, reservations: true},
+      policy: Placement.policy!(options),
+      attributes: Placement.attributes!(options),
       retain: true,
-      metadata: %{reservations: true},
       report: &Report.log(config, &1, &2, &3)
     })
-    |> start(config, &Partition.start_link(config, &1, &2))
   end
 
-  defp start(ring, %{promise: :strong}, partition) do
-    with {:error, {:no_group, hint}} <-
-           ring |> Map.to_list() |> Ring.start_link(Placement.Strong, partition),
+  defp start(%{promise: :strong}, manager) do
+    with {:error, {:no_group, hint}} <- Manager.start_link(manager),
          do:
            {:error, {:no_group, hint <> "; a supervisor with promise: :eventual needs no voters"}}
   end
 
-  defp start(ring, %{promise: :eventual} = config, partition) do
-    # The children of a lost partition overlap with other copies only briefly, so they stop
-    # gracefully.
-    options = ring |> Map.put(:lost_timeout, ring.release_timeout) |> Map.to_list()
-
+  defp start(%{promise: :eventual} = config, manager) do
     Replica.Supervisor.start_link(config, %{
       id: Ring,
-      start: {Ring, :start_link, [options, Placement.Eventual, partition]},
+      start: {Manager, :start_link, [%{manager | claims: Placement.Eventual}]},
       type: :supervisor,
       shutdown: :infinity
     })

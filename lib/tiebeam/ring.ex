@@ -214,8 +214,6 @@ defmodule Tiebeam.Ring do
     max_seconds: 5
   ]
 
-  @internal [retain: false, metadata: %{}, report: nil]
-
   @poll_interval 20
 
   @doc """
@@ -229,23 +227,6 @@ defmodule Tiebeam.Ring do
     options = Arguments.options!(options, @defaults)
     Placement.check!(options, [:settle, :release_timeout, :lost_timeout], [:own_timeout])
     {module, argument} = handler!(options.handler)
-    follower = fn -> Follower.start_link(module, argument) end
-
-    start_manager(
-      Enum.into(@internal, options),
-      Placement.Strong,
-      &Partition.start_link(module, argument, &1, Lease.new(options.cluster, &2)),
-      follower
-    )
-  end
-
-  @doc false
-  # Starts a ring for `Tiebeam.DynamicSupervisor`, which has its own partition processes. See
-  # `t:Tiebeam.Placement.Manager.t/0` for `claims`, `start` and the internal options.
-  def start_link(options, claims, start),
-    do: options |> Arguments.options!(@defaults ++ @internal) |> start_manager(claims, start, nil)
-
-  defp start_manager(options, claims, start, follower) do
     max_slots = Placement.max_slots()
 
     Arguments.check!(
@@ -257,6 +238,7 @@ defmodule Tiebeam.Ring do
 
     Arguments.check!(options, :followers, "a number", &(is_integer(&1) and &1 in 0..max_slots))
     %{partitions: partitions, followers: followers} = options
+    metadata = %{partitions: partitions}
 
     Manager.start_link(%Manager{
       cluster: options.cluster,
@@ -264,26 +246,18 @@ defmodule Tiebeam.Ring do
       name: options.name,
       slots: partitions,
       max_per_node: partitions,
-      start: start,
+      start: &Partition.start_link(module, argument, &1, Lease.new(options.cluster, &2)),
       settle: options.settle,
       start_timeout: options.own_timeout,
-      # A supervisor's partitions time their own release.
-      release_timeout: if(not options.retain, do: options.release_timeout),
+      release_timeout: options.release_timeout,
       lost_timeout: options.lost_timeout,
       max_restarts: options.max_restarts,
       max_seconds: options.max_seconds,
-      metadata:
-        Map.merge(
-          Map.put(options.metadata, :partitions, partitions),
-          if(followers > 0, do: %{followers: followers}, else: %{})
-        ),
+      metadata: if(followers > 0, do: Map.put(metadata, :followers, followers), else: metadata),
       policy: Placement.policy!(options),
       attributes: Placement.attributes!(options),
-      claims: claims,
-      retain: options.retain,
-      report: options.report,
       followers: followers,
-      follower: if(followers > 0, do: follower)
+      follower: fn -> Follower.start_link(module, argument) end
     })
   end
 

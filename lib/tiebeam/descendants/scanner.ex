@@ -37,13 +37,10 @@ defmodule Tiebeam.Descendants.Scanner do
   end
 
   @impl true
-  def init(requests) do
-    # A scan must not wait behind the processes that it is about to stop.
-    Process.flag(:priority, :high)
-    {:ok, requests}
-  end
+  def init(requests), do: {:ok, requests}
 
-  # The timeout fires when the mailbox is empty.
+  # The timeout fires when the mailbox is empty. At a higher priority than its callers, this process
+  # would scan once for each of them.
   @impl true
   def handle_call({:scan, roots}, from, requests), do: {:noreply, [{from, roots} | requests], 0}
 

@@ -25,43 +25,13 @@ defmodule Tiebeam.Placement.Reconciler do
     %__MODULE__{resource: resource, node: node(), origin: System.monotonic_time(:microsecond)}
   end
 
-  @doc """
-  Feeds an event to the reconciler in `host`, the process state, and performs its actions.
+  @doc "Returns `false` after a release upgrade has loaded another NIF, or the node was renamed."
+  @spec current?(t) :: boolean
+  def current?(reconciler), do: reconciler.node == node() and Native.current?(reconciler.resource)
 
-  `perform` performs an action and returns its immediate events. `cause` is the event's cause, for
-  actions that need it. `reset` resets the state after a release upgrade loads a different NIF, or
-  after the node name changes. When the process receives `{:timeout, timer, :wake}`, it must feed
-  in `:woke`.
-  """
-  @spec dispatch(host, Native.reconciler_event(), reason :: term, (host -> host), carry_out) ::
-          host
-        when host: struct,
-             carry_out: (Native.reconciler_action(), host -> {[Native.reconciler_event()], host})
-  def dispatch(%{stopped?: true} = host, _event, _cause, _reset, _perform), do: host
-
-  def dispatch(host, event, cause, reset, perform) do
-    cond do
-      current?(host.reconciler) ->
-        {actions, reconciler} = step(host.reconciler, event)
-
-        {events, host} =
-          Enum.flat_map_reduce(actions, %{host | reconciler: reconciler, cause: cause}, perform)
-
-        Enum.reduce(events, host, &dispatch(&2, &1, nil, reset, perform))
-
-      # All other events concern the previous reconciler's slots and claims.
-      event == :stop or match?({:ordered, _request, _call}, event) ->
-        host |> reset.() |> dispatch(event, cause, reset, perform)
-
-      true ->
-        reset.(host)
-    end
-  end
-
-  defp current?(reconciler),
-    do: reconciler.node == node() and Native.current?(reconciler.resource)
-
-  defp step(reconciler, event) do
+  @doc "Handles an event. On `{:timeout, timer, :wake}`, the caller must feed in `:woke`."
+  @spec step(t, Native.reconciler_event()) :: {[Native.reconciler_action()], t}
+  def step(reconciler, event) do
     now = System.monotonic_time(:microsecond) - reconciler.origin
 
     {actions, deadline, long?} =

@@ -12,10 +12,23 @@ defmodule Tiebeam.Placement.ManagerTest do
   setup context do
     {test, name} = {self(), "ring #{context.line}"}
     report = &send(test, {:report, &1, &2, &3})
-    options = [cluster: @cluster, name: name, partitions: 1, settle: 0, report: report]
-    options = [retain: Map.get(context, :retain, true)] ++ options
-    start = fn _slot, _token -> spawn_link(fn -> relay(test, :started) end) end
-    spec = %{id: Ring, start: {Ring, :start_link, [options, Placement.Strong, start]}}
+
+    manager = %Placement.Manager{
+      cluster: @cluster,
+      kind: :ring,
+      name: name,
+      slots: 1,
+      start: fn _slot, _token -> spawn_link(fn -> relay(test, :started) end) end,
+      settle: 0,
+      release_timeout: 5_000,
+      lost_timeout: 50,
+      max_restarts: 3,
+      metadata: %{partitions: 1},
+      retain: Map.get(context, :retain, true),
+      report: report
+    }
+
+    spec = %{id: Ring, start: {Placement.Manager, :start_link, [manager]}}
     manager = start_supervised!(spec, restart: :temporary, shutdown: :brutal_kill)
     assert_receive {runner, :started}
     %{ring: {@cluster, name}, manager: manager, runner: runner}

@@ -23,8 +23,8 @@ defmodule Tiebeam.Placement.Manager.Runners do
   alias Tiebeam.Placement.Manager.{Requests, State}
   alias Tiebeam.Placement.{Lease, Strong}
 
-  # How long a released pool waits for a worker that is still starting, in milliseconds.
-  @abort_delay 5_000
+  # How a `Tiebeam.Placement.Runner` wraps the exit reason of its child.
+  @wrappers [:exited, :child_not_started]
 
   @spec start(State.t(), Native.slot(), token :: pos_integer | nil) :: State.t()
   def start(state, slot, token) do
@@ -38,76 +38,22 @@ defmodule Tiebeam.Placement.Manager.Runners do
   end
 
   @spec release(State.t(), Native.slot(), reason :: atom) :: State.t()
-  def release(%{manager: %{kind: :ring, retain: true}} = state, slot, reason),
-    do: send_release(state, slot, reason)
+  def release(%{manager: manager} = state, slot, :balance)
+      when manager.kind != :ring or not manager.retain,
+      do: release(state, slot, :rebalance)
 
-  def release(state, slot, :balance), do: release(state, slot, :rebalance)
-
-  def release(%{manager: %{kind: :ring}} = state, slot, reason),
-    do: send_release(state, slot, reason)
-
-  def release(%{manager: manager} = state, slot, reason) do
-    {runner, _status} = state.slots[slot]
-    state = send_release(state, slot, reason)
-
-    if state.suspended,
-      do: log(state, "#{describe(state, slot)} was killed while suspended: #{inspect(reason)}")
-
-    cond do
-      # Another node may be about to acquire the claim. The runner survives if it can, to tell
-      # callers which calls to retry.
-      state.suspended || (reason == :lost and manager.claims == Strong) ->
-        Descendants.kill_all(List.wrap(Map.get(state.children, runner, runner)))
-
-      manager.kind == :pool and manager.release_timeout == nil ->
-        Process.send_after(self(), {:abort_start, runner, nil}, @abort_delay)
-
-      true ->
-        :ok
-    end
-
-    state
-  end
-
-  defp send_release(state, slot, reason),
+  def release(state, slot, reason),
     do: state |> notify(slot, {:release, reason}) |> put_status(slot, {:released, reason})
 
-  @doc "Suspends a runner. A singleton's start is aborted if it lasts until the deadline."
   @spec suspend(State.t(), Native.slot()) :: State.t()
   def suspend(state, slot) do
     deadline = Lease.deadline(state.manager.cluster)
-
-    with %{manager: %{kind: :singleton}, slots: %{0 => {runner, _status}}} <- state,
-         do: Process.send_after(self(), {:abort_start, runner, deadline}, deadline, abs: true)
-
     notify(%{state | suspended: deadline}, slot, {:suspend, deadline})
   end
 
   @spec resume(State.t(), Native.slot(), token :: pos_integer) :: State.t()
   def resume(state, slot, token),
-    do:
-      restart_interrupted(notify(%{state | suspended: nil, token: token}, slot, {:resume, token}))
-
-  @doc "Records that a singleton's runner is about to exit because it could not be suspended."
-  @spec interrupt(State.t(), runner :: pid) :: State.t()
-  def interrupt(%{slots: %{0 => {runner, :open}}} = state, runner) do
-    log(
-      state,
-      "#{describe(state, 0)} was stopped: the lease ran out, and its child was busy, or had a " <>
-        "task, a port or a socket; it restarts if the lease is confirmed"
-    )
-
-    put_status(state, 0, :interrupted)
-  end
-
-  def interrupt(state, _released), do: state
-
-  @doc "Starts an interrupted singleton again, if its lease is confirmed."
-  @spec restart_interrupted(State.t()) :: State.t()
-  def restart_interrupted(%{interrupted?: true, suspended: nil} = state),
-    do: start(state, 0, state.token)
-
-  def restart_interrupted(state), do: state
+    do: notify(%{state | suspended: nil, token: token}, slot, {:resume, token})
 
   @doc "Forwards calls again to a runner that declined its release."
   @spec reopen(State.t(), Native.slot()) :: State.t()
@@ -129,8 +75,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
     end
   end
 
-  @spec notify(State.t(), Native.slot(), message :: term) :: State.t()
-  def notify(state, slot, message) do
+  defp notify(state, slot, message) do
     with %{^slot => {runner, _status}} <- state.slots, do: send(runner, message)
     state
   end
@@ -230,11 +175,8 @@ defmodule Tiebeam.Placement.Manager.Runners do
     %{state | requests: Requests.fail(state.requests, runner, order, text)}
   end
 
-  defp exit_text(state, slot, {:shutdown, {step, reason}})
-       when step in [:exited, :child_not_started],
-       do: exit_text(state, slot, reason)
-
   defp exit_text(%{manager: %{kind: kind}} = state, slot, reason) do
+    reason = with {:shutdown, {step, cause}} when step in @wrappers <- reason, do: cause
     event = if kind == :singleton, do: "is stepping down on this node", else: "exited"
     "#{describe(state, slot)} #{event}: #{Exception.format_exit(reason)}"
   end

@@ -8,9 +8,10 @@ defmodule Tiebeam.Placement.Manager.Server do
   import Tiebeam.OTP, only: :macros
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
-  alias Tiebeam.{Descendants, Standalone, Table}
+  alias Tiebeam.{Standalone, Table}
   alias Tiebeam.Placement.{Eventual, Manager, Participant, Policy, Reconciler, Strong}
   alias Tiebeam.Placement.Manager.{Admin, Groups, ImportWatch, Notices, Requests, Runners, State}
+  alias Tiebeam.Placement.Manager.Workers
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
@@ -149,35 +150,18 @@ defmodule Tiebeam.Placement.Manager.Server do
     (failed ++ [{:started, state.runners[runner]}]) |> dispatch_all(state) |> continue()
   end
 
-  def handle_info({:interrupted, runner}, state), do: {:noreply, Runners.interrupt(state, runner)}
-
-  def handle_info({:abort_start, runner, deadline}, %{suspended: deadline} = state)
-      when is_map_key(state.runners, runner) and not is_map_key(state.children, runner) do
-    Descendants.kill_all([runner])
-    {:noreply, Runners.interrupt(state, runner)}
-  end
-
-  def handle_info({:slow_stop, runner}, %{stopping?: true} = state)
-      when is_map_key(state.runners, runner) do
-    log(
-      state,
-      "still waiting for #{describe(state, state.runners[runner])} to exit; the platform must " <>
-        "wait for the whole :shutdown before it kills this node"
-    )
-
-    {:noreply, state}
-  end
-
   def handle_info({:tiebeam, _cluster, {status, :singleton, claim, token}}, state)
       when status in [:suspended, :resumed, :lost] do
     slot = slot(state, claim)
 
-    case status do
-      :suspended -> state |> Runners.suspend(slot) |> dispatch({:suspend, slot, token})
-      :resumed -> state |> Runners.resume(slot, token) |> dispatch({:resume, slot, token})
-      :lost -> dispatch(state, {:lost, slot, token})
-    end
-    |> continue()
+    {state, event} =
+      case status do
+        :suspended -> {state |> Runners.suspend(slot) |> Workers.suspend(), :suspend}
+        :resumed -> {state |> Runners.resume(slot, token) |> Workers.restart(), :resume}
+        :lost -> {state, :lost}
+      end
+
+    state |> dispatch({event, slot, token}) |> continue()
   end
 
   # Another node's registration won, after a netsplit or a race.
@@ -207,7 +191,7 @@ defmodule Tiebeam.Placement.Manager.Server do
   # cooldown.
   def handle_info({:EXIT, runner, reason}, %{slots: %{0 => {runner, :interrupted}}} = state) do
     state = Runners.exited(state, runner, reason)
-    {:noreply, Runners.restart_interrupted(%{state | interrupted?: true})}
+    {:noreply, Workers.restart(%{state | interrupted?: true})}
   end
 
   def handle_info({:EXIT, runner, reason}, %{runners: runners} = state)
@@ -226,7 +210,8 @@ defmodule Tiebeam.Placement.Manager.Server do
   def handle_info({:DOWN, monitor, :process, _sender, _reason}, state),
     do: {:noreply, %{state | requests: Requests.sent(state.requests, monitor)}}
 
-  def handle_info(message, state), do: {:noreply, ImportWatch.handle_info(state, message)}
+  def handle_info(message, state),
+    do: {:noreply, state |> Workers.handle_info(message) |> ImportWatch.handle_info(message)}
 
   defp slot(%{manager: %{kind: :singleton}}, _claim), do: 0
   defp slot(_state, claim), do: elem(claim, tuple_size(claim) - 1)
@@ -321,8 +306,26 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp sharing(%{kind: :ring, claims: Strong}), do: :eager
   defp sharing(_manager), do: :spread
 
-  defp dispatch(state, event, cause \\ nil),
-    do: Reconciler.dispatch(state, event, cause, &reset/1, &perform/2)
+  # `cause` is the event's cause, for the actions that need it.
+  defp dispatch(state, event, cause \\ nil)
+  defp dispatch(%{stopped?: true} = state, _event, _cause), do: state
+
+  defp dispatch(state, event, cause) do
+    cond do
+      Reconciler.current?(state.reconciler) ->
+        {actions, reconciler} = Reconciler.step(state.reconciler, event)
+        state = %{state | reconciler: reconciler, cause: cause}
+        {events, state} = Enum.flat_map_reduce(actions, state, &perform/2)
+        dispatch_all(events, state)
+
+      # All other events concern the previous reconciler's slots and claims.
+      event == :stop or match?({:ordered, _request, _call}, event) ->
+        state |> reset() |> dispatch(event, cause)
+
+      true ->
+        reset(state)
+    end
+  end
 
   defp dispatch_all(events, state), do: Enum.reduce(events, state, &dispatch(&2, &1))
 
@@ -358,8 +361,10 @@ defmodule Tiebeam.Placement.Manager.Server do
   defp perform({:release, slot, _reason}, %{interrupted?: true} = state),
     do: {[{:ended, slot}], %{state | interrupted?: false}}
 
-  defp perform({:release, slot, reason}, state),
-    do: {[], state |> Groups.withdraw_workers() |> Runners.release(slot, reason)}
+  defp perform({:release, slot, reason}, state) do
+    state = state |> Groups.withdraw_workers() |> Runners.release(slot, reason)
+    {[], Workers.release(state, slot, reason)}
+  end
 
   defp perform({:follow, []}, %{follower: nil} = state), do: {[], state}
 
