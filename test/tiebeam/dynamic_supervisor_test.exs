@@ -212,6 +212,45 @@ defmodule Tiebeam.DynamicSupervisorTest do
     eventually(fn -> ids() == [] end)
   end
 
+  @tag :full
+  test "an expired lease counts the children that it resets" do
+    {:ok, idle} = DynamicSupervisor.start_child(@supervisor, temporary_agent())
+
+    monitors =
+      for id <- 1..3 do
+        busy = child(id, start: {Task, :start_link, [Process, :sleep, [:infinity]]})
+        {:ok, pid} = DynamicSupervisor.start_child(@supervisor, busy)
+        Process.monitor(pid)
+      end
+
+    server = Tiebeam.Table.process(@cluster)
+
+    log =
+      capture_notices(@supervisor, fn ->
+        :sys.suspend(server)
+        eventually(fn -> not Tiebeam.Table.Raft.covers?(@cluster, 2 ** 60) end)
+        # A request makes a partition check its lease.
+        for id <- [1, 2, 3, "temporary"],
+            do: DynamicSupervisor.terminate_child(@supervisor, id, 50)
+
+        for monitor <- monitors, do: assert_receive({:DOWN, ^monitor, :process, _pid, _reason})
+        :sys.resume(server)
+        for id <- 1..3, do: {:error, {:already_started, _pid}} = await_child(id)
+      end)
+
+    assert log =~ ~r/stopped (\d children|the child).* and dropped the state/
+    assert Agent.get(idle, & &1) == %{}
+  end
+
+  defp await_child(id),
+    do:
+      eventually(fn ->
+        with(
+          {:error, :already_present} <- DynamicSupervisor.start_child(@supervisor, child(id)),
+          do: nil
+        )
+      end)
+
   test "admin requests take a supervisor by that name" do
     task = {@cluster, {:supervisor, "s"}}
     assert Tiebeam.Placement.weight(task, node(), 200) == :ok

@@ -163,7 +163,10 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     do: step(state, if(Lease.valid?(state.store.lease), do: :resume, else: :suspend))
 
   defp exited(state, runner, {exit, reason}) do
+    %{hands_off?: hands_off?} = state.processes[state.runners[runner]]
     {id, state} = Processes.pop(state, runner)
+    # The core reports only handoff states.
+    if reason == :lease_expired and not hands_off?, do: Effects.report(state, id, :reset, nil)
 
     case exit do
       :runs_elsewhere ->

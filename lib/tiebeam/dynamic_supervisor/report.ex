@@ -11,7 +11,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   @typedoc "The details of the event behind a notice: an exit, or why a handoff failed."
   @type cause :: {Child.exit(), reason :: term} | String.t() | nil
 
-  @type notice :: Core.notice() | :slow_stop
+  @type notice :: Core.notice() | :slow_stop | :reset
 
   @doc """
   Emits a notice's telemetry event, and passes it to the manager, which calls `log/4` once for all
@@ -90,6 +90,11 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp text(:temporary_ended, children, _cause) do
     "not restarting #{children}: a temporary child ends with its node, and moves only in a " <>
       "graceful handoff with handoff/1"
+  end
+
+  defp text(:reset, children, _cause) do
+    "stopped #{children} and dropped the state: after this node's lease had run out, each was " <>
+      "busy, or had a task, a port or a socket"
   end
 
   defp text(:slow_stop, children, _cause) do
