@@ -81,6 +81,12 @@ impl Client {
         continued
     }
 
+    /// The log index that reads must wait for. The holders of inherited claims rely on seeing their
+    /// own earlier writes.
+    pub(super) fn inherited_index(&self) -> Index {
+        self.inherited.map_or(0, |inherited| inherited.applied)
+    }
+
     /// Whether the previous core has handled the log up to the last applied entry.
     pub(crate) fn is_replaying(&self, cx: &Context) -> bool {
         self.inherited

@@ -81,7 +81,7 @@ impl Client {
         }
         let index = match read {
             Read::Local => Some(0),
-            Read::AtLeast(index) => Some(*index),
+            Read::AtLeast(index) => Some(self.inherited_index().max(*index)),
             Read::Linear if cx.mutations.contains(Mutation::LeaderReadsLocally) => {
                 cx.is_leader().then_some(0)
             }

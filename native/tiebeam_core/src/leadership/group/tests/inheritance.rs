@@ -2,9 +2,9 @@
 
 use alloc::vec::Vec;
 
-use super::net::{Net, acquire, done, followers, holder, pid, put};
+use super::net::{Net, acquire, done, followers, get, holder, pid, put, text};
 use super::ownership::{covers, events, retain};
-use crate::leadership::group::{Answer, Retention};
+use crate::leadership::group::{Answer, Read, Retention};
 
 fn token_of(net: &mut Net, name: char, claim: &str) -> Option<u64> {
     match net.call(name, holder(claim)) {
@@ -27,12 +27,15 @@ fn retained_claims_continue_and_locks_are_released() {
         }
         let token = retain(&mut net, name, "kept", Retention::Reacquire);
         done(net.call(name, acquire("lock", "q")));
+        done(net.call(name, put("key", "before")));
         net.pass(200);
 
         net.diskless.extend(is_diskless.then_some(name));
         let forfeited = net.restart_driver(name);
         let names: Vec<&[u8]> = forfeited.iter().map(|lost| &lost.name[..]).collect();
         assert_eq!(names, [b"lock"]);
+        let read = net.call(name, get("key", Read::AtLeast(0)));
+        assert_eq!(text(read).as_deref(), Some("before"));
         net.pass(10_000);
 
         assert_eq!(events(&net, name, "kept"), []);
