@@ -69,6 +69,7 @@ defmodule Tiebeam.OTPTest do
 
     silent = spawn_link(Process, :sleep, [:infinity])
     {:ok, caller} = Task.start_link(:gen_server, :call, [silent, :get, :infinity])
+    eventually(fn -> Process.info(silent, :message_queue_len) == {:message_queue_len, 1} end)
     eventually(fn -> Process.info(caller, :status) == {:status, :waiting} end)
     for pid <- [silent, caller], do: refute(OTP.suspendable?(pid) or OTP.starved?(pid))
   end
