@@ -38,13 +38,13 @@ if node() == app do
   Runs.print(nil)
 
   # The active node steps down gracefully, as in a deploy.
-  {active, _token} = Tiebeam.Singleton.whereis(App, "report")
+  {active, _token} = Tiebeam.Singleton.owner({App, "report"})
   :ok = Tiebeam.Singleton.step_down(App, "report")
   IO.puts("#{active} stepped down")
   Runs.print(active)
 
   # The active node is killed. The job does not run until its session expires, a second later.
-  {active, _token} = Tiebeam.Singleton.whereis(App, "report")
+  {active, _token} = Tiebeam.Singleton.owner({App, "report"})
   Runs.await_recorded()
   :erpc.cast(active, :erlang, :halt, [1])
   IO.puts("#{active} was killed")

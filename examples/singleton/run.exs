@@ -13,7 +13,7 @@ defmodule Db do
 
   @doc "Polls the active node until its `{language, token}` reply satisfies `condition`."
   def await(condition) do
-    with {node, _token} <- Tiebeam.Singleton.whereis(App, "db"),
+    with {node, _token} <- Tiebeam.Singleton.owner({App, "db"}),
          {_language, _token} = reply <- call(node),
          true <- condition.(reply) do
       reply
@@ -59,7 +59,7 @@ third = transfer.(transfer, "Rust")
 IO.puts("active in Rust with token #{third}")
 
 # A crashed node cannot release its claim, which expires a second later.
-{node, _token} = Tiebeam.Singleton.whereis(App, "db")
+{node, _token} = Tiebeam.Singleton.owner({App, "db"})
 send({:crash, node}, :now)
 IO.puts("killed #{node}")
 {language, fourth} = Db.await(fn {_language, token} -> token > third end)

@@ -6,7 +6,7 @@ defmodule Tiebeam.Leadership.Driver do
   # Keys and values stay encoded, and readers decode them. Claim names and holders are decoded
   # once, here.
 
-  alias Tiebeam.{Codec, Error, Native, Options, Table}
+  alias Tiebeam.{Codec, Error, Native, Options, Server, Table}
   alias Tiebeam.Table.Counts
   alias Tiebeam.Leadership.{RemoteRequest, Store, Subscribers, Watches}
   alias Tiebeam.Registry.Key
@@ -52,7 +52,7 @@ defmodule Tiebeam.Leadership.Driver do
       store: if(options.data_dir != :memory, do: Store.process(options.name)),
       in_flight: RemoteRequest.new_counter(),
       enabled?: Options.leadership?(options),
-      subscribers: Subscribers.new(options),
+      subscribers: Server.Subscribers.new(options, :leader_subscriber),
       watches: %Watches{cluster: options.name}
     }
   end
@@ -152,7 +152,7 @@ defmodule Tiebeam.Leadership.Driver do
   end
 
   def call(state, {:unsubscribe_leader, pid}, _from) when is_pid(pid),
-    do: {:reply, :ok, %{state | subscribers: Subscribers.remove(state.subscribers, pid)}}
+    do: {:reply, :ok, %{state | subscribers: Server.Subscribers.remove(state.subscribers, pid)}}
 
   def call(_state, _request, _from), do: nil
 
@@ -187,8 +187,8 @@ defmodule Tiebeam.Leadership.Driver do
       {{command, watches}, _, _} ->
         {command, %{state | watches: watches}}
 
-      {nil, %{^pid => {^monitor, _retry?}}, _} ->
-        {nil, %{state | subscribers: Subscribers.remove(subscribers, pid)}}
+      {nil, %{^pid => {^monitor, _missed}}, _} ->
+        {nil, %{state | subscribers: Server.Subscribers.remove(subscribers, pid)}}
 
       {nil, _, %{^pid => ^monitor}} ->
         {nil, %{state | guards: Map.delete(guards, pid)}}

@@ -5,9 +5,7 @@ defmodule Tiebeam.Ring.Partition do
 
   use GenServer
 
-  import Tiebeam.OTP, only: :macros
-
-  alias Tiebeam.Placement.Lease
+  alias Tiebeam.Placement.{Lease, Manager}
 
   # In milliseconds. The manager never blocks on user code.
   @ack_timeout 1_000
@@ -123,7 +121,7 @@ defmodule Tiebeam.Ring.Partition do
   # Rejects the queued calls, none of which has started. The manager forwards no more, and the
   # callers look up the owner again.
   @impl true
-  def terminate(:shutdown, _runner), do: refuse_all()
+  def terminate(:shutdown, _runner), do: Manager.Requests.refuse_queued()
 
   def terminate(_reason, runner) do
     send(runner.manager, {:failing, self()})
@@ -134,16 +132,6 @@ defmodule Tiebeam.Ring.Partition do
       @ack_timeout -> :ok
     end
 
-    refuse_all()
-  end
-
-  defp refuse_all do
-    receive do
-      gen_call(from, {:ring_call, _partition, _key, _request}) ->
-        GenServer.reply(from, {:error, {:not_owner, nil}})
-        refuse_all()
-    after
-      0 -> :ok
-    end
+    Manager.Requests.refuse_queued()
   end
 end

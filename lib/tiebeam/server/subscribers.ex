@@ -1,7 +1,7 @@
 defmodule Tiebeam.Server.Subscribers do
   @moduledoc false
-  # Subscribers to membership events. A remote subscriber misses events while its connection is
-  # busy, and later receives the number of missed events.
+  # Subscribers to membership events or to the leader. A remote subscriber misses events while its
+  # connection is busy, and later receives the number of missed events.
 
   alias Tiebeam.{Event, Options, Table}
   alias Tiebeam.Server.Monitor
@@ -10,21 +10,23 @@ defmodule Tiebeam.Server.Subscribers do
   # bounded only by the process limit.
   @max_remote 256
 
+  # `tag` marks their rows in the table.
   # `identity` is the cluster name as other nodes know it. `processes` maps each subscriber to its
   # monitor and its number of missed events.
-  @enforce_keys [:name, :identity, :processes]
+  @enforce_keys [:name, :tag, :identity, :processes]
   defstruct @enforce_keys
 
   @doc "Restores the subscribers of a crashed server."
-  @spec new(Options.t()) :: struct
-  def new(%{name: name, cluster: identity}) do
-    processes = Map.new(list(name), &{&1, {Monitor.start(&1), 0}})
-    %__MODULE__{name: name, identity: identity, processes: processes}
+  @spec new(Options.t(), tag :: atom) :: struct
+  def new(%{name: name, cluster: identity}, tag \\ :subscriber) do
+    processes = Map.new(list(name, tag), &{&1, {Monitor.start(&1), 0}})
+    %__MODULE__{name: name, tag: tag, identity: identity, processes: processes}
   end
 
   @doc "Returns the subscribers, which the table keeps across server restarts."
-  @spec list(Tiebeam.name()) :: [pid]
-  def list(name), do: :ets.select(Table.members_of(name), [{{{:subscriber, :"$1"}}, [], [:"$1"]}])
+  @spec list(Tiebeam.name(), tag :: atom) :: [pid]
+  def list(name, tag \\ :subscriber),
+    do: :ets.select(Table.members_of(name), [{{{tag, :"$1"}}, [], [:"$1"]}])
 
   @spec add(struct, pid) :: {:ok | {:error, term}, struct}
   def add(%{processes: processes} = subscribers, pid) when is_map_key(processes, pid),
@@ -32,16 +34,14 @@ defmodule Tiebeam.Server.Subscribers do
 
   def add(%{processes: processes} = subscribers, pid) do
     with :ok <- admit(processes, pid) do
-      :ets.insert(Table.members_of(subscribers.name), {{:subscriber, pid}})
+      :ets.insert(Table.members_of(subscribers.name), {{subscribers.tag, pid}})
       {:ok, %{subscribers | processes: Map.put(processes, pid, {Monitor.start(pid), 0})}}
     else
       error -> {error, subscribers}
     end
   end
 
-  @doc "Checks whether `pid` may subscribe. The keys of `processes` are the current subscribers."
-  @spec admit(%{pid => term}, pid) :: :ok | {:error, term}
-  def admit(processes, pid) do
+  defp admit(processes, pid) do
     cond do
       local?(pid) -> :ok
       # A monitor would dial the pid's node, and a remote caller must not be able to make this
@@ -56,7 +56,7 @@ defmodule Tiebeam.Server.Subscribers do
   def remove(subscribers, pid) do
     {subscriber, processes} = Map.pop(subscribers.processes, pid)
     with {monitor, _missed} <- subscriber, do: Monitor.stop(monitor)
-    :ets.delete(Table.members_of(subscribers.name), {:subscriber, pid})
+    :ets.delete(Table.members_of(subscribers.name), {subscribers.tag, pid})
     %{subscribers | processes: processes}
   end
 

@@ -10,10 +10,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
   # | `{:ticket, nil}` | `{:ticket, binary}`: see `Tiebeam.DynamicSupervisor.Client` |
   # | `{:expiring, {ticket, milliseconds, request}}` | that of the request, unless it is late |
 
-  import Tiebeam.OTP, only: :macros
-
   alias Tiebeam.DynamicSupervisor.{Child, Names, Report}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
+  alias Tiebeam.Placement.Manager
   alias Tiebeam.Registry.Name
 
   # Makes the caller retry at the next owner.
@@ -122,16 +121,6 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
         {_number, {from, _child}} <- callers,
         do: GenServer.reply(from, {:answer, {:error, :unknown}})
 
-    reject_mailbox()
-  end
-
-  defp reject_mailbox do
-    receive do
-      gen_call(from, _request) ->
-        GenServer.reply(from, @not_owner)
-        reject_mailbox()
-    after
-      0 -> :ok
-    end
+    Manager.Requests.refuse_queued()
   end
 end

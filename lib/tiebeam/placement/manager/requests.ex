@@ -31,6 +31,18 @@ defmodule Tiebeam.Placement.Manager.Requests do
     end
   end
 
+  @doc "Refuses the calls in the mailbox of the calling runner, which is about to exit."
+  @spec refuse_queued() :: :ok
+  def refuse_queued do
+    receive do
+      gen_call(from, {:ring_call, _slot, _key, _request}) ->
+        GenServer.reply(from, {:error, {:not_owner, nil}})
+        refuse_queued()
+    after
+      0 -> :ok
+    end
+  end
+
   @doc "Passes a runner's reply on to the caller."
   @spec complete(t, runner :: pid, non_neg_integer, reply :: term) :: t
   def complete(%{pending: pending} = requests, runner, number, reply) do

@@ -175,7 +175,6 @@ defmodule Tiebeam.Placement.Manager.Server do
         {worker, {:to_join, metadata}}
       end)
 
-    if state.manager.claims == Strong, do: Runners.release_detached(state, :lost)
     events = state.manager.claims.handle_server_down(state.manager, Map.values(state.pending))
     state = %{state | server: nil, pending: %{}, workers: workers}
     events |> dispatch_all(state) |> continue()
