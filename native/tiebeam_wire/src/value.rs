@@ -60,8 +60,8 @@
 //! Serde discards the name behind `flatten`, `tag` and `untagged`. A
 //! [`struct_tag!`](crate::elixir::struct_tag) field is checked and written there too.
 //!
-//! **Behind `flatten`, `tag` and `untagged`**, a type reads what it reads as a plain field, or fails
-//! with an error that recommends [`unbuffered`].
+//! **Behind `flatten`, `tag` and `untagged`**, a type reads what it reads as a plain field, or
+//! fails with an error that recommends [`unbuffered`].
 //!
 //! **Embedded terms** are bytes in other binary formats, and [text](crate::text) in human-readable
 //! formats such as JSON.

@@ -93,8 +93,8 @@ pub enum CallError {
     /// The server's node is [draining](crate::Node::drain). The request was not handled.
     #[error("the server's node is shutting down; retry on another node")]
     Draining,
-    /// The server dropped its [`ReplyTo`](crate::ReplyTo) without a reply. The request may have been
-    /// handled.
+    /// The server dropped its [`ReplyTo`](crate::ReplyTo) without a reply. The request may have
+    /// been handled.
     #[error("the server dropped the call without a reply")]
     NoReply,
 }

@@ -56,7 +56,11 @@ pub type CallbackError = Box<dyn Error + Send + Sync>;
 ///         Answer::Reply(self.0.clone())
 ///     }
 ///
-///     async fn try_handle_cast(&mut self, text: String, _: &Process) -> Result<Flow, CallbackError> {
+///     async fn try_handle_cast(
+///         &mut self,
+///         text: String,
+///         _: &Process,
+///     ) -> Result<Flow, CallbackError> {
 ///         std::fs::write("motd", &text)?;
 ///         self.0 = text;
 ///         Ok(Flow::Continue)
