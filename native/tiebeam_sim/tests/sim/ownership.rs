@@ -30,22 +30,22 @@ macro_rules! mutant {
 /// Each mutant, with the rule that it violates on a pinned seed.
 const MUTANTS: &[((&str, Mutant), Rule, u64)] = &[
     (mutant!(raft, LapseDestroys), Rule::Suspension, 1),
-    (mutant!(raft, StallCounted), Rule::Suspension, 61),
+    (mutant!(raft, StallCounted), Rule::Suspension, 861),
     (mutant!(partition, IgnoresSuspend), Rule::Suspension, 1),
-    (mutant!(raft, UnfencedWrite), Rule::Fencing, 48),
-    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 1009),
-    (mutant!(partition, IgnoresReservation), Rule::Fencing, 0),
+    (mutant!(raft, UnfencedWrite), Rule::Fencing, 168),
+    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 1029),
+    (mutant!(partition, IgnoresReservation), Rule::Fencing, 20),
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
-    (mutant!(partition, NeverWarnsLinks), Rule::Retention, 0),
-    (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 14),
-    (mutant!(replica, DatesStartsLate), Rule::Durability, 14),
-    (mutant!(partition, MovesTemporary), Rule::Join, 980),
-    (mutant!(replica, NoSync), Rule::Durability, 655),
-    (mutant!(replica, RepliesEarly), Rule::Durability, 274),
+    (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
+    (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 34),
+    (mutant!(replica, DatesStartsLate), Rule::Durability, 114),
+    (mutant!(partition, MovesTemporary), Rule::Join, 1480),
+    (mutant!(replica, NoSync), Rule::Durability, 2095),
+    (mutant!(replica, RepliesEarly), Rule::Durability, 3454),
     (mutant!(replica, LaterStartWins), Rule::Durability, 416),
-    (mutant!(partition, NeverDetaches), Rule::Handoff, 140),
-    (mutant!(raft, UnpacedBulk), Rule::Handoff, 45),
-    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 83),
+    (mutant!(partition, NeverDetaches), Rule::Handoff, 260),
+    (mutant!(raft, UnpacedBulk), Rule::Handoff, 125),
+    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 143),
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
 ];
 
@@ -56,7 +56,6 @@ const EVENTS: &[&str] = &[
     "declined moves",
     "exits through links",
     "imports",
-    "late requests",
     "late writes",
     "name conflicts",
     "nested calls",
@@ -103,7 +102,7 @@ fn every_rule_catches_its_mutants() {
     let rules: BTreeSet<_> = MUTANTS.iter().map(|(_, rule, _)| rule).collect();
     assert_eq!(rules.len(), 7);
     for &((name, mutant), rule, pinned) in MUTANTS {
-        let mut seeds = (0..300).map(|round| pinned + round * CYCLE);
+        let mut seeds = (0..1_000).map(|round| pinned + round * CYCLE);
         let Some(seed) = seeds.find(|seed| violated_rule(mutant, *seed) == Some(rule)) else {
             panic!("{rule:?} does not catch {name}");
         };

@@ -64,6 +64,8 @@ pub(crate) struct Caller {
     /// Whether the current attempt only locates the child or fetches a ticket.
     is_locating: bool,
     sent: Instant,
+    /// When the current attempt expires, if it has a ticket.
+    expiry: Option<Instant>,
 }
 
 impl Caller {
@@ -89,6 +91,7 @@ impl Caller {
             target: None,
             is_locating: false,
             sent: world.now,
+            expiry: None,
         };
         world
             .processes
@@ -131,6 +134,12 @@ impl Caller {
             }
             Outcome::Failed(failure) if failure.is_retryable() => self.retry(world),
             Outcome::Failed(_) | Outcome::TimedOut if self.is_locating => self.retry(world),
+            // The outcome is unknown, so the application tries again.
+            Outcome::Failed(CallFailure::Disconnected)
+                if self.expiry.is_some_and(|expiry| expiry <= world.now) =>
+            {
+                self.abandon(world)
+            }
             outcome => {
                 world.check_outcome(self, &outcome);
                 if let Some(parent) = self.parent {
@@ -173,6 +182,10 @@ impl Caller {
     ) -> Flow {
         self.attempt += 1;
         (self.target, self.is_locating, self.sent) = (Some(target), is_locating, world.now);
+        self.expiry = match request {
+            Request::Operation(_, Some((_, validity))) => Some(world.now + validity),
+            _ => None,
+        };
         let (caller, attempt) = (self.pid, self.attempt);
         let message = Message::Request(ReplyTo { caller, attempt }, self.id, request);
         world.send_from(caller.node, target, message);
@@ -209,6 +222,11 @@ impl Caller {
             world.send_after(CHECK_INTERVAL, caller, Message::Check { attempt });
             return Flow::Continue;
         }
+        self.abandon(world)
+    }
+
+    fn abandon(&mut self, world: &mut World) -> Flow {
+        let (caller, attempt) = (self.pid, self.attempt);
         world
             .history
             .requests
