@@ -6,7 +6,7 @@ defmodule Tiebeam.Leadership.BootstrapTest do
     only: [start_node: 1, start_rust_node: 1, call: 4, pause_node: 1, resume_node: 1]
 
   alias Support.RustPeer
-  alias Tiebeam.{Discovery, KV}
+  alias Tiebeam.{Discovery, DynamicSupervisor, KV, Placement, Ring}
   alias Tiebeam.Plug.Health
 
   @cluster Test.Cluster
@@ -78,6 +78,40 @@ defmodule Tiebeam.Leadership.BootstrapTest do
 
     eventually(fn -> match?({:ok, "kept", _}, call(first, KV, :get, [@cluster, "key"])) end)
     eventually(fn -> bootstrapped?(first) and bootstrapped?(second) end)
+  end
+
+  @tag :full
+  test "children of the Raft group that prevails keep their state and their partitions" do
+    games = {@cluster, "games"}
+    supervisor = {DynamicSupervisor, cluster: @cluster, name: "games"}
+
+    # The older group prevails, and has the lower tokens.
+    [older, newer] =
+      for _ <- 1..2 do
+        node = start_node(children: [{Tiebeam, name: @cluster, expect: 1..3}, supervisor])
+
+        for id <- 1..10 do
+          child = %{id: id, start: {Agent, :start_link, [Map, :new, []]}}
+          {:ok, _pid} = call(node, DynamicSupervisor, :start_child, [games, child, 20_000])
+        end
+
+        node
+      end
+
+    revision = &elem(call(&1, KV, :put, [@cluster, "key", 1]), 1)
+    pids = fn -> for id <- 1..10, do: call(older, DynamicSupervisor, :whereis, [games, id]) end
+    [_lower, higher, before] = [revision.(older), revision.(newer), pids.()]
+    true = call(older, Node, :connect, [newer.node])
+
+    eventually(fn -> revision.(older) > higher end)
+
+    participants = fn ->
+      call(older, Placement, :participants, [{@cluster, {:supervisor, "games"}}])
+    end
+
+    eventually(fn -> match?(%{cordoned: true}, participants.()[newer.node]) end)
+    eventually(fn -> not call(older, Ring, :rebalancing?, [games]) end)
+    assert pids.() == before
   end
 
   @tag :full

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tiebeam_core::leadership::group::{Condition, Stopped};
+use tiebeam_core::leadership::group::{Condition, Readiness, Stopped};
 use tiebeam_core::placement::keeper::{Limits, Seen, Settings, Sharing};
 use tiebeam_core::placement::{self, Participant, Policy};
 use tiebeam_core::{NodeName, Status};
@@ -218,6 +218,8 @@ impl Task {
             // Peers already know that this node has left, and it can no longer publish updates.
             Some(Condition::Stopped(reason)) => reason != Stopped::Left,
             Some(Condition::NoReplica { .. }) => true,
+            // A Raft group that yields runs no work.
+            Some(Condition::Foreign(_)) => self.cluster.readiness() != Some(Readiness::Ready),
             _ => self.claims.is_disk_stalled(),
         };
         Seen {

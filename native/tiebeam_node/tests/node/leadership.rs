@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tiebeam_node::testing::{TestCluster, eventually};
 use tiebeam_node::{
@@ -644,9 +644,17 @@ async fn tokens_rise_across_bootstraps_with_a_range() {
     for name in NAMES {
         let node = start(name).await;
         let config = ClusterConfig::lan().expect_range(1..=3);
-        let revision = put(&node.cluster(config).await.unwrap(), "k", 1).await;
+        let cluster = node.cluster(config).await.unwrap();
+        let revision = put(&cluster, "k", 1).await;
         assert!((highest + 1..1 << 53).contains(&revision), "{revision}");
-        highest = revision;
+        cluster.leader().force_new_cluster().await.unwrap();
+        highest = put(&cluster, "k", 2).await;
+        assert!(highest > revision);
+        let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        eventually("the clock passes the tokens", async || {
+            now().as_micros() > highest.into()
+        })
+        .await;
         node.stop().await;
     }
 }

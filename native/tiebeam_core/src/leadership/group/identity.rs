@@ -10,7 +10,7 @@ use alloc::format;
 
 use super::config::Voters;
 use super::message::Announce;
-use super::report::Stopped;
+use super::report::{COPIED, Stopped};
 use super::{Context, Group};
 use crate::identity::NodeName;
 use crate::leadership::raft::consensus::Consensus;
@@ -50,9 +50,8 @@ impl Group {
         };
         if is_copy {
             self.stop(Stopped::Disk(format!(
-                "this node's data directory is a copy of the one that {from} is running on, and \
-                 each node needs its own; point this node at an empty directory to join as a new \
-                 member"
+                "{COPIED} {from} is running on, and each node needs its own; point this node at an \
+                 empty directory to join as a new member"
             )));
         } else {
             let reason = "duplicate member ID: it runs on a copy of this node's data directory";

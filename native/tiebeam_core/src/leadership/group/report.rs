@@ -229,6 +229,9 @@ pub(super) fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String 
     names.join(", ")
 }
 
+/// The start of the reason in [`Stopped::Disk`] if the disk is intact, but copied.
+pub(super) const COPIED: &str = "this node's data directory is a copy of the one that";
+
 /// Why a node no longer participates in the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stopped {
@@ -246,6 +249,7 @@ impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fault(fault) => fault.fmt(f),
+            Self::Disk(reason) if reason.starts_with(COPIED) => f.write_str(reason),
             Self::Disk(reason) => write!(
                 f,
                 "failed to load or persist the Raft state: {reason}; fix the disk and restart the \

@@ -10,6 +10,7 @@ use crate::call_id::CallId;
 use crate::leadership::group::Context;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::config::Founding;
+use crate::leadership::machine::MAX_TOKEN;
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::Payload;
@@ -17,6 +18,12 @@ use crate::leadership::raft::entry::Payload;
 /// Index gap between this node's last entry and the start of the new log. The lost quorum cannot
 /// have appended this many entries, so no token is issued twice.
 const FORCED_GAP: u64 = 1 << 32;
+
+/// Only a log that started from the clock has such indexes.
+const MIN_TIMED_INDEX: u64 = 1 << 48;
+
+/// Minimum gap in such a log, in case the clock was set back. Equals a second.
+const TIMED_GAP: u64 = 1 << 20;
 
 impl Bootstrap {
     /// Bootstraps a new Raft group whose log starts with a snapshot of this node's state.
@@ -44,7 +51,12 @@ impl Bootstrap {
             configuration: configuration.on_nodes([(cx.member, cx.node.clone())]),
             agreed: true,
         };
-        let index = status.last.max(machine.applied()) + FORCED_GAP;
+        let last = status.last.max(machine.applied());
+        // A later bootstrap starts from the clock, so tokens that follow it must not run ahead.
+        let index = match last < MIN_TIMED_INDEX {
+            true => last + FORCED_GAP,
+            false => cx.wall_clock().min(MAX_TOKEN).max(last + TIMED_GAP),
+        };
         self.initial = origin::from_snapshot(&record, index, status.term + 1, &machine);
         (cx.engine, cx.group) = (None, None);
         (self.stage, self.forced) = (Stage::Agreed(record.clone()), Some(call));

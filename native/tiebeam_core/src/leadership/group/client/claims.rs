@@ -19,6 +19,9 @@ use crate::leadership::raft::entry::Index;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::{Duration, Instant};
 
+/// The start of a partition's claim name, `{ring, Name, Slot}`, in the external term format.
+const RING_PREFIX: &[u8] = b"\x83h\x03w\x04ring";
+
 /// The kind and the name of a claim.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClaimKey {
@@ -282,11 +285,16 @@ impl Client {
         }
     }
 
-    /// Gives up the singletons, so that they restart with new tokens.
+    /// Gives up the singletons, rings and pools, so that they restart with new tokens. A
+    /// supervisor keeps its partitions, whose children would lose their state.
     pub(crate) fn restart_singletons(&mut self, cx: &mut Context) {
-        let owned = self.claims.select(Held::is_owned);
-        for key in owned.iter().filter(|key| key.kind == Kind::Singleton) {
-            self.lapse(cx, key);
+        let restarts = |(key, held): &(&ClaimKey, &Held)| {
+            let is_supervised = held.retention.is_some() && key.name.starts_with(RING_PREFIX);
+            key.kind == Kind::Singleton && held.is_owned() && !is_supervised
+        };
+        let claims = self.claims.held.iter().filter(restarts);
+        for key in claims.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.lapse(cx, &key);
         }
     }
 

@@ -38,6 +38,9 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// far less.
 const VACANCY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// With a range, how long a voter without a disk may be silent. It cannot return from a restart.
+const DISKLESS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// With a range, a lost voter keeps its slot in a group of up to this size. Removing it would not
 /// let the group survive another failure, and it may yet return.
 const MIN_SHRUNK_VOTERS: usize = 3;
@@ -226,8 +229,15 @@ fn next_expected(
         true => Duration::from_secs(1),
         false => cx.maintenance.replace_after,
     };
-    let is_lost =
-        |voter: &MemberId| silence(cx, *voter) >= timeout || cx.displaced_by(*voter).is_some();
+    let is_lost = |&voter: &MemberId| {
+        let details = cx.node_of(voter).and_then(|node| cx.peers.details(&node));
+        let is_diskless = details.is_some_and(|details| !details.durable);
+        let timeout = match is_diskless && cx.range_start().is_some() {
+            true => timeout.min(DISKLESS_TIMEOUT),
+            false => timeout,
+        };
+        silence(cx, voter) >= timeout || cx.displaced_by(voter).is_some()
+    };
     let (lost, kept): (BTreeSet<_>, _) = staying.iter().copied().partition(is_lost);
     let (min, max) = cx.voter_range().into_inner();
     // An operator may have added voters beyond the maximum.
