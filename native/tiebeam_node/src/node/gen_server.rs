@@ -557,9 +557,6 @@ async fn handle<S: GenServer>(
     match signal {
         Signal::Call(call) => {
             let (request, from) = call.into_parts();
-            // A closed gate leaves a call unanswered on purpose: its caller awaits the exit.
-            let is_gated = matches!(request.as_tuple(), Some([tag, _, _, _])
-                if tag.is_atom("$tiebeam_call") || tag.is_atom("$tiebeam_cast"));
             let request = match S::Call::from_term(&request) {
                 Ok(request) => request,
                 Err(error) => {
@@ -568,11 +565,7 @@ async fn handle<S: GenServer>(
                     return Flow::Continue;
                 }
             };
-            let from = current.from.insert(if is_gated {
-                from
-            } else {
-                from.failing_on_drop()
-            });
+            let from = current.from.insert(from.failing_on_drop());
             let response = match server.handle_call(request, from, process).await {
                 Answer::Reply(response) => Some(reply_term(&response)),
                 Answer::Later => None,

@@ -93,7 +93,7 @@ impl Gate {
             deferred.retain(|(from, deadline)| now < *deadline && !from.is_closed());
             deferred.reserve(deferred.len());
         }
-        deferred.push((from.clone(), deadline));
+        deferred.push((from.observer(), deadline));
     }
 }
 
@@ -173,11 +173,14 @@ impl<S: GenServer> Gated<S> {
                 && process.entry().is_alive()
         };
         if !(self.gate.admit() && reply_to_of(process, call.receipt).is_some_and(confirm)) {
+            // The caller awaits the exit, and then retries.
+            from.set_answered();
             return Answer::Later;
         }
         if call.kind == Kind::Cast {
             // The caller may be gone.
             let _ = from.clone().reply_without_lease(Term::atom("ok"));
+            from.set_answered();
             return match self.cast(call.request, process).await {
                 Flow::Continue => Answer::Later,
                 Flow::Stop(reason) => Answer::Stop(reason),

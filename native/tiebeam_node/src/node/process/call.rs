@@ -126,7 +126,16 @@ impl ReplyTo {
         self
     }
 
-    fn set_answered(&self) {
+    /// A clone that does not keep the call from failing when the others are dropped.
+    pub(crate) fn observer(&self) -> Self {
+        Self {
+            unanswered: None,
+            ..self.clone()
+        }
+    }
+
+    /// Keeps the call from failing when this address is dropped.
+    pub(crate) fn set_answered(&self) {
         if let Some(unanswered) = &self.unanswered {
             unanswered.is_answered.store(true, Ordering::Relaxed);
         }

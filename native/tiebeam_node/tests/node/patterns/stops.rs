@@ -268,3 +268,29 @@ async fn handoff_that_cannot_work_is_reported_at_the_start() {
     await_warning("no_state", "GenServer::state").await;
     node.stop().await;
 }
+
+/// Defers each call, and drops its reply address.
+struct Forgetful;
+
+impl GenServer for Forgetful {
+    type Call = ();
+    type Cast = ();
+    type Reply = ();
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+        Answer::Later
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_reply_address_fails_a_call_to_a_child() {
+    let (node, cluster) = single_node().await;
+    let supervisor = cluster.dynamic_supervisor("forgetful");
+    let supervisor = supervisor.factory("forgetful", |(): ()| Forgetful);
+    supervisor.start().unwrap();
+    let child = ClusterChild::new("forgetful", &());
+    supervisor.start_child(0, child).await.unwrap();
+    let result = supervisor.call::<_, ()>(0, &(), DEADLINE).await;
+    assert!(format!("{result:?}").contains("NoReply"), "{result:?}");
+    node.stop().await;
+}
