@@ -30,11 +30,11 @@ macro_rules! mutant {
 /// Each mutant, with the rule that it violates on a pinned seed.
 const MUTANTS: &[((&str, Mutant), Rule, u64)] = &[
     (mutant!(raft, LapseDestroys), Rule::Suspension, 1),
-    (mutant!(raft, StallCounted), Rule::Suspension, 861),
+    (mutant!(raft, StallCounted), Rule::Suspension, 1301),
     (mutant!(partition, IgnoresSuspend), Rule::Suspension, 1),
-    (mutant!(raft, UnfencedWrite), Rule::Fencing, 168),
-    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 1029),
-    (mutant!(partition, IgnoresReservation), Rule::Fencing, 20),
+    (mutant!(raft, UnfencedWrite), Rule::Fencing, 488),
+    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 1529),
+    (mutant!(partition, IgnoresReservation), Rule::Fencing, 40),
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
     (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
     (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 34),
@@ -43,9 +43,9 @@ const MUTANTS: &[((&str, Mutant), Rule, u64)] = &[
     (mutant!(replica, NoSync), Rule::Durability, 2095),
     (mutant!(replica, RepliesEarly), Rule::Durability, 3454),
     (mutant!(replica, LaterStartWins), Rule::Durability, 416),
-    (mutant!(partition, NeverDetaches), Rule::Handoff, 260),
-    (mutant!(raft, UnpacedBulk), Rule::Handoff, 125),
-    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 143),
+    (mutant!(partition, NeverDetaches), Rule::Handoff, 640),
+    (mutant!(raft, UnpacedBulk), Rule::Handoff, 145),
+    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 403),
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
 ];
 

@@ -12,12 +12,12 @@ const CAUGHT: [(Mutation, u64); Mutation::ALL.len()] = [
     (Mutation::GiveBackBeforeEnd, 0),
     (Mutation::EarlyLossForgotten, 45),
     (Mutation::LossWithoutHurry, 10),
-    (Mutation::LossWhileEndingIgnored, 38),
-    (Mutation::ServerNotNeeded, 2),
+    (Mutation::LossWhileEndingIgnored, 34),
+    (Mutation::ServerNotNeeded, 0),
     (Mutation::NoKill, 3),
-    (Mutation::GivenBackOnce, 8),
-    (Mutation::AskedOnce, 8),
-    (Mutation::DrainTakesGrants, 4),
+    (Mutation::GivenBackOnce, 31),
+    (Mutation::AskedOnce, 1),
+    (Mutation::DrainTakesGrants, 26),
     (Mutation::UnableKeepsShare, 25),
 ];
 
