@@ -42,6 +42,10 @@ const PASSES_MAX: usize = 4096;
 /// taken to have the same readers.
 const EXACT_PASSES: usize = 32;
 
+/// Number of markers in one pass beyond which the exact passes are skipped. They could resolve only
+/// a fraction of them.
+const EXACT_MARKERS: usize = 256;
+
 /// A deserializer's state for serde's buffers.
 #[derive(Debug, Default)]
 pub(super) struct Buffers<'de> {
@@ -61,6 +65,11 @@ impl<'de> Buffers<'de> {
     /// Number of values that the current pass has buffered.
     pub(super) fn filled(&self) -> usize {
         self.pass.as_ref().map_or(0, |pass| pass.outline.roots)
+    }
+
+    /// Whether the current pass omits the `nil` fields of Elixir structs.
+    pub(super) fn omits_nil(&self) -> bool {
+        self.pass.as_ref().is_some_and(|pass| pass.omits_nil())
     }
 
     /// Records that a struct with flattened fields has buffered all values of a map.
@@ -227,6 +236,9 @@ impl<'de> Search<'_, 'de> {
         let pass = this.buffers.pass.take();
         let (plan, run) = pass.ok_or_else(|| refusal("the term"))?.finish(is_ok);
         *self.plan = plan;
+        if run.outline.markers.len() > EXACT_MARKERS {
+            self.passes = self.passes.max(EXACT_PASSES + 1);
+        }
         Ok(run)
     }
 

@@ -58,6 +58,8 @@ pub(super) struct Pairs<'s, 'de> {
     is_claimed: bool,
     /// Whether the target is a struct with a flattened field.
     is_flattened: bool,
+    /// Whether all `nil` values are skipped, to find out if they stand for defaults.
+    omits_nil: bool,
     /// The keys that were read as strings, and the type of the first.
     text_keys: Vec<Position<'de>>,
     key_type: Option<Discriminant<Head<'de>>>,
@@ -78,9 +80,13 @@ impl<'s, 'de> Pairs<'s, 'de> {
         source: Source<'de>,
         target: Target,
     ) -> Self {
+        let omits_nil = deserializer.buffers.omits_nil()
+            && source.kind == Kind::Map
+            && has_module(deserializer.input.clone(), source.remaining);
         Self {
             deserializer,
             target,
+            omits_nil,
             key: Position::Encoded(&[]),
             seen: None,
             is_flag: false,
@@ -166,6 +172,11 @@ impl<'s, 'de> Pairs<'s, 'de> {
         {
             return Ok(false);
         }
+        self.skip_nil()
+    }
+
+    /// Skips the next pair if its value is `nil`.
+    fn skip_nil(&mut self) -> Result<bool, Error> {
         let mut lookahead = self.deserializer.input.clone();
         lookahead.skip()?;
         let is_nil = matches!(lookahead.head()?, Head::Atom(value) if value == "nil");
@@ -212,6 +223,9 @@ impl<'s, 'de> Pairs<'s, 'de> {
                 continue;
             }
             let Target::Struct { name, fields } = self.target else {
+                if self.omits_nil && self.skip_nil()? {
+                    continue;
+                }
                 return Ok(Some(key));
             };
             self.is_claimed = self.is_claimed
@@ -278,6 +292,14 @@ impl<'s, 'de> Pairs<'s, 'de> {
             }
         })
     }
+}
+
+/// Whether the next `pairs` of a map include `__struct__`.
+fn has_module(mut input: Input<'_>, pairs: usize) -> bool {
+    (0..pairs).any(|_| {
+        let is_module = matches!(input.peek(), Ok(Head::Atom(key)) if key == STRUCT);
+        input.skip().and_then(|_| input.skip()).is_ok() && is_module
+    })
 }
 
 impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {

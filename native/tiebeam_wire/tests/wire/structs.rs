@@ -203,5 +203,6 @@ fn nil_reads_as_default_outside_buffers() {
     let post: Post = read(text).unwrap();
     assert_eq!(to_term(&post).unwrap(), Term::parse(text).unwrap());
     read::<Either<u8, Post>>(text).unwrap_err();
+    read::<Flat<Option<Post>>>(text).unwrap_err();
     assert_eq!(read(text), Ok(Either::<u8, _>::Right(Unbuffered(post))));
 }

@@ -127,6 +127,10 @@ impl<'de> Pass<'de> {
         })
     }
 
+    pub(super) fn omits_nil(&self) -> bool {
+        matches!(self.probe, Probe::OmitNil)
+    }
+
     pub(super) fn finish(self, is_ok: bool) -> (Plan, Run<'de>) {
         let trace = self.guard.finish();
         let run = Run {
