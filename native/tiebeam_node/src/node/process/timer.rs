@@ -52,7 +52,8 @@ impl Process {
     /// `:timer.send_interval/3`. It also ends once `to` is a local pid that has exited.
     ///
     /// The timer does not drift, and does not wait for the receiver. If handling a message can take
-    /// longer than `period`, call `send_after` from the handler instead.
+    /// longer than `period`, call `send_after` from the handler instead. A process that the cluster
+    /// has placed gets one tick for all that it missed during a suspension.
     pub fn send_interval(
         &self,
         to: impl Into<Destination>,
@@ -238,7 +239,12 @@ impl Queue {
             .period
             .and_then(|value| timer.deadline.checked_add(value))
         {
-            timer.deadline = next;
+            // A placed process skips the ticks that it missed while it was suspended.
+            let now = Instant::now();
+            timer.deadline = match timer.period {
+                Some(period) if next < now && owner.entry.lease.get().is_some() => now + period,
+                _ => next,
+            };
             self.insert(id, timer);
         }
     }
