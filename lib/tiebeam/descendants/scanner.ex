@@ -8,6 +8,8 @@ defmodule Tiebeam.Descendants.Scanner do
 
   use GenServer
 
+  alias Tiebeam.OTP
+
   @doc "Excludes the caller, a helper that runs no user code, from its parent's descendants."
   @spec exempt :: term
   def exempt, do: Process.put(__MODULE__, :exempt)
@@ -49,7 +51,8 @@ defmodule Tiebeam.Descendants.Scanner do
 
   @impl true
   def handle_info(_timeout, requests) do
-    edges = for pid <- Process.list(), origin <- origins(pid), do: {origin, pid}
+    global = MapSet.new(:global.registered_names(), &:global.whereis_name/1)
+    edges = for pid <- Process.list(), origin <- origins(pid, global), do: {origin, pid}
     children = Enum.group_by(edges, &elem(&1, 0), &elem(&1, 1))
     owners = port_owners()
 
@@ -70,19 +73,23 @@ defmodule Tiebeam.Descendants.Scanner do
   end
 
   # A task's callers are documented in `Task`.
-  defp origins(pid) do
+  defp origins(pid, global) do
     with [parent: parent, registered_name: name, dictionary: dictionary] <-
            Process.info(pid, [:parent, :registered_name, :dictionary]),
          false <- List.keymember?(dictionary, __MODULE__, 0) do
       callers = for {:"$callers", [_ | _] = callers} <- dictionary, caller <- callers, do: caller
-      if name == [] or linked?(pid, parent), do: [parent | callers], else: callers
+      if shared?(pid, parent, name != [] or pid in global), do: callers, else: [parent | callers]
     else
       _exited_or_exempt -> []
     end
   end
 
-  defp linked?(pid, parent),
-    do: with({:links, links} <- Process.info(pid, :links), do: parent in links)
+  # A `Registry` links to the servers that it names.
+  defp shared?(pid, parent, named?) do
+    links = with {:links, links} <- Process.info(pid, :links), do: links, else: (nil -> [])
+    other? = &(is_pid(&1) and node(&1) == node() and Process.info(&1, :parent) != {:parent, pid})
+    parent not in links and (named? or (Enum.any?(links, other?) and OTP.suspendable?(pid)))
+  end
 
   defp walk([], _children, found), do: found
 

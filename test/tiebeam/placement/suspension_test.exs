@@ -152,11 +152,16 @@ defmodule Tiebeam.Placement.SuspensionTest do
 
   test "open files and shared services are left alone", %{runner: runner, child: child} do
     {:ok, _file} = run(child, fn -> File.open(__ENV__.file) end)
-    {:ok, service} = run(child, fn -> Agent.start(Map, :new, [], name: __MODULE__) end)
+    start_supervised!({Registry, keys: :unique, name: Shared})
+    names = [__MODULE__, {:global, __MODULE__}, {:via, Registry, {Shared, :service}}]
+    for name <- names, do: {:ok, _} = run(child, fn -> Agent.start(Map, :new, [], name: name) end)
     suspend(runner, @never)
     await_suspended(runner)
-    assert status(service) == :running
-    Agent.stop(service)
+
+    for name <- names do
+      assert status(GenServer.whereis(name)) == :running
+      Agent.stop(name)
+    end
   end
 
   test "a release kills whatever was suspended", %{runner: runner, child: child} do
