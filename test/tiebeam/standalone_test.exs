@@ -72,7 +72,7 @@ defmodule Tiebeam.StandaloneTest do
       assert Options.validate!(name: C, discovery: [{module, query: :ignore}]).discovery == []
 
       assert_raise ArgumentError, ~r/or :ignore/, fn ->
-        Options.validate!(name: C, discovery: [{module, query: nil}])
+        Options.validate!(name: C, discovery: [{module, query: 5}])
       end
     end
   end

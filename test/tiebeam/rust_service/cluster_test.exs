@@ -79,9 +79,8 @@ defmodule Tiebeam.RustService.ClusterTest do
     OsProcess.signal(remote.process, :STOP)
 
     assert run.("""
-           image = :binary.copy("x", 20_000_000)
-
            for _ <- 1..3 do
+             image = :binary.copy("x", 20_000_000)
              try do: service.echo(image, timeout: 100), rescue: (error -> error.reason)
            end
            """) == [:timeout, :timeout, :timeout]
