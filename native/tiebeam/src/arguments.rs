@@ -60,7 +60,7 @@ pub(crate) enum Command {
     ///
     /// Prints `ready N@H port=P pid=OS_PID` and notifies systemd once the node accepts connections.
     /// Logs go to stderr, filtered by RUST_LOG (default: warn).
-    Node(NodeArguments),
+    Node(Box<NodeArguments>),
     /// Ping a node and print the round-trip time.
     Ping(PingArguments),
     /// Call a function on a BEAM or Rust node, with terms in Erlang syntax.

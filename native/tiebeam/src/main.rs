@@ -58,7 +58,7 @@ fn run(command: Command) -> Result<(), Failure> {
         })?;
     finish(runtime, async {
         match command {
-            Command::Node(arguments) => commands::node::run(arguments).await,
+            Command::Node(arguments) => commands::node::run(*arguments).await,
             Command::Demo(arguments) => commands::demo::run(arguments).await,
             Command::Kv(arguments) => commands::kv::run(arguments).await,
             Command::Leader(arguments) => commands::leader::run(arguments).await,
