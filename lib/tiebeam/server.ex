@@ -506,8 +506,9 @@ defmodule Tiebeam.Server do
   defp perform({:unclaimed, row, reply}, state),
     do: %{state | names: Driver.reject_claim(state.names, row, reply)}
 
+  # Managers read the condition from the table, so this turn must refresh it.
   defp perform({:leadership, {:condition, condition, text}}, state),
-    do: publish(state, {:group, condition, text})
+    do: publish(%{state | refreshed_at: -@refresh_interval}, {:group, condition, text})
 
   defp perform({:leadership, report}, state) do
     notify_strong_names(%{state | group: Leadership.Driver.perform(state.group, report)})

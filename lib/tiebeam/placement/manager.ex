@@ -195,11 +195,19 @@ defmodule Tiebeam.Placement.Manager do
   def workers(:pool, name), do: {:tiebeam, :workers, name}
   def workers(:singleton, name), do: {:tiebeam, :child, name}
 
-  @doc "Returns the nodes that run the `away_from` singleton, or a worker of that pool."
+  @doc """
+  Returns the nodes that get no slots: those of another Raft group, and those that run the
+  `away_from` singleton or a worker of that pool.
+  """
   @spec excluded_nodes(Tiebeam.name(), Policy.t()) :: [node]
-  def excluded_nodes(_cluster, %{away_from: nil}), do: []
+  def excluded_nodes(cluster, policy) do
+    foreign = for {:foreign, nodes} <- [Table.Members.health(cluster).group], do: nodes
+    List.flatten(foreign, hosts(cluster, policy.away_from))
+  end
 
-  def excluded_nodes(cluster, %{away_from: name}) do
+  defp hosts(_cluster, nil), do: []
+
+  defp hosts(cluster, name) do
     active = for {pid, _token} <- List.wrap(holder(cluster, :singleton, name, 0)), do: pid
     Enum.map(active ++ Group.members(cluster, workers(:pool, name)), &node/1)
   end

@@ -26,8 +26,6 @@ defmodule Tiebeam.Placement.Strong do
   def available?(cluster) do
     case Table.Members.health(cluster).group do
       {:stopped, _reason} -> match?(%{status: :left}, Table.Members.get(cluster, node()))
-      # A Raft group that yields runs no work.
-      {:foreign, _nodes} -> Table.Readiness.get(cluster) == :ready
       {condition, _detail} -> condition != :no_replica
       _condition -> not Table.Raft.disk_stalled?(cluster)
     end

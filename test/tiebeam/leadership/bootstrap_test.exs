@@ -109,8 +109,8 @@ defmodule Tiebeam.Leadership.BootstrapTest do
       call(older, Placement, :participants, [{@cluster, {:supervisor, "games"}}])
     end
 
-    eventually(fn -> match?(%{cordoned: true}, participants.()[newer.node]) end)
-    eventually(fn -> not call(older, Ring, :rebalancing?, [games]) end)
+    eventually(fn -> is_map_key(participants.(), newer.node) end)
+    refute call(older, Ring, :rebalancing?, [games])
     assert pids.() == before
   end
 

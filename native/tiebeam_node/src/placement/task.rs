@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tiebeam_core::leadership::group::{Condition, Readiness, Stopped};
+use tiebeam_core::leadership::group::{Condition, Stopped};
 use tiebeam_core::placement::keeper::{Limits, Seen, Settings, Sharing};
 use tiebeam_core::placement::{self, Participant, Policy};
 use tiebeam_core::{NodeName, Status};
@@ -213,13 +213,16 @@ impl Task {
 
     /// Reads the local tables for the slot reconciler.
     pub(super) fn seen(&self) -> Seen {
-        let (participants, alike) = self.nodes();
+        let (mut participants, alike) = self.nodes();
         let ineligible = match self.cluster.group_condition() {
             // Peers already know that this node has left, and it can no longer publish updates.
             Some(Condition::Stopped(reason)) => reason != Stopped::Left,
             Some(Condition::NoReplica { .. }) => true,
-            // A Raft group that yields runs no work.
-            Some(Condition::Foreign(_)) => self.cluster.readiness() != Some(Readiness::Ready),
+            // The nodes of another Raft group cannot claim the slots of this one.
+            Some(Condition::Foreign(nodes)) => {
+                participants.retain(|node, _| !nodes.contains(node));
+                self.claims.is_disk_stalled()
+            }
             _ => self.claims.is_disk_stalled(),
         };
         Seen {
