@@ -199,14 +199,9 @@ defmodule Tiebeam.Pool do
   defp slots!(%{mode: mode, replicas: nil}) when mode in [nil, :spread], do: :local
 
   defp slots!(%{mode: nil, replicas: replicas}) when is_integer(replicas) do
-    if replicas in 1..Placement.max_slots(),
-      do: replicas,
-      else:
-        raise(
-          ArgumentError,
-          "the option :replicas must be a number from 1 to #{Placement.max_slots()}, " <>
-            "got: #{replicas}"
-        )
+    max = Placement.max_slots()
+    message = "the option :replicas must be a number from 1 to #{max}, got: #{replicas}"
+    if replicas in 1..max, do: replicas, else: raise(ArgumentError, message)
   end
 
   defp slots!(%{mode: mode, replicas: replicas}) do

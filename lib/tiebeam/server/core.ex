@@ -40,8 +40,7 @@ defmodule Tiebeam.Server.Core do
 
   @doc "Returns the latest core of the cluster `name`, or `nil`."
   @spec latest(Tiebeam.name()) :: struct | nil
-  def latest(name),
-    do: with([{:core, core}] <- :ets.lookup(name, :core), do: core, else: ([] -> nil))
+  def latest(name), do: :ets.lookup(name, :core)[:core]
 
   @doc "Records that the timer has fired."
   def clear_timer(core), do: %{core | timer: nil}

@@ -359,12 +359,16 @@ impl Cluster {
         for (node, reach) in nodes {
             let configured = bootstrap.is_configured(node, &self.membership);
             let not_running = bootstrap.not_running.contains(node);
-            let Some(missing) = missing(group, node, reach, configured, not_running) else {
+            let missing = missing(group, node, reach, configured, not_running);
+            let may_name_others = patience.needs_no_consent
+                && reach != Reach::Absent
+                && group.announced(node) == Announced::Yes;
+            let Some(missing) = missing.or(may_name_others.then_some(Missing::Members)) else {
                 continue;
             };
             let mut wait = bootstrap.waits.remove(node).unwrap_or(Wait::new(now));
-            wait.introduced =
-                (missing == Missing::Announcement).then(|| wait.introduced.unwrap_or(now));
+            let has_replied = matches!(missing, Missing::Announcement | Missing::Members);
+            wait.introduced = has_replied.then(|| wait.introduced.unwrap_or(now));
             let timeout = match missing {
                 Missing::Reply if bootstrap.is_listed(node) => patience.listed,
                 Missing::Reply if self.membership.is_seed(node) => patience.configured,
@@ -372,7 +376,7 @@ impl Cluster {
             };
             wait.timeout = timeout.unwrap_or(TIMEOUT);
             if now < wait.expires_at() {
-                let shared = configured && missing != Missing::Contacts;
+                let shared = configured && !matches!(missing, Missing::Contacts | Missing::Members);
                 hold = hold.max(if shared { Hold::All } else { Hold::Local });
                 if many && now < wait.since + PROBE_DELAY {
                     postponed = Some(now + MAX_DEFERRAL);
@@ -429,6 +433,8 @@ enum Missing {
     Announcement,
     /// The replies that it is waiting for itself, or the outcome of its bootstrap.
     Contacts,
+    /// The other members that it knows, which may be about to bootstrap without anyone's consent.
+    Members,
 }
 
 fn missing(

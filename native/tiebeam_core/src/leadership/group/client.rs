@@ -23,6 +23,7 @@ use jobs::Jobs;
 use reads::Reads;
 use session::Session;
 
+pub(super) use claims::is_singleton;
 pub(crate) use expiry::holder_node;
 pub(super) use jobs::{JobId, MAX_WAITING};
 

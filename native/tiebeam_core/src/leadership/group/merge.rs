@@ -12,6 +12,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::bootstrap::succeeds;
+use super::client::is_singleton;
 use super::message::{Activity, Rank, Tokens};
 use super::peers::{MAX_NODES, Peer};
 use super::{Context, Group};
@@ -63,9 +64,12 @@ impl Group {
             return;
         }
         if let Some(group) = self.cx.group {
+            // A learner does not notice by itself that its leader has joined the other group.
+            let is_own =
+                |node: NodeName| !self.cx.peers.get(&node).is_some_and(|peer| peer.foreign);
             let rank = Rank {
                 has_keys: self.cx.holds_application_keys(),
-                has_leader: self.cx.reachable_leader().is_some(),
+                has_leader: self.cx.reachable_leader().is_some_and(is_own),
                 age: self.cx.copy.machine.time().as_micros(),
             };
             let is_news =
@@ -207,7 +211,12 @@ impl Group {
                 .announcements()
                 .any(|(_, peer)| peer.is_old() && peer.group() == cx.group)
         };
-        if revision > cx.copy.revision() && !has_old_member() {
+        let has_lower_token = || {
+            let mut claims = cx.copy.machine.claims().iter();
+            claims.any(|(kind, name, claim)| is_singleton(kind, name) && claim.token <= revision)
+        };
+        if revision > 0 && (revision > cx.copy.revision() || has_lower_token()) && !has_old_member()
+        {
             let (advanced_in, advanced_to) = cx.merge.advanced;
             let target = revision + TOKEN_MARGIN;
             if (advanced_in != term || advanced_to < revision)

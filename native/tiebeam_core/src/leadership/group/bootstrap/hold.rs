@@ -39,6 +39,8 @@ pub(crate) struct Patience {
     pub(crate) configured: Option<Duration>,
     /// Whether this node would bootstrap without any other.
     pub(crate) is_alone: bool,
+    /// Whether a Raft group starts with one voter.
+    pub(crate) needs_no_consent: bool,
 }
 
 impl Bootstrap {
@@ -65,6 +67,7 @@ impl Bootstrap {
             configured: cx
                 .range_start()
                 .map_or(cx.policy.bootstrap_timeout, |_| timeout),
+            needs_no_consent: cx.voters == Voters::Expect(1),
             is_alone: cx.voters == Voters::Expect(1)
                 && !cx.policy.declines_vote
                 && !cx.mutations.contains(Mutation::BootstrapsUnlisted)

@@ -22,6 +22,11 @@ use crate::time::{Duration, Instant};
 /// The start of a partition's claim name, `{ring, Name, Slot}`, in the external term format.
 const RING_PREFIX: &[u8] = b"\x83h\x03w\x04ring";
 
+/// Whether a claim is that of a singleton or a pool replica, and not of a partition.
+pub(crate) fn is_singleton(kind: Kind, name: &[u8]) -> bool {
+    kind == Kind::Singleton && !name.starts_with(RING_PREFIX)
+}
+
 /// The kind and the name of a claim.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClaimKey {
