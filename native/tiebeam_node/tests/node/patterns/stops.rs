@@ -123,7 +123,7 @@ async fn blocked_child_excludes_its_copy_after_the_supervisor_restarts() {
 }
 
 /// Takes this many milliseconds to terminate, and then counts itself.
-struct Saver(u64, Arc<AtomicUsize>);
+struct Saver(u64, Arc<AtomicUsize>, Vec<ReplyTo>);
 
 impl GenServer for Saver {
     type Call = ();
@@ -135,7 +135,8 @@ impl GenServer for Saver {
         Ok(())
     }
 
-    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<()> {
+    async fn handle_call(&mut self, (): (), from: &ReplyTo, _: &Process) -> Answer<()> {
+        self.2.push(from.clone());
         Answer::Later
     }
 
@@ -151,7 +152,7 @@ async fn drain_saver(name: &str, millis: u64, release_timeout: Option<Duration>)
     let (node, cluster) = single_node().await;
     let saved = Arc::<AtomicUsize>::default();
     let shared = Arc::clone(&saved);
-    let make = move |millis: u64| Saver(millis, Arc::clone(&shared));
+    let make = move |millis: u64| Saver(millis, Arc::clone(&shared), Vec::new());
     let mut supervisor = cluster.dynamic_supervisor(name).factory("saver", make);
     if let Some(timeout) = release_timeout {
         supervisor = supervisor.ring(|ring| ring.release_timeout(timeout));
