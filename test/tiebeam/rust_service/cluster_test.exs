@@ -79,8 +79,7 @@ defmodule Tiebeam.RustService.ClusterTest do
     OsProcess.signal(remote.process, :STOP)
 
     assert run.("""
-           for _ <- 1..3 do
-             image = :binary.copy("x", 20_000_000)
+           for image <- [:binary.copy("0123456789", 2_000_000)], _ <- 1..3 do
              try do: service.echo(image, timeout: 100), rescue: (error -> error.reason)
            end
            """) == [:timeout, :timeout, :timeout]
