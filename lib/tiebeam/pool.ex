@@ -56,9 +56,10 @@ defmodule Tiebeam.Pool do
   - `:release_timeout` - the maximum time for a worker to stop before it is killed with a warning,
     in milliseconds. Overrides its `:shutdown`. By default a worker has 2.5 seconds to reply to
     calls, and then its `:shutdown`, but at least 5 seconds.
-  - `:max_restarts`, `:max_seconds` - the restart intensity. A worker that exits or fails to start
-    is restarted: immediately at first, then after a second. If the intensity is exceeded, the
-    local pool exits and its supervisor handles the failure. Default: 3 in 5.
+  - `:max_restarts`, `:max_seconds` - the restart intensity. A worker that exits is restarted:
+    immediately at first, then after a second. If the intensity is exceeded, the local pool exits
+    and its supervisor handles the failure. Default: 3 in 5. A worker that fails to start is first
+    retried `:max_restarts` times, a second apart.
 
   An example on a single-node cluster:
 

@@ -21,8 +21,12 @@ defmodule Tiebeam.Placement.Worker do
   @name_retries 20
   @name_interval 100
 
+  # Retry delay for a pool worker that failed to start, in milliseconds. A resource that it needs,
+  # such as a port, may still be held on its previous node.
+  @retry_delay 1_000
+
   @enforce_keys [:cluster, :kind, :child]
-  defstruct @enforce_keys ++ [:release_timeout, :on_active, :on_passive]
+  defstruct @enforce_keys ++ [:release_timeout, :on_active, :on_passive, max_restarts: 0]
 
   @typedoc "The options of a `Tiebeam.Singleton` or a `Tiebeam.Pool`."
   @type t :: %__MODULE__{
@@ -30,6 +34,7 @@ defmodule Tiebeam.Placement.Worker do
           kind: :singleton | :pool,
           child: Tiebeam.Pool.child() | nil,
           release_timeout: non_neg_integer | nil,
+          max_restarts: non_neg_integer,
           on_active: (term -> term) | nil,
           on_passive: (term -> term) | nil
         }
@@ -42,7 +47,7 @@ defmodule Tiebeam.Placement.Worker do
   def start(runner, {worker, slot, token}) do
     if worker.on_active, do: worker.on_active.(token)
     runner = %{runner | context: {worker.on_passive, token}, timeouts: {0, 0}}
-    {pid, spec} = start_child(runner, worker.child, token, @name_retries)
+    {pid, spec} = start_child(runner, worker, token, 0)
     gate = pid && Gate.new(pid, Lease.new(worker.cluster, token))
 
     # Without a lease to check or a mailbox to observe, callers need no gate.
@@ -54,27 +59,33 @@ defmodule Tiebeam.Placement.Worker do
     %{runner | pid: pid, gate: gate, spec: %{spec | shutdown: shutdown}, timeouts: {drain, drain}}
   end
 
-  defp start_child(runner, child, token, retries) do
-    spec = spec(runner, child, token)
+  defp start_child(runner, worker, token, retries) do
+    spec = spec(runner, worker.child, token)
 
     case Runner.start_child(fn -> start_function(spec) end) do
       :ignore ->
         {nil, spec}
 
-      {:error, {:already_started, pid}} when node(pid) != node() and retries > 0 ->
+      {:error, reason} ->
+        {max, delay} = retry_policy(worker, reason)
+        if retries >= max, do: abort(runner, reason, {:shutdown, {:child_not_started, reason}})
+
         receive do
           {:release, _reason} = cause -> abort(%{runner | cause: cause}, :shutdown, :shutdown)
+          {:EXIT, owner, reason} when owner == runner.owner -> abort(runner, reason, reason)
         after
-          @name_interval -> start_child(runner, child, token, retries - 1)
+          delay -> start_child(runner, worker, token, retries + 1)
         end
-
-      {:error, reason} ->
-        abort(runner, reason, {:shutdown, {:child_not_started, reason}})
 
       started ->
         {elem(started, 1), spec}
     end
   end
+
+  defp retry_policy(_worker, {:already_started, pid}) when node(pid) != node(),
+    do: {@name_retries, @name_interval}
+
+  defp retry_policy(worker, _reason), do: {worker.max_restarts, @retry_delay}
 
   defp start_function(%{start: {module, name, arguments}}), do: apply(module, name, arguments)
 
