@@ -109,7 +109,6 @@ impl Node {
     }
 
     /// The part of the node's name before the `@`.
-    #[cfg(feature = "discovery")]
     pub(crate) fn alive(&self) -> &str {
         let name = self.name().as_str();
         name.split_once('@').map_or(name, |(alive, _host)| alive)
