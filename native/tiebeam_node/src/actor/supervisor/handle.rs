@@ -220,7 +220,9 @@ impl SupervisorRef {
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, ChildError> {
-        let commands = self.node.extension::<Directory>().get(&self.pid());
+        // The task of a killed supervisor can outlive its process by a moment, and must not reply.
+        let pid = Some(self.pid()).filter(|pid| self.node.router().is_alive(pid));
+        let commands = pid.and_then(|pid| self.node.extension::<Directory>().get(&pid));
         let (reply_tx, reply_rx) = oneshot::channel();
         commands
             .ok_or(ChildError::Ended)?
