@@ -2,12 +2,12 @@ defmodule Tiebeam.Net.Forwarder do
   @moduledoc false
   # Forwards calls and casts without blocking the sender on a busy connection. `GenServer`
   # suspends the sender regardless of the timeout: if the peer is frozen, until the net tick
-  # closes the connection. Here a separate forwarder process is suspended instead. The receiver
-  # still sees the original caller.
+  # closes the connection. Here another process is suspended instead: a forwarder for each call,
+  # and a `Tiebeam.Net.Relay` for casts. The receiver still sees the original caller.
 
   import Tiebeam.OTP, only: :macros
 
-  alias Tiebeam.Descendants.Scanner
+  alias Tiebeam.Net.Relay
 
   # Maximum number of queued casts per process and connection. A tight loop outpaces any
   # connection.
@@ -17,18 +17,12 @@ defmodule Tiebeam.Net.Forwarder do
   # frozen node from exhausting its peers' memory.
   @max_bytes 128 * 1024 * 1024
 
-  # Memory used by a forwarder, in bytes. Charged to the cast that spawns it, because many
-  # processes may each cast only once.
-  @forwarder_bytes 3_000
+  # Memory used by a relay, in bytes. Charged to the cast that starts it, because many processes
+  # may each cast only once.
+  @relay_bytes 3_000
 
   # Number of counters for queued bytes. Nodes are hashed to a counter, and share it on collision.
   @counters 4_096
-
-  # Retry delay for a call that finds the cast queue full, in milliseconds.
-  @retry_delay 50
-
-  # How long a forwarder keeps draining requests after its caller exits, in milliseconds.
-  @drain_timeout 1_000
 
   # How often a caller checks whether the receiver has been replaced, in milliseconds.
   @check_interval 250
@@ -119,8 +113,8 @@ defmodule Tiebeam.Net.Forwarder do
   # The forwarder replies to a one-shot alias of the caller.
   defp send_request(process, request) do
     {caller, reply_to} = {self(), :erlang.alias([:reply])}
-    casts = Process.get({__MODULE__, node_of(process)})
-    {reply_to, spawn(fn -> forward_call(process, request, {caller, reply_to}, casts) end)}
+    relay = Process.get({__MODULE__, node_of(process)})
+    {reply_to, spawn(fn -> forward_call(process, request, {caller, reply_to}, relay) end)}
   end
 
   # The request is ordered after the caller's queued casts.
@@ -128,33 +122,17 @@ defmodule Tiebeam.Net.Forwarder do
   # As in OTP's calls, the tag contains the monitor reference. The demonitor tells a Rust server
   # that the call was abandoned.
   @dialyzer {:no_improper_lists, forward_call: 4}
-  defp forward_call(process, request, {caller, reply_to}, casts) do
+  defp forward_call(process, request, {caller, reply_to}, relay) do
     caller_monitor = Process.monitor(caller)
     monitor = :erlang.monitor(:process, process, alias: :reply_demonitor)
     tag = alias_tag(monitor)
-    message = gen_call({caller, tag}, request)
-
-    if casts,
-      do: enqueue_with_retry(casts, process, message, caller_monitor),
-      else: send(process, message)
+    if relay, do: Relay.flush(relay)
+    send(process, gen_call({caller, tag}, request))
 
     receive do
       {^tag, reply} -> send(reply_to, {reply_to, :reply, reply})
       {:DOWN, ^monitor, :process, _process, reason} -> send(reply_to, {reply_to, :down, reason})
       {:DOWN, ^caller_monitor, :process, _caller, _reason} -> :ok
-    end
-  end
-
-  # Waits for queue capacity. The caller kills this process on timeout. If the caller exits, so
-  # does its cast forwarder: a request enqueued after that would never be sent, and its bytes
-  # would never be released.
-  defp enqueue_with_retry(casts, process, message, caller_monitor) do
-    with {:error, _busy} <- enqueue(casts, process, message) do
-      receive do
-        {:DOWN, ^caller_monitor, :process, _caller, _reason} -> exit(:normal)
-      after
-        @retry_delay -> enqueue_with_retry(casts, process, message, caller_monitor)
-      end
     end
   end
 
@@ -204,90 +182,44 @@ defmodule Tiebeam.Net.Forwarder do
 
   @doc """
   Casts like `GenServer.cast/2`. Once a connection has been busy, all of the caller's later casts
-  to that node go through a forwarder, to preserve their order. The forwarder exits with the
-  caller.
+  to that node go through a relay, to preserve their order.
   """
   @spec cast(pid, request :: term) :: :ok | {:error, {:busy, limit :: pos_integer}}
   def cast(pid, request) do
     message = gen_cast(request)
-    key = {__MODULE__, node(pid)}
 
-    with forwarder when forwarder != nil <- Process.get(key),
-         {:message_queue_len, queued} <- Process.info(forwarder, :message_queue_len) do
+    with relay when relay != nil <- Process.get({__MODULE__, node(pid)}),
+         {:message_queue_len, queued} <- Process.info(relay, :message_queue_len) do
       if queued < @max_queued_casts,
-        do: enqueue(forwarder, pid, message),
+        do: enqueue(relay, pid, message, 0),
         else: {:error, {:busy, @max_queued_casts}}
     else
       nil ->
         with :nosuspend <-
                if(stale?(pid), do: :ok, else: :erlang.send(pid, message, [:nosuspend])),
-             bytes = @forwarder_bytes + :erlang.external_size(message),
-             :ok <- reserve(node(pid), bytes) do
-          caller = self()
-          Process.put(key, spawn(fn -> serve(caller, pid, message, bytes) end))
-          :ok
-        end
+             do: enqueue(nil, pid, message, @relay_bytes)
     end
   end
 
-  defp enqueue(forwarder, process, message) do
-    with :ok <- reserve(node_of(process), :erlang.external_size(message)) do
-      send(forwarder, {process, message})
-      :ok
-    end
-  end
+  defp enqueue(relay, pid, message, overhead) do
+    {counters, index} =
+      {:persistent_term.get(__MODULE__), :erlang.phash2(node(pid), @counters) + 1}
 
-  defp reserve(node, bytes) do
-    if :atomics.add_get(counters(), counter(node), bytes) - bytes < @max_bytes do
+    bytes = overhead + :erlang.external_size(message)
+
+    if :atomics.add_get(counters, index, bytes) - bytes < @max_bytes do
+      relay = relay || Relay.start(nil, self(), nil)
+      Process.put({__MODULE__, node(pid)}, relay)
+      send(relay, {:forward, pid, message, {counters, index, bytes}})
       :ok
     else
-      release(node, bytes)
+      :atomics.sub(counters, index, bytes)
       {:error, {:busy, @max_bytes}}
     end
   end
 
-  defp release(node, bytes), do: :atomics.sub(counters(), counter(node), bytes)
-  defp counters, do: :persistent_term.get(__MODULE__)
-  defp counter(node), do: :erlang.phash2(node, @counters) + 1
-
   defp node_of({_name, node}), do: node
   defp node_of(pid), do: node(pid)
-
-  defp serve(caller, pid, message, bytes) do
-    Scanner.exempt()
-    Process.monitor(caller)
-    send(pid, message)
-    release(node(pid), bytes)
-    serve()
-  end
-
-  @doc false
-  # Hibernates between casts: the VM kills a process that waits in code which has been replaced
-  # twice.
-  def serve do
-    receive do
-      {:DOWN, _monitor, :process, _caller, _reason} ->
-        discard_remaining()
-
-      {process, message} ->
-        send(process, message)
-        release(node_of(process), :erlang.external_size(message))
-        serve()
-    after
-      0 -> :erlang.hibernate(__MODULE__, :serve, [])
-    end
-  end
-
-  # A call forwarder may enqueue its request before it sees the caller's exit.
-  defp discard_remaining do
-    receive do
-      {process, message} ->
-        release(node_of(process), :erlang.external_size(message))
-        discard_remaining()
-    after
-      @drain_timeout -> :ok
-    end
-  end
 
   defp now, do: System.monotonic_time(:millisecond)
 end

@@ -2,11 +2,12 @@ defmodule Tiebeam.Net.Relay do
   @moduledoc false
   # Talks to the processes of one node on behalf of its owner, in order. Sending, monitoring and
   # demonitoring all block while the connection is busy, for a minute if the peer is frozen. A
-  # relay never opens a connection, and exits with its owner.
+  # relay exits with its owner, and opens a connection only for `:forward`.
   #
   # | to the relay | report | meaning |
   # |---|---|---|
   # | `{:signal, message}` | | send this to the peer |
+  # | `{:forward, pid, message, {atomics, index, bytes}}` | | send this, then subtract its size |
   # | | `{tag, :failed, {:down, reason}}` | the peer has exited, or is disconnected |
   # | `{:call, id, pid, request}` | `{tag, :answered, {id, reply}}` or `{tag, :failed, id}` | call a process |
   # | `{:cancel, ids}` | | these replies are no longer needed |
@@ -28,11 +29,19 @@ defmodule Tiebeam.Net.Relay do
     relay
   end
 
+  @doc "Waits until a relay has sent its queued messages. Exits if the relay does."
+  @spec flush(pid) :: :ok
+  def flush(relay), do: GenServer.call(relay, :flush, :infinity)
+
   @impl true
   def init(state), do: {:ok, state, {:continue, :monitor}}
 
   @impl true
+  def handle_call(:flush, _from, state), do: {:reply, :ok, state}
+
+  @impl true
   def handle_continue(:monitor, %{peer: peer} = state) do
+    Tiebeam.Descendants.Scanner.exempt()
     Process.monitor(state.owner)
 
     cond do
@@ -47,6 +56,12 @@ defmodule Tiebeam.Net.Relay do
   @impl true
   def handle_info({:signal, message}, state) do
     Process.send(state.peer, message, [:noconnect])
+    {:noreply, state}
+  end
+
+  def handle_info({:forward, pid, message, {atomics, index, bytes}}, state) do
+    send(pid, message)
+    :atomics.sub(atomics, index, bytes)
     {:noreply, state}
   end
 
