@@ -26,7 +26,7 @@ mod atoms {
         put, delete, get, list, watch, unwatch, acquire, renew, release, update, holder, members, step_down,
         add_voter, remove_voter, force_new_group,
         anything, revision, value, linear, local, at_least,
-        lock, singleton, name, with, fence, retention, bulk_prefix, session, reacquire,
+        lock, singleton, name, with, fence, retention, bulk_prefix, session, reacquire, restore,
         // Replies.
         done, differs, held, not_held, values, no_leader, unknown, busy, too_long, full, no_member,
         refused, stopped, sessions, outstanding, store, claims, not_founded, no_replica,
@@ -179,6 +179,8 @@ fn retention(term: Term<'_>) -> NifResult<Retention> {
         Ok(Retention::Session)
     } else if atoms::reacquire() == term {
         Ok(Retention::Reacquire)
+    } else if atoms::restore() == term {
+        Ok(Retention::Restore)
     } else {
         Err(Error::BadArg)
     }

@@ -50,7 +50,8 @@ impl Fence {
     }
 }
 
-/// How long a claim outlives the [`SessionLease`]. Meanwhile it is suspended, for up to a minute.
+/// How long a claim outlives the [`SessionLease`]. Meanwhile it is suspended: a name for any time,
+/// and any other claim for up to a minute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Retention {
@@ -59,6 +60,10 @@ pub enum Retention {
     /// Until another process may have held the claim. If the session ends, the claim is acquired
     /// again with a new token. Any of its tokens releases it.
     Reacquire,
+    /// Like [`Reacquire`](Self::Reacquire), for a holder that cannot be suspended: the claim is
+    /// reported as [lost](super::Report::Lost) instead, and may still resume. A release with the
+    /// token 0 prevents that, for a driver that no longer knows the token.
+    Restore,
 }
 
 /// Options of a write request.

@@ -7,6 +7,7 @@ mod deploys;
 mod inheritance;
 mod leader;
 mod members;
+mod names;
 mod net;
 mod ownership;
 mod seeds;

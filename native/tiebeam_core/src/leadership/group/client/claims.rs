@@ -101,6 +101,16 @@ impl Held {
         !matches!(self.state, State::Lapsed(_) | State::Releasing)
     }
 
+    /// Whether the holder knows that it may not act, and expects no further report of that.
+    pub(super) fn is_reported_lost(&self) -> bool {
+        !self.is_owned() || self.state != State::Valid && self.retention == Some(Retention::Restore)
+    }
+
+    /// Whether `token` belongs to one of this holder's grants.
+    pub(super) fn has_token(&self, token: Index) -> bool {
+        (self.first_token..=self.token).contains(&token)
+    }
+
     pub(super) fn is_reacquiring(&self) -> bool {
         matches!(self.state, State::Reacquiring(_))
     }
@@ -308,14 +318,10 @@ impl Client {
         let Some(held) = self.claims.held.get(key) else {
             return;
         };
-        if held.is_owned() {
+        if !held.is_reported_lost() {
             cx.ready.reports.push(Report::Lost(held.lost(key)));
         }
         let token = held.token;
-        if held.retention.is_some() {
-            self.events
-                .retain(|event| event.kind != key.kind || event.name != key.name);
-        }
         if let State::Reacquiring(job) = held.state {
             self.drop_job(cx, job);
         }
@@ -344,13 +350,27 @@ impl Client {
         };
         // The holder may not have received its latest token yet.
         if let Some(held) = self.claims.held.get_mut(&key)
-            && (held.first_token..=held.token).contains(token)
+            && (held.has_token(*token) || *token == 0 && held.is_reported_lost())
         {
             (*token, held.release_requested) = (held.token, true);
             if held.retention.is_some() && held.is_owned() {
                 job.retention = held.retention;
                 self.start_release(cx, &key);
             }
+        }
+    }
+
+    /// Applies the retention of a request for a name that its process already holds.
+    pub(super) fn update_retention(&mut self, job: &Job) {
+        if let Some(pid) = &job.pid
+            && let Some(key) = ClaimKey::from_operation(&job.operation)
+            && let Some(held) = self.claims.held.get_mut(&key)
+            && key.kind == Kind::Name
+            && held.pid == *pid
+            && held.state == State::Valid
+            && held.until.is_none()
+        {
+            held.retention = job.retention;
         }
     }
 

@@ -40,10 +40,11 @@ impl Client {
         let forfeited = claims
             .filter(|(key, held)| held.is_owned() && (all || !held.is_inheritable(key, cx.now)));
         let lose = |(key, held): (&ClaimKey, &mut Held)| {
+            let lost = (!held.is_reported_lost()).then(|| held.lost(key));
             held.state = State::Lapsed(cx.now);
-            held.lost(key)
+            lost
         };
-        forfeited.map(lose).collect()
+        forfeited.filter_map(lose).collect()
     }
 
     /// Takes the session of `previous`, whose clock started `elapsed` earlier, if it still has a

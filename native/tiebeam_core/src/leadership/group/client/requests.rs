@@ -118,7 +118,11 @@ impl Client {
         job.fence = fence.filter(|_| !matches!(job.operation, Operation::Release { .. }));
         job.retention = options.retention.filter(|_| job.pid.is_some());
         job.bulk = bulk.is_some();
+        self.update_retention(&job);
         self.prepare_release(cx, &mut job);
+        if matches!(job.operation, Operation::Release { token: 0, .. }) {
+            return cx.reply(call, Answer::NotHeld);
+        }
         if !job.releases_retained() && !self.jobs.has_capacity_for(&job) {
             return cx.reply(call, Answer::Busy { limit: MAX_WAITING });
         }

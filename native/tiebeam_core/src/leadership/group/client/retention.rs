@@ -12,13 +12,15 @@ use super::Client;
 use super::claims::{ClaimKey, Held, State};
 use super::jobs::{Job, JobId};
 use crate::diagnostic::Diagnostic;
+use crate::leadership::group::report::Report;
 use crate::leadership::group::{ClaimEvent, ClaimStatus, Context, Retention, SessionLease, Timer};
-use crate::leadership::machine::{Claim, Operation, SessionId};
+use crate::leadership::machine::{Change, Claim, Kind, Operation, SessionId};
 use crate::leadership::raft::entry::Index;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
-/// Maximum time that a claim stays suspended.
+/// Maximum time that a claim stays suspended. Names are exempt, because nothing would start their
+/// holders again.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// The grace period is counted in timer ticks, so a stall of this node costs only one.
@@ -47,7 +49,16 @@ impl Client {
     }
 
     pub(crate) fn take_events(&mut self) -> Vec<ClaimEvent> {
-        core::mem::take(&mut self.events)
+        let mut events = core::mem::take(&mut self.events);
+        // A loss is reported first, and is final.
+        events.retain(|event| {
+            let (kind, name) = (event.kind, event.name.clone());
+            let held = self.claims.held.get(&ClaimKey { kind, name });
+            held.is_some_and(|held| {
+                held.has_token(event.token) && !matches!(held.state, State::Lapsed(_))
+            })
+        });
+        events
     }
 
     pub(super) fn record_lease_expired(&mut self, cx: &mut Context) {
@@ -62,7 +73,11 @@ impl Client {
             && held.state == State::Valid
         {
             (held.state, held.grace_ticks, held.reported_at) = (State::Suspended, 0, cx.now);
-            self.events.push(held.event(key, ClaimStatus::Suspended));
+            if held.retention == Some(Retention::Restore) {
+                cx.ready.reports.push(Report::Lost(held.lost(key)));
+            } else {
+                self.events.push(held.event(key, ClaimStatus::Suspended));
+            }
             cx.timers.set_if_earlier(Timer::Grace, cx.now + GRACE_TICK);
             self.record_lease_expired(cx);
         }
@@ -81,6 +96,15 @@ impl Client {
 
     fn resume(&mut self, cx: &mut Context, key: &ClaimKey) {
         if let Some(held) = self.claims.held.get_mut(key) {
+            // The driver removed the lost claim from its table. A new grant has added it again.
+            if held.is_reported_lost()
+                && held.token == held.reported_token
+                && let Some(claim) = cx.copy.machine.claims().get(key.kind, &key.name).cloned()
+            {
+                let ClaimKey { kind, name } = key.clone();
+                let change = Change::Claimed { kind, name, claim };
+                cx.copy.report(&change, &mut cx.ready.reports);
+            }
             (held.state, held.reported_token, held.reported_at) =
                 (State::Valid, held.token, cx.now);
             self.events.push(held.event(key, ClaimStatus::Resumed));
@@ -99,7 +123,7 @@ impl Client {
         else {
             return;
         };
-        if held.retention != Some(Retention::Reacquire)
+        if matches!(held.retention, None | Some(Retention::Session))
             || !held.is_owned()
             || cx.copy.machine.sessions().contains(claim.owner)
         {
@@ -159,7 +183,7 @@ impl Client {
             && !cx.mutations.contains(Mutation::ResumeAfterOtherOwner)
         {
             self.revoke_matching(cx, |held| match held.retention {
-                Some(Retention::Reacquire) => held.token == token,
+                Some(Retention::Reacquire | Retention::Restore) => held.token == token,
                 Some(Retention::Session) => true,
                 None => false,
             });
@@ -172,7 +196,8 @@ impl Client {
             .claims
             .select(|held| held.state == State::Suspended || held.is_reacquiring())
         {
-            let Some(held) = self.claims.held.get_mut(&key) else {
+            let held = self.claims.held.get_mut(&key);
+            let Some(held) = held.filter(|_| key.kind != Kind::Name) else {
                 continue;
             };
             held.grace_ticks += 1;

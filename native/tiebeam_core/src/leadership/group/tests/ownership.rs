@@ -50,12 +50,17 @@ scenario!(release_waits_for_fenced_writes, ReleaseOvertakesWrite);
 scenario!(bulk_writes_are_paced_and_leave_capacity, UnpacedBulk);
 scenario!(stalled_disk_gives_up_work_and_recovers, StalledDiskIgnored);
 
-fn submit(net: &mut Net, name: char, command: Command, options: RequestOptions) -> CallId {
+pub(super) fn submit(
+    net: &mut Net,
+    name: char,
+    command: Command,
+    options: RequestOptions,
+) -> CallId {
     let timeout = Duration::from_secs(1);
     net.submit(name, Request { command, timeout }, options)
 }
 
-fn reply(net: &mut Net, call: CallId) -> Answer {
+pub(super) fn reply(net: &mut Net, call: CallId) -> Answer {
     net.until("the call has a reply", |net| net.reply_to(call))
 }
 
@@ -105,12 +110,12 @@ pub(super) fn covers(net: &Net, name: char, token: u64) -> bool {
 }
 
 /// Isolates a node until its session has expired.
-fn expire(net: &mut Net, name: char) {
+pub(super) fn expire(net: &mut Net, name: char) {
     net.isolate(name);
     net.pass(5000);
 }
 
-fn heal(net: &mut Net) {
+pub(super) fn heal(net: &mut Net) {
     net.heal();
     net.pass(2000);
 }
