@@ -93,6 +93,7 @@ impl Drop for Driver {
                  cluster or the node"
             );
         }
+        self.leadership.replica.name_guards.stop_all(&self.node);
         // The table is no longer updated, and a stale lookup result is worse than none.
         self.registry.table.clear();
         self.leadership.replica.clear();
@@ -189,8 +190,10 @@ impl Driver {
         while !events.is_empty() {
             let generation = self.core.view().replica_generation();
             for event in events {
-                if let Event::Connected { to, .. } = &event {
-                    self.hosts.connected(&self.node, to.clone());
+                match &event {
+                    Event::Connected { to, .. } => self.hosts.connected(&self.node, to.clone()),
+                    Event::Exited { pid } => self.leadership.replica.name_guards.exited(pid),
+                    _ => {}
                 }
                 match event {
                     Event::Asked {

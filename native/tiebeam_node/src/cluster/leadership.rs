@@ -5,6 +5,7 @@ pub(super) mod kv;
 pub(super) mod leader;
 mod lease;
 pub(super) mod lock;
+pub(super) mod name_guards;
 pub(super) mod replica;
 pub(super) mod strong;
 pub(super) mod watch_channel;

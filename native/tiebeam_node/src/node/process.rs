@@ -13,6 +13,7 @@ mod timer;
 pub(crate) mod watchers;
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,7 +36,7 @@ pub use call::{Call, ReplyTo};
 pub(crate) use call::{alias_of, bad_reply, is_no_reply, reply_destination, reply_to_of};
 use concurrent_calls::ConcurrentCalls;
 pub(crate) use concurrent_calls::{DEFAULT_CONCURRENCY, Permits};
-pub(crate) use lease::{ProcessLease, await_lease, under_lease};
+pub(crate) use lease::{ProcessLease, await_lease, under_lease, under_own_lease};
 pub use sender::Sender;
 pub(crate) use sender::encoded;
 pub use thread::{ThreadProcess, TimedOut};
@@ -247,12 +248,20 @@ impl Process {
             return None;
         }
         // Only an empty mailbox needs a wakeup.
-        let item = match self.receiver.is_empty() {
-            true => {
-                let _waiting = Waiting::start(&self.entry.is_waiting);
-                wakeups::batched(self.receiver.recv()).await?
+        let (entry, receiver) = (&self.entry, &mut self.receiver);
+        let next = async {
+            if !receiver.is_empty() {
+                return receiver.recv().await;
             }
-            false => self.receiver.recv().await?,
+            let _waiting = Waiting::start(&entry.is_waiting);
+            wakeups::batched(receiver.recv()).await
+        };
+        // The node suspends a task that it runs. Any other is suspended here.
+        let item = match self.managed {
+            true => next.await?,
+            false => under_own_lease(entry, pin!(next))
+                .await
+                .filter(|_| entry.lease.get().is_none() || entry.is_alive())?,
         };
         self.received(item)
     }

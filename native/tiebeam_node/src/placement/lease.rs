@@ -110,8 +110,8 @@ impl Lease {
 }
 
 impl ProcessLease for Lease {
-    fn token(&self) -> u64 {
-        self.token().0
+    fn token(&self) -> Option<u64> {
+        Some(self.token().0)
     }
 
     fn is_valid(&self) -> bool {

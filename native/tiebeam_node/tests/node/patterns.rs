@@ -13,6 +13,7 @@ mod rings;
 mod singleton_servers;
 mod singletons;
 mod stops;
+mod strong_names;
 mod supervisors;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

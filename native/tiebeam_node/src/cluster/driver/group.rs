@@ -1,6 +1,7 @@
 //! Handles reports from the Raft group.
 
 use tiebeam_core::leadership::group::{self, Led, Report};
+use tiebeam_core::leadership::machine::Kind;
 use tiebeam_core::{Command, Event};
 use tiebeam_wire::Term;
 use tracing::{error, info, warn};
@@ -28,7 +29,9 @@ impl Driver {
             }
             Report::Lost(lost) => {
                 replica.forget_claim(lost.kind, &lost.name, lost.token);
-                if let Some(pid) = pid_of(&lost.pid, &mut self.atoms) {
+                let is_stopped = lost.kind == Kind::Name
+                    && replica.name_guards.lost(&self.node, &lost.pid, &lost.name);
+                if !is_stopped && let Some(pid) = pid_of(&lost.pid, &mut self.atoms) {
                     let kind = leadership_codec::kind_term(lost.kind);
                     let (name, token) = (term_of(&lost.name), Term::from(lost.token));
                     self.send_event(&pid, [Term::atom("lost"), kind, name, token], process);
@@ -88,7 +91,10 @@ impl Driver {
     /// Notifies the holders of claims that were suspended or resumed.
     pub(super) fn notify_holders(&mut self, process: &Process) {
         for event in self.core.claim_events() {
-            if let Some(pid) = pid_of(&event.pid, &mut self.atoms) {
+            let guards = &self.leadership.replica.name_guards;
+            let is_guarded =
+                event.kind == Kind::Name && guards.granted(&event.pid, &event.name, event.token);
+            if !is_guarded && let Some(pid) = pid_of(&event.pid, &mut self.atoms) {
                 let status = Term::atom(event.status.as_str());
                 let kind = leadership_codec::kind_term(event.kind);
                 let (name, token) = (term_of(&event.name), Term::from(event.token));

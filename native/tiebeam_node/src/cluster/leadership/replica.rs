@@ -11,6 +11,7 @@ use tiebeam_core::{Cluster, Instant, NodeName};
 use tiebeam_wire::{Pid, Term, decode};
 use tokio::sync::watch;
 
+use crate::cluster::leadership::name_guards::NameGuards;
 use crate::util::publisher::Publisher;
 use crate::util::sync::RwLock;
 
@@ -72,6 +73,7 @@ pub(in crate::cluster) struct Replica {
     pub(super) disk_stalled: watch::Sender<bool>,
     pub(in crate::cluster) composition: watch::Sender<Composition>,
     pub(in crate::cluster) stopped: watch::Sender<Option<Stopped>>,
+    pub(in crate::cluster) name_guards: NameGuards,
 }
 
 impl Default for Replica {
@@ -98,6 +100,7 @@ impl Default for Replica {
             disk_stalled: watch::Sender::default(),
             composition: watch::Sender::default(),
             stopped: watch::Sender::new(None),
+            name_guards: NameGuards::default(),
         }
     }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tiebeam_core::leadership::group::{Answer, Command, Read, Stopped};
+use tiebeam_core::leadership::group::{Answer, Command, Read, RequestOptions, Retention, Stopped};
 use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::registry::OnConflict;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 
@@ -37,9 +38,8 @@ use crate::util::time::deadline_in;
 /// ```
 ///
 /// A name is removed when its process exits, when it is unregistered, or when its node's session
-/// expires ([`ClusterConfig::session`](crate::ClusterConfig::session)). A process that loses its
-/// name receives `{tiebeam, Cluster, {lost, name, Name, Token}}` before another process can acquire
-/// it.
+/// expires ([`ClusterConfig::session`](crate::ClusterConfig::session)). It returns to its holder
+/// with the quorum, unless another process has held it meanwhile; see [`StrongNames::on_conflict`].
 ///
 /// If a node's cluster server is killed or panics, its names stay held until the session expires.
 /// On the same node, [`StrongNames::register`] waits for that, given a long enough
@@ -47,11 +47,35 @@ use crate::util::time::deadline_in;
 #[derive(Clone)]
 pub struct StrongNames {
     shared: Shared,
+    on_conflict: OnConflict,
 }
 
 impl StrongNames {
     pub(in crate::cluster) fn new(shared: Shared) -> Self {
-        Self { shared }
+        let on_conflict = OnConflict::Notify;
+        Self {
+            shared,
+            on_conflict,
+        }
+    }
+
+    /// Returns a handle whose registrations treat their process like this when the node's lease
+    /// runs out:
+    ///
+    /// - `Notify` (the default) and `Standby`: it receives
+    ///   `{tiebeam, Cluster, {lost, name, Name, Token}}` before another process can acquire the
+    ///   name, and `{tiebeam, Cluster, {resumed, name, Name, Token}}` if it gets the name back.
+    /// - `Exit`: it is suspended at its next `await`, or in [`Process::recv`](crate::Process::recv)
+    ///   if the node does not run its task. It continues if it gets the name back. Otherwise it
+    ///   exits with `{shutdown, {name_conflict, Name, nil}}`, even if it traps exits. A supervisor
+    ///   does not count that toward its restart intensity.
+    #[must_use]
+    pub fn on_conflict(&self, on_conflict: OnConflict) -> Self {
+        let shared = self.shared.clone();
+        Self {
+            shared,
+            on_conflict,
+        }
     }
 
     /// Returns a handle to the same names with this call timeout. Defaults to five seconds.
@@ -103,6 +127,32 @@ impl StrongNames {
             return Err(LeadershipError::NoProcess);
         }
         let value = encoded(&(pid, meta))?;
+        let guards = &self.shared.replica.name_guards;
+        if self.on_conflict == OnConflict::Exit {
+            guards.add(&self.shared, pid, name.bytes());
+        } else {
+            guards.remove(pid, name.bytes(), true);
+        }
+        let result = self.acquire(&name, pid, value).await;
+        match &result {
+            Ok(token) => drop(guards.granted(&pid_bytes(pid), name.bytes(), token.0)),
+            // The driver reports no exit for a process that it never monitored.
+            Err(LeadershipError::NoProcess) => guards.exited(&pid_bytes(pid)),
+            Err(_) => guards.remove(pid, name.bytes(), false),
+        }
+        result
+    }
+
+    async fn acquire(
+        &self,
+        name: &Name,
+        pid: &Pid,
+        value: Arc<[u8]>,
+    ) -> Result<Token, LeadershipError> {
+        let retention = match self.on_conflict {
+            OnConflict::Exit => Retention::Reacquire,
+            OnConflict::Notify | OnConflict::Standby => Retention::Restore,
+        };
         let command = Command::Acquire {
             kind: Kind::Name,
             name: name.bytes().to_vec(),
@@ -114,8 +164,9 @@ impl StrongNames {
         let _pace = pace();
         let deadline = deadline_in(self.shared.timeout);
         loop {
-            let shared = claim::until(&self.shared, deadline);
-            let reply = claim::acquire(&shared, Kind::Name, &name, command.clone()).await;
+            let mut shared = claim::until(&self.shared, deadline);
+            shared.options = Some(Box::new(RequestOptions::default().retained(retention)));
+            let reply = claim::acquire(&shared, Kind::Name, name, command.clone()).await;
             let token = match &reply {
                 Err(LeadershipError::Held {
                     by: Some(holder),
@@ -135,7 +186,7 @@ impl StrongNames {
                 Err(LeadershipError::NotHeld) => {}
                 updated => return updated.map(|_| token),
             }
-            if !claim::freed(&self.shared, Kind::Name, &name, token, deadline).await {
+            if !claim::freed(&self.shared, Kind::Name, name, token, deadline).await {
                 return reply.map(Token);
             }
         }
@@ -144,7 +195,8 @@ impl StrongNames {
     /// Unregisters a local process's name, given the token from its registration.
     ///
     /// # Errors
-    /// [`LeadershipError::NotHeld`] if the process had already lost the name.
+    /// [`LeadershipError::NotHeld`] if the process had already lost the name. It then does not get
+    /// the name back.
     ///
     /// # Cancel safety
     /// Once polled, the name may be unregistered even if the future is dropped.
@@ -155,6 +207,8 @@ impl StrongNames {
     ) -> Result<(), LeadershipError> {
         let name = name.into();
         name.check().map_err(LeadershipError::Name)?;
+        let guards = &self.shared.replica.name_guards;
+        guards.released(self.whereis(&name).as_ref(), name.bytes(), token.0);
         let command = Command::Release {
             kind: Kind::Name,
             name: name.bytes().to_vec(),

@@ -1,6 +1,7 @@
 //! Local processes and registered names.
 
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tiebeam_wire::{Atom, Pid, Reference, Term};
@@ -10,7 +11,7 @@ use crate::node::connection::Urgency;
 use crate::node::error::SpawnError;
 use crate::node::process::entry::Entry;
 use crate::node::process::mailbox::Mailbox;
-use crate::node::process::{Process, ThreadProcess};
+use crate::node::process::{Process, ThreadProcess, under_own_lease};
 use crate::node::runtime::Running;
 use crate::node::{Node, Outcome, PendingRequest};
 use crate::util::panic::caught;
@@ -98,8 +99,8 @@ impl Node {
     ) -> impl Future<Output = ()> + Send + 'static {
         let (router, entry) = (Arc::clone(self.router()), Arc::clone(entry));
         async move {
-            let reason = caught(future).await.unwrap_or_else(|panic| panic);
-            router.exit(&entry, reason);
+            let result = under_own_lease(&entry, pin!(caught(future))).await;
+            router.exit(&entry, result.unwrap_or_else(|panic| panic));
         }
     }
 

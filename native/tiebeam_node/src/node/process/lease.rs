@@ -6,10 +6,12 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::ready;
 
+use crate::node::process::entry::Entry;
+
 /// A lease that a process needs to run and to reply.
 pub(crate) trait ProcessLease: Debug + Send + Sync {
-    /// The latest fencing token.
-    fn token(&self) -> u64;
+    /// The latest fencing token, if the lease is that of placed work.
+    fn token(&self) -> Option<u64>;
 
     fn is_valid(&self) -> bool;
 
@@ -38,4 +40,20 @@ pub(crate) async fn under_lease<F: Future>(
         future.as_mut().poll(context)
     })
     .await
+}
+
+/// Like [`under_lease`], with the lease of a process, which it may get at any time.
+pub(crate) fn under_own_lease<'a, F: Future>(
+    entry: &'a Entry,
+    mut future: Pin<&'a mut F>,
+) -> impl Future<Output = F::Output> {
+    let mut suspended = None;
+    poll_fn(move |context| {
+        if entry.lease.get().is_some_and(|lease| !lease.is_valid()) {
+            let valid = suspended.get_or_insert_with(|| Box::pin(await_lease(entry.lease.get())));
+            ready!(valid.as_mut().poll(context));
+        }
+        suspended = None;
+        future.as_mut().poll(context)
+    })
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tiebeam_wire::{Pid, Term};
 
 use crate::node::Node;
+use crate::node::process::Process;
 use crate::node::process::entry::Entry;
-use crate::node::process::{Process, under_lease};
 use crate::placement::lease::Lease;
 
 /// The exit reason of a server that its owner killed. Callers do not retry after a plain `killed`,
@@ -32,10 +32,8 @@ impl ServerProcess {
         F: Future<Output = Result<(), Term>> + Send + 'static,
     {
         let (node, entry) = (process.node().clone(), Arc::clone(process.entry()));
-        let lease = Arc::clone(entry.lease.get_or_init(|| lease.clone()));
-        node.run(process, |process| {
-            under_lease(Some(lease), Box::pin(body(process)))
-        });
+        entry.lease.get_or_init(|| lease.clone());
+        node.run(process, |process| Box::pin(body(process)));
         Self { node, entry }
     }
 

@@ -1,0 +1,120 @@
+//! Strong names on a node that cannot confirm its lease.
+
+use tiebeam_node::prelude::*;
+use tiebeam_node::{OnConflict, Pid, StrongNames};
+
+use super::*;
+
+struct Counter(u64);
+
+impl GenServer for Counter {
+    type Call = ();
+    type Cast = ();
+    type Reply = u64;
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<u64> {
+        self.0 += 1;
+        Answer::Reply(self.0)
+    }
+
+    async fn handle_info(&mut self, signal: Signal, _: &Process) -> Flow {
+        panic!("unexpected {signal:?}")
+    }
+}
+
+fn names(fixture: &Fixture, at: usize) -> StrongNames {
+    fixture.clusters[at].registry().strong().timeout(DEADLINE)
+}
+
+/// Isolates the last node until the others have freed its names. Another process then takes the
+/// name "taken", but not "kept".
+async fn expire(fixture: &Fixture) -> Process {
+    let names = names(fixture, 0);
+    eventually("the names", || (names.names().len() == 2).then_some(())).await;
+    fixture.cut().await;
+    eventually("the expiry", || names.names().is_empty().then_some(())).await;
+    let successor = fixture.nodes[0].spawn_anonymous().unwrap();
+    names.register("taken", successor.pid()).await.unwrap();
+    successor
+}
+
+async fn next_event(process: &mut Process) -> String {
+    match with_deadline("an event", process.recv()).await {
+        Some(Signal::Message(Term::Tuple(message))) => {
+            message[2].as_tuple().unwrap()[0].to_string()
+        }
+        other => panic!("unexpected {other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn notified_holder_regains_a_name_that_nobody_took() {
+    let fixture = Fixture::with_session(SESSION).await;
+    let (node, local) = (&fixture.nodes[2], names(&fixture, 2));
+    let [mut kept, mut taken] = [(); 2].map(|()| node.spawn_anonymous().unwrap());
+    local.register("kept", kept.pid()).await.unwrap();
+    local.register("taken", taken.pid()).await.unwrap();
+    let successor = expire(&fixture).await;
+    assert_eq!(next_event(&mut kept).await, "lost");
+    assert_eq!(next_event(&mut taken).await, "lost");
+    assert_eq!(local.whereis("kept"), None);
+
+    fixture.heal().await;
+    assert_eq!(next_event(&mut kept).await, "resumed");
+    assert_eq!(local.whereis("kept").as_ref(), Some(kept.pid()));
+    assert_eq!(local.whereis("taken").as_ref(), Some(successor.pid()));
+    assert!(taken.try_recv().is_none());
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn guarded_holder_is_suspended_then_resumed_or_stopped() {
+    let fixture = Fixture::with_session(SESSION).await;
+    let node = &fixture.nodes[2];
+    let local = names(&fixture, 2).on_conflict(OnConflict::Exit);
+    let kept = node.start_anonymous_server(Counter(0)).await.unwrap();
+    let mut taken = node.spawn_anonymous().unwrap();
+    taken.trap_exit(true);
+    local.register("kept", &kept).await.unwrap();
+    local.register("taken", taken.pid()).await.unwrap();
+    let _successor = expire(&fixture).await;
+
+    let call = |pid: Pid| {
+        let node = node.clone();
+        tokio::spawn(async move { node.call::<_, u64>(&pid, &(), DEADLINE).await.unwrap() })
+    };
+    let waiting = call(kept.clone());
+    eventually("the queued call", || {
+        (node.mailbox_len(&kept) == Some(1)).then_some(())
+    })
+    .await;
+    node.send(taken.pid(), Term::atom("unseen")).unwrap();
+    assert!(!waiting.is_finished());
+
+    let (signal, ()) = tokio::join!(with_deadline("the exit", taken.recv()), fixture.heal());
+    assert!(signal.is_none(), "{signal:?}");
+    assert_eq!(
+        taken.exit_reason().unwrap().to_string(),
+        "{shutdown,{name_conflict,<<\"taken\">>,nil}}"
+    );
+    assert_eq!(waiting.await.unwrap(), 1);
+    assert_eq!(local.whereis("kept"), Some(kept));
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_current_holders_stop_with_the_cluster_server() {
+    let (node, cluster) = single_node().await;
+    let names = cluster.registry().strong().timeout(DEADLINE);
+    let names = names.on_conflict(OnConflict::Exit);
+    let [former, mut holder, refused] = [(); 3].map(|()| node.spawn_anonymous().unwrap());
+    let token = names.register("x", former.pid()).await.unwrap();
+    names.unregister("x", token).await.unwrap();
+    names.register("x", holder.pid()).await.unwrap();
+    names.register("x", refused.pid()).await.unwrap_err();
+
+    node.send_exit(&node.whereis("tiebeam").unwrap(), Term::atom("kill"));
+    assert!(with_deadline("the exit", holder.recv()).await.is_none());
+    assert_eq!((former.exit_reason(), refused.exit_reason()), (None, None));
+    node.stop().await;
+}
