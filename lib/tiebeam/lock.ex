@@ -26,6 +26,7 @@ defmodule Tiebeam.Lock do
 
   alias Tiebeam.{Arguments, Codec, Leader, Leadership, Registry, Table, Telemetry}
   alias Tiebeam.Leadership.Guard
+  alias Tiebeam.Lock.Transaction
   alias Tiebeam.Registry.{Key, Name}
 
   @typedoc "Any term that is a valid `t:Tiebeam.Registry.name/0`."
@@ -235,6 +236,41 @@ defmodule Tiebeam.Lock do
     }
 
     Guard.run(cluster, guard, fun)
+  end
+
+  @doc """
+  Runs a function in the caller while it holds a lock, and returns its result, like
+  `:global.trans/2`. The function may take the fencing token as its argument.
+
+  It waits without limit for the lock and for a quorum. Calls for one name can be nested. If the
+  function raises, throws or exits, the lock is released and the caller sees the same failure.
+
+  The lock outlives a pause, or a loss of quorum of up to a minute, unless another process acquires
+  it meanwhile. As with `:global`, the function then keeps running, and a warning is logged. Use
+  `with/4` for work that must stop, or check the token in the protected resource.
+
+  Raises if the name is invalid, or if this node is not in a Raft group.
+
+  ## Options
+
+  - `:timeout` - how long to wait, in milliseconds. After that, the result is `:aborted`. Default:
+    `:infinity`.
+  - `:metadata` - a term that `list/1` reports.
+
+  ## Examples
+
+      iex> Tiebeam.Lock.trans(MyApp.Cluster, {:account, 7}, fn ->
+      ...>   Tiebeam.Lock.trans(MyApp.Cluster, {:account, 7}, fn -> :nested end)
+      ...> end)
+      :nested
+  """
+  @spec trans(Tiebeam.name(), name, keyword, (-> result) | (token -> result)) :: result | :aborted
+        when result: term
+  def trans(cluster, name, options \\ [], fun) when is_function(fun, 0) or is_function(fun, 1) do
+    options = options |> Arguments.keyword!() |> Enum.reject(&(&1 == {:timeout, :infinity}))
+    options = Arguments.options!(options, timeout: :infinity, metadata: nil)
+    fun = if is_function(fun, 0), do: fn _token -> fun.() end, else: fun
+    Transaction.run(cluster, name, options.timeout, options.metadata, fun)
   end
 
   @doc """
