@@ -40,7 +40,10 @@ defmodule Tiebeam.Leadership do
       )
 
   # Fenced and bulk writes may outlast their timeout.
-  defp call_timeout({:with, _command, _options}, _timeout), do: :infinity
+  defp call_timeout({:with, _command, options}, _timeout)
+       when is_map_key(options, :fence) or is_map_key(options, :bulk_prefix),
+       do: :infinity
+
   defp call_timeout(_command, timeout), do: timeout + @timeout_margin
 
   @doc "Returns whether a local process has exited. Remote processes count as alive."

@@ -128,7 +128,7 @@ defmodule Tiebeam.Native do
   @typedoc "See `RequestOptions` in the core."
   @type write_options :: %{
           optional(:fence) => {kind, name :: encoded, token :: non_neg_integer} | nil,
-          optional(:retention) => :session | :reacquire | nil,
+          optional(:retention) => :session | :reacquire | :restore | nil,
           optional(:bulk_prefix) => binary | nil
         }
 

@@ -42,6 +42,12 @@ defmodule Tiebeam.OTP do
     :sys.get_state(pid, :infinity)
   end
 
+  @doc "Makes a suspended process die of its next exit signal, without running `terminate/2`."
+  @spec stop_trapping_exits(pid, timeout) :: term
+  def stop_trapping_exits(pid, timeout),
+    do:
+      :sys.replace_state(pid, &tap(&1, fn _state -> Process.flag(:trap_exit, false) end), timeout)
+
   # ---- kinds of processes
 
   @doc """

@@ -61,8 +61,8 @@ defmodule Tiebeam.Registry do
   crashes.
 
   Set the option in `register/5`, in the `:via` tuple or in `use Tiebeam.Registry`, or for all
-  other names in `Tiebeam.start_link/1`. The default is `:notify` for `register/5`, and `:exit`
-  for `:via` names, because OTP behaviours do not handle the message.
+  other names in `Tiebeam.start_link/1`. The default is `:notify` for `register/5` and for strong
+  names, and `:exit` for other `:via` names, because OTP behaviours do not handle the message.
 
       name = {:via, Tiebeam.Registry, {MyApp.Cluster, :default, "db", nil, on_conflict: :standby}}
 
@@ -100,16 +100,29 @@ defmodule Tiebeam.Registry do
   table, which may be slightly stale.
 
       Tiebeam.Registry.register(MyApp.Cluster, "primary", self(), nil, scope: :strong)
-      {:via, Tiebeam.Registry, {MyApp.Cluster, :strong, "primary"}}
+      {:via, Tiebeam.Registry, {MyApp.Cluster, :strong, "primary", nil, on_conflict: :exit}}
 
   A name is released when its process exits, or when its node has been down or cut off for the
-  cluster's `:session_ttl`. In the latter case, a holder that is still running receives
-  `{:tiebeam, cluster, {:lost, :name, name, token}}` before any other process can acquire the
-  name. `token/2` returns a fencing token, which increases with each registration. External
-  systems can use it to reject a holder that has not yet noticed the loss. Errors include
-  `t:Tiebeam.Leader.error/0`. This scope does not support groups.
+  cluster's `:session_ttl`. It returns to its holder with the quorum, unless another process has
+  held it meanwhile. While the node's lease is unconfirmed, `:on_conflict` applies:
 
-  Strong names outlive a crash of the node's cluster server.
+  - `:exit` - the holder is suspended [like a singleton](distributing_work.md#guarantees), and
+    continues if the name returns. It is stopped if the name does not, or if it cannot be
+    suspended. That counts towards no restart intensity, and a suspended holder does not run
+    `terminate/2`. A `Supervisor` then restarts it once, unless it is `:temporary`. Without a
+    supervisor, it exits with `{:shutdown, {:name_conflict, name, nil}}`.
+  - `:notify` (the default) and `:standby` - the holder receives
+    `{:tiebeam, cluster, {:lost, :name, name, token}}` before any other process can acquire the
+    name, and `{:tiebeam, cluster, {:resumed, :name, name, token}}` if the name returns.
+    `unregister/3` prevents that.
+
+  `token/2` returns a fencing token, which increases with each registration, and may increase when
+  the name returns. External systems can use it to reject a holder that has not yet noticed a loss.
+
+  A start under a strong `:via` name waits until its node has joined the Raft group, and logs what
+  it waits for. Later it waits up to 30 seconds for a quorum. Errors include
+  `t:Tiebeam.Leader.error/0`. Strong names outlive a crash of the node's cluster server. This scope
+  does not support groups.
 
   ## Your own registry
 
@@ -296,13 +309,18 @@ defmodule Tiebeam.Registry do
 
     with :ok <- Request.check_local(pid) do
       if options[:scope] == :strong do
+        options = [release_timeout: release_timeout] ++ strong_options(cluster, options)
+
         with :ok <- Request.check_alive(pid),
-             do: Strong.register(cluster, name, pid, metadata, @strong_timeout, release_timeout)
+             do: Strong.register(cluster, name, pid, metadata, options)
       else
         Eventual.register(cluster, name, pid, metadata, Options.conflict(cluster, options))
       end
     end
   end
+
+  defp strong_options(cluster, options),
+    do: [timeout: @strong_timeout] ++ Options.conflict(cluster, options)
 
   @doc """
   Like `register/5`, but asynchronous: the caller receives the result as `{reference, reply}`.
@@ -321,7 +339,7 @@ defmodule Tiebeam.Registry do
     process = Table.process(cluster)
 
     if options[:scope] == :strong and Request.check_alive(pid) == :ok,
-      do: Strong.register_async(cluster, name, pid, metadata, @strong_timeout),
+      do: Strong.register_async(cluster, name, pid, metadata, strong_options(cluster, options)),
       else:
         Eventual.register_async(process, name, pid, metadata, Options.conflict(cluster, options))
   end

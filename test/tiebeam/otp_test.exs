@@ -49,6 +49,15 @@ defmodule Tiebeam.OTPTest do
     end
   end
 
+  test "a suspended server can be made to stop trapping exits" do
+    for server <- servers() do
+      state = :sys.replace_state(server, &tap(&1, fn _ -> Process.flag(:trap_exit, true) end))
+      :sys.suspend(server)
+      assert OTP.stop_trapping_exits(server, 30_000) == state
+      assert Process.info(server, :trap_exit) == {:trap_exit, false}
+    end
+  end
+
   test "a suspended server handles no call until it resumes" do
     for server <- servers() do
       OTP.request_suspend(server, :suspended)

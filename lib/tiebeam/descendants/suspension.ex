@@ -1,7 +1,7 @@
-defmodule Tiebeam.Placement.Suspension do
+defmodule Tiebeam.Descendants.Suspension do
   @moduledoc false
   # Suspends a child and its descendants between messages, as release handling does. Runs in the
-  # child's `Tiebeam.Placement.Runner`.
+  # child's `Tiebeam.Placement.Runner` or `Tiebeam.Registry.Guard`.
   #
   # A callback may need the processes that its own process has started, so they are suspended one
   # generation at a time. A process that handles no system messages, such as a task, has to exit
@@ -18,12 +18,12 @@ defmodule Tiebeam.Placement.Suspension do
 
   @typedoc """
   `:busy` means that at the deadline something still ran, or owned a port or a socket. A message
-  for the runner ends the attempt early.
+  for the caller ends the attempt early.
   """
   @type outcome :: :suspended | :busy | {:message, term}
 
-  @doc "Suspends the caller's descendants. `deadline` is in monotonic milliseconds."
-  @spec suspend(child :: pid | nil, server? :: boolean, owner :: pid, deadline :: integer) ::
+  @doc "Suspends `child` and all descendants. `deadline` is in monotonic milliseconds."
+  @spec suspend(child :: pid | nil, server? :: boolean, owner :: pid | nil, deadline :: integer) ::
           {outcome, t}
   def suspend(child, server?, owner, deadline) do
     first = for pid <- List.wrap(child), into: %{}, do: {pid, server? or OTP.suspendable?(pid)}

@@ -9,7 +9,7 @@ defmodule Tiebeam.Leadership.Driver do
   alias Tiebeam.{Codec, Error, Native, Options, Server, Table}
   alias Tiebeam.Table.Counts
   alias Tiebeam.Leadership.{RemoteRequest, Store, Subscribers, Watches}
-  alias Tiebeam.Registry.Key
+  alias Tiebeam.Registry.{Guard, Key}
   alias Tiebeam.Server.Reporter
 
   # - `store` - the store process.
@@ -108,13 +108,14 @@ defmodule Tiebeam.Leadership.Driver do
   """
   def abandon_claims(state) do
     :ets.delete(state.cluster, :session_lease)
+    Guard.revoke_suspended(state.cluster)
     abandon_claims(state, local_claims(state))
   end
 
   @doc "Revokes these `local_claims/1`."
   def abandon_claims(state, claims) do
     for {{kind, name}, token, pid, _meta} <- claims,
-        do: notify_lost(state, pid, kind, name, token)
+        do: notify(state.cluster, pid, {:lost, kind, name, token})
 
     state =
       for {{kind, name}, token, _pid, _meta} <- claims, reduce: state do
@@ -308,14 +309,14 @@ defmodule Tiebeam.Leadership.Driver do
   def perform(state, {status, pid, kind, name, token}) when status in [:suspended, :resumed] do
     with {:ok, pid} <- Codec.decode(pid),
          {:ok, name} <- Codec.decode(name),
-         do: send(pid, {:tiebeam, state.cluster, {status, kind, name, token}})
+         do: notify(state.cluster, pid, {status, kind, name, token})
 
     state
   end
 
   def perform(state, {:lost, pid, kind, name, token}) do
     with {:ok, pid} <- Codec.decode(pid), {:ok, name} <- Codec.decode(name) do
-      unless token in state.abandoned, do: notify_lost(state, pid, kind, name, token)
+      unless token in state.abandoned, do: notify(state.cluster, pid, {:lost, kind, name, token})
       remove_claim(state, kind, name, token)
     else
       :error -> state
@@ -395,8 +396,13 @@ defmodule Tiebeam.Leadership.Driver do
     end
   end
 
-  defp notify_lost(state, pid, kind, name, token),
-    do: send(pid, {:tiebeam, state.cluster, {:lost, kind, name, token}})
+  @doc "Tells the holder of a claim, or its guard, that the claim's status has changed."
+  @spec notify(Tiebeam.name(), pid, {status :: atom, kind :: atom, name :: term, pos_integer}) ::
+          term
+  def notify(cluster, pid, {status, kind, name, _token} = event) do
+    unless kind == :name and Guard.notify(cluster, name, pid, status),
+      do: send(pid, {:tiebeam, cluster, event})
+  end
 
   # Such a name is the claim for a ring or pool slot, so notify its manager.
   defp notify_manager(state, _claim, {kind, task, slot})

@@ -30,17 +30,6 @@ defmodule Tiebeam.Placement.Lease do
   def valid?(nil), do: true
   def valid?({cluster, _cell} = lease), do: Table.Raft.covers?(cluster, token(lease))
 
-  @doc """
-  Returns when the work must be suspended if the lease has just run out, in monotonic milliseconds.
-  No other node can acquire its claim for a quarter of the session TTL. Up to 100 ms of that are
-  kept for stopping what still runs.
-  """
-  @spec deadline(Tiebeam.name()) :: integer
-  def deadline(cluster) do
-    margin = div(Table.Config.session_ttl(cluster), 4)
-    System.monotonic_time(:millisecond) + max(margin - 100, div(margin, 2))
-  end
-
   @doc "Returns the polling interval for an invalid lease, in milliseconds."
   @spec poll_interval() :: pos_integer
   def poll_interval, do: 20

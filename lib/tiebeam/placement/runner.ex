@@ -22,7 +22,8 @@ defmodule Tiebeam.Placement.Runner do
   use GenServer
 
   alias Tiebeam.{Descendants, Leadership, OTP}
-  alias Tiebeam.Placement.{Gate, Lease, Links, Suspension}
+  alias Tiebeam.Descendants.Suspension
+  alias Tiebeam.Placement.{Gate, Lease, Links}
 
   # Idle time before hibernation, in milliseconds. Each child has a runner, and most are idle.
   @hibernate_after 1_000
@@ -31,7 +32,7 @@ defmodule Tiebeam.Placement.Runner do
   @min_heap_size 987
 
   # How long a child that could not be suspended has to hand off its state and exit, in
-  # milliseconds. `Lease.deadline/1` leaves this time before another node can acquire the claim.
+  # milliseconds. `Tiebeam.Table.Raft.suspension_deadline/1` leaves this much time.
   @interrupt_timeout 50
 
   # When a stop is reported as slow, in milliseconds. Some platforms kill a node after 5 s.

@@ -4,19 +4,14 @@ defmodule Tiebeam.Registry.Loser do
   #
   # | process | how it is stopped |
   # |---|---|
-  # | a supervised child | by its supervisor, according to its `:shutdown`, without counting a restart |
+  # | a supervised child | by `Tiebeam.Registry.SupervisedChild`, according to its `:shutdown` |
   # | another process that traps exits | gracefully, with the reason; killed after a timeout |
   # | any other process | by an exit signal with the reason |
-  #
-  # Many names can be lost together when a netsplit heals. If the children simply exited, they
-  # would exhaust their supervisor's restart intensity, because a `:permanent` child that cannot
-  # register its name also fails to start. A supervisor with child ids is therefore asked to
-  # restart such a child once. The child's start function sees the current holder, and a failure
-  # does not count as a restart.
 
   require Logger
 
   alias Tiebeam.Registry.{Liveness, Lookup}
+  alias Tiebeam.Registry.SupervisedChild
   alias Tiebeam.Table
 
   # Polling interval in milliseconds, and maximum number of polls, while a promotion is due.
@@ -114,50 +109,8 @@ defmodule Tiebeam.Registry.Loser do
   end
 
   defp stopped_by_supervisor?(pid) do
-    with {:parent, parent} when is_pid(parent) and node(parent) == node() <-
-           Process.info(pid, :parent),
-         {:supervisor, _module, _arity} <- Tiebeam.OTP.initial_call(parent) do
-      stop_child(parent, pid)
-    else
-      _ -> false
-    end
-  catch
-    # The supervisor has exited, along with its children.
-    :exit, _reason -> not Process.alive?(pid)
-  end
-
-  # A supervisor without child ids identifies its children by pid.
-  defp stop_child(supervisor, pid) do
-    with {:error, _reason} <- :supervisor.terminate_child(supervisor, pid) do
-      case List.keyfind(:supervisor.which_children(supervisor), pid, 1) do
-        {id, _pid, _type, _modules} -> stop_named_child(supervisor, id)
-        nil -> false
-      end
-    else
-      :ok -> true
-    end
-  end
-
-  defp stop_named_child(supervisor, id) do
-    spec = :supervisor.get_childspec(supervisor, id)
-    :ok = :supervisor.terminate_child(supervisor, id)
-    with {:ok, %{restart: :permanent}} <- spec, do: restart_child(supervisor, id)
-    true
-  end
-
-  defp restart_child(supervisor, id) do
-    case :supervisor.restart_child(supervisor, id) do
-      {:error, {:already_started, _holder}} ->
-        :ok
-
-      {:error, reason} when reason not in [:running, :restarting] ->
-        Logger.info(
-          "failed to restart child #{inspect(id)} " <>
-            "after it lost its name: #{Exception.format_exit(reason)}"
-        )
-
-      _started ->
-        :ok
-    end
+    stopped = SupervisedChild.stop(pid)
+    with {:ok, %{restart: :permanent} = child} <- stopped, do: SupervisedChild.restart(child)
+    stopped != :unsupervised
   end
 end

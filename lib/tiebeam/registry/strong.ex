@@ -3,7 +3,7 @@ defmodule Tiebeam.Registry.Strong do
   # The `:strong` scope, whose names are claims granted by the Raft group (`Tiebeam.Leader`).
 
   alias Tiebeam.{Codec, Leadership, Table}
-  alias Tiebeam.Registry.{Key, Liveness, Mutex, Name}
+  alias Tiebeam.Registry.{Guard, Key, Liveness, Mutex, Name}
 
   # Maximum attempts to register a name that is held, but free a moment later. Each failed attempt
   # saw a different holder.
@@ -16,21 +16,20 @@ defmodule Tiebeam.Registry.Strong do
   @max_concurrent 512
 
   @doc """
-  Registers a name. `release_timeout` is how long to wait, within the timeout, for an orphaned
-  claim to be released. A claim that predates a crash of the local server lasts until its session
-  expires.
+  Registers a name. The options are `:on_conflict`, `:timeout` and `:release_timeout`: how long to
+  wait, within the timeout, for an orphaned claim to be released. A claim that predates a crash of
+  the local server lasts until its session expires.
   """
-  @spec register(atom, term, pid, term, timeout :: pos_integer, release_timeout :: timeout) ::
-          :ok | {:error, term}
-  def register(cluster, name, pid, metadata, timeout, release_timeout \\ :infinity) do
+  @spec register(atom, term, pid, term, keyword) :: :ok | {:error, term}
+  def register(cluster, name, pid, metadata, options) do
     slot = {:strong, Integer.mod(System.unique_integer([:monotonic]), @max_concurrent)}
 
     Mutex.with_local_lock(Mutex.name(Table.process(cluster)), slot, fn ->
-      register_now(cluster, name, pid, metadata, timeout, release_timeout)
+      register_now(cluster, name, pid, metadata, options)
     end)
   end
 
-  defp register_now(cluster, name, pid, metadata, timeout, release_timeout) do
+  defp register_now(cluster, name, pid, metadata, options) do
     with {:ok, bytes} <- Name.encode(name), {:ok, _bytes} <- Name.encode_meta(metadata) do
       request = %{
         cluster: cluster,
@@ -38,16 +37,23 @@ defmodule Tiebeam.Registry.Strong do
         bytes: bytes,
         pid: pid,
         value: Leadership.holder(pid, metadata),
-        deadline: now() + timeout,
-        release_deadline: now() + min(release_timeout, timeout)
+        retention: if(options[:on_conflict] == :exit, do: :reacquire, else: :restore),
+        deadline: now() + options[:timeout],
+        release_deadline: now() + min(options[:release_timeout] || :infinity, options[:timeout])
       }
 
-      acquire(request, @max_attempts)
+      if request.retention == :reacquire do
+        Guard.with_guard(cluster, name, pid, fn -> acquire(request, @max_attempts) end)
+      else
+        Guard.remove(cluster, name, pid)
+        acquire(request, @max_attempts)
+      end
     end
   end
 
   defp acquire(%{cluster: cluster, bytes: bytes, pid: pid} = request, attempts) do
     command = {:acquire, :name, bytes, request.value, nil, Codec.encode(pid), false}
+    command = {:with, command, %{retention: request.retention}}
 
     case Leadership.request(cluster, command, remaining(request), pid) do
       {:done, token} ->
@@ -123,10 +129,10 @@ defmodule Tiebeam.Registry.Strong do
   @doc """
   Registers a name from a separate process, which sends `{reference, result}` to the caller.
   """
-  @spec register_async(atom, term, pid, term, timeout :: pos_integer) :: reference
-  def register_async(cluster, name, pid, metadata, timeout) do
+  @spec register_async(atom, term, pid, term, keyword) :: reference
+  def register_async(cluster, name, pid, metadata, options) do
     {caller, reference} = {self(), make_ref()}
-    spawn(fn -> send(caller, {reference, register(cluster, name, pid, metadata, timeout)}) end)
+    spawn(fn -> send(caller, {reference, register(cluster, name, pid, metadata, options)}) end)
     reference
   end
 
@@ -167,9 +173,21 @@ defmodule Tiebeam.Registry.Strong do
 
   @spec unregister(atom, term, pid | nil, timeout :: pos_integer) :: :ok | {:error, term}
   def unregister(cluster, name, pid, timeout) do
-    with {:ok, bytes} <- Name.encode(name),
-         {:ok, token, _holder} <- local_claim(cluster, name, pid),
-         do: release(cluster, bytes, token, timeout)
+    with {:ok, bytes} <- Name.encode(name) do
+      case local_claim(cluster, name, pid) do
+        {:ok, token, holder} ->
+          Guard.remove(cluster, name, holder)
+          release(cluster, bytes, token, timeout)
+
+        # A local process may have lost the name, and must not get it back.
+        {:error, :unknown} = error ->
+          Leadership.request(cluster, {:release, :name, bytes, 0}, 0)
+          error
+
+        error ->
+          error
+      end
+    end
   end
 
   # Returns a name's token and holder, if the holder is local and matches `pid` (unless `nil`).

@@ -4,11 +4,14 @@ defmodule Tiebeam.Registry.Via do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.Registry
+  require Logger
+
+  alias Tiebeam.{Registry, Table}
   alias Tiebeam.Registry.{AmbiguousVia, Eventual, Liveness, Lookup, Options, Reason}
 
-  # How long a start waits for the name of a holder that has exited or is unreachable, in
-  # milliseconds. By then its node is normally declared down, and its Raft session has expired.
+  # How long a start waits for the name of a holder that has exited or is unreachable, or for a
+  # quorum, in milliseconds. By then a holder's node is normally declared down, and its Raft session
+  # has expired.
   @release_timeout 30_000
 
   # Maximum backoff between attempts, in milliseconds.
@@ -19,13 +22,9 @@ defmodule Tiebeam.Registry.Via do
     AmbiguousVia.check!(name)
     {cluster, scope, name, metadata, options} = via(name)
     options = Options.options!(options, [:on_conflict, :resolve])
+    options = Options.conflict(cluster, options, if(scope == :strong, do: :notify, else: :exit))
 
-    case register(
-           {cluster, scope, name},
-           pid,
-           metadata,
-           Options.conflict(cluster, options, :exit)
-         ) do
+    case register({cluster, scope, name}, pid, metadata, options) do
       :ok -> :yes
       {:error, {:taken, _holder}} -> :no
       {:error, reason} -> raise ArgumentError, Reason.describe(reason)
@@ -43,9 +42,32 @@ defmodule Tiebeam.Registry.Via do
     module = if scope == :strong or node(pid) != node(), do: Registry, else: Eventual
     attempt = fn -> module.register(cluster, name, pid, metadata, [{:scope, scope} | options]) end
 
-    with {:error, _reason} = error <- attempt.(),
+    with {:error, _reason} = error <- await_group(attempt, via, nil),
          do: retry(error, attempt, via, now() + @release_timeout, 0)
   end
+
+  # The nodes of a cluster boot at different times, and a failed start would fail the boot.
+  defp await_group(attempt, {cluster, scope, name} = via, logged) do
+    ready? = scope != :strong or Table.Readiness.get(cluster) == :ready
+    result = attempt.()
+
+    if not ready? and unavailable?(result) do
+      if result != logged do
+        Logger.warning(
+          "#{inspect(cluster)}: waiting to register the strong name #{inspect(name)}: " <>
+            Reason.describe(elem(result, 1))
+        )
+      end
+
+      Process.sleep(@max_backoff)
+      await_group(attempt, via, result)
+    else
+      result
+    end
+  end
+
+  defp unavailable?({:error, {:not_founded, _missing}}), do: true
+  defp unavailable?(result), do: result in [{:error, :no_quorum}, {:error, :unknown}]
 
   defp retry(result, attempt, via, deadline, backoff) do
     if transient?(result, via) and now() < deadline do
@@ -60,7 +82,7 @@ defmodule Tiebeam.Registry.Via do
     do: Liveness.check(holder) != :alive or Lookup.find(cluster, scope, name) != holder
 
   defp transient?({:error, {:busy, _limit}}, _via), do: true
-  defp transient?(_result, _via), do: false
+  defp transient?(result, {_cluster, scope, _name}), do: scope == :strong and unavailable?(result)
 
   defp now, do: System.monotonic_time(:millisecond)
 

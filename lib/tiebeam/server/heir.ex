@@ -6,7 +6,7 @@ defmodule Tiebeam.Server.Heir do
   #
   # It hibernates until the crash, so it runs no code that a reload could purge.
 
-  alias Tiebeam.{Codec, Native, Table}
+  alias Tiebeam.{Codec, Leadership, Native, Table}
 
   # The wait for the next server if the lease has already ended, in milliseconds. No claim is valid
   # then.
@@ -48,7 +48,7 @@ defmodule Tiebeam.Server.Heir do
               if(Native.current?(core), do: Native.forfeit_claims(core, true), else: []),
             {:ok, pid} <- [Codec.decode(pid)],
             {:ok, name} <- [Codec.decode(name)],
-            do: send(pid, {:tiebeam, cluster, {:lost, kind, name, token}})
+            do: Leadership.Driver.notify(cluster, pid, {:lost, kind, name, token})
 
         stop(self(), core)
     end

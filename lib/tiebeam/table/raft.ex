@@ -39,6 +39,17 @@ defmodule Tiebeam.Table.Raft do
     end
   end
 
+  @doc """
+  Returns when work must be suspended if the lease has just run out, in monotonic milliseconds. No
+  other node can acquire its claim for a quarter of the session TTL. Up to 100 ms of that are kept
+  for stopping what still runs.
+  """
+  @spec suspension_deadline(atom) :: integer
+  def suspension_deadline(cluster) do
+    margin = div(Tiebeam.Table.Config.session_ttl(cluster), 4)
+    System.monotonic_time(:millisecond) + max(margin - 100, div(margin, 2))
+  end
+
   @doc "Returns whether this node's disk has stalled while the Raft group commits without it."
   @spec disk_stalled?(atom) :: boolean
   def disk_stalled?(cluster),

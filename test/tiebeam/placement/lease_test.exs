@@ -131,6 +131,8 @@ defmodule Tiebeam.Placement.LeaseTest do
     [{:session_lease, _session, until, _name, _server}] = :ets.lookup(@cluster, :session_lease)
     ttl = Table.Config.session_ttl(@cluster)
     assert div(until - Tiebeam.Native.now(), 1_000) <= ttl * 3 / 4
-    assert Lease.deadline(@cluster) - System.monotonic_time(:millisecond) < ttl / 4
+
+    assert Tiebeam.Table.Raft.suspension_deadline(@cluster) - System.monotonic_time(:millisecond) <
+             ttl / 4
   end
 end

@@ -2,10 +2,9 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   @moduledoc false
   # Tracks a partition's runners and their children, and suspends or kills them.
 
-  alias Tiebeam.Descendants
+  alias Tiebeam.{Descendants, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Names, Runner}
   alias Tiebeam.DynamicSupervisor.Partition.{Core, State}
-  alias Tiebeam.Placement.Lease
 
   @spec start(State.t(), Core.id(), Runner.start()) :: State.t()
   def start(state, id, start) do
@@ -70,7 +69,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Processes do
   @doc "Suspends all children. The caller receives `{:abort_starts, deadline}` at the deadline."
   @spec suspend(State.t()) :: State.t()
   def suspend(state) do
-    deadline = Lease.deadline(state.config.cluster)
+    deadline = Table.Raft.suspension_deadline(state.config.cluster)
     for {runner, _id} <- state.runners, do: send(runner, {:suspend, deadline})
     Process.send_after(self(), {:abort_starts, deadline}, deadline, abs: true)
     %{state | suspended: deadline}

@@ -19,9 +19,9 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   import Tiebeam.Placement.Manager.State, only: [describe: 2, log: 2]
 
-  alias Tiebeam.{Descendants, Native, Telemetry}
+  alias Tiebeam.{Descendants, Native, Table, Telemetry}
   alias Tiebeam.Placement.Manager.{Requests, State}
-  alias Tiebeam.Placement.{Lease, Strong}
+  alias Tiebeam.Placement.Strong
 
   # How a `Tiebeam.Placement.Runner` wraps the exit reason of its child.
   @wrappers [:exited, :child_not_started]
@@ -47,7 +47,7 @@ defmodule Tiebeam.Placement.Manager.Runners do
 
   @spec suspend(State.t(), Native.slot()) :: State.t()
   def suspend(state, slot) do
-    deadline = Lease.deadline(state.manager.cluster)
+    deadline = Table.Raft.suspension_deadline(state.manager.cluster)
     notify(%{state | suspended: deadline}, slot, {:suspend, deadline})
   end
 

@@ -1,0 +1,92 @@
+# What happens to the holder of a strong name with `on_conflict: :exit`. The tests report the
+# changes of the lease themselves.
+defmodule Tiebeam.Registry.GuardTest do
+  use Support.NodeCase
+
+  alias Support.{Account, SingleVoter}
+  alias Tiebeam.{Registry, Table}
+  alias Tiebeam.Registry.Guard
+
+  @cluster Guard.Cluster
+  @exit [scope: :strong, on_conflict: :exit]
+
+  setup do: SingleVoter.start(@cluster)
+
+  defp via(name), do: {:via, Registry, {@cluster, :strong, name, nil, on_conflict: :exit}}
+  defp notify(name, pid, status), do: assert(Guard.notify(@cluster, name, pid, status))
+  defp status(pid), do: pid |> :sys.get_status() |> elem(3) |> Enum.at(1)
+  defp guards, do: :ets.match(Table.index_of(@cluster), {{{:guard}, :_, :_}, :"$1"})
+
+  defp start_accounts(module, count) do
+    options = [strategy: :one_for_one, max_restarts: 0]
+    arguments = if module == Supervisor, do: [[], options], else: [options]
+    spec = %{id: module, start: {module, :start_link, arguments}, restart: :temporary}
+    supervisor = start_supervised!(spec)
+
+    accounts =
+      for id <- 1..count do
+        {:ok, pid} = module.start_child(supervisor, {Account, {via(id), self()}})
+        {id, pid}
+      end
+
+    {supervisor, accounts}
+  end
+
+  test "a holder and its servers are suspended, and resume" do
+    {_supervisor, [{1, pid}]} = start_accounts(Supervisor, 1)
+    {:ok, agent} = GenServer.call(pid, fn -> Agent.start_link(Map, :new, []) end)
+    notify(1, pid, :suspended)
+    eventually(fn -> status(pid) == :suspended and status(agent) == :suspended end)
+    notify(1, pid, :resumed)
+    assert GenServer.call(via(1), fn -> Agent.get(agent, & &1) end, 30_000) == %{}
+  end
+
+  for module <- [Supervisor, DynamicSupervisor], statuses <- [[:suspended, :lost], [:lost]] do
+    test "holders under a #{inspect(module)} stop silently after #{inspect(statuses)}" do
+      {supervisor, accounts} = start_accounts(unquote(module), 50)
+      for status <- unquote(statuses), {id, pid} <- accounts, do: notify(id, pid, status)
+      eventually(fn -> not Enum.any?(accounts, &Process.alive?(elem(&1, 1))) end)
+
+      restarted = if unquote(module) == Supervisor, do: 50, else: 0
+      eventually(fn -> unquote(module).count_children(supervisor).active == restarted end)
+      eventually(fn -> length(guards()) == restarted end)
+      refute_received {:terminate, _pid}
+    end
+  end
+
+  test "a holder that stays busy is stopped with its task, and restarted" do
+    {supervisor, [{1, pid}]} = start_accounts(Supervisor, 1)
+    task = GenServer.call(pid, fn -> spawn(Process, :sleep, [:infinity]) end)
+    send(pid, {:run, fn -> Process.sleep(:infinity) end})
+    notify(1, pid, :suspended)
+    eventually(fn -> GenServer.whereis(via(1)) not in [nil, pid] and not Process.alive?(task) end)
+    assert Process.alive?(supervisor)
+  end
+
+  test "an unsupervised holder exits with the conflict" do
+    {:ok, pid} = GenServer.start(Account, self(), name: via(1))
+    monitor = Process.monitor(pid)
+    notify(1, pid, :lost)
+    assert_receive {:DOWN, ^monitor, :process, ^pid, {:shutdown, {:name_conflict, 1, nil}}}
+  end
+
+  test "only current holders stop with the cluster" do
+    [holder, former, refused, notified] = for _ <- 1..4, do: spawn(Process, :sleep, [:infinity])
+    :ok = Registry.register(@cluster, "a", former, nil, @exit)
+    :ok = Registry.unregister(@cluster, "a", scope: :strong)
+    for meta <- 1..2, do: :ok = Registry.register(@cluster, "a", holder, meta, @exit)
+    {:error, {:taken, ^holder}} = Registry.register(@cluster, "a", refused, nil, @exit)
+    :ok = Registry.register(@cluster, "b", notified, nil, @exit)
+    :ok = Registry.register(@cluster, "b", notified, nil, scope: :strong)
+    eventually(fn -> length(guards()) == 1 end)
+
+    stop_supervised!({Tiebeam, @cluster})
+    eventually(fn -> not Process.alive?(holder) end)
+    assert Process.alive?(former) and Process.alive?(refused)
+
+    assert {:messages, [{:tiebeam, @cluster, {:lost, :name, "b", _token}}]} =
+             Process.info(notified, :messages)
+
+    for pid <- [former, refused, notified], do: Process.exit(pid, :kill)
+  end
+end
