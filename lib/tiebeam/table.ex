@@ -68,9 +68,15 @@ defmodule Tiebeam.Table do
   @spec process(atom) :: atom
   def process(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :process, 2) end)
 
-  @doc "Returns the process that owns the tables. Raises until they are complete."
-  @spec owner(atom) :: pid | :undefined
-  def owner(cluster), do: :ets.info(index_of(cluster), :owner)
+  @doc """
+  Monitors the owner of one of the tables, or returns `nil` if they are gone. They can outlive their
+  owner, so call it again on `:DOWN`.
+  """
+  @spec monitor(:ets.table()) :: reference | nil
+  def monitor(table) do
+    owner = :ets.info(table, :owner)
+    if is_pid(owner), do: Process.monitor(owner)
+  end
 
   @doc "Returns the table of members, options and subscribers."
   @spec members_of(atom) :: :ets.table()

@@ -77,12 +77,24 @@ defmodule Tiebeam.GlobalRegistryTest do
     end
   end
 
+  test "entries outlive the owner of the cluster's tables" do
+    start()
+    {:ok, owner} = GlobalRegistry.register(Reg, :key, nil)
+    table_owner = :ets.info(@cluster, :owner)
+    Process.exit(table_owner, :kill)
+    eventually(fn -> :ets.info(@cluster, :owner) != table_owner end)
+    :sys.get_state(owner)
+    assert GlobalRegistry.lookup(Reg, :key) == [{self(), nil}]
+  end
+
   @tag :capture_log
   test "registered processes exit when the cluster's tables are lost" do
     Process.flag(:trap_exit, true)
     start()
     {:ok, owner} = GlobalRegistry.register(Reg, :key, nil)
-    Process.exit(Tiebeam.Table.owner(@cluster), :kill)
+    table_owner = :ets.info(@cluster, :owner)
+    :ets.delete(Tiebeam.Table.index_of(@cluster))
+    Process.exit(table_owner, :kill)
     assert_receive {:EXIT, ^owner, {:shutdown, :cluster_stopped}}
   end
 

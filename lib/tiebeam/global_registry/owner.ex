@@ -58,7 +58,7 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     Process.flag(:trap_exit, true)
     view = %{view | owner: self()}
     :ets.new(view.name, [:named_table, :public, read_concurrency: true])
-    state = start_mutex(%{view: view, meta: Meta.new(view, meta), mutex: nil})
+    state = start_mutex(%{view: view, meta: Meta.new(view, meta), mutex: nil, table: nil})
     with {:error, reason} <- attach(state), do: {:stop, reason}
   end
 
@@ -68,12 +68,12 @@ defmodule Tiebeam.GlobalRegistry.Owner do
   end
 
   defp attach(%{view: view} = state) do
-    tables = Table.owner(view.cluster)
+    table = Table.index_of(view.cluster)
     if view.offline, do: Offline.restore(view)
 
     with :ok <- Backpressure.call(view.cluster, {:add_view, view}) do
-      state = %{state | meta: Meta.attach(state.meta, view)}
-      Process.monitor(tables)
+      state = %{state | meta: Meta.attach(state.meta, view), table: table}
+      Table.monitor(table) || send(self(), {:DOWN, nil, :process, nil, :noproc})
       {:ok, put_table(state, nil)}
     end
   end
@@ -108,16 +108,15 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     {:noreply, state}
   end
 
-  # The owner of the cluster's tables was killed, and the entries are lost. Their processes exit
-  # through their links, and register again when they restart.
-  def handle_info(
-        {:DOWN, _monitor, :process, _tables, _reason},
-        %{view: %{offline: nil}} = state
-      ),
-      do: {:stop, {:shutdown, :cluster_stopped}, state}
-
-  def handle_info({:DOWN, _monitor, :process, _tables, _reason}, state),
-    do: handle_info(:attach, state)
+  def handle_info({:DOWN, _monitor, :process, _table_owner, _reason}, state) do
+    cond do
+      Table.monitor(state.table) -> {:noreply, state}
+      state.view.offline -> handle_info(:attach, state)
+      # The entries are lost. Their processes exit through their links, and register again when
+      # they restart.
+      true -> {:stop, {:shutdown, :cluster_stopped}, state}
+    end
+  end
 
   def handle_info(:attach, state) do
     case Table.if_running(:stopped, fn -> attach(state) end) do

@@ -23,7 +23,7 @@ defmodule Tiebeam.Registry.Guard do
   # How often a stopped child's guard checks whether it can start again, in milliseconds.
   @poll_interval 250
 
-  @enforce_keys [:cluster, :name, :pid, :table, :table_owner]
+  @enforce_keys [:cluster, :name, :pid, :table]
   defstruct @enforce_keys ++ [:suspended, granted?: false]
 
   @doc """
@@ -32,8 +32,8 @@ defmodule Tiebeam.Registry.Guard do
   """
   @spec with_guard(Tiebeam.name(), name :: term, pid, (-> result)) :: result when result: term
   def with_guard(cluster, name, pid, register) do
-    {table, owner} = {Table.index_of(cluster), Table.owner(cluster)}
-    state = %__MODULE__{cluster: cluster, name: name, pid: pid, table: table, table_owner: owner}
+    table = Table.index_of(cluster)
+    state = %__MODULE__{cluster: cluster, name: name, pid: pid, table: table}
     {:ok, guard} = GenServer.start(__MODULE__, state)
     # The name has a guard already if the process holds it, or is being registered twice.
     insert = fn -> :ets.insert_new(table, {key(pid, name), guard}) end
@@ -86,12 +86,8 @@ defmodule Tiebeam.Registry.Guard do
     {:ok, state}
   end
 
-  # The cluster may be killed, and report nothing.
   @impl true
-  def handle_info(:granted, state) do
-    Process.monitor(state.table_owner)
-    {:noreply, %{state | granted?: true}}
-  end
+  def handle_info(:granted, state), do: watch_tables(%{state | granted?: true})
 
   def handle_info({:suspend, deadline}, %{suspended: nil} = state) do
     case suspend(state, deadline) do
@@ -112,7 +108,9 @@ defmodule Tiebeam.Registry.Guard do
   def handle_info({:DOWN, _monitor, :process, pid, _reason}, %{pid: pid} = state),
     do: {:stop, :normal, state}
 
-  def handle_info({:DOWN, _monitor, :process, _table_owner, _reason}, state), do: lost(state)
+  def handle_info({:DOWN, _monitor, :process, _table_owner, _reason}, state),
+    do: watch_tables(state)
+
   def handle_info(:registered, %{granted?: false} = state), do: {:stop, :normal, state}
   def handle_info(:remove, state), do: {:stop, :normal, state}
   def handle_info(_message, state), do: {:noreply, state, :hibernate}
@@ -122,6 +120,10 @@ defmodule Tiebeam.Registry.Guard do
     Suspension.resume(state.suspended || %{})
     delete_row(state)
   end
+
+  # The cluster may be killed, and report nothing.
+  defp watch_tables(state),
+    do: if(Table.monitor(state.table), do: {:noreply, state, :hibernate}, else: lost(state))
 
   defp delete_row(state) do
     row = {key(state.pid, state.name), self()}

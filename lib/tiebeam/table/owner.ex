@@ -2,7 +2,8 @@ defmodule Tiebeam.Table.Owner do
   @moduledoc false
   # Owns a cluster's tables from before its server starts until after it exits, even if the
   # cluster's supervisor is killed. A terminating server reads the tables to notify local
-  # processes of lost claims.
+  # processes of lost claims. If this process is killed instead, the supervisor inherits the tables,
+  # and passes them to its successor.
 
   # Copying a million registry entries takes longer than the default shutdown timeout.
   use GenServer, shutdown: 30_000
@@ -16,12 +17,27 @@ defmodule Tiebeam.Table.Owner do
   @shutdown_timeout 25_000
 
   @spec start_link({Options.t(), Reporter.t()}) :: GenServer.on_start()
-  def start_link(argument), do: GenServer.start_link(__MODULE__, argument)
+  def start_link({options, _reporter} = argument) do
+    inherited = if :ets.info(options.name, :owner) == self(), do: owned_tables(), else: []
+
+    with {:ok, pid} <- GenServer.start_link(__MODULE__, {argument, self(), inherited}) do
+      Enum.each(inherited, &:ets.give_away(&1, pid, nil))
+      {:ok, pid}
+    end
+  end
+
+  defp owned_tables, do: Enum.filter(:ets.all(), &(:ets.info(&1, :owner) == self()))
 
   @impl true
-  def init({options, reporter}) do
+  def init({{options, reporter}, supervisor, inherited}) do
     # `terminate/2` must run, to wait for the server.
     Process.flag(:trap_exit, true)
+    if inherited == [], do: create(options, reporter)
+    for table <- owned_tables(), do: :ets.setopts(table, {:heir, supervisor, nil})
+    {:ok, {options.name, supervisor}}
+  end
+
+  defp create(options, reporter) do
     await_previous_owner(options.name)
     Table.new(options.name, options.process)
     Table.Config.put_metadata(options.name, options.metadata)
@@ -36,19 +52,24 @@ defmodule Tiebeam.Table.Owner do
     ttl = options.session_ttl || if(options.profile == :wan, do: 15_000, else: 3_000)
     Table.Config.put_session_ttl(options.name, ttl)
     Table.Config.put_reporter(options.name, reporter)
-    {:ok, options.name}
   end
 
   # The server transfers the table of each new scope.
   @impl true
-  def handle_info(_transfer, name), do: {:noreply, name}
+  def handle_info({:"ETS-TRANSFER", table, _from, nil}, {_name, supervisor} = state) do
+    :ets.setopts(table, {:heir, supervisor, nil})
+    {:noreply, state}
+  end
+
+  def handle_info(_message, state), do: {:noreply, state}
 
   @impl true
-  def terminate(_reason, name) do
+  def terminate(_reason, {name, _supervisor}) do
     with server when is_pid(server) <- Table.Config.server(name), do: await_exit(server)
     Offline.detach_all(name)
     # The store exits after the server, which may still have data to persist.
     await_exit(Store.process(name))
+    for table <- owned_tables(), do: :ets.setopts(table, {:heir, :none})
   end
 
   # Waits for the table owner of a previous cluster with this name, whose supervisor was killed

@@ -1,9 +1,9 @@
-# A crash of the cluster's server or store costs no placed work and no strong name.
+# A crash of one of the cluster's processes costs no placed work and no strong name.
 defmodule Tiebeam.Server.HeirTest do
   use Support.NodeCase
 
   alias Support.{Game, Holder, Scratch}
-  alias Tiebeam.{DynamicSupervisor, Leader, Lock, Registry, Singleton}
+  alias Tiebeam.{DynamicSupervisor, Leader, Lock, Registry, Singleton, Table}
 
   @cluster Heir.Cluster
   @games {@cluster, "games"}
@@ -46,6 +46,32 @@ defmodule Tiebeam.Server.HeirTest do
       assert {:ok, _pid} = DynamicSupervisor.start_child(@games, game(21), 30_000)
       assert Registry.whereis(@cluster, "name", scope: :strong) == self()
       assert Registry.token(@cluster, "name") == token
+      refute_received {:tiebeam, @cluster, {:lost, _kind, _name, _token}}
+    end
+  end
+
+  for id <- [Table.Owner, Tiebeam.Server.Reporter, Registry.Backpressure, Registry.Mutex] do
+    test "work continues after two crashes of #{inspect(id)}" do
+      start_supervised!({DynamicSupervisor, cluster: @cluster, name: "games"})
+      start_supervised!({Singleton, cluster: @cluster, name: "one", child: game(0)})
+      {:ok, _pid} = DynamicSupervisor.start_child(@games, game(1), 30_000)
+      :ok = Registry.register(@cluster, "scoped", self(), nil, scope: :other, on_conflict: :exit)
+
+      :ok =
+        Registry.register(@cluster, "guarded", self(), nil, scope: :strong, on_conflict: :exit)
+
+      child = fn -> elem(List.keyfind(Supervisor.which_children(@cluster), unquote(id), 0), 1) end
+
+      for count <- 1..3 do
+        assert Singleton.call({@cluster, "one"}, {:add, 1}, timeout: 30_000) == {:ok, count}
+        assert DynamicSupervisor.call(@games, 1, {:add, 1}, timeout: 30_000) == {:ok, count}
+        pid = child.()
+        :sys.get_state(pid)
+        if count < 3, do: Process.exit(pid, :kill) && eventually(fn -> child.() != pid end)
+      end
+
+      assert Registry.whereis(@cluster, "scoped", scope: :other) == self()
+      assert Registry.unregister(@cluster, "guarded", scope: :strong) == :ok
       refute_received {:tiebeam, @cluster, {:lost, _kind, _name, _token}}
     end
   end
