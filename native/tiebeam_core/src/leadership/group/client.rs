@@ -11,6 +11,8 @@ mod requests;
 mod retention;
 mod session;
 
+use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::{ClaimEvent, Context, Timer};
@@ -42,6 +44,8 @@ pub(super) struct Client {
     lease_expired: bool,
     /// Pending notifications for the holders of retained claims.
     events: Vec<ClaimEvent>,
+    /// The processes that a leaving node waits for, if it held nothing but names.
+    stopping: Option<BTreeSet<Arc<[u8]>>>,
 }
 
 impl Client {
@@ -56,6 +60,7 @@ impl Client {
             inherited: None,
             lease_expired: false,
             events: Vec::new(),
+            stopping: None,
         }
     }
 
@@ -68,12 +73,20 @@ impl Client {
         !self.jobs.is_empty() || self.reads_wait()
     }
 
-    /// How long local holders get to stop their work before a leaving node releases their claims.
-    pub(super) fn release_delay(&self) -> Duration {
+    /// Returns how long local holders get to stop their work before a leaving node releases their
+    /// claims.
+    pub(super) fn start_leave(&mut self) -> Duration {
+        self.stopping = self.claims.name_holders();
         match self.claims.holds_any() {
             true => self.session.grace_period(),
             false => Duration::ZERO,
         }
+    }
+
+    /// Whether a leaving node need not wait any longer. The work of a name is its process, whereas
+    /// that of another claim may run elsewhere.
+    pub(super) fn have_holders_exited(&self) -> bool {
+        self.stopping.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
     /// Resends all requests after a leader change.

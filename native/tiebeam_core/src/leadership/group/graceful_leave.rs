@@ -65,7 +65,7 @@ impl Group {
             return;
         }
         // Holders must stop their work before another process can acquire their claims.
-        let delay = self.client.release_delay();
+        let delay = self.client.start_leave();
         self.cx.leaving = true;
         let resigns = self.should_resign();
         self.graceful_leave = Some(GracefulLeave {
@@ -132,10 +132,12 @@ impl Group {
         self.voters.has_stayer(cx, latest) && (needs_own_vote(initial) || needs_own_vote(latest))
     }
 
-    /// Closes the session once the holders' grace period has elapsed, and again until that
-    /// succeeds.
+    /// Closes the session once the holders' grace period has elapsed or they have exited, and again
+    /// until that succeeds.
     fn release_if_due(&mut self, leave: &mut GracefulLeave) {
-        if leave.release_at <= self.cx.now {
+        if leave.release_at <= self.cx.now
+            || !leave.has_released && self.client.have_holders_exited()
+        {
             (leave.release_at, leave.has_released) =
                 (self.cx.now + self.cx.timing.base_timeout(), true);
             self.client.close_session(&mut self.cx);

@@ -146,6 +146,16 @@ impl Claims {
         !self.held.is_empty()
     }
 
+    /// The processes that still hold a name. `None` if there is any other claim, or none at all.
+    pub(super) fn name_holders(&self) -> Option<BTreeSet<Arc<[u8]>>> {
+        let only_names = self.holds_any() && self.held.keys().all(|key| key.kind == Kind::Name);
+        let held = self
+            .held
+            .values()
+            .filter(|held| held.state != State::Releasing);
+        only_names.then(|| held.map(|held| held.pid.clone()).collect())
+    }
+
     /// Whether an operation uses a claim that was already reported as lost. The state machine may
     /// still record it as held.
     pub(super) fn is_lapsed(&self, operation: &Operation) -> bool {
@@ -401,6 +411,9 @@ impl Client {
 
     /// Releases all claims of a process that exited.
     pub(crate) fn release_all(&mut self, cx: &mut Context, pid: &Arc<[u8]>) {
+        if let Some(stopping) = &mut self.stopping {
+            stopping.remove(pid);
+        }
         let first = (pid.clone(), JobId(0));
         let pending = self.claims.pending.range(first..);
         let pending: Vec<JobId> = pending

@@ -1,8 +1,8 @@
 //! Strong names, which outlive a lost lease unless another process holds them meanwhile.
 
-use super::net::{Net, Recorded, acquire, done, followers, holder, release};
+use super::net::{Net, Recorded, acquire, done, followers, holder, pid, release};
 use super::ownership::{events, expire, heal, reply, submit};
-use crate::leadership::group::{Answer, Command, Report, RequestOptions, Retention, Row};
+use crate::leadership::group::{Answer, Command, Report, RequestOptions, Retention, Row, Timing};
 use crate::leadership::machine::Kind;
 use crate::time::Duration;
 
@@ -107,4 +107,31 @@ fn holder_can_change_its_retention() {
     assert!(matches!(again, Answer::Held { .. }), "{again:?}");
     expire(&mut net, node);
     assert_eq!(events(&net, node, "x"), [("suspended", token)]);
+}
+
+#[test]
+fn leaving_node_waits_only_for_holders_that_run() {
+    let grace = Timing::LAN.session.as_micros() / 8;
+    for (exits_before, exits_after) in [(true, false), (false, true), (false, false)] {
+        let (mut net, leader) = Net::with_leader("abc");
+        let [node, _] = followers(leader);
+        done(register(&mut net, node, Retention::Restore));
+        net.with_group(node, |group, now| {
+            if exits_before {
+                group.exited(now, &pid("p"));
+            }
+            group.leave(now);
+            if exits_after {
+                group.exited(now, &pid("p"));
+            }
+        });
+        let start = net.now;
+        net.until("the leave", |net| {
+            let is_stop = |seen| matches!(seen, &Recorded::Report(Report::Stopped(_)));
+            net.outputs(node).any(is_stop).then_some(())
+        });
+        let waited = net.now.since(start).as_micros() >= grace;
+        assert_eq!(waited, !exits_before && !exits_after);
+        assert_eq!(net.call(leader, of_name(holder("x"))), Answer::Holder(None));
+    }
 }
