@@ -42,11 +42,19 @@ defmodule Tiebeam.OTP do
     :sys.get_state(pid, :infinity)
   end
 
-  @doc "Makes a suspended process die of its next exit signal, without running `terminate/2`."
-  @spec stop_trapping_exits(pid, timeout) :: term
-  def stop_trapping_exits(pid, timeout),
-    do:
-      :sys.replace_state(pid, &tap(&1, fn _state -> Process.flag(:trap_exit, false) end), timeout)
+  @doc """
+  Makes a server ignore the exit of a linked process that the caller stops next, however long the
+  server is busy. The caller must ignore the reply.
+  """
+  @spec request_unlink(server :: pid, pid) :: term
+  def request_unlink(server, pid) do
+    unlink = fn state ->
+      Process.unlink(pid)
+      receive do: ({:EXIT, ^pid, _reason} -> state), after: (0 -> state)
+    end
+
+    send(server, {:system, {self(), :unlinked}, {:replace_state, unlink}})
+  end
 
   # ---- kinds of processes
 

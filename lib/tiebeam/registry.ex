@@ -107,10 +107,11 @@ defmodule Tiebeam.Registry do
   held it meanwhile. While the node's lease is unconfirmed, `:on_conflict` applies:
 
   - `:exit` - the holder is suspended [like a singleton](distributing_work.md#guarantees), and
-    continues if the name returns. It is stopped if the name does not, or if it cannot be
-    suspended. That counts towards no restart intensity, and a suspended holder does not run
-    `terminate/2`. A `Supervisor` then restarts it once, unless it is `:temporary`. Without a
-    supervisor, it exits with `{:shutdown, {:name_conflict, name, nil}}`.
+    continues if the name returns. It is stopped if the name does not, and also if it cannot be
+    suspended: it stays in a callback, or has a task, a port or a socket. It then exits with
+    `{:shutdown, {:name_conflict, name, nil}}`, or is killed if it traps exits. That counts towards
+    no restart intensity. A `Supervisor` restarts it once when there is a quorum, unless it is
+    `:temporary`, and restarts no sibling. A standard `DynamicSupervisor` does not restart it.
   - `:notify` (the default) and `:standby` - the holder receives
     `{:tiebeam, cluster, {:lost, :name, name, token}}` before any other process can acquire the
     name, and `{:tiebeam, cluster, {:resumed, :name, name, token}}` if the name returns.
@@ -120,9 +121,8 @@ defmodule Tiebeam.Registry do
   the name returns. External systems can use it to reject a holder that has not yet noticed a loss.
 
   A start under a strong `:via` name waits until its node has joined the Raft group, and logs what
-  it waits for. Later it waits up to 30 seconds for a quorum. Errors include
-  `t:Tiebeam.Leader.error/0`. Strong names outlive a crash of the node's cluster server. This scope
-  does not support groups.
+  it waits for. Errors include `t:Tiebeam.Leader.error/0`. Strong names outlive a crash of the
+  node's cluster server. This scope does not support groups.
 
   ## Your own registry
 

@@ -19,7 +19,7 @@ defmodule Tiebeam.Table do
   # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
   # | | `{{:children}, _}`, also in the next table | `Table.Counts` |
   # | | `{:watcher, _, _}` | `Registry.Subscriptions` |
-  # | | `{{:guard}, _, _}` | `Registry.Guard` |
+  # | | `{{:guard}, _, _}`, `{{:guard}, _}` | `Registry.Guard` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |

@@ -49,12 +49,25 @@ defmodule Tiebeam.OTPTest do
     end
   end
 
-  test "a suspended server can be made to stop trapping exits" do
-    for server <- servers() do
-      state = :sys.replace_state(server, &tap(&1, fn _ -> Process.flag(:trap_exit, true) end))
-      :sys.suspend(server)
-      assert OTP.stop_trapping_exits(server, 30_000) == state
-      assert Process.info(server, :trap_exit) == {:trap_exit, false}
+  test "a busy supervisor can be made to ignore a child's exit" do
+    for module <- [Supervisor, DynamicSupervisor] do
+      options = [strategy: :one_for_one, max_restarts: 0]
+      arguments = if module == Supervisor, do: [[], options], else: [options]
+      {:ok, supervisor} = apply(module, :start_link, arguments)
+      {:ok, child} = module.start_child(supervisor, {Agent, &Map.new/0})
+      block = fn -> receive do: (:go -> :ignore) end
+      slow = %{id: :slow, start: {:erlang, :apply, [block, []]}, restart: :temporary}
+      start = Task.async(fn -> module.start_child(supervisor, slow) end)
+
+      eventually(fn ->
+        match?({_, {__MODULE__, _, _}}, Process.info(supervisor, :current_function))
+      end)
+
+      OTP.request_unlink(supervisor, child)
+      Tiebeam.Descendants.kill_and_wait(child)
+      send(supervisor, :go)
+      Task.await(start, 30_000)
+      assert [{_id, ^child, _type, _modules}] = module.which_children(supervisor)
     end
   end
 

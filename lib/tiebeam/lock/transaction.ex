@@ -51,7 +51,7 @@ defmodule Tiebeam.Lock.Transaction do
   defp request(cluster, command, deadline) do
     timeout = if deadline, do: min(max(deadline - now(), 1), @max_wait), else: @max_wait
 
-    case Leadership.request(cluster, command, timeout, self()) do
+    case call(cluster, command, timeout) do
       {:done, token} ->
         {:ok, token}
 
@@ -67,6 +67,13 @@ defmodule Tiebeam.Lock.Transaction do
     end
   end
 
+  # The cluster's server may crash and restart.
+  defp call(cluster, command, timeout) do
+    Leadership.request(cluster, command, timeout, self())
+  catch
+    :exit, _reason -> :unknown
+  end
+
   defp retryable?(reply) when is_tuple(reply), do: elem(reply, 0) in [:held, :busy, :not_founded]
   defp retryable?(reply), do: reply in [:no_leader, :unknown]
 
@@ -78,7 +85,7 @@ defmodule Tiebeam.Lock.Transaction do
   defp release(cluster, name, token) do
     Tiebeam.Table.if_running(:ok, fn -> Lock.release(cluster, name, token) end)
 
-    if last_status(cluster, name, :resumed) == :lost do
+    if last_status(cluster, name, token, :resumed) == :lost do
       Logger.warning(
         "#{inspect(cluster)}: #{inspect(self())} lost the lock #{inspect(name)} before it had " <>
           "finished; use Tiebeam.Lock.with/4 for work that must then stop"
@@ -86,11 +93,13 @@ defmodule Tiebeam.Lock.Transaction do
     end
   end
 
-  defp last_status(cluster, name, status) do
+  # A lower token belongs to a grant whose reply was lost.
+  defp last_status(cluster, name, token, last) do
     receive do
-      {:tiebeam, ^cluster, {status, :lock, ^name, _token}} -> last_status(cluster, name, status)
+      {:tiebeam, ^cluster, {status, :lock, ^name, other}} ->
+        last_status(cluster, name, token, if(other < token, do: last, else: status))
     after
-      0 -> status
+      0 -> last
     end
   end
 

@@ -13,12 +13,12 @@ defmodule Tiebeam.Registry.Guard do
   alias Tiebeam.Descendants.{Scanner, Suspension}
   alias Tiebeam.Registry.{Key, SupervisedChild}
 
-  # How long a holder that could not be suspended has to exit, in milliseconds.
-  # `Tiebeam.Table.Raft.suspension_deadline/1` leaves this much time.
+  # Added to the deadline for a suspension, in milliseconds. If the holder is placed work, its
+  # runner uses this time to save its state.
   @interrupt_timeout 50
 
-  # How long a suspended process has to reply, in milliseconds.
-  @system_timeout 5_000
+  # How long stops are counted for one log entry, in milliseconds.
+  @log_window 1_000
 
   # How often a stopped child's guard checks whether it can start again, in milliseconds.
   @poll_interval 250
@@ -90,10 +90,15 @@ defmodule Tiebeam.Registry.Guard do
   def handle_info(:granted, state), do: watch_tables(%{state | granted?: true})
 
   def handle_info({:suspend, deadline}, %{suspended: nil} = state) do
-    case suspend(state, deadline) do
-      {:suspended, state} -> {:noreply, state, :hibernate}
-      {{:message, message}, state} -> handle_info(message, state)
-      {:busy, state} -> stop(state, :busy, "its lease ran out, and it could not be suspended")
+    {outcome, suspended} =
+      Suspension.suspend(state.pid, false, nil, deadline + @interrupt_timeout)
+
+    state = %{state | suspended: suspended}
+
+    case outcome do
+      :suspended -> {:noreply, state, :hibernate}
+      {:message, message} -> handle_info(message, state)
+      :busy -> stop(state, :busy)
     end
   end
 
@@ -102,8 +107,8 @@ defmodule Tiebeam.Registry.Guard do
     {:noreply, %{state | suspended: nil}, :hibernate}
   end
 
-  def handle_info({:release, :lost}, state), do: lost(state)
-  def handle_info(:revoke_suspended, state) when state.suspended != nil, do: lost(state)
+  def handle_info({:release, :lost}, state), do: stop(state, :lost)
+  def handle_info(:revoke_suspended, state) when state.suspended != nil, do: stop(state, :lost)
 
   def handle_info({:DOWN, _monitor, :process, pid, _reason}, %{pid: pid} = state),
     do: {:stop, :normal, state}
@@ -123,53 +128,55 @@ defmodule Tiebeam.Registry.Guard do
 
   # The cluster may be killed, and report nothing.
   defp watch_tables(state),
-    do: if(Table.monitor(state.table), do: {:noreply, state, :hibernate}, else: lost(state))
+    do:
+      if(Table.monitor(state.table), do: {:noreply, state, :hibernate}, else: stop(state, :lost))
 
   defp delete_row(state) do
     row = {key(state.pid, state.name), self()}
     Table.if_running(true, fn -> :ets.delete_object(state.table, row) end)
   end
 
-  defp suspend(state, deadline) do
-    {outcome, processes} = Suspension.suspend(state.pid, false, nil, deadline)
-    {outcome, %{state | suspended: Map.merge(state.suspended || %{}, processes)}}
-  end
-
-  # A successor may already run. An idle holder can still wait for its supervisor, suspended.
-  defp lost(state) do
-    {outcome, state} = suspend(state, System.monotonic_time(:millisecond))
-    stop(state, outcome, "it lost the name")
-  end
-
-  defp stop(%{pid: pid, cluster: cluster} = state, outcome, cause) do
-    if Process.alive?(pid) do
-      Logger.warning(
-        "#{inspect(cluster)}: stopping #{inspect(pid)}, the holder of the strong name " <>
-          "#{inspect(state.name)}: #{cause}"
-      )
-    end
-
-    monitor = Process.monitor(pid)
-    processes = Map.keys(state.suspended) ++ Descendants.linked(pid)
-    idle? = outcome == :suspended and Enum.all?(state.suspended, &stop_trapping_exits/1)
-    kill_after = &(idle? or :timer.apply_after(&1, Descendants, :kill_all, [[pid | processes]]))
-    kill_after.(@interrupt_timeout)
-    # A supervisor that waited for one busy child would count the exits of the others.
-    stopped = SupervisedChild.stop(pid, fn -> kill_after.(1) end)
-    Process.exit(pid, {:shutdown, {:name_conflict, state.name, nil}})
-    receive do: ({:DOWN, ^monitor, :process, _pid, _reason} -> Descendants.kill_all(processes))
+  # The holder must not run `terminate/2` beside a successor, nor wait for a busy supervisor. So it
+  # is killed first, and its supervisor is told afterwards.
+  defp stop(%{pid: pid} = state, cause) do
+    if Process.alive?(pid), do: log(state, cause)
+    supervisor = SupervisedChild.supervisor(pid)
+    processes = Descendants.linked(pid) ++ Map.keys(state.suspended || %{})
+    if supervisor, do: OTP.request_unlink(supervisor, pid)
+    traps? = Process.info(pid, :trap_exit) != {:trap_exit, false}
+    Process.exit(pid, if(traps?, do: :kill, else: {:shutdown, {:name_conflict, state.name, nil}}))
+    Descendants.kill_all([pid | processes])
     delete_row(state)
-    with {:ok, %{} = child} <- stopped, do: restart(cluster, child)
+
+    with {:ok, %{} = child} <- SupervisedChild.stop(supervisor, pid),
+         do: restart(state.cluster, child)
+
     {:stop, :normal, %{state | suspended: nil}}
   end
 
-  defp stop_trapping_exits({pid, _suspended?}) do
-    if Process.info(pid, :trap_exit) == {:trap_exit, true},
-      do: OTP.stop_trapping_exits(pid, @system_timeout)
+  # Thousands of holders can be stopped together. The first one's guard reports them all.
+  defp log(%{table: table} = state, cause) do
+    key = {{:guard}, cause}
 
-    Process.info(pid, :trap_exit) != {:trap_exit, true}
-  catch
-    :exit, _reason -> not Process.alive?(pid)
+    if Table.if_running(1, fn -> :ets.update_counter(table, key, 1, {key, 0}) end) == 1,
+      do: :timer.apply_after(@log_window, __MODULE__, :log_stops, [state, cause])
+  end
+
+  @doc false
+  @spec log_stops(struct, :busy | :lost) :: :ok
+  def log_stops(state, cause) do
+    [{_key, count}] =
+      Table.if_running([{nil, 1}], fn -> :ets.take(state.table, {{:guard}, cause}) end)
+
+    reason =
+      if cause == :busy,
+        do: "the lease ran out while they were in a callback, or had a task, a port or a socket",
+        else: "they lost their names"
+
+    Logger.warning(
+      "#{inspect(state.cluster)}: stopped #{count} holder(s) of strong names, first " <>
+        "#{inspect(state.pid)} of #{inspect(state.name)}: #{reason}"
+    )
   end
 
   # Without a leader, the start would block the supervisor, and then fail.

@@ -109,7 +109,7 @@ defmodule Tiebeam.Registry.Loser do
   end
 
   defp stopped_by_supervisor?(pid) do
-    stopped = SupervisedChild.stop(pid)
+    stopped = SupervisedChild.stop(SupervisedChild.supervisor(pid), pid)
     with {:ok, %{restart: :permanent} = child} <- stopped, do: SupervisedChild.restart(child)
     stopped != :unsupervised
   end

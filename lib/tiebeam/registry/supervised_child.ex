@@ -12,20 +12,27 @@ defmodule Tiebeam.Registry.SupervisedChild do
   @typedoc "A stopped child whose supervisor still has its specification."
   @type t :: %{supervisor: pid, id: term, restart: :permanent | :transient}
 
-  @doc """
-  Stops a local process, unless it has no supervisor. `before_stop` runs just before a supervisor
-  with child ids is asked.
-  """
-  @spec stop(pid, before_stop :: (-> term)) :: {:ok, t | nil} | :unsupervised
-  def stop(pid, before_stop \\ fn -> :ok end) do
+  @doc "Returns the supervisor of a live local process, or `nil`."
+  @spec supervisor(pid) :: pid | nil
+  def supervisor(pid) do
     with {:parent, parent} when is_pid(parent) and node(parent) == node() <-
            Process.info(pid, :parent),
-         {:supervisor, _module, _arity} <- Tiebeam.OTP.initial_call(parent),
-         # A supervisor without child ids identifies its children by pid.
-         {:error, _reason} <- :supervisor.terminate_child(parent, pid),
+         {:supervisor, _module, _arity} <- Tiebeam.OTP.initial_call(parent) do
+      parent
+    else
+      _other -> nil
+    end
+  end
+
+  @doc "Makes a supervisor terminate a child."
+  @spec stop(supervisor :: pid | nil, pid) :: {:ok, t | nil} | :unsupervised
+  def stop(nil, _pid), do: :unsupervised
+
+  def stop(parent, pid) do
+    # A supervisor without child ids identifies its children by pid.
+    with {:error, _reason} <- :supervisor.terminate_child(parent, pid),
          {id, _pid, _type, _modules} <- List.keyfind(:supervisor.which_children(parent), pid, 1),
          {:ok, %{restart: restart}} <- :supervisor.get_childspec(parent, id) do
-      before_stop.()
       :supervisor.terminate_child(parent, id)
       {:ok, if(restart != :temporary, do: %{supervisor: parent, id: id, restart: restart})}
     else
@@ -44,7 +51,7 @@ defmodule Tiebeam.Registry.SupervisedChild do
         :ok
 
       {:error, reason} when reason not in [:running, :restarting] ->
-        Logger.info(
+        Logger.warning(
           "failed to restart child #{inspect(id)} " <>
             "after it lost its name: #{Exception.format_exit(reason)}"
         )

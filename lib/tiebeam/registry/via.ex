@@ -9,9 +9,8 @@ defmodule Tiebeam.Registry.Via do
   alias Tiebeam.{Registry, Table}
   alias Tiebeam.Registry.{AmbiguousVia, Eventual, Liveness, Lookup, Options, Reason}
 
-  # How long a start waits for the name of a holder that has exited or is unreachable, or for a
-  # quorum, in milliseconds. By then a holder's node is normally declared down, and its Raft session
-  # has expired.
+  # How long a start waits for the name of a holder that has exited or is unreachable, in
+  # milliseconds. By then its node is normally declared down, and its Raft session has expired.
   @release_timeout 30_000
 
   # Maximum backoff between attempts, in milliseconds.
@@ -51,7 +50,7 @@ defmodule Tiebeam.Registry.Via do
     ready? = scope != :strong or Table.Readiness.get(cluster) == :ready
     result = attempt.()
 
-    if not ready? and unavailable?(result) do
+    if not ready? and unavailable?(result) and not match?({:stopping, _}, :init.get_status()) do
       if result != logged do
         Logger.warning(
           "#{inspect(cluster)}: waiting to register the strong name #{inspect(name)}: " <>
@@ -82,7 +81,7 @@ defmodule Tiebeam.Registry.Via do
     do: Liveness.check(holder) != :alive or Lookup.find(cluster, scope, name) != holder
 
   defp transient?({:error, {:busy, _limit}}, _via), do: true
-  defp transient?(result, {_cluster, scope, _name}), do: scope == :strong and unavailable?(result)
+  defp transient?(_result, _via), do: false
 
   defp now, do: System.monotonic_time(:millisecond)
 

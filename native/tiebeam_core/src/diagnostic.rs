@@ -143,7 +143,8 @@ impl fmt::Display for Diagnostic {
             Self::Responsive(node) => write!(f, "{node} responds again"),
             Self::LeaseExpired => f.write_str(
                 "session lease expired: this node stalled or reached no quorum in time. Its \
-                 supervised children and singletons are suspended, and its other claims are lost",
+                 supervised children, singletons and strong names are suspended, and its other \
+                 claims are lost",
             ),
             Self::LeaseConfirmed => f.write_str(
                 "session lease confirmed: suspended work resumes unless another node took it over",

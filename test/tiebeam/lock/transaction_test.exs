@@ -41,6 +41,15 @@ defmodule Tiebeam.Lock.TransactionTest do
     assert Task.await(waiting, 30_000) == :ran
   end
 
+  test "keeps waiting through a crash of the cluster's server" do
+    {_holder, {:ok, _token}} = Holder.start(Lock, :acquire, [@cluster, "a"])
+    waiting = Task.async(fn -> Lock.trans(@cluster, "a", fn -> :ran end) end)
+    server = Process.whereis(:tiebeam)
+    eventually(fn -> waiting.pid in elem(Process.info(server, :monitored_by), 1) end)
+    Process.exit(server, :kill)
+    assert Task.await(waiting, 60_000) == :ran
+  end
+
   test "excludes concurrent callers" do
     counter = :counters.new(1, [])
 

@@ -63,8 +63,33 @@ defmodule Tiebeam.Registry.GuardTest do
     assert Process.alive?(supervisor)
   end
 
+  for module <- [Supervisor, DynamicSupervisor] do
+    test "busy holders do not exhaust a #{inspect(module)} that is busy too" do
+      {supervisor, accounts} = start_accounts(unquote(module), 50)
+      test = self()
+      block = fn -> send(test, :blocked) && receive(do: (:go -> :ignore)) end
+      slow = %{id: :slow, start: {:erlang, :apply, [block, []]}, restart: :temporary}
+      start = Task.async(fn -> unquote(module).start_child(supervisor, slow) end)
+      assert_receive :blocked
+
+      log =
+        ExUnit.CaptureLog.capture_log(fn ->
+          for {_id, pid} <- accounts, do: send(pid, {:run, fn -> Process.sleep(:infinity) end})
+          for {id, pid} <- accounts, do: notify(id, pid, :suspended)
+          eventually(fn -> not Enum.any?(accounts, &Process.alive?(elem(&1, 1))) end)
+        end)
+
+      assert length(String.split(log, "holder(s)")) < 10
+      send(supervisor, :go)
+      Task.await(start, 30_000)
+      restarted = if unquote(module) == Supervisor, do: 50, else: 0
+      eventually(fn -> length(guards()) == restarted end)
+      eventually(fn -> unquote(module).count_children(supervisor).active == restarted end)
+    end
+  end
+
   test "an unsupervised holder exits with the conflict" do
-    {:ok, pid} = GenServer.start(Account, self(), name: via(1))
+    {:ok, pid} = Agent.start(Map, :new, [], name: via(1))
     monitor = Process.monitor(pid)
     notify(1, pid, :lost)
     assert_receive {:DOWN, ^monitor, :process, ^pid, {:shutdown, {:name_conflict, 1, nil}}}
