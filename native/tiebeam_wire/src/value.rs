@@ -12,7 +12,7 @@
 //! | `char` | binary of one character | code point, charlist, atom |
 //! | `String`, `&str` | UTF-8 binary, Elixir's string | atom other than `nil`, `undefined`, `null`, `true` and `false`; `[]`, which is Erlang's `""`; by `String` also chardata, and Elixir's `Date`, `Time`, `NaiveDateTime`, `DateTime` and `Decimal` |
 //! | `serde_bytes`, `&[u8]`, [`Binary`] | binary | iodata |
-//! | `Option` | `nil`, or the value; see [`undefined`] and [`gleam`] | `undefined` and `null` as `None` |
+//! | `Option` | `nil`, or the value; see [`undefined`] and [`gleam`] | `undefined`; `null`, unless the value reads it by name |
 //! | `()` | `nil` | `undefined`, `null`, `ok` |
 //! | unit struct | its name as an atom | |
 //! | newtype struct | the inner value | |
@@ -81,6 +81,7 @@ pub mod inet;
 mod input;
 mod iodata;
 pub mod names;
+mod null;
 mod number;
 mod pairs;
 mod passthrough;
@@ -97,6 +98,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+pub(crate) use address::uuid_bytes;
 pub use deserializer::{DEPTH_MAX, Deserializer};
 pub(crate) use embedded::is_ours;
 pub use error::Error;
@@ -170,10 +172,12 @@ pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
 fn read<'de, T: Deserialize<'de>>(input: impl Fn() -> Input<'de>) -> Result<T, Error> {
     // A `Deserialize` implementation may read other terms.
     let _guard = buffer::trace::Guard::suspend();
+    let scope = buffer::budget::Scope::enter();
     let mut rejected: Vec<Error> = Vec::new();
     loop {
         let mut deserializer = Deserializer::with(input());
-        deserializer.buffers.can_repeat = true;
+        deserializer.depth = scope.depth;
+        deserializer.allow_passes();
         deserializer.fallbacks = rejected
             .iter()
             .filter_map(Error::fallback)

@@ -7,12 +7,14 @@ use serde::de::{self, Deserialize, Deserializer, Visitor};
 use serde::ser::{Serialize, Serializer};
 
 use super::InvalidValue;
+use crate::Term;
+use crate::value::{from_term, is_ours, uuid_bytes};
 
 /// The offsets of the hyphens in the text form.
 const HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
 /// An `Ecto.UUID`: a string such as `"550e8400-e29b-41d4-a716-446655440000"`. It is read in either
-/// case and written in lowercase.
+/// case, or from its 16 bytes, and written in lowercase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uuid(u128);
 
@@ -77,6 +79,13 @@ impl<'de> Deserialize<'de> for Uuid {
             }
         }
 
-        deserializer.deserialize_str(Text)
+        if !is_ours::<D::Error>() {
+            return deserializer.deserialize_str(Text);
+        }
+        let term = Term::deserialize(deserializer)?;
+        match uuid_bytes(&term) {
+            Some(bytes) => Ok(Self::from_bytes(bytes)),
+            None => Text.visit_str(&from_term::<String>(&term).map_err(de::Error::custom)?),
+        }
     }
 }

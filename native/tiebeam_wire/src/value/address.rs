@@ -11,9 +11,9 @@ use serde::de::value::{SeqDeserializer, StrDeserializer};
 use serde::de::{self, Deserialize, DeserializeSeed, Visitor};
 
 use super::buffer::trace::Guard;
-use super::{Deserializer, Error};
+use super::{Deserializer, Error, from_term};
 use crate::decode::Head;
-use crate::elixir;
+use crate::{Term, elixir};
 
 /// Maximum length of the text of an address or a UUID.
 const TEXT_MAX: usize = 80;
@@ -40,6 +40,15 @@ fn is_printable(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| (b' '..=b'~').contains(byte))
 }
 
+/// The bytes of a UUID, if the term is a binary or a tuple of them.
+pub(crate) fn uuid_bytes(term: &Term) -> Option<[u8; 16]> {
+    match term {
+        Term::Binary(bytes) if !is_printable(bytes) => bytes[..].try_into().ok(),
+        Term::Tuple(_) => from_term(term).ok(),
+        _ => None,
+    }
+}
+
 impl<'de> Deserializer<'de> {
     /// Whether the next term is the text of an address or a UUID.
     pub(super) fn has_address_text(&self) -> bool {
@@ -58,6 +67,19 @@ impl<'de> Deserializer<'de> {
         }
     }
 
+    /// Whether the next term is a printable string or charlist.
+    fn has_printable(&mut self) -> bool {
+        match self.input.peek() {
+            Ok(Head::Binary(bytes) | Head::String(bytes)) => is_printable(bytes),
+            Ok(Head::List(_)) => {
+                let (_guard, position) = (Guard::suspend(), self.input.position());
+                let text = String::deserialize(&mut Self::with(self.input.at(position)));
+                text.is_ok_and(|text| is_printable(text.as_bytes()))
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the type that reads the next term has asked if the format is human-readable.
     fn was_asked(&mut self) -> bool {
         *self.asked_at.get_mut() == self.input.position().address()
@@ -70,7 +92,7 @@ impl<'de> Deserializer<'de> {
             return Ok(None);
         }
         match self.input.peek()? {
-            Head::Binary(bytes) if is_printable(bytes) => {
+            _ if self.has_printable() => {
                 Err(Error::shape("expected an IP address, found another string"))
             }
             Head::Tuple(8) if len == 16 => {
@@ -90,9 +112,7 @@ impl<'de> Deserializer<'de> {
             return Ok(None);
         }
         match self.input.peek()? {
-            Head::Binary(bytes) if is_printable(bytes) => {
-                Err(Error::shape("expected a UUID, found another string"))
-            }
+            _ if self.has_printable() => Err(Error::shape("expected a UUID, found another string")),
             Head::Tuple(16) => <[u8; 16]>::deserialize(self).map(Some),
             _ => Ok(None),
         }

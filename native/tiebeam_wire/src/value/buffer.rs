@@ -11,32 +11,34 @@
 //! every variant of an untagged enum gets as far as it can. If readers need different forms,
 //! further passes check that none has taken a form that was meant for another.
 //!
-//! A pass covers only the innermost field or element that holds the buffer. Unambiguous input, such
-//! as strings and small numbers, is read once.
+//! A pass covers only the innermost field or element that holds the buffer, and only the start of a
+//! long list until its readers are known. Unambiguous input, such as strings, is read once. A
+//! [`budget`] bounds the work.
 
+pub(super) mod budget;
 mod content;
 mod fill;
 mod form;
 mod learn;
 mod node;
+mod plan;
 mod reader;
+mod retry;
 pub(super) mod trace;
 mod verify;
-
-use std::collections::HashMap;
 
 use serde::de::{Deserialize, Visitor};
 
 use super::input::{Checkpoint, Position};
+use super::null::Null;
 use super::{Deserializer, Error};
-pub(super) use content::read_term;
-use fill::{Outline, Pass, Plan, Probe};
-use node::Node;
+use budget::Budget;
+pub(super) use content::{Whole, read_term};
+use fill::{Outline, Pass, Probe};
 pub(super) use node::{FIELDS_MAX, is_named_after};
+use node::{Node, Table};
+use plan::Plan;
 use trace::Event;
-
-/// Maximum number of passes over one value. It bounds the CPU time that a message can cost.
-const PASSES_MAX: usize = 4096;
 
 /// Number of passes after which terms in like surroundings, such as the elements of a list, are
 /// taken to have the same readers.
@@ -49,16 +51,17 @@ const EXACT_MARKERS: usize = 256;
 /// A deserializer's state for serde's buffers.
 #[derive(Debug, Default)]
 pub(super) struct Buffers<'de> {
-    /// Whether the caller can repeat a read. If not, each term is buffered in its natural form.
-    pub(super) can_repeat: bool,
+    /// The start of the input, if the caller can repeat a read. If not, each term is buffered in
+    /// its natural form.
+    message: Option<Position<'de>>,
     /// The key of the next value, if it may name a field.
     pub(super) key: Option<Position<'de>>,
     /// The pass over the innermost field or element, once that has opened a buffer.
     pass: Option<Box<Pass<'de>>>,
-    /// The plans of values inside one that is being read again, by address.
-    plans: HashMap<usize, Plan>,
-    /// Number of enclosing values that are being read again.
-    repeats: usize,
+    /// The plans of values inside one that may be read again, by address.
+    plans: Table<usize, Plan<'de>>,
+    /// Number of passes over enclosing values.
+    outer_passes: usize,
 }
 
 impl<'de> Buffers<'de> {
@@ -81,16 +84,25 @@ impl<'de> Buffers<'de> {
 }
 
 impl<'de> Deserializer<'de> {
+    /// Declares that the input will be read with [`Self::value`].
+    pub(super) fn allow_passes(&mut self) {
+        self.buffers.message = Some(self.input.position());
+    }
+
     /// Reads a field, an element or the outermost value, in as many passes as its buffers need.
     #[inline]
     pub(super) fn value<T: Deserialize<'de>>(&mut self) -> Result<T, Error> {
         let start = self.input.checkpoint();
         let outer = self.buffers.pass.take();
+        let null = std::mem::replace(&mut self.null, Null::Offered);
+        self.buffers.key = None;
+        self.buffers.outer_passes += usize::from(outer.is_some());
         let mut value = T::deserialize(&mut *self);
-        if self.buffers.pass.is_some() {
+        if self.buffers.pass.is_some() || self.null == Null::Declined {
             value = self.repeat(start, value);
         }
-        self.buffers.pass = outer;
+        self.buffers.outer_passes -= usize::from(outer.is_some());
+        (self.buffers.pass, self.null) = (outer, null);
         value
     }
 
@@ -101,6 +113,11 @@ impl<'de> Deserializer<'de> {
         first: Result<T, Error>,
     ) -> Result<T, Error> {
         let mut value = first;
+        if self.null == Null::Declined {
+            (self.buffers.pass, self.null) = (None, Null::Absent);
+            self.input.rewind(start);
+            value = T::deserialize(&mut *self);
+        }
         let is_ok = value.is_ok();
         let outcome = self.settle(start, is_ok, &mut |this, is_kept| {
             let result = T::deserialize(this);
@@ -123,28 +140,27 @@ impl<'de> Deserializer<'de> {
         let Some(pass) = self.buffers.pass.take() else {
             return Ok(());
         };
-        let address = pass.address;
+        let (address, first_pass) = (pass.address, budget::spent().saturating_sub(pass.spent));
         let (mut plan, run) = pass.finish(is_ok);
-        let outcome = match plan.outcome.clone() {
-            Some(outcome) => outcome,
-            None => {
-                self.buffers.repeats += 1;
-                let mut search = Search {
-                    deserializer: self,
-                    read,
-                    start,
-                    plan: &mut plan,
-                    passes: 0,
-                };
-                let outcome = search.finish(run);
-                self.buffers.repeats -= 1;
-                outcome
-            }
-        };
-        if self.buffers.repeats == 0 {
-            self.buffers.plans.clear();
-        } else {
-            plan.outcome = Some(outcome.clone());
+        let mut needs_plan = true;
+        let outcome = plan.outcome.clone().unwrap_or_else(|| {
+            let mut search = Search {
+                deserializer: self,
+                read,
+                start,
+                plan: &mut plan,
+                passes: 0,
+                first_pass,
+                budget: Budget::default(),
+            };
+            let outcome = search.finish(run);
+            needs_plan = search.passes > 0;
+            outcome
+        });
+        if self.buffers.outer_passes == 0 {
+            self.buffers.plans = Table::default();
+        } else if needs_plan {
+            plan.conclude(outcome.clone());
             self.buffers.plans.insert(address, plan);
         }
         outcome
@@ -152,7 +168,7 @@ impl<'de> Deserializer<'de> {
 
     /// Starts a pass over the current field or element, unless one is running.
     pub(super) fn open_buffer(&mut self) {
-        if self.buffers.pass.is_none() && self.buffers.can_repeat {
+        if self.buffers.pass.is_none() && self.buffers.message.is_some() {
             let address = self.input.position().address();
             let plan = self.buffers.plans.remove(&address).unwrap_or_default();
             self.buffers.pass = Some(Pass::start(address, plan, Probe::None));
@@ -163,7 +179,10 @@ impl<'de> Deserializer<'de> {
     pub(super) fn buffer<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         self.open_buffer();
         let position = self.input.position();
-        self.input.skip()?;
+        match &mut self.buffers.pass {
+            Some(pass) => pass.skip(&mut self.input)?,
+            None => self.input.skip()?,
+        }
         let key = self.buffers.key.and_then(|key| self.input.name_at(key));
         let node = Node::root(position, key.as_deref(), self.is_key, self.depth);
         let content = match &mut self.buffers.pass {
@@ -192,14 +211,17 @@ struct Search<'s, 'de> {
     deserializer: &'s mut Deserializer<'de>,
     read: Read<'s, 'de>,
     start: Checkpoint<'de>,
-    plan: &'s mut Plan,
+    plan: &'s mut Plan<'de>,
     passes: usize,
+    /// The cost of the first pass. The budget is only computed if there is a second.
+    first_pass: usize,
+    budget: Budget,
 }
 
 impl<'de> Search<'_, 'de> {
     fn finish(&mut self, mut run: Run<'de>) -> Result<(), Error> {
         loop {
-            while self.learn(&run)? {
+            while self.learn(&run)? || self.plan.widen(&run.outline) {
                 run = self.run(Probe::None)?;
             }
             // No type has objected to the remaining markers.
@@ -207,7 +229,7 @@ impl<'de> Search<'_, 'de> {
             if !run.outline.markers.is_empty() {
                 run = self.run(Probe::None)?;
             }
-            if !self.try_other_forms(&run) {
+            if !self.try_other_forms(&run)? {
                 break;
             }
             self.plan.is_complete = false;
@@ -224,18 +246,24 @@ impl<'de> Search<'_, 'de> {
 
     /// Runs another pass. The result of a probe is discarded.
     fn run(&mut self, probe: Probe<'de>) -> Result<Run<'de>, Error> {
-        self.passes += 1;
-        if self.passes > PASSES_MAX {
-            return Err(refusal("a term with so many different parts"));
-        }
         let is_kept = matches!(probe, Probe::None);
         let this = &mut *self.deserializer;
         this.input.rewind(self.start);
+        if let (0, Some(message)) = (self.passes, this.buffers.message) {
+            let value = this.input.position();
+            self.budget = Budget::new(
+                this.input.at(message),
+                this.input.at(value),
+                self.first_pass,
+            );
+        }
+        self.passes += 1;
         this.buffers.pass = Some(Pass::start(0, std::mem::take(self.plan), probe));
         let is_ok = (self.read)(this, is_kept);
         let pass = this.buffers.pass.take();
         let (plan, run) = pass.ok_or_else(|| refusal("the term"))?.finish(is_ok);
         *self.plan = plan;
+        self.budget.end_pass()?;
         if run.outline.markers.len() > EXACT_MARKERS {
             self.passes = self.passes.max(EXACT_PASSES + 1);
         }
@@ -252,10 +280,12 @@ impl<'de> Search<'_, 'de> {
     }
 }
 
+const UNBUFFERED: &str = "#[serde(with = \"tiebeam_node::wire::value::unbuffered\")]";
+
 /// The error for input that serde's buffer cannot pass on faithfully.
 fn refusal(what: impl std::fmt::Display) -> Error {
     Error::shape(format!(
         "cannot read {what} behind serde's flatten, tag or untagged; give the field or variant \
-         that holds it #[serde(with = \"tiebeam_node::wire::value::unbuffered\")]"
+         that holds it {UNBUFFERED}"
     ))
 }

@@ -5,11 +5,12 @@ use std::slice;
 use serde::de::{self, Deserialize, DeserializeSeed, Visitor};
 use serde::forward_to_deserialize_any;
 
+use super::buffer::budget;
 use super::deserializer::{Deserializer, unexpected};
 use super::embedded::{ATOM, TERM};
 use super::gleam::GLEAM;
 use super::input::Input;
-use super::{Error, passthrough};
+use super::{Error, expects, passthrough};
 use crate::Term;
 use crate::decode::Head;
 
@@ -126,7 +127,7 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
         seed: S,
     ) -> Result<Option<S::Value>, Error> {
         self.next(|item, deserializer| match item {
-            Item::Byte(byte) => seed.deserialize(Byte(byte)),
+            Item::Byte(byte) => seed.deserialize(Byte::<false>(byte)),
             Item::Term => seed.deserialize(deserializer),
         })
     }
@@ -174,7 +175,7 @@ impl<'de> de::SeqAccess<'de> for Bytes<'_, 'de> {
         if !self.is_list {
             return seed.deserialize(Octet(*byte)).map(Some);
         }
-        match seed.deserialize(Byte(*byte)) {
+        match seed.deserialize(Byte::<false>(*byte)) {
             Ok(value) => Ok(Some(value)),
             Err(error) => Err(error.in_element(self.all.len() - self.remaining.len() - 1)),
         }
@@ -201,22 +202,23 @@ impl<'de> de::SeqAccess<'de> for Bytes<'_, 'de> {
 }
 
 /// An element of a string: an integer that has no encoding of its own.
-pub(super) struct Byte(pub(super) u8);
+struct Byte<const CAN_REPEAT: bool>(u8);
 
-impl Byte {
+impl Byte<true> {
     #[inline]
     fn value<'de, T: Deserialize<'de>>(self) -> Result<T, Error> {
         let byte = self.0;
         T::deserialize(self).or_else(|_| {
             // The type may use serde's buffer, or read integers in a way of its own.
             let mut deserializer = Deserializer::with(Input::byte(byte));
-            deserializer.buffers.can_repeat = true;
+            let _scope = budget::Scope::enter();
+            deserializer.allow_passes();
             deserializer.value()
         })
     }
 }
 
-impl<'de> de::Deserializer<'de> for Byte {
+impl<'de, const CAN_REPEAT: bool> de::Deserializer<'de> for Byte<CAN_REPEAT> {
     type Error = Error;
 
     fn is_human_readable(&self) -> bool {
@@ -225,6 +227,9 @@ impl<'de> de::Deserializer<'de> for Byte {
 
     #[inline]
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if CAN_REPEAT && expects(&visitor, "any value") {
+            return Err(Error::shape("serde's buffer needs passes"));
+        }
         // Serde's buffer would take a `u8` for the index of a variant.
         visitor.visit_u32(self.0.into())
     }

@@ -14,6 +14,7 @@ use super::error::Field;
 use super::gleam::GLEAM;
 use super::input::{Input, Position};
 use super::iodata::Unit;
+use super::null::{NULL, Null};
 use super::pairs::{KeyUse, Pairs, Target};
 use super::variant::Variant;
 use super::{Error, expects, iodata, number, passthrough, record_fields, stringify};
@@ -40,6 +41,7 @@ pub struct Deserializer<'de> {
     pub(super) key_use: KeyUse,
     /// Whether [Gleam's conventions](super::gleam) apply.
     pub(super) is_gleam: bool,
+    pub(super) null: Null,
     /// The address of the term whose type last asked whether the format is human-readable.
     pub(super) asked_at: AtomicUsize,
 }
@@ -59,6 +61,7 @@ impl<'de> Deserializer<'de> {
             is_key: false,
             key_use: KeyUse::Term,
             is_gleam: false,
+            null: Null::Absent,
             asked_at: AtomicUsize::new(usize::MAX),
         }
     }
@@ -354,7 +357,10 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             // A key of an enum with `tag`, which buffers all but the tag.
             self.key_use = KeyUse::Text;
             self.buffer(visitor)
-        } else if expects(&visitor, "internally tagged enum") {
+        } else if expects(&visitor, "internally tagged enum")
+            || expects(&visitor, "struct variant ")
+        {
+            // The latter is the content of an enum with `tag` and `content`.
             self.map(Target::Unnamed, visitor)
         } else {
             self.any(visitor)
@@ -466,6 +472,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.key_use = KeyUse::Text;
         if let Some(bytes) = self.uuid_bytes(&visitor)? {
             return visitor.visit_bytes(&bytes);
         }
@@ -488,7 +495,10 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             _ if self.is_gleam => self.gleam_option(visitor),
             Head::Atom(text) if is_absent(&text) => {
                 self.head()?;
-                visitor.visit_none()
+                match text == NULL && self.null == Null::Offered {
+                    true => self.offer_null(visitor),
+                    false => visitor.visit_none(),
+                }
             }
             _ => visitor.visit_some(self),
         }
@@ -523,6 +533,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
                 visitor.visit_none()
             }
             BINARY if matches!(self.peek()?, Head::Binary(_)) => {
+                self.key_use = KeyUse::Text;
                 passthrough::stash(self.input.read_term()?);
                 visitor.visit_none()
             }

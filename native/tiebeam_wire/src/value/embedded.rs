@@ -11,7 +11,8 @@ use std::fmt;
 use serde::de::{self, Deserialize, Deserializer, SeqAccess, Unexpected, Visitor};
 use serde::ser::{self, Serialize, Serializer};
 
-use super::{Error, buffer, from_term, passthrough};
+use super::buffer::{self, Whole};
+use super::{Error, from_term, passthrough};
 use crate::decode::{Decoder, Limits};
 use crate::encode::{InlineAtoms, try_write_term};
 use crate::{Atom, Binary, Map, Pid, Port, Reference, Term};
@@ -96,7 +97,7 @@ impl<'de> Visitor<'de> for TermVisitor {
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Term, D::Error> {
         if is_ours::<D::Error>() {
-            buffer::read_term(inner)
+            buffer::read_term(inner, Whole::Term)
         } else {
             inner.deserialize_bytes(self)
         }
@@ -111,8 +112,9 @@ impl<'de> Visitor<'de> for TermVisitor {
 /// Reads a term from serde's buffer, and converts it as a plain field.
 fn from_buffer<'de, T: de::DeserializeOwned, D: Deserializer<'de>>(
     buffer: D,
+    reader: Whole,
 ) -> Result<T, D::Error> {
-    from_term(&buffer::read_term(buffer)?).map_err(de::Error::custom)
+    from_term(&buffer::read_term(buffer, reader)?).map_err(de::Error::custom)
 }
 
 impl Serialize for Atom {
@@ -146,7 +148,7 @@ impl<'de> Visitor<'de> for AtomVisitor {
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Atom, D::Error> {
         if is_ours::<D::Error>() {
-            from_buffer(inner)
+            from_buffer(inner, Whole::Atom)
         } else {
             inner.deserialize_str(self)
         }
@@ -211,7 +213,7 @@ impl<'de> Visitor<'de> for BinaryVisitor {
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Binary, D::Error> {
         if is_ours::<D::Error>() {
-            from_buffer(inner)
+            from_buffer(inner, Whole::Binary)
         } else {
             inner.deserialize_byte_buf(self)
         }

@@ -193,7 +193,7 @@ impl serde::de::Error for Error {
     }
 
     fn missing_field(field: &'static str) -> Self {
-        trace::record(|| Event::MissingField);
+        trace::record(|| Event::MissingField(field));
         Self::shape(missing(field))
     }
 }

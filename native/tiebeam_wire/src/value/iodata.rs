@@ -1,6 +1,7 @@
 //! Flattens iodata and chardata: nested lists of integers and binaries, whose tails may be binaries.
 
 use super::Error;
+use super::buffer::budget;
 use super::input::Input;
 use crate::decode::Head;
 
@@ -51,6 +52,15 @@ impl Output {
     }
 }
 
+/// Number of terms read. A buffer may try a list as text at each of its levels, in each pass.
+struct Scanned(usize);
+
+impl Drop for Scanned {
+    fn drop(&mut self) {
+        budget::scan(self.0);
+    }
+}
+
 /// Reads the rest of a list whose head was consumed.
 pub(super) fn flatten<'de>(
     input: &mut Input<'de>,
@@ -66,7 +76,12 @@ pub(super) fn flatten<'de>(
     // The elements left in each open list. Iodata built by appending nests very deeply.
     let mut open = Vec::new();
     let mut is_tail = false;
+    let mut terms = Scanned(0);
     loop {
+        terms.0 += match head {
+            Head::String(part) => part.len(),
+            _ => 1,
+        };
         let pushed = match head {
             Head::String(part) => part.iter().try_for_each(|byte| output.push((*byte).into())),
             Head::Integer(integer) if !is_tail => output.push(integer),

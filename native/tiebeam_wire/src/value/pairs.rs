@@ -1,5 +1,6 @@
 //! Map access for the deserializer.
 
+use std::any::TypeId;
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::mem::{Discriminant, discriminant};
@@ -64,6 +65,8 @@ pub(super) struct Pairs<'s, 'de> {
     text_keys: Vec<Position<'de>>,
     key_type: Option<Discriminant<Head<'de>>>,
     may_collide: bool,
+    /// The other keys, if the pairs come from a list.
+    other_keys: Vec<Position<'de>>,
 }
 
 /// The progress through [`Pairs::first`].
@@ -99,6 +102,7 @@ impl<'s, 'de> Pairs<'s, 'de> {
             text_keys: Vec::new(),
             key_type: None,
             may_collide: false,
+            other_keys: Vec::new(),
             source,
         }
     }
@@ -130,10 +134,14 @@ impl<'s, 'de> Pairs<'s, 'de> {
     /// matters.
     pub(super) fn finish(mut self) -> Result<(), Error> {
         while de::MapAccess::next_entry::<IgnoredAny, IgnoredAny>(&mut self)?.is_some() {}
+        let input = &self.deserializer.input;
         if self.may_collide
-            && let Some(key) = collision(&self.deserializer.input, self.text_keys.into_iter())
+            && let Some(key) = collision(input, self.text_keys.into_iter())
         {
             return Err(Error::shape("two keys are read as the same string").in_key(key));
+        }
+        if let Some(key) = duplicate(input, self.other_keys.into_iter()) {
+            return Err(Error::shape("two keys are the same").in_key(key));
         }
         match self.target {
             _ if self.is_claimed || self.is_empty => {}
@@ -270,7 +278,8 @@ impl<'s, 'de> Pairs<'s, 'de> {
             _ => self.deserializer.input.position(),
         };
         let filled = self.deserializer.buffers.filled();
-        self.deserializer.buffers.key = self.has_few_keys.then_some(self.key);
+        let is_buffered = matches!(self.target, Target::Unnamed);
+        self.deserializer.buffers.key = (is_buffered && self.has_few_keys).then_some(self.key);
         let value = if self.is_flag || std::mem::replace(&mut self.step, Step::Done) == Step::Value
         {
             self.aside(position, read)
@@ -335,6 +344,8 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
                 != discriminant(&head)
                 || matches!(head, Head::List(_))
                 || self.source.kind != Kind::Map;
+        } else if self.source.kind != Kind::Map {
+            self.other_keys.push(self.key);
         }
         key.map(Some)
     }
@@ -344,7 +355,12 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
     }
 
     fn next_value<T: Deserialize<'de>>(&mut self) -> Result<T, Error> {
-        self.value(Deserializer::value)
+        let is_claimed = self.is_claimed;
+        let value = self.value(Deserializer::value);
+        if typeid::of::<T>() == TypeId::of::<IgnoredAny>() {
+            self.is_claimed = is_claimed;
+        }
+        value
     }
 
     fn next_entry<K: Deserialize<'de>, T: Deserialize<'de>>(
@@ -379,6 +395,17 @@ pub(super) fn collision<'de>(
     keys.filter_map(text)
         .find_map(|key| seen.replace(key))
         .map(Cow::into_owned)
+}
+
+/// Returns the text of a term that occurs twice among these keys.
+pub(super) fn duplicate<'de>(
+    input: &Input<'de>,
+    keys: impl Iterator<Item = Position<'de>>,
+) -> Option<String> {
+    let mut seen = HashSet::new();
+    keys.filter_map(|key| input.at(key).read_term().ok())
+        .find_map(|key| seen.replace(key))
+        .map(|key| key.to_string())
 }
 
 /// The error for a map or a proplist that has none of a type's fields.

@@ -23,9 +23,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! For a variant with one field, `{tag, MapOrList}` is ambiguous. A non-empty list that does not
-//! name the field is its value. Anything else is read as the variant's fields by name if that
-//! succeeds, and otherwise as a record. A newtype variant is unambiguous.
+//! For a variant with one field, `{tag, MapOrList}` is ambiguous. It holds the fields by name if it
+//! names the field, or if it is empty and the field may be missing. Otherwise it is a record.
+//! Writing a record that would be read by name is an error. A newtype variant is unambiguous.
 
 use serde::de::{Deserialize, Deserializer};
 use serde::ser::{Serialize, Serializer};

@@ -10,11 +10,13 @@ use serde::ser::{self, Serialize};
 use super::containers::STRUCT;
 use super::embedded::{ATOM, TERM};
 use super::gleam::GLEAM;
+use super::input::Input;
 use super::names::NAMES;
 use super::records::RECORDS;
 use super::undefined::UNDEFINED;
+use super::variant::has_key;
 use super::{Error, from_term, passthrough, to_term};
-use crate::decode::tag;
+use crate::decode::{Decoder, Limits, tag};
 use crate::encode::{
     AtomWriter, InlineAtoms, header, try_write_term, write_big, write_binary, write_float,
     write_integer, write_tuple,
@@ -27,6 +29,8 @@ pub struct Serializer<'a, A = InlineAtoms> {
     atoms: &'a mut A,
     /// The offset of the last `()` written: `Ok(())` is `ok`, not `{ok, nil}`.
     unit_at: Option<usize>,
+    /// The offset of the last `Some` written.
+    some_at: Option<usize>,
     /// Whether field names and enum tags are written as atoms instead of strings; see
     /// [`super::names`].
     names_are_atoms: bool,
@@ -58,6 +62,7 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             out,
             atoms,
             unit_at: None,
+            some_at: None,
             names_are_atoms: false,
             structs_are_records: false,
             none: "nil",
@@ -293,6 +298,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
         if !self.is_gleam {
+            self.some_at = Some(self.out.len());
             return value.serialize(self);
         }
         write_tuple(2, self.out);
@@ -429,6 +435,7 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
             struct_key: None,
             names: Vec::new(),
             is_record: false,
+            first: None,
         })
     }
 
@@ -561,6 +568,8 @@ pub struct Pairs<'s, 'a, A> {
     names: Vec<Range<usize>>,
     /// Whether keys are omitted, and the header becomes that of a tuple.
     is_record: bool,
+    /// The name and the offset of a struct variant's first field.
+    first: Option<(&'static str, usize)>,
 }
 
 impl<A: AtomWriter> Pairs<'_, '_, A> {
@@ -621,6 +630,29 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
         self.serializer
             .part(value)
             .map_err(|error| error.in_key(key))
+    }
+
+    /// Fails for a record with one field that would be read as the fields of its variant by name.
+    fn check_record(&self) -> Result<(), Error> {
+        let (Some((key, at)), 1, true) = (self.first, self.len, self.is_record) else {
+            return Ok(());
+        };
+        let is_ambiguous = match &self.serializer.out[at..] {
+            _ if self.serializer.is_gleam => false,
+            [tag::NIL] | [tag::MAP, 0, 0, 0, 0] => self.serializer.some_at == Some(at),
+            value => {
+                let input = Input::Bytes(Decoder::from_slice(value, &Limits::DEFAULT));
+                has_key(input, key).unwrap_or(false)
+            }
+        };
+        match is_ambiguous {
+            true => Err(Error::shape(
+                "as the only field of a record, this value would be read as the variant's fields \
+                 by name; use a newtype variant",
+            )
+            .in_key(key)),
+            false => Ok(()),
+        }
     }
 
     fn finish(self) -> Result<(), Error> {
@@ -716,6 +748,8 @@ impl<A: AtomWriter> ser::SerializeStructVariant for Pairs<'_, '_, A> {
         key: &'static str,
         value: &T,
     ) -> Result<(), Error> {
+        self.first.get_or_insert((key, self.serializer.out.len()));
+        self.serializer.some_at = None;
         self.field(key, value)
     }
 
@@ -728,6 +762,7 @@ impl<A: AtomWriter> ser::SerializeStructVariant for Pairs<'_, '_, A> {
     }
 
     fn end(self) -> Result<(), Error> {
+        self.check_record()?;
         self.finish()
     }
 }

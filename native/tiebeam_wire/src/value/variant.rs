@@ -7,6 +7,7 @@ use serde::forward_to_deserialize_any;
 
 use super::containers::{Kind, Source};
 use super::deserializer::Deserializer;
+use super::input::Input;
 use super::pairs::Target;
 use super::{Error, record_fields};
 use crate::decode::Head;
@@ -104,66 +105,61 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
             );
         // `{tag, MapOrList}` holds the fields by name, or else is a record with one field.
         let as_record = (name, String::new());
-        let by_name = (name, "[]".to_owned());
-        let value = if !may_be_pairs {
-            record_fields::read(deserializer, name, fields, len, visitor)
-        } else if let [field] = fields
-            && is_list_without_key(deserializer, field)?
-            && !deserializer.fallbacks.contains(&by_name)
-        {
-            // By name, an optional field would be absent and the list silently lost.
-            record_fields::read(deserializer, name, fields, len, visitor).map_err(|error| {
-                if error.path() == *field {
-                    error.with_fallback(by_name)
-                } else {
-                    error
-                }
-            })
-        } else if let [field] = fields
-            && deserializer.fallbacks.contains(&as_record)
-        {
-            let is_map = matches!(deserializer.input.peek()?, Head::Map(_));
-            record_fields::read(deserializer, name, fields, len, visitor).map_err(|error| {
-                if is_map && error.path() == *field {
-                    de::Error::missing_field(field)
-                } else {
-                    error
-                }
-            })
-        } else {
-            let target = Target::Struct { name: "", fields };
-            deserializer
-                .map(target, visitor)
-                .map_err(|error| match fields {
-                    [_] if error.path().is_empty() => error.with_fallback(as_record),
+        let head = may_be_pairs
+            .then(|| deserializer.input.peek())
+            .transpose()?;
+        let is_empty = matches!(head, Some(Head::Nil | Head::Map(0)));
+        let is_map = matches!(head, Some(Head::Map(_)));
+        let value = match fields {
+            _ if !may_be_pairs => record_fields::read(deserializer, name, fields, len, visitor),
+            // By name, an optional field would be absent and the term silently lost.
+            [field]
+                if is_empty && deserializer.fallbacks.contains(&as_record)
+                    || !is_empty && !has_key(deserializer.input.clone(), field)? =>
+            {
+                let value = record_fields::read(deserializer, name, fields, len, visitor);
+                value.map_err(|error| match is_map && error.path() == *field {
+                    true => de::Error::missing_field(field),
+                    false => error,
+                })
+            }
+            _ => {
+                let value = deserializer.map(Target::Struct { name: "", fields }, visitor);
+                value.map_err(|error| match fields {
+                    [_] if is_empty => error.with_fallback(as_record),
                     _ => error,
                 })
+            }
         };
         value.map_err(|error| error.in_key(tag))
     }
 }
 
-/// Whether the next term is a non-empty list in which no pair or flag has this key.
-fn is_list_without_key(deserializer: &Deserializer<'_>, key: &str) -> Result<bool, Error> {
-    let mut input = deserializer.input.clone();
-    let Head::List(len) = input.head()? else {
-        return Ok(false);
+/// Whether the next term is a map or a proplist with this key.
+pub(super) fn has_key(mut input: Input<'_>, key: &str) -> Result<bool, Error> {
+    let (len, is_map) = match input.head()? {
+        Head::Map(len) => (len, true),
+        Head::List(len) => (len, false),
+        _ => return Ok(false),
     };
+    let mut has_key = false;
     for _ in 0..len {
-        let is_pair = matches!(input.peek()?, Head::Tuple(2));
-        if is_pair {
+        let is_pair = is_map || matches!(input.peek()?, Head::Tuple(2));
+        if is_pair && !is_map {
             input.head()?;
         }
         match input.peek()? {
-            Head::Atom(text) if text == key => return Ok(false),
-            Head::Binary(bytes) if is_pair && bytes == key.as_bytes() => return Ok(false),
-            _ => input.skip()?,
-        };
+            Head::Atom(text) => has_key |= text == key,
+            Head::Binary(bytes) if is_pair => has_key |= bytes == key.as_bytes(),
+            _ if is_pair => {}
+            _ => return Ok(false),
+        }
+        input.skip()?;
         if is_pair {
             input.skip()?;
         }
     }
-    Ok(true)
+    Ok(has_key)
 }
 
 /// Presents the values of `{ok, A, B}` or `{error, A, B}` as one tuple of this length.

@@ -1,7 +1,7 @@
 //! `flatten`, `tag`, `content` and `untagged` never change what a type reads, and what Rust writes
 //! comes back from behind them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::CString;
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tiebeam_wire::elixir::Date;
+use tiebeam_wire::elixir::{self, Date};
 use tiebeam_wire::value::gleam::Gleam;
 use tiebeam_wire::value::records::Records;
 use tiebeam_wire::value::{from_bytes, from_term, to_term, to_vec};
@@ -53,6 +53,9 @@ data! {
     struct Ping;
     struct Rgb(u8, u8, u8);
 }
+
+mod cost;
+mod untagged;
 
 /// Terms as programs send them.
 const LEAVES: &[&str] = &[
@@ -99,6 +102,8 @@ const LEAVES: &[&str] = &[
     "[<<\"a\">> | <<\"b\">>]",
     "[{bio, <<\"a\">>}, {age, 1}]",
     "[{other, 1}]",
+    "[{1, a}, {1, b}]",
+    "\"host\"",
     "{}",
     "{1, 2}",
     "{1, 2, 3}",
@@ -112,6 +117,7 @@ const LEAVES: &[&str] = &[
     "{error, <<\"denied\">>}",
     "{user, <<\"a\">>, <<\"b\">>}",
     "{dot}",
+    "{dot, nil}",
     "{circle, 1}",
     "{many, 1, 2}",
     "{many, [1]}",
@@ -145,7 +151,7 @@ macro_rules! for_each_type {
             BTreeSet<u8>, [u8; 4], (u8, u8), (Atom, String), Rgb, Ping, User, Profile, Shape,
             Vec<Shape>, Result<u8, String>, Result<(), ()>, Result<(u8, u8), Term>,
             BTreeMap<String, Term>, BTreeMap<Atom, Option<Shape>>, IpAddr, Ipv4Addr, Ipv6Addr,
-            SocketAddr, Uuid, Date, Duration, serde_json::Value)
+            Option<Shape>, Flat<Profile>, SocketAddr, Uuid, elixir::Uuid, Date, Duration, serde_json::Value)
     };
     ($check:ident, $term:expr; $($type:ty),*) => { [$($check::<$type>($term)),*].concat() };
 }
@@ -212,17 +218,13 @@ fn changes_on_return<T: Data>(value: &Term) -> Vec<String> {
     let Ok(value) = read::<T>(value) else {
         return Vec::new();
     };
-    // Like `Some(None)`, this is written as an absent value.
-    if format!("{value:?}").contains("Some(Null)") {
-        return Vec::new();
-    }
     let written = to_term(&value).unwrap();
+    let record = to_term(&Records(&value)).inspect_err(|error| {
+        assert!(error.message().contains("use a newtype variant"), "{error}");
+    });
     assert_eq!(read(&written), Ok(value), "{written}");
-    [
-        changes::<T>(&written),
-        changes::<T>(&to_term(&Records(read::<T>(&written).unwrap())).unwrap()),
-    ]
-    .concat()
+    let terms = std::iter::once(written).chain(record);
+    terms.flat_map(|term| changes::<T>(&term)).collect()
 }
 
 fn assert_no_changes(step: usize) {
@@ -233,7 +235,7 @@ fn assert_no_changes(step: usize) {
 
 #[test]
 fn attributes_keep_the_meaning_of_some_everyday_terms() {
-    assert_no_changes(5);
+    assert_no_changes(8);
 }
 
 #[test]
@@ -265,6 +267,7 @@ fn any_term() -> impl Strategy<Value = String> {
     })
 }
 
+/// A case crosses its term with every type and attribute, so the quick tier runs few.
 /// `PROPTEST_RNG_SEED` and `PROPTEST_CASES` explore further.
 fn config() -> ProptestConfig {
     let mut config = ProptestConfig {
@@ -272,7 +275,11 @@ fn config() -> ProptestConfig {
         ..ProptestConfig::default()
     };
     if config.rng_seed == RngSeed::Random {
-        (config.rng_seed, config.cases) = (RngSeed::Fixed(1), 12);
+        config.rng_seed = RngSeed::Fixed(1);
+    }
+    let is_set = |name| std::env::var_os(name).is_some();
+    if !is_set("PROPTEST_CASES") && !is_set("TIEBEAM_FULL") {
+        config.cases = 6;
     }
     config
 }
@@ -309,54 +316,6 @@ fn never<T: Data>(text: &str) {
 }
 
 #[test]
-fn untagged_variant_does_not_take_the_form_of_another() {
-    let denied = term("{error, <<\"denied\">>}");
-    type Failed = (Atom, String);
-    for error in [
-        read::<Either<User, Failed>>(&denied).unwrap_err(),
-        read::<Either<Vec<String>, Failed>>(&denied).unwrap_err(),
-        read::<Either<CString, String>>(&term("a")).unwrap_err(),
-        read::<Either<f32, f64>>(&term("1.0e300")).unwrap_err(),
-    ] {
-        assert!(error.contains("value::unbuffered"), "{error}");
-    }
-    let failed = (Atom::of("error"), "denied".to_owned());
-    assert_eq!(read(&denied), Ok(Either::<_, User>::Left(failed.clone())));
-    assert_eq!(read(&denied), Ok(Either::<Vec<u8>, _>::Right(failed)));
-    let result = Err::<u8, _>("denied".to_owned());
-    assert_eq!(read(&denied), Ok(Either::<User, _>::Right(result)));
-}
-
-#[test]
-fn closest_variant_takes_a_list() {
-    type Names = Either<String, Either<Vec<u32>, Term>>;
-    let many = Either::<String, _>::Right(vec!["a".to_owned(), "b".to_owned()]);
-    always("[<<\"a\">>, <<\"b\">>]", many);
-    always("[]", Either::<String, Vec<String>>::Right(vec![]));
-    always("[<<\"a\">>]", Names::Left("a".into()));
-    always("[a]", Names::Right(Either::Right(term("[a]"))));
-
-    let user = User {
-        name: "a".into(),
-        email: "b".into(),
-    };
-    let users = vec![Either::Right(vec![user.clone(); 2]), Either::Left(user)];
-    always(&to_term(&users).unwrap().to_string(), users);
-}
-
-#[test]
-fn recursive_untagged_enum_reads_any_document() {
-    data! {
-        #[serde(untagged)]
-        enum Json { Null, Integer(i64), Float(f64), Text(String), List(Vec<Json>), Map(BTreeMap<String, Json>) }
-    }
-    let text = r#"[#{<<"a">> => 9007199254740993, <<"b">> => [[], nil, 1.0e300, <<"c">>]}, #{}]"#;
-    let document: Json = read(&term(text)).unwrap();
-    assert_eq!(to_term(&document), Ok(term(text)));
-    always(text, document);
-}
-
-#[test]
 fn catch_all_does_not_hide_a_default() {
     let post = Post {
         name: "a".into(),
@@ -381,7 +340,88 @@ fn absent_values_are_not_text() {
         Atom::of("null"),
         term("nil"),
     );
-    always("{null, null, undefined, undefined, null, nil}", mixed);
+    always("{nil, null, undefined, undefined, null, nil}", mixed);
+}
+
+#[test]
+fn null_in_an_option_is_read_by_name() {
+    data! { enum Level { Low, #[serde(other)] Other } }
+    let named = (
+        Some(Shape::Null),
+        Some(Atom::of("null")),
+        Some(term("null")),
+    );
+    always("{null, null, null}", named);
+    let absent = (
+        None::<Level>,
+        None::<Pid>,
+        None::<()>,
+        None::<serde_json::Value>,
+    );
+    always("{null, null, null, null}", absent);
+}
+
+#[test]
+fn unit_variant_has_no_content() {
+    for content in ["nil", "undefined", "ok", "[]", "#{}"] {
+        never::<Shape>(&format!("{{dot, {content}}}"));
+    }
+    always("{ok, nil}", Ok::<(), ()>(()));
+}
+
+#[test]
+fn flattened_fields_are_read_inside_another_attribute() {
+    let inner = Profile {
+        bio: None,
+        age: Some(1),
+    };
+    always(
+        "#{age => 1}",
+        Flat {
+            inner: inner.clone(),
+        },
+    );
+    always("[{age, 1}]", Flat { inner });
+    let inner = Internal::A {
+        v: Shape::Line(1, 2),
+    };
+    always("#{t => a, v => {line, 1, 2}}", Flat { inner });
+    never::<Flat<Option<User>>>("#{id => 1}");
+    never::<Flat<BTreeMap<String, Term>>>("#{a => 1, <<\"a\">> => 2}");
+}
+
+#[test]
+fn content_of_a_struct_variant_is_read_like_a_struct() {
+    data! {
+        #[serde(tag = "t", content = "v", rename_all = "snake_case")]
+        enum Update { Set { age: Option<u8> } }
+    }
+    always("#{v => [{age, 1}], t => set}", Update::Set { age: Some(1) });
+    never::<Update>("#{t => set, v => #{id => 1}}");
+}
+
+#[test]
+fn record_with_one_field_returns_or_is_refused() {
+    let search = |key: Option<&str>| Shape::Search {
+        filter: Some(
+            key.map(|key| (key.to_owned(), "1".to_owned()))
+                .into_iter()
+                .collect(),
+        ),
+    };
+    for ambiguous in [search(None), search(Some("filter"))] {
+        let error = to_term(&Records(ambiguous)).unwrap_err();
+        assert!(error.message().contains("use a newtype variant"), "{error}");
+    }
+    let text = r#"[{search, #{<<"a">> => <<"1">>}}, {search, #{filter => #{}}}, {search, #{}}]"#;
+    always(
+        text,
+        vec![
+            search(Some("a")),
+            search(None),
+            Shape::Search { filter: None },
+        ],
+    );
 }
 
 #[test]
@@ -418,6 +458,8 @@ fn reading_that_discards_everything_fails() {
         never::<BTreeMap<String, u8>>(colliding);
         never::<Flat<BTreeMap<String, u8>>>(colliding);
     }
+    never::<BTreeMap<u8, u8>>("[{1, 1}, {1, 2}]");
+    never::<HashMap<Binary, u8>>("#{\"a\" => 1, <<\"a\">> => 2}");
 }
 
 #[test]
@@ -457,9 +499,14 @@ fn addresses_and_uuids_read_text_bytes_and_tuples() {
         always(&format!("<<\"{uuid}\">>"), uuid);
         always(&to_term(&uuid).unwrap().to_string(), uuid);
         always(&to_term(uuid.as_bytes()).unwrap().to_string(), uuid);
+        let ours = elixir::Uuid::from_bytes(uuid.into_bytes());
+        always(&to_term(&uuid).unwrap().to_string(), ours);
+        always(&to_term(uuid.as_bytes()).unwrap().to_string(), ours);
     }
     never::<IpAddr>("<<\"host\">>");
     never::<Uuid>("<<\"sixteen letters!\">>");
+    never::<Ipv4Addr>("\"host\"");
+    never::<Uuid>("\"sixteen letters!\"");
     never::<Rgb>("<<\"red\">>");
 }
 
@@ -470,24 +517,6 @@ fn control_characters_are_not_text() {
     }
     always("[10]", "\n".to_owned());
     always("[27, \"[0m\", <<1>>]", "\x1b[0m\x01".to_owned());
-}
-
-#[test]
-fn large_buffers_are_read_in_few_passes() {
-    let item = |index: u32| match index % 3 {
-        0 => Either::Left(Internal::A {
-            v: Ok::<_, Atom>(vec![Shape::Line(1, 2), Shape::Dot]),
-        }),
-        1 => Either::Left(Internal::A {
-            v: Err(Atom::new(&format!("e{index}")).unwrap()),
-        }),
-        _ => Either::Right(Term::tuple([Term::atom("other"), index.into()])),
-    };
-    let items = (0..1_500).map(|index| (format!("k{index}"), item(index)));
-    let value = Flat {
-        inner: items.collect::<BTreeMap<_, _>>(),
-    };
-    assert_eq!(from_term(&to_term(&value).unwrap()), Ok(value));
 }
 
 #[test]

@@ -113,7 +113,7 @@ proptest! {
             name,
             payload: terms[0].clone(),
             // Serde treats a missing value and `nil` alike.
-            more: Some(terms[1].clone()).filter(|term| !["nil", "undefined", "null"].iter().any(|atom| term.is_atom(atom))),
+            more: Some(terms[1].clone()).filter(|term| !["nil", "undefined"].iter().any(|atom| term.is_atom(atom))),
             list: terms[2..].to_vec(),
         })?;
         assert_round_trip(&Tagged::Inner(Inner::Two(terms[0].clone(), Payload(terms[1].clone()))))?;

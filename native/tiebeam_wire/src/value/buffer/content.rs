@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{
@@ -10,12 +9,29 @@ use serde::de::{
 };
 use serde::forward_to_deserialize_any;
 
+use super::node::digest;
 use super::trace::{self, Event};
 use crate::value::Error;
 use crate::{Atom, Term};
 
-/// What a [`Term`] expects, in errors and events.
-pub(super) const TERM: &str = "a term";
+/// A type of this crate that reads the original term, whatever its form.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::value) enum Whole {
+    Term,
+    Atom,
+    Binary,
+}
+
+impl Whole {
+    /// What the type expects, in errors and events.
+    pub(super) fn expected(self) -> &'static str {
+        match self {
+            Self::Term => "a term",
+            Self::Atom => "an Erlang atom",
+            Self::Binary => "an Erlang binary",
+        }
+    }
+}
 
 /// The number of the marker that probes use.
 pub(super) const PROBE: usize = 0;
@@ -77,14 +93,11 @@ pub(super) fn marker_of(found: Unexpected<'_>) -> Option<usize> {
 impl<'de> Content<'de> {
     /// A marker that only a [`Term`] can read.
     pub(super) fn sealed(number: usize) -> Self {
-        let marker = Self::Marker(Marker::Bytes, number);
-        (0..SEALS).fold(marker, |inner, _| Self::Newtype(Box::new(inner)))
+        Self::Marker(Marker::Bytes, number).seal()
     }
 
-    pub(super) fn digest(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        self.hash(&mut hasher);
-        hasher.finish()
+    pub(super) fn seal(self) -> Self {
+        (0..SEALS).fold(self, |inner, _| Self::Newtype(Box::new(inner)))
     }
 
     pub(super) fn visit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -122,8 +135,13 @@ impl<'de> Content<'de> {
     }
 
     /// Returns the term that this was buffered for, or the error to raise.
-    fn into_term<E: de::Error>(self) -> Result<Term, E> {
-        let digest = self.digest();
+    fn into_term<E: de::Error>(self, reader: Whole) -> Result<Term, E> {
+        let expected = reader.expected();
+        // A list has this form for a reader that needs no conversion.
+        if let (Self::Seq(_), Whole::Binary) = (&self, reader) {
+            return Err(E::invalid_type(Unexpected::Seq, &expected));
+        }
+        let digest = digest(&self);
         let original = trace::with(|trace| {
             let original = trace.originals.get(&digest)?.clone();
             trace.read_as_terms.push(digest);
@@ -135,7 +153,7 @@ impl<'de> Content<'de> {
         Ok(match self {
             Self::None => match trace::absent_atom() {
                 Some(atom) => Term::atom(atom),
-                None => return Err(E::invalid_type(Unexpected::Option, &TERM)),
+                None => return Err(E::invalid_type(Unexpected::Option, &expected)),
             },
             Self::Unit => Term::atom("nil"),
             Self::Bool(value) => value.into(),
@@ -148,17 +166,19 @@ impl<'de> Content<'de> {
             Self::Seq(_) => return Err(lost()),
             // Serde builds maps of its own, from the fields that are left.
             Self::Map(pairs) => {
-                let pair = |(key, value): (Self, Self)| Ok((key.into_term()?, value.into_term()?));
+                let pair = |(key, value): (Self, Self)| {
+                    Ok((key.into_term(reader)?, value.into_term(reader)?))
+                };
                 Term::Map(pairs.into_iter().map(pair).collect::<Result<_, E>>()?)
             }
-            Self::Newtype(inner) => return inner.into_term(),
+            Self::Newtype(inner) => return inner.into_term(reader),
             Self::Marker(_, number) => {
                 match trace::with(|trace| trace.sealed.get(&number).cloned()).flatten() {
                     Some(term) => Term::clone(&term),
                     None => {
                         let marker = char::from_u32(FIRST_CHAR + number as u32);
                         let marker = Unexpected::Char(marker.unwrap_or(char::MAX));
-                        return Err(E::invalid_type(marker, &TERM));
+                        return Err(E::invalid_type(marker, &expected));
                     }
                 }
             }
@@ -175,8 +195,11 @@ fn lost<E: de::Error>() -> E {
 }
 
 /// Reads a term from serde's buffer.
-pub(in crate::value) fn read_term<'de, D: Deserializer<'de>>(buffer: D) -> Result<Term, D::Error> {
-    Content::deserialize(buffer)?.into_term()
+pub(in crate::value) fn read_term<'de, D: Deserializer<'de>>(
+    buffer: D,
+    reader: Whole,
+) -> Result<Term, D::Error> {
+    Content::deserialize(buffer)?.into_term(reader)
 }
 
 impl<'de> Deserializer<'de> for Content<'de> {
@@ -213,7 +236,7 @@ impl<'de> Visitor<'de> for ContentVisitor {
     type Value = Content<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(TERM)
+        f.write_str(Whole::Term.expected())
     }
 
     fn visit_none<E: de::Error>(self) -> Result<Self::Value, E> {

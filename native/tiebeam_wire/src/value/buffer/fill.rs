@@ -1,76 +1,39 @@
 //! Builds what one pass puts into serde's buffer.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::content::{Content, MARKER_MAX, Marker, PROBE};
 use super::form::Form;
 use super::node::{FIELDS_MAX, Id, Node, Role, View, digest};
+use super::plan::{Plan, Readers};
 use super::reader::{Kind, Reader};
 use super::trace::{Found, Guard, Trace};
-use super::{Run, refusal};
+use super::{Run, budget, refusal};
 use crate::Term;
 use crate::decode::Head;
 use crate::value::containers::STRUCT;
+use crate::value::deserializer::describe;
 use crate::value::input::{Input, Position};
 use crate::value::{Error, number};
 
-pub(super) type Readers = Arc<[Reader]>;
+/// Size of an encoded term that is faster to skip than to remember.
+const SHORT_BYTES: usize = 64;
 
-/// What earlier passes over a value have revealed.
-#[derive(Debug, Default)]
-pub(super) struct Plan {
-    pub(super) readers: HashMap<Id, Readers>,
-    /// The readers of other terms with the same class or shape.
-    pub(super) shared: HashMap<u64, Readers>,
-    /// The kinds of otherwise unambiguous terms that some reader needs in another form.
-    pub(super) marked: BTreeSet<Found>,
-    /// The digests of the forms in which all readers of a term have failed.
-    pub(super) failed: HashSet<(Id, u64)>,
-    /// Whether all readers are known, so that the other terms need no markers.
-    pub(super) is_complete: bool,
-    /// The outcome of the search, once it has ended.
-    pub(super) outcome: Option<Result<(), Error>>,
-    terms: HashMap<usize, Arc<Term>>,
-}
-
-impl Plan {
-    fn readers_of(&self, view: &View<'_, '_>) -> Option<Readers> {
-        let shared = || match self.shared.is_empty() {
-            true => None,
-            false => self
-                .shared
-                .get(&view.class())
-                .or_else(|| self.shared.get(&view.shape())),
-        };
-        self.readers.get(&view.node.id()).or_else(shared).cloned()
-    }
-
-    /// The best form that has not failed, and the first reader that needs it.
-    pub(super) fn choose<'r, 'de>(
-        &self,
-        view: &View<'_, 'de>,
-        readers: &'r [Reader],
-    ) -> Option<(&'r Reader, Form<'de>)> {
-        let has_failed = |form: &Form<'de>| {
-            !self.failed.is_empty() && self.failed.contains(&(view.node.id(), digest(form)))
-        };
-        readers
-            .iter()
-            .filter_map(|reader| Some((reader, view.form_for(reader)?)))
-            .filter(|(_, (_, form))| !has_failed(form))
-            .min_by_key(|(_, (fit, _))| *fit)
-            .map(|(reader, (_, form))| (reader, form))
-    }
-}
+/// What it costs to pass a value to serde, in buffered terms.
+const ROOT_COST: usize = 2;
 
 /// How a pass departs from the plan, in order to learn from the errors.
 #[derive(Debug)]
 pub(super) enum Probe<'de> {
     None,
+    /// Follows the plan, but discards the result.
+    Trial,
     /// Uses character markers.
     Chars,
     Replace(Id, Content<'de>),
+    /// Omits this content of a variant.
+    Bare(Id),
     /// Appends a marker to the elements of this term.
     Extend(Id),
     /// Replaces the list elements that follow this term with markers.
@@ -92,8 +55,7 @@ pub(super) struct Outline<'de> {
     pub(super) absent: Vec<Node<'de>>,
     /// The terms that no reader accepts.
     pub(super) rejected: Vec<(Node<'de>, Readers)>,
-    /// The terms with several readers, and the digest of their content if a `Term` is among them.
-    pub(super) contested: Vec<(Node<'de>, Readers, Option<u64>)>,
+    pub(super) contested: Vec<Contest<'de>>,
     /// The addresses of the `__struct__` values that a type has read.
     pub(super) modules: HashSet<usize>,
     /// The first term that the buffer cannot pass on.
@@ -102,24 +64,41 @@ pub(super) struct Outline<'de> {
     pub(super) roots: usize,
     /// Whether only flattened fields could read a map.
     pub(super) is_unclaimed: bool,
+    /// Whether the plan's window has cut a container short.
+    pub(super) is_partial: bool,
+    terms: usize,
     last_number: usize,
     has_stopped: bool,
+}
+
+/// A term with several readers.
+#[derive(Debug)]
+pub(super) struct Contest<'de> {
+    pub(super) node: Node<'de>,
+    pub(super) readers: Readers,
+    /// The digest of its content, if a `Term` is among the readers.
+    pub(super) content: Option<u64>,
+    /// Whether its form holds an element that no reader accepts.
+    pub(super) has_misfit: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Pass<'de> {
     /// The address of the first buffered term, which identifies the plan.
     pub(super) address: usize,
+    /// What had been spent of the budget at the start.
+    pub(super) spent: usize,
     pub(super) outline: Outline<'de>,
-    plan: Plan,
+    plan: Plan<'de>,
     probe: Probe<'de>,
     guard: Guard,
 }
 
 impl<'de> Pass<'de> {
-    pub(super) fn start(address: usize, plan: Plan, probe: Probe<'de>) -> Box<Self> {
+    pub(super) fn start(address: usize, plan: Plan<'de>, probe: Probe<'de>) -> Box<Self> {
         Box::new(Self {
             address,
+            spent: budget::spent(),
             outline: Outline::default(),
             plan,
             probe,
@@ -131,7 +110,7 @@ impl<'de> Pass<'de> {
         matches!(self.probe, Probe::OmitNil)
     }
 
-    pub(super) fn finish(self, is_ok: bool) -> (Plan, Run<'de>) {
+    pub(super) fn finish(self, is_ok: bool) -> (Plan<'de>, Run<'de>) {
         let trace = self.guard.finish();
         let run = Run {
             is_ok,
@@ -142,24 +121,36 @@ impl<'de> Pass<'de> {
         (self.plan, run)
     }
 
+    /// Skips a term that is to be buffered.
+    pub(super) fn skip(&mut self, input: &mut Input<'de>) -> Result<(), Error> {
+        let Input::Bytes(decoder) = input else {
+            return Ok(input.skip()?);
+        };
+        let start = decoder.position();
+        if let Some(end) = self.plan.ends.get(&start) {
+            decoder.rewind(*end);
+            return Ok(());
+        }
+        decoder.skip()?;
+        if decoder.position() - start > SHORT_BYTES {
+            self.plan.ends.insert(start, decoder.position());
+        }
+        Ok(())
+    }
+
     pub(super) fn fill(
         &mut self,
         input: &Input<'de>,
         node: Node<'de>,
     ) -> Result<Content<'de>, Error> {
         self.outline.roots += 1;
+        budget::spend(ROOT_COST)?;
         if matches!(self.probe, Probe::SealAll) {
             return Ok(Content::sealed(PROBE));
         }
         let mut suspended = Guard::suspend();
-        let mut fill = Fill {
-            input,
-            plan: &mut self.plan,
-            probe: &self.probe,
-            outline: &mut self.outline,
-            trace: suspended.outer(),
-        };
-        fill.content(node)
+        let (plan, outline) = (&mut self.plan, &mut self.outline);
+        Fill::new(input, plan, &self.probe, outline, suspended.outer()).content(node)
     }
 
     /// Buffers a term for a caller that reads only once.
@@ -167,36 +158,59 @@ impl<'de> Pass<'de> {
         input: &Input<'de>,
         node: Node<'de>,
     ) -> Result<Content<'de>, Error> {
-        let mut fill = Fill {
-            input,
-            plan: &mut Plan {
-                is_complete: true,
-                ..Plan::default()
-            },
-            probe: &Probe::Units(None),
-            outline: &mut Outline::default(),
-            trace: None,
+        let mut plan = Plan {
+            is_complete: true,
+            ..Plan::default()
         };
-        fill.content(node)
+        let mut outline = Outline::default();
+        Fill::new(input, &mut plan, &Probe::Units(None), &mut outline, None).content(node)
     }
 }
 
 struct Fill<'a, 'de> {
     input: &'a Input<'de>,
-    plan: &'a mut Plan,
+    plan: &'a mut Plan<'de>,
     probe: &'a Probe<'de>,
     outline: &'a mut Outline<'de>,
     trace: Option<&'a mut Trace>,
+    /// The digests of the named types around the current term, and their sites.
+    structs: Vec<(u64, u64)>,
+    /// Whether no reader accepts an element of the current sequence.
+    has_misfit: bool,
+    /// Whether that sequence is chardata that a JSON value would catch, whatever its elements.
+    is_text_or_json: bool,
 }
 
-impl<'de> Fill<'_, 'de> {
+impl<'a, 'de> Fill<'a, 'de> {
+    fn new(
+        input: &'a Input<'de>,
+        plan: &'a mut Plan<'de>,
+        probe: &'a Probe<'de>,
+        outline: &'a mut Outline<'de>,
+        trace: Option<&'a mut Trace>,
+    ) -> Self {
+        Self {
+            input,
+            plan,
+            probe,
+            outline,
+            trace,
+            structs: Vec::new(),
+            has_misfit: false,
+            is_text_or_json: false,
+        }
+    }
+
     fn content(&mut self, node: Node<'de>) -> Result<Content<'de>, Error> {
+        budget::spend(1)?;
+        self.outline.terms += 1;
         if let Probe::Replace(id, content) = self.probe
             && *id == node.id()
         {
             return Ok(content.clone());
         }
         let view = View::new(self.input, node);
+        view.recall(&mut self.plan.parts);
         let is_clear = self.is_clear(&view);
         let mut content = match (!is_clear).then(|| self.plan.readers_of(&view)).flatten() {
             Some(readers) => self.planned(&view, readers)?,
@@ -243,19 +257,24 @@ impl<'de> Fill<'_, 'de> {
             // The content of a variant may have to become a record.
             _ if view.node.role == Role::Payload && is_marked(Found::Other) => false,
             Head::Atom(name) => (name == "true" || name == "false") && !is_marked(Found::Boolean),
+            // Its readers show whether the list around it has the right form.
+            Head::Binary(_) if view.node.is_contested && view.node.role == Role::Element => false,
             Head::Binary(_) => !is_marked(Found::Binary),
+            // A float may convert what a later variant reads exactly.
             head @ (Head::Integer(_) | Head::Float(_)) => {
-                !is_marked(Found::Integer) && number::is_f32(head)
+                !view.node.is_contested && !is_marked(Found::Integer) && number::is_f32(head)
             }
             _ => false,
         }
     }
 
     fn planned(&mut self, view: &View<'_, 'de>, readers: Readers) -> Result<Content<'de>, Error> {
-        let has_term = readers.iter().any(|reader| reader.kind == Kind::Term);
+        let has_term = readers.iter().any(Reader::is_term);
         let (reader, form) = match self.plan.choose(view, &readers) {
             Some(choice) => choice,
             None => {
+                self.has_misfit |=
+                    !readers.is_empty() && !readers.iter().any(|it| view.is_whole_for(it));
                 // Types that accept every marker are not among the readers, but need the term.
                 let is_harmless = |form: &Form<'de>| {
                     let is_empty = matches!(view.head, Head::Map(0) | Head::Tuple(0) | Head::Nil);
@@ -272,16 +291,31 @@ impl<'de> Fill<'_, 'de> {
                 };
             }
         };
-        if form == Form::Unknown {
-            let what = match reader.kind {
-                Kind::Map | Kind::Json => "a map whose keys collide as strings".to_owned(),
-                _ => format!("{} from a record or an atom", reader.expected),
-            };
-            self.outline.refusal.get_or_insert_with(|| refusal(what));
+        if matches!(form, Form::Unknown | Form::Collision | Form::Shadowed) {
+            self.outline.refusal.get_or_insert_with(|| match form {
+                Form::Shadowed => shadowed(view, reader, &readers),
+                Form::Collision => refusal("a map whose keys collide"),
+                _ => refusal(format_args!("{} from a record or an atom", reader.expected)),
+            });
             return self.seal(view, &readers);
         }
-        let content = self.build(view, form, &readers)?;
-        let digest = has_term.then(|| content.digest());
+        let is_json = |it: &Reader| it.kind == Kind::Json;
+        if self.is_text_or_json && is_json(reader) && !readers.iter().all(is_json) {
+            self.has_misfit = true;
+        }
+        let is_text = |it: &Reader| it.kind == Kind::Text && view.form_for(it).is_some();
+        let is_text_or_json = readers.iter().any(is_json) && readers.iter().any(is_text);
+        let was_text_or_json = std::mem::replace(&mut self.is_text_or_json, is_text_or_json);
+        let (outer, terms) = (std::mem::take(&mut self.has_misfit), self.outline.terms);
+        let content = self.build(view, form.clone(), &readers)?;
+        self.is_text_or_json = was_text_or_json;
+        // A struct may ignore a value, and another form may have none that misfits.
+        let has_misfit = self.has_misfit && form != Form::Pairs;
+        self.has_misfit = outer || (has_misfit && !self.plan.has_other_form(view, &readers, &form));
+        let digest = has_term.then(|| digest(&content));
+        if has_term {
+            budget::scan(self.outline.terms - terms);
+        }
         if let Some(digest) = digest {
             let term = self.term(view)?;
             if let Some(trace) = &mut self.trace {
@@ -290,9 +324,12 @@ impl<'de> Fill<'_, 'de> {
             }
         }
         if readers.len() > 1 {
-            self.outline
-                .contested
-                .push((view.node, readers.clone(), digest));
+            self.outline.contested.push(Contest {
+                node: view.node,
+                readers,
+                content: digest,
+                has_misfit,
+            });
         }
         Ok(content)
     }
@@ -303,10 +340,13 @@ impl<'de> Fill<'_, 'de> {
     }
 
     fn term(&mut self, view: &View<'_, 'de>) -> Result<Arc<Term>, Error> {
+        budget::descend(view.node.depth);
         let address = view.node.position.address();
         if let Some(term) = self.plan.terms.get(&address) {
             return Ok(term.clone());
         }
+        // Charged in full, to bound the memory that copies of nested terms take.
+        budget::spend(budget::size(self.input.at(view.node.position)))?;
         let term = Arc::new(view.term()?);
         self.plan.terms.insert(address, term.clone());
         Ok(term)
@@ -317,8 +357,7 @@ impl<'de> Fill<'_, 'de> {
         if number >= MARKER_MAX {
             return Err(refusal("so many terms"));
         }
-        if view.node.role != Role::Fields && readers.iter().any(|reader| reader.kind == Kind::Term)
-        {
+        if view.node.role != Role::Fields && readers.iter().any(Reader::is_term) {
             let term = self.term(view)?;
             if let Some(trace) = &mut self.trace {
                 trace.sealed.insert(number, term);
@@ -333,7 +372,7 @@ impl<'de> Fill<'_, 'de> {
         form: Form<'de>,
         readers: &[Reader],
     ) -> Result<Content<'de>, Error> {
-        let node = view.node;
+        let node = view.as_parent(&form, readers);
         let elements = || view.elements().unwrap_or_default();
         match form {
             Form::Leaf(leaf) => {
@@ -365,14 +404,25 @@ impl<'de> Fill<'_, 'de> {
                         ..node.child(node.position, Role::Fields, site)
                     },
                 };
+                if matches!(self.probe, Probe::Bare(id) if *id == content.id()) {
+                    return Ok(Content::Name(name));
+                }
                 Ok(Content::Map(vec![(
                     Content::Name(name),
                     self.content(content)?,
                 )]))
             }
-            Form::Pairs => self.pairs(view, readers),
-            Form::Unknown => self.seal(view, readers),
+            Form::Pairs => self.pairs(view, node, readers),
+            Form::Sealed | Form::Unknown | Form::Collision | Form::Shadowed => {
+                self.seal(view, readers)
+            }
         }
+    }
+
+    fn window<'p, T>(&mut self, parts: &'p [T]) -> &'p [T] {
+        let len = self.plan.window(parts.len());
+        self.outline.is_partial |= len < parts.len();
+        &parts[..len]
     }
 
     fn sequence(
@@ -382,44 +432,55 @@ impl<'de> Fill<'_, 'de> {
         is_indexed: bool,
     ) -> Result<Content<'de>, Error> {
         let is_indexed = is_indexed && elements.len() <= FIELDS_MAX;
+        let elements = self.window(elements);
         let mut contents = Vec::with_capacity(elements.len());
         for (index, element) in elements.iter().enumerate() {
             let site = digest((node.site, is_indexed.then_some(index)));
             contents.push(match self.outline.has_stopped && !is_indexed {
                 true => Content::Marker(Marker::Char, PROBE),
-                false => self.content(node.child(*element, Role::Value, site))?,
+                false => self.content(node.child(*element, Role::Element, site))?,
             });
         }
         Ok(Content::Seq(contents))
     }
 
-    fn pairs(&mut self, view: &View<'_, 'de>, readers: &[Reader]) -> Result<Content<'de>, Error> {
-        let (node, pairs) = (view.node, view.pairs().unwrap_or_default());
-        let name = |position| self.input.name_at(position);
+    fn pairs(
+        &mut self,
+        view: &View<'_, 'de>,
+        node: Node<'de>,
+        readers: &[Reader],
+    ) -> Result<Content<'de>, Error> {
+        let pairs = view.pairs().unwrap_or_default();
         let is_named = |reader: &&Reader| reader.is_struct() || reader.kind == Kind::Tagged;
-        let named: Vec<_> = readers.iter().filter(is_named).collect();
-        let has_fields = !named.is_empty() && pairs.len() <= FIELDS_MAX;
-        // The fields of a named type have the same readers at every depth of a recursive value.
-        let mut site = node.site;
+        let named = || readers.iter().filter(is_named);
+        let has_fields = named().next().is_some() && pairs.len() <= FIELDS_MAX;
+        let (mut site, mut variant) = (node.site, 0);
         if has_fields {
-            let types: Vec<_> = named.iter().map(|reader| &reader.expected).collect();
-            site = digest((types, view.module()));
+            // The fields of a named type have the same readers at every depth of a recursive value.
+            let types = named().fold(0, |types, reader| digest((types, &reader.expected)));
+            let outer = self.structs.iter().find(|outer| outer.0 == types);
+            site = outer.map_or(site, |outer| outer.1);
+            self.structs.push((types, site));
+            let tags = named().filter_map(|reader| view.name_under(reader.tag?));
+            variant = tags.fold(digest(view.module()), |variant, tag| digest((variant, tag)));
         }
-        if has_fields && named.iter().any(|reader| reader.kind == Kind::Tagged) {
-            // Which key holds the tag is unknown, but variants mostly differ in their keys.
-            let keys = pairs.iter().map(|(key, _)| digest(name(*key)));
-            site = keys.fold(site, u64::wrapping_add);
-        }
+        let pairs = match named().next() {
+            Some(_) => pairs,
+            None => self.window(pairs),
+        };
         let omits_nil = matches!(self.probe, Probe::OmitNil) && view.module().is_some();
         let mut contents = Vec::with_capacity(pairs.len());
-        for (key, value) in pairs {
+        for &(key, value) in pairs {
             if omits_nil && matches!(self.input.head_at(value), Some(Head::Atom(it)) if it == "nil")
             {
                 continue;
             }
-            let field = self.input.name_at(key).filter(|_| has_fields);
-            let value = node.child(value, Role::Value, digest((site, &field)));
-            if field.is_some_and(|field| field == STRUCT)
+            let field = has_fields.then(|| self.input.name_at(key)).flatten();
+            let field = field.as_deref();
+            let is_tag = named().any(|reader| reader.tag == field);
+            let value_site = digest((site, field, (!is_tag).then_some(variant)));
+            let value = node.child(value, Role::Value, value_site);
+            if field == Some(STRUCT)
                 && self
                     .plan
                     .readers_of(&View::new(self.input, value))
@@ -430,6 +491,25 @@ impl<'de> Fill<'_, 'de> {
             let key = self.content(node.child(key, Role::Key, site))?;
             contents.push((key, self.content(value)?));
         }
+        self.structs.pop_if(|_| has_fields);
         Ok(Content::Map(contents))
     }
+}
+
+/// The error for a variant that can never read what it writes.
+fn shadowed(view: &View<'_, '_>, rival: &Reader, readers: &[Reader]) -> Error {
+    let mut earlier = readers
+        .iter()
+        .filter(|it| view.form_for_rival(it, rival).is_some());
+    let first = earlier.next().unwrap_or(rival);
+    let name = |reader: &Reader| match reader.kind {
+        Kind::Enum(_) => "an enum".to_owned(),
+        _ => reader.expected.clone(),
+    };
+    Error::shape(format!(
+        "cannot read {} as {}, which shadows {} in an untagged enum; swap the two variants",
+        describe(&view.head),
+        name(first),
+        name(rival)
+    ))
 }

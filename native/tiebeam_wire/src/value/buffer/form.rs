@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 
-use super::content::Content;
-use super::node::{Role, View, is_named_after};
+use super::budget;
+use super::content::{Content, Whole};
+use super::node::{Node, Role, View, is_named_after};
 use super::reader::{Fields, Kind, Reader};
 use crate::Binary;
 use crate::decode::Head;
@@ -23,8 +24,14 @@ pub(super) enum Form<'de> {
     Variant(Cow<'de, str>),
     /// The term as the only field of a record.
     Field,
+    /// A form that only a [`Whole`] reads.
+    Sealed,
     /// The reader might accept the term, but the buffer cannot tell.
     Unknown,
+    /// Two keys might be read as the same.
+    Collision,
+    /// An earlier variant would convert every form that the reader accepts.
+    Shadowed,
 }
 
 /// How close a reading is to what the reader writes. The closest one decides the form, so a list of
@@ -84,8 +91,10 @@ impl<'de> View<'_, 'de> {
             _ => {}
         }
         match (reader.kind, &self.head) {
-            (Kind::Term, _) => None,
-            (Kind::Json, Head::Map(_)) if self.has_collision() => Some((Fit::Any, Form::Unknown)),
+            (Kind::Term(Whole::Binary), _) if self.is_list() => {
+                self.plain::<Binary>().map(|_| (Fit::Any, Form::Sealed))
+            }
+            (Kind::Json, Head::Map(_)) if self.has_collision() => Some((Fit::Any, Form::Collision)),
             (Kind::Json, _) => Some((Fit::Any, self.natural()?)),
             (Kind::Other, _) if self.is_absent() => self.natural().map(lenient),
             (Kind::Other, _) => self.natural().map(exact),
@@ -167,9 +176,11 @@ impl<'de> View<'_, 'de> {
             (Kind::Struct(fields), _) if fields.are_missing && !fields.are_required => None,
             (Kind::Struct(_) | Kind::Tagged | Kind::Map, head) => {
                 self.pairs()?;
-                let form = match reader.kind {
-                    Kind::Map if self.has_collision() => Form::Unknown,
-                    _ => Form::Pairs,
+                // A struct may have a flattened map.
+                let form = if self.has_collision() {
+                    Form::Collision
+                } else {
+                    Form::Pairs
                 };
                 let is_map = matches!(head, Head::Map(_));
                 Some(if is_map { exact(form) } else { lenient(form) })
@@ -178,9 +189,83 @@ impl<'de> View<'_, 'de> {
         }
     }
 
+    /// The node, with what its parts inherit if it has this form.
+    pub(super) fn as_parent(&self, form: &Form<'de>, readers: &[Reader]) -> Node<'de> {
+        let mut node = Node {
+            is_contested: false,
+            ..self.node
+        };
+        if readers.len() > 1 && !matches!(form, Form::Leaf(_)) {
+            let enters = |reader: &&Reader| {
+                self.form_for(reader).is_some_and(|(_, own)| own == *form)
+                    || self.may_misread(reader, form)
+            };
+            let entering: Vec<_> = readers.iter().filter(enters).collect();
+            node.is_forked |= entering.len() > 1 && !self.is_uniform_for(&entering);
+            node.is_contested = self.is_list() || entering.iter().all(|it| it.kind == Kind::Map);
+        }
+        node
+    }
+
+    /// Whether this is a list of integers, and each reader has one type for all of them.
+    fn is_uniform_for(&self, readers: &[&Reader]) -> bool {
+        let is_integer = |it: &_| matches!(self.input.head_at(*it), Some(Head::Integer(_)));
+        readers
+            .iter()
+            .all(|it| matches!(it.kind, Kind::Sequence { .. }))
+            && self.elements().is_some_and(|it| it.iter().all(is_integer))
+    }
+
+    /// Whether a reader accepts the original term.
+    pub(super) fn is_whole_for(&self, reader: &Reader) -> bool {
+        matches!(
+            (reader.kind, &self.head),
+            (Kind::Term(Whole::Term), _)
+                | (Kind::Term(Whole::Atom), Head::Atom(_))
+                | (Kind::Term(Whole::Binary), Head::Binary(_))
+        )
+    }
+
+    /// The form for a later variant that writes this very term, if `first` would convert it.
+    pub(super) fn form_for_rival(&self, first: &Reader, rival: &Reader) -> Option<Form<'de>> {
+        let form = match (&self.head, first.kind, rival.kind) {
+            (Head::Atom(_), Kind::Text | Kind::Char, Kind::Term(Whole::Atom)) => Form::Sealed,
+            (Head::Atom(_), Kind::Text | Kind::Char, Kind::Enum(Some(_)) | Kind::UnitStruct)
+            | (Head::Integer(_) | Head::Big(_), Kind::Float(_), Kind::Integer) => {
+                self.form_for(rival)?.1
+            }
+            (
+                Head::Binary(_),
+                Kind::Sequence { .. } | Kind::Array { .. },
+                Kind::Term(Whole::Binary),
+            ) => Form::Sealed,
+            (Head::Atom(name), Kind::Unit, Kind::Term(Whole::Atom)) if name != "nil" => {
+                Form::Sealed
+            }
+            (Head::Float(float), Kind::Float(few), Kind::Float(many))
+                if few < many && f64::from(*float as f32) != *float =>
+            {
+                Form::Shadowed
+            }
+            _ => return None,
+        };
+        let is_same = self.form_for(first).is_some_and(|(_, own)| own == form);
+        Some(if is_same { Form::Shadowed } else { form })
+    }
+
     fn has_collision(&self) -> bool {
-        let keys = self.pairs().into_iter().flatten().map(|(key, _)| key);
-        pairs::collision(self.input, keys).is_some()
+        let keys = || self.pairs().into_iter().flatten().map(|(key, _)| *key);
+        budget::scan(keys().count());
+        let all = |is_kind: fn(Head<'_>) -> bool| {
+            keys().all(|key| self.input.head_at(key).is_some_and(is_kind))
+        };
+        if all(|key| matches!(key, Head::Atom(_)))
+            || (!self.is_list() && all(|key| matches!(key, Head::Binary(_))))
+        {
+            return false;
+        }
+        pairs::collision(self.input, keys()).is_some()
+            || (self.is_list() && pairs::duplicate(self.input, keys()).is_some())
     }
 
     /// The form of `{tag, Value}` for a struct variant: its fields by name, or else a record.
@@ -272,7 +357,9 @@ impl<'de> View<'_, 'de> {
                 matches!(kind, Kind::Float(_))
             }
             Form::Leaf(Content::Unit) => kind == Kind::UnitStruct,
-            Form::Leaf(_) | Form::Unknown => false,
+            Form::Leaf(_) | Form::Sealed | Form::Unknown | Form::Collision | Form::Shadowed => {
+                false
+            }
         }
     }
 }

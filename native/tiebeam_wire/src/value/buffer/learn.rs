@@ -3,15 +3,16 @@
 use std::collections::HashSet;
 
 use super::content::{Content, MARKER_MAX, Marker, PROBE};
-use super::fill::{Probe, Readers};
-use super::form::Form;
-use super::node::{Node, View, digest, is_named_after};
+use super::fill::Probe;
+use super::node::{Node, Role, View, is_named_after};
+use super::plan::Readers;
 use super::reader::{Fields, Kind, Reader};
 use super::trace::{Event, Found};
 use super::{EXACT_PASSES, Run, Search, refusal};
 use crate::decode::Head;
 use crate::value::Error;
 use crate::value::input::Input;
+use crate::value::null::NULL;
 
 impl<'de> Search<'_, 'de> {
     pub(super) fn input(&self) -> Input<'de> {
@@ -29,19 +30,52 @@ impl<'de> Search<'_, 'de> {
         }
         if let Some((node, mut readers)) = first_marker(run)? {
             // Some readers accept a bytes marker, or reject it without saying who they are.
-            if run.is_ok || run.events.len() > 1 {
+            let head = self.deserializer.input.head_at(node.position);
+            let is_number = matches!(head, Some(Head::Integer(_) | Head::Float(_)));
+            if run.is_ok || (run.events.len() > 1 && !is_number) {
                 self.add_readers(node, Marker::Char, &mut readers)?;
             }
             self.adopt(node, readers)?;
             return Ok(true);
         }
-        if run.outline.markers.is_empty() {
-            return Ok(false);
+        if !run.outline.markers.is_empty()
+            && let Some((node, readers)) = first_marker(&self.run(Probe::Chars)?)?
+        {
+            return self.adopt(node, readers).map(|()| true);
         }
-        match first_marker(&self.run(Probe::Chars)?)? {
-            Some((node, readers)) => self.adopt(node, readers).map(|()| true),
-            None => Ok(false),
+        self.learn_null(run)
+    }
+
+    /// Finds a `null` that the type inside an `Option` reads by name.
+    fn learn_null(&mut self, run: &Run<'de>) -> Result<bool, Error> {
+        let input = self.input();
+        for node in run.outline.absent.iter().copied() {
+            let view = View::new(&input, node);
+            if !matches!(&view.head, Head::Atom(name) if name == NULL) {
+                continue;
+            }
+            let key = match self.passes > EXACT_PASSES {
+                true => (0, view.class()),
+                false => node.id(),
+            };
+            if !self.plan.nulls.insert(key) {
+                continue;
+            }
+            let mut readers = Vec::new();
+            self.add_readers(node, Marker::Char, &mut readers)?;
+            self.probe_enums(&view, &mut readers)?;
+            let name = Content::Name(NULL.into());
+            let content = match readers.first().map(|reader| reader.kind) {
+                Some(Kind::Term(_)) => name.seal(),
+                Some(Kind::Enum(Some(variants))) if variants.contains(&NULL) => name,
+                _ => continue,
+            };
+            // Such as a pid, which is read through a `Term`.
+            if self.probe(node, content)? == run.events {
+                return self.adopt(node, readers).map(|()| true);
+            }
         }
+        Ok(false)
     }
 
     /// Finds an absent value that must be more than `None` to its reader. Absent values get no
@@ -106,14 +140,20 @@ impl<'de> Search<'_, 'de> {
             self.probe_others(&view, &mut readers)?;
         }
         self.probe_enums(&view, &mut readers)?;
+        self.probe_unit_variants(&view, &mut readers)?;
         self.probe_sequences(&view, &mut readers)?;
+        self.probe_tags(&view, &mut readers)?;
         let has_struct = readers.iter().any(Reader::is_struct);
         if has_struct {
             self.probe_field_counts(&view, &mut readers)?;
             self.probe_field_names(&view, &mut readers)?;
         }
         let readers = Readers::from(readers);
-        if self.passes > EXACT_PASSES {
+        let is_data = matches!(
+            view.head,
+            Head::Integer(_) | Head::Float(_) | Head::Binary(_)
+        );
+        if self.passes > EXACT_PASSES || (is_data && node.is_contested && !node.is_forked) {
             let key = if has_struct {
                 view.shape()
             } else {
@@ -137,7 +177,7 @@ impl<'de> Search<'_, 'de> {
             .filter(|reader| reader.kind == Kind::Other)
         {
             match (map.get(reader.index), seq.get(reader.index)) {
-                (Some(Event::MissingField), _) => reader.kind = Kind::Struct(Fields::default()),
+                (Some(Event::MissingField(_)), _) => reader.kind = Kind::Struct(Fields::default()),
                 // Such as a date, which parses a string.
                 (Some(Event::Type(..)), Some(Event::Type(..))) => reader.kind = Kind::Text,
                 _ => {}
@@ -150,12 +190,46 @@ impl<'de> Search<'_, 'de> {
     fn probe_enums(&mut self, view: &View<'_, 'de>, readers: &mut [Reader]) -> Result<(), Error> {
         let is_enum = |reader: &Reader| matches!(reader.kind, Kind::Enum(_));
         let matters = view.is_special() || matches!(view.head, Head::Tuple(_) | Head::Binary(_));
-        if matters && readers.iter().any(is_enum) {
+        if (matters || readers.len() > 1) && readers.iter().any(is_enum) {
             let unknown = (Content::Text("\0"), Content::sealed(PROBE));
             let events = self.probe(view.node, Content::Map(vec![unknown]))?;
             for reader in readers.iter_mut().filter(|reader| is_enum(reader)) {
                 if let Some(Event::UnknownVariant(variants)) = events.get(reader.index) {
                     reader.kind = Kind::Enum(Some(variants));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// In the buffer, a unit variant accepts `()` as its content. Only the others miss it.
+    fn probe_unit_variants(
+        &mut self,
+        view: &View<'_, 'de>,
+        readers: &mut [Reader],
+    ) -> Result<(), Error> {
+        let is_unit = |reader: &Reader| reader.kind == Kind::Unit;
+        if view.node.role == Role::Payload && readers.iter().any(is_unit) {
+            let events = self.run(Probe::Bare(view.node.id()))?.events;
+            for reader in readers.iter_mut().filter(|reader| is_unit(reader)) {
+                let event = events.get(reader.index);
+                if !matches!(event, Some(Event::Type(_, it)) if it == "newtype variant") {
+                    reader.kind = Kind::Nothing;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An enum with `tag` misses that key first.
+    fn probe_tags(&mut self, view: &View<'_, 'de>, readers: &mut [Reader]) -> Result<(), Error> {
+        let is_tagged =
+            |it: &Reader| it.kind == Kind::Tagged || it.expected.starts_with("adjacently tagged");
+        if readers.iter().any(is_tagged) && view.pairs().is_some() {
+            let events = self.probe(view.node, Content::Map(Vec::new()))?;
+            for reader in readers.iter_mut().filter(|reader| is_tagged(reader)) {
+                if let Some(Event::MissingField(tag)) = events.get(reader.index) {
+                    reader.tag = Some(tag);
                 }
             }
         }
@@ -230,7 +304,6 @@ impl<'de> Search<'_, 'de> {
             };
             let is_missing = match events.get(reader.index) {
                 Some(Event::Marker(PROBE, expected)) => Kind::of(expected) == Kind::Identifier,
-                // A struct with a flattened field accepts any key.
                 None | Some(Event::Marker(..)) => true,
                 Some(Event::UnknownField { .. }) => {
                     (fields.are_missing, fields.are_required) = (true, true);
@@ -242,33 +315,18 @@ impl<'de> Search<'_, 'de> {
                 if ends.is_none() {
                     ends = Some(self.probe(view.node, Content::Map(sealed.clone()))?);
                 }
-                let end = ends.as_ref().and_then(|ends| ends.get(reader.index));
-                fields.are_required = end == Some(&Event::MissingField);
-                fields.are_missing = !pairs.is_empty() && !is_own;
+                // A flattened field reads its values only after the last key.
+                let rest = ends.as_ref().and_then(|ends| ends.get(reader.index..));
+                let rest = rest.unwrap_or_default();
+                let is_read = |it: &Event| matches!(it, Event::Sealed(_) | Event::Marker(PROBE, _));
+                let is_required = matches!(rest.first(), Some(Event::MissingField(_)));
+                fields.are_required =
+                    is_required && (pairs.is_empty() || is_own || rest.iter().any(is_read));
+                fields.are_missing =
+                    !pairs.is_empty() && !is_own && !rest.first().is_some_and(is_read);
             }
         }
         Ok(())
-    }
-
-    /// Gives the next form to terms that fell through to a `Term`, although a reader before it
-    /// might accept that form. Returns whether there were any.
-    pub(super) fn try_other_forms(&mut self, run: &Run<'de>) -> bool {
-        let (input, failed) = (self.input(), self.plan.failed.len());
-        let read: HashSet<_> = run.read_as_terms.iter().collect();
-        for (node, readers, content) in &run.outline.contested {
-            let view = View::new(&input, *node);
-            if content.is_some_and(|content| read.contains(&content))
-                && let Some((chosen, form)) = self.plan.choose(&view, readers)
-                && let Some(last) = readers.iter().rposition(|it| it.kind == Kind::Term)
-                && chosen.index < readers[last].index
-            {
-                let mut forms = readers[..last].iter().filter_map(|it| view.form_for(it));
-                if forms.any(|(_, other)| other != form && other != Form::Leaf(Content::None)) {
-                    self.plan.failed.insert((node.id(), digest(&form)));
-                }
-            }
-        }
-        self.plan.failed.len() > failed
     }
 }
 
@@ -305,7 +363,7 @@ fn needs_atom(event: &Event) -> bool {
     let kind = Kind::of(expected);
     matches!(
         kind,
-        Kind::Term | Kind::Unit | Kind::Enum(_) | Kind::Identifier
+        Kind::Term(_) | Kind::Unit | Kind::Enum(_) | Kind::Identifier
     ) || expected == "struct variant"
 }
 

@@ -1,11 +1,14 @@
 //! The terms inside a buffer, and their parts.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::cell::OnceCell;
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::sync::Arc;
 
 use serde::de::Deserialize;
 
+use super::budget;
 use super::trace::Guard;
 use crate::decode::Head;
 use crate::value::containers::STRUCT;
@@ -25,6 +28,11 @@ pub(super) struct Node<'de> {
     /// A digest of the way to the term. Terms with the same site usually have the same readers.
     pub(super) site: u64,
     pub(super) depth: usize,
+    /// Whether several variants read a container around the term. Its readers are then not
+    /// interchangeable: which of them counts depends on other terms.
+    pub(super) is_forked: bool,
+    /// Whether the term, or the list around it, may have several readers.
+    pub(super) is_contested: bool,
 }
 
 /// The address and the site of a [`Node`].
@@ -34,6 +42,8 @@ pub(super) type Id = (usize, u64);
 pub(super) enum Role {
     Value,
     Key,
+    /// An element of a list or a tuple.
+    Element,
     /// The value in `{tag, Value}`, as the content of a variant.
     Payload,
     /// The elements that follow the tag of this tuple, as the content of a variant.
@@ -41,9 +51,52 @@ pub(super) enum Role {
 }
 
 pub(super) fn digest(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = Digest::default();
     value.hash(&mut hasher);
     hasher.finish()
+}
+
+/// A folded multiplication, since every term needs digests in every pass. A forged collision can
+/// only confuse two parts of the forger's own message.
+#[derive(Default)]
+pub(super) struct Digest(u64);
+
+/// A map whose keys are addresses, or are too few to matter if they collide.
+pub(super) type Table<K, V> = HashMap<K, V, BuildHasherDefault<Digest>>;
+
+impl Digest {
+    const OFFSET: u64 = 0x243F_6A88_85A3_08D3;
+    const FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
+}
+
+impl Hasher for Digest {
+    fn write(&mut self, bytes: &[u8]) {
+        let (words, rest) = bytes.as_chunks();
+        for word in words {
+            self.write_u64(u64::from_le_bytes(*word));
+        }
+        self.write_u64(
+            rest.iter()
+                .fold(1, |word, byte| word << 8 | u64::from(*byte)),
+        );
+    }
+
+    fn write_u64(&mut self, word: u64) {
+        let product = u128::from(self.0 ^ word ^ Self::OFFSET) * u128::from(Self::FACTOR);
+        self.0 = (product >> 64) as u64 ^ product as u64;
+    }
+
+    fn write_isize(&mut self, word: isize) {
+        self.write_u64(word as u64);
+    }
+
+    fn write_usize(&mut self, word: usize) {
+        self.write_u64(word as u64);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 impl<'de> Node<'de> {
@@ -58,6 +111,9 @@ impl<'de> Node<'de> {
             role: if is_key { Role::Key } else { Role::Value },
             site: digest((key, is_key)),
             depth,
+            is_forked: false,
+            // The values of a flattened struct or a tagged enum have a key.
+            is_contested: key.is_none(),
         }
     }
 
@@ -67,6 +123,7 @@ impl<'de> Node<'de> {
             role,
             site: digest((site, role)),
             depth: self.depth + 1,
+            ..self
         }
     }
 
@@ -80,7 +137,11 @@ pub(super) struct View<'a, 'de> {
     pub(super) input: &'a Input<'de>,
     pub(super) node: Node<'de>,
     pub(super) head: Head<'de>,
+    parts: OnceCell<Option<Parts<'de>>>,
+    pairs: OnceCell<Option<Vec<Pair<'de>>>>,
 }
+
+pub(super) type Parts<'de> = Arc<[Position<'de>]>;
 
 pub(super) type Pair<'de> = (Position<'de>, Position<'de>);
 
@@ -88,7 +149,13 @@ impl<'a, 'de> View<'a, 'de> {
     pub(super) fn new(input: &'a Input<'de>, node: Node<'de>) -> Self {
         let head = input.head_at(node.position);
         let head = head.unwrap_or(Head::Other("an invalid term"));
-        Self { input, node, head }
+        Self {
+            input,
+            node,
+            head,
+            parts: OnceCell::new(),
+            pairs: OnceCell::new(),
+        }
     }
 
     pub(super) fn is_list(&self) -> bool {
@@ -123,8 +190,25 @@ impl<'a, 'de> View<'a, 'de> {
     }
 
     /// The elements of a tuple or a proper list.
-    pub(super) fn elements(&self) -> Option<Vec<Position<'de>>> {
-        parts(self.input, self.node.position).filter(|_| !matches!(self.head, Head::Map(_)))
+    pub(super) fn elements(&self) -> Option<&[Position<'de>]> {
+        self.parts().filter(|_| !matches!(self.head, Head::Map(_)))
+    }
+
+    fn parts(&self) -> Option<&[Position<'de>]> {
+        self.parts.get_or_init(|| self.find_parts()).as_deref()
+    }
+
+    fn find_parts(&self) -> Option<Parts<'de>> {
+        parts(self.input, self.node.position).map(Parts::from)
+    }
+
+    /// Takes the parts of a container from earlier passes, since finding them scans all of it.
+    pub(super) fn recall(&self, known: &mut Table<usize, Option<Parts<'de>>>) {
+        if self.is_container() {
+            let parts = known.entry(self.node.position.address());
+            let parts = parts.or_insert_with(|| self.find_parts());
+            self.parts.get_or_init(|| parts.clone());
+        }
     }
 
     /// The first element of a tuple, if it can name a variant.
@@ -139,14 +223,19 @@ impl<'a, 'de> View<'a, 'de> {
     }
 
     /// The pairs of a map or a proplist, where the first of duplicate atom keys wins.
-    pub(super) fn pairs(&self) -> Option<Vec<Pair<'de>>> {
-        let elements = parts(self.input, self.node.position)?;
+    pub(super) fn pairs(&self) -> Option<&[Pair<'de>]> {
+        self.pairs.get_or_init(|| self.find_pairs()).as_deref()
+    }
+
+    fn find_pairs(&self) -> Option<Vec<Pair<'de>>> {
+        let elements = self.parts()?;
+        budget::scan(elements.len());
         if let Head::Map(_) = self.head {
             let pairs = elements.chunks_exact(2);
             return Some(pairs.map(|pair| (pair[0], pair[1])).collect());
         }
         let (mut pairs, mut seen) = (Vec::new(), HashSet::new());
-        for element in self.is_list().then_some(elements)? {
+        for &element in self.is_list().then_some(elements)? {
             let pair = match self.input.head_at(element)? {
                 Head::Atom(_) => (element, Position::Encoded(TRUE)),
                 Head::Tuple(2) => parts(self.input, element).map(|pair| (pair[0], pair[1]))?,
@@ -163,11 +252,17 @@ impl<'a, 'de> View<'a, 'de> {
         Some(pairs)
     }
 
+    /// The name that a key of a map or a proplist holds.
+    pub(super) fn name_under(&self, key: &str) -> Option<Cow<'de, str>> {
+        let is_key = |pair: &&Pair<'de>| self.input.name_at(pair.0).is_some_and(|it| it == key);
+        self.input.name_at(self.pairs()?.iter().find(is_key)?.1)
+    }
+
     /// The value of an atom key in a map.
     fn get(&self, name: &str) -> Option<Position<'de>> {
         let Head::Map(_) = self.head else { return None };
         let is_name = |key| matches!(self.input.head_at(key), Some(Head::Atom(key)) if key == name);
-        let mut pairs = self.pairs()?.into_iter();
+        let mut pairs = self.pairs()?.iter().copied();
         pairs.find(|(key, _)| is_name(*key)).map(|(_, value)| value)
     }
 

@@ -1,6 +1,6 @@
 //! The Rust types that read from a buffer, as far as their errors describe them.
 
-use super::content::TERM;
+use super::content::Whole;
 
 /// A Rust type that tried to read a term.
 #[derive(Clone, Debug)]
@@ -9,12 +9,14 @@ pub(super) struct Reader {
     pub(super) index: usize,
     pub(super) expected: String,
     pub(super) kind: Kind,
+    /// The key that names the variant, for an enum with `tag`.
+    pub(super) tag: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Kind {
     /// A `Term`, or one of the types that are read through it.
-    Term,
+    Term(Whole),
     /// A `serde_json::Value`.
     Json,
     Boolean,
@@ -27,7 +29,10 @@ pub(super) enum Kind {
     Address,
     Uuid,
     Unit,
+    /// A unit variant of an untagged enum.
     UnitVariant,
+    /// A unit variant that was given content.
+    Nothing,
     UnitStruct,
     Sequence {
         is_bytes: bool,
@@ -62,7 +67,9 @@ impl Kind {
     pub(super) fn of(expected: &str) -> Self {
         let starts = |prefix| expected.starts_with(prefix);
         match expected {
-            TERM => Self::Term,
+            _ if expected == Whole::Term.expected() => Self::Term(Whole::Term),
+            _ if expected == Whole::Atom.expected() => Self::Term(Whole::Atom),
+            _ if expected == Whole::Binary.expected() => Self::Term(Whole::Binary),
             "any valid JSON value" => Self::Json,
             "i8" | "i16" | "i32" | "i64" | "isize" | "u8" | "u16" | "u32" | "u64" | "usize" => {
                 Self::Integer
@@ -102,7 +109,12 @@ impl Reader {
             index,
             expected: expected.to_owned(),
             kind: Kind::of(expected),
+            tag: None,
         }
+    }
+
+    pub(super) fn is_term(&self) -> bool {
+        matches!(self.kind, Kind::Term(_))
     }
 
     pub(super) fn is_struct(&self) -> bool {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::de::{Expected, Unexpected};
 
+use super::budget;
 use super::content::marker_of;
 use crate::Term;
 
@@ -27,7 +28,7 @@ pub(in crate::value) enum Event {
     Type(Found, String),
     /// It met a sequence of this length.
     Length(usize, String),
-    MissingField,
+    MissingField(&'static str),
     UnknownField {
         is_module: bool,
     },
@@ -116,7 +117,7 @@ pub(super) fn with<T>(access: impl FnOnce(&mut Trace) -> T) -> Option<T> {
 
 /// Records an error, if a pass is running.
 pub(in crate::value) fn record(event: impl FnOnce() -> Event) {
-    if with(|_| ()).is_some() {
+    if with(|_| ()).is_some() && budget::spend(1).is_ok() {
         let event = event();
         with(|trace| trace.events.push(event));
     }

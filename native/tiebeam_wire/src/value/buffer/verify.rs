@@ -2,18 +2,20 @@
 //! caused.
 
 use super::content::{Content, PROBE};
-use super::fill::Probe;
+use super::fill::{Contest, Probe};
 use super::form::Form;
 use super::node::{View, is_named_after};
 use super::reader::{Kind, Reader};
 use super::trace::Event;
-use super::{Run, Search, refusal};
+use super::{Run, Search, UNBUFFERED, budget, refusal};
 use crate::value::deserializer::{describe, unexpected};
 use crate::value::pairs::no_fields;
 use crate::value::{Error, number};
 
 impl<'de> Search<'_, 'de> {
     pub(super) fn verify(&mut self, run: &Run<'de>) -> Result<(), Error> {
+        // Errors go unrecorded once the budget is used up.
+        budget::spend(0)?;
         if let Some(refusal) = &run.outline.refusal {
             return Err(refusal.clone());
         }
@@ -39,7 +41,7 @@ impl<'de> Search<'_, 'de> {
             return self.explain(run).map_or(Ok(()), Err);
         }
         let input = self.input();
-        for (node, readers, _) in &run.outline.contested {
+        for Contest { node, readers, .. } in &run.outline.contested {
             // Shared readers were checked on the term that revealed them.
             if self.plan.readers.contains_key(&node.id()) {
                 self.check_readers(&View::new(&input, *node), readers, run)?;
@@ -54,8 +56,14 @@ impl<'de> Search<'_, 'de> {
 
     /// Describes the term behind the sealed marker that failed a pass, if one did.
     fn explain(&self, run: &Run<'de>) -> Option<Error> {
-        let Event::Sealed(expected) = run.events.last()? else {
-            return None;
+        let expected = match run.events.last()? {
+            Event::Sealed(expected) => expected,
+            Event::Custom(message) if self.has_untried_form(run) => {
+                return Some(refusal(format_args!(
+                    "a term that variants read differently ({message})"
+                )));
+            }
+            _ => return None,
         };
         let (node, reader) = run.outline.rejected.iter().find_map(|(node, readers)| {
             Some((node, readers.iter().find(|it| it.expected == *expected)?))
@@ -68,6 +76,35 @@ impl<'de> Search<'_, 'de> {
         })
     }
 
+    /// Fails if a tuple has taken a list that a later variant writes.
+    fn check_list(
+        &mut self,
+        view: &View<'_, 'de>,
+        chosen: &Reader,
+        readers: &[Reader],
+    ) -> Result<(), Error> {
+        let is_tuple = matches!(chosen.kind, Kind::Tuple | Kind::Array { .. });
+        let is_later =
+            |it: &&Reader| matches!(it.kind, Kind::Sequence { .. }) && it.index > chosen.index;
+        let Some(list) = readers.iter().find(is_later) else {
+            return Ok(());
+        };
+        if is_tuple && view.is_list() && !view.node.is_forked {
+            let ends = self.run(Probe::Extend(view.node.id()))?.events;
+            let len = format!("{} element", view.elements().unwrap_or_default().len());
+            if matches!(ends.get(chosen.index), Some(Event::Length(_, it)) if it.starts_with(&len))
+                && matches!(ends.get(list.index), Some(Event::Marker(PROBE, _)))
+            {
+                return Err(Error::shape(format!(
+                    "cannot read a list as {}, which shadows a sequence in an untagged enum; swap the \
+                     two variants, and give the sequence {UNBUFFERED}",
+                    chosen.expected
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if a variant of an untagged enum may have taken the form that another one needs.
     fn check_readers(
         &mut self,
@@ -78,6 +115,7 @@ impl<'de> Search<'_, 'de> {
         let Some((chosen, form)) = self.plan.choose(view, readers) else {
             return Ok(());
         };
+        self.check_list(view, chosen, readers)?;
         let is_sequence = matches!(
             form,
             Form::Elements | Form::Items | Form::Leaf(Content::Seq(_))
@@ -109,7 +147,7 @@ impl<'de> Search<'_, 'de> {
         for reader in suspects {
             let has_failed = matches!(
                 events.get(reader.index),
-                Some(Event::MissingField | Event::Length(..) | Event::UnknownVariant(_))
+                Some(Event::MissingField(_) | Event::Length(..) | Event::UnknownVariant(_))
             );
             let fits = ends.as_ref().is_none_or(|ends| reaches_end(reader, ends));
             if events.len() >= reader.index && !has_failed && fits {
