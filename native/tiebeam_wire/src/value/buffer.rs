@@ -86,7 +86,8 @@ impl<'de> Buffers<'de> {
 impl<'de> Deserializer<'de> {
     /// Declares that the input will be read with [`Self::value`].
     pub(super) fn allow_passes(&mut self) {
-        self.buffers.message = Some(self.input.position());
+        let start = self.input.position();
+        self.buffers.message = Some(self.input.detach(start));
     }
 
     /// Reads a field, an element or the outermost value, in as many passes as its buffers need.

@@ -189,6 +189,14 @@ impl<'de> Input<'de> {
         }
     }
 
+    /// Converts a saved position to one that any input can return to.
+    pub(super) fn detach(&self, position: Position<'de>) -> Position<'de> {
+        match position {
+            Position::Offset(_) => Position::Encoded(self.at(position).into_decoder().rest()),
+            position => position,
+        }
+    }
+
     /// Returns the head of the term at a saved position.
     pub(super) fn head_at(&self, position: Position<'de>) -> Option<Head<'de>> {
         match position {

@@ -279,7 +279,12 @@ impl<'s, 'de> Pairs<'s, 'de> {
         };
         let filled = self.deserializer.buffers.filled();
         let is_buffered = matches!(self.target, Target::Unnamed);
-        self.deserializer.buffers.key = (is_buffered && self.has_few_keys).then_some(self.key);
+        // The value of a flag is read from another input.
+        let key = match self.is_flag {
+            true => self.deserializer.input.detach(self.key),
+            false => self.key,
+        };
+        self.deserializer.buffers.key = (is_buffered && self.has_few_keys).then_some(key);
         let value = if self.is_flag || std::mem::replace(&mut self.step, Step::Done) == Step::Value
         {
             self.aside(position, read)

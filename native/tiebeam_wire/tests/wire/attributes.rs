@@ -401,6 +401,14 @@ fn content_of_a_struct_variant_is_read_like_a_struct() {
 }
 
 #[test]
+fn flags_of_a_proplist_are_buffered_as_true() {
+    let inner = Field { v: true };
+    always("[other, v]", Flat { inner });
+    let v = Either::<Shape, _>::Right(true);
+    always("[other, v]", Field { v });
+}
+
+#[test]
 fn record_with_one_field_returns_or_is_refused() {
     let search = |key: Option<&str>| Shape::Search {
         filter: Some(

@@ -271,7 +271,7 @@ impl<'de> View<'_, 'de> {
     /// The form of `{tag, Value}` for a struct variant: its fields by name, or else a record.
     fn variant_fields(&self, reader: &Reader) -> Form<'de> {
         match (reader.kind, self.pairs()) {
-            (Kind::Struct(Fields { are_required, .. }), Some(pairs)) if pairs.is_empty() => {
+            (Kind::Struct(Fields { are_required, .. }), Some([])) => {
                 if are_required {
                     Form::Field
                 } else {
