@@ -417,6 +417,8 @@ impl Keeper {
             (SlotState::Starting | SlotState::Stopping, _) => {
                 let ending = state == SlotState::Stopping;
                 actions.push(Action::Kill { slot, ending });
+                // After a stall, shutdown is overdue too, and must still await this runner.
+                self.stop = self.stop.map(|stop| stop.max(now + RELEASE_TIMEOUT));
             }
             (SlotState::Backoff, _) => self.start(now, slot, actions),
             (SlotState::Returning, Some(token)) => self.release_claim(slot, token, actions),

@@ -112,3 +112,15 @@ fn stall_extends_shutdown_of_supervisor() {
     assert_eq!(driver.handle(Event::Woke), []);
     assert!(driver.wait(SECOND.times(600)).contains(&Action::End));
 }
+
+#[test]
+fn drain_awaits_killed_runner_after_stall_in_shutdown() {
+    let mut driver = Driver::with_slots(settings(1));
+    driver.admin_request(Order::Drain);
+    driver.handle(Event::Stop);
+    driver.now = driver.now + SECOND.times(600);
+    assert_eq!(driver.handle(Event::Woke), [kill(0, true)]);
+    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    let end = [Action::Withdraw, reply(Ok(())), Action::End];
+    assert_eq!(driver.wait(SECOND.times(2)), end);
+}
