@@ -22,7 +22,6 @@ pub mod leadership;
 mod machine;
 mod network;
 pub mod ownership;
-pub mod placement;
 mod plan;
 pub mod platform;
 mod record;

@@ -1,23 +1,26 @@
-//! Simulates a cluster-wide supervisor in virtual time, with and without voters.
+//! Simulates placed work in virtual time, with and without voters: a cluster-wide supervisor, a
+//! singleton, a pool or a ring.
 //!
 //! A [`World`] runs the real state machines of each node: the [cluster](crate::World) with its Raft
 //! group, membership and registry, the slot reconciler, the partitions, and the replica. Simulated
-//! processes stand in for the host. The seed determines the run:
+//! processes stand in for the host. The [`Pattern`] and the seed determine the run:
 //!
 //! ```text
-//! cargo run -p tiebeam_sim --bin ownership -- --seed 42
+//! cargo run -p tiebeam_sim --bin ownership -- --pattern ring --seed 42
 //! ```
 //!
 //! | module | job |
 //! |---|---|
 //! | `plan` | the settings that a seed selects |
 //! | `world` | the clock, the processes and their mailboxes |
-//! | `host` | the processes that drive the state machines, the children and their callers |
+//! | `host` | the processes that drive the state machines, the workers, the children and their callers |
 //! | `workload` | the application's requests |
 //! | `faults`, `scenario` | the faults, their order, and what each may cost |
+//! | `churn` | the scenario for the slot reconciler's own rules |
 //! | `check` | the [rules](Rule) |
 
 mod check;
+mod churn;
 mod counters;
 mod faults;
 mod host;
@@ -28,7 +31,7 @@ mod world;
 
 pub use check::{Rule, Violation};
 pub use counters::Counters;
-pub use plan::Mutant;
+pub use plan::{Mutant, Pattern};
 pub use scenario::CYCLE;
 pub use world::World;
 
@@ -36,10 +39,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs `count` seeds starting at `first`, on all CPUs. Returns the violations, each with its
 /// replay command, and the summed counters.
-pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+pub fn run_seeds(pattern: Pattern, first: u64, count: u64) -> (Vec<String>, Counters) {
     let results = crate::figures::seeds(count, |number| {
         let seed = first + number;
-        let mut world = World::new(seed);
+        let mut world = World::new(pattern, seed);
         let failure = match catch_unwind(AssertUnwindSafe(|| world.run())) {
             Ok(result) => result.err().map(|violation| violation.to_string()),
             Err(_) => Some("a panic, printed above".to_owned()),
@@ -47,8 +50,10 @@ pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
         let failure = failure.map(|failure| {
             format!(
                 "seed {seed} ({:?}, {:?}): {failure}\n\
-                 replay: cargo run -p tiebeam_sim --bin ownership -- --seed {seed}",
-                world.plan.scenario, world.plan.promise
+                 replay: cargo run -p tiebeam_sim --bin ownership -- --pattern {} --seed {seed}",
+                world.plan.scenario,
+                world.plan.promise,
+                format!("{pattern:?}").to_lowercase()
             )
         });
         (failure, world.counters)

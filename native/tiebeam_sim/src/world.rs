@@ -685,7 +685,7 @@ impl World {
 
     /// Replaces the node's core, as after a driver crash. The new core only knows the open
     /// connections.
-    pub(crate) fn renew(&mut self, node: usize) -> Result<(), Violation> {
+    fn renew(&mut self, node: usize) -> Result<(), Violation> {
         if self.machines[node].is_stalled() {
             return Ok(());
         }

@@ -1,14 +1,17 @@
-//! Simulates a cluster-wide supervisor in virtual time:
+//! Simulates placed work in virtual time:
 //! `cargo run -p tiebeam_sim --bin ownership -- --seed 42`.
 
 use std::process::ExitCode;
 
 use clap::Parser;
-use tiebeam_sim::ownership::{World, run_seeds};
+use tiebeam_sim::ownership::{Pattern, World, run_seeds};
 
-/// Runs supervised children under faults and checks the ownership rules.
+/// Runs placed work under faults and checks the ownership rules.
 #[derive(Parser)]
 struct Arguments {
+    /// The kind of work.
+    #[arg(long, value_enum, default_value_t = Pattern::Supervisor)]
+    pattern: Pattern,
     /// Run this seed and print its trace.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -21,12 +24,15 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let violations = match arguments.seeds {
         Some(count) => {
-            let (violations, counters) = run_seeds(arguments.seed, count);
+            let (violations, counters) = run_seeds(arguments.pattern, arguments.seed, count);
             println!("{counters}{count} seeds, {} violations", violations.len());
             violations
         }
         None => {
-            let violation = World::new(arguments.seed).traced().run().err();
+            let violation = World::new(arguments.pattern, arguments.seed)
+                .traced()
+                .run()
+                .err();
             violation.iter().map(ToString::to_string).collect()
         }
     };

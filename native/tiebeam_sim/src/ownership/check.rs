@@ -1,10 +1,11 @@
-//! The rules, checked against everything that partitions, children and callers do.
+//! The rules, checked against everything that the simulated processes do.
 
 mod children;
 mod convergence;
 mod failing;
 mod fencing;
 mod late;
+mod slots;
 mod states;
 mod tolerance;
 
@@ -68,15 +69,16 @@ pub(super) struct History {
     pub(super) failing: failing::Failing,
     pub(super) fencing: fencing::Fencing,
     pub(super) requests: late::Requests,
+    pub(super) slots: slots::Slots,
     pub(super) states: states::States,
     pub(super) tolerance: Tolerance,
-    /// The number of events that partitions have handled.
-    pub(super) partition_steps: u64,
+    /// The number of events that partitions and workers have handled.
+    pub(super) runner_steps: u64,
 }
 
 impl World {
     pub(super) fn observe_event(&mut self, runner: Pid, event: &Event) {
-        self.history.partition_steps += 1;
+        self.history.runner_steps += 1;
         self.history.children.on_event(runner, event);
         self.history.states.on_event(runner, event);
     }

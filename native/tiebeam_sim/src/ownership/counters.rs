@@ -17,7 +17,8 @@ impl Counters {
         *self.0.entry(event).or_default() += 1;
     }
 
-    pub(crate) fn merge(&mut self, other: &Self) {
+    /// Adds the counts of other runs.
+    pub fn merge(&mut self, other: &Self) {
         for (event, count) in &other.0 {
             *self.0.entry(event).or_default() += count;
         }

@@ -18,6 +18,11 @@ pub(super) struct Faults {
     /// Whether a participant of an earlier release rules out reservations.
     pub(super) has_old_participant: bool,
     pub(super) has_late_writes: bool,
+    /// Whether workers crash and hang, and replies of the Raft group are late.
+    pub(super) has_churn: bool,
+    /// Whether some requests to the Raft group fail, as with a full queue. This never heals,
+    /// because any other change would mask a missing retry.
+    pub(super) rejects_requests: bool,
     pub(super) process_crashes: usize,
     /// When the last pause or disk stall ends.
     pub(super) until: Instant,
@@ -56,6 +61,8 @@ impl World {
     pub(super) fn pause(&mut self, node: usize, duration: Duration) {
         self.counters.count("pauses");
         self.faults.until = self.faults.until.max(self.now + duration);
+        let paused_until = &mut self.nodes[node].paused_until;
+        *paused_until = (self.now + duration).max(*paused_until);
         self.history.fencing.on_pause(node);
         self.apply(Fault::Pause(name(node), duration));
     }
@@ -213,6 +220,7 @@ impl World {
         self.faults.is_database_down = false;
         self.faults.missing_code = None;
         self.faults.has_late_writes = false;
+        self.faults.has_churn = false;
         self.cluster.set_loss(0);
     }
 }

@@ -12,12 +12,14 @@ mod replica;
 mod runner;
 mod server;
 mod store;
+mod worker;
 
 pub(super) use caller::{Caller, Operation, Outcome, ReplyTo};
 pub(super) use child::Child;
 pub(super) use codec::{Key, Pid, decode_number, new_spec};
 pub(super) use message::Message;
 pub(super) use node::{Node, Status};
+pub(super) use worker::Worker;
 
 use tiebeam_core::placement::supervision::CallFailure;
 use tiebeam_core::placement::supervision::partition::StoreReply;
@@ -31,6 +33,7 @@ use runner::Runner;
 pub(super) enum Process {
     Manager(Box<Manager>),
     Runner(Box<Runner>),
+    Worker(Box<Worker>),
     Replica(Box<ReplicaProcess>),
     Child(Box<Child>),
     Caller(Box<Caller>),
@@ -92,6 +95,7 @@ impl World {
         let flow = match &mut process {
             Process::Manager(manager) => manager.handle(self, message),
             Process::Runner(runner) => runner.handle(self, message),
+            Process::Worker(worker) => worker.handle(self, message),
             Process::Replica(replica) => replica.handle(self, message),
             Process::Child(child) => child.handle(self, message),
             Process::Caller(caller) => caller.handle(self, message),
@@ -116,6 +120,7 @@ impl World {
         match process {
             Process::Manager(manager) => manager.on_exit(self),
             Process::Runner(runner) => runner.on_exit(self),
+            Process::Worker(worker) => worker.on_exit(self),
             Process::Replica(replica) => replica.on_exit(self),
             Process::Child(child) => child.on_exit(self),
             Process::Caller(_) => return,
@@ -131,7 +136,16 @@ impl World {
     }
 
     pub(super) fn runners(&self, node: usize) -> Vec<Pid> {
-        self.pids(node, |process| matches!(process, Process::Runner(_)))
+        self.pids(node, |process| {
+            matches!(process, Process::Runner(_) | Process::Worker(_))
+        })
+    }
+
+    pub(super) fn workers(&self) -> impl Iterator<Item = &Worker> {
+        self.processes.values().filter_map(|process| match process {
+            Process::Worker(worker) => Some(&**worker),
+            _ => None,
+        })
     }
 
     pub(super) fn children(&self) -> impl Iterator<Item = &Child> {

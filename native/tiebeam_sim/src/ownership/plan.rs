@@ -1,13 +1,15 @@
-//! The settings that a seed selects. Timeouts are the product's defaults.
+//! The settings that a seed selects. Except in [`Scenario::Churn`], timeouts are the product's
+//! defaults.
 
-use tiebeam_core::leadership::group::Voters;
+use tiebeam_core::leadership::group::{Timing, Voters};
+use tiebeam_core::placement::keeper::{Keeper, Settings, Sharing};
 use tiebeam_core::placement::supervision::{Restart, partition, replica};
 use tiebeam_core::{Cluster, Duration, Random};
 
 use super::scenario::Scenario;
 use crate::node;
 
-/// Three nodes start together, and a fourth may join.
+/// In most scenarios, three nodes start together, and a fourth may join.
 pub(super) const NODES: usize = 4;
 pub(super) const SPARE_NODE: usize = NODES - 1;
 
@@ -25,10 +27,26 @@ pub(super) type Id = u8;
 pub enum Mutant {
     /// Changes each new cluster member.
     Cluster(fn(&mut Cluster)),
+    /// Changes the settings of each slot reconciler.
+    Reconciler(fn(&mut Settings)),
     /// Changes the settings of each partition.
     Partition(fn(&mut partition::Settings)),
     /// Changes each new replica.
     Replica(fn(&mut replica::Replica)),
+}
+
+/// The kind of placed work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum Pattern {
+    /// Each slot is a partition with children.
+    Supervisor,
+    /// One slot, for which the other nodes stand by.
+    Singleton,
+    /// A limited number of workers per node. Without voters, one on each node.
+    Pool,
+    /// Slots that are spread over the nodes.
+    Ring,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,10 +98,17 @@ impl Role {
 
 #[derive(Debug)]
 pub(super) struct Plan {
+    pub(super) pattern: Pattern,
     pub(super) scenario: Scenario,
     pub(super) promise: Promise,
     pub(super) voters: Voters,
-    pub(super) partitions: usize,
+    pub(super) timing: Timing,
+    /// The number of nodes that start together.
+    pub(super) initial_nodes: usize,
+    pub(super) has_disks: bool,
+    pub(super) reconciler: Settings,
+    /// Whether the end of a lease suspends the work. Otherwise its claim is lost.
+    pub(super) retains_claims: bool,
     pub(super) children: Vec<Role>,
     pub(super) state_bytes: usize,
     /// Log growth between snapshots, in bytes.
@@ -92,15 +117,15 @@ pub(super) struct Plan {
     pub(super) mailbox_delay: Duration,
     /// Maximum duration of a disk write.
     pub(super) disk_delay: Duration,
-    /// Maximum duration of a child's start or stop.
+    /// Maximum duration of the start or stop of a child or a worker.
     pub(super) child_delay: Duration,
     pub(super) mutant: Option<Mutant>,
 }
 
 impl Plan {
-    pub(super) fn new(seed: u64, random: &mut Random) -> Self {
+    pub(super) fn new(pattern: Pattern, seed: u64, random: &mut Random) -> Self {
         use Role::*;
-        let (scenario, promise) = Scenario::from_seed(seed);
+        let (scenario, promise) = Scenario::from_seed(pattern, seed);
         let mut children = vec![
             Server, Server, Server, Nested, Nested, Slow, Transient, Temporary, Linked, Linked,
         ];
@@ -117,14 +142,19 @@ impl Plan {
         for last in 1..children.len() {
             children.swap(last, random.below(last as u64 + 1) as usize);
         }
-        Self {
+        let mut plan = Self {
+            pattern,
             scenario,
             promise,
             voters: match random.below(2) {
                 0 => Voters::Named((0..SPARE_NODE).map(node).collect()),
                 _ => Voters::Expect(SPARE_NODE),
             },
-            partitions: pick(random, &[4, 4, 5, 8]),
+            timing: Timing::LAN,
+            initial_nodes: SPARE_NODE,
+            has_disks: true,
+            reconciler: Settings::new(node(0), b"supervisor".to_vec(), pick(random, &[4, 4, 5, 8])),
+            retains_claims: true,
             children,
             state_bytes: match scenario {
                 Scenario::FullStore => 4_000,
@@ -135,6 +165,77 @@ impl Plan {
             disk_delay: Duration::from_millis(pick(random, &[1, 5, 20])),
             child_delay: Duration::from_millis(pick(random, &[1, 20, 200])),
             mutant: None,
+        };
+        if !plan.is_supervisor() {
+            plan.use_workers(random);
+        }
+        let limits = &mut plan.reconciler.limits;
+        limits.release = RELEASE_TIMEOUT;
+        if promise == Promise::Eventual {
+            limits.lost = RELEASE_TIMEOUT;
+        }
+        if scenario == Scenario::Churn {
+            plan.vary_settings(random);
+        }
+        plan
+    }
+
+    /// Replaces the partitions and their children with one worker per slot.
+    fn use_workers(&mut self, random: &mut Random) {
+        let cooldown = Duration::from_millis(random.below(500));
+        let slots = 1 + random.below(16) as usize;
+        let (sharing, slots, most) = match (self.pattern, self.promise) {
+            (Pattern::Singleton, Promise::Strong) => (Sharing::Standby { cooldown }, 1, 1),
+            (Pattern::Singleton, Promise::Eventual) => (Sharing::Eventual { cooldown }, 1, 1),
+            (Pattern::Pool, Promise::Strong) => (Sharing::Spread, slots, pick(random, &[1, slots])),
+            (Pattern::Pool, Promise::Eventual) => (Sharing::Local, 1, 1),
+            _ => (Sharing::Spread, slots, slots),
+        };
+        self.reconciler = Settings {
+            sharing,
+            most,
+            ..Settings::new(node(0), b"workers".to_vec(), slots)
+        };
+        // A singleton with an `on_passive` callback is not suspended.
+        self.retains_claims = self.pattern == Pattern::Singleton && random.below(2) == 0;
+        self.children.clear();
+    }
+
+    pub(super) fn new_reconciler(&self, on: usize) -> Keeper {
+        let mut settings = self.reconciler.clone();
+        settings.me = node(on);
+        if let Some(Mutant::Reconciler(mutate)) = self.mutant {
+            mutate(&mut settings);
+        }
+        let mut reconciler = Keeper::new(settings);
+        if self.is_strong() && matches!(self.pattern, Pattern::Supervisor | Pattern::Ring) {
+            reconciler = reconciler.eager();
+        }
+        match self.is_supervisor() {
+            true => reconciler.supervising(),
+            false => reconciler,
+        }
+    }
+
+    pub(super) fn is_supervisor(&self) -> bool {
+        self.pattern == Pattern::Supervisor
+    }
+
+    /// Whether the nodes queue for a claim, instead of reading their tables.
+    pub(super) fn has_standbys(&self) -> bool {
+        matches!(self.reconciler.sharing, Sharing::Standby { .. })
+    }
+
+    /// Whether each node has a slot of its own, without a claim.
+    pub(super) fn is_local(&self) -> bool {
+        self.reconciler.sharing == Sharing::Local
+    }
+
+    /// The number of slots that run when this many nodes participate.
+    pub(super) fn capacity(&self, nodes: usize) -> usize {
+        match self.is_local() {
+            true => nodes,
+            false => self.reconciler.slots.min(self.reconciler.most * nodes),
         }
     }
 
@@ -147,7 +248,7 @@ impl Plan {
     }
 
     pub(super) fn slot(&self, id: Id) -> usize {
-        usize::from(id) % self.partitions
+        usize::from(id) % self.reconciler.slots
     }
 
     /// The child that a `Linked` one links to. They form a chain that ends in a `Server`.

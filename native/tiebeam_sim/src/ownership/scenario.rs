@@ -5,7 +5,7 @@ use tiebeam_core::placement::supervision::Restart;
 
 use super::check::Tolerance;
 use super::host::{Caller, Operation, Status};
-use super::plan::{NODES, Promise, Role, SPARE_NODE, pick};
+use super::plan::{NODES, Pattern, Promise, Role, SPARE_NODE, pick};
 use super::{Rule, Violation, World};
 use crate::Fault;
 
@@ -37,11 +37,12 @@ pub(super) enum Scenario {
     Netsplit,
     LateJoin,
     Chaos,
+    Churn,
 }
 
 impl Scenario {
     /// Consecutive seeds cycle through all scenarios.
-    pub(super) fn from_seed(seed: u64) -> (Self, Promise) {
+    pub(super) fn from_seed(pattern: Pattern, seed: u64) -> (Self, Promise) {
         use Scenario::*;
         const STRONG: [Scenario; 11] = [
             Deploy,
@@ -68,9 +69,16 @@ impl Scenario {
             Chaos,
         ];
         let index = (seed % CYCLE) as usize;
-        match index.checked_sub(STRONG.len()) {
+        let (scenario, promise) = match index.checked_sub(STRONG.len()) {
             None => (STRONG[index], Promise::Strong),
             Some(index) => (EVENTUAL[index], Promise::Eventual),
+        };
+        // Workers use no store and no database, and need fewer runs of `Chaos`.
+        let is_spare = matches!(scenario, FullStore | Outage)
+            || (scenario == Chaos && index + 1 < STRONG.len());
+        match is_spare && pattern != Pattern::Supervisor {
+            true => (Churn, promise),
+            false => (scenario, promise),
         }
     }
 }
@@ -82,28 +90,37 @@ impl World {
     ///
     /// Returns the first violation.
     pub fn run(&mut self) -> Result<(), Violation> {
-        (0..SPARE_NODE).for_each(|node| self.boot(node));
-        self.eventually(Self::balanced)?;
-        self.start_children(0);
-        self.eventually(Self::converged)?;
+        let is_supervisor = self.plan.is_supervisor();
+        (0..self.plan.initial_nodes).for_each(|node| self.boot(node));
+        // Churn may begin before the cluster has formed.
+        if self.plan.scenario != Scenario::Churn {
+            self.eventually(Self::balanced)?;
+            self.start_children(0);
+            self.eventually(Self::converged)?;
+        }
         self.workload.is_running = true;
         self.wait(0, 1_500)?;
         match self.plan.scenario {
             Scenario::Deploy => self.run_deploy(),
             Scenario::Pause => self.run_pause(),
             Scenario::BrokenLink => self.run_broken_link(),
-            Scenario::Failover if self.random.below(3) == 0 => self.run_late_request(),
+            Scenario::Failover if is_supervisor && self.random.below(3) == 0 => {
+                self.run_late_request()
+            }
             Scenario::Failover => self.run_failover(),
             Scenario::StalledDisk => self.run_stalled_disk(),
             Scenario::FullStore => self.run_full_store(),
             Scenario::Outage => self.run_outage(),
-            Scenario::ProcessCrash if self.plan.is_strong() && self.random.below(3) == 0 => {
+            Scenario::ProcessCrash
+                if is_supervisor && self.plan.is_strong() && self.random.below(3) == 0 =>
+            {
                 self.run_writer_crash()
             }
             Scenario::ProcessCrash => self.run_process_crash(),
             Scenario::Netsplit => self.run_netsplit(),
             Scenario::LateJoin => self.run_late_join(),
             Scenario::Chaos => self.run_chaos(),
+            Scenario::Churn => self.run_churn(),
         }?;
         self.heal();
         self.run_for(self.faults.until.since(self.now))?;
@@ -119,7 +136,7 @@ impl World {
 
     /// An import, perhaps a join, and a rolling restart that waits only for readiness.
     fn run_deploy(&mut self) -> Result<(), Violation> {
-        if self.plan.is_strong() {
+        if self.plan.is_strong() && self.plan.is_supervisor() {
             self.import(SPARE_NODE - 1);
         }
         if self.one_in(2) {
@@ -212,8 +229,8 @@ impl World {
         self.history.tolerance = Tolerance::only(node);
         Caller::spawn(self, other, id, Operation::Start, None);
         // The partition first issues a ticket, and then starts the child.
-        let target = self.history.partition_steps + 1 + self.random.below(2);
-        while self.history.partition_steps < target {
+        let target = self.history.runner_steps + 1 + self.random.below(2);
+        while self.history.runner_steps < target {
             self.step(self.now + POLL_INTERVAL)?;
         }
         self.pause(node, MAX_FAILOVER.times(2));
@@ -279,7 +296,7 @@ impl World {
         }
         self.churn_sessions(node);
         self.run_to_random_step()?;
-        match self.one_in(5) {
+        match self.one_in(5) && self.plan.is_supervisor() {
             true => self.interrupt_children(node),
             false => self.crash_process(node),
         }
@@ -349,7 +366,14 @@ impl World {
         }
         self.wait(0, 4_000)?;
         self.heal();
-        for node in 0..NODES {
+        self.restore_nodes(NODES)
+    }
+
+    // ---- steps
+
+    /// Starts those of the first `count` nodes that are down or stopping.
+    pub(super) fn restore_nodes(&mut self, count: usize) -> Result<(), Violation> {
+        for node in 0..count {
             if self.nodes[node].status != Status::Running {
                 self.stop_node(node)?;
                 self.boot(node);
@@ -357,8 +381,6 @@ impl World {
         }
         Ok(())
     }
-
-    // ---- steps
 
     fn random_node(&mut self) -> usize {
         let nodes = self.running_nodes();
@@ -378,8 +400,13 @@ impl World {
         })
     }
 
-    /// Whether all long-lived children serve calls on other nodes.
+    /// Whether all workers and long-lived children serve calls on other nodes.
     fn failed_over(&self, node: usize) -> Result<(), String> {
+        let others = self.workers().filter(|worker| worker.pid.node != node);
+        let serving = others.filter(|worker| worker.is_serving(self)).count();
+        if !self.plan.is_supervisor() && serving < self.plan.capacity(SPARE_NODE - 1) {
+            return Err(format!("only {serving} workers run apart from n{node}"));
+        }
         let is_long_lived = |role: Role| {
             role.restart() == Restart::Permanent && !matches!(role, Role::Session | Role::Imported)
         };
@@ -400,24 +427,24 @@ impl World {
 
     // ---- waiting
 
-    fn wait(&mut self, min: u64, max: u64) -> Result<(), Violation> {
+    pub(super) fn wait(&mut self, min: u64, max: u64) -> Result<(), Violation> {
         let duration = self.random_between(min, max);
         self.run_for(duration)
     }
 
-    /// Stops right after a partition has handled an event. A fault at a random time would rarely
-    /// hit the milliseconds of a write or a handoff.
+    /// Stops right after a partition or a worker has handled an event. A fault at a random time
+    /// would rarely hit the milliseconds of a write or a handoff.
     fn run_to_random_step(&mut self) -> Result<(), Violation> {
         let max = pick(&mut self.random, &[8, 60]);
-        let target = self.history.partition_steps + 1 + self.random.below(max);
+        let target = self.history.runner_steps + 1 + self.random.below(max);
         let end = self.now + Duration::from_secs(2);
-        while self.history.partition_steps < target && self.now < end {
+        while self.history.runner_steps < target && self.now < end {
             self.step(end)?;
         }
         Ok(())
     }
 
-    fn eventually(
+    pub(super) fn eventually(
         &mut self,
         condition: impl Fn(&Self) -> Result<(), String>,
     ) -> Result<(), Violation> {

@@ -31,7 +31,7 @@ impl World {
     pub(super) fn issue_request(&mut self) {
         let mut nodes = self.running_nodes();
         nodes.retain(|node| !self.cluster.is_paused(*node));
-        if !self.workload.is_running || nodes.is_empty() {
+        if !self.workload.is_running || nodes.is_empty() || self.plan.children.is_empty() {
             return;
         }
         let node = pick(&mut self.random, &nodes);

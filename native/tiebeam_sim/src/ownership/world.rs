@@ -9,7 +9,7 @@ use tiebeam_core::{Duration, Instant, Random};
 use super::check::{History, Violation};
 use super::faults::Faults;
 use super::host::{Message, Node, Pid, Process};
-use super::plan::{Mutant, NODES, Plan};
+use super::plan::{Mutant, NODES, Pattern, Plan};
 use super::workload::Workload;
 use super::{Counters, Rule};
 use crate::Conditions;
@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of events in a run, about a hundred times the average. Detects busy loops.
 const MAX_STEPS: u64 = 2_000_000;
 
-/// A supervisor on a few nodes, determined by its seed.
+/// Placed work on a few nodes, determined by its pattern and its seed.
 pub struct World {
     pub(super) now: Instant,
     pub(super) random: Random,
@@ -53,9 +53,9 @@ pub struct World {
 
 impl World {
     /// Creates the world for a seed.
-    pub fn new(seed: u64) -> Self {
+    pub fn new(pattern: Pattern, seed: u64) -> Self {
         let mut random = Random::from_seed(seed);
-        let plan = Plan::new(seed, &mut random);
+        let plan = Plan::new(pattern, seed, &mut random);
         let mut network = crate::Plan {
             conditions: Conditions {
                 jitter: Duration::from_micros(random.below(3_000)),

@@ -10,7 +10,6 @@ mod leadership_transcripts;
 mod mutant_scenarios;
 mod mutants;
 mod ownership;
-mod placement;
 mod platform;
 mod scenarios;
 mod smoke;

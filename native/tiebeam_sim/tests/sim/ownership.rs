@@ -3,14 +3,22 @@
 use std::collections::BTreeSet;
 
 use tiebeam_core::leadership;
+use tiebeam_core::placement::keeper;
 use tiebeam_core::placement::supervision::{partition, replica};
-use tiebeam_sim::ownership::{CYCLE, Mutant, Rule, World, run_seeds};
+use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
+use tiebeam_sim::ownership::{CYCLE, Counters, Mutant, Rule, World, run_seeds};
 
 macro_rules! mutant {
     (raft, $name:ident) => {
         (
             stringify!($name),
             Mutant::Cluster(|it| it.switch_off(leadership::Mutation::$name)),
+        )
+    };
+    (slots, $name:ident) => {
+        (
+            stringify!($name),
+            Mutant::Reconciler(|it| it.mutation = Some(keeper::Mutation::$name)),
         )
     };
     (partition, $name:ident) => {
@@ -27,8 +35,10 @@ macro_rules! mutant {
     };
 }
 
-/// Each mutant, with the rule that it violates on a pinned seed.
-const MUTANTS: &[((&str, Mutant), Rule, u64)] = &[
+/// A named mutant, with the rule that it violates on a pinned seed.
+type Pinned = ((&'static str, Mutant), Rule, u64);
+
+const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(raft, LapseDestroys), Rule::Suspension, 1),
     (mutant!(raft, StallCounted), Rule::Suspension, 1301),
     (mutant!(partition, IgnoresSuspend), Rule::Suspension, 1),
@@ -49,8 +59,24 @@ const MUTANTS: &[((&str, Mutant), Rule, u64)] = &[
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
 ];
 
+const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Suspension, 61)];
+
+const RING_MUTANTS: &[Pinned] = &[
+    (mutant!(slots, RunsUnclaimed), Rule::Fencing, 5),
+    (mutant!(slots, GiveBackBeforeEnd), Rule::Fencing, 5),
+    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 9),
+    (mutant!(slots, LossWithoutHurry), Rule::Suspension, 5),
+    (mutant!(slots, LossWhileEndingIgnored), Rule::Suspension, 5),
+    (mutant!(slots, ServerNotNeeded), Rule::Suspension, 6),
+    (mutant!(slots, NoKill), Rule::Suspension, 5),
+    (mutant!(slots, GivenBackOnce), Rule::Liveness, 9),
+    (mutant!(slots, AskedOnce), Rule::Liveness, 105),
+    (mutant!(slots, DrainTakesGrants), Rule::Liveness, 345),
+    (mutant!(slots, UnableKeepsShare), Rule::Liveness, 29),
+];
+
 /// The events without which the runs would be vacuous.
-const EVENTS: &[&str] = &[
+const SUPERVISOR_EVENTS: &[&str] = &[
     "children given up",
     "claims lost",
     "declined moves",
@@ -66,49 +92,85 @@ const EVENTS: &[&str] = &[
     "writes to a full store",
 ];
 
-fn check_seeds(count: u64) {
-    let (violations, counters) = run_seeds(0, count);
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
-    for event in EVENTS {
-        assert!(counters.get(event) > 0, "no {event} in:\n{counters}");
+const WORKER_EVENTS: &[&str] = &[
+    "claims refused",
+    "claims unanswered",
+    "disk failures",
+    "drains",
+    "elections",
+    "managers that gave up",
+    "name conflicts",
+    "node crashes",
+    "resumptions",
+    "runners killed",
+    "slots lost",
+    "slots moved",
+    "suspensions",
+    "worker crashes",
+    "workers started",
+];
+
+/// Runs `count` seeds of each pattern, in which each event must occur at least `min` times.
+fn check_seeds(patterns: &[Pattern], count: u64, events: &[&str], min: u64) {
+    let mut sum = Counters::default();
+    for pattern in patterns {
+        let (violations, counters) = run_seeds(*pattern, 0, count);
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
+        sum.merge(&counters);
+    }
+    for event in events {
+        assert!(sum.get(event) >= min, "too few {event} in:\n{sum}");
     }
 }
 
-fn violated_rule(mutant: Mutant, seed: u64) -> Option<Rule> {
-    let result = World::new(seed).mutated(mutant).run();
+fn violated_rule(mutant: Mutant, pattern: Pattern, seed: u64) -> Option<Rule> {
+    let result = World::new(pattern, seed).mutated(mutant).run();
     result.err().map(|violation| violation.rule)
 }
 
 #[test]
 fn invariants_hold_for_few_seeds() {
-    check_seeds(160);
+    check_seeds(&[Supervisor], 160, SUPERVISOR_EVENTS, 1);
+    check_seeds(&[Singleton, Pool, Ring], 2 * CYCLE, WORKER_EVENTS, 1);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn invariants_hold_for_many_seeds() {
-    check_seeds(3_000);
+    check_seeds(&[Supervisor], 3_000, SUPERVISOR_EVENTS, 1);
+    check_seeds(&[Singleton, Pool, Ring], 2_000, WORKER_EVENTS, 100);
 }
 
 #[test]
 fn seed_determines_its_run() {
-    assert_eq!(run_seeds(8, 4), run_seeds(8, 4));
+    for pattern in [Supervisor, Ring] {
+        assert_eq!(run_seeds(pattern, 8, 4), run_seeds(pattern, 8, 4));
+    }
+}
+
+#[test]
+fn every_rule_catches_its_mutants() {
+    let rules: BTreeSet<_> = SUPERVISOR_MUTANTS.iter().map(|(_, rule, _)| rule).collect();
+    assert_eq!(rules.len(), 7);
+    let names: Vec<_> = RING_MUTANTS.iter().map(|((name, _), ..)| *name).collect();
+    assert_eq!(names, keeper::Mutation::ALL.map(|it| format!("{it:?}")));
+    check_mutants(Supervisor, SUPERVISOR_MUTANTS);
+    check_mutants(Singleton, SINGLETON_MUTANTS);
+    check_mutants(Ring, RING_MUTANTS);
 }
 
 /// Any change of timing in the core changes all runs, so a mutant that escapes on its pinned seed
 /// is tried on the next seeds of the same scenario. Pin the printed seed to keep the test fast.
-#[test]
-fn every_rule_catches_its_mutants() {
-    let rules: BTreeSet<_> = MUTANTS.iter().map(|(_, rule, _)| rule).collect();
-    assert_eq!(rules.len(), 7);
-    for &((name, mutant), rule, pinned) in MUTANTS {
+fn check_mutants(pattern: Pattern, mutants: &[Pinned]) {
+    for &((name, mutant), rule, pinned) in mutants {
         let mut seeds = (0..1_000).map(|round| pinned + round * CYCLE);
-        let Some(seed) = seeds.find(|seed| violated_rule(mutant, *seed) == Some(rule)) else {
+        let Some(seed) = seeds.find(|seed| violated_rule(mutant, pattern, *seed) == Some(rule))
+        else {
             panic!("{rule:?} does not catch {name}");
         };
-        assert_eq!(run_seeds(seed, 1).0, [""; 0], "without a mutant");
+        assert_eq!(run_seeds(pattern, seed, 1).0, [""; 0], "without a mutant");
         if seed != pinned {
-            println!("pin {name} to seed {seed}");
+            println!("pin {name} of {pattern:?} to seed {seed}");
         }
     }
 }

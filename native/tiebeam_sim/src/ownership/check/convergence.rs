@@ -1,4 +1,5 @@
-//! Without faults, every request gets its reply, and every stored child runs exactly once.
+//! Without faults, every request gets its reply, every slot runs on its holder, and every
+//! stored child runs exactly once.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +31,13 @@ impl World {
             .collect()
     }
 
+    /// The running nodes that can hold claims.
+    fn eligible_nodes(&self) -> Vec<usize> {
+        let mut nodes = self.running_nodes();
+        nodes.retain(|node| !self.has_failed_disk(*node));
+        nodes
+    }
+
     fn contents(&self, node: usize) -> Contents {
         let mut contents = Contents::default();
         for (id, entry) in &self.nodes[node].entries {
@@ -46,7 +54,7 @@ impl World {
                     .map(|state| (*id, Pid::decode(&state.bytes))),
             );
         }
-        for slot in 0..self.plan.partitions {
+        for slot in 0..self.plan.reconciler.slots {
             let reply = self.load_keys(node, slot, None);
             if let StoreReply::Loaded {
                 children, batches, ..
@@ -74,31 +82,69 @@ impl World {
         )?;
         let managers = &self.nodes[node].tables.names.managers;
         self.running_nodes().into_iter().try_for_each(|peer| {
-            require(managers.contains_key(&crate::node(peer)), || {
+            let is_listed = managers.contains_key(&crate::node(peer));
+            require(is_listed || self.plan.has_standbys(), || {
                 format!("n{node} does not see n{peer}")
             })
         })
     }
 
-    /// Whether all partitions have owners, and none is moving.
+    /// Whether as many slots as possible have owners, and none is moving.
     pub(crate) fn balanced(&self) -> Result<(), String> {
-        for node in self.running_nodes() {
+        let nodes = self.eligible_nodes();
+        let capacity = self.plan.capacity(nodes.len());
+        for node in nodes {
             self.ready(node)?;
             let manager = self.nodes[node]
                 .manager
                 .and_then(|pid| self.processes.get(&pid));
-            let is_idle =
-                matches!(manager, Some(Process::Manager(manager)) if !manager.is_moving());
+            // A standby always has a claim pending.
+            let is_idle = matches!(manager, Some(Process::Manager(manager))
+                if !manager.is_moving() || self.plan.has_standbys());
             require(is_idle, || format!("n{node} is rebalancing"))?;
-            for slot in 0..self.plan.partitions {
-                let holder = self.nodes[node].tables.holder(slot);
-                let is_alive = holder.is_some_and(|pid| self.processes.contains_key(&pid));
-                require(is_alive, || {
-                    format!("n{node} sees {holder:?} as the owner of p{slot}")
-                })?;
-            }
+            let holders = self.holders(node);
+            let is_alive = |(_, pid): &(usize, Pid)| self.processes.contains_key(pid);
+            require(
+                holders.len() == capacity && holders.iter().all(is_alive),
+                || format!("n{node} sees the holders {holders:?} for {capacity} slots"),
+            )?;
         }
         Ok(())
+    }
+
+    /// The held slots and their managers, as a node sees them.
+    fn holders(&self, node: usize) -> Vec<(usize, Pid)> {
+        if self.plan.is_local() {
+            let managers = self.nodes.iter().filter_map(|node| node.manager);
+            return managers.map(|manager| (0, manager)).collect();
+        }
+        let holder = |slot| Some((slot, self.nodes[node].tables.holder(slot)?));
+        (0..self.plan.reconciler.slots).filter_map(holder).collect()
+    }
+
+    /// Whether each slot runs on its holder and nowhere else, in every node's tables.
+    fn slots_run(&self) -> Result<(), String> {
+        let mut running = Vec::new();
+        for (pid, process) in &self.processes {
+            match process {
+                Process::Runner(runner) => running.push((runner.slot(), pid.node)),
+                Process::Worker(worker) => {
+                    require(worker.is_serving(self), || {
+                        format!("{pid:?} does not serve")
+                    })?;
+                    running.push((worker.slot, pid.node));
+                }
+                _ => {}
+            }
+        }
+        running.sort_unstable();
+        self.eligible_nodes().into_iter().try_for_each(|node| {
+            let holders = self.holders(node);
+            let held = holders.iter().map(|(slot, pid)| (*slot, pid.node));
+            require(held.eq(running.iter().copied()), || {
+                format!("n{node} sees the holders {holders:?}, but {running:?} run")
+            })
+        })
     }
 
     pub(crate) fn converged(&self) -> Result<(), String> {
@@ -106,6 +152,7 @@ impl World {
             return Err(format!("no reply for {caller:?}"));
         }
         self.balanced()?;
+        self.slots_run()?;
         let mut processes = BTreeMap::new();
         for child in self.children() {
             let (id, pid) = (child.id, child.pid);

@@ -1,4 +1,5 @@
 //! With voters, only a child's current owner runs it, acknowledges its calls and writes its keys.
+//! A worker counts as the only child of its slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,24 +84,30 @@ impl World {
         }
     }
 
+    /// How long a process may run without a lease. One that is not suspended gets time to stop.
+    pub(super) fn max_unleased(&self) -> Duration {
+        match self.plan.is_supervisor() {
+            true => MAX_SUSPEND_DELAY,
+            false => MAX_SUSPEND_DELAY.plus(self.plan.reconciler.limits.lost),
+        }
+    }
+
     /// Each process is either suspended or the owner's.
     pub(crate) fn check_leases(&mut self) {
-        let active = self
-            .children()
-            .filter(|child| !child.is_suspended && !self.cluster.is_paused(child.pid.node));
-        let active: Vec<_> = active
+        let children = self.children().filter(|child| !child.is_suspended);
+        let workers = self.workers().filter(|worker| !worker.is_suspended);
+        let active: Vec<_> = children
             .map(|child| (child.pid, child.id, child.has_lease(self)))
+            .chain(workers.map(|worker| (worker.pid, worker.slot as Id, worker.has_lease(self))))
+            .filter(|(pid, ..)| !self.cluster.is_paused(pid.node))
             .collect();
         let previous = std::mem::take(&mut self.history.fencing.unleased);
         for (pid, id, has_lease) in active {
             let since = previous.get(&pid).copied().unwrap_or(self.now);
             if has_lease {
                 self.check_owner(pid, id);
-            } else if self.now.since(since) > MAX_SUSPEND_DELAY {
-                self.violate(
-                    Rule::Suspension,
-                    format!("child {id} runs as {pid:?} without a lease"),
-                );
+            } else if self.now.since(since) > self.max_unleased() {
+                self.violate(Rule::Suspension, format!("{pid:?} runs without a lease"));
             } else {
                 self.history.fencing.unleased.insert(pid, since);
             }

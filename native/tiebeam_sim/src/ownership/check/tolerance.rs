@@ -40,6 +40,17 @@ impl Tolerance {
         Self::Nodes { max: 1, affected }
     }
 
+    /// Records a loss on a node. Returns whether it is within the limit on nodes.
+    pub(super) fn admit(&mut self, node: usize) -> bool {
+        match self {
+            Self::Nodes { max, affected } => {
+                affected.insert(node);
+                affected.len() <= *max
+            }
+            other => *other == Self::Anything,
+        }
+    }
+
     pub(super) fn spares_all_nodes(&self) -> bool {
         matches!(self, Self::Nothing | Self::Nodes { max: 0, .. })
     }
@@ -76,9 +87,8 @@ impl World {
                 Tolerance::Nodes { .. },
                 Notice::StateDropped(DropCause::Conflict) | Notice::TemporaryEnded,
             ) if !self.plan.is_strong() => return,
-            (Tolerance::Nodes { max, affected }, _) => {
-                affected.insert(node);
-                if affected.len() <= *max {
+            (tolerance @ Tolerance::Nodes { .. }, _) => {
+                if tolerance.admit(node) {
                     return;
                 }
                 Rule::Suspension

@@ -1,22 +1,21 @@
 //! The manager: drives a node's slot reconciler, holds its claims, and is the parent of its
-//! runners.
+//! runners, which are partitions or workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tiebeam_core::leadership::group::{self, ClaimEvent, ClaimStatus, RequestOptions, Retention};
 use tiebeam_core::leadership::machine::Kind;
-use tiebeam_core::placement::keeper::{Action, Event, Keeper, Reason, Refused, Seen, Settings};
+use tiebeam_core::placement::keeper::{Action, Event, Keeper, Reason, Refused, Seen};
 use tiebeam_core::placement::supervision::partition::{self, Effect, Release, Reply};
 use tiebeam_core::{Answer, CallId, Duration, Instant, registry};
 
 use super::codec::encode_claim;
 use super::server::{MANAGERS, SLOTS};
-use super::{Flow, Message, Outcome, Pid, Process, Runner, Timer};
-use crate::ownership::plan::RELEASE_TIMEOUT;
-use crate::ownership::{Rule, World};
+use super::{Flow, Message, Outcome, Pid, Process, Runner, Timer, Worker};
+use crate::ownership::World;
 
 /// The token of every claim without voters.
-const EVENTUAL_TOKEN: u64 = 1;
+pub(super) const EVENTUAL_TOKEN: u64 = 1;
 
 pub(crate) struct Manager {
     pid: Pid,
@@ -42,19 +41,10 @@ enum ClaimRequest {
 
 impl Manager {
     pub(super) fn spawn(world: &mut World, node: usize) {
-        let name = b"supervisor".to_vec();
-        let mut settings = Settings::new(crate::node(node), name, world.plan.partitions);
-        settings.limits.release = RELEASE_TIMEOUT;
-        let reconciler = if world.plan.is_strong() {
-            Keeper::new(settings).eager()
-        } else {
-            settings.limits.lost = RELEASE_TIMEOUT;
-            Keeper::new(settings)
-        };
         let pid = world.new_pid(node);
         let mut manager = Self {
             pid,
-            reconciler: reconciler.supervising(),
+            reconciler: world.plan.new_reconciler(node),
             timer: Timer::default(),
             runners: BTreeMap::new(),
             detached: BTreeSet::new(),
@@ -88,6 +78,12 @@ impl Manager {
                 Some(runner) => world.send(*runner, message),
                 None => world.reply(self.pid, from, Outcome::Partition(Reply::NotOwner)),
             },
+            Message::Admin(call, order) => self.step(world, Event::Ordered { order, call }),
+            Message::Started(worker) => {
+                if let Some(slot) = self.slot_of(worker) {
+                    self.step(world, Event::Started(slot));
+                }
+            }
             Message::Slot(runner, effect) => self.on_runner_effect(world, runner, effect),
             Message::Exited(runner) => {
                 self.detached.remove(&runner);
@@ -116,7 +112,7 @@ impl Manager {
                 self.step(world, Event::ServerGone);
             }
             Message::ServerDown => self.step(world, Event::Published(false)),
-            Message::Register if !world.plan.is_strong() => {
+            Message::Register if !world.plan.is_strong() && !world.plan.is_local() => {
                 for (slot, _) in self
                     .runners
                     .iter()
@@ -165,7 +161,13 @@ impl Manager {
         };
         let event = match (request, result) {
             (ClaimRequest::Acquire, Ok(token)) => Event::Granted { slot, token },
-            (ClaimRequest::Acquire, Err(reason)) => Event::Refused { slot, why: reason },
+            (ClaimRequest::Acquire, Err(reason)) => {
+                world.counters.count(match reason {
+                    Refused::Held => "claims refused",
+                    _ => "claims unanswered",
+                });
+                Event::Refused { slot, why: reason }
+            }
             (ClaimRequest::Confirm, Err(Refused::Held)) => Event::Lost {
                 slot,
                 token: EVENTUAL_TOKEN,
@@ -241,6 +243,7 @@ impl Manager {
         if action != Action::Look {
             world.trace(format_args!("{:?} manager > {action:?}", self.pid));
         }
+        world.observe_action(self.pid, &self.runners, &action);
         match action {
             Action::Look => return self.read_tables(world).map(Event::Seen),
             Action::Publish(participant) => {
@@ -248,13 +251,23 @@ impl Manager {
                 world.participants.push(participant);
                 return Some(Event::Published(world.join(self.pid, MANAGERS, index)));
             }
-            Action::Claim { slot, wait, .. } => self.acquire(world, slot, wait),
+            Action::Claim {
+                slot,
+                wait,
+                in_line,
+            } => self.acquire(world, slot, wait, in_line),
             Action::GiveBack { slot, token, wait } => self.release(world, slot, token, wait),
             Action::Start { slot, token } => {
                 let token = token.filter(|_| world.plan.is_strong());
+                let is_supervisor = world.plan.is_supervisor();
+                let spawn = if is_supervisor {
+                    Runner::spawn
+                } else {
+                    Worker::spawn
+                };
                 self.runners
-                    .insert(slot, Runner::spawn(world, self.pid, slot, token));
-                return Some(Event::Started(slot));
+                    .insert(slot, spawn(world, self.pid, slot, token));
+                return is_supervisor.then_some(Event::Started(slot));
             }
             Action::Release { slot, reason } => {
                 let message = match reason {
@@ -269,9 +282,6 @@ impl Manager {
                 world.send(self.runners[&slot], message);
             }
             Action::Kill { slot, .. } => world.kill(self.runners[&slot]),
-            Action::GiveUp if world.faults.process_crashes <= 1 => {
-                world.violate(Rule::Liveness, format!("manager {:?} gave up", self.pid));
-            }
             Action::End => {
                 self.has_exited = true;
                 self.runners.values().for_each(|runner| world.kill(*runner));
@@ -285,7 +295,7 @@ impl Manager {
         None
     }
 
-    fn acquire(&mut self, world: &mut World, slot: usize, timeout: Duration) {
+    fn acquire(&mut self, world: &mut World, slot: usize, timeout: Duration, queues: bool) {
         let call = if world.plan.is_strong() {
             let command = group::Command::Acquire {
                 kind: Kind::Singleton,
@@ -293,9 +303,10 @@ impl Manager {
                 value: encode_claim(world, self.pid, &[]),
                 ttl: None,
                 pid: self.pid.encode(),
-                wait: false,
+                wait: queues,
             };
-            let options = RequestOptions::default().retained(Retention::Reacquire);
+            let mut options = RequestOptions::default();
+            options.retention = world.plan.retains_claims.then_some(Retention::Reacquire);
             world.submit(self.pid, group::Request { command, timeout }, options)
         } else {
             world.register(self.pid, SLOTS, slot as u8)
@@ -333,9 +344,9 @@ impl Manager {
             participants: managers
                 .map(|(node, index)| (node.clone(), world.participants[*index].clone()))
                 .collect(),
-            holders: (0..world.plan.partitions).map(holder).collect(),
+            holders: (0..world.plan.reconciler.slots).map(holder).collect(),
             led: tables.leader.is_some() || !world.plan.is_strong(),
-            able: !core.is_disk_stalled(),
+            able: !core.is_disk_stalled() && !world.has_failed_disk(self.pid.node),
             alike: true,
         })
     }

@@ -1,6 +1,7 @@
 //! The messages between simulated processes.
 
 use tiebeam_core::leadership::group::{self, ClaimEvent, RequestOptions};
+use tiebeam_core::placement::keeper::Order;
 use tiebeam_core::placement::supervision::partition::{self, Release, StoreReply, StoreRequest};
 use tiebeam_core::placement::supervision::{Exit, ExitReason, replica};
 use tiebeam_core::{Answer, CallId, Event};
@@ -54,10 +55,14 @@ pub(crate) enum Message {
         attempt: u32,
     },
 
-    // From a runner to its manager: `HandOn`, `Decline`, `Movable` or `Detach`.
+    // To a manager.
+    Admin(u64, Order),
+    /// A worker is ready.
+    Started(Pid),
+    /// A partition's `HandOn`, `Decline`, `Movable` or `Detach`.
     Slot(Pid, partition::Effect),
 
-    // To a runner.
+    // To a runner or a worker.
     Partition(partition::Event),
     Release(Release),
     Resume {

@@ -22,7 +22,7 @@ pub(crate) enum Status {
     Down,
     Running,
     Stopping,
-    /// Only the cluster server remains.
+    /// The cluster server leaves. After a graceful stop, no other process remains.
     Leaving,
 }
 
@@ -36,6 +36,7 @@ pub(crate) struct Node {
     /// The replica's entries, which outlive its process.
     pub(crate) entries: BTreeMap<Id, Entry>,
     pub(crate) disk_stalled_until: Instant,
+    pub(crate) paused_until: Instant,
     pub(super) member: MemberId,
     pub(super) disk: Stored,
     pub(super) unwritten: VecDeque<Disk>,
@@ -54,6 +55,7 @@ impl Node {
             tables: Tables::default(),
             entries: BTreeMap::new(),
             disk_stalled_until: Instant::ZERO,
+            paused_until: Instant::ZERO,
             member: MemberId(random.bits()),
             disk: Stored::default(),
             unwritten: VecDeque::new(),
@@ -83,11 +85,21 @@ impl World {
         }
     }
 
+    /// Leaves the cluster. The node exits once it has left, and first checks that after `linger`.
+    pub(crate) fn leave(&mut self, node: usize, linger: Duration) {
+        self.trace(format_args!("n{node} leaves"));
+        self.nodes[node].status = Status::Leaving;
+        let (call, command) = (CallId(0), Command::Leave);
+        self.notify_server(node, Event::Asked { call, command });
+        self.supervise_after(node, linger);
+    }
+
     /// Ends a node's OS process with [`Fault::Crash`] or [`Fault::Vanish`].
     pub(crate) fn halt(&mut self, node: usize, fault: Fault) {
         self.apply(fault);
         self.excuse_replica(node);
         self.nodes[node].entries.clear();
+        self.nodes[node].paused_until = Instant::ZERO;
         self.nodes[node].status = Status::Down;
         self.nodes[node].application = None;
         self.stop_server(node);
@@ -98,8 +110,12 @@ impl World {
 
     /// Schedules the supervisor's next step.
     pub(super) fn supervise(&mut self, node: usize) {
+        self.supervise_after(node, Duration::ZERO);
+    }
+
+    fn supervise_after(&mut self, node: usize, delay: Duration) {
         if let Some(application) = self.nodes[node].application {
-            let delay = self.up_to(RESTART_DELAY);
+            let delay = delay.plus(self.up_to(RESTART_DELAY));
             self.send_after(delay, application, Message::Timer);
         }
     }
@@ -120,7 +136,7 @@ impl World {
                 if server.is_none() {
                     self.start_server(node);
                 }
-                if replica.is_none() && !self.plan.is_strong() {
+                if replica.is_none() && self.plan.is_supervisor() && !self.plan.is_strong() {
                     ReplicaProcess::spawn(self, node);
                 }
                 if manager.is_none() {
@@ -128,12 +144,7 @@ impl World {
                 }
             }
             (Status::Stopping, Some(last)) => self.send(last, Message::Stop),
-            (Status::Stopping, None) => {
-                self.nodes[node].status = Status::Leaving;
-                let (call, command) = (CallId(0), Command::Leave);
-                self.notify_server(node, Event::Asked { call, command });
-                self.supervise(node);
-            }
+            (Status::Stopping, None) => self.leave(node, Duration::ZERO),
             (Status::Leaving, _) if self.has_left(node) => {
                 self.halt(node, Fault::Crash(crate::node(node)));
             }

@@ -1,4 +1,4 @@
-//! The runner of a slot: drives a partition, and is the parent of its children.
+//! The runner of a supervisor's slot: drives a partition, and is the parent of its children.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ impl Runner {
         pid
     }
 
-    pub(super) fn slot(&self) -> usize {
+    pub(crate) fn slot(&self) -> usize {
         self.slot
     }
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group::{self, Condition, Report, RequestOptions, Row};
+use tiebeam_core::leadership::MemberId;
+use tiebeam_core::leadership::group::{self, Condition, Report, RequestOptions, Row, Stopped};
 use tiebeam_core::leadership::machine::{Claim, Kind, Stored};
 use tiebeam_core::registry::{self, OnConflict};
 use tiebeam_core::{Answer, CallId, Command, Duration, Event, NodeName, Question, Ready, Task};
@@ -51,13 +52,21 @@ impl Tables {
 
 impl World {
     pub(super) fn start_server(&mut self, node: usize) {
+        let has_disks = self.plan.has_disks;
+        if !has_disks {
+            self.nodes[node].member = MemberId(self.random.bits());
+            self.nodes[node].disk = group::Stored::default();
+        }
         let group = self.plan.is_strong().then(|| group::Config {
             member: self.nodes[node].member,
             voters: self.plan.voters.clone(),
-            timing: group::Timing::LAN,
+            timing: self.plan.timing,
             stored: self.nodes[node].disk.clone(),
         });
-        let configure = ConfigHook::new(move |config| config.leadership.clone_from(&group));
+        let configure = ConfigHook::new(move |config| {
+            config.leadership.clone_from(&group);
+            config.upkeep.durable = has_disks;
+        });
         self.cluster.retune(configure);
         self.nodes[node].server = Some(self.new_pid(node));
         self.nodes[node].tables = Tables::default();
@@ -75,8 +84,12 @@ impl World {
         }
         let result = self.cluster.report_connections(node);
         result.expect("membership checks are disabled");
-        let has_names =
-            |process: &Process| !matches!(process, Process::Runner(_) | Process::Caller(_));
+        let has_names = |process: &Process| {
+            !matches!(
+                process,
+                Process::Runner(_) | Process::Worker(_) | Process::Caller(_)
+            )
+        };
         for pid in self.pids(node, has_names) {
             self.send(pid, Message::Register);
         }
@@ -101,6 +114,19 @@ impl World {
             core.me().status != tiebeam_core::Status::Alive
                 && matches!(core.group(), None | Some(Condition::Stopped(_)))
         })
+    }
+
+    /// Takes the node out of its Raft group, until its server restarts.
+    pub(crate) fn fail_disk(&mut self, node: usize) {
+        self.trace(format_args!("! the disk of n{node} fails"));
+        self.counters.count("disk failures");
+        let why = "the disk is full".to_owned();
+        self.step_core(node, Event::Unpersisted { why });
+    }
+
+    pub(crate) fn has_failed_disk(&self, node: usize) -> bool {
+        let condition = self.cluster.core(node).and_then(|core| core.group());
+        matches!(condition, Some(Condition::Stopped(Stopped::Disk(_))))
     }
 
     // ---- requests
@@ -134,6 +160,11 @@ impl World {
         options: RequestOptions,
     ) -> CallId {
         let call = self.new_call(from);
+        if self.faults.rejects_requests && self.one_in(8) {
+            self.nodes[from.node].calls.remove(&call);
+            self.fail_call(from, call);
+            return call;
+        }
         let is_write = matches!(
             request.command,
             group::Command::Put { .. } | group::Command::Delete { .. }
@@ -259,7 +290,11 @@ impl World {
         for (call, reply) in ready.answers {
             self.check_write(call, &reply);
             if let Some(pid) = self.nodes[node].calls.remove(&call) {
-                self.send(pid, Message::ServerReply(call, reply));
+                let is_done = matches!(reply, Answer::Leadership(group::Answer::Done(_)));
+                match is_done.then(|| self.reply_delay(node)).flatten() {
+                    Some(delay) => self.send_after(delay, pid, Message::ServerReply(call, reply)),
+                    None => self.send(pid, Message::ServerReply(call, reply)),
+                }
             }
         }
     }
@@ -315,6 +350,9 @@ impl World {
             }
             Report::Led(leadership) => {
                 tables.leader.clone_from(&leadership.leader);
+                if leadership.leader == Some(crate::node(node)) {
+                    self.counters.count("elections");
+                }
                 self.trace(format_args!("n{node} {leadership:?}"));
             }
             Report::Lost(lost) => {
