@@ -322,6 +322,7 @@ impl Keeper {
                 self.expired(now, slot, actions);
             }
         }
+        self.kill_overdue(now, actions);
         self.last_step = now;
         self.retry_declined(now);
         self.pin_declined();

@@ -404,6 +404,19 @@ impl Keeper {
         self.failures.len() <= max_restarts as usize
     }
 
+    /// At the shutdown deadline, kills the runners that have a later one, such as after a lost
+    /// claim. Otherwise a drain would complete while they run.
+    pub(super) fn kill_overdue(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if self.stop.is_none_or(|stop| now < stop) {
+            return;
+        }
+        let is_running = |held: &Slot| held.state == SlotState::Stopping && held.until.is_some();
+        let running = self.slots.iter().filter(|(_, held)| is_running(held));
+        for slot in running.map(|(slot, _)| *slot).collect::<Vec<_>>() {
+            self.expired(now, slot, actions);
+        }
+    }
+
     /// Handles the deadline of a slot's current phase.
     pub(super) fn expired(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
         let Some((state, claim)) = self.slots.get(&slot).map(|held| (held.state, held.claim))
@@ -417,7 +430,7 @@ impl Keeper {
             (SlotState::Starting | SlotState::Stopping, _) => {
                 let ending = state == SlotState::Stopping;
                 actions.push(Action::Kill { slot, ending });
-                // After a stall, shutdown is overdue too, and must still await this runner.
+                // Shutdown awaits this runner, even if its own deadline has passed.
                 self.stop = self.stop.map(|stop| stop.max(now + RELEASE_TIMEOUT));
             }
             (SlotState::Backoff, _) => self.start(now, slot, actions),

@@ -392,6 +392,19 @@ fn shutdown_times_out() {
 }
 
 #[test]
+fn drain_awaits_runner_that_outlasts_shutdown() {
+    let mut settings = settings(1);
+    settings.limits.lost = Duration::from_secs(600);
+    let mut driver = Driver::with_slots(settings);
+    driver.handle(Event::Lost { slot: 0, token: 1 });
+    driver.admin_request(Order::Drain);
+    driver.handle(Event::Stop);
+    assert_eq!(driver.wait(Duration::from_secs(7)), [kill(0, true)]);
+    let end = [Action::Withdraw, reply(Ok(())), Action::End];
+    assert_eq!(driver.handle(Event::Ended(0)), end);
+}
+
+#[test]
 fn node_unable_to_claim_yields_its_share() {
     let mut driver = Driver::with_slots(settings(2));
     let eligible = |driver: &mut Driver, eligible| {
