@@ -23,8 +23,8 @@ pub(crate) struct Manager {
     timer: Timer,
     runners: BTreeMap<usize, Pid>,
     detached: BTreeSet<Pid>,
-    /// The runners whose claims are lost.
-    lost: BTreeSet<Pid>,
+    /// The slots that are granted, and neither lost nor released. Some may have no runner.
+    held: BTreeSet<usize>,
     requests: BTreeMap<CallId, (usize, ClaimRequest)>,
     has_exited: bool,
 }
@@ -48,7 +48,7 @@ impl Manager {
             timer: Timer::default(),
             runners: BTreeMap::new(),
             detached: BTreeSet::new(),
-            lost: BTreeSet::new(),
+            held: BTreeSet::new(),
             requests: BTreeMap::new(),
             has_exited: false,
         };
@@ -87,7 +87,6 @@ impl Manager {
             Message::Slot(runner, effect) => self.on_runner_effect(world, runner, effect),
             Message::Exited(runner) => {
                 self.detached.remove(&runner);
-                self.lost.remove(&runner);
                 if let Some(slot) = self.slot_of(runner) {
                     self.runners.remove(&slot);
                     self.step(world, Event::Ended(slot));
@@ -113,11 +112,7 @@ impl Manager {
             }
             Message::ServerDown => self.step(world, Event::Published(false)),
             Message::Register if !world.plan.is_strong() && !world.plan.is_local() => {
-                for (slot, _) in self
-                    .runners
-                    .iter()
-                    .filter(|(_, pid)| !self.lost.contains(pid))
-                {
+                for slot in &self.held {
                     let call = world.register(self.pid, SLOTS, *slot as u8);
                     self.requests.insert(call, (*slot, ClaimRequest::Confirm));
                 }
@@ -219,6 +214,11 @@ impl Manager {
         if !matches!(event, Event::Woke | Event::Changed | Event::Seen(_)) {
             world.trace(format_args!("{:?} manager < {event:?}", self.pid));
         }
+        match event {
+            Event::Granted { slot, .. } => drop(self.held.insert(slot)),
+            Event::Lost { slot, .. } => drop(self.held.remove(&slot)),
+            _ => {}
+        }
         self.drive(world, |reconciler, now, actions| {
             reconciler.step(now, event, actions)
         });
@@ -271,10 +271,7 @@ impl Manager {
             }
             Action::Release { slot, reason } => {
                 let message = match reason {
-                    Reason::Lost => {
-                        self.lost.insert(self.runners[&slot]);
-                        Message::Partition(partition::Event::Lost)
-                    }
+                    Reason::Lost => Message::Partition(partition::Event::Lost),
                     Reason::Shutdown => Message::Release(Release::Shutdown),
                     _ if self.reconciler.is_optional(slot) => Message::Release(Release::Balance),
                     _ => Message::Release(Release::Move),
@@ -315,6 +312,7 @@ impl Manager {
     }
 
     fn release(&mut self, world: &mut World, slot: usize, token: u64, timeout: Duration) {
+        self.held.remove(&slot);
         let (kind, name) = (Kind::Singleton, vec![slot as u8]);
         let call = if world.plan.is_strong() {
             let command = group::Command::Release { kind, name, token };
