@@ -111,13 +111,6 @@ defmodule Tiebeam.OTP do
   @spec pose_as_supervisor(module) :: term
   def pose_as_supervisor(module), do: Process.put(:"$initial_call", {:supervisor, module, 1})
 
-  @doc "Returns whether the caller is checking a name because it is about to start a server."
-  @spec starting_server? :: boolean
-  def starting_server? do
-    {:current_stacktrace, frames} = Process.info(self(), :current_stacktrace)
-    Enum.any?(frames, &match?({:gen, :start, 6, _location}, &1))
-  end
-
   # ---- `net_kernel`
 
   @doc "Returns the handle of a connection for `:erlang.dist_get_stat/1`. Raises without one."

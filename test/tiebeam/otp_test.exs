@@ -15,10 +15,6 @@ defmodule Tiebeam.OTPTest do
     def handle_event({:call, from}, :get, _, _), do: {:keep_state_and_data, {:reply, from, 0}}
   end
 
-  defmodule Name do
-    def whereis_name(test), do: send(test, {:starting?, OTP.starting_server?()}) && test
-  end
-
   defp servers do
     {:ok, machine} = :gen_statem.start_link(Machine, nil, [])
     [start_supervised!({Counter, 1}), machine]
@@ -85,14 +81,6 @@ defmodule Tiebeam.OTPTest do
     assert {:supervisor, _module, 1} = OTP.initial_call(start_supervised!(Task.Supervisor))
     OTP.pose_as_supervisor(__MODULE__)
     assert OTP.initial_call(self()) == {:supervisor, __MODULE__, 1}
-  end
-
-  test "a start is told from a lookup" do
-    name = {:via, Name, self()}
-    assert Agent.start(Map, :new, [], name: name) == {:error, {:already_started, self()}}
-    assert_received {:starting?, true}
-    GenServer.whereis(name)
-    assert_received {:starting?, false}
   end
 
   test "net_kernel answers pings, and shows its connections and visibility" do

@@ -276,8 +276,7 @@ defmodule Tiebeam.Registry.Driver do
          pids
        ) do
     put_policy(state, elem(row, 1), Claim.conflict_policy(row, command))
-    event = {:claimed, row, Request.defer_exit(command)}
-    claims(rest, state, [event | events], [elem(row, 1) | pids])
+    claims(rest, state, [{:claimed, row, command} | events], [elem(row, 1) | pids])
   end
 
   defp claims(rest, state, events, pids) do
@@ -687,9 +686,9 @@ defmodule Tiebeam.Registry.Driver do
 
   # A standby process has regained its name.
   def perform({:promoted, {scope, name}, pid}, state) do
-    with {:ok, name} <- Codec.decode(name), {:ok, pid} <- Codec.decode(pid) do
-      unless exits?(state, pid, scope, name), do: notify(state, pid, {:promoted, scope, name})
-    end
+    with {:ok, name} <- Codec.decode(name),
+         {:ok, pid} <- Codec.decode(pid),
+         do: notify(state, pid, {:promoted, scope, name})
 
     state
   end
@@ -736,23 +735,13 @@ defmodule Tiebeam.Registry.Driver do
   def handle_reply(_state, {:replay, _lost, _row}, _reply), do: :ok
 
   defp handle_lost(state, {scope, name, pid, on_conflict}, winner) do
-    cond do
-      on_conflict == :exit ->
-        Loser.stop(state.cluster, pid, name, winner)
-
-      on_conflict == :standby and exits?(state, pid, scope, name) ->
-        Loser.stop_unless_promoted(state.cluster, pid, {scope, name}, winner)
-
-      true ->
-        notify(state, pid, {:lost, scope, name, winner})
-    end
+    if on_conflict == :exit,
+      do: Loser.stop(state.cluster, pid, name, winner),
+      else: notify(state, pid, {:lost, scope, name, winner})
 
     metadata = %{scope: scope, name: name, pid: pid, kept: winner}
     Reporter.emit(state.reporter, [:registry, :conflict], %{count: 1}, metadata)
   end
-
-  defp exits?(state, pid, scope, name),
-    do: match?({:exit, _resolve}, conflict_policy(state.members, pid, scope, name))
 
   defp notify(state, pid, event) do
     :erlang.send(pid, {:tiebeam, state.cluster, event}, [:noconnect, :nosuspend])

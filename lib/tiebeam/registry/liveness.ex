@@ -3,24 +3,30 @@ defmodule Tiebeam.Registry.Liveness do
   # Detects the exit of a remote holder before its name's removal has replicated. A caller with a
   # link or monitor sees the exit first, and must not then find the process under its name.
   #
-  # A lookup only reads a table. It has this process monitor the holder, which hides the exit from
-  # later lookups as quickly as `:global` does. A start cannot afford even that race, so it asks
-  # the holder's node.
+  # This process monitors the holders that have been looked up, and records their exits in a table
+  # with its own name. OTP fails a start without trying to register if `whereis_name/1` returns a
+  # pid, so that callback asks the holder's node whenever the table may be out of date.
 
   use GenServer
 
-  # Maximum number of monitored holders. Lookups of further ones rely on replication alone.
-  @max_monitors 16_384
+  alias Tiebeam.Table
+
+  # Maximum number of monitored holders. Each `:via` lookup of a further one asks its node.
+  @max_monitors 131_072
+
+  # Number of `:via` lookups that ask a holder's node before its monitor is trusted. As with
+  # `:global`, a caller's own monitor can fire first, which matters most for short-lived holders.
+  @min_checks 3
 
   # How long an exit is remembered, in milliseconds. A later lookup would detect it again.
   @retention 5_000
 
   # How long a node has to confirm that a holder is alive, in milliseconds.
-  @timeout 1_000
+  @timeout 500
 
   @spec start_link(Tiebeam.name()) :: GenServer.on_start()
   def start_link(cluster) do
-    name = :ets.lookup_element(cluster, :liveness, 2)
+    name = table(cluster)
     GenServer.start_link(__MODULE__, name, name: name)
   end
 
@@ -30,42 +36,68 @@ defmodule Tiebeam.Registry.Liveness do
   def via_result(_cluster, pid) when node(pid) == node(), do: pid
 
   def via_result(cluster, pid) do
-    if exited?(cluster, pid) or (starting?() and check(pid) != :alive), do: :undefined, else: pid
+    idle? = idle?(cluster)
+    {exited?, checks} = monitor(cluster, pid)
+
+    cond do
+      exited? -> :undefined
+      (idle? and checks >= @min_checks) or stranger?(cluster, pid) -> pid
+      confirm(cluster, pid) == :alive -> pid
+      true -> :undefined
+    end
   end
 
-  # OTP uses one callback for calls and starts, and fails a start without trying to register if it
-  # returns a pid.
-  defp starting?, do: Tiebeam.OTP.starting_server?()
+  defp confirm(cluster, pid) do
+    with_table(cluster, 0, &:ets.update_counter(&1, pid, {3, 1}))
+    check(cluster, pid)
+  end
+
+  # Whether this process has recorded all the exits that it was told of.
+  defp idle?(cluster) do
+    server = Process.whereis(table(cluster))
+    server != nil and Process.info(server, :status) == {:status, :waiting}
+  end
+
+  # The member through which such a process registered monitors it.
+  defp stranger?(cluster, pid),
+    do: not connected?(pid) and Table.Members.get(cluster, node(pid)) == nil
 
   @doc "Returns whether a remote holder is known to have exited. Never blocks."
   @spec exited?(Tiebeam.name(), pid) :: boolean
-  def exited?(_cluster, pid) when node(pid) == node(), do: false
+  def exited?(cluster, pid), do: node(pid) != node() and elem(monitor(cluster, pid), 0)
 
-  def exited?(cluster, pid) do
-    # The table and its process have the same name.
-    table = :ets.lookup_element(cluster, :liveness, 2)
+  # Returns whether the holder has exited, and how often `via_result/2` has asked its node.
+  defp monitor(cluster, pid) do
+    with_table(cluster, {false, 0}, fn table ->
+      case :ets.lookup(table, pid) do
+        [{_pid, exited?, checks}] ->
+          {exited?, checks}
 
-    case :ets.lookup(table, pid) do
-      [{_pid, exited?}] ->
-        exited?
+        [] ->
+          if :ets.info(table, :size) < @max_monitors and :ets.insert_new(table, {pid, false, 0}),
+            do: send(table, {:monitor, pid})
 
-      [] ->
-        if :ets.info(table, :size) < @max_monitors and :ets.insert_new(table, {pid, false}),
-          do: send(table, {:monitor, pid})
-
-        false
-    end
-  rescue
-    # This process is restarting.
-    ArgumentError -> false
+          {false, 0}
+      end
+    end)
   end
 
-  @doc "Asks a holder's node. If that is connected but silent, the holder counts as alive."
-  @spec check(pid) :: :alive | :exited | :unreachable
-  def check(pid) when node(pid) == node(), do: if(Process.alive?(pid), do: :alive, else: :exited)
+  @doc """
+  Asks a holder's node. If that is connected but silent, the holder counts as alive. Callers often
+  take turns, as in a supervisor, so none waits for a node whose reply is already overdue.
+  """
+  @spec check(Tiebeam.name(), pid) :: :alive | :exited | :unreachable
+  def check(_cluster, pid) when node(pid) == node(),
+    do: if(Process.alive?(pid), do: :alive, else: :exited)
 
-  def check(pid) do
-    # A monitor blocks while the connection is busy.
+  def check(cluster, pid) do
+    overdue = with_table(cluster, [], &:ets.lookup(&1, node(pid)))
+    result = unless Enum.any?(overdue, &Process.alive?(elem(&1, 1))), do: ask(cluster, pid)
+    result || if(connected?(pid), do: :alive, else: :unreachable)
+  end
+
+  # A monitor blocks while the connection is busy, so another process sets it.
+  defp ask(cluster, pid) do
     {prober, monitor} = spawn_monitor(__MODULE__, :probe, [pid])
 
     receive do
@@ -73,8 +105,8 @@ defmodule Tiebeam.Registry.Liveness do
     after
       @timeout ->
         Process.demonitor(monitor, [:flush])
-        Process.exit(prober, :kill)
-        if connected?(pid), do: :alive, else: :unreachable
+        with_table(cluster, false, &:ets.insert(&1, {node(pid), prober}))
+        nil
     end
   end
 
@@ -94,6 +126,12 @@ defmodule Tiebeam.Registry.Liveness do
 
   defp connected?(pid), do: node(pid) in Node.list(:connected)
 
+  defp table(cluster), do: :ets.lookup_element(cluster, :liveness, 2)
+
+  # The table is missing while this process restarts.
+  defp with_table(cluster, default, fun),
+    do: Table.if_running(default, fn -> fun.(table(cluster)) end)
+
   @impl true
   def init(name) do
     # It must see an exit before the callers that react to it.
@@ -103,7 +141,7 @@ defmodule Tiebeam.Registry.Liveness do
 
   @impl true
   def handle_info({:monitor, pid}, table) do
-    # A lookup must not open a connection.
+    # A monitor would open a connection.
     if connected?(pid), do: Process.monitor(pid), else: :ets.delete(table, pid)
     {:noreply, table}
   end
@@ -112,7 +150,7 @@ defmodule Tiebeam.Registry.Liveness do
     do: handle_info({:forget, pid}, table)
 
   def handle_info({:DOWN, _monitor, :process, pid, _reason}, table) do
-    :ets.insert(table, {pid, true})
+    :ets.update_element(table, pid, {2, true})
     Process.send_after(self(), {:forget, pid}, @retention)
     {:noreply, table}
   end

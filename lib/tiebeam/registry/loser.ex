@@ -16,13 +16,6 @@ defmodule Tiebeam.Registry.Loser do
 
   require Logger
 
-  alias Tiebeam.Registry.{Liveness, Lookup}
-  alias Tiebeam.Table
-
-  # Polling interval in milliseconds, and maximum number of polls, while a promotion is due.
-  @backoff 20
-  @max_polls 250
-
   # Shutdown timeout for a process that traps exits, in milliseconds: OTP's default for workers.
   # Supervisors have no timeout.
   @shutdown_timeout 5_000
@@ -32,33 +25,6 @@ defmodule Tiebeam.Registry.Loser do
   def stop(cluster, pid, name, winner) do
     spawn(__MODULE__, :run, [cluster, pid, name, winner])
     :ok
-  end
-
-  @doc """
-  Like `stop/4` for a process on standby, but spares it if the winner has exited and it regains
-  the name. The registration of a short-lived process can arrive after its successor has started.
-  """
-  @spec stop_unless_promoted(Tiebeam.name(), pid, {atom, term}, winner :: pid | nil) :: :ok
-  def stop_unless_promoted(cluster, pid, {_scope, name}, nil), do: stop(cluster, pid, name, nil)
-
-  def stop_unless_promoted(cluster, pid, key, winner) do
-    spawn(fn -> await_promotion(cluster, pid, key, winner, @max_polls) end)
-    :ok
-  end
-
-  defp await_promotion(cluster, pid, {scope, name} = key, holder, polls) do
-    cond do
-      holder == pid or Liveness.check(pid) == :exited ->
-        :ok
-
-      polls == 0 or (holder != nil and Liveness.check(holder) != :exited) ->
-        run(cluster, pid, name, holder)
-
-      true ->
-        Process.sleep(@backoff)
-        holder = Table.if_running(nil, fn -> Lookup.find(cluster, scope, name) end)
-        await_promotion(cluster, pid, key, holder, polls - 1)
-    end
   end
 
   @doc false

@@ -55,20 +55,9 @@ defmodule Tiebeam.Registry.Request do
   """
   @spec command(request :: tuple) :: Native.registry_command()
   def command({:registry, command, _pid, _policy, _entry}) when is_pid(elem(command, 3)),
-    do: command |> put_elem(3, Codec.encode(elem(command, 3))) |> defer_exit()
+    do: put_elem(command, 3, Codec.encode(elem(command, 3)))
 
   def command({:registry, command, _pid, _policy, _entry}), do: command
-
-  @doc """
-  Makes the core keep a loser with `on_conflict: :exit` on standby: see
-  `Tiebeam.Registry.Loser.stop_unless_promoted/4`. Supervised children restart instead.
-  """
-  @spec defer_exit(command :: tuple) :: tuple
-  def defer_exit(command)
-      when elem(command, 5) == :exit and elem(command, 1) != :tiebeam_children,
-      do: put_elem(command, 5, :standby)
-
-  def defer_exit(command), do: command
 
   # Returns the conflict policy that the server stores for a name, or `nil` for the default.
   @spec conflict_policy(

@@ -87,7 +87,7 @@ defmodule Tiebeam.Registry.Strong do
              do: await_release(request, token, pid, attempts)
 
       {:ok, {holder, _meta}} when is_pid(holder) ->
-        if Liveness.check(holder) == :exited,
+        if Liveness.check(request.cluster, holder) == :exited,
           do: await_release(request, token, holder, attempts),
           else: {:error, {:taken, holder}}
 

@@ -57,7 +57,7 @@ defmodule Tiebeam.Registry.Via do
   end
 
   defp transient?({:error, {:taken, holder}}, {cluster, scope, name}) when is_pid(holder),
-    do: Liveness.check(holder) != :alive or Lookup.find(cluster, scope, name) != holder
+    do: Liveness.check(cluster, holder) != :alive or Lookup.find(cluster, scope, name) != holder
 
   defp transient?({:error, {:busy, _limit}}, _via), do: true
   defp transient?(_result, _via), do: false
@@ -73,19 +73,21 @@ defmodule Tiebeam.Registry.Via do
 
   @spec whereis_name(Registry.via()) :: pid | :undefined
   def whereis_name(via) do
-    {cluster, scope, name, _metadata, _options} = via(via)
-    unless is_atom(scope), do: AmbiguousVia.check!(via)
-    Liveness.via_result(cluster, Lookup.find(cluster, scope, name))
+    {cluster, pid} = find(via)
+    Liveness.via_result(cluster, pid)
   end
 
   @spec send(Registry.via(), message) :: message when message: term
   def send(name, message) do
-    case whereis_name(name) do
-      :undefined -> exit({:badarg, {name, message}})
-      pid -> Kernel.send(pid, message)
-    end
+    {cluster, pid} = find(name)
+    if pid == nil or Liveness.exited?(cluster, pid), do: exit({:badarg, {name, message}})
+    Kernel.send(pid, message)
+  end
 
-    message
+  defp find(via) do
+    {cluster, scope, name, _metadata, _options} = via(via)
+    unless is_atom(scope), do: AmbiguousVia.check!(via)
+    {cluster, Lookup.find(cluster, scope, name)}
   end
 
   defp via({cluster, name}), do: {cluster, :default, name, nil, []}

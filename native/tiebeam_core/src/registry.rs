@@ -18,9 +18,9 @@
 //! - `exchange`, with `owner` and `reader`: replication, gap repair, and anti-entropy using range
 //!   digests (a [Merkle tree], compared one level at a time).
 //! - `conflict`: conflict resolution. The older registration wins, or a user resolver decides once
-//!   (`resolver`). The loser may wait for the name (`standby`). Registrations are ordered by hybrid
-//!   logical clocks: each node's wall clock, plus Lamport's rule that a registration is newer than
-//!   any that its node has seen.
+//!   (`resolver`), after both processes are known to be alive (`rivals`). The loser may wait for
+//!   the name (`standby`). Registrations are ordered by hybrid logical clocks: each node's wall
+//!   clock, plus Lamport's rule that a registration is newer than any that its node has seen.
 //! - `table`: the visible rows, derived from the items of all nodes.
 //! - `items` and `registrations`: the entries by owner and by name, both stored in a `packed_map`.
 //!
@@ -38,6 +38,7 @@
 //! - A registered name is in the local table before the caller gets the reply.
 //! - A name has one row. During a netsplit, each side may have its own. After it heals, the older
 //!   registration wins everywhere, and the loser is notified once.
+//! - A process keeps its name against one that had exited before it registered.
 //! - A node's entries are removed from the table as soon as it is reported down. They reappear,
 //!   updated, once the node is back and its replica has caught up.
 //!
@@ -61,6 +62,7 @@ mod prefixes;
 mod registrations;
 mod replica;
 mod resolver;
+mod rivals;
 #[cfg(test)]
 mod simulation;
 mod standby;
@@ -199,6 +201,7 @@ enum Timer {
     Retry(NodeName),
     Forget(NodeName),
     Query(u64),
+    Rivals(Slot),
     Verdict(u64),
     Promote(Key),
 }
@@ -371,7 +374,8 @@ impl Registry {
             Timer::Announce(node) => self.announce_head(&node, ready),
             Timer::Retry(node) => self.retry_request(&node, ready),
             Timer::Forget(node) => self.forget(&node),
-            Timer::Query(id) => self.complete_query(id, ready),
+            Timer::Query(id) => self.query_timed_out(id, ready),
+            Timer::Rivals(slot) => self.resend_rival_queries(slot, ready),
             Timer::Verdict(id) => self.verdict(id, Keep::Older, ready),
             Timer::Promote(key) => self.promote_now(&key, ready),
         }
@@ -410,6 +414,10 @@ impl Registry {
             && self.deferred.is_empty()
             && self.retired.is_empty()
             && self.queries.is_empty()
+            && self
+                .replicas
+                .values()
+                .all(|replica| replica.rivals.is_empty())
     }
 
     /// Panics if an invariant is violated. The cost grows with the table size.

@@ -56,25 +56,49 @@ defmodule Tiebeam.Registry.StartsTest do
 
   test "a process keeps its name against an older registration whose process has exited" do
     [a, b] = start_nodes(2)
-    name = &{:via, Registry, {@cluster, &1}}
+    name = &{:via, Registry, {@cluster, :default, &1, nil, on_conflict: &2}}
     watcher = Beam.on(b, :sys, :get_state, [:tiebeam]).names.holders.watcher
 
-    # `a` sees the old registration only after its own, and the exit later still.
+    # `a` sees the old registrations only after its own, and `b` is not told of the exits.
     :ok = Beam.on(a, :sys, :suspend, [:tiebeam])
     :ok = Beam.on(b, :sys, :suspend, [watcher])
-    {:ok, successor} = Beam.on(a, Starts, :replace, [b.node, name.(:exited), false])
+
+    successors =
+      for policy <- [:exit, :notify, :standby] do
+        {:ok, pid} = Beam.on(a, Starts, :replace, [b.node, name.(policy, policy), false])
+        :ok = Beam.on(a, :sys, :suspend, [pid])
+        {policy, pid}
+      end
 
     [ok: _winner, ok: loser] =
-      for node <- [b, a], do: Beam.on(node, Starts, :start, [name.(:alive)])
+      for node <- [b, a], do: Beam.on(node, Starts, :start, [name.(:alive, :exit)])
 
-    assert Beam.on(b, Registry, :count, [@cluster]) == 2
+    assert Beam.on(b, Registry, :count, [@cluster]) == 4
     :ok = Beam.on(a, :sys, :resume, [:tiebeam])
     eventually(fn -> not Beam.on(a, Process, :alive?, [loser]) end)
-    :ok = Beam.on(b, :sys, :resume, [watcher])
 
-    eventually(fn ->
-      on_all([a, b], GenServer, :whereis, [name.(:exited)]) == [successor, successor]
-    end)
+    for {key, pid} <- successors do
+      eventually(fn -> on_all([a, b], Registry, :whereis, [@cluster, key]) == [pid, pid] end)
+      assert Beam.on(a, Process, :info, [pid, :messages]) == {:messages, []}
+    end
+
+    :ok = Beam.on(b, :sys, :resume, [watcher])
+  end
+
+  test "only the first check of a holder waits for a hung node" do
+    a = BeamMember.start(Net.name("a"))
+    hung = BeamMember.start_node(Net.name("p"))
+    exited = Beam.on(a, :erpc, :call, [hung.node, :erlang, :self, []])
+    check = fn -> Beam.on(a, Registry.Liveness, :check, [@cluster, exited]) end
+    eventually(fn -> check.() == :exited end)
+
+    os_process = %{os_pid: Beam.os_pid(hung)}
+    Support.Cluster.freeze(os_process)
+    eventually(fn -> check.() == :alive end)
+    # If each waited, net ticks would close the connection first.
+    for _ <- 1..500, do: assert(check.() == :alive)
+    Support.Cluster.thaw(os_process)
+    eventually(fn -> check.() == :exited end)
   end
 
   test "a Rust node confirms its own holders" do

@@ -144,6 +144,7 @@ impl Cluster {
             self.hide(now, node);
         } else if !entry.hidden {
             self.membership.ping(now, node, &mut self.ready);
+            self.registry.expect_departure(node);
             let at = now + PROBE_TIMEOUT;
             self.unresponsive.timers.set_if_earlier(node.clone(), at);
         }

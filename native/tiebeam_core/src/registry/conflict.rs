@@ -4,6 +4,8 @@
 //! The oldest registration wins, ordered by (stamp, node, creation, pid). If it uses a resolver,
 //! the newer ones wait for its owner's verdict. The verdict is replicated in its item: it lists the
 //! losing registrations, and records whether the item itself is a tombstone.
+//!
+//! A local registration stays in the table until it is withdrawn.
 
 use alloc::sync::Arc;
 use alloc::vec;
@@ -16,6 +18,7 @@ use super::key::Key;
 use super::local::index_key;
 use super::registrations::{ContestedName, Row};
 use super::replica::{LOCAL, Replica, Slot};
+use super::rivals::Rival;
 use super::standby::Waiting;
 use crate::identity::NodeName;
 use crate::ready::{Ready, Task};
@@ -25,6 +28,8 @@ enum ConflictOutcome {
     Withdraw {
         winner: Option<Arc<[u8]>>,
     },
+    /// Ask this replica's owner whether its process is alive.
+    Confirm(Slot),
     /// Drop the tombstone, because all the registrations that it suppressed are gone.
     Discard,
     Resolve {
@@ -264,15 +269,33 @@ impl Registry {
             let claim = self.claim_of(slot, key)?;
             return (!claim.item.is_tombstone()).then_some(slot);
         }
+        if slots.contains(&LOCAL) && self.items.get(key).is_some_and(|own| !own.is_tombstone()) {
+            return Some(LOCAL);
+        }
         self.candidates(key, slots).first().map(|claim| claim.slot)
     }
 
     /// Reconciles the table and the local registration with all known registrations of a name.
     pub(crate) fn settle(&mut self, key: &Key, reason: Gone, ready: &mut Ready) {
+        self.settle_with(key, reason, None, ready);
+    }
+
+    /// Like [`settle`](Self::settle), given a rival that was just confirmed to be alive.
+    pub(super) fn settle_with(
+        &mut self,
+        key: &Key,
+        reason: Gone,
+        confirmed: Option<Rival>,
+        ready: &mut Ready,
+    ) {
         let mut losses = Vec::new();
-        while let Some(outcome) = self.resolve_conflict(key) {
+        while let Some(outcome) = self.resolve_conflict(key, confirmed) {
             match outcome {
                 ConflictOutcome::Withdraw { winner } => losses.extend(self.withdraw(key, winner)),
+                ConflictOutcome::Confirm(slot) => {
+                    self.query_rival(slot, key, ready);
+                    break;
+                }
                 ConflictOutcome::Discard => {
                     self.remove_own(key, Gone::Unregistered);
                     self.names.withdraw(key, LOCAL);
@@ -300,7 +323,7 @@ impl Registry {
         self.promote(key);
     }
 
-    fn resolve_conflict(&self, key: &Key) -> Option<ConflictOutcome> {
+    fn resolve_conflict(&self, key: &Key, confirmed: Option<Rival>) -> Option<ConflictOutcome> {
         let name = self.names.contested(key);
         let slots = &name.filter(|name| name.slots.contains(&LOCAL))?.slots;
         let own = self.items.get(key)?;
@@ -313,6 +336,17 @@ impl Registry {
                 all.any(|claim| own.supersedes(claim.node, claim.creation, claim.item.stamp));
             return (!suppresses_others).then_some(ConflictOutcome::Discard);
         }
+        let once_confirmed = |rival: &Claim<'_>, outcome| {
+            let (slot, stamp) = (rival.slot, rival.item.stamp);
+            match confirmed == Some(Rival { slot, stamp }) {
+                true => outcome,
+                false => ConflictOutcome::Confirm(slot),
+            }
+        };
+        let lose_to = |rival: &Claim<'_>| {
+            let winner = Some(rival.item.pid.clone());
+            once_confirmed(rival, ConflictOutcome::Withdraw { winner })
+        };
         let candidates = self.candidates(key, slots);
         let oldest = candidates.first();
         if let Some(decider) = claims.iter().find(|claim| {
@@ -320,33 +354,30 @@ impl Registry {
                 .item
                 .supersedes(&self.me, self.instance_id.creation, own.stamp)
         }) {
-            let winner = if decider.item.is_tombstone() {
-                None
-            } else {
-                oldest
-            };
-            return Some(ConflictOutcome::Withdraw {
-                winner: winner.map(|claim| claim.item.pid.clone()),
-            });
+            let winner = oldest.filter(|_| !decider.item.is_tombstone());
+            return Some(winner.map_or(ConflictOutcome::Withdraw { winner: None }, lose_to));
         }
         let oldest = oldest?;
         if oldest.slot != LOCAL {
-            return (!oldest.item.resolve).then(|| ConflictOutcome::Withdraw {
-                winner: Some(oldest.item.pid.clone()),
-            });
+            return (!oldest.item.resolve).then(|| lose_to(oldest));
         }
-        let competitor = candidates.get(1)?;
-        own.resolve.then(|| ConflictOutcome::Resolve {
-            competitor: Claimant {
-                node: competitor.node.clone(),
-                creation: competitor.creation,
-                stamp: competitor.item.stamp,
-            },
-        })
+        let rival = candidates.get(1).filter(|_| own.resolve)?;
+        let competitor = Claimant {
+            node: rival.node.clone(),
+            creation: rival.creation,
+            stamp: rival.item.stamp,
+        };
+        match self.dispute(key, &competitor) {
+            Some(dispute) => dispute.conceded.then(|| lose_to(rival)),
+            None => Some(once_confirmed(
+                rival,
+                ConflictOutcome::Resolve { competitor },
+            )),
+        }
     }
 
     /// Withdraws the local registration. The caller reports the loss after updating the table.
-    pub(super) fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>) -> Option<Loss> {
+    fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>) -> Option<Loss> {
         let item = self.remove_own(key, Gone::Lost)?;
         self.names.withdraw(key, LOCAL);
         // Two nodes registered the same process, so it keeps the name.

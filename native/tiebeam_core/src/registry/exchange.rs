@@ -26,6 +26,7 @@ use super::entry::InstanceId;
 use super::key::What;
 use super::message::Message;
 use super::replica::{Slot, Visibility};
+use super::rivals::Rivals;
 use super::{ANNOUNCE_DELAY, RETRY_DELAY, Registry, Timer};
 use crate::identity::NodeName;
 use crate::ready::Ready;
@@ -38,6 +39,8 @@ pub(crate) struct Peer {
     pub(crate) up: bool,
     /// The replica of that node's items.
     pub(crate) slot: Option<Slot>,
+    /// Whether a liveness query timed out, and no message has arrived since.
+    pub(crate) silent: bool,
     /// A registry instance that exceeded a limit. Its further updates are rejected.
     refused: Option<InstanceId>,
     /// Last local operation that the peer acknowledged.
@@ -64,6 +67,7 @@ impl Registry {
             creation,
             up: true,
             slot,
+            silent: false,
             refused: None,
             acknowledged: 0,
             sent: self.flushed,
@@ -87,6 +91,7 @@ impl Registry {
         let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.up) else {
             return;
         };
+        peer.silent = false;
         (peer.announce_delay, peer.retry_delay) = (ANNOUNCE_DELAY, RETRY_DELAY);
         self.announce(node, ready);
         if self.resume(node) {
@@ -161,6 +166,7 @@ impl Registry {
         };
         replica.comparison = None;
         replica.unacknowledged = 0;
+        replica.rivals = Rivals::default();
         if replica.is_eligible() {
             if replica.items.len() > 0 {
                 ready.names.push(Change::Purged {
@@ -216,9 +222,11 @@ impl Registry {
     }
 
     pub(crate) fn handle_message(&mut self, from: &NodeName, message: Message, ready: &mut Ready) {
-        if !self.peers.get(from).is_some_and(|peer| peer.up) {
+        let Some(peer) = self.peers.get_mut(from).filter(|peer| peer.up) else {
             return;
-        }
+        };
+        peer.silent = false;
+        let slot = peer.slot;
         match message {
             Message::Operations {
                 instance_id,
@@ -254,7 +262,7 @@ impl Registry {
                 parts,
             } => {
                 if self.instance_of(from) == Some(instance_id)
-                    && let Some(slot) = self.peers.get(from).and_then(|peer| peer.slot)
+                    && let Some(slot) = slot
                 {
                     self.compared(slot, request_id, at, parts, ready);
                 }
@@ -269,7 +277,12 @@ impl Registry {
                     self.handle_query(from, request_id, key, stamp, ready);
                 }
             }
-            Message::Reply { request_id, held } => self.replied(from, request_id, held, ready),
+            Message::Reply { request_id, held } => {
+                self.replied(from, request_id, held, ready);
+                if let Some(slot) = slot {
+                    self.rival_replied(slot, request_id, held, ready);
+                }
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::call_id::CallId;
 use crate::identity::NodeName;
 use crate::ready::Question::Check;
 use crate::ready::Ready;
+use crate::time::Duration;
 
 /// A pending liveness query for a name's holder, shared by all callers that want the name.
 #[derive(Debug)]
@@ -29,6 +30,8 @@ pub(crate) struct LivenessQuery {
 pub(crate) enum CheckOrigin {
     /// A local registration's query.
     Query(u64),
+    /// A conflict whose resolver is about to run.
+    Dispute(u64),
     /// A peer's query about this name.
     Peer {
         node: NodeName,
@@ -74,8 +77,12 @@ impl Registry {
                 callers: Vec::from([(call, registration)]),
             },
         );
-        self.timers
-            .set(Timer::Query(id), self.now + self.limits.ask_timeout);
+        // Callers often take turns, as in a supervisor, so only the first waits for a hung node.
+        let timeout = match self.peers.get(node) {
+            Some(peer) if peer.silent => Duration::ZERO,
+            _ => self.limits.ask_timeout,
+        };
+        self.timers.set(Timer::Query(id), self.now + timeout);
         if *node == self.me {
             let check = self.next_id();
             self.checks.insert(check, CheckOrigin::Query(id));
@@ -90,6 +97,21 @@ impl Registry {
             ready.messages.push((node.clone(), encode(&query)));
         }
         None
+    }
+
+    pub(super) fn query_timed_out(&mut self, id: u64, ready: &mut Ready) {
+        let query = self.queries.get(&id);
+        if let Some(peer) = query.and_then(|query| self.peers.get_mut(&query.node)) {
+            peer.silent = true;
+        }
+        self.complete_query(id, ready);
+    }
+
+    /// Makes registrations wait for a silent node again, because its names may soon be hidden.
+    pub(crate) fn expect_departure(&mut self, node: &NodeName) {
+        if let Some(peer) = self.peers.get_mut(node) {
+            peer.silent = false;
+        }
     }
 
     /// Completes a query after its reply or timeout. Retries each waiting registration once, and
@@ -177,6 +199,7 @@ impl Registry {
                 }
                 self.complete_query(query, ready);
             }
+            Some(CheckOrigin::Dispute(dispute)) => self.start_resolver(dispute, alive, ready),
             Some(CheckOrigin::Peer {
                 node,
                 request_id,
@@ -191,7 +214,7 @@ impl Registry {
     }
 
     /// Drops all entries of the exited process that holds `key`.
-    fn purge_holder(&mut self, key: &Key, ready: &mut Ready) {
+    pub(super) fn purge_holder(&mut self, key: &Key, ready: &mut Ready) {
         if let Some(own) = self.items.get(key).filter(|own| !own.is_tombstone()) {
             let pid = own.pid.clone();
             self.drop_own(key, Gone::Exited, ready);

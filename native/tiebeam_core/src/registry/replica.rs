@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use super::entry::InstanceId;
 use super::items::{BUCKET_SPAN, BUCKETS, Items};
 use super::key::Key;
+use super::rivals::Rivals;
 use crate::identity::NodeName;
 
 /// Maximum number of range requests in flight. Keeps the owner busy, while delaying its other
@@ -42,6 +43,7 @@ pub(crate) struct Replica {
     pub(crate) visibility: Visibility,
     /// The number of operations that this node has applied but not acknowledged.
     pub(crate) unacknowledged: usize,
+    pub(crate) rivals: Rivals,
 }
 
 /// Visibility of a replica's items in the table. Names reference only visible replicas.
@@ -85,6 +87,7 @@ impl Replica {
             comparison: None,
             visibility: Visibility::Yes,
             unacknowledged: 0,
+            rivals: Rivals::default(),
         }
     }
 

@@ -6,17 +6,20 @@ use alloc::vec::Vec;
 use super::change::{Gone, Loss};
 use super::entry::{Claimant, Item, MAX_LOSERS, Verdict};
 use super::key::Key;
+use super::liveness::CheckOrigin;
 use super::local::index_key;
 use super::replica::{LOCAL, Slot};
 use super::{Registry, Timer};
-use crate::ready::{Ready, Task};
+use crate::ready::{Question, Ready, Task};
 
-/// A pending resolver call.
+/// A resolver call that is pending, or whose verdict has not taken effect yet.
 #[derive(Debug)]
 pub(crate) struct Dispute {
     key: Key,
     stamp: u64,
     competitor: Claimant,
+    /// Whether the resolver chose the competitor, which may have exited meanwhile.
+    pub(super) conceded: bool,
 }
 
 /// Which registration keeps the name: the result of [`Task::Resolve`].
@@ -31,23 +34,17 @@ pub enum Keep {
 }
 
 impl Registry {
+    /// Returns the dispute between the local registration and `competitor`, if there is one.
+    pub(super) fn dispute(&self, key: &Key, competitor: &Claimant) -> Option<&Dispute> {
+        let dispute = self.disputes.get(self.dispute_of.get(key)?)?;
+        let own = self.items.get(key)?;
+        (dispute.competitor == *competitor && dispute.stamp == own.stamp).then_some(dispute)
+    }
+
+    /// Opens a dispute with a confirmed competitor. The local process is checked first, because a
+    /// resolver may take the name from both.
     pub(super) fn request_verdict(&mut self, key: &Key, competitor: Claimant, ready: &mut Ready) {
-        let Some(own) = self.items.get(key) else {
-            return;
-        };
-        let stamp = own.stamp;
-        if let Some(id) = self.dispute_of.get(key) {
-            let pending = self.disputes.get(id);
-            if pending
-                .is_some_and(|dispute| dispute.competitor == competitor && dispute.stamp == stamp)
-            {
-                return;
-            }
-        }
-        let mut slots = self.names.slots(key).into_iter();
-        let slot = slots.find(|&slot| self.is_claimant(slot, key, &competitor));
-        let younger = slot.and_then(|slot| self.entry(slot, key));
-        let (Some(older), Some(younger)) = (self.entry(LOCAL, key), younger) else {
+        let Some(Item { stamp, pid, .. }) = self.items.get(key) else {
             return;
         };
         self.forget_dispute(key);
@@ -59,11 +56,30 @@ impl Registry {
                 key: key.clone(),
                 stamp,
                 competitor,
+                conceded: false,
             },
         );
         self.timers
             .set(Timer::Verdict(id), self.now + self.limits.resolve_timeout);
-        ready.tasks.push(Task::Resolve { id, older, younger });
+        self.checks.insert(id, CheckOrigin::Dispute(id));
+        ready.questions.push(Question::Check { id, pid });
+    }
+
+    /// Runs the resolver of a dispute, if its local process is alive.
+    pub(super) fn start_resolver(&mut self, id: u64, alive: bool, ready: &mut Ready) {
+        let Some(dispute) = self.disputes.get(&id) else {
+            return;
+        };
+        let key = dispute.key.clone();
+        if !alive {
+            return self.purge_holder(&key, ready);
+        }
+        let mut slots = self.names.slots(&key).into_iter();
+        let slot = slots.find(|&slot| self.is_claimant(slot, &key, &dispute.competitor));
+        let younger = slot.and_then(|slot| self.entry(slot, &key));
+        if let (Some(older), Some(younger)) = (self.entry(LOCAL, &key), younger) {
+            ready.tasks.push(Task::Resolve { id, older, younger });
+        }
     }
 
     fn is_claimant(&self, slot: Slot, key: &Key, claimant: &Claimant) -> bool {
@@ -83,7 +99,7 @@ impl Registry {
 
     /// Applies the resolver's verdict, or the default one after a timeout.
     pub(crate) fn verdict(&mut self, id: u64, keep: Keep, ready: &mut Ready) {
-        let Some(dispute) = self.disputes.get(&id) else {
+        let Some(dispute) = self.disputes.get_mut(&id) else {
             return;
         };
         let (key, stamp, competitor) = (
@@ -91,6 +107,11 @@ impl Registry {
             dispute.stamp,
             dispute.competitor.clone(),
         );
+        if keep == Keep::Younger {
+            dispute.conceded = true;
+            self.timers.cancel(&Timer::Verdict(id));
+            return self.settle(&key, Gone::Lost, ready);
+        }
         self.forget_dispute(&key);
         let Some(own) = self
             .items
@@ -100,20 +121,12 @@ impl Registry {
             return;
         };
         let slots = self.names.slots(&key);
-        let Some(&slot) = slots
+        if !slots
             .iter()
-            .find(|&&slot| self.is_claimant(slot, &key, &competitor))
-        else {
+            .any(|&slot| self.is_claimant(slot, &key, &competitor))
+        {
             // The younger registration was removed meanwhile, but there may be another.
-            self.settle(&key, Gone::Lost, ready);
-            return;
-        };
-        if keep == Keep::Younger {
-            let winner = self.claim_of(slot, &key).map(|claim| claim.item.pid);
-            let loss = self.withdraw(&key, winner);
-            self.settle(&key, Gone::Lost, ready);
-            ready.tasks.extend(loss.map(Task::Lost));
-            return;
+            return self.settle(&key, Gone::Lost, ready);
         }
         let mut losers: Vec<_> = own
             .verdict

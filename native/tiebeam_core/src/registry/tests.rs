@@ -1,6 +1,7 @@
 //! Tests of one registry and of pairs, rule by rule. `simulation` tests whole clusters.
 
 mod flow_control;
+mod rivals;
 
 use alloc::format;
 use alloc::vec;
@@ -66,6 +67,25 @@ impl Node {
         let mut ready = Ready::default();
         self.registry
             .received(self.now, &name(from), bytes, &mut ready);
+        ready
+    }
+
+    /// Answers the checks of local processes in `ready`.
+    fn check(&mut self, mut ready: Ready, alive: bool) -> Ready {
+        while let Some(Check { id, .. }) = ready.questions.pop() {
+            self.registry.checked(self.now, id, alive, &mut ready);
+        }
+        ready
+    }
+
+    /// Answers the liveness queries in `ready` as `from` would if its processes were alive.
+    fn confirm(&mut self, from: &str, mut ready: Ready) -> Ready {
+        for message in sent(&ready) {
+            if let Message::Query { request_id, .. } = message {
+                let held = true;
+                ready.append(self.deliver(from, &Message::Reply { request_id, held }));
+            }
+        }
         ready
     }
 
@@ -171,10 +191,15 @@ fn taken_name_queries_owner_with_timeout() {
         node: name("b@h"),
     };
     assert_eq!(replies(&a.wake()), [&conflict]);
+    // Until the owner responds, further callers do not wait for it.
+    a.register("n", "q");
+    assert_eq!(replies(&a.wake()), [&conflict]);
+    a.deliver("b@h", &operations(1, 1, vec![]));
     // The owner's reply that the name is free suffices, even before the removal arrives.
     let Message::Query { request_id, .. } = sent(&a.register("n", "q")).remove(0) else {
         panic!();
     };
+    assert_eq!(replies(&a.wake()), [] as [&Answer; 0]);
     let out = a.deliver(
         "b@h",
         &Message::Reply {
@@ -200,10 +225,12 @@ fn concurrent_claim_and_registration_conflict() {
     assert_eq!(replies(&a.submit(claim("free", "p"))), [&Answer::Done]);
     assert_eq!(a.pid("free"), Some(b"p".to_vec()));
 
-    // A claim queries no peer, and the older registration wins.
+    // A claim succeeds immediately, and then the older registration wins.
     let put = Operation::Put(Key::name_in("s", b"n"), item("other", 1));
     a.deliver("b@h", &operations(0, 1, vec![put]));
     let out = a.submit(claim("n", "p"));
+    assert_eq!(replies(&out), [&Answer::Done]);
+    let out = a.confirm("b@h", out);
     let [Task::Lost(loss)] = &out.tasks[..] else {
         panic!("{out:?}");
     };
@@ -211,7 +238,6 @@ fn concurrent_claim_and_registration_conflict() {
         (&*loss.pid, loss.kept.as_deref()),
         (&b"p"[..], Some(&b"other"[..]))
     );
-    assert_eq!(replies(&out), [&Answer::Done]);
     assert_eq!(a.pid("n"), Some(b"other".to_vec()));
 
     // Another local process holds the name, so nothing changes.
@@ -256,6 +282,7 @@ fn replayed_dead_registration_evicts_no_name() {
     let out = a.deliver("b@h", &operations(0, 3, vec![older(b"n"), older(b"m")]));
     assert_eq!(out.tasks, []);
     let out = a.deliver("b@h", &operations(2, 3, vec![removal]));
+    let out = a.confirm("b@h", out);
     assert_eq!(a.pid("n"), Some(b"mine".to_vec()));
     assert_eq!(a.pid("m"), Some(b"other".to_vec()));
     assert!(matches!(&out.tasks[..], [Task::Lost(loss)] if loss.key.name() == b"m"));
@@ -290,7 +317,7 @@ fn new_node_cannot_steal_names() {
                 out.append(node.deliver(from, &message));
             }
             out.append(node.wake());
-            out
+            node.check(out, true)
         };
         let at_new = deliver(&mut new, "b@h", &mut to_new);
         let at_old = deliver(&mut old, "a@h", &mut to_old);

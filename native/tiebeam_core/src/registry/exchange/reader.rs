@@ -177,6 +177,7 @@ impl Registry {
             && let Some(replica) = self.replicas.get(&slot)
             && let Some(item) = replica.items.get(key)
             && item.stamp == stamp
+            && !item.is_tombstone()
         {
             let seq = item.seq;
             self.drop(slot, key, seq, Gone::Missed, ready);

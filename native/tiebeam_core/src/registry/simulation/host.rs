@@ -216,20 +216,12 @@ impl Host {
                 ..
             } => {
                 let row = self.table.get(&key).map(|row| &row.pid);
-                if key.scope() == "plain" {
-                    assert_eq!(
-                        row,
-                        Some(&pid),
-                        "{}: cannot read its own write of {key:?}",
-                        self.name
-                    );
-                } else {
-                    assert!(
-                        row.is_some(),
-                        "{}: cannot read its own write of {key:?}",
-                        self.name
-                    );
-                }
+                assert_eq!(
+                    row,
+                    Some(&pid),
+                    "{}: cannot read its own write of {key:?}",
+                    self.name
+                );
                 // The process may have exited while waiting for the reply.
                 if self.is_alive(&pid) {
                     self.promised.insert(key, (pid, on_conflict));

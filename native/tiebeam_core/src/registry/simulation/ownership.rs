@@ -1,6 +1,5 @@
-//! An acknowledged name maps to its process in the local table until a loss is reported. With a
-//! resolver, the table may show the older process until the verdict. (Horde loses names of live
-//! processes when a netsplit heals.)
+//! An acknowledged name maps to its process in the local table until a loss is reported. (Horde
+//! loses names of live processes when a netsplit heals.)
 
 use super::*;
 
@@ -14,7 +13,7 @@ pub(super) fn check(host: &Host) {
         let row =
             row.unwrap_or_else(|| panic!("{} lost {key:?} of {}", host.name, pid.escape_ascii()));
         assert!(
-            row.pid == *pid || key.scope() == "resolved",
+            row.pid == *pid,
             "{}: {key:?} was promised to {}, the table says {}",
             host.name,
             pid.escape_ascii(),
