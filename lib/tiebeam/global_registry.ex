@@ -297,7 +297,7 @@ defmodule Tiebeam.GlobalRegistry do
   @spec keys(registry, pid) :: [key]
   def keys(registry, pid) when is_pid(pid) do
     keys = Owner.with_view(registry, &View.keys(&1, pid))
-    if node(pid) == node() and not Process.alive?(pid), do: [], else: keys
+    if Lookup.listed?(pid), do: keys, else: []
   end
 
   @doc "Returns the values of a process on any node under `key`, like `Registry.values/3`."
@@ -314,7 +314,7 @@ defmodule Tiebeam.GlobalRegistry do
   @spec count_select(registry, spec) :: non_neg_integer
   def count_select(registry, spec), do: registry |> select(spec) |> Enum.count(&(&1 == true))
 
-  @doc "Returns the number of entries in constant time, like `Registry.count/1`."
+  @doc "Counts the entries in constant time. Like `Registry.count/1`, it briefly lags an exit."
   @spec count(registry) :: non_neg_integer
   def count(registry), do: Owner.with_view(registry, &View.count/1)
 
@@ -413,9 +413,9 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc false
   def send(name, message) do
-    case whereis_name(name) do
-      :undefined -> :erlang.error(:badarg, [name, message])
-      pid -> Kernel.send(pid, message)
+    case Owner.with_view(elem(name, 0), &View.lookup(unique!(&1, ":via"), elem(name, 1))) do
+      [] -> :erlang.error(:badarg, [name, message])
+      [{pid, _value}] -> Kernel.send(pid, message)
     end
   end
 

@@ -20,13 +20,13 @@ defmodule Tiebeam.Group do
   Each node is authoritative for the memberships of its own processes, so there are no conflicts.
   Lookups read a local table and never block. A change is visible locally when the call returns,
   and on other nodes about one round trip later. A process that exits is removed from its groups
-  on all nodes. Members on a node that is down are hidden until it returns.
+  on all nodes, and immediately on its own. Members on a node that is down are hidden until it returns.
   """
 
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Arguments, Registry, Table}
-  alias Tiebeam.Registry.{Key, Request}
+  alias Tiebeam.Registry.{Key, Lookup, Request}
 
   # Maximum number of in-flight requests per `call/4`. Each needs a monitor, and all replies may
   # arrive together. The limit is divided among nodes in proportion to their members.
@@ -80,13 +80,13 @@ defmodule Tiebeam.Group do
 
     cluster
     |> select(options[:scope] || :default, group, :_, :_, :"$1")
-    |> filter_suspects(cluster, options)
+    |> listed(cluster, options)
   end
 
   @doc "Like `members/3`, but returns only local members. Accepts the `:scope` option."
   @spec local_members(Tiebeam.name(), Registry.name(), keyword) :: [pid]
   def local_members(cluster, group, options \\ []) do
-    select(cluster, scope!(options), group, :_, node(), :"$1")
+    cluster |> select(scope!(options), group, :_, node(), :"$1") |> listed(cluster, [])
   end
 
   @doc "Returns the members of a group with their metadata, like `members/3`."
@@ -94,7 +94,7 @@ defmodule Tiebeam.Group do
   def lookup(cluster, group, options \\ []) do
     options = options!(options, [:scope, :hide_suspect])
     rows = select(cluster, options[:scope] || :default, group, :"$2", :_, {{:"$1", :"$2"}})
-    filter_suspects(rows, cluster, options, &elem(&1, 0))
+    listed(rows, cluster, options, &elem(&1, 0))
   end
 
   @doc """
@@ -113,8 +113,11 @@ defmodule Tiebeam.Group do
   end
 
   # A list sorts after all pids, which skips the group's other members.
-  defp groups_from(table, scope, {scope, group, _pid}),
-    do: [Key.to_name(group) | groups_from(table, scope, :ets.next(table, {scope, group, []}))]
+  defp groups_from(table, scope, {scope, group, pid} = key) do
+    if Lookup.listed?(pid),
+      do: [Key.to_name(group) | groups_from(table, scope, :ets.next(table, {scope, group, []}))],
+      else: groups_from(table, scope, :ets.next(table, key))
+  end
 
   defp groups_from(_table, _scope, _other), do: []
 
@@ -239,10 +242,10 @@ defmodule Tiebeam.Group do
   defp remaining(deadline), do: max(deadline - System.monotonic_time(:millisecond), 0)
 
   # `pid` extracts the process from an element.
-  defp filter_suspects(members, cluster, options, pid \\ & &1) do
-    if options[:hide_suspect],
-      do: Enum.reject(members, &Table.Members.suspect?(cluster, node(pid.(&1)))),
-      else: members
+  defp listed(members, cluster, options, pid \\ & &1) do
+    for member <- members,
+        Lookup.listed?(pid.(member)) and not Lookup.hidden?(cluster, pid.(member), options),
+        do: member
   end
 
   # The table is ordered by scope and group: a pattern that begins with both reads no other rows.

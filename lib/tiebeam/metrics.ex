@@ -21,6 +21,7 @@ defmodule Tiebeam.Metrics do
   """
 
   alias Tiebeam.{Group, Registry, Table}
+  alias Tiebeam.Registry.Scan
 
   @statuses [:alive, :suspect, :dead, :left]
 
@@ -47,7 +48,7 @@ defmodule Tiebeam.Metrics do
   @doc """
   Renders the node and cluster metrics.
 
-  Reads local tables, including a full scan of the group table. Raises `ArgumentError` if the
+  Reads local tables, including a full scan of the names and groups. Raises `ArgumentError` if the
   cluster is not running on this node.
   """
   @spec prometheus(Tiebeam.name()) :: String.t()
@@ -69,7 +70,7 @@ defmodule Tiebeam.Metrics do
       ),
       gauge("term", "Latest known Raft term", term),
       gauge("led", "1 if a Raft leader is known, otherwise 0", flag(leader != nil)),
-      gauge("names", "Number of registered names in the default scope", Registry.count(cluster)),
+      gauge("names", "Number of registered names in all scopes", Scan.count_names(cluster)),
       gauge(
         "groups",
         "Number of process groups in the default scope",

@@ -126,7 +126,8 @@ defmodule Tiebeam.Services do
     filter = Filter.new!(filter)
     rows = Group.rows(cluster, filter.scope, filter.name)
 
-    for row <- rows,
+    for {_name, pid, _meta, _owner} = row <- rows,
+        Tiebeam.Registry.Lookup.listed?(pid),
         service = Service.from_row(cluster, row),
         Filter.matches?(filter, service),
         do: service

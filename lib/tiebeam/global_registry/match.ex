@@ -3,7 +3,7 @@ defmodule Tiebeam.GlobalRegistry.Match do
   # Runs match specifications against the entries of a `Tiebeam.GlobalRegistry`. As in Elixir's
   # `Registry`, `:"$_"` is `{key, {pid, value}}`.
 
-  alias Tiebeam.Registry.{Selection, View}
+  alias Tiebeam.Registry.{Lookup, Selection, View}
 
   # `{key, {pid, value}}`, built from the `{key, pid, value}` of `Tiebeam.Registry.select/3`.
   @entry {{{:element, 1, :"$_"}, {{{:element, 2, :"$_"}, {:element, 3, :"$_"}}}}}
@@ -37,8 +37,13 @@ defmodule Tiebeam.GlobalRegistry.Match do
 
     entries =
       case Selection.single_name(spec) do
-        {:ok, key} -> for entry <- View.lookup(view, key), do: {key, entry}
-        :error -> for {key, pid, value} <- View.entries(view), do: {key, {pid, value}}
+        {:ok, key} ->
+          for entry <- View.lookup(view, key), do: {key, entry}
+
+        :error ->
+          for {key, pid, value} <- View.entries(view),
+              Lookup.listed?(pid),
+              do: {key, {pid, value}}
       end
 
     :ets.match_spec_run(entries, :ets.match_spec_compile(nested))

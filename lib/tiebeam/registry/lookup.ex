@@ -21,12 +21,8 @@ defmodule Tiebeam.Registry.Lookup do
 
   def entry(cluster, scope, name) do
     case with([] <- Scopes.lookup(cluster, {scope, name}), do: normalized(cluster, scope, name)) do
-      # A local process may have exited without the server having been notified yet.
-      [{_key, pid, meta, _owner}] ->
-        if node(pid) != node() or Process.alive?(pid), do: {pid, meta}
-
-      [] ->
-        nil
+      [{_key, pid, meta, _owner}] -> if listed?(pid), do: {pid, meta}
+      [] -> nil
     end
   rescue
     ArgumentError -> Table.no_cluster!(cluster, __STACKTRACE__)
@@ -40,13 +36,16 @@ defmodule Tiebeam.Registry.Lookup do
     end
   end
 
+  @doc "Returns `false` for a local process that has exited, whose rows the server may still have."
+  def listed?(pid), do: node(pid) != node() or Process.alive?(pid)
+
   @doc "Returns whether the options hide a process because its node is suspect."
   def hidden?(cluster, pid, options),
     do: options[:hide_suspect] == true and Table.Members.suspect?(cluster, node(pid))
 
   @doc "Returns the number of names in a scope, according to the local tables."
   def count(_cluster, :global), do: length(:global.registered_names())
-  def count(cluster, :strong), do: Strong.count(cluster)
+  def count(cluster, :strong), do: Enum.count(Strong.names(cluster), &listed?(elem(&1, 1)))
   def count(cluster, scope), do: Table.read(cluster, fn -> synced_count(cluster, scope) end)
 
   defp synced_count(cluster, scope) do

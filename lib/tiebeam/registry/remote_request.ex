@@ -48,6 +48,9 @@ defmodule Tiebeam.Registry.RemoteRequest do
   def parse({:leave, scope, group, pid}) when is_pid(pid),
     do: change(:leave, scope, group, pid, nil)
 
+  def parse(:all_names),
+    do: {:long_read, &Enum.to_list(Registry.Scan.names(&1, :application, :metadata))}
+
   def parse({:child_names, pid}) when is_pid(pid),
     do: {:read, &Registry.Driver.child_names(&1, pid)}
 
@@ -74,22 +77,13 @@ defmodule Tiebeam.Registry.RemoteRequest do
       {:error,
        {:invalid_scope, "invalid scope: expected an atom or a string of at most 255 bytes"}}
 
-  defp names(cluster, :global) do
-    for name <- :global.registered_names(),
-        pid = Registry.whereis(cluster, name, scope: :global),
-        do: {name, pid, nil}
-  end
-
-  defp names(cluster, :strong), do: Registry.Strong.names(cluster)
-
-  defp names(cluster, scope) do
-    spec = [{{{scope, :"$1"}, :"$2", :"$3", :_}, [], [{{:"$1", :"$2", :"$3"}}]}]
-    Registry.Scopes.select(cluster, scope, spec)
-  end
+  defp names(cluster, scope),
+    do: Registry.select(cluster, [{{:_, :_, :_}, [], [:"$_"]}], scope: scope)
 
   defp groups(cluster, scope) do
     cluster
     |> Group.rows(scope, :any)
+    |> Enum.filter(&Registry.Lookup.listed?(elem(&1, 1)))
     |> Enum.group_by(&elem(&1, 0), fn {_group, pid, meta, _owner} -> {pid, meta} end)
     |> Map.to_list()
   end

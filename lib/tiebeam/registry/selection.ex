@@ -9,8 +9,6 @@ defmodule Tiebeam.Registry.Selection do
   @doc """
   Returns the names in a scope; with `{:ok, tag}`, only those with the tag in their metadata.
   """
-  def names(_cluster, :global, :error), do: :global.registered_names()
-
   def names(cluster, scope, {:ok, tag}) do
     tagged = [{{:"$1", :_, %{tags: :"$2"}}, [], [{{:"$1", :"$2"}}]}]
     for {name, tags} <- select(cluster, tagged, scope, :infinity), tag?(tags, tag), do: name
@@ -28,20 +26,21 @@ defmodule Tiebeam.Registry.Selection do
   def names_of(cluster, scope, pid) do
     case read(cluster, fn -> Views.get(cluster, scope, :unique) end) do
       nil -> select(cluster, [{{:"$1", pid, :_}, [], [:"$1"]}], scope, :infinity)
-      view -> View.keys(view, pid)
+      view -> if Lookup.listed?(pid), do: View.keys(view, pid), else: []
     end
   end
 
   @doc "Returns the names in a scope that this node owns."
   def local_names(cluster, :strong) do
-    for {name, pid, _meta} <- Strong.names(cluster), node(pid) == node(), do: name
+    for {name, pid, _meta} <- all(cluster, :strong), node(pid) == node(), do: name
   end
 
   def local_names(cluster, scope) do
     rows =
-      for owner <- [node(), {:claim, :_, :_}], do: {{{scope, :"$1"}, :_, :_, owner}, [], [:"$1"]}
+      for owner <- [node(), {:claim, :_, :_}],
+          do: {{{scope, :"$1"}, :"$2", :_, owner}, [], [{{:"$2", :"$1"}}]}
 
-    read(cluster, fn -> Scopes.select(cluster, scope, rows) end)
+    listed(read(cluster, fn -> Scopes.select(cluster, scope, rows) end))
   end
 
   @doc "Returns at most `limit` results of a match specification for `{name, pid, metadata}`."
@@ -99,15 +98,18 @@ defmodule Tiebeam.Registry.Selection do
         do: {name, pid, nil}
   end
 
-  defp all(cluster, :strong), do: Strong.names(cluster)
+  defp all(cluster, :strong), do: Enum.filter(Strong.names(cluster), &Lookup.listed?(elem(&1, 1)))
 
   # `:"$_"` must be the triple, not the whole row.
   @triple {{{:element, 2, {:element, 1, :"$_"}}, {:element, 2, :"$_"}, {:element, 3, :"$_"}}}
 
-  defp to_row_clause({{name, pid, meta}, guards, body}, scope),
-    do:
-      {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple),
-       replace_whole(body, @triple)}
+  # Each result comes with its process, for `listed/1`.
+  defp to_row_clause({{name, pid, meta}, guards, body}, scope) do
+    body = body |> replace_whole(@triple) |> List.update_at(-1, &{{{:element, 2, :"$_"}, &1}})
+    {{{scope, name}, pid, meta, :_}, replace_whole(guards, @triple), body}
+  end
+
+  defp listed(results), do: for({pid, result} <- results, Lookup.listed?(pid), do: result)
 
   @doc ~S(Replaces `:"$_"` in the guards or the body of a match specification.)
   def replace_whole(:"$_", whole), do: whole
@@ -128,17 +130,18 @@ defmodule Tiebeam.Registry.Selection do
   def replace_whole(term, _whole), do: term
 
   defp select_rows(table, _rows, limit) when table == nil or limit == 0, do: []
-  defp select_rows(table, rows, :infinity), do: :ets.select(table, rows)
+  defp select_rows(table, rows, :infinity), do: listed(:ets.select(table, rows))
 
   defp select_rows(table, rows, limit),
     do: table |> :ets.select(rows, limit) |> collect(limit, [])
 
   # `:ets.select/1` may return fewer results than the limit although there are more.
-  defp collect({found, continuation}, remaining, results) when length(found) < remaining,
-    do: continuation |> :ets.select() |> collect(remaining - length(found), found ++ results)
-
-  defp collect({found, _continuation}, remaining, results),
-    do: Enum.take(found, remaining) ++ results
+  defp collect({found, continuation}, remaining, results) do
+    case listed(found) do
+      found when length(found) >= remaining -> Enum.take(found, remaining) ++ results
+      found -> collect(:ets.select(continuation), remaining - length(found), found ++ results)
+    end
+  end
 
   defp collect(:"$end_of_table", _remaining, results), do: results
 end

@@ -45,16 +45,15 @@ defmodule Tiebeam.Registry.View do
     end
   end
 
-  def lookup(%{kind: :unique} = view, key),
-    do: view.offline |> Index.lookup(view, key) |> Enum.filter(&Process.alive?(elem(&1, 0)))
-
-  def lookup(view, key), do: Index.lookup(index(view), view, key)
+  def lookup(view, key),
+    do: index(view) |> Index.lookup(view, key) |> Enum.filter(&Lookup.listed?(elem(&1, 0)))
 
   @spec values(t, key :: term, pid) :: [term]
   def values(%{kind: :unique} = view, key, pid),
     do: for({^pid, value} <- lookup(view, key), do: value)
 
-  def values(view, key, pid), do: Index.values(index(view), view, key, pid)
+  def values(view, key, pid),
+    do: if(Lookup.listed?(pid), do: Index.values(index(view), view, key, pid), else: [])
 
   @spec entries(t) :: [{key :: term, pid, value :: term}]
   def entries(%{kind: :unique, offline: nil, scope: scope} = view) do

@@ -17,6 +17,7 @@ defmodule Tiebeam.Server.RemoteRequest do
   # | `{:members, scope, group}` | `[pid]` |
   # | `{:join, scope, group, pid}`, optionally with `meta`; `{:leave, scope, group, pid}` | as for names |
   # | `{:names, scope}` | `[{name, pid, meta}]` |
+  # | `:all_names`: the application's names in all scopes | `[{scope, name, pid, meta}]` |
   # | `{:child_names, pid}`, for a supervised child on this node | `[{supervisor name, id}]` |
   # | `{:groups, scope}` | `[{group, [{pid, meta}]}]` |
   #

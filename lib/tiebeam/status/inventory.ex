@@ -2,7 +2,8 @@ defmodule Tiebeam.Status.Inventory do
   @moduledoc false
   # Inventory of singletons, supervisors, rings, pools, locks and failing children, by node.
 
-  alias Tiebeam.Status.{JSON, Names, Scan}
+  alias Tiebeam.Registry.Scan
+  alias Tiebeam.Status.{JSON, Names}
 
   # Maximum number of rows per list. The rest are only counted.
   @max_rows 200
@@ -46,7 +47,7 @@ defmodule Tiebeam.Status.Inventory do
   end
 
   defp names(cluster) do
-    count = Scan.count_names(cluster) + length(Scan.claims(cluster, :name))
+    count = Scan.count_names(cluster)
 
     %{
       count: count,
@@ -54,14 +55,14 @@ defmodule Tiebeam.Status.Inventory do
     }
   end
 
-  defp name({:tiebeam_children, {name, _id}, node}, inventory),
-    do: count(inventory, {:ring, name}, node, :processes)
+  defp name({:tiebeam_children, {name, _id}, pid, _meta}, inventory),
+    do: count(inventory, {:ring, name}, node(pid), :processes)
 
-  defp name({:default, {:tiebeam, :ring, name, _slot}, node}, inventory),
-    do: count(inventory, {:ring, name}, node, :slots)
+  defp name({:default, {:tiebeam, :ring, name, _slot}, pid, _meta}, inventory),
+    do: count(inventory, {:ring, name}, node(pid), :slots)
 
-  defp name({:default, {:tiebeam, :singleton, name}, node}, inventory),
-    do: singleton(inventory, {name, node, nil})
+  defp name({:default, {:tiebeam, :singleton, name}, pid, _meta}, inventory),
+    do: singleton(inventory, {name, node(pid), nil})
 
   defp name(_other, inventory), do: inventory
 

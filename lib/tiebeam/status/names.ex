@@ -2,7 +2,8 @@ defmodule Tiebeam.Status.Names do
   @moduledoc false
   # Search and pagination over the application's names in all scopes.
 
-  alias Tiebeam.Status.{JSON, Scan}
+  alias Tiebeam.Registry.Scan
+  alias Tiebeam.Status.JSON
 
   @page_size 25
 
@@ -28,11 +29,10 @@ defmodule Tiebeam.Status.Names do
   @spec first(Tiebeam.name(), binary, pos_integer) :: {non_neg_integer, [JSON.t()]}
   def first(cluster, search, limit) do
     search = String.downcase(search, :ascii)
-    strong = for {name, node, _token} <- Scan.claims(cluster, :name), do: {:strong, name, node}
 
     {count, rows} =
-      Stream.concat(strong, Scan.names(cluster, :application))
-      |> Stream.map(fn {scope, name, node} -> [text(scope), text(name), Atom.to_string(node)] end)
+      Scan.names(cluster, :application)
+      |> Stream.map(fn {scope, name, pid, _meta} -> [text(scope), text(name), "#{node(pid)}"] end)
       |> Stream.filter(&matches?(&1, search))
       |> Stream.chunk_every(@chunk)
       |> Enum.reduce({0, []}, fn chunk, {count, rows} ->

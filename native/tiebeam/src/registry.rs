@@ -7,9 +7,15 @@ use crate::arguments::RegistryArguments;
 use crate::failure::Failure;
 use crate::{member, table};
 
+/// The scope of names and groups that were registered without one.
+pub(crate) const DEFAULT_SCOPE: &str = "default";
+
 /// A name and its process, or a group and one of its members.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Row {
+    /// Set if several scopes were requested, and this is not the default one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) scope: Option<String>,
     /// In Erlang syntax, like all terms in this row.
     pub(crate) name: String,
     pub(crate) node: String,
@@ -20,6 +26,7 @@ pub(crate) struct Row {
 impl Row {
     pub(crate) fn new(name: &Term, pid: &Pid, meta: &Term) -> Self {
         Self {
+            scope: None,
             name: name.to_string(),
             node: pid.node.as_str().to_owned(),
             pid: Term::from(pid).to_string(),
@@ -34,7 +41,8 @@ pub(crate) async fn query(
     arguments: &RegistryArguments,
 ) -> Result<Vec<Term>, Failure> {
     let RegistryArguments { member, scope, .. } = arguments;
-    let request = Term::tuple([Term::atom(request), Term::from(scope.as_str())]);
+    let scope = scope.as_deref().unwrap_or(DEFAULT_SCOPE);
+    let request = Term::tuple([Term::atom(request), Term::from(scope)]);
     match member::call(member, request).await? {
         Term::List(rows) => Ok(rows),
         reply => Err(unexpected(&member.node, &reply)),
@@ -46,13 +54,20 @@ pub(crate) fn unexpected(node: &str, reply: &Term) -> Failure {
     Failure::new(format!("unexpected reply from {node}: {reply}"))
 }
 
-/// Formats rows as a table with a header row.
+/// Formats rows as a table with a header row. A column for scopes comes last, so that the others
+/// keep their positions.
 pub(crate) fn table(description: &str, rows: &[Row]) -> String {
-    let cells = |row: &Row| [&row.name, &row.node, &row.pid, &row.meta].map(String::clone);
-    table::table(
-        [description, "NODE", "PID", "METADATA"],
-        rows.iter().map(cells),
-    )
+    if rows.iter().all(|row| row.scope.is_none()) {
+        let cells = |row: &Row| [&row.name, &row.node, &row.pid, &row.meta].map(String::clone);
+        let heads = [description, "NODE", "PID", "METADATA"];
+        return table::table(heads, rows.iter().map(cells));
+    }
+    let cells = |row: &Row| {
+        let scope = row.scope.as_deref().unwrap_or(DEFAULT_SCOPE);
+        [&*row.name, &row.node, &row.pid, &row.meta, scope].map(str::to_owned)
+    };
+    let heads = [description, "NODE", "PID", "METADATA", "SCOPE"];
+    table::table(heads, rows.iter().map(cells))
 }
 
 #[cfg(test)]
@@ -62,6 +77,7 @@ mod tests {
     #[test]
     fn rows_print_as_table_and_json() {
         let row = |name: &str, meta: &str| Row {
+            scope: None,
             name: name.to_owned(),
             node: "a@h".to_owned(),
             pid: "<5.0>".to_owned(),

@@ -32,6 +32,7 @@
 //! | `{:members, scope, group}` | `[pid]` |
 //! | `{:join, scope, group, pid}`, and with `metadata`; `{:leave, scope, group, pid}` | as for names |
 //! | `{:names, scope}` | `[{name, pid, metadata}]`, in no particular order |
+//! | `:all_names` | `[{scope, name, pid, metadata}]` of all scopes but `global`, without Tiebeam's own names |
 //! | `{:groups, scope}` | `[{group, [{pid, metadata}]}]`, in no particular order |
 //! | `:leader` | `{:ok, node, term}`, or `:none` |
 //! | `:step_down`, `{:step_down, node}` | `{:ok, term}` once another node leads; `{:error, reason}` |

@@ -976,15 +976,28 @@ fn registrations_disappear_with_killed_node() {
     };
     let names = [&["names", a, "--json"][..], &cookie].concat();
     let groups = [&["groups", a, "--json"][..], &cookie].concat();
-    host.until(&names, &json(r#"<<\"db\">>"#, "#{zone => 1}"));
+    let db = json(r#"<<\"db\">>"#, "#{zone => 1}");
+    let hidden = json("hidden", "nil").replace("[{", r#",{"scope":"other","#);
+    host.until(&names, &(db.trim_end_matches(']').to_owned() + &hidden));
+    host.until(&[&names[..], &["--scope", "default"]].concat(), &db);
     host.until(&groups, &json("workers", "nil"));
     let other = [&names[..], &["--scope", "other"]].concat();
     host.until(&other, &json("hidden", "nil"));
     let table = host.tiebeam(&[&["names", a][..], &cookie].concat());
     let mut lines = stdout(&table).lines().map(str::split_whitespace);
-    let heads = ["NAME", "NODE", "PID", "METADATA"];
+    let heads = ["NAME", "NODE", "PID", "METADATA", "SCOPE"];
     assert!(lines.next().unwrap().eq(heads));
-    let row = ["<<\"db\">>", "b@127.0.0.1", &pid, "#{zone", "=>", "1}"];
+    let row = [
+        "<<\"db\">>",
+        "b@127.0.0.1",
+        &pid,
+        "#{zone",
+        "=>",
+        "1}",
+        "default",
+    ];
+    assert!(lines.next().unwrap().eq(row), "{table:?}");
+    let row = ["hidden", "b@127.0.0.1", &pid, "nil", "other"];
     assert!(lines.next().unwrap().eq(row), "{table:?}");
 
     b.signal("-KILL");

@@ -14,7 +14,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::registry::{Command, What};
+use tiebeam_core::registry::{Command, Key, What};
 use tiebeam_core::{Member, Status};
 use tiebeam_wire::Pid;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -25,7 +25,8 @@ use crate::cluster::leadership::strong::StrongNames;
 use crate::cluster::membership::handle::{DriverRequest, Requester};
 use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Resolvers;
-use crate::cluster::registry::table::Table;
+use crate::cluster::registry::table::{Row, Table};
+use crate::cluster::status::is_internal;
 use crate::node::Node;
 use crate::resilience::Backoff;
 use crate::util::paused_clock::pace;
@@ -124,6 +125,29 @@ impl Shared {
     pub(super) fn is_visible(&self, pid: &Pid) -> bool {
         let hidden = self.hide_suspects && self.is_suspect(pid);
         !hidden && !self.leadership.has_exited(pid)
+    }
+
+    /// Calls `visit` with each name of the scope, except those of local processes that have exited.
+    /// `visit` must not use the table.
+    pub(super) fn each_name(&self, mut visit: impl FnMut(&[u8], &Row)) {
+        self.table.each_name(&self.scope, |name, row| {
+            if !self.leadership.has_exited(&row.pid) {
+                visit(name, row);
+            }
+        });
+    }
+
+    /// Returns the application's names in all scopes, except those of local processes that have
+    /// exited. Strong names are not included.
+    pub(super) fn application_names(&self) -> Vec<(Key, Row)> {
+        let mut names = Vec::new();
+        self.table.each_key(|key, row| {
+            if !is_internal(key.scope(), key.name()) {
+                names.push((key.clone(), row.clone()));
+            }
+        });
+        names.retain(|(_, row)| !self.leadership.has_exited(&row.pid));
+        names
     }
 
     fn is_suspect(&self, pid: &Pid) -> bool {
@@ -424,12 +448,12 @@ impl Registry {
             // Skip `global` names that are invalid here: maps and pids.
             return all
                 .iter()
+                .filter(|&name| self.shared.node.global().whereis(name.clone()).is_some())
                 .filter_map(|name| Name::from_term(name).ok())
                 .collect();
         }
-        self.shared.table.each_name(&self.shared.scope, |name, _| {
-            names.push(Name::from_bytes_unchecked(name))
-        });
+        self.shared
+            .each_name(|name, _| names.push(Name::from_bytes_unchecked(name)));
         names
     }
 
@@ -477,17 +501,16 @@ impl Registry {
     pub fn local_names(&self) -> Vec<Name> {
         let own = self.shared.node.name().as_str();
         let mut names = Vec::new();
-        self.shared
-            .table
-            .each_name(&self.shared.scope, |name, row| {
-                if row.node.as_str() == own {
-                    names.push(Name::from_bytes_unchecked(name));
-                }
-            });
+        self.shared.each_name(|name, row| {
+            if row.node.as_str() == own {
+                names.push(Name::from_bytes_unchecked(name));
+            }
+        });
         names
     }
 
-    /// Returns the number of names in the scope. Reads a local table without blocking.
+    /// Returns the number of names in the scope. Reads a local counter, which may briefly include
+    /// a process that has exited.
     pub fn count(&self) -> usize {
         if &*self.shared.scope == GLOBAL_SCOPE {
             return self.shared.node.global().registered_names().len();

@@ -12,6 +12,7 @@ use tiebeam_wire::elixir::inspect;
 
 pub use inventory::Inventory;
 pub use names::NamePage;
+pub(super) use names::count as count_names;
 
 /// The page's HTML.
 pub const HTML: &str = include_str!("status/page.html");
@@ -53,7 +54,7 @@ impl<T> FromIterator<T> for Rows<T> {
 }
 
 /// Whether a name or group belongs to Tiebeam: `{tiebeam, ..}` in the default scope.
-fn is_internal(scope: &str, name: &[u8]) -> bool {
+pub(super) fn is_internal(scope: &str, name: &[u8]) -> bool {
     let tagged = matches!(name, [131, b'h', _, first @ ..] if first.starts_with(b"w\x07tiebeam"));
     INTERNAL_SCOPES.contains(&scope) || (tagged && scope == super::registry::DEFAULT_SCOPE)
 }

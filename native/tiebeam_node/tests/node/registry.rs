@@ -271,6 +271,41 @@ async fn exited_process_frees_name_immediately() {
 }
 
 #[tokio::test]
+async fn successor_keeps_name_of_exited_process() {
+    let ([a, b], [on_a, on_b]) = pair().await;
+    let (local, remote) = (on_a.registry(), on_b.registry());
+    for job in 0..200 {
+        // The first registration may still be in flight when the second is made.
+        let first = a.spawn_anonymous().unwrap();
+        local.register(job, first.pid()).await.unwrap();
+        drop(first);
+        let second = b.spawn_anonymous().unwrap();
+        remote.register(job, second.pid()).await.unwrap();
+        await_registered(&local, job, second.pid()).await;
+        assert_eq!(remote.whereis(job).as_ref(), Some(second.pid()));
+    }
+    stop([a, b]).await;
+}
+
+#[tokio::test]
+async fn listings_omit_exited_local_processes() {
+    let node = start("a", &[]).await;
+    let cluster = node.cluster(settings()).await.unwrap();
+    let (names, groups) = (cluster.registry().scope("jobs"), cluster.groups());
+    for job in 0..200 {
+        let process = node.spawn_anonymous().unwrap();
+        names.register(job, process.pid()).await.unwrap();
+        groups.join(job, process.pid()).await.unwrap();
+        assert!(cluster.prometheus().contains("\ntiebeam_names 1"));
+        drop(process);
+        for listing in [names.names(), names.local_names(), groups.groups()] {
+            assert_eq!(listing, []);
+        }
+    }
+    stop([node]).await;
+}
+
+#[tokio::test]
 async fn node_departure_removes_only_its_names() {
     let ([a, b], [on_a, on_b]) = pair().await;
     let (local, remote) = (on_a.registry(), on_b.registry());
@@ -1069,6 +1104,8 @@ async fn plain_node_queries_and_registers_remotely() {
     assert_eq!(with("lookup", vec![scope(), name()]).await, pair);
     let row = Term::tuple([name(), pid(), Term::from(1)]);
     assert_eq!(with("names", vec![scope()]).await, Term::list([row]));
+    let row = Term::tuple([scope(), name(), pid(), Term::from(1)]);
+    assert_eq!(with("all_names", vec![]).await, Term::list([row]));
     assert!(
         with("join", vec![Term::atom("g"), pid()])
             .await

@@ -8,7 +8,7 @@ use tiebeam_core::Status;
 use tokio::sync::watch;
 
 use crate::cluster::membership::ClusterHandle;
-use crate::cluster::status::FAILING_SCOPE;
+use crate::cluster::status::{FAILING_SCOPE, count_names};
 use crate::node::Node;
 
 /// Content type of [`ClusterHandle::prometheus`] and [`Node::prometheus`]: OpenMetrics 1.0,
@@ -92,12 +92,8 @@ impl Exposition {
             "1 if a Raft leader is known, otherwise 0",
             flag(has_leader),
         );
-        let names = cluster.registry().count() as f64;
-        self.gauge(
-            "names",
-            "Number of registered names in the default scope",
-            names,
-        );
+        let names = count_names(cluster) as f64;
+        self.gauge("names", "Number of registered names in all scopes", names);
         let groups = cluster.groups().groups().len() as f64;
         self.gauge(
             "groups",

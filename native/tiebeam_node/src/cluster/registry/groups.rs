@@ -177,8 +177,13 @@ impl Groups {
         let mut groups = Vec::new();
         self.shared
             .table
-            .each_group(&self.shared.scope, |group, _| {
-                groups.push(Name::from_bytes_unchecked(group))
+            .each_group(&self.shared.scope, |group, members| {
+                if !members
+                    .keys()
+                    .all(|pid| self.shared.leadership.has_exited(pid))
+                {
+                    groups.push(Name::from_bytes_unchecked(group));
+                }
             });
         groups
     }

@@ -48,24 +48,26 @@ impl NamePage {
     }
 }
 
+/// Counts the application's names in all scopes.
+pub(in crate::cluster) fn count(cluster: &ClusterHandle) -> usize {
+    let mut count = cluster.registry().strong().names().len();
+    let table = &cluster.registry.table;
+    table.each_key(|key, _| count += usize::from(!is_internal(key.scope(), key.name())));
+    count
+}
+
 /// Returns all matches, sorted.
 pub(super) fn matching(cluster: &ClusterHandle, search: &str) -> Vec<NameRow> {
-    // Defer formatting until the table is unlocked.
-    let mut registered = Vec::new();
-    cluster.registry.table.each_key(|key, row| {
-        if !is_internal(key.scope(), key.name()) {
-            registered.push((key.clone(), row.pid.node.clone()));
-        }
-    });
+    let registered = cluster.registry.application_names();
     let registered = registered
         .iter()
-        .map(|(key, node)| row(key.scope(), key.name(), node));
+        .map(|(key, found)| row(key.scope(), key.name(), &found.pid.node));
     let claims = cluster.leadership.replica.claims().into_iter();
     let strong = claims
         .filter(|((kind, _), _)| *kind == Kind::Name)
         .filter_map(|((_, name), claim)| {
             let (pid, _) = holder(&claim.value)?;
-            Some(row(STRONG_SCOPE, &name, &pid.node))
+            (!cluster.leadership.has_exited(&pid)).then(|| row(STRONG_SCOPE, &name, &pid.node))
         });
     let search = search.to_ascii_lowercase();
     let matches = |row: &NameRow| {

@@ -28,6 +28,8 @@ pub(in crate::cluster::driver) enum Read {
     Lookup(Name),
     Members(Name),
     Names,
+    /// The application's names in all scopes.
+    AllNames,
     Groups,
 }
 
@@ -49,6 +51,7 @@ impl RegistryRequest {
         let query = match (verb.as_str(), arguments) {
             ("names", []) => read(&default, Ok(Read::Names)),
             ("names", [scope]) => read(scope, Ok(Read::Names)),
+            ("all_names", []) => read(&default, Ok(Read::AllNames)),
             ("groups", []) => read(&default, Ok(Read::Groups)),
             ("groups", [scope]) => read(scope, Ok(Read::Groups)),
             ("whereis", [name]) => read(&default, parse_name(name, Read::Whereis)),
@@ -106,18 +109,24 @@ impl Read {
             }
             Self::Names => {
                 let mut rows = Vec::new();
-                shared.table.each_name(scope, |name, row| {
+                shared.each_name(|name, row| {
                     rows.push(triple(term_of(name), Registration::from_row(row.clone())));
                 });
                 Term::list(rows)
             }
+            Self::AllNames => all_names(shared),
             Self::Groups => {
                 let mut rows = Vec::new();
                 shared.table.each_group(scope, |group, members| {
-                    let members = members.values().cloned();
+                    let members = members
+                        .values()
+                        .filter(|row| shared.is_visible(&row.pid))
+                        .cloned();
                     let members: Vec<Term> =
                         members.map(Registration::from_row).map(pair).collect();
-                    rows.push(Term::tuple([term_of(group), Term::list(members)]));
+                    if !members.is_empty() {
+                        rows.push(Term::tuple([term_of(group), Term::list(members)]));
+                    }
                 });
                 Term::list(rows)
             }
@@ -135,7 +144,7 @@ impl Read {
             Self::Lookup(name) => {
                 found(&name).map_or_else(nil, |(pid, meta)| Term::tuple([pid, meta]))
             }
-            Self::Names => {
+            Self::Names | Self::AllNames => {
                 let rows = names.names().into_iter().filter_map(|name| {
                     let (pid, meta) = found(&name)?;
                     Some(Term::tuple([name.to_term(), pid, meta]))
@@ -149,8 +158,32 @@ impl Read {
 
     /// Whether the reply may be large, in which case the driver builds it in another task.
     pub(super) fn is_long(&self) -> bool {
-        matches!(self, Self::Members(_) | Self::Names | Self::Groups)
+        matches!(
+            self,
+            Self::Members(_) | Self::Names | Self::AllNames | Self::Groups
+        )
     }
+}
+
+/// Returns `[{Scope, Name, Pid, Meta}]`.
+fn all_names(shared: Shared) -> Term {
+    let eventual = shared.application_names().into_iter().map(|(key, row)| {
+        let found = Registration::from_row(row);
+        let (scope, name) = (scope_term(key.scope()), term_of(key.name()));
+        Term::tuple([scope, name, Term::from(&found.pid), meta_term(&found)])
+    });
+    let names = Registry::new(shared).strong();
+    let strong = names.names().into_iter().filter_map(|name| {
+        let found = names.lookup(&name)?;
+        let (pid, meta) = (Term::from(&found.pid), found.meta_term().clone());
+        Some(Term::tuple([
+            Term::atom(STRONG_SCOPE),
+            name.to_term(),
+            pid,
+            meta,
+        ]))
+    });
+    Term::list(eventual.chain(strong).collect::<Vec<_>>())
 }
 
 /// Returns `{Pid, Meta}`.

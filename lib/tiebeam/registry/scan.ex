@@ -1,10 +1,9 @@
-defmodule Tiebeam.Status.Scan do
+defmodule Tiebeam.Registry.Scan do
   @moduledoc false
   # Streams the registry tables in chunks, selecting either application or internal rows. Internal
-  # rows are those in the scopes below, and `{:tiebeam, ...}` in the default scope. Application
-  # metadata is never copied.
+  # rows are those in the scopes below, and `{:tiebeam, ...}` in the default scope.
 
-  alias Tiebeam.Registry.{Key, Scopes}
+  alias Tiebeam.Registry.{Key, Lookup, Scopes, Strong}
   alias Tiebeam.Table
 
   @internal_scopes [:tiebeam_children, :tiebeam_failing, :tiebeam_meta]
@@ -16,14 +15,18 @@ defmodule Tiebeam.Status.Scan do
            {:==, {:element, 1, :"$2"}, :tiebeam}}
   @internal Enum.reduce(@internal_scopes, @tagged, &{:orelse, {:==, :"$1", &1}, &2})
 
-  @name {{:"$1", :"$2"}, :"$3", :_, :_}
+  @name {{:"$1", :"$2"}, :"$3", :"$4", :_}
   @membership {{:"$1", :"$2", :"$3"}, :"$4", :_}
 
-  @doc "Streams `{scope, name, node}`."
-  @spec names(Tiebeam.name(), :application | :internal) :: Enumerable.t()
-  def names(cluster, owner) do
-    result = {{:"$1", :"$2", {:node, :"$3"}}}
-    Stream.flat_map(Scopes.tables(cluster), &stream(&1, @name, owner, result))
+  @doc "Streams `{scope, name, pid, metadata}`. Metadata is only copied with `:metadata`."
+  @spec names(Tiebeam.name(), :application | :internal, :metadata | nil) :: Enumerable.t()
+  def names(cluster, owner, metadata \\ nil) do
+    strong = if owner == :application, do: Strong.names(cluster), else: []
+
+    Scopes.tables(cluster)
+    |> Stream.flat_map(&stream(&1, @name, owner, {{:"$1", :"$2", :"$3", metadata && :"$4"}}))
+    |> Stream.concat(for {name, pid, meta} <- strong, do: {:strong, name, pid, meta})
+    |> Stream.filter(&Lookup.listed?(elem(&1, 2)))
   end
 
   @doc "Streams `{supervisor name, id, node, metadata}` of the failing children."
@@ -35,11 +38,12 @@ defmodule Tiebeam.Status.Scan do
     if table = Scopes.table(cluster, :tiebeam_failing), do: select(table, spec), else: []
   end
 
-  @doc "Counts the application's names, excluding strong names."
+  @doc "Counts the application's names in all scopes."
   @spec count_names(Tiebeam.name()) :: non_neg_integer
   def count_names(cluster) do
     spec = [{@name, [guard(:application)], [true]}]
-    Enum.sum(for table <- Scopes.tables(cluster), do: :ets.select_count(table, spec))
+    counts = for table <- Scopes.tables(cluster), do: :ets.select_count(table, spec)
+    Enum.sum(counts) + Strong.count(cluster)
   end
 
   @doc "Counts the application's groups."
@@ -58,7 +62,7 @@ defmodule Tiebeam.Status.Scan do
   end
 
   @doc "Returns `{name, node, token}` of the claims of one kind."
-  @spec claims(Tiebeam.name(), :lock | :singleton | :name) :: [{term, node, non_neg_integer}]
+  @spec claims(Tiebeam.name(), :lock | :singleton) :: [{term, node, non_neg_integer}]
   def claims(cluster, kind) do
     spec = [
       {{{kind, :"$1"}, :"$2", :"$3", :_}, [{:is_pid, :"$3"}], [{{:"$1", {:node, :"$3"}, :"$2"}}]}
