@@ -41,9 +41,14 @@ defmodule Tiebeam.Registry do
   - A name is removed on all nodes when its process exits. A node's names are removed as soon as
     it is known to be down, and restored when it returns. They are not restored when the cluster's
     child in the supervision tree restarts: see `Tiebeam` for how to handle that.
-  - A start under a `:via` name checks a remote holder with its node, so it never fails because of
-    a process whose exit the caller has seen. If that node is disconnected, the start waits up to
-    30 seconds for it to return or lose the name.
+  - A process never loses its name to one that has exited: the other node first confirms that its
+    process is alive.
+  - A node monitors the remote holders of the `:via` names that it resolves, and confirms the first
+    three lookups of each with the holder's node. As with `:global`, a start therefore very rarely
+    finds a process whose exit the caller has seen. A hung node delays these lookups by half a
+    second, once. If the node is disconnected, a start waits up to 30 seconds for it to return or
+    lose the name.
+  - No lookup or listing shows a local process that has exited. Counts may include it briefly.
 
   The `:strong` scope has [different guarantees](#module-the-scope-strong).
 
@@ -158,6 +163,7 @@ defmodule Tiebeam.Registry do
   | `{:members, scope, group}` | a list of pids |
   | `{:join, scope, group, pid}`, optionally with metadata; `{:leave, scope, group, pid}` | as for names |
   | `{:names, scope}` | a list of `{name, pid, metadata}` |
+  | `:all_names` | a list of `{scope, name, pid, metadata}`, without `:global` and Tiebeam's own names |
   | `{:groups, scope}` | a list of `{group, [{pid, metadata}]}` |
 
   The scope is optional in requests without metadata. A member's processes can register and join
@@ -225,8 +231,8 @@ defmodule Tiebeam.Registry do
   @typedoc """
   Why a change was rejected. Limit errors include the limit.
 
-  - `{:taken, pid}` - another process holds the name. Its node confirmed that it is alive, or did
-    not reply within a second.
+  - `{:taken, pid}` - another process holds the name. Its node confirmed that it is alive, or is not
+    responding.
   - `:unknown` - the name is not registered, or the process is not in the group.
   - `:noproc` - the process has exited.
   - `{:invalid_name, reason}`, `{:invalid_scope, reason}` - the term is not a valid name or scope.
@@ -583,8 +589,8 @@ defmodule Tiebeam.Registry do
   `Registry.select/2`. Results reflect this node's view, in no particular order.
 
   Options: `:scope`, and `:limit`, the maximum number of results (default: `:infinity`). Scans the
-  scope until the limit is reached. Matching runs inside ETS, so other entries are not copied. The
-  results may include a process that has just exited. Raises if the specification is invalid.
+  scope until the limit is reached. Matching runs inside ETS, so other entries are not copied.
+  Raises if the specification is invalid.
 
       iex> for zone <- 1..3 do
       ...>   {name, meta} = {{:cache, zone}, %{zone: zone}}

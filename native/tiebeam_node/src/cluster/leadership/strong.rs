@@ -330,6 +330,7 @@ impl StrongNames {
         let names = claims.filter(|((kind, _), _)| *kind == Kind::Name);
         names
             .map(|((_, name), _)| Name::from_bytes_unchecked(&name))
+            .filter(|name| self.lookup(name).is_some())
             .collect()
     }
 }
