@@ -296,6 +296,11 @@ impl Net {
             let token = disk.write.token;
             self.schedule(0, node, None, Event::Persisted { token });
         }
+        for question in ready.questions {
+            if let crate::Question::Check { id, .. } = question {
+                self.schedule(0, node, None, Event::Checked { id, alive: true });
+            }
+        }
         for (to, bytes) in ready.messages {
             self.send(node, &to, bytes);
         }

@@ -51,8 +51,11 @@ impl NamePage {
 /// Counts the application's names in all scopes.
 pub(in crate::cluster) fn count(cluster: &ClusterHandle) -> usize {
     let mut count = cluster.registry().strong().names().len();
-    let table = &cluster.registry.table;
-    table.each_key(|key, _| count += usize::from(!is_internal(key.scope(), key.name())));
+    cluster.registry.table.each_key(|key, row| {
+        if !is_internal(key.scope(), key.name()) && !cluster.leadership.has_exited(&row.pid) {
+            count += 1;
+        }
+    });
     count
 }
 
