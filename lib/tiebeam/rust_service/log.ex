@@ -5,36 +5,25 @@ defmodule Tiebeam.RustService.Log do
 
   use GenServer
 
-  require Logger
-
   alias Tiebeam.Command.Level
-  alias Tiebeam.RustService.{LogPacer, Output}
+  alias Tiebeam.RustService.{LogPacer, Output, Tail}
 
-  @type t :: %{pid: pid, owner: pid, counters: :atomics.atomics_ref(), tail: :ets.tid()}
+  @type t :: %{pid: pid, owner: pid, counters: :atomics.atomics_ref(), tail: Tail.t()}
 
-  # The counters: queued bytes of each class, dropped entries, and printed lines.
+  # The counters: queued bytes of each class, and dropped entries.
   @errors 1
   @events 2
   @text 3
   @dropped 4
-  @lines 5
 
   # Maximum queued bytes per class, and the memory that an entry takes besides its text.
   @max_queued 4 * 1_048_576
   @overhead 200
 
-  # The output that is kept to explain an exit.
-  @tail_lines 10
-  @tail_line_bytes 500
-
   # Entries are paced, so beyond this many per window, printed lines are joined into entries of
   # `@joined_bytes`.
-  @window 250
   @max_single_lines 50
   @joined_bytes 6_000
-
-  # Percentages of the log handlers' burst limit. The rest is left to the application.
-  @shares [errors: 20, others: 45]
 
   # How long an exiting instance waits for the logger, in milliseconds.
   @flush_timeout 1_000
@@ -47,15 +36,17 @@ defmodule Tiebeam.RustService.Log do
   @doc "Starts the process. It logs what is queued when the caller exits, and then exits too."
   @spec start_link(module) :: t
   def start_link(service) do
-    counters = :atomics.new(5, [])
+    counters = :atomics.new(4, [])
     {:ok, pid} = GenServer.start_link(__MODULE__, {service, counters})
-    %{pid: pid, owner: self(), counters: counters, tail: :ets.new(__MODULE__, [:public])}
+    %{pid: pid, owner: self(), counters: counters, tail: Tail.new()}
   end
 
   @doc "Queues an encoded event."
   @spec event(t, binary, boolean) :: term
-  def event(log, term, error?),
-    do: enqueue(log, if(error?, do: @errors, else: @events), :event, :binary.copy(term))
+  def event(log, term, error?) do
+    if error?, do: Tail.add_panic(log.tail, term)
+    enqueue(log, if(error?, do: @errors, else: @events), :event, :binary.copy(term))
+  end
 
   @doc "Queues a line of output. Other records than events go to the owner."
   @spec line(t, binary) :: term
@@ -63,7 +54,7 @@ defmodule Tiebeam.RustService.Log do
     for part <- Output.split(line) do
       case Output.parse(part) do
         {:text, text} ->
-          append_tail(log, text)
+          Tail.add(log.tail, text)
           enqueue(log, if(Level.error?(text), do: @errors, else: @text), :text, text)
 
         {:log, event} ->
@@ -77,23 +68,13 @@ defmodule Tiebeam.RustService.Log do
 
   @doc "Returns the last lines of output."
   @spec tail(t) :: [String.t()]
-  def tail(log),
-    do: for({_, _, line} <- List.keysort(:ets.tab2list(log.tail), 1), do: printable(line))
+  def tail(log), do: Enum.map(Tail.lines(log.tail), &printable/1)
 
   @spec flush(t) :: :ok
   def flush(log) do
     GenServer.call(log.pid, :flush, @flush_timeout)
   catch
     :exit, _reason -> :ok
-  end
-
-  defp append_tail(log, text) do
-    number = :atomics.add_get(log.counters, @lines, 1)
-    line = binary_part(text, 0, min(byte_size(text), @tail_line_bytes))
-    :ets.insert(log.tail, {rem(number, @tail_lines), number, line})
-  rescue
-    # The owner has exited.
-    ArgumentError -> true
   end
 
   defp enqueue(log, class, kind, bytes) do
@@ -108,9 +89,8 @@ defmodule Tiebeam.RustService.Log do
   @impl true
   def init({service, counters}) do
     Process.flag(:trap_exit, true)
-    pacers = Map.new(@shares, fn {class, percent} -> {class, %LogPacer{percent: percent}} end)
     state = %{service: service, counters: counters, window?: false, lines: 0, joined: ""}
-    {:ok, state |> Map.put(:pacers, pacers) |> refill()}
+    {:ok, state |> Map.put(:pacers, LogPacer.all()) |> refill()}
   end
 
   @impl true
@@ -134,7 +114,7 @@ defmodule Tiebeam.RustService.Log do
     state = end_window(state)
 
     if delayed?(state) do
-      Process.sleep(@window)
+      Process.sleep(LogPacer.window())
       terminate(reason, refill(state))
     end
   end
@@ -142,7 +122,7 @@ defmodule Tiebeam.RustService.Log do
   defp delayed?(state), do: Enum.any?(state.pacers, fn {_class, pacer} -> pacer.size > 0 end)
 
   defp refill(state) do
-    refill = fn {class, pacer} -> {class, LogPacer.refill(pacer, @window)} end
+    refill = fn {class, pacer} -> {class, LogPacer.refill(pacer)} end
     %{state | pacers: Map.new(state.pacers, refill)}
   end
 
@@ -170,28 +150,33 @@ defmodule Tiebeam.RustService.Log do
   defp write_joined(state), do: state
 
   defp start_window(state) do
-    unless state.window?, do: Process.send_after(self(), :window, @window)
+    unless state.window?, do: Process.send_after(self(), :window, LogPacer.window())
     %{state | window?: true}
   end
 
   defp end_window(%{service: service} = state) do
     state = write_joined(state)
-    dropped = :atomics.exchange(state.counters, @dropped, 0)
+    dropped = :atomics.get(state.counters, @dropped)
 
-    if dropped > 0 do
+    # While a report is delayed, the count goes on.
+    if dropped > 0 and state.pacers.drops.size == 0 do
+      :atomics.sub(state.counters, @dropped, dropped)
       text = "#{inspect(service)}: #{dropped} lines were not logged: the log was too slow"
-      Logger.warning(text, service: service)
+      log(%{state | lines: 0}, :drops, {:warning, text, service: service})
+    else
+      %{state | lines: 0}
     end
-
-    %{state | lines: 0}
   end
 
   defp print(%{service: service} = state, level, text),
     do: log(state, {level, "#{inspect(service)}: #{text}", service: service})
 
-  defp log(state, {level, message, _metadata} = entry) do
+  defp log(state, {level, _message, _metadata} = entry) do
     class = if Logger.compare_levels(level, :error) == :lt, do: :others, else: :errors
+    log(state, class, entry)
+  end
 
+  defp log(state, class, {_level, message, _metadata} = entry) do
     case LogPacer.log(state.pacers[class], entry) do
       :full ->
         :atomics.add(state.counters, @dropped, 1 + length(:binary.matches(message, "\n")))
