@@ -3,7 +3,6 @@
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::{quote, quote_spanned};
-use syn::ext::IdentExt;
 use syn::spanned::Spanned;
 use syn::{Ident, Item, Type, parse_quote};
 
@@ -56,8 +55,9 @@ pub(crate) fn stub(item: TokenStream) -> Option<TokenStream> {
 }
 
 fn method(method: &Method) -> TokenStream {
-    let Method { docs, cfgs, .. } = method;
-    let name = method.ident.unraw().to_string();
+    let Method {
+        name, docs, cfgs, ..
+    } = method;
     let arguments = method.arguments.iter().map(|argument| {
         let (name, ty) = (&argument.name, describe(&argument.storage.ty));
         quote!((#name, #ty))

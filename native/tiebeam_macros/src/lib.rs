@@ -11,6 +11,8 @@ use proc_macro::TokenStream;
 use quote::quote;
 
 /// Exports the methods of an `impl` block as the functions of an Elixir module.
+///
+/// `#[service(name = "empty?")]` on a method exports it under that name.
 #[proc_macro_attribute]
 pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
     let item = proc_macro2::TokenStream::from(item);
@@ -22,5 +24,6 @@ pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
         }
     };
     // The block is kept after an error too, so that its callers cause no further errors.
+    let item = parse::without_attributes(item);
     quote!(#item #generated).into()
 }

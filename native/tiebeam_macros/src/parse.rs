@@ -1,8 +1,8 @@
 //! Parses an `impl` block, and rejects methods that cannot be called from Elixir.
 
-use proc_macro2::TokenStream;
+use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use syn::ext::IdentExt;
-use syn::{Attribute, Error, Expr, FnArg, Ident, ImplItem, ImplItemFn, Item, Meta, Pat};
+use syn::{Attribute, Error, Expr, FnArg, Ident, ImplItem, ImplItemFn, Item, LitStr, Meta, Pat};
 use syn::{PatType, Result, ReturnType, Signature, Type, parse_quote};
 
 use crate::borrow::{self, Storage};
@@ -26,11 +26,20 @@ pub(crate) struct Service {
 
 pub(crate) struct Method {
     pub(crate) ident: Ident,
+    /// The name of the Elixir function.
+    pub(crate) name: String,
     pub(crate) docs: Vec<Expr>,
     pub(crate) cfgs: Vec<Attribute>,
     pub(crate) is_async: bool,
     pub(crate) arguments: Vec<Argument>,
     pub(crate) output: Type,
+}
+
+impl Method {
+    /// Methods with `cfg` attributes may exclude each other.
+    fn collides_with(&self, other: &Self) -> bool {
+        self.name == other.name && self.cfgs.is_empty() && other.cfgs.is_empty()
+    }
 }
 
 pub(crate) struct Argument {
@@ -69,6 +78,10 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> Result<Servi
             && function.sig.receiver().is_some()
         {
             match method(function) {
+                Ok(method) if methods.iter().any(|other| method.collides_with(other)) => {
+                    let message = format!("two methods are exported as `{}`", method.name);
+                    errors.push(Error::new_spanned(method.ident, message));
+                }
                 Ok(method) => methods.push(method),
                 Err(error) => errors.push(error),
             }
@@ -87,9 +100,37 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> Result<Servi
     }
 }
 
+/// Removes `#[service(..)]` from the methods. It works on tokens, which may have a syntax error.
+pub(crate) fn without_attributes(item: TokenStream) -> TokenStream {
+    let is_own = |group: &Group| {
+        let path = group.stream().into_iter().next();
+        group.delimiter() == Delimiter::Bracket
+            && matches!(path, Some(TokenTree::Ident(ident)) if ident == "service")
+    };
+    let mut tokens: Vec<_> = item.into_iter().collect();
+    if let Some(TokenTree::Group(body)) = tokens.last_mut() {
+        let mut kept = Vec::new();
+        for token in body.stream() {
+            match (kept.last(), &token) {
+                (Some(TokenTree::Punct(hash)), TokenTree::Group(group))
+                    if hash.as_char() == '#' && is_own(group) =>
+                {
+                    kept.pop();
+                }
+                _ => kept.push(token),
+            }
+        }
+        let span = body.span();
+        *body = Group::new(body.delimiter(), kept.into_iter().collect());
+        body.set_span(span);
+    }
+    tokens.into_iter().collect()
+}
+
 fn method(function: &ImplItemFn) -> Result<Method> {
     let signature = &function.sig;
-    check_signature(signature)?;
+    let name = exported_name(function)?;
+    check_signature(&name, signature)?;
     let output = match &signature.output {
         ReturnType::Default => parse_quote!(()),
         ReturnType::Type(_, ty) => types::with_static_lifetimes(ty),
@@ -104,6 +145,7 @@ fn method(function: &ImplItemFn) -> Result<Method> {
         .filter(|attribute| attribute.path().is_ident("cfg"));
     Ok(Method {
         ident: signature.ident.clone(),
+        name,
         docs: docs(&function.attrs),
         cfgs: cfgs.cloned().collect(),
         is_async: signature.asyncness.is_some(),
@@ -112,9 +154,35 @@ fn method(function: &ImplItemFn) -> Result<Method> {
     })
 }
 
-fn check_signature(signature: &Signature) -> Result<()> {
-    let name = signature.ident.unraw().to_string();
-    if RESERVED.contains(&name.as_str()) {
+/// Returns the name in `#[service(name = "..")]`, or else the method's own.
+fn exported_name(function: &ImplItemFn) -> Result<String> {
+    let mut name = function.sig.ident.unraw().to_string();
+    let attributes = function.attrs.iter();
+    for attribute in attributes.filter(|attribute| attribute.path().is_ident("service")) {
+        attribute.parse_nested_meta(|meta| {
+            if !meta.path.is_ident("name") {
+                return Err(meta.error("unknown option; expected `name = \"..\"`"));
+            }
+            let literal: LitStr = meta.value()?.parse()?;
+            name = literal.value();
+            let stem = name.strip_suffix(['?', '!']).unwrap_or(&name);
+            let is_valid = name.len() <= 255
+                && stem.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
+                && stem.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+            match is_valid {
+                true => Ok(()),
+                false => reject(
+                    literal,
+                    "invalid function name; use snake_case, optionally followed by `?` or `!`",
+                ),
+            }
+        })?;
+    }
+    Ok(name)
+}
+
+fn check_signature(name: &str, signature: &Signature) -> Result<()> {
+    if RESERVED.contains(&name) {
         let message = format!("`{name}` is a function of the Elixir module; rename the method");
         return reject(&signature.ident, &message);
     }

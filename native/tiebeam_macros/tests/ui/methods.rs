@@ -30,6 +30,14 @@ impl Billing {
     fn when(&self, _time: u8) {}
 
     fn unquote(&self, _text: &str) {}
+
+    #[service(name = "is it?")]
+    fn is_it(&self) {}
+
+    fn save(&self) {}
+
+    #[service(name = "save")]
+    fn store(&self) {}
 }
 
 fn main() {
