@@ -4,6 +4,8 @@ defmodule Tiebeam.Native do
   # and `native/tiebeam_core` documents their meaning.
 
   @on_load :load
+  # The compiler must not load the NIF, which may be built for another platform.
+  @compile {:autoload, false}
 
   @opaque cluster :: reference
 
@@ -734,6 +736,10 @@ defmodule Tiebeam.Native do
   @doc "Extracts the node names from a decoded Kubernetes API list. Runs on a dirty scheduler."
   @spec discovery_in_list(term, naming) :: {[String.t()], complete? :: boolean}
   def discovery_in_list(_list, _naming), do: :erlang.nif_error(:nif_not_loaded)
+
+  @doc "Returns a reference that sends `id` to a local process once it is garbage collected."
+  @spec guard(pid, id :: non_neg_integer) :: reference
+  def guard(_collector, _id), do: :erlang.nif_error(:nif_not_loaded)
 
   @doc "Closes the store, which can then be reopened immediately."
   @spec store_close(store) :: :ok

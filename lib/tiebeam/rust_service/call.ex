@@ -4,7 +4,7 @@ defmodule Tiebeam.RustService.Call do
   # suspended. The protocol is described in `tiebeam_node/src/service/dispatcher.rs`.
 
   alias Tiebeam.Net.Relay
-  alias Tiebeam.RustService.{Exit, Frame, Request, Route, Router, Structs}
+  alias Tiebeam.RustService.{Collector, Exit, Frame, Request, Route, Router, Structs}
 
   # Signals go through `:via`: the owner of the channel, or a relay.
   @type t :: %{alias: reference, id: pos_integer | reference, via: pid | nil}
@@ -26,9 +26,10 @@ defmodule Tiebeam.RustService.Call do
     with :ok <- send_request(route, call, request, :call, deadline),
          {:failed, :timeout} <- await(alias, min(Router.remaining(deadline), @unmonitored_time)) do
       call = with_relay(call, route)
-      finish(route, call, alias, check(await(alias, Router.remaining(deadline))))
+      result = await(alias, Router.remaining(deadline))
+      finish(route, call, alias, accept(result, route, request.arguments, deadline))
     else
-      result -> finish(route, call, alias, check(result))
+      result -> finish(route, call, alias, accept(result, route, request.arguments, deadline))
     end
   end
 
@@ -41,7 +42,7 @@ defmodule Tiebeam.RustService.Call do
       with :ok <- send_request(route, call, request, :call, deadline),
            do: await(alias, Router.remaining(deadline))
 
-    finish(route, call, alias, check(result))
+    finish(route, call, alias, accept(result, route, request.arguments, deadline))
   end
 
   @doc """
@@ -100,8 +101,32 @@ defmodule Tiebeam.RustService.Call do
 
   def check({_tag, value} = result) do
     case Structs.check(value) do
-      :ok -> result
       {:error, message} -> {:failed, {:bad_reply, message}}
+      _valid -> result
+    end
+  end
+
+  @doc "Like `check/1`, and has the new handles garbage collected if the service asks for it."
+  @spec accept(Router.result(), Route.t(), Collector.arguments(), Router.deadline()) ::
+          Router.result()
+  def accept({:failed, _reason} = failure, _route, _arguments, _deadline), do: failure
+
+  def accept({tag, value} = result, route, arguments, deadline) do
+    case Structs.check(value) do
+      :ok ->
+        result
+
+      :unguarded ->
+        target = route.channel || route.dispatcher
+        {value, messages} = Collector.adopt(value, arguments, target)
+
+        # After a disconnect, the handles are closed, but the call has succeeded.
+        if Enum.any?(messages, &(send_remote(target, &1, deadline) == {:failed, :timeout})),
+          do: {:failed, {:bad_reply, "timed out adopting its handles: the connection is busy"}},
+          else: {tag, value}
+
+      {:error, message} ->
+        {:failed, {:bad_reply, message}}
     end
   end
 

@@ -6,7 +6,9 @@ defmodule Tiebeam.RustService.Definition do
   alias Tiebeam.Command.Env
 
   @enforce_keys [:module, :otp_app, :crate, :executable, :options]
-  defstruct [:name, :release_path | @enforce_keys]
+  # `:library?` says that the application was compiled as a dependency. `:signatures` are those of
+  # a contract file, which the executable must have.
+  defstruct @enforce_keys ++ [:name, :release_path, :signatures, library?: false]
 
   @type t :: %__MODULE__{
           module: module,
@@ -15,7 +17,9 @@ defmodule Tiebeam.RustService.Definition do
           executable: Path.t() | nil,
           release_path: Path.t() | nil,
           options: keyword,
-          name: String.t() | nil
+          name: String.t() | nil,
+          signatures: [{atom, arity, integer}] | nil,
+          library?: boolean
         }
 
   @defaults [
@@ -26,6 +30,7 @@ defmodule Tiebeam.RustService.Definition do
     threads: nil,
     max_calls: nil,
     max_handles: nil,
+    max_memory: nil,
     init_arg: nil,
     drain_timeout: 10_000,
     start_timeout: 60_000,
@@ -113,6 +118,11 @@ defmodule Tiebeam.RustService.Definition do
       :max_handles,
       "a positive 32-bit integer",
       &(&1 == nil or &1 in 1..0xFFFFFFFF)
+    )
+    |> Arguments.check!(
+      :max_memory,
+      "a positive number of bytes",
+      &(&1 == nil or (is_integer(&1) and &1 > 0))
     )
     |> Map.update!(:env, &Env.seal!/1)
     |> Map.update!(:init_arg, &seal/1)

@@ -22,7 +22,7 @@ defmodule Tiebeam.RustService.Environment do
           HIDDEN: options.hidden,
           OWN_LOGGER: options[:own_logger?],
           INIT_ARG_FOLLOWS: options.init_arg? || nil,
-          SERVICE_TAGS: Enum.join(Router.tags(definition.module, options.init_arg?), ",")
+          SERVICE_TAGS: Enum.join(Router.tags(definition, options.init_arg?), ",")
         ] ++
         node ++ cluster(options) ++ limits(options)
 

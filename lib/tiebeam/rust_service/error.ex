@@ -20,8 +20,8 @@ defmodule Tiebeam.RustService.Error do
   For a local instance, the reason in `{:down, reason}` is usually one of:
 
   - `{:exited, status}` - the process exited. For a signal, the status is 128 plus its number.
-  - `:unresponsive`, `{:stuck, method}`, `{:poisoned, method}` - the process
-    [was replaced](services.md#supervision).
+  - `:unresponsive`, `{:stuck, method}`, `{:poisoned, method}`, `{:max_memory, limit}` - the
+    process [was replaced](services.md#supervision).
   - `:restart` - a restart interrupted a stream.
 
   The reason in `{:bad_handle, reason}` is one of:
@@ -30,16 +30,17 @@ defmodule Tiebeam.RustService.Error do
     a lock in its value.
   - `:stale` - its instance has restarted or stopped.
   - `:unreachable` - the node of its instance is down or cannot be reached.
-  - `:other_instance` - it belongs to another crate, to a module with its own `:init_arg`, or to
-    another instance than the call's first handle.
+  - `:other_instance` - it belongs to another crate or library, to a module with its own
+    `:init_arg`, or to another instance than the call's first handle.
   - `{:wrong_type, expected, actual}` - it refers to another Rust type.
   """
 
-  defexception [:service, :function, :arity, :node, :reason, :detail]
+  defexception [:service, :function, :arity, :node, :reason, :detail, :application]
 
   @typedoc """
   A failed call. `:node` is the node of the instance, if one was found, or this node for a local
   instance outside a cluster. `:detail` describes the exit of a local instance.
+  `:application` is the service's application, if no instance runs and it is not started.
   """
   @type t :: %__MODULE__{
           service: module,
@@ -47,7 +48,8 @@ defmodule Tiebeam.RustService.Error do
           arity: arity,
           node: node | nil,
           reason: reason,
-          detail: String.t() | nil
+          detail: String.t() | nil,
+          application: atom
         }
 
   @typedoc "Why a call failed."
@@ -70,6 +72,11 @@ defmodule Tiebeam.RustService.Error do
   defp explain(%{detail: detail}) when detail != nil, do: "failed: the service " <> detail
   defp explain(%{reason: {:down, :restart}}), do: "failed: the service was restarted"
   defp explain(%{reason: {:system_limit, message}}), do: "failed: " <> message
+
+  defp explain(%{reason: :unavailable, application: app, service: service}) when app != nil do
+    "failed: the application #{inspect(app)} is not started; call " <>
+      "Application.ensure_all_started(#{inspect(app)}), or add #{inspect(service)} to a supervisor"
+  end
 
   defp explain(%{reason: :unavailable, service: service}) do
     "failed: no instance of the service is running; add #{inspect(service)} to a supervisor, " <>

@@ -54,6 +54,9 @@ defmodule Tiebeam.RustService.Exit do
   defp cause(:shutdown), do: "was stopped"
   defp cause(:unresponsive), do: "stopped responding and was killed"
 
+  defp cause({:max_memory, limit}),
+    do: "exceeded its :max_memory of #{limit} bytes and was killed"
+
   defp cause({:stuck, method}),
     do: "was stopped (abandoned calls held all threads of `#{method}` beyond :stuck_timeout)"
 

@@ -6,16 +6,16 @@ defmodule Tiebeam.RustService.Handle do
       true = MyApp.Text.is_match(regex, "banana")
       :ok = Tiebeam.RustService.Handle.close(regex)
 
-  Any process on any node may use a handle. It stays open until it is closed or its owner exits,
-  and is not garbage collected. Its first owner is the process that made the call. See
-  [Handles](services.md#handles).
+  Any process on any node may use a handle. One from `Handle::collected` stays open while anything
+  on the caller's VM refers to it. One from `Handle::new` stays open until its owner exits, which
+  at first is the caller. See [Handles](services.md#handles).
   """
 
   alias Tiebeam.RustService
   alias Tiebeam.RustService.{Client, Definition, Error}
 
-  # Built by `tiebeam_node/src/service/handle.rs`.
-  defstruct [:id, :instance, :service, :tags, :type, :channel, :dispatcher]
+  # Built by `tiebeam_node/src/service/handle.rs`. See `Collector` for `:guard`.
+  defstruct [:id, :instance, :service, :tags, :type, :channel, :dispatcher, :guard]
 
   @typedoc "A reference to a value in a Rust service."
   @opaque t :: %__MODULE__{
@@ -25,7 +25,8 @@ defmodule Tiebeam.RustService.Handle do
             tags: [String.t()],
             type: String.t(),
             channel: pid | nil,
-            dispatcher: pid | nil
+            dispatcher: pid | nil,
+            guard: reference | nil
           }
 
   @doc """
@@ -46,7 +47,8 @@ defmodule Tiebeam.RustService.Handle do
   end
 
   @doc """
-  Makes `pid` the owner of a handle. If that process has exited, the handle is closed.
+  Makes `pid` the owner of a handle. If that process has exited, the handle is closed. It is no
+  longer garbage collected.
 
   Any process may call this. Raises `Tiebeam.RustService.Error` if the handle is not open.
   """

@@ -11,7 +11,7 @@ defmodule Tiebeam.RustService.Instance do
 
   alias Tiebeam.Command
   alias Tiebeam.RustService.{Channel, Definition, Environment, Executable, Exit, Frame}
-  alias Tiebeam.RustService.{Listener, Log, Owners, Proxy, Route}
+  alias Tiebeam.RustService.{Listener, Log, Memory, Owners, Proxy, Route}
 
   @compile {:no_warn_undefined, :telemetry}
 
@@ -87,6 +87,7 @@ defmodule Tiebeam.RustService.Instance do
              max_line: @max_line,
              grace: @close_timeout
            ) do
+      Memory.watch(os_pid, options.max_memory)
       {:noreply, %{state | listener: listener, command: command, os_pid: os_pid}}
     else
       {:error, {:start_failed, status}} when is_integer(status) ->
@@ -115,6 +116,9 @@ defmodule Tiebeam.RustService.Instance do
 
   def handle_info({{:owner, id}, _monitor, :process, _pid, _reason}, state),
     do: {:noreply, queued(state, Channel.queue_control(state.channel, {:down, id}))}
+
+  def handle_info(message, state) when elem(message, 0) in [:adopt, :release, :collected],
+    do: {:noreply, queued(state, Channel.queue_control(state.channel, message))}
 
   def handle_info(message, state)
       when elem(message, 0) in [:call, :batches, :demand, :cancel] and
@@ -222,6 +226,11 @@ defmodule Tiebeam.RustService.Instance do
 
   defp handle_control({:monitor, changes}, state),
     do: %{state | owners: List.foldl(changes, state.owners, &Owners.change/2)}
+
+  defp handle_control({:forward, owner, message}, state) do
+    Owners.forward(state.owners, owner, message)
+    state
+  end
 
   defp handle_control(_message, state), do: state
 

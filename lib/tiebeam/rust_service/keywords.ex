@@ -5,13 +5,17 @@ defmodule Tiebeam.RustService.Keywords do
 
   @call_options [:timeout, :traceparent, :max_demand]
 
-  @typedoc "The keys that a type accepts, each with those of its value. `nil` accepts any."
-  @type keys :: [{atom, keys}] | nil
+  @typedoc """
+  The keys that a type accepts, each with those of its value. `nil` accepts any but a call option,
+  and `:term` any at all.
+  """
+  @type keys :: [{atom, keys}] | :term | nil
 
   @doc "Returns the keys of a type of the contract."
   @spec keys(term) :: keys
   def keys({:fields, fields}), do: for({name, type} <- fields, do: {name, keys(type)})
   def keys({:union, [type, {:literal, nil}]}), do: keys(type)
+  def keys(:term), do: :term
   def keys(_type), do: nil
 
   @doc "Checks the arguments, and returns the call options. These are `nil` if none were given."
@@ -35,7 +39,7 @@ defmodule Tiebeam.RustService.Keywords do
     check!(values, parameters, options, mfa)
   end
 
-  defp misplaced([{key, _value} | pairs], keys) when is_atom(key) do
+  defp misplaced([{key, _value} | pairs], keys) when is_atom(key) and keys != :term do
     cond do
       key not in @call_options or Keyword.has_key?(keys || [], key) ->
         misplaced(pairs, keys)
@@ -51,7 +55,7 @@ defmodule Tiebeam.RustService.Keywords do
 
   defp misplaced(_value, _keys), do: nil
 
-  defp unknown([{key, value} | pairs], keys) when is_atom(key) and keys != nil do
+  defp unknown([{key, value} | pairs], keys) when is_atom(key) and is_list(keys) do
     case Keyword.fetch(keys, key) do
       {:ok, nested} ->
         unknown(value, nested) || unknown(pairs, keys)

@@ -78,8 +78,16 @@ defmodule Tiebeam.RustService.Request do
       arity: length(request.arguments),
       node: route && node(route.dispatcher || route.channel),
       detail: exit && Exit.describe(exit),
+      application: if(reason == :unavailable, do: unstarted(request.definition.otp_app)),
       reason: reason
     }
+  end
+
+  defp unstarted(app) do
+    unless List.keymember?(Application.started_applications(100), app, 0), do: app
+  catch
+    # The application controller is busy while it stops an application.
+    :exit, _timeout -> nil
   end
 
   defp metadata(traceparent) do

@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Router do
   # Chooses the instance for a request: the one that holds its handles, otherwise the local one,
   # otherwise any live one in the cluster. A request is sent again only if it has not started.
 
-  alias Tiebeam.RustService.{Handle, HandleRouter, Request, Route, Server}
+  alias Tiebeam.RustService.{Definition, Handle, HandleRouter, Request, Route, Server}
   alias Tiebeam.Services
 
   # How often to look for an instance while there is none, in milliseconds.
@@ -24,7 +24,7 @@ defmodule Tiebeam.RustService.Router do
   @doc "Calls `attempt` until an instance does not refuse. Returns its route and the result."
   @spec run(Request.t(), attempt) :: {Route.t() | nil, result}
   def run(%Request{timeout: timeout} = request, attempt) do
-    deadline = if timeout == :infinity, do: :infinity, else: now() + timeout
+    deadline = deadline(timeout)
 
     case Handle.locate(request.arguments, request.definition.name) do
       nil ->
@@ -38,9 +38,18 @@ defmodule Tiebeam.RustService.Router do
   end
 
   @doc "Returns the tags with which a supervised instance registers."
-  @spec tags(module, boolean) :: [String.t()]
-  def tags(module, init_arg?),
-    do: ["module:#{module}" | if(init_arg?, do: ["init_arg"], else: [])]
+  @spec tags(Definition.t(), boolean) :: [String.t()]
+  def tags(definition, init_arg?) do
+    ["module:#{definition.module}" | if(init_arg?, do: ["init_arg"], else: [])] ++
+      library_tags(definition)
+  end
+
+  defp library_tags(%{library?: true, otp_app: app}), do: ["library:#{app}"]
+  defp library_tags(_definition), do: []
+
+  @spec deadline(timeout) :: deadline
+  def deadline(:infinity), do: :infinity
+  def deadline(timeout), do: now() + timeout
 
   @spec remaining(deadline) :: timeout
   def remaining(:infinity), do: :infinity
@@ -104,14 +113,18 @@ defmodule Tiebeam.RustService.Router do
   end
 
   # Modules that run one crate share their instances, unless one of them has an init argument.
+  # A library's crate is not that of any other application, whatever its name.
   defp with_same_settings(services, request) do
+    library = library_tags(request.definition)
     own = "module:#{request.definition.module}"
 
     init_arg? =
       request.init_arg? or Enum.any?(services, &(own in &1.tags and "init_arg" in &1.tags))
 
     Enum.reject(services, fn %{tags: tags} ->
-      (init_arg? or "init_arg" in tags) and Enum.any?(tags -- [own], &match?("module:" <> _, &1))
+      Enum.any?(tags -- [own], &match?("module:" <> _, &1)) and
+        (init_arg? or "init_arg" in tags or
+           Enum.filter(tags, &match?("library:" <> _, &1)) != library)
     end)
   end
 

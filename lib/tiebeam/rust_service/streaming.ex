@@ -3,7 +3,7 @@ defmodule Tiebeam.RustService.Streaming do
   # Calls a method that returns a stream. Each enumeration is one call, made by the enumerating
   # process. Rust produces items only on demand, which is renewed as they are consumed.
 
-  alias Tiebeam.RustService.{Call, Definition, Handle, Request, Router}
+  alias Tiebeam.RustService.{Call, Collector, Definition, Handle, Request, Router}
 
   @compile {:no_warn_undefined, :telemetry}
 
@@ -24,6 +24,7 @@ defmodule Tiebeam.RustService.Streaming do
 
     state = %{
       request: request,
+      arguments: request.arguments,
       span: start_span(request),
       route: nil,
       call: nil,
@@ -43,8 +44,20 @@ defmodule Tiebeam.RustService.Streaming do
   end
 
   # Items with handles are emitted one by one, so that a halt closes exactly the unconsumed ones.
-  defp next(%{pending: [item | pending], emitted: emitted} = state),
-    do: {[item], %{state | pending: pending, emitted: emitted + 1, kept: emitted + 1}}
+  defp next(%{pending: [item | pending], emitted: emitted, request: request} = state) do
+    case Call.accept(
+           {:item, item},
+           state.route,
+           state.arguments,
+           Router.deadline(request.timeout)
+         ) do
+      {:item, item} ->
+        {[item], %{state | pending: pending, emitted: emitted + 1, kept: emitted + 1}}
+
+      failure ->
+        {:halt, %{state | result: failure}}
+    end
+  end
 
   defp next(%{result: nil} = state) do
     state = renew_demand(state)
@@ -72,7 +85,7 @@ defmodule Tiebeam.RustService.Streaming do
     state = %{state | consumed: state.consumed + count}
 
     if Handle.locate(items, state.request.definition.name),
-      do: next(%{state | pending: items}),
+      do: next(%{state | pending: items, arguments: Collector.index(state.arguments)}),
       else: {items, %{state | emitted: state.emitted + count}}
   end
 

@@ -6,13 +6,21 @@ defmodule Tiebeam.RustService.Structs do
   @doc """
   Checks that every struct in `term` has all the fields of its definition.
 
-  Extra fields and unknown modules pass, because the sender may run a newer release.
+  Extra fields and unknown modules pass, because the sender may run a newer release. To save
+  another traversal, the result is `:unguarded` if a handle still needs `Collector.adopt/3`.
   """
-  @spec check(term()) :: :ok | {:error, String.t()}
-  def check(%module{} = struct) do
+  @spec check(term()) :: :ok | :unguarded | {:error, String.t()}
+  def check(term), do: check(term, :ok)
+
+  defp check(_term, {:error, _message} = error), do: error
+
+  defp check(%{__struct__: Tiebeam.RustService.Handle, id: _, instance: _} = handle, result),
+    do: if(Map.get(handle, :guard, true) == true, do: :unguarded, else: result)
+
+  defp check(%module{} = struct, result) do
     case Enum.reject(fields(module), &is_map_key(struct, &1)) do
       [] ->
-        check(Map.values(struct))
+        check(Map.values(struct), result)
 
       missing ->
         {:error,
@@ -21,10 +29,10 @@ defmodule Tiebeam.RustService.Structs do
     end
   end
 
-  def check([head | tail]), do: with(:ok <- check(head), do: check(tail))
-  def check(map) when is_map(map), do: check([Map.keys(map) | Map.values(map)])
-  def check(tuple) when is_tuple(tuple), do: check(Tuple.to_list(tuple))
-  def check(_other), do: :ok
+  defp check([head | tail], result), do: check(tail, check(head, result))
+  defp check(map, result) when is_map(map), do: check([Map.keys(map) | Map.values(map)], result)
+  defp check(tuple, result) when is_tuple(tuple), do: check(Tuple.to_list(tuple), result)
+  defp check(_other, result), do: result
 
   defp fields(module) do
     if Code.ensure_loaded?(module) and function_exported?(module, :__struct__, 0),

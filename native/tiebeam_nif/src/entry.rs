@@ -19,6 +19,7 @@ use rustler::{Env, Resource, ResourceArc, Term};
 use crate::Member;
 use crate::delivery::{Handled, StoredMessage};
 use crate::discovery::Discovered;
+use crate::guard::Guard;
 use crate::leadership::{Loaded, Pending};
 use crate::partition::PartitionResource;
 use crate::reconciler::Slots;
@@ -92,7 +93,7 @@ fn is_current(value: Term<'_>) -> bool {
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 10]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 11]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -105,6 +106,7 @@ fn open_types(env: Env<'_>) -> bool {
             "inbox",
             "partition",
             "replica",
+            "guard",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -119,6 +121,7 @@ fn open_types(env: Env<'_>) -> bool {
         inbox,
         partition,
         replica,
+        guard,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -130,6 +133,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<Handled>(env, inbox)
         && open_type::<PartitionResource>(env, partition)
         && open_type::<ReplicaResource>(env, replica)
+        && open_type::<Guard>(env, guard)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {
@@ -161,15 +165,15 @@ fn take_over<T: Resource>(env: Env<'_>, name: &'static str) -> bool {
 }
 
 /// Resource destructor, equivalent to rustler's.
-unsafe extern "C" fn drop_value<T>(_: *mut ErlNifEnv, memory: *mut c_void) {
+unsafe extern "C" fn drop_value<T: Resource>(env: *mut ErlNifEnv, memory: *mut c_void) {
     let align = align_of::<T>();
     // A panic must not reach the VM.
     let _ = catch_unwind(AssertUnwindSafe(|| {
         // SAFETY: rustler placed the value at the first aligned address after the start of the
-        // allocation, and this is its last use.
+        // allocation, and this is its last use. The environment is valid during this call.
         unsafe {
             let value = memory.byte_add(align - memory.addr() % align);
-            value.cast::<T>().drop_in_place();
+            value.cast::<T>().read().destructor(Env::new(&env, env));
         }
     }));
 }

@@ -15,6 +15,7 @@ mod contacts;
 mod delivery;
 mod discovery;
 mod entry;
+mod guard;
 mod health_check;
 mod leadership;
 mod partition;

@@ -333,6 +333,14 @@ impl TestService {
         values.iter().map(|value| self.counter(*value))
     }
 
+    fn collected(&self, value: u8) -> Counter {
+        Handle::collected(Mutex::new(value))
+    }
+
+    fn collected_stream(&self, count: usize) -> impl Iterator<Item = Counter> {
+        (0..count).map(|_| self.collected(1))
+    }
+
     fn shared(&self) -> &Counter {
         &self.shared
     }
@@ -384,6 +392,26 @@ impl TestService {
     /// Rust refuses this reply if the divisor is zero, and Elixir otherwise.
     fn invalid_counter(&self, divisor: f64) -> (Counter, f64, IncompleteUri) {
         (self.counter(0), 1.0 / divisor, self.incomplete())
+    }
+
+    #[service(name = "even?")]
+    fn is_even(&self, number: i64) -> bool {
+        number % 2 == 0
+    }
+
+    /// Writes to this many bytes, and holds them until the call is cancelled.
+    fn allocate(&self, bytes: usize) {
+        let _memory = std::hint::black_box(vec![1_u8; bytes]);
+        while !Request::current().is_some_and(|it| it.is_cancelled()) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    fn panic_and_abort(&self) {
+        extern "C" fn callback() {
+            panic!("in a callback");
+        }
+        callback();
     }
 
     fn environment(&self) -> BTreeMap<String, String> {

@@ -103,8 +103,6 @@ defmodule Tiebeam.RustService.CallsTest do
   test "a misplaced call option raises" do
     for call <- [
           &Service.render("a", &1),
-          &Service.echo/1,
-          &Service.repeat/1,
           &Service.add(1, &1)
         ] do
       assert_raise ArgumentError, ~r/:timeout is a call option/, fn ->
@@ -112,8 +110,26 @@ defmodule Tiebeam.RustService.CallsTest do
       end
     end
 
-    assert Service.echo([timeout: 1], []) == [timeout: 1]
     assert Service.render("a", max_demand: 1) == "a"
+  end
+
+  test "an argument that is any term may be a keyword list" do
+    assert Service.echo(timeout: 0, other: 1) == [timeout: 0, other: 1]
+    assert Service.echo([timeout: 1], []) == [timeout: 1]
+    assert Enum.take(Service.repeat(max_demand: 0), 1) == [[max_demand: 0]]
+  end
+
+  test "a method can be exported under another name" do
+    assert Service.even?(2)
+    refute function_exported?(Service, :is_even, 1)
+  end
+
+  test "a call names the application that is not started" do
+    Support.RustService.define(library = __MODULE__.Library, otp_app: :geo)
+
+    assert_raise Error, ~r/application :geo is not started.*ensure_all_started\(:geo\)/, fn ->
+      apply(library, :add, [1, 2])
+    end
   end
 
   test "an iterator is a lazy stream" do

@@ -36,6 +36,35 @@ defmodule Tiebeam.RustService.RecoveryTest do
     assert Service.add(1, 2) == 3
   end
 
+  for backtrace <- ~w(0 1 full) do
+    # Resolving the symbols of a backtrace is slow.
+    @tag full: backtrace != "0"
+    test "a crash shows its cause with RUST_BACKTRACE=#{backtrace}" do
+      start(env: %{"RUST_BACKTRACE" => unquote(backtrace)})
+      assert_raise Error, ~r/memory allocation of/, fn -> Service.allocate(2 ** 60) end
+      await_error(~r/memory allocation of.*Restarting/s)
+      assert_raise Error, ~r/SIGABRT.*in a callback/s, fn -> Service.panic_and_abort() end
+    end
+  end
+
+  test "a service that outgrows :max_memory is replaced" do
+    limit = 64 * 1_048_576
+    start(max_memory: limit)
+
+    error =
+      assert_raise Error, ~r/exceeded its :max_memory/, fn -> Service.allocate(2 * limit) end
+
+    assert error.reason == {:down, {:max_memory, limit}}
+    await_error(~r/:max_memory of #{limit} bytes.*`allocate`/)
+    assert Service.add(1, 2) == 3
+  end
+
+  @tag skip: :os.type() != {:unix, :linux}
+  test "the OOM killer prefers a service" do
+    start()
+    assert File.read!("/proc/#{RustService.os_pid(Service)}/oom_score_adj") == "1000\n"
+  end
+
   test "a failing restart is retried, and calls wait for it" do
     data = Scratch.path()
     File.touch!(data)

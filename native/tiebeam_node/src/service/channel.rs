@@ -7,6 +7,7 @@
 //! | | `{:ready, dispatcher \| nil}`, `{:failed, message}` | the result of the start |
 //! | `{:owner, pid}`, `{:synced, count}` | | see [`Barrier`] |
 //! | `{:down, id}` | `{:monitor, [{id, pid \| nil}]}` | monitors the owners of handles; `nil` demonitors |
+//! | the messages of collectors | `{:forward, id, message}` | sends a message to an owner |
 //! | | `{:handles, count}` | the number of open handles has changed |
 //! | `:ping` | `:pong` | the liveness check |
 //! | | `{:fault, reason}` | asks to be replaced |

@@ -35,7 +35,7 @@ use super::Interface;
 use super::blocking::{Average, Threads};
 use super::contract::{Definition, Method};
 use super::handle::methods;
-use super::handle::scope::Scope;
+use super::handle::scope::{Scope, open_deferred};
 use super::handle::table::Table;
 use super::health::Health;
 use super::invocation::{Failure, Invocation, catch_panic};
@@ -380,6 +380,9 @@ impl<S: Interface> Dispatcher<S> {
             let mut outcome = catch_panic(handler(service, invocation).instrument(span)).await;
             if let Err(Failure::Panic(message)) = &mut outcome {
                 Box::pin(this.health.panicked(&capacity, &CURRENT.get(), message)).await;
+            }
+            if let Ok(_) | Err(Failure::Returned(_)) = outcome {
+                outcome = open_deferred().await.and(outcome);
             }
             // The slot is free before the caller can send its next request.
             responder.finish(outcome, || drop(slot)).await;

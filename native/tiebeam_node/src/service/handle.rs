@@ -30,7 +30,7 @@ use crate::term::{Pid, Term};
 /// #[tiebeam_node::service]
 /// impl Buffers {
 ///     fn open(&self) -> Handle<Mutex<String>> {
-///         Handle::new(Mutex::default())
+///         Handle::collected(Mutex::default())
 ///     }
 ///
 ///     fn append(&self, buffer: Handle<Mutex<String>>, text: &str) {
@@ -39,8 +39,9 @@ use crate::term::{Pid, Term};
 /// }
 /// ```
 ///
-/// Each `Handle` in a reply or a stream item opens a handle that the caller owns, except that an
-/// argument of the same call is returned as it is. It cannot be serialized anywhere else.
+/// Each `Handle` in a reply or a stream item opens a handle, except that an argument of the same
+/// call is returned as it is. It cannot be serialized anywhere else. The constructor decides when
+/// the handle is closed. Calls run concurrently, so a mutable value needs a lock.
 ///
 /// The value is dropped once its handles are closed and no clone remains. That happens on a
 /// background thread, so a slow or panicking `Drop` affects no call.
@@ -53,10 +54,23 @@ pub struct Handle<T> {
 }
 
 impl<T: Send + Sync + 'static> Handle<T> {
-    /// Wraps a value. Calls run concurrently, so a mutable one needs a lock.
+    /// Wraps a value whose handle is garbage collected, like a Rustler resource: it stays open
+    /// while anything on the caller's VM refers to it.
+    pub fn collected(value: T) -> Self {
+        let mut value = Value::new(value);
+        value.is_collected = true;
+        Self::wrap(value)
+    }
+
+    /// Wraps a value whose handle the caller owns, like a file: it stays open until it is closed
+    /// or its owner exits.
     pub fn new(value: T) -> Self {
+        Self::wrap(Value::new(value))
+    }
+
+    fn wrap(value: Value) -> Self {
         Self {
-            value: Arc::new(Value::new(value)),
+            value: Arc::new(value),
             id: None,
             marker: PhantomData,
         }
@@ -122,6 +136,9 @@ struct Encoded {
     r#type: String,
     channel: Option<Pid>,
     dispatcher: Option<Pid>,
+    /// Asks the caller to have the handle garbage collected. A caller that does not still owns it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    guard: bool,
 }
 
 /// The fields of [`Encoded`] that identify a handle.

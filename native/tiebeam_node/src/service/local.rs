@@ -67,7 +67,7 @@ pub(super) fn start<S: Interface>(
     .queue_turn();
 }
 
-/// Has the VM monitor the owners of handles.
+/// Has the VM monitor the owners of handles, and pass requests to those that are collectors.
 async fn report_owners(channel: &Channel, handles: Arc<Table>) {
     loop {
         let changes = handles.monitor_changes(Transport::Channel).await;
@@ -76,6 +76,10 @@ async fn report_owners(channel: &Channel, handles: Arc<Table>) {
         });
         let message = [Term::atom("monitor"), Term::List(changes.collect())];
         channel.report(Kind::Control, &Term::tuple(message));
+        for (owner, _pid, request) in handles.collection_requests(Transport::Channel) {
+            let message = [Term::atom("forward"), owner.into(), request];
+            channel.report(Kind::Control, &Term::tuple(message));
+        }
     }
 }
 
@@ -162,6 +166,7 @@ impl<S: Interface> Reader<S> {
             }
             ("down", [Term::Integer(owner)]) => handles.owner_exited(owner.unsigned_abs()),
             ("synced", [Term::Integer(count)]) => barrier.confirm(count.unsigned_abs()),
+            _ if handles.handle(Transport::Channel, message) => {}
             _ => ignored(),
         }
     }

@@ -64,6 +64,7 @@ impl<S: Interface> Receiver<S> {
                 }
                 changes = self.dispatcher.handles.monitor_changes(Transport::Node) => {
                     self.monitor_owners(&process, changes);
+                    self.request_collections();
                     continue;
                 }
                 () = &mut timer, if !is_idle => {
@@ -83,7 +84,10 @@ impl<S: Interface> Receiver<S> {
             }
             Signal::Message(message) => {
                 let Some([_, Term::Reference(alias), ..]) = message.as_tuple() else {
-                    return ignored();
+                    if !self.dispatcher.handles.handle(Transport::Node, &message) {
+                        ignored();
+                    }
+                    return;
                 };
                 let responder = Responder::Remote(self.node.clone(), alias.clone());
                 if let Some(call) = self.dispatcher.handle(message, responder) {
@@ -122,6 +126,13 @@ impl<S: Interface> Receiver<S> {
                 process.demonitor(&monitor);
                 self.owners.remove(&monitor);
             }
+        }
+    }
+
+    fn request_collections(&self) {
+        for (_, pid, request) in self.dispatcher.handles.collection_requests(Transport::Node) {
+            // A collector that cannot be reached is about to be reported as down.
+            let _ = self.node.send(&pid, request);
         }
     }
 

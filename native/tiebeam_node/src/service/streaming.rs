@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore};
 
+use super::handle::scope::open_deferred;
 use super::invocation::{Failure, Outcome, catch_panic};
 use super::responder::Responder;
 use crate::node::connection::held;
@@ -102,7 +103,9 @@ impl Sender {
                 let Some(item) = poll_fn(&mut next).await else {
                     break 'stream;
                 };
-                if self.push(item?) >= MAX_BATCH {
+                let item = item?;
+                open_deferred().await?;
+                if self.push(item) >= MAX_BATCH {
                     self.flush().await?;
                 }
                 if Instant::now() >= deadline {

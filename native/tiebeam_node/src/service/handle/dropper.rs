@@ -27,6 +27,8 @@ pub(super) struct Value {
     /// `None` only while it is dropped.
     content: Option<Box<dyn Any + Send + Sync>>,
     pub(super) type_name: &'static str,
+    /// Whether its handles are garbage collected.
+    pub(super) is_collected: bool,
     /// Set when the first handle is opened. Until then, the value is dropped in place.
     pub(super) dropper: OnceLock<Arc<Dropper>>,
     /// Whether a call panicked after it used the value.
@@ -39,6 +41,7 @@ impl Value {
         Self {
             content: Some(Box::new(content)),
             type_name: type_name::<T>(),
+            is_collected: false,
             dropper: OnceLock::new(),
             has_panicked: AtomicBool::new(false),
             waiter: None,

@@ -12,7 +12,7 @@ use super::dropper::Value;
 use super::table::{Owner, Table, Transport};
 use super::{Encoded, HandleError, Key};
 use crate::service::invocation::{Failure, Outcome};
-use crate::service::request::CURRENT;
+use crate::service::request::{CURRENT, Request};
 use crate::service::responder::CallId;
 use crate::term::Pid;
 use crate::util::sync::Mutex;
@@ -41,28 +41,48 @@ struct State {
     error: Option<HandleError>,
     /// The new handles, while a reply or an item is encoded.
     new: Option<Vec<(u64, Arc<Value>)>>,
+    /// The new handles of the last reply or item, if they exceeded the limit.
+    deferred: Vec<(u64, Arc<Value>)>,
     items: u64,
 }
 
-/// Encodes a reply or an item of the current call, and opens the handles in it.
+/// Encodes a reply or an item of the current call, and opens the handles in it. It may be sent
+/// only after [`open_deferred`].
 pub(in crate::service) fn encode_reply(encode: impl FnOnce() -> Outcome) -> Outcome {
     CURRENT.with(|request| {
         let scope = request.handles();
         scope.state.lock().new = Some(Vec::new());
         let outcome = encode();
-        let (new, item) = {
+        let new = {
             let mut state = scope.state.lock();
             state.items += 1;
-            (state.new.take().unwrap_or_default(), state.items - 1)
+            state.new.take().unwrap_or_default()
         };
         if outcome.is_ok() && !new.is_empty() {
-            let (owner, origin) = (scope.owner(request.caller()), (&scope.call, item));
-            scope
-                .table
-                .open(&new, owner, origin, || request.is_cancelled())?;
+            match scope.open(request, &new) {
+                Err(Failure::TooManyHandles(_)) => scope.state.lock().deferred = new,
+                result => result?,
+            }
         }
         outcome
     })
+}
+
+/// Opens the handles of the last reply or item that exceeded the limit, if a garbage collection
+/// makes room for them.
+pub(in crate::service) async fn open_deferred() -> Result<(), Failure> {
+    let new = CURRENT.with(|request| mem::take(&mut request.handles().state.lock().deferred));
+    if new.is_empty() {
+        return Ok(());
+    }
+    let request = CURRENT.get();
+    let scope = request.handles();
+    Box::pin(
+        scope
+            .table
+            .open_after_collection(|| scope.open(&request, &new)),
+    )
+    .await
 }
 
 impl Scope {
@@ -105,6 +125,13 @@ impl Scope {
             .for_each(|value| self.table.close_value(value));
         // A concurrent call may have closed the handle, and its value may be gone.
         !values.is_empty() || !arguments.iter().all(|id| self.table.is_open(*id))
+    }
+
+    fn open(&self, request: &Request, new: &[(u64, Arc<Value>)]) -> Result<(), Failure> {
+        let origin = (&self.call, self.state.lock().items - 1);
+        let owner = self.owner(request.caller());
+        self.table
+            .open(new, owner, origin, || request.is_cancelled())
     }
 
     /// Records that the call uses a value.

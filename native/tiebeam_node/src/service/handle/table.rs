@@ -1,5 +1,7 @@
 //! The open handles of an instance, and their owners.
 
+mod collection;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::{Notify, watch};
 
+use self::collection::Collectors;
 use super::dropper::{Dropper, Value};
 use super::{Encoded, HandleError, Key, short_name};
 use crate::service::invocation::Failure;
@@ -51,6 +54,7 @@ struct State {
     /// Pairs of a call's hash and the ID of a handle that its caller may not have received.
     by_call: BTreeSet<(u64, u64)>,
     changes: [MonitorChanges; 2],
+    collectors: Collectors,
 }
 
 pub(in crate::service) struct Table {
@@ -67,6 +71,9 @@ pub(in crate::service) struct Table {
     hasher: RandomState,
     state: Mutex<State>,
     changed: [Notify; 2],
+    /// Held during a garbage collection, whose progress is announced in `collected`.
+    collecting: tokio::sync::Mutex<()>,
+    collected: Notify,
     count: watch::Sender<usize>,
     dropper: Arc<Dropper>,
 }
@@ -85,6 +92,8 @@ impl Table {
             hasher: RandomState::new(),
             state: Mutex::default(),
             changed: Default::default(),
+            collecting: tokio::sync::Mutex::default(),
+            collected: Notify::new(),
             count: watch::Sender::new(0),
             dropper: Dropper::new(),
         })
@@ -95,7 +104,8 @@ impl Table {
         self.count.subscribe()
     }
 
-    /// Waits until the monitors of a transport must change. Cancel safe.
+    /// Waits until the monitors of a transport must change, or it has
+    /// [`collection_requests`](Self::collection_requests). Cancel safe.
     pub(in crate::service) async fn monitor_changes(&self, transport: Transport) -> MonitorChanges {
         self.changed[transport as usize].notified().await;
         std::mem::take(&mut self.state.lock().changes[transport as usize])
@@ -169,6 +179,7 @@ impl Table {
             r#type: short_name(value.type_name),
             channel: self.channel.lock().clone(),
             dispatcher: self.dispatcher.get().cloned(),
+            guard: value.is_collected,
         }
     }
 
@@ -221,7 +232,11 @@ impl Table {
     }
 
     pub(super) fn give_away(&self, key: Key, owner: Owner) -> Result<(), HandleError> {
-        let state = &mut *self.state.lock();
+        self.transfer(&mut self.state.lock(), key, owner).map(drop)
+    }
+
+    /// Returns the ID of the new owner.
+    fn transfer(&self, state: &mut State, key: Key, owner: Owner) -> Result<u64, HandleError> {
         let call = self.entry(state, key)?.call;
         let owner = self.add_owner(state, owner);
         let previous = std::mem::replace(&mut self.entry(state, key)?.owner, owner);
@@ -230,7 +245,7 @@ impl Table {
             state.by_owner.insert((owner, key.id));
             self.disown(state, previous, key.id);
         }
-        Ok(())
+        Ok(owner)
     }
 
     /// Closes all handles to a value.
@@ -298,6 +313,9 @@ impl Table {
     fn remove_owner(&self, state: &mut State, owner: u64) {
         if let Some(removed) = state.owners.remove(&owner) {
             state.owner_ids.remove(&removed);
+            if state.collectors.remove(owner) {
+                self.collected.notify_one();
+            }
             let transport = removed.0 as usize;
             if state.changes[transport].remove(&owner).is_none() {
                 state.changes[transport].insert(owner, None);
