@@ -7,6 +7,8 @@
 defmodule Tiebeam.Package do
   @moduledoc false
 
+  alias Mix.Tasks.Compile.TiebeamNif.Prebuilt
+
   @list "native/tiebeam_nif/prebuilt.config"
 
   def build_package(dir, address, libraries) do
@@ -37,25 +39,14 @@ defmodule Tiebeam.Package do
          ) do
       %{"version" => ^version, "nif" => nif, "target" => target} ->
         bytes = File.read!(library)
-        sha256 = Base.encode16(:crypto.hash(:sha256, bytes), case: :lower)
-        [{:library, target, nif, name, sha256} | minimum_glibc(name, bytes)]
+
+        [
+          {:library, target, nif, name, Prebuilt.sha256(bytes)}
+          | Prebuilt.minimum_glibc(name, bytes)
+        ]
 
       _ ->
         Mix.raise("#{name} is not a NIF for version #{version}")
-    end
-  end
-
-  # A library lists the glibc symbol versions that it needs in its string table.
-  defp minimum_glibc(name, bytes) do
-    case Regex.scan(~r/\0GLIBC_(\d+)\.(\d+)/, bytes, capture: :all_but_first) do
-      [] ->
-        []
-
-      found ->
-        [
-          {:glibc, name,
-           found |> Enum.map(&Enum.map(&1, fn n -> String.to_integer(n) end)) |> Enum.max()}
-        ]
     end
   end
 

@@ -24,8 +24,9 @@ defmodule Tiebeam.RustService do
 
   - `:otp_app` - the application of this module, whose `mix.exs` lists the crate. Required.
   - `:crate` - the name of the crate. Required.
-  - `:executable` - the path of a service that Mix does not build. It must exist at compile time.
-    A release includes it, unless the path is absolute and outside `priv`.
+  - `:executable` - the path of a service that Mix does not build. It must run at compile time,
+    unless the crate has a contract file. A release includes it, unless the path is absolute and
+    outside `priv`.
 
   ## Options
 
@@ -47,6 +48,8 @@ defmodule Tiebeam.RustService do
   - `:max_calls` - the maximum number of running and queued calls of each method. Further calls
     fail with `:overloaded`. Default: 10,000.
   - `:max_handles` - the maximum number of open handles. Default: 100,000.
+  - `:max_memory` - the memory in bytes beyond which the OS process is killed and replaced. Mapped
+    files and subprocesses do not count on Linux. Default: no limit.
   - `:drain_timeout` - the time for running calls to finish at shutdown, in milliseconds. Default:
     10,000.
   - `:start_timeout` - the time for the service to initialize, in milliseconds. Default: 60,000.
@@ -98,6 +101,9 @@ defmodule Tiebeam.RustService do
         do: Server.start_link(unquote(Macro.escape(definition)), options)
 
       defoverridable child_spec: 1
+
+      # Mix recompiles a dependency if the application changes the executable that it supplies.
+      _ = Application.compile_env(unquote(definition.otp_app), :tiebeam_services)
 
       # `mix test --stale` does not call `__mix_recompile__?/0` in a test file.
       if Path.extname(__ENV__.file) == ".exs",

@@ -42,7 +42,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
   end
 
   @doc "Builds the NIF, shows Cargo's progress, and returns the library path."
-  def build do
+  def build(env \\ []) do
     cargo =
       System.find_executable("cargo") ||
         Mix.raise("tiebeam: cargo not found in PATH. #{remedy()}")
@@ -59,7 +59,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Cargo do
         :hide,
         line: @line,
         cd: @crate,
-        env: [{~c"CARGO_TERM_COLOR", to_charlist(color)}],
+        env: [{~c"CARGO_TERM_COLOR", to_charlist(color)} | env],
         args: ~w(build --release --message-format json-render-diagnostics)
       ])
 

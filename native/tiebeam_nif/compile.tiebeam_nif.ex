@@ -5,26 +5,23 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
 
   use Mix.Task.Compiler
 
-  alias Mix.Tasks.Compile.TiebeamNif.{Cargo, Prebuilt}
+  alias Mix.Tasks.Compile.TiebeamNif.{Cargo, Prebuilt, Target}
+
+  @list Path.join(__DIR__, "prebuilt.config")
 
   @impl true
   def run(_args) do
     link_priv()
     library = library()
 
-    cond do
-      file = location("TIEBEAM_NIF") ->
-        install(custom_library(file), library)
-
-      setting("TIEBEAM_BUILD") in [nil, "0", "false"] ->
-        case Prebuilt.find() do
-          {:ok, prebuilt} -> prebuilt(prebuilt, library)
-          {:none, reason} -> build(library, reason)
-          :source -> build(library, nil)
-        end
-
-      true ->
-        build(library, nil)
+    if file = Prebuilt.location("TIEBEAM_NIF") do
+      install(custom_library(file), library)
+    else
+      case Prebuilt.find(@list, Target.system(), "NIF") do
+        {:ok, prebuilt} -> prebuilt(prebuilt, library)
+        {:none, reason} -> build(library, reason)
+        :source -> build(library, nil)
+      end
     end
   end
 
@@ -53,7 +50,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
       {:noop, []}
     else
       _ ->
-        case Prebuilt.fetch(prebuilt, location("TIEBEAM_NIF_FROM")) do
+        case Prebuilt.fetch(prebuilt) do
           {:ok, bytes} -> install(bytes, library)
           {:error, message} -> Mix.raise(message)
         end
@@ -69,7 +66,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
       Mix.shell().info("tiebeam: #{reason} with cargo, which takes a minute or two")
     end
 
-    install(read(Cargo.build()), library)
+    install(read(Cargo.build(Target.cargo_env())), library)
   end
 
   defp install(bytes, library) do
@@ -103,21 +100,6 @@ defmodule Mix.Tasks.Compile.TiebeamNif do
       {:error, reason} ->
         Mix.raise("tiebeam: failed to read the NIF #{file}: #{:file.format_error(reason)}")
     end
-  end
-
-  # Relative paths refer to the directory where Mix was started, but Mix compiles a dependency in
-  # another. Only the shell's `PWD` still has the original.
-  defp location(name) do
-    with location when location != nil <- setting(name) do
-      if location =~ ~r{^https?://}i,
-        do: location,
-        else: Path.expand(location, setting("PWD") || File.cwd!())
-    end
-  end
-
-  # An empty variable counts as unset.
-  defp setting(name) do
-    with "" <- System.get_env(name), do: nil
   end
 
   # The VM expects `.so` even where the native suffix is `.dylib`.

@@ -1,45 +1,36 @@
 defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   @moduledoc false
-  # Selects and fetches the prebuilt NIF for this platform.
+  # Selects and fetches the prebuilt NIF, or the prebuilt executable of a service.
   #
   # A published package contains `prebuilt.config`, written by `bin/release`, with the release URL
   # and each library's name and SHA-256. A file with a different checksum is rejected, whatever
   # its source. A Git checkout has no `prebuilt.config`, because it may be newer than any release.
+  # `mix tiebeam.checksum` writes the same list for a service.
 
-  @list Path.join(__DIR__, "prebuilt.config")
   @connect_timeout 15_000
   @timeout 300_000
 
-  defstruct [:name, :sha256, :address]
+  defstruct [:subject, :name, :sha256, :address]
 
   @doc """
-  Finds the library for this VM. Returns `{:ok, prebuilt}`, `{:none, reason}`, or `:source` if
-  there is no `prebuilt.config`.
+  Finds the file for a system. Returns `{:ok, prebuilt}`, `{:none, reason}`, or `:source` if there
+  is no list or `TIEBEAM_BUILD` is set. `subject` names the file in messages.
   """
-  def find(list \\ @list, system \\ system()) do
-    case :file.consult(list) do
+  def find(list, system, subject) do
+    case System.get_env("TIEBEAM_BUILD", "") in ["", "0", "false"] && :file.consult(list) do
       {:ok, terms} ->
         {:address, address} = List.keyfind(terms, :address, 0)
 
-        Enum.find_value(
-          terms,
-          {:none, "no prebuilt NIF for #{describe(system)} in this release"},
-          fn
-            {:library, target, nif, name, sha256} ->
-              if target == system.target and loads?(nif, system.nif),
-                do:
-                  check_glibc(
-                    %__MODULE__{name: name, sha256: sha256, address: address},
-                    terms,
-                    system
-                  )
+        case Enum.find_value(terms, &match(&1, system)) do
+          {name, sha256} ->
+            prebuilt = %__MODULE__{subject: subject, name: name, sha256: sha256, address: address}
+            check_glibc(prebuilt, terms, system)
 
-            _ ->
-              nil
-          end
-        )
+          nil ->
+            {:none, "no prebuilt #{subject} for #{describe(system)} in this release"}
+        end
 
-      {:error, :enoent} ->
+      none when none in [false, {:error, :enoent}] ->
         :source
 
       {:error, reason} ->
@@ -49,12 +40,18 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
     end
   end
 
+  defp match({:library, target, nif, name, sha256}, %{target: target} = system),
+    do: if(loads?(nif, system.nif), do: {name, sha256})
+
+  defp match({:executable, target, name, sha256}, %{target: target}), do: {name, sha256}
+  defp match(_entry, _system), do: nil
+
   defp check_glibc(prebuilt, terms, system) do
     with {:glibc, _name, minimum} <-
            Enum.find(terms, &match?({:glibc, name, _} when name == prebuilt.name, &1)),
          installed when installed != nil and installed < minimum <- system[:glibc] do
       {:none,
-       "the prebuilt NIF needs glibc #{Enum.join(minimum, ".")} and this system has " <>
+       "the prebuilt #{prebuilt.subject} needs glibc #{Enum.join(minimum, ".")} and this system has " <>
          "#{Enum.join(installed, ".")}"}
     else
       _compatible -> {:ok, prebuilt}
@@ -62,30 +59,62 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   end
 
   @doc "Returns whether the bytes match the published checksum."
-  def checksum_valid?(prebuilt, bytes) do
-    Base.encode16(:crypto.hash(:sha256, bytes), case: :lower) == prebuilt.sha256
+  def checksum_valid?(prebuilt, bytes), do: sha256(bytes) == prebuilt.sha256
+
+  def sha256(bytes), do: Base.encode16(:crypto.hash(:sha256, bytes), case: :lower)
+
+  @doc "Returns the list's entry for the newest glibc symbol version that a file needs, if any."
+  def minimum_glibc(name, bytes) do
+    versions =
+      for version <- Regex.scan(~r/\0GLIBC_(\d+)\.(\d+)/, bytes, capture: :all_but_first),
+          do: Enum.map(version, &String.to_integer/1)
+
+    if versions == [], do: [], else: [{:glibc, name, Enum.max(versions)}]
   end
 
-  @doc "Fetches the library from a directory or URL, by default the release URL."
-  def fetch(prebuilt, from) do
-    from = from || prebuilt.address
-    location = "#{String.trim_trailing(from, "/")}/#{prebuilt.name}"
-    redacted = redact_credentials(location)
-    Mix.shell().info("tiebeam: fetching the NIF from #{redacted}")
+  @doc "Fetches and verifies the file, from `TIEBEAM_NIF_FROM` or else from the release URL."
+  def fetch(prebuilt) do
+    from = location("TIEBEAM_NIF_FROM") || prebuilt.address
 
-    with {:ok, bytes} <- if(from =~ ~r{^https?://}i, do: download(location), else: read(location)),
-         {:genuine, true} <- {:genuine, checksum_valid?(prebuilt, bytes)} do
-      {:ok, bytes}
-    else
-      {:genuine, false} ->
-        {:error,
-         "tiebeam: SHA-256 mismatch: #{redacted} is not the file that was published with this " <>
-           "package. #{remedy()}"}
+    case get(from, prebuilt.name, prebuilt.subject) do
+      {:ok, bytes} ->
+        if checksum_valid?(prebuilt, bytes),
+          do: {:ok, bytes},
+          else:
+            {:error,
+             "tiebeam: SHA-256 mismatch: #{redact_credentials(join(from, prebuilt.name))} is not " <>
+               "the file that was published with this package. #{remedy()}"}
 
-      {:error, reason} ->
-        {:error, "tiebeam: failed to fetch #{redacted}: #{reason}. #{remedy()}"}
+      {:error, message} ->
+        {:error, "#{message}. #{remedy()}"}
     end
   end
+
+  @doc "Reads a file from a directory or URL, without verifying it."
+  def get(from, name, subject) do
+    location = join(from, name)
+    redacted = redact_credentials(location)
+    Mix.shell().info("tiebeam: fetching the #{subject} from #{redacted}")
+
+    with {:error, reason} <- if(url?(from), do: download(location), else: read(location)),
+         do: {:error, "tiebeam: failed to fetch #{redacted}: #{reason}"}
+  end
+
+  @doc """
+  Returns the path or URL in a variable, or `nil` if it is unset or empty.
+
+  Relative paths refer to the directory where Mix was started, but Mix compiles a dependency in
+  another. Only the shell's `PWD` still has the original.
+  """
+  def location(name) do
+    case System.get_env(name, "") do
+      "" -> nil
+      value -> if url?(value), do: value, else: Path.expand(value, System.get_env("PWD", "."))
+    end
+  end
+
+  defp url?(location), do: location =~ ~r{^https?://}i
+  defp join(from, name), do: "#{String.trim_trailing(from, "/")}/#{name}"
 
   # Keep mirror credentials out of build logs.
   defp redact_credentials(location), do: String.replace(location, ~r{^(https?://)[^/@]*@}i, "\\1")
@@ -93,46 +122,6 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
   defp remedy do
     "Set TIEBEAM_NIF_FROM to a directory or URL that has the file, or set TIEBEAM_BUILD=1 " <>
       "to build it with Rust."
-  end
-
-  @doc "Returns the properties of this VM that decide which library it can load."
-  def system do
-    %{
-      target: target(to_string(:erlang.system_info(:system_architecture))),
-      nif: to_string(:erlang.system_info(:nif_version)),
-      glibc: glibc()
-    }
-  end
-
-  # Returns `[major, minor]`, or `nil` on systems with another C library.
-  defp glibc do
-    with path when path != nil <- System.find_executable("getconf"),
-         {text, 0} <- System.cmd(path, ["GNU_LIBC_VERSION"], stderr_to_stdout: true),
-         [_, major, minor] <- Regex.run(~r/^glibc (\d+)\.(\d+)/, text) do
-      [String.to_integer(major), String.to_integer(minor)]
-    else
-      _unknown -> nil
-    end
-  end
-
-  @doc """
-  Returns the Rust target triple for the VM's architecture, or `nil` if it has no prebuilt
-  library.
-  """
-  def target(architecture) do
-    with [_, cpu, system] <-
-           Regex.run(~r/^([^-]+)-.*?(linux-gnu|linux-musl|apple-darwin)[\d.]*$/, architecture),
-         cpu when cpu != nil <-
-           %{
-             "x86_64" => "x86_64",
-             "amd64" => "x86_64",
-             "aarch64" => "aarch64",
-             "arm64" => "aarch64"
-           }[cpu] do
-      if system == "apple-darwin", do: "#{cpu}-apple-darwin", else: "#{cpu}-unknown-#{system}"
-    else
-      _ -> nil
-    end
   end
 
   # A VM loads libraries for its own NIF version and for earlier ones of the same major version.
@@ -146,6 +135,7 @@ defmodule Mix.Tasks.Compile.TiebeamNif.Prebuilt do
 
   defp describe(%{target: nil}), do: to_string(:erlang.system_info(:system_architecture))
   defp describe(%{target: target, nif: nif}), do: "#{target} with NIF version #{nif}"
+  defp describe(%{target: target}), do: target
 
   defp read(location) do
     with {:error, reason} <- File.read(location), do: {:error, :file.format_error(reason)}

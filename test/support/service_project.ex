@@ -87,13 +87,28 @@ defmodule Support.ServiceProject do
 
     fn main() {
         let version = include!("version.rs");
-        fs::write(format!("version.{}", process::id()), version.to_string()).unwrap();
+        if env::args().len() == 1 {
+            fs::write(format!("version.{}", process::id()), version.to_string()).unwrap();
+        }
         let mut service = process::Command::new(#{inspect(RustService.executable())});
         panic!("{}", service.args(env::args().skip(1)).exec());
     }
     """)
 
     set_version(project, "1")
+  end
+
+  @doc "Creates a library like `create/3`, whose manifest expects Tiebeam in its own `deps`."
+  def library(project, app, package) do
+    create(project, package)
+    module = Macro.camelize("#{app}")
+    replace(project, "mix.exs", ~r/Shop(?=\.)/, module)
+    replace(project, "mix.exs", ":shop", ":#{app}")
+    replace(project, "mix.exs", ~r/\[lab: .*/, ~s([lab: [profile: "dev"]],))
+    replace(project, "lib/lab.ex", "Lab", module)
+    replace(project, "lib/lab.ex", ":shop", ":#{app}")
+    replace(project, "native/lab/Cargo.toml", package, "deps/tiebeam")
+    write(project, "priv/data.txt", "data")
   end
 
   @doc "Sets the Rust expression whose value `Lab.version/0` returns."

@@ -71,7 +71,7 @@ defmodule Support.UserShell do
 
   @doc "Copies a NIF to `dir`, under its release artifact name for this platform."
   def publish(dir, library) do
-    %{target: target} = Mix.Tasks.Compile.TiebeamNif.Prebuilt.system()
+    %{target: target} = Mix.Tiebeam.Target.system()
 
     file =
       Path.join(dir, "tiebeam_nif-#{Mix.Project.config()[:version]}-nif-2.16-#{target}.so")

@@ -12,13 +12,17 @@ defmodule Mix.Tasks.Compile.Tiebeam do
       end
 
   Each Mix environment runs its own build, from `_build`. A copy in `priv/native` is for releases.
-  A service that runs in this VM is restarted if it was started from another build.
+  A service that runs in this VM is restarted if it was started from another build. All services,
+  also those of dependencies, share the target directory `_build/cargo`, unless Cargo is configured
+  with another.
 
   ## Options of a service
 
   - `:path` - the directory of the crate. Default: `"native/<name>"`.
   - `:profile` - the Cargo profile. Default: `"release"` if `Mix.env/0` is `:prod`, else `"dev"`.
   - `:cargo_args` - further arguments for `cargo build`. Default: `[]`.
+  - `:prebuilt` - the `:url` and the `:targets` of a library's
+    [prebuilt executables](services.md#ship-a-library). Default: none.
 
   ## Command line options
 
@@ -27,7 +31,7 @@ defmodule Mix.Tasks.Compile.Tiebeam do
 
   use Mix.Task.Compiler
 
-  alias Mix.Tiebeam.{Build, Dependency, Diagnostics, Release}
+  alias Mix.Tiebeam.{Build, Dependency, Diagnostics, Origin, Release}
   alias Tiebeam.RustService.Server
 
   @recursive true
@@ -40,7 +44,9 @@ defmodule Mix.Tasks.Compile.Tiebeam do
     services = Build.services()
     Build.prune(services)
     # Cargo reads every manifest of a workspace, so all are updated before the first build.
-    Enum.each(services, &Dependency.sync(&1.path))
+    for service <- services,
+        match?({:source, _cause}, Origin.of(service)),
+        do: Dependency.sync(service.crate)
 
     {statuses, diagnostics} = services |> Enum.map(&Build.run/1) |> Enum.unzip()
     diagnostics = diagnostics |> Enum.concat() |> Enum.uniq()

@@ -3,12 +3,18 @@ defmodule Mix.Tiebeam.Build do
   # The build of a service in the current Mix environment: a directory with the executable, its
   # libraries, and a manifest that tells without Cargo whether they match the sources.
 
-  alias Mix.Tiebeam.{Cargo, Diagnostics, Files, Libraries, Snapshot, Sources}
+  alias Mix.Tiebeam.{Cargo, Diagnostics, Files, Libraries, Origin, Overlay, Project}
+  alias Mix.Tiebeam.{Snapshot, Sources, Target}
+  alias Tiebeam.Arguments
   alias Tiebeam.RustService.{Executable, Server}
 
+  @typedoc "`:crate` is the crate's directory, and `:path` the one in which Cargo runs."
   @type service :: %{
           name: atom,
+          crate: Path.t(),
           path: Path.t(),
+          target: String.t() | nil,
+          prebuilt: %{url: String.t(), targets: [String.t()]} | nil,
           profile: String.t() | atom,
           cargo_args: [String.t()]
         }
@@ -19,12 +25,25 @@ defmodule Mix.Tiebeam.Build do
     for entry <- Mix.Project.config()[:tiebeam_services] || [] do
       {name, options} = if is_tuple(entry), do: entry, else: {entry, []}
       profile = if Mix.env() == :prod, do: "release", else: "dev"
+      defaults = [path: "native/#{name}", profile: profile, cargo_args: [], prebuilt: nil]
+      options = Arguments.options!(options, defaults)
+      crate = Path.expand(options.path)
 
-      options
-      |> Tiebeam.Arguments.options!(path: "native/#{name}", profile: profile, cargo_args: [])
-      |> Map.update!(:path, &Path.expand/1)
-      |> Map.put(:name, name)
+      Map.merge(options, %{
+        name: name,
+        crate: crate,
+        path: if(Project.dependency?(), do: Overlay.path(crate), else: crate),
+        target: Target.requested(),
+        prebuilt: options.prebuilt && prebuilt!(options.prebuilt)
+      })
     end
+  end
+
+  defp prebuilt!(options) do
+    options
+    |> Arguments.options!(url: nil, targets: nil)
+    |> Arguments.check!(:url, "a URL", &is_binary/1)
+    |> Arguments.check!(:targets, "a list of Rust targets", &is_list/1)
   end
 
   @doc """
@@ -33,6 +52,31 @@ defmodule Mix.Tiebeam.Build do
   """
   @spec run(service) :: {:ok | :noop | :error, [Diagnostics.t()]}
   def run(service) do
+    case Origin.of(service) do
+      {:source, cause} -> build(service, cause)
+      origin -> obtain(service, origin)
+    end
+  end
+
+  defp obtain(service, origin) do
+    case Origin.read(origin, executable(service)) do
+      {:ok, bytes} ->
+        files = %{"#{service.name}" => :erlang.md5(bytes)}
+        status = if manifest(service)[:files] == files, do: :noop, else: :ok
+        Files.install(executable(service), bytes)
+        Files.prune(path(service, ""), Map.keys(files))
+        Files.write_cache(manifest_path(service), %{files: files, libraries: %{}, options: nil})
+        {status, []}
+
+      {:error, reason} ->
+        {:error, [Diagnostics.failure(service, String.replace_prefix(reason, "tiebeam: ", ""))]}
+    end
+  end
+
+  defp build(service, cause) do
+    if cause && not current?(service),
+      do: Mix.shell().info("tiebeam: #{cause}; building it with cargo")
+
     with :ok <- check_crate(service),
          {:ok, workspace} <- Cargo.workspace(service),
          {:ok, output, sources} <- Sources.build(service, workspace) do
@@ -48,12 +92,13 @@ defmodule Mix.Tiebeam.Build do
     end
   end
 
-  @doc "Returns whether the build matches the sources and the options."
+  @doc "Returns whether the build is from source, and matches the sources and the options."
   @spec current?(service) :: boolean
   def current?(service) do
     manifest = manifest(service)
 
     installed?(service, manifest) and manifest.options == options(service) and
+      match?({:source, _cause}, Origin.of(service)) and
       Snapshot.changed(
         manifest.sources,
         Snapshot.retake(manifest.sources, Path.expand(manifest.root, service.path))
@@ -68,6 +113,9 @@ defmodule Mix.Tiebeam.Build do
   @doc "Returns the warnings of the last successful build."
   @spec diagnostics(service) :: [Diagnostics.t()]
   def diagnostics(service), do: manifest(service)[:diagnostics] || []
+
+  @spec executable(service) :: Path.t()
+  def executable(service), do: path(service, service.name)
 
   @spec manifest_path(service) :: Path.t()
   def manifest_path(service), do: path(service, ".manifest")
@@ -92,7 +140,7 @@ defmodule Mix.Tiebeam.Build do
   end
 
   defp check_crate(service) do
-    manifest = Path.relative_to_cwd(Path.join(service.path, "Cargo.toml"))
+    manifest = Path.relative_to_cwd(Path.join(service.crate, "Cargo.toml"))
     reason = "#{manifest} does not exist; check :tiebeam_services in mix.exs"
     if File.regular?(manifest), do: :ok, else: {:error, [Diagnostics.failure(service, reason)]}
   end
@@ -104,7 +152,7 @@ defmodule Mix.Tiebeam.Build do
 
     unchanged? =
       installed?(service, old) and Snapshot.changed(old.libraries, libraries) == [] and
-        File.read(path(service, service.name)) == {:ok, output.bytes}
+        File.read(executable(service)) == {:ok, output.bytes}
 
     Files.write_cache(manifest_path(service), %{
       files: if(unchanged?, do: old.files, else: copy(service, output, candidates)),
@@ -120,7 +168,7 @@ defmodule Mix.Tiebeam.Build do
 
   # Libraries outside the project and the target directory belong to the system.
   defp library_candidates(workspace, output) do
-    own = [workspace.target, workspace.root, File.cwd!()]
+    own = [workspace.target, workspace.root, File.cwd!(), Overlay.path(File.cwd!())]
 
     linked =
       for path <- Enum.sort(output.link_paths),
@@ -150,7 +198,11 @@ defmodule Mix.Tiebeam.Build do
   defp installed?(service, manifest),
     do: manifest != nil and Enum.all?(Map.keys(manifest.files), &File.exists?(path(service, &1)))
 
-  defp options(service), do: %{service | path: Files.relative(service.path, File.cwd!())}
+  defp options(service) do
+    options = Map.take(service, [:name, :profile, :cargo_args, :target])
+    Map.put(options, :path, Files.relative(service.path, File.cwd!()))
+  end
+
   defp manifest(service), do: Files.read_cache(manifest_path(service))
   defp path(service, name), do: Path.join([root(), "#{service.name}", "#{name}"])
   defp root, do: Path.join(Mix.Project.app_path(), Executable.build_root())

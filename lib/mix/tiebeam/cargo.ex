@@ -2,14 +2,15 @@ defmodule Mix.Tiebeam.Cargo do
   @moduledoc false
   # Runs Cargo for a service's crate, and parses its output.
 
-  alias Mix.Tiebeam.{Build, Diagnostics}
+  alias Mix.Tiebeam.{Build, Diagnostics, Files, Project, Target}
   alias Tiebeam.Command.Level
   alias Tiebeam.Discovery.JSON
 
   @external_resource Path.expand("../../../native/tiebeam_nif/watchdog.sh", __DIR__)
   @watchdog File.read!(hd(@external_resource))
 
-  @type workspace :: %{root: Path.t(), target: Path.t()}
+  @typedoc "`:private` is the workspace's own directory within the target directory."
+  @type workspace :: %{root: Path.t(), target: Path.t(), private: Path.t()}
 
   @typedoc "`:packages` maps the directories of path packages to their names."
   @type output :: %{
@@ -20,7 +21,10 @@ defmodule Mix.Tiebeam.Cargo do
           diagnostics: [Diagnostics.t()]
         }
 
-  @doc "Returns the crate's workspace root and target directory."
+  @doc """
+  Returns the crate's workspace root and target directory. Unless the user has configured the
+  latter, it is the project's.
+  """
   @spec workspace(Build.service()) ::
           {:ok, workspace} | {:unavailable, String.t()} | {:error, [Diagnostics.t()]}
   def workspace(service) do
@@ -29,8 +33,11 @@ defmodule Mix.Tiebeam.Cargo do
     with {text, 0} <- run(service, arguments),
          [json] <- Regex.run(~r/^\{.*/m, text),
          {:ok, %{"workspace_root" => root, "target_directory" => target}} <- JSON.decode(json) do
-      target = List.last(flags(service, ["--target-dir"]), target)
-      {:ok, %{root: root, target: Path.expand(target, service.path)}}
+      default? = target == Path.join(root, "target") and System.get_env("CARGO_TARGET_DIR") == nil
+      target = if default?, do: Project.target_dir(), else: target
+      target = Path.expand(List.last(flags(service, ["--target-dir"]), target), service.path)
+      id = "#{Mix.Project.config()[:app]}-#{:erlang.phash2(Files.relative(root, File.cwd!()))}"
+      {:ok, %{root: root, target: target, private: Path.join([target, ".tiebeam", id])}}
     else
       # A version manager's shim is in PATH even if no toolchain is installed.
       {text, _status} when is_binary(text) ->
@@ -44,13 +51,18 @@ defmodule Mix.Tiebeam.Cargo do
   end
 
   @doc "Removes a package's artifacts. Does nothing if the crate no longer depends on it."
-  @spec clean(Build.service(), String.t()) :: :ok
-  def clean(service, package) do
+  @spec clean(Build.service(), workspace, String.t()) :: :ok
+  def clean(service, workspace, package) do
     flags =
       flags(service, ~w(--config --target --target-dir)) ++
         Enum.filter(service.cargo_args, &(&1 in ~w(--frozen --locked --offline)))
 
-    run(service, ~w(clean --package #{package} --profile #{service.profile}) ++ flags)
+    run(
+      service,
+      ~w(clean --package #{package} --profile #{service.profile}) ++ flags,
+      env(workspace)
+    )
+
     :ok
   end
 
@@ -64,7 +76,7 @@ defmodule Mix.Tiebeam.Cargo do
         ~w(--message-format json-diagnostic-rendered-ansi) ++ service.cargo_args
 
     empty = %{executable: nil, bytes: nil, packages: %{}, link_paths: [], messages: [], error: []}
-    {status, output} = reduce_lines(service, arguments, empty, &handle_line/2)
+    {status, output} = reduce_lines(service, arguments, env(workspace), empty, &handle_line/2)
     diagnostics = Diagnostics.from_rustc(Enum.reverse(output.messages), workspace.root)
 
     cond do
@@ -80,9 +92,26 @@ defmodule Mix.Tiebeam.Cargo do
     end
   end
 
-  defp run(service, arguments) do
+  # Cargo tells the members of a workspace apart by their relative paths, so in a shared target
+  # directory it would mistake one workspace's crate for another's of the same name. It does keep
+  # them apart by the path of their compiler wrapper, and still shares their dependencies.
+  defp env(workspace) do
+    wrapper = Path.join(workspace.private, "wrapper")
+    Files.install(wrapper, ~s(#!/bin/sh\nexec ${TIEBEAM_WRAPPER:+"$TIEBEAM_WRAPPER"} "$@"\n))
+
+    variables = [
+      CARGO_TARGET_DIR: workspace.target,
+      RUSTC_WORKSPACE_WRAPPER: wrapper,
+      TIEBEAM_WRAPPER: System.get_env("RUSTC_WORKSPACE_WRAPPER", "")
+    ]
+
+    for({name, value} <- variables, do: {to_charlist(name), to_charlist(value)}) ++
+      Target.cargo_env()
+  end
+
+  defp run(service, arguments, env \\ []) do
     if System.find_executable("cargo") do
-      {status, text} = reduce_lines(service, arguments, "", &(&2 <> &1 <> "\n"))
+      {status, text} = reduce_lines(service, arguments, env, "", &(&2 <> &1 <> "\n"))
       {text, status}
     else
       {"cargo is not in PATH; install Rust from https://rustup.rs", 127}
@@ -90,11 +119,11 @@ defmodule Mix.Tiebeam.Cargo do
   end
 
   # Runs Cargo, which is stopped with its subprocesses if the caller or the VM exits.
-  defp reduce_lines(service, arguments, initial, reducer) do
+  defp reduce_lines(service, arguments, env, initial, reducer) do
     watchdog = Port.open({:spawn_executable, "/bin/sh"}, [:out, args: ["-c", @watchdog]])
 
     try do
-      options = [line: 65_536, cd: service.path, args: arguments]
+      options = [line: 65_536, cd: service.path, args: arguments, env: env]
       cargo = {:spawn_executable, System.find_executable("cargo")}
       port = Port.open(cargo, [:binary, :exit_status, :stderr_to_stdout | options])
       with {:os_pid, pid} <- Port.info(port, :os_pid), do: Port.command(watchdog, "#{pid}\n")

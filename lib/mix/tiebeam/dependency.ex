@@ -3,7 +3,7 @@ defmodule Mix.Tiebeam.Dependency do
   # Points a crate at the project's Tiebeam dependency, so that both languages use one version.
   # The manifest names its real path, so Cargo works on a fresh clone after `mix deps.get`.
 
-  alias Mix.Tiebeam.{Files, Workspace}
+  alias Mix.Tiebeam.{Files, Overlay, Project, Workspace}
 
   @doc "Returns the dependency's path for a manifest in `directory`."
   @spec path(Path.t()) :: Path.t()
@@ -16,19 +16,37 @@ defmodule Mix.Tiebeam.Dependency do
       else: Files.relative(package(), directory)
   end
 
-  @doc "Updates the manifests of a crate, its workspace and its path dependencies."
+  @doc """
+  Updates the manifests of a crate, its workspace and its path dependencies.
+
+  In a dependency, it updates their copies in the `Overlay`.
+  """
   @spec sync(Path.t()) :: :ok
   def sync(crate) do
     root = Workspace.root(crate)
     directories = Enum.reduce([crate | List.wrap(root)], [], &collect/2)
 
-    for directory <- directories, do: edit(directory, &redirect(&1, directory))
-    sources = Enum.map(directories, &manifest(&1))
+    sources = Enum.map(directories, &manifest/1)
+    linked? = Enum.any?(sources, &(&1 =~ ".tiebeam/"))
 
-    if root && Enum.any?(sources, &(&1 =~ pattern())), do: edit(root, &exclude(&1, root))
-    if Enum.any?(sources, &(&1 =~ ".tiebeam/")), do: link(crate)
+    if Project.dependency?() do
+      Overlay.sync(
+        for directory <- directories, manifest(directory) != "", into: %{} do
+          {directory, Regex.replace(pattern(), manifest(directory), &redirect_copy/4)}
+        end
+      )
+
+      if linked?, do: link(Overlay.path(crate))
+    else
+      for directory <- directories, do: edit(directory, &redirect(&1, directory))
+      if root && Enum.any?(sources, &(&1 =~ pattern())), do: edit(root, &exclude(&1, root))
+      if linked?, do: link(crate)
+    end
+
     :ok
   end
+
+  defp redirect_copy(_entry, key, _old, crate), do: key <> package() <> crate
 
   defp pattern, do: ~r/(\bpath\s*=\s*")([^"\n]+)(?<!\.tiebeam)(\/native\/tiebeam_\w+")/
 

@@ -35,7 +35,7 @@ defmodule Mix.Tiebeam.Diagnostics do
         new(:error, Path.expand(file, service.path), position(line, column), text)
 
       nil ->
-        new(:error, Path.join(service.path, "Cargo.toml"), 0, text)
+        new(:error, Path.join(service.crate, "Cargo.toml"), 0, text)
     end
   end
 

@@ -21,6 +21,11 @@ defmodule Mix.Tiebeam.Files do
     :ok
   end
 
+  @doc "Replaces a file atomically, unless it has this content already."
+  @spec write(Path.t(), binary) :: :ok
+  def write(path, bytes),
+    do: if(File.read(path) == {:ok, bytes}, do: :ok, else: replace(path, bytes, & &1))
+
   @doc "Removes the entries of a directory other than `names`."
   @spec prune(Path.t(), [String.t()]) :: :ok
   def prune(directory, names) do

@@ -2,12 +2,13 @@ defmodule Mix.Tiebeam.Release do
   @moduledoc false
   # Copies executables and their libraries to `priv`, where `mix release` finds them.
 
-  alias Mix.Tiebeam.{Build, Files, Libraries}
+  alias Mix.Tiebeam.{Build, Files, Libraries, Overlay, Project}
   alias Tiebeam.RustService.{Definition, Executable}
 
   @doc "Copies the builds of these services, and removes the copies of any others."
   @spec stage([Build.service()]) :: :ok
   def stage(services) do
+    detach()
     old = Files.read_cache(path(".tiebeam")) || %{env: Mix.env(), files: %{}}
 
     # All environments may share `priv`. An editor or a test run must not replace a production
@@ -34,6 +35,7 @@ defmodule Mix.Tiebeam.Release do
   @doc "Removes the copies of all builds."
   @spec clean() :: :ok
   def clean do
+    detach()
     files = Files.read_cache(path(".tiebeam"))[:files] || %{}
     Enum.each([".tiebeam" | Map.keys(files)], &File.rm(path(&1)))
   end
@@ -64,6 +66,7 @@ defmodule Mix.Tiebeam.Release do
   def stage_prebuilt(%{executable: executable, release_path: release_path, module: module}) do
     with true <- release_path != nil and Path.dirname(release_path) == prebuilt_dir(module),
          {:ok, bytes} <- File.read(executable) do
+      detach()
       from = Path.dirname(executable)
       to = Path.join(Mix.Project.app_path(), prebuilt_dir(module))
       files = [executable | Libraries.select(bytes, Executable.libraries(from), from)]
@@ -73,6 +76,8 @@ defmodule Mix.Tiebeam.Release do
 
     :ok
   end
+
+  defp detach, do: if(Project.dependency?(), do: Overlay.detach_priv())
 
   defp put_file!({source, digest}, files) do
     name = Path.basename(source)

@@ -3,7 +3,7 @@ defmodule Mix.Tiebeam.ServiceModule do
   # Keeps a service up to date from within the Elixir compiler, because Phoenix's code reloader
   # skips compilers that it does not know. Cargo runs only if a source has changed.
 
-  alias Mix.Tiebeam.{Build, Diagnostics, Release}
+  alias Mix.Tiebeam.{Build, ContractFile, Diagnostics, Origin, Project, Release, Target}
   alias Tiebeam.RustService.{Contract, Definition, Executable}
 
   @type digest :: {contract :: integer, code :: [binary]}
@@ -15,7 +15,8 @@ defmodule Mix.Tiebeam.ServiceModule do
       if definition.executable && in_project?(definition),
         do: Release.prebuilt_path(definition.module, to_string(options[:executable]))
 
-    definition = %{definition | release_path: release_path}
+    library? = in_project?(definition) and Project.dependency?()
+    definition = %{definition | release_path: release_path, library?: library?}
 
     with {:error, [first | _] = errors} <- update(definition) do
       raise CompileError,
@@ -24,8 +25,13 @@ defmodule Mix.Tiebeam.ServiceModule do
         description: Enum.map_join(errors, "\n\n", & &1.message)
     end
 
-    contract = Contract.read!(executable(definition))
-    {%{definition | name: contract.name}, contract}
+    case contract(definition) do
+      {:ok, contract, signatures} ->
+        {%{definition | name: contract.name, signatures: signatures}, contract}
+
+      {:error, message} ->
+        raise ArgumentError, message
+    end
   end
 
   @doc """
@@ -39,7 +45,7 @@ defmodule Mix.Tiebeam.ServiceModule do
   @spec recompile?(Definition.t(), digest | term) :: boolean
   def recompile?(definition, {contract, code}) do
     update(definition) != :ok or code_digest(definition) != code or
-      Contract.changed?(executable(definition), contract)
+      contract_changed?(definition, contract)
   end
 
   def recompile?(_definition, _digest_of_earlier_version), do: true
@@ -48,6 +54,40 @@ defmodule Mix.Tiebeam.ServiceModule do
   @spec executable(Definition.t()) :: Path.t()
   def executable(definition),
     do: definition.executable || Executable.path(definition, Mix.Project.app_path())
+
+  defp contract_changed?(definition, digest) do
+    case contract(definition) do
+      {:ok, contract, _signatures} -> Contract.digest(contract) != digest
+      {:error, _message} -> true
+    end
+  end
+
+  # An executable that Mix has just built for this machine is the authority, and updates the file.
+  # Any other is checked against the file's signatures when it starts.
+  defp contract(definition) do
+    service = in_project?(definition) && service(definition)
+    file = ContractFile.path(if service, do: service.crate, else: "native/#{definition.crate}")
+    file? = in_project?(definition) and File.exists?(file)
+
+    native? =
+      service && !definition.executable && not Target.cross?() &&
+        match?({:source, _cause}, Origin.of(service))
+
+    case if(native? || not file?, do: Contract.read(executable(definition))) do
+      {:ok, contract} ->
+        if file? and not Project.dependency?(), do: ContractFile.write(file, contract)
+        {:ok, contract, nil}
+
+      {:error, message} when not file? ->
+        {:error,
+         "#{message}\nTo compile without running it, run `mix tiebeam.contract` in a build for " <>
+           "this machine, and keep the file that it writes"}
+
+      _unread ->
+        with {:ok, contract} <- ContractFile.read(file),
+             do: {:ok, contract, Contract.signatures(contract)}
+    end
+  end
 
   defp code_digest(definition) do
     if service = in_project?(definition) && !definition.executable && service(definition) do

@@ -14,14 +14,14 @@ defmodule Mix.Tiebeam.Sources do
   @spec build(Build.service(), Cargo.workspace()) ::
           {:ok, Cargo.output(), Snapshot.t()} | {:error, [Diagnostics.t()]}
   def build(service, %{root: root} = workspace) do
-    path = Path.join(workspace.target, ".tiebeam/#{service.name}.#{service.profile}")
+    path = Path.join(workspace.private, "#{service.name}.#{service.profile}#{service.target}")
     record = Files.read_cache(path) || %{sources: %{}, packages: [], built_at: 0}
     started_at = System.os_time(:second)
     before = Snapshot.retake(record.sources, root)
 
     for package <- backdated_packages(record, before, root) do
       Mix.shell().info("Rebuilding #{package}: a changed source is no newer than its last build")
-      Cargo.clean(service, package)
+      Cargo.clean(service, workspace, package)
     end
 
     case Cargo.build(service, workspace) do

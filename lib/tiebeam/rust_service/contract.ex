@@ -3,33 +3,80 @@ defmodule Tiebeam.RustService.Contract do
   # Reads the contract from a service's executable, and generates functions from it. The format is
   # defined in `tiebeam_node/src/service/contract.rs`.
 
-  alias Tiebeam.RustService.{Client, Executable, Handle, Keywords, Output, Streaming}
+  alias Tiebeam.RustService.{Client, Definition, Executable, Handle, Keywords, Output, Streaming}
 
   @versions 1..2
 
   @type t :: %{version: pos_integer, name: String.t(), functions: [map]}
 
-  @spec read!(Path.t()) :: t
-  def read!(executable) do
-    case read(executable) do
-      {:ok, contract} ->
-        contract
-
-      {:error, message} ->
-        raise ArgumentError, "failed to read the contract of #{executable}: #{message}"
-    end
-  end
-
   @spec digest(t) :: integer
   def digest(contract), do: :erlang.phash2(contract, 0x100000000)
 
-  @spec changed?(Path.t(), integer) :: boolean
-  def changed?(executable, digest) do
-    case read(executable) do
-      {:ok, contract} -> digest(contract) != digest
-      {:error, _message} -> true
+  @doc "Returns what callers rely on in each function: not its docs, nor its argument names."
+  @spec signatures(t) :: [{atom, arity, integer}]
+  def signatures(contract) do
+    for %{arguments: arguments} = function <- contract.functions do
+      types = {Keyword.values(arguments), function.reply, function.stream?}
+      {function.name, length(arguments), :erlang.phash2(unnamed(types), 0x100000000)}
     end
   end
+
+  # The names of Rust types depend on the compiler.
+  defp unnamed({:unknown, name}) when is_binary(name), do: :unknown
+  defp unnamed(tuple) when is_tuple(tuple), do: unnamed(Tuple.to_list(tuple))
+  defp unnamed(list) when is_list(list), do: Enum.map(list, &unnamed/1)
+  defp unnamed(other), do: other
+
+  @doc "Checks that an executable has the functions that were generated from a contract file."
+  @spec verify(Definition.t(), Path.t(), timeout) :: :ok | {:error, term}
+  def verify(%{signatures: [_ | _] = expected}, executable, timeout) do
+    task = Task.async(fn -> read(executable) end)
+
+    with {:ok, {:ok, contract}} <- Task.yield(task, timeout) || Task.shutdown(task, :brutal_kill),
+         [] <- expected -- signatures(contract) do
+      :ok
+    else
+      [_ | _] = missing ->
+        functions = Enum.map_join(missing, ", ", fn {name, arity, _} -> "#{name}/#{arity}" end)
+
+        {:error,
+         {:start_failed,
+          "#{executable} does not match its contract file in #{functions}; use an executable " <>
+            "built from the same source, or run `mix tiebeam.contract`"}}
+
+      {:ok, {:error, message}} ->
+        {:error, {:start_failed, message}}
+
+      {:exit, reason} ->
+        {:error, reason}
+
+      nil ->
+        {:error, :start_timeout}
+    end
+  end
+
+  def verify(_definition, _executable, _timeout), do: :ok
+
+  @doc "Runs an executable to read its contract."
+  @spec read(Path.t()) :: {:ok, t} | {:error, String.t()}
+  def read(executable) do
+    with {:error, message} <- extract(executable),
+         do: {:error, "failed to read the contract of #{executable}: #{message}"}
+  end
+
+  @spec read!(Path.t()) :: t
+  def read!(executable) do
+    case read(executable) do
+      {:ok, contract} -> contract
+      {:error, message} -> raise ArgumentError, message
+    end
+  end
+
+  @spec supported?(term) :: boolean
+  def supported?(%{version: version, name: _name, functions: _functions}),
+    do: version in @versions
+
+  def supported?(_other), do: false
 
   defp run(executable) do
     env = Executable.put_library_path(%{}, executable)
@@ -48,7 +95,7 @@ defmodule Tiebeam.RustService.Contract do
           "call tiebeam_node::service::run before any other work"
   end
 
-  defp read(executable) do
+  defp extract(executable) do
     if File.regular?(executable) do
       {output, status} = run(executable)
 
@@ -56,11 +103,10 @@ defmodule Tiebeam.RustService.Contract do
            |> String.split("\n")
            |> Enum.map(&Output.parse/1)
            |> List.keyfind(:contract, 0) do
-        {:contract, %{version: version} = contract} when version in @versions ->
-          {:ok, contract}
-
-        {:contract, _other} ->
-          {:error, "it was built with another version of Tiebeam; rebuild it"}
+        {:contract, contract} ->
+          if supported?(contract),
+            do: {:ok, contract},
+            else: {:error, "it was built with another version of Tiebeam; rebuild it"}
 
         nil ->
           {:error, "#{failure(output, status)}. Its output:\n#{output}"}

@@ -10,7 +10,7 @@ defmodule Tiebeam.RustService.Instance do
   use GenServer
 
   alias Tiebeam.Command
-  alias Tiebeam.RustService.{Channel, Definition, Environment, Executable, Exit, Frame}
+  alias Tiebeam.RustService.{Channel, Contract, Definition, Environment, Executable, Exit, Frame}
   alias Tiebeam.RustService.{Listener, Log, Memory, Owners, Proxy, Route}
 
   @compile {:no_warn_undefined, :telemetry}
@@ -77,7 +77,8 @@ defmodule Tiebeam.RustService.Instance do
     executable = Executable.path(definition)
     env = definition |> Environment.variables(options) |> Executable.put_library_path(executable)
 
-    with {:ok, listener} <- Listener.open(),
+    with :ok <- Contract.verify(definition, executable, options.start_timeout),
+         {:ok, listener} <- Listener.open(),
          {:ok, command, os_pid} <-
            Command.start_embedded(
              run: [executable],

@@ -189,7 +189,7 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
   @tag :full
   test "a current build needs no Cargo, even in a copy", %{folder: dir, project: project} do
     run!(project, "mix compile")
-    File.rm_rf!(Path.join(project, "native/lab/target"))
+    File.rm_rf!(Path.join(project, "_build/cargo"))
     copy = Path.join(dir, "copy")
     File.cp_r!(project, copy)
     UserShell.program(Path.join(dir, "bin"), "cargo", "echo no toolchain; exit 1")

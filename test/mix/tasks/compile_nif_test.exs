@@ -112,7 +112,7 @@ defmodule Mix.Tasks.CompileNifTest do
     assert output =~ "cargo was asked"
   end
 
-  if Mix.Tasks.Compile.TiebeamNif.Prebuilt.system().glibc do
+  if Mix.Tiebeam.Target.system().glibc do
     test "an old glibc triggers a source build", context do
       programs = UserShell.rust(folder(context, "old_glibc"), "1.999.0")
       UserShell.program(programs, "getconf", "echo 'glibc 2.9'")

@@ -9,7 +9,7 @@ defmodule Mix.Tiebeam.CargoTest do
   @builds [
     service: """
     service = %{name: :lab, path: ".", profile: "dev", cargo_args: []}
-    Mix.Tiebeam.Cargo.build(service, %{root: ".", target: "target"})
+    Mix.Tiebeam.Cargo.build(service, %{root: ".", target: "target", private: "target"})
     """,
     nif: """
     Code.require_file(#{inspect(Path.expand("native/tiebeam_nif/cargo.ex"))})
