@@ -116,7 +116,7 @@ defmodule Tiebeam.MixProject do
             do: "native/tiebeam_#{crate}/#{part}"
           ),
       exclude_patterns: [
-        ~r"^native/tiebeam_nif/target",
+        ~r"^native/tiebeam_nif/target($|/)",
         ~r"^native/tiebeam_node/src/guide/pictures",
         ~r"^native/.*/(tests|simulation|properties)(\.rs$|/)"
       ]
