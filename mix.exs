@@ -1,5 +1,5 @@
 # The NIF's Mix compiler lives beside the crate that it builds.
-for part <- ~w(cargo prebuilt compile.tiebeam_nif),
+for part <- ~w(cargo prebuilt target compile.tiebeam_nif),
     do: Code.require_file("native/tiebeam_nif/#{part}.ex", __DIR__)
 
 defmodule Tiebeam.MixProject do
@@ -116,7 +116,7 @@ defmodule Tiebeam.MixProject do
             do: "native/tiebeam_#{crate}/#{part}"
           ),
       exclude_patterns: [
-        ~r"^native/tiebeam_nif/target",
+        ~r"^native/tiebeam_nif/target($|/)",
         ~r"^native/tiebeam_node/src/guide/pictures",
         ~r"^native/.*/(tests|simulation|properties)(\.rs$|/)"
       ]
