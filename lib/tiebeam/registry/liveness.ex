@@ -18,8 +18,9 @@ defmodule Tiebeam.Registry.Liveness do
   # `:global`, a caller's own monitor can fire first, which matters most for short-lived holders.
   @min_checks 3
 
-  # How long an exit is remembered, in milliseconds. A later lookup would detect it again.
-  @retention 5_000
+  # How long an exit is remembered, in milliseconds. A later lookup would detect it again, and the
+  # names of a node that has hung since are hidden by then.
+  @retention 10_000
 
   # How long a node has to confirm that a holder is alive, in milliseconds.
   @timeout 500
@@ -83,8 +84,9 @@ defmodule Tiebeam.Registry.Liveness do
   end
 
   @doc """
-  Asks a holder's node. If that is connected but silent, the holder counts as alive. Callers often
-  take turns, as in a supervisor, so none waits for a node whose reply is already overdue.
+  Asks a holder's node. If that is connected but silent, the holder counts as alive unless its exit
+  is known. Callers often take turns, as in a supervisor, so none waits for a node whose reply is
+  already overdue.
   """
   @spec check(Tiebeam.name(), pid) :: :alive | :exited | :unreachable
   def check(_cluster, pid) when node(pid) == node(),
@@ -93,7 +95,13 @@ defmodule Tiebeam.Registry.Liveness do
   def check(cluster, pid) do
     overdue = with_table(cluster, [], &:ets.lookup(&1, node(pid)))
     result = unless Enum.any?(overdue, &Process.alive?(elem(&1, 1))), do: ask(cluster, pid)
-    result || if(connected?(pid), do: :alive, else: :unreachable)
+
+    cond do
+      result -> result
+      exited?(cluster, pid) -> :exited
+      connected?(pid) -> :alive
+      true -> :unreachable
+    end
   end
 
   # A monitor blocks while the connection is busy, so another process sets it.

@@ -101,6 +101,19 @@ defmodule Tiebeam.Registry.StartsTest do
     eventually(fn -> check.() == :exited end)
   end
 
+  test "a holder whose exit is known does not count as alive when its node hangs" do
+    a = BeamMember.start(Net.name("a"))
+    hung = BeamMember.start_node(Net.name("p"))
+    exited = Beam.on(a, :erpc, :call, [hung.node, :erlang, :self, []])
+    eventually(fn -> Beam.on(a, Registry.Liveness, :exited?, [@cluster, exited]) end)
+
+    os_process = %{os_pid: Beam.os_pid(hung)}
+    Support.Cluster.freeze(os_process)
+    checks = for _ <- 1..2, do: Beam.on(a, Registry.Liveness, :check, [@cluster, exited])
+    Support.Cluster.thaw(os_process)
+    assert checks == [:exited, :exited]
+  end
+
   test "a Rust node confirms its own holders" do
     a = BeamMember.start(Net.name("b"))
     rust = RustMember.start(Net.name("r"), join: [a.node])
