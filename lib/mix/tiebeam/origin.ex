@@ -10,6 +10,11 @@ defmodule Mix.Tiebeam.Origin do
   @spec of(Build.service()) :: t
   def of(service) do
     config = Application.get_env(Mix.Project.config()[:app], :tiebeam_services, [])
+
+    Tiebeam.Arguments.check_known!(config, Enum.map(Build.services(), & &1.name), fn _, _ ->
+      true
+    end)
+
     options = Tiebeam.Arguments.options!(config[service.name] || [], executable: nil)
 
     cond do

@@ -10,7 +10,7 @@ defmodule Mix.Tiebeam.Templates do
   def files(app, name, module, cargo) do
     [
       {"native/#{name}/Cargo.toml", manifest(name, cargo) <> workspace(cargo)},
-      {"native/#{name}/.gitignore", "/target/\n"},
+      {"native/#{name}/.gitignore", "/target/\n/prebuilt.config\n"},
       {"native/#{name}/src/main.rs", main(type(name))},
       {"lib/#{Macro.underscore(module)}.ex", service(app, name, module)},
       {"test/#{Macro.underscore(module)}_test.exs", test(module)}

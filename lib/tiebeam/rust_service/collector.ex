@@ -15,6 +15,11 @@ defmodule Tiebeam.RustService.Collector do
   @batch 100
   @batch_timeout 500
 
+  # Calls share a queue with releases. After this many releases, the collector waits until the
+  # service has handled them, for at most this many milliseconds.
+  @window 256
+  @window_timeout 1_000
+
   @typedoc "The arguments of a call, or their `index/1`."
   @type arguments :: [term] | map
 
@@ -103,39 +108,55 @@ defmodule Tiebeam.RustService.Collector do
     end
   end
 
-  defp handle(id, {target, instance}) when is_integer(id),
-    do: Process.send(target, {:release, instance, id}, [:noconnect])
+  defp handle(id, {target, instance}) when is_integer(id) do
+    Process.send(target, {:release, instance, id}, [:noconnect])
+    released = Process.get(:released, 0) + 1
+    Process.put(:released, released)
+    if rem(released, @window) == 0, do: await_releases(target)
+  end
 
-  defp handle({:collect, token}, service) do
-    for pids <- Enum.chunk_every(List.delete(Process.list(), self()), @batch) do
-      request = make_ref()
-      Enum.each(pids, &:erlang.garbage_collect(&1, async: request))
-      await_batch(request, length(pids), service)
-    end
-
-    # A scheduler runs destructors shortly after a collection. These statistics need a reply from
-    # every scheduler, so they wait for one that the OS has preempted.
-    Process.sleep(5)
-    _ = :erlang.statistics(:garbage_collection)
-    # This queues the confirmation behind the IDs.
-    send(self(), {:collected, token})
+  # Releases continue meanwhile, and the confirmation is queued behind their IDs.
+  defp handle({:collect, token}, _service) do
+    collector = self()
+    spawn(fn -> collect_garbage() && send(collector, {:collected, token}) end)
   end
 
   defp handle({:collected, _token} = message, {target, _instance}),
     do: Process.send(target, message, [:noconnect])
 
-  defp handle(_late_reply, _service), do: :ok
+  defp handle(_other, _service), do: :ok
 
-  defp await_batch(_request, 0, _service), do: :ok
+  defp await_releases(target) do
+    alias = :erlang.alias([:reply])
+    Process.send(target, {:call, alias, self(), :"$count", [], %{}}, [:noconnect])
 
-  defp await_batch(request, count, service) do
     receive do
-      {:garbage_collect, ^request, _alive?} ->
-        await_batch(request, count - 1, service)
+      {^alias, _outcome, _value} -> :ok
+    after
+      @window_timeout -> :erlang.unalias(alias)
+    end
+  end
 
-      id when is_integer(id) ->
-        handle(id, service)
-        await_batch(request, count, service)
+  @doc "Collects the garbage of all other processes, and waits for the destructors."
+  @spec collect_garbage :: term
+  def collect_garbage do
+    for pids <- Enum.chunk_every(List.delete(Process.list(), self()), @batch) do
+      request = make_ref()
+      Enum.each(pids, &:erlang.garbage_collect(&1, async: request))
+      await_batch(request, length(pids))
+    end
+
+    # A scheduler runs destructors shortly after a collection. These statistics need a reply from
+    # every scheduler, so they wait for one that the OS has preempted.
+    Process.sleep(5)
+    :erlang.statistics(:garbage_collection)
+  end
+
+  defp await_batch(_request, 0), do: :ok
+
+  defp await_batch(request, count) do
+    receive do
+      {:garbage_collect, ^request, _alive?} -> await_batch(request, count - 1)
     after
       @batch_timeout -> :ok
     end

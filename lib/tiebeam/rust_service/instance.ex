@@ -62,6 +62,7 @@ defmodule Tiebeam.RustService.Instance do
       listener: nil,
       command: nil,
       os_pid: nil,
+      memory: nil,
       cause: nil,
       flush?: false,
       sweep?: false,
@@ -88,8 +89,8 @@ defmodule Tiebeam.RustService.Instance do
              max_line: @max_line,
              grace: @close_timeout
            ) do
-      Memory.watch(os_pid, options.max_memory)
-      {:noreply, %{state | listener: listener, command: command, os_pid: os_pid}}
+      memory = Memory.watch(os_pid, options.max_memory)
+      {:noreply, %{state | listener: listener, command: command, os_pid: os_pid, memory: memory}}
     else
       {:error, {:start_failed, status}} when is_integer(status) ->
         finish(put_cause(state, {:exited, status}))
@@ -117,6 +118,12 @@ defmodule Tiebeam.RustService.Instance do
 
   def handle_info({{:owner, id}, _monitor, :process, _pid, _reason}, state),
     do: {:noreply, queued(state, Channel.queue_control(state.channel, {:down, id}))}
+
+  def handle_info({:adopt, _instance, _id, _collector} = message, state)
+      when state.memory != nil do
+    send(state.memory, :collectable)
+    handle_info(message, %{state | memory: nil})
+  end
 
   def handle_info(message, state) when elem(message, 0) in [:adopt, :release, :collected],
     do: {:noreply, queued(state, Channel.queue_control(state.channel, message))}

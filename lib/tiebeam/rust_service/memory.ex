@@ -7,27 +7,45 @@ defmodule Tiebeam.RustService.Memory do
   @proc_interval 50
   @ps_interval 500
 
+  # The VM cannot see the size of a collected handle's value, and may keep any amount of garbage.
+  # Before a service with such handles is killed, it gets this many collections, each followed by a
+  # delay in milliseconds.
+  @collections 3
+  @release_delay 20
+
   @doc """
   Makes the process the first choice of Linux's OOM killer. If it exceeds `limit`, the caller gets
-  `{:kill, {:max_memory, limit}}`.
+  `{:kill, {:max_memory, limit}}`. Returns the process that measures it, if any, which must be sent
+  `:collectable` once the service has garbage-collected handles.
   """
-  @spec watch(pos_integer, pos_integer | nil) :: term
+  @spec watch(pos_integer, pos_integer | nil) :: pid | nil
   def watch(os_pid, limit) do
     # Other systems lack this file.
     _ = File.write("/proc/#{os_pid}/oom_score_adj", "1000", [:raw])
     owner = self()
-    if limit, do: spawn_link(fn -> poll(owner, os_pid, limit) end)
+    if limit, do: spawn_link(fn -> poll(owner, os_pid, limit, 0) end)
   end
 
-  defp poll(owner, os_pid, limit) do
+  defp poll(owner, os_pid, limit, collections) do
     {kibibytes, interval} = measure(os_pid, :os.type())
+    collections = receive do: (:collectable -> @collections), after: (0 -> collections)
 
-    if kibibytes * 1_024 > limit do
+    if kibibytes * 1_024 > limit and not recovers?(os_pid, limit, collections) do
       send(owner, {:kill, {:max_memory, limit}})
     else
       Process.sleep(interval)
-      poll(owner, os_pid, limit)
+      poll(owner, os_pid, limit, collections)
     end
+  end
+
+  defp recovers?(_os_pid, _limit, 0), do: false
+
+  defp recovers?(os_pid, limit, collections) do
+    # Late replies must not accumulate in this process.
+    Task.await(Task.async(&Tiebeam.RustService.Collector.collect_garbage/0), :infinity)
+    Process.sleep(@release_delay)
+    {kibibytes, _interval} = measure(os_pid, :os.type())
+    kibibytes * 1_024 <= limit or recovers?(os_pid, limit, collections - 1)
   end
 
   # Mapped files do not count, because the kernel can evict their pages.

@@ -337,6 +337,10 @@ impl TestService {
         Handle::collected(Mutex::new(value))
     }
 
+    fn collected_bytes(&self, bytes: usize) -> Handle<Vec<u8>> {
+        Handle::collected(vec![1; bytes])
+    }
+
     fn collected_stream(&self, count: usize) -> impl Iterator<Item = Counter> {
         (0..count).map(|_| self.collected(1))
     }

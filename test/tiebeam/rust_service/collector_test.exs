@@ -7,7 +7,7 @@ defmodule Tiebeam.RustService.CollectorTest do
   alias __MODULE__.Service
   alias Support.{Beam, BeamMember, Net}
   alias Tiebeam.RustService
-  alias Tiebeam.RustService.{Error, Handle}
+  alias Tiebeam.RustService.{Collector, Error, Handle}
 
   @bytecode Support.RustService.define(Service, timeout: 30_000)
 
@@ -65,6 +65,29 @@ defmodule Tiebeam.RustService.CollectorTest do
 
     assert assert_raise(Error, fn -> Service.collected(1) end).reason == {:too_many_handles, 5}
     assert Service.sum([kept | owned]) == 11
+  end
+
+  test "releases leave room for calls" do
+    {handle, test} = {%{Service.collected(1) | guard: true}, self()}
+    handles = for id <- 1..1_000, do: %{handle | id: id}
+    in_task(fn -> is_tuple(Collector.adopt(handles, [], test)) end)
+
+    for _window <- 1..3 do
+      for _ <- 1..256, do: assert(receive(do: (message -> elem(message, 0))) == :release)
+      {:call, alias, _collector, :"$count", [], _metadata} = receive do: (message -> message)
+      send(alias, {alias, :ok, 0})
+    end
+  end
+
+  @tag options: [max_memory: 100 * 1_048_576]
+  test "garbage is collected before a restart for :max_memory" do
+    kept = Service.collected(7)
+    idle = start_supervised!({Agent, fn -> Process.flag(:min_heap_size, 1_000_000) end})
+    :erlang.garbage_collect(idle)
+    forget = fn _ -> for _ <- 1..2, do: is_map(Service.collected_bytes(60 * 1_048_576)) end
+    Agent.get(idle, forget, 30_000)
+    eventually(fn -> RustService.handle_count(Service) < 3 end)
+    assert Service.sum([kept]) == 7
   end
 
   test "a handle in the format of older services is an owned one" do
