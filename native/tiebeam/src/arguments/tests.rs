@@ -114,7 +114,7 @@ fn documented_options_exist() {
         for (at, _) in line.match_indices("`--") {
             let option = &line[at + 1..];
             // Options of elixir, of mix and of a Rust service.
-            let others = ["--sname", "--warnings-as-errors", "--contract"];
+            let others = ["--sname", "--warnings-as-errors", "--from", "--contract"];
             if others.iter().any(|other| option.starts_with(other)) {
                 continue;
             }
@@ -130,7 +130,7 @@ fn documented_options_exist() {
 #[test]
 fn documented_variables_exist() {
     // Variables of the mix package, of `Tiebeam.Command` and of Kubernetes.
-    let others = ["BUILD", "NIF", "NIF_FROM", "TOKEN", "PORT"];
+    let others = ["BUILD", "NIF", "NIF_FROM", "WRAPPER", "TOKEN", "PORT"];
     let service_variables = [
         "THREADS",
         "MAX_CALLS",

@@ -482,6 +482,9 @@ async fn epmd_and_name_failures_report_reason() {
     own.epmd_port = free_port();
     let mut other = own.clone();
     other.name = NodeName::parse("a@127.0.0.2").unwrap();
+    // Another test could get an ephemeral port as soon as it is free again.
+    let port = free_port();
+    own.ports = port..=port;
     let (a, _) = node(own).await;
     let conflict = Transport::start(other).await.unwrap_err();
     assert!(matches!(
@@ -513,7 +516,14 @@ async fn epmd_and_name_failures_report_reason() {
     a.shutdown().await;
     let mut next = config("c@127.0.0.1");
     next.ports = a.port()..=a.port();
-    node(next).await.0.shutdown().await;
+    // A process that another test is spawning briefly holds a copy of the socket.
+    let restart = async {
+        while Transport::start(next.clone()).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let restarted = tokio::time::timeout(Duration::from_secs(30), restart).await;
+    restarted.expect("the port is free again");
 }
 
 /// A mock epmd that returns `port` for the first `times` lookups, and "not registered" afterwards.
