@@ -118,7 +118,11 @@ defmodule Tiebeam.RustService.Collector do
   # Releases continue meanwhile, and the confirmation is queued behind their IDs.
   defp handle({:collect, token}, _service) do
     collector = self()
-    spawn(fn -> collect_garbage() && send(collector, {:collected, token}) end)
+
+    spawn(fn ->
+      collect_garbage()
+      send(collector, {:collected, token})
+    end)
   end
 
   defp handle({:collected, _token} = message, {target, _instance}),
