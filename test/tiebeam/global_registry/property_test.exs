@@ -156,7 +156,14 @@ defmodule Tiebeam.GlobalRegistry.PropertyTest do
   defp stop_worker(workers, worker) do
     Agent.stop(worker)
     spec = [{{:_, worker, :_}, [], [true]}]
-    for {module, name} <- @registries, do: eventually(fn -> module.select(name, spec) == [] end)
+    all = [{{:_, :_, :_}, [], [true]}]
+
+    for {module, name} <- @registries do
+      eventually(fn ->
+        module.select(name, spec) == [] and module.count(name) == length(module.select(name, all))
+      end)
+    end
+
     :sys.get_state(:tiebeam)
     List.delete(workers, worker)
   end
