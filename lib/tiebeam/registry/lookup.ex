@@ -2,8 +2,8 @@ defmodule Tiebeam.Registry.Lookup do
   @moduledoc false
   # Name lookups and counts, served from the local tables.
 
+  alias Tiebeam.{Leadership, Table}
   alias Tiebeam.Registry.{Claim, Name, Scopes, Strong}
-  alias Tiebeam.Table
 
   @doc "Returns the holder of a name, or `nil`."
   def find(cluster, scope, name), do: with({pid, _meta} <- entry(cluster, scope, name), do: pid)
@@ -37,7 +37,7 @@ defmodule Tiebeam.Registry.Lookup do
   end
 
   @doc "Returns `false` for a local process that has exited, whose rows the server may still have."
-  def listed?(pid), do: node(pid) != node() or Process.alive?(pid)
+  def listed?(pid), do: not Leadership.exited?(pid)
 
   @doc "Returns whether the options hide a process because its node is suspect."
   def hidden?(cluster, pid, options),

@@ -224,7 +224,7 @@ defmodule Tiebeam.Registry.Strong do
   def row(cluster, name) do
     case claim(cluster, name) do
       [{_key, token, pid, meta}] when is_pid(pid) ->
-        if node(pid) != node() or Process.alive?(pid), do: {pid, meta, token}
+        unless Leadership.exited?(pid), do: {pid, meta, token}
 
       _ ->
         nil
