@@ -344,10 +344,10 @@ defmodule Tiebeam do
   exceptions:
 
   - The workers of a pool with `mode: :spread` keep running, but other nodes no longer call them.
-  - With `promise: :eventual`, the work shuts down gracefully while other nodes start it. It keeps
-    running if no other node is eligible at that moment: none participates, or all are drained,
-    cordoned or excluded by `:placement`. A node that becomes eligible later runs a second copy
-    until the cluster restarts on this node.
+  - With `consistency: :eventual`, the work shuts down gracefully while other nodes start it. It
+    keeps running if no other node is eligible at that moment: none participates, or all are
+    drained, cordoned or excluded by `:placement`. A node that becomes eligible later runs a
+    second copy until the cluster restarts on this node.
   """
   @spec leave(name) :: :ok
   def leave(name), do: GenServer.call(Table.process(name), :leave)

@@ -13,8 +13,22 @@ defmodule Tiebeam.Arguments do
   `Application.get_env/2` returns it for a missing key.
   """
   @spec options!(keyword, keyword) :: map
-  def options!(options, defaults) do
-    check_known!(options, Keyword.keys(defaults), &(&2 == nil or valid?(&1, &2)))
+  def options!(options, defaults), do: options!(options, defaults, &valid?/2)
+
+  @doc """
+  Like `options!/2`, for a singleton or a supervisor. Its `:consistency` has other values than
+  that of a read, and the alias `:promise`.
+  """
+  @spec work_options!(keyword, keyword) :: map
+  def work_options!(options, defaults) do
+    options
+    |> resolve_alias!(:promise, :consistency)
+    |> options!(defaults, &(&1 == :consistency or valid?(&1, &2)))
+    |> check!(:consistency, ":strong or :eventual", &(&1 in [:strong, :eventual]))
+  end
+
+  defp options!(options, defaults, valid?) do
+    check_known!(options, Keyword.keys(defaults), &(&2 == nil or valid?.(&1, &2)))
     for {key, value} <- options, value != nil, into: Map.new(defaults), do: {key, value}
   end
 
@@ -81,6 +95,21 @@ defmodule Tiebeam.Arguments do
           do: Keyword.merge(options, for(value <- values, do: {new, value})),
           else: options
     end
+  end
+
+  @doc "Renames the option `old` to `new`. Raises if both are set, to different values."
+  @spec resolve_alias!(keyword, old :: atom, new :: atom) :: keyword
+  def resolve_alias!(options, old, new) do
+    {old_value, new_value} = {keyword!(options)[old], options[new]}
+
+    if old_value != nil and new_value != nil and old_value !== new_value do
+      raise ArgumentError,
+            "conflicting options #{new}: #{inspect(new_value)} " <>
+              "and #{old}: #{inspect(old_value)}; " <>
+              "#{inspect(old)} is an alias of #{inspect(new)}, so remove it"
+    end
+
+    rename_deprecated(options, [{old, new}])
   end
 
   # Malformed options may still hold secrets.

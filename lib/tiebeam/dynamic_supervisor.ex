@@ -169,10 +169,10 @@ defmodule Tiebeam.DynamicSupervisor do
 
   ## Without voters
 
-      {Tiebeam.DynamicSupervisor, cluster: MyApp.Cluster, name: "games", promise: :eventual}
+      {Tiebeam.DynamicSupervisor, cluster: MyApp.Cluster, name: "games", consistency: :eventual}
 
-  With `promise: :eventual`, no voters are needed, and children run as long as one node remains.
-  The API is the same. In exchange, a child may run twice:
+  With `consistency: :eventual`, no voters are needed, and children run as long as one node
+  remains. The API is the same. In exchange, a child may run twice:
 
   - on each side of a netsplit;
   - briefly, when a node takes longer than `:settle` to discover the others.
@@ -185,14 +185,14 @@ defmodule Tiebeam.DynamicSupervisor do
   reconnects. They are lost only if it crashes or stops before it has reached another node.
 
   Use this mode for children that must stay available and tolerate duplicates, such as games,
-  sessions or caches. Use `promise: :strong` for those that must never run twice, such as payment
-  processors. All nodes must use the same `:promise`.
+  sessions or caches. Use `consistency: :strong` for those that must never run twice, such as
+  payment processors. All nodes must use the same `:consistency`.
 
       iex> {:ok, _} =
       ...>   Tiebeam.DynamicSupervisor.start_link(
       ...>     cluster: MyApp.Cluster,
       ...>     name: "carts",
-      ...>     promise: :eventual
+      ...>     consistency: :eventual
       ...>   )
       iex> carts = {MyApp.Cluster, "carts"}
       iex> {:ok, cart} =
@@ -218,7 +218,7 @@ defmodule Tiebeam.DynamicSupervisor do
   ## Options
 
   - `:cluster`, `:name` - the cluster, and a name as in `Tiebeam.Registry`. Required.
-  - `:promise` - the consistency guarantee, `:strong` or `:eventual`. Default: `:strong`.
+  - `:consistency` - `:strong` or `:eventual`. `:promise` is an alias. Default: `:strong`.
   - `:weight`, `:labels`, `:placement`, `:rebalance` - see `Tiebeam.Placement`.
   - `:settle` - how long the cluster must be stable before children move, in milliseconds.
     Default: 500.
@@ -231,8 +231,8 @@ defmodule Tiebeam.DynamicSupervisor do
   - `:max_children` - the maximum number of children in the whole cluster, including restarting
     ones. Beyond it, `start_child/3` returns `{:error, :max_children}`; a child that loses a race
     for the last slot is stopped again first. New children are then stored one at a time. Use the
-    same value on all nodes. With `promise: :eventual`, a netsplit or replication lag can exceed
-    it. Default: `:infinity`.
+    same value on all nodes. With `consistency: :eventual`, a netsplit or replication lag can
+    exceed it. Default: `:infinity`.
   - `:extra_arguments` - prepended to the arguments of each child that starts on this node, also
     to those from `c:handoff/1`. They are not stored, and may differ between nodes. Default: `[]`.
   - `:on_give_up` - `:retry`, or `:delete` to try a failing child on every node and then delete
@@ -323,7 +323,7 @@ defmodule Tiebeam.DynamicSupervisor do
   @defaults [
     cluster: nil,
     name: nil,
-    promise: :strong,
+    consistency: :strong,
     weight: 100,
     labels: %{},
     placement: [],
@@ -357,9 +357,8 @@ defmodule Tiebeam.DynamicSupervisor do
   @spec start_link(keyword) :: GenServer.on_start()
   def start_link(options) do
     given = options
-    options = Arguments.options!(given, @defaults)
+    options = Arguments.work_options!(given, @defaults)
     Placement.check!(options, [:settle, :release_timeout], [])
-    Arguments.check!(options, :promise, ":strong or :eventual", &(&1 in [:strong, :eventual]))
     Arguments.check!(options, :on_give_up, ":retry or :delete", &(&1 in [:retry, :delete]))
     Arguments.check!(options, :extra_arguments, "a list", &is_list/1)
 
@@ -381,7 +380,7 @@ defmodule Tiebeam.DynamicSupervisor do
       max_per_node: @partitions,
       start: &Partition.start_link(config, &1, &2),
       settle: options.settle,
-      lost_timeout: @lost_timeout[options.promise],
+      lost_timeout: @lost_timeout[options.consistency],
       max_restarts: 3,
       max_seconds: 5,
       metadata: %{partitions: @partitions, reservations: true},
@@ -392,13 +391,14 @@ defmodule Tiebeam.DynamicSupervisor do
     })
   end
 
-  defp start(%{promise: :strong}, manager) do
+  defp start(%{consistency: :strong}, manager) do
     with {:error, {:no_group, hint}} <- Manager.start_link(manager),
          do:
-           {:error, {:no_group, hint <> "; a supervisor with promise: :eventual needs no voters"}}
+           {:error,
+            {:no_group, hint <> "; a supervisor with consistency: :eventual needs no voters"}}
   end
 
-  defp start(%{promise: :eventual} = config, manager) do
+  defp start(%{consistency: :eventual} = config, manager) do
     Replica.Supervisor.start_link(config, %{
       id: Ring,
       start: {Manager, :start_link, [%{manager | claims: Placement.Eventual}]},
@@ -562,7 +562,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   The pid is `:restarting` for a child that is about to start, possibly on another node. Queries
   the Raft group and, without a quorum, falls back to the local copy after five seconds. With
-  `promise: :eventual`, queries one node that runs the supervisor, preferring this one.
+  `consistency: :eventual`, queries one node that runs the supervisor, preferring this one.
   """
   @spec children(t) :: [{id, pid | :restarting}]
   def children(supervisor),
@@ -606,7 +606,7 @@ defmodule Tiebeam.DynamicSupervisor do
 
   @doc """
   Returns the calling child's [fencing token](#module-pauses-and-fencing), or `nil` with
-  `promise: :eventual`.
+  `consistency: :eventual`.
 
   Works in the child, including its `init/1`, and in the processes that it spawns. Raises
   `ArgumentError` in any other process.

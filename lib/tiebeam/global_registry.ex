@@ -2,6 +2,11 @@ defmodule Tiebeam.GlobalRegistry do
   @moduledoc """
   Elixir's `Registry`, across the cluster.
 
+  Use it for code that is written for `Registry` or Horde; new code should use `Tiebeam.Registry`.
+  Both are views of one eventually consistent table. Despite its name, this module does not lock
+  the cluster to register a name, as `:global` does: [strong names](registry.md#strong-names) give
+  that guarantee.
+
   Change the alias, and add `:cluster` to the options:
 
       alias Tiebeam.GlobalRegistry, as: Registry

@@ -58,10 +58,10 @@ defmodule Tiebeam.Options do
       {:atom, :required,
        "The local name of the cluster, the first argument of every function. Nodes need not " <>
          "agree on it."},
-    cluster:
+    cluster_id:
       {:string, "default",
        "The cluster identity, which must be the same on all its nodes. Nodes with different " <>
-         "identities reject each other, even when connected."},
+         "identities reject each other, even when connected. `:cluster` is an alias."},
     join:
       {:nodes, [],
        "Seed nodes, retried until they are reached. Nodes that are connected by other means " <>
@@ -180,8 +180,9 @@ defmodule Tiebeam.Options do
   @doc "Validates the options and applies the defaults. Raises a descriptive `ArgumentError`."
   @spec validate!(keyword) :: t
   def validate!(options) do
-    options = options |> rename_deprecated() |> validate!(@schema, "") |> apply_profile()
-    options = split_range(options)
+    options = options |> resolve_alias!() |> rename_deprecated() |> validate!(@schema, "")
+    # The core calls the identity `cluster`.
+    options = options |> rename_keys(cluster_id: :cluster) |> apply_profile() |> split_range()
 
     if options.voters != [] and options.expect > 0 do
       raise ArgumentError,
@@ -312,6 +313,12 @@ defmodule Tiebeam.Options do
 
   defp rename_keys(map, names),
     do: Map.new(map, fn {key, value} -> {names[key] || key, value} end)
+
+  defp resolve_alias!(options) do
+    if Keyword.keyword?(options),
+      do: Arguments.resolve_alias!(options, :cluster, :cluster_id),
+      else: options
+  end
 
   defp rename_deprecated(options) do
     if Keyword.keyword?(options) and Keyword.keyword?(options[:timing]) do

@@ -73,16 +73,14 @@ defmodule Tiebeam.Placement do
 
   ## How nodes decide
 
-  Each node computes placement locally, with `partition/2`, `rank/2` and the algorithm behind
-  `plan/5`. These give the same results on all nodes and in both languages, without communication.
-  The hash is SipHash-2-4 with a zero key. Keys and names follow the rules of `Tiebeam.Registry`,
-  and are hashed in their canonical encoding: `:erlang.term_to_binary(key, minor_version: 2)`,
-  with map entries sorted by their encoded keys.
+  Each node computes placement locally: `partition/2` maps a key to a partition, and rendezvous
+  hashing ranks the nodes. The results are the same on all nodes and in both languages. The hash
+  is SipHash-2-4 with a zero key. Keys and names follow the rules of `Tiebeam.Registry`, and are
+  hashed in their canonical encoding: `:erlang.term_to_binary(key, minor_version: 2)`, with map
+  entries sorted by their encoded keys.
 
       iex> Tiebeam.Placement.partition("user:1", 256)
       99
-      iex> Tiebeam.Placement.rank("user:4", [:n1@host, :n2@host, :n3@host])
-      [:n2@host, :n1@host, :n3@host]
 
   These values, for raw bytes, are stable across releases:
 
@@ -372,48 +370,16 @@ defmodule Tiebeam.Placement do
   def partition(key, partitions) when is_integer(partitions) and partitions in 1..0xFFFFFFFF,
     do: Native.partition(encode!(key), partitions)
 
-  @doc """
-  Ranks nodes for a key by rendezvous hashing. When a node joins or leaves, only the keys that it
-  gains or loses get a different first node.
-
-      iex> nodes = [:n1@host, :n2@host, :n3@host]
-      iex> [first, second, third] = Tiebeam.Placement.rank(:key, nodes)
-      iex> Tiebeam.Placement.rank(:key, [third, second])
-      [second, third]
-      iex> first in nodes
-      true
-  """
+  @doc false
+  # Ranks nodes for a key by rendezvous hashing. When a node joins or leaves, only the keys that
+  # it gains or loses get a different first node.
   @spec rank(Registry.name(), [node]) :: [node]
   def rank(key, nodes), do: Native.rank(encode!(key), nodes)
 
-  @doc """
-  Returns the slots that node `local_node` should release, and the free slots that it should
-  acquire, in the ring or pool `name`.
-
-  `holders` lists each slot's holder, and `nodes` the eligible nodes. All nodes are treated
-  equally, without labels or admin requests. The `:max_per_node` option is the maximum number of
-  slots per node.
-
-  If all nodes follow their plans, they quickly converge on even shares without unnecessary moves.
-  For example, three nodes hold four of twelve slots each. After one leaves, the others keep
-  theirs and end up with six each.
-
-      iex> follow = fn holders, nodes ->
-      ...>   Enum.reduce(nodes, holders, fn me, holders ->
-      ...>     {_release, acquire} = Tiebeam.Placement.plan("ring", holders, nodes, me)
-      ...>     Enum.reduce(acquire, holders, &List.replace_at(&2, &1, me))
-      ...>   end)
-      ...> end
-      iex> three = follow.(List.duplicate(nil, 12), [:n1@host, :n2@host, :n3@host])
-      iex> Enum.frequencies(three)
-      %{n1@host: 4, n2@host: 4, n3@host: 4}
-      iex> left = Enum.map(three, &if(&1 != :n3@host, do: &1))
-      iex> two = follow.(left, [:n1@host, :n2@host])
-      iex> Enum.frequencies(two)
-      %{n1@host: 6, n2@host: 6}
-      iex> Enum.all?(Enum.zip(left, two), fn {was, is} -> was in [nil, is] end)
-      true
-  """
+  @doc false
+  # Returns the slots that `local_node` should release, and the free slots that it should acquire.
+  # `holders` lists each slot's holder, and `nodes` the eligible nodes, which are treated equally.
+  # Released applications may call this, with the option `:max_per_node`.
   @spec plan(Registry.name(), [node | nil], [node], local_node :: node, keyword) ::
           {release :: [non_neg_integer], acquire :: [non_neg_integer]}
   def plan(name, holders, nodes, local_node, options \\ []) when length(holders) <= @max_slots do

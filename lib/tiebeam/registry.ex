@@ -2,6 +2,9 @@ defmodule Tiebeam.Registry do
   @moduledoc """
   A distributed process registry, shared by the BEAM and Rust nodes of a cluster.
 
+  This is the recommended way to name a process. [The registry](registry.md) explains how
+  `Tiebeam.GlobalRegistry` and strong names relate to it.
+
       iex> Tiebeam.Registry.register(MyApp.Cluster, "cache", self(), %{zone: 1})
       :ok
       iex> Tiebeam.Registry.whereis(MyApp.Cluster, "cache") == self()
@@ -67,7 +70,8 @@ defmodule Tiebeam.Registry do
 
   Set the option in `register/5`, in the `:via` tuple or in `use Tiebeam.Registry`, or for all
   other names in `Tiebeam.start_link/1`. The default is `:notify` for `register/5` and for strong
-  names, and `:exit` for other `:via` names, because OTP behaviours do not handle the message.
+  names, and `:exit` for other `:via` names, because OTP behaviours do not handle the message. It
+  is `:exit` for all entries of a `Tiebeam.GlobalRegistry`.
 
       name = {:via, Tiebeam.Registry, {MyApp.Cluster, :default, "db", nil, on_conflict: :standby}}
 
@@ -85,14 +89,13 @@ defmodule Tiebeam.Registry do
   Use `Tiebeam.Singleton` for work that must fail over to another node when the process exits, and
   for a child that every node supervises under the same name. Without it, only the first node
   boots: on the others, the child fails to start with `{:error, {:already_started, pid}}`. With
-  `promise: :eventual`, a singleton needs no voters.
+  `consistency: :eventual`, a singleton needs no voters.
 
   ## Names, metadata, scopes
 
   A name is any term without anonymous functions, of at most 1,024 bytes in the external term
   format and at most 16 levels deep. Names compare with `===`, except that `-0.0` is `0.0` on
-  every OTP release. Nodes of earlier releases ignore names that contain anything but atoms, UTF-8
-  binaries, integers, tuples and proper lists.
+  every OTP release.
 
   Metadata is any term of at most 4,096 bytes, and is replicated to every node. A scope is an
   independent namespace, identified by an atom and created on first use. Lookups in the `:global`

@@ -1,6 +1,8 @@
 defmodule Tiebeam.Service do
   @moduledoc """
-  A service instance as seen by this node, returned by `Tiebeam.Services`.
+  An entry in service discovery, as `Tiebeam.Services` returns it on this node.
+
+  It describes any tagged process, and is unrelated to `Tiebeam.RustService`.
   """
 
   alias Tiebeam.{Registry, Table}

@@ -2,6 +2,9 @@ defmodule Tiebeam.Services do
   @moduledoc """
   Service discovery: lists processes on BEAM and Rust nodes by name, tags and metadata.
 
+  A service here is any process that others find by its tags. It is unrelated to
+  `Tiebeam.RustService`, which calls Rust functions.
+
       iex> options = [tags: ["http", "json"], meta: %{port: 8080}]
       iex> Tiebeam.Services.register(MyApp.Cluster, "api", options)
       :ok

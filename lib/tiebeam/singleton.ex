@@ -52,9 +52,9 @@ defmodule Tiebeam.Singleton do
   ## Without voters
 
       {Tiebeam.Singleton,
-       cluster: MyApp.Cluster, name: "db", child: {MyApp.Db, []}, promise: :eventual}
+       cluster: MyApp.Cluster, name: "db", child: {MyApp.Db, []}, consistency: :eventual}
 
-  With `promise: :eventual`, no voters are needed, and some node can always become active. The
+  With `consistency: :eventual`, no voters are needed, and some node can always become active. The
   claim is a `Tiebeam.Registry` name. If the active node is killed, another takes over within 100
   ms. In exchange, the child may run on more than one node:
 
@@ -74,8 +74,8 @@ defmodule Tiebeam.Singleton do
   fails to start while another node holds the name.
 
   Use it for work that must stay available and is safe to duplicate, such as a cache or a poller.
-  Use `promise: :strong` for work that must never run twice. `:promise` must be the same on all
-  nodes.
+  Use `consistency: :strong` for work that must never run twice. All nodes must use the same
+  `:consistency`.
 
   ## Options
 
@@ -84,7 +84,7 @@ defmodule Tiebeam.Singleton do
     token and returns one of these. Its `:restart` is ignored: when the child exits for any
     reason, the node steps down so that another can try. Default: no child, if you only need the
     callbacks below.
-  - `:promise` - the consistency guarantee: `:strong` or `:eventual`. Default: `:strong`.
+  - `:consistency` - `:strong` or `:eventual`. `:promise` is an alias. Default: `:strong`.
   - `:on_active` - called with the token before the child starts. If it fails, the node steps
     down.
   - `:on_passive` - called with the reason after the child has stopped or failed to start: `:lost`
@@ -92,8 +92,8 @@ defmodule Tiebeam.Singleton do
     `{:exit, reason}`. Except for `:lost`, the claim is released afterwards.
   - `:cooldown` - how long a node that stepped down waits before trying to become active again, in
     milliseconds. Default: 5,000.
-  - `:settle` - with `promise: :eventual`, how long a newly started node must see no node join or
-    leave before it may become active, in milliseconds. Default: 1,000.
+  - `:settle` - with `consistency: :eventual`, how long a newly started node must see no node join
+    or leave before it may become active, in milliseconds. Default: 1,000.
   - `:metadata` - a term that other nodes see with the claim. Default: `nil`.
 
   An example on a single-node cluster, without a child:
@@ -119,7 +119,7 @@ defmodule Tiebeam.Singleton do
     cluster: nil,
     name: nil,
     child: nil,
-    promise: :strong,
+    consistency: :strong,
     on_active: nil,
     on_passive: nil,
     cooldown: 5_000,
@@ -141,19 +141,14 @@ defmodule Tiebeam.Singleton do
     options =
       options
       |> Arguments.seal_child()
-      |> Arguments.options!(@defaults)
+      |> Arguments.work_options!(@defaults)
       |> Arguments.cluster!()
       |> Arguments.check!([:cooldown, :settle], "milliseconds", &milliseconds?/1)
 
-    unless options.promise in [:strong, :eventual] do
-      raise ArgumentError,
-            "the option :promise must be :strong or :eventual, got: #{inspect(options.promise)}"
-    end
-
     if options.name == nil, do: raise(ArgumentError, "the option :name is required")
 
-    %{cluster: cluster, name: name, promise: promise} = options
-    strong? = promise == :strong
+    %{cluster: cluster, name: name, consistency: consistency} = options
+    strong? = consistency == :strong
     claim = if strong?, do: name, else: Manager.group(:singleton, name)
 
     with {:error, reason} <- Registry.validate_name(claim),
@@ -169,7 +164,7 @@ defmodule Tiebeam.Singleton do
       start: &Worker.start_link(worker, &1, &2),
       settle: options.settle,
       cooldown: options.cooldown,
-      lost_timeout: @lost_timeout[promise],
+      lost_timeout: @lost_timeout[consistency],
       claims: if(strong?, do: Strong, else: Eventual),
       claim_metadata: options.metadata,
       # `on_passive` must be called before another node can be active, and after the child stopped.
@@ -179,7 +174,8 @@ defmodule Tiebeam.Singleton do
 
     with {:error, {:no_group, hint}} <- Manager.start_link(manager),
          do:
-           {:error, {:no_group, hint <> "; a singleton with promise: :eventual needs no voters"}}
+           {:error,
+            {:no_group, hint <> "; a singleton with consistency: :eventual needs no voters"}}
   end
 
   defp milliseconds?(time), do: is_integer(time) and time in 0..86_400_000
@@ -279,7 +275,7 @@ defmodule Tiebeam.Singleton do
     {cluster, find, fn -> Enum.filter([whereis_name(singleton)], &is_pid/1) end}
   end
 
-  # Only a singleton with `promise: :eventual` is in the table, and it needs no quorum.
+  # Only a singleton with `consistency: :eventual` is in the table, and it needs no quorum.
   defp no_quorum(cluster, name) do
     with nil <- Table.Managers.get(cluster, :singleton, name),
          {:error, _reason} = error <- Standalone.check(cluster),

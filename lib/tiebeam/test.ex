@@ -364,6 +364,7 @@ defmodule Tiebeam.Test do
 
   defp cluster_options(options, names) do
     options
+    |> Tiebeam.Arguments.resolve_alias!(:cluster, :cluster_id)
     |> Keyword.put_new(:profile, :fast)
     |> Keyword.put_new(:join, names)
     |> Keyword.replace_lazy(:join, &names/1)
@@ -373,8 +374,9 @@ defmodule Tiebeam.Test do
   defp rust_cluster_args(settings) do
     voters = Enum.map_join(settings[:voters] || [], ",", &to_string/1)
 
+    # Every version of the CLI accepts the flag's former name.
     ["--profile", "#{settings[:profile]}"] ++
-      if(settings[:cluster], do: ["--cluster", settings[:cluster]], else: []) ++
+      if(settings[:cluster_id], do: ["--cluster", settings[:cluster_id]], else: []) ++
       if(settings[:expect], do: ["--expect", inspect(settings[:expect])], else: []) ++
       if(voters == "", do: [], else: ["--voters", voters])
   end

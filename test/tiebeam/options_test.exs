@@ -39,7 +39,7 @@ defmodule Tiebeam.OptionsTest do
       {[], "the option :name is required"},
       {[name: true], "expected the option :name to be an atom, got: true"},
       {[name: "a"], ~s(expected the option :name to be an atom, got: "a")},
-      {[name: A, cluster: :blue], "expected the option :cluster to be a string, got: :blue"},
+      {[name: A, cluster: :blue], "expected the option :cluster_id to be a string, got: :blue"},
       {[name: A, join: :b@h],
        "expected the option :join to be a list of node names, or a string such as \"a@host, b@host\", got: :b@h"},
       {[name: A, timing: [reconnect_max: 0]],
@@ -47,12 +47,12 @@ defmodule Tiebeam.OptionsTest do
       {[name: A, timing: 5], "expected :timing options to be a keyword list, got: 5"},
       {[name: A, names: B],
        "unknown or repeated option :names; the options are " <>
-         ":name, :cluster, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
+         ":name, :cluster_id, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
          ":voters, :expect, :zone, :voter, :bootstrap_timeout, :replace_after, :data_dir, " <>
          ":session_ttl, :on_conflict, :resolve"},
       {[name: A, name: B],
        "unknown or repeated option :name; the options are " <>
-         ":name, :cluster, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
+         ":name, :cluster_id, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
          ":voters, :expect, :zone, :voter, :bootstrap_timeout, :replace_after, :data_dir, " <>
          ":session_ttl, :on_conflict, :resolve"},
       {[name: A, profile: :slow],
@@ -117,7 +117,7 @@ defmodule Tiebeam.OptionsTest do
     timing = Map.keys(Options.validate!(name: A).timing)
 
     for option <-
-          ~w(name cluster join process profile timing metadata evict voters expect data_dir session_ttl)a ++
+          ~w(name cluster_id join process profile timing metadata evict voters expect data_dir session_ttl)a ++
             timing do
       assert docs =~ "- `:#{option}` ("
     end

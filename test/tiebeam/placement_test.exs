@@ -233,6 +233,29 @@ defmodule Tiebeam.PlacementTest do
     assert_raise ArgumentError, ~r/twice/, fn -> Pool.start_link(twice ++ pool) end
   end
 
+  test "rank/2 is stable, and keeps the order of the nodes that remain" do
+    nodes = [:n1@host, :n2@host, :n3@host]
+    assert Placement.rank("user:4", nodes) == [:n2@host, :n1@host, :n3@host]
+    [_first, second, third] = Placement.rank(:key, nodes)
+    assert Placement.rank(:key, [third, second]) == [second, third]
+  end
+
+  test "plan/5 converges on even shares without unnecessary moves" do
+    follow = fn holders, nodes ->
+      Enum.reduce(nodes, holders, fn me, holders ->
+        {_release, acquire} = Placement.plan("ring", holders, nodes, me)
+        Enum.reduce(acquire, holders, &List.replace_at(&2, &1, me))
+      end)
+    end
+
+    three = follow.(List.duplicate(nil, 12), [:n1@host, :n2@host, :n3@host])
+    assert Enum.frequencies(three) == %{n1@host: 4, n2@host: 4, n3@host: 4}
+    left = Enum.map(three, &if(&1 != :n3@host, do: &1))
+    two = follow.(left, [:n1@host, :n2@host])
+    assert Enum.frequencies(two) == %{n1@host: 6, n2@host: 6}
+    for {before, now} <- Enum.zip(left, two), do: assert(before in [nil, now])
+  end
+
   test "plan/5 honours :max_per_node and the deprecated :most" do
     for options <- [[max_per_node: 1], [most: 1]] do
       assert {[], [_slot]} = Placement.plan("pool", [nil, nil], [:a@h], :a@h, options)

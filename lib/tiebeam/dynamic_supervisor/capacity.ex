@@ -12,7 +12,7 @@ defmodule Tiebeam.DynamicSupervisor.Capacity do
   def check(%{max_children: :infinity}, _partition_id, _id), do: :ok
 
   def check(%{cluster: cluster, name: name} = config, partition_id, id) do
-    store = if config.promise == :strong, do: Store, else: Replica
+    store = if config.consistency == :strong, do: Store, else: Replica
 
     Table.if_running(:ok, fn ->
       if store.member?(partition_id, id) or

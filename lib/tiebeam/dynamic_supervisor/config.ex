@@ -2,7 +2,7 @@ defmodule Tiebeam.DynamicSupervisor.Config do
   @moduledoc false
   # The options that a supervisor's partitions and runners share.
 
-  @enforce_keys [:cluster, :name, :promise, :on_give_up] ++
+  @enforce_keys [:cluster, :name, :consistency, :on_give_up] ++
                   [:max_restarts, :max_seconds, :release_timeout]
   defstruct @enforce_keys ++
               [max_children: :infinity, extra_arguments: [], honour_shutdown?: true]
@@ -10,7 +10,7 @@ defmodule Tiebeam.DynamicSupervisor.Config do
   @type t :: %__MODULE__{
           cluster: Tiebeam.name(),
           name: Tiebeam.Registry.name(),
-          promise: :strong | :eventual,
+          consistency: :strong | :eventual,
           on_give_up: :retry | :delete,
           max_restarts: non_neg_integer,
           max_children: non_neg_integer | :infinity,

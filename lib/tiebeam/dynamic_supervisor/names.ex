@@ -63,7 +63,7 @@ defmodule Tiebeam.DynamicSupervisor.Names do
 
   @doc "Returns whether the registry has given the name to a copy on another node."
   @spec displaced?(Config.t(), Registry.name()) :: boolean
-  def displaced?(%{promise: :strong}, _id), do: false
+  def displaced?(%{consistency: :strong}, _id), do: false
   def displaced?(config, id), do: match?({pid, _} when node(pid) != node(), lookup(config, id))
 
   @doc """

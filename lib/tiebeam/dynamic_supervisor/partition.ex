@@ -31,7 +31,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
     store = Store.new({config.cluster, config.name, partition}, token)
-    if config.promise == :eventual, do: Replica.subscribe(store.partition_id)
+    if config.consistency == :eventual, do: Replica.subscribe(store.partition_id)
     send(manager, {:started, self()})
     send(self(), :timer)
     {:ok, %State{config: config, manager: manager, store: store, core: Core.new(config)}}
@@ -130,7 +130,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition do
 
   # ---- ownership
 
-  defp handle({:release, :lost}, %{config: %{promise: :strong}} = state), do: step(state, :lost)
+  defp handle({:release, :lost}, %{config: %{consistency: :strong}} = state),
+    do: step(state, :lost)
 
   defp handle({:release, reason}, state) do
     state = %{state | shutting_down?: state.shutting_down? or reason == :shutdown}

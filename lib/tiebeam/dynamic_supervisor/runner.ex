@@ -73,7 +73,7 @@ defmodule Tiebeam.DynamicSupervisor.Runner do
     cond do
       # The node may have stalled since the partition decided on this start.
       not Lease.valid?(lease) -> {:interrupted, :no_quorum}
-      config.promise == :eventual and Names.taken?(config, id) -> {:runs_elsewhere, nil}
+      config.consistency == :eventual and Names.taken?(config, id) -> {:runs_elsewhere, nil}
       # A process may have outlived its parent.
       true -> Descendants.kill_and_wait(Names.whereis(config, id))
     end

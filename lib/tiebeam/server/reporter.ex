@@ -129,7 +129,7 @@ defmodule Tiebeam.Server.Reporter do
   defp log({:refused, node, identity}, cluster) do
     Logger.warning(
       "#{cluster}: #{node} is connected but in another cluster (#{inspect(identity)}); " <>
-        "neither treats the other as a member. To join them, give both the same `cluster:`"
+        "neither treats the other as a member. To join them, give both the same `cluster_id:`"
     )
   end
 

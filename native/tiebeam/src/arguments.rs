@@ -150,9 +150,13 @@ pub(crate) struct NodeArguments {
     /// Run as a hidden node: not listed in nodes(), and not part of the mesh.
     #[arg(long)]
     pub(crate) hidden: bool,
-    /// Cluster ID. Nodes with different IDs reject each other.
-    #[arg(long, value_name = "ID", default_value = "default")]
-    pub(crate) cluster: String,
+    /// Cluster ID (default: default). Nodes with different IDs reject each other.
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster_id: Option<String>,
+    /// An alias of --cluster-id.
+    // An argument of its own, so that it keeps its variable.
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster: Option<String>,
     /// Voters of the Raft group, which provides the leader, keys, locks and strong names. Must be
     /// the same on all members, including learners. Without --voters or --expect, the node does not
     /// join the Raft group.
@@ -181,7 +185,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Run distribution only, without joining a cluster.
-    #[arg(long, conflicts_with_all = ["cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "replace_after", "data_dir"])]
+    #[arg(long, conflicts_with_all = ["cluster_id", "cluster", "profile", "evict", "metadata", "capability", "voters", "expect", "zone", "no_vote", "bootstrap_timeout", "replace_after", "data_dir"])]
     pub(crate) no_cluster: bool,
     /// Timing profile for failure detection and elections. Must be the same on all members.
     #[arg(long, value_enum, default_value_t = Profile::Lan)]

@@ -70,7 +70,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
       max_seconds: config.max_seconds,
       release_timeout: config.release_timeout,
       seed: :binary.decode_unsigned(:rand.bytes(8)),
-      eventual: config.promise == :eventual,
+      eventual: config.consistency == :eventual,
       delete_failing: config.on_give_up == :delete
     }
 

@@ -89,7 +89,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
 
   defp admit(config, store, request), do: request(config, store, request)
 
-  defp request(%{promise: :strong}, store, request), do: Store.request(store, request)
+  defp request(%{consistency: :strong}, store, request), do: Store.request(store, request)
   defp request(_config, _store, {:reserve, _ids}), do: :done
   defp request(config, _store, {:read_reservation, ids}), do: {:reserved, reserved(config, ids)}
 

@@ -23,7 +23,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
           {Core.event(), State.t()} | :ok
   def accept(%{next_request: number} = state, name, request, from) do
     with {:ok, id} <- Name.encode(name),
-         {:ok, kind, child} <- parse(request, name, state.processes[id], state.config.promise) do
+         {:ok, kind, child} <- parse(request, name, state.processes[id], state.config.consistency) do
       callers = state.requests |> Map.get(id, %{}) |> Map.put(number, {from, child})
       state = %{state | requests: Map.put(state.requests, id, callers), next_request: number + 1}
       {{:request, number, id, kind}, state}
@@ -33,16 +33,17 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Requests do
     end
   end
 
-  defp parse({:expiring, {ticket, validity, request}}, name, process, promise)
+  defp parse({:expiring, {ticket, validity, request}}, name, process, consistency)
        when is_binary(ticket) and validity in 0..0xFFFFFFFF and
               elem(request, 0) in [:start_child, :terminate_child] do
-    with {:ok, kind, child} <- parse(request, name, process, promise),
+    with {:ok, kind, child} <- parse(request, name, process, consistency),
          do: {:ok, {:expiring, ticket, validity, kind}, child}
   end
 
   # Without voters, a child dates from its request. A slow start then loses to a later termination.
-  defp parse(request, name, process, promise) do
-    with {:ok, {:start, spec}, child} when promise == :eventual <- parse(request, name, process),
+  defp parse(request, name, process, consistency) do
+    with {:ok, {:start, spec}, child} when consistency == :eventual <-
+           parse(request, name, process),
          do: {:ok, {:start, put_elem(spec, 3, System.os_time(:millisecond))}, child}
   end
 

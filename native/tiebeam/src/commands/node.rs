@@ -14,6 +14,7 @@ use crate::{client, fixture, sd_notify};
 
 pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     let name = NodeName::parse(&arguments.name).map_err(Failure::usage)?;
+    let cluster_id = cluster_id(&arguments)?;
     let peers = peers(&name, &Names::concat(&arguments.join))?;
     let config = Config::new(name.as_str(), arguments.cookie.read()?)
         .hidden(arguments.hidden)
@@ -51,7 +52,7 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
         true => None,
         false => {
             let mut config = ClusterConfig::from(arguments.profile)
-                .cluster(arguments.cluster)
+                .cluster_id(cluster_id)
                 .join(peers.clone())
                 .metadata(arguments.metadata.unwrap_or_default());
             if let Some(evict) = arguments.evict {
@@ -186,6 +187,18 @@ fn ready(node: &Node, status: Option<&Server>, json: bool) -> Result<(), Failure
     match http {
         Some(address) => client::print(format_args!("{address}")),
         None => Ok(()),
+    }
+}
+
+/// Returns the cluster ID, which `--cluster-id` and its alias may both set.
+fn cluster_id(arguments: &NodeArguments) -> Result<String, Failure> {
+    match (&arguments.cluster_id, &arguments.cluster) {
+        (Some(id), Some(alias)) if id != alias => Err(Failure::usage(format!(
+            "--cluster-id {id:?} conflicts with its alias --cluster {alias:?}; \
+             remove --cluster or TIEBEAM_CLUSTER"
+        ))),
+        (Some(id), _) | (None, Some(id)) => Ok(id.clone()),
+        (None, None) => Ok("default".to_owned()),
     }
 }
 

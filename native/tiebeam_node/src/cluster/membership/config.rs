@@ -25,6 +25,7 @@ use crate::util::time::core_duration;
 #[must_use]
 pub struct ClusterConfig {
     /// Cluster identity, 1 to 255 bytes. Must be the same on all nodes. Defaults to `"default"`.
+    #[doc(alias = "cluster_id")]
     pub cluster: String,
     /// Up to 64 seed nodes, retried until they are reached. This node's own name is skipped, so all
     /// nodes can share one list. Empty by default.
@@ -119,10 +120,22 @@ impl ClusterConfig {
         Self::profile(Timing::wan(), group::Timing::WAN, false)
     }
 
-    /// Sets the cluster identity.
-    pub fn cluster(mut self, identity: impl Into<String>) -> Self {
+    /// Sets the cluster identity. Nodes with different identities reject each other.
+    ///
+    /// ```
+    /// use tiebeam_node::ClusterConfig;
+    ///
+    /// assert_eq!(ClusterConfig::lan().cluster_id("blue").cluster, "blue");
+    /// ```
+    #[doc(alias = "identity")]
+    pub fn cluster_id(mut self, identity: impl Into<String>) -> Self {
         self.cluster = identity.into();
         self
+    }
+
+    /// An alias of [`ClusterConfig::cluster_id`].
+    pub fn cluster(self, identity: impl Into<String>) -> Self {
+        self.cluster_id(identity)
     }
 
     /// Sets the seed nodes. An element may list several names, separated by commas or whitespace,

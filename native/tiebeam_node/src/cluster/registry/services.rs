@@ -24,7 +24,8 @@ const SERVICES_SCOPE: &str = "services";
 /// Many processes can provide one service, and one process can provide many. Each entry is a group
 /// membership in the scope `"services"`, so [`Groups`] semantics apply: reads never block, and an
 /// entry is removed when its process exits or its node is known to be down. Elixir sees the same
-/// entries through `Tiebeam.Services`.
+/// entries through `Tiebeam.Services`. This is unrelated to Rust services (the module `service`),
+/// whose methods Elixir calls as functions.
 ///
 /// ```no_run
 /// # async fn services(cluster: tiebeam_node::ClusterHandle, api: tiebeam_node::Process)

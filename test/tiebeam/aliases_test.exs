@@ -1,0 +1,116 @@
+# Options that have a standard name, and their former name as an alias.
+defmodule Tiebeam.AliasesTest do
+  use Support.NodeCase
+
+  alias Tiebeam.{DynamicSupervisor, KV, Options, Singleton}
+
+  @cluster __MODULE__.Cluster
+
+  describe ":cluster_id" do
+    test "reaches the core under either name" do
+      for identity <- [
+            [cluster_id: "blue"],
+            [cluster: "blue"],
+            [cluster_id: "blue", cluster: "blue"],
+            [cluster_id: nil, cluster: "blue"],
+            [cluster_id: "blue", cluster: nil]
+          ] do
+        options = Options.validate!([name: @cluster] ++ identity)
+        assert Options.settings(options).cluster == "blue"
+      end
+    end
+
+    test "rejects conflicting values" do
+      message =
+        ~s(conflicting options cluster_id: "blue" and cluster: "green"; ) <>
+          ":cluster is an alias of :cluster_id, so remove it"
+
+      assert_raise ArgumentError, message, fn ->
+        Tiebeam.start_link(name: @cluster, cluster_id: "blue", cluster: "green")
+      end
+    end
+
+    for key <- [:cluster_id, :cluster] do
+      test "as #{key}: applies to the BEAM and Rust nodes of a test cluster" do
+        options = [{unquote(key), "blue"}]
+        program = Support.RustPeer.program()
+
+        [beam, _rust] =
+          nodes =
+          Tiebeam.Test.start_cluster([:beam, :rust],
+            name: @cluster,
+            options: options,
+            program: program
+          )
+
+        Tiebeam.Test.assert_members(@cluster, nodes, on: [beam])
+
+        assert %{cluster: "blue"} =
+                 Tiebeam.Test.call(beam, Tiebeam.Supervisor, :options, [@cluster])
+      end
+    end
+  end
+
+  describe ":consistency" do
+    setup do
+      start_supervised!({Tiebeam, name: @cluster})
+      :ok
+    end
+
+    for module <- [Singleton, DynamicSupervisor] do
+      test "lets #{inspect(module)} run without voters under either name" do
+        for {mode, name} <-
+              Enum.with_index([
+                [consistency: :eventual],
+                [promise: :eventual],
+                [consistency: :eventual, promise: :eventual],
+                [consistency: nil, promise: :eventual]
+              ]) do
+          options = [cluster: @cluster, name: name, settle: 0] ++ mode
+          start_supervised!({unquote(module), options}, id: name)
+          assert_works(unquote(module), {@cluster, name})
+        end
+      end
+
+      test "of #{inspect(module)} requires voters if it is :strong" do
+        Process.flag(:trap_exit, true)
+
+        for mode <- [[], [consistency: :strong], [promise: :strong]] do
+          assert {:error, {:no_group, text}} =
+                   unquote(module).start_link([cluster: @cluster, name: "s"] ++ mode)
+
+          assert text =~ "consistency: :eventual needs no voters"
+        end
+      end
+
+      test "of #{inspect(module)} rejects invalid and conflicting values" do
+        invalid = "the option :consistency must be :strong or :eventual, got: :local"
+
+        for {mode, message} <- [
+              {[consistency: :local], invalid},
+              {[promise: :local], invalid},
+              {[consistency: :strong, promise: :eventual],
+               ~r/^conflicting options consistency: :strong and promise: :eventual/}
+            ] do
+          assert_raise ArgumentError, message, fn ->
+            unquote(module).start_link([cluster: @cluster, name: "s"] ++ mode)
+          end
+        end
+      end
+    end
+
+    test "of a read keeps its own values" do
+      assert_raise ArgumentError, ~r/:consistency cannot be :eventual/, fn ->
+        KV.get(@cluster, "key", consistency: :eventual)
+      end
+    end
+  end
+
+  defp assert_works(Singleton, singleton),
+    do: eventually(fn -> Singleton.owner(singleton) == {node(), nil} end)
+
+  defp assert_works(DynamicSupervisor, supervisor) do
+    child = %{id: 1, start: {Agent, :start_link, [Map, :new, []]}}
+    assert {:ok, _pid} = DynamicSupervisor.start_child(supervisor, child)
+  end
+end
