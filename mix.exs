@@ -52,7 +52,7 @@ defmodule Tiebeam.MixProject do
       Guides: pages(~w(messages testing existing_cluster phoenix gen_stage recipes migrating)),
       Production:
         pages(~w(deploying operations networking storage monitoring troubleshooting upgrading)),
-      Reference: pages(~w(configuration command_line limits benchmarks)),
+      Reference: pages(~w(configuration command_line limits benchmarks upgrading_from_0_1)),
       Internals: pages(~w(architecture design protocol))
     ]
 
@@ -63,40 +63,35 @@ defmodule Tiebeam.MixProject do
       assets: %{"docs/pictures" => "docs/pictures"},
       groups_for_extras: groups,
       groups_for_modules: [
-        Cluster: [Tiebeam, Tiebeam.Event, Tiebeam.Member],
-        "Rust services": [
-          Tiebeam.RustService,
-          Tiebeam.RustService.Error,
-          Tiebeam.RustService.Handle
-        ],
-        "Names, groups and services": [
-          Tiebeam.GlobalRegistry,
+        Essentials: [
+          Tiebeam,
+          Tiebeam.DynamicSupervisor,
           Tiebeam.Group,
-          Tiebeam.Registry,
-          Tiebeam.Service,
-          Tiebeam.Services
-        ],
-        "Leadership, keys and locks": [
           Tiebeam.KV,
-          Tiebeam.Leader,
           Tiebeam.Lock,
-          Tiebeam.StateMachine
+          Tiebeam.Plug.Health,
+          Tiebeam.Registry,
+          Tiebeam.RustService,
+          Tiebeam.Singleton,
+          Tiebeam.Test
         ],
-        "Placing work":
-          [Tiebeam.Command, Tiebeam.Placement, Tiebeam.Pool, Tiebeam.Ring, Tiebeam.Singleton] ++
-            [Tiebeam.DynamicSupervisor],
-        "Messages and calls": [
-          Tiebeam.BroadwayProducer,
+        "Rust services": [Tiebeam.RustService.Error, Tiebeam.RustService.Handle],
+        "Registry and Horde compatibility": [Tiebeam.GlobalRegistry],
+        Cluster: [Tiebeam.Error, Tiebeam.Event, Tiebeam.Member],
+        "Node discovery": [Cluster.Strategy.Tiebeam, ~r/^Tiebeam\.Discovery/],
+        "Service discovery": [Tiebeam.Service, Tiebeam.Services],
+        Raft: [Tiebeam.Leader, Tiebeam.StateMachine],
+        "Distributing work": [Tiebeam.Command, Tiebeam.Placement, Tiebeam.Pool, Tiebeam.Ring],
+        "Message delivery": [Tiebeam.BroadwayProducer, Tiebeam.Inbox, Tiebeam.Outbox],
+        Monitoring: [Tiebeam.Metrics, Tiebeam.Plug, Tiebeam.Telemetry],
+        Testing: [~r/^Tiebeam\.Test\./],
+        Utilities: [
+          Tiebeam.Capabilities,
           Tiebeam.CircuitBreaker,
           Tiebeam.Correlation,
-          Tiebeam.Inbox,
           Tiebeam.Message,
-          Tiebeam.Outbox,
           Tiebeam.Retry
-        ],
-        Discovery: [Cluster.Strategy.Tiebeam, ~r/^Tiebeam\.Discovery/],
-        Operation: [Tiebeam.Capabilities, Tiebeam.Metrics, ~r/^Tiebeam\.Plug/, Tiebeam.Telemetry],
-        Tests: [~r/^Tiebeam\.Test/]
+        ]
       ]
     ]
   end

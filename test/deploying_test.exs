@@ -10,8 +10,8 @@ defmodule DeployingTest do
   defmodule MyApp.Check do
     def run do
       {:ok, _leader, _term} = Tiebeam.Leader.await(MyApp.Cluster, :infinity)
-      {:ok, _owner} = Tiebeam.GlobalRegistry.register(MyApp.Registry, node(), nil)
-      await(fn -> Tiebeam.GlobalRegistry.count(MyApp.Registry) == 3 end)
+      :ok = Tiebeam.Registry.register(MyApp.Cluster, node(), self(), nil, scope: :nodes)
+      await(fn -> Tiebeam.Registry.count(MyApp.Cluster, scope: :nodes) == 3 end)
       await(fn -> Tiebeam.Singleton.whereis(MyApp.Cluster, "counter") end)
       IO.puts("cluster is up")
       Process.sleep(:infinity)

@@ -4,8 +4,9 @@
 # - `native/tiebeam/src/arguments/tests.rs`: CLI commands and options.
 # - `test/guide_trees_test.exs`: supervision trees, and the code that opens each feature guide.
 # - The doctests of `tiebeam_node`: Rust code in the guides.
-# - `test/installation_test.exs`: the "Getting started" guide, step by step, and the Rust snippets
-#   in README.md.
+# - `test/installation_test.exs`: the "Getting started" guide, step by step, and the Rust blocks
+#   of all pages, outside the workspace.
+# - `test/operations_doc_test.exs`: the table of Prometheus metrics.
 # - `test/examples_test.exs`: `examples/`.
 defmodule GuidesTest do
   use ExUnit.Case, async: true
@@ -65,12 +66,12 @@ defmodule GuidesTest do
        {"native/tiebeam_core/src/placement/supervision/partition/store.rs",
         "const MAX_STATE_BYTES: usize = "}
      ]},
-    {"children per supervisor with `promise: :eventual`",
+    {"children per supervisor with `consistency: :eventual`",
      [
        {"native/tiebeam_core/src/placement/supervision/replica.rs",
         "const MAX_CHILDREN: usize = "}
      ]},
-    {"deletions remembered with `promise: :eventual`",
+    {"deletions remembered with `consistency: :eventual`",
      [
        {"native/tiebeam_core/src/placement/supervision/replica/table.rs",
         "const MAX_TOMBSTONES: usize = "}
@@ -275,6 +276,20 @@ defmodule GuidesTest do
           )
   end
 
+  test "every documented module is in a group, and the first group has ten" do
+    [{_title, essentials} | _] = groups = Mix.Project.config()[:docs][:groups_for_modules]
+    assert length(essentials) == 10
+    patterns = Enum.concat(Keyword.values(groups))
+    {:ok, modules} = :application.get_key(:tiebeam, :modules)
+
+    for module <- modules,
+        inspect(module) =~ ~r/^(Tiebeam|Cluster)\b/,
+        match?({:docs_v1, _, _, _, %{}, _, _}, Code.fetch_docs(module)) do
+      assert Enum.any?(patterns, &(&1 == module or (not is_atom(&1) and inspect(module) =~ &1))),
+             "#{inspect(module)} is in no group"
+    end
+  end
+
   test "links in module documentation lead to existing pages" do
     for {module, text} <- documentation(),
         [_, file | heading] <- Regex.scan(~r/\]\((\w+\.md)(?:#([\w-]+))?\)/, text) do
@@ -304,7 +319,8 @@ defmodule GuidesTest do
   end
 
   test "the configuration page lists every option and default" do
-    defaults = Tiebeam.Options.validate!(name: __MODULE__)
+    {identity, defaults} = Map.pop!(Tiebeam.Options.validate!(name: __MODULE__), :cluster)
+    defaults = Map.put(defaults, :cluster_id, identity)
     rows = option_rows()
     assert Enum.sort(Map.keys(rows)) == Enum.sort(Map.keys(defaults))
 

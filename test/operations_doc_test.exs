@@ -1,4 +1,4 @@
-# Runs the operations doctests on a single-node cluster.
+# Checks the operations doctests and the table of metrics on a single-node cluster.
 defmodule OperationsDocTest do
   use ExUnit.Case
 
@@ -11,4 +11,33 @@ defmodule OperationsDocTest do
   doctest Tiebeam.Metrics
   doctest Tiebeam.Plug.Health
   doctest Tiebeam.Test
+
+  describe "the table of metrics" do
+    test "matches a BEAM node" do
+      exported =
+        for [_, name, type] <-
+              Regex.scan(~r/^# TYPE (\w+) (\w+)$/m, Tiebeam.Metrics.prometheus(MyApp.Cluster)),
+            do: if(type == "counter", do: name <> "_total", else: name)
+
+      assert Enum.sort(exported) == documented_metrics() -- ["tiebeam_service_handles"]
+    end
+
+    test "matches the source of a Rust node" do
+      source = File.read!("native/tiebeam_node/src/cluster/membership/metrics.rs")
+      gauges = Regex.scan(~r/self\.(?:gauge|describe)\(\s*"(\w+)"/, source)
+      counters = Regex.scan(~r/\(\s*"(\w+)",\s*"[^"]+",\s*(?:metrics|health)\.\w+/, source)
+
+      exported =
+        for([_, name] <- gauges, do: "tiebeam_#{name}") ++
+          for [_, name] <- counters, do: "tiebeam_#{name}_total"
+
+      assert Enum.sort(exported) == documented_metrics()
+    end
+  end
+
+  defp documented_metrics do
+    [table] = Regex.run(~r/^\| metric \|.*?\n\n/ms, File.read!("docs/monitoring.md"))
+    cells = for [_, cell] <- Regex.scan(~r/^\| ([^|]+) \|/m, table), do: cell
+    Enum.sort(for cell <- cells, [name] <- Regex.scan(~r/tiebeam_\w+/, cell), do: name)
+  end
 end

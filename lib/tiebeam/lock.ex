@@ -274,7 +274,8 @@ defmodule Tiebeam.Lock do
   end
 
   @doc """
-  Returns the held locks, sorted by name. Reads the local replica and never blocks.
+  Returns the held locks, sorted by name. Reads the local replica and never blocks, and omits
+  the locks that this node has lost.
 
       iex> {:ok, token} = Tiebeam.Lock.acquire(MyApp.Cluster, "listed", metadata: :nightly)
       iex> held = Tiebeam.Lock.list(MyApp.Cluster)

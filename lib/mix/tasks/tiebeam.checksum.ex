@@ -1,12 +1,43 @@
 defmodule Mix.Tasks.Tiebeam.Checksum do
   @shortdoc "Writes the checksums of a library's prebuilt Rust services"
 
-  @moduledoc """
+  @moduledoc ~S"""
   Writes the checksums of a [library's prebuilt executables](services.md#ship-a-library) to
   `prebuilt.config` beside each crate's `Cargo.toml`.
 
   For each service with the option `:prebuilt`, it fetches `<app>-<version>-<service>-<target>` for
-  all `:targets`. Publish the list with the package.
+  all `:targets`. Publish the list with the package, but do not commit it: it fits that version
+  alone. The library's own checkout always builds from source.
+
+  ## Publishing the executables
+
+  This GitHub workflow uploads the service `engine` of the application `:geo` for each tag:
+
+  ```yaml
+  on: {push: {tags: ["v*"]}}
+  permissions: {contents: write}
+  jobs:
+    build:
+      strategy:
+        matrix:
+          include:
+            - {os: ubuntu-22.04, target: x86_64-unknown-linux-gnu}
+            - {os: ubuntu-22.04-arm, target: aarch64-unknown-linux-gnu}
+            - {os: macos-14, target: aarch64-apple-darwin}
+      runs-on: ${{ matrix.os }}
+      env: {MIX_ENV: prod}
+      steps:
+        - uses: actions/checkout@v4
+        - uses: erlef/setup-beam@v1
+          with: {otp-version: "28", elixir-version: "1.19"}
+        - run: |
+            mix deps.get && mix compile
+            mkdir dist
+            cp _build/prod/lib/geo/priv/native/engine \
+              "dist/geo-${GITHUB_REF_NAME#v}-engine-${{ matrix.target }}"
+        - uses: softprops/action-gh-release@v2
+          with: {files: dist/*}
+  ```
 
   ## Command line options
 

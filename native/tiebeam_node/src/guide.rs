@@ -6,7 +6,7 @@
 //! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`discovery`] |
 //! | Guides | [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`gen_stage`], [`recipes`], [`migrating`] |
 //! | Production | [`deploying`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
-//! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
+//! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`], [`upgrading_from_0_1`] |
 //! | Internals | [`architecture`], [`design`], [`protocol`] |
 
 // The pages link to each other by file name, which works in a repository and in ExDoc. The first
@@ -39,6 +39,7 @@ macro_rules! guide {
         #[doc = "[command_line]: crate::guide::command_line"]
         #[doc = "[limits]: crate::guide::limits"]
         #[doc = "[benchmarks]: crate::guide::benchmarks"]
+        #[doc = "[upgrading_from_0_1]: crate::guide::upgrading_from_0_1"]
         #[doc = "[architecture]: crate::guide::architecture"]
         #[doc = "[design]: crate::guide::design"]
         #[doc = "[protocol]: crate::guide::protocol"]
@@ -75,6 +76,7 @@ guide!(configuration, "guide/configuration.md");
 guide!(command_line, "guide/command_line.md");
 guide!(limits, "guide/limits.md");
 guide!(benchmarks, "guide/benchmarks.md");
+guide!(upgrading_from_0_1, "guide/upgrading_from_0_1.md");
 guide!(architecture, "guide/architecture.md");
 guide!(design, "guide/design.md");
 guide!(protocol, "guide/protocol.md");

@@ -2,6 +2,16 @@
 //!
 //! Nodes use free loopback ports and no epmd, so tests can run in parallel. Every function here
 //! panics on failure. See the [guide](crate::guide::testing).
+//!
+//! # Paused time
+//!
+//! Under `#[tokio::test(start_paused = true)]`, processes and their timers use virtual time, which
+//! waits for running processes. `sleep(HOUR)` fires an hour of timers as fast as the processes
+//! handle them. That includes the periodic checks of singletons, rings and pools, so test long
+//! periods on a plain server.
+//!
+//! Connections, failure detection and Raft use real time, so wait for them with `eventually`. While
+//! it waits, or while a node with peers or a cluster waits for a call, the clock follows real time.
 
 mod link;
 

@@ -60,8 +60,33 @@
 //! Serde discards the name behind `flatten`, `tag` and `untagged`. A
 //! [`struct_tag!`](crate::elixir::struct_tag) field is checked and written there too.
 //!
+//! A struct without that field reads any struct that has its fields, and is written as a plain map
+//! if it is flattened or has a flattened field.
+//!
+//! **Mismatches.** An error starts with the path, and shows at most 200 bytes of the term. A struct
+//! refuses a foreign struct, or a non-empty map or proplist, that has none of its fields. A
+//! `String` refuses a list of control characters. Only a `Term`, an `Atom` or a variant of that
+//! name reads `nil`, `undefined` or `null` as an atom. Inside an `Option` it gets only `null`,
+//! because the other two are how `None` is written.
+//!
 //! **Behind `flatten`, `tag` and `untagged`**, a type reads what it reads as a plain field, or
-//! fails with an error that recommends [`unbuffered`].
+//! fails: a tuple is not a `Vec`, an atom is not bytes, and the order of keys is irrelevant. A
+//! catch-all variant or a flattened `Option` takes only terms that the other types refuse as plain
+//! fields, so a flattened `Option` of a struct without required fields is never `None` for lack of
+//! them.
+//!
+//! Serde hides some differences there: records, 128-bit integers, a struct's `nil` that stands for
+//! a default, and a term that two variants would read differently. Such input is refused with an
+//! error that recommends [`unbuffered`]. Each atom and container costs a further pass, and error
+//! paths stop at the attribute. A term so deep or varied that the passes would exceed a fixed
+//! multiple of its size is refused.
+//!
+//! **Untagged enums.** The first variant that reads a term wins, but a variant that writes the term
+//! beats one that would convert it: `["a", "b"]` is a `Vec<String>` and `:a` an `Atom`, even after
+//! a `String`. Where serde cannot arrange that, as for `f64` before `i64`, the error says to swap
+//! them. This is not detected inside another attribute, or between the fields of two variants.
+//! `%Deleted{}` is not read as `Created` if a later variant holds a struct called `Deleted` with at
+//! least as many fields.
 //!
 //! **Embedded terms** are bytes in other binary formats, and [text](crate::text) in human-readable
 //! formats such as JSON.

@@ -1,5 +1,8 @@
 //! Suspicion outcomes: the member recovers, is declared dead, or the verdict is contested.
 //!
+//! Each suspicion ends with two direct pings. If confirmations end it immediately, the verdict
+//! waits for one probe timeout.
+//!
 //! A suspicion alone never closes a connection. When it times out, a disconnected member is
 //! declared dead. A connected member is evicted only if all of these hold:
 //!

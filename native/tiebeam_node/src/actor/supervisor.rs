@@ -1,4 +1,10 @@
 //! Supervisors, with OTP's semantics and terminology.
+//!
+//! A supervisor executes one plan at a time. Exits and requests that arrive meanwhile are queued,
+//! as in an OTP supervisor's mailbox. Only the backoff before a restart is outside a plan.
+//!
+//! A task is dropped shortly after its process is reported dead, so a restarted child could find
+//! its port still in use. The supervisor therefore waits up to one second for the drop.
 
 mod driver;
 mod handle;

@@ -1,4 +1,7 @@
 //! Multicast discovery, wire-compatible with libcluster's `Cluster.Strategy.Gossip`.
+//!
+//! Packets match libcluster's byte for byte, except that OTP 25 encodes atoms in Latin-1. This
+//! module writes UTF-8, like OTP 26 and later, and reads both.
 
 mod packet;
 

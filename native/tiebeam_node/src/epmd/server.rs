@@ -1,4 +1,7 @@
 //! An embedded epmd, for hosts that run none.
+//!
+//! It serves IPv4 and IPv6. All embedded epmds on a host first compete for the IPv4 loopback
+//! address, so only one serves. A node whose address family has no epmd registers over the other.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

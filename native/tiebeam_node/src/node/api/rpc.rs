@@ -37,7 +37,8 @@ impl Node {
     /// `erpc:call/5`. [`Node::apply`] is the typed equivalent.
     ///
     /// The function's output and log events are forwarded to this node, the latter with the
-    /// `tracing` target `beam`. Calls to `Logger` itself log on the remote node.
+    /// `tracing` target `beam`. Calls to `Logger` itself log on the remote node. The remote node
+    /// formats the text, so each `io:format` takes a second round trip.
     ///
     /// # Cancel safety
     /// Dropping the future discards the result; the function may still run.

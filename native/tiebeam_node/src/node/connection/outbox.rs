@@ -1,4 +1,7 @@
 //! A connection's send queue: a buffer for small messages, and a lane for each large one.
+//!
+//! A large message's header redefines every atom in a part of the atom cache that ordinary packets
+//! never use, so it can be written at any point.
 
 use std::collections::VecDeque;
 

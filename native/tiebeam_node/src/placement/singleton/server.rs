@@ -35,6 +35,7 @@ impl Singleton {
     /// the node steps down. A graceful stop lets it finish its calls and run
     /// [`GenServer::terminate`] within the [`grace`](Self::grace); a lost claim kills it. To
     /// keep its state through a short loss of quorum, make it [`suspendable`](Self::suspendable).
+    /// A call that is running when the server is killed fails with `{shutdown, killed}`.
     ///
     /// # Errors
     /// As for [`Singleton::start`].
