@@ -122,6 +122,13 @@ defmodule InstallationTest do
       if File.exists?(path), do: add_entries(path, text), else: File.write!(path, text)
     end
 
+    for {"lib/my_app/application.ex" = path, text} <- files() do
+      [options] = Regex.run(~r/^opts = .*/m, text)
+      path = Path.join(project, path)
+      File.write!(path, String.replace(File.read!(path), ~r/opts = .*/, options))
+      assert File.read!(path) =~ ":rest_for_one"
+    end
+
     for {"mix.exs", dependencies} <- files() do
       option = String.slice(inspect(source), 1..-2//1)
 
@@ -175,16 +182,19 @@ defmodule InstallationTest do
 
     [{"src/main.rs", push}] = files(File.read!("docs/phoenix.md"))
     File.write!(Path.join(project, "src/bin/push.rs"), push)
-    File.write!(Path.join(project, "tests/pages.rs"), short_examples())
+    File.write!(Path.join(project, "tests/pages.rs"), examples())
 
     for {"Cargo.toml", dependencies} <- files() do
       local = String.replace(dependencies, @checkout, File.cwd!())
       assert local != dependencies
-      # The testing guide needs the test kit, and the Phoenix guide serde.
-      local =
-        String.replace(local, ~s(tiebeam_node" }), ~s(tiebeam_node", features = ["test-util"] }))
+      # The other guides need the test kit, services, serde, anyhow and tracing.
+      features = ~s(features = ["service", "test-util"])
+      local = String.replace(local, ~s(tiebeam_node" }), ~s(tiebeam_node", #{features} }))
 
-      local = local <> ~s(serde = { version = "1", features = ["derive"] }\n)
+      local =
+        local <>
+          ~s(serde = { version = "1", features = ["derive"] }\nanyhow = "1"\ntracing = "0.1"\n)
+
       # Match the workspace's profile to reuse its build artifacts.
       profile = """
 
@@ -204,21 +214,29 @@ defmodule InstallationTest do
     for name <- ["push", "prices"], do: Path.join([target, "debug", name])
   end
 
-  # Returns the Rust snippets of the README, each wrapped in a function.
-  defp short_examples do
-    examples =
-      for [_, code] <- Regex.scan(~r/^```rust\n(.*?)^```$/ms, File.read!("README.md")), do: code
+  # Returns every Rust block of the manual, each wrapped in a function. Unlike a doctest, this
+  # compiles them with a user's dependencies alone. Only the README's get hidden context.
+  defp examples do
+    blocks =
+      for page <- ["README.md" | Path.wildcard("docs/*.md")],
+          [_, code] <- Regex.scan(~r/^```rust\b[^\n]*\n(.*?)^```$/ms, File.read!(page)),
+          do: {page, code}
 
-    assert examples != []
+    assert length(blocks) > 10
+    assert Enum.count(blocks, &(elem(&1, 0) == "README.md")) > 1
+    context = File.read!("test/fixture/example.rs")
 
-    [context, function] =
-      String.split(File.read!("test/fixture/example.rs"), "async fn example", parts: 2)
+    modules =
+      for {{page, code}, number} <- Enum.with_index(blocks) do
+        body =
+          if page == "README.md",
+            do: String.replace(context, "// the code\n", code),
+            else: "fn example() {\n#{code}}\n"
 
-    functions =
-      for {code, number} <- Enum.with_index(examples),
-          do: "async fn example_#{number}" <> String.replace(function, "// the code\n", code)
+        "// #{page}\nmod example_#{number} {\n#{body}}\n"
+      end
 
-    Enum.join([context | functions], "\n")
+    Enum.join(["#![allow(warnings)]\n" | modules], "\n")
   end
 
   # Returns the guide's files, and the multi-node tests that the testing guide adds to them.
