@@ -75,9 +75,10 @@ defmodule Tiebeam.AliasesTest do
       test "of #{inspect(module)} requires voters if it is :strong" do
         Process.flag(:trap_exit, true)
 
-        for mode <- [[], [consistency: :strong], [promise: :strong]] do
+        # Before OTP 26, a process can outlive its failed start, so each has its own name.
+        for {mode, name} <- Enum.with_index([[], [consistency: :strong], [promise: :strong]]) do
           assert {:error, {:no_group, text}} =
-                   unquote(module).start_link([cluster: @cluster, name: "s"] ++ mode)
+                   unquote(module).start_link([cluster: @cluster, name: name] ++ mode)
 
           assert text =~ "consistency: :eventual needs no voters"
         end
