@@ -196,6 +196,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// The offset of the next byte.
+    #[inline]
     pub fn position(&self) -> usize {
         self.at
     }
@@ -206,6 +207,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// The unread bytes.
+    #[inline]
     pub(crate) fn rest(&self) -> &'a [u8] {
         &self.data[self.at..]
     }
@@ -304,7 +306,8 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Rewinds to an earlier offset.
+    /// Moves to an offset, usually an earlier one.
+    #[inline]
     pub(crate) fn rewind(&mut self, at: usize) {
         debug_assert!(at <= self.data.len());
         self.at = at;

@@ -2,7 +2,7 @@
 
 use num_bigint::{BigInt, Sign};
 
-use crate::atom::Atom;
+use crate::atom::{Atom, AtomTooLong};
 use crate::control::EncodeError;
 use crate::decode::tag;
 use crate::term::{Pid, Reference, Term};
@@ -11,6 +11,12 @@ use crate::term::{Pid, Reference, Term};
 pub trait AtomWriter {
     /// Appends the atom.
     fn write(&mut self, atom: &Atom, out: &mut Vec<u8>);
+
+    /// Appends the atom with this text.
+    fn write_text(&mut self, text: &str, out: &mut Vec<u8>) -> Result<(), AtomTooLong> {
+        self.write(&Atom::new(text)?, out);
+        Ok(())
+    }
 }
 
 /// Encodes atoms inline, which is valid in every packet.
@@ -38,6 +44,18 @@ impl AtomWriter for InlineAtoms {
             }
         }
         out.extend_from_slice(text);
+    }
+
+    #[inline]
+    fn write_text(&mut self, text: &str, out: &mut Vec<u8>) -> Result<(), AtomTooLong> {
+        match u8::try_from(text.len()) {
+            Ok(len) => {
+                out.extend_from_slice(&[tag::SMALL_ATOM_UTF8, len]);
+                out.extend_from_slice(text.as_bytes());
+            }
+            Err(_) => self.write(&Atom::new(text)?, out),
+        }
+        Ok(())
     }
 }
 
@@ -179,6 +197,7 @@ fn write_list<A: AtomWriter>(
 }
 
 /// Appends a tag and the number of bytes or elements that follow.
+#[inline]
 pub(crate) fn header(tag: u8, len: usize, out: &mut Vec<u8>) {
     let len =
         u32::try_from(len).expect("a binary or a container has fewer than 2^32 bytes or elements");
@@ -237,6 +256,7 @@ pub(crate) fn write_big(integer: &BigInt, out: &mut Vec<u8>) {
 ///
 /// # Panics
 /// If the binary has 2^32 or more bytes.
+#[inline]
 pub fn write_binary(bytes: &[u8], out: &mut Vec<u8>) {
     header(tag::BINARY, bytes.len(), out);
     out.extend_from_slice(bytes);

@@ -97,6 +97,7 @@
 mod address;
 mod buffer;
 pub mod charlist;
+mod common;
 mod containers;
 mod deserializer;
 mod embedded;
@@ -105,6 +106,7 @@ pub mod gleam;
 pub mod inet;
 mod input;
 mod iodata;
+mod layouts;
 pub mod names;
 mod null;
 mod number;
@@ -127,9 +129,12 @@ pub(crate) use address::uuid_bytes;
 pub use deserializer::{DEPTH_MAX, Deserializer};
 pub(crate) use embedded::is_ours;
 pub use error::Error;
+#[doc(hidden)]
+pub use layouts::Layout;
 pub use serializer::Serializer;
 
 use input::Input;
+use layouts::StructCounter;
 
 use crate::Term;
 use crate::decode::{Decoder, Limits, tag};
@@ -165,7 +170,8 @@ pub fn to_term<T: Serialize + ?Sized>(value: &T) -> Result<Term, Error> {
 #[doc(hidden)]
 pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Result<Term, Error> {
     let mut out = Vec::new();
-    let mut atoms = InlineAtoms;
+    // The writer of `encode_within`, so that a type's serializer is compiled once for both.
+    let mut atoms = StructCounter::default();
     let mut serializer = Serializer::capturing(&mut out, &mut atoms, max_depth);
     value.serialize(&mut serializer)?;
     if let Some(term) = serializer.into_term() {
@@ -176,25 +182,56 @@ pub fn to_term_within<T: Serialize + ?Sized>(value: &T, max_depth: usize) -> Res
     Ok(decoder.term()?)
 }
 
+/// Appends a value without a version byte, and fails beyond `max_depth` nested containers. Returns
+/// the layouts of its Elixir structs, if all are known. On error, `out` ends with a partial term.
+#[doc(hidden)]
+pub fn encode_within<T: Serialize + ?Sized>(
+    value: &T,
+    max_depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<Option<Vec<Layout>>, Error> {
+    let mut atoms = StructCounter::default();
+    let mut serializer = Serializer::recording(out, &mut atoms, max_depth);
+    value.serialize(&mut serializer)?;
+    let layouts = serializer.layouts;
+    Ok(layouts.and_then(|layouts| layouts.complete(&atoms)))
+}
+
 /// Deserializes a value, including the version byte. Rejects trailing bytes.
 pub fn from_bytes<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
     let mut decoder = Decoder::from_slice(bytes, &Limits::DEFAULT);
     decoder.version()?;
-    read(|| Input::Bytes(decoder.clone()))
+    read(|| Input::Bytes(decoder.clone()), |rest| rest.end())
+}
+
+/// Deserializes the next value of a decoder, and moves the decoder past it.
+#[doc(hidden)]
+pub fn from_decoder<'de, T: Deserialize<'de>>(decoder: &mut Decoder<'de>) -> Result<T, Error> {
+    let start = decoder.clone();
+    read(
+        || Input::Bytes(start.clone()),
+        |rest| {
+            *decoder = rest.into_decoder();
+            Ok(())
+        },
+    )
 }
 
 /// Deserializes a value from a term. Binaries are only copied if the target type requires it.
 pub fn from_term<T: DeserializeOwned>(term: &Term) -> Result<T, Error> {
-    read(|| Input::term(term))
+    read(|| Input::term(term), |rest| rest.end())
 }
 
-/// Reads a value. Serde does not reveal what a type accepts, so ambiguous input that is rejected
-/// gets a fallback reading:
+/// Reads a value, and passes the rest of the input to `finish`. Serde does not reveal what a type
+/// accepts, so ambiguous input that is rejected gets a fallback reading:
 ///
 /// - An unset field of an Elixir struct or a record is absent, so that its default applies. That is
 ///   how skipped fields are written.
 /// - `{tag, MapOrList}` is a record with one field.
-fn read<'de, T: Deserialize<'de>>(input: impl Fn() -> Input<'de>) -> Result<T, Error> {
+fn read<'de, T: Deserialize<'de>>(
+    input: impl Fn() -> Input<'de>,
+    mut finish: impl FnMut(Deserializer<'de>) -> Result<(), Error>,
+) -> Result<T, Error> {
     // A `Deserialize` implementation may read other terms.
     let _guard = buffer::trace::Guard::suspend();
     let scope = buffer::budget::Scope::enter();
@@ -210,7 +247,7 @@ fn read<'de, T: Deserialize<'de>>(input: impl Fn() -> Input<'de>) -> Result<T, E
             .collect();
         let result = deserializer
             .value()
-            .and_then(|value| deserializer.end().map(|()| value));
+            .and_then(|value| finish(deserializer).map(|()| value));
         let Err(error) = result else { return result };
         let field = error.fallback();
         if field.is_some() && rejected.iter().all(|previous| previous.fallback() != field) {

@@ -45,6 +45,7 @@ pub(super) enum Item {
 }
 
 impl<'de> Source<'de> {
+    #[inline]
     pub(super) fn new(remaining: usize, kind: Kind) -> Self {
         Self {
             kind,
@@ -61,7 +62,24 @@ impl<'de> Source<'de> {
         }
     }
 
+    #[inline]
     pub(super) fn next(&mut self, input: &mut Input<'de>) -> Result<Option<Item>, Error> {
+        match (self.kind, self.remaining) {
+            (Kind::Keys, _) => self.advance(input),
+            (_, 1..) => {
+                self.remaining -= 1;
+                Ok(Some(Item::Term))
+            }
+            (Kind::List, 0) if input.nil().is_some() => {
+                self.kind = Kind::Tuple;
+                Ok(None)
+            }
+            (Kind::Map | Kind::Tuple, 0) if self.bytes.is_empty() => Ok(None),
+            _ => self.advance(input),
+        }
+    }
+
+    fn advance(&mut self, input: &mut Input<'de>) -> Result<Option<Item>, Error> {
         loop {
             if let Some((byte, rest)) = self.bytes.split_first() {
                 self.bytes = rest;

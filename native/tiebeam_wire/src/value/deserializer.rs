@@ -39,6 +39,8 @@ pub struct Deserializer<'de> {
     /// Whether the next term is a key without parts, which is a name even if it is `undefined`.
     pub(super) is_key: bool,
     pub(super) key_use: KeyUse,
+    /// The field that the next key names, and the offset after it, if those are already known.
+    pub(super) field: Option<(&'static str, usize)>,
     /// Whether [Gleam's conventions](super::gleam) apply.
     pub(super) is_gleam: bool,
     pub(super) null: Null,
@@ -60,6 +62,7 @@ impl<'de> Deserializer<'de> {
             fallbacks: Vec::new(),
             is_key: false,
             key_use: KeyUse::Term,
+            field: None,
             is_gleam: false,
             null: Null::Absent,
             asked_at: AtomicUsize::new(usize::MAX),
@@ -137,6 +140,16 @@ impl<'de> Deserializer<'de> {
             Head::Nil => Source::new(0, Kind::Tuple),
             head => return Err(unexpected(&head, &visitor)),
         };
+        self.pairs(source, target, visitor)
+    }
+
+    /// Reads the pairs of a container that the deserializer has already entered.
+    fn pairs<V: Visitor<'de>>(
+        &mut self,
+        source: Source<'de>,
+        target: Target,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         self.nested(|this| {
             let mut pairs = Pairs::new(this, source, target);
             if let Target::Struct {
@@ -153,11 +166,11 @@ impl<'de> Deserializer<'de> {
 
     /// Reads an integer or a float.
     fn number<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(integer) = self.input.integer() {
+            return visit_integer(integer.into(), visitor);
+        }
         match self.head()? {
-            Head::Integer(integer) => match u64::try_from(integer) {
-                Ok(integer) => visitor.visit_u64(integer),
-                Err(_) => visitor.visit_i64(integer),
-            },
+            Head::Integer(integer) => visit_integer(integer, visitor),
             Head::Big(integer) => visit_big(&integer, visitor),
             Head::Float(float) => visitor.visit_f64(float),
             head => Err(unexpected(&head, &visitor)),
@@ -213,12 +226,22 @@ impl<'de> Deserializer<'de> {
         Ok(items.filter(|_| is_set))
     }
 
-    /// The text of an atom or a binary, as the name of a field or a variant.
-    fn name(&mut self) -> Result<Cow<'de, str>, Error> {
-        self.key_use = KeyUse::Text;
+    /// Reads the name of a variant, and the number of terms that follow it if it is in a tuple.
+    fn tag(
+        &mut self,
+        expected: &dyn de::Expected,
+    ) -> Result<(Cow<'de, str>, Option<usize>), Error> {
+        let arity = match self.peek()? {
+            Head::Atom(_) | Head::Binary(_) => None,
+            Head::Tuple(arity @ 1..) => {
+                self.head()?;
+                Some(arity - 1)
+            }
+            head => return Err(unexpected(&head, expected)),
+        };
         match self.head()? {
-            Head::Atom(text) => Ok(text),
-            Head::Binary(bytes) => utf8(bytes).map(Cow::Borrowed),
+            Head::Atom(text) => Ok((text, arity)),
+            Head::Binary(bytes) => Ok((Cow::Borrowed(utf8(bytes)?), arity)),
             head => Err(unexpected(&head, &"the name of a field or a variant")),
         }
     }
@@ -327,6 +350,13 @@ pub(super) fn unexpected(head: &Head<'_>, expected: &dyn de::Expected) -> Error 
         head => Unexpected::Other(describe(head)),
     };
     de::Error::invalid_type(found, expected)
+}
+
+fn visit_integer<'de, V: Visitor<'de>>(integer: i64, visitor: V) -> Result<V::Value, Error> {
+    match u64::try_from(integer) {
+        Ok(integer) => visitor.visit_u64(integer),
+        Err(_) => visitor.visit_i64(integer),
+    }
 }
 
 fn visit_big<'de, V: Visitor<'de>>(integer: &BigInt, visitor: V) -> Result<V::Value, Error> {
@@ -438,6 +468,9 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.key_use = KeyUse::Text;
+        if let Some(bytes) = self.input.binary() {
+            return visitor.visit_borrowed_str(utf8(bytes)?);
+        }
         match self.head()? {
             Head::Binary(bytes) => visitor.visit_borrowed_str(utf8(bytes)?),
             // In Elixir these atoms are null and the booleans, not names.
@@ -553,6 +586,9 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(len) = self.input.list() {
+            return self.elements(Source::new(len, Kind::List), visitor);
+        }
         if matches!(self.peek()?, Head::Map(_))
             && let Some(set) = self.map_set()?
         {
@@ -625,6 +661,10 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
+        if let Some(len) = self.input.map() {
+            let target = Target::Struct { name, fields };
+            return self.pairs(Source::new(len, Kind::Map), target, visitor);
+        }
         match self.peek()? {
             Head::Tuple(arity @ 1..)
                 if !fields.contains(&STRUCT) && !name.starts_with("Elixir.") =>
@@ -651,15 +691,12 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             return visitor.visit_enum(Address(variant, self));
         }
         let is_result = name == "Result" && variants == ["Ok", "Err"];
-        let arity = match self.peek()? {
-            Head::Atom(_) | Head::Binary(_) => None,
-            Head::Tuple(arity @ 1..) => {
-                self.head()?;
-                Some(arity - 1)
-            }
-            head => return Err(unexpected(&head, &visitor)),
+        let (tag, arity) = match self.input.name(variants) {
+            Some(variant) => (Cow::Borrowed(variant), None),
+            None => self.tag(&visitor)?,
         };
-        let tag = match self.name()? {
+        self.key_use = KeyUse::Text;
+        let tag = match tag {
             tag if is_result && tag == "ok" => Cow::Borrowed("Ok"),
             tag if is_result && tag == "error" => Cow::Borrowed("Err"),
             tag => tag,
@@ -675,6 +712,10 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let (Some((field, end)), Input::Bytes(decoder)) = (self.field.take(), &mut self.input) {
+            decoder.rewind(end);
+            return visitor.visit_borrowed_str(field);
+        }
         // A struct with a flattened field buffers the keys that it does not know.
         let is_buffered = self.is_key;
         if is_buffered {

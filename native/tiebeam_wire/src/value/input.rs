@@ -29,6 +29,7 @@ pub(super) enum Position<'de> {
 
 impl Position<'_> {
     /// A number that differs between the terms of one input.
+    #[inline]
     pub(super) fn address(self) -> usize {
         match self {
             Self::Offset(offset) => offset,
@@ -133,6 +134,7 @@ impl<'de> Input<'de> {
     }
 
     /// The position of the next term.
+    #[inline]
     pub(super) fn position(&mut self) -> Position<'de> {
         match self {
             Self::Bytes(decoder) => Position::Offset(decoder.position()),
@@ -161,6 +163,7 @@ impl<'de> Input<'de> {
         }
     }
 
+    #[inline]
     pub(super) fn rewind(&mut self, checkpoint: Checkpoint<'de>) {
         match self {
             Self::Bytes(decoder) => decoder.rewind(checkpoint.offset),

@@ -78,6 +78,7 @@ enum Step {
 }
 
 impl<'s, 'de> Pairs<'s, 'de> {
+    #[inline]
     pub(super) fn new(
         deserializer: &'s mut Deserializer<'de>,
         source: Source<'de>,
@@ -132,7 +133,16 @@ impl<'s, 'de> Pairs<'s, 'de> {
 
     /// Reads the pairs that the visitor has left, and checks that it has discarded nothing that
     /// matters.
-    pub(super) fn finish(mut self) -> Result<(), Error> {
+    #[inline]
+    pub(super) fn finish(self) -> Result<(), Error> {
+        let is_done = self.source.kind == Kind::Map && self.source.remaining == 0;
+        match self.target {
+            Target::Struct { .. } if is_done && self.is_claimed && self.first.is_none() => Ok(()),
+            _ => self.check_rest(),
+        }
+    }
+
+    fn check_rest(mut self) -> Result<(), Error> {
         while de::MapAccess::next_entry::<IgnoredAny, IgnoredAny>(&mut self)?.is_some() {}
         let input = &self.deserializer.input;
         if self.may_collide
@@ -192,6 +202,41 @@ impl<'s, 'de> Pairs<'s, 'de> {
             self.deserializer.input = lookahead;
         }
         Ok(is_nil)
+    }
+
+    /// Fast path of [`Self::advance`] for a struct's module and fields in an encoded map. Returns
+    /// the next field, and the offset after its key.
+    #[inline]
+    fn advance_to_field(&mut self) -> Option<(&'static str, usize)> {
+        let Target::Struct { name, fields } = self.target else {
+            return None;
+        };
+        let Deserializer {
+            input,
+            fallbacks,
+            is_key,
+            ..
+        } = self.deserializer;
+        let is_plain = self.source.kind == Kind::Map && self.first.is_none() && !*is_key;
+        if !is_plain || !fallbacks.is_empty() || self.source.remaining == 0 {
+            return None;
+        }
+        if !fields.contains(&STRUCT) && input.pair(STRUCT, name).is_some() {
+            self.source.remaining -= 1;
+            self.is_claimed = true;
+            if self.source.remaining == 0 {
+                return None;
+            }
+        }
+        let (start, key) = (input.checkpoint(), input.position());
+        let field = input.name(fields)?;
+        let end = input.position().address();
+        input.rewind(start);
+        (field != STRUCT).then(|| {
+            self.source.remaining -= 1;
+            (self.key, self.is_claimed) = (key, true);
+            (field, end)
+        })
     }
 
     /// Moves to the next key that the visitor must see, and returns its head.
@@ -326,6 +371,15 @@ impl<'de> de::MapAccess<'de> for Pairs<'_, 'de> {
         if let (Step::Key, Some((key, _))) = (self.step, self.first) {
             (self.key, self.step) = (key, Step::Value);
             return self.aside(key, |deserializer| seed.deserialize(deserializer).map(Some));
+        }
+        if let Some(field) = self.advance_to_field() {
+            self.deserializer.field = Some(field);
+            let key = seed.deserialize(&mut *self.deserializer);
+            self.deserializer.field = None;
+            return key.map(Some);
+        }
+        if self.source.kind == Kind::Map && self.source.remaining == 0 {
+            return Ok(None);
         }
         let Some(head) = self.advance()? else {
             return Ok(None);

@@ -1,6 +1,7 @@
 //! The serde serializer.
 
 use std::any::TypeId;
+use std::borrow::Cow;
 use std::net::Ipv6Addr;
 use std::ops::Range;
 
@@ -11,6 +12,7 @@ use super::containers::STRUCT;
 use super::embedded::{ATOM, TERM};
 use super::gleam::GLEAM;
 use super::input::Input;
+use super::layouts::Layouts;
 use super::names::NAMES;
 use super::records::RECORDS;
 use super::undefined::UNDEFINED;
@@ -47,6 +49,8 @@ pub struct Serializer<'a, A = InlineAtoms> {
     /// Number of open containers.
     depth: usize,
     max_depth: usize,
+    /// Records the Elixir structs, if enabled.
+    pub(super) layouts: Option<Layouts>,
 }
 
 /// State of top-level term capture.
@@ -71,6 +75,16 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
             capture: None,
             depth: 0,
             max_depth: usize::MAX,
+            layouts: None,
+        }
+    }
+
+    /// Like [`Serializer::new`], but records the layouts of Elixir structs.
+    pub(super) fn recording(out: &'a mut Vec<u8>, atoms: &'a mut A, max_depth: usize) -> Self {
+        Self {
+            layouts: Some(Layouts::default()),
+            max_depth,
+            ..Self::new(out, atoms)
         }
     }
 
@@ -144,11 +158,10 @@ impl<'a, A: AtomWriter> Serializer<'a, A> {
         written
     }
 
+    #[inline]
     fn atom(&mut self, text: &str) -> Result<(), Error> {
         let too_long = |error: AtomTooLong| Error::shape(error.to_string());
-        self.atoms
-            .write(&Atom::new(text).map_err(too_long)?, self.out);
-        Ok(())
+        self.atoms.write_text(text, self.out).map_err(too_long)
     }
 
     /// Begins a list or a map. Its length is set at the end.
@@ -436,14 +449,16 @@ impl<'s, 'a, A: AtomWriter> ser::Serializer for &'s mut Serializer<'a, A> {
             names: Vec::new(),
             is_record: false,
             first: None,
+            layout: None,
         })
     }
 
     fn serialize_struct(self, name: &'static str, _len: usize) -> Result<Pairs<'s, 'a, A>, Error> {
         let mut pairs = self.serialize_map(None)?;
         if name.starts_with("Elixir.") {
-            let module = Atom::new(name).map_err(|error| Error::shape(error.to_string()))?;
-            pairs.set_module(module)?;
+            pairs.set_module(name.into())?;
+            let layouts = pairs.serializer.layouts.as_ref();
+            pairs.layout = layouts.map(|layouts| (name, layouts.fields.len()));
         } else if pairs.serializer.structs_are_records {
             return pairs.into_record(name);
         }
@@ -561,7 +576,7 @@ pub struct Pairs<'s, 'a, A> {
     start: usize,
     len: usize,
     /// The module, once the map is known to be an Elixir struct.
-    module: Option<Atom>,
+    module: Option<Cow<'static, str>>,
     /// The offset of the pending key, if it is `__struct__`.
     struct_key: Option<usize>,
     /// The field names that were written as strings. In a struct they must be atoms.
@@ -570,6 +585,8 @@ pub struct Pairs<'s, 'a, A> {
     is_record: bool,
     /// The name and the offset of a struct variant's first field.
     first: Option<(&'static str, usize)>,
+    /// The module and the index of the first field, if the struct's layout is recorded.
+    layout: Option<(&'static str, usize)>,
 }
 
 impl<A: AtomWriter> Pairs<'_, '_, A> {
@@ -589,7 +606,7 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
     }
 
     /// Writes `__struct__`, once: the serde name, a tag and a field may all supply it.
-    fn set_module(&mut self, module: Atom) -> Result<(), Error> {
+    fn set_module(&mut self, module: Cow<'static, str>) -> Result<(), Error> {
         match &self.module {
             Some(first) if *first == module => {}
             Some(first) => {
@@ -601,7 +618,7 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
             None => {
                 self.len += 1;
                 self.serializer.atom(STRUCT)?;
-                self.serializer.atoms.write(&module, self.serializer.out);
+                self.serializer.atom(&module)?;
                 self.module = Some(module);
             }
         }
@@ -621,11 +638,14 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
                 // Remove the record's tag, which follows the header.
                 self.serializer.out.truncate(self.start + 5);
             }
-            return self.set_module(module);
+            return self.set_module(module.to_string().into());
         }
         self.len += 1;
         if !self.is_record {
             self.serializer.atom(key)?;
+        }
+        if let (Some(_), Some(layouts)) = (self.layout, &mut self.serializer.layouts) {
+            layouts.fields.push(key);
         }
         self.serializer
             .part(value)
@@ -656,6 +676,10 @@ impl<A: AtomWriter> Pairs<'_, '_, A> {
     }
 
     fn finish(self) -> Result<(), Error> {
+        if let (Some((module, start)), Some(layouts)) = (self.layout, &mut self.serializer.layouts)
+        {
+            layouts.finish(module, start);
+        }
         if self.is_record {
             let mut header = Vec::new();
             // In Gleam, a constructor without fields is an atom.
@@ -708,7 +732,7 @@ impl<A: AtomWriter> ser::SerializeMap for Pairs<'_, '_, A> {
             self.serializer.out.truncate(start);
             self.names.pop_if(|name| name.start == start);
             self.len -= 1;
-            return self.set_module(module);
+            return self.set_module(module.to_string().into());
         }
         self.serializer.part(value)
     }
