@@ -622,7 +622,8 @@ defmodule Tiebeam.Command do
       ),
       "tb_ended=$tb_status\nelse tb_ended=$tb_status\nfi\n",
       stop_script(options, env),
-      "exit $tb_ended\n"
+      # A signal for a shell that has exited would close the port before the status is read.
+      "while read -r tb_signal <&3; do :; done\nexit $tb_ended\n"
     ]
   end
 
