@@ -37,7 +37,7 @@ pub struct Endpoints {
     cluster: Option<ClusterHandle>,
     min_members: usize,
     require_leader: Option<bool>,
-    /// Set while a standalone service initializes.
+    /// Set while a remote service initializes.
     pub(crate) is_starting: Arc<AtomicBool>,
 }
 

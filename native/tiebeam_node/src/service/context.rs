@@ -30,7 +30,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// Decodes the option `:init_arg` of the service's child specification. A standalone service
+    /// Decodes the option `:init_arg` of the service's child specification. A remote service
     /// reads an Erlang term from `TIEBEAM_INIT_ARG`.
     ///
     /// Without one, an `Option` is `None` and a struct gets its `#[serde(default)]` values.
@@ -63,7 +63,7 @@ impl Context {
     }
 
     /// The name of the BEAM node that supervises the service, or `None` if the service is
-    /// standalone or its VM is not distributed.
+    /// remote or its VM is not distributed.
     pub fn parent(&self) -> Option<&Atom> {
         self.node.parent.as_ref()
     }

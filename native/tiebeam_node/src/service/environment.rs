@@ -199,6 +199,15 @@ impl Variables {
     fn cluster(&self) -> Result<ClusterConfig, String> {
         let mut config = self.read("PROFILE", profile)?.unwrap_or_default();
         self.set(&mut config.cluster, "CLUSTER", str::parse)?;
+        self.set(&mut config.cluster, "CLUSTER_ID", str::parse)?;
+        if self
+            .text("CLUSTER")
+            .is_some_and(|alias| alias != config.cluster)
+        {
+            return Err(
+                "TIEBEAM_CLUSTER_ID conflicts with its alias TIEBEAM_CLUSTER; set one".into(),
+            );
+        }
         self.set(&mut config.process, "PROCESS", str::parse)?;
         self.set(&mut config.evict, "EVICT", flag)?;
         self.set(&mut config.replace_after, "REPLACE_AFTER", seconds)?;
@@ -363,6 +372,14 @@ mod tests {
         assert_eq!((node.port, node.hidden), (0, true));
         assert_eq!(settings.cluster.unwrap().voters, Voters::Expect(3));
         assert_eq!(settings.drain_timeout, Duration::from_millis(500));
+    }
+
+    #[test]
+    fn cluster_id_accepts_its_alias() {
+        let id = |variables| settings(variables).map(|settings| settings.cluster.unwrap().cluster);
+        assert_eq!(id(&[("CLUSTER_ID", "shop")]).unwrap(), "shop");
+        assert_eq!(id(&[("CLUSTER", "shop")]).unwrap(), "shop");
+        assert!(id(&[("CLUSTER_ID", "shop"), ("CLUSTER", "other")]).is_err());
     }
 
     #[test]
