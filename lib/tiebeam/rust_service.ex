@@ -7,7 +7,7 @@ defmodule Tiebeam.RustService do
       end
 
   `mix tiebeam.gen.service billing` generates this module and its crate. See the guide [Rust
-  services](services.md).
+  services](services.md). For service discovery, which is unrelated, see `Tiebeam.Services`.
 
   The module gets:
 
@@ -45,6 +45,9 @@ defmodule Tiebeam.RustService do
     `:pg`, `:global` and `Phoenix.PubSub`. Default: `true`.
   - `:threads` - the maximum number of calls of each blocking method that run at a time. Default:
     the number of CPUs.
+  - `:busy_poll` - whether a lone caller and the service may poll for a quick reply or request,
+    for up to 90 µs, instead of sleeping. This trades CPU time for latency. They never poll on one
+    core or under a CPU quota. Default: `true`.
   - `:max_calls` - the maximum number of running and queued calls of each method. Further calls
     fail with `:overloaded`. Default: 10,000.
   - `:max_handles` - the maximum number of open handles. Default: 100,000.

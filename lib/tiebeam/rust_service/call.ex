@@ -1,10 +1,10 @@
 defmodule Tiebeam.RustService.Call do
   @moduledoc false
-  # One attempt at a call, over either transport. Runs in the calling process, which is never
+  # One attempt at a call, over any transport. Runs in the calling process, which is never
   # suspended. The protocol is described in `tiebeam_node/src/service/dispatcher.rs`.
 
   alias Tiebeam.Net.Relay
-  alias Tiebeam.RustService.{Collector, Exit, Frame, Request, Route, Router, Structs}
+  alias Tiebeam.RustService.{Collector, Direct, Exit, Frame, Request, Route, Router, Structs}
 
   # Signals go through `:via`: the owner of the channel, or a relay.
   @type t :: %{alias: reference, id: pos_integer | reference, via: pid | nil}
@@ -33,16 +33,41 @@ defmodule Tiebeam.RustService.Call do
     end
   end
 
+  # A call that timed out may still be on its way. The caller's next one follows its cancellation
+  # through the channel, so that it cannot overtake it.
+  def run(route, request, deadline) do
+    {id, behind} = {System.unique_integer([:positive]), {__MODULE__, request.definition.module}}
+    direct? = route.pool != nil and request.direct? and Process.get(behind) == nil
+    {_bytes, size} = frame = encode(route, request, :call, id)
+
+    reply =
+      with :ok <- check_size(size),
+           :unavailable <-
+             if(direct?,
+               do: Direct.call(route, id, request.function, frame, deadline),
+               else: :unavailable
+             ),
+           do: call_batched(route.channel, id, request.function, frame, deadline)
+
+    case reply do
+      {:encoded, _bytes} -> unless direct?, do: Process.delete(behind)
+      {:failed, :timeout} -> Process.put(behind, true)
+      _failure -> nil
+    end
+
+    result = reply |> decode() |> accept(route, request.arguments, deadline)
+    with {:failed, {:bad_reply, _text}} <- result, do: cancel(%{id: id, via: route.channel}, 0)
+    result
+  end
+
   # The alias is created here and passed on by itself, so that receives skip older messages.
-  def run(%Route{channel: owner} = route, request, deadline) do
+  defp call_batched(owner, id, function, frame, deadline) do
     alias = :erlang.monitor(:process, owner, alias: :demonitor)
-    call = %{alias: alias, id: System.unique_integer([:positive]), via: owner}
-
-    result =
-      with :ok <- send_request(route, call, request, :call, deadline),
-           do: await(alias, Router.remaining(deadline))
-
-    finish(route, call, alias, accept(result, route, request.arguments, deadline))
+    send(owner, {:request, id, {alias, self(), function}, frame})
+    reply = receive_reply(alias, Router.remaining(deadline))
+    if reply == {:failed, :timeout}, do: cancel(%{id: id, via: owner}, 0)
+    release(%{id: id}, alias)
+    reply
   end
 
   @doc """
@@ -73,9 +98,10 @@ defmodule Tiebeam.RustService.Call do
   def demand(call, count), do: send(call.via, {:signal, {:demand, call.id, count}})
 
   @spec await(reference, timeout) :: Router.result()
-  def await(alias, timeout) do
+  def await(alias, timeout), do: alias |> receive_reply(timeout) |> decode()
+
+  defp receive_reply(alias, timeout) do
     receive do
-      {^alias, :encoded, bytes} -> decode(bytes)
       {^alias, tag, value} -> {tag, value}
       {:DOWN, ^alias, :process, _owner, :noproc} -> {:failed, :not_sent}
       {:DOWN, ^alias, :process, _owner, {:shutdown, %Exit{}}} -> {:failed, :not_sent}
@@ -110,6 +136,7 @@ defmodule Tiebeam.RustService.Call do
   @spec accept(Router.result(), Route.t(), Collector.arguments(), Router.deadline()) ::
           Router.result()
   def accept({:failed, _reason} = failure, _route, _arguments, _deadline), do: failure
+  def accept({:checked, value}, _route, _arguments, _deadline), do: {:ok, value}
 
   def accept({tag, value} = result, route, arguments, deadline) do
     case Structs.check(value) do
@@ -150,14 +177,20 @@ defmodule Tiebeam.RustService.Call do
          do: send_remote(route.dispatcher, message, deadline)
   end
 
-  defp send_request(%Route{channel: owner}, call, request, kind, _deadline) do
-    {_bytes, size} = frame = Frame.encode(:call, call.id, Request.message(request, kind, call.id))
+  defp send_request(%Route{channel: owner} = route, call, request, kind, _deadline) do
+    {_bytes, size} = frame = encode(route, request, kind, call.id)
 
     with :ok <- check_size(size) do
       send(owner, {:request, call.id, {call.alias, self(), request.function}, frame})
       :ok
     end
   end
+
+  defp encode(%Route{pool: pool}, request, :call, id) when pool != nil,
+    do: Frame.encode(:request, id, Request.compact(request))
+
+  defp encode(_route, request, kind, id),
+    do: Frame.encode(:call, id, Request.message(request, kind, id))
 
   # An instance that is not connected has exited.
   defp send_remote(dispatcher, message, deadline) do
@@ -185,13 +218,20 @@ defmodule Tiebeam.RustService.Call do
        {:system_limit,
         "the arguments (#{size} bytes) exceed the limit of #{div(@max_bytes, 1_048_576)} MiB"}}
 
-  defp decode(bytes) do
-    {_id, tag, value} = :erlang.binary_to_term(bytes)
-    {tag, value}
+  defp decode({:encoded, bytes}) do
+    case :erlang.binary_to_term(bytes) do
+      {_id, :ok, value, layouts} ->
+        {if(Structs.complete?(layouts), do: :checked, else: :ok), value}
+
+      {_id, tag, value} ->
+        {tag, value}
+    end
   rescue
     ArgumentError ->
       {:failed, {:bad_reply, "the VM cannot decode it; check for duplicate map keys"}}
   end
+
+  defp decode(result), do: result
 
   # A cancellation also closes the handles in a reply that was late or invalid.
   defp finish(route, call, alias, result) do

@@ -54,14 +54,16 @@ defmodule Tiebeam.RustService.Channel do
   def queue_control(channel, message),
     do: enqueue(channel, 0, :signal, Frame.encode(:control, 0, message))
 
-  @spec request(t, id, {reference | pid, pid, atom}, {iodata, non_neg_integer}) :: t
+  @spec request(t, id, {reference | pid, pid, atom}, Frame.encoded()) :: t
   def request(channel, _id, call, {_frame, size}) when channel.bytes + size > @max_queued do
     fail(call, :overloaded)
     channel
   end
 
-  def request(channel, id, call, frame),
-    do: enqueue(%{channel | calls: Map.put(channel.calls, id, call)}, id, :request, frame)
+  def request(%{calls: calls, queue: queue, bytes: bytes} = channel, id, call, {frame, size}) do
+    queue = :queue.in({id, :request, frame, size + @overhead}, queue)
+    %{channel | calls: Map.put(calls, id, call), queue: queue, bytes: bytes + size + @overhead}
+  end
 
   @doc "Queues demand or a cancellation. Cancelling a finished call closes its reply's handles."
   @spec signal(t, tuple) :: t
@@ -75,13 +77,16 @@ defmodule Tiebeam.RustService.Channel do
 
   def signal(channel, _message), do: channel
 
-  @spec reply(t, :call | :items, id, binary) :: t
-  def reply(channel, kind, id, term) do
+  @doc "Passes replies to their callers, up to the first other frame. Returns the rest."
+  @spec deliver(t, [Frame.t()]) :: {t, [Frame.t()]}
+  def deliver(channel, [{kind, id, term} | frames]) when kind in [:call, :items] do
     with %{^id => {alias, _caller, _function}} <- channel.calls,
          do: send(alias, {alias, :encoded, term})
 
-    if kind == :call, do: forget(channel, id), else: channel
+    deliver(if(kind == :call, do: forget(channel, id), else: channel), frames)
   end
+
+  def deliver(channel, frames), do: {channel, frames}
 
   @spec queued?(t) :: boolean
   def queued?(channel), do: channel.bytes > 0

@@ -5,9 +5,9 @@ defmodule Tiebeam.RustService.Client do
   alias Tiebeam.RustService.{Call, Definition, Request, Router}
   alias Tiebeam.Telemetry
 
-  @spec call(Definition.t(), atom, [term], keyword) :: term
-  def call(definition, function, arguments, options) do
-    request = Request.new!(definition, function, arguments, options)
+  @spec call(Definition.t(), atom, [term], [term], keyword) :: term
+  def call(definition, function, arguments, with_handles, options) do
+    request = Request.new!(definition, function, arguments, with_handles, options)
 
     Telemetry.span([:rust_service, :call], Request.span_metadata(request), fn ->
       run(request, function)
@@ -16,8 +16,11 @@ defmodule Tiebeam.RustService.Client do
 
   @doc "Calls a method of `tiebeam_node/src/service/handle/methods.rs`."
   @spec builtin(Definition.t(), :close | :give_away | :count, [term], keyword) :: term
-  def builtin(definition, function, arguments, options),
-    do: run(Request.new!(definition, :"$#{function}", arguments, options), function)
+  def builtin(definition, function, arguments, options) do
+    request = Request.new!(definition, :"$#{function}", arguments, arguments, options)
+    # These must follow the messages about handles that are still on the channel.
+    run(%{request | direct?: false}, function)
+  end
 
   defp run(request, function) do
     case Router.run(request, &Call.run(&1, request, &2)) do

@@ -138,6 +138,12 @@ defmodule Tiebeam.RustService.Contract do
 
     keys = for {name, type} <- arguments, do: {name, Keywords.keys(type)}
 
+    # Older contracts do not say which arguments can contain a handle.
+    with_handles =
+      for {{name, _type}, variable} <- Enum.zip(arguments, variables),
+          name in Map.get(function, :handles, [name]),
+          do: variable
+
     quote do
       @doc unquote(doc(function))
       @spec unquote(name)(unquote_splicing(types)) :: unquote(reply)
@@ -147,7 +153,8 @@ defmodule Tiebeam.RustService.Contract do
         arguments = unquote(variables)
         mfa = {__MODULE__, unquote(name), unquote(length(variables))}
         options = Keywords.check!(arguments, unquote(keys), call_options, mfa)
-        unquote(runner).call(__service__(), unquote(name), arguments, options)
+        with_handles = unquote(with_handles)
+        unquote(runner).call(__service__(), unquote(name), arguments, with_handles, options)
       end
     end
   end

@@ -27,6 +27,7 @@ defmodule Tiebeam.RustService.Definition do
     timeout: 5_000,
     start_distribution: false,
     hidden: true,
+    busy_poll: true,
     threads: nil,
     max_calls: nil,
     max_handles: nil,
@@ -108,7 +109,7 @@ defmodule Tiebeam.RustService.Definition do
     )
     |> Arguments.check!(:on_crash, ":restart or :exit", &(&1 in [:restart, :exit]))
     |> Arguments.check!(:cluster, "the name of a cluster", &is_atom/1)
-    |> Arguments.check!([:start_distribution, :hidden], "a boolean", &is_boolean/1)
+    |> Arguments.check!([:start_distribution, :hidden, :busy_poll], "a boolean", &is_boolean/1)
     |> Arguments.check!(
       numbers,
       "an integer in 1..#{@max_setting}",

@@ -1,21 +1,35 @@
 defmodule Tiebeam.RustService.Frame do
   @moduledoc false
-  # The frames in a packet of the channel. See `tiebeam_node/src/service/frame.rs`.
+  # The frames in a packet of the channel or a direct connection. See `tiebeam_node/src/service/frame.rs`.
 
   @type kind :: :call | :items | :control | :log | :error_log
 
+  @type t :: {kind, non_neg_integer, binary} | :invalid
+
+  @typedoc "A frame, and the size of its term."
+  @type encoded :: {iodata, non_neg_integer}
+
+  @header 13
   @kinds {:call, :items, :control, :log, :error_log}
 
-  @doc "Returns a frame and the size of its term. Large binaries are not copied."
-  @spec encode(:call | :control, non_neg_integer, term) :: {iodata, non_neg_integer}
+  @doc "Encodes a frame. Large binaries are not copied."
+  @spec encode(:call | :control | :request, non_neg_integer, term) :: encoded
   def encode(kind, id, term) do
     bytes = :erlang.term_to_iovec(term)
     size = :erlang.iolist_size(bytes)
-    {[<<if(kind == :call, do: 0, else: 2), id::64, size::32>> | bytes], size}
+    {[<<code(kind), id::64, size::32>> | bytes], size}
   end
 
+  defp code(:call), do: 0
+  defp code(:control), do: 2
+  defp code(:request), do: 5
+
+  @doc "Returns the packet of a single frame."
+  @spec packet(encoded) :: iodata
+  def packet({frame, size}), do: [<<size + @header::32>> | frame]
+
   @doc "Splits a packet, and leaves the terms encoded. A malformed rest becomes `:invalid`."
-  @spec split(binary) :: [{kind, non_neg_integer, binary} | :invalid]
+  @spec split(binary) :: [t]
   def split(<<kind, id::64, size::32, term::binary-size(size), rest::binary>>)
       when kind < tuple_size(@kinds),
       do: [{elem(@kinds, kind), id, term} | split(rest)]

@@ -63,6 +63,9 @@ defmodule Tiebeam.RustService.Handle do
   def locate(%__MODULE__{service: service} = handle, service),
     do: %{channel: handle.channel, dispatcher: handle.dispatcher, tags: handle.tags}
 
+  def locate([head | tail], service) when is_atom(head) or is_number(head) or is_binary(head),
+    do: locate(tail, service)
+
   def locate([head | tail], service), do: locate(head, service) || locate(tail, service)
   def locate(tuple, service) when is_tuple(tuple), do: locate(Tuple.to_list(tuple), service)
 

@@ -15,10 +15,15 @@ defmodule Tiebeam.RustService.HandleRouter do
 
   # The pid in a handle that was stored before a restart of the VM may be any process.
   defp route(channel, dispatcher, service, _deadline) when node(channel) == node() do
-    if match?(%Route{channel: ^channel}, Server.instance(service)) or
-         Tiebeam.OTP.initial_call(channel) == {Instance, :init, 1},
-       do: %Route{channel: channel, dispatcher: dispatcher, local?: true},
-       else: :stale
+    case Server.instance(service) do
+      %Route{channel: ^channel} = route ->
+        route
+
+      _other ->
+        if Tiebeam.OTP.initial_call(channel) == {Instance, :init, 1},
+          do: %Route{channel: channel, dispatcher: dispatcher, local?: true},
+          else: :stale
+    end
   end
 
   # For other nodes, the owner of a channel acts as a dispatcher.

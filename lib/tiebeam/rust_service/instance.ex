@@ -11,7 +11,7 @@ defmodule Tiebeam.RustService.Instance do
 
   alias Tiebeam.Command
   alias Tiebeam.RustService.{Channel, Contract, Definition, Environment, Executable, Exit, Frame}
-  alias Tiebeam.RustService.{Listener, Log, Memory, Owners, Proxy, Route}
+  alias Tiebeam.RustService.{BusyPoll, Listener, Log, Memory, Owners, Proxy, Route, SocketPool}
 
   @compile {:no_warn_undefined, :telemetry}
 
@@ -55,6 +55,7 @@ defmodule Tiebeam.RustService.Instance do
       options: options,
       phase: :starting,
       channel: %Channel{},
+      pool: nil,
       log: Log.start_link(definition.module),
       owners: %{},
       handles: 0,
@@ -112,6 +113,9 @@ defmodule Tiebeam.RustService.Instance do
   def handle_info({:signal, message}, state),
     do: {:noreply, queued(state, Channel.signal(state.channel, message))}
 
+  def handle_info({:control, message}, state),
+    do: {:noreply, queued(announce(state), Channel.queue_control(state.channel, message))}
+
   def handle_info({{:caller, id}, _monitor, :process, _pid, _reason}, state)
       when is_map_key(state.channel.calls, id),
       do: handle_info({:signal, {:cancel, id}}, state)
@@ -150,12 +154,12 @@ defmodule Tiebeam.RustService.Instance do
     do: {:noreply, %{state | channel: Channel.sweep(state.channel), sweep?: false}}
 
   def handle_info({:tcp, _socket, packet}, state),
-    do: {:noreply, packet |> Frame.split() |> List.foldl(state, &handle_frame/2)}
+    do: {:noreply, handle_frames(Frame.split(packet), state)}
 
   def handle_info({:tcp_passive, _socket}, state),
     do: {:noreply, %{state | channel: Channel.activate(state.channel)}}
 
-  def handle_info({:accepted, socket}, %{options: %{init_arg: init_arg}} = state) do
+  def handle_info({:accepted, _path, socket}, %{options: %{init_arg: init_arg}} = state) do
     state = %{state | channel: Channel.attach(state.channel, socket)}
     {:noreply, if(init_arg, do: control(state, init_arg.()), else: state)}
   end
@@ -207,8 +211,15 @@ defmodule Tiebeam.RustService.Instance do
 
   def handle_info(_message, state), do: {:noreply, state}
 
-  defp handle_frame({kind, id, term}, state) when kind in [:call, :items],
-    do: %{state | channel: Channel.reply(state.channel, kind, id, term)}
+  defp handle_frames(frames, state) do
+    case Channel.deliver(state.channel, frames) do
+      {channel, []} ->
+        %{state | channel: channel}
+
+      {channel, [other | rest]} ->
+        handle_frames(rest, handle_frame(other, %{state | channel: channel}))
+    end
+  end
 
   defp handle_frame({:control, _id, term}, state),
     do: handle_control(:erlang.binary_to_term(term), state)
@@ -224,7 +235,15 @@ defmodule Tiebeam.RustService.Instance do
     state
     |> announce()
     |> schedule_ping()
-    |> publish(%Route{channel: self(), dispatcher: dispatcher, local?: true})
+    |> publish(%Route{channel: self(), dispatcher: dispatcher, pool: state.pool, local?: true})
+  end
+
+  defp handle_control({:version, _version, cpus}, %{phase: :starting} = state),
+    do: %{state | pool: SocketPool.start(if state.options.busy_poll, do: BusyPoll.new(cpus))}
+
+  defp handle_control(:drained, %{pool: %SocketPool{}} = state) do
+    SocketPool.drained(state.pool)
+    state
   end
 
   defp handle_control({:failed, message}, state), do: %{state | cause: {:start_failed, message}}
@@ -256,6 +275,8 @@ defmodule Tiebeam.RustService.Instance do
   end
 
   # The flush follows the requests that are already in the mailbox, and waits for no others.
+  defp queued(%{flush?: true, sweep?: true} = state, channel), do: %{state | channel: channel}
+
   defp queued(state, channel) do
     unless state.flush?, do: send(self(), :flush)
     unless state.sweep?, do: Process.send_after(self(), :sweep, @sweep_delay)
@@ -277,6 +298,7 @@ defmodule Tiebeam.RustService.Instance do
 
   defp withdraw(state) do
     if state.phase == :ready, do: :ets.delete(state.service, :instance)
+    if state.pool, do: SocketPool.withdraw(state.pool)
     %{state | phase: :stopping}
   end
 
@@ -312,10 +334,12 @@ defmodule Tiebeam.RustService.Instance do
   defp finish(state) do
     channel = Channel.close(state.channel)
 
+    direct = if state.pool, do: SocketPool.functions(state.pool), else: []
+
     exit = %Exit{
       cause: state.cause,
       output: Log.tail(state.log),
-      functions: Channel.functions(channel)
+      functions: Enum.uniq(Channel.functions(channel) ++ direct)
     }
 
     Channel.fail_all(channel, {:down, exit})

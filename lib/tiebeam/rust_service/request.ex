@@ -7,12 +7,17 @@ defmodule Tiebeam.RustService.Request do
   alias Tiebeam.RustService.{Definition, Error, Exit, Route, Server}
 
   @enforce_keys [:definition, :function, :arguments, :metadata, :cluster, :timeout, :max_demand]
-  defstruct [:init_arg? | @enforce_keys]
+  # `:with_handles` has the arguments whose types can contain a handle. `:local` is the route to
+  # the local instance when the request was made.
+  defstruct @enforce_keys ++ [:with_handles, :local, :init_arg?, direct?: true]
 
   @type t :: %__MODULE__{
           definition: Definition.t(),
           function: atom,
           arguments: [term],
+          with_handles: [term],
+          local: Route.t() | nil,
+          direct?: boolean,
           metadata: map,
           cluster: atom,
           init_arg?: boolean,
@@ -23,22 +28,39 @@ defmodule Tiebeam.RustService.Request do
   # Metadata is copied into every call and every log entry, so large values are left out.
   @max_metadata_bytes 1_024
 
-  @spec new!(Definition.t(), atom, [term], keyword) :: t
-  def new!(definition, function, arguments, options) do
+  @spec new!(Definition.t(), atom, [term], [term], keyword) :: t
+  def new!(definition, function, arguments, with_handles, options) do
+    {defaults, local} = Server.local(definition.module)
+
     %{cluster: cluster, timeout: timeout, init_arg?: init_arg?} =
-      Server.call_defaults(definition.module) || Definition.options!(definition, [])
+      defaults || Definition.options!(definition, [])
 
-    Arguments.check_known!(options, [:timeout, :traceparent, :max_demand], &valid?/2)
-
-    %__MODULE__{
+    request = %__MODULE__{
       definition: definition,
       function: function,
       arguments: arguments,
-      metadata: metadata(options[:traceparent]),
+      with_handles: with_handles,
+      local: local,
+      metadata: process_metadata(),
       cluster: cluster,
       init_arg?: init_arg?,
-      timeout: Keyword.get(options, :timeout, timeout),
-      max_demand: options[:max_demand]
+      timeout: timeout,
+      max_demand: nil
+    }
+
+    if options == [], do: request, else: put_options!(request, options)
+  end
+
+  defp put_options!(%{metadata: metadata} = request, options) do
+    Arguments.check_known!(options, [:timeout, :traceparent, :max_demand], &valid?/2)
+    traceparent = options[:traceparent]
+
+    %{
+      request
+      | metadata:
+          if(traceparent, do: Map.put(metadata, :traceparent, traceparent), else: metadata),
+        timeout: Keyword.get(options, :timeout, request.timeout),
+        max_demand: options[:max_demand]
     }
   end
 
@@ -49,6 +71,11 @@ defmodule Tiebeam.RustService.Request do
   @spec message(t, :call | :stream | :batches, reference | pos_integer) :: tuple
   def message(request, kind, id),
     do: {kind, id, self(), request.function, request.arguments, request.metadata}
+
+  @doc "Returns the request of version 3, which ends with the arguments."
+  @spec compact(t) :: tuple
+  def compact(request),
+    do: List.to_tuple([request.function, self(), request.metadata | request.arguments])
 
   @doc "Returns the metadata of the call's telemetry span."
   @spec span_metadata(t) :: map
@@ -90,12 +117,19 @@ defmodule Tiebeam.RustService.Request do
     :exit, _timeout -> nil
   end
 
-  defp metadata(traceparent) do
-    all = with :undefined <- :logger.get_process_metadata(), do: %{}
+  # The result is cached in the process dictionary until the metadata changes.
+  defp process_metadata do
+    case {:logger.get_process_metadata(), Process.get(__MODULE__)} do
+      {:undefined, _cached} -> %{}
+      {all, {all, metadata}} -> metadata
+      {all, _outdated} -> tap(select(all), &Process.put(__MODULE__, {all, &1}))
+    end
+  end
+
+  defp select(all) do
     metadata = Map.filter(all, fn {key, value} -> is_atom(key) and simple?(value) end)
 
-    case traceparent ||
-           Enum.find([metadata[:traceparent], otel_traceparent(all)], &traceparent?/1) do
+    case Enum.find([metadata[:traceparent], otel_traceparent(all)], &traceparent?/1) do
       nil -> Map.delete(metadata, :traceparent)
       traceparent -> Map.put(metadata, :traceparent, traceparent)
     end

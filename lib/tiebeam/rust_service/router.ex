@@ -26,7 +26,7 @@ defmodule Tiebeam.RustService.Router do
   def run(%Request{timeout: timeout} = request, attempt) do
     deadline = deadline(timeout)
 
-    case Handle.locate(request.arguments, request.definition.name) do
+    case Handle.locate(request.with_handles, request.definition.name) do
       nil ->
         run(request, attempt, deadline, [], @restart_grace)
 
@@ -81,6 +81,8 @@ defmodule Tiebeam.RustService.Router do
       end
     end
   end
+
+  defp find(%{local: %Route{} = local}, []), do: local
 
   defp find(request, refused) do
     local = Server.instance(request.definition.module)

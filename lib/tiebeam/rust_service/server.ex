@@ -8,7 +8,15 @@ defmodule Tiebeam.RustService.Server do
 
   require Logger
 
-  alias Tiebeam.RustService.{Definition, Distribution, Executable, Exit, Instance, Route}
+  alias Tiebeam.RustService.{
+    Definition,
+    Distribution,
+    Executable,
+    Exit,
+    Instance,
+    Route,
+    SocketPool
+  }
 
   @compile {:no_warn_undefined, :telemetry}
 
@@ -76,6 +84,25 @@ defmodule Tiebeam.RustService.Server do
   @doc "Returns the options for calls, or `nil` unless the local server is starting or running."
   @spec call_defaults(module) :: %{cluster: atom, timeout: timeout, init_arg?: boolean} | nil
   def call_defaults(service), do: lookup(service, :call_defaults)
+
+  @doc "Returns `call_defaults/1` and `instance/1`, which the calling process caches."
+  @spec local(module) :: {map | nil, Route.t() | nil}
+  def local(service) do
+    cache = Process.get(__MODULE__, %{})
+
+    with %{^service => {_defaults, route} = local} <- cache,
+         false <- SocketPool.withdrawn?(route.pool) do
+      local
+    else
+      _missing_or_outdated ->
+        local = {call_defaults(service), instance(service)}
+
+        with {%{}, %Route{pool: %SocketPool{}}} <- local,
+             do: Process.put(__MODULE__, Map.put(cache, service, local))
+
+        local
+    end
+  end
 
   defp lookup(service, key) do
     :ets.lookup_element(service, key, 2)

@@ -13,9 +13,11 @@ defmodule Tiebeam.RustService.Streaming do
   @max_demand 8_192
   @fast_consumer_threshold 20
 
-  @spec call(Definition.t(), atom, [term], keyword) :: Enumerable.t()
-  def call(definition, function, arguments, options) do
-    request = Request.new!(definition, function, arguments, options)
+  @spec call(Definition.t(), atom, [term], [term], keyword) :: Enumerable.t()
+  def call(definition, function, arguments, with_handles, options) do
+    request = Request.new!(definition, function, arguments, with_handles, options)
+    # The stream may be enumerated much later, or on another node.
+    request = %{request | local: nil}
     Stream.resource(fn -> open(request) end, &next/1, &close/1)
   end
 

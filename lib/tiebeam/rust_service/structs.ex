@@ -12,6 +12,17 @@ defmodule Tiebeam.RustService.Structs do
   @spec check(term()) :: :ok | :unguarded | {:error, String.t()}
   def check(term), do: check(term, :ok)
 
+  @doc """
+  Returns whether a reply needs no `check/1`, given the modules and fields of all its structs.
+  """
+  @spec complete?([{module, [atom]}] | nil) :: boolean
+  def complete?(nil), do: false
+  def complete?([]), do: true
+  def complete?([{Tiebeam.RustService.Handle, _fields} | _layouts]), do: false
+
+  def complete?([{module, fields} | layouts]),
+    do: fields(module) -- [:__struct__ | fields] == [] and complete?(layouts)
+
   defp check(_term, {:error, _message} = error), do: error
 
   defp check(%{__struct__: Tiebeam.RustService.Handle, id: _, instance: _} = handle, result),

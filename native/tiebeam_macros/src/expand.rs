@@ -130,7 +130,8 @@ fn handler(method: &Method, is_stream: bool, is_iterator: bool) -> TokenStream {
                 ::std::result::Result::Ok(__stream) => __stream,
                 ::std::result::Result::Err(__error) => {
                     let __value = ::std::result::Result::<(), _>::Err(__error);
-                    return ::std::result::Result::Err(__tiebeam::Failure::Returned(#encode?));
+                    let __error = #encode?.into_term()?;
+                    return ::std::result::Result::Err(__tiebeam::Failure::Returned(__error));
                 }
             }
         },

@@ -23,12 +23,14 @@
 //! `mix tiebeam.gen.service billing` generates such a crate and its Elixir module. The
 //! [guide](crate::guide::services) covers both sides.
 
+mod arguments;
 mod barrier;
 mod blocking;
 mod channel;
 mod context;
 #[allow(missing_docs, reason = "public only for generated code")]
 mod contract;
+mod direct;
 mod dispatcher;
 mod environment;
 mod frame;
@@ -44,6 +46,8 @@ mod log;
 mod parent;
 mod probe;
 mod remote;
+#[allow(missing_docs, reason = "public only for generated code")]
+mod reply;
 mod request;
 mod responder;
 mod rpc;

@@ -187,7 +187,7 @@ defmodule Tiebeam.RustService.CallsTest do
 
     for {function, arguments} <- [refund: [1], add: [1], count: [self()]] do
       assert_raise Error, ~r/Service.#{function}\/1 is not defined by the service on /, fn ->
-        Client.call(definition, function, arguments, [])
+        Client.call(definition, function, arguments, [], [])
       end
     end
   end

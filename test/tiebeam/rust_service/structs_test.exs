@@ -12,6 +12,15 @@ defmodule Tiebeam.RustService.StructsTest do
     end
   end
 
+  test "complete?/1 skips the check only for complete structs without handles" do
+    date = {Date, [:year, :month, :day, :calendar]}
+    assert Structs.complete?([]) and Structs.complete?([date, {Unknown, []}])
+    handle = {Tiebeam.RustService.Handle, Map.keys(%Tiebeam.RustService.Handle{})}
+
+    for layouts <- [nil, [date, {Date, [:year]}], [handle]],
+        do: refute(Structs.complete?(layouts))
+  end
+
   test "check/1 accepts extra fields and unknown modules" do
     terms = [%URI{}, Map.put(%URI{}, :newer, 1), %{__struct__: Unknown}, %{__struct__: "text"}]
     assert Structs.check(terms) == :ok

@@ -1,11 +1,12 @@
 //! Runs the calls of a method that is not `async`.
 
+use std::cell::Cell;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::node::runtime::may_block;
 
@@ -21,8 +22,17 @@ const OUTLIER: Duration = Duration::from_millis(5);
 /// holds a scheduler's thread, and those are limited.
 const BLOCKED_ITERATORS: usize = 64;
 
-/// The threads of one method. Calls go to Tokio's blocking pool, unless the recent ones were quick.
-/// If such a call blocks after all, its scheduler is replaced as for any process.
+thread_local! {
+    static IS_DEDICATED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Declares that this thread serves one call at a time, so that any method may block it.
+pub(super) fn dedicate_thread() {
+    IS_DEDICATED.set(true);
+}
+
+/// The threads of one method. Calls on a scheduler go to Tokio's blocking pool, unless the recent
+/// ones were quick. If such a call blocks after all, its scheduler is replaced as for any process.
 pub(super) struct Threads {
     free: Arc<Semaphore>,
     pub(super) iterators: Arc<Semaphore>,
@@ -38,22 +48,33 @@ impl Threads {
         })
     }
 
+    /// Returns a permit to run a call on this thread at once, if that is allowed.
+    pub(super) fn try_inline(&self) -> Option<SemaphorePermit<'_>> {
+        let is_allowed = IS_DEDICATED.get() || self.average.is_quick();
+        is_allowed.then(|| self.free.try_acquire().ok())?
+    }
+
+    /// Runs a call for which [`Threads::try_inline`] has returned a permit.
+    pub(super) fn run_inline<T>(&self, call: impl FnOnce() -> T) -> T {
+        match IS_DEDICATED.get() {
+            true => call(),
+            false => may_block(|| self.average.time(call)),
+        }
+    }
+
     /// Runs a call once a thread is free. Returns `None` if the call was not started.
     pub(super) async fn run<T: Send + 'static>(
         self: Arc<Self>,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
         let thread = Arc::clone(&self.free).acquire_owned().await.ok()?;
-        let is_quick = self.average.is_quick();
-        let timed = move || {
-            let (_thread, start) = (thread, Instant::now());
-            let result = call();
-            self.average.record(start.elapsed());
-            result
-        };
-        if is_quick {
-            return Some(may_block(timed));
+        if self.average.is_quick() {
+            return Some(self.run_inline(call));
         }
+        let timed = move || {
+            let _thread = thread;
+            self.average.time(call)
+        };
         match tokio::task::spawn_blocking(timed).await {
             Ok(result) => Some(result),
             Err(error) => resume_unwind(error.try_into_panic().ok()?),
@@ -80,8 +101,15 @@ impl Average {
         Duration::from_nanos(self.0.load(Ordering::Relaxed).into()) <= MAX_INLINE_DURATION
     }
 
+    pub(super) fn time<T>(&self, work: impl FnOnce() -> T) -> T {
+        let start = Instant::now();
+        let result = work();
+        self.record(start.elapsed());
+        result
+    }
+
     /// Concurrent calls may lose an update, which only delays the switch.
-    pub(super) fn record(&self, duration: Duration) {
+    fn record(&self, duration: Duration) {
         let sample = duration.min(OUTLIER).as_nanos() as u32;
         let average = (7 * self.0.load(Ordering::Relaxed) + sample) / 8;
         self.0.store(average, Ordering::Relaxed);

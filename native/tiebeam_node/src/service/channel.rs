@@ -4,6 +4,7 @@
 //! | from the VM | from the service | |
 //! |---|---|---|
 //! | the init argument | | comes first, if `TIEBEAM_INIT_ARG_FOLLOWS` is set |
+//! | | `{:version, 3, cpus}` | precedes `:ready`, unless the service is of version 2 |
 //! | | `{:ready, dispatcher \| nil}`, `{:failed, message}` | the result of the start |
 //! | `{:owner, pid}`, `{:synced, count}` | | see [`Barrier`] |
 //! | `{:down, id}` | `{:monitor, [{id, pid \| nil}]}` | monitors the owners of handles; `nil` demonitors |
@@ -11,14 +12,16 @@
 //! | | `{:handles, count}` | the number of open handles has changed |
 //! | `:ping` | `:pong` | the liveness check |
 //! | | `{:fault, reason}` | asks to be replaced |
-//! | `:stop`, `:restart` | | drain and exit; no call follows |
+//! | `{:connect, id, path, poll?}`, `{:disconnect, id}` | | opens and closes a direct connection |
+//! | `:stop`, `:restart` | | drain and exit; no call follows on the channel |
+//! | | `:drained` | every call that was started and not cancelled has its reply |
 //!
 //! Writes block, so nothing queues up here and a log record survives an abort that follows it. The
 //! VM never stops reading.
 
 use std::cell::Cell;
 use std::io::{self, Write};
-// Only standalone services run on other platforms, and they open no channel.
+// Only remote services run on other platforms, and they open no channel.
 #[cfg(not(unix))]
 pub(super) use std::net::TcpStream as Socket;
 #[cfg(unix)]
@@ -52,11 +55,17 @@ pub(super) struct Channel {
     writing: Mutex<Packet>,
 }
 
+/// Connects to a socket of the VM.
+pub(super) fn connect(path: &str) -> io::Result<Socket> {
+    let socket = Socket::connect(path)?;
+    // A smaller buffer only costs throughput.
+    let _ = SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER);
+    Ok(socket)
+}
+
 impl Channel {
     pub(super) fn open(path: &str) -> io::Result<()> {
-        let socket = Socket::connect(path)?;
-        // A smaller buffer only costs throughput.
-        let _ = SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER);
+        let socket = connect(path)?;
         CHANNEL.get_or_init(|| Self {
             socket,
             barrier: Barrier::default(),
@@ -73,18 +82,27 @@ impl Channel {
 
     /// Sends a frame. Fails if the term cannot be encoded.
     pub(super) fn send(&self, kind: Kind, call: i64, term: &Term) -> Result<(), String> {
+        self.enqueue(kind, |next| next.push(kind, call, term))
+    }
+
+    /// Sends a final reply that is already encoded.
+    pub(super) fn send_packet(&self, reply: Packet) {
+        self.enqueue(Kind::Call, |next| next.append(reply));
+    }
+
+    fn enqueue<T>(&self, kind: Kind, push: impl FnOnce(&mut Packet) -> T) -> T {
         let mut next = self.next.lock();
         while next.bytes().len() >= MAX_BATCH {
             drop(next);
             self.flush();
             next = self.next.lock();
         }
-        next.push(kind, call, term)?;
+        let result = push(&mut next);
         drop(next);
         if kind != Kind::Call || !IS_BATCHING.get() {
             self.flush();
         }
-        Ok(())
+        result
     }
 
     /// Sends a control message or a log record, which can always be encoded.

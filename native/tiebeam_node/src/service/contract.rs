@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::invocation::{Invocation, Outcome};
 use crate::term::{Atom, Term};
 
-/// Version of the contract and of the call protocol.
+/// Version of the contract.
 pub(super) const VERSION: i64 = 2;
 
 /// Decodes the arguments of a call, runs the method and encodes the result.
@@ -45,11 +45,14 @@ impl<S> Definition<S> {
 impl<S> Method<S> {
     fn to_term(&self) -> Term {
         let arguments = self.arguments.iter().cloned().map(field_term).collect();
+        let with_handles = self.arguments.iter().filter(|(_, ty)| ty.may_hold_handle);
+        let with_handles = with_handles.map(|(name, _)| Term::atom(name)).collect();
         map([
             ("name", Term::atom(self.name)),
             ("doc", markdown(self.docs).into()),
             ("arguments", Term::List(arguments)),
-            ("reply", self.reply.0.clone()),
+            ("handles", Term::List(with_handles)),
+            ("reply", self.reply.term.clone()),
             ("stream?", self.is_stream.into()),
         ])
     }
@@ -57,7 +60,11 @@ impl<S> Method<S> {
 
 /// An Elixir type.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Type(pub(super) Term);
+pub struct Type {
+    pub(super) term: Term,
+    /// Whether a value may contain a handle, for which callers must then search it.
+    pub(super) may_hold_handle: bool,
+}
 
 impl Type {
     pub fn any() -> Self {
@@ -66,20 +73,26 @@ impl Type {
 
     /// `term()`, for a type that does not implement `Deserialize`.
     pub(super) fn unknown(name: String) -> Self {
-        Self::tagged("unknown", name.into())
+        Self::tagged("unknown", name.into(), true)
     }
 
     /// A built-in type without parameters, or `string`.
     pub(super) fn basic(name: &'static str) -> Self {
-        Self(Term::atom(name))
+        Self {
+            term: Term::atom(name),
+            may_hold_handle: matches!(name, "term" | "map" | "keyword"),
+        }
     }
 
     pub fn literal(atom: &'static str) -> Self {
-        Atom::new(atom).map_or_else(|_| Self::any(), |atom| Self::tagged("literal", atom.into()))
+        Atom::new(atom).map_or_else(
+            |_| Self::any(),
+            |atom| Self::tagged("literal", atom.into(), false),
+        )
     }
 
     pub fn list(element: Self) -> Self {
-        Self::tagged("list", element.0)
+        Self::tagged("list", element.term, element.may_hold_handle)
     }
 
     pub fn option(value: Self) -> Self {
@@ -109,28 +122,36 @@ impl Type {
 
     /// A map with these atoms as keys.
     pub(super) fn fields(fields: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
-        Self::tagged(
-            "fields",
-            Term::List(fields.into_iter().map(field_term).collect()),
-        )
+        let fields = Vec::from_iter(fields);
+        let may_hold_handle = fields.iter().any(|(_, ty)| ty.may_hold_handle);
+        let fields = fields.into_iter().map(field_term).collect();
+        Self::tagged("fields", Term::List(fields), may_hold_handle)
     }
 
     /// An Elixir struct, by the full name of its module.
-    pub(super) fn structure(module: &'static str) -> Self {
-        Self::tagged("struct", Term::atom(module))
+    pub(super) fn structure(module: &'static str, fields: impl IntoIterator<Item = Self>) -> Self {
+        let may_hold_handle = module == "Elixir.Tiebeam.RustService.Handle"
+            || fields.into_iter().any(|ty| ty.may_hold_handle);
+        Self::tagged("struct", Term::atom(module), may_hold_handle)
     }
 
     fn nested(tag: &'static str, types: impl IntoIterator<Item = Self>) -> Self {
-        Self::tagged(tag, Term::List(types.into_iter().map(|ty| ty.0).collect()))
+        let types = Vec::from_iter(types);
+        let may_hold_handle = types.iter().any(|ty| ty.may_hold_handle);
+        let types = types.into_iter().map(|ty| ty.term).collect();
+        Self::tagged(tag, Term::List(types), may_hold_handle)
     }
 
-    fn tagged(tag: &'static str, content: Term) -> Self {
-        Self(Term::tuple([Term::atom(tag), content]))
+    fn tagged(tag: &'static str, content: Term, may_hold_handle: bool) -> Self {
+        Self {
+            term: Term::tuple([Term::atom(tag), content]),
+            may_hold_handle,
+        }
     }
 }
 
 fn field_term((name, ty): (&'static str, Type)) -> Term {
-    Term::tuple([Term::atom(name), ty.0])
+    Term::tuple([Term::atom(name), ty.term])
 }
 
 fn map<const N: usize>(pairs: [(&'static str, Term); N]) -> Term {

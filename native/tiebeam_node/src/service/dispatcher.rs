@@ -1,11 +1,12 @@
-//! Starts and cancels calls, whether they arrive on the channel or over distribution.
+//! Starts and cancels calls, whether they arrive on a socket of the VM or over distribution.
 //!
-//! `Tiebeam.RustService.Call` is the other side of this protocol. `id` is an integer on the
-//! channel, and otherwise the alias that gets the replies.
+//! `Tiebeam.RustService.Call` is the other side of this protocol. `id` is an integer on a
+//! socket, and otherwise the alias that gets the replies.
 //!
 //! | to the service | |
 //! |---|---|
 //! | `{:call \| :stream \| :batches, id, caller, function, arguments, metadata}` | starts a call |
+//! | `{function, caller, metadata, argument...}` | starts a call, in a [`Kind::Request`](super::frame::Kind::Request) frame (since version 3) |
 //! | `{:demand, id, count}` | asks for more items, and acknowledges a batch |
 //! | `{:cancel, id}` | the caller no longer waits, and has received no handle |
 //! | `{:cancel, id, count}` | the same, but it keeps the handles in the first `count` items |
@@ -15,6 +16,7 @@
 //! | `{id, :item, value}` | an item, for `:stream` |
 //! | `{id, :items, values}` | several items, for `:batches` (since version 2) |
 //! | `{id, :ok, value}` | the result, or the end of a stream |
+//! | `{id, :ok, value, [{module, fields}] \| nil}` | the result of a request, with its structs if they are known |
 //! | `{id, :failed, reason}` | a [`Failure`] |
 
 use std::future::poll_fn;
@@ -23,27 +25,33 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use bytes::Bytes;
 use foldhash::HashMap;
+use tiebeam_wire::DecodeError;
+use tiebeam_wire::decode::{self, Decoder};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, watch};
 use tokio::time::sleep;
 use tracing::{Instrument, warn};
 
 use super::Interface;
+use super::arguments::Arguments;
 use super::blocking::{Average, Threads};
 use super::contract::{Definition, Method};
+use super::frame::Frame;
 use super::handle::methods;
 use super::handle::scope::{Scope, open_deferred};
 use super::handle::table::Table;
 use super::health::Health;
 use super::invocation::{Failure, Invocation, catch_panic};
+use super::reply::Format;
 use super::request::{CURRENT, Request};
 use super::responder::{CallId, Responder};
 use super::streaming::Sender;
 use crate::node::runtime::{Schedulers, Work};
-use crate::term::{Map, Pid, Term};
+use crate::term::{Atom, Map, Pid, Term};
 use crate::util::sync::Mutex;
 
 /// Minimum limit of concurrent calls of a built-in method, so that a low `:max_calls` does not keep
@@ -109,12 +117,11 @@ pub(super) struct Admitted {
 
 impl Admitted {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let timed = self.timed.take().map(|timed| (timed, Instant::now()));
-        let poll = self.future.as_mut().poll(context);
-        if let Some((capacity, start)) = timed {
-            capacity.first_poll.record(start.elapsed());
+        let mut poll = || self.future.as_mut().poll(context);
+        match self.timed.take() {
+            Some(capacity) => capacity.first_poll.time(poll),
+            None => poll(),
         }
-        poll
     }
 }
 
@@ -200,7 +207,7 @@ impl<S: Interface> Dispatcher<S> {
                     _ => Map::new(),
                 };
                 let (arguments, origin) = (std::mem::take(arguments), (caller.clone(), metadata));
-                return self.start(kind, function.as_str(), arguments, origin, responder);
+                return self.start(kind, function.as_str(), arguments.into(), origin, responder);
             }
             ("demand", [Term::Integer(count)]) => self.demand(&responder.id(), *count),
             ("cancel", []) => self.abandon(&responder.id(), 0),
@@ -212,20 +219,40 @@ impl<S: Interface> Dispatcher<S> {
         None
     }
 
+    /// Like [`Dispatcher::handle`], for a request whose arguments stay encoded.
+    pub(super) fn request(
+        self: &Arc<Self>,
+        frame: Frame,
+        responder: Responder,
+    ) -> Option<Admitted> {
+        let (function, origin, arguments) = parse_request(frame.term)
+            .map_err(|error| responder.fail(Failure::undecodable(&error)))
+            .ok()?;
+        self.start("call", function.as_str(), arguments, origin, responder)
+    }
+
     /// Admits a call, or reports its refusal to the caller.
     pub(super) fn start(
         self: &Arc<Self>,
         kind: &str,
         function: &str,
-        arguments: Vec<Term>,
+        arguments: Arguments,
         (caller, metadata): (Pid, Map),
         responder: Responder,
     ) -> Option<Admitted> {
-        let request = Request::new(caller, metadata, Scope::new(&self.handles, responder.id()));
         let sender = || Sender::new(responder.clone(), &self.schedulers, kind == "batches");
         let stream = (kind != "call").then(sender).map(Arc::new);
         self.route(function, arguments.len(), stream.is_some())
-            .and_then(|route| self.admit(route, arguments, request, stream, responder.clone()))
+            .and_then(|route| {
+                let id = responder.id();
+                let format = match (&arguments, &id) {
+                    (Arguments::Encoded { .. }, CallId::Local(call)) => Format::Packet(*call),
+                    _ => Format::Term,
+                };
+                let handles = Scope::new(&self.handles, id);
+                let request = Request::new(route.method.name, caller, metadata, format, handles);
+                self.admit(route, arguments, request, stream, responder.clone())
+            })
             .map_err(|failure| responder.fail(failure))
             .ok()
     }
@@ -252,6 +279,17 @@ impl<S: Interface> Dispatcher<S> {
             }
         }
         self.spawn(call, &self.schedulers);
+    }
+
+    /// Starts a call on this thread, which it may block. It becomes a task only if it has to wait.
+    pub(super) fn run_here(&self, mut call: Admitted) {
+        call.timed = None;
+        if call
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+        {
+            self.spawn(call, &self.schedulers);
+        }
     }
 
     pub(super) fn spawn(&self, mut call: Admitted, schedulers: &Schedulers) {
@@ -298,9 +336,13 @@ impl<S: Interface> Dispatcher<S> {
         self.draining.closed().await;
     }
 
-    /// Waits until no caller is waiting for a call or a stream.
+    /// Whether a caller is waiting for a call or a stream.
+    pub(super) fn has_callers(&self) -> bool {
+        !self.calls.lock().is_empty()
+    }
+
     pub(super) async fn callers_finished(&self) {
-        while !self.calls.lock().is_empty() {
+        while self.has_callers() {
             sleep(DRAIN_INTERVAL).await;
         }
     }
@@ -338,12 +380,14 @@ impl<S: Interface> Dispatcher<S> {
     fn admit(
         self: &Arc<Self>,
         Route { method, capacity }: &Route<S>,
-        arguments: Vec<Term>,
+        arguments: Arguments,
         request: Request,
         stream: Option<Arc<Sender>>,
         responder: Responder,
     ) -> Result<Admitted, Failure> {
-        // Subscribing first means that a drain either waits for this call or is seen here.
+        // Subscribing first, and locking until the call is listed, means that a drain either waits
+        // for this call or is seen here.
+        let mut calls = self.calls.lock();
         let running = self.draining.subscribe();
         if *running.borrow() {
             return Err(Failure::Draining);
@@ -365,9 +409,10 @@ impl<S: Interface> Dispatcher<S> {
             capacity: Arc::clone(capacity),
             slot: Arc::downgrade(&slot),
         };
-        self.calls.lock().insert(id.clone(), call);
+        calls.insert(id.clone(), call);
+        drop(calls);
         let invocation = Invocation {
-            arguments: arguments.into_iter(),
+            arguments,
             request: request.clone(),
             threads: Arc::clone(&capacity.threads),
             stream,
@@ -376,7 +421,7 @@ impl<S: Interface> Dispatcher<S> {
         };
         let (this, capacity, handler) = (Arc::clone(self), Arc::clone(capacity), method.handler);
         let task = async move {
-            let span = invocation.request.span(capacity.name);
+            let span = invocation.request.span();
             let mut outcome = catch_panic(handler(service, invocation).instrument(span)).await;
             if let Err(Failure::Panic(message)) = &mut outcome {
                 Box::pin(this.health.panicked(&capacity, &CURRENT.get(), message)).await;
@@ -395,6 +440,25 @@ impl<S: Interface> Dispatcher<S> {
         let future = Box::pin(CURRENT.scope(request, task));
         Ok(Admitted { id, future, timed })
     }
+}
+
+/// Reads a request up to its arguments.
+fn parse_request(bytes: Bytes) -> Result<(Atom, (Pid, Map), Arguments), DecodeError> {
+    let mut decoder = Decoder::new(&bytes, 0, &decode::Limits::DEFAULT);
+    decoder.version()?;
+    let count = decoder.tuple()?.saturating_sub(3);
+    let (function, caller) = (decoder.atom()?, decoder.pid()?);
+    let metadata = match decoder.term()? {
+        Term::Map(metadata) => metadata,
+        _ => Map::new(),
+    };
+    let offset = decoder.position();
+    let arguments = Arguments::Encoded {
+        bytes,
+        offset,
+        count,
+    };
+    Ok((function, (caller, metadata), arguments))
 }
 
 pub(super) fn ignored() {

@@ -1,4 +1,5 @@
-//! The framing of the channel. `Tiebeam.RustService.Frame` is the other side.
+//! The framing of the channel and the direct connections.
+//! `Tiebeam.RustService.Frame` is the other side.
 //!
 //! A packet is `<<size::32, frames::binary>>`, and a frame is
 //! `<<kind::8, call::64, size::32, term::binary>>`. The header lets the VM route a frame without
@@ -7,7 +8,8 @@
 use std::io::{self, ErrorKind, Read};
 
 use bytes::{Buf, Bytes};
-use tiebeam_wire::value::encode_into;
+use serde::ser::Error as _;
+use tiebeam_wire::value::{Error, encode_into};
 
 use crate::term::Term;
 
@@ -28,11 +30,14 @@ pub(super) enum Kind {
     Control = 2,
     Log = 3,
     ErrorLog = 4,
+    /// A call whose arguments are decoded straight into their types (since version 3).
+    Request = 5,
 }
 
 #[derive(Debug)]
 pub(super) struct Frame {
-    pub(super) is_control: bool,
+    /// One of the kinds that the VM sends: `Call`, `Control` or `Request`.
+    pub(super) kind: Kind,
     pub(super) call: i64,
     pub(super) term: Bytes,
 }
@@ -42,8 +47,23 @@ pub(super) struct Frame {
 pub(super) struct Packet(Vec<u8>);
 
 impl Packet {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
+        Self(Vec::with_capacity(bytes))
+    }
+
     /// Appends a frame. On error, the packet is unchanged.
     pub(super) fn push(&mut self, kind: Kind, call: i64, term: &Term) -> Result<(), String> {
+        self.push_with(kind, call, |out| encode_into(term, out))
+            .map_err(|error| error.to_string())
+    }
+
+    /// Like [`Packet::push`], for a term that `encode` appends.
+    pub(super) fn push_with(
+        &mut self,
+        kind: Kind,
+        call: i64,
+        encode: impl FnOnce(&mut Vec<u8>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let out = &mut self.0;
         let before = out.len();
         out.resize(before.max(4), 0);
@@ -51,18 +71,36 @@ impl Packet {
         out.extend(call.to_be_bytes());
         out.extend([0; 4]);
         let start = out.len();
-        let error = match encode_into(term, out).map(|()| out.len() - start) {
+        let error = match encode(out).map(|()| out.len() - start) {
             Ok(size @ ..=MAX_TERM) => {
-                let total = out.len() as u32 - 4;
-                out[..4].copy_from_slice(&total.to_be_bytes());
                 out[start - 4..start].copy_from_slice(&(size as u32).to_be_bytes());
+                self.update_size();
                 return Ok(());
             }
-            Ok(size) => format!("{size} bytes exceed the limit of {} GiB", MAX_TERM >> 30),
-            Err(error) => error.to_string(),
+            Ok(size) => Error::custom(format!(
+                "{size} bytes exceed the limit of {} GiB",
+                MAX_TERM >> 30
+            )),
+            Err(error) => error,
         };
         out.truncate(before);
         Err(error)
+    }
+
+    /// Appends the frames of a packet that is not empty.
+    pub(super) fn append(&mut self, other: Self) {
+        if self.0.is_empty() && other.0.len() > self.0.capacity() {
+            *self = other;
+        } else {
+            self.0.resize(self.0.len().max(4), 0);
+            self.0.extend_from_slice(&other.0[4..]);
+            self.update_size();
+        }
+    }
+
+    fn update_size(&mut self) {
+        let size = self.0.len() as u32 - 4;
+        self.0[..4].copy_from_slice(&size.to_be_bytes());
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -92,17 +130,17 @@ pub(super) fn read_packet(input: &mut impl Read) -> io::Result<Bytes> {
 
 /// Removes the first frame.
 pub(super) fn take(frames: &mut Bytes) -> io::Result<Frame> {
-    let is_control = frames.try_get_u8()? == Kind::Control as u8;
+    let kind = match frames.try_get_u8()? {
+        kind if kind == Kind::Request as u8 => Kind::Request,
+        kind if kind == Kind::Control as u8 => Kind::Control,
+        _ => Kind::Call,
+    };
     let (call, size) = (frames.try_get_i64()?, frames.try_get_u32()? as usize);
     if size > frames.len() {
         return Err(io::Error::new(ErrorKind::InvalidData, "truncated frame"));
     }
     let term = frames.split_to(size);
-    Ok(Frame {
-        is_control,
-        call,
-        term,
-    })
+    Ok(Frame { kind, call, term })
 }
 
 #[cfg(test)]
@@ -117,17 +155,19 @@ mod tests {
         packet
             .push(Kind::Call, 8, &Term::Float(f64::NAN))
             .unwrap_err();
-        packet.push(Kind::Control, 0, &Term::atom("ping")).unwrap();
+        let mut other = Packet::default();
+        other.push(Kind::Control, 0, &Term::atom("ping")).unwrap();
+        packet.append(other);
         packet
     }
 
-    fn read(mut input: &[u8]) -> io::Result<Vec<(bool, i64, Option<Term>)>> {
+    fn read(mut input: &[u8]) -> io::Result<Vec<(Kind, i64, Option<Term>)>> {
         let mut all = Vec::new();
         while !input.is_empty() {
             let mut frames = read_packet(&mut input)?;
             while !frames.is_empty() {
                 let frame = take(&mut frames)?;
-                all.push((frame.is_control, frame.call, decode(&frame.term).ok()));
+                all.push((frame.kind, frame.call, decode(&frame.term).ok()));
             }
         }
         Ok(all)
@@ -136,8 +176,8 @@ mod tests {
     #[test]
     fn invalid_term_leaves_other_frames_intact() {
         let expected = [
-            (false, 7, Some("tea".into())),
-            (true, 0, Some(Term::atom("ping"))),
+            (Kind::Call, 7, Some("tea".into())),
+            (Kind::Control, 0, Some(Term::atom("ping"))),
         ];
         assert_eq!(read(packet().bytes()).unwrap(), expected);
     }

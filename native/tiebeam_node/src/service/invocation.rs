@@ -9,21 +9,24 @@ use std::task::{Poll, ready};
 
 use futures_core::Stream;
 use serde::de::DeserializeOwned;
+use tiebeam_wire::DecodeError;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tracing::Span;
 
+use super::arguments::Arguments;
 use super::blocking::Threads;
+use super::reply::Reply;
 use super::request::{CURRENT, Request};
 use super::streaming::Sender;
 use crate::node::runtime::may_block;
-use crate::term::{Term, from_term};
+use crate::term::Term;
 
 /// The reply to a call. A stream replies `nil` after its last item.
-pub(super) type Outcome = Result<Term, Failure>;
+pub(super) type Outcome = Result<Reply, Failure>;
 
 /// The outcome of a method that returns nothing.
 pub fn unit() -> Outcome {
-    Ok(Term::atom("ok"))
+    Ok(Term::atom("ok").into())
 }
 
 /// Calls a method that is not `async` from the task of its stream.
@@ -68,6 +71,12 @@ pub enum Failure {
     Returned(Term),
 }
 
+impl Failure {
+    pub(super) fn undecodable(error: &DecodeError) -> Self {
+        Self::SystemLimit(format!("failed to decode the arguments: {error}"))
+    }
+}
+
 impl From<Failure> for Term {
     fn from(failure: Failure) -> Self {
         match failure {
@@ -99,7 +108,7 @@ impl From<Failure> for Term {
 
 /// The arguments and state that a handler needs to run a call.
 pub struct Invocation {
-    pub(super) arguments: std::vec::IntoIter<Term>,
+    pub(super) arguments: Arguments,
     pub(super) request: Request,
     pub(super) threads: Arc<Threads>,
     pub(super) stream: Option<Arc<Sender>>,
@@ -112,8 +121,8 @@ pub struct Invocation {
 impl Invocation {
     /// Decodes the next argument.
     pub fn argument<T: DeserializeOwned>(&mut self, name: &'static str) -> Result<T, Failure> {
-        let term = self.arguments.next().ok_or(Failure::UndefinedFunction)?;
-        match (from_term(&term), self.request.handles().take_error()) {
+        let value = self.arguments.next().ok_or(Failure::UndefinedFunction)?;
+        match (value, self.request.handles().take_error()) {
             (Ok(value), _) => Ok(value),
             (Err(_), Some(error)) => Err(error.into()),
             (Err(error), None) => {
@@ -125,13 +134,23 @@ impl Invocation {
 
     /// Runs a blocking method once one of its threads is free.
     pub async fn blocking(self, method: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
+        // The caller of a cancelled call may have made a later one, which must not be overtaken.
+        let unless_cancelled = |request: &Request| match request.is_cancelled() {
+            true => Err(Failure::Draining),
+            false => method(),
+        };
+        if let Some(_thread) = self.threads.try_inline() {
+            return self.threads.run_inline(|| unless_cancelled(&self.request));
+        }
         let (request, span) = (self.request, Span::current());
         // A cancelled call holds these until its method returns.
         let held = (self.slot, self.running);
-        let outcome = self.threads.run(move || {
+        let outcome = Box::pin(self.threads.run(move || {
             let _held = held;
-            CURRENT.sync_scope(request, || span.in_scope(method))
-        });
+            CURRENT.sync_scope(request.clone(), || {
+                span.in_scope(|| unless_cancelled(&request))
+            })
+        }));
         outcome.await.unwrap_or(Err(Failure::Draining))
     }
 

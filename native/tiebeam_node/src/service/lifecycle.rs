@@ -49,7 +49,7 @@ const USAGE: u8 = 2;
 /// Runs a service, and returns the exit code for `main`.
 ///
 /// Reads the `TIEBEAM_*` variables, calls `init` to create the service, and accepts calls until
-/// its supervisor stops it or, if it is standalone, until SIGTERM. It then deregisters, waits for
+/// its supervisor stops it or, if it is remote, until SIGTERM. It then deregisters, waits for
 /// running calls, drops the service and stops its node. If calls are still running after the drain
 /// timeout, it exits the process.
 ///
@@ -273,6 +273,11 @@ async fn accept_calls<S: Interface>(
     };
     let start = Instant::now();
     let drained = tokio::join!(timeout(limit, drain(&dispatcher, reason, limit)), others);
+    if let Some(channel) = Channel::get()
+        && !dispatcher.has_callers()
+    {
+        channel.report(Kind::Control, &Term::atom("drained"));
+    }
     let drop_time = match reason {
         Stop::Shutdown => limit.saturating_sub(start.elapsed()).max(RESTART_GRACE),
         Stop::Restart => RESTART_GRACE,

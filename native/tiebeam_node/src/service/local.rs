@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::Interface;
 use super::channel::{Channel, Socket};
+use super::direct::Connections;
 use super::dispatcher::{Admitted, Dispatcher, ignored};
 use super::frame::{self, Frame, Kind};
 use super::handle::table::{Table, Transport};
@@ -21,6 +22,9 @@ use super::invocation::Failure;
 use super::responder::Responder;
 use crate::term::Term;
 use crate::util::sync::Mutex;
+
+/// Version of the call protocol on the sockets of the VM.
+const VERSION: i64 = 3;
 
 /// Maximum number of frames per turn, so that the VM can handle replies while more calls run.
 const MAX_FRAMES: usize = 32;
@@ -39,6 +43,7 @@ pub(super) enum Stop {
 struct Reader<S> {
     channel: &'static Channel,
     dispatcher: Arc<Dispatcher<S>>,
+    connections: Connections,
     input: Mutex<BufReader<&'static Socket>>,
     /// The rest of the last packet.
     frames: Mutex<Bytes>,
@@ -51,6 +56,10 @@ pub(super) fn start<S: Interface>(
     dispatcher: Arc<Dispatcher<S>>,
     stop: watch::Sender<Option<Stop>>,
 ) {
+    // A CPU quota lowers this number.
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+    let version = [Term::atom("version"), VERSION.into(), cpus.into()];
+    channel.report(Kind::Control, &Term::tuple(version));
     let handles = &dispatcher.handles;
     let owners = report_owners(channel, Arc::clone(handles));
     dispatcher.schedulers.spawn(owners).detach();
@@ -60,6 +69,7 @@ pub(super) fn start<S: Interface>(
     Arc::new(Reader {
         channel,
         dispatcher,
+        connections: Connections::default(),
         input,
         frames,
         stop,
@@ -139,13 +149,13 @@ impl<S: Interface> Reader<S> {
 
     fn handle(&self, frame: Frame) -> Option<Admitted> {
         let responder = Responder::Local(self.channel, frame.call);
+        if frame.kind == Kind::Request {
+            return self.dispatcher.request(frame, responder);
+        }
         match decode(&frame.term) {
-            Ok(message) if frame.is_control => self.control(&message),
+            Ok(message) if frame.kind == Kind::Control => self.control(&message),
             Ok(message) => return self.dispatcher.handle(message, responder),
-            Err(error) => {
-                let message = format!("failed to decode the arguments: {error}");
-                responder.fail(Failure::SystemLimit(message));
-            }
+            Err(error) => responder.fail(Failure::undecodable(&error)),
         }
         None
     }
@@ -164,6 +174,16 @@ impl<S: Interface> Reader<S> {
                 barrier.owner.get_or_init(|| pid.clone());
                 *handles.channel.lock() = Some(pid.clone());
             }
+            ("connect", [Term::Integer(id), Term::Binary(path), may_poll]) => {
+                let (path, may_poll) = (String::from_utf8_lossy(path), may_poll.is_atom("true"));
+                let connected =
+                    self.connections
+                        .connect(*id, &path, may_poll, self.channel, &self.dispatcher);
+                if let Err(error) = connected {
+                    tracing::warn!("failed to open a direct connection, calls are slower: {error}");
+                }
+            }
+            ("disconnect", [Term::Integer(id)]) => self.connections.disconnect(*id),
             ("down", [Term::Integer(owner)]) => handles.owner_exited(owner.unsigned_abs()),
             ("synced", [Term::Integer(count)]) => barrier.confirm(count.unsigned_abs()),
             _ if handles.handle(Transport::Channel, message) => {}

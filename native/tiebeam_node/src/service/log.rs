@@ -29,7 +29,7 @@ const MAX_MESSAGE_BYTES: usize = 8192;
 const MAX_FIELD_BYTES: usize = 1024;
 
 /// Returns the layer that forwards events to the `Logger` of the supervising node, or `None` in a
-/// standalone service. [`run`](super::run) installs it, unless a global subscriber exists. Use it
+/// remote service. [`run`](super::run) installs it, unless a global subscriber exists. Use it
 /// to build a subscriber with further layers:
 ///
 /// ```no_run
@@ -101,27 +101,23 @@ struct LoggerLayer;
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LoggerLayer {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
         let Some(span) = context.span(id) else { return };
-        let mut fields = Fields::default();
-        attributes.record(&mut fields);
         if Request::is_span(attributes.metadata())
             && let Some(request) = Request::current()
         {
-            // The caller's metadata replaces its textual form.
-            let function = fields.metadata.get_atom("function").cloned();
-            fields.metadata = request.metadata().clone();
-            if let Some(function) = function {
-                fields.metadata.insert(Term::atom("function"), function);
-            }
+            // Most calls log nothing, so their fields are only built for an event.
+            return span.extensions_mut().insert(request);
         }
+        let mut fields = Fields::default();
+        attributes.record(&mut fields);
         span.extensions_mut().insert(fields);
     }
 
     fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
-        if let Some(span) = context.span(id)
-            && let Some(fields) = span.extensions_mut().get_mut::<Fields>()
-        {
-            values.record(fields);
-        }
+        let Some(span) = context.span(id) else { return };
+        let mut extensions = span.extensions_mut();
+        let mut fields = extensions.remove::<Fields>().unwrap_or_default();
+        values.record(&mut fields);
+        extensions.insert(fields);
     }
 
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
@@ -132,10 +128,14 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LoggerLayer {
         let mut fields = Fields::default();
         let spans = context.event_scope(event).into_iter();
         for span in spans.flat_map(|scope| scope.from_root()) {
-            if let Some(inherited) = span.extensions().get::<Fields>() {
-                for (key, value) in inherited.metadata.iter() {
-                    fields.metadata.insert(key.clone(), value.clone());
-                }
+            let extensions = span.extensions();
+            if let Some(request) = extensions.get::<Request>() {
+                fields.inherit(request.metadata());
+                let function = request.function().into();
+                fields.metadata.insert(Term::atom("function"), function);
+            }
+            if let Some(inherited) = extensions.get::<Fields>() {
+                fields.inherit(&inherited.metadata);
             }
         }
         event.record(&mut fields);
@@ -174,6 +174,12 @@ struct Fields {
 }
 
 impl Fields {
+    fn inherit(&mut self, metadata: &Map) {
+        for (key, value) in metadata.iter() {
+            self.metadata.insert(key.clone(), value.clone());
+        }
+    }
+
     fn insert(&mut self, field: &Field, value: impl Into<Term>) {
         // These hold the source of a record of the `log` crate.
         if !matches!(

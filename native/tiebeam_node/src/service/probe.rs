@@ -66,7 +66,9 @@ fn explore(probe: &dyn Fn(&[usize]) -> Shape, path: &[usize]) -> Type {
             key => Type::map(key, child(1)),
         },
         Shape::Tuple(length) => Type::tuple((0..length).map(child)),
-        Shape::Struct(name, _) if name.starts_with("Elixir.") => Type::structure(name),
+        Shape::Struct(name, names) if name.starts_with("Elixir.") => {
+            Type::structure(name, (0..names.len()).map(child))
+        }
         Shape::Struct(_, names) => Type::fields(names.iter().copied().zip((0..).map(child))),
         Shape::Enum("Result", ["Ok", "Err"]) => Type::result(child(0), child(1)),
         Shape::Enum(_, []) => Type::basic("none"),
@@ -344,11 +346,12 @@ mod tests {
     use tiebeam_wire::elixir::{Date, Keyword};
 
     use super::*;
+    use crate::service::Handle;
     use crate::{Atom, Binary, Pid, Term};
 
     #[track_caller]
     fn assert_type<T: Deserialize<'static>>(expected: &str) {
-        assert_eq!(describe::<T>().0, Term::parse(expected).unwrap());
+        assert_eq!(describe::<T>().term, Term::parse(expected).unwrap());
     }
 
     #[test]
@@ -363,6 +366,34 @@ mod tests {
         assert_type::<Term>("term");
         assert_type::<Vec<Date>>("{list, {struct, 'Elixir.Date'}}");
         assert_type::<Keyword<Vec<(Atom, u8)>>>("keyword");
+    }
+
+    #[test]
+    fn handles_are_found_wherever_a_type_allows_them() {
+        #[derive(Deserialize)]
+        #[serde(rename = "Elixir.Shop.Row")]
+        struct Row<T> {
+            day: Date,
+            value: T,
+        }
+        #[derive(Deserialize)]
+        #[serde(untagged)]
+        enum Hidden {
+            Handle(Handle<u8>),
+        }
+        #[derive(Deserialize)]
+        struct Flat {
+            #[serde(flatten)]
+            row: Row<Handle<u8>>,
+        }
+        fn holds<T: Deserialize<'static>>() -> bool {
+            describe::<Vec<Row<Option<T>>>>().may_hold_handle
+        }
+
+        assert!(holds::<Handle<u8>>() && holds::<BTreeMap<String, (u8, Handle<u8>)>>());
+        assert!(holds::<Term>() && holds::<Hidden>() && holds::<Flat>());
+        assert!(holds::<Keyword<Vec<(Atom, Handle<u8>)>>>());
+        assert!(!holds::<String>() && !holds::<Result<(Pid, f64), Binary>>());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::{Metadata, Span, error_span};
 
 use super::handle::scope::Scope;
+use super::reply::Format;
 use crate::term::{Map, Pid, Term};
 
 tokio::task_local! {
@@ -30,17 +31,27 @@ pub struct Request(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
+    function: &'static str,
     caller: Pid,
     metadata: Map,
+    format: Format,
     cancelled: AtomicBool,
     handles: AssertUnwindSafe<Scope>,
 }
 
 impl Request {
-    pub(super) fn new(caller: Pid, metadata: Map, handles: Scope) -> Self {
+    pub(super) fn new(
+        function: &'static str,
+        caller: Pid,
+        metadata: Map,
+        format: Format,
+        handles: Scope,
+    ) -> Self {
         Self(Arc::new(Inner {
+            function,
             caller,
             metadata,
+            format,
             cancelled: AtomicBool::new(false),
             handles: AssertUnwindSafe(handles),
         }))
@@ -73,6 +84,14 @@ impl Request {
         self.0.cancelled.load(Ordering::Relaxed)
     }
 
+    pub(super) fn function(&self) -> &'static str {
+        self.0.function
+    }
+
+    pub(super) fn format(&self) -> Format {
+        self.0.format
+    }
+
     pub(super) fn handles(&self) -> &Scope {
         &self.0.handles
     }
@@ -82,10 +101,10 @@ impl Request {
     }
 
     /// Creates the span of the call. Its level is `ERROR`, so that it is enabled for any event.
-    pub(super) fn span(&self, function: &str) -> Span {
+    pub(super) fn span(&self) -> Span {
         error_span!(
             "call",
-            function,
+            function = self.function(),
             traceparent = self.traceparent(),
             metadata = %Pairs(self.metadata()),
         )

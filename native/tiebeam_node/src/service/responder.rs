@@ -5,8 +5,10 @@ use std::sync::Arc;
 use tracing::warn;
 
 use super::channel::Channel;
-use super::frame::Kind;
+use super::direct::Connection;
+use super::frame::{Kind, Packet};
 use super::invocation::{Failure, Outcome};
+use super::reply::{Body, Reply};
 use super::rpc::Collector;
 use crate::node::Node;
 use crate::term::{Pid, Reference, Term};
@@ -21,6 +23,7 @@ pub(super) enum CallId {
 #[derive(Clone)]
 pub(super) enum Responder {
     Local(&'static Channel, i64),
+    Direct(Arc<Connection>, i64),
     Remote(Node, Reference),
     Rpc(Arc<Collector>),
 }
@@ -28,7 +31,7 @@ pub(super) enum Responder {
 impl Responder {
     pub(super) fn id(&self) -> CallId {
         match self {
-            Self::Local(_, call) => CallId::Local(*call),
+            Self::Local(_, call) | Self::Direct(_, call) => CallId::Local(*call),
             Self::Remote(_, alias) => CallId::Remote(alias.clone()),
             Self::Rpc(collector) => CallId::Rpc(collector.process.clone()),
         }
@@ -39,6 +42,9 @@ impl Responder {
         let sent = match self {
             Self::Local(channel, call) => {
                 channel.send(Kind::Call, *call, &message(*call, "failed", failure.into()))
+            }
+            Self::Direct(connection, call) => {
+                send_direct(connection, *call, "failed", failure.into())
             }
             Self::Remote(node, alias) => {
                 send(node, alias, message(alias, "failed", failure.into()))
@@ -57,8 +63,20 @@ impl Responder {
                 before_send();
                 return collector.finish(outcome);
             }
-            (_, Ok(value)) => ("ok", value),
-            (_, Err(failure)) => ("failed", failure.into()),
+            (Self::Local(channel, _), Ok(Reply(Body::Packet(reply)))) => {
+                channel.barrier.wait().await;
+                before_send();
+                return channel.send_packet(reply);
+            }
+            (Self::Direct(connection, _), Ok(Reply(Body::Packet(reply)))) => {
+                connection.channel.barrier.wait().await;
+                before_send();
+                return connection.send(&reply);
+            }
+            (_, outcome) => match outcome.and_then(Reply::into_term) {
+                Ok(value) => ("ok", value),
+                Err(failure) => ("failed", failure.into()),
+            },
         };
         if let Err(error) = self.send(Kind::Call, tag, value, before_send).await {
             self.fail(Failure::BadReply(error));
@@ -83,6 +101,11 @@ impl Responder {
                 before_send();
                 channel.send(kind, *call, &message(*call, tag, value))
             }
+            Self::Direct(connection, call) => {
+                connection.channel.barrier.wait().await;
+                before_send();
+                send_direct(connection, *call, tag, value)
+            }
             Self::Remote(node, alias) => {
                 let (router, to) = (node.router(), alias.clone().into());
                 let message = message(alias, tag, value);
@@ -100,6 +123,13 @@ impl Responder {
 fn send(node: &Node, alias: &Reference, message: Term) -> Result<(), String> {
     node.send(alias.clone(), message)
         .map_err(|error| error.to_string())
+}
+
+fn send_direct(to: &Connection, call: i64, tag: &'static str, value: Term) -> Result<(), String> {
+    let mut reply = Packet::default();
+    reply.push(Kind::Call, call, &message(call, tag, value))?;
+    to.send(&reply);
+    Ok(())
 }
 
 fn message(id: impl Into<Term>, tag: &'static str, value: Term) -> Term {

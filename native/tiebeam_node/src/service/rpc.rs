@@ -10,6 +10,7 @@ use super::Interface;
 use super::dispatcher::Dispatcher;
 use super::handle::methods::PREFIX;
 use super::invocation::{Failure, Outcome};
+use super::reply::Reply;
 use super::responder::{CallId, Responder};
 use crate::actor::Process;
 use crate::node::connection::held;
@@ -121,11 +122,12 @@ async fn call<S: Interface>(
     let mut guard = CancelGuard(&dispatcher, Some(id.clone()));
     let kind = if is_stream { "stream" } else { "call" };
     let origin = (caller(&process), Map::new());
-    if let Some(call) = dispatcher.start(kind, function, arguments, origin, responder) {
+    if let Some(call) = dispatcher.start(kind, function, arguments.into(), origin, responder) {
         dispatcher.demand(&id, i64::MAX);
         dispatcher.spawn(call, process.node().runtime().schedulers());
     }
-    let reply = match outcome.await.unwrap_or(Err(Failure::Restarted)) {
+    let outcome = outcome.await.unwrap_or(Err(Failure::Restarted));
+    let reply = match outcome.and_then(Reply::into_term) {
         Ok(_) if is_stream => Term::List(std::mem::take(&mut collector.items.lock().0)),
         Ok(value) | Err(Failure::Returned(value)) => value,
         Err(failure) => return Err(Exception::error(reason(function, failure))),

@@ -8,15 +8,12 @@ use std::fmt::Display;
 use std::marker::PhantomData;
 
 use serde::Serialize;
-use tiebeam_wire::value::to_term_within;
 
 use super::handle::scope::encode_reply;
 use super::invocation::{Failure, Outcome};
+use super::reply::Reply;
 
-/// Maximum nesting depth of a reply. Serializing recurses, and a thread's stack is 2 MiB.
-const MAX_DEPTH: usize = 1024;
-
-/// Stack size for dropping a deeper reply, which recurses too. Only the used part takes memory.
+/// Stack size for dropping a reply that is too deep to encode. Only the used part takes memory.
 const DROP_STACK: usize = 1 << 30;
 
 /// Stands for the type `T`.
@@ -44,14 +41,7 @@ pub struct Serialized;
 
 impl Serialized {
     pub fn encode<T: Serialize>(self, value: &T) -> Outcome {
-        encode_reply(|| {
-            to_term_within(value, MAX_DEPTH).map_err(|error| {
-                match error.message().starts_with("nested deeper") {
-                    true => Failure::TooDeep(MAX_DEPTH),
-                    false => Failure::BadReply(error.to_string()),
-                }
-            })
-        })
+        encode_reply(|format| Reply::encode(value, format))
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) struct Sender {
 impl Sender {
     pub(super) fn new(responder: Responder, schedulers: &Schedulers, is_batched: bool) -> Self {
         let schedulers = match &responder {
-            Responder::Local(..) | Responder::Rpc(_) => schedulers,
+            Responder::Local(..) | Responder::Direct(..) | Responder::Rpc(_) => schedulers,
             Responder::Remote(node, _) => node.runtime().schedulers(),
         };
         Self {
@@ -103,7 +103,7 @@ impl Sender {
                 let Some(item) = poll_fn(&mut next).await else {
                     break 'stream;
                 };
-                let item = item?;
+                let item = item?.into_term()?;
                 open_deferred().await?;
                 if self.push(item) >= MAX_BATCH {
                     self.flush().await?;
@@ -114,7 +114,7 @@ impl Sender {
                 }
             }
         }
-        Ok(Term::atom("nil"))
+        Ok(Term::atom("nil").into())
     }
 
     /// Returns the new size of the buffer.

@@ -2,6 +2,7 @@
 
 use crate::service::contract::{Handler, Method, Type};
 use crate::service::invocation::{Invocation, Outcome, unit};
+use crate::term::Term;
 
 /// Starts the name of a built-in method, which thus cannot collide with a Rust identifier.
 pub(in crate::service) const PREFIX: char = '$';
@@ -39,5 +40,5 @@ async fn give_away(mut call: Invocation) -> Outcome {
 
 async fn count(call: Invocation) -> Outcome {
     let count = *call.request.handles().table.count().borrow();
-    Ok((count as u64).into())
+    Ok(Term::from(count as u64).into())
 }

@@ -12,6 +12,7 @@ use super::dropper::Value;
 use super::table::{Owner, Table, Transport};
 use super::{Encoded, HandleError, Key};
 use crate::service::invocation::{Failure, Outcome};
+use crate::service::reply::Format;
 use crate::service::request::{CURRENT, Request};
 use crate::service::responder::CallId;
 use crate::term::Pid;
@@ -48,11 +49,11 @@ struct State {
 
 /// Encodes a reply or an item of the current call, and opens the handles in it. It may be sent
 /// only after [`open_deferred`].
-pub(in crate::service) fn encode_reply(encode: impl FnOnce() -> Outcome) -> Outcome {
+pub(in crate::service) fn encode_reply(encode: impl FnOnce(Format) -> Outcome) -> Outcome {
     CURRENT.with(|request| {
         let scope = request.handles();
         scope.state.lock().new = Some(Vec::new());
-        let outcome = encode();
+        let outcome = encode(request.format());
         let new = {
             let mut state = scope.state.lock();
             state.items += 1;
