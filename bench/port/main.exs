@@ -1,6 +1,6 @@
 # Calls an echo from Elixir in each way that a team could run it, in interleaved rounds.
 #
-# ROUNDS is the number of rounds (7).
+# ROUNDS is the number of rounds (7). The CPU time is that of this VM and of all callees, on Linux.
 Code.require_file("../support/peer.exs", __DIR__)
 
 defmodule Bench.Port do
@@ -21,6 +21,10 @@ defmodule Bench.Port do
     GenServer.reply(from, reply)
     {:noreply, port}
   end
+end
+
+defmodule Bench.Item do
+  defstruct [:id, :name, :tags]
 end
 
 defmodule Bench.Nif do
@@ -51,44 +55,79 @@ defmodule Bench.Calls do
     {:module, _} = :erpc.call(node, :code, :load_binary, [Bench.Echo, ~c"echo", echo_code])
     {:ok, beam} = :erpc.call(node, GenServer, :start, [Bench.Echo, nil])
 
+    service = start_service(Bench.Service, program.("echo_service"), [])
+    sleeping = start_service(Bench.Sleeping, program.("echo_service"), busy_poll: false)
+    server = service.server()
+
+    peers = [{@port, &GenServer.call(port, &1)}, {@beam, &GenServer.call(beam, &1)}]
+
     subjects =
-      [{@port, &GenServer.call(port, &1)}, {@beam, &GenServer.call(beam, &1)}] ++
-        service(Bench.Service, program.("echo_service")) ++
-        [{"NIF on a dirty scheduler", &Bench.Nif.echo/1}]
+      peers ++
+        [
+          {"GenServer on a Rust node", &GenServer.call(server, &1)},
+          {"service, fn", &service.echo/1},
+          {"service, fn, busy_poll: false", &sleeping.echo/1},
+          {"service, async fn", &service.echo_async/1},
+          {"NIF on a dirty scheduler", &Bench.Nif.echo/1}
+        ]
+
+    {:os_pid, port_pid} = Port.info(:sys.get_state(port), :os_pid)
+    vms = [System.pid(), :erpc.call(node, System, :pid, [])]
+    os_pids = [port_pid | vms] ++ Enum.map([service, sleeping], &Tiebeam.RustService.os_pid/1)
 
     small = %{id: 7, name: "tea", tags: [:a, :b]}
-    compare(subjects, "one caller", small, 1, 5_000)
-    compare(subjects, "64 callers", small, 64, 500)
-    compare(subjects, "1 MiB, one caller", :rand.bytes(1_048_576), 1, 100)
+    rows = for id <- 1..1_000, do: struct!(Bench.Item, %{small | id: id})
+    typed = peers ++ [{"service, typed structs", &service.echo_items/1}]
+
+    for {title, subjects, load} <- [
+          {"one caller", subjects, {small, 1, 5_000, 0}},
+          {"one caller, 1 ms apart", subjects, {small, 1, 150, 1}},
+          {"4 callers", subjects, {small, 4, 2_000, 0}},
+          {"64 callers", subjects, {small, 64, 300, 0}},
+          {"1,000 rows", typed, {rows, 1, 100, 0}},
+          {"1 MiB, one caller", subjects, {:rand.bytes(1_048_576), 1, 100, 0}}
+        ],
+        do: compare(subjects, title, load, os_pids)
+
     compare_stream(Bench.Service, 100_000)
     :peer.stop(peer)
   end
 
-  defp service(module, executable) do
-    options = [otp_app: :tiebeam, crate: :echo_service, executable: executable]
-    Module.create(module, quote(do: use(Tiebeam.RustService, unquote(options))), __ENV__)
-    {:ok, _pid} = module.start_link()
-    server = module.server()
-
-    [
-      {"GenServer on a Rust node", &GenServer.call(server, &1)},
-      {"service, fn", &module.echo/1},
-      {"service, async fn", &module.echo_async/1}
-    ]
+  defp start_service(module, executable, options) do
+    own = [otp_app: :tiebeam, crate: :echo_service, executable: executable]
+    Module.create(module, quote(do: use(Tiebeam.RustService, unquote(own))), __ENV__)
+    {:ok, _pid} = module.start_link(options)
+    module
   end
 
-  defp compare(subjects, title, term, callers, calls) do
+  defp compare(subjects, title, {_term, callers, calls, _pause} = load, os_pids) do
     rounds =
       for _ <- rounds() do
-        Map.new(subjects, fn {name, call} -> {name, rate(call, term, callers, calls)} end)
+        Map.new(subjects, fn {name, call} ->
+          before = cpu_time(os_pids)
+          rate = rate(call, load)
+          {name, %{rate: rate, cpu: (cpu_time(os_pids) - before) / (callers * calls)}}
+        end)
       end
 
-    :io.format("~n~-36s~10s~10s~10s~n", ["== " <> title, "calls/s", "port = 1", "BEAM = 1"])
+    header = ["== " <> title, "calls/s", "port = 1", "BEAM = 1", "CPU us"]
+    :io.format("~n~-36s~10s~10s~10s~10s~n", header)
 
     for {name, _call} <- subjects do
-      ratios = for peer <- [@port, @beam], do: median(rounds, &(&1[name] / &1[peer]))
-      :io.format("~-36s~10b~10.2f~10.2f~n", [name, round(median(rounds, & &1[name])) | ratios])
+      ratios = for peer <- [@port, @beam], do: median(rounds, &(&1[name].rate / &1[peer].rate))
+      rate = round(median(rounds, & &1[name].rate))
+      figures = [name, rate] ++ ratios ++ [median(rounds, & &1[name].cpu)]
+      :io.format("~-36s~10b~10.2f~10.2f~10.1f~n", figures)
     end
+  end
+
+  # In microseconds. Threads that have exited are not counted.
+  defp cpu_time(os_pids) do
+    for os_pid <- os_pids,
+        file <- Path.wildcard("/proc/#{os_pid}/task/*/schedstat"),
+        {:ok, text} <- [File.read(file)],
+        reduce: 0,
+        do: (sum -> sum + elem(Integer.parse(text), 0) / 1_000)
   end
 
   defp compare_stream(service, count) do
@@ -96,7 +135,7 @@ defmodule Bench.Calls do
       for _ <- rounds() do
         Map.new([:list, :stream], fn function ->
           fetch = &(service |> apply(function, [&1]) |> Enum.to_list() |> length())
-          {function, 1_000 / rate(fetch, count, 1, 3)}
+          {function, 1_000 / rate(fetch, {count, 1, 3, 0})}
         end)
       end
 
@@ -110,7 +149,19 @@ defmodule Bench.Calls do
 
   defp rounds, do: 1..String.to_integer(System.get_env("ROUNDS", "7"))
 
-  defp rate(call, term, callers, calls) do
+  # The pauses between calls are not counted.
+  defp rate(call, {term, 1, calls, pause}) when pause > 0 do
+    time = fn _ ->
+      Process.sleep(pause)
+      {microseconds, ^term} = :timer.tc(call, [term])
+      microseconds
+    end
+
+    run = Task.async(fn -> 1..calls |> Enum.map(time) |> Enum.sum() end)
+    calls * 1.0e6 / Task.await(run, :infinity)
+  end
+
+  defp rate(call, {term, callers, calls, 0}) do
     caller = fn -> Enum.each(1..calls, fn _ -> ^term = call.(term) end) end
     run = fn -> Task.await_many(for(_ <- 1..callers, do: Task.async(caller)), :infinity) end
     {microseconds, _results} = :timer.tc(run)

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use serde::{Deserialize, Serialize};
 use tiebeam_node::service::Stream;
 use tiebeam_node::{Answer, GenServer, Pid, Process, ReplyTo, Term};
 
@@ -9,6 +10,21 @@ type Row = (u32, String);
 
 fn rows(count: u32) -> impl Iterator<Item = Row> {
     (0..count).map(|id| (id, format!("row {id}")))
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Tag {
+    A,
+    B,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename = "Elixir.Bench.Item")]
+struct Item {
+    id: u32,
+    name: String,
+    tags: Vec<Tag>,
 }
 
 struct Service {
@@ -23,6 +39,10 @@ impl Service {
 
     async fn echo_async(&self, term: Term) -> Term {
         term
+    }
+
+    fn echo_items(&self, items: Vec<Item>) -> Vec<Item> {
+        items
     }
 
     fn list(&self, count: u32) -> Vec<Row> {
