@@ -153,7 +153,7 @@ defmodule Tiebeam.RustService.SocketPool do
     pool = %__MODULE__{
       pid: self(),
       table: :ets.new(__MODULE__, [:public]),
-      size: System.schedulers_online() |> div(2) |> max(1) |> min(@max_size),
+      size: min(System.schedulers_online(), @max_size),
       counters: :atomics.new(4, []),
       busy_poll: busy_poll
     }
@@ -199,6 +199,7 @@ defmodule Tiebeam.RustService.SocketPool do
     {{slot, connection, node, _listener}, state} = pop_in(state.connecting[path])
     # Smaller buffers only cost throughput.
     _ = :socket.setopt(socket, {:socket, :sndbuf}, 2 * 1_048_576)
+    _ = :socket.setopt(socket, {:otp, :rcvbuf}, 65_536)
     :ets.insert(pool.table, {-slot, socket, connection, node})
     checkin(pool, slot)
     {:noreply, state}
