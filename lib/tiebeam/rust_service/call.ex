@@ -33,31 +33,26 @@ defmodule Tiebeam.RustService.Call do
     end
   end
 
-  # A call that timed out may still be on its way. The caller's next one follows its cancellation
-  # through the channel, so that it cannot overtake it.
-  def run(route, request, deadline) do
-    {id, behind} = {System.unique_integer([:positive]), {__MODULE__, request.definition.module}}
-    direct? = route.pool != nil and request.direct? and Process.get(behind) == nil
+  def run(%Route{channel: owner} = route, request, deadline) do
+    id = System.unique_integer([:positive])
     {_bytes, size} = frame = encode(route, request, :call, id)
 
-    reply =
+    result =
       with :ok <- check_size(size),
-           :unavailable <-
-             if(direct?,
-               do: Direct.call(route, id, request.function, frame, deadline),
-               else: :unavailable
-             ),
-           do: call_batched(route.channel, id, request.function, frame, deadline)
+           :unavailable <- call_direct(route, request, id, frame, deadline) do
+        call_batched(owner, id, request.function, frame, deadline)
+      end
+      |> decode()
+      |> accept(route, request.arguments, deadline)
 
-    case reply do
-      {:encoded, _bytes} -> unless direct?, do: Process.delete(behind)
-      {:failed, :timeout} -> Process.put(behind, true)
-      _failure -> nil
-    end
-
-    result = reply |> decode() |> accept(route, request.arguments, deadline)
-    with {:failed, {:bad_reply, _text}} <- result, do: cancel(%{id: id, via: route.channel}, 0)
+    if abandoned?(result), do: cancel(%{id: id, via: owner}, 0)
     result
+  end
+
+  defp call_direct(route, request, id, frame, deadline) do
+    if route.pool != nil and request.direct? and route.channel not in cancelling(),
+      do: Direct.call(route, id, request.function, frame, deadline),
+      else: :unavailable
   end
 
   # The alias is created here and passed on by itself, so that receives skip older messages.
@@ -65,8 +60,11 @@ defmodule Tiebeam.RustService.Call do
     alias = :erlang.monitor(:process, owner, alias: :demonitor)
     send(owner, {:request, id, {alias, self(), function}, frame})
     reply = receive_reply(alias, Router.remaining(deadline))
-    if reply == {:failed, :timeout}, do: cancel(%{id: id, via: owner}, 0)
     release(%{id: id}, alias)
+
+    if match?({:encoded, _bytes}, reply) and owner in cancelling(),
+      do: Process.put(__MODULE__, cancelling() -- [owner])
+
     reply
   end
 
@@ -233,18 +231,29 @@ defmodule Tiebeam.RustService.Call do
 
   defp decode(result), do: result
 
-  # A cancellation also closes the handles in a reply that was late or invalid.
   defp finish(route, call, alias, result) do
-    invalid? = match?({:failed, {:bad_reply, _message}}, result)
-    call = if invalid?, do: with_relay(call, route), else: call
-    if invalid? or result == {:failed, :timeout}, do: cancel(call, 0)
+    call = if match?({:failed, {:bad_reply, _}}, result), do: with_relay(call, route), else: call
+    if abandoned?(result), do: cancel(call, 0)
     release(call, alias)
     result
   end
 
+  # A cancellation also closes the handles in a reply that was late or invalid.
+  defp abandoned?({:failed, {:bad_reply, _message}}), do: true
+  defp abandoned?(result), do: result == {:failed, :timeout}
+
   defp cancel(%{via: nil}, _kept), do: :ok
-  defp cancel(call, 0), do: send(call.via, {:signal, {:cancel, call.id}})
-  defp cancel(call, kept), do: send(call.via, {:signal, {:cancel, call.id, kept}})
+
+  defp cancel(%{id: id, via: via}, kept) do
+    if is_integer(id) and via not in cancelling(),
+      do: Process.put(__MODULE__, [via | Enum.filter(cancelling(), &Process.alive?/1)])
+
+    send(via, {:signal, if(kept == 0, do: {:cancel, id}, else: {:cancel, id, kept})})
+  end
+
+  # The owners of the channels on which this process has sent a cancellation, and has had no reply
+  # since. Its calls take those channels, so that they cannot overtake the cancelled one.
+  defp cancelling, do: Process.get(__MODULE__, [])
 
   defp release(%{id: id}, alias) when is_integer(id) do
     Process.demonitor(alias, [:flush])

@@ -29,9 +29,13 @@ defmodule Tiebeam.RustService.Direct do
             SocketPool.checkin(pool, slot)
             reply
 
+          :unavailable ->
+            SocketPool.abandon(pool, slot, nil)
+            :unavailable
+
           failure ->
-            SocketPool.cancel(route.channel, connection, id)
-            SocketPool.abandon(pool, slot)
+            SocketPool.disconnect(route.channel, connection)
+            SocketPool.abandon(pool, slot, id)
             failure
         end
     end

@@ -96,7 +96,7 @@ defmodule Tiebeam.RustService.SocketPool do
 
       # Distribution has started or stopped, which the service learns before the next connection.
       _outdated ->
-        abandon(pool, slot)
+        abandon(pool, slot, nil)
         lock(pool, slot + 1, call, function)
     end
   end
@@ -108,13 +108,17 @@ defmodule Tiebeam.RustService.SocketPool do
     ArgumentError -> false
   end
 
-  @doc "Gives up a socket in the middle of a call."
-  @spec abandon(t, pos_integer) :: boolean
-  def abandon(pool, slot) do
-    :ets.update_element(pool.table, slot, {2, :abandoned})
+  @doc "Has a socket replaced, and its call cancelled. A call that goes on elsewhere is `nil`."
+  @spec abandon(t, pos_integer, pos_integer | nil) :: boolean
+  def abandon(pool, slot, call) do
+    :ets.insert(pool.table, {slot, :abandoned, call, nil})
   rescue
     ArgumentError -> false
   end
+
+  @doc "Has the service close a connection. A request that it has not read by then never runs."
+  @spec disconnect(pid, pos_integer) :: term
+  def disconnect(instance, connection), do: send(instance, {:control, {:disconnect, connection}})
 
   @doc "Returns why a call failed whose socket the service has closed."
   @spec await_failure(t, timeout) :: term
@@ -218,7 +222,7 @@ defmodule Tiebeam.RustService.SocketPool do
 
   # The next call starts the sweep, so an idle service stays idle.
   def handle_info({:retry, slot}, state) do
-    abandon(state.pool, slot)
+    abandon(state.pool, slot, nil)
     {:noreply, state}
   end
 
@@ -265,18 +269,12 @@ defmodule Tiebeam.RustService.SocketPool do
 
   defp replace(state, slot, call) do
     for {_key, socket, connection, _node} <- :ets.take(state.pool.table, -slot) do
-      cancel(state.instance, connection, call)
+      disconnect(state.instance, connection)
+      if call, do: send(state.instance, {:signal, {:cancel, call}})
       :socket.close(socket)
     end
 
     connect(state, slot)
-  end
-
-  @doc "Cancels a direct call. If the service has not read it yet, it never runs."
-  @spec cancel(pid, pos_integer, pos_integer) :: term
-  def cancel(instance, connection, call) do
-    send(instance, {:control, {:disconnect, connection}})
-    send(instance, {:signal, {:cancel, call}})
   end
 
   defp connect(state, slot) do

@@ -175,6 +175,21 @@ defmodule Tiebeam.RustService.PathsTest do
     assert RustService.os_pid(Service) == os_pid
   end
 
+  for fault <- [:closed, :outdated] do
+    test "a call that finds its socket #{fault} goes on, and keeps its handles" do
+      [{-1, socket, _connection, _node}] = :ets.lookup(pool().table, -1)
+
+      if unquote(fault == :closed),
+        do: :socket.close(socket),
+        else: :ets.update_element(pool().table, -1, {4, :former@host})
+
+      counter = Service.counter(7)
+      await_free_sockets()
+      assert RustService.handle_count(Service) == 1
+      assert Service.sum([counter]) == 7
+    end
+  end
+
   test "calls continue if the pool is killed" do
     Process.exit(pool().pid, :kill)
     eventually(fn -> :ets.info(pool().table) == :undefined end)
