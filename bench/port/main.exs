@@ -1,6 +1,7 @@
 # Calls an echo from Elixir in each way that a team could run it, in interleaved rounds.
 #
-# ROUNDS is the number of rounds (7). The CPU time is that of this VM and of all callees, on Linux.
+# ROUNDS is the number of rounds (7). The CPU time is that of this VM and of all callees, on
+# Linux.
 Code.require_file("../support/peer.exs", __DIR__)
 
 defmodule Bench.Port do

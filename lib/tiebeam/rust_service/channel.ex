@@ -79,10 +79,10 @@ defmodule Tiebeam.RustService.Channel do
 
   @doc "Passes replies to their callers, up to the first other frame. Returns the rest."
   @spec deliver(t, [Frame.t()]) :: {t, [Frame.t()]}
-  def deliver(channel, [{kind, id, term} | frames]) when kind in [:call, :items] do
-    with %{^id => {alias, _caller, _function}} <- channel.calls,
-         do: send(alias, {alias, :encoded, term})
-
+  def deliver(channel, [{kind, id, term} | frames])
+      when kind in [:call, :items] and is_map_key(channel.calls, id) do
+    {alias, _caller, _function} = channel.calls[id]
+    send(alias, {alias, :encoded, term})
     deliver(if(kind == :call, do: forget(channel, id), else: channel), frames)
   end
 

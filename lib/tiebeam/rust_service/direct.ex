@@ -25,38 +25,39 @@ defmodule Tiebeam.RustService.Direct do
 
       {slot, socket, connection} ->
         case exchange(pool, socket, frame, deadline) do
-          {:encoded, _bytes} = reply ->
+          {:ok, reply} ->
             SocketPool.checkin(pool, slot)
-            reply
+            {:encoded, reply}
 
           :unavailable ->
             SocketPool.abandon(pool, slot, nil)
             :unavailable
 
-          failure ->
+          error ->
+            result =
+              if timeout?(error),
+                do: {:failed, :timeout},
+                else: SocketPool.await_result(pool, slot, Router.remaining(deadline))
+
             SocketPool.disconnect(route.channel, connection)
-            SocketPool.abandon(pool, slot, id)
-            failure
+            SocketPool.abandon(pool, slot, if(result == {:failed, :timeout}, do: id))
+            result
         end
     end
   end
 
   defp exchange(pool, socket, {_bytes, size} = frame, deadline) do
-    with {:write, :ok} <- {:write, write(socket, Frame.packet(frame), size, deadline)},
-         {:ok, packet} <- read(socket, pool.busy_poll, deadline) do
-      [{:call, _id, reply}] = Frame.split(packet)
-      {:encoded, reply}
-    else
-      # The service runs no request that is incomplete.
-      {:write, error} -> if timeout?(error), do: {:failed, :timeout}, else: :unavailable
-      error -> {:failed, failure(pool, error, deadline)}
-    end
-  end
+    case write(socket, Frame.packet(frame), size, deadline) do
+      :ok ->
+        with {:ok, packet} <- read(socket, pool.busy_poll, deadline) do
+          [{:call, _id, reply}] = Frame.split(packet)
+          {:ok, reply}
+        end
 
-  defp failure(pool, error, deadline) do
-    if timeout?(error),
-      do: :timeout,
-      else: SocketPool.await_failure(pool, Router.remaining(deadline))
+      # The service runs no request that is incomplete.
+      error ->
+        if timeout?(error), do: error, else: :unavailable
+    end
   end
 
   defp timeout?({:error, {reason, _partial}}), do: reason == :timeout

@@ -1,6 +1,7 @@
 defmodule Tiebeam.RustService.Frame do
   @moduledoc false
-  # The frames in a packet of the channel or a direct connection. See `tiebeam_node/src/service/frame.rs`.
+  # The frames in a packet of the channel or a direct connection. See
+  # `tiebeam_node/src/service/frame.rs`.
 
   @type kind :: :call | :items | :control | :log | :error_log
 

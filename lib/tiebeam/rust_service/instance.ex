@@ -221,6 +221,12 @@ defmodule Tiebeam.RustService.Instance do
     end
   end
 
+  # The call was cancelled, or is a direct one.
+  defp handle_frame({kind, id, term}, state) when kind in [:call, :items] do
+    if state.pool, do: SocketPool.reply(state.pool, id, term)
+    state
+  end
+
   defp handle_frame({:control, _id, term}, state),
     do: handle_control(:erlang.binary_to_term(term), state)
 

@@ -120,14 +120,21 @@ defmodule Tiebeam.RustService.SocketPool do
   @spec disconnect(pid, pos_integer) :: term
   def disconnect(instance, connection), do: send(instance, {:control, {:disconnect, connection}})
 
-  @doc "Returns why a call failed whose socket the service has closed."
-  @spec await_failure(t, timeout) :: term
-  def await_failure(pool, timeout) do
-    GenServer.call(pool.pid, :await_failure, timeout)
+  @doc """
+  Waits for the result of a call whose socket the service has closed: by exiting, or because the
+  caller did not read its reply, which then comes through the channel.
+  """
+  @spec await_result(t, pos_integer, timeout) :: {:encoded, binary} | {:failed, term}
+  def await_result(pool, slot, timeout) do
+    GenServer.call(pool.pid, {:await_result, slot}, timeout)
   catch
-    :exit, {:timeout, _call} -> :timeout
-    :exit, {reason, _call} -> {:down, reason}
+    :exit, {:timeout, _call} -> {:failed, :timeout}
+    :exit, {reason, _call} -> {:failed, {:down, reason}}
   end
+
+  @doc "Passes on a reply from the channel that belongs to none of its calls."
+  @spec reply(t, pos_integer, binary) :: term
+  def reply(pool, call, bytes), do: send(pool.pid, {:reply, call, bytes})
 
   @doc "Records that the instance takes no more calls, for the callers that have cached its route."
   @spec withdraw(t) :: :ok
@@ -168,7 +175,9 @@ defmodule Tiebeam.RustService.SocketPool do
       connecting: %{},
       drained?: false,
       failure: nil,
-      waiting: []
+      # By slot, until its socket is replaced.
+      replies: %{},
+      waiting: %{}
     }
 
     {:ok, Enum.reduce(1..pool.size, state, &connect(&2, &1))}
@@ -177,14 +186,28 @@ defmodule Tiebeam.RustService.SocketPool do
   @impl true
   def handle_call(:pool, _from, state), do: {:reply, state.pool, state}
 
-  def handle_call(:await_failure, from, %{failure: nil} = state),
-    do: {:noreply, %{state | waiting: [from | state.waiting]}}
-
-  def handle_call(:await_failure, _from, state), do: {:reply, state.failure, state}
+  def handle_call({:await_result, slot}, from, state) do
+    cond do
+      bytes = state.replies[slot] -> {:reply, {:encoded, bytes}, state}
+      state.failure -> {:reply, {:failed, state.failure}, state}
+      true -> {:noreply, put_in(state.waiting[slot], from)}
+    end
+  end
 
   @impl true
   def handle_info(:wake, state), do: {:noreply, schedule_sweep(state)}
   def handle_info(:drained, state), do: {:noreply, %{state | drained?: true}}
+
+  def handle_info({:reply, call, bytes}, state) do
+    case :ets.match(state.pool.table, {:"$1", :_, call, :_}) do
+      [[slot]] when slot > 0 ->
+        with %{^slot => from} <- state.waiting, do: GenServer.reply(from, {:encoded, bytes})
+        {:noreply, put_in(state.replies[slot], bytes)}
+
+      _cancelled ->
+        {:noreply, state}
+    end
+  end
 
   def handle_info(:sweep, %{pool: pool} = state) do
     Enum.each([@sweeping, @skipping], &:atomics.put(pool.counters, &1, 0))
@@ -229,9 +252,9 @@ defmodule Tiebeam.RustService.SocketPool do
   def handle_info({:DOWN, _monitor, :process, _instance, reason}, state) do
     withdraw(state.pool)
     failure = if state.drained?, do: :not_sent, else: {:down, failure(reason)}
-    Enum.each(state.waiting, &GenServer.reply(&1, failure))
+    for {_slot, from} <- state.waiting, do: GenServer.reply(from, {:failed, failure})
     for {_path, {_slot, _id, _node, listener}} <- state.connecting, do: Listener.close(listener)
-    handle_info(:sweep, %{state | failure: failure, waiting: [], connecting: %{}})
+    handle_info(:sweep, %{state | failure: failure, waiting: %{}, connecting: %{}})
   end
 
   def handle_info(_message, state), do: {:noreply, state}
@@ -274,7 +297,8 @@ defmodule Tiebeam.RustService.SocketPool do
       :socket.close(socket)
     end
 
-    connect(state, slot)
+    {replies, waiting} = {Map.delete(state.replies, slot), Map.delete(state.waiting, slot)}
+    connect(%{state | replies: replies, waiting: waiting}, slot)
   end
 
   defp connect(state, slot) do

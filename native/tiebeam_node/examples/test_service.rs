@@ -393,6 +393,13 @@ impl TestService {
         Handle::new(resource)
     }
 
+    /// Creates `started`, waits until `gate` exists, and returns this many bytes.
+    fn download(&self, bytes: usize, started: &Path, gate: &Path) -> Binary {
+        std::fs::write(started, "").unwrap();
+        await_file(gate);
+        vec![1; bytes].into()
+    }
+
     /// Rust refuses this reply if the divisor is zero, and Elixir otherwise.
     fn invalid_counter(&self, divisor: f64) -> (Counter, f64, IncompleteUri) {
         (self.counter(0), 1.0 / divisor, self.incomplete())

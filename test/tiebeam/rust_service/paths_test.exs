@@ -144,6 +144,33 @@ defmodule Tiebeam.RustService.PathsTest do
         if context.path == :direct, do: eventually(fn -> not Process.alive?(pool) end)
       end
 
+      for restart? <- [false, true] do
+        @tag options: [drain_timeout: 600_000]
+        test "a large reply waits for a suspended caller, restart: #{restart?}", context do
+          {started, gate} = {Scratch.path(), Scratch.path()}
+          call = async(fn -> Service.download(20_000_000, started, gate) end)
+          await_file(started)
+          :erlang.suspend_process(call.pid)
+          File.touch!(gate)
+
+          cond do
+            unquote(restart?) ->
+              assert RustService.restart(Service) == :ok
+
+            context.path == :direct ->
+              eventually(fn -> :sys.get_state(pool().pid).replies != %{} end)
+
+            true ->
+              :ok
+          end
+
+          :erlang.resume_process(call.pid)
+          assert {:ok, bytes} = Task.await(call, 30_000)
+          assert byte_size(bytes) == 20_000_000
+          assert Service.add(1, 2) == 3
+        end
+      end
+
       @tag options: [threads: 1]
       test "a call that timed out never runs after its caller's next one", context do
         journal = Scratch.path()

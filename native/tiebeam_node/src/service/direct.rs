@@ -26,6 +26,9 @@ const MAX_THREADS: usize = 256;
 /// How long a thread polls for the next request before it sleeps, if the last one came that soon.
 const POLL_TIME: Duration = Duration::from_micros(50);
 
+/// How long a write waits for a caller that does not read, such as a suspended one.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(100);
+
 pub(super) struct Connection {
     pub(super) channel: &'static Channel,
     socket: Socket,
@@ -66,9 +69,11 @@ impl Connections {
             }
             all.lock().remove(&id);
         })?;
+        let socket = channel::connect(path)?;
+        socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let connection = Connection {
             channel,
-            socket: channel::connect(path)?,
+            socket,
             is_blocking: Mutex::new(true),
             is_closed: Mutex::new(false),
         };
@@ -87,9 +92,16 @@ impl Connections {
 }
 
 impl Connection {
-    pub(super) fn send(&self, reply: &Packet) {
-        // An error means that the caller has given up, and its cancellation follows.
-        let _ = Stream::new(self).write_all(reply.bytes());
+    /// Writes a reply. If its caller stops reading, the connection is closed and the reply takes
+    /// the channel, so that it holds up neither this thread nor a drain.
+    pub(super) fn send(&self, reply: Packet) {
+        // Any other error means that the caller has given up, and its cancellation follows.
+        if let Err(error) = Stream::new(self).write_all(reply.bytes())
+            && error.kind() == ErrorKind::WouldBlock
+        {
+            self.channel.send_packet(reply);
+            let _ = self.socket.shutdown(Shutdown::Both);
+        }
     }
 
     fn serve<S: Interface>(
@@ -143,10 +155,12 @@ impl<'a> Stream<'a> {
             poll_until: None,
         }
     }
+}
 
-    fn retry(&self, mut io: impl FnMut(&Socket) -> io::Result<usize>) -> io::Result<usize> {
+impl Read for Stream<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            match io(&self.connection.socket) {
+            match (&self.connection.socket).read(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 result => return result,
             }
@@ -160,15 +174,17 @@ impl<'a> Stream<'a> {
     }
 }
 
-impl Read for Stream<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.retry(|mut socket| socket.read(buffer))
-    }
-}
-
 impl Write for Stream<'_> {
+    /// Fails with `WouldBlock` after the write timeout.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.retry(|mut socket| socket.write(bytes))
+        let mut socket = &self.connection.socket;
+        match socket.write(bytes) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                self.connection.set_blocking(true)?;
+                socket.write(bytes)
+            }
+            result => result,
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

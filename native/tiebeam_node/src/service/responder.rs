@@ -71,7 +71,7 @@ impl Responder {
             (Self::Direct(connection, _), Ok(Reply(Body::Packet(reply)))) => {
                 connection.channel.barrier.wait().await;
                 before_send();
-                return connection.send(&reply);
+                return connection.send(reply);
             }
             (_, outcome) => match outcome.and_then(Reply::into_term) {
                 Ok(value) => ("ok", value),
@@ -128,7 +128,7 @@ fn send(node: &Node, alias: &Reference, message: Term) -> Result<(), String> {
 fn send_direct(to: &Connection, call: i64, tag: &'static str, value: Term) -> Result<(), String> {
     let mut reply = Packet::default();
     reply.push(Kind::Call, call, &message(call, tag, value))?;
-    to.send(&reply);
+    to.send(reply);
     Ok(())
 }
 
