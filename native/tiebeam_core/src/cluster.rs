@@ -375,6 +375,20 @@ impl Cluster {
             .map_or_else(Vec::new, Group::claim_events)
     }
 
+    /// Takes the next call to the [witness](group::Policy::witness_timeout). Perform it after the
+    /// effects of [`Cluster::ready`].
+    pub fn witness_call(&mut self) -> Option<group::WitnessCall> {
+        self.group.as_mut()?.witness_call()
+    }
+
+    /// Handles the result of a [`Cluster::witness_call`]. Call [`Cluster::ready`] afterwards.
+    pub fn witness_replied(&mut self, now: Instant, id: u64, reply: group::WitnessReply) {
+        if let Some(group) = &mut self.group {
+            group.witness_replied(self.now.max(now), id, reply);
+        }
+        self.handle(now, Event::Woke);
+    }
+
     /// Drains the log messages accumulated since the last call.
     pub fn diagnostics(&mut self) -> Vec<Diagnostic> {
         let mut diagnostics = core::mem::take(&mut self.diagnostics);
@@ -628,6 +642,11 @@ impl<'a> View<'a> {
         cause
             .map(|cause| cause.to_string())
             .or_else(|| group.unavailable_reason())
+    }
+
+    /// The witness as this node sees it, or `None` if it has none.
+    pub fn witness(&self) -> Option<group::WitnessStatus> {
+        self.group?.witness_status()
     }
 
     /// Increases whenever this node discards its replica to join another Raft group. All watches

@@ -1,5 +1,6 @@
 //! Messages for the operator's log.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -70,6 +71,14 @@ pub enum Diagnostic {
         /// The longest round trip that the timeouts allow.
         limit: Duration,
     },
+    /// Calls to the witness fail with this error.
+    WitnessUnavailable(String),
+    /// They succeed again.
+    WitnessRecovered,
+    /// The witness keeps this node from serving, for this reason.
+    WitnessBlocks(String),
+    /// This node takes over from a silent voter, with the vote of the witness.
+    TookOver(NodeName),
 }
 
 impl Diagnostic {
@@ -79,7 +88,10 @@ impl Diagnostic {
             Self::Activity(activity) => activity.is_warning(),
             other => !matches!(
                 other,
-                Self::Responsive(_) | Self::LeaseConfirmed | Self::DiskRecovered
+                Self::Responsive(_)
+                    | Self::LeaseConfirmed
+                    | Self::DiskRecovered
+                    | Self::WitnessRecovered
             ),
         }
     }
@@ -100,6 +112,10 @@ impl Diagnostic {
             Self::GroupEnded => "group_ended",
             Self::GroupYielded { .. } => "group_yielded",
             Self::HighLatency { .. } => "high_latency",
+            Self::WitnessUnavailable(_) => "witness_unavailable",
+            Self::WitnessRecovered => "witness_recovered",
+            Self::WitnessBlocks(_) => "witness_blocks",
+            Self::TookOver(_) => "took_over",
         }
     }
 
@@ -107,7 +123,7 @@ impl Diagnostic {
     pub fn node(&self) -> Option<&NodeName> {
         match self {
             Self::Activity(activity) => activity.node(),
-            Self::Unresponsive(node) | Self::Responsive(node) => Some(node),
+            Self::Unresponsive(node) | Self::Responsive(node) | Self::TookOver(node) => Some(node),
             _ => None,
         }
     }
@@ -206,6 +222,13 @@ impl fmt::Display for Diagnostic {
                  together",
                 round_trip.as_micros() / 1000,
                 limit.as_micros() / 1000
+            ),
+            Self::WitnessUnavailable(error) => write!(f, "failed to call the witness: {error}"),
+            Self::WitnessRecovered => f.write_str("the witness is available again"),
+            Self::WitnessBlocks(reason) => f.write_str(reason),
+            Self::TookOver(node) => write!(
+                f,
+                "voter {node} is silent: this node takes over with the vote of the witness"
             ),
             Self::BootstrapTimedOut { nodes, discovery } => write!(
                 f,

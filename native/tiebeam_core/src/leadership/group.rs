@@ -26,7 +26,7 @@
 //! A Raft group lasts for as long as any node has its log. A member that returns with its disk
 //! resumes under any node name. A node that lost its disk, or has none, returns with a new
 //! [`MemberId`], which replaces the old one once it has caught up. If two Raft groups meet, one of
-//! them yields.
+//! them yields. With a [witness](Policy::witness_timeout), a bootstrap must also win its record.
 
 mod bootstrap;
 mod client;
@@ -54,6 +54,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 mod voters;
+mod witness;
 mod writes;
 
 use alloc::string::ToString;
@@ -87,6 +88,7 @@ use peers::Peers;
 use readiness::Progress;
 use snapshots::Logged;
 use voters::VoterManager;
+use witness::Witness;
 use writes::{Purpose, Writes};
 
 #[allow(deprecated)]
@@ -99,6 +101,9 @@ pub use ownership::{ClaimEvent, ClaimStatus, Fence, RequestOptions, Retention, S
 pub use policy::{MAX_ZONE_BYTES, Policy, PolicyError};
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
+pub use witness::{
+    DEFAULT_WITNESS_TIMEOUT, WitnessCall, WitnessReply, WitnessState, WitnessStatus, WitnessSwap,
+};
 
 /// Prefix that distinguishes Raft group messages from membership and registry messages.
 pub(crate) const PREFIX: [u8; 2] = [1, 32];
@@ -128,6 +133,8 @@ enum Timer {
     Leave,
     /// Check whether this node is ready.
     Settle,
+    /// Apply the rules of the witness.
+    Witness,
 }
 
 /// One node's role in the cluster's Raft group. Like the rest of this crate, it performs no I/O and
@@ -201,6 +208,7 @@ impl Group {
             leaving: false,
             resigning: false,
             merge: Merge::default(),
+            witness: None,
             stopped: None,
             max_members: super::MAX_MEMBERS,
             full: None,
@@ -239,13 +247,17 @@ impl Group {
         self
     }
 
-    /// Sets the voter range, this node's zone and whether it votes. Call it before the first event.
+    /// Sets the voter range, the witness, this node's zone and whether it votes. Call it before the
+    /// first event.
     ///
     /// # Errors
     ///
     /// See [`PolicyError`].
     pub fn with_policy(mut self, policy: Policy) -> Result<Self, PolicyError> {
         policy.check(&self.cx.voters)?;
+        let (random, session_ttl) = (&mut self.cx.random, self.cx.timing.session);
+        let witness = |timeout| Witness::new(timeout, random.bits(), session_ttl);
+        self.cx.witness = policy.witness_timeout.map(witness);
         self.cx.policy = policy;
         Ok(self)
     }
@@ -509,6 +521,7 @@ impl Group {
                 }
                 Timer::Leave => self.leave_if_done(),
                 Timer::Settle => self.check_readiness(),
+                Timer::Witness => self.tick_witness(),
             }
         }
         self.settle();
@@ -669,6 +682,7 @@ impl Group {
             }
             self.bootstrap.advance(&mut self.cx);
             self.bootstrap.announce_to_all(&mut self.cx);
+            self.tick_witness();
         }
         true
     }
@@ -699,6 +713,10 @@ impl Group {
                 if engine.configuration().voters().eq([self.cx.member]) {
                     engine.expedite_election();
                 }
+                if self.cx.witness.is_some() {
+                    engine.enable_takeover();
+                }
+                self.cx.enter_witnessed_group(record.group);
                 self.bootstrap.complete(&mut self.cx, record);
                 self.client.verify_inherited(&mut self.cx);
                 self.cx.engine = Some(engine);
@@ -745,7 +763,11 @@ impl Group {
         {
             return;
         }
+        let is_newly_witnessed = self.cx.accept_lease_offer(&announce);
         self.bootstrap.on_announce(&mut self.cx, from, announce);
+        if is_newly_witnessed {
+            self.on_witnessed();
+        }
         self.resolve_conflict();
         if self.cx.is_leader()
             && self
@@ -850,9 +872,12 @@ impl Group {
 
     /// This node's leader lease, unless it has expired or was given up.
     fn lease(&self) -> Option<(RaftTerm, Instant)> {
-        let lease = self.cx.engine.as_ref()?.lease(self.cx.now);
-        let (term, until) = lease.filter(|&(_, until)| until > self.cx.now && !self.cx.leaving)?;
-        Some((term, self.reported_expiry(until)))
+        let (term, until) = self.cx.engine.as_ref()?.lease(self.cx.now)?;
+        let until = self
+            .cx
+            .service_limit()
+            .map_or(until, |limit| until.min(limit));
+        (until > self.cx.now && !self.cx.leaving).then(|| (term, self.reported_expiry(until)))
     }
 
     /// The lease expiry to report. Only mutants alter it.

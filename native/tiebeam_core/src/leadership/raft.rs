@@ -4,7 +4,7 @@
 //! data, and `replica` combines them. Then read `election` (3.4, 9.6), `replication` (3.5, 10.2),
 //! `read_index` (6.4), `lease` (6.4.1), `transfer` (3.10), `membership` (chapter 4), `compaction`
 //! and `chunks` (chapter 5). `writes` and `restored` cover persistence. `message` defines the Raft
-//! messages, and `codec` their encoding.
+//! messages, and `codec` their encoding. `takeover` adds elections with a witness.
 
 pub(super) mod chunks;
 pub(super) mod codec;
@@ -25,6 +25,7 @@ pub(super) mod replication;
 pub(super) mod restored;
 pub(super) mod settings;
 pub(super) mod snapshot;
+mod takeover;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "mutants")]

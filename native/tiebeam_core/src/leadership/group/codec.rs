@@ -32,7 +32,11 @@
 //! details   = election:64  started_at:64  (0:8 | 1:8 zone)  (0:8 | 1:8 range_start:8)
 //!             declines_vote:8  durable:8  resigning:8  has_log:8  activity:8
 //!             has_keys:8  has_leader:8  age:64  prevails:8  revision:64  term:64
+//!             nothing, or: 0:8 | 1:8 offer
 //!             the rest is ignored, and reserved for later versions
+//! offer     = binding:8  stamp  (0:8 | 1:8 stamp)  remaining:64
+//!             only from a node with a witness
+//! stamp     = instance:64  at:64
 //! node, zone = length:16  bytes
 //! ```
 //!
@@ -48,13 +52,14 @@ use super::message::{
     Tokens,
 };
 use super::policy::MAX_ZONE_BYTES;
+use super::witness::{Binding, LeaseOffer, Stamp};
 use crate::bytes::{DecodeError, Reader, Writer};
 use crate::identity::NodeName;
 use crate::leadership::machine::SessionId;
 use crate::leadership::raft::codec::MAX_MESSAGE_BYTES;
 use crate::leadership::raft::configuration::{Configuration, MAX_VOTERS};
 use crate::leadership::raft::entry::MemberId;
-use crate::time::Duration;
+use crate::time::{Duration, Instant};
 
 const VERSION: u8 = 1;
 
@@ -196,6 +201,20 @@ fn put_details(out: &mut Vec<u8>, details: &Details) {
     out.put_flag(details.prevails);
     out.put_u64(details.former_tokens.revision);
     out.put_u64(details.former_tokens.term);
+    if details.witness.is_some() {
+        out.put_option(details.witness, put_offer);
+    }
+}
+
+fn put_offer(out: &mut Vec<u8>, offer: LeaseOffer) {
+    let put_stamp = |out: &mut Vec<u8>, stamp: Stamp| {
+        out.put_u64(stamp.instance);
+        out.put_u64(stamp.at.as_micros());
+    };
+    out.put_u8(offer.binding as u8);
+    put_stamp(out, offer.sent);
+    out.put_option(offer.echo, put_stamp);
+    out.put_u64(offer.remaining.as_micros());
 }
 
 fn put_bootstrap(out: &mut Vec<u8>, record: &Founding) {
@@ -378,9 +397,28 @@ fn read_details(input: &mut Reader<'_>) -> Result<Details, DecodeError> {
             revision: input.u64()?,
             term: input.u64()?,
         },
+        witness: match input.is_empty() {
+            true => None,
+            false => input.option("witness", read_offer)?,
+        },
     };
     let _reserved = input.rest();
     Ok(details)
+}
+
+fn read_offer(input: &mut Reader<'_>) -> Result<LeaseOffer, DecodeError> {
+    let read_stamp = |input: &mut Reader<'_>| {
+        Ok(Stamp {
+            instance: input.u64()?,
+            at: Instant::from_micros(input.u64()?),
+        })
+    };
+    Ok(LeaseOffer {
+        binding: input.one_of("binding", &Binding::ALL)?,
+        sent: read_stamp(input)?,
+        echo: input.option("echo", read_stamp)?,
+        remaining: Duration::from_micros(input.u64()?),
+    })
 }
 
 fn read_admin_request(input: &mut Reader<'_>) -> Result<AdminRequest, DecodeError> {
@@ -456,6 +494,7 @@ mod tests {
                 revision: 4,
                 term: 5,
             },
+            witness: None,
         }
     }
 
@@ -534,6 +573,33 @@ mod tests {
     fn encoding_is_backward_compatible() {
         let vectors = include_str!("../../../vectors/group.txt");
         assert_unchanged(vectors, messages().into_iter().map(bytes_of));
+    }
+
+    /// Versions without a witness ignore whatever follows the details that they know.
+    #[test]
+    fn lease_offer_only_extends_an_announcement() {
+        let Some(Message::Announce(mut announce)) = messages().pop() else {
+            panic!("the last message is an announcement with details");
+        };
+        let plain = bytes_of(Message::Announce(announce.clone()));
+        let stamp = |instance, at| Stamp {
+            instance,
+            at: Instant::from_micros(at),
+        };
+        announce.details.as_mut().unwrap().witness = Some(LeaseOffer {
+            binding: Binding::Bound,
+            sent: stamp(3, 4),
+            echo: Some(stamp(5, 6)),
+            remaining: Duration::from_micros(7),
+        });
+        let bytes = bytes_of(Message::Announce(announce.clone()));
+        let [a, b, c, d, e] = [3, 4, 5, 6, 7].map(u64::to_be_bytes);
+        assert_eq!(
+            bytes,
+            [&plain[..], &[1, 2], &a, &b, &[1], &c, &d, &e].concat()
+        );
+        assert_eq!(decode(&bytes).unwrap().message, Message::Announce(announce));
+        assert!((plain.len() + 1..bytes.len()).all(|end| decode(&bytes[..end]).is_err()));
     }
 
     #[test]

@@ -15,12 +15,13 @@ use super::message::{Envelope, Message};
 use super::peers::Peers;
 use super::policy::Policy;
 use super::report::{Disk, Stopped};
+use super::witness::Witness;
 use super::writes::{Purpose, Writes};
 use super::{Timer, codec};
 use crate::call_id::CallId;
 use crate::diagnostic::Diagnostic;
 use crate::identity::NodeName;
-use crate::leadership::machine::Command as Instruction;
+use crate::leadership::machine::{Command as Instruction, Operation};
 use crate::leadership::raft::consensus::{Consensus, Refusal};
 use crate::leadership::raft::entry::{MemberId, RaftTerm};
 use crate::leadership::raft::mutation::{Mutation, Mutations};
@@ -64,6 +65,7 @@ pub(super) struct Context {
     /// Whether this leaving node has asked to be removed from the configuration.
     pub(super) resigning: bool,
     pub(super) merge: Merge,
+    pub(super) witness: Option<Witness>,
     /// Why the node stopped participating.
     pub(super) stopped: Option<Stopped>,
     pub(super) max_members: usize,
@@ -96,6 +98,10 @@ impl Context {
         if elapsed > self.timing.base_timeout() && !self.mutations.contains(Mutation::StallCounted)
         {
             self.clock.skip(before + self.timing.heartbeat, now);
+        }
+        // Nor while it waits for the witness.
+        if !self.may_serve() {
+            self.clock.skip(before, self.now);
         }
         if self.writes.is_pending() && !self.mutations.contains(Mutation::StalledDiskIgnored) {
             let commit = self
@@ -169,7 +175,11 @@ impl Context {
     /// Timestamps and appends a command on the leader.
     pub(super) fn append(&mut self, mut instruction: Instruction) -> Result<RaftTerm, Refusal> {
         let now = self.now;
-        let Some(engine) = &mut self.engine else {
+        let may_serve = match instruction.operation {
+            Operation::Open { ttl } => self.may_open_session(ttl),
+            _ => self.may_serve(),
+        };
+        let Some(engine) = self.engine.as_mut().filter(|_| may_serve) else {
             return Err(Refusal::Stopped);
         };
         instruction.time = self.clock.time(&self.copy.machine, now);

@@ -6,6 +6,7 @@
 //!    caught-up learners and removes all nodes that have resigned, so that those that stay have a
 //!    quorum. A learner resigns too, because its promotion may already be under way.
 //! 3. If it is the leader, it transfers leadership.
+//! 4. If it still votes and has no disk, it signs off at the witness.
 //!
 //! Each step has a timeout. A node that cannot reach a leader leaves anyway, and is then replaced
 //! like a failed node. It waits longer only while the nodes that stay would have no quorum without
@@ -211,7 +212,9 @@ impl Group {
         let timed_out = lost || self.cx.now >= graceful_leave.until;
         self.graceful_leave = Some(graceful_leave);
         if done || timed_out && !needed {
-            self.stop(Stopped::Left);
+            if !self.sign_off() {
+                self.stop(Stopped::Left);
+            }
         } else {
             self.cx
                 .timers

@@ -99,7 +99,13 @@ impl Context {
         let observed = self
             .peers
             .displaced(|member| configuration.contains(member));
-        let lost = if matches!(self.voters, Voters::Named(_)) && !self.has_moved {
+        // The lost member of a pair may have taken over first, which only the witness knows.
+        let lost = if self.needs_witness()
+            && configuration.has_pair()
+            && !self.mutations.contains(Mutation::LostPeerBypassesWitness)
+        {
+            BTreeSet::new()
+        } else if matches!(self.voters, Voters::Named(_)) && !self.has_moved {
             let members = configuration.members();
             members
                 .filter(|&member| self.displaced_by(member).is_some())

@@ -2,7 +2,8 @@
 //!
 //! Each side knows the other's [`Rank`] only with a delay, so if both compared, both could yield.
 //! Only the leader of the group with the lower ID compares, and it keeps to its decision. A group
-//! without a leader does no work, and need not yield.
+//! without a leader does no work, and need not yield. Between groups with a witness, the record
+//! decides instead.
 //!
 //! A node whose group has yielded joins the other, unless it holds keys of the application. It then
 //! keeps them until it is restarted, and does nothing else. External resources may have seen the
@@ -75,10 +76,11 @@ impl Group {
             let is_news =
                 core::mem::replace(&mut self.cx.merge.rank, rank).has_leader != rank.has_leader;
             let outranks = |(_, peer): (&NodeName, &Peer)| outranks(peer, rank, group);
-            let is_outranked = foreign_peers(&self.cx).any(outranks);
+            let witnessed = self.cx.yields_to_witnessed_group();
+            let is_outranked = witnessed.unwrap_or_else(|| foreign_peers(&self.cx).any(outranks));
             self.cx.merge.is_outranked = is_outranked;
             let defeated = self.cx.merge.defeated.len();
-            if self.must_yield(group) {
+            if witnessed.unwrap_or_else(|| self.must_yield(group)) {
                 self.yield_group();
             } else if is_news || self.cx.merge.defeated.len() > defeated {
                 self.bootstrap.announce_to_all(&mut self.cx);

@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::config::Founding;
+use super::witness::LeaseOffer;
 use crate::identity::NodeName;
 use crate::leadership::machine::SessionId;
 use crate::leadership::raft::entry::{Index, MemberId, RaftTerm};
@@ -120,6 +121,8 @@ pub(super) struct Details {
     pub(super) prevails: bool,
     /// The highest tokens of a Raft group that yielded while the sender was in it.
     pub(super) former_tokens: Tokens,
+    /// `None` from a node without a witness.
+    pub(super) witness: Option<LeaseOffer>,
 }
 
 /// What a node does in its Raft group. The discriminants are used on the wire.

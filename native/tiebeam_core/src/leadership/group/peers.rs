@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::config::Founding;
 use super::message::{Activity, Announce, Details, LEAVING};
+use super::witness::LeaseOffer;
 use crate::identity::NodeName;
 use crate::leadership::raft::entry::MemberId;
 use crate::time::{Duration, Instant};
@@ -48,6 +49,11 @@ impl Peer {
 
     pub(super) fn details(&self) -> Option<&Details> {
         self.announcement.as_ref()?.details.as_ref()
+    }
+
+    /// `None` unless the node has announced that it has a witness.
+    pub(super) fn lease_offer(&self) -> Option<LeaseOffer> {
+        self.details()?.witness
     }
 
     /// Whether the node is known to run version 0.2.0-a or older.

@@ -11,7 +11,11 @@ use crate::time::Duration;
 /// Maximum size of [`Policy::zone`], in bytes. Every announcement carries it.
 pub const MAX_ZONE_BYTES: usize = 255;
 
-/// Settings that refine [`Voters::Expect`], and the wait before a bootstrap.
+/// The valid witness timeouts. With less, a sole member would have under a second for a renewal.
+const WITNESS_TIMEOUTS: RangeInclusive<Duration> =
+    Duration::from_secs(6)..=Duration::from_secs(24 * 60 * 60);
+
+/// Settings that refine [`Voters::Expect`], the wait before a bootstrap, and the witness.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Policy {
@@ -27,6 +31,10 @@ pub struct Policy {
     /// By default there is none with a range; otherwise only discovered nodes are awaited for more
     /// than 30 seconds.
     pub bootstrap_timeout: Option<Duration>,
+    /// Enables the witness, whose [calls](crate::Cluster::witness_call) the driver must perform.
+    /// The Raft group serves for this long without it, or for a sixth of that with one member. See
+    /// [`DEFAULT_WITNESS_TIMEOUT`](super::DEFAULT_WITNESS_TIMEOUT).
+    pub witness_timeout: Option<Duration>,
 }
 
 /// Error returned for an invalid [`Policy`].
@@ -53,6 +61,9 @@ pub enum PolicyError {
          of voters instead, or leave this node out of the list"
     )]
     NamedVoters,
+    /// The witness timeout is shorter than 6 seconds, or longer than a day.
+    #[error("witness timeout must be from 6 seconds to one day")]
+    WitnessTimeout,
 }
 
 impl Policy {
@@ -61,6 +72,12 @@ impl Policy {
             && !(1..=MAX_ZONE_BYTES).contains(&bytes)
         {
             return Err(PolicyError::Zone { bytes });
+        }
+        if self
+            .witness_timeout
+            .is_some_and(|timeout| !WITNESS_TIMEOUTS.contains(&timeout))
+        {
+            return Err(PolicyError::WitnessTimeout);
         }
         match (voters, self.max_voters) {
             (Voters::Named(_), max) if max.is_some() || self.declines_vote => {

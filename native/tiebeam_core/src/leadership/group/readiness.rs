@@ -75,6 +75,9 @@ impl Group {
             let (nodes, has_keys) = (cx.merge.yielded_to.clone(), cx.merge.rank.has_keys);
             return Some(Diagnostic::GroupYielded { nodes, has_keys }.to_string());
         }
+        if let Some(reason) = self.witness_reason() {
+            return Some(reason);
+        }
         match self.condition() {
             Condition::Led | Condition::Foreign(_) if cx.reachable_leader().is_some() => None,
             Condition::Led | Condition::Leaderless if cx.engine.is_none() => None,

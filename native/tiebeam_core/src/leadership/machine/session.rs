@@ -58,6 +58,12 @@ impl Sessions {
         self.open.len()
     }
 
+    /// The longest TTL of any open session.
+    pub(crate) fn longest_ttl(&self) -> Duration {
+        let ttls = self.open.values().map(|session| session.ttl);
+        ttls.max().unwrap_or(Duration::ZERO)
+    }
+
     /// Whether the session is open.
     pub fn contains(&self, session: SessionId) -> bool {
         self.open.contains_key(&session)

@@ -177,6 +177,28 @@ impl Configuration {
         incoming.on_nodes(nodes)
     }
 
+    /// The members of each half that has exactly two voters.
+    pub(super) fn paired(&self) -> impl Iterator<Item = &MemberId> {
+        let halves = [&self.voters, &self.outgoing].into_iter();
+        halves.filter(|half| half.len() == 2).flatten()
+    }
+
+    /// Whether either half has exactly two voters.
+    pub(crate) fn has_pair(&self) -> bool {
+        self.paired().next().is_some()
+    }
+
+    /// The same configuration, in which no half of two voters contains `member`.
+    pub(super) fn without_paired(&self, member: MemberId) -> Self {
+        let mut rest = self.clone();
+        for half in [&mut rest.voters, &mut rest.outgoing] {
+            if half.len() == 2 {
+                half.remove(&member);
+            }
+        }
+        rest.on_nodes(self.nodes.clone())
+    }
+
     /// The number of listed members; a member in both halves counts twice.
     pub(super) fn count(&self) -> usize {
         self.voters.len() + self.outgoing.len() + self.learners.len()

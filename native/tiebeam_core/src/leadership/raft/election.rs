@@ -247,7 +247,8 @@ impl Replica {
         let (RoleState::PreCandidate(votes) | RoleState::Candidate(votes)) = &self.role else {
             return;
         };
-        let configuration = self.log.configuration();
+        let takeover = self.takeover_configuration();
+        let configuration = takeover.as_ref().unwrap_or(self.log.configuration());
         let won = configuration.majority(self.mutations, &self.lost, |member| {
             votes.votes.get(&member) == Some(&true)
         });
@@ -257,7 +258,7 @@ impl Replica {
         let (early, cause) = (votes.early, votes.cause);
         match &self.role {
             RoleState::PreCandidate(_) if won => self.campaign(cause),
-            RoleState::Candidate(_) if won => self.become_leader(early),
+            RoleState::Candidate(_) if won => self.become_leader(early, takeover),
             RoleState::PreCandidate(_) if lost => {
                 self.follow(self.hard_state.term, None);
                 self.schedule_pre_vote_retry();

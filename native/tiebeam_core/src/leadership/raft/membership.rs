@@ -27,6 +27,8 @@ use super::replica::{MAX_WAITING, Replica, RoleState};
 /// covers it, so the Raft group waits at most one round trip.
 const MAX_LAG: Index = MAX_BATCH as Index;
 
+const TOO_MANY_MEMBERS: &str = "too many members, including the outgoing voters";
+
 impl Replica {
     pub(super) fn start_change(
         &mut self,
@@ -51,8 +53,20 @@ impl Replica {
             return Err(Refusal::Changing);
         }
         self.may_vote(current, &to).map_err(Refusal::Change)?;
+        let mut demoting = None;
         let next = if self.mutations.contains(Mutation::ChangeWithoutJoint) {
             to
+        } else if self.needs_joint_change(current, &to) {
+            let learners = to.learners().filter(|&learner| !current.votes(learner));
+            let joint = Configuration::joint(to.voters(), current.voters(), learners);
+            let joint = joint.map_err(|_| Refusal::Change(TOO_MANY_MEMBERS))?;
+            let nodes = current.nodes().chain(to.nodes());
+            let joint = joint.on_nodes(nodes.map(|(member, node)| (member, node.clone())));
+            demoting = to
+                .learners()
+                .any(|learner| current.votes(learner))
+                .then(|| to.clone());
+            joint
         } else {
             next_step(current, to).map_err(Refusal::Change)?
         };
@@ -62,7 +76,7 @@ impl Replica {
             self.proposals
                 .insert(index, (self.hard_state.term, request));
         } else if let RoleState::Leader(leader) = &mut self.role {
-            leader.changing = Some(request);
+            (leader.changing, leader.demoting) = (Some(request), demoting);
         }
         Ok(())
     }
@@ -169,7 +183,9 @@ impl Replica {
             || self.mutations.contains(Mutation::RemovedLeaderStays);
         if configuration.is_joint() {
             let request = leader.changing.take();
-            let index = self.append_configuration(configuration.without_outgoing());
+            let next = leader.demoting.take();
+            let next = next.unwrap_or_else(|| configuration.without_outgoing());
+            let index = self.append_configuration(next);
             if let Some(request) = request {
                 self.proposals
                     .insert(index, (self.hard_state.term, request));
@@ -199,7 +215,7 @@ fn next_step(current: &Configuration, to: Configuration) -> Result<Configuration
             ConfigurationError::VoterLearns(_) => {
                 "cannot demote a voter in a joint change; use a separate change"
             }
-            _ => "too many members, including the outgoing voters",
+            _ => TOO_MANY_MEMBERS,
         })?
     };
     Ok(step.on_nodes(known))

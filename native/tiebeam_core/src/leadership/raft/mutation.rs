@@ -142,6 +142,28 @@ pub enum Mutation {
     ZonesIgnored,
     /// A node that declines to vote is promoted.
     DeclineIgnored,
+    /// With a witness, a change to or from two voters is not joint.
+    PairChangesInOneStep,
+    /// A voter takes over although the other one already has.
+    DeposedVoterTakesOver,
+    /// A voter takes over from a node that has no witness.
+    TakesOverFromAnyNode,
+    /// A voter continues alone when its peer's name is reused, although that may have taken over.
+    LostPeerBypassesWitness,
+    /// A swap that found another record counts as accepted.
+    ConflictCountsAsSwap,
+    /// A Raft group is bootstrapped without winning the record.
+    BootstrapIgnoresWitness,
+    /// A leader serves after the record has expired.
+    ServesWithoutWitness,
+    /// A leader renews sessions until the record expires.
+    SessionOutlastsWitness,
+    /// The witness lease starts when a reply or an offer arrives.
+    WitnessLeaseFromArrival,
+    /// The first voter that stops releases the record.
+    FirstVoterReleases,
+    /// A new Raft group ignores the tokens in the record.
+    WitnessForgetsTokens,
 }
 
 #[cfg(feature = "mutants")]

@@ -23,6 +23,7 @@ use super::replication::LeaderState;
 use super::restored::{RestoreError, Restored};
 use super::settings::Settings;
 use super::snapshot::{Snapshot, Write};
+use super::takeover::Takeover;
 use super::writes::Writes;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
@@ -95,6 +96,8 @@ pub struct Replica {
     pub(super) election_timeouts: Option<BTreeMap<MemberId, Duration>>,
     /// Permanently lost members; see [`Consensus::lost_for_good`].
     pub(crate) lost: BTreeSet<MemberId>,
+    /// `None` unless the Raft group has a witness.
+    pub(super) takeover: Option<Takeover>,
     /// Highest log index known to match the log of this term's leader.
     pub(super) verified: Index,
     /// Round of an acknowledgement that is waiting for a disk write.
@@ -163,6 +166,7 @@ impl Replica {
             deferred_in: None,
             election_timeouts: None,
             lost: BTreeSet::new(),
+            takeover: None,
             verified: 0,
             pending_ack: None,
             log,
@@ -492,6 +496,15 @@ impl Consensus for Replica {
             return Ok(());
         }
         let (from, term) = (packet.from, packet.term);
+        let is_pre_vote = matches!(
+            packet.message,
+            Message::Vote {
+                pre: true,
+                granted: true,
+                ..
+            }
+        );
+        self.record_contact(from, is_pre_vote);
         match packet.message {
             Message::RequestVote {
                 pre,

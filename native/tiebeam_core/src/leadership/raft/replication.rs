@@ -6,6 +6,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::chunks::Chunk;
+use super::configuration::Configuration;
 use super::consensus::{Effect, RequestId};
 use super::entry::{Entry, Index, MemberId, Payload, RaftTerm};
 use super::message::Message;
@@ -53,6 +54,8 @@ pub(super) struct LeaderState {
     /// The request behind the active joint configuration. Completes when that configuration is
     /// left.
     pub(super) changing: Option<RequestId>,
+    /// The target of that request, if it has learners that still vote in the joint configuration.
+    pub(super) demoting: Option<Configuration>,
 }
 
 /// The content of a message to one member.
@@ -85,13 +88,14 @@ impl LeaderState {
 }
 
 impl Replica {
-    pub(super) fn become_leader(&mut self, early: bool) {
+    /// After a takeover, the first entry is the configuration that elected this member.
+    pub(super) fn become_leader(&mut self, early: bool, takeover: Option<Configuration>) {
         let wait = early && !self.mutations.contains(Mutation::NoLeaseWait);
         let me = self.me();
         let last = self.log.last();
-        let others = self
-            .log
-            .configuration()
+        let others = takeover
+            .as_ref()
+            .unwrap_or(self.log.configuration())
             .members()
             .filter(|&member| member != me);
         let leader = LeaderState {
@@ -114,10 +118,11 @@ impl Replica {
             reads: VecDeque::new(),
             transfer: None,
             changing: None,
+            demoting: None,
         };
         self.role = RoleState::Leader(Box::new(leader));
         self.leader = Some(me);
-        self.append(Payload::Noop);
+        self.append(takeover.map_or(Payload::Noop, Payload::Configuration));
     }
 
     /// Appends an entry in this leader's term.

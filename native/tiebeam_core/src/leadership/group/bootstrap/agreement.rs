@@ -28,7 +28,7 @@ use crate::leadership::group::message::Message;
 use crate::leadership::group::peers::Peer;
 use crate::leadership::group::report::{Missing, Report, list};
 use crate::leadership::raft::configuration::MAX_VOTERS;
-use crate::leadership::raft::entry::MemberId;
+use crate::leadership::raft::entry::{Index, MemberId};
 use crate::leadership::raft::mutation::Mutation;
 use crate::leadership::raft::restored::Restored;
 use crate::time::Duration;
@@ -121,6 +121,23 @@ impl Bootstrap {
                 (missing > 0).then_some(Missing::Count(missing))
             }
         }
+    }
+
+    /// The group that this initiator is about to agree to, and its first token.
+    pub(crate) fn proposal(&self, cx: &Context) -> Option<(u64, Index)> {
+        let Stage::Promised {
+            record,
+            saved: true,
+            promises,
+        } = &self.stage
+        else {
+            return None;
+        };
+        let has_promised = |member| member == cx.member || promises.contains(&member);
+        let is_complete = is_initiator(cx, record)
+            && record.configuration.voters().all(has_promised)
+            && self.hold(cx) == Hold::None;
+        is_complete.then(|| (record.group, origin::first_token(record.group)))
     }
 
     /// Whether this node's promise request to `node` is still unanswered.
@@ -262,7 +279,7 @@ impl Bootstrap {
         }
         match &self.stage {
             Stage::Searching => {
-                if let Some(configuration) = candidates(cx) {
+                if let Some(configuration) = candidates(cx).filter(|_| cx.is_witness_vacant()) {
                     let record = Founding {
                         group: origin::new_group_id(cx),
                         configuration,
@@ -290,12 +307,14 @@ impl Bootstrap {
                             .is_some_and(|present| present != *member)
                 });
                 // The promises must not bind the others: the next attempt may be another node's.
-                if lost {
+                if lost || !cx.may_win_witness(record.group, origin::first_token(record.group)) {
                     self.withdraw(cx);
                     self.advance(cx);
                 } else if *saved && others.iter().all(|(member, _)| promises.contains(member)) {
-                    let record = record.clone();
-                    self.agree(cx, record);
+                    if cx.has_won_witness(record.group) {
+                        let record = record.clone();
+                        self.agree(cx, record);
+                    }
                 } else if *saved {
                     let missing: Vec<NodeName> = others
                         .into_iter()
@@ -359,6 +378,16 @@ impl Bootstrap {
                 list(nodes().collect::<BTreeSet<_>>())
             );
             return cx.ignore(from, reason);
+        }
+        // The initial voters must agree on their first tokens.
+        if let Some(peer) = cx
+            .peers
+            .get(from)
+            .filter(|peer| peer.announcement.is_some())
+            && peer.lease_offer().is_some() != cx.witness.is_some()
+        {
+            let reason = "witness mismatch: start all initial voters with the same witness";
+            return cx.ignore(from, reason.into());
         }
         if self.hold(cx) != Hold::None {
             return;

@@ -83,6 +83,7 @@ impl Bootstrap {
             rank: cx.merge.rank,
             prevails: group.is_some_and(|group| cx.merge.defeated.contains(&group)),
             former_tokens: cx.merge.former_tokens,
+            witness: cx.lease_offer(receiver),
         }
     }
 

@@ -57,7 +57,11 @@ impl Bootstrap {
             true => last + FORCED_GAP,
             false => cx.wall_clock().min(MAX_TOKEN).max(last + TIMED_GAP),
         };
-        self.initial = origin::from_snapshot(&record, index, status.term + 1, &machine);
+        let (index, term) = (
+            index.max(cx.first_token()),
+            cx.first_token().max(status.term + 1),
+        );
+        self.initial = origin::from_snapshot(&record, index, term, &machine);
         (cx.engine, cx.group) = (None, None);
         (self.stage, self.forced) = (Stage::Agreed(record.clone()), Some(call));
         origin::save(cx, record, &self.initial);

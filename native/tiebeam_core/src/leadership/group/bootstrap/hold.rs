@@ -9,6 +9,9 @@ use crate::leadership::group::message::WAITING;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
+/// How long a silent node delays the bootstrap if the witness shows that its group has ended.
+const ENDED_GROUP_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Which nodes must not bootstrap a Raft group yet. Joining an existing one is always allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Hold {
@@ -61,7 +64,11 @@ impl Bootstrap {
         if self.moved_alone {
             return Patience::default();
         }
-        let timeout = Some(cx.policy.bootstrap_timeout.unwrap_or(Duration::MAX));
+        let default = match cx.has_witnessed_end() {
+            true => ENDED_GROUP_TIMEOUT,
+            false => Duration::MAX,
+        };
+        let timeout = Some(cx.policy.bootstrap_timeout.unwrap_or(default));
         Patience {
             listed: timeout.filter(|_| !cx.mutations.contains(Mutation::BootstrapsUnasked)),
             configured: cx

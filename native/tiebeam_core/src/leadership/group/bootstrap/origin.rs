@@ -4,7 +4,8 @@
 //! one must not count from zero. With a voter range, the log therefore starts with an empty
 //! snapshot whose index and term are the time of the bootstrap, in microseconds. No group commits
 //! an entry per microsecond, so its tokens stay below those of any later group. The group ID
-//! contains that time, which gives all initial voters the same snapshot.
+//! contains that time, which gives all initial voters the same snapshot. A group with a witness
+//! starts likewise, and also above the tokens in the record.
 
 use alloc::vec::Vec;
 
@@ -23,21 +24,25 @@ const RANDOM_BITS: u32 = MAX_TOKEN.leading_zeros();
 
 pub(super) fn new_group_id(cx: &mut Context) -> u64 {
     let random = cx.random.bits();
-    match cx.range_start() {
-        Some(_) => {
-            cx.wall_clock().clamp(1, MAX_TOKEN) << RANDOM_BITS | random >> (64 - RANDOM_BITS)
-        }
-        None => random,
+    if !cx.has_timed_tokens() {
+        return random;
     }
+    let time = cx.wall_clock().max(cx.first_token()).clamp(1, MAX_TOKEN);
+    time << RANDOM_BITS | random >> (64 - RANDOM_BITS)
+}
+
+/// The index and term with which the log of a group with timed tokens starts.
+pub(super) const fn first_token(group: u64) -> Index {
+    group >> RANDOM_BITS
 }
 
 /// This node's first state in a Raft group. Nodes that join later start empty.
 pub(super) fn initial_state(cx: &Context, record: &Founding) -> Restored {
-    let is_timed = cx.range_start().is_some() && !cx.mutations.contains(Mutation::TokensRestart);
+    let is_timed = cx.has_timed_tokens() && !cx.mutations.contains(Mutation::TokensRestart);
     if !is_timed || !record.configuration.votes(cx.member) {
         return Restored::default();
     }
-    let time = record.group >> RANDOM_BITS;
+    let time = first_token(record.group);
     from_snapshot(record, time, time, &Machine::new())
 }
 

@@ -165,10 +165,11 @@ impl Client {
         self.reads.next_request += 1;
         let request = RequestId(self.reads.next_request << 1 | 1);
         let now = cx.now;
-        let accepted = cx
-            .engine
-            .as_mut()
-            .is_some_and(|engine| engine.read(now, request).is_ok());
+        let accepted = cx.may_serve()
+            && cx
+                .engine
+                .as_mut()
+                .is_some_and(|engine| engine.read(now, request).is_ok());
         if accepted {
             self.reads.in_engine.insert(request, origin);
         }

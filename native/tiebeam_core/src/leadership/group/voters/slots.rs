@@ -192,7 +192,8 @@ fn declines_vote(cx: &Context, node: &NodeName) -> bool {
 }
 
 /// Gives a named voter's slot to its node's new member ID, or that of a leaving voter to another
-/// named node. Also promotes a named learner whose version may never request it.
+/// named node. Also promotes a named learner that may never request it, because of its version or
+/// because a takeover removed it.
 fn next_named(
     cx: &Context,
     mut voters: BTreeSet<MemberId>,
@@ -211,7 +212,8 @@ fn next_named(
         let is_silent = cx
             .node_of(learner)
             .is_some_and(|node| cx.peers.may_never_request_vote(&node));
-        if voters.len() < successors || is_silent && voters.len() < *cx.voter_range().end() {
+        let is_unasked = is_silent || cx.is_witnessed();
+        if voters.len() < successors || is_unasked && voters.len() < *cx.voter_range().end() {
             voters.insert(learner);
         }
     }
@@ -245,7 +247,9 @@ fn next_expected(
         candidates(cx, &kept, &learners),
         min..=max.max(staying.len()),
     );
-    let floor = MIN_SHRUNK_VOTERS.clamp(min, max).min(staying.len());
+    // A witness stands in for the third voter.
+    let floor = MIN_SHRUNK_VOTERS - usize::from(cx.is_witnessed());
+    let floor = floor.clamp(min, max).min(staying.len());
     voters.extend(lost.iter().take(floor.saturating_sub(voters.len())));
 
     // Voters that are down must not outnumber the rest once the outgoing ones have gone.

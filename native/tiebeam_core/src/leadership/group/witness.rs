@@ -1,0 +1,119 @@
+//! The witness: one external record with compare-and-swap, which lets two voters fail over.
+//! `docs/design.md` has the safety argument.
+//!
+//! Every node polls the record, one call at a time. A swap always follows a read, and expects the
+//! record that was read. Its outcome may be unknown, so the node acts only on a record that it has
+//! read or seen accepted.
+//!
+//! | module | job |
+//! |---|---|
+//! | `record` | the record and its format |
+//! | `calls` | the driver's interface, and when to call |
+//! | `rules` | what to write, and what to do with a record |
+//! | `lease` | how long the record lets a Raft group serve |
+//! | `status` | what an operator sees |
+
+mod calls;
+mod lease;
+mod record;
+mod rules;
+mod status;
+
+use alloc::string::String;
+use core::mem::Discriminant;
+
+use super::Context;
+use crate::leadership::raft::entry::MemberId;
+use crate::time::{Duration, Instant};
+use calls::Calls;
+use lease::Lease;
+use record::Record;
+use rules::SignOff;
+use status::Obstacle;
+
+pub use calls::{WitnessCall, WitnessReply, WitnessSwap};
+pub(super) use lease::{Binding, LeaseOffer, Stamp};
+pub use status::{WitnessState, WitnessStatus};
+
+/// The default of [`Policy::witness_timeout`](super::Policy::witness_timeout). It outlasts the
+/// restart or failover of a typical managed database.
+pub const DEFAULT_WITNESS_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// One node's state regarding the witness.
+#[derive(Debug)]
+pub(super) struct Witness {
+    /// See [`Policy::witness_timeout`](super::Policy::witness_timeout).
+    timeout: Duration,
+    /// Distinguishes this core from the node's earlier ones, whose clocks differ.
+    instance: u64,
+    calls: Calls,
+    /// The latest result of a read or an accepted swap.
+    seen: Option<Seen>,
+    lease: Lease,
+    /// The longest session TTL in the Raft group.
+    session_ttl: Duration,
+    /// The voter without which this node would win an election, and since when.
+    missing: Option<(MemberId, Instant)>,
+    sign_off: Option<SignOff>,
+    logged: Option<Discriminant<Obstacle>>,
+}
+
+/// What the witness held at some time during a call.
+#[derive(Debug, Clone)]
+struct Seen {
+    /// The record with its text, or `None` if the witness is empty.
+    record: Option<(Record, String)>,
+    /// The record's age, by the witness's clock.
+    age: Duration,
+    sent_at: Instant,
+    received_at: Instant,
+}
+
+impl Witness {
+    pub(super) fn new(timeout: Duration, instance: u64, session_ttl: Duration) -> Self {
+        Self {
+            timeout,
+            instance,
+            calls: Calls::new(instance),
+            seen: None,
+            lease: Lease::default(),
+            session_ttl,
+            missing: None,
+            sign_off: None,
+            logged: None,
+        }
+    }
+
+    fn record(&self) -> Option<&Record> {
+        self.seen.as_ref()?.record()
+    }
+}
+
+impl Seen {
+    fn record(&self) -> Option<&Record> {
+        self.record.as_ref().map(|(record, _)| record)
+    }
+
+    /// How long the record still lasts, unless it was renewed. Only an estimate after the call.
+    fn remaining(&self, now: Instant) -> Duration {
+        let ttl = self.record().map_or(Duration::ZERO, |record| record.ttl);
+        minus(ttl, self.age.plus(now.since(self.received_at)))
+    }
+}
+
+impl Context {
+    /// Whether this node's Raft group is known to have the record.
+    pub(super) fn is_witnessed(&self) -> bool {
+        self.binding() == Some(Binding::Bound)
+    }
+
+    /// Whether tokens start from the time of the bootstrap.
+    pub(super) fn has_timed_tokens(&self) -> bool {
+        self.range_start().is_some() || self.witness.is_some()
+    }
+}
+
+/// Saturating subtraction.
+const fn minus(span: Duration, less: Duration) -> Duration {
+    Duration::from_micros(span.as_micros().saturating_sub(less.as_micros()))
+}
