@@ -16,6 +16,7 @@
 //! | `network` | connections, DNS and discovery |
 //! | `node` | the driver of a core, and the application |
 //! | `operations`, `scenario` | what the platform does, and in which order |
+//! | `witness` | the database, and the scenarios of [`World::witnessed`] |
 //! | `check` | the [rules](Rule) |
 
 mod check;
@@ -24,6 +25,7 @@ mod node;
 mod operations;
 mod plan;
 mod scenario;
+mod witness;
 mod world;
 
 pub use check::{Rule, Violation};
@@ -37,9 +39,23 @@ use crate::ownership::Counters;
 /// Runs `count` seeds starting at `first`, on all CPUs. Returns the violations, each with its
 /// replay command, and the summed counters.
 pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::new, "", first, count)
+}
+
+/// Like [`run_seeds`], with a witness.
+pub fn run_witnessed_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::witnessed, " --witness", first, count)
+}
+
+fn run_worlds(
+    world: fn(u64) -> World,
+    flags: &str,
+    first: u64,
+    count: u64,
+) -> (Vec<String>, Counters) {
     let results = crate::figures::seeds(count, |number| {
         let seed = first + number;
-        let mut world = World::new(seed);
+        let mut world = world(seed);
         let failure = match catch_unwind(AssertUnwindSafe(|| world.run())) {
             Ok(result) => result.err().map(|violation| violation.to_string()),
             Err(_) => Some("a panic, printed above".to_owned()),
@@ -47,7 +63,7 @@ pub fn run_seeds(first: u64, count: u64) -> (Vec<String>, Counters) {
         let failure = failure.map(|failure| {
             format!(
                 "seed {seed} ({:?}): {failure}\n\
-                 replay: cargo run -p tiebeam_sim --bin platform -- --seed {seed}",
+                 replay: cargo run -p tiebeam_sim --bin platform --{flags} --seed {seed}",
                 world.plan.scenario
             )
         });

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use tiebeam_sim::platform::{World, run_seeds};
+use tiebeam_sim::platform::{World, run_seeds, run_witnessed_seeds};
 
 /// Runs nodes through deploys and faults, and checks the rules of a platform.
 #[derive(Parser)]
@@ -15,18 +15,31 @@ struct Arguments {
     /// Run this many seeds, starting at --seed, and print only counters and violations.
     #[arg(long)]
     seeds: Option<u64>,
+    /// Give the nodes a witness.
+    #[arg(long)]
+    witness: bool,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let violations = match arguments.seeds {
         Some(count) => {
-            let (violations, counters) = run_seeds(arguments.seed, count);
+            let run = if arguments.witness {
+                run_witnessed_seeds
+            } else {
+                run_seeds
+            };
+            let (violations, counters) = run(arguments.seed, count);
             println!("{counters}{count} seeds, {} violations", violations.len());
             violations
         }
         None => {
-            let violation = World::new(arguments.seed).traced().run().err();
+            let world = if arguments.witness {
+                World::witnessed
+            } else {
+                World::new
+            };
+            let violation = world(arguments.seed).traced().run().err();
             violation.iter().map(ToString::to_string).collect()
         }
     };

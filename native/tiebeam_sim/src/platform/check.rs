@@ -12,7 +12,8 @@ use super::world::{Id, Outcome, World};
 /// A guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// A Raft group has at most one singleton and one leader lease at any time.
+    /// A Raft group has at most one singleton and one leader lease at any time. With a witness, all
+    /// groups together do.
     Exclusion,
     /// No acknowledged write is lost.
     Durability,
@@ -56,6 +57,8 @@ pub(super) struct History {
     pub(super) highest_term: RaftTerm,
     /// The term of the latest lease.
     pub(super) term: RaftTerm,
+    /// Whether a Raft group with a witness may end, so that another starts without its keys.
+    pub(super) may_end: bool,
 }
 
 impl World {
@@ -96,7 +99,7 @@ impl World {
         self.require(rule, holds, &format!("not within {seconds} s: {text}"))
     }
 
-    /// The other nodes of the Raft group of `id`.
+    /// The other nodes of the Raft group of `id`, or with a witness all others.
     fn peers(&self, id: Id) -> impl Iterator<Item = &super::node::Node> {
         let others = self
             .nodes
@@ -105,7 +108,39 @@ impl World {
             .filter(move |(other, _)| *other != id);
         others
             .map(|(_, node)| node)
-            .filter(move |node| node.group == self.nodes[id].group)
+            .filter(move |node| node.group == self.nodes[id].group || self.plan.is_witnessed())
+    }
+
+    /// Requires that a renewed session does not revive a singleton that has moved.
+    pub(super) fn check_owner(&self, id: Id) -> Outcome {
+        let is_shared = self.plan.is_witnessed()
+            && self.nodes[id].runs_singleton(self.now)
+            && self.peers(id).any(|node| node.runs_singleton(self.now));
+        self.require(Rule::Exclusion, !is_shared, "two singletons run")
+    }
+
+    /// Requires that the leader of a new term has every key that its Raft group has acknowledged.
+    fn check_new_leader(&mut self, id: Id) -> Outcome {
+        let node = &self.nodes[id];
+        if self.history.may_end
+            && node
+                .group
+                .is_some_and(|group| !self.history.groups.contains(&group))
+        {
+            self.counters.count("fresh starts");
+            self.history.groups.clear();
+            self.history.keys.clear();
+        }
+        let acknowledged = node.group.and_then(|group| self.history.keys.get(&group));
+        let has_all = acknowledged
+            .into_iter()
+            .flatten()
+            .all(|key| node.keys.contains(key));
+        self.require(
+            Rule::Durability,
+            has_all,
+            "the leader lacks acknowledged keys",
+        )
     }
 
     pub(super) fn granted(&mut self, id: Id, token: Index) -> Outcome {
@@ -131,6 +166,9 @@ impl World {
         }
         let is_alone = !self.peers(id).any(|node| node.leads(self.now));
         self.require(Rule::Exclusion, is_alone, "two nodes hold the leader lease")?;
+        if self.plan.is_witnessed() && term != self.history.term {
+            self.check_new_leader(id)?;
+        }
         self.history.groups.extend(self.nodes[id].group);
         let allowed = match self.plan.scenario {
             Scenario::TwoGroups | Scenario::LastCopy => usize::MAX,

@@ -20,6 +20,8 @@ use super::world::{Due, Id, Outcome, World};
 /// The wall-clock time at which every world begins, in microseconds since the Unix epoch.
 const EPOCH: u64 = 1_800_000_000_000_000;
 
+const MAX_SKEW: Duration = Duration::from_secs(3_600);
+
 const WORK_INTERVAL: Duration = Duration::from_millis(400);
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,12 +34,14 @@ pub(super) struct Machine {
     pub(super) zone: Option<usize>,
     pub(super) declines_vote: bool,
     pub(super) timing: Timing,
+    pub(super) has_witness: bool,
 }
 
 #[derive(Debug)]
 enum Call {
     Acquire,
     Put(Vec<u8>),
+    Change,
 }
 
 #[derive(Debug)]
@@ -120,10 +124,16 @@ impl World {
         policy.max_voters = self.plan.is_range.then_some(*self.plan.voters.end());
         policy.zone = machine.zone.map(|zone| zone.to_string());
         policy.declines_vote = machine.declines_vote;
+        policy.witness_timeout = machine.has_witness.then_some(self.plan.witness_timeout);
         let core = Cluster::new(config).expect("the settings are valid");
         let mut core = core.with_policy(policy).expect("the policy is valid");
         (self.mutant)(&mut core);
-        core.set_wall_clock(self.now, EPOCH + self.now.as_micros());
+        // With a witness, tokens must not depend on the wall clocks.
+        let skew = match self.plan.is_witnessed() {
+            true => self.up_to(MAX_SKEW),
+            false => Duration::ZERO,
+        };
+        core.set_wall_clock(self.now, EPOCH + (self.now + skew).as_micros());
         core.contact(self.now, Contact::Searching(true));
         self.nodes.push(Node {
             name,
@@ -232,6 +242,12 @@ impl World {
         self.step(id, Event::Asked { call, command })
     }
 
+    /// Submits an operator's command, and ignores its outcome.
+    pub(super) fn request_change(&mut self, id: Id, command: Command) -> Outcome {
+        self.trace(id, format_args!("! {command:?}"));
+        self.request(id, Call::Change, command)
+    }
+
     fn request(&mut self, id: Id, pending: Call, command: Command) -> Outcome {
         let node = &mut self.nodes[id];
         node.last_call += 1;
@@ -245,11 +261,12 @@ impl World {
     }
 
     /// Performs the effects of a core, in the order that the driver's contract requires.
-    fn perform(&mut self, id: Id) -> Outcome {
+    pub(super) fn perform(&mut self, id: Id) -> Outcome {
         let Some(core) = &mut self.nodes[id].core else {
             return Ok(());
         };
         let (ready, diagnostics, deadline) = (core.ready(), core.diagnostics(), core.deadline());
+        let witness_call = core.witness_call();
         let has_left = ready.reports.contains(&Report::Stopped(Stopped::Left));
         for diagnostic in diagnostics {
             self.counters.count(diagnostic.event());
@@ -297,6 +314,10 @@ impl World {
                 _ => {}
             }
         }
+        if let Some(call) = witness_call {
+            self.call_witness(id, call);
+        }
+        self.check_owner(id)?;
         let node = &mut self.nodes[id];
         if has_left {
             self.kill(id);

@@ -31,6 +31,7 @@ impl World {
             zone: None,
             declines_vote: false,
             timing: Timing::LAN,
+            has_witness: self.plan.has_witness,
         }
     }
 

@@ -2,7 +2,10 @@
 
 use std::ops::RangeInclusive;
 
+use tiebeam_core::leadership::group::DEFAULT_WITNESS_TIMEOUT;
 use tiebeam_core::{Duration, Random};
+
+use super::witness::{WITNESS_SCENARIOS, WitnessScenario};
 
 /// Seeds that differ by a multiple of this run the same scenario.
 pub const CYCLE: u64 = SCENARIOS.len() as u64;
@@ -26,6 +29,7 @@ pub(super) enum Scenario {
     LastCopy,
     SlowDiscovery,
     Failover,
+    Witness(WitnessScenario),
 }
 
 #[derive(Debug, Clone)]
@@ -43,6 +47,11 @@ pub(super) struct Plan {
     /// The maximum time until DNS lists a new address, and until it drops an old one.
     pub(super) dns_lag: Duration,
     pub(super) disk_latency: Duration,
+    /// Whether new machines have a witness.
+    pub(super) has_witness: bool,
+    pub(super) witness_timeout: Duration,
+    /// Whether the database's clock gains an eighth.
+    pub(super) has_fast_database: bool,
 }
 
 impl Plan {
@@ -67,6 +76,39 @@ impl Plan {
             disk_latency: pick(&[1, 5, 20]),
             has_volumes: scenario != Scenario::LastCopy && random.below(2) == 0,
             renames: random.below(2) == 0,
+            has_witness: false,
+            witness_timeout: DEFAULT_WITNESS_TIMEOUT,
+            has_fast_database: false,
         }
+    }
+
+    pub(super) fn witnessed(seed: u64, random: &mut Random) -> Self {
+        let scenario = WITNESS_SCENARIOS[(seed % CYCLE) as usize];
+        let voters = match (scenario, random.below(6)) {
+            (WitnessScenario::FreshStart | WitnessScenario::Outage, _) => 1..=3,
+            (_, 0) => 2..=2,
+            (_, 1) => 1..=2,
+            _ => 1..=3,
+        };
+        let plan = Self::new(0, random);
+        Self {
+            scenario: Scenario::Witness(scenario),
+            is_range: voters.start() != voters.end(),
+            voters,
+            // Beyond this, the default profile does not promise a failover time.
+            round_trip: plan.round_trip.min(Duration::from_millis(250)),
+            has_witness: true,
+            witness_timeout: match random.below(4) {
+                0 => DEFAULT_WITNESS_TIMEOUT,
+                _ => Duration::from_secs(18),
+            },
+            has_fast_database: scenario != WitnessScenario::Outage && random.below(2) == 0,
+            ..plan
+        }
+    }
+
+    /// Whether the rules hold across Raft groups.
+    pub(super) const fn is_witnessed(&self) -> bool {
+        matches!(self.scenario, Scenario::Witness(_))
     }
 }

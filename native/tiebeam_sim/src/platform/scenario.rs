@@ -25,6 +25,7 @@ impl World {
             Scenario::LastCopy => self.last_copy(),
             Scenario::SlowDiscovery => self.slow_discovery(),
             Scenario::Failover => self.failover(),
+            Scenario::Witness(scenario) => self.run_witnessed(scenario),
         }?;
         self.check_keys()
     }

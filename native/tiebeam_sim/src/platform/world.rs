@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tiebeam_core::leadership::MemberId;
-use tiebeam_core::leadership::group::{Disk, Stored};
+use tiebeam_core::leadership::group::{Disk, Stored, WitnessCall, WitnessReply};
 use tiebeam_core::{Cluster, Contact, Duration, Event, Instant, Random};
 
 use super::check::{History, Violation};
 use super::network::Network;
 use super::node::Node;
 use super::plan::Plan;
+use super::witness::Database;
 use crate::ownership::Counters;
 
 /// The index of a node instance. A restart creates a new one.
@@ -38,6 +39,9 @@ pub(super) enum Due {
     Connect(Id),
     /// The node notices that its connection to this instance has closed.
     Close(Id),
+    /// The database executes a call of the node.
+    WitnessCall(Box<WitnessCall>),
+    WitnessReply(u64, WitnessReply),
     Discover,
     Work,
     /// The application has stopped, and the node leaves the cluster.
@@ -54,6 +58,7 @@ pub struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) volumes: Vec<Volume>,
     pub(super) network: Network,
+    pub(super) database: Database,
     pub(super) history: History,
     pub(super) counters: Counters,
     pub(super) mutant: fn(&mut Cluster),
@@ -65,14 +70,24 @@ pub struct World {
 impl World {
     /// Creates the world that a seed selects.
     pub fn new(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::new)
+    }
+
+    /// Creates the world with a witness that a seed selects.
+    pub fn witnessed(seed: u64) -> Self {
+        Self::with_plan(seed, Plan::witnessed)
+    }
+
+    fn with_plan(seed: u64, plan: fn(u64, &mut Random) -> Plan) -> Self {
         let mut random = Random::from_seed(seed);
         Self {
-            plan: Plan::new(seed, &mut random),
+            plan: plan(seed, &mut random),
             random,
             now: Instant::ZERO,
             nodes: Vec::new(),
             volumes: Vec::new(),
             network: Network::default(),
+            database: Database::default(),
             history: History::default(),
             counters: Counters::default(),
             mutant: |_| {},
@@ -162,6 +177,7 @@ impl World {
     fn deliver(&mut self, id: Id, due: Due) -> Outcome {
         let node = &mut self.nodes[id];
         match (due, &mut node.backlog) {
+            (Due::WitnessCall(call), _) => self.serve_witness_call(id, *call),
             _ if node.core.is_none() => {}
             (Due::Kill, _) => {
                 self.counters.count("stops cut short");
@@ -180,6 +196,7 @@ impl World {
             (Due::Arrive(from, bytes), _) => self.arrive(id, from, bytes)?,
             (Due::Connect(to), _) => self.connect(id, to),
             (Due::Close(from), _) => self.closed(id, from)?,
+            (Due::WitnessReply(call, reply), _) => self.witness_replied(id, call, reply)?,
             (Due::Discover, _) => self.discover(id)?,
             (Due::Work, _) => self.work(id)?,
             (Due::Leave, _) => self.leave(id)?,
