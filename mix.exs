@@ -51,7 +51,9 @@ defmodule Tiebeam.MixProject do
       Features: pages(~w(services registry raft distributing_work discovery)),
       Guides: pages(~w(messages testing existing_cluster phoenix gen_stage recipes migrating)),
       Production:
-        pages(~w(deploying operations networking storage monitoring troubleshooting upgrading)),
+        pages(
+          ~w(deploying witness operations networking storage monitoring troubleshooting upgrading)
+        ),
       Reference: pages(~w(configuration command_line limits benchmarks)),
       Internals: pages(~w(architecture design protocol))
     ]
@@ -80,7 +82,8 @@ defmodule Tiebeam.MixProject do
           Tiebeam.KV,
           Tiebeam.Leader,
           Tiebeam.Lock,
-          Tiebeam.StateMachine
+          Tiebeam.StateMachine,
+          ~r/^Tiebeam\.Witness/
         ],
         "Placing work":
           [Tiebeam.Command, Tiebeam.Placement, Tiebeam.Pool, Tiebeam.Ring, Tiebeam.Singleton] ++

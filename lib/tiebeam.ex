@@ -81,9 +81,11 @@ defmodule Tiebeam do
   - `:group` - the Raft status. See `t:group_condition/0`.
   - `:reason` - why singletons, locks and writes are unavailable on this node, as text for an
     operator. Absent while they are available.
+  - `:witness` - see `t:Tiebeam.Witness.status/0`. Absent without a witness.
   """
   @type health :: %{
           optional(:reason) => String.t(),
+          optional(:witness) => Tiebeam.Witness.status(),
           multiplier: pos_integer,
           stalls: non_neg_integer,
           minority: boolean,

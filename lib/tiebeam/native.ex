@@ -31,6 +31,7 @@ defmodule Tiebeam.Native do
           zone: String.t() | nil,
           voter: boolean,
           bootstrap_timeout: pos_integer | nil,
+          witness_timeout: pos_integer | nil,
           profile: :lan | :fast | :wan,
           session_ttl: pos_integer | nil,
           replace_after: pos_integer,
@@ -80,7 +81,19 @@ defmodule Tiebeam.Native do
           | {:resolved, id :: non_neg_integer, :older | :younger | :neither}
           | {:persisted, token :: non_neg_integer}
           | {:unpersisted, reason :: String.t()}
+          | {:witness, id :: non_neg_integer, witness_reply}
           | :woke
+
+  @type witness_call ::
+          {:witness, id :: non_neg_integer, timeout_ms :: pos_integer,
+           :read | {:swap, expected :: String.t() | nil, record :: String.t()}}
+
+  @type witness_reply ::
+          :empty
+          | {:found, record :: String.t(), age_ms :: non_neg_integer}
+          | :swapped
+          | :conflict
+          | {:failed, reason :: String.t()}
 
   @type command ::
           {:set_metadata, binary}
@@ -190,6 +203,7 @@ defmodule Tiebeam.Native do
           | {:names, [change]}
           | {:leadership, group_report}
           | {:persist, token :: non_neg_integer, pending}
+          | witness_call
           | {:send, node, binary}
           | {:observe, node, probe :: non_neg_integer}
           | {:ask_host, node, creation :: non_neg_integer, linger_ms :: non_neg_integer}

@@ -3,7 +3,7 @@ defmodule Tiebeam.Options do
   # The options of `Tiebeam.start_link/1`: one schema validates them and renders their
   # documentation.
 
-  alias Tiebeam.{Arguments, Discovery, Native, Registry}
+  alias Tiebeam.{Arguments, Discovery, Native, Registry, Witness}
 
   @profiles [:lan, :fast, :wan]
 
@@ -138,6 +138,15 @@ defmodule Tiebeam.Options do
       {:milliseconds, {:profile, "3000 / 3000 / 15000"},
        "The session lease: how long a node's locks, singletons and strong names are kept " <>
          "after it goes down without leaving. From 500 ms to one day."},
+    witness:
+      {:witness, {:profile, "none"},
+       "An external record that lets two voters fail over, such as " <>
+         "`{Tiebeam.Witness.Postgres, repo: MyApp.Repo}`. See `Tiebeam.Witness`."},
+    witness_timeout:
+      {:milliseconds, 90_000,
+       "How long work continues while the witness is unavailable; a sixth of that on a node " <>
+         "that is alone. After all nodes have crashed, new ones wait a little longer than " <>
+         "this. From 6 s to one day."},
     on_conflict:
       {:on_conflict,
        {:profile,
@@ -174,6 +183,8 @@ defmodule Tiebeam.Options do
           bootstrap_timeout: pos_integer | nil,
           replace_after: pos_integer,
           data_dir: :memory | Path.t(),
+          witness: Witness.Caller.t() | nil,
+          witness_timeout: pos_integer,
           session_ttl: pos_integer | nil
         }
 
@@ -181,7 +192,7 @@ defmodule Tiebeam.Options do
   @spec validate!(keyword) :: t
   def validate!(options) do
     options = options |> rename_deprecated() |> validate!(@schema, "") |> apply_profile()
-    options = split_range(options)
+    options = options |> split_range() |> Map.update!(:witness, &Witness.Caller.new!/1)
 
     if options.voters != [] and options.expect > 0 do
       raise ArgumentError,
@@ -249,6 +260,7 @@ defmodule Tiebeam.Options do
         zone: if(options.zone != "", do: options.zone),
         voter: options.voter,
         bootstrap_timeout: options.bootstrap_timeout,
+        witness_timeout: options.witness && options.witness_timeout,
         profile: options.profile,
         session_ttl: options.session_ttl,
         replace_after: options.replace_after,
@@ -365,7 +377,7 @@ defmodule Tiebeam.Options do
 
   @spec invalid!(atom, term, String.t()) :: no_return
   defp invalid!(type, value, path) do
-    actual = if type == :list, do: redact(value), else: inspect(value)
+    actual = if type in [:list, :witness], do: redact(value), else: inspect(value)
     raise ArgumentError, "expected the option #{path} to be #{describe(type)}, got: #{actual}"
   end
 
@@ -393,6 +405,11 @@ defmodule Tiebeam.Options do
     do: valid?(:atom, module) and valid?(:atom, function)
 
   defp valid?(:function, _value), do: false
+
+  defp valid?(:witness, {module, options}),
+    do: valid?(:atom, module) and Keyword.keyword?(options)
+
+  defp valid?(:witness, module), do: valid?(:atom, module)
   defp valid?(:boolean, value), do: is_boolean(value)
   defp valid?(:profile, value), do: value in @profiles
   # The range that the core's type can hold. The core checks the allowed range.
@@ -412,6 +429,7 @@ defmodule Tiebeam.Options do
   defp describe(:directory), do: ":memory or a path"
   defp describe(:on_conflict), do: ":exit, :notify or :standby"
   defp describe(:function), do: "{module, function}"
+  defp describe(:witness), do: "a module, or a module with options"
   defp describe(:boolean), do: "true or false"
   defp describe(:profile), do: ":lan, :fast or :wan"
   defp describe(:count), do: "a number"

@@ -17,7 +17,7 @@ defmodule Tiebeam.Server do
 
   import Tiebeam.OTP, only: :macros
 
-  alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Table}
+  alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Table, Witness}
   alias Tiebeam.Leadership.{Subscribers, Watches}
   alias Tiebeam.Net.Connection
   alias Tiebeam.Registry.{Backpressure, Claim, Driver, Holders, Notifier, Resolvers}
@@ -464,6 +464,9 @@ defmodule Tiebeam.Server do
        ),
        do: {[result], %{state | group: Leadership.Driver.persisted(state.group, result)}}
 
+  defp event({:tiebeam_witness, id, reply}, state, _preceding) when state.options.witness != nil,
+    do: {[{:witness, id, reply}], state}
+
   defp event(message, state, preceding) do
     case Driver.event(message, state.names, preceding) do
       {:ask, call, command, names} ->
@@ -519,6 +522,11 @@ defmodule Tiebeam.Server do
       :done -> add_follow_up(state, {:persisted, token})
       {:later, group} -> %{state | group: group}
     end
+  end
+
+  defp perform({:witness, _id, _timeout, _operation} = call, %{options: options} = state) do
+    Witness.Caller.start(options.witness, options.cluster, call)
+    state
   end
 
   defp perform({:notify, notice}, state) do

@@ -36,26 +36,28 @@ defmodule Tiebeam.Status do
           Enum.map(voters, &{&1, :voter}) ++ [{leader, :leader}]
       )
 
-    health = Map.take(Tiebeam.health(cluster), [:multiplier, :stalls, :minority])
+    local = Tiebeam.health(cluster)
+    health = Map.take(local, [:multiplier, :stalls, :minority])
 
-    %{
+    Map.merge(Map.take(local, [:witness]), %{
       members: Enum.map(members, &member(&1, roles[&1.node])),
       leader: leader,
       term: term,
-      quorum: quorum(voters, members),
+      quorum: quorum(voters, members, local[:witness]),
       health: Map.put(health, :trouble, problem),
       metrics: Map.take(Tiebeam.metrics(cluster), @counters)
-    }
+    })
   end
 
   defp member(member, role),
     do: member |> Map.take([:node, :kind, :status, :round_trip]) |> Map.put(:role, role)
 
-  defp quorum([], _members), do: nil
+  defp quorum([], _members, _witness), do: nil
 
-  defp quorum(voters, members) do
+  defp quorum(voters, members, witness) do
     alive = Enum.count(members, &(&1.status == :alive and &1.node in voters))
     needed = div(length(voters), 2) + 1
-    %{voters: voters, alive: alive, needed: needed, tolerates: max(alive - needed, 0)}
+    votes = if witness[:can_take_over], do: alive + 1, else: alive
+    %{voters: voters, alive: alive, needed: needed, tolerates: max(votes - needed, 0)}
   end
 end

@@ -56,7 +56,8 @@ defmodule Tiebeam.Supervisor do
           data_dir: :memory,
           session_ttl: nil,
           replace_after: 60_000,
-          zone: nil
+          zone: nil,
+          witness: nil
         ],
         options[option] != default do
       Logger.warning(

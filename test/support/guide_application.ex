@@ -28,6 +28,9 @@ defmodule Support.GuideApplication do
           do: %{id: __MODULE__, start: {Agent, :start_link, [&Map.new/0]}}
 
         def on_own(_partition, _token, _argument), do: {:ok, nil}
+
+        # As a repo. A standalone cluster never calls its witness.
+        def query(_sql, _parameters, _options), do: {:error, :placeholder}
       end
 
     Module.create(module, body, __ENV__)

@@ -47,6 +47,8 @@ pub(crate) struct RaftSettings<'a> {
     voter: bool,
     /// Milliseconds; `nil` means no limit.
     bootstrap_timeout: Option<u64>,
+    /// Milliseconds; `nil` without a witness.
+    witness_timeout: Option<u64>,
     profile: Atom,
     /// Milliseconds; `nil` means the profile's value.
     session_ttl: Option<u64>,
@@ -72,6 +74,7 @@ impl RaftSettings<'_> {
         policy.zone.clone_from(&self.zone);
         policy.declines_vote = !self.voter;
         policy.bootstrap_timeout = self.bootstrap_timeout.map(Duration::from_millis);
+        policy.witness_timeout = self.witness_timeout.map(Duration::from_millis);
         policy
     }
 

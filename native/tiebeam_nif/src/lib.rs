@@ -28,6 +28,7 @@ mod requested;
 mod store;
 mod supervision;
 mod terms;
+mod witness;
 
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -178,8 +179,14 @@ fn step_while<'a>(
         let (mut requested, mut handled) = (Requested::default(), 0);
         let now = tiebeam_core::Instant::from_micros(now);
         let published = ready::Published::from_cluster(cluster);
+        let has_witness = cluster.view().witness().is_some();
         for &term in &events {
-            if let Some(event) = requested.event(term)? {
+            if has_witness && let Some((id, reply)) = witness::reply(term)? {
+                if !should_continue(cluster, &Event::Woke) {
+                    break;
+                }
+                cluster.witness_replied(now, id, reply);
+            } else if let Some(event) = requested.event(term)? {
                 if !should_continue(cluster, &event) {
                     break;
                 }
@@ -223,6 +230,7 @@ fn health<'a>(env: Env<'a>, member: ResourceArc<Member>) -> NifResult<Term<'a>> 
     with(&member, |cluster| {
         let view = cluster.view();
         let health = HealthMap::new(env, view.health(), view.group().as_ref())?.encode(env);
+        let health = witness::put_status(health, view.witness())?;
         match view.unavailable_reason() {
             Some(reason) => health.map_put(Atom::from_str(env, "reason")?, reason),
             None => Ok(health),

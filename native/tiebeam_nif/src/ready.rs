@@ -8,6 +8,7 @@ use crate::leadership;
 use crate::registry;
 use crate::requested::Requested;
 use crate::terms::{self, binary, node_atom};
+use crate::witness;
 
 mod atoms {
     rustler::atoms! {
@@ -56,6 +57,7 @@ pub(crate) fn drain<'a>(
     for event in cluster.claim_events() {
         list.push(leadership::claim_event(env, &event)?);
     }
+    list.extend(cluster.witness_call().map(|call| witness::call(env, call)));
     for message in cluster.diagnostics() {
         list.push(diagnostic(env, &message)?);
     }

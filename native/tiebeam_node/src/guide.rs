@@ -5,7 +5,7 @@
 //! | Introduction | [`why`], [`getting_started`], [`concepts`] |
 //! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`discovery`] |
 //! | Guides | [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`gen_stage`], [`recipes`], [`migrating`] |
-//! | Production | [`deploying`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
+//! | Production | [`deploying`], [`witness`], [`operations`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
 //! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
 //! | Internals | [`architecture`], [`design`], [`protocol`] |
 
@@ -29,6 +29,7 @@ macro_rules! guide {
         #[doc = "[recipes]: crate::guide::recipes"]
         #[doc = "[migrating]: crate::guide::migrating"]
         #[doc = "[deploying]: crate::guide::deploying"]
+        #[doc = "[witness]: crate::guide::witness"]
         #[doc = "[operations]: crate::guide::operations"]
         #[doc = "[networking]: crate::guide::networking"]
         #[doc = "[storage]: crate::guide::storage"]
@@ -65,6 +66,7 @@ guide!(gen_stage, "guide/gen_stage.md");
 guide!(recipes, "guide/recipes.md");
 guide!(migrating, "guide/migrating.md");
 guide!(deploying, "guide/deploying.md");
+guide!(witness, "guide/witness.md");
 guide!(operations, "guide/operations.md");
 guide!(networking, "guide/networking.md");
 guide!(storage, "guide/storage.md");
