@@ -381,12 +381,11 @@ impl Cluster {
         self.group.as_mut()?.witness_call()
     }
 
-    /// Handles the result of a [`Cluster::witness_call`]. Call [`Cluster::ready`] afterwards.
+    /// Handles the result of a [`Cluster::witness_call`]. Follow it with [`Event::Woke`].
     pub fn witness_replied(&mut self, now: Instant, id: u64, reply: group::WitnessReply) {
         if let Some(group) = &mut self.group {
             group.witness_replied(self.now.max(now), id, reply);
         }
-        self.handle(now, Event::Woke);
     }
 
     /// Drains the log messages accumulated since the last call.

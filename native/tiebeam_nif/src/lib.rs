@@ -186,6 +186,7 @@ fn step_while<'a>(
                     break;
                 }
                 cluster.witness_replied(now, id, reply);
+                cluster.handle(now, Event::Woke);
             } else if let Some(event) = requested.event(term)? {
                 if !should_continue(cluster, &event) {
                     break;

@@ -379,17 +379,7 @@ impl Bootstrap {
             );
             return cx.ignore(from, reason);
         }
-        // The initial voters must agree on their first tokens.
-        if let Some(peer) = cx
-            .peers
-            .get(from)
-            .filter(|peer| peer.announcement.is_some())
-            && peer.lease_offer().is_some() != cx.witness.is_some()
-        {
-            let reason = "witness mismatch: start all initial voters with the same witness";
-            return cx.ignore(from, reason.into());
-        }
-        if self.hold(cx) != Hold::None {
+        if !check_witness(cx, from) || self.hold(cx) != Hold::None {
             return;
         }
         let free = match &self.stage {
@@ -436,6 +426,7 @@ impl Bootstrap {
         } = &mut self.stage
             && record.group == group
             && let Some(member) = record.configuration.member_on(from)
+            && check_witness(cx, from)
         {
             promises.insert(member);
             self.advance(cx);
@@ -503,6 +494,23 @@ impl Bootstrap {
         }
         None
     }
+}
+
+/// Returns whether a node may be an initial voter beside this one. They must agree on whether there
+/// is a witness, which decides their first tokens.
+fn check_witness(cx: &mut Context, node: &NodeName) -> bool {
+    let peer = cx
+        .peers
+        .get(node)
+        .filter(|peer| peer.announcement.is_some());
+    let Some(has_witness) = peer.map(|peer| peer.lease_offer().is_some()) else {
+        return cx.witness.is_none();
+    };
+    if has_witness != cx.witness.is_some() {
+        let reason = "witness mismatch: start all initial voters with the same witness";
+        cx.ignore(node, reason.into());
+    }
+    has_witness == cx.witness.is_some()
 }
 
 fn is_initiator(cx: &Context, record: &Founding) -> bool {

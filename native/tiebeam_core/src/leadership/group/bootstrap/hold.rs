@@ -10,6 +10,7 @@ use crate::leadership::raft::mutation::Mutation;
 use crate::time::Duration;
 
 /// How long a silent node delays the bootstrap if the witness shows that its group has ended.
+/// Nodes with disks wait as usual, because it may return with its data.
 const ENDED_GROUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which nodes must not bootstrap a Raft group yet. Joining an existing one is always allowed.
@@ -64,7 +65,7 @@ impl Bootstrap {
         if self.moved_alone {
             return Patience::default();
         }
-        let default = match cx.has_witnessed_end() {
+        let default = match cx.has_witnessed_end() && !cx.maintenance.durable {
             true => ENDED_GROUP_TIMEOUT,
             false => Duration::MAX,
         };

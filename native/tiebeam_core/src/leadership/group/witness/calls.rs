@@ -24,6 +24,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a lasting failure is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The same if the error has changed.
+const MIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Maximum length of an error message from the driver, in characters.
 const MAX_ERROR_CHARS: usize = 1024;
 
@@ -80,7 +83,8 @@ pub(super) struct Calls {
     /// Why the calls fail, until they succeed again.
     pub(super) error: Option<String>,
     pub(super) failed_at: Option<Instant>,
-    logged_at: Option<Instant>,
+    /// The last error in the log, and since when.
+    logged: Option<(Instant, String)>,
 }
 
 #[derive(Debug)]
@@ -126,19 +130,23 @@ impl Calls {
         let reason: String = reason.chars().take(MAX_ERROR_CHARS).collect();
         (self.pending, self.ended_at, self.failed_at) = (None, Some(now), Some(now));
         let is_repeated = self.error.replace(reason.clone()).is_some();
-        let is_due = is_repeated
-            && self
-                .logged_at
-                .is_none_or(|at| now.since(at) >= LOG_INTERVAL);
-        is_due.then(|| {
-            self.logged_at = Some(now);
+        let is_due = self.logged.as_ref().is_none_or(|(at, logged)| {
+            let interval = if *logged == reason {
+                LOG_INTERVAL
+            } else {
+                MIN_LOG_INTERVAL
+            };
+            now.since(*at) >= interval
+        });
+        (is_repeated && is_due).then(|| {
+            self.logged = Some((now, reason.clone()));
             Diagnostic::WitnessUnavailable(reason)
         })
     }
 
     fn succeeded(&mut self) -> Option<Diagnostic> {
         self.error = None;
-        self.logged_at.take().map(|_| Diagnostic::WitnessRecovered)
+        self.logged.take().map(|_| Diagnostic::WitnessRecovered)
     }
 }
 

@@ -8,7 +8,6 @@ use super::record::Record;
 use super::{Seen, Witness};
 use crate::diagnostic::Diagnostic;
 use crate::leadership::group::bootstrap::succeeds;
-use crate::leadership::group::peers::Peer;
 use crate::leadership::group::report::Stopped;
 use crate::leadership::group::{Context, Group};
 use crate::leadership::machine::MAX_TOKEN;
@@ -94,7 +93,7 @@ impl Context {
             .peers
             .node_of(voter)
             .and_then(|node| self.peers.get(node));
-        let announced = peer.map(|peer| Peer::lease_offer(peer).map(|offer| offer.binding));
+        let announced = peer.map(|peer| peer.lease_offer().map(|offer| offer.binding));
         match announced {
             _ if voter == self.member => self.is_witnessed(),
             _ if self.mutations.contains(Mutation::TakesOverFromAnyNode) => true,
