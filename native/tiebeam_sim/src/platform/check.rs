@@ -111,6 +111,21 @@ impl World {
             .filter(move |node| node.group == self.nodes[id].group || self.plan.is_witnessed())
     }
 
+    /// Requires that a witness lets no second Raft group start, even one that does no work.
+    pub(super) fn check_bootstrap(&self, id: Id) -> Outcome {
+        let own = self.nodes[id]
+            .group
+            .filter(|_| self.plan.is_witnessed() && !self.history.may_end);
+        let is_second = self
+            .peers(id)
+            .any(|node| own.zip(node.group).is_some_and(|(a, b)| a != b));
+        self.require(
+            Rule::OneGroup,
+            !is_second,
+            "a second group was bootstrapped",
+        )
+    }
+
     /// Requires that a renewed session does not revive a singleton that has moved.
     pub(super) fn check_owner(&self, id: Id) -> Outcome {
         let is_shared = self.plan.is_witnessed()

@@ -195,6 +195,7 @@ impl World {
         let token = disk.write.token;
         if let Some(record) = &disk.founding {
             self.nodes[id].group = record.agreed.then_some(record.group);
+            self.check_bootstrap(id)?;
         }
         if let Some(volume) = self.nodes[id].machine.volume {
             crate::disk::persist(&mut self.volumes[volume].stored, disk);
@@ -261,7 +262,7 @@ impl World {
     }
 
     /// Performs the effects of a core, in the order that the driver's contract requires.
-    pub(super) fn perform(&mut self, id: Id) -> Outcome {
+    fn perform(&mut self, id: Id) -> Outcome {
         let Some(core) = &mut self.nodes[id].core else {
             return Ok(());
         };

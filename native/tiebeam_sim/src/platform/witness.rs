@@ -6,7 +6,7 @@ mod scenario;
 use std::collections::BTreeSet;
 
 use tiebeam_core::leadership::group::{WitnessCall, WitnessReply};
-use tiebeam_core::{Duration, Instant};
+use tiebeam_core::{Duration, Event, Instant};
 
 use super::world::{Due, Id, Outcome, World};
 
@@ -92,7 +92,7 @@ impl World {
         if let Some(core) = &mut self.nodes[id].core {
             core.witness_replied(self.now, call, reply);
         }
-        self.perform(id)
+        self.step(id, Event::Woke)
     }
 
     fn set_database(&mut self, mode: Mode) {

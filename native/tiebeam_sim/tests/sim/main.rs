@@ -13,3 +13,4 @@ mod ownership;
 mod platform;
 mod scenarios;
 mod smoke;
+mod witness;

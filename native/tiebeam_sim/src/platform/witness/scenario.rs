@@ -247,11 +247,11 @@ impl World {
                 // The next poll of the DNS may take five seconds.
                 self.await_singleton(8)
             }
-            // One stops without having reached the other, which takes over.
-            2 if old.len() == 2 => {
+            // One stops with its vote, and the others go on without the database.
+            2 if old.len() == 3 => {
                 self.start_outsider();
                 self.cut_off(old[0]);
-                self.database.unreachable_from.insert(old[1]);
+                self.database.unreachable_from.extend(&old[1..]);
                 self.stop(&old[..1])?;
                 self.pass(Duration::from_secs(10))
             }

@@ -1,0 +1,89 @@
+//! Platform simulations with a witness: random worlds satisfy every rule, and each rule of the core
+//! has a mutant that they catch.
+
+use tiebeam_core::Cluster;
+use tiebeam_core::leadership::Mutation;
+use tiebeam_sim::platform::{CYCLE, Rule, World, run_witnessed_seeds};
+
+/// A mutant's name and effect, and a seed on which it breaks a safety rule.
+type Mutant = (&'static str, fn(&mut Cluster), u64);
+
+macro_rules! mutant {
+    ($name:ident, $seed:literal) => {
+        (
+            stringify!($name),
+            |core| core.switch_off(Mutation::$name),
+            $seed,
+        )
+    };
+}
+
+const MUTANTS: &[Mutant] = &[
+    mutant!(PairChangesInOneStep, 1),
+    mutant!(DeposedVoterTakesOver, 0),
+    mutant!(TakesOverFromAnyNode, 2182),
+    mutant!(LostPeerBypassesWitness, 29),
+    mutant!(ConflictCountsAsSwap, 233),
+    mutant!(BootstrapIgnoresWitness, 4),
+    mutant!(ServesWithoutWitness, 4),
+    mutant!(SessionOutlastsWitness, 68),
+    mutant!(WitnessLeaseFromArrival, 164),
+    mutant!(FirstVoterReleases, 644),
+    mutant!(WitnessForgetsTokens, 4),
+];
+
+/// The events without which the runs would be vacuous.
+const EVENTS: &[&str] = &[
+    "conflicting swaps",
+    "deploys without the database",
+    "forced groups",
+    "fresh starts",
+    "graceful full stops",
+    "group_yielded",
+    "late swaps",
+    "took_over",
+    "witness_unavailable",
+];
+
+fn check_seeds(count: u64) {
+    let (violations, counters) = run_witnessed_seeds(0, count);
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+    for event in EVENTS {
+        assert!(counters.get(event) > 0, "no {event} in:\n{counters}");
+    }
+}
+
+#[test]
+fn rules_hold_for_few_seeds() {
+    check_seeds(96);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn rules_hold_for_many_seeds() {
+    check_seeds(2_000);
+}
+
+/// A mutant that escapes on its pinned seed is tried on the next seeds of the same scenario. Pin
+/// the printed seed to keep the test fast.
+#[test]
+fn every_mutant_is_caught() {
+    let mut escaped = Vec::new();
+    for &(name, mutant, pinned) in MUTANTS {
+        let is_caught = |seed: &u64| {
+            let result = World::witnessed(*seed).mutated(mutant).run();
+            result.is_err_and(|violation| {
+                !matches!(violation.rule, Rule::Availability | Rule::Leadership)
+            })
+        };
+        let Some(seed) = (0..999).map(|round| pinned + round * CYCLE).find(is_caught) else {
+            escaped.push(name);
+            continue;
+        };
+        assert_eq!(run_witnessed_seeds(seed, 1).0, [""; 0], "without a mutant");
+        if seed != pinned {
+            println!("pin {name} to seed {seed}");
+        }
+    }
+    assert_eq!(escaped, [""; 0], "no safety rule catches these mutants");
+}
