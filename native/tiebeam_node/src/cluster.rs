@@ -21,7 +21,7 @@
 //! | request | reply |
 //! |---|---|
 //! | `:members` | `[%Tiebeam.Member{}]` |
-//! | `:health` | `%{multiplier: 1, stalls: 0, minority: false, group: :ok}`; for `group` and the optional `reason` see `t:Tiebeam.health/0` |
+//! | `:health` | `%{multiplier: 1, stalls: 0, minority: false, group: :ok}`; for `group` and the optional `reason` and `witness` see `t:Tiebeam.health/0` |
 //! | `:metrics` | `%{sent: 12, received: 11, ...}`, the fields of [`Metrics`](tiebeam_core::Metrics) |
 //! | `{:subscribe, pid}` | `:ok`, and from then on `{:tiebeam, cluster, event}` to `pid`, where `cluster` is the cluster identity as a string; `{:error, {:too_many_subscribers, limit}}`; `{:error, :noconnection}` if `pid` is on a disconnected node |
 //! | `{:unsubscribe, pid}` | `:ok` |
@@ -92,7 +92,8 @@ use crate::cluster::driver::hosts::Hosts;
 use crate::cluster::driver::observations::Observations;
 use crate::cluster::driver::watched::Watched;
 use crate::cluster::driver::{
-    Calls, ContactFeed, Driver, EventSubscribers, Lists, Members, Watches, connection_events,
+    Calls, ContactFeed, Driver, EventSubscribers, Lists, Members, Watches, WitnessCalls,
+    connection_events,
 };
 use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
 use crate::cluster::membership::event::MAX_EVENTS;
@@ -214,8 +215,13 @@ impl Node {
             data_dir,
             leadership: pace,
             replace_after,
-            policy,
+            mut policy,
+            witness,
         } = config;
+        let timeout = policy
+            .witness_timeout
+            .unwrap_or(group::DEFAULT_WITNESS_TIMEOUT);
+        policy.witness_timeout = witness.is_some().then_some(timeout);
         #[cfg(not(feature = "store"))]
         let data_dir: Option<std::convert::Infallible> = None;
         let verdict_time = std_duration(limits.resolve_timeout);
@@ -231,6 +237,7 @@ impl Node {
         let process = process.map_err(ClusterError::Process)?;
         let voters = match voters {
             Voters::None if data_dir.is_some() => return Err(ClusterError::NothingToKeep),
+            Voters::None if witness.is_some() => return Err(ClusterError::WitnessWithoutVoters),
             Voters::None => None,
             Voters::Named(nodes) => {
                 let nodes = nodes
@@ -338,6 +345,7 @@ impl Node {
             writer,
             leadership,
             watches: Watches::default(),
+            witness_calls: WitnessCalls::new(witness),
         };
         process.monitor_nodes();
         let up = |visible| move |node| NodeEvent::Up { node, visible };

@@ -23,6 +23,7 @@ mod tasks;
 pub(super) mod tests;
 pub(super) mod watched;
 mod watches;
+mod witness_calls;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -54,6 +55,7 @@ pub(super) use lists::Lists;
 pub(super) use members::Members;
 pub(super) use signals::{batch, connection_events, peer_message};
 pub(super) use watches::Watches;
+pub(super) use witness_calls::WitnessCalls;
 
 pub(super) struct Driver {
     pub(super) node: Node,
@@ -82,6 +84,7 @@ pub(super) struct Driver {
     /// Raft state shared with handles, chiefly the local replica.
     pub(super) leadership: leadership::Shared,
     pub(super) watches: Watches,
+    pub(super) witness_calls: WitnessCalls,
 }
 
 impl Drop for Driver {
@@ -123,6 +126,10 @@ impl Driver {
                 event = self.hosts.next_event() => self.step([event], &process),
                 verdict = self.verdicts.next_result() => self.step([verdict], &process),
                 written = self.writer.written() => self.written(written, &process),
+                (id, reply) = self.witness_calls.next_reply() => {
+                    self.core.witness_replied(clock.now(), id, reply);
+                    self.step([Event::Woke], &process);
+                }
                 // Handle queued signals before the timer: the core may be waiting for them.
                 () = sleep_until(clock, deadline) => self.signals(None, &mut process),
             }
@@ -217,6 +224,7 @@ impl Driver {
             self.leadership.replica.publish(&self.core);
             events = self.execute(now, ready, process);
             self.notify_holders(process);
+            self.witness_calls.start_next(&self.node, &mut self.core);
             if self.core.view().replica_generation() != generation {
                 self.watches.close_all();
             }

@@ -9,6 +9,7 @@ pub(super) mod name_guards;
 pub(super) mod replica;
 pub(super) mod strong;
 pub(super) mod watch_channel;
+pub(super) mod witness;
 
 use std::fmt;
 use std::sync::Arc;
@@ -47,12 +48,13 @@ pub use strong::{StrongEvent, StrongEvents, StrongNames, StrongRegistration};
 pub use tiebeam_core::leadership::group::Standing;
 pub use tiebeam_core::leadership::group::{
     Condition as GroupCondition, MAX_LIST, Missing as MissingVoters, Readiness,
-    Standing as RaftMemberStatus, Timing as LeadershipTiming,
+    Standing as RaftMemberStatus, Timing as LeadershipTiming, WitnessState, WitnessStatus,
 };
 pub use tiebeam_core::leadership::machine::{Limit, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 pub use tiebeam_core::leadership::{MAX_MEMBERS, MAX_VOTERS};
 #[cfg(feature = "store")]
 pub use tiebeam_store::StoreError;
+pub use witness::{Witness, WitnessError};
 
 /// Default request timeout, long enough for several elections.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,6 +1,8 @@
 //! Term encoding of replies and events, matching the Elixir package's structs and events.
 
-use tiebeam_core::leadership::group::{Condition, Missing, Standing as RaftMemberStatus};
+use tiebeam_core::leadership::group::{
+    Condition, Missing, Standing as RaftMemberStatus, WitnessStatus,
+};
 use tiebeam_core::{Contest, Kind, Member, Metrics, NodeName, Status, View};
 use tiebeam_wire::{Atom, Map, Term};
 
@@ -48,7 +50,7 @@ pub(super) fn member_status(status: &RaftMemberStatus) -> Term {
 }
 
 /// Converts the health to `%{multiplier: 1, stalls: 0, minority: false, group: :ok}`, with a
-/// `reason` while the Raft group is unavailable.
+/// `reason` while the Raft group is unavailable, and any `witness`.
 pub(super) fn health(view: &View<'_>) -> Term {
     let health = view.health();
     let fields = [
@@ -65,7 +67,20 @@ pub(super) fn health(view: &View<'_>) -> Term {
     let reason = view
         .unavailable_reason()
         .map(|reason| ("reason", Term::binary(reason)));
-    map(fields.into_iter().chain(reason))
+    let witness = view.witness().map(|status| ("witness", witness(status)));
+    map(fields.into_iter().chain(reason).chain(witness))
+}
+
+/// Converts the status to `t:Tiebeam.Witness.status/0`.
+fn witness(status: WitnessStatus) -> Term {
+    let nil = || Term::atom("nil");
+    let lease = status.lease.map(|lease| lease.as_micros() / 1_000);
+    map([
+        ("state", Term::atom(status.state.name())),
+        ("error", status.error.map_or_else(nil, Term::binary)),
+        ("lease", lease.map_or_else(nil, Term::from)),
+        ("can_take_over", Term::from(status.can_take_over)),
+    ])
 }
 
 /// Returns `ok`, or the problem.

@@ -35,6 +35,8 @@ struct Cluster {
     metrics: Counters,
     /// `None` without a Raft group.
     quorum: Option<Quorum>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    witness: Option<Witness>,
     #[serde(flatten)]
     inventory: Inventory,
 }
@@ -48,6 +50,15 @@ struct Quorum {
     needed: usize,
     /// Number of further voters that may fail.
     tolerates: usize,
+}
+
+#[derive(Debug, Serialize)]
+struct Witness {
+    state: &'static str,
+    error: Option<String>,
+    /// In milliseconds.
+    lease: Option<u64>,
+    can_take_over: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -116,8 +127,15 @@ impl Cluster {
         };
         let members: Vec<MemberRow> = cluster.members().iter().map(row).collect();
         let leader = leader.map(|node| node.to_string());
+        let witness = cluster.witness().map(|status| Witness {
+            state: status.state.name(),
+            error: status.error,
+            lease: status.lease.map(|lease| lease.as_micros() / 1_000),
+            can_take_over: status.can_take_over,
+        });
         Self {
-            quorum: Quorum::new(&voters, &members),
+            quorum: Quorum::new(&voters, &members, witness.as_ref()),
+            witness,
             members,
             leader,
             term: cluster.leader().term(),
@@ -145,15 +163,16 @@ impl Cluster {
 }
 
 impl Quorum {
-    fn new(voters: &[NodeName], members: &[MemberRow]) -> Option<Self> {
+    fn new(voters: &[NodeName], members: &[MemberRow], witness: Option<&Witness>) -> Option<Self> {
         let voters: Vec<String> = voters.iter().map(ToString::to_string).collect();
         let alive = voters.iter().filter(|node| is_alive(members, node)).count();
+        let votes = alive + usize::from(witness.is_some_and(|witness| witness.can_take_over));
         let needed = voters.len() / 2 + 1;
         (!voters.is_empty()).then_some(Self {
             voters,
             alive,
             needed,
-            tolerates: alive.saturating_sub(needed),
+            tolerates: votes.saturating_sub(needed),
         })
     }
 }

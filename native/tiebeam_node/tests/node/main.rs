@@ -33,3 +33,4 @@ mod testing;
 mod threads;
 #[cfg(feature = "tls")]
 mod tls;
+mod witness;

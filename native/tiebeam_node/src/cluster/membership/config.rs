@@ -13,6 +13,7 @@ use tiebeam_core::{ConfigError, NodeNameError, Timing};
 #[cfg(feature = "store")]
 use tiebeam_store::StoreError;
 
+use crate::cluster::leadership::witness::{AnyWitness, Witness};
 use crate::node::error::SpawnError;
 use crate::util::list;
 use crate::util::time::core_duration;
@@ -57,9 +58,10 @@ pub struct ClusterConfig {
     /// With [`Voters::Expect`], how long a voter must be unreachable before it is replaced. Must
     /// exceed the duration of a restart, and be the same on all nodes. Defaults to one minute.
     pub replace_after: Duration,
-    /// The upper end of a voter range, this node's zone, whether it votes, and the bootstrap
-    /// timeout.
+    /// The upper end of a voter range, this node's zone, whether it votes, and the timeouts of the
+    /// bootstrap and the witness.
     pub policy: group::Policy,
+    pub(in crate::cluster) witness: Option<AnyWitness>,
 }
 
 /// How the Raft voters are selected. Must be the same on all nodes. Other nodes are learners, which
@@ -100,6 +102,7 @@ impl ClusterConfig {
             leadership,
             replace_after: Duration::from_secs(60),
             policy: group::Policy::default(),
+            witness: None,
         }
     }
 
@@ -208,6 +211,19 @@ impl ClusterConfig {
         self
     }
 
+    /// Sets the [witness](crate::guide::witness), which lets two voters fail over.
+    pub fn witness(mut self, witness: impl Witness) -> Self {
+        self.witness = Some(AnyWitness::new(witness));
+        self
+    }
+
+    /// Sets how long work continues while the witness is unavailable, from 6 seconds to one day.
+    /// Defaults to 90 seconds. A node that is alone gets a sixth of that.
+    pub fn witness_timeout(mut self, timeout: Duration) -> Self {
+        self.policy.witness_timeout = Some(core_duration(timeout));
+        self
+    }
+
     /// Applies [`expect`](Self::expect) for a text such as `3`, and
     /// [`expect_range`](Self::expect_range) for one such as `1..3`, which includes both ends.
     #[doc(hidden)]
@@ -270,6 +286,8 @@ pub enum ClusterError {
     /// [`ClusterConfig::data_dir`] is set, but there are no voters.
     #[doc(alias = "DataDirWithoutVoters")]
     NothingToKeep,
+    /// A [witness](ClusterConfig::witness) is set, but there are no voters.
+    WitnessWithoutVoters,
     /// The node stopped while the cluster was starting.
     Stopped,
 }
@@ -316,6 +334,9 @@ impl fmt::Display for ClusterError {
             }
             Self::NothingToKeep => f.write_str(
                 "a data directory requires voters; list the voters or set their expected count",
+            ),
+            Self::WitnessWithoutVoters => f.write_str(
+                "a witness requires voters; list the voters or set their expected count",
             ),
             Self::Stopped => f.write_str("the node has stopped"),
         }

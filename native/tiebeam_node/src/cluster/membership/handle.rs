@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use tiebeam_core::leadership::group::{Condition, Readiness, RequestOptions};
+use tiebeam_core::leadership::group::{Condition, Readiness, RequestOptions, WitnessStatus};
 use tiebeam_core::leadership::machine;
 use tiebeam_core::{Answer, Cluster, Command, Health, Member, Metrics};
 use tiebeam_wire::Atom;
@@ -101,6 +101,7 @@ pub(in crate::cluster) struct CoreStatus {
     pub(in crate::cluster) group: Option<Condition>,
     pub(super) readiness: Option<Readiness>,
     unavailable_reason: Option<String>,
+    witness: Option<WitnessStatus>,
 }
 
 impl CoreStatus {
@@ -112,6 +113,7 @@ impl CoreStatus {
             group: view.group(),
             readiness: view.readiness(),
             unavailable_reason: view.unavailable_reason(),
+            witness: view.witness(),
         }
     }
 }
@@ -197,6 +199,11 @@ impl ClusterHandle {
     /// Returns `None` if they are available, or if no voters are configured. Does not block.
     pub fn unavailable_reason(&self) -> Option<String> {
         self.status.get().unavailable_reason
+    }
+
+    /// Returns the witness as this node sees it, or `None` if none is configured. Does not block.
+    pub fn witness(&self) -> Option<WitnessStatus> {
+        self.status.get().witness
     }
 
     /// Returns whether this node has reached its intended Raft role, so that a rolling restart can

@@ -59,6 +59,8 @@ function condition({ cluster, waits }) {
   if (quorum && !cluster.leader) return ["No leader", "warning"];
   const failing = cluster?.failing?.count;
   if (failing) return [`${number(failing)} ${failing === 1 ? "child" : "children"} failing`, "bad"];
+  const error = cluster?.witness?.error;
+  if (error) return [`Witness unavailable: ${error.slice(0, 300)}`, "warning"];
   if (quorum && quorum.alive < quorum.voters.length) {
     return [`Degraded: ${plural(quorum.voters.length - quorum.alive, "voter")} down`, "warning"];
   }
@@ -83,6 +85,15 @@ function showQuorum(quorum) {
   put("tolerates-note", alive < needed
     ? "more needed for a quorum"
     : `more ${tolerates === 1 ? "voter" : "voters"} may fail`);
+}
+
+function showWitness(witness) {
+  at("witness-tile").hidden = !witness;
+  if (!witness) return;
+  const { state, lease } = witness;
+  put("witness", state, state === "ok" ? "" : lease === 0 ? "bad" : "warning");
+  const isRunningOut = state === "unavailable" && lease > 0;
+  put("witness-note", isRunningOut ? `witness; work stops in ${uptime(lease / 1000)}` : "witness");
 }
 
 function showMembers({ members, leader, term, quorum }, own) {
@@ -194,6 +205,7 @@ function showStatus(status) {
   }
   showMembers(cluster, status.node);
   showQuorum(cluster.quorum);
+  showWitness(cluster.witness);
   showTraffic(status);
   put("names", number(cluster.names.count));
   put("groups", number(cluster.groups));

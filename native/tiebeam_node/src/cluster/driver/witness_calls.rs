@@ -1,0 +1,58 @@
+//! Performs the core's calls to the witness, which are user code.
+
+use std::sync::Arc;
+
+use tiebeam_core::Cluster;
+use tiebeam_core::leadership::group::WitnessReply;
+use tokio::task::JoinSet;
+
+use crate::cluster::leadership::witness::AnyWitness;
+use crate::node::Node;
+use crate::util::panic::caught;
+use crate::util::time::std_duration;
+
+/// The running calls. The core limits their rate and their duration.
+#[derive(Debug)]
+pub(in crate::cluster) struct WitnessCalls {
+    witness: Option<AnyWitness>,
+    /// A call that times out has no reply.
+    running: JoinSet<Option<(u64, WitnessReply)>>,
+}
+
+impl WitnessCalls {
+    pub(in crate::cluster) fn new(witness: Option<AnyWitness>) -> Self {
+        let running = JoinSet::new();
+        Self { witness, running }
+    }
+
+    /// Starts the core's next call, if it has one.
+    pub(super) fn start_next(&mut self, node: &Node, core: &mut Cluster) {
+        let (Some(witness), Some(call)) = (&self.witness, core.witness_call()) else {
+            return;
+        };
+        let (id, timeout) = (call.id, std_duration(call.timeout));
+        let reply = caught(witness.call(core.view().cluster(), call.swap));
+        let runtime = Arc::clone(node.runtime());
+        self.running.spawn(async move {
+            let reply = tokio::time::timeout(timeout, runtime.work(reply))
+                .await
+                .ok()?;
+            let panicked = |reason| WitnessReply::Failed(format!("{reason}"));
+            Some((id, reply.unwrap_or_else(panicked)))
+        });
+    }
+
+    /// Waits for the next reply. Stays pending while no call is running.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub(super) async fn next_reply(&mut self) -> (u64, WitnessReply) {
+        loop {
+            match self.running.join_next().await {
+                Some(Ok(Some(reply))) => return reply,
+                Some(Ok(None) | Err(_)) => {}
+                None => return std::future::pending().await,
+            }
+        }
+    }
+}
