@@ -91,10 +91,24 @@ defmodule Tiebeam.Metrics do
         "1 if this node sees no majority of the members, otherwise 0",
         flag(health.minority)
       ),
+      witness(health[:witness]),
       counter("stalls", "Stalls detected on this node", health.stalls),
       for({name, help, key} <- @counters, do: counter(name, help, Map.fetch!(metrics, key))),
       "# EOF\n"
     ])
+  end
+
+  defp witness(nil), do: []
+
+  defp witness(%{error: error, can_take_over: can_take_over, lease: lease}) do
+    take_over_help = "1 if this node could take over from the other voter, otherwise 0"
+    lease_help = "How long work can continue without the witness, in seconds"
+
+    [
+      gauge("witness_available", "1 unless calls to the witness fail", flag(error == nil)),
+      gauge("witness_can_take_over", take_over_help, flag(can_take_over)),
+      if(lease, do: gauge("witness_lease_seconds", lease_help, lease / 1_000), else: [])
+    ]
   end
 
   defp gauge(name, help, value), do: [describe(name, "gauge", help), row(name, value)]

@@ -96,6 +96,8 @@ defmodule Tiebeam.WitnessTest do
     assert text =~ ~s[run this migration: CREATE TABLE "ops".tiebeam_witness (]
 
     assert {:error, %RuntimeError{}} = read.(fn _, _, _ -> raise "could not lookup Ecto repo" end)
+    dropped = %{__struct__: DBConnection.ConnectionError, reason: :queue_timeout}
+    assert {:error, "no database connection" <> _} = read.(fn _, _, _ -> {:error, dropped} end)
     sandbox = %{__struct__: DBConnection.OwnershipError}
 
     assert {:error, "the repo uses the SQL sandbox" <> _} =

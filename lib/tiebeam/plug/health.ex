@@ -157,6 +157,7 @@ defmodule Tiebeam.Plug.Health do
       has_leader: leader != nil,
       is_leader_alive: leader in alive,
       is_raft_stopped: match?({:stopped, _reason}, health.group),
+      is_witness_unavailable: health[:witness][:state] == :unavailable,
       sees_foreign_group: match?({:foreign, _nodes}, health.group)
     }
   end

@@ -143,5 +143,9 @@ defmodule Tiebeam.Witness.Postgres do
       "which turns the witness off"
   end
 
+  # DBConnection reports both causes alike, with advice for the second.
+  defp explain(%{__struct__: DBConnection.ConnectionError, reason: :queue_timeout}, _config),
+    do: "no database connection: the database is unreachable, or the pool is exhausted"
+
   defp explain(error, _config), do: error
 end

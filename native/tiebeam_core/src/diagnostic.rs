@@ -71,8 +71,14 @@ pub enum Diagnostic {
         /// The longest round trip that the timeouts allow.
         limit: Duration,
     },
-    /// Calls to the witness fail with this error.
-    WitnessUnavailable(String),
+    /// Calls to the witness fail.
+    #[non_exhaustive]
+    WitnessUnavailable {
+        /// The latest error.
+        error: String,
+        /// How long work can continue, if it does and depends on the witness.
+        lease: Option<Duration>,
+    },
     /// They succeed again.
     WitnessRecovered,
     /// The witness keeps this node from serving, for this reason.
@@ -112,7 +118,7 @@ impl Diagnostic {
             Self::GroupEnded => "group_ended",
             Self::GroupYielded { .. } => "group_yielded",
             Self::HighLatency { .. } => "high_latency",
-            Self::WitnessUnavailable(_) => "witness_unavailable",
+            Self::WitnessUnavailable { .. } => "witness_unavailable",
             Self::WitnessRecovered => "witness_recovered",
             Self::WitnessBlocks(_) => "witness_blocks",
             Self::TookOver(_) => "took_over",
@@ -223,7 +229,13 @@ impl fmt::Display for Diagnostic {
                 round_trip.as_micros() / 1000,
                 limit.as_micros() / 1000
             ),
-            Self::WitnessUnavailable(error) => write!(f, "failed to call the witness: {error}"),
+            Self::WitnessUnavailable { error, lease } => {
+                write!(f, "failed to call the witness: {error}")?;
+                let seconds = lease.map(|lease| lease.as_micros() / 1_000_000);
+                seconds.map_or(Ok(()), |seconds| {
+                    write!(f, "; work stops in {seconds} s unless a node reaches it")
+                })
+            }
             Self::WitnessRecovered => f.write_str("the witness is available again"),
             Self::WitnessBlocks(reason) => f.write_str(reason),
             Self::TookOver(node) => write!(

@@ -28,6 +28,8 @@ pub struct Observation {
     pub is_raft_stopped: bool,
     /// Whether a connected node belongs to a different Raft group.
     pub sees_foreign_group: bool,
+    /// Whether calls to the witness fail.
+    pub is_witness_unavailable: bool,
 }
 
 /// Why a node is unhealthy or not ready. Displays as a phrase that follows the node's name.
@@ -81,6 +83,9 @@ pub enum HealthError {
     /// The node has not reached its Raft role.
     #[error("is catching up with the Raft log, or waiting to become a voter or for its disk")]
     Joining,
+    /// The node is waiting to bootstrap, and its calls to the witness fail.
+    #[error("is waiting for its witness; see its log")]
+    WitnessUnavailable,
 }
 
 impl Observation {
@@ -116,6 +121,9 @@ impl Observation {
         match self.readiness {
             // The first node must be ready before the others can discover it.
             Some(Readiness::Alone) => Ok(()),
+            Some(Readiness::Founding) if self.is_witness_unavailable => {
+                Err(HealthError::WitnessUnavailable)
+            }
             Some(Readiness::Founding) if self.alive == 1 => Err(HealthError::NoPeers),
             Some(Readiness::Founding) => Err(HealthError::Bootstrapping),
             _ if require_leader && !self.has_leader => Err(HealthError::NoLeader),
@@ -188,6 +196,13 @@ mod tests {
             (
                 voter(|node| (node.readiness, node.alive) = (Some(Readiness::Founding), 1)),
                 NoPeers,
+            ),
+            (
+                voter(|node| {
+                    (node.readiness, node.is_witness_unavailable) =
+                        (Some(Readiness::Founding), true)
+                }),
+                WitnessUnavailable,
             ),
         ] {
             assert_eq!(node.check_health(), Ok(()));

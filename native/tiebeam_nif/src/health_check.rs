@@ -19,6 +19,7 @@ struct ObservationTerm {
     is_leader_alive: bool,
     is_raft_stopped: bool,
     sees_foreign_group: bool,
+    is_witness_unavailable: bool,
 }
 
 #[derive(NifTaggedEnum)]
@@ -50,6 +51,7 @@ fn health_check(term: ObservationTerm, check: Check) -> Outcome {
     node.is_leader_alive = term.is_leader_alive;
     node.is_raft_stopped = term.is_raft_stopped;
     node.sees_foreign_group = term.sees_foreign_group;
+    node.is_witness_unavailable = term.is_witness_unavailable;
     let result = match check {
         Check::Health => node.check_health(),
         Check::Ready(min_members, require_leader) => node.check_ready(min_members, require_leader),

@@ -24,6 +24,7 @@ defmodule Tiebeam.Witness.ClusterTest do
   test "the survivor of two nodes takes over, with every write and a higher token", context do
     [a, b] = start_pair(context.options)
     assert %{witness: %{state: :ok, error: nil}, quorum: %{tolerates: 1}} = status(b)
+    assert call(b, Tiebeam.Metrics, :prometheus, [@cluster]) =~ "\ntiebeam_witness_available 1\n"
     put(a, "before")
     before = await_owner(a)
 

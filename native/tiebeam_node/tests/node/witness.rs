@@ -85,6 +85,11 @@ async fn await_error(cluster: &ClusterHandle, text: &str) {
     .await;
     assert_eq!(status.state, WitnessState::Unavailable);
     assert!(!status.can_take_over);
+    assert!(
+        cluster
+            .prometheus()
+            .contains("\ntiebeam_witness_available 0.0\n")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

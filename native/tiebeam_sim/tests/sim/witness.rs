@@ -24,7 +24,7 @@ const MUTANTS: &[Mutant] = &[
     mutant!(TakesOverFromAnyNode, 2182),
     mutant!(LostPeerBypassesWitness, 29),
     mutant!(ConflictCountsAsSwap, 233),
-    mutant!(BootstrapIgnoresWitness, 4),
+    mutant!(BootstrapIgnoresWitness, 20),
     mutant!(ServesWithoutWitness, 4),
     mutant!(SessionOutlastsWitness, 68),
     mutant!(WitnessLeaseFromArrival, 164),

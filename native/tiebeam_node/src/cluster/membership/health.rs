@@ -79,6 +79,7 @@ impl ClusterHandle {
         node.is_leader_alive = leader.is_some_and(|(leader, _)| is_alive(leader.as_str()));
         node.is_raft_stopped = matches!(group, Some(Condition::Stopped(_)));
         node.sees_foreign_group = matches!(group, Some(Condition::Foreign(_)));
+        node.is_witness_unavailable = self.witness().is_some_and(|status| status.error.is_some());
         Ok(node)
     }
 }

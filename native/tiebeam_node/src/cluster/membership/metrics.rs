@@ -5,6 +5,7 @@ use std::fmt::{Display, Write as _};
 use std::sync::OnceLock;
 
 use tiebeam_core::Status;
+use tiebeam_core::leadership::group::WitnessStatus;
 use tokio::sync::watch;
 
 use crate::cluster::membership::ClusterHandle;
@@ -111,6 +112,9 @@ impl Exposition {
         self.gauge("health_multiplier", help, f64::from(health.multiplier));
         let help = "1 if this node sees no majority of the members, otherwise 0";
         self.gauge("minority", help, flag(health.minority));
+        if let Some(status) = cluster.witness() {
+            self.witness(&status);
+        }
         let metrics = cluster.metrics();
         for (name, help, value) in [
             ("stalls", "Stalls detected on this node", health.stalls),
@@ -151,6 +155,21 @@ impl Exposition {
         ] {
             self.describe(name, "counter", help);
             self.row(format_args!("{name}_total"), value);
+        }
+    }
+
+    fn witness(&mut self, status: &WitnessStatus) {
+        let help = "1 unless calls to the witness fail";
+        self.gauge("witness_available", help, flag(status.error.is_none()));
+        let help = "1 if this node could take over from the other voter, otherwise 0";
+        self.gauge("witness_can_take_over", help, flag(status.can_take_over));
+        if let Some(lease) = status.lease {
+            let help = "How long work can continue without the witness, in seconds";
+            self.gauge(
+                "witness_lease_seconds",
+                help,
+                lease.as_micros() as f64 / 1e6,
+            );
         }
     }
 

@@ -125,8 +125,9 @@ impl Calls {
         self.start(now, None);
     }
 
-    /// Records a failure. The first one is not logged: the application may still be starting.
-    fn failed(&mut self, now: Instant, reason: &str) -> Option<Diagnostic> {
+    /// Records a failure, and returns its reason if that should be logged. The first one is not:
+    /// the application may still be starting.
+    fn failed(&mut self, now: Instant, reason: &str) -> Option<String> {
         let reason: String = reason.chars().take(MAX_ERROR_CHARS).collect();
         (self.pending, self.ended_at, self.failed_at) = (None, Some(now), Some(now));
         let is_repeated = self.error.replace(reason.clone()).is_some();
@@ -140,7 +141,7 @@ impl Calls {
         });
         (is_repeated && is_due).then(|| {
             self.logged = Some((now, reason.clone()));
-            Diagnostic::WitnessUnavailable(reason)
+            reason
         })
     }
 
@@ -235,9 +236,12 @@ impl Group {
 
     fn on_witness_failure(&mut self, reason: &str) {
         let now = self.cx.now;
-        if let Some(failure) = self.calls().and_then(|calls| calls.failed(now, reason)) {
-            self.cx.log(failure);
-        }
+        let Some(error) = self.calls().and_then(|calls| calls.failed(now, reason)) else {
+            return;
+        };
+        let lease = self.cx.service_limit().map(|until| until.since(now));
+        let lease = lease.filter(|&lease| lease > Duration::ZERO);
+        self.cx.log(Diagnostic::WitnessUnavailable { error, lease });
     }
 
     /// Applies the rules that depend on time, and starts a read if one is due.
@@ -254,7 +258,7 @@ impl Group {
             .calls()
             .is_some_and(|calls| calls.pending.as_ref().is_some_and(is_overdue))
         {
-            self.on_witness_failure(&alloc::format!("no reply within {CALL_TIMEOUT}"));
+            self.on_witness_failure("no reply in time");
         }
         let has_write = self.next_record().is_some();
         let is_waiting = self.cx.group.is_none() || !self.cx.may_serve();
