@@ -123,7 +123,7 @@ defmodule Tiebeam.Witness.ClusterTest do
     assert {:error, :no_quorum} = call(loser, KV, :get, [@cluster, "after", [timeout: 3_000]])
     assert token(loser) == nil
 
-    assert {:ok, _} = call(loser, Leader, :force_new_cluster, [@cluster, [i_know: true]])
+    assert :ok = call(loser, Leader, :force_new_cluster, [@cluster, [i_know: true]])
     put(loser, "forced")
     assert {:ok, token} = call(loser, Tiebeam.Lock, :acquire, [@cluster, "lock"])
     assert token > before
