@@ -49,12 +49,12 @@ defmodule Tiebeam.OptionsTest do
        "unknown or repeated option :names; the options are " <>
          ":name, :cluster, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
          ":voters, :expect, :zone, :voter, :bootstrap_timeout, :replace_after, :data_dir, " <>
-         ":session_ttl, :on_conflict, :resolve"},
+         ":session_ttl, :witness, :witness_timeout, :on_conflict, :resolve"},
       {[name: A, name: B],
        "unknown or repeated option :name; the options are " <>
          ":name, :cluster, :join, :discovery, :process, :profile, :timing, :metadata, :entries_per_scope, :evict, " <>
          ":voters, :expect, :zone, :voter, :bootstrap_timeout, :replace_after, :data_dir, " <>
-         ":session_ttl, :on_conflict, :resolve"},
+         ":session_ttl, :witness, :witness_timeout, :on_conflict, :resolve"},
       {[name: A, profile: :slow],
        "expected the option :profile to be :lan, :fast or :wan, got: :slow"},
       {[name: A, metadata: :x], "expected the option :metadata to be a binary, got: :x"},

@@ -72,8 +72,8 @@ impl Replica {
         })
     }
 
-    /// Whether the quorums of the previous configuration cannot bypass this member. A leader without
-    /// a witness forms a pair in a single step, which is only final once it is committed.
+    /// Whether the quorums of the previous configuration cannot bypass this member. A leader
+    /// without a witness forms a pair in a single step, which is only final once it is committed.
     fn follows_joint_change(&self) -> bool {
         let (index, latest) = self.log.configured();
         index <= self.commit || latest.is_joint() || {

@@ -17,7 +17,7 @@ use crate::util::time::core_duration;
 pub type WitnessError = Box<dyn Error + Send + Sync>;
 
 /// A store for one small record per cluster, which lets two voters fail over. See the
-/// [guide](crate::guide::witness), and [`ClusterConfig::witness`](crate::ClusterConfig::witness).
+/// [guide](crate::guide::witness), and [`crate::ClusterConfig::witness()`].
 ///
 /// The store needs an atomic, durable compare-and-swap, and a clock. A call is dropped after five
 /// seconds. That, or a panic, counts as an error, and a swap may still take effect afterwards.

@@ -286,7 +286,7 @@ pub enum ClusterError {
     /// [`ClusterConfig::data_dir`] is set, but there are no voters.
     #[doc(alias = "DataDirWithoutVoters")]
     NothingToKeep,
-    /// A [witness](ClusterConfig::witness) is set, but there are no voters.
+    /// [`ClusterConfig::witness()`] was called, but there are no voters.
     WitnessWithoutVoters,
     /// The node stopped while the cluster was starting.
     Stopped,

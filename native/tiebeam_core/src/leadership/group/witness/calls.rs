@@ -15,7 +15,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay after a failed call, and the poll interval while this node waits for the record.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Minimum delay between a call and the next read. Also the interval at which the rules are checked.
+/// Minimum delay between a call and the next read, and the interval between checks of the rules.
 const TICK: Duration = Duration::from_millis(100);
 
 /// How long a call may take. The next one then starts, although this one may still take effect.
@@ -30,8 +30,8 @@ const MIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum length of an error message from the driver, in characters.
 const MAX_ERROR_CHARS: usize = 1024;
 
-const UNREADABLE: &str = "its record has an unknown format; upgrade this node, or delete the record \
-                          while all nodes are stopped";
+const UNREADABLE: &str = "its record has an unknown format; upgrade this node, or delete the \
+                          record while all nodes are stopped";
 
 /// A call to the witness. The driver performs it without blocking, and passes the result to
 /// [`Cluster::witness_replied`](crate::Cluster::witness_replied).

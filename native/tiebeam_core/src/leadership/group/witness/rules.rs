@@ -307,8 +307,8 @@ impl Group {
         self.finish_sign_off();
     }
 
-    /// Starts to sign off, if this leaving node takes its vote and its data with it. Returns whether
-    /// it did; the node then stops shortly.
+    /// Starts to sign off, if this leaving node takes its vote and its data with it. Returns
+    /// whether it did; the node then stops shortly.
     pub(crate) fn sign_off(&mut self) -> bool {
         let cx = &mut self.cx;
         let is_gone = cx.is_witnessed() && !cx.maintenance.durable;
