@@ -51,7 +51,9 @@ defmodule Tiebeam.MixProject do
       Features: pages(~w(services registry raft distributing_work discovery)),
       Guides: pages(~w(messages testing existing_cluster phoenix gen_stage recipes migrating)),
       Production:
-        pages(~w(deploying operations networking storage monitoring troubleshooting upgrading)),
+        pages(
+          ~w(deploying witness operations networking storage monitoring troubleshooting upgrading)
+        ),
       Reference: pages(~w(configuration command_line limits benchmarks upgrading_from_0_1)),
       Internals: pages(~w(architecture design protocol))
     ]
@@ -80,7 +82,7 @@ defmodule Tiebeam.MixProject do
         Cluster: [Tiebeam.Error, Tiebeam.Event, Tiebeam.Member],
         "Node discovery": [Cluster.Strategy.Tiebeam, ~r/^Tiebeam\.Discovery/],
         "Service discovery": [Tiebeam.Service, Tiebeam.Services],
-        Raft: [Tiebeam.Leader, Tiebeam.StateMachine],
+        Raft: [Tiebeam.Leader, Tiebeam.StateMachine, ~r/^Tiebeam\.Witness/],
         "Distributing work": [Tiebeam.Command, Tiebeam.Placement, Tiebeam.Pool, Tiebeam.Ring],
         "Message delivery": [Tiebeam.BroadwayProducer, Tiebeam.Inbox, Tiebeam.Outbox],
         Monitoring: [Tiebeam.Metrics, Tiebeam.Plug, Tiebeam.Telemetry],

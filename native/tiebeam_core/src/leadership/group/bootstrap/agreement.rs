@@ -28,7 +28,7 @@ use crate::leadership::group::message::Message;
 use crate::leadership::group::peers::Peer;
 use crate::leadership::group::report::{Missing, Report, list};
 use crate::leadership::raft::configuration::MAX_VOTERS;
-use crate::leadership::raft::entry::MemberId;
+use crate::leadership::raft::entry::{Index, MemberId};
 use crate::leadership::raft::mutation::Mutation;
 use crate::leadership::raft::restored::Restored;
 use crate::time::Duration;
@@ -121,6 +121,23 @@ impl Bootstrap {
                 (missing > 0).then_some(Missing::Count(missing))
             }
         }
+    }
+
+    /// The group that this initiator is about to agree to, and its first token.
+    pub(crate) fn proposal(&self, cx: &Context) -> Option<(u64, Index)> {
+        let Stage::Promised {
+            record,
+            saved: true,
+            promises,
+        } = &self.stage
+        else {
+            return None;
+        };
+        let has_promised = |member| member == cx.member || promises.contains(&member);
+        let is_complete = is_initiator(cx, record)
+            && record.configuration.voters().all(has_promised)
+            && self.hold(cx) == Hold::None;
+        is_complete.then(|| (record.group, origin::first_token(record.group)))
     }
 
     /// Whether this node's promise request to `node` is still unanswered.
@@ -262,7 +279,7 @@ impl Bootstrap {
         }
         match &self.stage {
             Stage::Searching => {
-                if let Some(configuration) = candidates(cx) {
+                if let Some(configuration) = candidates(cx).filter(|_| cx.is_witness_vacant()) {
                     let record = Founding {
                         group: origin::new_group_id(cx),
                         configuration,
@@ -290,12 +307,14 @@ impl Bootstrap {
                             .is_some_and(|present| present != *member)
                 });
                 // The promises must not bind the others: the next attempt may be another node's.
-                if lost {
+                if lost || !cx.may_win_witness(record.group, origin::first_token(record.group)) {
                     self.withdraw(cx);
                     self.advance(cx);
                 } else if *saved && others.iter().all(|(member, _)| promises.contains(member)) {
-                    let record = record.clone();
-                    self.agree(cx, record);
+                    if cx.has_won_witness(record.group) {
+                        let record = record.clone();
+                        self.agree(cx, record);
+                    }
                 } else if *saved {
                     let missing: Vec<NodeName> = others
                         .into_iter()
@@ -360,7 +379,7 @@ impl Bootstrap {
             );
             return cx.ignore(from, reason);
         }
-        if self.hold(cx) != Hold::None {
+        if !check_witness(cx, from) || self.hold(cx) != Hold::None {
             return;
         }
         let free = match &self.stage {
@@ -407,6 +426,7 @@ impl Bootstrap {
         } = &mut self.stage
             && record.group == group
             && let Some(member) = record.configuration.member_on(from)
+            && check_witness(cx, from)
         {
             promises.insert(member);
             self.advance(cx);
@@ -474,6 +494,23 @@ impl Bootstrap {
         }
         None
     }
+}
+
+/// Returns whether a node may be an initial voter beside this one. They must agree on whether there
+/// is a witness, which decides their first tokens.
+fn check_witness(cx: &mut Context, node: &NodeName) -> bool {
+    let peer = cx
+        .peers
+        .get(node)
+        .filter(|peer| peer.announcement.is_some());
+    let Some(has_witness) = peer.map(|peer| peer.lease_offer().is_some()) else {
+        return cx.witness.is_none();
+    };
+    if has_witness != cx.witness.is_some() {
+        let reason = "witness mismatch: start all initial voters with the same witness";
+        cx.ignore(node, reason.into());
+    }
+    has_witness == cx.witness.is_some()
 }
 
 fn is_initiator(cx: &Context, record: &Founding) -> bool {
