@@ -58,6 +58,12 @@ fn rules_hold_for_few_seeds() {
     check_seeds(96);
 }
 
+/// Both connect to the third voter before either has announced itself.
+#[test]
+fn voters_that_swap_their_names_are_recognized() {
+    assert_eq!(run_witnessed_seeds(7074, 1).0, [""; 0]);
+}
+
 #[test]
 #[ignore = "full tier"]
 fn rules_hold_for_many_seeds() {
