@@ -130,6 +130,32 @@ defmodule Tiebeam.Witness.ClusterTest do
   end
 
   @tag :full
+  test "a group forced on the loser of a takeover restarts its work", context do
+    [a, b] = start_pair(context.options)
+    pause_node(a)
+    before = await_owner(b)
+    kill_node(b)
+    resume_node(a)
+
+    new = start([join: [a.node]] ++ context.options)
+    eventually(fn -> (health(new)[:reason] || "") =~ "force a new group on the node" end)
+    assert :ok = call(a, Leader, :force_new_cluster, [@cluster, [i_know: true]])
+    assert eventually(fn -> token(a) || token(new) end) > before
+  end
+
+  @tag :full
+  test "a node that cannot find the group of the witness is never ready", context do
+    await_owner(start(context.options))
+    second = start(context.options)
+    # A node without a witness counts as alone, and so as ready, after ten seconds.
+    control = start_node(children: [{Tiebeam, name: @cluster, expect: 3}])
+    options = Tiebeam.Plug.Health.init(cluster: @cluster)
+    ready? = &(elem(call(&1, Tiebeam.Plug.Health, :answer, [options, ["ready"]]), 0) == 200)
+    eventually(fn -> ready?.(control) end)
+    refute ready?.(second)
+  end
+
+  @tag :full
   test "named voters with disks fail over in turn", context do
     names = for _ <- 1..2, do: Support.Net.name("w")
     dirs = Map.new(names, &{&1, Scratch.dir()})

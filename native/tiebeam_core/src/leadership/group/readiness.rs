@@ -31,7 +31,7 @@ pub enum Readiness {
     Founding,
     /// This node waited for a Raft group and found no peers. It may count as ready, so that its
     /// address is published. The host does not count it as ready while it dials peers and reaches
-    /// none.
+    /// none. A node is not alone while its witness belongs to a running group.
     Alone,
     /// This node is still catching up on the log, or is waiting for promotion to voter. Also the
     /// state of a node whose Raft group is outranked by another, or whose disk has stalled.
@@ -52,7 +52,8 @@ impl Group {
     /// Whether this node may take work, and whether the next one may be restarted.
     pub fn readiness(&self) -> Readiness {
         let waited = self.cx.now.since(self.bootstrap.started_at()) >= ISOLATION_TIMEOUT
-            && self.bootstrap.hold(&self.cx) <= Hold::Unlisted;
+            && self.bootstrap.hold(&self.cx) <= Hold::Unlisted
+            && !self.is_witness_held();
         let is_outranked = self.cx.merge.is_outranked && self.cx.peers.any_foreign();
         if self.readiness.settled && !is_outranked && !self.cx.disk.is_stalled() {
             Readiness::Ready

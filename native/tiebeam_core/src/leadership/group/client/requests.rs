@@ -437,6 +437,15 @@ impl Client {
         }
     }
 
+    /// Gives up an expired session on entering a forced Raft group. That group's log may lack the
+    /// entries that gave its claims to others, so they must not resume with their old tokens.
+    pub(crate) fn abandon_expired_session(&mut self, cx: &mut Context) {
+        if self.inherited.is_none() && self.session.id().is_some() && cx.now >= self.session.until()
+        {
+            self.abandon_session(cx);
+        }
+    }
+
     /// Gives up the session and its claims, without knowing which of its commands were applied.
     pub(crate) fn abandon_session(&mut self, cx: &mut Context) {
         self.inherited = None;

@@ -58,6 +58,8 @@ pub(super) enum Obstacle {
     Replaced(NodeName),
     /// The other voter has taken over.
     Deposed,
+    /// This node has no log, and the voter that took over is not connected.
+    TakerAbsent,
 }
 
 impl fmt::Display for Obstacle {
@@ -73,7 +75,8 @@ impl fmt::Display for Obstacle {
                 f,
                 "not bootstrapping a Raft group yet: the witness belongs to the group of {node}. \
                  This node joins that group when it reaches a member, or starts a new one in {} s \
-                 unless a member renews the record",
+                 unless a member renews the record. If this lasts, check discovery, and that \
+                 other applications have another cluster ID",
                 remaining.as_micros().div_ceil(1_000_000)
             ),
             Self::Replaced(node) => write!(
@@ -86,6 +89,11 @@ impl fmt::Display for Obstacle {
                 "the other voter has taken over through the witness, and this node rejoins when it \
                  reaches that voter; if that is lost for good, force a new group or restart this \
                  node without its data",
+            ),
+            Self::TakerAbsent => f.write_str(
+                "no leader has sent this node the Raft log, and the voter that took over through \
+                 the witness is not connected; if that is lost for good, force a new group on the \
+                 node that it replaced, or stop that node",
             ),
         }
     }
@@ -105,6 +113,13 @@ impl Context {
         };
         if !self.may_serve() {
             return unavailable().or(other.map(|record| Obstacle::Replaced(record.node.clone())));
+        }
+        if !self.holds_log() && self.reachable_leader().is_none() {
+            let record = self.own_record()?;
+            let taker = record.taker.filter(|taker| record.voters.contains(taker))?;
+            let node = self.peers.node_of(taker);
+            let is_connected = node.is_some_and(|node| self.peers.is_up(node));
+            return (!is_connected).then_some(Obstacle::TakerAbsent);
         }
         witness.missing?;
         match self.may_take_over(engine, self.own_record()?) {
@@ -152,6 +167,11 @@ impl Group {
         self.cx
             .obstacle(witness)
             .filter(|_| !self.bootstrap.has_yielded())
+    }
+
+    /// Whether this node waits for a Raft group that has the record.
+    pub(crate) fn is_witness_held(&self) -> bool {
+        self.cx.engine.is_none() && matches!(self.obstacle(), Some(Obstacle::Held(..)))
     }
 
     /// Explains why the witness keeps this node from serving, if it does.
