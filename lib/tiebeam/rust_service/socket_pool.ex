@@ -136,7 +136,7 @@ defmodule Tiebeam.RustService.SocketPool do
   @spec reply(t, pos_integer, binary) :: term
   def reply(pool, call, bytes), do: send(pool.pid, {:reply, call, bytes})
 
-  @doc "Records that the instance takes no more calls, for the callers that have cached its route."
+  @doc "Tells the callers that have cached the instance's route that it takes no more calls."
   @spec withdraw(t) :: :ok
   def withdraw(pool), do: :atomics.put(pool.counters, @withdrawn, 1)
 
