@@ -13,10 +13,14 @@ defmodule OperationsDocTest do
   doctest Tiebeam.Test
 
   describe "the table of metrics" do
-    test "matches a BEAM node" do
+    test "matches a BEAM node with a witness" do
+      options = [name: Witnessed, process: :witnessed, witness: Support.Witness.start().option]
+      start_supervised!({Tiebeam, [expect: 1] ++ options})
+      Support.Eventually.eventually(fn -> Tiebeam.health(Witnessed).witness end)
+
       exported =
         for [_, name, type] <-
-              Regex.scan(~r/^# TYPE (\w+) (\w+)$/m, Tiebeam.Metrics.prometheus(MyApp.Cluster)),
+              Regex.scan(~r/^# TYPE (\w+) (\w+)$/m, Tiebeam.Metrics.prometheus(Witnessed)),
             do: if(type == "counter", do: name <> "_total", else: name)
 
       assert Enum.sort(exported) == documented_metrics() -- ["tiebeam_service_handles"]

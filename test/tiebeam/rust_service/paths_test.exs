@@ -145,7 +145,7 @@ defmodule Tiebeam.RustService.PathsTest do
       end
 
       for restart? <- [false, true] do
-        @tag options: [drain_timeout: 600_000]
+        @tag options: [drain_timeout: 600_000], restart?: restart?
         test "a large reply waits for a suspended caller, restart: #{restart?}", context do
           {started, gate} = {Scratch.path(), Scratch.path()}
           call = async(fn -> Service.download(20_000_000, started, gate) end)
@@ -154,7 +154,7 @@ defmodule Tiebeam.RustService.PathsTest do
           File.touch!(gate)
 
           cond do
-            unquote(restart?) ->
+            context.restart? ->
               assert RustService.restart(Service) == :ok
 
             context.path == :direct ->
@@ -203,10 +203,11 @@ defmodule Tiebeam.RustService.PathsTest do
   end
 
   for fault <- [:closed, :outdated] do
-    test "a call that finds its socket #{fault} goes on, and keeps its handles" do
+    @tag fault: fault
+    test "a call that finds its socket #{fault} goes on, and keeps its handles", context do
       [{-1, socket, _connection, _node}] = :ets.lookup(pool().table, -1)
 
-      if unquote(fault == :closed),
+      if context.fault == :closed,
         do: :socket.close(socket),
         else: :ets.update_element(pool().table, -1, {4, :former@host})
 
