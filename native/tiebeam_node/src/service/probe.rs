@@ -66,6 +66,8 @@ fn explore(probe: &dyn Fn(&[usize]) -> Shape, path: &[usize]) -> Type {
             key => Type::map(key, child(1)),
         },
         Shape::Tuple(length) => Type::tuple((0..length).map(child)),
+        // Its coefficient is read as any term, but is a number.
+        Shape::Struct(name @ "Elixir.Decimal", _) => Type::structure(name, []),
         Shape::Struct(name, names) if name.starts_with("Elixir.") => {
             Type::structure(name, (0..names.len()).map(child))
         }
@@ -343,7 +345,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use serde::Deserialize;
-    use tiebeam_wire::elixir::{Date, Keyword};
+    use tiebeam_wire::elixir::{Date, Decimal, Keyword};
 
     use super::*;
     use crate::service::Handle;
@@ -393,7 +395,8 @@ mod tests {
         assert!(holds::<Handle<u8>>() && holds::<BTreeMap<String, (u8, Handle<u8>)>>());
         assert!(holds::<Term>() && holds::<Hidden>() && holds::<Flat>());
         assert!(holds::<Keyword<Vec<(Atom, Handle<u8>)>>>());
-        assert!(!holds::<String>() && !holds::<Result<(Pid, f64), Binary>>());
+        assert!(!holds::<String>() && !holds::<Result<(f64, Pid), Binary>>());
+        assert!(!holds::<Decimal>());
     }
 
     #[test]
