@@ -99,7 +99,7 @@ defmodule Tiebeam.LeadershipTest do
       assert {:error, {:no_group, "start the cluster" <> or_else}} =
                Singleton.start_link(cluster: @cluster, name: "s", child: child)
 
-      assert or_else =~ "promise: :eventual"
+      assert or_else =~ "consistency: :eventual"
       eventual = [cluster: @cluster, name: "s", child: child, promise: :eventual, settle: 0]
       singleton = start_supervised!({Singleton, eventual})
       eventually(fn -> Singleton.status(singleton) == {:active, nil} end)
