@@ -35,7 +35,7 @@ defmodule Tiebeam.RustService.Call do
 
   def run(%Route{channel: owner} = route, request, deadline) do
     id = System.unique_integer([:positive])
-    {_bytes, size} = frame = encode(route, request, :call, id)
+    {_bytes, size} = frame = encode(route, request, id)
 
     result =
       with :ok <- check_size(size),
@@ -175,8 +175,8 @@ defmodule Tiebeam.RustService.Call do
          do: send_remote(route.dispatcher, message, deadline)
   end
 
-  defp send_request(%Route{channel: owner} = route, call, request, kind, _deadline) do
-    {_bytes, size} = frame = encode(route, request, kind, call.id)
+  defp send_request(%Route{channel: owner}, call, request, kind, _deadline) do
+    {_bytes, size} = frame = Frame.encode(:call, call.id, Request.message(request, kind, call.id))
 
     with :ok <- check_size(size) do
       send(owner, {:request, call.id, {call.alias, self(), request.function}, frame})
@@ -184,11 +184,10 @@ defmodule Tiebeam.RustService.Call do
     end
   end
 
-  defp encode(%Route{pool: pool}, request, :call, id) when pool != nil,
-    do: Frame.encode(:request, id, Request.compact(request))
+  defp encode(%Route{pool: nil}, request, id),
+    do: Frame.encode(:call, id, Request.message(request, :call, id))
 
-  defp encode(_route, request, kind, id),
-    do: Frame.encode(:call, id, Request.message(request, kind, id))
+  defp encode(_route, request, id), do: Frame.encode(:request, id, Request.compact(request))
 
   # An instance that is not connected has exited.
   defp send_remote(dispatcher, message, deadline) do

@@ -60,10 +60,8 @@ defmodule Tiebeam.RustService.Channel do
     channel
   end
 
-  def request(%{calls: calls, queue: queue, bytes: bytes} = channel, id, call, {frame, size}) do
-    queue = :queue.in({id, :request, frame, size + @overhead}, queue)
-    %{channel | calls: Map.put(calls, id, call), queue: queue, bytes: bytes + size + @overhead}
-  end
+  def request(channel, id, call, frame),
+    do: enqueue(%{channel | calls: Map.put(channel.calls, id, call)}, id, :request, frame)
 
   @doc "Queues demand or a cancellation. Cancelling a finished call closes its reply's handles."
   @spec signal(t, tuple) :: t

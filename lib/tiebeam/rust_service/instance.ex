@@ -281,8 +281,6 @@ defmodule Tiebeam.RustService.Instance do
   end
 
   # The flush follows the requests that are already in the mailbox, and waits for no others.
-  defp queued(%{flush?: true, sweep?: true} = state, channel), do: %{state | channel: channel}
-
   defp queued(state, channel) do
     unless state.flush?, do: send(self(), :flush)
     unless state.sweep?, do: Process.send_after(self(), :sweep, @sweep_delay)
