@@ -715,8 +715,8 @@ impl Group {
                 }
                 if self.cx.witness.is_some() {
                     engine.enable_takeover();
-                    self.client.abandon_expired_session(&mut self.cx);
                 }
+                self.client.abandon_expired_session(&mut self.cx);
                 self.cx.enter_witnessed_group(record.group);
                 self.bootstrap.complete(&mut self.cx, record);
                 self.client.verify_inherited(&mut self.cx);

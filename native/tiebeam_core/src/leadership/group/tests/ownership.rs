@@ -197,6 +197,28 @@ fn reacquired_claim_is_released_by_first_token() {
     assert_eq!(net.call(name, holder("x")), Answer::Holder(None));
 }
 
+/// The survivor's log lacks the entries that gave its claims to another node.
+#[test]
+fn suspended_claims_are_lost_in_a_forced_group() {
+    for retention in [Retention::Session, Retention::Reacquire] {
+        let (mut net, leader) = Net::with_leader("abc");
+        let [survivor, other] = followers(leader);
+        let stale = retain(&mut net, survivor, "x", retention);
+        expire(&mut net, survivor);
+        let latest = retain(&mut net, leader, "x", retention);
+        net.crash(leader);
+        net.crash(other);
+        done(net.call(survivor, Command::ForceNewGroup));
+        net.pass(10_000);
+        assert_eq!(
+            events(&net, survivor, "x"),
+            [("suspended", stale), ("lost", stale)]
+        );
+        assert!(!covers(&net, survivor, stale));
+        assert!(retain(&mut net, survivor, "x", retention) > latest);
+    }
+}
+
 #[test]
 fn claim_abandoned_during_recovery_is_released() {
     for (micros, exits) in (0..60_000)
