@@ -1,6 +1,7 @@
 //! The holders of strong names with [`OnConflict::Exit`](crate::OnConflict::Exit). They run only
 //! while the session lease covers all of those names, and exit when they lose one.
 
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::ops::RangeInclusive;
@@ -15,6 +16,7 @@ use crate::cluster::codec::pid_bytes;
 use crate::cluster::leadership::{LeaseReader, Shared, Token};
 use crate::node::Node;
 use crate::node::process::ProcessLease;
+use crate::node::process::entry::Entry;
 use crate::term::name::term_of;
 use crate::util::sync::Mutex;
 
@@ -25,11 +27,30 @@ type Tokens = BTreeMap<Vec<u8>, Option<RangeInclusive<u64>>>;
 #[derive(Debug)]
 struct NameLease {
     pid: Pid,
-    session: LeaseReader,
+    session: Mutex<LeaseReader>,
     names: watch::Sender<Tokens>,
 }
 
 impl NameLease {
+    /// Returns a process's lease on this cluster's session. A process gets a lease only once, so
+    /// one from before a restart of the cluster server is reused.
+    fn attach(shared: &Shared, entry: &Entry) -> Arc<Self> {
+        let earlier = entry.lease.get().cloned();
+        let earlier = earlier.map(|lease| lease as Arc<dyn Any + Send + Sync>);
+        if let Some(Ok(lease)) = earlier.map(Arc::downcast::<Self>) {
+            *lease.session.lock() = LeaseReader::new(shared);
+            return lease;
+        }
+        let lease = Arc::new(Self {
+            pid: entry.pid.clone(),
+            session: Mutex::new(LeaseReader::new(shared)),
+            names: watch::Sender::default(),
+        });
+        // Placed work already has a lease of the same session.
+        entry.lease.get_or_init(|| lease.clone());
+        lease
+    }
+
     /// A lease that covers this token covers those of all names.
     fn lowest_token(&self) -> Option<Token> {
         let names = self.names.borrow();
@@ -71,15 +92,16 @@ impl ProcessLease for NameLease {
 
     fn is_valid(&self) -> bool {
         self.lowest_token()
-            .is_none_or(|token| self.session.covers(token))
+            .is_none_or(|token| self.session.lock().covers(token))
     }
 
     fn confirmed(&self) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
         Box::pin(async {
             let mut changes = self.names.subscribe();
             while let Some(token) = self.lowest_token() {
+                let session = self.session.lock().clone();
                 tokio::select! {
-                    true = self.session.covered(token) => break,
+                    true = session.covered(token) => break,
                     _ = changes.changed() => {}
                 }
             }
@@ -103,15 +125,9 @@ impl NameGuards {
         let Some(entry) = shared.node.router().process(pid) else {
             return;
         };
-        let lease = guards.entry(pid_bytes(pid)).or_insert_with(|| {
-            Arc::new(NameLease {
-                pid: pid.clone(),
-                session: LeaseReader::new(shared),
-                names: watch::Sender::default(),
-            })
-        });
-        // Placed work already has a lease of the same session.
-        entry.lease.get_or_init(|| lease.clone());
+        let lease = guards
+            .entry(pid_bytes(pid))
+            .or_insert_with(|| NameLease::attach(shared, &entry));
         lease.names.send_modify(|names| {
             names.entry(name.to_vec()).or_default();
         });

@@ -1,5 +1,6 @@
 //! Suspension of processes that may act only under a lease.
 
+use std::any::Any;
 use std::fmt::Debug;
 use std::future::{Future, pending, poll_fn};
 use std::pin::{Pin, pin};
@@ -9,7 +10,7 @@ use std::task::ready;
 use crate::node::process::entry::Entry;
 
 /// A lease that a process needs to run and to reply.
-pub(crate) trait ProcessLease: Debug + Send + Sync {
+pub(crate) trait ProcessLease: Any + Debug + Send + Sync {
     /// The latest fencing token, if the lease is that of placed work.
     fn token(&self) -> Option<u64>;
 

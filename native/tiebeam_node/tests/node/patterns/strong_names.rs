@@ -118,3 +118,27 @@ async fn only_current_holders_stop_with_the_cluster_server() {
     assert_eq!((former.exit_reason(), refused.exit_reason()), (None, None));
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn former_holder_uses_the_lease_of_a_restarted_cluster_server() {
+    let (node, cluster) = single_node().await;
+    let guarded = |cluster: &ClusterHandle| {
+        let names = cluster.registry().strong().timeout(DEADLINE);
+        names.on_conflict(OnConflict::Exit)
+    };
+    let server = node.start_anonymous_server(Counter(0)).await.unwrap();
+    let token = guarded(&cluster).register("x", &server).await.unwrap();
+    guarded(&cluster).unregister("x", token).await.unwrap();
+
+    node.send_exit(&node.whereis("tiebeam").unwrap(), Term::atom("kill"));
+    eventually("the exit", || {
+        node.whereis("tiebeam").is_none().then_some(())
+    })
+    .await;
+    let config = ClusterConfig::lan().expect(1).session(LONG_SESSION);
+    let cluster = node.cluster(config).await.unwrap();
+    guarded(&cluster).register("x", &server).await.unwrap();
+    let count = node.call::<_, u64>(&server, &(), DEADLINE).await;
+    assert_eq!(count.unwrap(), 1);
+    node.stop().await;
+}
