@@ -183,7 +183,9 @@ defmodule Support.Cluster do
   mesh.
   """
   def send_megabytes(destination, megabytes, each \\ 64) do
-    chunk = :binary.copy(<<0>>, each * 1024 * 1024)
+    # On OTP 28, `:binary.copy/2` does not yield, and would block a scheduler for over a second.
+    bytes = each * 1024 * 1024
+    chunk = <<0::size(bytes)-unit(8)>>
     for _ <- 1..div(megabytes, each), do: send(destination, {:a_large_message, chunk})
     :ok
   end
