@@ -19,6 +19,7 @@ defmodule Tiebeam.MixProject do
       start_permanent: Mix.env() == :prod,
       # No dependencies, even for development, because every Mix task would then require Hex.
       deps: [],
+      xref: xref(),
       package: package(),
       source_url: @source,
       docs: docs(),
@@ -39,6 +40,13 @@ defmodule Tiebeam.MixProject do
   # projects that use it must list them.
   defp applications(_env),
     do: [:crypto, :logger, inets: :optional, public_key: :optional, ssl: :optional]
+
+  # Elixir 1.14 warns about calls to an undeclared package that the project happens to have.
+  defp xref do
+    if Version.match?(System.version(), "< 1.15.0"),
+      do: [exclude: [:telemetry, Plug.Conn, Postgrex]],
+      else: []
+  end
 
   defp elixirc_paths(:test), do: ["lib", "test/support"]
   defp elixirc_paths(_env), do: ["lib"]

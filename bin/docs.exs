@@ -11,6 +11,7 @@ defmodule Tiebeam.DocsCheck do
     app = Mix.Project.config()[:app]
     Application.load(app)
     {:ok, modules} = :application.get_key(app, :modules)
+    modules = Enum.reject(modules, &implementation?/1)
 
     case Enum.flat_map(Enum.sort(modules), &undocumented/1) do
       [] -> Mix.shell().info("every public item of #{length(modules)} modules is documented")
@@ -19,6 +20,9 @@ defmodule Tiebeam.DocsCheck do
 
     build()
   end
+
+  # ExDoc omits protocol implementations, but Elixir 1.14 does not mark them as hidden.
+  defp implementation?(module), do: {:__impl__, 1} in module.module_info(:exports)
 
   defp undocumented(module) do
     case Code.fetch_docs(module) do
