@@ -136,6 +136,27 @@ proptest! {
 }
 
 #[test]
+fn colliding_keys_pass_a_struct_that_knows_none_of_them() {
+    #[derive(Deserialize, Debug)]
+    #[serde(untagged)]
+    #[expect(dead_code)]
+    enum NamedOrMap {
+        Named { first: u8 },
+        Map(BTreeMap<String, u8>),
+    }
+
+    for text in [
+        "#{<<>> => 0,[] => 0}",
+        "#{a => 0,<<\"a\">> => 1}",
+        "[{a,0},{<<\"a\">>,1}]",
+    ] {
+        assert_round_trip(&Untagged::Other(erl(text))).unwrap();
+        from_term::<BTreeMap<String, u8>>(&erl(text)).expect_err(text);
+        from_term::<NamedOrMap>(&erl(text)).expect_err(text);
+    }
+}
+
+#[test]
 fn string_stays_string() {
     let read: Flattened = from_term(&erl(
         "#{id => 1,a => <<\"{admin,true}\">>,b => <<\"42\">>,c => admin,d => {admin,true},e => [1,2],f => 42}",

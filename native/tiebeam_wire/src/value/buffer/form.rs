@@ -174,6 +174,8 @@ impl<'de> View<'_, 'de> {
                 }
             }
             (Kind::Struct(fields), _) if fields.are_missing && !fields.are_required => None,
+            // The struct fails however it reads the keys, so their collision is a later reader's.
+            (Kind::Struct(fields), _) if fields.are_missing && self.has_collision() => None,
             (Kind::Struct(_) | Kind::Tagged | Kind::Map, head) => {
                 self.pairs()?;
                 // A struct may have a flattened map.
