@@ -105,19 +105,37 @@ defmodule Tiebeam.Placement.FaultsTest do
   end
 
   test "graceful stops of a ring fail no call", %{members: [a, b, _c]} do
+    restart_ring_under_calls(a, b, 10, &Task.await(&1, 60_000))
+  end
+
+  test "graceful stops of a ring fail no call on a node that stalls", %{members: [a, b, _c]} do
+    restart_ring_under_calls(a, b, 20, &stall_until_done(&1, b))
+  end
+
+  defp restart_ring_under_calls(a, b, rounds, await_stop) do
     handler = {RingRecorder, Path.join(Scratch.dir(), "events")}
     spec = {Ring, cluster: @cluster, name: "r", partitions: 8, handler: handler, settle: 50}
     {:ok, _manager} = Beam.start_child(a, spec)
     callers = for key <- 1..32, do: Task.async(fn -> call_until_stopped(a, key) end)
 
-    for _round <- 1..10 do
+    for _round <- 1..rounds do
       {:ok, _manager} = Beam.start_child(b, spec)
       eventually(fn -> length(Beam.on(a, Ring, :partitions, [{@cluster, "r"}, b.node])) == 4 end)
-      Beam.stop_child(b, {Ring, @cluster, "r"})
+      await_stop.(Task.async(fn -> Beam.stop_child(b, {Ring, @cluster, "r"}) end))
     end
 
     for caller <- callers, do: send(caller.pid, :stop)
     Task.await_many(callers, 60_000)
+  end
+
+  # Each stall is longer than a stopping ring waits for further calls.
+  defp stall_until_done(task, member) do
+    with nil <- Task.yield(task, 5) do
+      Cluster.freeze(member)
+      Process.sleep(80)
+      Cluster.thaw(member)
+      stall_until_done(task, member)
+    end
   end
 
   defp call_until_stopped(member, key) do

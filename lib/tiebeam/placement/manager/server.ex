@@ -15,9 +15,10 @@ defmodule Tiebeam.Placement.Manager.Server do
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
-  # A stopping ring exits once no call has arrived for `@idle_timeout` milliseconds, which exceeds
-  # the callers' retry delay, or after `@max_linger` milliseconds.
-  @idle_timeout 50
+  # A stopping ring exits once these timeouts have passed in a row without a call, which exceeds
+  # the callers' retry delay, or after `@max_linger`. All are in milliseconds. A stall of this node
+  # uses up only one timeout, so the calls that arrive behind it are still refused.
+  @idle_timeouts List.duplicate(10, 5)
   @max_linger 1_000
 
   @impl true
@@ -225,10 +226,12 @@ defmodule Tiebeam.Placement.Manager.Server do
     Notices.flush(state.notices, state.manager.report)
     Groups.leave(state)
 
-    idle_timeout =
-      if state.manager.kind == :ring and Node.list(:connected) != [], do: @idle_timeout, else: 0
+    idle =
+      if state.manager.kind == :ring and Node.list(:connected) != [],
+        do: @idle_timeouts,
+        else: [0]
 
-    linger(state, idle_timeout, System.monotonic_time(:millisecond) + @max_linger)
+    linger(state, idle, idle, System.monotonic_time(:millisecond) + @max_linger)
   end
 
   # Waits until all runners have exited and all claims are released. The reconciler and the
@@ -246,18 +249,21 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # Calls arrive until all nodes have seen the released claims. A refusal makes the caller retry
   # with the next owner, whereas an exit leaves the outcome unknown.
-  defp linger(state, idle_timeout, deadline) do
+  defp linger(_state, _idle, [], _deadline), do: :ok
+
+  defp linger(state, idle, [timeout | later], deadline) do
     remaining = deadline - System.monotonic_time(:millisecond)
 
     if remaining > 0 do
       receive do
         gen_call(from, request) ->
-          request |> handle_call(from, state) |> next() |> linger(idle_timeout, deadline)
+          request |> handle_call(from, state) |> next() |> linger(idle, idle, deadline)
 
         {:DOWN, _monitor, :process, _pid, _reason} = down ->
-          down |> handle_info(state) |> next() |> linger(idle_timeout, deadline)
+          down |> handle_info(state) |> next() |> linger(idle, idle, deadline)
       after
-        if(Requests.sending?(state.requests), do: remaining, else: idle_timeout) -> :ok
+        if(Requests.sending?(state.requests), do: remaining, else: timeout) ->
+          linger(state, idle, later, deadline)
       end
     end
   end

@@ -30,8 +30,11 @@ use crate::util::panic::caught;
 use crate::util::time::std_duration;
 use runners::Runners;
 
-/// A stopping ring exits once no request has arrived for this long, or after [`MAX_LINGER`].
-const QUIET_PERIOD: Duration = Duration::from_millis(50);
+/// A stopping ring exits after [`IDLE_PERIODS`] such periods in a row without a request, or after
+/// [`MAX_LINGER`]. A stall of this node uses up only one period, so the calls that arrive behind it
+/// are still rejected.
+const IDLE_PERIOD: Duration = Duration::from_millis(10);
+const IDLE_PERIODS: u32 = 5;
 const MAX_LINGER: Duration = Duration::from_secs(1);
 
 impl Task {
@@ -286,11 +289,16 @@ impl<W: Work> Driver<W> {
     async fn refuse_waiting(&mut self, process: &mut Process) {
         self.runners.clear();
         let deadline = Instant::now() + MAX_LINGER;
-        while self.task.kind == "ring"
-            && Instant::now() < deadline
-            && let Ok(Some(signal)) = timeout(QUIET_PERIOD, process.recv()).await
-        {
-            self.receive(signal);
+        let mut idle = 0;
+        while self.task.kind == "ring" && idle < IDLE_PERIODS && Instant::now() < deadline {
+            match timeout(IDLE_PERIOD, process.recv()).await {
+                Ok(Some(signal)) => {
+                    self.receive(signal);
+                    idle = 0;
+                }
+                Ok(None) => break,
+                Err(_) => idle += 1,
+            }
         }
         // The limit prevents a stream of casts from delaying the exit.
         for signal in std::iter::from_fn(|| process.try_recv()).take(MAX_CALLS) {
