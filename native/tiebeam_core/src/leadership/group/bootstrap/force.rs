@@ -10,13 +10,14 @@ use crate::call_id::CallId;
 use crate::leadership::group::Context;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::config::Founding;
+use crate::leadership::group::peers::Peer;
 use crate::leadership::machine::MAX_TOKEN;
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::Consensus;
 use crate::leadership::raft::entry::Payload;
 
-/// Index gap between this node's last entry and the start of the new log. The lost quorum cannot
-/// have appended this many entries, so no token is issued twice.
+/// Minimum gap between this node's last entry and the start of the new log, whatever the clock
+/// says. The lost quorum cannot have appended this many entries, so no token is issued twice.
 const FORCED_GAP: u64 = 1 << 32;
 
 /// Only a log that started from the clock has such indexes.
@@ -25,12 +26,20 @@ const MIN_TIMED_INDEX: u64 = 1 << 48;
 /// Minimum gap in such a log, in case the clock was set back. Equals a second.
 const TIMED_GAP: u64 = 1 << 20;
 
+const NO_LOG: &str =
+    "this node has no copy of the Raft log, but another node has; force the new group there";
+
 impl Bootstrap {
     /// Bootstraps a new Raft group whose log starts with a snapshot of this node's state.
     pub(crate) fn force(&mut self, cx: &mut Context, call: CallId) {
         let Some(engine) = &cx.engine else {
             return cx.reply(call, Answer::NoLeader);
         };
+        // The others would follow an empty group, and discard the last copies of the data.
+        let has_copy = |peer: &Peer| peer.group() == cx.group && peer.carries_group();
+        if !cx.holds_log() && cx.peers.announcements().any(|(_, peer)| has_copy(peer)) {
+            return cx.reply(call, Answer::Refused(NO_LOG));
+        }
         // The lost quorum may have committed the unapplied entries. Callers see their changes when
         // the new Raft group starts.
         let mut machine = cx.copy.machine.clone();
@@ -52,15 +61,15 @@ impl Bootstrap {
             agreed: true,
         };
         let last = status.last.max(machine.applied());
-        // A later bootstrap starts from the clock, so tokens that follow it must not run ahead.
-        let index = match last < MIN_TIMED_INDEX {
-            true => last + FORCED_GAP,
-            false => cx.wall_clock().min(MAX_TOKEN).max(last + TIMED_GAP),
+        // A later group starts from the clock too, so tokens that follow it must not run ahead.
+        let gap = match last < MIN_TIMED_INDEX {
+            true => FORCED_GAP,
+            false => TIMED_GAP,
         };
-        let (index, term) = (
-            index.max(cx.first_token()),
-            cx.first_token().max(status.term + 1),
-        );
+        let earliest = (last + gap).max(cx.first_token());
+        let index = cx.wall_clock().min(MAX_TOKEN).max(earliest);
+        // A leader's token is its term, and the lost quorum may have held elections.
+        let term = index.max(status.term + 1);
         self.initial = origin::from_snapshot(&record, index, term, &machine);
         (cx.engine, cx.group) = (None, None);
         (self.stage, self.forced) = (Stage::Agreed(record.clone()), Some(call));

@@ -229,6 +229,46 @@ fn forced_bootstrap_keeps_persisted_data() {
 }
 
 #[test]
+fn empty_node_is_not_forced_beside_a_copy_of_the_log() {
+    let (mut net, survivor) = Net::with_leader("abc");
+    let [replaced, lost] = followers(survivor);
+    done(net.call(survivor, put("k", "v")));
+    net.crash(lost);
+    net.crash(replaced);
+    net.wipe(replaced);
+    net.pass(5_000);
+    net.restart(replaced);
+    net.pass(5_000);
+    let refusal = net.call(replaced, Command::ForceNewGroup);
+    assert!(matches!(refusal, Answer::Refused(_)), "{refusal:?}");
+    done(net.call(survivor, Command::ForceNewGroup));
+    net.pass(5_000);
+    let value = text(net.call(replaced, get("k", Read::Linear)));
+    assert_eq!(value, Some("v".into()));
+}
+
+/// Each survivor knows nothing of the tokens and terms that followed its crash.
+#[test]
+fn tokens_rise_across_groups_forced_from_old_disks() {
+    let (mut net, leader) = Net::with_leader("abc");
+    net.pass(1_000);
+    let mut highest = (0, 0);
+    "abc".chars().for_each(|name| net.crash(name));
+    for name in [leader].into_iter().chain(followers(leader)) {
+        net.pass(1_000);
+        net.restart(name);
+        net.with_group(name, |group, now| {
+            group.set_wall_clock(now, (1 << 50) + now.as_micros());
+        });
+        let term = done(net.call(name, Command::ForceNewGroup));
+        let token = done(net.call(name, acquire("l", "p")));
+        assert!(term > highest.0 && token > highest.1);
+        highest = (term, token);
+        net.crash(name);
+    }
+}
+
+#[test]
 fn forced_bootstrap_recovers_minority() {
     let (mut net, leader) = Net::with_leader("abc");
     let other = if leader == 'a' { 'b' } else { 'a' };
