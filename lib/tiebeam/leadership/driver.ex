@@ -9,6 +9,7 @@ defmodule Tiebeam.Leadership.Driver do
   alias Tiebeam.{Codec, Error, Native, Options, Server, Table}
   alias Tiebeam.Table.Counts
   alias Tiebeam.Leadership.{RemoteRequest, Store, Subscribers, Watches}
+  alias Tiebeam.Net.Forwarder
   alias Tiebeam.Registry.{Guard, Key}
   alias Tiebeam.Server.Reporter
 
@@ -400,7 +401,7 @@ defmodule Tiebeam.Leadership.Driver do
   @spec notify(Tiebeam.name(), pid, {status :: atom, kind :: atom, name :: term, pos_integer}) ::
           term
   def notify(cluster, pid, {status, kind, name, _token} = event) do
-    unless kind == :name and Guard.notify(cluster, name, pid, status),
+    unless Forwarder.stale?(pid) or (kind == :name and Guard.notify(cluster, name, pid, status)),
       do: send(pid, {:tiebeam, cluster, event})
   end
 

@@ -3,6 +3,7 @@ defmodule Tiebeam.Net.ForwarderTest do
 
   import ExUnit.CaptureLog
 
+  alias Tiebeam.Leadership.Driver
   alias Tiebeam.Net.Forwarder
 
   # The same process, as a node of this name would have had it before a restart.
@@ -18,6 +19,7 @@ defmodule Tiebeam.Net.ForwarderTest do
     assert capture_log(fn ->
              assert Forwarder.call_one(former(self()), :request, 1_000) == {:error, :noproc}
              assert Forwarder.cast(former(self()), :request) == :ok
+             refute Driver.notify(:cluster, former(self()), {:lost, :lock, "name", 1})
            end) == ""
 
     assert Forwarder.stale?(former(self()))
