@@ -113,6 +113,10 @@ for {group, faults} <- faults do
     end
 
     defp inject(c, {:freezes, role}) do
+      # A reply to a request left over from the join would reconnect the node when it resumes.
+      targets = for role <- @roles, do: c[role]
+      for target <- targets, do: eventually(fn -> length(Mesh.call(target, :get_synced)) == 3 end)
+      Mesh.await_stable(targets)
       Target.signal(c[role], :STOP)
 
       # Wait for all connections to close, or the node's stale messages would reach its peers when
