@@ -42,7 +42,8 @@ defmodule Tiebeam.Arguments do
           raise ArgumentError, "unknown option #{inspect(key)}; the options are #{known}"
 
         not valid?.(key, value) ->
-          raise ArgumentError, "the option #{inspect(key)} cannot be #{inspect(value)}"
+          raise ArgumentError,
+                "the option #{inspect(key)} cannot be #{inspect(value)}#{choices(key)}"
 
         true ->
           :ok
@@ -51,6 +52,10 @@ defmodule Tiebeam.Arguments do
 
     options
   end
+
+  # Elsewhere the option has other values, so users confuse them.
+  defp choices(:consistency), do: "; a read is :linear or :local"
+  defp choices(_key), do: ""
 
   @doc """
   Checks that the options are a keyword list. Callers often pass a bare timeout, so the error

@@ -87,8 +87,8 @@ defmodule Tiebeam.Registry do
     exits and is still running after five seconds, it is killed.
 
   Use `Tiebeam.Singleton` for work that must fail over to another node when the process exits, and
-  for a child that every node supervises under the same name. Without it, only the first node
-  boots: on the others, the child fails to start with `{:error, {:already_started, pid}}`. With
+  for a child that every node supervises under the same name. Without it, that child either fails
+  to start with `{:error, {:already_started, pid}}`, or starts and then loses the conflict. With
   `consistency: :eventual`, a singleton needs no voters.
 
   ## Names, metadata, scopes

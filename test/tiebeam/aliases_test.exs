@@ -101,9 +101,11 @@ defmodule Tiebeam.AliasesTest do
     end
 
     test "of a read keeps its own values" do
-      assert_raise ArgumentError, ~r/:consistency cannot be :eventual/, fn ->
-        KV.get(@cluster, "key", consistency: :eventual)
-      end
+      assert_raise ArgumentError,
+                   ~r/:consistency cannot be :eventual; a read is :linear or/,
+                   fn ->
+                     KV.get(@cluster, "key", consistency: :eventual)
+                   end
     end
   end
 

@@ -259,7 +259,7 @@ defmodule Tiebeam.NativeTest do
 
   test "invalid settings return an error message" do
     assert Native.new(%{SimulatedCore.settings(:a@h) | cluster: ""}) ==
-             {:error, "cluster must have 1 to 255 bytes, got 0"}
+             {:error, "the cluster ID must have 1 to 255 bytes, got 0"}
 
     assert {:error, "node name \"a\" is not" <> _} = Native.new(SimulatedCore.settings(:a))
   end

@@ -86,7 +86,7 @@ defmodule Tiebeam.OptionsTest do
   end
 
   test "the core's validation errors are raised" do
-    assert_raise ArgumentError, "cluster must have 1 to 255 bytes, got 0", fn ->
+    assert_raise ArgumentError, "the cluster ID must have 1 to 255 bytes, got 0", fn ->
       Options.validate!(name: A, cluster: "")
     end
 

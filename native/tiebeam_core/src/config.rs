@@ -247,7 +247,7 @@ pub enum ConfigError {
     #[error("kind must be Rust or Beam: plain nodes do not run Tiebeam")]
     Kind,
     /// The cluster identifier is empty or longer than [`MAX_CLUSTER_BYTES`].
-    #[error("cluster must have 1 to {MAX_CLUSTER_BYTES} bytes, got {bytes}")]
+    #[error("the cluster ID must have 1 to {MAX_CLUSTER_BYTES} bytes, got {bytes}")]
     Cluster {
         /// The identifier's length.
         bytes: usize,

@@ -312,7 +312,10 @@ async fn invalid_settings_fail_without_leaks() {
         "node name \"seed\" is not of the form name@host"
     );
     let empty = node.cluster(settings().cluster("")).await.unwrap_err();
-    assert_eq!(empty.to_string(), "cluster must have 1 to 255 bytes, got 0");
+    assert_eq!(
+        empty.to_string(),
+        "the cluster ID must have 1 to 255 bytes, got 0"
+    );
     assert_eq!(node.whereis("tiebeam"), None);
 
     let first = node.cluster(settings()).await.unwrap();
