@@ -60,7 +60,7 @@ defmodule Support.BeamMember do
   def start_voters(count, opts \\ []) do
     names = for _ <- 1..count, do: Support.Net.name("b")
     # Without eviction, a node that stalls briefly stays connected.
-    opts = [join: names, voters: names, profile: :fast, evict: false] ++ opts
+    opts = Keyword.merge([join: names, voters: names, profile: :fast, evict: false], opts)
     nodes = for name <- names, do: start(name, opts)
     eventually(fn -> match?([{:ok, _, _}], nodes |> Enum.map(&leader/1) |> Enum.uniq()) end)
     nodes

@@ -8,8 +8,9 @@ defmodule Tiebeam.Placement.FaultsTest do
   @cluster BeamMember.cluster()
   @moduletag :full
 
-  setup do
-    %{members: Enum.map(BeamMember.start_voters(3), &Map.put(&1, :os_pid, Beam.os_pid(&1)))}
+  setup context do
+    members = BeamMember.start_voters(3, profile: Map.get(context, :profile, :fast))
+    %{members: Enum.map(members, &Map.put(&1, :os_pid, Beam.os_pid(&1)))}
   end
 
   defp start(member, name, options \\ []) do
@@ -108,6 +109,8 @@ defmodule Tiebeam.Placement.FaultsTest do
     restart_ring_under_calls(a, b, 10, &Task.await(&1, 60_000))
   end
 
+  # With `:fast`, such a stall can exceed the probe timeout, and the owner then counts as frozen.
+  @tag profile: :lan
   test "graceful stops of a ring fail no call on a node that stalls", %{members: [a, b, _c]} do
     restart_ring_under_calls(a, b, 20, &stall_until_done(&1, b))
   end
