@@ -33,7 +33,7 @@ impl Group {
         let mut has_source = false;
         for (node, peer) in cx.peers.announcements() {
             let details = peer.details();
-            if peer.group() == cx.group && peer.carries_group() {
+            if peer.carries(cx.group) {
                 has_source |= !cx.peers.is_leaving(node);
                 sources.is_durable |= details.is_none_or(|details| details.durable);
             }

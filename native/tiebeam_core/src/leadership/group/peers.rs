@@ -71,6 +71,11 @@ impl Peer {
         let carries = |details: &Details| details.has_log && details.activity != Activity::Yielded;
         self.group().is_some() && self.details().is_none_or(carries)
     }
+
+    /// Whether the node can pass on this particular group.
+    pub(super) fn carries(&self, group: Option<u64>) -> bool {
+        self.group() == group && self.carries_group()
+    }
 }
 
 /// All other nodes, and the node of each member that announced itself.

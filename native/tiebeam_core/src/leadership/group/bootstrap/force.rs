@@ -10,7 +10,6 @@ use crate::call_id::CallId;
 use crate::leadership::group::Context;
 use crate::leadership::group::command::Answer;
 use crate::leadership::group::config::Founding;
-use crate::leadership::group::peers::Peer;
 use crate::leadership::machine::MAX_TOKEN;
 use crate::leadership::raft::configuration::Configuration;
 use crate::leadership::raft::consensus::Consensus;
@@ -36,8 +35,8 @@ impl Bootstrap {
             return cx.reply(call, Answer::NoLeader);
         };
         // The others would follow an empty group, and discard the last copies of the data.
-        let has_copy = |peer: &Peer| peer.group() == cx.group && peer.carries_group();
-        if !cx.holds_log() && cx.peers.announcements().any(|(_, peer)| has_copy(peer)) {
+        let has_copy = (cx.peers.announcements()).any(|(_, peer)| peer.carries(cx.group));
+        if has_copy && !cx.holds_log() {
             return cx.reply(call, Answer::Refused(NO_LOG));
         }
         // The lost quorum may have committed the unapplied entries. Callers see their changes when
