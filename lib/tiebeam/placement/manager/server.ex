@@ -15,10 +15,11 @@ defmodule Tiebeam.Placement.Manager.Server do
   alias Tiebeam.Registry.Name
   alias Tiebeam.Ring.Follower
 
-  # A stopping ring exits once these timeouts have passed in a row without a call, which exceeds
-  # the callers' retry delay, or after `@max_linger`. All are in milliseconds. A stall of this node
-  # uses up only one timeout, so the calls that arrive behind it are still refused.
-  @idle_timeouts List.duplicate(10, 5)
+  # A stopping ring exits after `@idle_periods` periods in a row without a call, which exceeds the
+  # callers' retry delay, or after `@max_linger`. Times are in milliseconds. A stall of this node
+  # uses up only one period, so the calls that arrive behind it are still refused.
+  @idle_period 10
+  @idle_periods 5
   @max_linger 1_000
 
   @impl true
@@ -225,13 +226,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     state = state |> dispatch(:stop) |> await_runners()
     Notices.flush(state.notices, state.manager.report)
     Groups.leave(state)
-
-    idle =
-      if state.manager.kind == :ring and Node.list(:connected) != [],
-        do: @idle_timeouts,
-        else: [0]
-
-    linger(state, idle, idle, System.monotonic_time(:millisecond) + @max_linger)
+    linger(state, 0, System.monotonic_time(:millisecond) + @max_linger)
   end
 
   # Waits until all runners have exited and all claims are released. The reconciler and the
@@ -249,21 +244,28 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # Calls arrive until all nodes have seen the released claims. A refusal makes the caller retry
   # with the next owner, whereas an exit leaves the outcome unknown.
-  defp linger(_state, _idle, [], _deadline), do: :ok
-
-  defp linger(state, idle, [timeout | later], deadline) do
+  defp linger(state, idle, deadline) do
     remaining = deadline - System.monotonic_time(:millisecond)
+
+    expects_calls? =
+      state.manager.kind == :ring and idle < @idle_periods and Node.list(:connected) != []
+
+    timeout =
+      cond do
+        Requests.sending?(state.requests) -> remaining
+        expects_calls? -> @idle_period
+        true -> 0
+      end
 
     if remaining > 0 do
       receive do
         gen_call(from, request) ->
-          request |> handle_call(from, state) |> next() |> linger(idle, idle, deadline)
+          request |> handle_call(from, state) |> next() |> linger(0, deadline)
 
         {:DOWN, _monitor, :process, _pid, _reason} = down ->
-          down |> handle_info(state) |> next() |> linger(idle, idle, deadline)
+          down |> handle_info(state) |> next() |> linger(0, deadline)
       after
-        if(Requests.sending?(state.requests), do: remaining, else: timeout) ->
-          linger(state, idle, later, deadline)
+        timeout -> if expects_calls?, do: linger(state, idle + 1, deadline)
       end
     end
   end
