@@ -64,17 +64,27 @@ defmodule Integration.LoggingTest do
 
   @tag :full
   test "a duplicate node name is logged" do
+    assert_duplicate_logged([7, 9])
+  end
+
+  # epmd takes the creation from the clock, so this is the usual case when both start together.
+  test "a duplicate node name with the same creation is logged" do
+    assert_duplicate_logged([7, 7])
+  end
+
+  defp assert_duplicate_logged(creations) do
     observer = start_beam(Net.name("b"), [])
     name = Net.name("twin")
     relayed = ["-relayed", Net.alive(observer.node), "#{Net.port_of(observer.node)}"]
 
     # Each has its own epmd, as on two hosts.
-    for _duplicate <- 1..2 do
+    for creation <- creations do
       port = Net.free_port()
       Net.start_epmd(port)
-      args = ["-start_epmd", "false", "-epmd_module", "relayed_epmd" | relayed]
+      args = ~w(-start_epmd false -epmd_module relayed_epmd -creation #{creation}) ++ relayed
       duplicate = BeamMember.start_node(nil, args: args, env: %{"ERL_EPMD_PORT" => "#{port}"})
       {:ok, _} = Beam.on(duplicate, Node, :start, [name, :longnames])
+      assert Beam.on(duplicate, :erlang, :system_info, [:creation]) == creation
       BeamMember.start_cluster(duplicate, join: [observer.node])
     end
 

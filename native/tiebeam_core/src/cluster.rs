@@ -488,11 +488,15 @@ impl Cluster {
             }
             (Ok(message), _) => {
                 let hello = matches!(message.body, Body::Hello(_) | Body::Welcome(_));
-                let (node, creation) = (from.clone(), message.creation);
+                let node = from.clone();
+                let sender = activity_log::Instance {
+                    creation: message.creation,
+                    incarnation: message.incarnation,
+                };
                 self.membership
                     .received(now, from, message, &mut self.ready);
                 if hello && self.membership.peer_member(&node).is_some() {
-                    self.activity.hello(now, &node, creation);
+                    self.activity.hello(now, &node, sender);
                 }
             }
             (Err(_), Phase::Left) => {}

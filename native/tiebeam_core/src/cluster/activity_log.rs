@@ -55,11 +55,26 @@ pub(super) struct ActivityLog {
 /// The node instances that have said hello under one name.
 #[derive(Debug, Default)]
 struct Instances {
-    current: Option<u32>,
-    /// The previous creation, and when it was replaced.
-    replaced: Option<(u32, Instant)>,
+    current: Option<Instance>,
+    /// The previous instance, and when it was replaced.
+    replaced: Option<(Instance, Instant)>,
     /// When the name was last logged as a duplicate.
     logged: Option<Instant>,
+}
+
+/// What a hello tells about its sender.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Instance {
+    pub(super) creation: u32,
+    pub(super) incarnation: u64,
+}
+
+impl Instance {
+    /// Whether this may be the sender of an earlier hello. The creation alone does not tell: epmd
+    /// takes it from the clock, so nodes that start on two hosts in the same second share one.
+    fn continues(self, earlier: Self) -> bool {
+        self.creation == earlier.creation && self.incarnation >= earlier.incarnation
+    }
 }
 
 #[derive(Debug, Default)]
@@ -101,17 +116,16 @@ impl ActivityLog {
         self.output.advance(now);
     }
 
-    /// Observes a hello from a member. A restart changes the creation permanently, so a creation
-    /// that reappears belongs to a second running node. OTP lets each replace the other's
-    /// connection.
-    pub(super) fn hello(&mut self, now: Instant, node: &NodeName, creation: u32) {
+    /// Observes a hello from a member. A restart replaces an instance permanently, so one that
+    /// reappears is a second running node. OTP lets each replace the other's connection.
+    pub(super) fn hello(&mut self, now: Instant, node: &NodeName, sender: Instance) {
         let instances = self.instances.entry(node.clone()).or_default();
-        let Some(previous) = instances.current.replace(creation) else {
+        let Some(previous) = instances.current.replace(sender) else {
             return;
         };
-        if previous != creation
+        if !sender.continues(previous)
             && let Some((replaced, at)) = instances.replaced.replace((previous, now))
-            && replaced == creation
+            && sender.continues(replaced)
             && now.since(at) < DUPLICATE_WINDOW
         {
             self.duplicate(now, node);

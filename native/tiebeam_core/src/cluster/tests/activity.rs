@@ -7,7 +7,9 @@ use alloc::vec::Vec;
 use super::unresponsive::claim_name;
 use super::world::World;
 use super::{cluster, name};
-use crate::{Activity, CallId, Cluster, Command, Config, Diagnostic, Event, Instant, Kind};
+use crate::{
+    Activity, CallId, Cluster, Command, Config, Diagnostic, Event, Instant, Kind, NodeName,
+};
 
 const NODES: [&str; 3] = ["a@h", "b@h", "c@h"];
 
@@ -106,19 +108,32 @@ fn new_node_logs_only_current_singletons() {
     assert_eq!(lines(&mut world, "d@h", "singleton"), ["is active on b@h"]);
 }
 
-/// Counts the warnings of a node to which instances of `x@h` connect one after the other.
-fn duplicate_warnings(creations: &[u32]) -> usize {
-    let (mut observer, x) = (cluster("a@h", Kind::Beam), name("x@h"));
+/// Counts the warnings of a node to which instances of `x@h` connect in the given order, which
+/// indexes `instances`. Each instance is a creation and an initial incarnation.
+fn duplicate_warnings(instances: &[(u32, u64)], order: &[usize]) -> usize {
+    let (mut observer, a, x) = (cluster("a@h", Kind::Beam), name("a@h"), name("x@h"));
+    let start = |&(creation, incarnation)| {
+        let mut config = Config::new(x.clone(), creation, Kind::Beam);
+        config.incarnation = incarnation;
+        Cluster::new(config).unwrap()
+    };
+    let mut instances: Vec<Cluster> = instances.iter().map(start).collect();
     let connected = |to| Event::Connected { to, visible: true };
-    for (step, creation) in (1..).zip(creations) {
-        let now = Instant::from_millis(step * 100);
-        let mut instance = Cluster::new(Config::new(x.clone(), *creation, Kind::Beam)).unwrap();
-        instance.handle(now, connected(name("a@h")));
-        observer.handle(now, connected(x.clone()));
-        for (_, bytes) in instance.ready().messages {
-            let from = x.clone();
-            observer.handle(now, Event::Received { from, bytes });
+    let deliver = |now, sender: &mut Cluster, from: &NodeName, receiver: &mut Cluster| {
+        for (_, bytes) in sender.ready().messages {
+            let from = from.clone();
+            receiver.handle(now, Event::Received { from, bytes });
         }
+    };
+    for (step, index) in (1..).zip(order) {
+        let (now, instance) = (Instant::from_millis(step * 100), &mut instances[*index]);
+        instance.handle(now, connected(a.clone()));
+        observer.handle(now, connected(x.clone()));
+        for _round_trip in 0..3 {
+            deliver(now, instance, &x, &mut observer);
+            deliver(now, &mut observer, &a, instance);
+        }
+        instance.handle(now, Event::Disconnected { from: a.clone() });
         observer.handle(now, Event::Disconnected { from: x.clone() });
     }
     let warning = Diagnostic::Activity(Activity::DuplicateName(x));
@@ -128,6 +143,22 @@ fn duplicate_warnings(creations: &[u32]) -> usize {
 
 #[test]
 fn duplicate_node_name_is_logged_once() {
-    assert_eq!(duplicate_warnings(&[7, 9, 7, 9, 7, 9]), 1);
-    assert_eq!(duplicate_warnings(&[7, 7, 8, 8, 9, 10]), 0);
+    for instances in [[(7, 0), (9, 0)], [(7, 100), (7, 200)], [(7, 200), (7, 100)]] {
+        let warnings = duplicate_warnings(&instances, &[0, 1, 0, 1, 0, 1]);
+        assert_eq!(warnings, 1, "{instances:?}");
+    }
+}
+
+#[test]
+fn restarts_are_not_logged_as_duplicates() {
+    for instances in [
+        [(7, 0), (8, 0), (9, 0), (10, 0)],
+        // A custom epmd module may always assign the same creation.
+        [(1, 0), (1, 0), (1, 0), (1, 0)],
+        [(1, 300), (1, 100), (1, 200), (1, 150)],
+        [(1, 100), (1, 300), (1, 200), (1, 250)],
+    ] {
+        let warnings = duplicate_warnings(&instances, &[0, 0, 1, 1, 2, 3]);
+        assert_eq!(warnings, 0, "{instances:?}");
+    }
 }
