@@ -6,10 +6,8 @@ use alloc::vec::Vec;
 
 use super::unresponsive::claim_name;
 use super::world::World;
-use super::{cluster, name};
-use crate::{
-    Activity, CallId, Cluster, Command, Config, Diagnostic, Event, Instant, Kind, NodeName,
-};
+use super::{cluster, exchange, name, step};
+use crate::{Activity, CallId, Cluster, Command, Config, Diagnostic, Event, Instant, Kind};
 
 const NODES: [&str; 3] = ["a@h", "b@h", "c@h"];
 
@@ -119,22 +117,14 @@ fn duplicate_warnings(instances: &[(u32, u64)], order: &[usize]) -> usize {
     };
     let mut instances: Vec<Cluster> = instances.iter().map(start).collect();
     let connected = |to| Event::Connected { to, visible: true };
-    let deliver = |now, sender: &mut Cluster, from: &NodeName, receiver: &mut Cluster| {
-        for (_, bytes) in sender.ready().messages {
-            let from = from.clone();
-            receiver.handle(now, Event::Received { from, bytes });
-        }
-    };
-    for (step, index) in (1..).zip(order) {
-        let (now, instance) = (Instant::from_millis(step * 100), &mut instances[*index]);
-        instance.handle(now, connected(a.clone()));
-        observer.handle(now, connected(x.clone()));
-        for _round_trip in 0..3 {
-            deliver(now, instance, &x, &mut observer);
-            deliver(now, &mut observer, &a, instance);
-        }
-        instance.handle(now, Event::Disconnected { from: a.clone() });
-        observer.handle(now, Event::Disconnected { from: x.clone() });
+    let disconnected = |from| Event::Disconnected { from };
+    for (millis, index) in (100..).step_by(100).zip(order) {
+        let instance = &mut instances[*index];
+        let hello = step(instance, millis, connected(a.clone()));
+        observer.handle(Instant::from_millis(millis), connected(x.clone()));
+        exchange(instance, &mut observer, millis, hello);
+        step(instance, millis, disconnected(a.clone()));
+        step(&mut observer, millis, disconnected(x.clone()));
     }
     let warning = Diagnostic::Activity(Activity::DuplicateName(x));
     let logged = observer.diagnostics();
