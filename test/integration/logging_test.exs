@@ -68,6 +68,7 @@ defmodule Integration.LoggingTest do
   end
 
   # epmd takes the creation from the clock, so this is the usual case when both start together.
+  @tag :full
   test "a duplicate node name with the same creation is logged" do
     assert_duplicate_logged([7, 7])
   end
