@@ -148,11 +148,9 @@ impl Settings {
     }
 }
 
-/// A node's epmd registration. If epmd exits, the node re-registers with the same name and port,
-/// and keeps its creation.
+/// A node's epmd registration. If epmd exits, the node re-registers with the same name and port.
 #[derive(Debug)]
 pub(crate) struct Registration {
-    creation: u32,
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
@@ -165,20 +163,10 @@ impl Registration {
         if settings.mode == EpmdMode::Serve {
             server = Some(Server::start(&settings)?);
         }
-        let (stream, creation) = establish(&settings, &entry, &mut server).await?;
+        let stream = establish(&settings, &entry, &mut server).await?;
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(keep_registered(settings, entry, stream, server, stopped));
-        Ok(Registration {
-            creation,
-            stop,
-            task,
-        })
-    }
-
-    /// Returns the creation, which distinguishes this node instance from earlier ones. It never
-    /// changes while the node runs.
-    pub(crate) fn creation(&self) -> u32 {
-        self.creation
+        Ok(Registration { stop, task })
     }
 
     /// Unregisters, and stops the embedded epmd, if any. Another node then takes over for the host.
@@ -228,8 +216,7 @@ async fn keep_registered(
                 () = sleep(RETRY) => {}
             }
             match establish(&settings, &entry, &mut server).await {
-                // Keep the original creation, because pids held by other nodes contain it.
-                Ok((stream, _)) => break stream,
+                Ok(stream) => break stream,
                 Err(error) if !logged => {
                     tracing::warn!(
                         %error,
@@ -288,7 +275,7 @@ async fn establish(
     settings: &Settings,
     entry: &Entry,
     server: &mut Option<Server>,
-) -> Result<(TcpStream, u32), EpmdError> {
+) -> Result<TcpStream, EpmdError> {
     let unreachable = match register_when_free(settings, entry).await {
         Err(error @ EpmdError::Unreachable { .. }) => error,
         outcome => return outcome,
@@ -315,10 +302,7 @@ async fn establish(
 
 /// Registers, retrying briefly if the name is taken. epmd releases a name when it sees the
 /// connection close, and an immediate restart can race with that.
-async fn register_when_free(
-    settings: &Settings,
-    entry: &Entry,
-) -> Result<(TcpStream, u32), EpmdError> {
+async fn register_when_free(settings: &Settings, entry: &Entry) -> Result<TcpStream, EpmdError> {
     let deadline = Instant::now() + NAME_RELEASE_TIMEOUT;
     loop {
         match register_at_any(settings, entry).await {
@@ -332,10 +316,7 @@ async fn register_when_free(
 
 /// Registers at the first address where epmd is reachable. If there is none, returns the error for
 /// the node's own address family.
-async fn register_at_any(
-    settings: &Settings,
-    entry: &Entry,
-) -> Result<(TcpStream, u32), EpmdError> {
+async fn register_at_any(settings: &Settings, entry: &Entry) -> Result<TcpStream, EpmdError> {
     let [own, other] = settings.addresses();
     match register(own, entry).await {
         Err(unreachable @ EpmdError::Unreachable { .. }) => match register(other, entry).await {
@@ -347,7 +328,7 @@ async fn register_at_any(
 }
 
 /// Registers at `address`. The registration lasts as long as the stream.
-async fn register(address: SocketAddr, entry: &Entry) -> Result<(TcpStream, u32), EpmdError> {
+async fn register(address: SocketAddr, entry: &Entry) -> Result<TcpStream, EpmdError> {
     let request = Request::Alive2(entry.clone()).encode();
     let exchange = async {
         let mut stream = send_request(address, &request).await?;
@@ -360,7 +341,7 @@ async fn register(address: SocketAddr, entry: &Entry) -> Result<(TcpStream, u32)
             let reply = Alive2Response::decode(&received)
                 .map_err(|source| EpmdError::Answer { address, source })?;
             match reply {
-                Some(Alive2Response::Ok { creation }) => return Ok((stream, creation)),
+                Some(Alive2Response::Ok { .. }) => return Ok(stream),
                 Some(Alive2Response::Error { .. }) => {
                     return Err(EpmdError::NameTaken {
                         name: String::from_utf8_lossy(&entry.name).into_owned(),

@@ -1,7 +1,7 @@
 //! Connection setup: listening, dialing, and ensuring exactly one connection per peer.
 //!
 //! ```text
-//! Transport::start   listens, registers with epmd ──► port, creation
+//! Transport::start   listens, registers with epmd ──► port
 //!          ::open    starts accepting and dialing
 //!
 //! accept ─ listen.rs ─┐                        ┌─► Hub::supersede(old)   closes an old connection
@@ -209,7 +209,7 @@ struct Inner {
 }
 
 impl Transport {
-    /// Binds the listener and registers with epmd, which determines the port and the creation.
+    /// Binds the listener, registers its port with epmd, and picks the creation.
     pub(crate) async fn start(config: TransportConfig) -> Result<Listening, StartError> {
         let tls = config.tls.as_ref().map(ReloadingConfig::load).transpose()?;
         let is_found = config.epmd != EpmdMode::LookUpOnly;
@@ -222,8 +222,8 @@ impl Transport {
             source: Arc::new(source),
         };
         let port = listener.local_addr().map_err(address)?.port();
-        let (registration, creation) = match config.epmd {
-            EpmdMode::None | EpmdMode::LookUpOnly => (None, slots::first_creation(rand::random())),
+        let registration = match config.epmd {
+            EpmdMode::None | EpmdMode::LookUpOnly => None,
             mode => {
                 let settings = Settings {
                     mode,
@@ -233,16 +233,16 @@ impl Transport {
                 };
                 let hidden = !config.flags.contains(Flags::PUBLISHED);
                 let entry = Entry::new(config.name.alive(), port, hidden);
-                let registration = Registration::start(settings, entry).await?;
-                let creation = registration.creation();
-                (Some(registration), creation)
+                Some(Registration::start(settings, entry).await?)
             }
         };
         Ok(Listening {
             config,
             listener,
             port,
-            creation,
+            // epmd takes its creations from the clock. Nodes with one name that start on two hosts
+            // in the same second would share one, and with it their pids.
+            creation: slots::first_creation(rand::random()),
             registration,
             tls: tls.map(Arc::new),
         })

@@ -46,7 +46,6 @@ async fn first_node_serves_epmd() {
     let address = SocketAddr::new(HOST, port);
     let a = start(EpmdMode::Auto, port, "a").await.unwrap();
     let b = start(EpmdMode::Client, port, "b").await.unwrap();
-    assert!(a.creation() > 3 && b.creation() > 3 && a.creation() != b.creation());
     assert_eq!(look_up(address, "b").await.unwrap(), Some(entry("b", 9)));
     assert_eq!(look_up(address, "c").await.unwrap(), None);
     let names = names(address).await.unwrap();
@@ -116,13 +115,11 @@ async fn embedded_server_fails_over() {
     let port = free_port();
     let address = SocketAddr::new(HOST, port);
     let a = start(EpmdMode::Auto, port, "a").await.unwrap();
-    let b = start(EpmdMode::Auto, port, "b").await.unwrap();
-    let c = start(EpmdMode::Auto, port, "c").await.unwrap();
-    let creations = (b.creation(), c.creation());
+    let _b = start(EpmdMode::Auto, port, "b").await.unwrap();
+    let _c = start(EpmdMode::Auto, port, "c").await.unwrap();
     a.stop().await;
     await_registered(address, "b").await;
     await_registered(address, "c").await;
-    assert_eq!((b.creation(), c.creation()), creations);
     assert_eq!(look_up(address, "a").await.unwrap(), None);
 }
 

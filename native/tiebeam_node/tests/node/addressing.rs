@@ -1,9 +1,11 @@
-//! Node addressing without epmd, and over IPv6.
+//! Node addressing without epmd, with a separate epmd per host, and over IPv6.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use tiebeam_node::{Config, ConnectError, Cookie, EpmdMode, Node};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
 
 use crate::ports::free_port_at;
 use crate::skip::can_bind;
@@ -39,6 +41,29 @@ async fn static_addresses_replace_epmd() {
         matches!(unknown, Err(ConnectError::NoAddress(peer)) if peer.as_str() == "c@127.0.0.1")
     );
     stop([b, a]).await;
+}
+
+#[tokio::test]
+async fn creations_differ_when_epmd_servers_assign_the_same() {
+    /// An `ALIVE2_X_RESP` with the creation 7.
+    const REGISTERED: [u8; 6] = [118, 0, 0, 0, 0, 7];
+    let start = || async {
+        let epmd = TcpListener::bind((HOST, 0)).await.unwrap();
+        let port = epmd.local_addr().unwrap().port();
+        let register = async {
+            let (mut registration, _) = epmd.accept().await.unwrap();
+            registration.write_all(&REGISTERED).await.unwrap();
+            registration
+        };
+        let config = config("a@127.0.0.1", HOST).epmd(EpmdMode::Client, port);
+        let (node, registration) = tokio::join!(Node::start(config), register);
+        (node.unwrap(), registration)
+    };
+    let (first, _registration) = start().await;
+    let (second, _registration) = start().await;
+    assert!(first.creation() > 3 && second.creation() > 3);
+    assert_ne!(first.creation(), second.creation());
+    stop([first, second]).await;
 }
 
 #[tokio::test]
