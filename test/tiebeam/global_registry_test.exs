@@ -78,13 +78,22 @@ defmodule Tiebeam.GlobalRegistryTest do
   end
 
   test "entries outlive the owner of the cluster's tables" do
-    start()
-    {:ok, owner} = GlobalRegistry.register(Reg, :key, nil)
-    table_owner = :ets.info(@cluster, :owner)
-    Process.exit(table_owner, :kill)
-    eventually(fn -> :ets.info(@cluster, :owner) != table_owner end)
-    :sys.get_state(owner)
-    assert GlobalRegistry.lookup(Reg, :key) == [{self(), nil}]
+    # The second round kills an owner that inherited its tables.
+    for registry <- [Reg, Other] do
+      # It is killed before it learns of the new scope's table.
+      table_owner = :ets.info(@cluster, :owner)
+      :sys.suspend(table_owner)
+      start(name: registry)
+      {:ok, owner} = GlobalRegistry.register(registry, :key, nil)
+      eventually(fn -> Tiebeam.Registry.Scopes.table(@cluster, registry) end)
+      {:parent, supervisor} = Process.info(table_owner, :parent)
+      Process.exit(table_owner, :kill)
+      eventually(fn -> :ets.info(@cluster, :owner) not in [table_owner, supervisor] end)
+      Supervisor.count_children(supervisor)
+      :sys.get_state(owner)
+      assert GlobalRegistry.lookup(registry, :key) == [{self(), nil}]
+      assert GlobalRegistry.lookup(Reg, :key) == [{self(), nil}]
+    end
   end
 
   @tag :capture_log

@@ -69,8 +69,13 @@ defmodule Tiebeam.Registry.Scopes do
     end
   end
 
+  # The heir is set here, because the owner may be killed before it learns of the table.
   defp create(cluster, tables) do
     table = :ets.new(Tiebeam.Names, [:public, read_concurrency: true, write_concurrency: true])
+
+    with heir when is_pid(heir) <- :ets.info(cluster, :heir),
+         do: :ets.setopts(table, {:heir, heir, nil})
+
     :ets.give_away(table, :ets.info(cluster, :owner), nil)
     :ets.insert(cluster, {:scope_tables, [table | tables]})
     table

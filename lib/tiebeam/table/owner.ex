@@ -34,7 +34,7 @@ defmodule Tiebeam.Table.Owner do
     Process.flag(:trap_exit, true)
     if inherited == [], do: create(options, reporter)
     for table <- owned_tables(), do: :ets.setopts(table, {:heir, supervisor, nil})
-    {:ok, {options.name, supervisor}}
+    {:ok, options.name}
   end
 
   defp create(options, reporter) do
@@ -56,15 +56,10 @@ defmodule Tiebeam.Table.Owner do
 
   # The server transfers the table of each new scope.
   @impl true
-  def handle_info({:"ETS-TRANSFER", table, _from, nil}, {_name, supervisor} = state) do
-    :ets.setopts(table, {:heir, supervisor, nil})
-    {:noreply, state}
-  end
-
-  def handle_info(_message, state), do: {:noreply, state}
+  def handle_info(_message, name), do: {:noreply, name}
 
   @impl true
-  def terminate(_reason, {name, _supervisor}) do
+  def terminate(_reason, name) do
     with server when is_pid(server) <- Table.Config.server(name), do: await_exit(server)
     Offline.detach_all(name)
     # The store exits after the server, which may still have data to persist.
