@@ -10,17 +10,18 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
   @cluster BeamMember.cluster()
   @supervisor {@cluster, "s"}
   @ids Enum.to_list(1..40)
+  @options [settle: 200]
 
-  setup do
+  setup context do
     names = for _ <- 1..3, do: Net.name("b")
     nodes = for name <- names, do: BeamMember.start(name, join: names)
     await_joined(nodes)
-    for node <- nodes, do: start(node)
+    for node <- nodes, do: start(node, context[:options] || @options)
     %{nodes: nodes}
   end
 
-  defp start(node) do
-    options = [cluster: @cluster, name: "s", promise: :eventual, settle: 200]
+  defp start(node, options \\ @options) do
+    options = [cluster: @cluster, name: "s", promise: :eventual] ++ options
     {:ok, _} = Beam.start_child(node, {DynamicSupervisor, options})
   end
 
@@ -221,7 +222,9 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
     assert Beam.on(one, Process, :alive?, [kept])
   end
 
+  # With the default `:settle`: children move if the links heal further apart than that.
   @tag :full
+  @tag options: []
   test "a healed netsplit removes duplicates and terminated children", %{
     nodes: [one, two, three] = nodes
   } do
