@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use tiebeam_node::{Config, ConnectError, Cookie, EpmdMode, Node};
+use tiebeam_wire::epmd::Alive2Response;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
@@ -45,14 +46,13 @@ async fn static_addresses_replace_epmd() {
 
 #[tokio::test]
 async fn creations_differ_when_epmd_servers_assign_the_same() {
-    /// An `ALIVE2_X_RESP` with the creation 7.
-    const REGISTERED: [u8; 6] = [118, 0, 0, 0, 0, 7];
+    let reply = Alive2Response::Ok { creation: 7 }.encode(6);
     let start = || async {
         let epmd = TcpListener::bind((HOST, 0)).await.unwrap();
         let port = epmd.local_addr().unwrap().port();
         let register = async {
             let (mut registration, _) = epmd.accept().await.unwrap();
-            registration.write_all(&REGISTERED).await.unwrap();
+            registration.write_all(&reply).await.unwrap();
             registration
         };
         let config = config("a@127.0.0.1", HOST).epmd(EpmdMode::Client, port);
