@@ -89,6 +89,7 @@ defmodule Tiebeam.GlobalRegistryTest do
       {:parent, supervisor} = Process.info(table_owner, :parent)
       Process.exit(table_owner, :kill)
       eventually(fn -> :ets.info(@cluster, :owner) not in [table_owner, supervisor] end)
+      # The supervisor replies only after it has restarted the table owner.
       Supervisor.count_children(supervisor)
       :sys.get_state(owner)
       assert GlobalRegistry.lookup(registry, :key) == [{self(), nil}]

@@ -10,17 +10,18 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
   @cluster BeamMember.cluster()
   @supervisor {@cluster, "s"}
   @ids Enum.to_list(1..40)
-  @options [settle: 200]
 
-  setup context do
+  @moduletag options: [settle: 200]
+
+  setup %{options: options} do
     names = for _ <- 1..3, do: Net.name("b")
     nodes = for name <- names, do: BeamMember.start(name, join: names)
     await_joined(nodes)
-    for node <- nodes, do: start(node, context[:options] || @options)
+    for node <- nodes, do: start(node, options)
     %{nodes: nodes}
   end
 
-  defp start(node, options \\ @options) do
+  defp start(node, options) do
     options = [cluster: @cluster, name: "s", promise: :eventual] ++ options
     {:ok, _} = Beam.start_child(node, {DynamicSupervisor, options})
   end
@@ -69,7 +70,8 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
   end
 
   test "child state survives a deploy and a scale-down", %{
-    nodes: [one, two, three] = nodes
+    nodes: [one, two, three] = nodes,
+    options: options
   } do
     start_children(one, @ids)
     running(nodes, @ids)
@@ -78,7 +80,7 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
     for node <- nodes do
       stop(node)
       running(nodes -- [node], @ids)
-      start(node)
+      start(node, options)
       running(nodes, @ids)
     end
 
@@ -156,13 +158,14 @@ defmodule Tiebeam.DynamicSupervisor.EventualTest do
 
   @tag :full
   test "a late joiner's duplicate children reset no state", %{
-    nodes: [one | _] = nodes
+    nodes: [one | _] = nodes,
+    options: options
   } do
     start_children(one, @ids)
     running(nodes, @ids)
     add_scores(one, @ids)
     late = BeamMember.start(Net.name("b"), join: [])
-    start(late)
+    start(late, options)
     start_children(late, @ids)
     assert Beam.on(late, Node, :connect, [one.node])
     running([late | nodes], @ids)
