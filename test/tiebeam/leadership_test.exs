@@ -3,6 +3,7 @@ defmodule Tiebeam.LeadershipTest do
   use Support.NodeCase
 
   import ExUnit.CaptureLog
+  import Support.Monitor
 
   alias Support.{DelayedDown, Holder}
   alias Tiebeam.{Codec, KV, Leader, Leadership, Lock, Registry, Singleton, Table}
@@ -379,10 +380,7 @@ defmodule Tiebeam.LeadershipTest do
 
       assert_receive {:in, worker}, 30_000
       assert Lock.with(@cluster, "w", [timeout: 100], fn _ -> flunk() end) == {:error, :held}
-      monitor = Process.monitor(worker)
-
-      # The kill could overtake the monitor signal. This check is ordered after the monitor.
-      assert Process.alive?(worker)
+      monitor = monitor_alive(worker)
       Process.exit(caller, :kill)
       assert_receive {:DOWN, ^monitor, :process, ^worker, :killed}, 30_000
       assert Lock.with(@cluster, "w", [timeout: 30_000], fn _ -> :free end) == {:ok, :free}
@@ -405,7 +403,7 @@ defmodule Tiebeam.LeadershipTest do
         end)
 
       assert_receive {:in, worker}, 30_000
-      monitor = Process.monitor(worker)
+      monitor = monitor_alive(worker)
       crash(server())
       assert Task.await(running, 30_000) == {:error, :lost}
       assert_receive {:DOWN, ^monitor, :process, ^worker, :killed}, 30_000
@@ -791,7 +789,7 @@ defmodule Tiebeam.LeadershipTest do
       monitors =
         for depth <- 0..3 do
           assert_receive {:started, ^depth, pid}, 30_000
-          Process.monitor(pid)
+          monitor_alive(pid)
         end
 
       crash(server())
@@ -854,7 +852,7 @@ defmodule Tiebeam.LeadershipTest do
       singleton(child: {Agent, child})
       active()
       assert_receive {:child, pid}, 30_000
-      monitor = Process.monitor(pid)
+      monitor = monitor_alive(pid)
       crash(server())
       assert_receive {:DOWN, ^monitor, :process, ^pid, :killed}, 30_000
       assert_receive {:passive, :lost}, 30_000

@@ -3,6 +3,7 @@ defmodule Tiebeam.PoolTest do
   use Support.NodeCase
 
   import ExUnit.CaptureLog
+  import Support.Monitor
 
   alias Tiebeam.{Lock, Pool}
 
@@ -68,7 +69,7 @@ defmodule Tiebeam.PoolTest do
     first = worker()
     crash(first)
     second = eventually(fn -> Enum.find(Pool.workers(@pool), &(&1 != first)) end)
-    monitor = Process.monitor(pid)
+    monitor = monitor_alive(pid)
     crash(second)
     assert_receive {:DOWN, ^monitor, :process, _, {:shutdown, {:runner_ended, 0, _}}}
     # The pool's supervisor has restarted it.
@@ -156,10 +157,7 @@ defmodule Tiebeam.PoolTest do
 
     # This node loses its session.
     second = worker()
-    monitor = Process.monitor(second)
-
-    # The kill could overtake the monitor signal. This check is ordered after the monitor.
-    assert Process.alive?(second)
+    monitor = monitor_alive(second)
     :tiebeam |> Process.whereis() |> Process.exit(:kill)
     assert_receive {:DOWN, ^monitor, :process, _, :killed}
     eventually(fn -> Enum.find(Pool.workers(@pool), &(&1 not in [first, second])) end)
@@ -181,7 +179,7 @@ defmodule Tiebeam.PoolTest do
   for promise <- [:strong, :eventual] do
     test "away_from follows a singleton with promise: #{promise}" do
       start(replicas: 1, away_from: "db")
-      monitor = Process.monitor(worker())
+      monitor = monitor_alive(worker())
       options = [cluster: @cluster, name: "db", promise: unquote(promise), settle: 0]
       start_supervised!({Tiebeam.Singleton, options}, id: :db)
       assert_receive {:DOWN, ^monitor, :process, _worker, :shutdown}

@@ -3,6 +3,7 @@ defmodule Tiebeam.GlobalRegistry.SupervisedTest do
   use ExUnit.Case
 
   import Support.Eventually
+  import Support.Monitor
 
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry}
 
@@ -36,7 +37,7 @@ defmodule Tiebeam.GlobalRegistry.SupervisedTest do
 
       Agent.update(Room.via(1), fn {id, 0} -> {id, 7} end)
       {:ok, unsupervised} = Agent.start(fn -> nil end, name: Room.via(3))
-      Process.monitor(unsupervised)
+      monitor_alive(unsupervised)
 
       stop_supervised!(Rooms)
       assert_receive {:DOWN, _monitor, :process, ^unsupervised, :shutdown}

@@ -2,6 +2,8 @@
 defmodule Tiebeam.Placement.LeaseTest do
   use Support.NodeCase
 
+  import Support.Monitor
+
   alias Support.CounterChild, as: Counter
   alias Tiebeam.{Lock, Pool, Ring, Singleton, Table}
   alias Tiebeam.Placement.{Lease, Worker}
@@ -120,7 +122,7 @@ defmodule Tiebeam.Placement.LeaseTest do
     for module <- [Singleton, Pool] do
       {:ok, child} = module.call(@name, {:apply, :erlang, :self, []})
       {:parent, runner} = Process.info(child, :parent)
-      monitor = Process.monitor(child)
+      monitor = monitor_alive(child)
       Process.exit(runner, :kill)
       assert_receive {:DOWN, ^monitor, :process, _child, :killed}
       assert module.call(@name, :up, timeout: 30_000) == {:ok, 1}

@@ -3,6 +3,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
   use ExUnit.Case, async: true
 
   import Support.Eventually
+  import Support.Monitor
 
   alias Support.CounterChild, as: Counter
   alias Tiebeam.Placement.Worker
@@ -166,7 +167,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
 
   test "a release kills whatever was suspended", %{runner: runner, child: child} do
     {:ok, unlinked} = run(child, fn -> Agent.start(Map, :new, []) end)
-    monitor = Process.monitor(unlinked)
+    monitor = monitor_alive(unlinked)
     suspend(runner, @never)
     await_suspended(runner)
     send(runner, {:release, :shutdown})
@@ -175,7 +176,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
   end
 
   test "killing a process also kills its unlinked tasks", %{child: child, tasks: tasks} do
-    monitor = Process.monitor(run(child, fn -> start_work(:nested, tasks) end))
+    monitor = monitor_alive(run(child, fn -> start_work(:nested, tasks) end))
     Tiebeam.Descendants.kill_all([child])
     assert_receive {:DOWN, ^monitor, :process, _pid, :killed}
   end

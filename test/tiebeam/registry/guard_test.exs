@@ -3,6 +3,8 @@
 defmodule Tiebeam.Registry.GuardTest do
   use Support.NodeCase
 
+  import Support.Monitor
+
   alias Support.{Account, SingleVoter}
   alias Tiebeam.{Registry, Table}
   alias Tiebeam.Registry.Guard
@@ -90,7 +92,7 @@ defmodule Tiebeam.Registry.GuardTest do
 
   test "an unsupervised holder exits with the conflict" do
     {:ok, pid} = Agent.start(Map, :new, [], name: via(1))
-    monitor = Process.monitor(pid)
+    monitor = monitor_alive(pid)
     notify(1, pid, :lost)
     assert_receive {:DOWN, ^monitor, :process, ^pid, {:shutdown, {:name_conflict, 1, nil}}}
   end
