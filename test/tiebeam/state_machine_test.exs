@@ -69,14 +69,18 @@ defmodule Tiebeam.StateMachineTest do
 
   test "batched commands get individual replies", %{name: name} do
     bank(name, snapshot_every: 100_000)
-    bytes = for n <- 1..300, do: String.duplicate("b", n)
     size = &Bank.command({:size, &1}, timeout: 60_000)
+    assert size.("") == {:ok, 0}
 
-    replies =
-      bytes |> Task.async_stream(size, max_concurrency: 300, timeout: 90_000) |> Enum.to_list()
+    # Only commands that overlap are batched, so all of them queue at the replica first.
+    replica = Process.whereis(Bank)
+    :sys.suspend(replica)
+    tasks = for n <- 1..300, do: Task.async(fn -> size.(String.duplicate("b", n)) end)
+    eventually(fn -> elem(Process.info(replica, :message_queue_len), 1) >= 300 end)
+    :sys.resume(replica)
 
-    assert replies == for(n <- 1..300, do: {:ok, {:ok, n}})
-    assert length(keys(name)) < 300
+    assert Task.await_many(tasks, 90_000) == for(n <- 1..300, do: {:ok, n})
+    assert length(keys(name)) < 30
     # Several concurrent commands, each as large as a batch may be.
     large = for _ <- 1..10, do: String.duplicate("l", 100_000)
 
