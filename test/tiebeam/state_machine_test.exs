@@ -70,6 +70,7 @@ defmodule Tiebeam.StateMachineTest do
   test "batched commands get individual replies", %{name: name} do
     bank(name, snapshot_every: 100_000)
     size = &Bank.command({:size, &1}, timeout: 60_000)
+    # Waits until the replica is running.
     assert size.("") == {:ok, 0}
 
     # Only commands that overlap are batched, so all of them queue at the replica first.
