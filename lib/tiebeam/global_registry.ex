@@ -60,10 +60,9 @@ defmodule Tiebeam.GlobalRegistry do
 
   import Kernel, except: [send: 2]
 
-  alias Tiebeam.GlobalRegistry.{Match, Meta, Owner}
-  alias Tiebeam.Registry.{Backpressure, Eventual, Liveness, Lookup, Mutex}
-  alias Tiebeam.Registry.{Name, Options, Reason, Via, View}
-  alias Tiebeam.{Arguments, Group}
+  alias Tiebeam.GlobalRegistry.{Match, Meta, Owner, Write}
+  alias Tiebeam.Registry.{Liveness, Lookup, Mutex, Name, Options, Reason, View}
+  alias Tiebeam.Arguments
 
   @typedoc "The name of a registry."
   @type registry :: atom
@@ -202,45 +201,16 @@ defmodule Tiebeam.GlobalRegistry do
 
   defp add(view, key, known, value) do
     Owner.ensure_open!(view)
-    put_values(view, key, known ++ [value])
-  end
-
-  defp put_values(view, key, values),
-    do: view |> write_values(key, values) |> unless_stopping(view)
-
-  # A stopping server rejects changes, and does not reply to `:settle`. That call raises once the
-  # cluster has stopped, so `Owner.with_view/2` repeats the change offline.
-  defp unless_stopping(result, view) do
-    if result == {:error, :left}, do: Backpressure.call(view.cluster, :settle)
-    result
-  end
-
-  defp write_values(%{offline: nil} = view, key, []), do: Owner.remove(view, key, self())
-
-  defp write_values(%{offline: nil, kind: :unique} = view, key, [value]),
-    do: Via.register({view.cluster, view.scope, key}, self(), value, view.conflict)
-
-  defp write_values(%{offline: nil} = view, key, values),
-    do: Group.join(view.cluster, key, self(), View.pack(values), scope: view.scope)
-
-  defp write_values(view, key, []), do: Owner.put_offline(view, key, [])
-
-  defp write_values(view, key, values) do
-    with {:ok, _bytes} <- Name.encode(key),
-         {:ok, _bytes} <- Name.encode_meta(View.pack(values)),
-         do: Owner.put_offline(view, key, values)
+    Write.put(view, key, known ++ [value])
   end
 
   @doc "Removes all entries of the caller under `key`, like `Registry.unregister/2`."
   @spec unregister(registry, key) :: :ok
-  def unregister(registry, key), do: Owner.with_view(registry, &remove(&1, key))
-
-  defp remove(view, key) do
+  def unregister(registry, key) do
+    {result, view} = Owner.with_view(registry, &{Write.put(&1, key, []), &1})
     # `Registry` notifies its listeners even if there was nothing to remove.
-    if put_values(view, key, []) != :ok,
-      do: View.notify(view, {:unregister, view.name, key, self()})
-
-    unless View.any_key?(view, self()), do: Process.unlink(view.owner)
+    if result != :ok, do: View.notify(view, {:unregister, registry, key, self()})
+    unless Owner.read(registry, &View.any_key?(&1, self())), do: Process.unlink(view.owner)
     :ok
   end
 
@@ -249,13 +219,11 @@ defmodule Tiebeam.GlobalRegistry do
   def unregister_match(registry, key, pattern, guards \\ []) when is_list(guards) do
     matches? = Match.matcher(key, pattern, guards)
 
-    Owner.with_view(registry, fn view ->
-      case view |> View.values(key, self()) |> Enum.split_with(&matches?.({self(), &1})) do
-        {_matching, []} -> remove(view, key)
-        {[], _kept} -> :ok
-        {_matching, kept} -> ok!(put_values(view, key, kept))
-      end
-    end)
+    case registry |> values(key, self()) |> Enum.split_with(&matches?.({self(), &1})) do
+      {_matching, []} -> unregister(registry, key)
+      {[], _kept} -> :ok
+      {_matching, kept} -> ok!(Owner.with_view(registry, &Write.put(&1, key, kept)))
+    end
   end
 
   @doc """
@@ -268,7 +236,7 @@ defmodule Tiebeam.GlobalRegistry do
 
     with [old] <- values(registry, key, self()),
          new = callback.(old),
-         :ok <- Owner.with_view(registry, &replace_value(&1, key, new)) do
+         :ok <- Owner.with_view(registry, &Write.update(&1, key, new)) do
       {new, old}
     else
       {:error, {:too_long, _part, _bytes, _limit} = reason} ->
@@ -279,14 +247,9 @@ defmodule Tiebeam.GlobalRegistry do
     end
   end
 
-  defp replace_value(%{offline: nil} = view, key, value),
-    do: unless_stopping(Eventual.put_meta(view.cluster, view.scope, key, value), view)
-
-  defp replace_value(view, key, value), do: put_values(view, key, [value])
-
   @doc "Returns the `{pid, value}` pairs under `key`, like `Registry.lookup/2`. Never blocks."
   @spec lookup(registry, key) :: [{pid, value}]
-  def lookup(registry, key), do: Owner.with_view(registry, &View.lookup(&1, key))
+  def lookup(registry, key), do: Owner.read(registry, &View.lookup(&1, key))
 
   @doc "Returns the pairs under `key` whose value matches, like `Registry.match/4`."
   @spec match(registry, key, pattern :: term, guards :: list) :: [{pid, value}]
@@ -301,19 +264,19 @@ defmodule Tiebeam.GlobalRegistry do
   @doc "Returns the keys of a process on any node, like `Registry.keys/2`. Reads an index."
   @spec keys(registry, pid) :: [key]
   def keys(registry, pid) when is_pid(pid) do
-    keys = Owner.with_view(registry, &View.keys(&1, pid))
+    keys = Owner.read(registry, &View.keys(&1, pid))
     if Lookup.listed?(pid), do: keys, else: []
   end
 
   @doc "Returns the values of a process on any node under `key`, like `Registry.values/3`."
   @spec values(registry, key, pid) :: [value]
   def values(registry, key, pid) when is_pid(pid),
-    do: Owner.with_view(registry, &View.values(&1, key, pid))
+    do: Owner.read(registry, &View.values(&1, key, pid))
 
   @doc "Returns the results of a match specification, like `Registry.select/2`."
   @spec select(registry, spec) :: [term]
   def select(registry, spec) when is_list(spec),
-    do: Owner.with_view(registry, &Match.select(&1, spec))
+    do: Owner.read(registry, &Match.select(&1, spec))
 
   @doc "Counts the entries for which `spec` returns `true`, like `Registry.count_select/2`."
   @spec count_select(registry, spec) :: non_neg_integer
@@ -321,7 +284,7 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc "Counts the entries in constant time. Like `Registry.count/1`, it briefly lags an exit."
   @spec count(registry) :: non_neg_integer
-  def count(registry), do: Owner.with_view(registry, &View.count/1)
+  def count(registry), do: Owner.read(registry, &View.count/1)
 
   @doc """
   Invokes the callback with the entries under `key`, unless there are none, like
@@ -409,7 +372,7 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc false
   def whereis_name(name) when tuple_size(name) in [2, 3],
-    do: Owner.with_view(elem(name, 0), &whereis(unique!(&1, ":via"), elem(name, 1)))
+    do: Owner.read(elem(name, 0), &whereis(unique!(&1, ":via"), elem(name, 1)))
 
   defp whereis(%{offline: nil} = view, key),
     do: Liveness.via_result(view.cluster, Lookup.find(view.cluster, view.scope, key))
@@ -418,7 +381,7 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc false
   def send(name, message) do
-    case Owner.with_view(elem(name, 0), &View.lookup(unique!(&1, ":via"), elem(name, 1))) do
+    case Owner.read(elem(name, 0), &View.lookup(unique!(&1, ":via"), elem(name, 1))) do
       [] -> :erlang.error(:badarg, [name, message])
       [{pid, _value}] -> Kernel.send(pid, message)
     end

@@ -11,7 +11,7 @@ defmodule Tiebeam.Table do
   # | | `{{scope}, count, table}`, `:scope_tables` | `Registry.Scopes` |
   # | | `{:process, server name, counters, claims open?}` | this one, `Registry.Claim`, `Registry.Backpressure` |
   # | | `:liveness`, `:backpressure`: the names of these processes | this one |
-  # | | `:members`, `:groups`, `:index`, `:agreed` | this one |
+  # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed` | this one |
   # | | `:options`, `:needs_peers`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:disk_stalled`, `:raft_members` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
@@ -34,6 +34,12 @@ defmodule Tiebeam.Table do
   # | | `{:leader_subscriber, _}` | `Leadership.Subscribers` |
   # | | `{:key_watcher, _, _}` | `Leadership.Watches` |
 
+  @typedoc """
+  Identifies a cluster's tables on this node. A restart of the cluster creates another instance,
+  whose tables and server have the same names. A restart of only the server does not.
+  """
+  @type instance :: integer
+
   @spec new(cluster :: atom, process :: atom) :: :ok
   def new(cluster, process) do
     :ets.new(cluster, [
@@ -51,6 +57,7 @@ defmodule Tiebeam.Table do
 
     :ets.insert(cluster, [
       {:process, process, :atomics.new(3, []), false},
+      {:instance, System.unique_integer()},
       {:liveness, :"#{cluster}.Liveness"},
       {:backpressure, :"#{cluster}.Backpressure"},
       {{:default}, 0, cluster},
@@ -67,6 +74,20 @@ defmodule Tiebeam.Table do
   @doc "Returns the registered name of the cluster's server."
   @spec process(atom) :: atom
   def process(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :process, 2) end)
+
+  @doc "Returns the running instance of the cluster."
+  @spec instance(atom) :: instance
+  def instance(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :instance, 2) end)
+
+  @doc """
+  Raises unless `instance` is still running; `nil` stands for any. The tables and processes that
+  the caller has found by name since it learned of the instance then belong to it.
+  """
+  @spec ensure_instance!(atom, instance | nil) :: :ok
+  def ensure_instance!(_cluster, nil), do: :ok
+
+  def ensure_instance!(cluster, instance),
+    do: if(instance(cluster) == instance, do: :ok, else: no_cluster!(cluster, []))
 
   @doc """
   Monitors the owner of one of the tables, or returns `nil` if they are gone. They can outlive their

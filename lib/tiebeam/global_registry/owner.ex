@@ -39,6 +39,16 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     end
   end
 
+  @doc "Like `with_view/2`, but also repeats `fun` if it may have read another instance's tables."
+  @spec read(atom, (View.t() -> result)) :: result when result: term
+  def read(registry, fun) do
+    with_view(registry, fn view ->
+      result = fun.(view)
+      unless view.offline, do: Table.ensure_instance!(view.cluster, view.instance)
+      result
+    end)
+  end
+
   @doc "Raises once the registry has begun to stop."
   @spec ensure_open!(View.t()) :: nil
   def ensure_open!(view) do
@@ -67,20 +77,25 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     %{state | mutex: mutex}
   end
 
-  defp attach(%{view: view} = state) do
+  defp attach(state) do
+    view = %{state.view | instance: Table.instance(state.view.cluster)}
     table = Table.index_of(view.cluster)
     if view.offline, do: Offline.restore(view)
+    meta = Meta.attach(state.meta, view)
 
-    with :ok <- Backpressure.call(view.cluster, {:add_view, view}) do
-      state = %{state | meta: Meta.attach(state.meta, view), table: table}
+    # No step may fail after this one: a cluster that stops hands back its copy of the entries,
+    # which would lack any later offline change.
+    with :ok <- Backpressure.call(view.cluster, {:add_view, view}, instance: view.instance) do
       Table.monitor(table) || send(self(), {:DOWN, nil, :process, nil, :noproc})
-      {:ok, put_table(state, nil)}
+      {:ok, put_table(%{state | view: view, meta: meta, table: table}, nil)}
     end
   end
 
+  # A published view with another table comes from `Offline.detach_all/1`, and is newer.
   defp put_table(%{view: previous} = state, table) do
-    view = %{previous | offline: table, version: previous.version + 1}
-    :ets.insert(view.name, {:view, view})
+    view = %{previous | offline: table}
+    replace = [{{:view, %{offline: previous.offline}}, [], [{{:view, {:const, view}}}]}]
+    :ets.insert_new(view.name, {:view, view}) or :ets.select_replace(view.name, replace)
     if previous.offline, do: :ets.delete(previous.offline)
     %{state | view: view}
   end
@@ -164,10 +179,8 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     end)
   end
 
-  @doc "Removes all entries of a local process under a key."
-  @spec remove(View.t(), key :: term, pid) :: :ok | {:error, Registry.error()}
-  def remove(%{kind: :unique} = view, key, pid),
+  defp remove(%{kind: :unique} = view, key, pid),
     do: Registry.unregister(view.cluster, key, scope: view.scope, pid: pid)
 
-  def remove(view, key, pid), do: Group.leave(view.cluster, key, pid, scope: view.scope)
+  defp remove(view, key, pid), do: Group.leave(view.cluster, key, pid, scope: view.scope)
 end

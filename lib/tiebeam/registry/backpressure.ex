@@ -29,14 +29,18 @@ defmodule Tiebeam.Registry.Backpressure do
 
   @doc """
   Calls the server without a timeout, since a request takes effect even if its caller gives up.
-  If the server exits, the request is sent to its successor up to `retries` times. The default is
-  low because the request may be the cause.
-  """
-  @spec call(Tiebeam.name(), request :: term, retries :: non_neg_integer) :: term
-  def call(cluster, request, retries \\ 1), do: call(cluster, gate(cluster), request, retries)
 
-  defp call(cluster, {name, counters} = gate, request, retries) do
+  - `:retries` - how often the request is sent to the successor of a server that exits. The default
+    is 1, because the request may be the cause.
+  - `:instance` - raises instead of calling another instance of the cluster.
+  """
+  @spec call(Tiebeam.name(), request :: term, keyword) :: term
+  def call(cluster, request, options \\ []),
+    do: call(cluster, gate(cluster), request, options[:retries] || 1, options[:instance])
+
+  defp call(cluster, {name, counters} = gate, request, retries, instance) do
     server = Process.whereis(name) || await_server(cluster, gate, @max_polls)
+    Table.ensure_instance!(cluster, instance)
 
     try do
       if room?(counters, request),
@@ -45,7 +49,7 @@ defmodule Tiebeam.Registry.Backpressure do
     catch
       :exit, _reason when retries > 0 and is_pid(server) ->
         await_server(cluster, gate, @max_polls)
-        call(cluster, gate, request, retries - 1)
+        call(cluster, gate, request, retries - 1, instance)
     end
   end
 

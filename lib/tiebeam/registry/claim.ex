@@ -44,19 +44,24 @@ defmodule Tiebeam.Registry.Claim do
   @enforce_keys [:cluster, :counter]
   defstruct @enforce_keys ++ [open: false, capacity: 0, taken: 0, seen: 0]
 
-  @doc "Claims a free name for a process. Returns `:ask` if the caller must call the server."
-  @spec try_register(Tiebeam.name(), request :: tuple) :: :ok | :ask
+  @doc """
+  Claims a free name for a process. Returns `:ask` if the caller must call the server. Given an
+  instance of the cluster, raises instead of claiming the name in another.
+  """
+  @spec try_register(Tiebeam.name(), request :: tuple, Table.instance() | nil) :: :ok | :ask
   def try_register(
         cluster,
         {:registry, {:register, scope, name, pid, meta_bytes, on_conflict, false}, pid, _policy,
-         row}
+         row},
+        instance
       ) do
     with {process, counter, true} <- gate(cluster),
-         table when table != nil <- Scopes.table(cluster, scope),
+         table when table != nil <- table(cluster, scope, instance),
          true <- pid == self() or Process.alive?(pid),
          true <- reserve(counter),
          true <- insert(table, counter, row, on_conflict),
          server when is_pid(server) <- Process.whereis(process) do
+      Table.ensure_instance!(cluster, instance)
       command = {:claim, scope, name, Codec.encode(pid), meta_bytes, on_conflict}
       send(server, {:claim, counter, row, command})
       :ok
@@ -66,7 +71,15 @@ defmodule Tiebeam.Registry.Claim do
     end
   end
 
-  def try_register(_cluster, _request), do: :ask
+  def try_register(_cluster, _request, _instance), do: :ask
+
+  defp table(cluster, scope, nil), do: Scopes.table(cluster, scope)
+
+  defp table(cluster, scope, instance) do
+    table = with ^cluster <- Scopes.table(cluster, scope), do: :ets.whereis(cluster)
+    Table.ensure_instance!(cluster, instance)
+    table
+  end
 
   @doc """
   Waits until the server has counted the caller's claims. Blocks only while claims are in flight.

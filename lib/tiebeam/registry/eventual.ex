@@ -2,6 +2,8 @@ defmodule Tiebeam.Registry.Eventual do
   @moduledoc false
   # The eventually consistent scopes (all but `:strong`), in which each node registers its own
   # processes. `Tiebeam.Registry.Strong` has the same functions.
+  #
+  # The option `:instance` is that of `Tiebeam.Registry.Backpressure.call/3`.
 
   import Tiebeam.OTP, only: :macros
 
@@ -10,10 +12,10 @@ defmodule Tiebeam.Registry.Eventual do
   def register(cluster, name, pid, metadata, options) do
     with {:ok, request} <-
            Request.new(:register, options[:scope] || :default, name, pid, metadata, options),
-         :ask <- Claim.try_register(cluster, request),
+         :ask <- Claim.try_register(cluster, request, options[:instance]),
          # The claim is also skipped if the process has exited.
          :ok <- Request.check_alive(pid),
-         do: Request.call(cluster, name, request)
+         do: Request.call(cluster, name, request, options[:instance])
   end
 
   def register_async(process, name, pid, metadata, options) do
@@ -42,15 +44,18 @@ defmodule Tiebeam.Registry.Eventual do
          do: send(process, gen_call({self(), make_ref()}, request))
   end
 
-  # If `expected` is `{:ok, metadata}`, fails with `:stale` unless that metadata is current.
-  def put_meta(cluster, scope, name, metadata, expected \\ :any) do
+  # With `expected: {:ok, metadata}`, fails with `:stale` unless that metadata is current.
+  def put_meta(cluster, scope, name, metadata, options \\ []) do
+    expected = options[:expected] || :any
+
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(name),
          {:ok, meta} <- Name.encode_meta(metadata) do
       entry = {{scope, Name.normalize(name)}, expected}
       request = {:registry, {:update, scope, bytes, meta}, nil, nil, entry}
       # Repeating a conditional update that took effect would apply its function twice.
-      Backpressure.call(cluster, request, if(expected == :any, do: 1, else: 0))
+      retries = if expected == :any, do: 1, else: 0
+      Backpressure.call(cluster, request, retries: retries, instance: options[:instance])
     end
   end
 
@@ -58,7 +63,7 @@ defmodule Tiebeam.Registry.Eventual do
   def update_meta(cluster, scope, name, fun) do
     case Lookup.entry(cluster, scope, name) do
       {_pid, old} ->
-        with {:error, :stale} <- put_meta(cluster, scope, name, fun.(old), {:ok, old}),
+        with {:error, :stale} <- put_meta(cluster, scope, name, fun.(old), expected: {:ok, old}),
              do: update_meta(cluster, scope, name, fun)
 
       nil ->

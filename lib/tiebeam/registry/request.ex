@@ -74,11 +74,14 @@ defmodule Tiebeam.Registry.Request do
   Submits a request about a name or group. Those of rings, pools and singletons are neither queued
   nor retried, because their callers must react promptly when the server fails.
   """
-  @spec call(Tiebeam.name(), Registry.name(), request :: tuple) :: term
-  def call(cluster, name, request) when elem(name, 0) == :tiebeam,
+  @spec call(Tiebeam.name(), Registry.name(), request :: tuple, Table.instance() | nil) :: term
+  def call(cluster, name, request, instance \\ nil)
+
+  def call(cluster, name, request, nil) when elem(name, 0) == :tiebeam,
     do: GenServer.call(Table.process(cluster), request)
 
-  def call(cluster, _name, request), do: Backpressure.call(cluster, request)
+  def call(cluster, _name, request, instance),
+    do: Backpressure.call(cluster, request, instance: instance)
 
   def check_local(pid) when node(pid) == node(), do: :ok
   def check_local(pid), do: {:error, {:not_local, pid, node(pid)}}

@@ -2,13 +2,14 @@ defmodule Tiebeam.Registry.View do
   @moduledoc false
   # A `Tiebeam.GlobalRegistry` on this node: a view of the names (`:unique`) or of the groups
   # (`:duplicate`) of one scope. While the cluster is stopped, `offline` is the
-  # `Tiebeam.Registry.Index` that holds the local entries instead. `version` counts the switches.
+  # `Tiebeam.Registry.Index` that holds the local entries instead. `instance` identifies the
+  # instance of the cluster that has, or last had, the entries.
 
   alias Tiebeam.Registry.{Claim, Index, Liveness, Lookup, Scopes}
   alias Tiebeam.Table
 
   @enforce_keys [:name, :cluster, :scope, :kind, :owner, :listeners, :conflict]
-  defstruct @enforce_keys ++ [partitions: 1, offline: nil, version: 0]
+  defstruct @enforce_keys ++ [partitions: 1, offline: nil, instance: nil]
 
   @type t :: %__MODULE__{
           name: atom,
@@ -18,7 +19,7 @@ defmodule Tiebeam.Registry.View do
           owner: pid,
           listeners: [atom],
           conflict: keyword,
-          version: non_neg_integer,
+          instance: Table.instance() | nil,
           partitions: pos_integer,
           offline: :ets.table() | nil
         }

@@ -4,6 +4,8 @@ defmodule Tiebeam.Registry.RestartTest do
 
   alias Support.Starts
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry}
+  alias Tiebeam.GlobalRegistry.{Owner, Write}
+  alias Tiebeam.Registry.View
 
   @moduletag :capture_log
 
@@ -126,6 +128,78 @@ defmodule Tiebeam.Registry.RestartTest do
 
     send(caller.pid, :stop)
     Task.await(caller)
+  end
+
+  for {keys, scope} <- [unique: :slow, unique: :default, duplicate: :slow] do
+    describe "a call that stalls during a restart (#{keys} keys, scope #{scope})" do
+      setup do
+        options = [keys: unquote(keys), scope: unquote(scope), name: Slow, cluster: @cluster]
+        start_supervised!({GlobalRegistry, options})
+        {:ok, _owner} = GlobalRegistry.register(Slow, :old, 1)
+        %{scope: unquote(scope)}
+      end
+
+      test "reads the existing entries", context do
+        assert Owner.read(Slow, stalled(context, &View.lookup(&1, :old))) == [{self(), 1}]
+      end
+
+      test "registers a key that it can read at once", context do
+        assert Owner.with_view(Slow, stalled(context, &Write.put(&1, :new, [2]))) == :ok
+        assert_entries(new: 2, old: 1)
+      end
+
+      test "unregisters a key for good", context do
+        assert Owner.with_view(Slow, stalled(context, &Write.put(&1, :old, []))) == :ok
+        assert_entries([])
+      end
+
+      if keys == :unique do
+        test "updates a value", context do
+          assert Owner.with_view(Slow, stalled(context, &Write.update(&1, :old, 2))) == :ok
+          assert_entries(old: 2)
+        end
+
+        test "does not take another process's key", %{worker: worker} = context do
+          {:ok, _owner} = Agent.get(worker, fn _ -> GlobalRegistry.register(Slow, :held, 2) end)
+          put = stalled(context, &Write.put(&1, :held, [3]))
+          assert Owner.with_view(Slow, put) == {:error, {:taken, worker}}
+          assert_entries(held: 2, old: 1)
+        end
+      end
+    end
+  end
+
+  # Wraps `fun`. Its first call runs after a restart of the cluster, but before the registry has
+  # restored its entries.
+  defp stalled(%{top: top, scope: scope}, fun) do
+    first = Owner.view!(Slow)
+
+    fn
+      ^first ->
+        :sys.suspend(Slow)
+        :ok = Supervisor.terminate_child(top, {Tiebeam, @cluster})
+        {:ok, _pid} = Supervisor.restart_child(top, {Tiebeam, @cluster})
+        # Creates the scope's table, which the registration fast path needs.
+        :ok = Registry.register(@cluster, :other, self(), nil, scope: scope)
+        :ok = Registry.unregister(@cluster, :other, scope: scope)
+
+        try do
+          fun.(first)
+        after
+          :sys.resume(Slow)
+        end
+
+      view ->
+        fun.(view)
+    end
+  end
+
+  # Checks the entries both at once and after they have been restored.
+  defp assert_entries(expected) do
+    spec = [{{:"$1", :_, :"$2"}, [], [{{:"$1", :"$2"}}]}]
+    assert Enum.sort(GlobalRegistry.select(Slow, spec)) == expected
+    eventually(fn -> Owner.view!(Slow).offline == nil end)
+    assert Enum.sort(GlobalRegistry.select(Slow, spec)) == expected
   end
 
   defp churn(n) do
