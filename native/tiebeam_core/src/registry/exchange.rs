@@ -7,7 +7,7 @@
 //!     │ ── Operations(head, head, none) ─────► │   if unacknowledged: announce the head again
 //!     │ ◄───────────────────── Have(seq, want) │   operations are missing
 //!     │ ── Operations(seq, ..) ──────────────► │   replay from the log, a window at a time
-//!     │ ── Behind(head) ─────────────────────► │   or, if the log was truncated: compare tables
+//!     │ ── Behind(head) ─────────────────────► │   or, if new or too far behind: compare tables
 //!     │ ◄─────────────────────────── Compare() │   digests of ranges, a window at a time
 //!     │ ── Compared(at) ─────────────────────► │   per range: same, split, or its items
 //! ```

@@ -39,7 +39,7 @@ pub(crate) enum Message {
         has_more: bool,
         operations: Vec<Operation>,
     },
-    /// The requested operations were truncated from the sender's log, so the receiver must compare
+    /// The sender cannot or will not replay the requested operations, so the receiver must compare
     /// tables as of `head`.
     Truncated { instance_id: InstanceId, head: u64 },
     /// Acknowledges the receiver's operations up to `seq`.

@@ -1,6 +1,7 @@
 //! Tests of one registry and of pairs, rule by rule. `simulation` tests whole clusters.
 
 mod flow_control;
+mod initial_sync;
 mod rivals;
 
 use alloc::format;

@@ -156,13 +156,15 @@ impl Registry {
         ));
     }
 
-    /// Sends a window of operations after `seq`.
+    /// Sends a window of operations after `seq`, or asks the peer to compare tables.
     pub(super) fn serve(&mut self, node: &NodeName, seq: u64, ready: &mut Ready) {
         self.flush(ready);
-        if self.log.after(seq).is_none() {
+        let head = self.log.head();
+        // A new peer would briefly show entries that were removed or updated long ago.
+        let replays_history = seq == 0 && head > self.items.len() as u64;
+        if replays_history || self.log.after(seq).is_none() {
             return self.send_behind(node, ready);
         }
-        let head = self.log.head();
         let mut up_to = seq;
         for remaining in (0..WINDOW).rev() {
             let (bytes, next) = self.chunk(up_to, remaining == 0);
