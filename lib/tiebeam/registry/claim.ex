@@ -40,9 +40,9 @@ defmodule Tiebeam.Registry.Claim do
 
   # `counter` counts in-flight claims. `capacity` is a lower bound on the free capacity, in
   # entries. `taken` counts this turn's claims, and `seen` the claims since the last check for
-  # orphans.
+  # orphans. `stuck` is the counter at that check, if no claim had arrived.
   @enforce_keys [:cluster, :counter]
-  defstruct @enforce_keys ++ [open: false, capacity: 0, taken: 0, seen: 0]
+  defstruct @enforce_keys ++ [open: false, capacity: 0, taken: 0, seen: 0, stuck: 0]
 
   @doc """
   Claims a free name for a process. Returns `:ask` if the caller must call the server. Given an
@@ -179,7 +179,7 @@ defmodule Tiebeam.Registry.Claim do
   claims.
   """
   def finish_turn(claims, core, requests) do
-    if claims.taken > 0, do: :atomics.sub(claims.counter, 1, claims.taken)
+    if claims.taken > 0, do: count_off(claims.counter, claims.taken)
 
     claims = %{
       claims
@@ -191,10 +191,16 @@ defmodule Tiebeam.Registry.Claim do
     if claims.capacity < @min_capacity, do: update_capacity(claims, core), else: claims
   end
 
+  # The counter is too low if a sweep has written off the claim of a suspended caller.
+  defp count_off(counter, taken) do
+    remaining = :atomics.sub_get(counter, 1, taken)
+    if remaining < 0, do: :atomics.sub(counter, 1, remaining)
+  end
+
   @doc "Called periodically to measure the free capacity and to sweep orphaned claims."
   def refresh(claims, core) do
-    if claims.seen == 0, do: sweep(claims)
-    update_capacity(%{claims | seen: 0}, core)
+    stuck = if claims.seen + claims.taken == 0, do: sweep(claims), else: 0
+    update_capacity(%{claims | seen: 0, stuck: stuck}, core)
   end
 
   defp update_capacity(claims, core) do
@@ -215,20 +221,22 @@ defmodule Tiebeam.Registry.Claim do
     %{claims | open: open}
   end
 
-  # Deletes orphaned claims in one table scan. Runs when no claim has arrived recently but the
-  # counter is not zero.
-  defp sweep(%{cluster: cluster, counter: counter}) do
-    orphaned = :atomics.get(counter, 1)
+  # Deletes orphaned claims in one table scan, and returns the remaining count. Runs when no claim
+  # has arrived recently. A count is only written off if the previous sweep saw it too: a counter
+  # that is too low would hide claims from `sync/1` and `in_flight/2`.
+  defp sweep(%{cluster: cluster, counter: counter, stuck: stuck}) do
+    pending = :atomics.get(counter, 1)
 
-    if orphaned != 0 do
+    if pending > 0 do
       for {key, _pid, _meta, {:claim, caller, _on_conflict}} <-
             Scopes.select_all(cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [:"$_"]}]),
           not Process.alive?(caller),
           do: Scopes.delete(cluster, key)
-
-      # A concurrent claim makes the counter negative, which the next sweep corrects.
-      :atomics.sub(counter, 1, orphaned)
     end
+
+    orphaned = min(pending, stuck)
+    :atomics.sub(counter, 1, orphaned)
+    pending - orphaned
   end
 
   @doc "Returns the server's name, the counter of pending claims, and whether callers may claim."

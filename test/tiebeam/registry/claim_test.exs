@@ -108,6 +108,27 @@ defmodule Tiebeam.Registry.ClaimTest do
     eventually(fn -> in_flight() == 0 end)
   end
 
+  test "a sweep does not write off a claim that is about to arrive" do
+    server = Table.process(@cluster)
+    eventually(fn -> elem(Registry.Claim.gate(@cluster), 2) end)
+    :sys.suspend(server)
+    %{names: %{claims: idle}, core: %{cluster: core}} = :sys.get_state(server)
+    :ok = Registry.register(@cluster, :late, self())
+
+    for claims <- [idle, %{idle | taken: 1, stuck: 1}] do
+      Registry.Claim.refresh(claims, core)
+      assert in_flight() == 1
+    end
+
+    # The second sweep takes it for an orphan, and its arrival corrects the counter.
+    idle |> Registry.Claim.refresh(core) |> Registry.Claim.refresh(core)
+    assert in_flight() == 0
+    :sys.resume(server)
+    eventually(fn -> Registry.count(@cluster) == 1 end)
+    :sys.get_state(server)
+    assert in_flight() == 0
+  end
+
   @tag :capture_log
   test "pending claims survive a server crash" do
     pid = idle()
