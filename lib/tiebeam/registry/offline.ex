@@ -23,6 +23,7 @@ defmodule Tiebeam.Registry.Offline do
     table = :ets.new(__MODULE__, [:ordered_set, read_concurrency: true])
     offline = %{view | offline: table}
     {local, remote} = view |> View.entries() |> Enum.split_with(&(node(elem(&1, 1)) == node()))
+    announce_claims(view, local)
     Index.init(table, offline)
     Index.append(table, offline, local)
     :ets.give_away(table, view.owner, nil)
@@ -32,6 +33,14 @@ defmodule Tiebeam.Registry.Offline do
     for {key, pid} <- Enum.uniq(for {key, pid, _value} <- remote, do: {key, pid}),
         do: View.notify(view, {:unregister, view.name, key, pid})
   end
+
+  # The server may have exited before it indexed a claim and notified the listeners.
+  defp announce_claims(%{kind: :unique, listeners: [_ | _]} = view, entries) do
+    index = Table.index_of(view.cluster)
+    Enum.each(entries, fn {key, pid, value} -> View.put(view, index, key, pid, [value]) end)
+  end
+
+  defp announce_claims(_view, _entries), do: :ok
 
   # The functions below run in the registry's owner.
 

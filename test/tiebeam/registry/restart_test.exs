@@ -115,6 +115,24 @@ defmodule Tiebeam.Registry.RestartTest do
     refute_received {:register, Names, :worker, _pid, _value}
   end
 
+  test "listeners are notified once of a key that the server never saw", %{top: top} do
+    [cluster] = for {{Tiebeam, _name}, pid, _, _} <- Supervisor.which_children(top), do: pid
+    eventually(fn -> elem(Registry.Claim.gate(@cluster), 2) end)
+    server = Process.whereis(:tiebeam)
+    for pid <- [cluster, server], do: :sys.suspend(pid)
+    {:ok, agent} = Agent.start_link(Map, :new, [])
+    Agent.cast(agent, fn _state -> GlobalRegistry.register(Names, :pending, 1) end)
+    eventually(fn -> GlobalRegistry.lookup(Names, :pending) == [{agent, 1}] end)
+    Process.exit(server, :kill)
+    :ok = Supervisor.terminate_child(top, {Tiebeam, @cluster})
+
+    assert {:ok, _owner} = Agent.get(agent, & &1)
+    assert_receive {:register, Names, :pending, ^agent, 1}
+    {:ok, _pid} = Supervisor.restart_child(top, {Tiebeam, @cluster})
+    eventually(fn -> Owner.view!(Names).offline == nil end)
+    refute_received {:register, Names, _key, _pid, _value}
+  end
+
   test "callers do not notice that the cluster stops and starts", %{top: top} do
     {:ok, _pid} = Supervisor.start_child(top, {DynamicSupervisor, cluster: @cluster, name: "s"})
     caller = Task.async(fn -> churn(0) end)
