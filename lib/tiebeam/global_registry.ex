@@ -211,7 +211,7 @@ defmodule Tiebeam.GlobalRegistry do
     {result, view} = Owner.with_view(registry, &{Write.put(&1, key, []), &1})
     # `Registry` notifies its listeners even if there was nothing to remove.
     if result != :ok, do: View.notify(view, {:unregister, registry, key, self()})
-    unless Owner.read(registry, &View.any_key?(&1, self())), do: Process.unlink(view.owner)
+    unless Owner.with_view(registry, &View.any_key?(&1, self())), do: Process.unlink(view.owner)
     :ok
   end
 
@@ -250,7 +250,7 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc "Returns the `{pid, value}` pairs under `key`, like `Registry.lookup/2`. Never blocks."
   @spec lookup(registry, key) :: [{pid, value}]
-  def lookup(registry, key), do: Owner.read(registry, &View.lookup(&1, key))
+  def lookup(registry, key), do: Owner.with_view(registry, &View.lookup(&1, key))
 
   @doc "Returns the pairs under `key` whose value matches, like `Registry.match/4`."
   @spec match(registry, key, pattern :: term, guards :: list) :: [{pid, value}]
@@ -265,19 +265,19 @@ defmodule Tiebeam.GlobalRegistry do
   @doc "Returns the keys of a process on any node, like `Registry.keys/2`. Reads an index."
   @spec keys(registry, pid) :: [key]
   def keys(registry, pid) when is_pid(pid) do
-    keys = Owner.read(registry, &View.keys(&1, pid))
+    keys = Owner.with_view(registry, &View.keys(&1, pid))
     if Lookup.listed?(pid), do: keys, else: []
   end
 
   @doc "Returns the values of a process on any node under `key`, like `Registry.values/3`."
   @spec values(registry, key, pid) :: [value]
   def values(registry, key, pid) when is_pid(pid),
-    do: Owner.read(registry, &View.values(&1, key, pid))
+    do: Owner.with_view(registry, &View.values(&1, key, pid))
 
   @doc "Returns the results of a match specification, like `Registry.select/2`."
   @spec select(registry, spec) :: [term]
   def select(registry, spec) when is_list(spec),
-    do: Owner.read(registry, &Match.select(&1, spec))
+    do: Owner.with_view(registry, &Match.select(&1, spec))
 
   @doc "Counts the entries for which `spec` returns `true`, like `Registry.count_select/2`."
   @spec count_select(registry, spec) :: non_neg_integer
@@ -285,7 +285,7 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc "Counts the entries in constant time. Like `Registry.count/1`, it briefly lags an exit."
   @spec count(registry) :: non_neg_integer
-  def count(registry), do: Owner.read(registry, &View.count/1)
+  def count(registry), do: Owner.with_view(registry, &View.count/1)
 
   @doc """
   Invokes the callback with the entries under `key`, unless there are none, like
@@ -373,16 +373,18 @@ defmodule Tiebeam.GlobalRegistry do
 
   @doc false
   def whereis_name(name) when tuple_size(name) in [2, 3],
-    do: Owner.read(elem(name, 0), &whereis(unique!(&1, ":via"), elem(name, 1)))
+    do: Owner.with_view(elem(name, 0), &whereis(unique!(&1, ":via"), elem(name, 1)))
 
-  defp whereis(%{offline: nil} = view, key),
-    do: Liveness.via_result(view.cluster, Lookup.find(view.cluster, view.scope, key))
+  defp whereis(%{offline: nil} = view, key) do
+    pid = Lookup.find(view.cluster, view.scope, key) || View.ensure_current!(nil, view)
+    Liveness.via_result(view.cluster, pid)
+  end
 
   defp whereis(view, key), do: Enum.find_value(View.lookup(view, key), :undefined, &elem(&1, 0))
 
   @doc false
   def send(name, message) do
-    case Owner.read(elem(name, 0), &View.lookup(unique!(&1, ":via"), elem(name, 1))) do
+    case Owner.with_view(elem(name, 0), &View.lookup(unique!(&1, ":via"), elem(name, 1))) do
       [] -> :erlang.error(:badarg, [name, message])
       [{pid, _value}] -> Kernel.send(pid, message)
     end

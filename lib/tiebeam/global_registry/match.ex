@@ -26,7 +26,7 @@ defmodule Tiebeam.GlobalRegistry.Match do
           do:
             {head, Selection.replace_whole(guards, @entry), Selection.replace_whole(body, @entry)}
 
-    Selection.select(view.cluster, spec, view.scope, :infinity)
+    view.cluster |> Selection.select(spec, view.scope, :infinity) |> View.ensure_current!(view)
   end
 
   def select(view, spec) do

@@ -39,16 +39,6 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     end
   end
 
-  @doc "Like `with_view/2`, but also repeats `fun` if it may have read another instance's tables."
-  @spec read(atom, (View.t() -> result)) :: result when result: term
-  def read(registry, fun) do
-    with_view(registry, fn view ->
-      result = fun.(view)
-      unless view.offline, do: Table.ensure_instance!(view.cluster, view.instance)
-      result
-    end)
-  end
-
   @doc "Raises once the registry has begun to stop."
   @spec ensure_open!(View.t()) :: nil
   def ensure_open!(view) do

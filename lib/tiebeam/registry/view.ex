@@ -3,7 +3,8 @@ defmodule Tiebeam.Registry.View do
   # A `Tiebeam.GlobalRegistry` on this node: a view of the names (`:unique`) or of the groups
   # (`:duplicate`) of one scope. While the cluster is stopped, `offline` is the
   # `Tiebeam.Registry.Index` that holds the local entries instead. `instance` identifies the
-  # instance of the cluster that has, or last had, the entries.
+  # instance of the cluster that has, or last had, the entries. Reads raise instead of missing
+  # an entry because another instance is running.
 
   alias Tiebeam.Registry.{Claim, Index, Liveness, Lookup, Scopes}
   alias Tiebeam.Table
@@ -42,7 +43,7 @@ defmodule Tiebeam.Registry.View do
   def lookup(%{kind: :unique, offline: nil} = view, key) do
     case Lookup.entry(view.cluster, view.scope, key) do
       {pid, _value} = entry -> if Liveness.exited?(view.cluster, pid), do: [], else: [entry]
-      nil -> []
+      nil -> ensure_current!([], view)
     end
   end
 
@@ -59,7 +60,7 @@ defmodule Tiebeam.Registry.View do
   @spec entries(t) :: [{key :: term, pid, value :: term}]
   def entries(%{kind: :unique, offline: nil, scope: scope} = view) do
     spec = [{{{scope, :"$1"}, :"$2", :"$3", :_}, [], [{{:"$1", :"$2", :"$3"}}]}]
-    Scopes.select(view.cluster, scope, spec)
+    view.cluster |> Scopes.select(scope, spec) |> ensure_current!(view)
   end
 
   def entries(view), do: Index.entries(index(view), view)
@@ -81,7 +82,17 @@ defmodule Tiebeam.Registry.View do
 
   defp index(view) do
     sync(view)
-    view.offline || Table.index_of(view.cluster)
+    view.offline || ensure_current!(Table.index_of(view.cluster), view)
+  end
+
+  @doc """
+  Returns the result of a read, unless it may come from another instance of the cluster. A holder
+  of a unique key is correct in any instance, so successful lookups skip this.
+  """
+  @spec ensure_current!(result, t) :: result when result: term
+  def ensure_current!(result, view) do
+    Table.ensure_instance!(view.cluster, view.instance)
+    result
   end
 
   @doc "Indexes the values of a process, and notifies the listeners of new ones at the end."

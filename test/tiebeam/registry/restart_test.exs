@@ -4,7 +4,7 @@ defmodule Tiebeam.Registry.RestartTest do
 
   alias Support.Starts
   alias Tiebeam.{DynamicSupervisor, GlobalRegistry, Group, Registry}
-  alias Tiebeam.GlobalRegistry.{Owner, Write}
+  alias Tiebeam.GlobalRegistry.{Match, Owner, Write}
   alias Tiebeam.Registry.View
 
   @moduletag :capture_log
@@ -158,7 +158,17 @@ defmodule Tiebeam.Registry.RestartTest do
       end
 
       test "reads the existing entries", context do
-        assert Owner.read(Slow, stalled(context, &View.lookup(&1, :old))) == [{self(), 1}]
+        for {read, expected} <- [
+              {&View.lookup(&1, :old), [{self(), 1}]},
+              {&View.values(&1, :old, self()), [1]},
+              {&View.keys(&1, self()), [:old]},
+              {&View.entries/1, [{:old, self(), 1}]},
+              {&View.count/1, 1},
+              {&Match.select(&1, [{{:"$1", :_, :_}, [], [:"$1"]}]), [:old]}
+            ] do
+          assert Owner.with_view(Slow, stalled(context, read)) == expected
+          assert_entries(old: 1)
+        end
       end
 
       test "registers a key that it can read at once", context do
