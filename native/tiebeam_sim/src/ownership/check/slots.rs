@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tiebeam_core::Instant;
 use tiebeam_core::placement::keeper::{Action, Reason};
 
 use super::Tolerance;
@@ -15,6 +16,8 @@ pub(crate) struct Slots {
     /// The manager of each drain that has no reply yet.
     drains: BTreeMap<u64, Pid>,
     drained: BTreeSet<Pid>,
+    /// When each runner was told that its claim is lost.
+    lost: BTreeMap<Pid, Instant>,
 }
 
 impl Slots {
@@ -54,11 +57,16 @@ impl World {
                 Reason::Rebalance => "slots moved",
                 Reason::Lost => {
                     self.check_worker_loss(manager.node, *slot);
+                    let lost = &mut self.history.slots.lost;
+                    lost.entry(runners[slot]).or_insert(self.now);
                     "slots lost"
                 }
                 _ => return,
             },
-            Action::Kill { .. } => "runners killed",
+            Action::Kill { slot, .. } => {
+                self.excuse_paused_runner(runners[slot]);
+                "runners killed"
+            }
             Action::GiveUp => {
                 if self.faults.process_crashes <= 1 && self.plan.scenario != Scenario::Churn {
                     self.violate(Rule::Liveness, format!("manager {manager:?} gave up"));
@@ -68,6 +76,15 @@ impl World {
             _ => return,
         };
         self.counters.count(event);
+    }
+
+    /// A pause can use up the time in which a runner reports the states that it drops with its
+    /// claim. The hosts log the kill instead.
+    fn excuse_paused_runner(&mut self, runner: Pid) {
+        let lost = self.history.slots.lost.get(&runner);
+        if lost.is_some_and(|lost| *lost < self.nodes[runner.node].paused_until) {
+            self.history.states.on_partition_crash(runner);
+        }
     }
 
     /// Without faults no claim is lost, and a retained one only on a node that a fault has touched.
