@@ -83,9 +83,9 @@ defmodule Tiebeam.GlobalRegistry do
   @doc """
   Starts the registry on this node, linked to the caller. Start it after the cluster, on every
   BEAM node that uses it. While the cluster is stopped on this node, the registry keeps working
-  with its local entries, and other nodes see its keys as free. It registers them again when the
-  cluster is back, and loses those that another node has taken meanwhile. Changes wait during the
-  cluster's shutdown, and while the entries are registered again.
+  with its local entries, and other nodes see its keys as free. When the cluster is back, it
+  registers them again in the background, and loses those that another node has taken meanwhile.
+  Changes wait only during the cluster's shutdown.
 
   Registered processes exit with it, through their links. A child of `Tiebeam.DynamicSupervisor`
   first hands off its state, and restarts when it can register again, here or on another node.

@@ -6,9 +6,8 @@ defmodule Tiebeam.GlobalRegistry.Owner do
   use GenServer
 
   alias Tiebeam.GlobalRegistry.{Meta, Supervised}
-  alias Tiebeam.Registry.Offline
-  alias Tiebeam.Registry.{Backpressure, Mutex, View}
-  alias Tiebeam.{Group, Registry, Table}
+  alias Tiebeam.Registry.{Backpressure, Mutex, Offline, Restore, View}
+  alias Tiebeam.{Registry, Table}
 
   # Polling interval while the cluster is stopped, in milliseconds.
   @attach_interval 50
@@ -58,8 +57,9 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     Process.flag(:trap_exit, true)
     view = %{view | owner: self()}
     :ets.new(view.name, [:named_table, :public, read_concurrency: true])
-    state = start_mutex(%{view: view, meta: Meta.new(view, meta), mutex: nil, table: nil})
-    with {:error, reason} <- attach(state), do: {:stop, reason}
+    state = %{view: view, meta: Meta.new(view, meta), mutex: nil, table: nil, restore: nil}
+    view = %{view | instance: Table.instance(view.cluster)}
+    with {:error, reason} <- attach(start_mutex(state), view, :add_view), do: {:stop, reason}
   end
 
   defp start_mutex(state) do
@@ -67,17 +67,28 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     %{state | mutex: mutex}
   end
 
-  defp attach(state) do
-    view = %{state.view | instance: Table.instance(state.view.cluster)}
+  # Returns `{:more, state}` until all entries are back in the cluster.
+  defp restore(%{restore: %{instance: instance}} = state, %{instance: instance} = view) do
+    case Restore.step(state.restore, view) do
+      {:more, restore} -> {:more, %{state | restore: restore}}
+      :done -> attach(state, view, :view_restored)
+    end
+  end
+
+  defp restore(state, view) do
+    with {:ok, restore} <- Restore.begin(view, state.restore),
+         do: {:more, %{state | restore: restore}}
+  end
+
+  defp attach(state, view, request) do
     table = Table.index_of(view.cluster)
-    if view.offline, do: Offline.restore(view)
     meta = Meta.attach(state.meta, view)
 
     # No step may fail after this one: a cluster that stops hands back its copy of the entries,
     # which would lack any later offline change.
-    with :ok <- Backpressure.call(view.cluster, {:add_view, view}, instance: view.instance) do
+    with :ok <- Backpressure.call(view.cluster, {request, view}, instance: view.instance) do
       Table.monitor(table) || send(self(), {:DOWN, nil, :process, nil, :noproc})
-      {:ok, put_table(%{state | view: view, meta: meta, table: table}, nil)}
+      {:ok, put_table(%{state | view: view, meta: meta, table: table, restore: nil}, nil)}
     end
   end
 
@@ -96,8 +107,15 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     {:reply, reply, %{state | meta: meta}}
   end
 
-  def handle_call({:put_offline, key, values}, {pid, _tag}, %{view: view} = state),
-    do: {:reply, if(view.offline, do: Offline.put(view, key, pid, values), else: :online), state}
+  def handle_call({:put_offline, _key, _values}, _from, state) when state.view.offline == nil,
+    do: {:reply, :online, state}
+
+  def handle_call({:put_offline, key, values}, {pid, _tag}, state) do
+    case Offline.put(state.view, key, pid, values) do
+      :ok -> {:reply, :ok, %{state | restore: Restore.changed(state.restore, key, pid)}}
+      error -> {:reply, error, state}
+    end
+  end
 
   @impl true
   def handle_info({:tiebeam, _cluster, event}, state),
@@ -123,17 +141,24 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     end
   end
 
-  def handle_info(:attach, state) do
-    case Table.if_running(:stopped, fn -> attach(state) end) do
+  def handle_info(:attach, %{view: view} = state) do
+    instance = Table.if_running(nil, fn -> Table.instance(view.cluster) end)
+
+    case instance &&
+           Table.if_running(:failed, fn -> restore(state, %{view | instance: instance}) end) do
       {:ok, state} ->
+        {:noreply, state}
+
+      {:more, state} ->
+        send(self(), :attach)
         {:noreply, state}
 
       {:error, reason} ->
         {:stop, reason, state}
 
-      :stopped ->
+      _stopped ->
         Process.send_after(self(), :attach, @attach_interval)
-        {:noreply, state}
+        {:noreply, %{state | restore: instance && state.restore}}
     end
   end
 
@@ -149,7 +174,7 @@ defmodule Tiebeam.GlobalRegistry.Owner do
 
   # Entries do not outlive their registry, even if their processes survive the exit signal.
   @impl true
-  def terminate(reason, %{view: view}) do
+  def terminate(reason, %{view: view, restore: restore}) do
     # An interrupted child restarts immediately, and must not link itself again.
     :ets.insert(view.name, {:stopping, true})
 
@@ -162,15 +187,12 @@ defmodule Tiebeam.GlobalRegistry.Owner do
     {:links, links} = Process.info(self(), :links)
 
     Table.if_running(:ok, fn ->
+      if restore, do: Restore.flush(restore, view)
+
       for pid when is_pid(pid) and node(pid) == node() <- links,
           reason == :normal or Process.info(pid, :trap_exit) == {:trap_exit, true},
           key <- Enum.dedup(View.keys(view, pid)),
-          do: remove(view, key, pid)
+          do: Restore.remove(view, key, pid)
     end)
   end
-
-  defp remove(%{kind: :unique} = view, key, pid),
-    do: Registry.unregister(view.cluster, key, scope: view.scope, pid: pid)
-
-  defp remove(view, key, pid), do: Group.leave(view.cluster, key, pid, scope: view.scope)
 end

@@ -33,6 +33,18 @@ defmodule Tiebeam.Registry.Index do
         do: key
   end
 
+  @doc "Returns each key with each of its processes."
+  @spec registrations(:ets.table(), View.t()) :: [{key :: term, pid}]
+  def registrations(table, view) do
+    for [pid, key] <- :ets.match(table, {{view.scope, view.kind, :"$1", :"$2"}, :_}),
+        do: {Key.to_name(key), pid}
+  end
+
+  @doc "Returns how many values a process has under a key."
+  @spec count(:ets.table(), View.t(), key :: term, pid) :: non_neg_integer
+  def count(table, view, key, pid),
+    do: size(numbers(table, {view.scope, view.kind, pid, Key.from_name(key)}))
+
   @spec any_key?(:ets.table(), View.t(), pid) :: boolean
   def any_key?(table, view, pid),
     do: :ets.match(table, {{view.scope, view.kind, pid, :_}, :_}, 1) != :"$end_of_table"
@@ -70,6 +82,17 @@ defmodule Tiebeam.Registry.Index do
     size(previous)
   end
 
+  @doc "Copies the values of a process under a key, with their positions, unless `table` has any."
+  @spec copy(source :: :ets.table(), :ets.table(), View.t(), key :: term, pid) :: term
+  def copy(source, table, %{scope: scope, kind: kind}, key, pid) do
+    id = {scope, kind, pid, Key.from_name(key)}
+
+    with [] <- numbers(table, id), [_ | _] = rows <- rows(source, id, numbers(source, id)) do
+      :ets.insert(table, [{id, for({key, _pid, _value} <- rows, do: elem(key, 3))} | rows])
+      :ets.update_counter(table, {scope, kind}, length(rows))
+    end
+  end
+
   @doc "Adds entries in the given order."
   @spec append(:ets.table(), View.t(), [{key :: term, pid, value :: term}]) :: :ok
   def append(table, view, entries) do
@@ -100,11 +123,8 @@ defmodule Tiebeam.Registry.Index do
     end
   end
 
-  @doc """
-  Repairs the rows after their writer was killed. Returns each key with its process, so that the
-  caller can check them.
-  """
-  @spec repair(:ets.table(), View.t()) :: [{key :: term, pid}]
+  @doc "Repairs the rows after their writer was killed."
+  @spec repair(:ets.table(), View.t()) :: :ok
   def repair(table, %{scope: scope, kind: kind}) do
     if kind == :duplicate do
       for [key, number, pid] <- :ets.match(table, {{scope, :entry, :"$1", :"$2"}, :"$3", :_}),
@@ -112,10 +132,9 @@ defmodule Tiebeam.Registry.Index do
           do: :ets.delete(table, {scope, :entry, key, number})
     end
 
-    rows = :ets.match(table, {{scope, kind, :"$1", :"$2"}, :"$3"})
-    count = Enum.sum(for [_pid, _key, numbers] <- rows, do: size(numbers))
-    :ets.insert(table, {{scope, kind}, count})
-    for [pid, key, _numbers] <- rows, do: {Key.to_name(key), pid}
+    rows = :ets.match(table, {{scope, kind, :_, :_}, :"$1"})
+    :ets.insert(table, {{scope, kind}, Enum.sum(for [numbers] <- rows, do: size(numbers))})
+    :ok
   end
 
   defp numbers(table, id), do: with([{_id, numbers}] <- :ets.lookup(table, id), do: numbers)

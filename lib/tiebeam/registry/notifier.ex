@@ -44,6 +44,9 @@ defmodule Tiebeam.Registry.Notifier do
     {:reply, reply, %{notifier | views: views}}
   end
 
+  def call(notifier, {:view_restored, view}, {caller, _tag}) when node(caller) == node(),
+    do: {:reply, :ok, %{notifier | views: Views.restored(notifier.views, view)}}
+
   def call(notifier, {:watch_services, filter}, {caller, _tag}) when node(caller) == node() do
     {reply, services} = Watches.watch(notifier.services, caller, filter)
     {:reply, reply, %{notifier | services: services}}

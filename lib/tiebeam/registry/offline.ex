@@ -1,12 +1,11 @@
 defmodule Tiebeam.Registry.Offline do
   @moduledoc false
   # Keeps the local entries of a `Tiebeam.GlobalRegistry` while the cluster is stopped on this node,
-  # and registers them again when it is back. Meanwhile it behaves like one side of a netsplit.
+  # and until `Tiebeam.Registry.Restore` has registered them again. Meanwhile the registry behaves
+  # like one side of a netsplit.
 
-  require Logger
-
-  alias Tiebeam.Registry.{Index, Loser, Reason, View, Views}
-  alias Tiebeam.{Group, Registry, Table}
+  alias Tiebeam.Registry.{Index, View, Views}
+  alias Tiebeam.{Registry, Table}
 
   @doc """
   Copies the local entries of each registry to a new table, and transfers that to the registry's
@@ -14,8 +13,10 @@ defmodule Tiebeam.Registry.Offline do
   """
   @spec detach_all(Tiebeam.name()) :: :ok
   def detach_all(cluster) do
-    # A registry may be stopping too.
-    for view <- Views.list(cluster), do: Table.if_running(:ok, fn -> detach(view) end)
+    # A registry that is being restored still has its table. Another may be stopping too.
+    for %{restoring: nil} = view <- Views.list(cluster),
+        do: Table.if_running(:ok, fn -> detach(view) end)
+
     :ok
   end
 
@@ -62,43 +63,4 @@ defmodule Tiebeam.Registry.Offline do
   @spec exited(View.t(), pid) :: :ok
   def exited(view, pid),
     do: Enum.each(View.keys(view, pid), &Index.put(view.offline, view, &1, pid, []))
-
-  @doc "Registers the entries in the restarted cluster."
-  @spec restore(View.t()) :: :ok
-  def restore(view) do
-    entries = Enum.group_by(View.entries(view), &Tuple.delete_at(&1, 2), &elem(&1, 2))
-
-    for {{key, pid}, values} <- entries,
-        {:error, reason} <- [register(view, key, pid, values)],
-        do: lose(view, key, pid, reason)
-
-    :ok
-  end
-
-  defp register(%{kind: :unique} = view, key, pid, [value]),
-    do: Registry.register(view.cluster, key, pid, value, [scope: view.scope] ++ view.conflict)
-
-  defp register(view, key, pid, values),
-    do: Group.join(view.cluster, key, pid, View.pack(values), scope: view.scope)
-
-  # The cluster is stopping again.
-  defp lose(_view, _key, _pid, :left), do: exit(:left)
-  defp lose(view, _key, pid, :noproc), do: exited(view, pid)
-
-  defp lose(view, key, pid, {:taken, holder}) do
-    put(view, key, pid, [])
-
-    if view.conflict[:on_conflict] == :exit,
-      do: Loser.stop(view.cluster, pid, key, holder),
-      else: send(pid, {:tiebeam, view.cluster, {:lost, view.scope, key, holder}})
-  end
-
-  defp lose(view, key, pid, reason) do
-    Logger.warning(
-      "#{inspect(view.name)}: failed to restore the key #{inspect(key)}: " <>
-        Reason.describe(reason)
-    )
-
-    lose(view, key, pid, {:taken, nil})
-  end
 end

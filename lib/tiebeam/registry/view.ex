@@ -4,13 +4,14 @@ defmodule Tiebeam.Registry.View do
   # (`:duplicate`) of one scope. While the cluster is stopped, `offline` is the
   # `Tiebeam.Registry.Index` that holds the local entries instead. `instance` identifies the
   # instance of the cluster that has, or last had, the entries. Reads raise instead of missing
-  # an entry because another instance is running.
+  # an entry because another instance is running. In the server's copy, `restoring` is the offline
+  # table while its entries are registered again.
 
   alias Tiebeam.Registry.{Claim, Index, Liveness, Lookup, Scopes}
   alias Tiebeam.Table
 
   @enforce_keys [:name, :cluster, :scope, :kind, :owner, :listeners, :conflict]
-  defstruct @enforce_keys ++ [partitions: 1, offline: nil, instance: nil]
+  defstruct @enforce_keys ++ [partitions: 1, offline: nil, restoring: nil, instance: nil]
 
   @type t :: %__MODULE__{
           name: atom,
@@ -22,7 +23,8 @@ defmodule Tiebeam.Registry.View do
           conflict: keyword,
           instance: Table.instance() | nil,
           partitions: pos_integer,
-          offline: :ets.table() | nil
+          offline: :ets.table() | nil,
+          restoring: :ets.table() | nil
         }
 
   # A process is in a group once, but may register a duplicate key many times. Its metadata is
@@ -40,14 +42,27 @@ defmodule Tiebeam.Registry.View do
   def pack(values), do: {@values, values}
 
   @spec lookup(t, key :: term) :: [{pid, term}]
-  def lookup(%{kind: :unique, offline: nil} = view, key) do
-    case Lookup.entry(view.cluster, view.scope, key) do
-      {pid, _value} = entry -> if Liveness.exited?(view.cluster, pid), do: [], else: [entry]
-      nil -> ensure_current!([], view)
+  def lookup(%{kind: :unique, offline: nil} = view, key),
+    do: with([] <- holder(view, key), do: ensure_current!([], view))
+
+  # The cluster may be back, and know a holder on another node.
+  def lookup(%{kind: :unique} = view, key) do
+    with [] <- indexed(view, key) do
+      holder = Table.if_running([], fn -> holder(view, key) end)
+      Enum.reject(holder, &(node(elem(&1, 0)) == node()))
     end
   end
 
-  def lookup(view, key),
+  def lookup(view, key), do: indexed(view, key)
+
+  defp holder(view, key) do
+    case Lookup.entry(view.cluster, view.scope, key) do
+      {pid, _value} = entry -> if Liveness.exited?(view.cluster, pid), do: [], else: [entry]
+      nil -> []
+    end
+  end
+
+  defp indexed(view, key),
     do: index(view) |> Index.lookup(view, key) |> Enum.filter(&Lookup.listed?(elem(&1, 0)))
 
   @spec values(t, key :: term, pid) :: [term]

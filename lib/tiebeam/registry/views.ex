@@ -17,7 +17,7 @@ defmodule Tiebeam.Registry.Views do
 
     for view <- list(cluster), reduce: state do
       state ->
-        prune(state, view, entries(view))
+        prune(state, view)
         watch(state, view)
     end
   end
@@ -31,30 +31,34 @@ defmodule Tiebeam.Registry.Views do
   def list(cluster),
     do: List.flatten(:ets.match(Table.members_of(cluster), {{:view, :_, :_}, :"$1"}))
 
-  # Deletes the indexed keys that are not among `entries`.
-  defp prune(state, view, entries) do
-    present = MapSet.new(entries, fn {key, pid, _values} -> {key, pid} end)
+  # Deletes the indexed keys that the scope no longer has.
+  defp prune(state, view) do
+    Index.repair(state.index, view)
+    present = MapSet.new(entries(view), fn {key, pid, _values} -> {key, pid} end)
 
-    for {key, pid} = indexed <- Index.repair(state.index, view),
+    for {key, pid} = indexed <- Index.registrations(state.index, view),
         indexed not in present,
         do: delete(state, view, key, pid, :restarted)
   end
 
-  @doc "Adds a view, and indexes the entries that its scope already has."
+  @doc """
+  Adds a view, and indexes the entries that its scope already has. An offline view notifies no
+  listener until `restored/2`.
+  """
   @spec add(struct, View.t()) :: {:ok | {:error, {:scope_taken, registry :: atom}}, struct}
   def add(state, %View{scope: scope, kind: kind, owner: owner} = view) do
     case state.views[{scope, kind}] do
       nil ->
-        online = %{view | offline: nil}
-        Index.clear(state.index, online)
-        Index.init(state.index, online)
-        # Listeners already know the entries that outlived the previous cluster.
-        if view.offline, do: Index.append(state.index, online, offline_entries(view))
-        entries = entries(online)
-        prune(state, online, entries)
-        for {key, pid, values} <- entries, do: put(state, online, key, pid, values)
-        :ets.insert(state.members, {{:view, scope, kind}, online})
-        {:ok, watch(state, online)}
+        view =
+          if view.offline,
+            do: %{view | offline: nil, restoring: view.offline, listeners: []},
+            else: view
+
+        Index.clear(state.index, view)
+        Index.init(state.index, view)
+        for {key, pid, values} <- entries(view), do: put(state, view, key, pid, values)
+        :ets.insert(state.members, {{:view, scope, kind}, view})
+        {:ok, watch(state, view)}
 
       {%{owner: ^owner}, _monitor} ->
         {:ok, state}
@@ -66,8 +70,31 @@ defmodule Tiebeam.Registry.Views do
     end
   end
 
-  # The table is gone if the owner has just exited.
-  defp offline_entries(view), do: Table.if_running([], fn -> View.entries(view) end)
+  @doc "Completes a restore, and tells the listeners how the scope differs from the offline table."
+  @spec restored(struct, View.t()) :: struct
+  def restored(state, %View{scope: scope, kind: kind, owner: owner} = offline) do
+    case state.views[{scope, kind}] do
+      {%{owner: ^owner, restoring: table}, monitor} when table != nil ->
+        view = %{offline | offline: nil}
+        # The table is gone if the owner has just exited.
+        if view.listeners != [], do: Table.if_running(:ok, fn -> announce(state, view, table) end)
+        :ets.insert(state.members, {{:view, scope, kind}, view})
+        put_in(state.views[{scope, kind}], {view, monitor})
+
+      _repeated ->
+        state
+    end
+  end
+
+  defp announce(state, view, table) do
+    for {key, pid} <- Index.registrations(table, view),
+        Index.count(state.index, view, key, pid) == 0,
+        do: View.notify(view, {:unregister, view.name, key, pid})
+
+    for {key, pid, values} <- entries(view),
+        value <- Enum.drop(values, Index.count(table, view, key, pid)),
+        do: View.notify(view, {:register, view.name, key, pid, value})
+  end
 
   # Pending claims have a tuple as their owner. Their events are still to come.
   defp entries(%{kind: :unique} = view) do
@@ -124,7 +151,13 @@ defmodule Tiebeam.Registry.Views do
   defp update(state, view, {_removed, _scope, key, pid, reason}),
     do: delete(state, view, key, pid, reason)
 
-  defp put(state, view, key, pid, values), do: View.put(view, state.index, key, pid, values)
+  defp put(state, view, key, pid, values) do
+    # The entries of a key keep their order.
+    if view.restoring && view.kind == :duplicate,
+      do: Table.if_running(:ok, fn -> Index.copy(view.restoring, state.index, view, key, pid) end)
+
+    View.put(view, state.index, key, pid, values)
+  end
 
   # As with Elixir's `Registry`, listeners learn of an exit from their own monitors.
   defp delete(state, view, key, pid, reason) do
