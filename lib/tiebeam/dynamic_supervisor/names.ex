@@ -9,11 +9,16 @@ defmodule Tiebeam.DynamicSupervisor.Names do
 
   @retry_delay 20
 
+  @scope :tiebeam_children
+
+  # The child does not handle name conflict messages. If it loses, it restarts with its state.
+  @options [scope: @scope, on_conflict: :exit, resolve: nil]
+
   # How long a child's node has to look up its id, in milliseconds.
   @index_timeout 1_000
 
   @spec scope :: atom
-  def scope, do: :tiebeam_children
+  def scope, do: @scope
 
   @spec metadata(child :: pid, runner :: pid) :: %{gate: pid} | nil
   def metadata(pid, runner), do: if(node(pid) == node(), do: %{gate: runner})
@@ -67,13 +72,18 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   def displaced?(config, id), do: match?({pid, _} when node(pid) != node(), lookup(config, id))
 
   @doc """
-  Registers a child in the background, with retries: the previous process may still be listed.
-  Returns the process that makes the first attempt.
+  Registers a child without blocking. If the previous process is still listed, this continues in
+  the background, and returns the process that makes the next attempt.
   """
-  @spec register(Config.t(), Registry.name(), child :: pid, runner :: pid) :: pid
-  def register(config, id, pid, runner) do
-    attempt = fn -> attempt(config, id, pid, metadata(pid, runner)) end
-    spawn(fn -> attempt.() or spawn(fn -> retry(attempt) end) end)
+  @spec register(Config.t(), Registry.name(), child :: pid, runner :: pid) :: :ok | pid
+  def register(%{cluster: cluster, name: name} = config, id, pid, runner) do
+    metadata = metadata(pid, runner)
+    claim = fn -> Registry.Eventual.try_register(cluster, {name, id}, pid, metadata, @options) end
+    attempt = fn -> attempt(config, id, pid, metadata) end
+
+    if node(pid) != node() or Table.if_running(:ask, claim) == :ok,
+      do: :ok,
+      else: spawn(fn -> attempt.() or spawn(fn -> retry(attempt) end) end)
   end
 
   @spec await_attempt(pid) :: :ok
@@ -90,12 +100,9 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # A node that has left cannot register names until its server restarts. The replica then makes
   # its partitions check them.
   defp attempt(%{cluster: cluster, name: name}, id, pid, metadata) do
-    # The child does not handle name conflict messages. If it loses, it restarts with its state.
-    options = [scope: scope(), on_conflict: :exit, resolve: nil]
-
-    node(pid) != node() or not Process.alive?(pid) or
+    not Process.alive?(pid) or
       Table.if_running(false, fn ->
-        result = Registry.register(cluster, {name, id}, pid, metadata, options)
+        result = Registry.register(cluster, {name, id}, pid, metadata, @options)
         result in [:ok, {:error, :noproc}, {:error, :left}]
       end)
   end

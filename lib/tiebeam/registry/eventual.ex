@@ -18,6 +18,12 @@ defmodule Tiebeam.Registry.Eventual do
          do: Request.call(cluster, name, request, options[:instance])
   end
 
+  @doc "Registers a free name without blocking. Any other result than `:ok` needs `register/5`."
+  def try_register(cluster, name, pid, metadata, options) do
+    with {:ok, request} <- Request.new(:register, options[:scope], name, pid, metadata, options),
+         do: Claim.try_register(cluster, request, nil)
+  end
+
   def register_async(process, name, pid, metadata, options) do
     reference = make_ref()
 

@@ -77,7 +77,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Effects do
 
     task = fn ->
       reply = admit(config, store, request)
-      if registrar, do: Names.await_attempt(registrar)
+      if is_pid(registrar), do: Names.await_attempt(registrar)
       exit({:shutdown, reply})
     end
 

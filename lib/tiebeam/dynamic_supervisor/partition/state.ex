@@ -13,13 +13,13 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
               [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
 
   @typedoc """
-  A child's runner and, once it has started, its pid and what registers its name. `facts` are for
+  A child's runner and, once it has started, its pid and the result of `Names.register/4`. `facts` are for
   the classification of its exit.
   """
   @type process :: %{
           runner: pid,
           pid: pid | nil,
-          registrar: pid | nil,
+          registrar: :ok | pid | nil,
           hands_off?: boolean,
           facts: map
         }
