@@ -4,6 +4,8 @@ defmodule Tiebeam.DynamicSupervisor.Client do
   #
   # That owner must not carry out the request when it thaws. A start or termination therefore goes
   # with a ticket from the owner, and expires by the owner's clock before it is sent elsewhere.
+  # Until the ticket arrives, the request has certainly not been sent, so it survives the loss of
+  # the connection too. A fencing token in its place would save a round trip, but not this.
 
   alias Tiebeam.{Native, Registry, Ring}
   alias Tiebeam.Net.Forwarder
