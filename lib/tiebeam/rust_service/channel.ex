@@ -128,30 +128,30 @@ defmodule Tiebeam.RustService.Channel do
   def flush(%{bytes: 0, parts: %{bytes: 0}} = channel), do: {:done, channel}
 
   def flush(%{bytes: 0} = channel) do
-    {packet, parts} = Parts.take(channel.parts)
-
-    case write(channel.socket, packet, @max_unwritten_parts) do
-      :ok -> {:more, %{channel | parts: parts}}
-      failure -> {failure, channel}
-    end
+    with :ok <- check_room(channel.socket, @max_unwritten_parts),
+         {packet, parts} = Parts.take(channel.parts),
+         :ok <- write(channel.socket, packet),
+         do: {:more, %{channel | parts: parts}},
+         else: (failure -> {failure, channel})
   end
 
   def flush(channel) do
-    {batch, bytes, queue} = take(channel.queue, channel.calls, [], 0)
-
-    case write(channel.socket, batch, @max_unwritten) do
-      :ok -> flush(%{channel | queue: queue, bytes: channel.bytes - bytes})
-      failure -> {failure, channel}
-    end
+    with :ok <- check_room(channel.socket, @max_unwritten),
+         {batch, bytes, queue} = take(channel.queue, channel.calls, [], 0),
+         :ok <- write(channel.socket, batch),
+         do: flush(%{channel | queue: queue, bytes: channel.bytes - bytes}),
+         else: (failure -> {failure, channel})
   end
 
-  defp write(socket, packet, max_unwritten) do
+  defp check_room(socket, max_unwritten) do
     case socket && :erlang.port_info(socket, :queue_size) do
-      {:queue_size, size} when size >= max_unwritten -> :full
-      {:queue_size, _size} -> with {:error, _reason} <- :gen_tcp.send(socket, packet), do: :closed
+      {:queue_size, size} -> if size < max_unwritten, do: :ok, else: :full
       _closed -> :closed
     end
   end
+
+  defp write(socket, packet),
+    do: with({:error, _reason} <- :gen_tcp.send(socket, packet), do: :closed)
 
   @doc """
   Drops cancelled requests from the queue, and monitors the callers of the other calls. Their
