@@ -35,6 +35,7 @@ defmodule Tiebeam.Status do
   @doc false
   @spec read(Tiebeam.name(), Health.options()) :: JSON.t()
   def read(cluster, checks) do
+    [unhealthy, not_ready] = Health.failures(checks)
     uptime = System.monotonic_time() - :erlang.system_info(:start_time)
 
     %{
@@ -43,16 +44,9 @@ defmodule Tiebeam.Status do
       uptime: System.convert_time_unit(uptime, :native, :millisecond) / 1000,
       connected: Enum.sort(Node.list()),
       processes: :erlang.system_info(:process_count),
-      cluster: Map.merge(membership(cluster, failure(checks, "health")), Inventory.read(cluster)),
-      waits: failure(checks, "ready")
+      cluster: Map.merge(membership(cluster, unhealthy), Inventory.read(cluster)),
+      waits: not_ready
     }
-  end
-
-  defp failure(checks, check) do
-    case Health.check(checks, check) do
-      {200, _type, _body} -> nil
-      {503, _type, reason} -> reason |> String.trim() |> String.replace_prefix("this node ", "")
-    end
   end
 
   defp membership(cluster, problem) do

@@ -32,8 +32,8 @@ defmodule Tiebeam.Net.Diagnosis do
     do: {:unreachable, "#{inspect(module)}.#{function} gave no reason"}
 
   @doc """
-  Returns within two seconds. Also reports to the cluster whether the
-  node is known not to be running, or may be running but is unreachable.
+  Returns within two seconds. Also reports to the cluster whether the node is known not to be
+  running, or may be running but is unreachable.
   """
   @spec diagnose(Tiebeam.name(), node) :: t
   def diagnose(cluster, node) do

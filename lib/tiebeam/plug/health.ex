@@ -148,33 +148,39 @@ defmodule Tiebeam.Plug.Health do
   def answer(options, [path]), do: if(path in options.only, do: check(options, path))
   def answer(_options, _other), do: nil
 
-  @doc false
-  @spec check(options, path :: String.t()) :: response
-  def check(options, "serving"), do: run_check(options, :serving)
-  def check(options, "health"), do: run_check(options, :health)
-  def check(options, "ready"), do: run_check(options, {:ready, options.members, options.leader})
+  defp check(options, "serving"), do: run_check(options, :serving)
+  defp check(options, "health"), do: run_check(options, :health)
+  defp check(options, "ready"), do: run_check(options, ready(options))
 
-  def check(options, "metrics") do
+  defp check(options, "metrics") do
     if_running(options, fn ->
       {200, Metrics.content_type(), Metrics.prometheus(options.cluster)}
     end)
   end
 
+  defp ready(options), do: {:ready, options.members, options.leader}
+
   defp run_check(%{cluster: cluster} = options, check) do
     if_running(options, fn ->
       health = Tiebeam.health(cluster)
-
-      case Native.health_check(observe(cluster, health), check) do
-        :ok -> {200, @text, "ok\n" <> explain(check, health)}
-        failure -> {503, @text, describe(failure, health.group) <> "\n" <> explain(check, health)}
-      end
+      outcome = Native.health_check(observe(cluster, health), check)
+      status = if outcome == :ok, do: 200, else: 503
+      {status, @text, subject(outcome) <> describe(outcome, check, health) <> "\n"}
     end)
   end
 
-  defp explain({:ready, _members, _leader}, %{reason: reason}),
-    do: "singletons cannot run: #{reason}\n"
+  @doc false
+  # Returns why `/health` and `/ready` fail, for the status page.
+  @spec failures(options) :: [String.t() | nil]
+  def failures(%{cluster: cluster} = options) do
+    health = Tiebeam.health(cluster)
+    observation = observe(cluster, health)
 
-  defp explain(_check, _health), do: ""
+    for check <- [:health, ready(options)] do
+      outcome = Native.health_check(observation, check)
+      if outcome != :ok, do: describe(outcome, check, health)
+    end
+  end
 
   # The cluster may stop at any time. Its tables are empty during startup, which is slow with a
   # large data directory.
@@ -216,11 +222,20 @@ defmodule Tiebeam.Plug.Health do
       match?(%{status: :left}, Tiebeam.member(cluster, node()))
   end
 
-  defp describe({:failed, reason}, _group), do: "this node #{reason}"
+  defp subject(outcome) when is_tuple(outcome) or outcome == :raft_stopped, do: "this node "
+  defp subject(_outcome), do: ""
+
+  defp describe(outcome, {:ready, _members, _leader}, %{reason: reason} = health),
+    do: "#{describe(outcome, health.group)}\nsingletons cannot run: #{reason}"
+
+  defp describe(outcome, _check, health), do: describe(outcome, health.group)
+
+  defp describe(:ok, _group), do: "ok"
+  defp describe({:failed, reason}, _group), do: reason
   defp describe(:no_leader, _group), do: "no leader is known"
 
   defp describe(:raft_stopped, {:stopped, reason}),
-    do: "this node has stopped participating in its Raft group: #{reason}"
+    do: "has stopped participating in its Raft group: #{reason}"
 
   defp describe(:foreign_group, {:foreign, nodes}),
     do: "these nodes are in a different Raft group: #{Enum.join(nodes, ", ")}"
