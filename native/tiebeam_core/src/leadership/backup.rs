@@ -175,11 +175,13 @@ pub fn plan_overwrite(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError
     plan_with(backup, current, |keys, current| {
         let mut plan = Plan::default();
         let machines: BTreeSet<&[u8]> = keys.keys().filter_map(|key| machine_of(key)).collect();
-        let is_same = |key: &[u8], value: &[u8]| keys.get(key).is_some_and(|own| own.1 == value);
+        let is_same = |keys: &Keys<'_>, key: &[u8], value: &[u8]| {
+            keys.get(key).is_some_and(|own| own.1 == value)
+        };
         let is_reset = |key: &[u8], machine| key.strip_prefix(machine) == Some(RESET);
         // A history that is only incomplete gets its remaining commands.
         let diverged: BTreeSet<&[u8]> = (current.iter())
-            .filter(|(key, (_, value))| !is_same(key, value))
+            .filter(|(key, (_, value))| !is_same(keys, key, value))
             .filter_map(|(key, _)| machine_of(key).filter(|&machine| !is_reset(key, machine)))
             .filter(|machine| machines.contains(machine))
             .collect();
@@ -187,7 +189,7 @@ pub fn plan_overwrite(backup: &[u8], current: &[u8]) -> Result<Plan, ImportError
             if let Some(machine) = machine_of(key).filter(|machine| diverged.contains(machine)) {
                 plan.deleted.push(key.to_vec());
                 plan.replaced.push(machine.to_vec());
-            } else if keys.get(key).is_some_and(|own| own.1 == existing) {
+            } else if is_same(keys, key, existing) {
                 keys.remove(key);
             } else if keys.contains_key(key) {
                 plan.replaced.push(key.to_vec());
