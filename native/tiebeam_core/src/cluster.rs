@@ -377,6 +377,9 @@ impl Cluster {
     #[must_use = "a cluster does nothing by itself"]
     pub fn ready(&mut self) -> Ready {
         let mut ready = core::mem::take(&mut self.ready);
+        if let Some(group) = &mut self.group {
+            ready.append(group.ready());
+        }
         // A message to an unconnected node only triggers a dial, so drop it while that node is in
         // backoff or unlisted.
         ready.messages.retain(|(to, _)| {

@@ -532,9 +532,14 @@ impl Group {
     }
 
     /// Takes the pending effects. Call this after every event, or after a batch of simultaneous
-    /// events.
+    /// events, whose commands then share one write and one message to each member.
     #[must_use = "the driver must perform these effects"]
     pub fn ready(&mut self) -> Ready {
+        if let Some(engine) = self.cx.state.engine_mut()
+            && core::mem::take(&mut engine.is_corked)
+        {
+            self.drive();
+        }
         core::mem::take(&mut self.cx.ready)
     }
 
@@ -562,7 +567,7 @@ impl Group {
     /// Appends the pending effects to `ready`. Most events produce none.
     pub(crate) fn drain_effects(&mut self, ready: &mut Ready) {
         if !self.cx.ready.is_empty() {
-            ready.append(self.ready());
+            ready.append(core::mem::take(&mut self.cx.ready));
         }
     }
 

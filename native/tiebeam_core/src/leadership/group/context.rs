@@ -167,7 +167,8 @@ impl Context {
         self.timing.base_timeout().times(2)
     }
 
-    /// Timestamps and appends a command on the leader.
+    /// Timestamps and appends a command on the leader. [`Group::ready`](super::Group::ready)
+    /// replicates it.
     pub(super) fn append(&mut self, mut instruction: Instruction) -> Result<RaftTerm, Refusal> {
         let now = self.now;
         let may_serve = match instruction.operation {
@@ -183,6 +184,7 @@ impl Context {
             .encode()
             .map_err(|_| Refusal::TooLong { bytes: 0 })?;
         engine.propose(now, COMMAND, command)?;
+        engine.is_corked = true;
         Ok(engine.status().term)
     }
 

@@ -40,7 +40,7 @@ pub(super) enum Message {
     },
     /// Replicates entries, or is a heartbeat if it has none (`AppendEntries`; 3.5).
     Append {
-        /// Round number, unique within the term.
+        /// Round number, unique within the term, or [`NO_ROUND`].
         round: u64,
         previous: Index,
         previous_term: RaftTerm,
@@ -78,6 +78,10 @@ pub(super) enum Message {
         bytes: u32,
     },
 }
+
+/// The round of a message that proves nothing about time. An [`Message::Append`] with it only
+/// advances the commit index, and needs no reply. Older members reply anyway, which is harmless.
+pub(super) const NO_ROUND: u64 = 0;
 
 /// Why a member started an election. The discriminants are used on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

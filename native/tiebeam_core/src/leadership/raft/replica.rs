@@ -103,6 +103,8 @@ pub struct Replica {
     /// Round of an acknowledgement that is waiting for a disk write.
     pub(super) pending_ack: Option<u64>,
     pub(crate) log: Log,
+    /// While set, new entries are neither written nor sent, because more may follow.
+    pub(crate) is_corked: bool,
     /// The latest snapshot, kept for members that need the compacted log prefix.
     pub(super) snapshot: Option<Snapshot>,
     /// Origin of the snapshot, until its write is issued.
@@ -170,6 +172,7 @@ impl Replica {
             verified: 0,
             pending_ack: None,
             log,
+            is_corked: false,
             unwritten: None,
             incoming: None,
             commit,
@@ -360,7 +363,7 @@ impl Replica {
         let (commit, since) = self.writes.committed;
         let is_idle = self.now.since(since) >= self.settings.heartbeat;
         let due = is_idle && self.commit > commit;
-        let entries = self.log.is_unsaved() && self.batch_deadline().is_none();
+        let entries = self.log.is_unsaved() && !self.is_batching();
         if !(due || self.writes.needs_hard_state() || entries || self.unwritten.is_some()) {
             return;
         }

@@ -9,7 +9,7 @@ use super::chunks::Chunk;
 use super::configuration::Configuration;
 use super::consensus::{Effect, RequestId};
 use super::entry::{Entry, Index, MemberId, Payload, RaftTerm};
-use super::message::Message;
+use super::message::{Message, NO_ROUND};
 use super::mutation::Mutation;
 use super::progress::{Progress, ProgressState};
 use super::read_index::PendingRead;
@@ -62,6 +62,8 @@ pub(super) struct LeaderState {
 enum AppendPayload {
     /// The entries after an index; without entries it is a heartbeat.
     Entries(Index, Vec<Entry>),
+    /// Only the commit index, for a log that matches up to an index.
+    Commit(Index),
     Chunk(Chunk),
 }
 
@@ -168,25 +170,32 @@ impl Replica {
         }
     }
 
-    /// Returns the deadline until which the leader batches entries, instead of writing and sending
-    /// each one.
-    ///
-    /// A batch is flushed once it has as many entries as are awaiting a quorum, or after a short
-    /// delay, because a distant quorum is slow. A configuration entry is never delayed, because the
-    /// leader already uses it for quorums (4.1).
+    /// Whether the leader holds back its newest entries, instead of writing and sending each one.
+    pub(super) fn is_batching(&self) -> bool {
+        self.is_corked && self.may_batch() || self.batch_deadline().is_some()
+    }
+
+    /// A configuration entry is never delayed, because the leader already uses it for quorums
+    /// (4.1).
+    fn may_batch(&self) -> bool {
+        let issued = self.log.issued();
+        matches!(self.role, RoleState::Leader(_))
+            && self.log.last() > issued
+            && self.log.configured().0 <= issued
+    }
+
+    /// Returns the deadline of a batch that has fewer entries than are awaiting a quorum. The delay
+    /// is short, because a distant quorum is slow.
     pub(super) fn batch_deadline(&self) -> Option<Instant> {
         let (issued, until) = (self.log.issued(), self.writes.committed.1 + MAX_BATCH_DELAY);
-        let batched = self.log.last() - issued;
-        let is_small_batch = batched > 0 && batched < issued.saturating_sub(self.commit);
-        let has_config_change = self.log.configured().0 > issued;
-        let is_leader = matches!(self.role, RoleState::Leader(_));
-        (is_leader && is_small_batch && !has_config_change && self.now < until).then_some(until)
+        let is_small = self.log.last() - issued < issued.saturating_sub(self.commit);
+        (is_small && self.may_batch() && self.now < until).then_some(until)
     }
 
     /// Sends every member the messages that are due.
     pub(super) fn replicate(&mut self) {
         self.fall_back();
-        let is_batching = self.batch_deadline().is_some();
+        let is_batching = self.is_batching();
         let RoleState::Leader(leader) = &mut self.role else {
             return;
         };
@@ -226,34 +235,45 @@ impl Replica {
             if out.len() > before || heartbeat_due || send_commit {
                 progress.sent_commit = self.commit;
                 if out.len() == before {
-                    out.push((to, AppendPayload::Entries(progress.next - 1, Vec::new())));
+                    let payload = match heartbeat_due {
+                        true => AppendPayload::Entries(progress.next - 1, Vec::new()),
+                        false => AppendPayload::Commit(progress.next - 1),
+                    };
+                    out.push((to, payload));
                 }
             }
         }
         if out.is_empty() {
             return;
         }
-        let (round, commit) = (leader.next_round(self.now, self.commit), self.commit);
+        let round = leader.next_round(self.now, self.commit);
         for (to, payload) in out {
-            let message = match payload {
-                AppendPayload::Chunk(chunk) => Message::Chunk { round, chunk },
+            match payload {
+                AppendPayload::Chunk(chunk) => self.send(to, Message::Chunk { round, chunk }),
                 AppendPayload::Entries(previous, entries) => {
-                    let before_all = (previous == 0).then_some(0);
-                    let Some(previous_term) = before_all.or(self.log.term_at(previous)) else {
-                        debug_assert!(false, "next is in the log or at most one behind its end");
-                        continue;
-                    };
-                    Message::Append {
-                        round,
-                        previous,
-                        previous_term,
-                        commit,
-                        entries,
-                    }
+                    self.send_append(to, round, previous, entries);
                 }
-            };
-            self.send(to, message);
+                AppendPayload::Commit(previous) => {
+                    self.send_append(to, NO_ROUND, previous, Vec::new());
+                }
+            }
         }
+    }
+
+    fn send_append(&mut self, to: MemberId, round: u64, previous: Index, entries: Vec<Entry>) {
+        let before_all = (previous == 0).then_some(0);
+        let Some(previous_term) = before_all.or(self.log.term_at(previous)) else {
+            debug_assert!(false, "next is in the log or at most one behind its end");
+            return;
+        };
+        let message = Message::Append {
+            round,
+            previous,
+            previous_term,
+            commit: self.commit,
+            entries,
+        };
+        self.send(to, message);
     }
 
     /// Follows `from` if it is a valid leader for `term`, and returns whether it is. A stale leader
@@ -265,10 +285,10 @@ impl Replica {
         previous: Index,
     ) -> bool {
         if term < self.hard_state.term {
-            // Use round 0, because rounds are per term: the sender may also lead this term, and
-            // must not mistake this for a reply to a later round.
+            // Rounds are per term: the sender may also lead this term, and must not mistake this
+            // for a reply to a later round.
             let reject = Message::Rejected {
-                round: 0,
+                round: NO_ROUND,
                 previous,
                 hint: 0,
                 hint_term: 0,
@@ -356,7 +376,9 @@ impl Replica {
         };
         self.commit = self.commit.max(commit.min(bound));
         let heartbeat = up_to == previous.0;
-        self.acknowledge(from, round, up_to, heartbeat);
+        if round != NO_ROUND || !heartbeat {
+            self.acknowledge(from, round, up_to, heartbeat);
+        }
     }
 
     /// Acknowledges that the logs match up to `up_to`, once that index is persisted. With

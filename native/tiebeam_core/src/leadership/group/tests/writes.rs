@@ -1,7 +1,8 @@
 //! Tests of writes and reads from any node.
 
 use super::net::{Net, Recorded, done, get, put, text};
-use crate::leadership::group::{Answer, Command, Read, Report, Row};
+use crate::call_id::CallId;
+use crate::leadership::group::{Answer, Command, Read, Report, Request, Row};
 use crate::leadership::machine::{Expect, WatchId};
 use crate::time::Duration;
 use alloc::string::ToString;
@@ -164,4 +165,20 @@ fn concurrent_writes_apply_in_order() {
         text(net.call(other, get("k", Read::Linear))),
         Some("1999".into())
     );
+}
+
+#[test]
+fn simultaneous_writes_share_a_disk_write_and_a_message() {
+    let (mut net, leader) = Net::with_leader("abc");
+    done(net.call(leader, put("session", "open")));
+    net.with_group(leader, |group, now| {
+        for call in 100..110 {
+            let (command, timeout) = (put("k", "v"), Duration::from_secs(5));
+            group.asked(now, CallId(call), Request { command, timeout });
+        }
+        let ready = group.ready();
+        let batches = ready.writes.iter().map(|disk| disk.write.entries.len());
+        assert_eq!(batches.collect::<alloc::vec::Vec<_>>(), [10]);
+        assert_eq!(ready.messages.len(), 2);
+    });
 }

@@ -96,6 +96,17 @@ fn configuration_change_bypasses_batching() {
 }
 
 #[test]
+fn commit_index_is_not_acknowledged() {
+    let mut group = Group::with_leader(3);
+    group.sent.clear();
+    group.propose(1, "a").unwrap();
+    group.settle();
+    assert_eq!(group.applied(2), ["a"]);
+    let replies = group.sent.iter().filter(|sent| sent.from == MemberId(2));
+    assert_eq!(replies.count(), 1);
+}
+
+#[test]
 fn follower_acknowledges_only_persisted_entries() {
     let mut group = Group::with_leader(3);
     group.isolate(3);
