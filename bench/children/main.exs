@@ -1,142 +1,152 @@
-# `bin/bench children`: a distributed supervisor on three BEAM nodes. To compare with Horde, set
-# HORDE to the colon-separated ebin directories of Horde and its dependencies. To compare with
-# another build of Tiebeam, set BEFORE to its ebin directory.
+# `bin/bench children`: 16 callers start processes on three BEAM nodes. Each run uses fresh nodes.
 #
-# COUNT is the number of children (10000), and ROUNDS the number of runs per system (3). Each run
-# uses fresh nodes.
+#     PARTS   start,failover,move,names,steps
+#     COUNT   the number of children (10000); a fifth as many start under names
+#     ROUNDS  the number of runs per system (3)
+#     HORDE   colon-separated ebin directories of Horde and its dependencies, to include Horde
+#     BEFORE  the ebin directory of another build of Tiebeam, to include that
 
 Code.require_file("../support/peer.exs", __DIR__)
-
-# These run on the nodes.
-on_nodes = [
-  defmodule Bench.Children.Tiebeam do
-    @cluster Bench.Cluster
-    @supervisor {@cluster, "bench"}
-
-    def start(nodes) do
-      {:ok, _} = Application.ensure_all_started(:tiebeam)
-
-      {:ok, _} =
-        :supervisor.start_child(
-          :kernel_safe_sup,
-          Tiebeam.child_spec(name: @cluster, voters: nodes)
-        )
-
-      child = Tiebeam.DynamicSupervisor.child_spec(cluster: @cluster, name: "bench")
-      {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child)
-      :ok
-    end
-
-    def ready?(nodes),
-      do:
-        Tiebeam.Ring.members(@supervisor) == Enum.sort(nodes) and
-          not Tiebeam.Ring.rebalancing?(@supervisor)
-
-    def start_child(child), do: Tiebeam.DynamicSupervisor.start_child(@supervisor, child)
-
-    def pids,
-      do: for({_id, pid} <- Tiebeam.DynamicSupervisor.children(@supervisor), is_pid(pid), do: pid)
-  end,
-  defmodule Bench.Children.Horde do
-    @compile {:no_warn_undefined, [Horde.Cluster, Horde.DynamicSupervisor]}
-    @supervisor Bench.Horde
-
-    def start(_nodes) do
-      {:ok, _} = Application.ensure_all_started(:horde)
-
-      child =
-        Horde.DynamicSupervisor.child_spec(
-          name: @supervisor,
-          strategy: :one_for_one,
-          members: :auto
-        )
-
-      {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child)
-      :ok
-    end
-
-    def ready?(nodes), do: length(Horde.Cluster.members(@supervisor)) == length(nodes)
-
-    def start_child(child), do: Horde.DynamicSupervisor.start_child(@supervisor, child)
-
-    def pids,
-      do:
-        for(
-          {_id, pid, _, _} <- Horde.DynamicSupervisor.which_children(@supervisor),
-          is_pid(pid),
-          do: pid
-        )
-  end,
-  defmodule Bench.Children.Caller do
-    # Runs on one of the nodes: 16 callers start `count` children. Returns the time in
-    # microseconds.
-    def start_all(system, count) do
-      start = fn caller ->
-        for id <- caller..count//16 do
-          {:ok, _} = system.start_child(%{id: id, start: {Agent, :start_link, [Map, :new, []]}})
-        end
-      end
-
-      {time, _} =
-        :timer.tc(fn ->
-          1..16 |> Enum.map(&Task.async(fn -> start.(&1) end)) |> Task.await_many(:infinity)
-        end)
-
-      time
-    end
-  end
-]
+{on_nodes, _binding} = Code.eval_file("on_nodes.exs", __DIR__)
 
 defmodule Bench.Children do
-  alias Bench.Children.Caller
+  alias Bench.Children.{Callers, Global, Horde, Steps}
 
-  # Each optional subject's label, adapter and environment variable.
-  @peers [{"before", Bench.Children.Tiebeam, "BEFORE"}, {"Horde", Bench.Children.Horde, "HORDE"}]
+  @tiebeam Bench.Children.Tiebeam
 
   def run(on_nodes) do
     count = integer("COUNT", 10_000)
+    builds = [{"Tiebeam", @tiebeam, []} | optional("before", @tiebeam, "BEFORE")]
+    supervisors = builds ++ optional("Horde", Horde, "HORDE")
 
-    peers =
-      for {name, system, variable} <- @peers,
-          paths = String.split(System.get_env(variable, ""), ":", trim: true),
-          paths != [],
-          do: {name, system, paths}
+    for part <- String.split(System.get_env("PARTS", "start,failover,move,names,steps"), ",") do
+      case part do
+        "start" ->
+          compare("#{count} children start", supervisors, on_nodes, &start(&1, &2, count))
 
-    rounds =
-      for round <- 1..integer("ROUNDS", 3),
-          {name, system, paths} <- order([{"Tiebeam", Bench.Children.Tiebeam, []} | peers], round) do
-        {started, moved} = turn(system, count, paths, on_nodes)
+        "failover" ->
+          compare("a killed node's children run", supervisors, on_nodes, &failover(&1, &2, count))
 
-        IO.puts(
-          "round #{round}, #{name}: #{count} children started in #{ms(started)}, " <>
-            "failover in #{ms(moved)}"
-        )
+        "move" ->
+          compare(
+            "a node's children move with their state",
+            builds,
+            on_nodes,
+            &move(&1, &2, count)
+          )
 
-        {name, {started, moved}}
+        "names" ->
+          subjects = builds ++ [{":global", Global, []}]
+          start = &:erpc.call(hd(&2), Callers, :start_named, [&1, div(count, 5)])
+
+          compare(
+            "#{div(count, 5)} processes start under strong names",
+            subjects,
+            on_nodes,
+            start
+          )
+
+        "steps" ->
+          for {label, _system, _paths} = build <- builds do
+            IO.puts("steps per start on all nodes, #{label}")
+            with_nodes(build, on_nodes, &steps(&1, &2, count))
+          end
       end
-
-    {ours, others} = rounds |> Enum.group_by(&elem(&1, 0), &elem(&1, 1)) |> Map.pop!("Tiebeam")
-    IO.puts("medians: started in #{ms(median(ours, 0))}, failover in #{ms(median(ours, 1))}")
-
-    # The host's speed drifts, so each ratio is taken within one round.
-    for {name, theirs} <- others do
-      ratios = Enum.zip_with(ours, theirs, fn {a, b}, {c, d} -> {a / c, b / d} end)
-      ratio = fn field -> Float.round(median(ratios, field), 2) end
-      IO.puts("medians, #{name} = 1: started #{ratio.(0)}, failover #{ratio.(1)}")
     end
   end
 
-  # A run may be affected by the previous one, so the order alternates.
-  defp order(subjects, round) when rem(round, 2) == 0, do: Enum.reverse(subjects)
-  defp order(subjects, _round), do: subjects
+  defp optional(label, system, variable) do
+    paths = String.split(System.get_env(variable, ""), ":", trim: true)
+    if paths == [], do: [], else: [{label, system, paths}]
+  end
 
   defp integer(name, default), do: name |> System.get_env("#{default}") |> String.to_integer()
-  defp ms(time), do: "#{div(time, 1000)} ms"
 
-  defp median(turns, field),
-    do: turns |> Enum.map(&elem(&1, field)) |> Enum.sort() |> Enum.at(div(length(turns), 2))
+  # ---- the parts, which return a time in microseconds
 
-  defp turn(system, count, paths, on_nodes) do
+  defp start(system, [first, second, _last] = nodes, count) do
+    time = :erpc.call(first, Callers, :start_children, [system, count])
+    await(fn -> running([first, second], system, nodes) == count end)
+    time
+  end
+
+  defp failover(system, [first, second, last] = nodes, count) do
+    start(system, nodes, count)
+    os_pid = :erpc.call(last, :os, :getpid, [])
+
+    time(fn ->
+      System.cmd("kill", ["-KILL", "#{os_pid}"])
+      await(fn -> running([first, second], system, [first, second]) == count end)
+    end)
+  end
+
+  defp move(system, [first, second, last] = nodes, count) do
+    start(system, nodes, count)
+    :erpc.call(first, Callers, :increment_all, [system])
+
+    time =
+      time(fn ->
+        :ok = :erpc.call(last, system, :stop, [])
+        await(fn -> running([first, second], system, [first, second]) == count end)
+      end)
+
+    [2] = Enum.uniq(:erpc.call(first, Callers, :increment_all, [system]))
+    time
+  end
+
+  defp steps(system, [first | _] = nodes, count) do
+    :erpc.multicall(nodes, Steps, :count, [])
+
+    read = fn ->
+      counts = Enum.flat_map(nodes, &:erpc.call(&1, Steps, :read, []))
+      [{:"log entries", :erpc.call(first, system, :log_index, [])} | counts]
+    end
+
+    before = read.()
+    :erpc.call(first, Callers, :start_children, [system, count])
+    counts = read.() ++ for({step, total} <- before, do: {step, -total})
+
+    for {step, totals} <- Enum.group_by(counts, &elem(&1, 0), &elem(&1, 1)),
+        do: IO.puts("  #{step}: #{Float.round(Enum.sum(totals) / count, 1)}")
+  end
+
+  # Counts the children running on `on` as seen by each of `nodes`, and returns the minimum.
+  defp running(nodes, system, on) do
+    Enum.min(
+      for node <- nodes, do: Enum.count(:erpc.call(node, system, :pids, []), &(node(&1) in on))
+    )
+  end
+
+  defp time(fun), do: elem(:timer.tc(fun), 0)
+  defp await(fun), do: fun.() || (Process.sleep(100) && await(fun))
+
+  # ---- runs
+
+  defp compare(title, subjects, on_nodes, part) do
+    IO.puts(title)
+
+    # A run may be affected by the previous one, so the order alternates.
+    runs =
+      for round <- 1..integer("ROUNDS", 3),
+          subject <- if(rem(round, 2) == 0, do: Enum.reverse(subjects), else: subjects),
+          do: {elem(subject, 0), with_nodes(subject, on_nodes, part)}
+
+    times = Enum.group_by(runs, &elem(&1, 0), &elem(&1, 1))
+
+    # The host's speed drifts, so each ratio is taken within one round.
+    for {label, _system, _paths} <- subjects do
+      ratio = median(Enum.zip_with(times[label], times["Tiebeam"], &(&1 / &2)))
+
+      IO.puts(
+        "  #{label}: #{div(median(times[label]), 1000)} ms, #{Float.round(ratio, 2)} of " <>
+          "Tiebeam's time (runs: #{Enum.map_join(times[label], ", ", &div(&1, 1000))})"
+      )
+    end
+  end
+
+  defp median(values), do: values |> Enum.sort() |> Enum.at(div(length(values), 2))
+
+  defp with_nodes({_label, system, paths}, on_nodes, part) do
     peers = for n <- 1..3, do: Bench.Peer.start("children#{n}")
     nodes = for {_peer, node} <- peers, do: node
 
@@ -160,27 +170,10 @@ defmodule Bench.Children do
     await(fn -> Enum.all?(nodes, &:erpc.call(&1, system, :ready?, [nodes])) end)
     # Horde does not report when its members have synced.
     Process.sleep(2_000)
-
-    [first, second, last] = nodes
-    started = :erpc.call(first, Caller, :start_all, [system, count])
-    await(fn -> running([first, second], system, nodes) == count end)
-
-    killed_at = System.monotonic_time(:microsecond)
-    last |> :erpc.call(:os, :getpid, []) |> then(&System.cmd("kill", ["-KILL", "#{&1}"]))
-    await(fn -> running([first, second], system, [first, second]) == count end)
-    moved = System.monotonic_time(:microsecond) - killed_at
-    for {peer, node} <- peers, node != last, do: :peer.stop(peer)
-    {started, moved}
+    result = part.(system, nodes)
+    for {peer, node} <- peers, node in Node.list(:connected), do: :peer.stop(peer)
+    result
   end
-
-  # Counts the children running on `on` as seen by each of `nodes`, and returns the minimum.
-  defp running(nodes, system, on) do
-    Enum.min(
-      for node <- nodes, do: Enum.count(:erpc.call(node, system, :pids, []), &(node(&1) in on))
-    )
-  end
-
-  defp await(fun), do: fun.() || (Process.sleep(100) && await(fun))
 end
 
 Bench.Children.run(on_nodes)
