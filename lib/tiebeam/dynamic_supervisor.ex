@@ -237,7 +237,7 @@ defmodule Tiebeam.DynamicSupervisor do
     it, unless its code is missing or its name is taken. Default: `:retry`.
   """
 
-  alias Tiebeam.{Arguments, Leader, Placement, Registry, Ring, Table}
+  alias Tiebeam.{Arguments, Leader, Placement, Registry, Ring}
 
   alias Tiebeam.DynamicSupervisor.{
     Child,
@@ -342,10 +342,6 @@ defmodule Tiebeam.DynamicSupervisor do
   # A child may be slow to start or stop.
   @timeout 60_000
 
-  # Maximum wait for a new child's registration, in milliseconds. It never arrives if the child
-  # has already exited.
-  @registration_timeout 50
-
   @doc """
   Starts the supervisor on this node, linked to the caller. See [Options](#module-options).
 
@@ -437,28 +433,24 @@ defmodule Tiebeam.DynamicSupervisor do
     check_id!(supervisor, child.id)
     Report.anonymous_functions(supervisor, child)
 
-    with started when elem(started, 0) == :ok <-
-           call_partition(supervisor, child.id, {:start_child, Child.describe(child)}, timeout) do
-      # The child runs, even if the cluster stops on this node now.
-      Table.if_running(nil, fn ->
-        await_name(supervisor, child.id, elem(started, 1), @registration_timeout)
-      end)
+    result = call_partition(supervisor, child.id, {:start_child, Child.describe(child)}, timeout)
 
-      started
-    end
+    # Callers usually use the name next.
+    if pid = running(supervisor, child.id, result), do: Names.await(supervisor, child.id, pid)
+    result
   end
+
+  defp running(_supervisor, _id, started) when elem(started, 0) == :ok, do: elem(started, 1)
+
+  # A start function returns this too, if an unrelated process has its name.
+  defp running(supervisor, id, {:error, {:already_started, pid}}),
+    do: if(Locator.child?(supervisor, id, pid), do: pid)
+
+  defp running(_supervisor, _id, _result), do: nil
 
   defp check_id!({_cluster, name}, id) do
     with {:error, reason} <- Name.encode({name, id}),
          do: raise(ArgumentError, Registry.describe(reason))
-  end
-
-  # Callers usually use the name next, and the registration takes a moment to reach this node.
-  defp await_name(supervisor, id, pid, remaining) do
-    if remaining > 0 and whereis(supervisor, id) != pid do
-      Process.sleep(1)
-      await_name(supervisor, id, pid, remaining - 1)
-    end
   end
 
   @doc """
@@ -539,8 +531,8 @@ defmodule Tiebeam.DynamicSupervisor do
   @doc """
   Returns a child's pid according to the local registry, or `nil`. Never blocks.
 
-  A new process becomes visible about one round trip after it starts. `start_child/3` waits for
-  this on the caller's node.
+  A new process becomes visible about one round trip after it starts. `start_child/3` waits up to
+  five seconds for this on the caller's node, also if the child was already started.
   """
   @spec whereis(t, id) :: pid | nil
   def whereis({cluster, name}, id),

@@ -85,7 +85,7 @@ defmodule Tiebeam.GlobalRegistry do
   BEAM node that uses it. While the cluster is stopped on this node, the registry keeps working
   with its local entries, and other nodes see its keys as free. When the cluster is back, it
   registers them again in the background, and loses those that another node has taken meanwhile.
-  Changes wait only during the cluster's shutdown.
+  Changes wait while the cluster shuts down, or its server restarts after a crash.
 
   Registered processes exit with it, through their links. A child of `Tiebeam.DynamicSupervisor`
   first hands off its state, and restarts when it can register again, here or on another node.
@@ -96,7 +96,8 @@ defmodule Tiebeam.GlobalRegistry do
   - `:name` - an atom. Required.
   - `:cluster` - the name of the cluster. Required.
   - `:listeners` - registered names of local processes, which get
-    `{:register, registry, key, pid, value}` and `{:unregister, registry, key, pid}`.
+    `{:register, registry, key, pid, value}` and `{:unregister, registry, key, pid}`. As with
+    `Registry`, they get no message when a process exits, so they must monitor it.
   - `:meta` - the initial metadata on this node, as a keyword list.
   - `:scope` - the scope that holds the entries. The same on all nodes. Default: `:name`.
   - `:on_conflict`, `:resolve` - as in `Tiebeam.Registry.register/5`. Default: the cluster's

@@ -1,7 +1,7 @@
 defmodule Tiebeam.Test do
   @moduledoc """
   Starts clusters of real nodes on this machine for an application's tests, which can pause and
-  kill them, or cause a netsplit with `partition/2`.
+  kill them, or cause a netsplit with `Tiebeam.Test.partition/2`.
 
       defmodule MyApp.ClusterTest do
         use ExUnit.Case, async: true

@@ -3,7 +3,7 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
   # Finds a child's process for a caller, starting the child on demand. All its requests are safe
   # to retry.
 
-  alias Tiebeam.Registry
+  alias Tiebeam.{Registry, Table}
   alias Tiebeam.DynamicSupervisor.{Child, Client, Names}
   alias Tiebeam.Placement.Gate.Caller
 
@@ -18,6 +18,18 @@ defmodule Tiebeam.DynamicSupervisor.Locator do
 
     Caller.connected(entry) ||
       locate(supervisor, id, child, System.monotonic_time(:millisecond) + timeout)
+  end
+
+  @doc "Returns whether a process is the child with this id, according to its name or its owner."
+  @spec child?(Tiebeam.DynamicSupervisor.t(), Registry.name(), term) :: boolean
+  def child?({cluster, name} = supervisor, id, pid) do
+    Table.if_running(false, fn ->
+      Registry.whereis(cluster, {name, id}, scope: Names.scope()) == pid or
+        match?(
+          {:ok, ^pid, _metadata},
+          call_partition(supervisor, id, {:locate, nil}, @attempt_timeout)
+        )
+    end)
   end
 
   defp locate(supervisor, id, child, deadline) do

@@ -3,9 +3,10 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # Registers children as `{supervisor name, id}` in a dedicated scope. The metadata is
   # `%{gate: pid}`, or `nil` for a child without a `Tiebeam.Placement.Gate`.
 
-  alias Tiebeam.{Registry, Table}
+  alias Tiebeam.{Leadership, Registry, Table}
   alias Tiebeam.DynamicSupervisor.Config
   alias Tiebeam.Net.Forwarder
+  alias Tiebeam.Registry.Liveness
 
   @retry_delay 20
 
@@ -16,6 +17,11 @@ defmodule Tiebeam.DynamicSupervisor.Names do
 
   # How long a child's node has to look up its id, in milliseconds.
   @index_timeout 1_000
+
+  # How long a caller waits for a name, in milliseconds. It takes a round trip, or seconds while a
+  # restarted server syncs a large registry. After the delay, it also watches for the child's exit.
+  @await_timeout 5_000
+  @monitor_delay 10
 
   @spec scope :: atom
   def scope, do: @scope
@@ -29,6 +35,29 @@ defmodule Tiebeam.DynamicSupervisor.Names do
   # Without voters, children outlive the cluster's tables.
   defp lookup(%{cluster: cluster, name: name}, id),
     do: Table.if_running(nil, fn -> Registry.lookup(cluster, {name, id}, scope: scope()) end)
+
+  @doc "Waits until this node lists a child under its name, or the child has exited."
+  @spec await(Tiebeam.DynamicSupervisor.t(), Registry.name(), pid) :: term
+  def await({cluster, name}, id, pid) do
+    began = System.monotonic_time(:millisecond)
+    # The child runs, even if the cluster stops on this node now.
+    Table.if_running(nil, fn -> await(cluster, {name, id}, pid, began) end)
+  end
+
+  defp await(cluster, name, pid, began) do
+    waited = System.monotonic_time(:millisecond) - began
+
+    unless Registry.whereis(cluster, name, scope: @scope) == pid or waited >= @await_timeout or
+             (waited >= @monitor_delay and exited?(cluster, pid)) do
+      Process.sleep(1 + div(waited, 20))
+      await(cluster, name, pid, began)
+    end
+  end
+
+  defp exited?(_cluster, pid) when node(pid) == node(), do: Leadership.exited?(pid)
+
+  defp exited?(cluster, pid),
+    do: node(pid) not in Node.list(:connected) or Liveness.exited?(cluster, pid)
 
   @doc "Returns the number of a supervisor's registered children."
   @spec count(Tiebeam.name(), Registry.name()) :: non_neg_integer

@@ -70,6 +70,20 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
     for id <- @ids, do: assert(call(one, id, :get) == {:ok, 1})
   end
 
+  test "a start returns a pid only once its name has arrived", %{nodes: [one, two] = nodes} do
+    for node <- nodes, do: start(node, consistency: :eventual)
+    await_settled(nodes)
+    id = Enum.find(@ids, &(Beam.on(one, Ring, :node_for, [@supervisor, &1]) == two.node))
+    :ok = Beam.on(one, :sys, :suspend, [:tiebeam])
+    starts = for _ <- 1..2, do: Task.async(fn -> on(one, :start_child, [Counter.spec(id)]) end)
+    pid = eventually(fn -> on(two, :whereis, [id]) end)
+
+    assert [{_first, nil}, {_second, nil}] = Task.yield_many(starts, 150)
+    :ok = Beam.on(one, :sys, :resume, [:tiebeam])
+    assert Enum.sort(Task.await_many(starts)) == [error: {:already_started, pid}, ok: pid]
+    assert on(one, :whereis, [id]) == pid
+  end
+
   test "a suspended child answers an unsettled remote one", %{nodes: [one, two] = nodes} do
     Enum.each(nodes, &start/1)
     await_settled(nodes)

@@ -13,8 +13,8 @@ defmodule Tiebeam.DynamicSupervisor.Partition.State do
               [processes: %{}, runners: %{}, requests: %{}, results: %{}, failing: %{}]
 
   @typedoc """
-  A child's runner and, once it has started, its pid and the result of `Names.register/4`. `facts` are for
-  the classification of its exit.
+  A child's runner and, once it has started, its pid and the result of `Names.register/4`.
+  `facts` are for the classification of its exit.
   """
   @type process :: %{
           runner: pid,

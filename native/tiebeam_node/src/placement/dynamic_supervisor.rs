@@ -379,12 +379,22 @@ impl DynamicSupervisor {
         child: ClusterChild,
     ) -> Result<Pid, ClusterChildError> {
         let id = id.into();
-        let pid = self.start_within(&id, child, self.timeout).await?;
+        let result = self.start_within(&id, child, self.timeout).await;
+        let pid = match &result {
+            Ok(pid) => pid,
+            // A child fails with this too, if an unrelated process has its name.
+            Err(ClusterChildError::Child(ChildError::AlreadyStarted(pid)))
+                if self.is_child(&id, pid).await =>
+            {
+                pid
+            }
+            Err(_) => return result,
+        };
         // The owner's reply can overtake the name.
         let (names, name) = (self.settings.names(), Name::from((&self.settings.name, id)));
         let _pace = pace();
-        let _ = tokio::time::timeout(NAME_TIMEOUT, names.await_holder(&name, &pid)).await;
-        Ok(pid)
+        let _ = tokio::time::timeout(NAME_TIMEOUT, names.await_holder(&name, pid)).await;
+        result
     }
 
     async fn start_within(

@@ -154,6 +154,17 @@ impl DynamicSupervisor {
             },
         }
     }
+
+    /// Whether a process is the child with this id, according to its name or its owner.
+    pub(super) async fn is_child(&self, id: &Name, pid: &Pid) -> bool {
+        if self.whereis(id).as_ref() == Some(pid) {
+            return true;
+        }
+        let request = tagged("locate", Term::atom("nil"));
+        let reply = self.ring.call_term(id, request, LOCATE_TIMEOUT).await;
+        let reply = reply.ok().and_then(|reply| unwrap_answer(reply).ok());
+        matches!(reply.as_ref().and_then(Term::as_tuple), Some([_, Term::Pid(child), _]) if child == pid)
+    }
 }
 
 /// Whether the child may soon be running despite this start error.
