@@ -209,8 +209,16 @@ impl Conflict {
                 .announcements()
                 .filter(|(_, peer)| peer.group() == Some(group))
         };
+        // A node that was never admitted may only have tired of waiting for a leader.
+        let is_member = |node| {
+            let engine = cx.state.engine();
+            engine.is_some_and(|engine| engine.configuration().member_on(node).is_some())
+        };
+        let has_group_yielded = own_peers().any(|(node, peer)| {
+            peer.activity() == Some(Activity::Yielded) && (!rank.has_keys || is_member(node))
+        });
         if rivals(cx).any(|(_, peer)| peer.details().is_some_and(|details| details.prevails))
-            || has_rival && own_peers().any(|(_, peer)| peer.activity() == Some(Activity::Yielded))
+            || has_rival && has_group_yielded
             || waited >= LEADERLESS_TIMEOUT && !rank.has_keys
         {
             return true;

@@ -247,6 +247,35 @@ fn empty_node_is_not_forced_beside_a_copy_of_the_log() {
     assert_eq!(value, Some("v".into()));
 }
 
+#[test]
+fn newcomer_does_not_keep_a_survivor_from_the_forced_group() {
+    let (mut net, survivor) = Net::with_leader("abc");
+    net.start('d', named_voters("abc"));
+    done(net.call('d', put("k", "v")));
+    // The voters stay connected, so no node follows the new group yet.
+    let lost = followers(survivor);
+    for name in lost {
+        net.cut.extend(followers(name).map(|other| (name, other)));
+    }
+    net.pass(2_000);
+    net.start('e', named_voters("abc"));
+    net.pass(1_000);
+    done(net.call('d', Command::ForceNewGroup));
+    net.pass(15_000);
+    let has_yielded = |output: &Recorded| {
+        matches!(
+            output,
+            Recorded::Log(crate::Diagnostic::GroupYielded { .. })
+        )
+    };
+    assert!(net.outputs('e').any(has_yielded));
+
+    lost.into_iter().for_each(|name| net.crash(name));
+    net.pass(5_000);
+    let value = text(net.call(survivor, get("k", Read::Linear)));
+    assert_eq!(value, Some("v".into()));
+}
+
 /// Each survivor knows nothing of the tokens and terms that followed its crash.
 #[test]
 fn tokens_rise_across_groups_forced_from_old_disks() {
