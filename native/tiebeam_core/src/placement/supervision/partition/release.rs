@@ -259,7 +259,9 @@ impl Partition {
     pub(super) fn next_reservation(&self) -> Option<Vec<ChildId>> {
         let release = self.release.as_ref()?;
         let is_due = !self.timers.is_set(&Timer::Release(ReleaseTimer::Reserve));
-        let may_cancel = release.is_cancellable() && release.window.has_unsaved();
+        // A reservation commits the release, so the store must first show that it has room.
+        let may_cancel =
+            release.is_cancellable() && !release.has_saved && release.window.has_unsaved();
         let count = self.children.len();
         let is_needed = is_due && !may_cancel && count > 0 && release.reservation != Some(count);
         (is_needed && !release.needs_flush).then(|| self.children.keys().cloned().collect())
@@ -409,6 +411,6 @@ impl Partition {
 
 impl Releasing {
     fn is_cancellable(&self) -> bool {
-        self.reason == Release::Balance && !self.has_saved && self.reservation.is_none()
+        self.reason == Release::Balance && self.reservation.is_none()
     }
 }

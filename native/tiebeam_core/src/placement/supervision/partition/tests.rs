@@ -171,6 +171,26 @@ fn full_store_cancels_rebalance_move() {
 }
 
 #[test]
+fn store_that_fills_up_cancels_rebalance_move() {
+    let mut host = Host::running(2, Restart::Permanent);
+    host.send(Event::Release(Release::Balance));
+    for number in 0..2 {
+        host.send(Event::Drained(id(number), Handoff::State([7].into())));
+        host.send(Event::Exited(id(number), Exit::Shutdown));
+    }
+    host.send(Event::Store(StoreReply::Done));
+    let effects = host.send(Event::Store(StoreReply::Rejected));
+    assert!(effects.contains(&Effect::Decline));
+    let effects = host.send(Event::Store(StoreReply::Loaded {
+        reserved: Vec::new(),
+        children: (0..2).map(|n| (id(n), spec(Restart::Permanent))).collect(),
+        batches: vec![batch()],
+    }));
+    let has_state = |effect: &&Effect| matches!(effect, Effect::Start { state: Some(_), .. });
+    assert_eq!(effects.iter().filter(has_state).count(), 2);
+}
+
+#[test]
 fn stall_does_not_count_against_release() {
     let mut host = Host::running(1, Restart::Permanent);
     host.send(Event::Release(Release::Shutdown));
