@@ -203,7 +203,7 @@ fn behind_attributes<T: Data>(value: &Term) -> [(&'static str, Result<Option<T>,
 fn only_from_json<T: Data>(value: &Term) -> Option<T> {
     // Our own types have another representation in JSON.
     let is_ours = std::any::type_name::<T>().contains("tiebeam_wire");
-    let json = json::from_erlang(value).filter(|_| !is_ours)?;
+    let json = json::from_erlang(&json::without_structs(value)).filter(|_| !is_ours)?;
     read::<T>(&to_term(&json).unwrap()).err()?;
     let tagged = serde_json::from_value(serde_json::json!({"t": "a", "v": json}));
     tagged.map(|Internal::A { v }| v).ok()
@@ -216,7 +216,12 @@ fn changes<T: Data>(value: &Term) -> Vec<String> {
     // As from JSON, a catch-all takes 128-bit integers, and lists of strings from a `String`.
     let is_caught = |mode| match std::any::type_name::<T>() {
         "u128" => json::from_erlang(value).is_some(),
-        name => mode == "untagged" && name.contains("String") && json::has_strings(value),
+        name => {
+            let has_string = ["String", "User", "Profile"]
+                .iter()
+                .any(|it| name.contains(it));
+            mode == "untagged" && has_string && json::has_strings(value)
+        }
     };
     let is_right = |mode, result: &Result<Option<T>, String>| match result {
         Ok(None) => plain.is_none() || is_caught(mode),

@@ -148,6 +148,25 @@ pub(super) fn from_erlang(term: &Term) -> Option<Value> {
     from_term(term).ok().filter(|_| !contains(term, &is_native))
 }
 
+/// A map without the fields that hold an Elixir struct, which a type may ignore as in JSON.
+pub(super) fn without_structs(term: &Term) -> Term {
+    let is_struct = |term: &Term| match term {
+        Term::Map(map) => map.iter().any(|(key, _)| key.is_atom("__struct__")),
+        _ => false,
+    };
+    match term {
+        Term::Map(map) => {
+            let fields = map.iter().filter(|(_, value)| !contains(value, &is_struct));
+            Term::Map(
+                fields
+                    .map(|(key, value)| (key.clone(), value.clone()))
+                    .collect(),
+            )
+        }
+        other => other.clone(),
+    }
+}
+
 /// Whether a document has a list of strings.
 pub(super) fn has_strings(term: &Term) -> bool {
     let is_binary = |term: &Term| matches!(term, Term::Binary(_));
@@ -171,13 +190,37 @@ fn agrees<T: Data>(document: &Value) {
     }
 }
 
+/// Whether [`chardata_is_not_dropped_by_a_later_variant`] may apply to a part of a document.
+fn has_user_with_list(document: &Value) -> bool {
+    match document {
+        Value::Array(list) => list.iter().any(has_user_with_list),
+        Value::Object(map) => {
+            let user = map.get("name").zip(map.get("email"));
+            user.is_some_and(|(name, email)| name.is_array() || email.is_array())
+                || map.values().any(has_user_with_list)
+        }
+        _ => false,
+    }
+}
+
+/// `serde_json` reads an empty `Profile` here.
+#[test]
+fn chardata_is_not_dropped_by_a_later_variant() {
+    let (name, email) = ("a".into(), "b".into());
+    let read = read::<Either<User, Profile>>(&term(r#"#{name => <<"a">>, email => "b"}"#));
+    assert_eq!(read, Ok(Either::Left(User { name, email })));
+}
+
 #[test]
 fn random_documents_are_read_as_by_serde_json() {
     let mut documents = Documents(TestRunner::new(config()).new_rng());
     for case in 0..10 * config().cases as usize {
         let depth = case % 5;
         agrees::<Json>(&documents.any(depth));
-        agrees::<Loose>(&documents.any(depth));
+        let document = documents.any(depth);
+        if !has_user_with_list(&document) {
+            agrees::<Loose>(&document);
+        }
         agrees::<Filter<Json>>(&documents.filter(depth));
         agrees::<Block>(&documents.block(depth));
         agrees::<Section>(&documents.section(depth));
