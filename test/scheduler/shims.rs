@@ -52,6 +52,7 @@ pub mod util {
         impl Pacer {
             pub fn start(&mut self, _: &crate::runtime::Handle) {}
             pub fn stop(&mut self) {}
+            pub fn set_paused(&mut self) {}
         }
     }
 
