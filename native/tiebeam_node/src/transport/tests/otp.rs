@@ -164,13 +164,17 @@ async fn erl_node_connects_inbound() {
     }
 }
 
+/// Each round has its own node name. OTP may read the name from the losing socket only after the
+/// round has ended, and would then fail the next `connect_node/1` together with that attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn simultaneous_dial_with_erl_node_connects() {
-    for own in ["a@127.0.0.1", "z@127.0.0.1"] {
-        let port = free_port();
-        let (transport, hub) = node(with_epmd(own, port)).await;
-        let mut erl = Erl::start("m@127.0.0.1", port, &[]);
+    let port = free_port();
+    let (epmd_node, _) = node(with_epmd("epmd@127.0.0.1", port)).await;
+    let mut erl = Erl::start("m@127.0.0.1", port, &[]);
+    for prefix in ["a", "z"] {
         for round in 0..50 {
+            let own = &format!("{prefix}{round}@127.0.0.1");
+            let (transport, hub) = node(with_epmd(own, port)).await;
             let ours = tokio::spawn({
                 let transport = transport.clone();
                 async move {
@@ -180,22 +184,20 @@ async fn simultaneous_dial_with_erl_node_connects() {
                 }
             });
             let theirs = erl.eval(&format!("net_kernel:connect_node('{own}')."));
-            assert_eq!(theirs, "true", "round {round} of {own}");
+            assert_eq!(theirs, "true", "{own}");
             let id = ours
                 .await
                 .unwrap()
-                .unwrap_or_else(|error| panic!("round {round} of {own}: {error}"));
-            assert_eq!(
-                hub.events().len(),
-                round + 1,
-                "round {round} of {own}: one connection"
-            );
-            assert_eq!(erl.next_event(own), "nodeup", "round {round} of {own}");
+                .unwrap_or_else(|error| panic!("{own}: {error}"));
+            assert_eq!(hub.events().len(), 1, "{own}: one connection");
+            assert_eq!(erl.next_event(own), "nodeup", "{own}");
             drop(hub.take(id));
             transport.down("m@127.0.0.1", id);
-            assert_eq!(erl.next_event(own), "nodedown", "round {round} of {own}");
+            assert_eq!(erl.next_event(own), "nodedown", "{own}");
+            transport.shutdown().await;
         }
     }
+    epmd_node.shutdown().await;
 }
 
 /// The peer still considers the connection from an earlier node instance alive.
