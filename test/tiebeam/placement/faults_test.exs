@@ -2,7 +2,7 @@
 defmodule Tiebeam.Placement.FaultsTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, Cluster, CounterChild, RingRecorder, Scratch}
+  alias Support.{Beam, BeamMember, Cluster, CounterChild, RingRecorder, RingStall, Scratch}
   alias Tiebeam.{DynamicSupervisor, Pool, Ring, Singleton}
 
   @cluster BeamMember.cluster()
@@ -113,6 +113,25 @@ defmodule Tiebeam.Placement.FaultsTest do
   @tag profile: :lan
   test "graceful stops of a ring fail no call on a node that stalls", %{members: [a, b, _c]} do
     restart_ring_under_calls(a, b, 20, &stall_until_done(&1, b))
+  end
+
+  @tag profile: :lan
+  test "a stopping ring refuses the calls behind a long stall", %{members: [a | _others]} do
+    handler = {RingRecorder, Path.join(Scratch.dir(), "events")}
+    spec = {Ring, cluster: @cluster, name: "r", partitions: 1, handler: handler, settle: 50}
+
+    # Repeats if the ring exits before the stall begins.
+    replies =
+      eventually(fn ->
+        {:ok, manager} = Beam.start_child(a, spec)
+        {:ok, nil} = Beam.on(a, Ring, :call, [{@cluster, "r"}, "key", :get, 60_000])
+        stop = Task.async(fn -> Beam.stop_child(a, {Ring, @cluster, "r"}) end)
+        replies = Beam.on(a, RingStall, :call_behind_stall, [{@cluster, "r"}, manager])
+        Task.await(stop, 60_000)
+        replies
+      end)
+
+    assert replies == List.duplicate({:reply, {:error, {:not_owner, nil}}}, 3)
   end
 
   defp restart_ring_under_calls(a, b, rounds, await_stop) do

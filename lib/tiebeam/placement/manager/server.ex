@@ -17,7 +17,7 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # A stopping ring exits after `@idle_periods` periods in a row without a call, which exceeds the
   # callers' retry delay, or after `@max_linger`. Times are in milliseconds. A stall of this node
-  # uses up only one period, so the calls that arrive behind it are still refused.
+  # counts as one period toward both limits, so the calls that arrive behind it are still refused.
   @idle_period 10
   @idle_periods 5
   @max_linger 1_000
@@ -226,7 +226,7 @@ defmodule Tiebeam.Placement.Manager.Server do
     state = state |> dispatch(:stop) |> await_runners()
     Notices.flush(state.notices, state.manager.report)
     Groups.leave(state)
-    linger(state, 0, System.monotonic_time(:millisecond) + @max_linger)
+    linger(state, 0, @max_linger)
   end
 
   # Waits until all runners have exited and all claims are released. The reconciler and the
@@ -244,29 +244,30 @@ defmodule Tiebeam.Placement.Manager.Server do
 
   # Calls arrive until all nodes have seen the released claims. A refusal makes the caller retry
   # with the next owner, whereas an exit leaves the outcome unknown.
-  defp linger(state, idle, deadline) do
-    remaining = deadline - System.monotonic_time(:millisecond)
+  defp linger(state, idle, remaining) do
+    started = System.monotonic_time(:millisecond)
 
+    with {state, idle} when remaining > 0 <- await_call(state, idle) do
+      elapsed = System.monotonic_time(:millisecond) - started
+      linger(state, idle, remaining - min(elapsed, @idle_period))
+    end
+  end
+
+  # Waits for up to one period. Returns `nil` if there is nothing more to wait for.
+  defp await_call(state, idle) do
     expects_calls? =
       state.manager.kind == :ring and idle < @idle_periods and Node.list(:connected) != []
 
-    timeout =
-      cond do
-        Requests.sending?(state.requests) -> remaining
-        expects_calls? -> @idle_period
-        true -> 0
-      end
+    wait? = expects_calls? or Requests.sending?(state.requests)
 
-    if remaining > 0 do
-      receive do
-        gen_call(from, request) ->
-          request |> handle_call(from, state) |> next() |> linger(0, deadline)
+    receive do
+      gen_call(from, request) ->
+        {request |> handle_call(from, state) |> next(), 0}
 
-        {:DOWN, _monitor, :process, _pid, _reason} = down ->
-          down |> handle_info(state) |> next() |> linger(0, deadline)
-      after
-        timeout -> if expects_calls?, do: linger(state, idle + 1, deadline)
-      end
+      {:DOWN, _monitor, :process, _pid, _reason} = down ->
+        {down |> handle_info(state) |> next(), 0}
+    after
+      if(wait?, do: @idle_period, else: 0) -> if wait?, do: {state, idle + 1}
     end
   end
 

@@ -31,8 +31,8 @@ use crate::util::time::std_duration;
 use runners::Runners;
 
 /// A stopping ring exits after [`IDLE_PERIODS`] such periods in a row without a request, or after
-/// [`MAX_LINGER`]. A stall of this node uses up only one period, so the calls that arrive behind it
-/// are still rejected.
+/// [`MAX_LINGER`]. A stall of this node counts as one period toward both limits, so the calls that
+/// arrive behind it are still rejected.
 const IDLE_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIODS: u32 = 5;
 const MAX_LINGER: Duration = Duration::from_secs(1);
@@ -288,9 +288,10 @@ impl<W: Work> Driver<W> {
     /// makes the caller retry at the next owner, whereas an exit leaves the outcome unknown.
     async fn refuse_waiting(&mut self, process: &mut Process) {
         self.runners.clear();
-        let deadline = Instant::now() + MAX_LINGER;
+        let mut lingered = Duration::ZERO;
         let mut idle = 0;
-        while self.task.kind == "ring" && idle < IDLE_PERIODS && Instant::now() < deadline {
+        while self.task.kind == "ring" && idle < IDLE_PERIODS && lingered < MAX_LINGER {
+            let started = Instant::now();
             match timeout(IDLE_PERIOD, process.recv()).await {
                 Ok(Some(signal)) => {
                     self.receive(signal);
@@ -299,6 +300,7 @@ impl<W: Work> Driver<W> {
                 Ok(None) => break,
                 Err(_) => idle += 1,
             }
+            lingered += started.elapsed().min(IDLE_PERIOD);
         }
         // The limit prevents a stream of casts from delaying the exit.
         for signal in std::iter::from_fn(|| process.try_recv()).take(MAX_CALLS) {
