@@ -45,6 +45,7 @@ defmodule DeployingTest do
           "ELIXIR_ERL_OPTIONS" => "-s Elixir.MyApp.Check run"
         }
 
+        env = Enum.into(UserShell.release_env(), env)
         script = Path.join(project, "_build/prod/rel/my_app/bin/my_app")
         start_supervised!({OsProcess, {script, ["start"], env: env, label: node}}, id: node)
       end

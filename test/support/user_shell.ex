@@ -22,7 +22,19 @@ defmodule Support.UserShell do
     [program | arguments] = String.split(command)
     # `System.cmd/3` would search the PATH of this VM.
     program = to_string(:os.find_executable(to_charlist(program), to_charlist(path)) || program)
+    release? = File.exists?(Path.expand("../../releases/start_erl.data", program))
+    env = if release?, do: release_env() ++ env, else: env
     System.cmd(program, arguments, cd: dir, env: env, stderr_to_stdout: true)
+  end
+
+  @doc """
+  Returns the variables that a release needs. An OTP from conda-forge finds its own OpenSSL by a
+  relative path, which does not exist in a release.
+  """
+  def release_env do
+    libraries = Path.dirname(:code.root_dir())
+    bundled? = Path.wildcard("#{libraries}/libcrypto.so*") != []
+    if bundled?, do: [{"LD_LIBRARY_PATH", libraries}], else: []
   end
 
   @doc "Runs a command that must succeed, and returns its output."
