@@ -10,6 +10,7 @@ mod members;
 mod names;
 mod net;
 mod ownership;
+mod reads;
 mod seeds;
 mod snapshots;
 mod voter_slots;

@@ -3,6 +3,9 @@
 //! A linearizable read requests a read index from the leader, which confirms it with a quorum
 //! (6.4). The read is served once this node has applied that index. No values cross the network,
 //! and the leader serves no reads for other nodes.
+//!
+//! In a burst, reads share a request. A read may only join one that has not been sent, because an
+//! earlier read index can miss a write that the caller has seen.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -19,8 +22,12 @@ use crate::leadership::raft::entry::Index;
 use crate::leadership::raft::mutation::Mutation;
 use crate::time::Instant;
 
-/// Maximum number of pending reads on this node. Each costs a message to the leader.
-pub(super) const MAX_READS: usize = 4096;
+/// Maximum number of pending reads on this node. Each has a waiting caller.
+const MAX_READS: usize = 262_144;
+
+/// Maximum number of read index requests in flight. Each costs a message to the leader and a reply,
+/// so further reads wait, and share the next one.
+const MAX_REQUESTS: usize = 64;
 
 /// A pending read.
 #[derive(Debug)]
@@ -28,13 +35,13 @@ struct Pending {
     /// The call to reply to. `None` for the readiness check.
     call: Option<CallId>,
     command: Command,
-    /// Request ID, echoed in the leader's reply. Unique even across restarts of this node.
+    /// ID of its request, echoed in the leader's reply. Unique even across restarts of this node.
     number: u64,
     /// The log index that must be applied first. `None` until the leader replies.
     index: Option<Index>,
 }
 
-/// Origin of a read index request.
+/// Origin of a read index request, with the request's ID.
 #[derive(Debug)]
 enum ReadOrigin {
     Local(u64),
@@ -45,9 +52,14 @@ enum ReadOrigin {
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     pending: BTreeMap<u64, Pending>,
-    by_number: BTreeMap<u64, u64>,
+    /// The reads that wait for each request.
+    by_number: BTreeMap<u64, BTreeSet<u64>>,
+    /// The request that new reads join, until there is room to send it.
+    unsent: Option<u64>,
     /// Reads whose index is known but not yet applied.
     due: BTreeSet<(Index, u64)>,
+    /// Whether one of the reads is the readiness check.
+    has_check: bool,
     next: u64,
     /// Read index requests pending in the local engine.
     in_engine: BTreeMap<RequestId, ReadOrigin>,
@@ -106,15 +118,13 @@ impl Client {
             key: Vec::new(),
             read,
         };
+        self.reads.has_check = true;
         self.add_read(cx, None, until, command, None);
     }
 
     /// Whether a readiness check is in progress.
     pub(crate) fn is_checked(&self) -> bool {
-        self.reads
-            .pending
-            .values()
-            .any(|pending| pending.call.is_none())
+        self.reads.has_check
     }
 
     fn add_read(
@@ -126,7 +136,8 @@ impl Client {
         index: Option<Index>,
     ) {
         self.reads.next += 1;
-        let (id, number) = (self.reads.next, cx.random.bits());
+        let id = self.reads.next;
+        let number = self.reads.unsent.unwrap_or_else(|| cx.random.bits());
         self.reads.pending.insert(
             id,
             Pending {
@@ -136,25 +147,32 @@ impl Client {
                 index,
             },
         );
-        self.reads.by_number.insert(number, id);
+        cx.timers.set(Timer::Read(id), until);
         if let Some(index) = index {
             self.reads.due.insert((index, id));
-        }
-        cx.timers.set(Timer::Read(id), until);
-        if index.is_none() {
-            cx.timers
-                .set_if_earlier(Timer::Repeat, cx.now + cx.retry_delay());
-            self.request_index(cx, id);
+        } else {
+            self.reads.by_number.entry(number).or_default().insert(id);
+            self.reads.unsent = Some(number);
+            self.send_reads(cx);
         }
     }
 
-    /// Requests a read index from the leader, or from the local engine if this node leads.
-    fn request_index(&mut self, cx: &mut Context, id: u64) {
-        let Some(number) = self.reads.pending.get(&id).map(|pending| pending.number) else {
-            return;
+    /// Sends the request that reads are waiting to share, if there is room. Returns whether it did.
+    pub(super) fn send_reads(&mut self, cx: &mut Context) -> bool {
+        let has_room = self.reads.by_number.len() <= MAX_REQUESTS;
+        let Some(number) = self.reads.unsent.take_if(|_| has_room) else {
+            return false;
         };
+        cx.timers
+            .set_if_earlier(Timer::Repeat, cx.now + cx.retry_delay());
+        self.request_index(cx, number);
+        true
+    }
+
+    /// Requests a read index from the leader, or from the local engine if this node leads.
+    fn request_index(&mut self, cx: &mut Context, number: u64) {
         if cx.is_leader() {
-            self.submit_to_engine(cx, ReadOrigin::Local(id));
+            self.submit_to_engine(cx, ReadOrigin::Local(number));
         } else if let (Some(node), Some(group)) = (cx.reachable_leader(), cx.state.group()) {
             cx.send(&node, Message::ReadIndex { group, id: number });
         }
@@ -188,7 +206,7 @@ impl Client {
     pub(crate) fn on_read(&mut self, cx: &mut Context, request: RequestId) {
         let index = cx.copy.revision();
         match self.reads.in_engine.remove(&request) {
-            Some(ReadOrigin::Local(id)) => self.set_read_index(id, index),
+            Some(ReadOrigin::Local(number)) => self.set_read_index(number, index),
             Some(ReadOrigin::Remote(node, id)) => {
                 let index = Some(index);
                 cx.send(&node, Message::ReadAt { id, index });
@@ -204,17 +222,17 @@ impl Client {
     }
 
     pub(crate) fn on_read_at(&mut self, number: u64, index: Option<Index>) {
-        if let (Some(&id), Some(index)) = (self.reads.by_number.get(&number), index) {
-            self.set_read_index(id, index);
+        if let Some(index) = index {
+            self.set_read_index(number, index);
         }
     }
 
-    fn set_read_index(&mut self, id: u64, index: Index) {
-        if let Some(pending) = self.reads.pending.get_mut(&id)
-            && pending.index.is_none()
-        {
-            pending.index = Some(index);
-            self.reads.due.insert((index, id));
+    fn set_read_index(&mut self, number: u64, index: Index) {
+        for id in self.reads.by_number.remove(&number).unwrap_or_default() {
+            if let Some(pending) = self.reads.pending.get_mut(&id) {
+                pending.index = Some(index);
+                self.reads.due.insert((index, id));
+            }
         }
     }
 
@@ -243,9 +261,17 @@ impl Client {
 
     fn remove_read(&mut self, cx: &mut Context, id: u64) -> Option<Pending> {
         let pending = self.reads.pending.remove(&id)?;
-        self.reads.by_number.remove(&pending.number);
+        self.reads.has_check &= pending.call.is_some();
         if let Some(index) = pending.index {
             self.reads.due.remove(&(index, id));
+        } else if let Some(sharing) = self.reads.by_number.get_mut(&pending.number) {
+            sharing.remove(&id);
+            if sharing.is_empty() {
+                self.reads.by_number.remove(&pending.number);
+                self.reads
+                    .unsent
+                    .take_if(|unsent| *unsent == pending.number);
+            }
         }
         cx.timers.cancel(&Timer::Read(id));
         Some(pending)
@@ -267,10 +293,7 @@ impl Client {
     }
 
     pub(super) fn reads_wait(&self) -> bool {
-        self.reads
-            .pending
-            .values()
-            .any(|pending| pending.index.is_none())
+        !self.reads.by_number.is_empty()
     }
 
     /// Retries pending read index requests. The local engine always replies, so the leader needs no
@@ -283,13 +306,15 @@ impl Client {
 
     /// Resends all pending read index requests to the current leader.
     pub(super) fn resend_reads(&mut self, cx: &mut Context) {
-        let unknown = self
-            .reads
-            .pending
-            .iter()
-            .filter(|(_, pending)| pending.index.is_none());
-        for id in unknown.map(|(&id, _)| id).collect::<Vec<_>>() {
-            self.request_index(cx, id);
+        let requests = self.reads.by_number.iter();
+        let mut sent: Vec<_> = requests
+            .filter(|(number, _)| self.reads.unsent != Some(**number))
+            .map(|(&number, reads)| (reads.first().copied(), number))
+            .collect();
+        // Oldest first.
+        sent.sort_unstable();
+        for (_, number) in sent {
+            self.request_index(cx, number);
         }
     }
 }

@@ -236,11 +236,12 @@ impl Client {
         self.fail_all_reads(cx);
     }
 
-    /// Sends all jobs that are ready. Returns whether that changed the local engine's state.
+    /// Sends all jobs and reads that are ready. Returns whether that changed the local engine's state.
     pub(crate) fn send_requests(&mut self, cx: &mut Context) -> bool {
         self.send_notices(cx);
+        let mut sent = self.send_reads(cx);
         if !self.can_send(cx) {
-            return false;
+            return sent && cx.is_leader();
         }
         while let Some(id) = self.bulk.admit(cx) {
             self.jobs.queue_last(id);
@@ -249,7 +250,6 @@ impl Client {
         if needs_resend {
             self.resend(cx, Duration::ZERO);
         }
-        let mut sent = false;
         if self.session.id().is_none() && self.jobs.front().is_some() {
             let requested_at = self.session.requested_at();
             if needs_resend || requested_at.is_none_or(|at| cx.now.since(at) >= cx.retry_delay()) {
