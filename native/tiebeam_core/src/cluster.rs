@@ -142,8 +142,8 @@ impl Cluster {
         group.flat_map(|group| group.forfeit(false)).collect()
     }
 
-    /// Like [`Cluster::forfeit_claims`], without exceptions. Call it if no new cluster has
-    /// inherited the session when its lease ends.
+    /// Like [`Cluster::forfeit_claims`], without exceptions. Call it if the cluster has panicked,
+    /// or no new one will inherit the session.
     pub fn forfeit_all_claims(&mut self) -> Vec<group::Lost> {
         let group = self.group.iter_mut();
         group.flat_map(|group| group.forfeit(true)).collect()
@@ -387,6 +387,22 @@ impl Cluster {
                 && self.may_dial(to)
         });
         ready
+    }
+
+    /// Takes the changes to local claims that belong to the last [`Cluster::ready`]. Pass them to
+    /// the watchdog after its reports of lost claims, and before its replies.
+    pub fn lease_updates(&mut self) -> Vec<group::LeaseUpdate> {
+        self.group
+            .as_mut()
+            .map_or_else(Vec::new, Group::lease_updates)
+    }
+
+    /// Handles an expiry that the watchdog has reported to the holders. Follow it with
+    /// [`Event::Woke`].
+    pub fn lease_expired(&mut self, now: Instant, expiry: group::Expiry) {
+        if let Some(group) = &mut self.group {
+            group.lease_expired(self.now.max(now), expiry);
+        }
     }
 
     /// Drains the notifications for the holders of retained claims. Deliver them after the effects

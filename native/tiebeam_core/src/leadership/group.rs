@@ -65,6 +65,7 @@ mod state;
 mod tests;
 mod tokens;
 mod voters;
+mod watchdog;
 mod witness;
 mod writes;
 
@@ -110,6 +111,7 @@ pub use phase::Phase;
 pub use policy::{MAX_ZONE_BYTES, Policy, PolicyError};
 pub use readiness::Readiness;
 pub use report::{Condition, Disk, Led, Lost, Missing, Report, Row, Stopped};
+pub use watchdog::{ClaimLease, Expiry, LeaseUpdate};
 pub use witness::{
     DEFAULT_WITNESS_TIMEOUT, WitnessCall, WitnessReply, WitnessState, WitnessStatus, WitnessSwap,
 };
@@ -540,7 +542,21 @@ impl Group {
         {
             self.drive();
         }
+        self.client.finish_turn();
         core::mem::take(&mut self.cx.ready)
+    }
+
+    /// See [`Cluster::lease_updates`](crate::Cluster::lease_updates).
+    pub fn lease_updates(&mut self) -> Vec<LeaseUpdate> {
+        self.client.take_lease_updates()
+    }
+
+    /// See [`Cluster::lease_expired`](crate::Cluster::lease_expired).
+    pub fn lease_expired(&mut self, now: Instant, expiry: Expiry) {
+        if self.begin(now) {
+            self.client.on_expired(&mut self.cx, expiry);
+            self.settle();
+        }
     }
 
     /// This node's session lease. Publish it before performing the effects of [`Group::ready`].

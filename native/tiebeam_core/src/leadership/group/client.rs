@@ -6,6 +6,7 @@ mod expiry;
 mod fencing;
 mod inheritance;
 mod jobs;
+mod leases;
 mod reads;
 mod requests;
 mod retention;
@@ -18,7 +19,7 @@ use alloc::vec::Vec;
 use super::{ClaimEvent, Context, Timer};
 use crate::time::Duration;
 use bulk::BulkQueue;
-use claims::Claims;
+use claims::{ClaimKey, Claims};
 use expiry::Expired;
 use inheritance::Inherited;
 use jobs::Jobs;
@@ -44,6 +45,8 @@ pub(super) struct Client {
     lease_expired: bool,
     /// Pending notifications for the holders of retained claims.
     events: Vec<ClaimEvent>,
+    /// The claims that changed in the last turn.
+    updated: BTreeSet<ClaimKey>,
     /// The processes that a leaving node waits for, if it held nothing but names.
     stopping: Option<BTreeSet<Arc<[u8]>>>,
 }
@@ -60,6 +63,7 @@ impl Client {
             inherited: None,
             lease_expired: false,
             events: Vec::new(),
+            updated: BTreeSet::new(),
             stopping: None,
         }
     }

@@ -14,4 +14,5 @@ mod reads;
 mod seeds;
 mod snapshots;
 mod voter_slots;
+mod watchdog;
 mod writes;

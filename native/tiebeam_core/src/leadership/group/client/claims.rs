@@ -129,6 +129,8 @@ impl Held {
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     pub(super) held: BTreeMap<ClaimKey, Held>,
+    /// The claims whose lease may have changed in this turn.
+    pub(super) changed: BTreeSet<ClaimKey>,
     by_pid: BTreeSet<(Arc<[u8]>, ClaimKey)>,
     /// Pending jobs, by requesting process.
     pending: BTreeSet<(Arc<[u8]>, JobId)>,
@@ -140,6 +142,13 @@ impl Claims {
     pub(super) fn select(&self, filter: impl Fn(&Held) -> bool) -> Vec<ClaimKey> {
         let selected = self.held.iter().filter(|(_, held)| filter(held));
         selected.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Returns a claim for a change that the watchdog must learn of.
+    pub(super) fn change(&mut self, key: &ClaimKey) -> Option<&mut Held> {
+        let held = self.held.get_mut(key)?;
+        self.changed.insert(key.clone());
+        Some(held)
     }
 
     pub(super) fn holds_any(&self) -> bool {
@@ -188,12 +197,14 @@ impl Claims {
 
     pub(super) fn insert(&mut self, key: ClaimKey, held: Held) {
         self.by_pid.insert((held.pid.clone(), key.clone()));
+        self.changed.insert(key.clone());
         self.held.insert(key, held);
     }
 
     fn remove(&mut self, key: &ClaimKey) -> Option<Held> {
         let held = self.held.remove(key)?;
         self.by_pid.remove(&(held.pid.clone(), key.clone()));
+        self.changed.insert(key.clone());
         Some(held)
     }
 }
@@ -244,7 +255,7 @@ impl Client {
                 cx.timers.set_if_earlier(Timer::Expiry, expires_at);
             }
             (Operation::Release { .. }, _) => {
-                if let Some(held) = self.claims.held.get_mut(key)
+                if let Some(held) = self.claims.change(key)
                     && held.token == token
                 {
                     held.state = State::Releasing;
@@ -252,7 +263,7 @@ impl Client {
             }
             (Operation::Renew { ttl, .. }, _) => {
                 let extended = expiry_for(*ttl);
-                if let Some(held) = self.claims.held.get_mut(key)
+                if let Some(held) = self.claims.change(key)
                     && held.token == token
                 {
                     held.until = held.until.map(|until| until.max(extended));
@@ -303,7 +314,7 @@ impl Client {
     /// Reports a claim as lost, but delays its release; see [`Client::expire`].
     pub(super) fn lapse(&mut self, cx: &mut Context, key: &ClaimKey) {
         self.revoke(cx, key);
-        if let Some(held) = self.claims.held.get_mut(key) {
+        if let Some(held) = self.claims.change(key) {
             let until = cx.now + self.session.margin();
             held.state = State::Lapsed(until);
             cx.timers.set_if_earlier(Timer::Expiry, until);
@@ -359,7 +370,7 @@ impl Client {
             name: name.clone(),
         };
         // The holder may not have received its latest token yet.
-        if let Some(held) = self.claims.held.get_mut(&key)
+        if let Some(held) = self.claims.change(&key)
             && (held.has_token(*token) || *token == 0 && held.is_reported_lost())
         {
             (*token, held.release_requested) = (held.token, true);
@@ -374,7 +385,7 @@ impl Client {
     pub(super) fn update_retention(&mut self, job: &Job) {
         if let Some(pid) = &job.pid
             && let Some(key) = ClaimKey::from_operation(&job.operation)
-            && let Some(held) = self.claims.held.get_mut(&key)
+            && let Some(held) = self.claims.change(&key)
             && key.kind == Kind::Name
             && held.pid == *pid
             && held.state == State::Valid
@@ -386,7 +397,7 @@ impl Client {
 
     /// Marks a claim as being released. Returns its token if it still needs a release command.
     fn start_release(&mut self, cx: &mut Context, key: &ClaimKey) -> Option<Index> {
-        let held = self.claims.held.get_mut(key)?;
+        let held = self.claims.change(key)?;
         match core::mem::replace(&mut held.state, State::Releasing) {
             State::Releasing => None,
             State::Reacquiring(job) => {
@@ -478,6 +489,19 @@ impl Client {
         }
     }
 
+    /// Handles the end of the session lease for a valid claim. Returns whether the claim is lost.
+    pub(super) fn expire_with_session(&mut self, cx: &mut Context, key: &ClaimKey) -> bool {
+        let retention = self.claims.held.get(key).and_then(|held| held.retention);
+        let is_lost = retention.is_none() || cx.mutations.contains(Mutation::LapseDestroys);
+        if is_lost {
+            self.lapse(cx, key);
+            self.record_lease_expired(cx);
+        } else {
+            self.suspend(cx, key);
+        }
+        is_lost
+    }
+
     /// Expires claims by the local clock: notifies their holders immediately, and releases the
     /// claims in case the state machine still records them. Retained claims are only suspended.
     ///
@@ -494,18 +518,12 @@ impl Client {
             .claims
             .select(|held| held.deadline(session).is_some_and(|end| end <= now))
         {
-            let Some(held) = self.claims.held.get_mut(&key) else {
+            let Some(held) = self.claims.held.get(&key) else {
                 continue;
             };
             let (state, token) = (held.state, held.token);
             if state == State::Valid && held.until.is_none_or(|until| until > now) {
-                if held.retention.is_some() && !cx.mutations.contains(Mutation::LapseDestroys) {
-                    self.suspend(cx, &key);
-                } else {
-                    self.lapse(cx, &key);
-                    self.record_lease_expired(cx);
-                    lapsed = true;
-                }
+                lapsed |= self.expire_with_session(cx, &key);
                 continue;
             }
             self.lose(cx, &key);

@@ -74,7 +74,7 @@ impl Client {
 
     /// Suspends a claim if it is valid.
     pub(super) fn suspend(&mut self, cx: &mut Context, key: &ClaimKey) {
-        if let Some(held) = self.claims.held.get_mut(key)
+        if let Some(held) = self.claims.change(key)
             && held.state == State::Valid
         {
             (held.state, held.grace_ticks, held.reported_at) = (State::Suspended, 0, cx.now);
@@ -100,7 +100,7 @@ impl Client {
     }
 
     fn resume(&mut self, cx: &mut Context, key: &ClaimKey) {
-        if let Some(held) = self.claims.held.get_mut(key) {
+        if let Some(held) = self.claims.change(key) {
             // The driver removed the lost claim from its table. A new grant has added it again.
             if held.is_reported_lost()
                 && held.token == held.reported_token

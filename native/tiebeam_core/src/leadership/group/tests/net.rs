@@ -6,8 +6,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::super::{
-    Answer, ClaimEvent, Command, Config, Disk, Group, Lost, Read, Readiness, Report, Request,
-    RequestOptions, Stored, Timing, Upkeep, Voters,
+    Answer, ClaimEvent, Command, Config, Disk, Group, LeaseUpdate, Lost, Read, Readiness, Report,
+    Request, RequestOptions, Stored, Timing, Upkeep, Voters,
 };
 use crate::call_id::CallId;
 use crate::diagnostic::Diagnostic;
@@ -63,6 +63,7 @@ pub(super) enum Recorded {
     Reply { call: CallId, reply: Answer },
     Notice(Notice),
     Claim(ClaimEvent),
+    Lease(LeaseUpdate),
     Log(Diagnostic),
 }
 
@@ -351,6 +352,8 @@ impl Net {
         action(&mut member.group, now);
         let ready = member.group.ready();
         let claims = member.group.claim_events().into_iter().map(Recorded::Claim);
+        let leases = member.group.lease_updates().into_iter();
+        let claims = leases.map(Recorded::Lease).chain(claims);
         let logs = member.group.diagnostics().into_iter().map(Recorded::Log);
         for report in ready.reports {
             let report = match report {
