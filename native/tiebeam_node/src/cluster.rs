@@ -93,7 +93,7 @@ use crate::cluster::driver::hosts::Hosts;
 use crate::cluster::driver::observations::Observations;
 use crate::cluster::driver::watched::Watched;
 use crate::cluster::driver::{
-    Calls, ContactFeed, Driver, EventSubscribers, Lists, Members, Watches, WitnessCalls,
+    Calls, ContactFeed, Driver, EventSubscribers, Lists, Members, Watchdog, Watches, WitnessCalls,
     connection_events,
 };
 use crate::cluster::leadership::{DEFAULT_TIMEOUT, MAX_LEADER_CHANGES, Voters};
@@ -324,6 +324,13 @@ impl Node {
             leaving: watch::Sender::new(false),
         };
         let contacts = ContactFeed::start(self, &mut core, leadership.clock.now());
+        let replica = Arc::clone(&leadership.replica);
+        let watchdog = Watchdog::new(
+            self.clone(),
+            core.view().cluster(),
+            leadership.clock,
+            replica,
+        );
         let mut driver = Driver {
             node: self.clone(),
             registered,
@@ -345,6 +352,7 @@ impl Node {
             atoms: Atoms::default(),
             writer,
             leadership,
+            watchdog,
             watches: Watches::default(),
             witness_calls: WitnessCalls::new(witness),
         };

@@ -1,5 +1,6 @@
 //! Utilities with no dependency on the node.
 
+pub(crate) mod deferred_log;
 pub(crate) mod excerpt;
 pub(crate) mod list;
 pub(crate) mod log_throttle;

@@ -21,6 +21,7 @@ mod subscribers;
 mod tasks;
 #[cfg(test)]
 pub(super) mod tests;
+mod watchdog;
 pub(super) mod watched;
 mod watches;
 mod witness_calls;
@@ -47,6 +48,7 @@ use crate::cluster::registry::event::KeyedEvent;
 use crate::cluster::registry::resolvers::Verdicts;
 use crate::node::process::{Process, Signal};
 use crate::node::{Node, NodeEvent};
+use crate::util::deferred_log::defer;
 use crate::util::publisher::Publisher;
 
 pub(super) use calls::Calls;
@@ -55,6 +57,7 @@ pub(super) use event_subscribers::EventSubscribers;
 pub(super) use lists::Lists;
 pub(super) use members::Members;
 pub(super) use signals::{batch, connection_events, peer_message};
+pub(super) use watchdog::Watchdog;
 pub(super) use watches::Watches;
 pub(super) use witness_calls::WitnessCalls;
 
@@ -84,6 +87,7 @@ pub(super) struct Driver {
     pub(super) writer: Writer,
     /// Raft state shared with handles, chiefly the local replica.
     pub(super) leadership: leadership::Shared,
+    pub(super) watchdog: Watchdog,
     pub(super) watches: Watches,
     pub(super) witness_calls: WitnessCalls,
 }
@@ -129,6 +133,12 @@ impl Driver {
                 written = self.writer.written() => self.written(written, &process),
                 (id, reply) = self.witness_calls.next_reply() => {
                     self.core.witness_replied(clock.now(), id, reply);
+                    self.step([Event::Woke], &process);
+                }
+                expired = self.watchdog.expired() => {
+                    for expiry in expired {
+                        self.core.lease_expired(clock.now(), expiry);
+                    }
                     self.step([Event::Woke], &process);
                 }
                 // Handle queued signals before the timer: the core may be waiting for them.
@@ -229,13 +239,15 @@ impl Driver {
             if self.core.deadline().is_some_and(|at| at <= now) {
                 self.core.handle(now, Event::Woke);
             }
-            self.core.diagnostics().iter().for_each(diagnostics::log);
+            for diagnostic in self.core.diagnostics() {
+                defer(move || diagnostics::log(&diagnostic));
+            }
             let ready = self.core.ready();
             // Update the health first, so that it is current when subscribers get an event.
             self.status.set(CoreStatus::from_core(&self.core));
             self.leadership.replica.publish(&self.core);
             events = self.execute(now, ready, process);
-            self.notify_holders(process);
+            self.notify_holders();
             self.witness_calls.start_next(&self.node, &mut self.core);
             if self.core.view().replica_generation() != generation {
                 self.watches.close_all();
@@ -257,6 +269,7 @@ impl Driver {
         for report in ready.reports {
             events.extend(self.report(report, process));
         }
+        self.watchdog.update(self.core.lease_updates());
         for disk in ready.writes {
             events.extend(self.writer.write(disk));
         }

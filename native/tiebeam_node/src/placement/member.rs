@@ -26,6 +26,7 @@ use crate::cluster::membership::ClusterHandle;
 use crate::cluster::registry::RegistryError;
 use crate::node::process::{Process, ReplyTo, Signal};
 use crate::node::runtime::Jobs;
+use crate::util::deferred_log::defer;
 use crate::util::panic::caught;
 use crate::util::time::std_duration;
 use runners::Runners;
@@ -36,6 +37,10 @@ use runners::Runners;
 const IDLE_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIODS: u32 = 5;
 const MAX_LINGER: Duration = Duration::from_secs(1);
+
+/// How long a participant whose lease has ended waits for the cluster server: a small part of the
+/// time that it has to stop its work.
+const MIN_PUBLISH_TIMEOUT: Duration = Duration::from_millis(25);
 
 impl Task {
     /// Starts this node's participant process.
@@ -367,15 +372,7 @@ impl<W: Work> Driver<W> {
                     meta.insert(Term::atom("cordon_reason"), Term::atom(reason.as_str()));
                 }
                 let meta = Term::from(meta);
-                let groups = self.task.cluster.groups();
-                let joined = groups.join_term(self.task.group(), own, &meta).await;
-                if let Err(error) = &joined {
-                    debug!(
-                        task = %self.task.group(),
-                        "failed to publish participant metadata: {error}"
-                    );
-                }
-                return Some(Event::Published(joined.is_ok()));
+                return Some(Event::Published(self.publish(own, &meta).await));
             }
             Action::Claim {
                 slot,
@@ -409,7 +406,8 @@ impl<W: Work> Driver<W> {
                 }
             }
             Action::Kill { slot, .. } => {
-                warn!(task = %self.task.group(), slot, "slot did not stop in time, killing it");
+                let task = self.task.group();
+                defer(move || warn!(%task, slot, "slot did not stop in time, killing it"));
                 if let Some(runner) = self.runners.get(slot) {
                     runner.kill();
                 }
@@ -451,6 +449,26 @@ impl<W: Work> Driver<W> {
             Action::End => self.stopped = true,
         }
         None
+    }
+
+    /// Joins the participant group. A stalled cluster server must not keep this process from
+    /// stopping its work, so it waits no longer than the lease lasts. The reconciler retries.
+    async fn publish(&mut self, own: &Pid, meta: &Term) -> bool {
+        let limit = match self.task.needs_claims() && !self.runners.is_empty() {
+            true => self
+                .task
+                .claims
+                .lease()
+                .remaining()
+                .max(MIN_PUBLISH_TIMEOUT),
+            false => Duration::MAX,
+        };
+        let (groups, task) = (self.task.cluster.groups(), self.task.group());
+        let joined = timeout(limit, groups.join_term(task.clone(), own, meta)).await;
+        if let Ok(Err(error)) = &joined {
+            debug!(%task, "failed to publish participant metadata: {error}");
+        }
+        joined.is_ok_and(|joined| joined.is_ok())
     }
 
     /// Unfollows all slots and leaves the participant group.

@@ -2,20 +2,17 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tiebeam_core::leadership::group::{self, Led, Readiness, Report};
-use tiebeam_core::leadership::machine::Kind;
+use tiebeam_core::leadership::group::{self, ClaimStatus, Led, Readiness, Report};
 use tiebeam_core::{Command, Event};
-use tiebeam_wire::Term;
 use tracing::{error, info, warn};
 
-use crate::cluster::codec::pid_of;
 use crate::cluster::driver::Driver;
-use crate::cluster::driver::remote::leadership_codec;
+use crate::cluster::driver::watchdog::Status;
 use crate::cluster::leadership::kv::KvChange;
 use crate::cluster::leadership::replica::{Composition, LeaderUpdate, Lease};
 use crate::cluster::membership::event::ClusterEvent;
 use crate::node::process::Process;
-use crate::term::name::term_of;
+use crate::util::deferred_log::defer;
 
 impl Driver {
     /// Propagates a Raft report to handles, processes and the log. Returns the resulting event, if
@@ -31,13 +28,9 @@ impl Driver {
             }
             Report::Lost(lost) => {
                 replica.forget_claim(lost.kind, &lost.name, lost.token);
-                let is_stopped = lost.kind == Kind::Name
-                    && replica.name_guards.lost(&self.node, &lost.pid, &lost.name);
-                if !is_stopped && let Some(pid) = pid_of(&lost.pid, &mut self.atoms) {
-                    let kind = leadership_codec::kind_term(lost.kind);
-                    let (name, token) = (term_of(&lost.name), Term::from(lost.token));
-                    self.send_event(&pid, [Term::atom("lost"), kind, name, token], process);
-                }
+                let key = (lost.kind, lost.name);
+                self.watchdog
+                    .notify(key, &lost.pid, lost.token, Status::Lost);
             }
             Report::Watched {
                 watch,
@@ -55,16 +48,20 @@ impl Driver {
                     .composition
                     .send_replace(Composition { voters, learners });
             }
-            Report::Foreign { node } => error!(
-                "{node} is in a separately bootstrapped Raft group; one of the two groups yields \
-                 once both have a leader"
-            ),
-            Report::OldCopy { node, missing } => warn!(
-                %node, missing,
-                "{node} has a stale data directory, missing {missing} entries that it had \
-                 acknowledged. It will catch up, but committed data may have been lost; never \
-                 restore a voter's directory from an old copy"
-            ),
+            Report::Foreign { node } => defer(move || {
+                error!(
+                    "{node} is in a separately bootstrapped Raft group; one of the two groups \
+                     yields once both have a leader"
+                );
+            }),
+            Report::OldCopy { node, missing } => defer(move || {
+                warn!(
+                    %node, missing,
+                    "{node} has a stale data directory, missing {missing} entries that it had \
+                     acknowledged. It will catch up, but committed data may have been lost; never \
+                     restore a voter's directory from an old copy"
+                );
+            }),
             Report::Stopped(reason) => {
                 match &reason {
                     group::Stopped::Left => info!("{reason}"),
@@ -92,17 +89,14 @@ impl Driver {
     }
 
     /// Notifies the holders of claims that were suspended or resumed.
-    pub(super) fn notify_holders(&mut self, process: &Process) {
+    pub(super) fn notify_holders(&mut self) {
         for event in self.core.claim_events() {
-            let guards = &self.leadership.replica.name_guards;
-            let is_guarded =
-                event.kind == Kind::Name && guards.granted(&event.pid, &event.name, event.token);
-            if !is_guarded && let Some(pid) = pid_of(&event.pid, &mut self.atoms) {
-                let status = Term::atom(event.status.as_str());
-                let kind = leadership_codec::kind_term(event.kind);
-                let (name, token) = (term_of(&event.name), Term::from(event.token));
-                self.send_event(&pid, [status, kind, name, token], process);
-            }
+            let status = match event.status {
+                ClaimStatus::Resumed => Status::Resumed,
+                _ => Status::Suspended,
+            };
+            let key = (event.kind, event.name);
+            self.watchdog.notify(key, &event.pid, event.token, status);
         }
     }
 
@@ -119,14 +113,15 @@ impl Driver {
 
     /// Logs and publishes a change in the local Raft condition: a problem or a recovery.
     fn condition(&mut self, condition: group::Condition, process: &Process) {
-        match &condition {
+        let logged = condition.clone();
+        defer(move || match logged {
             // These two were logged already, in more detail.
             group::Condition::Foreign(_) | group::Condition::Stopped(_) => {}
             // The core warns if it lasts.
-            group::Condition::Unfounded(_) => info!("{condition}"),
+            group::Condition::Unfounded(_) => info!("{logged}"),
             problem if problem.is_trouble() => warn!("{problem}"),
             healthy => info!("{healthy}"),
-        }
+        });
         let event = ClusterEvent::Group(condition);
         let cluster = self.core.view().cluster();
         self.event_subscribers.publish(event, cluster, process);

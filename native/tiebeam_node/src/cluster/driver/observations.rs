@@ -52,7 +52,7 @@ impl Observations {
             name: Atom::of("net_kernel"),
         };
         let call = Term::tuple([Term::atom("$gen_call"), from, request]);
-        router.send_at_once(process.entry(), &peer, control, Some(call))?;
+        router.send_if_connected(process.entry(), &peer, control, Some(call))?;
         let monitor = process.monitor(Destination::Name {
             name: registered.clone(),
             node: peer,

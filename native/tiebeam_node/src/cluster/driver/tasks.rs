@@ -11,6 +11,7 @@ use crate::cluster::membership::event::ClusterEvent;
 use crate::cluster::registry::resolvers::Conflict;
 use crate::node::process::Process;
 use crate::node::router::NotSent;
+use crate::util::deferred_log::defer;
 use crate::util::time::std_duration;
 
 impl Driver {
@@ -31,10 +32,11 @@ impl Driver {
                 linger,
             } => self.hosts.probe(node, creation, std_duration(linger)),
             Task::Evict { node } => {
-                info!(%node, "disconnecting dead member");
+                let logged = node.clone();
+                defer(move || info!(node = %logged, "disconnecting dead member"));
                 self.node.disconnect(node.as_str());
             }
-            Task::EvictAt { at, node } => self.evict_at(&at, &node, process),
+            Task::EvictAt { at, node } => self.evict_at(at, node, process),
             Task::Lost(loss) => self.lost(&loss, process),
             Task::Promoted { key, pid } => self.promoted(&key, &pid, process),
             Task::Resolve { id, older, younger } => {
@@ -48,29 +50,15 @@ impl Driver {
     }
 
     pub(super) fn notify(&mut self, notice: Notice, process: &Process) {
-        match &notice {
-            Notice::Refused { node, cluster } => warn!(
-                %node, ?cluster,
-                "a connected node is in another cluster, so neither treats the other as a member; \
-                 to join them, give both the same cluster identity"
-            ),
-            // Stale hellos are normal: after a node restart, or when gossip has already delivered
-            // newer state.
-            Notice::Ignored { from, why } if *why == Why::Stale => {
-                debug!(node = %from, "ignored a cluster message: {why}");
-            }
-            Notice::Ignored { from, why } => {
-                warn!(node = %from, "ignored a cluster message: {why}");
-            }
-            Notice::Contested { member, reason } => warn!(
-                node = %member.node,
-                "member appears dead but was not evicted: {reason}; relying on its connection to \
-                 detect a failure"
-            ),
-            Notice::Stalled { late } => {
-                warn!("node stalled for {late}; frequent stalls indicate CPU starvation")
-            }
-            _ => {}
+        if matches!(
+            notice,
+            Notice::Refused { .. }
+                | Notice::Ignored { .. }
+                | Notice::Contested { .. }
+                | Notice::Stalled { .. }
+        ) {
+            let notice = notice.clone();
+            defer(move || log(&notice));
         }
         let Some(event) = ClusterEvent::from_notice(notice) else {
             return;
@@ -90,14 +78,13 @@ impl Driver {
             name: self.registered.clone(),
         };
         let router = self.node.router();
-        match router.send_at_once(process.entry(), &peer, control, Some(message)) {
+        match router.send_if_connected(process.entry(), &peer, control, Some(message)) {
             Ok(()) => {}
             // Drop the message. The core sends a new hello once the node is connected.
             Err(NotSent::NoConnection) => self.dials.start(&self.node, peer),
-            // A probe queued behind megabytes of data would arrive too late to be useful, so treat
-            // a busy connection as message loss.
+            // The send queue is at its limit, where calls fail too. The core retries.
             Err(NotSent::Busy { bytes_ahead }) => {
-                debug!(%peer, ahead = bytes_ahead, "dropped a cluster message: connection is busy");
+                debug!(%peer, ahead = bytes_ahead, "dropped a cluster message: send queue is full");
             }
             Err(NotSent::Encode(reason)) => {
                 debug!(%peer, "failed to encode cluster message: {reason}");
@@ -106,7 +93,7 @@ impl Driver {
     }
 
     /// Spawns `erlang:disconnect_node(Node)` on another node and ignores the result.
-    fn evict_at(&self, at: &NodeName, node: &NodeName, process: &Process) {
+    fn evict_at(&self, at: NodeName, node: NodeName, process: &Process) {
         let (Ok(peer), Ok(dead)) = (Atom::new(at.as_str()), Atom::new(node.as_str())) else {
             return;
         };
@@ -121,12 +108,13 @@ impl Driver {
             options: Term::list([]),
         };
         let args = Term::list([Term::from(dead)]);
-        match router.send_at_once(process.entry(), &peer, control, Some(args)) {
+        let sent = router.send_if_connected(process.entry(), &peer, control, Some(args));
+        defer(move || match sent {
             Ok(()) => info!(%node, %at, "asked peer to disconnect dead member"),
             Err(error) => {
                 warn!(%node, %at, ?error, "failed to ask peer to disconnect dead member")
             }
-        }
+        });
     }
 
     /// Sends `{tiebeam, Cluster, Event}` to a process that is registered here.
@@ -136,5 +124,32 @@ impl Driver {
         if let Err(error) = process.send(pid, message) {
             warn!(process = ?pid, "failed to notify process of an ownership change: {error}");
         }
+    }
+}
+
+fn log(notice: &Notice) {
+    match notice {
+        Notice::Refused { node, cluster } => warn!(
+            %node, ?cluster,
+            "a connected node is in another cluster, so neither treats the other as a member; \
+             to join them, give both the same cluster identity"
+        ),
+        // Stale hellos are normal: after a node restart, or when gossip has already delivered
+        // newer state.
+        Notice::Ignored { from, why } if *why == Why::Stale => {
+            debug!(node = %from, "ignored a cluster message: {why}");
+        }
+        Notice::Ignored { from, why } => {
+            warn!(node = %from, "ignored a cluster message: {why}");
+        }
+        Notice::Contested { member, reason } => warn!(
+            node = %member.node,
+            "member appears dead but was not evicted: {reason}; relying on its connection to \
+             detect a failure"
+        ),
+        Notice::Stalled { late } => {
+            warn!("node stalled for {late}; frequent stalls indicate CPU starvation")
+        }
+        _ => {}
     }
 }

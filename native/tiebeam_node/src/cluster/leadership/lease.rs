@@ -1,10 +1,13 @@
 //! Reads this node's session lease without a message to the driver.
 
+use std::time::Duration;
+
 use tiebeam_core::leadership::group::SessionLease;
 use tokio::sync::watch;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::leadership::{Shared, Token};
+use crate::util::time::std_duration;
 
 /// Decides whether the local holder of a claim may act.
 #[derive(Debug, Clone)]
@@ -25,6 +28,12 @@ impl LeaseReader {
     pub(crate) fn covers(&self, token: Token) -> bool {
         let lease = *self.lease.borrow();
         lease.is_some_and(|lease| lease.covers(token.0, self.clock.now()))
+    }
+
+    /// How long the lease still lasts.
+    pub(crate) fn remaining(&self) -> Duration {
+        let until = self.lease.borrow().unwrap_or_default().until;
+        std_duration(until.since(self.clock.now()))
     }
 
     /// Waits until the lease covers `token`. Returns false once the node has left or its cluster

@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::node::process::ProcessLease;
 use crate::node::process::entry::Entry;
 use crate::term::name::term_of;
+use crate::util::deferred_log::defer;
 use crate::util::sync::Mutex;
 
 /// The first and the latest token of each name, or `None` until it is granted.
@@ -74,7 +75,11 @@ impl NameLease {
     fn stop(&self, node: &Node, name: &[u8]) {
         if let Some(entry) = node.router().process(&self.pid) {
             let name = term_of(name);
-            warn!(process = ?self.pid, %name, "process lost its strong name, and is being stopped");
+            let (pid, logged) = (self.pid.clone(), name.clone());
+            defer(move || {
+                let name = logged;
+                warn!(process = ?pid, %name, "process lost its strong name, and is being stopped");
+            });
             // Supervisors do not count this exit reason toward their restart intensity.
             let reason = Term::tuple([Term::atom("name_conflict"), name, Term::atom("nil")]);
             let reason = Term::tuple([Term::atom("shutdown"), reason]);

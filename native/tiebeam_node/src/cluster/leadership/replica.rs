@@ -71,7 +71,7 @@ pub(in crate::cluster) struct Replica {
     pub(in crate::cluster) lease: watch::Sender<Lease>,
     /// `None` once the replica has ended.
     pub(super) session: watch::Sender<Option<SessionLease>>,
-    pub(super) disk_stalled: watch::Sender<bool>,
+    pub(in crate::cluster) disk_stalled: watch::Sender<bool>,
     pub(in crate::cluster) composition: watch::Sender<Composition>,
     zones: RwLock<Vec<(NodeName, String)>>,
     pub(in crate::cluster) stopped: watch::Sender<Option<Stopped>>,
@@ -126,6 +126,11 @@ impl Replica {
             let owned = |(node, zone): (&NodeName, &str)| (node.clone(), zone.to_owned());
             *self.zones.write() = core.view().zones().map(owned).collect();
         }
+    }
+
+    /// The session lease, which covers nothing once the replica has ended.
+    pub(in crate::cluster) fn session_lease(&self) -> SessionLease {
+        self.session.borrow().unwrap_or_default()
     }
 
     #[cfg(feature = "http")]

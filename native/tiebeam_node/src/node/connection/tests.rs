@@ -686,6 +686,26 @@ async fn full_queue_returns_busy_with_size() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cluster_messages_queue_behind_bulk_traffic_up_to_the_limit() {
+    let fixture = Fixture::after(16 << 20, |_| {});
+    let (entry, _receiver) = fixture.process();
+    let (router, peer) = (&fixture.router, &fixture.connection.peer);
+    let control = || Control::RegSend {
+        from: entry.pid.clone(),
+        name: Atom::of("tiebeam"),
+    };
+    let piece = || Some(Term::from(bytes::Bytes::from(vec![0u8; 32 << 10])));
+    // The peer is not reading.
+    while router
+        .send_at_once(&entry, peer, control(), piece())
+        .is_ok()
+    {}
+    let send = || router.send_if_connected(&entry, peer, control(), piece());
+    let queued = (0..1000).take_while(|_| send().is_ok()).count();
+    assert!((300..500).contains(&queued), "{queued}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn disconnect_signals_are_ordered() {
     let fixture = Fixture::new();
     let mut events = fixture.router.subscribe();

@@ -130,14 +130,27 @@ impl Router {
         control: Control,
         payload: Option<Term>,
     ) -> Result<(), NotSent> {
+        let connection = self.connection(node).filter(|open| !open.is_closing());
+        let bytes_ahead = connection.map_or(0, |connection| connection.bytes_ahead());
+        if bytes_ahead > BUSY_FACTOR * self.limits.send_buffer {
+            return Err(NotSent::Busy { bytes_ahead });
+        }
+        self.send_if_connected(sender, node, control, payload)
+    }
+
+    /// Like [`Router::send_at_once`], but queues the signal on a busy connection, up to the limit
+    /// of its send queue.
+    pub(crate) fn send_if_connected(
+        &self,
+        sender: &Arc<Entry>,
+        node: &Atom,
+        control: Control,
+        payload: Option<Term>,
+    ) -> Result<(), NotSent> {
         let connection = self
             .connection(node)
             .filter(|connection| !connection.is_closing())
             .ok_or(NotSent::NoConnection)?;
-        let bytes_ahead = connection.bytes_ahead();
-        if bytes_ahead > BUSY_FACTOR * self.limits.send_buffer {
-            return Err(NotSent::Busy { bytes_ahead });
-        }
         let Some(sending) = sender.sending() else {
             return Ok(());
         };

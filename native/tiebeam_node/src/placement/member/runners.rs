@@ -62,6 +62,11 @@ impl Runners {
         }
     }
 
+    /// Whether no slot has a runner.
+    pub(super) fn is_empty(&self) -> bool {
+        self.attached.is_empty()
+    }
+
     /// Adds a runner, and returns its side of the channels.
     pub(super) fn add(&mut self, slot: usize, lease: Arc<Lease>) -> Slot {
         self.started += 1;
