@@ -28,6 +28,7 @@ defmodule Tiebeam.Group do
   import Tiebeam.Registry.Options, only: [options!: 2, scope!: 1]
 
   alias Tiebeam.{Arguments, Registry, Table}
+  alias Tiebeam.Descendants.{FencedCall, Scanner}
   alias Tiebeam.Registry.{Key, Lookup, Request}
 
   # Maximum number of in-flight requests per `call/4`. Each needs a monitor, and all replies may
@@ -171,14 +172,17 @@ defmodule Tiebeam.Group do
 
     case members(cluster, group, options) do
       [] -> []
-      members -> call_members(members, request, System.monotonic_time(:millisecond) + timeout)
+      members -> FencedCall.run(timeout, fn -> call_members(members, request, timeout) end)
     end
   end
 
   # One process per node makes the calls. It blocks on a busy connection in place of the caller,
-  # and absorbs late replies.
-  defp call_members(members, request, deadline) do
-    reply_to = {self(), make_ref()}
+  # and absorbs late replies. All their messages carry one new reference, which lets the VM skip
+  # the caller's older ones.
+  defp call_members(members, request, timeout) do
+    deadline = System.monotonic_time(:millisecond) + timeout
+    reference = make_ref()
+    reply_to = {self(), reference}
     nodes = Enum.group_by(members, &node/1)
     count = length(members)
 
@@ -186,17 +190,17 @@ defmodule Tiebeam.Group do
       for {_node, members} <- nodes, into: %{} do
         limit = max(div(@max_in_flight * length(members), count), 1)
 
-        {worker, monitor} =
-          spawn_monitor(fn -> call_node(reply_to, members, limit, request, deadline) end)
-
+        call = fn -> call_node(reply_to, members, limit, request, deadline) end
+        {worker, monitor} = :erlang.spawn_opt(call, monitor: [tag: reference])
         {monitor, worker}
       end
 
-    replies = collect(elem(reply_to, 1), workers, %{}, deadline)
+    replies = collect(reference, workers, %{}, deadline)
     for member <- members, do: {member, Map.get(replies, member, {:error, :timeout})}
   end
 
   defp call_node(reply_to, members, limit, request, deadline) do
+    Scanner.exempt()
     {first, queued} = Enum.split(members, limit)
 
     in_flight =
@@ -222,8 +226,7 @@ defmodule Tiebeam.Group do
   defp to_result({:error, {:noproc, _member}}), do: {:error, :noproc}
   defp to_result({:error, {reason, _member}}), do: {:error, {:down, reason}}
 
-  # Collects replies until all per-node processes have exited. Their replies precede their `:DOWN`
-  # messages.
+  # Collects replies until all per-node processes have exited. Their replies precede their exits.
   defp collect(_reference, workers, replies, _deadline) when workers == %{}, do: replies
 
   defp collect(reference, workers, replies, deadline) do
@@ -231,7 +234,7 @@ defmodule Tiebeam.Group do
       {^reference, member, reply} ->
         collect(reference, workers, Map.put(replies, member, reply), deadline)
 
-      {:DOWN, monitor, :process, _worker, _reason} when is_map_key(workers, monitor) ->
+      {^reference, monitor, :process, _worker, _reason} ->
         collect(reference, Map.delete(workers, monitor), replies, deadline)
     after
       remaining(deadline) ->

@@ -31,23 +31,25 @@ defmodule Tiebeam.Leadership.Guard do
   @spec run(Tiebeam.name(), t, (pos_integer -> result)) :: {:ok, result} | {:error, term}
         when result: term
   def run(cluster, guard, fun) do
-    caller = self()
-    server = Table.process(cluster)
-    {pid, monitor} = spawn_monitor(fn -> guard(caller, server, guard, fun) end)
-    await(pid, monitor)
+    # With one reference in all messages, the VM skips the caller's older ones.
+    reference = make_ref()
+    {caller, server} = {{self(), reference}, Table.process(cluster)}
+    :erlang.spawn_opt(fn -> guard(caller, server, guard, fun) end, monitor: [tag: reference])
+    receive_result(reference)
   end
 
   @doc false
-  def await(pid, monitor) do
-    receive do
-      {^pid, result} ->
-        Process.demonitor(monitor, [:flush])
-        result
+  def await(reference), do: receive_result(reference)
 
-      {:DOWN, ^monitor, :process, _pid, reason} ->
+  defp receive_result(reference) do
+    receive do
+      {^reference, result} ->
+        receive do: ({^reference, _monitor, :process, _guard, _reason} -> result)
+
+      {^reference, _monitor, :process, _guard, reason} ->
         exit(reason)
     after
-      @code_reload_interval -> __MODULE__.await(pid, monitor)
+      @code_reload_interval -> __MODULE__.await(reference)
     end
   end
 
@@ -55,14 +57,24 @@ defmodule Tiebeam.Leadership.Guard do
     # The guard must run before the processes that it may have to kill.
     Process.flag(:priority, :high)
     Process.flag(:trap_exit, true)
-    monitors = %{caller: Process.monitor(caller), server: Process.monitor(server)}
+    monitors = %{caller: Process.monitor(elem(caller, 0)), server: Process.monitor(server)}
 
     case call(guard.acquire, []) do
-      # The task does not inherit the guard's priority.
-      {:ok, token} -> watch(caller, Task.async(fn -> fun.(token) end), token, guard, monitors)
-      error -> send(caller, {self(), error})
+      {:ok, token} ->
+        # A slow telemetry handler can delay the grant beyond its loss.
+        receive do
+          {:tiebeam, _cluster, {:lost, _kind, _name, ^token}} -> reply(caller, {:error, :lost})
+        after
+          # The task does not inherit the guard's priority.
+          0 -> watch(caller, Task.async(fn -> fun.(token) end), token, guard, monitors)
+        end
+
+      error ->
+        reply(caller, error)
     end
   end
+
+  defp reply({pid, reference}, result), do: send(pid, {reference, result})
 
   @doc false
   def watch(caller, %Task{pid: worker, ref: ref} = task, token, guard, monitors) do
@@ -72,7 +84,7 @@ defmodule Tiebeam.Leadership.Guard do
     receive do
       {^ref, result} ->
         call(guard.release, [token])
-        send(caller, {self(), {:ok, result}})
+        reply(caller, {:ok, result})
 
       {:EXIT, ^worker, reason} ->
         call(guard.release, [token])
@@ -108,7 +120,7 @@ defmodule Tiebeam.Leadership.Guard do
 
   defp abort(caller, worker) do
     kill(worker)
-    send(caller, {self(), {:error, :lost}})
+    reply(caller, {:error, :lost})
   end
 
   defp kill(worker) do

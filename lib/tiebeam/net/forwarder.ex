@@ -4,6 +4,9 @@ defmodule Tiebeam.Net.Forwarder do
   # suspends the sender regardless of the timeout: if the peer is frozen, until the net tick
   # closes the connection. Here another process is suspended instead: a forwarder for each call,
   # and a `Tiebeam.Net.Relay` for casts. The receiver still sees the original caller.
+  #
+  # The VM skips the messages that are older than a reference only if every clause of a `receive`
+  # matches that reference, and the compiler can follow it there as a plain argument.
 
   import Tiebeam.OTP, only: :macros
 
@@ -65,8 +68,13 @@ defmodule Tiebeam.Net.Forwarder do
   end
 
   defp deliver(pid, request, timeout, replaced?) do
-    with {:error, {:down, :noconnection}} <-
-           poll(send_request(pid, request), now() + timeout, replaced?),
+    reply_to = :erlang.alias()
+    forwarder = send_request(reply_to, 0, pid, request)
+    results = poll(reply_to, now() + timeout, replaced?)
+    fallback = if results == :replaced, do: @replaced, else: {:error, :timeout}
+    results = finish(reply_to, [forwarder], if(results == :replaced, do: %{}, else: results))
+
+    with {:error, {:down, :noconnection}} <- Map.get(results, 0, fallback),
          do: {:error, {:down, {:nodedown, node(pid)}}}
   end
 
@@ -81,15 +89,15 @@ defmodule Tiebeam.Net.Forwarder do
       not String.ends_with?(:erlang.term_to_binary(pid), <<:erlang.system_info(:creation)::32>>)
   end
 
-  defp poll(pending, deadline, nil), do: await_reply(pending, deadline)
+  defp poll(reply_to, deadline, nil), do: collect(reply_to, 1, deadline, %{})
 
-  defp poll({reply_to, _forwarder} = pending, deadline, replaced?) do
-    with :timeout <- receive_reply(reply_to, min(max(deadline - now(), 0), @check_interval)) do
-      cond do
-        now() >= deadline -> await_reply(pending, deadline)
-        not replaced?.() -> poll(pending, deadline, replaced?)
-        true -> with {:error, :timeout} <- await_reply(pending, now()), do: @replaced
-      end
+  defp poll(reply_to, deadline, replaced?) do
+    results = collect(reply_to, 1, min(deadline, now() + @check_interval), %{})
+
+    cond do
+      results != %{} or now() >= deadline -> results
+      replaced?.() -> :replaced
+      true -> poll(reply_to, deadline, replaced?)
     end
   end
 
@@ -106,19 +114,29 @@ defmodule Tiebeam.Net.Forwarder do
   @spec call_each([{process, request :: term}], timeout :: non_neg_integer) ::
           [{process, {:ok, reply :: term} | {:error, error}}]
         when process: pid | {name :: atom, node}
-  def call_each(calls, timeout) do
-    FencedCall.run(timeout, fn ->
-      deadline = now() + timeout
-      pending = for {process, request} <- calls, do: {process, send_request(process, request)}
-      for {process, call} <- pending, do: {process, await_reply(call, deadline)}
-    end)
+  def call_each(calls, timeout),
+    do: FencedCall.run(timeout, fn -> deliver_each(calls, timeout) end)
+
+  defp deliver_each(calls, timeout) do
+    deadline = now() + timeout
+    reply_to = :erlang.alias()
+    calls = Enum.with_index(calls)
+
+    forwarders =
+      for {{to, request}, index} <- calls, do: send_request(reply_to, index, to, request)
+
+    results = finish(reply_to, forwarders, collect(reply_to, length(calls), deadline, %{}))
+    for {{to, _request}, index} <- calls, do: {to, Map.get(results, index, {:error, :timeout})}
   end
 
-  # The forwarder replies to a one-shot alias of the caller.
-  defp send_request(process, request) do
-    {caller, reply_to} = {self(), :erlang.alias([:reply])}
-    relay = Process.get({__MODULE__, node_of(process)})
-    {reply_to, spawn(fn -> forward_call(process, request, {caller, reply_to}, relay) end)}
+  # The forwarder sends `{reply_to, index, result}` to that alias of the caller.
+  defp send_request(reply_to, index, process, request) do
+    {caller, relay} = {self(), Process.get({__MODULE__, node_of(process)})}
+
+    spawn(fn ->
+      with {_status, _value} = result <- forward_call(process, request, caller, relay),
+           do: send(reply_to, {reply_to, index, result})
+    end)
   end
 
   # The request is ordered after the caller's queued casts.
@@ -126,7 +144,7 @@ defmodule Tiebeam.Net.Forwarder do
   # As in OTP's calls, the tag contains the monitor reference. The demonitor tells a Rust server
   # that the call was abandoned.
   @dialyzer {:no_improper_lists, forward_call: 4}
-  defp forward_call(process, request, {caller, reply_to}, relay) do
+  defp forward_call(process, request, caller, relay) do
     Scanner.exempt()
     caller_monitor = Process.monitor(caller)
     monitor = :erlang.monitor(:process, process, alias: :reply_demonitor)
@@ -135,33 +153,30 @@ defmodule Tiebeam.Net.Forwarder do
     send(process, gen_call({caller, tag}, request))
 
     receive do
-      {^tag, reply} -> send(reply_to, {reply_to, :reply, reply})
-      {:DOWN, ^monitor, :process, _process, reason} -> send(reply_to, {reply_to, :down, reason})
-      {:DOWN, ^caller_monitor, :process, _caller, _reason} -> :ok
+      {^tag, {:error, {:bad_request, _reason}} = error} -> error
+      {^tag, reply} -> {:ok, reply}
+      {:DOWN, ^monitor, :process, _process, :noproc} -> {:error, :noproc}
+      {:DOWN, ^monitor, :process, _process, reason} -> {:error, {:down, reason}}
+      {:DOWN, ^caller_monitor, :process, _caller, _reason} -> :abandoned
     end
   end
 
-  defp await_reply({reply_to, forwarder}, deadline) do
-    reply =
-      with :timeout <- receive_reply(reply_to, max(deadline - now(), 0)) do
-        :erlang.unalias(reply_to)
-        # The reply may have arrived just before the unalias.
-        with :timeout <- receive_reply(reply_to, 0), do: {:error, :timeout}
-      end
+  defp collect(_reply_to, count, _deadline, results) when map_size(results) == count, do: results
 
-    Process.exit(forwarder, :kill)
-    reply
-  end
-
-  defp receive_reply(reply_to, timeout) do
+  defp collect(reply_to, count, deadline, results) do
     receive do
-      {^reply_to, :reply, {:error, {:bad_request, _reason}} = error} -> error
-      {^reply_to, :reply, reply} -> {:ok, reply}
-      {^reply_to, :down, :noproc} -> {:error, :noproc}
-      {^reply_to, :down, reason} -> {:error, {:down, reason}}
+      {^reply_to, index, result} ->
+        collect(reply_to, count, deadline, Map.put(results, index, result))
     after
-      timeout -> :timeout
+      max(deadline - now(), 0) -> results
     end
+  end
+
+  # A reply may have arrived just before the unalias.
+  defp finish(reply_to, forwarders, results) do
+    :erlang.unalias(reply_to)
+    Enum.each(forwarders, &Process.exit(&1, :kill))
+    collect(reply_to, length(forwarders), now(), results)
   end
 
   @doc """

@@ -77,21 +77,30 @@ defmodule Tiebeam.Registry.Backpressure do
   defp enqueue(cluster, server, request) do
     queue = :ets.lookup_element(cluster, :backpressure, 2)
     tag = Process.monitor(server)
-    queued = Process.monitor(queue)
+    # With one reference in all messages, the VM skips the caller's older ones.
+    queued = :erlang.monitor(:process, queue, tag: tag)
     GenServer.cast(queue, {server, gen_call({self(), tag}, request)})
+    result = await(tag, :infinity)
+    Enum.each([tag, queued], &Process.demonitor/1)
+    flush(tag)
 
-    try do
-      receive do
-        {^tag, reply} ->
-          reply
-
-        {:DOWN, monitor, :process, _process, reason} when monitor in [tag, queued] ->
-          exit({reason, {__MODULE__, :call, [cluster, request]}})
-      end
-    after
-      for monitor <- [tag, queued], do: Process.demonitor(monitor, [:flush])
+    case result do
+      {:ok, reply} -> reply
+      {:down, reason} -> exit({reason, {__MODULE__, :call, [cluster, request]}})
     end
   end
+
+  defp await(tag, timeout) do
+    receive do
+      {^tag, reply} -> {:ok, reply}
+      {:DOWN, ^tag, :process, _server, reason} -> {:down, reason}
+      {^tag, _monitor, :process, _queue, reason} -> {:down, reason}
+    after
+      timeout -> nil
+    end
+  end
+
+  defp flush(tag), do: await(tag, 0) && flush(tag)
 
   @doc "Publishes the length of the calling server's mailbox. Callers add their requests to it."
   @spec report(:atomics.atomics_ref()) :: :ok

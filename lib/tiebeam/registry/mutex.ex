@@ -7,6 +7,8 @@ defmodule Tiebeam.Registry.Mutex do
 
   use GenServer
 
+  import Tiebeam.OTP, only: :macros
+
   alias Tiebeam.Server.{Calls, Monitor}
   alias Tiebeam.Table
 
@@ -55,8 +57,7 @@ defmodule Tiebeam.Registry.Mutex do
     ticket = make_ref()
 
     # A member that lacks the process, disconnects or becomes suspect is skipped.
-    for node <- Enum.sort(nodes),
-        do: await(:gen_server.send_request({name, node}, {:lock, key, ticket}), cluster, node)
+    for node <- Enum.sort(nodes), do: lock(cluster, {name, node}, {:lock, key, ticket})
 
     try do
       fun.()
@@ -65,14 +66,28 @@ defmodule Tiebeam.Registry.Mutex do
     end
   end
 
-  defp await(request, _cluster, node) when node == node(),
-    do: :gen_server.receive_response(request, :infinity)
+  @dialyzer {:no_improper_lists, lock: 3}
+  defp lock(_cluster, {name, node}, request) when node == node(),
+    do: Table.if_running(:ok, fn -> GenServer.call(name, request, :infinity) end)
 
-  defp await(request, cluster, node) do
-    with :timeout <- :gen_server.wait_response(request, @check_interval) do
-      if node in peers(cluster),
-        do: await(request, cluster, node),
-        else: :gen_server.receive_response(request, 0)
+  # `:gen_server.wait_response/2` would scan the caller's mailbox.
+  defp lock(cluster, {_name, node} = server, request) do
+    monitor = :erlang.monitor(:process, server, alias: :reply_demonitor)
+    send(server, gen_call({self(), alias_tag(monitor)}, request))
+    await(monitor, cluster, node, @check_interval)
+  end
+
+  defp await(monitor, cluster, node, timeout) do
+    receive do
+      {alias_tag(^monitor), :ok} -> :ok
+      {:DOWN, ^monitor, :process, _server, _reason} -> :ok
+    after
+      timeout ->
+        cond do
+          timeout == 0 -> :ok
+          node in peers(cluster) -> await(monitor, cluster, node, timeout)
+          Process.demonitor(monitor) -> await(monitor, cluster, node, 0)
+        end
     end
   end
 
@@ -123,8 +138,7 @@ defmodule Tiebeam.Registry.Mutex do
 
   defp release(state, key) do
     {{_ticket, monitor, waiters}, locks} = Map.pop!(state.locks, key)
-    # Flushing would scan a long mailbox.
-    if is_reference(monitor), do: Process.demonitor(monitor), else: Monitor.stop(monitor)
+    Monitor.stop(monitor)
     state = %{locks: locks, keys: Map.delete(state.keys, monitor)}
 
     case :queue.out(waiters) do
