@@ -135,9 +135,9 @@ defmodule TiebeamTest do
   test "a subscription is removed when its process exits" do
     {pid, monitor} = spawn_monitor(fn -> Tiebeam.subscribe(@cluster) end)
     assert_receive {:DOWN, ^monitor, :process, ^pid, :normal}
-    # The server may receive its own `:DOWN` slightly later.
-    eventually(fn -> :sys.get_state(:tiebeam).membership.subscribers.processes == %{} end)
-    assert Tiebeam.Server.Subscribers.list(@cluster) == []
+    publisher = Tiebeam.Server.Publisher.new(@cluster)
+    # The publisher may receive its own `:DOWN` slightly later.
+    eventually(fn -> Tiebeam.Server.Publisher.topics(publisher, pid, :_) == [] end)
   end
 
   test "a subscriber outlives the cluster" do

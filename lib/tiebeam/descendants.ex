@@ -1,7 +1,8 @@
 defmodule Tiebeam.Descendants do
   @moduledoc false
-  # The local processes that a process has started. `linked/1` follows links, and is cheap.
-  # `Tiebeam.Descendants.Scanner` also finds the unlinked ones, and tasks under any supervisor.
+  # The local processes that a process has started. The cost of these functions depends only on
+  # that process. `Tiebeam.Descendants.Scanner` also finds the ones that it neither is linked to nor
+  # awaits, which takes a scan of the VM.
 
   alias Tiebeam.Descendants.Scanner
 
@@ -32,11 +33,49 @@ defmodule Tiebeam.Descendants do
 
   @doc "Returns the processes that a process spawned and is still linked to, recursively."
   @spec linked(pid) :: [pid]
-  def linked(pid) do
+  def linked(pid), do: Enum.flat_map(linked_children(pid), &[&1 | linked(&1)])
+
+  @doc "Returns the processes that a process spawned and is still linked to."
+  @spec linked_children(pid) :: [pid]
+  def linked_children(pid) do
     for {:links, links} <- [node(pid) == node() and Process.info(pid, :links)],
         link when is_pid(link) and node(link) == node() <- links,
         Process.info(link, :parent) == {:parent, pid},
-        process <- [link | linked(link)],
-        do: process
+        do: link
+  end
+
+  @doc "Returns the tasks that a process may await, under any supervisor."
+  @spec awaited_tasks(pid) :: [pid]
+  def awaited_tasks(pid) do
+    for {:monitors, monitors} <- [node(pid) == node() and Process.info(pid, :monitors)],
+        {:process, task} when is_pid(task) and node(task) == node() <- monitors,
+        pid in callers(task),
+        do: task
+  end
+
+  @doc "Returns the processes that a local task was started for, as documented in `Task`."
+  @spec callers(pid) :: [pid]
+  def callers(pid) do
+    case dictionary_value(pid, :"$callers") do
+      [_ | _] = callers -> if List.improper?(callers), do: [], else: callers
+      _none -> []
+    end
+  end
+
+  @doc "Returns a value from the dictionary of a local process, or `nil`."
+  @spec dictionary_value(pid, key :: atom) :: term
+  if String.to_integer(System.otp_release()) >= 27 do
+    def dictionary_value(pid, key) do
+      case :erlang.process_info(pid, {:dictionary, key}) do
+        {_item, value} when value != :undefined -> value
+        _exited_or_missing -> nil
+      end
+    end
+  else
+    def dictionary_value(pid, key) do
+      with {:dictionary, dictionary} <- Process.info(pid, :dictionary),
+           {_key, value} <- List.keyfind(dictionary, key, 0),
+           do: value
+    end
   end
 end

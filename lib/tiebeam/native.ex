@@ -173,6 +173,17 @@ defmodule Tiebeam.Native do
           | {:refused, reason :: String.t()}
           | :stopped
 
+  @type claim_report ::
+          {:lost | :suspended | :resumed, pid :: encoded, kind, name :: encoded,
+           token :: pos_integer}
+
+  @typedoc "When the holder of a local claim must stop, and what it is told. `nil` removes the claim."
+  @type lease_update ::
+          {kind, name :: encoded,
+           {pid :: encoded, token :: pos_integer, until :: non_neg_integer | nil,
+            on_expiry :: :suspended | :lost}
+           | nil}
+
   @type group_report ::
           {:row,
            {:put, key :: binary, revision :: pos_integer, value :: encoded}
@@ -184,8 +195,8 @@ defmodule Tiebeam.Native do
           | {:session_lease, session :: non_neg_integer, deadline :: non_neg_integer}
           | {:disk_stalled, boolean}
           | :replica_replaced
-          | {:lost | :suspended | :resumed, pid :: encoded, kind, name :: encoded,
-             token :: pos_integer}
+          | claim_report
+          | {:leases, [lease_update]}
           | {:watched, id :: non_neg_integer, key :: binary, value :: encoded | nil,
              revision :: pos_integer}
           | {:members, voters :: [node], learners :: [node]}
@@ -231,8 +242,7 @@ defmodule Tiebeam.Native do
           | {:replaced, entry, previous :: encoded}
           | {:unregistered | :left, key, pid :: encoded, removal_reason}
           | {:purged, node, creation :: non_neg_integer, :down | :left | :restarted,
-             names :: [{scope :: atom, name :: term}],
-             memberships :: [{scope :: atom, group :: term, pid :: term}]}
+             keys :: binary | [tuple]}
 
   @type reply ::
           :left
@@ -316,6 +326,11 @@ defmodule Tiebeam.Native do
           {ready, deadline :: non_neg_integer | nil}
   def step(_cluster, _now, _events), do: :erlang.nif_error(missing())
 
+  @doc "Like `step/3`, but on a normal scheduler, however long it takes."
+  @spec step_here(cluster, now :: non_neg_integer, [event]) ::
+          {ready, deadline :: non_neg_integer | nil}
+  def step_here(_cluster, _now, _events), do: :erlang.nif_error(missing())
+
   @doc """
   Like `step/3`, but runs on a normal scheduler for about half a millisecond. Stops when the time
   is up or the next event may be slow, and returns the remaining events as `rest`. If none was
@@ -330,11 +345,19 @@ defmodule Tiebeam.Native do
   def close(_cluster), do: :erlang.nif_error(missing())
 
   @doc """
-  Gives up the claims of a crashed server's core: all, or those that `inherit/3` cannot continue.
-  Returns a `:lost` report for each.
+  Gives up the claims of a crashed server's core that `inherit/3` cannot continue. Returns a `:lost`
+  report for each.
   """
-  @spec forfeit_claims(cluster, all? :: boolean) :: ready
-  def forfeit_claims(_cluster, _all?), do: :erlang.nif_error(missing())
+  @spec forfeit_claims(cluster) :: ready
+  def forfeit_claims(_cluster), do: :erlang.nif_error(missing())
+
+  @doc "Reports an expiry that the holders have been notified of. Follow it with `:woke`."
+  @spec lease_expired(
+          cluster,
+          now :: non_neg_integer,
+          {:session, until :: pos_integer} | {:claim, token :: pos_integer}
+        ) :: :ok
+  def lease_expired(_cluster, _now, _expiry), do: :erlang.nif_error(missing())
 
   @doc """
   Continues the Raft session of a core that was created `elapsed` microseconds earlier. Returns

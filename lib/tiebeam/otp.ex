@@ -13,6 +13,22 @@ defmodule Tiebeam.OTP do
   @doc "The tag of a call whose reply goes to an alias, not to the caller's pid."
   defmacro alias_tag(alias), do: quote(do: [:alias | unquote(alias)])
 
+  @doc "Like `GenServer.reply/2`, but returns `false` instead of blocking on a busy connection."
+  @spec try_reply(GenServer.from(), reply :: term) :: boolean
+  def try_reply({caller, tag}, reply) do
+    to =
+      case tag do
+        [:alias | alias] when is_reference(alias) -> alias
+        [[:alias | alias] | _rest] when is_reference(alias) -> alias
+        _plain -> caller
+      end
+
+    :erlang.send(to, {tag, reply}, [:nosuspend]) == :ok
+  rescue
+    # OTP also ignores an invalid caller.
+    ArgumentError -> true
+  end
+
   # ---- system messages
 
   @doc "Like `:sys.suspend/1`, but asynchronous. `from` receives `{tag, :ok}`."

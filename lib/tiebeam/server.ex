@@ -6,9 +6,12 @@ defmodule Tiebeam.Server do
   # Each part of the core has its own driver module and state: `Tiebeam.Server.Membership`,
   # `Tiebeam.Registry.Driver` for names and groups, and `Tiebeam.Leadership.Driver` for Raft.
   #
-  # Failure detection depends on how quickly this process replies, so it never blocks on another
-  # process: sends neither connect nor suspend, blocking calls run in tasks, and log and telemetry
-  # handlers run in `Tiebeam.Server.Reporter`.
+  # Failure detection and the lease depend on how quickly this process replies, so it waits for
+  # nothing that the application can use up: sends neither connect nor suspend, blocking calls run
+  # in tasks, log and telemetry handlers run in `Tiebeam.Server.Reporter`, and large fan-outs in
+  # `Tiebeam.Server.Publisher`. State that grows with the application's processes is kept in ETS,
+  # because the VM collects a heap of more than 1 MB on a dirty CPU scheduler. No monitor is
+  # removed with `:flush`, which scans the mailbox.
   #
   # It also serves requests from any node: see `Tiebeam.Server.RemoteRequest`. Only local
   # processes may change the node's metadata or make it leave.
@@ -18,9 +21,9 @@ defmodule Tiebeam.Server do
   import Tiebeam.OTP, only: :macros
 
   alias Tiebeam.{Codec, Error, Leadership, Member, Native, Options, Standalone, Table, Witness}
-  alias Tiebeam.Leadership.{Subscribers, Watches}
+  alias Tiebeam.Leadership.{Subscribers, Watchdog, Watches}
   alias Tiebeam.Net.Connection
-  alias Tiebeam.Registry.{Backpressure, Claim, Driver, Holders, Notifier, Resolvers}
+  alias Tiebeam.Registry.{Backpressure, Claim, Driver, Holders, Notifier, Resolvers, Waiters}
   alias Tiebeam.Server.{Calls, Connections, Contacts, Core, Mailbox, Membership, Phase}
   alias Tiebeam.Server.RemoteRequest
 
@@ -38,14 +41,17 @@ defmodule Tiebeam.Server do
   # `membership`, `names` and `group` are the states of the three driver modules. `follow_ups`
   # holds the events produced by the core's effects, and `batched` the key writes batched for the
   # next turn, newest first.
-  @enforce_keys [:options, :phase, :membership, :names, :group]
+  @enforce_keys [:options, :phase, :membership, :names, :group, :calls]
   defstruct @enforce_keys ++
-              [:core, calls: %Calls{}, refreshed_at: 0, follow_ups: [], batched: []]
+              [:core, refreshed_at: 0, follow_ups: [], batched: []]
 
   @spec start_link({Options.t(), struct}) :: {:ok, pid} | {:error, Error.t() | term}
   def start_link({options, _reporter} = argument) do
     with {:error, {:already_started, pid}} <-
-           GenServer.start_link(__MODULE__, argument, name: options.process) do
+           GenServer.start_link(__MODULE__, argument,
+             name: options.process,
+             spawn_opt: [message_queue_data: :off_heap]
+           ) do
       {:error, %Error{reason: {:process_taken, options.process, pid}}}
     end
   end
@@ -69,6 +75,7 @@ defmodule Tiebeam.Server do
     state = %__MODULE__{
       options: options,
       phase: phase,
+      calls: Calls.new(),
       membership: Membership.new(options, reporter),
       names: Driver.new(options.name, reporter),
       group: Leadership.Driver.new(options, reporter)
@@ -160,7 +167,7 @@ defmodule Tiebeam.Server do
   defp handle_remote(request, from, state) do
     case RemoteRequest.handle(request, from, state.options.name, state.group.in_flight) do
       {:reply, reply} -> {:reply, reply, state}
-      {:ask, request} -> batch(state, [{:checked, from, request}])
+      {:ask, request} -> batch(state, [{:checked, from, request}], Mailbox.short?())
       :later -> {:noreply, state}
     end
   end
@@ -193,7 +200,7 @@ defmodule Tiebeam.Server do
       state.names.holders.remote_holders[pid] == monitor ->
         batch(state, [message])
 
-      names = Driver.handle_down(state.names, monitor, pid) ->
+      names = Driver.handle_down(state.names, monitor) ->
         {:noreply, %{state | names: names}}
 
       handled = Leadership.Driver.handle_down(state.group, monitor, pid) ->
@@ -223,10 +230,13 @@ defmodule Tiebeam.Server do
     do: {:noreply, update_in(state.group.subscribers, &Subscribers.retry_notify(&1, pid))}
 
   def handle_info({:timeout, _timer, {:await, monitor}}, state),
-    do: {:noreply, update_in(state.names.notifier, &Notifier.expire_waiter(&1, monitor))}
+    do: {:noreply, update_in(state.names.notifier.waiters, &Waiters.expire(&1, monitor))}
 
   def handle_info({:timeout, _timer, {:resolver, monitor}}, state),
     do: {:noreply, update_in(state.names.resolvers, &Resolvers.expire(&1, monitor))}
+
+  def handle_info({:resolved, _id, _winner} = message, state),
+    do: batch(state, [message], Mailbox.short?())
 
   def handle_info(message, state), do: batch(state, [message])
 
@@ -298,9 +308,9 @@ defmodule Tiebeam.Server do
 
     {core, state} = replace_core(state, settings)
     {registrations, names} = Driver.restart(state.names)
-    {pending, calls} = Calls.take(state.calls)
+    pending = Calls.take(state.calls)
 
-    state = %{state | core: core, membership: membership, names: names, calls: calls}
+    state = %{state | core: core, membership: membership, names: names}
 
     {registered, state} =
       Enum.flat_map_reduce(registrations, state, fn {call, command}, state ->
@@ -328,10 +338,9 @@ defmodule Tiebeam.Server do
 
     state =
       if inherits?,
-        do: previous.cluster |> Native.forfeit_claims(false) |> Enum.reduce(state, &perform/2),
+        do: previous.cluster |> Native.forfeit_claims() |> Enum.reduce(state, &perform/2),
         else: %{state | group: Leadership.Driver.abandon_claims(state.group)}
 
-    claims = Leadership.Driver.local_claims(state.group)
     origin = Native.now()
     {settings, group} = Leadership.Driver.restart(state.group, settings, origin)
     core = Core.new(name, settings, origin)
@@ -342,8 +351,11 @@ defmodule Tiebeam.Server do
         else: []
 
     if previous, do: Core.stop(previous)
-    tokens = MapSet.new(inherited, &elem(&1, 1))
-    group = Leadership.Driver.abandon_claims(group, Enum.reject(claims, &(elem(&1, 1) in tokens)))
+
+    # An inherited claim counts as granted at time 0.
+    if Watchdog.retain(group.leases, MapSet.new(inherited, &elem(&1, 1))),
+      do: Native.lease_expired(core.cluster, 0, {:session, 1})
+
     pids = for {pid, _token} <- inherited, {:ok, pid} <- [Codec.decode(pid)], uniq: true, do: pid
     state = update_in(state.names.holders, &Holders.add_local(&1, pids))
     {core, %{state | group: group}}
@@ -368,9 +380,11 @@ defmodule Tiebeam.Server do
     {[{:asked, call, command}], %{state | calls: calls}}
   end
 
-  defp batch(state, messages) do
+  defp batch(state, messages, drain? \\ true) do
     messages =
-      Mailbox.take(messages ++ state.batched, state.membership.kernel_probes, state.names)
+      if drain?,
+        do: Mailbox.take(messages ++ state.batched, state.membership.kernel_probes, state.names),
+        else: Enum.reverse(messages ++ state.batched)
 
     {events, state} = events(messages, %{state | batched: []}, [])
     state = if events == [] and state.core.timer != nil, do: state, else: step(state, events)
@@ -478,6 +492,13 @@ defmodule Tiebeam.Server do
        ),
        do: {[result], %{state | group: Leadership.Driver.persisted(state.group, result)}}
 
+  defp event({:lease_expired, {kind, value}}, %{core: core} = state, _preceding)
+       when kind in [:session, :claim] and value in 0..0xFFFFFFFFFFFFFFFF do
+    expiry = {kind, if(kind == :session, do: max(value - core.origin, 1), else: value)}
+    if current?(core), do: Native.lease_expired(core.cluster, Native.now() - core.origin, expiry)
+    {[:woke], state}
+  end
+
   defp event({:tiebeam_witness, id, reply}, state, _preceding) when state.options.witness != nil,
     do: {[{:witness, id, reply}], state}
 
@@ -557,10 +578,8 @@ defmodule Tiebeam.Server do
     publish(refresh_services(state, notice), notice)
   end
 
-  defp perform({:answer, call, reply}, state) do
-    {pending, calls} = Calls.pop(state.calls, call)
-    handle_reply(pending, reply, %{state | calls: calls})
-  end
+  defp perform({:answer, call, reply}, state),
+    do: handle_reply(Calls.pop(state.calls, call), reply, state)
 
   defp perform(other, state),
     do: %{state | membership: Membership.perform(other, state.membership)}

@@ -1,8 +1,8 @@
 defmodule Tiebeam.Supervisor do
   @moduledoc false
-  # Supervises one cluster: the table owner, the reporter, the server, the registry's helpers and
-  # the discovery processes, which restart independently. The disk store, if any, has its own
-  # process. If that crashes, the server restarts too, from the data on disk.
+  # Supervises one cluster: the table owner, the server and its helpers, and the discovery
+  # processes, which restart independently. The disk store, if any, has its own process. If that
+  # crashes, the server restarts too, from the data on disk.
 
   use Supervisor
 
@@ -10,9 +10,9 @@ defmodule Tiebeam.Supervisor do
 
   alias Tiebeam.{Leadership, Options, Server, Table, Witness}
   alias Tiebeam.Discovery.Connector
-  alias Tiebeam.Leadership.Store
+  alias Tiebeam.Leadership.{Store, Watchdog}
   alias Tiebeam.Registry.{Backpressure, Liveness, Mutex}
-  alias Tiebeam.Server.Reporter
+  alias Tiebeam.Server.{Publisher, Reporter}
 
   @spec start_link(Options.t()) :: Supervisor.on_start()
   def start_link(options) do
@@ -41,6 +41,8 @@ defmodule Tiebeam.Supervisor do
     children = [
       {Table.Owner, {options, reporter}},
       {Reporter, reporter},
+      {Publisher, options.name},
+      {Watchdog, options.name},
       {Liveness, options.name},
       {Backpressure, options.name},
       server,

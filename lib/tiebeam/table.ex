@@ -11,16 +11,17 @@ defmodule Tiebeam.Table do
   # | | `{{scope}, count, table}`, `:scope_tables` | `Registry.Scopes` |
   # | | `{:process, server name, counters, claims open?}` | this one, `Registry.Claim`, `Registry.Backpressure` |
   # | | `:liveness`, `:backpressure`: the names of these processes | this one |
-  # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed` | this one |
+  # | | `:instance`, `:members`, `:groups`, `:index`, `:agreed`, `:leases`, `:publisher` | this one |
   # | | `:options`, `:needs_peers`, `:needs_name`, `:session_ttl`, `:reporter` | `Table.Config` |
   # | | `:leader`, `:lease`, `:session_lease`, `:disk_stalled`, `:raft_members` | `Table.Raft` |
   # | | `:readiness`, `:missed` | `Table.Readiness` |
   # | groups | `{{scope, group, pid}, meta, owner}` | `Registry.Driver` |
   # | index | `{scope, _, _, _}`, `{scope, kind}` | `Registry.Index` |
   # | | `{{:children}, _}`, also in the next table | `Table.Counts` |
-  # | | `{:watcher, _, _}` | `Registry.Subscriptions` |
   # | | `{{:guard}, _, _}`, `{{:guard}, _}` | `Registry.Guard` |
   # | agreed | `{{:key, binary}, revision, value}`, `{{kind of claim, name}, token, pid, meta}` | `Leadership.Driver` |
+  # | leases | all | `Leadership.Leases` |
+  # | subscriptions | all | `Server.Publisher` |
   # | members | `node`, `{:vital, _}` | `Table.Members` |
   # | | `{:option, _}` | `Table.Config` |
   # | | `{:manager, _, _}`, `{:manager, :peer_check}` | `Table.Managers` |
@@ -54,6 +55,8 @@ defmodule Tiebeam.Table do
     groups = :ets.new(Tiebeam.Groups, [:ordered_set, :public, read_concurrency: true])
     index = :ets.new(Tiebeam.Index, [:ordered_set, :public, read_concurrency: true])
     raft = :ets.new(Tiebeam.Agreed, [:ordered_set, :public, read_concurrency: true])
+    leases = :ets.new(Tiebeam.Leases, [:ordered_set, :public])
+    subscriptions = :ets.new(Tiebeam.Subscriptions, [:ordered_set, :public])
 
     :ets.insert(cluster, [
       {:process, process, :atomics.new(3, []), false},
@@ -65,7 +68,9 @@ defmodule Tiebeam.Table do
       {:members, members},
       {:groups, groups},
       {:index, index},
-      {:agreed, raft}
+      {:agreed, raft},
+      {:leases, leases},
+      {:publisher, :"#{cluster}.Publisher", subscriptions, :atomics.new(1, [])}
     ])
 
     :ok
@@ -114,6 +119,10 @@ defmodule Tiebeam.Table do
   @doc "Returns the table of data that the Raft group has committed."
   @spec raft_of(atom) :: :ets.table()
   def raft_of(cluster), do: read(cluster, fn -> :ets.lookup_element(cluster, :agreed, 2) end)
+
+  @doc "Returns the table of local claims and their leases."
+  @spec leases_of(atom) :: :ets.table()
+  def leases_of(cluster), do: :ets.lookup_element(cluster, :leases, 2)
 
   @doc "Runs `fun`, which reads the cluster's tables. Raises a helpful error if they are missing."
   @spec read(atom, (-> result)) :: result when result: term

@@ -14,7 +14,8 @@ defmodule Integration.LateDistributionTest do
     do: Beam.on(peer, module, function, [@cluster | arguments], 60_000)
 
   defp waits?(peer) do
-    %{calls: %{pending: calls}} = Beam.on(peer, :sys, :get_state, [:tiebeam])
+    %{calls: %{pending: table}} = Beam.on(peer, :sys, :get_state, [:tiebeam])
+    calls = Beam.on(peer, :ets, :tab2list, [table])
     Enum.any?(calls, &match?({_call, {_from, {:leadership, {:put, _, _, _}, _timeout}}}, &1))
   end
 

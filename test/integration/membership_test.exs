@@ -260,7 +260,7 @@ defmodule Integration.MembershipTest do
     ExUnit.Callbacks.stop_supervised!(listener.node)
 
     eventually(fn ->
-      Beam.on(a, Tiebeam.Server.Subscribers, :list, [BeamMember.cluster()]) |> length() == 1
+      Beam.on(a, :sys, :get_state, [:tiebeam]).membership.subscribers.remote == %{}
     end)
   end
 

@@ -2,7 +2,6 @@
 defmodule Tiebeam.DynamicSupervisorTest do
   use Support.NodeCase
 
-  import ExUnit.CaptureLog
   import Support.Notices
 
   alias Tiebeam.{DynamicSupervisor, KV}

@@ -2,7 +2,7 @@
 defmodule Tiebeam.LeadershipTest do
   use Support.NodeCase
 
-  import ExUnit.CaptureLog
+  import Support.Notices, only: [capture_log: 1]
   import Support.Monitor
 
   alias Support.{DelayedDown, Holder}
@@ -419,7 +419,8 @@ defmodule Tiebeam.LeadershipTest do
       assert_receive {:tiebeam, @cluster, {:leader, nil, _}}, 30_000
       assert_receive {:tiebeam, @cluster, {:leader, ^parent, _}}, 30_000
       assert Leader.unsubscribe(@cluster) == :ok
-      assert :sys.get_state(server()).group.subscribers.processes == %{}
+      publisher = Tiebeam.Server.Publisher.new(@cluster)
+      assert Tiebeam.Server.Publisher.topics(publisher, :_, :leader_subscriber) == []
     end
 
     test "the only voter cannot step down" do

@@ -2,7 +2,7 @@
 defmodule Tiebeam.PoolTest do
   use Support.NodeCase
 
-  import ExUnit.CaptureLog
+  import Support.Notices, only: [capture_log: 1]
   import Support.Monitor
 
   alias Tiebeam.{Lock, Pool}

@@ -209,17 +209,17 @@ defmodule Tiebeam.RegistryTest do
 
       dead = spawn(fn -> Registry.await(@cluster, {:later, 0}, timeout: :infinity) end)
       # All callers are waiting.
-      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.notifier.waiters) == 11 end)
+      eventually(fn -> :sys.get_state(:tiebeam).names.notifier.waiters.count == 11 end)
       Process.exit(dead, :kill)
-      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.notifier.waiters) == 10 end)
+      eventually(fn -> :sys.get_state(:tiebeam).names.notifier.waiters.count == 10 end)
       for n <- 0..1, do: :ok = Registry.register(@cluster, {:later, n}, self(), n)
 
       assert Enum.sort(Task.await_many(waiting, 60_000)) ==
                Enum.sort(for n <- 1..10, do: {:ok, self(), rem(n, 2)})
 
       assert {:error, :timeout} = Registry.await(@cluster, :never, timeout: 0)
-      assert %{waiters: w, awaited: a} = :sys.get_state(:tiebeam).names.notifier
-      assert {w, a} == {%{}, %{}}
+      %{count: count, table: table} = :sys.get_state(:tiebeam).names.notifier.waiters
+      assert {count, :ets.info(table, :size)} == {0, 0}
     end
 
     # The server sees the first process's exit last.
@@ -232,7 +232,7 @@ defmodule Tiebeam.RegistryTest do
       eventually(fn -> not Process.alive?(first) end)
 
       waiting = Task.async(fn -> Registry.await(@cluster, "db") end)
-      eventually(fn -> map_size(:sys.get_state(:tiebeam).names.notifier.waiters) == 1 end)
+      eventually(fn -> :sys.get_state(:tiebeam).names.notifier.waiters.count == 1 end)
       successor = idle()
       :ok = Registry.register(@cluster, "db", successor)
       assert Task.await(waiting) == {:ok, successor, nil}

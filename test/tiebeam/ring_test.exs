@@ -2,7 +2,7 @@
 defmodule Tiebeam.RingTest do
   use Support.NodeCase
 
-  import ExUnit.CaptureLog
+  import Support.Notices, only: [capture_log: 1]
 
   alias Support.{DelayedDown, RingRecorder}
   alias Tiebeam.Ring

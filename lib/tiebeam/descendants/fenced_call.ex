@@ -11,6 +11,7 @@ defmodule Tiebeam.Descendants.FencedCall do
   # outage. So does one that has timed out, until the deadline: its caller would otherwise be
   # stopped.
 
+  alias Tiebeam.Descendants
   alias Tiebeam.Descendants.Suspender
 
   # How often a held caller checks its holds, in milliseconds.
@@ -51,11 +52,7 @@ defmodule Tiebeam.Descendants.FencedCall do
   Returns when the call that a local process is in times out, in monotonic milliseconds, or `nil`.
   """
   @spec expiry(pid) :: integer | nil
-  def expiry(pid) do
-    with {:dictionary, dictionary} <- Process.info(pid, :dictionary),
-         {_key, expiry} <- List.keyfind(dictionary, __MODULE__, 0),
-         do: expiry
-  end
+  def expiry(pid), do: Descendants.dictionary_value(pid, __MODULE__)
 
   defp finish do
     expiry = Process.delete(__MODULE__)

@@ -28,7 +28,13 @@ defmodule Tiebeam.Descendants.Suspender do
   @spec server :: pid
   def server do
     with nil <- Process.whereis(__MODULE__) do
-      case GenServer.start(__MODULE__, [], name: __MODULE__, hibernate_after: 1_000) do
+      options = [
+        name: __MODULE__,
+        hibernate_after: 1_000,
+        spawn_opt: [message_queue_data: :off_heap]
+      ]
+
+      case GenServer.start(__MODULE__, [], options) do
         {:ok, pid} -> pid
         {:error, {:already_started, pid}} -> pid
       end
@@ -39,7 +45,7 @@ defmodule Tiebeam.Descendants.Suspender do
   Places the caller's hold on processes. Each that has a tag is asked to suspend, and then sends
   `{tag, :ok}` to the caller.
   """
-  @spec hold([{pid, tag :: reference | nil}], times) :: :ok
+  @spec hold([{pid, tag :: tuple | nil}], times) :: :ok
   def hold(processes, times), do: call({:hold, processes, times})
 
   @doc "Releases all of the caller's holds."
@@ -88,8 +94,14 @@ defmodule Tiebeam.Descendants.Suspender do
     :exit, {reason, _call} when reason in [:killed, :noproc] -> call(request)
   end
 
-  # `holders` maps each holder to its monitor and its rows of the table. `servers` has the status
-  # of each process that was asked to suspend: `:suspended`, `:serving` or `:pinned`.
+  # The state is in ETS, because the VM collects a large heap on a dirty scheduler, which the
+  # application may hold. Beside the public table of holds, a private one has these rows:
+  #
+  # | row | meaning |
+  # |---|---|
+  # | `{{:holder, holder}, monitor}` | a holder |
+  # | `{{:hold, holder, pid, times}}` | one of its holds |
+  # | `{{:server, pid}, status}` | a process that was asked to suspend: `:suspended`, `:serving` or `:pinned` |
   @impl true
   def init([]) do
     Scanner.exempt()
@@ -97,81 +109,97 @@ defmodule Tiebeam.Descendants.Suspender do
     # It must outlive the application that happened to start it.
     Process.group_leader(self(), Process.whereis(:init))
     :ets.new(__MODULE__, [:bag, :named_table, read_concurrency: true])
-    {:ok, %{holders: %{}, servers: %{}}}
+    {:ok, :ets.new(__MODULE__, [:ordered_set, :private])}
   end
 
   @impl true
-  def handle_call({:hold, processes, times}, {holder, _tag}, state) do
-    {monitor, known} = state.holders[holder] || {Process.monitor(holder), MapSet.new()}
-    rows = for {pid, _tag} <- processes, do: {pid, holder, times}
-    :ets.insert(__MODULE__, rows)
+  def handle_call({:hold, processes, times}, {holder, _tag}, table) do
+    unless :ets.member(table, {:holder, holder}),
+      do: :ets.insert(table, {{:holder, holder}, Process.monitor(holder)})
 
-    servers =
-      for {pid, tag} when tag != nil <- processes, reduce: state.servers do
-        servers ->
-          OTP.request_suspend(pid, {holder, tag})
-          Map.put_new(servers, pid, :suspended)
-      end
+    for {pid, _tag} <- processes do
+      :ets.insert(__MODULE__, {pid, holder, times})
+      :ets.insert(table, {{:hold, holder, pid, times}})
+    end
 
-    holders = Map.put(state.holders, holder, {monitor, Enum.into(rows, known)})
-    {:reply, :ok, %{holders: holders, servers: servers}}
+    for {pid, tag} when tag != nil <- processes do
+      OTP.request_suspend(pid, {holder, tag})
+      :ets.insert_new(table, {{:server, pid}, :suspended})
+    end
+
+    {:reply, :ok, table}
   end
 
-  def handle_call(:release, {holder, _tag}, state), do: {:reply, :ok, release(state, holder)}
+  def handle_call(:release, {holder, _tag}, table), do: {:reply, release(table, holder), table}
 
-  def handle_call({:pin, pid}, _from, state) do
+  def handle_call({:pin, pid}, _from, table) do
     :erlang.monitor(:process, pid, tag: :pinned_down)
-    {:reply, :ok, put_in(state.servers[pid], :pinned)}
+    put_status(table, pid, :pinned)
+    {:reply, :ok, table}
   end
 
   @impl true
-  def handle_info({:serve, pid, caller}, state) do
-    with :suspended <- state.servers[pid],
+  def handle_info({:serve, pid, caller}, table) do
+    with :suspended <- status(table, pid),
          {settle_until, _deadline} <- times(pid),
          true <- System.monotonic_time(:millisecond) < settle_until,
          true <- OTP.called_by?(pid, caller) do
       OTP.request_resume(pid)
       Process.send_after(self(), {:served, pid}, @serve_time)
-      {:noreply, put_in(state.servers[pid], :serving)}
-    else
-      _stays -> {:noreply, state}
+      put_status(table, pid, :serving)
     end
+
+    {:noreply, table}
   end
 
-  def handle_info({:served, pid}, state) when :erlang.map_get(pid, state.servers) == :serving do
-    # A holder may be waiting for a scan.
-    OTP.request_suspend(pid, {self(), :suspended})
-    report(pid, :woken)
-    {:noreply, put_in(state.servers[pid], :suspended)}
+  def handle_info({:served, pid}, table) do
+    if status(table, pid) == :serving do
+      # It must not keep running until a holder has read the report.
+      OTP.request_suspend(pid, {self(), :suspended})
+      report(pid, :woken)
+      put_status(table, pid, :suspended)
+    end
+
+    {:noreply, table}
   end
 
-  def handle_info({:DOWN, _monitor, :process, holder, _reason}, state)
-      when is_map_key(state.holders, holder) do
-    pids = for {pid, _holder, _times} <- elem(state.holders[holder], 1), do: pid
+  def handle_info({:DOWN, _monitor, :process, holder, _reason}, table) do
+    pids = for {pid, _times} <- holds_of(table, holder), do: pid
     Enum.each(pids, &Process.exit(&1, :kill))
     # This waits for the signals, so that no call returns in between.
     Enum.each(pids, &Process.alive?/1)
-    {:noreply, release(state, holder)}
+    release(table, holder)
+    {:noreply, table}
   end
 
-  def handle_info({:pinned_down, _monitor, :process, pid, _reason}, state),
-    do: {:noreply, %{state | servers: Map.delete(state.servers, pid)}}
+  def handle_info({:pinned_down, _monitor, :process, pid, _reason}, table) do
+    :ets.delete(table, {:server, pid})
+    {:noreply, table}
+  end
 
-  def handle_info(_message, state), do: {:noreply, state}
+  def handle_info(_message, table), do: {:noreply, table}
 
-  defp release(state, holder) when not is_map_key(state.holders, holder), do: state
+  defp status(table, pid), do: Enum.find_value(:ets.lookup(table, {:server, pid}), &elem(&1, 1))
+  defp put_status(table, pid, status), do: :ets.insert(table, {{:server, pid}, status})
 
-  defp release(state, holder) do
-    {{monitor, rows}, holders} = Map.pop!(state.holders, holder)
-    Process.demonitor(monitor)
-    Enum.each(rows, &:ets.delete_object(__MODULE__, &1))
+  defp holds_of(table, holder),
+    do: :ets.select(table, [{{{:hold, holder, :"$1", :"$2"}}, [], [{{:"$1", :"$2"}}]}])
 
-    resumed =
-      for {pid, _holder, _times} <- rows,
-          state.servers[pid] in [:suspended, :serving] and not :ets.member(__MODULE__, pid),
-          do: pid
+  defp release(table, holder) do
+    for {_key, monitor} <- :ets.take(table, {:holder, holder}), do: Process.demonitor(monitor)
+    holds = holds_of(table, holder)
 
-    Enum.each(resumed, &OTP.request_resume/1)
-    %{holders: holders, servers: Map.drop(state.servers, resumed)}
+    for {pid, times} <- holds do
+      :ets.delete(table, {:hold, holder, pid, times})
+      :ets.delete_object(__MODULE__, {pid, holder, times})
+    end
+
+    for {pid, _times} <- holds,
+        status(table, pid) in [:suspended, :serving] and not :ets.member(__MODULE__, pid) do
+      :ets.delete(table, {:server, pid})
+      OTP.request_resume(pid)
+    end
+
+    :ok
   end
 end

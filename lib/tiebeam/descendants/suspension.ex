@@ -1,7 +1,7 @@
 defmodule Tiebeam.Descendants.Suspension do
   @moduledoc false
-  # Suspends a child and its descendants for one lease. Runs in the lease's holder: the child's
-  # `Tiebeam.Placement.Runner` or `Tiebeam.Registry.Guard`.
+  # Suspends a child and its descendants for one lease. This is a value in the lease's holder,
+  # the child's `Tiebeam.Placement.Runner` or `Tiebeam.Registry.Guard`, whose messages advance it.
   #
   # A process has settled when it is suspended between messages, as in release handling, or waits
   # in a `Tiebeam.Descendants.FencedCall`. A process that handles no system messages, such as a
@@ -10,9 +10,12 @@ defmodule Tiebeam.Descendants.Suspension do
   # A callback may need the processes that its own process has started, so they are suspended one
   # generation at a time. Tasks come first, because they may need a server of their own
   # generation. Any other suspended server is resumed briefly when an unsettled process calls it.
+  #
+  # Links and monitors lead to most descendants, at a cost that depends only on the child. When
+  # those have settled, `Tiebeam.Descendants.Scanner` looks for the others in the background.
 
+  alias Tiebeam.{Descendants, OTP}
   alias Tiebeam.Descendants.{FencedCall, Scanner, Suspender}
-  alias Tiebeam.OTP
 
   # How often unsettled processes are inspected, in milliseconds. An idle server has that long to
   # reply if it is asked at or after the deadline.
@@ -22,63 +25,93 @@ defmodule Tiebeam.Descendants.Suspension do
   # server.
   @max_depth 2
 
-  @enforce_keys [:child, :owner, :settle_until, :deadline, :monitor]
-  defstruct @enforce_keys ++ [processes: %{}]
+  @enforce_keys [:settle_until, :deadline, :monitor]
+  defstruct @enforce_keys ++ [phase: :suspended, processes: %{}, pending: %{}]
 
   @typedoc """
-  `processes` are those found so far, and whether each handles system messages. `monitor` is that
-  of the `Tiebeam.Descendants.Suspender`.
+  `processes` are those found so far, and whether each handles system messages. `pending` has the
+  unsettled ones by monitor, or `:port` for a port or a socket, which can only be closed. `monitor`
+  is that of the `Tiebeam.Descendants.Suspender`.
   """
   @type t :: %__MODULE__{
-          child: pid | nil,
-          owner: pid | nil,
+          phase: {:settling, poll :: reference} | {:scanning, monitor :: reference} | :suspended,
           settle_until: integer,
           deadline: integer,
           monitor: reference,
-          processes: %{pid => boolean}
+          processes: %{pid => boolean},
+          pending: %{(reference | :port) => {pid, server? :: boolean} | :port}
         }
 
   @typedoc """
   `:busy` means that at the deadline something still ran, or owned a port or a socket. `:expired`
-  means that the work must be given up after the deadline, so none of it may run again. A message
-  for the caller ends the attempt early.
+  means that the work must be given up after the deadline, so none of it may run again.
   """
-  @type outcome :: :suspended | :busy | :expired | {:message, term}
+  @type outcome :: :ok | :busy | :expired
 
-  @doc """
-  Suspends `child` and all descendants. `deadline` is in monotonic milliseconds. Until it resumes
-  them, the caller must pass each tuple that begins with `:suspension` to `handle/2`.
-  """
-  @spec suspend(child :: pid | nil, server? :: boolean, owner :: pid | nil, deadline :: integer) ::
-          {outcome, t}
-  def suspend(child, server?, owner, deadline) do
+  @doc "Whether a message is for `handle/2`."
+  defguard is_message(message)
+           when elem(message, 0) == :suspension or
+                  (is_tuple(elem(message, 0)) and elem(elem(message, 0), 0) == :suspension)
+
+  @doc "Begins to suspend `child` and all descendants. `deadline` is in monotonic milliseconds."
+  @spec start(child :: pid | nil, server? :: boolean, deadline :: integer) :: t
+  def start(child, server?, deadline) do
     first = for pid <- List.wrap(child), into: %{}, do: {pid, server? or OTP.suspendable?(pid)}
 
-    settle(first, %__MODULE__{
-      child: child,
-      owner: owner,
+    suspension = %__MODULE__{
       # What runs again needs the rest of the margin to finish its callback.
       settle_until: deadline - div(max(deadline - now(), 0), 4),
       deadline: deadline,
       monitor: :erlang.monitor(:process, Suspender.server(), tag: :suspension)
-    })
+    }
+
+    if child, do: hold(suspension, first), else: advance(suspension)
   end
 
   @doc "Handles a message about the suspension, and ignores one about an earlier suspension."
   @spec handle(t, message :: tuple) :: {outcome, t}
-  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:woken, pid}}),
-    do: settle(Map.take(suspension.processes, [pid]), suspension)
+  def handle(suspension, {{:suspension, monitor}, :ok})
+      when is_map_key(suspension.pending, monitor),
+      do: {:ok, settle(suspension, [monitor])}
+
+  def handle(suspension, {:suspension, monitor, :process, _pid, _reason})
+      when is_map_key(suspension.pending, monitor),
+      do: {:ok, settle(suspension, [monitor])}
+
+  def handle(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :poll}),
+    do: {:ok, poll(suspension)}
+
+  def handle(%{phase: {:settling, poll}} = suspension, {:suspension, poll, :overdue}),
+    do: {:busy, suspension}
+
+  def handle(%{phase: {:scanning, scan}} = suspension, {:suspension, scan, {found, owns_port?}}) do
+    case next_generation(found) do
+      next when next != %{} -> {:ok, hold(suspension, next)}
+      _none when owns_port? -> {:ok, await(suspension, %{port: :port})}
+      _none -> {:ok, %{suspension | phase: :suspended}}
+    end
+  end
+
+  def handle(
+        %{phase: {:scanning, scan}} = suspension,
+        {:suspension, scan, :process, _pid, _reason}
+      ),
+      do: {:ok, advance(suspension)}
+
+  def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:woken, pid}})
+      when is_map_key(suspension.processes, pid),
+      do: {:ok, hold(suspension, Map.take(suspension.processes, [pid]))}
 
   def handle(%{deadline: deadline} = suspension, {:suspension, deadline, {:timeout, pid}}) do
     expiry = FencedCall.expiry(pid)
-    {if(expiry != nil and expiry <= now(), do: :expired, else: :suspended), suspension}
+    {if(expiry != nil and expiry <= now(), do: :expired, else: :ok), suspension}
   end
 
   # Nothing holds the calls back any more.
   def handle(%{monitor: monitor} = suspension, {:suspension, monitor, :process, _pid, _reason}),
     do: {:expired, suspension}
 
-  def handle(suspension, _message), do: {:suspended, suspension}
+  def handle(suspension, _message), do: {:ok, suspension}
 
   @doc "Returns the processes found so far."
   @spec pids(t | nil) :: [pid]
@@ -95,28 +128,63 @@ defmodule Tiebeam.Descendants.Suspension do
   def resume(nil), do: :ok
 
   def resume(suspension) do
-    Process.demonitor(suspension.monitor)
+    cancel_scan(suspension)
+    demonitor([suspension.monitor | Map.keys(suspension.pending)])
     Suspender.release()
   end
 
-  defp settle(generation, suspension) do
-    suspension = update_in(suspension.processes, &Map.merge(&1, generation))
+  defp hold(suspension, generation) do
+    pending =
+      Map.new(generation, fn {pid, server?} ->
+        {:erlang.monitor(:process, pid, tag: :suspension), {pid, server?}}
+      end)
 
-    with :suspended <- await(request(generation, suspension), suspension) do
-      {found, owns_port?} = Scanner.scan([self() | pids(suspension)])
+    holds =
+      for {monitor, {pid, server?}} <- pending, do: {pid, if(server?, do: {:suspension, monitor})}
 
-      case next_generation(Map.reject(found, fn {pid, _origins} -> OTP.file?(pid) end)) do
-        next when next != %{} -> settle(next, suspension)
-        # A port can only be closed, so this waits for the lease or the deadline.
-        _none when owns_port? -> {await(%{port: :port}, suspension), suspension}
-        _none -> {:suspended, suspension}
-      end
-    else
-      outcome -> {outcome, suspension}
+    Suspender.hold(holds, {suspension.settle_until, suspension.deadline})
+    await(%{suspension | processes: Map.merge(suspension.processes, generation)}, pending)
+  end
+
+  defp await(%{phase: {:settling, _poll}} = suspension, pending) when suspension.pending != %{},
+    do: %{suspension | pending: Map.merge(suspension.pending, pending)}
+
+  # A process that runs again may start others, which a scan in progress would miss.
+  defp await(suspension, pending) do
+    cancel_scan(suspension)
+    schedule_poll(%{suspension | phase: {:settling, make_ref()}, pending: pending})
+  end
+
+  defp schedule_poll(%{phase: {:settling, poll}} = suspension) do
+    Process.send_after(self(), {:suspension, poll, :poll}, @poll_interval)
+    suspension
+  end
+
+  defp settle(suspension, monitors) do
+    demonitor(monitors)
+    suspension = %{suspension | pending: Map.drop(suspension.pending, monitors)}
+    if suspension.pending == %{}, do: advance(suspension), else: suspension
+  end
+
+  # All known processes have settled.
+  defp advance(%{processes: processes} = suspension) do
+    known = pids(suspension)
+    linked = Enum.flat_map([self() | known], &Descendants.linked_children/1)
+
+    found =
+      for pid <- linked ++ Enum.flat_map(known, &Descendants.awaited_tasks/1),
+          not is_map_key(processes, pid) and not Scanner.exempt?(pid),
+          into: %{},
+          do: {pid, []}
+
+    case next_generation(found) do
+      next when next != %{} -> hold(suspension, next)
+      _none -> %{suspension | phase: {:scanning, Scanner.request([self() | known], :suspension)}}
     end
   end
 
   defp next_generation(found) do
+    found = Map.reject(found, fn {pid, _origins} -> OTP.file?(pid) end)
     oldest = for {pid, origins} <- found, not Enum.any?(origins, &is_map_key(found, &1)), do: pid
 
     case Enum.split_with(oldest, &OTP.suspendable?/1) do
@@ -125,54 +193,22 @@ defmodule Tiebeam.Descendants.Suspension do
     end
   end
 
-  # Returns the pending processes, by monitor.
-  defp request(generation, suspension) do
-    pending = Map.new(generation, fn {pid, server?} -> {Process.monitor(pid), {pid, server?}} end)
-    holds = for {monitor, {pid, server?}} <- pending, do: {pid, if(server?, do: monitor)}
-    Suspender.hold(holds, {suspension.settle_until, suspension.deadline})
-    pending
-  end
+  defp poll(%{phase: {:settling, poll}} = suspension) do
+    settled =
+      for {monitor, process} <- suspension.pending, settled?(process, suspension), do: monitor
 
-  defp await(pending, suspension), do: await(pending, suspension, now() + @poll_interval)
-  defp await(pending, _suspension, _poll_at) when pending == %{}, do: :suspended
-
-  defp await(pending, %{child: child, owner: owner, deadline: deadline} = suspension, poll_at) do
-    receive do
-      {command, _argument} = message when command in [:resume, :release] ->
-        abort(pending, {:message, message})
-
-      {:EXIT, pid, _reason} = message when pid in [child, owner] ->
-        abort(pending, {:message, message})
-
-      {monitor, :ok} when is_map_key(pending, monitor) ->
-        Process.demonitor(monitor, [:flush])
-        await(Map.delete(pending, monitor), suspension, poll_at)
-
-      {:DOWN, monitor, :process, _pid, _reason} when is_map_key(pending, monitor) ->
-        await(Map.delete(pending, monitor), suspension, poll_at)
-
-      {:suspension, ^deadline, {:woken, pid}} when poll_at != :overdue ->
-        woken = request(Map.take(suspension.processes, [pid]), suspension)
-        await(Map.merge(pending, woken), suspension, poll_at)
-    after
-      if(poll_at == :overdue, do: 0, else: max(poll_at - now(), 0)) ->
-        if poll_at == :overdue, do: abort(pending, :busy), else: poll(pending, suspension)
-    end
-  end
-
-  defp poll(pending, suspension) do
-    {settled, pending} = Enum.split_with(pending, &settled?(elem(&1, 1), suspension))
-    abort(settled, :ok)
-    pending = Map.new(pending)
+    unsettled = Map.values(Map.drop(suspension.pending, settled))
 
     if now() < suspension.settle_until,
-      do: for({_monitor, {pid, _server?}} <- pending, do: serve_callees(pid, @max_depth))
+      do: for({pid, _server?} <- unsettled, do: serve_callees(pid, @max_depth))
 
     # Waking thousands of idle children can take longer than the margin. A server may also reply
-    # during this check, so the mailbox is read once more.
-    if now() >= suspension.deadline and not Enum.all?(Map.values(pending), &starved?/1),
-      do: await(pending, suspension, :overdue),
-      else: await(pending, suspension)
+    # during this check, so the verdict waits behind the messages that have arrived.
+    if now() >= suspension.deadline and not Enum.all?(unsettled, &starved?/1),
+      do: send(self(), {:suspension, poll, :overdue}),
+      else: schedule_poll(suspension)
+
+    settle(suspension, settled)
   end
 
   defp settled?(:port, _suspension), do: false
@@ -203,12 +239,11 @@ defmodule Tiebeam.Descendants.Suspension do
   defp starved?({pid, true}), do: OTP.starved?(pid)
   defp starved?(_task_or_port), do: false
 
-  defp abort(pending, outcome) do
-    for {monitor, _process} when is_reference(monitor) <- pending,
-        do: Process.demonitor(monitor, [:flush])
+  defp cancel_scan(%{phase: {:scanning, monitor}}), do: Process.demonitor(monitor)
+  defp cancel_scan(_suspension), do: true
 
-    outcome
-  end
+  defp demonitor(monitors),
+    do: for(ref when is_reference(ref) <- monitors, do: Process.demonitor(ref))
 
   defp now, do: System.monotonic_time(:millisecond)
 end

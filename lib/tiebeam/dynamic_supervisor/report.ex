@@ -2,11 +2,10 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   @moduledoc false
   # The log messages and telemetry events about a supervisor's children.
 
-  require Logger
-
   alias Tiebeam.{Registry, Table, Telemetry}
   alias Tiebeam.DynamicSupervisor.{Child, Config}
   alias Tiebeam.DynamicSupervisor.Partition.Core
+  alias Tiebeam.Server.Reporter
 
   @typedoc "The details of the event behind a notice: an exit, or why a handoff failed."
   @type cause :: {Child.exit(), reason :: term} | String.t() | nil
@@ -59,7 +58,9 @@ defmodule Tiebeam.DynamicSupervisor.Report do
         :delete -> "start it again when the cause is fixed"
       end
 
-    Logger.error(
+    Reporter.log(
+      Table.Config.reporter(config.cluster),
+      :error,
       "#{inspect(config.cluster)}: the supervisor #{inspect(config.name)} gave up on " <>
         "#{children(count, examples)}, which exited more than #{config.max_restarts} times in " <>
         "#{config.max_seconds} s; #{next}#{details(cause)}"
@@ -154,5 +155,10 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   end
 
   defp warn({cluster, name}, text),
-    do: Logger.warning("#{inspect(cluster)}: supervisor #{inspect(name)}: #{text}")
+    do:
+      Reporter.log(
+        Table.Config.reporter(cluster),
+        :warning,
+        "#{inspect(cluster)}: supervisor #{inspect(name)}: #{text}"
+      )
 end

@@ -1,16 +1,15 @@
 defmodule Tiebeam.Leadership.Driver do
   @moduledoc false
   # The Raft part of `Tiebeam.Server`, which runs in the server process. It updates the tables,
-  # notifies processes, and passes writes to the store process.
+  # notifies subscribers, and passes writes to the store process and claims to the watchdog.
   #
   # Keys and values stay encoded, and readers decode them. Claim names and holders are decoded
   # once, here.
 
   alias Tiebeam.{Codec, Error, Native, Options, Server, Table}
   alias Tiebeam.Table.Counts
-  alias Tiebeam.Leadership.{RemoteRequest, Store, Subscribers, Watches}
-  alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Registry.{Guard, Key}
+  alias Tiebeam.Leadership.{Leases, RemoteRequest, Store, Subscribers, Watchdog, Watches}
+  alias Tiebeam.Registry.Key
   alias Tiebeam.Server.Reporter
 
   # - `store` - the store process.
@@ -18,7 +17,6 @@ defmodule Tiebeam.Leadership.Driver do
   # - `issued`, `written` - the tokens of the last issued write and the last persisted one.
   # - `in_flight` - counts pending remote requests.
   # - `guards` - the processes that run work under the lease, with their monitors.
-  # - `abandoned` - the tokens of lost claims whose holders have already been notified.
   # - `changed` - name changes not yet sent to subscribers.
   @enforce_keys [
     :cluster,
@@ -26,6 +24,7 @@ defmodule Tiebeam.Leadership.Driver do
     :members,
     :reporter,
     :store,
+    :leases,
     :in_flight,
     :enabled?,
     :subscribers,
@@ -33,7 +32,7 @@ defmodule Tiebeam.Leadership.Driver do
   ]
   defstruct @enforce_keys ++
               [:instance_id, issued: 0, written: 0, origin: 0, stopped?: false] ++
-              [guards: %{}, abandoned: MapSet.new(), changed: []]
+              [guards: %{}, changed: []]
 
   @typedoc "The notices for the log and telemetry."
   @type notice ::
@@ -51,6 +50,7 @@ defmodule Tiebeam.Leadership.Driver do
       members: Table.members_of(options.name),
       reporter: reporter,
       store: if(options.data_dir != :memory, do: Store.process(options.name)),
+      leases: Leases.new(options.name, Watchdog.process(options.name)),
       in_flight: RemoteRequest.new_counter(),
       enabled?: Options.leadership?(options),
       subscribers: Server.Subscribers.new(options, :leader_subscriber),
@@ -74,7 +74,7 @@ defmodule Tiebeam.Leadership.Driver do
         stopped?: false
     }
 
-    state = %{state | abandoned: MapSet.new(), watches: Watches.restart(state.watches)}
+    state = %{state | watches: Watches.restart(state.watches)}
     :ets.delete_all_objects(state.raft_table)
     :ets.delete(state.cluster, :raft_members)
     :ets.delete(state.cluster, :disk_stalled)
@@ -108,32 +108,14 @@ defmodule Tiebeam.Leadership.Driver do
   notified before the Raft group, which may reassign the claims immediately.
   """
   def abandon_claims(state) do
-    :ets.delete(state.cluster, :session_lease)
-    Guard.revoke_suspended(state.cluster)
-    abandon_claims(state, local_claims(state))
-  end
+    Watchdog.revoke(state.leases)
 
-  @doc "Revokes these `local_claims/1`."
-  def abandon_claims(state, claims) do
-    for {{kind, name}, token, pid, _meta} <- claims,
-        do: notify(state.cluster, pid, {:lost, kind, name, token})
-
-    state =
-      for {{kind, name}, token, _pid, _meta} <- claims, reduce: state do
-        state -> remove_claim(state, kind, name, token)
-      end
-
-    tokens = for {_key, token, _pid, _meta} <- claims, into: state.abandoned, do: token
-    revoke_lease(%{state | abandoned: tokens})
-  end
-
-  @doc "Returns the claims of local processes, as `{{kind, name}, token, pid, metadata}`."
-  def local_claims(state) do
     for kind <- [:lock, :singleton, :name],
-        {{_kind, key}, token, pid, meta} <-
+        {{_kind, key}, token, pid, _meta} <-
           :ets.select(state.raft_table, [{{{kind, :_}, :_, :_, :_}, [], [:"$_"]}]),
         is_pid(pid) and node(pid) == node(),
-        do: {{kind, Key.to_name(key)}, token, pid, meta}
+        reduce: revoke_lease(state),
+        do: (state -> remove_claim(state, kind, Key.to_name(key), token))
   end
 
   # ---- calls and processes
@@ -173,7 +155,7 @@ defmodule Tiebeam.Leadership.Driver do
 
     for {pid, monitor} <- state.guards do
       send(pid, {:tiebeam_guard, :lost})
-      Process.demonitor(monitor, [:flush])
+      Process.demonitor(monitor)
     end
 
     %{state | guards: %{}}
@@ -185,7 +167,7 @@ defmodule Tiebeam.Leadership.Driver do
   """
   @spec handle_down(struct, monitor :: reference, pid) :: {command :: term, struct} | nil
   def handle_down(%{subscribers: subscribers, guards: guards} = state, monitor, pid) do
-    case {Watches.handle_down(state.watches, monitor), subscribers.processes, guards} do
+    case {Watches.handle_down(state.watches, monitor), subscribers.remote, guards} do
       {{command, watches}, _, _} ->
         {command, %{state | watches: watches}}
 
@@ -307,21 +289,15 @@ defmodule Tiebeam.Leadership.Driver do
     state
   end
 
-  def perform(state, {status, pid, kind, name, token}) when status in [:suspended, :resumed] do
-    with {:ok, pid} <- Codec.decode(pid),
-         {:ok, name} <- Codec.decode(name),
-         do: notify(state.cluster, pid, {status, kind, name, token})
-
+  def perform(state, {:leases, updates}) do
+    Watchdog.update(state.leases, updates, state.origin)
     state
   end
 
-  def perform(state, {:lost, pid, kind, name, token}) do
-    with {:ok, pid} <- Codec.decode(pid), {:ok, name} <- Codec.decode(name) do
-      unless token in state.abandoned, do: notify(state.cluster, pid, {:lost, kind, name, token})
-      remove_claim(state, kind, name, token)
-    else
-      :error -> state
-    end
+  def perform(state, {status, _pid, kind, name, token} = report)
+      when status in [:suspended, :resumed, :lost] do
+    Watchdog.notify(state.leases, report)
+    if status == :lost, do: perform(state, {:row, {:freed, kind, name, token}}), else: state
   end
 
   def perform(state, {:watched, id, key, value, revision}) do
@@ -358,10 +334,7 @@ defmodule Tiebeam.Leadership.Driver do
     # No more key changes will arrive.
     state = revoke_lease(%{state | stopped?: true, watches: Watches.restart(state.watches)})
 
-    for {pid, _} <- state.subscribers.processes,
-        node(pid) == node(),
-        do: send(pid, {:tiebeam, state.cluster, {:stopped, reason}})
-
+    Server.Subscribers.notify_local(state.subscribers, {:stopped, reason})
     {_leader, term} = Table.Raft.leader(state.cluster)
     put_leader(state, nil, term)
   end
@@ -395,14 +368,6 @@ defmodule Tiebeam.Leadership.Driver do
       {:ok, {pid, meta}} when is_pid(pid) -> {pid, meta}
       _ -> {nil, nil}
     end
-  end
-
-  @doc "Tells the holder of a claim, or its guard, that the claim's status has changed."
-  @spec notify(Tiebeam.name(), pid, {status :: atom, kind :: atom, name :: term, pos_integer}) ::
-          term
-  def notify(cluster, pid, {status, kind, name, _token} = event) do
-    unless Forwarder.stale?(pid) or (kind == :name and Guard.notify(cluster, name, pid, status)),
-      do: send(pid, {:tiebeam, cluster, event})
   end
 
   # Such a name is the claim for a ring or pool slot, so notify its manager.

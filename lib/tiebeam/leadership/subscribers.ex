@@ -17,31 +17,42 @@ defmodule Tiebeam.Leadership.Subscribers do
 
   @doc "Notifies all subscribers of the current leader."
   @spec notify(struct) :: struct
-  def notify(subscribers),
-    do: Enum.reduce(Map.keys(subscribers.processes), subscribers, &notify(&2, &1))
+  def notify(subscribers) do
+    Subscribers.notify_local(subscribers, event(subscribers))
+    Enum.reduce(Map.keys(subscribers.remote), subscribers, &notify(&2, &1))
+  end
 
   @doc "Retries a subscriber whose connection was busy."
   @spec retry_notify(struct, pid) :: struct
   def retry_notify(subscribers, pid) do
-    case subscribers.processes do
+    case subscribers.remote do
       %{^pid => {monitor, _missed}} ->
-        notify(put_in(subscribers.processes[pid], {monitor, 0}), pid)
+        notify(put_in(subscribers.remote[pid], {monitor, 0}), pid)
 
       %{} ->
         subscribers
     end
   end
 
-  defp notify(%{name: cluster} = subscribers, pid) do
-    {leader, term} = Table.Raft.leader(cluster)
-    # The local name is meaningless remotely, and several nodes may use the same one.
-    name = if node(pid) == node(), do: cluster, else: subscribers.identity
-    {monitor, missed} = Map.fetch!(subscribers.processes, pid)
+  defp event(subscribers) do
+    {leader, term} = Table.Raft.leader(subscribers.name)
+    {:leader, leader, term}
+  end
 
-    case :erlang.send(pid, {:tiebeam, name, {:leader, leader, term}}, [:noconnect, :nosuspend]) do
+  defp notify(subscribers, pid) when node(pid) == node() do
+    send(pid, {:tiebeam, subscribers.name, event(subscribers)})
+    subscribers
+  end
+
+  defp notify(subscribers, pid) do
+    {monitor, missed} = Map.fetch!(subscribers.remote, pid)
+    # The local name is meaningless remotely, and several nodes may use the same one.
+    message = {:tiebeam, subscribers.identity, event(subscribers)}
+
+    case :erlang.send(pid, message, [:noconnect, :nosuspend]) do
       :nosuspend when missed == 0 ->
         Process.send_after(self(), {:notify_leader, pid}, @retry_delay)
-        put_in(subscribers.processes[pid], {monitor, 1})
+        put_in(subscribers.remote[pid], {monitor, 1})
 
       # Without a connection, the monitor is about to fire.
       _ ->

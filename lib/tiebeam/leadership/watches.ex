@@ -64,7 +64,7 @@ defmodule Tiebeam.Leadership.Watches do
         state
 
       {{pid, prefix, monitor}, watches} ->
-        Process.demonitor(monitor, [:flush])
+        Process.demonitor(monitor)
         :ets.delete(Table.members_of(state.cluster), {:key_watcher, pid, prefix})
         ids = Map.delete(state.ids, {pid, prefix})
         %{state | watches: watches, ids: ids, monitors: Map.delete(state.monitors, monitor)}

@@ -5,6 +5,7 @@ defmodule Tiebeam.Lock.Transaction do
   require Logger
 
   alias Tiebeam.{Codec, Leadership, Lock, Telemetry}
+  alias Tiebeam.Leadership.Leases
   alias Tiebeam.Registry.{Name, Reason}
 
   # Maximum timeout of one request, in milliseconds. The caller loses its place in the node's queue
@@ -23,6 +24,7 @@ defmodule Tiebeam.Lock.Transaction do
     key = {__MODULE__, cluster, bytes}
 
     with nil <- Process.get(key),
+         version = Leases.lock_version(cluster),
          {:ok, token} <- acquire(cluster, name, bytes, timeout, metadata) do
       Process.put(key, token)
 
@@ -30,7 +32,7 @@ defmodule Tiebeam.Lock.Transaction do
         fun.(token)
       after
         Process.delete(key)
-        release(cluster, name, token)
+        release(cluster, name, token, version)
       end
     else
       {:error, :timeout} -> :aborted
@@ -82,10 +84,12 @@ defmodule Tiebeam.Lock.Transaction do
     do: raise(ArgumentError, "failed to acquire the lock: #{Reason.describe(reason)}")
 
   # The node keeps retrying a release that timed out. An exit must not replace the result.
-  defp release(cluster, name, token) do
+  defp release(cluster, name, token, version) do
     Tiebeam.Table.if_running(:ok, fn -> Lock.release(cluster, name, token) end)
 
-    if last_status(cluster, name, token, :resumed) == :lost do
+    # The mailbox is scanned only if it may have a notification.
+    if Leases.lock_version(cluster) != version and
+         last_status(cluster, name, token, :resumed) == :lost do
       Logger.warning(
         "#{inspect(cluster)}: #{inspect(self())} lost the lock #{inspect(name)} before it had " <>
           "finished; use Tiebeam.Lock.with/4 for work that must then stop"

@@ -37,15 +37,13 @@ defmodule Tiebeam.Net.Connection do
   end
 
   @doc """
-  Pings `node` like `net_adm:ping/1`, but asynchronously. The caller receives `{reference, :yes}`.
-  Returns `nil` if the connection is busy, in which case its receive counter shows whether the
-  node is alive.
+  Returns a reference, and the message that `net_adm:ping/1` sends to a node's `net_kernel`. The
+  caller then receives `{reference, :yes}`.
   """
-  @spec ping(node) :: reference | nil
-  def ping(node) do
+  @spec ping :: {reference, message :: term}
+  def ping do
     reference = make_ref()
-    request = gen_call({self(), reference}, ping_request())
-    if :erlang.send({:net_kernel, node}, request, [:noconnect, :nosuspend]) == :ok, do: reference
+    {reference, gen_call({self(), reference}, ping_request())}
   end
 
   @doc """

@@ -104,7 +104,7 @@ defmodule Tiebeam.Net.Relay do
 
   defp remove(state, id) do
     {monitor, calls} = Map.pop(state.calls, id)
-    if monitor, do: Process.demonitor(monitor, [:flush])
+    if monitor, do: Process.demonitor(monitor)
     %{state | calls: Map.delete(calls, monitor)}
   end
 end

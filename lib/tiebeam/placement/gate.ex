@@ -17,26 +17,29 @@ defmodule Tiebeam.Placement.Gate do
   # Each call follows a system message. A server that exits without having replied to that message
   # cannot have taken the call.
   #
-  # Requests and replies pass only while the lease is valid, and are held otherwise.
+  # Requests and replies pass only while the lease is valid, and are held otherwise. The gate's
+  # process must suspend the server on time, so it blocks on neither a connection nor the log.
 
   import Tiebeam.OTP, only: :macros
 
-  require Logger
-
-  alias Tiebeam.OTP
+  alias Tiebeam.{OTP, Table}
+  alias Tiebeam.Descendants.Scanner
   alias Tiebeam.Placement.Lease
+  alias Tiebeam.Server.Reporter
 
   # Maximum number of held requests. Further callers time out, or retry when the gate exits.
   @max_held 10_000
 
   @enforce_keys [:server, :lease, :observable?]
-  defstruct @enforce_keys ++ [:alias, :held, sent: 0, taken: 0, pending: %{}, admitting?: true]
+  defstruct @enforce_keys ++
+              [:alias, :held, sent: 0, taken: 0, pending: %{}, senders: %{}, admitting?: true]
 
   @typedoc """
   Calls are numbered; `sent` is the last number, and `taken` the last one that the server may have
   seen. Unless the server is `observable?`, that is every forwarded call. `alias` is `nil` until
   the first request. `held` is `nil` unless the lease is being polled; its lists are newest first,
-  and `count` includes the dropped requests.
+  and `count` includes the dropped requests. `senders` has the monitors of the processes that are
+  sending a reply over a busy connection.
   """
   @type t :: %__MODULE__{
           server: pid,
@@ -47,6 +50,7 @@ defmodule Tiebeam.Placement.Gate do
           alias: reference | nil,
           taken: non_neg_integer,
           sent: non_neg_integer,
+          senders: %{reference => true},
           pending: %{
             pos_integer => {GenServer.from(), receipt :: GenServer.from(), timer :: reference}
           }
@@ -68,9 +72,22 @@ defmodule Tiebeam.Placement.Gate do
       when is_integer(timeout),
       do: admit(gate, cast, from)
 
-  def handle_call(gate, other, from) do
-    GenServer.reply(from, {:error, {:bad_request, other}})
-    gate
+  def handle_call(gate, other, from), do: reply(gate, from, {:error, {:bad_request, other}})
+
+  defp reply(gate, from, reply) do
+    if OTP.try_reply(from, reply) do
+      gate
+    else
+      {_sender, monitor} = spawn_monitor(__MODULE__, :send_reply, [from, reply])
+      put_in(gate.senders[monitor], true)
+    end
+  end
+
+  @doc false
+  @spec send_reply(GenServer.from(), reply :: term) :: :ok
+  def send_reply(from, reply) do
+    Scanner.exempt()
+    GenServer.reply(from, reply)
   end
 
   # The caller gets no receipt, so it retries when the gate exits.
@@ -95,8 +112,7 @@ defmodule Tiebeam.Placement.Gate do
 
   defp forward(gate, {:"$tiebeam_cast", _receipt, _timeout, request}, from) do
     GenServer.cast(gate.server, request)
-    GenServer.reply(from, :ok)
-    with_alias(gate)
+    gate |> reply(from, :ok) |> with_alias()
   end
 
   defp start_holding(%{held: nil} = gate),
@@ -117,7 +133,9 @@ defmodule Tiebeam.Placement.Gate do
 
   defp hold_request(gate, _request, _from) do
     if gate.held.count == @max_held do
-      Logger.warning(
+      Reporter.log(
+        Table.Config.reporter(Lease.cluster(gate.lease)),
+        :warning,
         "dropping requests for #{inspect(gate.server)}: #{@max_held} are waiting for a quorum"
       )
     end
@@ -148,9 +166,7 @@ defmodule Tiebeam.Placement.Gate do
     if Lease.valid?(gate.lease) do
       {{from, _receipt, timer}, pending} = Map.pop!(gate.pending, number)
       Process.cancel_timer(timer, async: true, info: false)
-      # Send from this process, so that the reply arrives before the gate's exit signal.
-      GenServer.reply(from, reply)
-      %{gate | pending: pending}
+      reply(%{gate | pending: pending}, from, reply)
     else
       gate = start_holding(gate)
       update_in(gate.held.replies, &[message | &1])
@@ -165,10 +181,14 @@ defmodule Tiebeam.Placement.Gate do
   # The caller is about to time out. If the gate exits first, the caller must not assume that the
   # call was undelivered.
   def handle_info(gate, {__MODULE__, :expired, number}) do
-    {call, pending} = Map.pop(gate.pending, number)
-    with {_from, receipt, _timer} <- call, do: GenServer.reply(receipt, :received)
-    %{gate | pending: pending}
+    case Map.pop(gate.pending, number) do
+      {{_from, receipt, _timer}, pending} -> reply(%{gate | pending: pending}, receipt, :received)
+      {nil, _pending} -> gate
+    end
   end
+
+  def handle_info(gate, {:DOWN, monitor, :process, _sender, _reason}),
+    do: %{gate | senders: Map.delete(gate.senders, monitor)}
 
   def handle_info(gate, _message), do: gate
 
@@ -199,7 +219,17 @@ defmodule Tiebeam.Placement.Gate do
         number <= taken,
         do: GenServer.reply(receipt, :received)
 
-    :ok
+    await_senders(gate.senders)
+  end
+
+  # Their replies must arrive before the gate's exit signal.
+  defp await_senders(senders) when senders == %{}, do: :ok
+
+  defp await_senders(senders) do
+    receive do
+      {:DOWN, monitor, :process, _sender, _reason} when is_map_key(senders, monitor) ->
+        await_senders(Map.delete(senders, monitor))
+    end
   end
 
   defp read_mailbox(%{alias: alias} = gate) do

@@ -21,6 +21,9 @@ defmodule Tiebeam.Placement.Lease do
   @spec put_token(t, Leader.token()) :: :ok
   def put_token({_cluster, cell}, token), do: :atomics.put(cell, 1, token)
 
+  @spec cluster(t) :: Tiebeam.name()
+  def cluster({cluster, _cell}), do: cluster
+
   @spec token(t | nil) :: Leader.token() | nil
   def token(nil), do: nil
   def token({_cluster, cell}), do: :atomics.get(cell, 1)

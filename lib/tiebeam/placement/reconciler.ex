@@ -34,11 +34,12 @@ defmodule Tiebeam.Placement.Reconciler do
   def step(reconciler, event) do
     now = System.monotonic_time(:microsecond) - reconciler.origin
 
+    seen? = match?({:seen, _participants, _held, _has_leader?, _available?, _consistent?}, event)
+
     {actions, deadline, long?} =
-      if reconciler.long? or
-           match?({:seen, _participants, _held, _has_leader?, _available?, _consistent?}, event),
-         do: Native.keeper_step_long(reconciler.resource, now, event),
-         else: Native.keeper_step(reconciler.resource, now, event)
+      if (reconciler.long? or seen?) and Native.Dirty.available?(),
+        do: Native.keeper_step_long(reconciler.resource, now, event),
+        else: Native.keeper_step(reconciler.resource, now, event)
 
     {actions, set_timer(%{reconciler | long?: long?}, deadline, event)}
   end

@@ -22,6 +22,7 @@ defmodule Tiebeam.Placement.Runner do
   use GenServer
 
   require Logger
+  require Tiebeam.Descendants.Suspension
 
   alias Tiebeam.{Descendants, Leadership, OTP}
   alias Tiebeam.Descendants.{Suspender, Suspension}
@@ -220,11 +221,11 @@ defmodule Tiebeam.Placement.Runner do
       do: Suspender.pin(runner.pid)
 
     Process.send_after(self(), {:check_mailboxes, deadline}, @mailbox_interval)
-    runner.pid |> Suspension.suspend(server?, runner.owner, deadline) |> suspended(runner)
+    {:noreply, %{runner | suspended: Suspension.start(runner.pid, server?, deadline)}}
   end
 
   def handle_info(message, runner)
-      when elem(message, 0) == :suspension and runner.suspended != nil and
+      when Suspension.is_message(message) and runner.suspended != nil and
              runner.cause != :lease_expired,
       do: runner.suspended |> Suspension.handle(message) |> suspended(runner)
 
@@ -285,8 +286,7 @@ defmodule Tiebeam.Placement.Runner do
     runner = %{runner | suspended: suspension}
 
     case outcome do
-      :suspended -> {:noreply, runner}
-      {:message, message} -> handle_info(message, runner)
+      :ok -> {:noreply, runner}
       :busy -> interrupt(runner, @interrupt_timeout)
       :expired -> give_up(runner, @interrupt_timeout)
     end

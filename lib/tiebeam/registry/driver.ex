@@ -160,7 +160,7 @@ defmodule Tiebeam.Registry.Driver do
 
     changes =
       for owner <- owners,
-          do: {:purged, owner, nil, :left, names[owner] || [], memberships[owner] || []}
+          do: {:purged, owner, nil, :left, (names[owner] || []) ++ (memberships[owner] || [])}
 
     state |> change(changes) |> finish_purges()
   end
@@ -250,13 +250,12 @@ defmodule Tiebeam.Registry.Driver do
   Removes an exited process other than a name holder. Returns `nil` if the registry does not own
   the monitor.
   """
-  @spec handle_down(struct, monitor :: reference, pid) :: struct | nil
-  def handle_down(%{resolvers: resolvers} = state, monitor, _pid)
-      when is_map_key(resolvers, monitor),
-      do: %{state | resolvers: Resolvers.handle_down(resolvers, monitor)}
+  @spec handle_down(struct, monitor :: reference) :: struct | nil
+  def handle_down(%{resolvers: resolvers} = state, monitor) when is_map_key(resolvers, monitor),
+    do: %{state | resolvers: Resolvers.handle_down(resolvers, monitor)}
 
-  def handle_down(state, monitor, pid) do
-    with %{} = notifier <- Notifier.handle_down(state.notifier, monitor, pid),
+  def handle_down(state, monitor) do
+    with %{} = notifier <- Notifier.handle_down(state.notifier, monitor),
          do: %{state | notifier: notifier}
   end
 
@@ -404,7 +403,7 @@ defmodule Tiebeam.Registry.Driver do
 
   # `:strong` is reserved for names granted through Raft, and `:global` for OTP's. Rust nodes of
   # earlier releases may have ordinary scopes with these names.
-  defp reserved?({:purged, _node, _creation, _reason, _names, _memberships}), do: false
+  defp reserved?({:purged, _node, _creation, _reason, _keys}), do: false
 
   defp reserved?(change) do
     scope = with {scope, _name} <- elem(elem(change, 1), 0), do: scope
@@ -542,8 +541,8 @@ defmodule Tiebeam.Registry.Driver do
     end
   end
 
-  defp apply_change({:purged, node, _creation, reason, keys, memberships}, state),
-    do: purge(state, Purge.new(state.cluster, node, reason, keys ++ memberships))
+  defp apply_change({:purged, node, _creation, reason, keys}, state),
+    do: purge(state, Purge.new(state.cluster, node, reason, keys))
 
   defp unregistered(state, scope, name, pid, reason) do
     # A process that lost its name may be on standby for it, so its conflict policy is kept.
@@ -582,7 +581,7 @@ defmodule Tiebeam.Registry.Driver do
     {events, purge} = Purge.next(purge)
     state = Enum.reduce(events, state, &purged/2)
 
-    if purge.keys == [] do
+    if Purge.done?(purge) do
       metadata = %{node: purge.node, reason: purge.reason}
       Reporter.emit(state.reporter, [:registry, :purge], Purge.measurements(purge), metadata)
       state

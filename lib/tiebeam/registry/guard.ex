@@ -8,6 +8,7 @@ defmodule Tiebeam.Registry.Guard do
   use GenServer
 
   require Logger
+  require Tiebeam.Descendants.Suspension
 
   alias Tiebeam.{Codec, Descendants, Leadership, Table}
   alias Tiebeam.Descendants.{Scanner, Suspension}
@@ -37,7 +38,7 @@ defmodule Tiebeam.Registry.Guard do
   def with_guard(cluster, name, pid, register) do
     table = Table.index_of(cluster)
     state = %__MODULE__{cluster: cluster, name: name, pid: pid, table: table}
-    {:ok, guard} = GenServer.start(__MODULE__, state)
+    guard = start(state)
     # The name has a guard already if the process holds it, or is being registered twice.
     insert = fn -> :ets.insert_new(table, {key(pid, name), guard}) end
     new? = insert.()
@@ -67,37 +68,44 @@ defmodule Tiebeam.Registry.Guard do
     guards != []
   end
 
-  @doc "Reports the suspended names as lost. Those being reacquired are in no other table."
-  @spec revoke_suspended(Tiebeam.name()) :: :ok
-  def revoke_suspended(cluster) do
-    for [guard] <- :ets.match(Table.index_of(cluster), {{{:guard}, :_, :_}, :"$1"}),
-        do: send(guard, :revoke_suspended)
-
-    :ok
-  end
-
   defp command(cluster, :suspended), do: {:suspend, Table.Raft.suspension_deadline(cluster)}
   defp command(_cluster, :resumed), do: {:resume, nil}
   defp command(_cluster, :lost), do: {:release, :lost}
 
   defp key(pid, name), do: {{:guard}, pid, Key.from_name(name)}
 
+  # `GenServer.start/2` would scan the caller's mailbox.
+  defp start(state) do
+    started = make_ref()
+    guard = :proc_lib.spawn(__MODULE__, :init, [{state, self(), started}])
+    receive do: (^started -> guard)
+  end
+
   @impl true
-  def init(state) do
+  @spec init({struct, caller :: pid, reference}) :: no_return
+  def init({state, caller, started}) do
     Scanner.exempt()
     Process.monitor(state.pid)
-    {:ok, state}
+    send(caller, started)
+    :gen_server.enter_loop(__MODULE__, [], state)
   end
 
   @impl true
   def handle_info(:granted, state), do: watch_tables(%{state | granted?: true})
 
   def handle_info({:suspend, deadline}, %{suspended: nil} = state) do
-    state.pid |> Suspension.suspend(false, nil, deadline + @interrupt_timeout) |> suspended(state)
+    {:noreply,
+     %{state | suspended: Suspension.start(state.pid, false, deadline + @interrupt_timeout)}}
   end
 
-  def handle_info(message, state) when elem(message, 0) == :suspension and state.suspended != nil,
-    do: state.suspended |> Suspension.handle(message) |> suspended(state)
+  def handle_info(message, state)
+      when Suspension.is_message(message) and state.suspended != nil do
+    case Suspension.handle(state.suspended, message) do
+      {:ok, %{phase: :suspended} = done} -> {:noreply, %{state | suspended: done}, :hibernate}
+      {:ok, suspension} -> {:noreply, %{state | suspended: suspension}}
+      {_busy_or_expired, suspension} -> stop(%{state | suspended: suspension}, :busy)
+    end
+  end
 
   def handle_info({:resume, _token}, state) do
     Suspension.resume(state.suspended)
@@ -105,7 +113,6 @@ defmodule Tiebeam.Registry.Guard do
   end
 
   def handle_info({:release, :lost}, state), do: stop(state, :lost)
-  def handle_info(:revoke_suspended, state) when state.suspended != nil, do: stop(state, :lost)
 
   def handle_info({:DOWN, _monitor, :process, pid, _reason}, %{pid: pid} = state),
     do: {:stop, :normal, state}
@@ -123,16 +130,6 @@ defmodule Tiebeam.Registry.Guard do
     delete_row(state)
   end
 
-  defp suspended({outcome, suspension}, state) do
-    state = %{state | suspended: suspension}
-
-    case outcome do
-      :suspended -> {:noreply, state, :hibernate}
-      {:message, message} -> handle_info(message, state)
-      _busy_or_expired -> stop(state, :busy)
-    end
-  end
-
   # The cluster may be killed, and report nothing.
   defp watch_tables(state),
     do:
@@ -146,7 +143,7 @@ defmodule Tiebeam.Registry.Guard do
   # The holder must not run `terminate/2` beside a successor, nor wait for a busy supervisor. So it
   # is killed first, and its supervisor is told afterwards.
   defp stop(%{pid: pid} = state, cause) do
-    if Process.alive?(pid), do: log(state, cause)
+    alive? = Process.alive?(pid)
     processes = Descendants.linked(pid) ++ Suspension.pids(state.suspended)
     traps? = Process.info(pid, :trap_exit) != {:trap_exit, false}
     reason = if traps?, do: :kill, else: {:shutdown, {:name_conflict, state.name, nil}}
@@ -156,6 +153,7 @@ defmodule Tiebeam.Registry.Guard do
         Process.exit(pid, reason)
         Descendants.kill_all([pid | processes])
         delete_row(state)
+        if alive?, do: log(state, cause)
       end)
 
     if child, do: restart(state, child, @poll_interval)

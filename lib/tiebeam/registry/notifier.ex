@@ -3,16 +3,12 @@ defmodule Tiebeam.Registry.Notifier do
   # The local consumers of registry events: subscribers, callers waiting for a name, service
   # watches, and the views behind `Tiebeam.GlobalRegistry`.
 
-  alias Tiebeam.Registry.{Lookup, Name, Subscriptions, Views}
+  alias Tiebeam.Registry.{Lookup, Name, Subscriptions, Views, Waiters}
   alias Tiebeam.Services.Watches
 
-  # Maximum number of concurrent `await` calls. Each blocks a local process.
-  @max_waiters 65_536
-
-  # `services` holds the service watches. `awaited` holds the waiting callers by name and monitor,
-  # and `waiters` maps each monitor to its name.
-  @enforce_keys [:cluster, :subscriptions, :services, :views]
-  defstruct @enforce_keys ++ [awaited: %{}, waiters: %{}]
+  # `services` holds the service watches.
+  @enforce_keys [:cluster, :subscriptions, :waiters, :services, :views]
+  defstruct @enforce_keys
 
   @doc "Restores the subscribers of a crashed server. Pending `await` calls exited with it."
   @spec new(cluster :: atom) :: struct
@@ -20,6 +16,7 @@ defmodule Tiebeam.Registry.Notifier do
     %__MODULE__{
       cluster: cluster,
       subscriptions: Subscriptions.new(cluster),
+      waiters: Waiters.new(),
       services: Watches.new(cluster),
       views: Views.new(cluster)
     }
@@ -37,7 +34,7 @@ defmodule Tiebeam.Registry.Notifier do
   end
 
   def call(notifier, {:unsubscribe_names, topic}, {caller, _tag}),
-    do: {:reply, :ok, unsubscribe(notifier, caller, topic)}
+    do: {:reply, Subscriptions.unsubscribe(notifier.subscriptions, caller, topic), notifier}
 
   def call(notifier, {:add_view, view}, {caller, _tag}) when node(caller) == node() do
     {reply, views} = Views.add(notifier.views, view)
@@ -58,17 +55,14 @@ defmodule Tiebeam.Registry.Notifier do
   def call(_notifier, _request, _from), do: nil
 
   @doc "Removes an exited process. Returns `nil` if this module does not own the monitor."
-  @spec handle_down(struct, monitor :: reference, pid) :: struct | nil
-  def handle_down(notifier, monitor, pid) do
+  @spec handle_down(struct, monitor :: reference) :: struct | nil
+  def handle_down(notifier, monitor) do
     cond do
-      is_map_key(notifier.waiters, monitor) ->
-        expire_waiter(notifier, monitor)
+      Waiters.monitors?(notifier.waiters, monitor) ->
+        %{notifier | waiters: Waiters.expire(notifier.waiters, monitor)}
 
       is_map_key(notifier.services.watches, monitor) ->
         services(notifier, &Watches.handle_down(&1, monitor))
-
-      Subscriptions.monitors?(notifier.subscriptions, monitor, pid) ->
-        unsubscribe(notifier, pid, :all)
 
       views = Views.exited(notifier.views, monitor) ->
         %{notifier | views: views}
@@ -81,7 +75,7 @@ defmodule Tiebeam.Registry.Notifier do
   # ---- callers waiting for a name
 
   # Replies once the name is in the table.
-  defp await(notifier, {caller, _tag} = from, key, timeout) do
+  defp await(notifier, from, key, timeout) do
     {scope, name} = key = Name.normalize(key)
 
     case Lookup.entry(notifier.cluster, scope, name) do
@@ -89,71 +83,23 @@ defmodule Tiebeam.Registry.Notifier do
         GenServer.reply(from, {:ok, pid, meta})
         notifier
 
-      nil when map_size(notifier.waiters) >= @max_waiters ->
-        GenServer.reply(from, {:error, {:too_many_waiters, @max_waiters}})
-        notifier
-
       nil ->
-        monitor = Process.monitor(caller)
-
-        timer =
-          if timeout != :infinity, do: :erlang.start_timer(timeout, self(), {:await, monitor})
-
-        waiting = notifier.awaited |> Map.get(key, %{}) |> Map.put(monitor, {from, timer})
-
-        %{
-          notifier
-          | awaited: Map.put(notifier.awaited, key, waiting),
-            waiters: Map.put(notifier.waiters, monitor, key)
-        }
+        %{notifier | waiters: Waiters.add(notifier.waiters, key, from, timeout)}
     end
   end
 
-  @doc "Cancels the wait of a caller that timed out or exited."
-  @spec expire_waiter(struct, monitor :: reference) :: struct
-  def expire_waiter(notifier, monitor) do
-    case Map.pop(notifier.waiters, monitor) do
-      {nil, _waiters} ->
-        notifier
+  defp wake_waiters(%{waiters: %{count: 0}} = notifier, _key, _pid, _meta), do: notifier
 
-      {key, waiters} ->
-        {waiter, others} = Map.pop!(Map.fetch!(notifier.awaited, key), monitor)
-        reply({monitor, waiter}, {:error, :timeout})
-
-        awaited =
-          if others == %{},
-            do: Map.delete(notifier.awaited, key),
-            else: %{notifier.awaited | key => others}
-
-        %{notifier | awaited: awaited, waiters: waiters}
-    end
-  end
-
-  defp wake_waiters(%{awaited: awaited} = notifier, key, pid, meta)
-       when is_map_key(awaited, key) do
-    {waiting, awaited} = Map.pop!(awaited, key)
-    Enum.each(waiting, &reply(&1, {:ok, pid, meta}))
-    %{notifier | awaited: awaited, waiters: Map.drop(notifier.waiters, Map.keys(waiting))}
-  end
-
-  defp wake_waiters(notifier, _key, _pid, _meta), do: notifier
-
-  defp reply({monitor, {from, timer}}, reply) do
-    if timer, do: :erlang.cancel_timer(timer, async: true, info: false)
-    Process.demonitor(monitor, [:flush])
-    GenServer.reply(from, reply)
-  end
-
-  defp unsubscribe(notifier, pid, topic),
-    do: %{notifier | subscriptions: Subscriptions.unsubscribe(notifier.subscriptions, pid, topic)}
+  defp wake_waiters(notifier, key, pid, meta),
+    do: %{notifier | waiters: Waiters.wake(notifier.waiters, key, {:ok, pid, meta})}
 
   # ---- changes
 
   @doc "Returns whether writing a name's row requires a notification."
   @spec watched?(struct, key :: tuple) :: boolean
   def watched?(notifier, {scope, name} = key) do
-    is_map_key(notifier.awaited, key) or Views.follows_names?(notifier.views, scope) or
-      Subscriptions.recipients(notifier.subscriptions, scope, name) != []
+    Waiters.awaited?(notifier.waiters, key) or Views.follows_names?(notifier.views, scope) or
+      Subscriptions.subscribed?(notifier.subscriptions, scope, name)
   end
 
   @doc "Dispatches a `Tiebeam.Registry.subscribe/2` event. Its rows are already written."
@@ -161,12 +107,7 @@ defmodule Tiebeam.Registry.Notifier do
   def notify(notifier, event) do
     notifier = notify_watchers(notifier, event)
     Views.apply_event(notifier.views, event)
-
-    case Subscriptions.recipients(notifier.subscriptions, elem(event, 1), elem(event, 2)) do
-      [] -> :ok
-      pids -> Enum.each(pids, &send(&1, {:tiebeam, notifier.cluster, event}))
-    end
-
+    Subscriptions.publish(notifier.subscriptions, event)
     notifier
   end
 

@@ -3,8 +3,8 @@ defmodule Tiebeam.Registry.Purge do
   # Deletes the rows of a node that is gone, one batch per server turn. All at once, they would
   # delay probes and Raft messages beyond the lease. The core lists the keys, which avoids a scan.
 
+  alias Tiebeam.{Codec, Table}
   alias Tiebeam.Registry.{Key, Scopes}
-  alias Tiebeam.Table
 
   # Rows per batch: a few milliseconds of work.
   @batch 1_024
@@ -17,7 +17,13 @@ defmodule Tiebeam.Registry.Purge do
   @type t :: %__MODULE__{}
   @type key :: Scopes.key() | {scope :: atom, group :: term, pid}
 
-  @spec new(Tiebeam.name(), node, reason :: atom, [key]) :: t
+  @typedoc """
+  The NIF packs the keys, to keep them off the server's heap: the scope as text, the name, and the
+  pid of a member or nothing, each after its size in 32 bits.
+  """
+  @type keys :: binary | [key]
+
+  @spec new(Tiebeam.name(), node, reason :: atom, keys) :: t
   def new(cluster, node, reason, keys) do
     %__MODULE__{
       cluster: cluster,
@@ -31,8 +37,32 @@ defmodule Tiebeam.Registry.Purge do
   @doc "Deletes the next batch. Returns the events for subscribers."
   @spec next(t) :: {[tuple], t}
   def next(purge) do
-    {batch, keys} = Enum.split(purge.keys, @batch)
+    {batch, keys} = split(purge.keys, @batch, [])
     Enum.flat_map_reduce(batch, %{purge | keys: keys}, &take(&2, &1, true))
+  end
+
+  @spec done?(t) :: boolean
+  def done?(purge), do: purge.keys in [[], ""]
+
+  defp split(keys, count, []) when is_list(keys), do: Enum.split(keys, count)
+  defp split(keys, count, batch) when keys == "" or count == 0, do: {Enum.reverse(batch), keys}
+
+  defp split(keys, count, batch) do
+    <<a::32, scope::binary-size(a), b::32, name::binary-size(b), c::32, pid::binary-size(c),
+      rest::binary>> = keys
+
+    split(rest, count - 1, unpack(scope, name, pid) ++ batch)
+  end
+
+  # A key that cannot be decoded has no row.
+  defp unpack(scope, name, pid) do
+    case {Codec.decode(name), pid == "" or Codec.decode(pid)} do
+      {{:ok, name}, true} -> [{String.to_existing_atom(scope), name}]
+      {{:ok, group}, {:ok, pid}} -> [{String.to_existing_atom(scope), group, pid}]
+      _invalid -> []
+    end
+  rescue
+    ArgumentError -> []
   end
 
   @doc "Returns the event for a row that is about to be overwritten, if it is yet to be deleted."

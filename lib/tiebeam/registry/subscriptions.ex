@@ -1,20 +1,21 @@
 defmodule Tiebeam.Registry.Subscriptions do
   @moduledoc false
-  # The subscribers of `Tiebeam.Registry.subscribe/2`, indexed by topic. The cost of an event
-  # depends on the number of its recipients, not on the number of subscribers.
+  # The topics of `Tiebeam.Registry.subscribe/2`, whose subscribers `Tiebeam.Server.Publisher`
+  # has. The cost of an event depends on the number of its recipients, not on the number of
+  # subscribers.
 
   alias Tiebeam.Registry.{Key, Name}
-  alias Tiebeam.Table
+  alias Tiebeam.Server.Publisher
 
   # Maximum number of topics per process. Beyond that, a prefix or the whole scope is cheaper.
   @max_topics 65_536
 
   @type topic :: :all | {:scope, atom} | {:name, atom, term} | {:prefix, atom, binary | tuple}
 
-  # `topics` maps each topic to its pids, and `subscribers` each pid to its monitor and topics.
-  # `prefix_sizes` holds every prefix size seen so far, and is bounded by the maximum name size.
-  @enforce_keys [:cluster]
-  defstruct @enforce_keys ++ [topics: %{}, subscribers: %{}, prefix_sizes: []]
+  # `used?` is whether there has been any subscriber. `prefix_sizes` holds every prefix size seen so
+  # far, and is bounded by the maximum name size.
+  @enforce_keys [:cluster, :publisher]
+  defstruct @enforce_keys ++ [used?: false, prefix_sizes: []]
 
   @doc "Returns the topic for the options of `Tiebeam.Registry.subscribe/2`."
   @spec topic!(keyword) :: topic
@@ -47,31 +48,24 @@ defmodule Tiebeam.Registry.Subscriptions do
   @doc "Restores the subscriptions that the table kept across a restart of the server."
   @spec new(Tiebeam.name()) :: struct
   def new(cluster) do
-    for [pid, key] <- :ets.match(Table.index_of(cluster), {{:watcher, :"$1", :"$2"}}),
-        reduce: %__MODULE__{cluster: cluster},
-        do: (state -> put(state, pid, Key.to_name(key)))
+    state = %__MODULE__{cluster: cluster, publisher: Publisher.new(cluster)}
+
+    for {:names, key} <- Publisher.topics(state.publisher, :_, {:names, :_}),
+        reduce: state,
+        do: (state -> put(state, Key.to_name(key)))
   end
 
   @spec subscribe(struct, pid, topic) :: {:ok | {:error, term}, struct}
-  def subscribe(state, pid, topic) do
-    topics = topics_of(state, pid)
-
-    if MapSet.size(topics) >= @max_topics and topic not in topics,
+  def subscribe(%{publisher: publisher} = state, pid, topic) do
+    if Publisher.count_others(publisher, pid, key(topic)) >= @max_topics,
       do: {{:error, {:too_many_subscriptions, @max_topics}}, state},
-      else: {:ok, put(state, pid, topic)}
+      else: {Publisher.subscribe(publisher, pid, key(topic)), put(state, topic)}
   end
 
-  defp put(state, pid, topic) do
-    :ets.insert(Table.index_of(state.cluster), {{:watcher, pid, Key.from_name(topic)}})
-    {monitor, topics} = state.subscribers[pid] || {Process.monitor(pid), MapSet.new()}
+  defp key(topic), do: {:names, Key.from_name(topic)}
 
-    %{
-      state
-      | topics: Map.update(state.topics, topic, MapSet.new([pid]), &MapSet.put(&1, pid)),
-        subscribers: Map.put(state.subscribers, pid, {monitor, MapSet.put(topics, topic)}),
-        prefix_sizes: put_size(state.prefix_sizes, topic)
-    }
-  end
+  defp put(state, topic),
+    do: %{state | used?: true, prefix_sizes: put_size(state.prefix_sizes, topic)}
 
   defp put_size(sizes, {:prefix, _scope, prefix}) when is_tuple(prefix),
     do: :ordsets.add_element(tuple_size(prefix), sizes)
@@ -82,49 +76,33 @@ defmodule Tiebeam.Registry.Subscriptions do
   defp put_size(sizes, _topic), do: sizes
 
   @doc "Removes one subscription of a process, or all of them with `:all`."
-  @spec unsubscribe(struct, pid, topic) :: struct
-  def unsubscribe(state, pid, :all),
-    do: state |> topics_of(pid) |> Enum.reduce(state, &delete(&2, pid, &1))
+  @spec unsubscribe(struct, pid, topic) :: :ok
+  def unsubscribe(%{publisher: publisher}, pid, topic) do
+    keys =
+      if topic == :all, do: Publisher.topics(publisher, pid, {:names, :_}), else: [key(topic)]
 
-  def unsubscribe(state, pid, topic),
-    do: if(topic in topics_of(state, pid), do: delete(state, pid, topic), else: state)
-
-  defp delete(state, pid, topic) do
-    :ets.delete(Table.index_of(state.cluster), {:watcher, pid, Key.from_name(topic)})
-    {monitor, topics} = Map.fetch!(state.subscribers, pid)
-    {topics, pids} = {MapSet.delete(topics, topic), MapSet.delete(state.topics[topic], pid)}
-    if Enum.empty?(topics), do: Process.demonitor(monitor, [:flush])
-
-    %{
-      state
-      | topics: put_unless_empty(state.topics, topic, pids, pids),
-        subscribers: put_unless_empty(state.subscribers, pid, {monitor, topics}, topics)
-    }
+    Enum.each(keys, &Publisher.unsubscribe(publisher, pid, &1))
   end
 
-  defp put_unless_empty(map, key, value, set),
-    do: if(Enum.empty?(set), do: Map.delete(map, key), else: Map.put(map, key, value))
+  @doc "Returns whether a name or group has a subscriber."
+  @spec subscribed?(struct, scope :: atom, name :: term) :: boolean
+  def subscribed?(state, scope, name),
+    do: state.used? and Publisher.subscribed?(state.publisher, keys(state, scope, name))
 
-  defp topics_of(state, pid), do: elem(state.subscribers[pid] || {nil, MapSet.new()}, 1)
+  @doc "Sends an event to the subscribers of its name or group."
+  @spec publish(struct, event :: tuple) :: :ok
+  def publish(%{used?: false}, _event), do: :ok
 
-  @doc "Returns whether a monitor belongs to a subscriber."
-  @spec monitors?(struct, reference, pid) :: boolean
-  def monitors?(state, monitor, pid), do: match?({^monitor, _topics}, state.subscribers[pid])
+  def publish(state, event) do
+    keys = keys(state, elem(event, 1), elem(event, 2))
+    Publisher.publish(state.publisher, keys, {:tiebeam, state.cluster, event})
+  end
 
-  @doc "Returns the subscribers of a name or group, without duplicates."
-  @spec recipients(struct, scope :: atom, name :: term) :: [pid]
-  def recipients(%{topics: topics}, _scope, _name) when topics == %{}, do: []
-
-  def recipients(state, scope, name) do
+  defp keys(state, scope, name) do
     prefixes =
       for size <- state.prefix_sizes, prefix = prefix(name, size), do: {:prefix, scope, prefix}
 
-    topics = [:all, {:scope, scope}, {:name, scope, name} | prefixes]
-
-    case state.topics |> Map.take(topics) |> Map.values() do
-      [] -> []
-      sets -> sets |> Enum.reduce(&MapSet.union/2) |> MapSet.to_list()
-    end
+    Enum.map([:all, {:scope, scope}, {:name, scope, name} | prefixes], &key/1)
   end
 
   defp prefix(name, size) when is_binary(name) and byte_size(name) >= size,

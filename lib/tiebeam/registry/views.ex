@@ -116,7 +116,7 @@ defmodule Tiebeam.Registry.Views do
   def exited(state, monitor) do
     with {{scope, kind} = id, {view, _monitor}} <-
            Enum.find(state.views, &match?({_id, {_view, ^monitor}}, &1)) do
-      Process.demonitor(monitor, [:flush])
+      Process.demonitor(monitor)
       :ets.delete(state.members, {:view, scope, kind})
       Index.clear(state.index, view)
       %{state | views: Map.delete(state.views, id)}

@@ -16,27 +16,36 @@ defmodule Tiebeam.Server.Calls do
           | {GenServer.from(), request :: tuple}
           | {:replay, lost :: tuple | nil, row :: tuple | nil}
 
-  defstruct pending: %{}, next: 0
+  @enforce_keys [:pending]
+  defstruct @enforce_keys ++ [next: 0]
+
+  @spec new :: struct
+  def new, do: %__MODULE__{pending: :ets.new(__MODULE__, [])}
 
   @doc "Adds a call. Returns its id, which the core echoes in the reply."
   @spec add(struct, entry) :: {non_neg_integer, struct}
-  def add(%{next: call} = calls, entry),
-    do: {call, %{calls | pending: Map.put(calls.pending, call, entry), next: call + 1}}
+  def add(%{next: call} = calls, entry) do
+    :ets.insert(calls.pending, {call, entry})
+    {call, %{calls | next: call + 1}}
+  end
 
-  @spec pop(struct, non_neg_integer) :: {entry | nil, struct}
+  @spec pop(struct, non_neg_integer) :: entry | nil
   def pop(calls, call) do
-    {entry, pending} = Map.pop(calls.pending, call)
-    {entry, %{calls | pending: pending}}
+    case :ets.take(calls.pending, call) do
+      [{_call, entry}] -> entry
+      [] -> nil
+    end
   end
 
   @doc """
   Removes all calls, for a new core. Returns those with a command or request, oldest first. The
   others are recovered from the tables.
   """
-  @spec take(struct) :: {[{GenServer.from() | nil, term}], struct}
-  def take(%{pending: pending} = calls) do
-    entry = for {_call, {_from, _command} = entry} <- Enum.sort(pending), do: entry
-    {entry, %{calls | pending: %{}}}
+  @spec take(struct) :: [{GenServer.from() | nil, term}]
+  def take(calls) do
+    pending = Enum.sort(:ets.tab2list(calls.pending))
+    :ets.delete_all_objects(calls.pending)
+    for {_call, {_from, _command} = entry} <- pending, do: entry
   end
 
   @doc """
@@ -44,7 +53,7 @@ defmodule Tiebeam.Server.Calls do
   """
   @spec with_row(struct, Native.change()) :: Native.change()
   def with_row(calls, {:requested, call}) do
-    case Map.fetch!(calls.pending, call) do
+    case :ets.lookup_element(calls.pending, call, 2) do
       {:replay, _lost, row} ->
         {:registered, row}
 

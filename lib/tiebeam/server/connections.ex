@@ -61,7 +61,7 @@ defmodule Tiebeam.Server.Connections do
   @doc "Handles a task's result. A successful dial is also reported by `:nodeup`."
   @spec handle_result(struct, reference, term) :: struct
   def handle_result(connections, task, result) do
-    Process.demonitor(task, [:flush])
+    Process.demonitor(task)
     {purpose, tasks} = Map.pop!(connections.tasks, task)
     connections = %{connections | tasks: tasks}
 

@@ -7,7 +7,6 @@ defmodule Tiebeam.Server.Core do
   # late timer, and can measure how late the timer is.
 
   alias Tiebeam.Native
-  alias Tiebeam.Server.Heir
 
   # Minimum interval between registry messages, in microseconds. The first registration is sent
   # immediately and later ones are batched, because a message costs this node and its peers as
@@ -24,16 +23,15 @@ defmodule Tiebeam.Server.Core do
 
   # `cluster` is the NIF resource, and `node` the node name that it was created for. Its time is
   # in microseconds since `origin`. `flushed_at` is when registrations were last sent. `timer` is
-  # `{deadline, timer}`. `heir` takes care of the core if the server crashes.
-  @enforce_keys [:cluster, :node, :origin, :heir]
+  # `{deadline, timer}`.
+  @enforce_keys [:cluster, :node, :origin]
   defstruct @enforce_keys ++ [:timer, flushed_at: -@batch_interval]
 
   @doc "Creates the core of the cluster `name`, where the next server can find it."
   @spec new(Tiebeam.name(), Native.settings(), origin :: non_neg_integer) :: struct
   def new(name, settings, origin) do
     {:ok, cluster} = Native.new(settings)
-    heir = Heir.start(name, cluster)
-    core = %__MODULE__{cluster: cluster, node: settings.node, origin: origin, heir: heir}
+    core = %__MODULE__{cluster: cluster, node: settings.node, origin: origin}
     :ets.insert(name, {:core, core})
     core
   end
@@ -45,9 +43,12 @@ defmodule Tiebeam.Server.Core do
   @doc "Records that the timer has fired."
   def clear_timer(core), do: %{core | timer: nil}
 
-  @doc "Cancels the timer of a retired core and frees its memory."
+  @doc """
+  Cancels the timer of a retired core, and frees its memory, which the VM would do on a normal
+  scheduler. A core created by a previous NIF is left to that NIF.
+  """
   def stop(core) do
-    Heir.stop(core.heir, core.cluster)
+    if Native.current?(core.cluster), do: Native.close(core.cluster)
     cancel_timer(core)
   end
 
@@ -119,7 +120,10 @@ defmodule Tiebeam.Server.Core do
   end
 
   defp step_long(cluster, now, events, host, perform) do
-    {ready, deadline} = Native.step(cluster, now, events)
+    {ready, deadline} =
+      if Native.Dirty.available?(),
+        do: Native.step(cluster, now, events),
+        else: Native.step_here(cluster, now, events)
 
     case perform.(ready, host) do
       {[], host} -> {deadline, host}

@@ -2,7 +2,6 @@ defmodule Tiebeam.Server.KernelProbes do
   @moduledoc false
   # Outstanding probes of other nodes' kernels: `{probe, node, monitor}` by request reference.
 
-  alias Tiebeam.Net.Connection
   alias Tiebeam.Server.Monitor
 
   # Maximum number of outstanding probes. The core sends a few per period, so at this limit the
@@ -15,29 +14,17 @@ defmodule Tiebeam.Server.KernelProbes do
   @type t :: %{reference => {probe :: non_neg_integer, node, monitor :: Monitor.t()}}
 
   @doc """
-  Probes a node over the existing connection. Its cluster server is monitored until the reply
-  arrives: if there is none, the monitor fires with `:noproc`.
+  Records a ping that was sent. The node's cluster server is monitored until the reply arrives: if
+  there is none, the monitor fires with `:noproc`.
   """
-  @spec start(t, process :: atom, node, probe :: non_neg_integer) :: t
-  def start(probes, process, node, probe) do
-    # A monitor would dial a node that is not connected.
-    ref = if node in :erlang.nodes(:connected), do: Connection.ping(node)
+  @spec add(t, reference, server :: {atom, node}, probe :: non_neg_integer) :: t
+  def add(probes, ref, {_name, node} = server, probe) do
+    probes = Map.put(probes, ref, {probe, node, Monitor.start(server)})
 
-    if ref do
-      probes = Map.put(probes, ref, {probe, node, Monitor.start({process, node})})
-
-      # The core numbers its probes in ascending order.
-      if map_size(probes) > @max_probes,
-        do:
-          probes
-          |> Enum.min_by(&elem(&1, 1))
-          |> elem(0)
-          |> complete(probes)
-          |> elem(1),
-        else: probes
-    else
-      probes
-    end
+    # The core numbers its probes in ascending order.
+    if map_size(probes) > @max_probes,
+      do: probes |> Enum.min_by(&elem(&1, 1)) |> elem(0) |> complete(probes) |> elem(1),
+      else: probes
   end
 
   @doc "Removes a request that no longer needs a reply. Returns its node and probe number."

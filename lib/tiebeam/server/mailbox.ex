@@ -12,6 +12,9 @@ defmodule Tiebeam.Server.Mailbox do
   # A larger message counts as several, because it may carry a thousand names.
   @batch_bytes 1024
 
+  # Length of a mailbox that takes a few microseconds to scan.
+  @max_scanned 1024
+
   # `map_get` must not fail in a `receive` guard. OTP 25 keeps the missing key as the exception
   # value, although the key points into a message that may be freed. With a remote pid, the next
   # garbage collection can then crash the VM.
@@ -24,6 +27,13 @@ defmodule Tiebeam.Server.Mailbox do
   def take(messages, probes, names) do
     messages |> drain(@max_batch - length(messages), probes, names) |> Enum.reverse()
   end
+
+  @doc """
+  Returns whether `take/3` is cheap. It scans all messages that it does not take, so a flood of
+  those would cost a scan each.
+  """
+  @spec short? :: boolean
+  def short?, do: elem(Process.info(self(), :message_queue_len), 1) <= @max_scanned
 
   defp drain(messages, remaining, _probes, _names) when remaining <= 0, do: messages
 

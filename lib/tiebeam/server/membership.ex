@@ -5,12 +5,12 @@ defmodule Tiebeam.Server.Membership do
 
   alias Tiebeam.{Event, Member, Options, Table}
   alias Tiebeam.Net.{Connection, PortProbe}
-  alias Tiebeam.Server.{Connections, KernelProbes, Reporter, Subscribers}
+  alias Tiebeam.Server.{Connections, KernelProbes, Reporter, SendQueue, Subscribers}
 
   # `process` is the server's registered name on all nodes. Each field after `reporter` is the
   # state of the module with that name.
   @enforce_keys [:cluster, :process, :reporter, :port_probe, :connections, :subscribers]
-  defstruct @enforce_keys ++ [kernel_probes: %{}]
+  defstruct @enforce_keys ++ [kernel_probes: %{}, send_queue: %{}]
 
   @spec new(Options.t(), struct) :: struct
   def new(options, reporter) do
@@ -83,8 +83,10 @@ defmodule Tiebeam.Server.Membership do
       when is_map_key(tasks, monitor),
       do: %{state | connections: Connections.crashed(state.connections, monitor)}
 
-  def handle_down(state, _monitor, pid),
+  def handle_down(state, _monitor, pid) when is_map_key(state.subscribers.remote, pid),
     do: %{state | subscribers: Subscribers.remove(state.subscribers, pid)}
+
+  def handle_down(state, _removed_monitor, _pid), do: state
 
   # ---- events for the core
 
@@ -113,10 +115,11 @@ defmodule Tiebeam.Server.Membership do
     do:
       {connected(state, node, List.keyfind(info, :node_type, 0) == {:node_type, :visible}), state}
 
-  def event({:nodedown, node, _info}, state),
-    do:
-      {[disconnected: node],
-       %{state | kernel_probes: KernelProbes.forget(state.kernel_probes, node)}}
+  def event({:nodedown, node, _info}, state) do
+    probes = KernelProbes.forget(state.kernel_probes, node)
+    queues = SendQueue.forget(state.send_queue, node)
+    {[disconnected: node], %{state | kernel_probes: probes, send_queue: queues}}
+  end
 
   def event({:gone, _node, _creation} = result, state), do: {[result], state}
 
@@ -138,22 +141,22 @@ defmodule Tiebeam.Server.Membership do
 
   @doc "Performs an effect that involves connections or other nodes."
   def perform({:send, node, bytes}, state) do
-    case :erlang.send({state.process, node}, {:"$tiebeam", node(), bytes}, [
-           :noconnect,
-           :nosuspend
-         ]) do
-      :ok -> state
-      # The connection is busy with other traffic, so the message is treated as lost.
-      :nosuspend -> state
-      :noconnect -> %{state | connections: Connections.dial(state.connections, node)}
-    end
+    with :noconnect <-
+           deliver(state, {state.process, node}, {:"$tiebeam", node(), bytes}, byte_size(bytes)),
+         do: %{state | connections: Connections.dial(state.connections, node)}
   end
 
-  def perform({:observe, node, probe}, state),
-    do: %{
-      state
-      | kernel_probes: KernelProbes.start(state.kernel_probes, state.process, node, probe)
-    }
+  def perform({:observe, node, probe}, state) do
+    {ref, ping} = Connection.ping()
+
+    # The probe's monitor would dial a node that is not connected.
+    with true <- node in Node.list(:connected),
+         %__MODULE__{} = state <- deliver(state, {:net_kernel, node}, ping, 0) do
+      update_in(state.kernel_probes, &KernelProbes.add(&1, ref, {state.process, node}, probe))
+    else
+      _disconnected -> state
+    end
+  end
 
   def perform({:ask_host, node, creation, linger}, state) do
     PortProbe.probe(state.port_probe, node, creation, linger)
@@ -165,6 +168,11 @@ defmodule Tiebeam.Server.Membership do
 
   def perform({:evict_at, at, node}, state),
     do: %{state | connections: Connections.evict_at(state.connections, at, node)}
+
+  defp deliver(state, to, message, size) do
+    with {:ok, queues} <- SendQueue.send(state.send_queue, to, message, size, state.reporter),
+         do: %{state | send_queue: queues}
+  end
 
   # ---- notifications
 

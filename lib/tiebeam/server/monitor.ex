@@ -42,8 +42,8 @@ defmodule Tiebeam.Server.Monitor do
     end
   end
 
-  @doc "Removes a monitor. A remote monitor may still deliver its message afterwards."
+  @doc "Removes a monitor, whose message may still arrive."
   @spec stop(t) :: true
   def stop(monitor) when is_pid(monitor), do: Process.exit(monitor, :kill)
-  def stop(monitor), do: Process.demonitor(monitor, [:flush])
+  def stop(monitor), do: Process.demonitor(monitor)
 end

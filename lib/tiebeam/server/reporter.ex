@@ -66,14 +66,26 @@ defmodule Tiebeam.Server.Reporter do
   def emit(reporter, event, measurements, metadata),
     do: enqueue(reporter, {:measured, event, measurements, metadata})
 
-  defp enqueue(%__MODULE__{counters: counters} = reporter, message) do
+  @doc """
+  Logs without waiting for the handlers, for a process that may have to stop work on time. Logs
+  directly if the cluster is not running.
+  """
+  @spec log(t | nil, Logger.level(), String.t()) :: :ok
+  def log(reporter, level, text) do
+    if reporter && Process.whereis(reporter.process),
+      # A burst of telemetry events must not displace the warning that explains it.
+      do: enqueue(reporter, {:log, level, text}, 2 * @max_queued),
+      else: Logger.log(level, text)
+  end
+
+  defp enqueue(%__MODULE__{counters: counters} = reporter, message, limit \\ @max_queued) do
     pid = Process.whereis(reporter.process)
 
     cond do
       pid == nil ->
         :ok
 
-      :atomics.get(counters, 1) >= @max_queued ->
+      :atomics.get(counters, 1) >= limit ->
         :atomics.add(counters, 2, 1)
 
       true ->
@@ -98,6 +110,11 @@ defmodule Tiebeam.Server.Reporter do
     log(notice, inspect(cluster))
     event = Event.from_notice(notice)
     if reporter.telemetry? and event != nil, do: event |> describe() |> execute(cluster)
+    mark_handled(reporter)
+  end
+
+  def handle_info({:log, level, text}, reporter) do
+    Logger.log(level, text)
     mark_handled(reporter)
   end
 

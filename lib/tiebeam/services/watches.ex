@@ -11,10 +11,11 @@ defmodule Tiebeam.Services.Watches do
   # Maximum number of watches, because each change is matched against every watch in its scope.
   @max_watches 4096
 
-  # `watches` holds `{reference, pid, filter}` by monitor. `known` holds the services of watched
-  # scopes, by scope and then by name and pid.
-  @enforce_keys [:cluster, :watches, :known]
-  defstruct @enforce_keys
+  # `watches` holds `{reference, pid, filter}` by monitor, and `monitors` the reverse. `known` holds
+  # the services of watched scopes, by scope and then by name and pid. `counts` has the number of
+  # watches per scope.
+  @enforce_keys [:cluster]
+  defstruct @enforce_keys ++ [watches: %{}, monitors: %{}, known: %{}, counts: %{}]
 
   @doc """
   Restores the watches of a crashed server. The tables still show the services that it reported.
@@ -27,7 +28,7 @@ defmodule Tiebeam.Services.Watches do
       ])
 
     for [reference, pid, filter] <- rows,
-        reduce: %__MODULE__{cluster: cluster, watches: %{}, known: %{}} do
+        reduce: %__MODULE__{cluster: cluster} do
       state -> add(state, reference, pid, filter)
     end
   end
@@ -51,29 +52,39 @@ defmodule Tiebeam.Services.Watches do
 
   defp add(state, reference, pid, %Filter{scope: scope} = filter) do
     known = Map.put_new_lazy(state.known, scope, fn -> services(state.cluster, scope) end)
-    watches = Map.put(state.watches, Process.monitor(pid), {reference, pid, filter})
-    %{state | watches: watches, known: known}
+    monitor = Process.monitor(pid)
+
+    %{
+      state
+      | watches: Map.put(state.watches, monitor, {reference, pid, filter}),
+        monitors: Map.put(state.monitors, {reference, pid}, monitor),
+        counts: Map.update(state.counts, scope, 1, &(&1 + 1)),
+        known: known
+    }
   end
 
   @doc "Cancels a process's watch."
   def unwatch(state, pid, reference) do
-    case Enum.find(state.watches, &match?({_monitor, {^reference, ^pid, _filter}}, &1)) do
-      {monitor, _watch} ->
-        Process.demonitor(monitor, [:flush])
+    case state.monitors do
+      %{{^reference, ^pid} => monitor} ->
+        Process.demonitor(monitor)
         handle_down(state, monitor)
 
-      nil ->
+      %{} ->
         state
     end
   end
 
   @doc "Removes a watch whose process has exited, or that `unwatch/3` cancelled."
   def handle_down(state, monitor) do
-    {{reference, _pid, filter}, watches} = Map.pop!(state.watches, monitor)
+    {{reference, pid, %Filter{scope: scope}}, watches} = Map.pop!(state.watches, monitor)
     :ets.delete(Table.members_of(state.cluster), {:service_watch, reference})
-    watched? = Enum.any?(watches, fn {_monitor, {_, _, other}} -> other.scope == filter.scope end)
-    known = if watched?, do: state.known, else: Map.delete(state.known, filter.scope)
-    %{state | watches: watches, known: known}
+    state = %{state | watches: watches, monitors: Map.delete(state.monitors, {reference, pid})}
+
+    case Map.pop!(state.counts, scope) do
+      {1, counts} -> %{state | counts: counts, known: Map.delete(state.known, scope)}
+      {count, counts} -> %{state | counts: Map.put(counts, scope, count - 1)}
+    end
   end
 
   @doc "Handles a written or deleted row of the group table."
@@ -112,7 +123,8 @@ defmodule Tiebeam.Services.Watches do
   defp notify(state, scope, key, service) do
     {previous, known} = Map.pop(state.known[scope], key)
 
-    for {_monitor, {reference, pid, %Filter{scope: ^scope} = filter}} <- state.watches,
+    for {_monitor, {reference, pid, %Filter{scope: ^scope} = filter}} <-
+          if(previous == service, do: [], else: state.watches),
         {change, reported} <- difference(filter, previous, service) do
       send(pid, {:tiebeam, state.cluster, {:service, reference, change, reported}})
     end
@@ -120,8 +132,6 @@ defmodule Tiebeam.Services.Watches do
     known = if service, do: Map.put(known, key, service), else: known
     %{state | known: %{state.known | scope => known}}
   end
-
-  defp difference(_filter, same, same), do: []
 
   defp difference(filter, previous, service) do
     case {Filter.matches?(filter, previous), Filter.matches?(filter, service)} do

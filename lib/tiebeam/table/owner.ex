@@ -1,17 +1,17 @@
 defmodule Tiebeam.Table.Owner do
   @moduledoc false
   # Owns a cluster's tables from before its server starts until after it exits, even if the
-  # cluster's supervisor is killed. A terminating server reads the tables to notify local
-  # processes of lost claims. If this process is killed instead, the supervisor inherits the tables,
-  # and passes them to its successor.
+  # cluster's supervisor is killed. A terminating server or watchdog reads the tables to notify
+  # local processes of lost claims. If this process is killed instead, the supervisor inherits the
+  # tables, and passes them to its successor.
 
   # Copying a million registry entries takes longer than the default shutdown timeout.
   use GenServer, shutdown: 30_000
 
   alias Tiebeam.{Options, Table}
   alias Tiebeam.Registry.Offline
-  alias Tiebeam.Leadership.Store
-  alias Tiebeam.Server.Reporter
+  alias Tiebeam.Leadership.{Store, Watchdog}
+  alias Tiebeam.Server.{Core, Publisher, Reporter}
 
   # How long to wait for the server to exit, in milliseconds. Longer than its graceful leave.
   @shutdown_timeout 25_000
@@ -70,6 +70,10 @@ defmodule Tiebeam.Table.Owner do
   @impl true
   def terminate(_reason, name) do
     with server when is_pid(server) <- Table.Config.server(name), do: await_exit(server)
+    await_exit(Watchdog.process(name))
+    await_exit(Publisher.new(name).process)
+    # A server that crashed has left its core for a successor.
+    with %Core{} = core <- Core.latest(name), do: Core.stop(core)
     Offline.detach_all(name)
     # The store exits after the server, which may still have data to persist.
     await_exit(Store.process(name))

@@ -33,6 +33,15 @@ defmodule Tiebeam.Table.Raft do
     ArgumentError -> false
   end
 
+  @doc "Returns until when the session lease covers a token, by `Tiebeam.Native.now/0`, or 0."
+  @spec covered_until(atom, token :: non_neg_integer) :: non_neg_integer
+  def covered_until(cluster, token) do
+    case :ets.lookup(cluster, :session_lease) do
+      [{_key, session, until, _name, _server}] when token > session -> until
+      _other -> 0
+    end
+  end
+
   @doc "Returns how long the session lease still lasts, in milliseconds."
   @spec session_remaining(atom) :: non_neg_integer
   def session_remaining(cluster) do

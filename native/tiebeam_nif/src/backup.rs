@@ -11,7 +11,7 @@ mod atoms {
 }
 
 /// `backup_export(cluster) :: binary | nil`
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn backup_export<'a>(env: Env<'a>, member: ResourceArc<Member>) -> NifResult<Option<Term<'a>>> {
     let backup = with(&member, |cluster| Ok(cluster.view().export()))?;
     Ok(backup.map(|backup| binary(env, &backup).encode(env)))
@@ -27,7 +27,7 @@ struct PlanMap<'a> {
 }
 
 /// `backup_plan(backup, current, overwrite?) :: {:ok, plan} | {:error, reason}`
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn backup_plan<'a>(
     env: Env<'a>,
     backup: Binary<'a>,

@@ -325,7 +325,7 @@ fn kind(term: Term<'_>) -> NifResult<Kind> {
     }
 }
 
-fn kind_atom(kind: Kind) -> Atom {
+pub(crate) fn kind_atom(kind: Kind) -> Atom {
     match kind {
         Kind::Lock => atoms::lock(),
         Kind::Singleton => atoms::singleton(),

@@ -5,8 +5,9 @@
 //! (`:nif_panicked`) and poisons the resource, because its state may be inconsistent.
 //!
 //! A step takes microseconds per event, so it runs on a normal scheduler, for about half a
-//! millisecond. Disk I/O, and events whose cost grows with the number of keys, run on dirty
-//! schedulers.
+//! millisecond. Disk I/O, and events whose cost grows with the number of keys, run on dirty I/O
+//! schedulers. There is only one dirty CPU scheduler per core, and the application's NIFs may hold
+//! them all for longer than a lease lasts.
 #![deny(unsafe_code)]
 
 #[cfg(target_os = "linux")]
@@ -32,6 +33,7 @@ mod status;
 mod store;
 mod supervision;
 mod terms;
+mod watchdog;
 mod witness;
 
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -55,7 +57,7 @@ struct Member(Mutex<Option<Cluster>>);
 impl rustler::Resource for Member {}
 
 /// `new(settings) :: {:ok, cluster} | {:error, message}`
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn new(env: Env<'_>, settings: Settings<'_>) -> Result<ResourceArc<Member>, String> {
     let policy = settings.policy();
     let cluster = Cluster::new(settings.into_config(env)?).map_err(|error| error.to_string())?;
@@ -69,24 +71,20 @@ fn new(env: Env<'_>, settings: Settings<'_>) -> Result<ResourceArc<Member>, Stri
 ///
 /// Frees the cluster's keys and names, which the garbage collector would otherwise do on a normal
 /// scheduler.
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn close(member: ResourceArc<Member>) -> Atom {
     *member.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     rustler::types::atom::ok()
 }
 
-/// `forfeit_claims(cluster, all?) :: [{:leadership, {:lost, pid, kind, name, token}}]`
+/// `forfeit_claims(cluster) :: [{:leadership, {:lost, pid, kind, name, token}}]`
 ///
 /// A cluster that has panicked forfeits all.
-#[rustler::nif(schedule = "DirtyCpu")]
-fn forfeit_claims(
-    env: Env<'_>,
-    member: ResourceArc<Member>,
-    all: bool,
-) -> NifResult<Vec<Term<'_>>> {
+#[rustler::nif(schedule = "DirtyIo")]
+fn forfeit_claims(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Vec<Term<'_>>> {
     let mut cluster = member.0.lock().unwrap_or_else(PoisonError::into_inner);
     let lost = match cluster.as_mut() {
-        Some(cluster) if all || member.0.is_poisoned() => cluster.forfeit_all_claims(),
+        Some(cluster) if member.0.is_poisoned() => cluster.forfeit_all_claims(),
         Some(cluster) => cluster.forfeit_claims(),
         None => Vec::new(),
     };
@@ -95,7 +93,7 @@ fn forfeit_claims(
 }
 
 /// `inherit(cluster, previous, elapsed) :: [{pid, token}]`
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn inherit(
     env: Env<'_>,
     member: ResourceArc<Member>,
@@ -137,7 +135,7 @@ fn now() -> u64 {
 /// `step(cluster, now, events) :: {ready, deadline | nil}`
 ///
 /// All events happened at `now`, in the order of the list. Times are microseconds.
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn step<'a>(
     env: Env<'a>,
     member: ResourceArc<Member>,
@@ -145,6 +143,21 @@ fn step<'a>(
     events: Vec<Term<'a>>,
 ) -> NifResult<(Vec<Term<'a>>, Option<u64>)> {
     let (ready, deadline, _) = step_while(env, &member, now, events, |_, _| true)?;
+    Ok((ready, deadline))
+}
+
+/// `step_here(cluster, now, events) :: {ready, deadline | nil}`
+///
+/// Like `step`, on a normal scheduler, for when all dirty ones are busy.
+#[rustler::nif]
+fn step_here<'a>(
+    env: Env<'a>,
+    member: ResourceArc<Member>,
+    now: u64,
+    events: Vec<Term<'a>>,
+) -> NifResult<(Vec<Term<'a>>, Option<u64>)> {
+    let (ready, deadline, _) = step_while(env, &member, now, events, |_, _| true)?;
+    consume_timeslice(env, 100);
     Ok((ready, deadline))
 }
 

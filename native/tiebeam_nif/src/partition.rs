@@ -57,7 +57,7 @@ fn partition_step<'a>(
 }
 
 /// Like `partition_step/3`, for an event that concerns many children.
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn partition_step_long<'a>(
     env: Env<'a>,
     partition: ResourceArc<PartitionResource>,

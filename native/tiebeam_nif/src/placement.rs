@@ -111,7 +111,7 @@ impl<'a> ViewData<'a> {
 ///
 /// Runs on a dirty scheduler: hashing thousands of free slots for a hundred nodes takes on the
 /// order of 10 ms.
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn turn(
     view: ViewTerm<'_>,
     me: Term<'_>,
@@ -138,7 +138,7 @@ fn turn(
 }
 
 /// `unsettled(view) :: slots`
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn unsettled(view: ViewTerm<'_>) -> NifResult<usize> {
     Ok(ViewData::from_term(view)?.view().unsettled())
 }

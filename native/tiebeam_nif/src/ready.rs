@@ -1,13 +1,14 @@
 //! Encodes the core's effects as one list of Elixir terms, in execution order.
 
 use rustler::{Atom, Encoder, Env, NifResult, Term};
-use tiebeam_core::leadership::group::SessionLease;
+use tiebeam_core::leadership::group::{LeaseUpdate, SessionLease};
 use tiebeam_core::{Answer, Cluster, Diagnostic, Question, Ready, Task};
 
 use crate::leadership;
 use crate::registry;
 use crate::requested::Requested;
 use crate::terms::{self, binary, node_atom};
+use crate::watchdog;
 use crate::witness;
 
 mod atoms {
@@ -43,8 +44,9 @@ pub(crate) fn drain<'a>(
     before: Published,
     requested: &Requested<'a>,
 ) -> NifResult<Vec<Term<'a>>> {
+    let ready = cluster.ready();
     let after = Published::from_cluster(cluster);
-    let mut list = terms(env, cluster.ready(), requested)?;
+    let mut list = terms(env, ready, &cluster.lease_updates(), requested)?;
     if after.lease != before.lease {
         list.insert(0, leadership::session_lease(env, after.lease));
     }
@@ -64,7 +66,12 @@ pub(crate) fn drain<'a>(
     Ok(list)
 }
 
-fn terms<'a>(env: Env<'a>, ready: Ready, requested: &Requested<'a>) -> NifResult<Vec<Term<'a>>> {
+fn terms<'a>(
+    env: Env<'a>,
+    ready: Ready,
+    leases: &[LeaseUpdate],
+    requested: &Requested<'a>,
+) -> NifResult<Vec<Term<'a>>> {
     let mut list = Vec::new();
     for query in &ready.questions {
         list.push(match query {
@@ -81,6 +88,9 @@ fn terms<'a>(env: Env<'a>, ready: Ready, requested: &Requested<'a>) -> NifResult
     }
     for report in &ready.reports {
         list.push(leadership::report(env, report)?);
+    }
+    if !leases.is_empty() {
+        list.push(watchdog::updates(env, leases));
     }
     for disk in ready.writes {
         list.push(leadership::persist(env, disk));

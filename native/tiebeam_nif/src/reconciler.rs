@@ -197,7 +197,7 @@ fn keeper_step<'a>(
 
 /// Like `keeper_step`, for a potentially long step: hashing thousands of slots for a hundred nodes
 /// takes on the order of 10 ms.
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn keeper_step_long<'a>(
     env: Env<'a>,
     slots: ResourceArc<Slots>,

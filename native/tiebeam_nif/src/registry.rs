@@ -212,23 +212,31 @@ pub(crate) fn change<'a>(
                 Departure::Left => atoms::left(),
                 Departure::Restarted => atoms::restarted(),
             };
-            let (mut names, mut memberships) = (Vec::new(), Vec::new());
-            for key in keys {
-                // A key that cannot be decoded has no row.
-                let Some(name) = decode(env, key.name()) else {
-                    continue;
-                };
-                let scope = atom::from_str(env, key.scope())?;
-                match key.member() {
-                    None => names.push((scope, name)),
-                    Some(pid) => memberships.extend(decode(env, pid).map(|pid| (scope, name, pid))),
-                }
-            }
-            let node = node_atom(env, node)?;
-            let purged = (atoms::purged(), node, creation, reason, names, memberships);
+            let keys = binary(env, &pack(keys));
+            let purged = (
+                atoms::purged(),
+                node_atom(env, node)?,
+                creation,
+                reason,
+                keys,
+            );
             Ok(Some(purged.encode(env)))
         }
     }
+}
+
+/// Packs keys for `Tiebeam.Registry.Purge`: the scope, the name and the member's pid, which is empty
+/// for a name, each after its size in 32 bits.
+fn pack(keys: &[Key]) -> Vec<u8> {
+    let mut packed = Vec::new();
+    for key in keys {
+        let member = key.member().unwrap_or_default();
+        for part in [key.scope().as_bytes(), key.name(), member] {
+            packed.extend((part.len() as u32).to_be_bytes());
+            packed.extend(part);
+        }
+    }
+    packed
 }
 
 pub(crate) fn lost<'a>(env: Env<'a>, loss: &Loss) -> NifResult<Term<'a>> {

@@ -88,7 +88,7 @@ fn replica_step<'a>(
 }
 
 /// Like `replica_step/3`, for an event that concerns many children.
-#[rustler::nif(schedule = "DirtyCpu")]
+#[rustler::nif(schedule = "DirtyIo")]
 fn replica_step_long<'a>(
     replica: ResourceArc<ReplicaResource>,
     now: u64,

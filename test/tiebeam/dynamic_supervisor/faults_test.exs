@@ -94,7 +94,9 @@ defmodule Tiebeam.DynamicSupervisor.FaultsTest do
       {:parent, runner} = Beam.on(node, Process, :info, [pid, :parent])
       deadline = Beam.on(node, System, :monotonic_time, [:millisecond]) + 600_000
       Beam.on(node, :erlang, :send, [runner, {:suspend, deadline}])
-      assert Beam.on(node, :sys, :get_state, [runner, 30_000]).cause == nil
+      state = fn -> Beam.on(node, :sys, :get_state, [runner, 30_000]) end
+      eventually(fn -> state.().suspended.phase == :suspended end)
+      assert state.().cause == nil
     end
 
     suspend.(two, callee)

@@ -2,7 +2,6 @@
 defmodule Tiebeam.DynamicSupervisor.StartsTest do
   use Support.NodeCase
 
-  import ExUnit.CaptureLog
   import Support.Notices
 
   alias Support.CounterChild, as: Counter

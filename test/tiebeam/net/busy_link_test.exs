@@ -6,9 +6,9 @@ defmodule Tiebeam.Net.BusyLinkTest do
   alias Support.{Beam, BeamMember, InboxReceiver, Net}
   alias Tiebeam.{DynamicSupervisor, Group, Outbox, Pool, Ring, Singleton}
   alias Tiebeam.DynamicSupervisor.Replica
-  alias Tiebeam.Net.Forwarder
-  alias Tiebeam.Placement.Manager
-  alias Tiebeam.Server.KernelProbes
+  alias Tiebeam.Net.{Connection, Forwarder}
+  alias Tiebeam.Placement.{Manager, Worker}
+  alias Tiebeam.Server.{KernelProbes, Reporter, SendQueue}
   alias Tiebeam.Test.Pause
 
   @cluster BeamMember.cluster()
@@ -182,7 +182,6 @@ defmodule Tiebeam.Net.BusyLinkTest do
     remote = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
     start_supervised!({Pause, Beam.os_pid(peer)})
     fill(node)
-    assert yield_call(fn -> KernelProbes.start(%{}, :tiebeam, node, 1) end) == {:ok, %{}}
 
     # Casts are queued while the connection is busy, up to a limit.
     casts = Stream.repeatedly(fn -> Forwarder.cast(remote, :unheard) end)
@@ -211,12 +210,82 @@ defmodule Tiebeam.Net.BusyLinkTest do
     eventually(fn -> Forwarder.cast(remote, request) == :ok end)
   end
 
+  test "cluster messages wait on a busy connection, in order and up to a limit" do
+    %{node: node} = peer = Beam.start_peer(Net.name("p"))
+    true = Node.connect(node)
+    inbox = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
+    true = Beam.on(peer, :erlang, :register, [:inbox, inbox])
+    os_pid = Beam.os_pid(peer)
+    start_supervised!({Pause, os_pid})
+    fill(node)
+
+    send_all = fn queues, numbers ->
+      Enum.reduce(numbers, queues, fn number, queues ->
+        bytes = :binary.copy("x", if(rem(number, 500) == 0, do: 200_000, else: 4_000))
+        reporter = Reporter.new(@cluster)
+
+        {:ok, queues} =
+          SendQueue.send(queues, {:inbox, node}, {number, bytes}, byte_size(bytes), reporter)
+
+        queues
+      end)
+    end
+
+    {queues, log} = ExUnit.CaptureLog.with_log(fn -> send_all.(%{}, 1..5_000) end)
+    assert [_before, _after] = String.split(log, "dropping cluster messages for #{node}")
+    {_queue, counters} = queues[node]
+
+    stop_supervised!({Pause, os_pid})
+    eventually(fn -> :atomics.get(counters, 1) == 0 end)
+    send_all.(queues, [0])
+
+    numbers = fn ->
+      Enum.map(
+        elem(:erpc.call(node, :erlang, :process_info, [inbox, :messages]), 1),
+        &elem(&1, 0)
+      )
+    end
+
+    eventually(fn -> List.last(numbers.()) == 0 end)
+    received = Enum.drop(numbers.(), -1)
+    assert length(received) in 1_500..2_500
+    assert for([a, b] <- Enum.chunk_every(received, 2, 1, :discard), b != a + 1, do: {a, b}) == []
+  end
+
+  test "a reply to a frozen node does not delay a suspension" do
+    %{node: node} = peer = Beam.start_peer(Net.name("p"))
+    true = Node.connect(node)
+    caller = Beam.on(peer, :erlang, :spawn, [:timer, :sleep, [:infinity]])
+    Process.flag(:trap_exit, true)
+    worker = %Worker{cluster: nil, kind: :pool, child: {Support.CounterChild, 1}}
+    runner = Worker.start_link(worker, 0, nil)
+    assert_receive {:worker, ^runner, child, _metadata}
+    os_pid = Beam.os_pid(peer)
+    start_supervised!({Pause, os_pid})
+    fill(node)
+
+    call = {:"$tiebeam_call", {caller, :receipt}, 60_000, :up}
+    send(runner, {:"$gen_call", {caller, :tag}, call})
+    eventually(fn -> GenServer.call(child, :get) == 1 end)
+    Support.Runner.suspend(runner, 60_000)
+    Support.Runner.await_settled(runner)
+    assert Support.Runner.status(child) == :suspended
+
+    stop_supervised!({Pause, os_pid})
+
+    eventually(fn ->
+      Beam.on(peer, :erlang, :process_info, [caller, :messages]) == {:messages, [tag: 1]}
+    end)
+  end
+
   test "a kernel probe detects a missing cluster server" do
     %{node: node} = Beam.start_peer(Net.name("p"))
     true = Node.connect(node)
 
     for probe <- 1..100 do
-      [ref] = Map.keys(observations = KernelProbes.start(%{}, :nobody, node, probe))
+      {ref, ping} = Connection.ping()
+      send({:net_kernel, node}, ping)
+      observations = KernelProbes.add(%{}, ref, {:nobody, node}, probe)
       assert_receive {^ref, _reply}, 30_000
       KernelProbes.complete(ref, observations)
       assert_receive {:DOWN, _monitor, :process, {:nobody, ^node}, :noproc}, 30_000

@@ -3,7 +3,7 @@ defmodule Tiebeam.Net.ForwarderTest do
 
   import ExUnit.CaptureLog
 
-  alias Tiebeam.Leadership.Driver
+  alias Tiebeam.Leadership.Leases
   alias Tiebeam.Net.Forwarder
 
   # The same process, as a node of this name would have had it before a restart.
@@ -19,7 +19,9 @@ defmodule Tiebeam.Net.ForwarderTest do
     assert capture_log(fn ->
              assert Forwarder.call_one(former(self()), :request, 1_000) == {:error, :noproc}
              assert Forwarder.cast(former(self()), :request) == :ok
-             refute Driver.notify(:cluster, former(self()), {:lost, :lock, "name", 1})
+             leases = %Leases{cluster: :cluster, table: :ets.new(:leases, []), watchdog: self()}
+             [pid, name] = Enum.map([former(self()), "name"], &Tiebeam.Codec.encode/1)
+             assert Leases.notify(leases, {:lost, pid, :lock, name, 1}) == :ok
            end) == ""
 
     assert Forwarder.stale?(former(self()))

@@ -3,6 +3,7 @@ defmodule Tiebeam.Placement.SuspendedCallsTest do
   use ExUnit.Case, async: true
 
   import Support.Eventually
+  import Support.Runner
 
   alias Support.Account
   alias Support.CounterChild, as: Counter
@@ -23,14 +24,6 @@ defmodule Tiebeam.Placement.SuspendedCallsTest do
     assert_receive {:worker, ^runner, child, _metadata}
     {runner, child}
   end
-
-  defp suspend(runner, margin),
-    do: send(runner, {:suspend, System.monotonic_time(:millisecond) + margin})
-
-  # A runner handles system messages only after its processes have settled.
-  defp await_settled(runner), do: assert(:sys.get_state(runner, 30_000).cause == nil)
-
-  defp status(pid), do: pid |> :sys.get_status() |> elem(3) |> Enum.at(1)
 
   # Runs `call` in a callback of `child`, once that has received `:go`.
   defp call_on_signal(child, call) do

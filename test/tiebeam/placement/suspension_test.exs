@@ -1,11 +1,13 @@
 # What a runner does with its child when the lease runs out. The test process is the owner.
 defmodule Tiebeam.Placement.SuspensionTest do
-  use ExUnit.Case, async: true
+  use ExUnit.Case
 
   import Support.Eventually
   import Support.Monitor
+  import Support.Runner
 
   alias Support.CounterChild, as: Counter
+  alias Tiebeam.Descendants.Scanner
   alias Tiebeam.Placement.Worker
 
   @moduletag :capture_log
@@ -19,14 +21,6 @@ defmodule Tiebeam.Placement.SuspensionTest do
   end
 
   defp run(child, function), do: GenServer.call(child, {:apply, :erlang, :apply, [function, []]})
-
-  defp suspend(runner, margin),
-    do: send(runner, {:suspend, System.monotonic_time(:millisecond) + margin})
-
-  # A runner handles system messages only after it has suspended its child.
-  defp await_suspended(runner), do: assert(:sys.get_state(runner, 30_000).cause == nil)
-
-  defp status(pid), do: pid |> :sys.get_status() |> elem(3) |> Enum.at(1)
 
   defp block(child, then) do
     test = self()
@@ -58,7 +52,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     servers = [child, linked, unlinked, supervisor, worker]
 
     suspend(runner, @never)
-    await_suspended(runner)
+    await_settled(runner)
     assert Enum.uniq(Enum.map(servers, &status/1)) == [:suspended]
     GenServer.cast(child, :up)
 
@@ -80,7 +74,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     suspend(runner, @never)
     eventually(fn -> Process.info(child, :message_queue_len) == {:message_queue_len, 1} end)
     send(child, :go)
-    await_suspended(runner)
+    await_settled(runner)
     assert_received {:finished, 1}
     assert {status(child), status(helper)} == {:suspended, :suspended}
   end
@@ -92,7 +86,34 @@ defmodule Tiebeam.Placement.SuspensionTest do
     eventually(fn -> status(child) == :suspended end)
     assert Process.info(task, :messages) == {:messages, []}
     send(task, :go)
-    await_suspended(runner)
+    await_settled(runner)
+  end
+
+  describe "while the scan of the VM is pending" do
+    setup do
+      Scanner.request([], :started)
+      scanner = Process.whereis(Scanner)
+      assert_receive {:started, _monitor, _result}
+      :sys.suspend(scanner)
+      on_exit(fn -> :sys.resume(scanner) end)
+    end
+
+    test "linked descendants are suspended and resumed", %{runner: runner, child: child} do
+      tree = fn -> Supervisor.start_link([{Counter, 3}], strategy: :one_for_one) end
+      {:ok, supervisor} = run(child, tree)
+      [{_id, worker, _type, _modules}] = Supervisor.which_children(supervisor)
+      suspend(runner, @never)
+      eventually(fn -> status(worker) == :suspended end)
+      send(runner, {:resume, nil})
+      assert GenServer.call(worker, :up) == 1
+    end
+
+    test "a task that the child awaits stops it", %{runner: runner} = context do
+      monitor = monitor_alive(run(context.child, fn -> start_work(:async, context.tasks) end))
+      suspend(runner, 0)
+      assert_receive {:interrupted, ^runner}
+      assert_receive {:DOWN, ^monitor, :process, _pid, _reason}
+    end
   end
 
   test "a lease that is confirmed in time stops nothing", %{runner: runner, child: child} do
@@ -100,7 +121,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     block(child, fn -> :ok end)
     suspend(runner, @never)
     send(runner, {:resume, nil})
-    await_suspended(runner)
+    await_settled(runner)
     send(child, :go)
     assert GenServer.call(child, :up) == 1
   end
@@ -157,7 +178,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     names = [__MODULE__, {:global, __MODULE__}, {:via, Registry, {Shared, :service}}]
     for name <- names, do: {:ok, _} = run(child, fn -> Agent.start(Map, :new, [], name: name) end)
     suspend(runner, @never)
-    await_suspended(runner)
+    await_settled(runner)
 
     for name <- names do
       assert status(GenServer.whereis(name)) == :running
@@ -170,7 +191,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     check = {:check_mailboxes, :sys.get_state(runner, 30_000).suspended.deadline}
     for _ <- 1..10_000, do: GenServer.cast(context.child, :up)
     send(runner, check)
-    await_suspended(runner)
+    await_settled(runner)
     GenServer.cast(context.child, :up)
     send(runner, check)
     assert_receive {:interrupted, ^runner}
@@ -181,7 +202,7 @@ defmodule Tiebeam.Placement.SuspensionTest do
     {:ok, unlinked} = run(child, fn -> Agent.start(Map, :new, []) end)
     monitor = monitor_alive(unlinked)
     suspend(runner, @never)
-    await_suspended(runner)
+    await_settled(runner)
     send(runner, {:release, :shutdown})
     assert_receive {:EXIT, ^runner, {:shutdown, {:exited, :killed}}}
     assert_receive {:DOWN, ^monitor, :process, _pid, :killed}

@@ -94,7 +94,9 @@ defmodule Tiebeam.Registry.LoadTest do
 
     test = self()
     add = &for(what <- [:registered, :joined], n <- &1, do: {what, {{:s, n}, test, nil, &2}})
-    purge = &{:purged, :a@h, 1, :down, for(n <- &1, do: {:s, n}), for(n <- &1, do: {:s, n, test})}
+
+    purge =
+      &{:purged, :a@h, 1, :down, for(n <- &1, do: {:s, n}) ++ for(n <- &1, do: {:s, n, test})}
 
     changes =
       add.(1..3_000, :a@h) ++

@@ -84,8 +84,7 @@ defmodule Tiebeam.Registry.SubscriptionsTest do
       Task.async(fn -> for name <- @names, do: Registry.subscribe(@cluster, name: name) end)
     )
 
-    eventually(fn -> :sys.get_state(:tiebeam).names.notifier.subscriptions.topics == %{} end)
-    assert :ets.match(Tiebeam.Table.index_of(@cluster), {{:watcher, :_, :_}}) == []
+    eventually(fn -> :ets.info(Tiebeam.Server.Publisher.new(@cluster).table, :size) == 0 end)
   end
 
   test "invalid options raise" do

@@ -86,7 +86,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
 
   defp step(core, event, now) do
     {effects, deadline, children} =
-      if size(core, event) > @max_children,
+      if size(core, event) > @max_children and Native.Dirty.available?(),
         do: Native.partition_step_long(core.resource, now, event),
         else: Native.partition_step(core.resource, now, event)
 

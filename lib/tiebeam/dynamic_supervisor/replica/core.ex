@@ -60,7 +60,7 @@ defmodule Tiebeam.DynamicSupervisor.Replica.Core do
     now = Native.now()
 
     stepped =
-      if short?(event, core),
+      if short?(event, core) or not Native.Dirty.available?(),
         do: Native.replica_step(core.resource, now, event),
         else: Native.replica_step_long(core.resource, now, event)
 

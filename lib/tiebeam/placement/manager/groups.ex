@@ -4,8 +4,14 @@ defmodule Tiebeam.Placement.Manager.Groups do
   # published.
 
   alias Tiebeam.{Group, Native, Standalone, Table}
-  alias Tiebeam.Placement.{Eventual, Manager, Participant, View}
+  alias Tiebeam.Placement.{Eventual, Manager, Participant, Strong, View}
   alias Tiebeam.Placement.Manager.State
+  alias Tiebeam.Registry.Request
+
+  # How long a manager waits for the server, in milliseconds. The minimum applies once the lease has
+  # ended, and is a small part of the time that the manager has to stop its work.
+  @max_timeout 5_000
+  @min_timeout 25
 
   @doc """
   Joins the group with the node's attributes. Returns whether that succeeded, or is unnecessary
@@ -17,12 +23,23 @@ defmodule Tiebeam.Placement.Manager.Groups do
     reason = Native.keeper_cordon_reason(state.reconciler.resource)
     metadata = if reason, do: Map.put(metadata, :cordon_reason, reason), else: metadata
     group = Manager.group(manager.kind, manager.name)
+    request(state, :join, group, self(), metadata) in [:ok, {:error, :left}]
+  end
 
-    join = fn ->
-      Group.join(manager.cluster, group, self(), metadata) in [:ok, {:error, :left}]
-    end
+  # A stalled server must not keep the manager from stopping its work, so it waits no longer than
+  # the lease lasts. The request still takes effect, and the reconciler retries it.
+  defp request(%{manager: %{cluster: cluster} = manager} = state, command, group, pid, metadata) do
+    Table.if_running(:unanswered, fn ->
+      timeout =
+        if manager.claims == Strong and manager.slots != :local and state.slots != %{},
+          do: cluster |> Table.Raft.session_remaining() |> max(@min_timeout) |> min(@max_timeout),
+          else: @max_timeout
 
-    Table.if_running(false, join)
+      with :ok <-
+             if(command == :join, do: Request.check_alive(pid), else: Request.check_local(pid)),
+           {:ok, request} <- Request.new(command, :default, group, pid, metadata),
+           do: GenServer.call(Table.process(cluster), request, timeout)
+    end)
   end
 
   # Callers must not find a pool worker that is about to stop. A node has at most one.
@@ -30,25 +47,19 @@ defmodule Tiebeam.Placement.Manager.Groups do
   def withdraw_workers(state) when state.manager.kind != :pool, do: state
 
   def withdraw_workers(state) do
-    Table.if_running(state, fn ->
-      for {worker, {:joined, _metadata}} <- state.workers,
-          do:
-            Group.leave(state.manager.cluster, Manager.workers(:pool, state.manager.name), worker)
+    for {worker, _joined} <- state.workers,
+        do: request(state, :leave, Manager.workers(:pool, state.manager.name), worker, nil)
 
-      %{state | workers: %{}}
-    end)
+    %{state | workers: %{}}
   end
 
   @spec join_workers(State.t()) :: State.t()
   def join_workers(state) do
-    %{cluster: cluster, kind: kind, name: name} = state.manager
+    %{kind: kind, name: name} = state.manager
 
     workers =
       for {worker, {:to_join, metadata}} <- state.workers, into: state.workers do
-        joined =
-          Table.if_running(:later, fn ->
-            Group.join(cluster, Manager.workers(kind, name), worker, metadata)
-          end)
+        joined = request(state, :join, Manager.workers(kind, name), worker, metadata)
 
         # A node that has left has no peers to notify. All workers rejoin with its next server.
         {worker, {if(joined in [:ok, {:error, :left}], do: :joined, else: :to_join), metadata}}

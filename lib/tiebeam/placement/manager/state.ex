@@ -18,9 +18,9 @@ defmodule Tiebeam.Placement.Manager.State do
   # - `cordoned?`, `pinned`: what an operator requested. The node also advertises a cordon and
   #   pins for other reasons.
 
-  require Logger
-
   alias Tiebeam.Placement.Manager.Requests
+  alias Tiebeam.Server.Reporter
+  alias Tiebeam.Table
 
   @enforce_keys [:manager, :attributes]
   defstruct @enforce_keys ++
@@ -34,7 +34,8 @@ defmodule Tiebeam.Placement.Manager.State do
   @type t :: %__MODULE__{}
 
   @spec log(t, String.t()) :: :ok
-  def log(state, text), do: Logger.warning("#{inspect(state.manager.cluster)}: #{text}")
+  def log(%{manager: %{cluster: cluster}}, text),
+    do: Reporter.log(Table.Config.reporter(cluster), :warning, "#{inspect(cluster)}: #{text}")
 
   @spec describe(t, slot :: non_neg_integer) :: String.t()
   def describe(%{manager: %{kind: :ring} = manager}, slot),

@@ -1,11 +1,13 @@
 # A crash of one of the cluster's processes costs no placed work and no strong name.
-defmodule Tiebeam.Server.HeirTest do
+defmodule Tiebeam.Server.CrashTest do
   use Support.NodeCase
 
   alias Support.{Game, Holder, Scratch}
   alias Tiebeam.{DynamicSupervisor, Leader, Lock, Registry, Singleton, Table}
+  alias Tiebeam.Leadership.Watchdog
+  alias Tiebeam.Server.{Publisher, Reporter}
 
-  @cluster Heir.Cluster
+  @cluster Crash.Cluster
   @games {@cluster, "games"}
 
   setup do
@@ -25,7 +27,7 @@ defmodule Tiebeam.Server.HeirTest do
 
   defp game(id), do: %{id: id, start: {Game, :start_link, [{id, self()}]}}
 
-  for process <- [:tiebeam, Heir.Cluster.Store] do
+  for process <- [:tiebeam, Crash.Cluster.Store] do
     test "work continues after a crash of #{inspect(process)}", %{token: token} do
       start_supervised!({DynamicSupervisor, cluster: @cluster, name: "games"})
       start_supervised!({Singleton, cluster: @cluster, name: "one", child: game(0)})
@@ -50,7 +52,7 @@ defmodule Tiebeam.Server.HeirTest do
     end
   end
 
-  for id <- [Table.Owner, Tiebeam.Server.Reporter, Registry.Backpressure, Registry.Mutex] do
+  for id <- [Table.Owner, Reporter, Publisher, Watchdog, Registry.Backpressure, Registry.Mutex] do
     test "work continues after two crashes of #{inspect(id)}" do
       start_supervised!({DynamicSupervisor, cluster: @cluster, name: "games"})
       start_supervised!({Singleton, cluster: @cluster, name: "one", child: game(0)})

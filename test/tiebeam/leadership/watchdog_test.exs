@@ -1,0 +1,131 @@
+# The server is stalled, and the rest of the VM runs. No work outlives its lease.
+defmodule Tiebeam.Leadership.WatchdogTest do
+  use Support.NodeCase
+
+  import Support.Monitor
+  import Support.Runner, only: [status: 1]
+
+  alias Support.CounterChild, as: Counter
+  alias Support.Holder
+  alias Tiebeam.{DynamicSupervisor, Leader, Lock, Placement, Pool, Registry, Ring, Singleton}
+  alias Tiebeam.Leadership.Watchdog
+
+  @cluster __MODULE__.Cluster
+  @name {@cluster, "n"}
+
+  defmodule Handler do
+    use Ring
+
+    @impl true
+    def handle_call(_partition, _key, :self, state), do: {:reply, self(), state}
+  end
+
+  defmodule BlockedLog do
+    def log(_event, %{config: test}) do
+      monitor = Process.monitor(test)
+      receive do: ({:DOWN, ^monitor, :process, _pid, _reason} -> :ok)
+    end
+  end
+
+  setup context do
+    ttl = context[:session_ttl] || 1_500
+    start_supervised!({Tiebeam, name: @cluster, voters: [node()], session_ttl: ttl})
+    eventually(fn -> Leader.leader?(@cluster) end)
+    :ok
+  end
+
+  defp stalled(fun) do
+    :sys.suspend(:tiebeam)
+    fun.()
+  after
+    :sys.resume(:tiebeam)
+  end
+
+  defp child_of(module) do
+    {:ok, pid} = module.call(@name, {:apply, :erlang, :self, []}, timeout: 30_000)
+    pid
+  end
+
+  defp forever(test),
+    do: fn _token -> send(test, {:running, self()}) && Process.sleep(:infinity) end
+
+  test "children, singletons and guarded names are suspended, and resume with their state" do
+    start_supervised!({Singleton, cluster: @cluster, name: "n", child: {Counter, 1}, settle: 0})
+    start_supervised!({DynamicSupervisor, cluster: @cluster, name: "s", settle: 0})
+    {:ok, child} = DynamicSupervisor.start_child({@cluster, "s"}, Counter.spec(1), 30_000)
+    named = start_supervised!({Counter, 2})
+    :ok = Registry.register(@cluster, "guarded", named, nil, scope: :strong, on_conflict: :exit)
+    servers = [child_of(Singleton), child, named]
+    for server <- servers, do: assert(GenServer.call(server, :up) == 1)
+
+    stalled(fn -> eventually(fn -> Enum.all?(servers, &(status(&1) == :suspended)) end) end)
+    for server <- servers, do: assert(GenServer.call(server, :up, 30_000) == 2)
+  end
+
+  test "partitions, replicas, and the bodies of locks and leadership are stopped" do
+    options = [cluster: @cluster, name: "n", settle: 0]
+    start_supervised!({Pool, [child: {Counter, 1}, replicas: 1] ++ options})
+    start_supervised!({Ring, [handler: Handler, partitions: 1] ++ options})
+    {:ok, partition} = Ring.call(@name, "key", :self, 30_000)
+    lock = Task.async(Lock, :with, [@cluster, "lock", forever(self())])
+    leader = Task.async(Leader, :with_leadership, [@cluster, forever(self())])
+    bodies = for _ <- 1..2, do: elem(assert_receive({:running, _pid}), 1)
+    monitors = Enum.map([child_of(Pool), partition | bodies], &monitor_alive/1)
+
+    stalled(fn ->
+      for monitor <- monitors, do: assert_receive({:DOWN, ^monitor, :process, _pid, _reason})
+      assert Task.await_many([lock, leader], 30_000) == [error: :lost, error: :lost]
+    end)
+
+    assert {:ok, _pid} = Ring.call(@name, "key", :self, 30_000)
+    assert {:ok, _token} = Lock.acquire(@cluster, "lock", timeout: 30_000)
+  end
+
+  test "each holder is notified once, also by a restarted watchdog" do
+    {holder, {:ok, lock}} = Holder.start(Lock, :acquire, [@cluster, "lock"])
+    :ok = Registry.register(@cluster, "name", self(), nil, scope: :strong)
+    token = Registry.token(@cluster, "name")
+
+    stalled(fn ->
+      Process.exit(Process.whereis(Watchdog.process(@cluster)), :kill)
+      assert_receive {:tiebeam, @cluster, {:lost, :name, "name", ^token}}
+      eventually(fn -> Holder.events(holder) != [] end)
+    end)
+
+    assert_receive {:tiebeam, @cluster, {:resumed, :name, "name", _token}}
+    assert {:ok, _token} = Lock.acquire(@cluster, "lock", timeout: 30_000)
+    assert Holder.events(holder) == [{:lost, :lock, "lock", lock}]
+    refute_received {:tiebeam, @cluster, _event}
+  end
+
+  @tag session_ttl: 120_000
+  test "a lock expires with its TTL, and spares the others" do
+    {:ok, _token} = Lock.acquire(@cluster, "other")
+    {:ok, token} = Lock.acquire(@cluster, "timed", ttl: 1_000)
+    stalled(fn -> assert_receive {:tiebeam, @cluster, {:lost, :lock, "timed", ^token}} end)
+    assert {:ok, _token} = Lock.acquire(@cluster, "timed", timeout: 30_000)
+    refute_received {:tiebeam, @cluster, _event}
+  end
+
+  test "a manager that waits for the server, beside a blocked log, still stops its work" do
+    start_supervised!(
+      {Pool, cluster: @cluster, name: "n", child: {Counter, 1}, replicas: 1, settle: 0}
+    )
+
+    worker = monitor_alive(child_of(Pool))
+    manager = Placement.Manager.whereis(@cluster, :pool, "n")
+    {:ok, token} = Lock.acquire(@cluster, "lock")
+    :ok = :logger.add_handler(BlockedLog, BlockedLog, %{config: self(), level: :warning})
+
+    try do
+      stalled(fn ->
+        send(manager, {:"$gen_call", {self(), :weight}, {:weight, 50}})
+        assert_receive {:tiebeam, @cluster, {:lost, :lock, "lock", ^token}}
+        # Sooner than an ordinary call to the server would time out.
+        assert_receive {:DOWN, ^worker, :process, _pid, _reason}, 3_000
+      end)
+    after
+      :logger.remove_handler(BlockedLog)
+    end
+  end
+end
