@@ -7,6 +7,8 @@
 # - children that call each other have kept their states through a pause of all nodes;
 # - there is one Raft group, and it has its keys.
 #
+# With odd seeds, the BEAM servers are crowded: see `Support.Crowd`.
+#
 # A seed determines the steps and their pauses, but not the scheduling. To run one seed:
 #
 #     TIEBEAM_SEED=7 mix test test/integration/chaos_test.exs --only seeded
@@ -32,7 +34,8 @@ defmodule Integration.ChaosTest do
       # Two voters tolerate no fault.
       {expect, faults} = if rem(unquote(seed), 4) == 0, do: {2, []}, else: {3, Steps.faults()}
       steps = [:pause_all | Steps.graceful()] ++ faults
-      run(unquote(seed), fn -> Enum.shuffle(steps) end, expect: expect)
+      crowd = if rem(unquote(seed), 2) == 1, do: Support.Crowd.switches(), else: []
+      run(unquote(seed), fn -> Enum.shuffle(steps) end, expect: expect, crowd: crowd)
     end
   end
 

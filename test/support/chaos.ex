@@ -19,17 +19,18 @@ defmodule Support.Chaos do
   @partitions 256
 
   defstruct [:client, :expect, :duplicates, :ebin, :host] ++
-              [tolerated: [], servers: [], counts: %{}, callers: []]
+              [crowd: [], tolerated: [], servers: [], counts: %{}, callers: []]
 
   @doc """
   Starts `:expect` servers, the client and some children. With `:ebin`, the first servers run
   another build of the package; with `:later_ebin`, those that replace them do. Calls may
   fail with the reasons in `:tolerated`. With `host: :rust`, the servers are Rust nodes.
+  `:crowd` lists the `Support.Crowd` switches of BEAM servers.
   """
   def start(options) do
     duplicates = Scratch.file("")
     chaos = %__MODULE__{expect: options[:expect], duplicates: duplicates, ebin: options[:ebin]}
-    chaos = start_nodes(%{chaos | host: options[:host] || :beam})
+    chaos = start_nodes(%{chaos | host: options[:host] || :beam, crowd: options[:crowd] || []})
     chaos = await_stable(%{chaos | ebin: options[:later_ebin]})
     chaos = %{chaos | tolerated: options[:tolerated] || []}
     {:ok, _revision} = call(chaos.client, KV, :put, [@cluster, "marker", 1])
@@ -112,6 +113,7 @@ defmodule Support.Chaos do
       start_child(server, {DynamicSupervisor, options})
     end
 
+    :ok = call(server, Support.Crowd, :start, [chaos.crowd], 120_000)
     server
   end
 
