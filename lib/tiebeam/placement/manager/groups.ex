@@ -28,10 +28,10 @@ defmodule Tiebeam.Placement.Manager.Groups do
 
   # A stalled server must not keep the manager from stopping its work, so it waits no longer than
   # the lease lasts. The request still takes effect, and the reconciler retries it.
-  defp request(%{manager: %{cluster: cluster} = manager} = state, command, group, pid, metadata) do
+  defp request(%{manager: %{cluster: cluster}} = state, command, group, pid, metadata) do
     Table.if_running(:unanswered, fn ->
       timeout =
-        if manager.claims == Strong and manager.slots != :local and state.slots != %{},
+        if leased?(state),
           do: cluster |> Table.Raft.session_remaining() |> max(@min_timeout) |> min(@max_timeout),
           else: @max_timeout
 
@@ -41,6 +41,12 @@ defmodule Tiebeam.Placement.Manager.Groups do
            do: GenServer.call(Table.process(cluster), request, timeout)
     end)
   end
+
+  # A pending claim may already have been granted.
+  defp leased?(%{manager: manager} = state),
+    do:
+      manager.claims == Strong and manager.slots != :local and
+        (state.slots != %{} or state.pending != %{})
 
   # Callers must not find a pool worker that is about to stop. A node has at most one.
   @spec withdraw_workers(State.t()) :: State.t()
