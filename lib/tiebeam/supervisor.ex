@@ -11,6 +11,7 @@ defmodule Tiebeam.Supervisor do
   alias Tiebeam.{Leadership, Options, Server, Table, Witness}
   alias Tiebeam.Discovery.Connector
   alias Tiebeam.Leadership.{Store, Watchdog}
+  alias Tiebeam.Net.DeadPeers
   alias Tiebeam.Registry.{Backpressure, Liveness, Mutex}
   alias Tiebeam.Server.{Publisher, Reporter}
 
@@ -45,6 +46,7 @@ defmodule Tiebeam.Supervisor do
       {Watchdog, options.name},
       {Liveness, options.name},
       {Backpressure, options.name},
+      {DeadPeers, options.name},
       server,
       {Mutex, Mutex.name(options.process)} | discovery(options)
     ]
