@@ -7,6 +7,9 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
        name: MyApp.Cluster,
        discovery: [{Tiebeam.Discovery.KubernetesAPI, selector: "app=my_app"}]}
 
+  Pods are found whether or not they are ready, so the service needs no
+  `publishNotReadyAddresses`.
+
   The pod's service account needs permission to `list` the resource in the namespace (a `Role` and
   a `RoleBinding`, as in `examples/kubernetes`). If you can create a headless service, prefer
   `Tiebeam.Discovery.Kubernetes`, which needs no permissions.
@@ -17,11 +20,11 @@ defmodule Tiebeam.Discovery.KubernetesAPI do
     Required.
   - `:namespace` (a string) - The namespace of the pods. Default: the service account's.
   - `:resource` (an atom) - The resource to list:
-    - `:endpoint_slices` - the ready pods of the matching services. This is the default, with a
+    - `:endpoint_slices` - the pods of the matching services. This is the default, with a
       fallback to `:endpoints` if the service account may not list slices.
     - `:endpoints` - the same from an older resource, which is deprecated since Kubernetes 1.33
       and lists at most 1,000 pods.
-    - `:pods` - the matching pods that have not terminated, whether ready or not.
+    - `:pods` - the matching pods that have not terminated.
   - `:names` (an atom) - The node name format:
     - `:address` (the default) - `app@10.0.0.5`, the pod IP. Dual-stack pods use the address
       family in this node's name, or else the cluster's primary family.

@@ -100,10 +100,11 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     hostname = "x@app-0.app-headless.prod.svc.cluster.local"
 
     for {resource, names, expected} <- [
-          {:endpoints, :address, ["x@10.0.0.5", "x@fd00::6"]},
-          {:endpoints, :pod, [pod, "x@fd00--6.prod.pod.cluster.local"]},
+          {:endpoints, :address, ["x@10.0.0.5", "x@10.0.0.7", "x@fd00::6"]},
+          {:endpoints, :pod,
+           [pod, "x@10-0-0-7.prod.pod.cluster.local", "x@fd00--6.prod.pod.cluster.local"]},
           {:endpoints, :hostname, [hostname]},
-          {:endpoint_slices, :address, ["x@10.0.0.5", "x@10.0.0.6"]},
+          {:endpoint_slices, :address, ["x@10.0.0.5", "x@10.0.0.6", "x@10.0.0.7"]},
           {:endpoint_slices, :hostname, [hostname]},
           {:pods, :address, ["x@10.0.0.5"]},
           {:pods, :pod, [pod]},
@@ -123,10 +124,10 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
   } do
     KubernetesServer.set(server, @paths.endpoint_slices, @slices)
     KubernetesServer.set(server, @paths.endpoints, @endpoints)
-    assert {:ok, ["x@10.0.0.5", "x@10.0.0.6"], _state} = find(options)
+    assert {:ok, ["x@10.0.0.5", "x@10.0.0.6", "x@10.0.0.7"], _state} = find(options)
     forbidden = ~s({"kind": "Status", "message": "endpointslices is forbidden", "code": 403})
     KubernetesServer.set(server, @paths.endpoint_slices, {403, forbidden})
-    assert {:ok, ["x@10.0.0.5", "x@fd00::6"], _state} = find(options)
+    assert {:ok, ["x@10.0.0.5", "x@10.0.0.7", "x@fd00::6"], _state} = find(options)
     assert {:error, {:status, 403, _}, _state} = find([resource: :endpoint_slices] ++ options)
     KubernetesServer.set(server, @paths.endpoints, {403, forbidden})
     assert {:error, {:status, 403, "endpointslices is forbidden"}, _state} = find(options)
@@ -145,16 +146,16 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     end
 
     KubernetesServer.set(server, @paths.endpoints, cut.("truncated"))
-    assert {:some, [_, _], _state} = find([resource: :endpoints] ++ options)
+    assert {:some, [_, _, _], _state} = find([resource: :endpoints] ++ options)
     # Earlier releases of Kubernetes report a large number of endpoints in this way.
     KubernetesServer.set(server, @paths.endpoints, cut.("warning"))
-    assert {:ok, [_, _], _state} = find([resource: :endpoints] ++ options)
+    assert {:ok, [_, _, _], _state} = find([resource: :endpoints] ++ options)
   end
 
   test "a dual-stack pod uses the local address family" do
     for {list, like, names, expected} <- [
-          {@slices, ["10.0.0.9"], :address, ["x@10.0.0.5", "x@10.0.0.6"]},
-          {@slices, ["fd00::9"], :address, ["x@10.0.0.6", "x@fd00::5"]},
+          {@slices, ["10.0.0.9"], :address, ["x@10.0.0.5", "x@10.0.0.6", "x@10.0.0.7"]},
+          {@slices, ["fd00::9"], :address, ["x@10.0.0.6", "x@10.0.0.7", "x@fd00::5"]},
           {@slices, ["fd00::9"], :hostname, ["x@app-0.app-headless.prod.svc.cluster.local"]},
           {@pods, ["10.0.0.9"], :address, ["x@10.0.0.5"]},
           {@pods, ["fd00::9"], :address, ["x@fd00::5"]}
@@ -186,7 +187,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
   test "the server URL may have a path prefix", %{server: server, options: options} do
     KubernetesServer.set(server, "/k8s/clusters/c-1" <> @paths.endpoint_slices, @slices)
 
-    assert {:ok, [_, _], _state} =
+    assert {:ok, [_, _, _], _state} =
              find(Keyword.update!(options, :server, &(&1 <> "/k8s/clusters/c-1/")))
   end
 
@@ -210,7 +211,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     for ip <-
           [{127, 0, 0, 1}] ++
             if(Net.skip_without_ipv6(), do: [], else: [{0, 0, 0, 0, 0, 0, 0, 1}]) do
-      assert {:ok, [_, _], _state} = find.(ip, KubernetesServer.certificate(authority, ip))
+      assert {:ok, [_, _, _], _state} = find.(ip, KubernetesServer.certificate(authority, ip))
       other = KubernetesServer.certificate(authority, {10, 0, 0, 1})
       assert {:error, {:request, {:failed_connect, _reason}}, _state} = find.(ip, other)
     end
@@ -224,7 +225,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
 
     KubernetesServer.set(server, @paths.endpoint_slices, @slices)
     url = String.replace(KubernetesServer.url(server), "127.0.0.1", "localhost")
-    assert {:ok, [_, _], _state} = find(Keyword.put(options, :server, url))
+    assert {:ok, [_, _, _], _state} = find(Keyword.put(options, :server, url))
   end
 
   test "a 503 with Retry-After is reported and not retried", %{server: server, options: options} do
@@ -241,7 +242,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
 
     for rest <- [["Transfer-Encoding: chunked\r\n\r\n", chunks, "0\r\n\r\n"], ["\r\n", @slices]] do
       KubernetesServer.set(server, @paths.endpoint_slices, {:raw, ["HTTP/1.1 200 OK\r\n", rest]})
-      assert {:ok, [_, _], _state} = find(options)
+      assert {:ok, [_, _, _], _state} = find(options)
     end
   end
 
@@ -249,7 +250,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     interim = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
     response = [interim, "HTTP/1.1 200 OK\r\n\r\n", @slices]
     KubernetesServer.set(server, @paths.endpoint_slices, {:raw, response})
-    assert {:ok, [_, _], _state} = find(options)
+    assert {:ok, [_, _, _], _state} = find(options)
   end
 
   test "a malformed or oversized response is an error", %{server: server, options: options} do
@@ -280,7 +281,7 @@ defmodule Tiebeam.Discovery.KubernetesAPITest do
     File.write!(Path.join(account, "token"), "an old one")
     assert {:error, {:status, 401, "Unauthorized"}, state} = KubernetesAPI.find(state)
     File.write!(Path.join(account, "token"), @token)
-    assert {:ok, [_, _], _state} = KubernetesAPI.find(state)
+    assert {:ok, [_, _, _], _state} = KubernetesAPI.find(state)
   end
 
   test "errors name their cause", %{server: server, account: account, options: options} do

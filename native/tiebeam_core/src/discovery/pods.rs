@@ -47,7 +47,13 @@ pub trait Json: Sized {
     /// Returns the value if it is a string.
     fn text(&self) -> Option<String>;
     /// Whether this is `false`.
-    fn is_false(&self) -> bool;
+    #[deprecated(
+        since = "0.2.0",
+        note = "pods are listed whether or not they are ready"
+    )]
+    fn is_false(&self) -> bool {
+        false
+    }
 }
 
 /// The annotation and value with which Kubernetes marks truncated endpoints.
@@ -86,6 +92,9 @@ impl PodNaming<'_> {
 
     /// Returns the sorted node names in a list of endpoints, endpoint slices or pods, and whether
     /// the list is complete. Skips malformed entries.
+    ///
+    /// Pods that are not ready count too. A pod is not ready before its bootstrap, so three that
+    /// start together must see one another, or each would bootstrap a Raft group of its own.
     pub fn in_list(&self, list: &impl Json) -> (Vec<String>, bool) {
         // A pod may appear in several items: once per service and per address.
         let mut pods: BTreeMap<(Option<String>, String), Pod> = BTreeMap::new();
@@ -185,20 +194,16 @@ fn pods_of<J: Json>(item: &J) -> (Vec<(Option<String>, Pod)>, bool) {
         }
     };
     let mut add_endpoint = |endpoint: J, service: &Option<String>| {
-        let [ip, addresses, hostname, target, conditions] =
-            endpoint.get(["ip", "addresses", "hostname", "targetRef", "conditions"]);
-        let [ready] = get_path(conditions, ["ready"]);
-        // An endpoint without this condition counts as ready.
-        if !ready.is_some_and(|ready| ready.is_false()) {
-            let [name] = get_path(target, ["name"]);
-            // Further addresses would belong to the same pod.
-            let address = ip.or_else(|| elements(addresses).into_iter().next());
-            add(text(name), address, text(hostname), service);
-        }
+        let [ip, addresses, hostname, target] =
+            endpoint.get(["ip", "addresses", "hostname", "targetRef"]);
+        let [name] = get_path(target, ["name"]);
+        // Further addresses would belong to the same pod.
+        let address = ip.or_else(|| elements(addresses).into_iter().next());
+        add(text(name), address, text(hostname), service);
     };
     for subset in elements(subsets) {
-        let [addresses] = subset.get(["addresses"]);
-        for endpoint in elements(addresses) {
+        let lists = subset.get(["addresses", "notReadyAddresses"]);
+        for endpoint in lists.into_iter().flat_map(elements) {
             // Endpoints have the name of their service.
             add_endpoint(endpoint, &name);
         }

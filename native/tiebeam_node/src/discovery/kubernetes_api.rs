@@ -25,14 +25,14 @@ const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 pub enum KubernetesResource {
     /// The endpoints of matching services, limited to 1,000 pods. Deprecated since Kubernetes 1.33.
     Endpoints,
-    /// The endpoint slices of matching services. Only ready pods are used.
+    /// The endpoint slices of matching services.
     #[default]
     EndpointSlices,
-    /// The matching pods that have not terminated, ready or not.
+    /// The matching pods that have not terminated.
     Pods,
 }
 
-/// Discovers the nodes in the pods selected by a label selector.
+/// Discovers the nodes in the pods selected by a label selector, whether or not they are ready.
 ///
 /// The pod's service account needs permission to `list` the resource in the namespace, as in
 /// `examples/kubernetes`. If you can create a headless service, [`Kubernetes`](super::Kubernetes)

@@ -188,16 +188,25 @@ async fn endpoints_and_pods_become_node_names() {
     server.set(SLICES_PATH, 200, SLICES);
     server.set(PODS_PATH, 200, PODS);
     let by_address = "x@10-0-0-5.prod.pod.cluster.local";
+    let unready = "x@10-0-0-7.prod.pod.cluster.local";
     let by_host = "x@app-0.app-headless.prod.svc.cluster.local";
     for (resource, names, expected) in [
-        (Endpoints, Address, vec!["x@10.0.0.5", "x@fd00::6"]),
+        (
+            Endpoints,
+            Address,
+            vec!["x@10.0.0.5", "x@10.0.0.7", "x@fd00::6"],
+        ),
         (
             Endpoints,
             Pod,
-            vec![by_address, "x@fd00--6.prod.pod.cluster.local"],
+            vec![by_address, unready, "x@fd00--6.prod.pod.cluster.local"],
         ),
         (Endpoints, Hostname, vec![by_host]),
-        (EndpointSlices, Address, vec!["x@10.0.0.5", "x@10.0.0.6"]),
+        (
+            EndpointSlices,
+            Address,
+            vec!["x@10.0.0.5", "x@10.0.0.6", "x@10.0.0.7"],
+        ),
         (EndpointSlices, Hostname, vec![by_host]),
         (Pods, Address, vec!["x@10.0.0.5"]),
         (Pods, Pod, vec![by_address]),
@@ -209,7 +218,7 @@ async fn endpoints_and_pods_become_node_names() {
     // A dual-stack pod is named in this node's address family.
     let v6 = start("x@fd00::9").await;
     let found = api.clone().find(&v6).await.unwrap();
-    assert_eq!(found, Found::all(["x@10.0.0.6", "x@fd00::5"]));
+    assert_eq!(found, Found::all(["x@10.0.0.6", "x@10.0.0.7", "x@fd00::5"]));
     v6.stop().await;
     // An empty list is a valid result.
     for empty in [r#"{"items": []}"#, r#"{"items": null}"#] {
@@ -226,11 +235,11 @@ async fn forbidden_slices_fall_back_to_endpoints() {
     let (node, server, _account, mut api) = pod(&authority).await;
     server.set(SLICES_PATH, 200, SLICES);
     server.set(ENDPOINTS_PATH, 200, ENDPOINTS);
-    let slices = Found::all(["x@10.0.0.5", "x@10.0.0.6"]);
+    let slices = Found::all(["x@10.0.0.5", "x@10.0.0.6", "x@10.0.0.7"]);
     assert_eq!(api.find(&node).await.unwrap(), slices);
     let forbidden = r#"{"kind": "Status", "message": "endpointslices is forbidden", "code": 403}"#;
     server.set(SLICES_PATH, 403, forbidden);
-    let endpoints = Found::all(["x@10.0.0.5", "x@fd00::6"]);
+    let endpoints = Found::all(["x@10.0.0.5", "x@10.0.0.7", "x@fd00::6"]);
     assert_eq!(api.find(&node).await.unwrap(), endpoints);
     let mut chosen = api.clone().resource(KubernetesResource::EndpointSlices);
     assert!(chosen.find(&node).await.is_err());
@@ -257,7 +266,7 @@ async fn truncated_endpoint_list_is_incomplete() {
         let found = api.find(&node).await.unwrap();
         assert_eq!(
             (found.nodes.len(), found.complete),
-            (2, complete),
+            (3, complete),
             "{state}"
         );
     }
@@ -274,7 +283,7 @@ async fn server_url_may_have_path_prefix() {
         let mut api = KubernetesApi::new("app=my_app")
             .server(format!("{address}/k8s/clusters/c-1{end}"))
             .service_account(&account.0);
-        assert_eq!(api.find(&node).await.unwrap().nodes.len(), 2);
+        assert_eq!(api.find(&node).await.unwrap().nodes.len(), 3);
     }
     node.stop().await;
 }
@@ -291,7 +300,7 @@ async fn token_reloads_and_requires_trusted_server() {
         "{error}"
     );
     account.write("token", TOKEN);
-    assert_eq!(api.find(&node).await.unwrap().nodes.len(), 2);
+    assert_eq!(api.find(&node).await.unwrap().nodes.len(), 3);
     account.trust(&Authority::new().trust());
     let error = api.find(&node).await.unwrap_err().to_string();
     assert!(error.contains("certificate"), "{error}");

@@ -36,8 +36,4 @@ impl tiebeam_core::discovery::Json for Json<'_> {
     fn text(&self) -> Option<String> {
         self.read()
     }
-
-    fn is_false(&self) -> bool {
-        self.0.get() == "false"
-    }
 }
